@@ -13,6 +13,11 @@ pub struct KindTraits {
     pub is_reversible: bool,
     /// Whether a repair runs programs that must not be interrupted. The agent does not restart meanwhile.
     pub runs_commands: bool,
+    /// Whether a notification can make it act. A kind in which that depends on the parameters leaves this to the traits
+    /// of each resource.
+    pub is_refreshable: bool,
+    /// Whether a drift may name removals, although the resource purges no directory.
+    pub reports_removals: bool,
     /// Whether a missing parameter means "leave it as it is", so that several resources can describe one thing.
     pub is_merged: bool,
     /// From which hosts it may be collected.
@@ -33,6 +38,8 @@ impl KindTraits {
         paths: MadePaths::Anywhere,
         is_reversible: false,
         runs_commands: true,
+        is_refreshable: false,
+        reports_removals: false,
         is_merged: false,
         sharing: Sharing::Never,
         foreign_fields: &[],

@@ -198,6 +198,10 @@ fn assemble_plain(
     owners::check_owners(&graph, &vertices, &mut problems);
     owners::edited_lines::check_edited_lines(&graph, &vertices, strict, &mut problems);
     let mut edges = edges::add_edges(&mut graph, listed_edges.edges, &vertices, &mut problems);
+    // Puppet code notifies whole classes, most of whose resources have no refresh.
+    if expansion.translation.is_none() {
+        edges.report_idle_notifications(&mut problems);
+    }
     // What is wrong for another host rejects the file only where that was asked for.
     if strict {
         edges::check_edges_elsewhere(&graph, &vertices, &all_items, &mut problems);

@@ -3,7 +3,7 @@
 use mgmt_testkit::process::MGMT;
 use mgmt_testkit::repository_path;
 
-use crate::site::{assert_has, site};
+use crate::site::{SiteDirectory, assert_has, site};
 
 #[test]
 fn the_kind_of_the_how_to_is_explained_planned_repaired_and_paused() {
@@ -19,9 +19,11 @@ fn the_kind_of_the_how_to_is_explained_planned_repaired_and_paused() {
     assert_has(&site.ok("explain git_setting"), &["keeps one setting of git"]);
     assert_has(&site.ok("schema"), &["git_setting"]);
     assert_has(
-        &site.ok("kind test git_setting name=a.b file=try value=1 --spelling name=A.B -y"),
-        &["remove, and get"],
+        &site.ok("kind test git_setting name=a.b file=try value=1 --state value=2 --spelling name=A.B -y"),
+        &[block("--yes\n").trim()],
     );
+    site.write("gitconfig", "[core]\neditor = a\neditor = b\n");
+    site.ends(1, "apply .").expect_text("has several values");
     site.write("gitconfig", "[core]\n\teditor = nano\n");
     assert_has(&site.ok("plan ."), &["value is nano, wanted vim"]);
     assert_has(&site.ok("plan . --no-guards"), &["1 unknown"]);
@@ -157,4 +159,119 @@ fn a_failed_set_is_not_repeated_at_its_own_event() {
     site.ends(1, "apply .").expect_text("reported success, but");
     assert_eq!(site.read("a"), "slip\n");
     assert!(!site.path("later").exists());
+}
+
+/// A site with the kind `flag`, whose things are files. Its script runs in the site's directory, with the prelude.
+fn site_with_flags(graph: &str, manifest: &str, script: &str) -> SiteDirectory {
+    let site = site(graph);
+    site.ok("kind new flag");
+    let parameters =
+        "{name: {key: true}, pin: {type: secret, compare: never}, state: {type: [exists, absent], default: exists}}";
+    let here = |text: String| text.replace("HERE", site.path("").to_str().unwrap().trim_end_matches('/'));
+    site.write(
+        "kinds/flag/kind.yaml",
+        here(format!("protocol: 1\nparameters: {parameters}\nread_only: false\n{manifest}")),
+    );
+    let start = r#"#!/bin/sh
+        set -eu; . "$MGMT_PRELUDE"; cd HERE
+        report() { if [ -e "$p_name" ]; then echo state=exists; else echo state=absent; fi; }
+        change() { if [ "$p_state" = exists ]; then touch "$p_name"; else rm "$p_name"; fi; }"#;
+    site.write("kinds/flag/run", here(format!("{start}\n{script}\n")));
+    site.shell("chmod +x kinds/flag/run");
+    site
+}
+
+#[test]
+fn a_resource_of_a_batch_fails_alone() {
+    let site = site_with_flags(
+        "resources:\n  flag: [{name: \"it's $a\", pin: Hunter2xyzzy}, {name: bad}, {name: odd}, {name: z}]",
+        "batch: true",
+        r#"one() { echo "at $p_name" >&2; case $p_name in bad) fail broken ;; odd) leave_alone 'by hand' ;; esac; report; }
+        env | cat - "$MGMT_RESOURCES" >>inputs
+        case $1 in get) each_resource one ;; set) change ;; esac"#,
+    );
+    assert_has(&site.ends(1, "apply .").out, &["exit status 1: at bad | broken", "by hand", "2 changed"]);
+    assert!(site.path("it's $a").exists());
+    assert!(!site.read("inputs").contains("Hunter2"));
+}
+
+#[test]
+fn one_watcher_and_one_get_serve_even_a_chain() {
+    let site = site_with_flags(
+        "resources:\n  flag: [{name: a}, {name: b, after: ['flag[a]']}, {name: c, after: ['flag[b]']}]\n== events",
+        "batch: true\nwatch: {command: 'echo started >>HERE/watchers; exec tail -f HERE/events'}",
+        r#"count() { count=$((${count:-0} + 1)); }
+        case $1 in get) each_resource report; each_due count; [ $count = 1 ] || echo $count >count ;; set) change ;; esac"#,
+    );
+    let _agent = site.start(".");
+    site.wait_for_file("c", "");
+    site.wait_for_file("watchers", "started\n");
+    site.shell("for try in $(seq 30); do echo >>events; sleep 1; if grep -qsx 3 count; then exit 0; fi; done; exit 1");
+    // The resource that has started the watcher leaves.
+    site.replace("graph.yaml", "resources:\n  flag: [{name: b}, {name: c}]");
+    site.wait_for_file("watchers", "started\nstarted\n");
+    site.shell("rm c; echo >>events");
+    site.wait_for_file("c", "");
+}
+
+#[test]
+fn a_notification_refreshes_or_is_a_warning() {
+    let site = site_with_flags(
+        "resources:\n  flag: [{name: a}]\n  file: [{name: f, path: f, content: x, notify: ['flag[a]']}]\n== a",
+        "refresh: true",
+        "case $1 in get) report ;; refresh) echo once >>refreshes ;; esac",
+    );
+    assert!(!site.ends(0, "validate .").err.contains("no refresh"));
+    assert_has(&site.ok("plan ."), &["would be refreshed"]);
+    site.ok("apply .");
+    site.ok("apply .");
+    assert_eq!(site.read("refreshes"), "once\n");
+    site.edit("kinds/flag/kind.yaml", "refresh: true", "");
+    site.ends(0, "validate .").expect_text("flag[a] has no refresh");
+    site.edit("graph.yaml", "['flag[a]']}", "['file[g]']}, {name: g, path: g, content: x}");
+    site.ends(0, "apply .").expect_text("file[g] has no refresh");
+}
+
+#[test]
+fn removals_wait_for_consent_and_for_all_seen_resources() {
+    let site = site_with_flags(
+        "resources:\n  flag: [{name: a, meta: {removals: 1}}, {name: b}]\n== b",
+        "sees: [flag]\nwrites: []",
+        r#"list() { answer '!removes' "old $p_name"; }
+        case $1 in get) each_seen flag list; report; printf '!among=5\n!loses=data\n!detail=-x\n!note=mind\n' ;; set) change ;; esac"#,
+    );
+    site.mgmt(["apply", "."]).expect_text("would remove 2 of 5 entries");
+    site.edit("graph.yaml", "removals: 1", "removals: 2");
+    site.ends(0, "plan .").shows(0, &["removes old a, old b; loses data", "-x", "mind"]);
+    site.edit("graph.yaml", "{name: b}", "{name: b, state: \"{{ file('/nonexistent/state') }}\"}");
+    site.mgmt(["apply", "."]).expect_text("until all resources of flag are known");
+    assert!(!site.path("a").exists());
+}
+
+#[test]
+fn the_test_of_a_kind_names_the_broken_law() {
+    let owns = "owns: [HERE/$p_name]\nundo: true";
+    for (manifest, script, law) in [
+        ("writes: [HERE/log]", "echo >>log", "plan"),
+        (owns, "[ ! -e a ] || touch a", "rest"),
+        ("watch: {paths: [HERE/other]}", "", "damage"),
+        (owns, "[ $1/$p_state != set/absent ] || exit 0", "absent"),
+        (owns, "[ $1 != get ] || answer '!undo' \"$(report)\"", "going back"),
+        (
+            "owns: [HERE/a, HERE/lock]",
+            "[ $1/$p_state != set/exists ] || { mkdir lock; sleep 2; rmdir lock; }",
+            "interruption",
+        ),
+    ] {
+        let site = site_with_flags("", manifest, &format!("{script}\ncase $1 in get) report ;; set) change ;; esac"));
+        site.ends(1, "kind test flag name=a -y").expect_text(&format!("FAILED  {law}:"));
+    }
+}
+
+#[test]
+fn a_get_that_wakes_its_own_watch_comes_to_rest() {
+    for manifest in ["owns: [HERE/$p_name]", "owns: [HERE/$p_name]\nbatch: true"] {
+        let graph = "resources:\n  flag: [{name: a}, {name: b}, {name: c, after: ['flag[b]']}]";
+        site_with_flags(graph, manifest, "touch a b c; each_resource report").ok("apply .");
+    }
 }

@@ -5,6 +5,8 @@ notes: |
   `/bin/nano` and `/usr/bin/nano` are the same where /bin is a link.
 
   Packages register their programs. For any other program, give `link`: mgmt then registers it with priority 0.
+
+  Links that follow the choice, such as that of the manual page, are set with it and are not compared.
 example: |
   resources:
     alternative:
@@ -31,7 +33,7 @@ needs:
 owns: [/etc/alternatives/$p_name]
 writes: [/etc/alternatives/, /var/lib/dpkg/alternatives/$p_name, $p_link]
 watch:
-  paths: [/etc/alternatives/$p_name, /var/lib/dpkg/alternatives/$p_name, $p_link]
+  paths: [/etc/alternatives/$p_name, /var/lib/dpkg/alternatives/$p_name, /usr/bin/$p_name, /usr/sbin/$p_name, $p_link]
 serial: true
 undo: true
 predict: true

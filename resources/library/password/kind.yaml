@@ -9,6 +9,8 @@ notes: |
   password, remove the file: the accounts follow, and `notify` restarts the programs that have read the old one. So do
   not use it as a key that encrypts data, unless the file is in your backup.
 
+  A template gets it with `file(PATH)` in the same run, as a secret.
+
   A symbolic link at `path` is an error.
 example: |
   resources:

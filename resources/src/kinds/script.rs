@@ -11,9 +11,10 @@ pub mod exercise;
 pub mod manifest;
 pub mod program;
 mod resource;
+mod shared;
 pub mod undo;
 
-pub use build::register;
+pub use build::{register, show_graph};
 
 /// A script kind that the program contains.
 #[derive(Debug)]
@@ -24,6 +25,8 @@ pub struct LibraryKind {
     pub manifest: &'static str,
     /// The text of `run`.
     pub run: &'static str,
+    /// The names and texts of the files that `run` includes. They become part of its folder.
+    pub included: &'static [(&'static str, &'static str)],
 }
 
 /// The folders of `resources/library`, by name.

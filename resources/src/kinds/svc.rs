@@ -18,6 +18,7 @@ use mgmt_engine::resource::{
     ResourceWatch, Signal,
 };
 use mgmt_host::HostRef;
+use mgmt_host::gates::rights;
 use mgmt_host::system::systemd::{ActiveState, EventMute, LoadState, ServiceManager, SystemdUnit};
 
 use crate::kind::{
@@ -37,7 +38,7 @@ use crate::traits::{KindTraits, Subject};
 /// The kind's table entry.
 pub static INFO: KindInfo = KindInfo {
     name: "svc",
-    traits: KindTraits { subject: Subject::Unit, is_merged: true, ..KindTraits::RESTORED },
+    traits: KindTraits { is_refreshable: true, subject: Subject::Unit, is_merged: true, ..KindTraits::RESTORED },
     summary: "manages a service or another systemd unit: running or stopped, enabled or disabled",
     notes: "\
 The name of the resource is the name of the unit. `nginx` stands for `nginx.service`; other types need their suffix
@@ -253,7 +254,7 @@ impl Svc {
     }
 
     fn may_change(&self) -> bool {
-        self.session || rustix::process::geteuid().is_root()
+        self.session || rights::is_root()
     }
 
     /// Compares the unit with its desired state.

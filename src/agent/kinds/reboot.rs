@@ -14,10 +14,12 @@ use tokio::sync::watch as latest;
 
 use mgmt_base::diagnostic::Printable;
 use mgmt_base::time_window::TimeWindow;
+use mgmt_engine::reason::{Deferral, Reason};
 use mgmt_engine::resource::{
     Applied, ApplyContext, CheckContext, CheckResult, Drift, Fault, PlannedEffect, Purpose, Resource, ResourceTraits,
     ResourceWatch, Signal,
 };
+use mgmt_host::gates::rights;
 use mgmt_host::safety::restore_point::PathChange;
 use mgmt_host::system::files::ignore_missing;
 use mgmt_host::{HostRef, HostServices};
@@ -35,6 +37,7 @@ const DEFAULT_COOLDOWN: Duration = Duration::from_secs(600);
 pub(super) static INFO: KindInfo = KindInfo {
     name: "reboot",
     traits: KindTraits {
+        is_refreshable: true,
         identity: Identity::Name,
         paths: MadePaths::Nowhere,
         sharing: Sharing::Never,
@@ -46,10 +49,15 @@ A notify edge, or a file of `if_exists`, asks for a reboot. The resource notes t
 is its whole change: resources after it run before the reboot. Any reboot fulfils all requests. To withdraw them, remove
 the files of `if_exists`, and then that file. A graph has at most one such resource.
 
+A running agent asks for no reboot when it only undoes a change by hand, such as a `chmod` of a file. That also holds
+through the commands which this repair notifies. Where it cannot know that the state is the old one, it does ask: in the
+first run after its start, for contents from a `source`, for removed files, for packages, and for script kinds.
+
 Only the service (`mgmt setup`) reboots, because no other agent starts again after the boot. `mgmt apply` and `mgmt
 run` note the request and warn. The service runs `systemctl reboot` once the window is open, all resources are right,
 no pause is in force, no version is on trial, no package tool or `mgmt apply` is at work, and the host has its turn.
-Until then, `mgmt status` has a warning with the reason. With `noop` it never reboots.
+Until then, `mgmt status` has a warning with the reason. With `noop` it never reboots. A failed `pkg_lists` or
+`pkg_source` holds no reboot back, unless it blocks another resource.
 
 In a mesh, a host keeps its turn until it is back and all its resources are right again, including each `wait`. The
 turn never expires, so a host that stays away stops the others. `mgmt locks` shows it, and `mgmt locks --break NAME
@@ -146,12 +154,17 @@ impl RebootResource {
     /// A request keeps its time when its reason changes, so that a loop stays recognised.
     fn wanted_request(&self, present: Option<&RebootRequest>, is_notified: bool) -> Option<RebootRequest> {
         let uptime_s = present.map_or_else(uptime_s, |request| request.uptime_s);
+        let waits_for_sources = present.is_some_and(|request| request.waits_for_sources);
         if is_notified || present.is_some_and(|request| request.marker.is_none()) {
-            return Some(RebootRequest { uptime_s, marker: None });
+            return Some(RebootRequest { uptime_s, waits_for_sources, marker: None });
         }
         // The marker of the present request may be that of another graph.
         let mut markers = present.and_then(|request| request.marker.as_ref()).into_iter().chain(&self.markers);
-        markers.find(|path| path.exists()).map(|path| RebootRequest { uptime_s, marker: Some(path.clone()) })
+        markers.find(|path| path.exists()).map(|path| RebootRequest {
+            uptime_s,
+            waits_for_sources,
+            marker: Some(path.clone()),
+        })
     }
 
     fn hand_to_service(&self, request: Option<&RebootRequest>) {
@@ -176,7 +189,7 @@ impl Resource for RebootResource {
     type Drift = RequestDrift;
 
     fn traits(&self) -> ResourceTraits {
-        ResourceTraits::PROVABLE
+        ResourceTraits { ignores_restorations: true, ..ResourceTraits::PROVABLE }
     }
 
     fn watch(&self, signal: &Signal) -> Result<ResourceWatch, Fault> {
@@ -197,9 +210,16 @@ impl Resource for RebootResource {
             self.hand_to_service(wanted.as_ref().and(present.as_ref()));
         }
         Ok(match self.planned_cause(context) {
-            _ if wanted != present => CheckResult::Drifted(RequestDrift(wanted)),
+            _ if wanted != present => {
+                rights::require_writable(&self.host.machine.path(REQUEST_FILE))?;
+                CheckResult::Drifted(RequestDrift(wanted))
+            }
             Some(cause) if present.is_none() => CheckResult::Unknown(format!("{cause} may ask for a reboot")),
-            _ => CheckResult::Converged,
+            _ => match present.filter(|_| context.purpose != Purpose::Converge) {
+                // As with a closed window, a run would change nothing now and block nothing.
+                Some(request) => CheckResult::Deferred(Deferral::new(Reason::Window, format!("a reboot: {request}"))),
+                None => CheckResult::Converged,
+            },
         })
     }
 

@@ -177,7 +177,7 @@ pub enum KindCommand {
         #[command(flatten)]
         site: KindSiteArgs,
     },
-    /// Make, find and remove one thing on this host, and check each answer of the script
+    /// Make, find and remove one thing on this host, and hold the script to the laws of kinds
     #[command(after_help = "It really changes this host, and refuses a thing that exists already.\n\n\
         Example:\n  mgmt kind test ufw_rule port=8099 from=192.0.2.0/24 --spelling from=192.0.2.9/24")]
     Test(KindTestArgs),
@@ -194,6 +194,12 @@ pub struct KindTestArgs {
     /// Another spelling of a key, which has to find the same thing
     #[arg(long, value_name = "KEY=VALUE", value_parser = parse_assignment)]
     pub spelling: Vec<(String, String)>,
+    /// Another state of the thing, to change to and from; several assignments in one argument make one state
+    #[arg(long, value_name = "PARAMETER=VALUE")]
+    pub state: Vec<String>,
+    /// Stop `set` halfway, even if it writes files that others use too
+    #[arg(long)]
+    pub interrupt: bool,
     /// Do not ask first
     #[arg(long, short)]
     pub yes: bool,

@@ -3,11 +3,12 @@
 pub(super) mod translated;
 mod written_order;
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 
 use mgmt_base::diagnostic::{GraphProblem, GraphProblems, PROBLEMS_SHOWN_MAX, SourceLocation, closest_word};
 use mgmt_engine::graph::{Cycle, Edge, Graph};
 use mgmt_engine::id::Id;
+use mgmt_engine::resource::CheckEffect;
 use mgmt_resources::traits::Subject;
 
 use crate::assemble::collect::CollectItem;
@@ -21,6 +22,8 @@ use crate::document::{YamlNode, YamlPair, YamlValue};
 /// The positions of a graph's edges in the file, and the edges that may be left out.
 pub(super) struct EdgeLocations {
     locations: HashMap<(usize, usize), SourceLocation>,
+    /// The notifications that can do nothing: for each place, who sends and who gets one.
+    idle_notifications: BTreeMap<SourceLocation, (String, Id)>,
     /// Edges that involve collected resources. They are dropped if they would close a cycle.
     pub(super) optional: Vec<Edge>,
     /// Edges that only order. Every dependency, also an automatic one, counts more.
@@ -52,6 +55,7 @@ pub(super) fn add_edges(
     problems: &mut GraphProblems,
 ) -> EdgeLocations {
     let (mut locations, mut optional, mut order) = (HashMap::new(), Vec::new(), Vec::new());
+    let mut idle_notifications = BTreeMap::new();
     for edge in &expand_groups(vertices.edges.iter().chain(&listed_edges), &vertices.groups) {
         let ends = [("from", &edge.from), ("to", &edge.to)]
             .map(|(side, id)| resolve_end(graph, (vertices, &vertices.items), edge, side, id, problems));
@@ -71,6 +75,9 @@ pub(super) fn add_edges(
                 order.extend((from_number != to_number).then(|| Edge::order(from_number, to_number)));
             } else if matches!((from, to), (EdgeEnd::Own(_), EdgeEnd::Own(_))) {
                 graph.connect(from_number, to_number, edge.notify);
+                if edge.notify && !uses_notification(graph, vertices, to_number) {
+                    idle_notifications.entry(edge.location).or_insert_with(|| (edge.subject.clone(), edge.to.clone()));
+                }
                 if edge.notify && vertices.relations[from_number].ticks && vertices.relations[to_number].needs_refresh {
                     let message = format!("a tick is no refresh, so {} never runs {}", edge.from, edge.to);
                     let hint = "remove `refreshonly`: the command then runs at the start and at each tick; \
@@ -82,7 +89,21 @@ pub(super) fn add_edges(
             }
         }
     }
-    EdgeLocations { locations, optional, order }
+    EdgeLocations { locations, idle_notifications, optional, order }
+}
+
+fn uses_notification(graph: &Graph, vertices: &VertexTable, number: usize) -> bool {
+    let (vertex, relations) = (&graph.vertices()[number], &vertices.relations[number]);
+    let traits = vertex.resource.traits();
+    let acts = relations.traits.is_refreshable || relations.needs_refresh || traits.planned_refresh.is_some();
+    // The check that a notification asks for may run a command, or come before its time.
+    let check_matters = traits.check_effect != CheckEffect::Compares
+        || vertex.meta.poll.is_some()
+        || vertices.timetables.contains_key(&number);
+    acts || check_matters
+        || relations.traits.subject == Subject::Junction
+        || vertex.passes_refresh()
+        || traits.stands_in_for.is_some()
 }
 
 /// Checks that the resources exist that edges of resources for other hosts name.
@@ -304,6 +325,14 @@ fn read_reference(
 }
 
 impl EdgeLocations {
+    pub(super) fn report_idle_notifications(&self, problems: &mut GraphProblems) {
+        for (location, (subject, to)) in &self.idle_notifications {
+            let message = format!("notify: {to} has no refresh, so it is only checked again");
+            let hint = "for the order alone, write `after`; to reload something, notify its `svc` or an `exec`";
+            problems.push(GraphProblem::warning(*location, subject, message).hint(hint.to_owned()));
+        }
+    }
+
     /// Reports a cycle at the position of its first edge in the file.
     pub(super) fn report_cycle(&self, cycle: &Cycle, problems: &mut GraphProblems) {
         let next = cycle.vertices.iter().skip(1).chain(cycle.vertices.first());

@@ -28,3 +28,23 @@ fn a_script_runs_only_once_it_is_deployed_and_its_changes_go_back() {
     assert_eq!((fleet.read("lb1", "b").unwrap(), fleet.read("lb1", "c")), ("by hand".to_owned(), None));
     assert!(!fleet.anna.run("deploy status").out.contains("written by others"));
 }
+
+#[mgmt_testkit::needs("ssh-keygen")]
+#[test]
+fn a_refresh_is_repeated_when_the_old_files_are_back() {
+    let fleet = LocalFleet::start(&[]);
+    let graph = |text: &str| {
+        format!(
+            "  flag: [{{name: a, path: 'HERE/a'}}]\n  file: [{{path: 'HERE/a.conf', content: {text}, notify: ['flag[a]']}}]\n"
+        )
+    };
+    fleet.write_site(&graph("old"));
+    let script = r#""$0" kind new flag; cd kinds/flag; echo 'refresh: true' >>kind.yaml
+        echo '[ $1 != refresh ] || cat "$p_path.conf" >>"$p_path.loaded"' >>run"#;
+    let mut new = clean_command(["sh", "-ec", script, &MGMT[..]]);
+    ProgramOutput::run(new.current_dir(fleet.anna.home.join("site"))).expect_code(0);
+    fleet.anna.run("deploy site").shows(0, &["is done"]);
+    fleet.write_site(&(graph("new") + "  exec: [{name: broken, cmd: 'false', after: ['flag[a]']}]\n"));
+    fleet.anna.run("deploy site").shows(5, &["went back to 1"]);
+    assert_eq!(fleet.read("lb1", "a.loaded").unwrap(), "oldnewold");
+}

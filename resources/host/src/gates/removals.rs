@@ -22,26 +22,27 @@ impl Gate for RemovalGate {
         let Some((removals, guard)) = drift.removals().zip(self.host.safety.removals.as_ref()) else {
             return GateAnswer::Open;
         };
-        let Removals { items, added, unkept, suspicion } = removals;
+        let Removals { items, added, unkept, suspicion, among } = removals;
         let owner = RemovalOwner { resource: question.id.to_string(), limit: self.limit };
         if items.is_subset(&guard.accepted(&owner.resource)) {
             return GateAnswer::Open;
         }
+        let amount = match (items.len(), among) {
+            (count, Some(all)) => format!("{count} of {all} entries"),
+            (1, None) => "1 file".to_owned(),
+            (count, None) => format!("{count} files"),
+        };
         let loss = items.len().saturating_sub(*added);
         let why = match (suspicion, guard.limit_for(&owner)) {
             (Some(why), _) => why.clone(),
             (None, Some(limit)) if loss > limit as usize => format!("the limit of `removals` is {limit}"),
             (None, None) if loss > DEFAULT_REMOVALS_MAX as usize => {
-                tracing::warn!(
-                    id = owner.resource,
-                    "the purge removes {} files; `mgmt agent` would hold it",
-                    items.len()
-                );
+                tracing::warn!(id = owner.resource, "the purge removes {amount}; `mgmt agent` would hold it");
                 return GateAnswer::Open;
             }
             _ => return GateAnswer::Open,
         };
-        let mut reason = format!("would remove {} file{}: {why}", items.len(), if items.len() == 1 { "" } else { "s" });
+        let mut reason = format!("would remove {amount}: {why}");
         reason.extend((*unkept > 0).then(|| format!("; {unkept} of the removals {NO_UNDO}")));
         GateAnswer::Closed(match question.signal {
             // A plan stores nothing.

@@ -24,6 +24,7 @@ use crate::traits::{Identity, KindTraits, Sharing, Subject};
 pub static INFO: KindInfo = KindInfo {
     name: "exec",
     traits: KindTraits {
+        is_refreshable: true,
         identity: Identity::Label,
         subject: Subject::Command,
         sharing: Sharing::NamedHosts,
@@ -38,7 +39,8 @@ It runs again when you edit its parameters, and
 on every event: a change in `watchfiles` or `mtimes`, a line from
 `watchcmd`, a tick of a timer before it, or a refresh (a notify edge whose source changed). The guards `creates`,
 `ifcmd` and `nifcmd` can prevent a run, also after a refresh. They do not apply if a file in `mtimes` is newer than at
-the last success. With `refreshonly`, only a refresh causes a run. The log names a guard that has stopped a refresh.
+the last success, or, before any success, than when a guard first prevented the run.
+With `refreshonly`, only a refresh causes a run. The log names a guard that has stopped a refresh.
 
 With `refreshcmd`, a refresh runs that command instead of `cmd`, under the same guards. If `cmd` is due anyway, as in
 the first run without `refreshonly`, `cmd` runs first and `refreshcmd` after it. `donecmd` follows once, at the end.

@@ -18,7 +18,12 @@ use crate::traits::{Identity, KindTraits, MadePaths};
 /// The kind's table entry.
 pub static INFO: KindInfo = KindInfo {
     name: "timer",
-    traits: KindTraits { identity: Identity::Label, paths: MadePaths::Nowhere, ..KindTraits::RESTORED },
+    traits: KindTraits {
+        is_refreshable: true,
+        identity: Identity::Label,
+        paths: MadePaths::Nowhere,
+        ..KindTraits::RESTORED
+    },
     summary: "makes the resources after it run again at an interval",
     notes: "\
 Ticks every `interval` seconds. On each tick, the resources directly after the timer are checked again, over plain and

@@ -19,11 +19,13 @@ use crate::kind::{
 };
 use crate::kinds::pkg::work::{NATIVE_PROVIDER, drifted, until_stopped};
 use crate::traits::{Identity, KindTraits, MadePaths, Subject};
+use crate::vocabulary::TimeUnit;
 
 /// The kind's table entry.
 pub static INFO: KindInfo = KindInfo {
     name: "pkg_lists",
     traits: KindTraits {
+        is_refreshable: true,
         identity: Identity::Label,
         subject: Subject::Package,
         paths: MadePaths::Nowhere,
@@ -47,13 +49,18 @@ Watches the time, and tries again every five minutes after a failure. A notify e
 resources:
   pkg_lists:
   - name: hourly
-    max_age: 3600
+    max_age: 1h
   pkg:
   - name: openssl
     state: newest
 ",
     fields: &[
-        field("max_age", ParamType::Count, "86400 (a day)", "The greatest age of the lists in seconds, at least 60."),
+        field(
+            "max_age",
+            ParamType::WholeTime(TimeUnit::Seconds),
+            "1d",
+            "The greatest age of the lists, at least a minute.",
+        ),
         NATIVE_PROVIDER,
     ],
     rare_fields: &["provider"],
@@ -116,7 +123,11 @@ impl Resource for PkgLists {
     type Drift = OldLists;
 
     fn traits(&self) -> ResourceTraits {
-        ResourceTraits { disturbed_by: Disturbance::PackageTools, ..ResourceTraits::PROVABLE }
+        ResourceTraits {
+            disturbed_by: Disturbance::PackageTools,
+            only_supplies_packages: true,
+            ..ResourceTraits::PROVABLE
+        }
     }
 
     fn watch(&self, signal: &Signal) -> Result<ResourceWatch, Fault> {

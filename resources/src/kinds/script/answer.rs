@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use mgmt_engine::redaction::blank_secrets;
-use mgmt_engine::resource::{Fault, LeftAlone};
+use mgmt_engine::resource::{ContentChange, Fault, LeftAlone, Removals};
 use serde::{Deserialize, Serialize};
 
 use super::manifest::{ABSENT, Comparison, ValueType};
@@ -18,6 +18,17 @@ const REASON_CHARS_MAX: usize = 1000;
 const ERROR: &str = "!error";
 const WARNING: &str = "!warning";
 const WARNING_IF_DIFFERS: &str = "!warning_if_differs";
+/// The lines that say more about the thing, and decide nothing about its state.
+const REMARKS: [&str; 7] = [UNDO, LOSES, REMOVES, AMONG, DETAIL, NOTE, MENDED_RULE];
+const UNDO: &str = "!undo";
+const LOSES: &str = "!loses";
+const REMOVES: &str = "!removes";
+const AMONG: &str = "!among";
+const DETAIL: &str = "!detail";
+const NOTE: &str = "!note";
+const MENDED_RULE: &str = "!mended_rule";
+/// What the answer for one resource of a batch begins with.
+const FRAME: &str = "!resource=";
 
 /// A parameter of one resource.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -55,7 +66,7 @@ impl Argument {
 }
 
 /// What differs. Both lists are empty if the host is as wanted.
-#[derive(Debug, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Differences {
     /// The parameters that `set` has to see to.
     pub(super) names: Vec<String>,
@@ -67,6 +78,12 @@ pub struct Differences {
     pub(super) left_alone: Option<LeftAlone>,
     /// Whether each value was reported as wanted. The thing may be left alone all the same.
     pub(super) has_wanted_values: bool,
+    /// What `set` destroys.
+    pub(super) losses: Vec<String>,
+    pub(super) removals: Option<Box<Removals>>,
+    pub(super) by_mended_rule: bool,
+    /// Warnings, which a thing without a difference may have too.
+    pub(super) notes: Vec<String>,
 }
 
 impl Differences {
@@ -90,9 +107,46 @@ impl fmt::Display for Differences {
     }
 }
 
-/// The values that a script has reported, by name.
-#[derive(Debug)]
-pub struct Answer(BTreeMap<String, BTreeSet<String>>);
+/// What a script has reported about one resource.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Answer {
+    values: BTreeMap<String, BTreeSet<String>>,
+    /// Names and texts, in the order of the output.
+    remarks: Vec<(String, String)>,
+}
+
+/// The output of a call, divided among its resources.
+pub(super) struct Frames {
+    /// The lines before the first frame.
+    common: String,
+    /// By the position of the resource in the call.
+    own: BTreeMap<usize, String>,
+    /// The resource at which the script has ended.
+    pub(super) last: Option<usize>,
+}
+
+impl Frames {
+    /// A line with a number that the call does not have stays in the answer, which is then refused.
+    pub(super) fn split(output: &[u8], count: usize) -> Self {
+        let mut frames = Self { common: String::new(), own: BTreeMap::new(), last: None };
+        for line in String::from_utf8_lossy(output).split('\n') {
+            let number = line.strip_prefix(FRAME).and_then(|number| number.parse::<usize>().ok());
+            let position = number.filter(|number| (1..=count).contains(number)).map(|number| number - 1);
+            frames.last = position.or(frames.last);
+            let text = frames.last.map_or(&mut frames.common, |last| frames.own.entry(last).or_default());
+            if position.is_none() {
+                text.extend([line, "\n"]);
+            }
+        }
+        frames
+    }
+
+    /// `None` if the script has answered for others, and not for this resource.
+    pub(super) fn answer(&self, position: usize) -> Option<String> {
+        let own = if self.own.is_empty() { "" } else { self.own.get(&position)? };
+        Some(format!("{}{own}", self.common))
+    }
+}
 
 fn shown(text: &str) -> String {
     shortened(text, SHOWN_CHARS_MAX)
@@ -111,6 +165,7 @@ impl Answer {
     /// A line is not about one of these parameters. The message follows the name of the call.
     pub fn parse(bytes: &[u8], arguments: &[Argument]) -> Result<Self, String> {
         let mut values = BTreeMap::<_, BTreeSet<_>>::new();
+        let mut remarks = Vec::new();
         for line in String::from_utf8_lossy(bytes).split('\n').filter(|line| !line.trim().is_empty()) {
             let Some((name, value)) = line.split_once('=') else {
                 return Err(format!(
@@ -118,7 +173,12 @@ impl Answer {
                     shown(line)
                 ));
             };
-            if [ERROR, WARNING, WARNING_IF_DIFFERS].contains(&name) {
+            if name == AMONG && value.parse::<usize>().is_err() {
+                return Err(format!("printed {}, which is no whole number", shown(line)));
+            } else if REMARKS.contains(&name) {
+                remarks.push((name.to_owned(), value.to_owned()));
+                continue;
+            } else if [ERROR, WARNING, WARNING_IF_DIFFERS].contains(&name) {
                 if value.trim().is_empty() {
                     return Err(format!(
                         "printed `{name}=` without a reason: say what is wrong, or leave the line out"
@@ -132,15 +192,65 @@ impl Answer {
             }
             values.entry(name.to_owned()).or_default().insert(value.to_owned());
         }
-        Ok(Self(values))
+        Ok(Self { values, remarks })
+    }
+
+    fn remarks(&self, name: &'static str) -> impl Iterator<Item = &str> {
+        self.remarks.iter().filter(move |(other, _)| other == name).map(|(_, text)| &**text)
+    }
+
+    fn shown_remarks(&self, name: &'static str) -> Vec<String> {
+        self.remarks(name).filter(|text| !text.is_empty()).map(|text| shortened(text, REASON_CHARS_MAX)).collect()
+    }
+
+    pub(super) fn has_undo_data(&self) -> bool {
+        self.remarks(UNDO).next().is_some()
+    }
+
+    pub(super) fn undo_data(&self) -> String {
+        self.remarks(UNDO).flat_map(|line| [line, "\n"]).collect()
+    }
+
+    pub(super) fn has_values_of(&self, other: &Self) -> bool {
+        self.values == other.values
+    }
+
+    /// The two texts that the details are a diff of. A line without a sign counts as added.
+    pub(super) fn details(&self) -> Option<ContentChange> {
+        let side = |own: char, other: char| {
+            let lines = self.remarks(DETAIL).filter(|line| !line.starts_with(other) && !line.starts_with("@@"));
+            let lines = lines.filter_map(|line| line.strip_prefix([own, ' ']).or((own == '+').then_some(line)));
+            Some(lines.flat_map(|line| [line, "\n"]).collect::<String>().into_bytes())
+        };
+        let (before, after) = (side('-', '+'), side('+', '-'));
+        (before != after).then_some(ContentChange { before, after, hidden: false })
+    }
+
+    /// Adds what the script says about the repair of these differences.
+    fn add_consequences(&self, found: &mut Differences) {
+        let items = BTreeSet::from_iter(self.shown_remarks(REMOVES));
+        if !items.is_empty() {
+            let list = shortened(&Vec::from_iter(items.iter().cloned()).join(", "), REASON_CHARS_MAX);
+            found.fragments.push(format!("removes {list}"));
+            found.changes.push(format!("removed {list}"));
+            let among = self.remarks(AMONG).filter_map(|count| count.parse().ok()).chain([items.len()]).max();
+            found.removals = Some(Box::new(Removals { items, among, ..Removals::default() }));
+        }
+        found.losses = self.shown_remarks(LOSES);
+        for words in [&mut found.fragments, &mut found.changes] {
+            words.extend(found.losses.iter().map(|loss| format!("loses {loss}")));
+        }
+        let rules = self.shown_remarks(MENDED_RULE);
+        found.by_mended_rule = !rules.is_empty();
+        found.fragments.extend(rules);
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.values.is_empty()
     }
 
     pub(super) fn reports_absence(&self, argument: &Argument) -> bool {
-        argument.tells_absence() && self.0.get(&argument.name).is_some_and(|values| values.contains(ABSENT))
+        argument.tells_absence() && self.values.get(&argument.name).is_some_and(|values| values.contains(ABSENT))
     }
 
     /// # Errors
@@ -149,14 +259,17 @@ impl Answer {
         let values = self.compare_values(arguments);
         let differs = values.as_ref().is_ok_and(|found| !found.is_empty());
         let names = [ERROR, WARNING].into_iter().chain(differs.then_some(WARNING_IF_DIFFERS));
-        let reasons: Vec<_> = names.filter_map(|name| self.0.get(name)).flatten().map(String::as_str).collect();
-        if reasons.is_empty() {
-            return values;
-        }
+        let reasons: Vec<_> = names.filter_map(|name| self.values.get(name)).flatten().map(String::as_str).collect();
         // Beside a reason, the values are optional.
-        let mut found = values.unwrap_or_default();
-        found.fragments.insert(0, shortened(&reasons.join("; "), REASON_CHARS_MAX));
-        found.left_alone = Some(if self.0.contains_key(ERROR) { LeftAlone::Error } else { LeftAlone::Warning });
+        let mut found = if reasons.is_empty() { values? } else { values.unwrap_or_default() };
+        found.notes = self.shown_remarks(NOTE);
+        if !reasons.is_empty() {
+            found.fragments.insert(0, shortened(&reasons.join("; "), REASON_CHARS_MAX));
+            found.left_alone =
+                Some(if self.values.contains_key(ERROR) { LeftAlone::Error } else { LeftAlone::Warning });
+        } else if differs {
+            self.add_consequences(&mut found);
+        }
         Ok(found)
     }
 
@@ -185,7 +298,7 @@ impl Answer {
     pub(super) fn type_remark(&self, arguments: &[Argument]) -> Option<String> {
         let mut compared = arguments.iter().filter(|it| it.is_compared() && it.comparison == Comparison::Value);
         compared.find_map(|Argument { name, value_type, .. }| {
-            self.0.get(name)?.iter().find(|value| value_type.canonical(value).is_none())?;
+            self.values.get(name)?.iter().find(|value| value_type.canonical(value).is_none())?;
             let values = match value_type {
                 ValueType::Words(words) => words.join(", "),
                 ValueType::Boolean => "true, false".to_owned(),
@@ -198,7 +311,8 @@ impl Answer {
     /// The words for the drift, and those for its repair.
     fn difference(&self, argument: &Argument) -> Result<Option<(String, String)>, String> {
         let (name, wanted) = (&argument.name, argument.value.as_deref().unwrap_or_default());
-        let values = self.0.get(name).ok_or_else(|| format!("did not report {name}: it has to print `{name}=…`"))?;
+        let values =
+            self.values.get(name).ok_or_else(|| format!("did not report {name}: it has to print `{name}=…`"))?;
         if argument.value_type == ValueType::Set && argument.comparison != Comparison::Script {
             return Ok(set_difference(argument, wanted, values));
         }
@@ -233,7 +347,8 @@ impl Answer {
             // Bytes that are not UTF-8 would come back as other ones.
             let is_exact =
                 |values: &&BTreeSet<String>| !values.iter().any(|it| it.contains(char::REPLACEMENT_CHARACTER));
-            match self.0.get(&argument.name).filter(is_exact).filter(|_| argument.comparison != Comparison::Script) {
+            match self.values.get(&argument.name).filter(is_exact).filter(|_| argument.comparison != Comparison::Script)
+            {
                 Some(values) => {
                     let members: Vec<_> = values.iter().filter(|value| !value.is_empty()).cloned().collect();
                     (argument.value, argument.comparison) = (Some(members.join("\n")), Comparison::Value);
@@ -303,6 +418,13 @@ mod tests {
             ("on", "state=on|all=a|all=b|some=a|pin=differs: expired", "pin: expired [pin]"),
             ("on", "state=absent", "state is absent, wanted on [state all some pin]"),
             ("absent", "state=on", "state is on, wanted absent [state]"),
+            (
+                "absent",
+                "state=on|!loses=a|!removes=b|!undo=c",
+                "state is on, wanted absent; removes b; loses a [state]",
+            ),
+            ("absent", "state=absent|!loses=a|!note=b|!mended_rule=c", " []"),
+            ("absent", "state=on|!among=few", "printed !among=few, which is no whole number"),
             ("absent", "state=absent", " []"),
             ("absent", "", "did not report state: it has to print `state=…`"),
             ("absent", "state=absent|state=on", "reported 2 different values of state"),
@@ -312,6 +434,14 @@ mod tests {
             let result = answer(lines).and_then(|answer| answer.compare(&arguments(state)));
             assert_eq!(result.map_or_else(|why| why, |found| format!("{found} [{}]", found.names.join(" "))), expected);
         }
+    }
+
+    #[test]
+    fn each_resource_gets_the_common_lines_and_its_own() {
+        let frames = Frames::split(b"a\n!resource=3\nb\n!resource=4\n!resource=1", 3);
+        let answers = [0, 1, 2].map(|position| frames.answer(position));
+        assert_eq!(answers, [Some("a\n".into()), None, Some("a\nb\n!resource=4\n".into())]);
+        assert_eq!(frames.last, Some(0));
     }
 
     #[test]

@@ -1,5 +1,6 @@
 //! Gives a script kind the same table entry that built-in kinds have, and builds its resources.
 
+use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -13,8 +14,9 @@ use tokio::sync::Semaphore;
 use super::answer::Argument;
 use super::description::Description;
 use super::manifest::{Comparison, Manifest, Parameter, ValueType};
-use super::program::ScriptFolder;
+use super::program::{ScriptFolder, SeenResources, list_entry, public_variables};
 use super::resource::{ScriptKind, ScriptResource, program_paths};
+use super::shared::{Member, SharedWork};
 use crate::kind::{
     BuildContext, BuiltResource, DependencyKey, KindInfo, ParamInfo, ParamProblem, ParamType, Params,
     ResourceRelations, field,
@@ -46,7 +48,13 @@ pub fn register(manifest: Manifest, folder: ScriptFolder) -> &'static KindInfo {
             Some(word) => Arc::clone(serial_turns.entry(word).or_insert_with(|| Arc::new(Semaphore::new(1)))),
             None => Arc::new(Semaphore::new(CALLS_MAX)),
         };
-        let kind = &*Box::leak(Box::new(ScriptKind { is_trusted: folder.is_shipped.into(), manifest, folder, turns }));
+        let kind = &*Box::leak(Box::new(ScriptKind {
+            is_trusted: folder.is_shipped.into(),
+            manifest,
+            folder,
+            turns,
+            shared: SharedWork::default(),
+        }));
         (Box::leak(Box::new(table_entry(kind))), kind)
     });
     entry.0
@@ -70,10 +78,12 @@ fn table_entry(ScriptKind { manifest, folder, .. }: &'static ScriptKind) -> Kind
         undo: undo.leak(),
         example: &manifest.example,
         fields: manifest.parameters.iter().map(table_field).collect::<Vec<_>>().leak(),
-        rare_fields: &[],
+        rare_fields: names(|parameter| parameter.is_rare),
         traits: KindTraits {
             identity,
             is_reversible: manifest.undo,
+            is_refreshable: manifest.refresh,
+            reports_removals: true,
             private_fields: secrets,
             secret_fields: secrets,
             ..KindTraits::CAUTIOUS
@@ -86,6 +96,7 @@ fn table_field(parameter: &'static Parameter) -> ParamInfo {
     let param_type = match &parameter.value_type {
         ValueType::Text | ValueType::Secret => ParamType::Text,
         ValueType::Count => ParamType::Count,
+        ValueType::Time(unit) => ParamType::WholeTime(*unit),
         ValueType::Boolean => ParamType::Bool,
         ValueType::Path => ParamType::Path,
         ValueType::Set => ParamType::Texts,
@@ -106,7 +117,7 @@ fn argument(parameter: &'static Parameter, params: &mut Params, resource: &str) 
     let given = match value_type {
         _ if name == NAME => Some(resource.to_owned()),
         _ if !params.has(name) => None,
-        ValueType::Count => params.count(name).map(|count| count.to_string()),
+        ValueType::Count | ValueType::Time(_) => params.count(name).map(|count| count.to_string()),
         ValueType::Boolean => params.bool(name).map(|flag| flag.to_string()),
         ValueType::Path => {
             params.non_empty_text(name).map(|path| normalize_path(Path::new(&path)).display().to_string())
@@ -144,9 +155,8 @@ fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResourc
     }
     let resource = ScriptResource {
         kind,
-        arguments,
+        member: Member::new(arguments, SeenResources::default(), context.sensitive),
         id: format!("{}[{}]", info.name, context.name),
-        is_sensitive: context.sensitive,
         host: HostRef(Arc::clone(context.host)),
         memory: Arc::default(),
     };
@@ -159,6 +169,30 @@ fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResourc
         return Err(problems);
     }
     Ok(BuiltResource { relations: relations(&resource), resource: Arc::new(resource), warnings: Vec::new() })
+}
+
+/// Gives each resource of a kind with `sees` the others. `kind_of` takes a position in `all`, and answers `None` for a
+/// placeholder whose resources may have any kind.
+pub fn show_graph<'k>(all: &mut [BuiltResource], kind_of: impl Fn(usize) -> Option<&'k str>) {
+    fn script_of(built: &BuiltResource) -> Option<&ScriptResource> {
+        (&*built.resource as &dyn Any).downcast_ref()
+    }
+    for position in 0..all.len() {
+        let Some(resource) = script_of(&all[position]).filter(|it| !it.kind.manifest.sees.is_empty()) else { continue };
+        let is_seen =
+            |other: &usize| kind_of(*other).is_none_or(|kind| resource.kind.manifest.sees.iter().any(|it| it == kind));
+        let mut seen = SeenResources::default();
+        for (number, other) in (1..).zip((0..all.len()).filter(is_seen)) {
+            match script_of(&all[other]) {
+                Some(ScriptResource { kind, member, .. }) => {
+                    seen.list += &list_entry(&kind.folder.name, number, &public_variables(&member.arguments));
+                }
+                None => seen.is_partial = true,
+            }
+        }
+        let member = Member::new(resource.member.arguments.clone(), seen, resource.member.is_sensitive);
+        all[position].resource = Arc::new(ScriptResource { member, ..resource.clone() });
+    }
 }
 
 /// The exclusive name of the thing that `KIND[KEYS]` stands for.
@@ -174,8 +208,8 @@ fn mount_exemption(folder: &ScriptFolder, paths: &[std::path::PathBuf]) -> Optio
 }
 
 fn relations(resource: &ScriptResource) -> ResourceRelations {
-    let (Manifest { needs, owns, watch, .. }, kind) = (&resource.kind.manifest, &resource.kind.folder.name);
-    let keys = resource.arguments.iter().filter(|argument| argument.comparison == Comparison::Key);
+    let (Manifest { needs, owns, .. }, kind) = (&resource.kind.manifest, &resource.kind.folder.name);
+    let keys = resource.member.arguments.iter().filter(|argument| argument.comparison == Comparison::Key);
     let thing =
         thing_name(kind, &keys.map(|key| key.value.as_deref().unwrap_or_default()).collect::<Vec<_>>().join(" "));
     let (owned, changed) = (resource.paths(owns), resource.changed_paths());
@@ -192,11 +226,7 @@ fn relations(resource: &ScriptResource) -> ResourceRelations {
     }
     wants.extend(resource.wants_absence().then(|| removal(&thing)));
     ResourceRelations {
-        // The events of a unit that it needs tell of that daemon, and not of the things in it.
-        only_polled: owned.is_empty()
-            && watch.command.is_none()
-            && resource.texts(&watch.paths).is_empty()
-            && watch.units.iter().all(|unit| needs.units.contains(unit)),
+        only_polled: resource.is_only_polled(),
         owns: owned.first().cloned(),
         also_owns: owned.iter().skip(1).cloned().collect(),
         also_writes: changed.iter().skip(owned.len().min(1)).cloned().collect(),

@@ -1,102 +1,370 @@
-//! `mgmt kind test`: takes one thing through its life on this host, and checks each answer of the script.
+//! `mgmt kind test`: takes one thing through its life on this host, and holds its script to the laws of kinds.
+//!
+//! The only judge is the script's own `get`. A law that cannot be tried is named, and never counts as held.
 
 use std::any::Any;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use mgmt_engine::dyn_resource::AnyResource;
-use mgmt_engine::resource::{ApplyContext, Cause, Fault};
+use mgmt_engine::resource::{
+    ApplyContext, Cause, CheckContext, Fault, Resource as _, Signal, SignalReceiver, StopSignal, Urgency, VertexTicket,
+};
+use tokio::sync::Notify;
+use tokio::time::{sleep, timeout};
 
-use super::answer::Argument;
+use super::answer::{Answer, Argument};
+use super::manifest::{ABSENT, Comparison};
 use super::program::ScriptCall;
 use super::resource::ScriptResource;
+use super::shared::WATCHER_START_TIME;
 
-/// Receives the name of each step, and its result.
-pub type StepReport<'r> = &'r mut dyn FnMut(&str, &Result<(), Fault>);
+/// The events of a call arrive within this time after its end.
+const EVENT_LAG: Duration = Duration::from_millis(300);
+/// The wait for an event that has to come, which allows for a busy host.
+const EVENT_WAIT_MAX: Duration = Duration::from_secs(5);
+
+/// The result of one step.
+#[derive(Debug)]
+pub enum StepResult {
+    Held,
+    Failed(Fault),
+    /// The name of the step is the reason.
+    Untried,
+}
+
+/// Receives the law and name of each step, and its result.
+pub type StepReport<'r> = &'r mut dyn FnMut(&str, StepResult);
+
+/// What a test tries besides the declared state. Each resource comes with the words that asked for it.
+#[derive(Debug)]
+pub struct TestVariants {
+    /// The same state in other words.
+    pub spellings: Vec<(String, AnyResource)>,
+    /// Other states of the same thing.
+    pub states: Vec<(String, AnyResource)>,
+    /// Whether `set` may be stopped halfway, although it writes what others use too.
+    pub may_interrupt: bool,
+}
 
 fn script_of(resource: &AnyResource) -> Result<&ScriptResource, Fault> {
     (&**resource as &dyn Any).downcast_ref().ok_or_else(|| Fault::new("this kind is built in, and has no script"))
 }
 
+fn calls_of(variants: &[(String, AnyResource)]) -> Result<Vec<(&str, ScriptCall<'_>)>, Fault> {
+    variants.iter().map(|(words, resource)| Ok((&**words, script_of(resource)?.call()))).collect()
+}
+
+fn require(holds: bool, otherwise: impl Into<String>) -> Result<(), Fault> {
+    if holds { Ok(()) } else { Err(Fault::new(otherwise)) }
+}
+
+fn context() -> ApplyContext {
+    ApplyContext::for_cause(Cause::First)
+}
+
+/// The arguments that remove the thing, if its kind can.
+fn removal(call: ScriptCall<'_>) -> Option<Vec<Argument>> {
+    let mut arguments = call.arguments.to_vec();
+    arguments.iter_mut().find(|argument| argument.tells_absence())?.value = Some(ABSENT.to_owned());
+    Some(arguments)
+}
+
 async fn expect_right(call: ScriptCall<'_>, advice: &str) -> Result<(), Fault> {
-    match call.get_when_ready().await?.1 {
-        differences if differences.has_wanted_values => Ok(()),
-        differences => Err(Fault::new(format!("{differences}. {advice}"))),
-    }
+    let (_, differences) = call.get_when_ready().await?;
+    require(differences.has_wanted_values, format!("{differences}. {advice}"))
 }
 
 async fn converge(call: ScriptCall<'_>) -> Result<(), Fault> {
     match call.get_when_ready().await?.1 {
         rest if rest.is_empty() || rest.left_alone.is_some() => rest.require_wanted_values(),
-        differences => {
-            call.set(&differences.names, &ApplyContext::for_cause(Cause::First)).await?.require_wanted_values()
+        differences => Box::pin(call.set(&differences.names, &context())).await?.require_wanted_values(),
+    }
+}
+
+/// The paths of the manifest, with what tells of a change of each.
+fn stamps(resource: &ScriptResource) -> Vec<(PathBuf, Option<impl PartialEq + use<>>)> {
+    let paths = [resource.changed_paths(), resource.paths(&resource.kind.manifest.watch.paths)].concat();
+    let stamp = |path: &PathBuf| path.metadata().ok().map(|it| (it.ino(), it.len(), it.ctime(), it.ctime_nsec()));
+    paths.iter().map(|path| (path.clone(), stamp(path))).collect()
+}
+
+#[derive(Default)]
+struct Events(Notify);
+
+impl SignalReceiver for Events {
+    fn raised(&self, _: &[VertexTicket]) {
+        self.0.notify_one();
+    }
+
+    fn polled(&self, _: VertexTicket) {}
+
+    fn ticked(&self, _: VertexTicket) {}
+}
+
+struct KindTest<'t> {
+    resource: &'t ScriptResource,
+    call: ScriptCall<'t>,
+    before: Answer,
+    events: Arc<Events>,
+    report: StepReport<'t>,
+}
+
+impl KindTest<'_> {
+    fn step(&mut self, name: &str, result: Result<(), Fault>) -> bool {
+        let has_held = result.is_ok();
+        (self.report)(name, result.map_or_else(StepResult::Failed, |()| StepResult::Held));
+        has_held
+    }
+
+    fn skip(&mut self, reason: &str) {
+        (self.report)(reason, StepResult::Untried);
+    }
+
+    /// Checks as an agent does, which also starts the watches of units and the watch command.
+    async fn check(&self) -> Result<(), Fault> {
+        self.resource.check(&CheckContext::for_cause(Cause::First)).await.map(drop)
+    }
+
+    /// Whether there was an event since the last question.
+    async fn had_event(&self) -> bool {
+        sleep(EVENT_LAG).await;
+        self.events.0.notified().now_or_never().is_some()
+    }
+
+    fn undoes_by_data(&self) -> bool {
+        self.resource.kind.manifest.undo && self.before.has_undo_data()
+    }
+
+    fn can_reset(&self) -> bool {
+        let (earlier, _) = self.before.as_wanted(self.call.arguments);
+        let differs =
+            earlier.iter().zip(self.call.arguments).any(|(old, new)| new.is_compared() && old.value != new.value);
+        differs || self.undoes_by_data()
+    }
+
+    /// Brings back the state from before the test: as a deploy does, if the kind has `undo`.
+    async fn reset(&self) -> Result<(), Fault> {
+        if self.undoes_by_data() {
+            return Box::pin(self.call.undo(&self.before, &context())).await;
+        }
+        let removal = removal(self.call).filter(|_| !self.resource.kind.manifest.undo);
+        let arguments = &removal.unwrap_or_else(|| self.before.as_wanted(self.call.arguments).0);
+        converge(ScriptCall { arguments, ..self.call }).await
+    }
+
+    async fn try_success(&mut self, differs: &[String]) -> bool {
+        let call = self.call;
+        let first = call.set(differs, &context()).await;
+        let may_repeat = first.as_ref().is_ok_and(|rest| rest.left_alone.is_none());
+        if !self.step("success: set, and get", first.and_then(|rest| rest.require_wanted_values())) || !may_repeat {
+            return false;
+        }
+        self.step("success: a second run", expect_right(call, "Each run would call `set`").await);
+        let again = call.set(differs, &context()).await;
+        self.step("success: set again, and get", again.and_then(|rest| rest.require_wanted_values()));
+        if self.resource.kind.manifest.refresh {
+            self.step("success: refresh, and get", call.refresh(&context()).await);
+        }
+        true
+    }
+
+    async fn try_spellings(&mut self, spellings: &[(&str, ScriptCall<'_>)]) {
+        let (call, advice) = (self.call, "The script has to bring its keys into the form that the host uses");
+        if spellings.is_empty() {
+            self.skip("others: give another spelling with --spelling");
+        }
+        for &(words, other) in spellings {
+            if self.step(&format!("others: get with {words}"), expect_right(other, advice).await)
+                && let Some((own_removal, other_removal)) = removal(call).zip(removal(other))
+            {
+                let steps = async {
+                    converge(ScriptCall { arguments: &other_removal, ..other }).await?;
+                    expect_right(ScriptCall { arguments: &own_removal, ..call }, advice).await?;
+                    converge(other).await?;
+                    expect_right(call, advice).await
+                };
+                self.step(&format!("others: remove and set with {words}"), Box::pin(steps).await);
+            }
+        }
+    }
+
+    async fn try_transitions(&mut self, states: &[(&str, ScriptCall<'_>)]) {
+        if states.is_empty() {
+            self.skip("transitions: give another state with --state");
+        }
+        let first = ("the first state", self.call);
+        for (number, &(words, to)) in states.iter().enumerate() {
+            for &(start, from) in [&first].into_iter().chain(&states[..number]) {
+                let steps = async {
+                    converge(from).await?;
+                    let mut differs = !to.get_when_ready().await?.1.is_empty();
+                    converge(to).await?;
+                    differs |= !from.get_when_ready().await?.1.is_empty();
+                    converge(from).await?;
+                    require(differs, "`get` calls both right at once. It has to read the values from the host")
+                };
+                self.step(&format!("transitions: from {start} to {words}, and back"), Box::pin(steps).await);
+            }
+        }
+    }
+
+    async fn try_rest(&self) -> Result<(), Fault> {
+        converge(self.call).await?;
+        self.check().await?;
+        if self.resource.kind.manifest.watch.command.is_some() {
+            sleep(WATCHER_START_TIME).await;
+        }
+        self.had_event().await;
+        // A single event may be a late one of `set`, or that of another program.
+        for _ in 0..3 {
+            self.check().await?;
+            sleep(EVENT_LAG).await;
+            if !self.had_event().await {
+                return Ok(());
+            }
+        }
+        Err(Fault::new("each `get` is followed by an event. Open watched files only for reading, or watch less"))
+    }
+
+    async fn try_damage(&self) -> Result<(), Fault> {
+        self.reset().await?;
+        let is_noticed =
+            self.resource.is_only_polled() || timeout(EVENT_WAIT_MAX, self.events.0.notified()).await.is_ok();
+        require(!self.call.get_when_ready().await?.1.is_empty(), "`get` does not see it")?;
+        converge(self.call).await?;
+        require(is_noticed, "no watch has seen it. Add what `set` changes to `watch` in kind.yaml")
+    }
+
+    /// Stops `set` at its first event. Returns whether it was still running then.
+    async fn interrupt(&self) -> Result<bool, Fault> {
+        self.reset().await?;
+        self.check().await?;
+        let (_, differences) = self.call.get_when_ready().await?;
+        self.had_event().await;
+        let (urgency, stop) = StopSignal::new();
+        let context = ApplyContext { stop, ..context() };
+        let mut set = Box::pin(self.call.change("set", &differences.names, &context));
+        let was_stopped = tokio::select! {
+            biased;
+            () = self.events.0.notified() => {
+                urgency.send_replace(Urgency::Cancel);
+                set.await.is_err()
+            }
+            result = &mut set => result.map(|_| false)?,
+        };
+        converge(self.call).await.map(|()| was_stopped)
+    }
+
+    async fn try_mishaps(&mut self, may_interrupt: bool) {
+        let manifest = &self.resource.kind.manifest;
+        if !self.can_reset() {
+            return self.skip("damage, interruption: `get` does not tell the earlier state");
+        } else if self.resource.is_only_polled() {
+            let name =
+                format!("damage: seen by the poll, within {} s, and repaired", manifest.watch.poll.as_secs_f64());
+            self.step(&name, Box::pin(self.try_damage()).await);
+            return self.skip("interruption: no watch tells when `set` has begun to write");
+        }
+        self.step("damage: seen by a watch, and repaired", Box::pin(self.try_damage()).await);
+        let writes_only_own = !manifest.owns.is_empty() && manifest.writes.as_ref().is_some_and(Vec::is_empty);
+        if !(may_interrupt || (writes_only_own && removal(self.call).is_some())) {
+            return self.skip("interruption: it may damage what the host has; allow that with --interrupt");
+        }
+        match Box::pin(self.interrupt()).await {
+            Ok(false) => self.skip("interruption: `set` had ended before it could be stopped"),
+            result => _ = self.step("interruption: stop set, and run again", result.map(drop)),
+        }
+    }
+
+    async fn try_absence(&mut self) {
+        let Some(arguments) = &removal(self.call) else { return self.skip("absent: no parameter has this word") };
+        let call = self.call;
+        let steps = async {
+            converge(ScriptCall { arguments, ..call }).await?;
+            require(!call.get_when_ready().await?.1.is_empty(), "`get` still finds it")?;
+            // Going back needs something to take back.
+            converge(call).await
+        };
+        self.step("absent: remove, and get", Box::pin(steps).await);
+    }
+
+    async fn try_going_back(&mut self) {
+        let has_undo = self.resource.kind.manifest.undo;
+        if !has_undo || !self.can_reset() {
+            self.skip("going back: a failed deploy only names the change");
+        }
+        if self.can_reset() {
+            let name = if has_undo { "going back: restore the earlier state, and get" } else { "clean up" };
+            self.step(name, self.reset().await);
+        }
+        for name in self.before.as_wanted(self.call.arguments).1.iter().filter(|_| !self.undoes_by_data()) {
+            tracing::warn!("{name} stays as the test has set it, because `get` does not report its value");
         }
     }
 }
 
-/// Runs the steps, and ends with the state that the host had. `spellings` are the same thing with other keys.
+/// Refuses a test that would remove a thing of the host, or leave one behind.
+async fn require_harmless(call: ScriptCall<'_>, variants: &TestVariants) -> Result<(), Fault> {
+    for (words, other) in calls_of(&variants.states)? {
+        let mut pairs = call.arguments.iter().zip(other.arguments);
+        let is_same = pairs.all(|(own, other)| own.comparison != Comparison::Key || own == other);
+        require(is_same, format!("--state {words} changes a key, and so names another thing"))?;
+    }
+    for call in calls_of(&variants.spellings)?.into_iter().map(|(_, other)| other).chain([call]) {
+        if let Some(arguments) = &removal(call) {
+            let (_, differences) = ScriptCall { arguments, ..call }.get_when_ready().await?;
+            let why = format!("{} exists, and the test would remove it: name one that does not", call.id);
+            require(differences.has_wanted_values, why)?;
+        }
+    }
+    Ok(())
+}
+
+/// Runs the steps, and ends with the state that the host had.
 ///
 /// # Errors
 /// The test cannot begin. Nothing has changed then.
-pub async fn exercise(
-    resource: &AnyResource,
-    spellings: &[(String, AnyResource)],
-    report: StepReport<'_>,
-) -> Result<(), Fault> {
+pub async fn exercise(resource: &AnyResource, variants: &TestVariants, report: StepReport<'_>) -> Result<(), Fault> {
     let resource = script_of(resource)?;
     resource.require_needs()?;
-    let (call, context) = (resource.call(), ApplyContext::for_cause(Cause::First));
-    let (before, differences) = call.get_when_ready().await?;
-    if differences.left_alone.is_some() {
-        return Err(Fault::new(format!("`get` leaves it alone ({differences}): choose a thing that `set` may change")));
-    }
-    let is_removable = call.arguments.iter().any(Argument::tells_absence);
-    let (earlier, unknown) = before.as_wanted(call.arguments);
-    let mut others = Vec::new();
-    for (words, other) in spellings {
-        others.push((words, script_of(other)?.call()));
-    }
-    for call in others.iter().map(|(_, other)| other).chain([&call]).filter(|_| is_removable) {
-        let (answer, _) = call.get_when_ready().await?;
-        if !call.arguments.iter().any(|argument| answer.reports_absence(argument)) {
-            return Err(Fault::new(format!(
-                "{} exists, and the test would remove it: name one that does not",
-                call.id
-            )));
-        }
-    }
-    if differences.is_empty() {
-        return Err(Fault::new(
-            "`get` says that the host is like this already: choose values that `set` has to change",
-        ));
-    }
-    report(&format!("get: {differences}"), &Ok(()));
-    let mut step = |name: &str, result: Result<(), Fault>| {
-        report(name, &result);
-        result.is_ok()
+    let (call, first_stamps) = (resource.call(), stamps(resource));
+    let (spellings, states) = (calls_of(&variants.spellings)?, calls_of(&variants.states)?);
+    let (before, found) = call.get_when_ready().await?;
+    require(
+        found.left_alone.is_none(),
+        format!("`get` leaves it alone ({found}): choose a thing that `set` may change"),
+    )?;
+    require_harmless(call, variants).await?;
+    require(
+        !found.is_empty(),
+        "`get` says that the host is like this already: choose values that `set` has to change",
+    )?;
+    let is_harmless = found.losses.is_empty() && found.removals.is_none();
+    require(is_harmless, format!("`set` would destroy something ({found}): choose another thing"))?;
+    let (_, again) = call.get_when_ready().await?;
+    let purity = match stamps(resource).into_iter().find(|stamp| !first_stamps.contains(stamp)) {
+        Some((path, _)) => Err(Fault::new(format!("it has changed {}", path.display()))),
+        None => require(again.names == found.names, "the second `get` finds other differences than the first"),
     };
-    let set = async || call.set(&differences.names, &context).await;
-    let first = set().await;
-    let may_repeat = first.as_ref().is_ok_and(|rest| rest.left_alone.is_none());
-    if step("set, and get", first.and_then(|rest| rest.require_wanted_values())) && may_repeat {
-        step("set again, and get", set().await.and_then(|rest| rest.require_wanted_values()));
-        for (words, other) in others {
-            let advice = "The script has to bring its keys into the form that the host uses";
-            if step(&format!("get with {words}"), expect_right(other, advice).await) && is_removable {
-                let removal = async {
-                    converge(ScriptCall { arguments: &before.as_wanted(other.arguments).0, ..other }).await?;
-                    expect_right(ScriptCall { arguments: &earlier, ..call }, advice).await?;
-                    converge(other).await?;
-                    expect_right(call, advice).await
-                };
-                step(&format!("remove and set with {words}"), Box::pin(removal).await);
-            }
-        }
+    let events = Arc::new(Events::default());
+    let (_guard, task) = resource.watch(&Signal::without_vertex(Arc::clone(&events) as _, 0))?.into_parts();
+    let mut tasks = tokio::task::JoinSet::from_iter(task);
+    let mut test = KindTest { resource, call, before, events, report };
+    test.step(&format!("plan: get changes nothing, and says: {found}"), purity);
+    if Box::pin(test.try_success(&found.names)).await {
+        Box::pin(test.try_spellings(&spellings)).await;
+        Box::pin(test.try_transitions(&states)).await;
+        test.step("rest: get wakes no watch", Box::pin(test.try_rest()).await);
+        Box::pin(test.try_mishaps(variants.may_interrupt)).await;
+        Box::pin(test.try_absence()).await;
+    } else {
+        test.skip("others, transitions, rest, damage, interruption, absent: `set` has not made the thing right");
     }
-    if earlier.iter().any(Argument::is_compared) {
-        let name = if is_removable { "remove, and get" } else { "set the earlier state, and get" };
-        step(name, converge(ScriptCall { arguments: &earlier, ..call }).await);
-    }
-    for name in unknown {
-        tracing::warn!("{name} stays as the test has set it, because `get` does not report its value");
-    }
+    Box::pin(test.try_going_back()).await;
+    tasks.shutdown().await;
     Ok(())
 }

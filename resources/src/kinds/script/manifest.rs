@@ -5,6 +5,8 @@ use std::time::Duration;
 use mgmt_host::system::lines::pattern::LinePattern;
 use serde::{Deserialize, Serialize};
 
+use crate::vocabulary::TimeUnit;
+
 /// The word that says that the thing does not exist.
 pub const ABSENT: &str = "absent";
 /// What the variable of a parameter begins with.
@@ -33,10 +35,23 @@ pub struct Manifest {
     pub calls: CallRules,
     /// Calls with the same word take turns.
     pub serial: Option<String>,
-    /// Whether `set` with an earlier answer takes a change back.
+    /// Whether an earlier answer can take a change back.
     pub undo: bool,
     /// Whether `run predict` exists.
     pub predict: bool,
+    /// Whether `run refresh` exists.
+    pub refresh: bool,
+    /// The kinds whose resources each call gets too.
+    pub sees: Vec<String>,
+}
+
+impl Manifest {
+    /// Whether the watch command may read parameters, so that each resource needs its own.
+    pub(super) fn has_watcher_for_each(&self) -> bool {
+        let line = self.watch.command.as_deref().unwrap_or_default();
+        let mut words = line.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
+        words.any(|word| word.starts_with(VARIABLE_PREFIX) || (word == "MGMT_KIND_DIR" && !self.calls.batch))
+    }
 }
 
 /// The prerequisites of a resource.
@@ -78,11 +93,14 @@ pub struct CallRules {
     pub set: Duration,
     /// Whether the first two see the files read-only.
     pub read_only: bool,
+    /// Whether `get` answers for a list of resources.
+    #[serde(default)]
+    pub batch: bool,
 }
 
 impl Default for CallRules {
     fn default() -> Self {
-        Self { get: Duration::from_secs(60), set: Duration::from_secs(600), read_only: true }
+        Self { get: Duration::from_secs(60), set: Duration::from_secs(600), read_only: true, batch: false }
     }
 }
 
@@ -99,6 +117,8 @@ pub struct Parameter {
     pub doc: String,
     /// Whether a graph has to give it.
     pub is_required: bool,
+    /// Whether `mgmt explain` lists it apart.
+    pub is_rare: bool,
     /// As the script gets it.
     pub default: Option<String>,
     /// The expression as written, and as it matches a whole value.
@@ -112,6 +132,8 @@ pub enum ValueType {
     Text,
     /// A whole number, 0 or more.
     Count,
+    /// A time. The script gets it as a whole number of this unit.
+    Time(TimeUnit),
     /// `true` or `false`.
     Boolean,
     /// An absolute path.
@@ -129,7 +151,7 @@ impl ValueType {
     pub(super) fn canonical(&self, text: &str) -> Option<String> {
         let bare = text.trim().trim_matches(['"', '\'']);
         match self {
-            Self::Count => bare.parse::<u64>().ok().map(|count| count.to_string()),
+            Self::Count | Self::Time(_) => bare.parse::<u64>().ok().map(|count| count.to_string()),
             Self::Boolean => match &*bare.to_ascii_lowercase() {
                 "true" | "t" | "yes" | "y" | "on" | "1" => Some("true".to_owned()),
                 "false" | "f" | "no" | "n" | "off" | "0" => Some("false".to_owned()),

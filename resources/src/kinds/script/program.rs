@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 
 use mgmt_engine::resource::{ApplyContext, Fault, Signal};
 use mgmt_host::HostRef;
+use mgmt_host::shell::quoted;
 use mgmt_host::system::checksum::short_digest;
 use mgmt_host::system::files::create_private_directories;
 use mgmt_host::system::process::RunError;
@@ -19,7 +20,7 @@ use rustix::fs::{MemfdFlags, StatVfsMountFlags, memfd_create, statvfs};
 use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
 
-use super::answer::{Answer, Argument, Differences};
+use super::answer::{Answer, Argument, Differences, Frames};
 use super::manifest::{CallRules, VARIABLE_PREFIX, ValueType};
 use crate::kinds::exec::captured::{CapturedCommand, CapturedOutput, RunMode};
 
@@ -27,6 +28,7 @@ use crate::kinds::exec::captured::{CapturedCommand, CapturedOutput, RunMode};
 pub const RUN_FILE: &str = "run";
 /// The exit code of a `get` that cannot answer yet: `EX_TEMPFAIL`.
 const NOT_READY: i32 = 75;
+const PRELUDE: &str = include_str!("../../../library/prelude.sh");
 /// The time until it is asked again.
 pub(super) const READY_INTERVAL: std::time::Duration = std::time::Duration::from_secs(1);
 /// The exit code of a shell for a program that it does not find.
@@ -100,7 +102,7 @@ impl ScriptFolder {
     }
 
     /// Writes the files into a new directory, in memory if possible, so that a full disk stops no repair.
-    fn copy(&self) -> io::Result<TempDir> {
+    fn copy(&self, inputs: &[(&str, &str)]) -> io::Result<TempDir> {
         let is_started_by_kernel = |(path, file): (&PathBuf, &ScriptFile)| {
             file.is_executable && !(path.as_os_str() == RUN_FILE && file.bytes.starts_with(b"#!"))
         };
@@ -109,10 +111,12 @@ impl ScriptFolder {
         places.sort_by_key(|place| {
             needs_exec && statvfs(place).is_ok_and(|disk| disk.f_flag.contains(StatVfsMountFlags::NOEXEC))
         });
-        places[1..].iter().fold(self.copy_below(&places[0]), |copy, place| copy.or_else(|_| self.copy_below(place)))
+        places[1..]
+            .iter()
+            .fold(self.copy_below(&places[0], inputs), |copy, place| copy.or_else(|_| self.copy_below(place, inputs)))
     }
 
-    fn copy_below(&self, place: &Path) -> io::Result<TempDir> {
+    fn copy_below(&self, place: &Path, inputs: &[(&str, &str)]) -> io::Result<TempDir> {
         let private = Permissions::from_mode(0o700);
         let directory = tempfile::Builder::new().prefix("mgmt-kind-").permissions(private).tempdir_in(place)?;
         for (path, file) in &self.files {
@@ -121,11 +125,70 @@ impl ScriptFolder {
             fs::write(&path, &file.bytes)?;
             fs::set_permissions(path, Permissions::from_mode(if file.is_executable { 0o755 } else { 0o644 }))?;
         }
+        inputs.iter().try_for_each(|(variable, text)| fs::write(input_path(&directory, variable), text))?;
         Ok(directory)
     }
 }
 
+/// The file that a variable names. No folder has hidden files of its own.
+fn input_path(directory: &TempDir, variable: &str) -> PathBuf {
+    directory.path().join(format!(".{variable}"))
+}
+
+/// One entry in a list of resources: a call of a function of the prelude.
+pub(super) fn list_entry(kind: &str, number: usize, variables: &BTreeMap<String, String>) -> String {
+    let words: Vec<_> = variables.iter().map(|(name, value)| format!("{name}={}", quoted(value))).collect();
+    format!("mgmt_resource {kind} MGMT_RESOURCE={number} {}\n", words.join(" "))
+}
+
+/// The variables of a resource, in which secrets are empty.
+pub(super) fn public_variables(arguments: &[Argument]) -> BTreeMap<String, String> {
+    let value = |it: &Argument| it.value.clone().filter(|_| it.value_type != ValueType::Secret).unwrap_or_default();
+    arguments.iter().map(|argument| (format!("{VARIABLE_PREFIX}{}", argument.name), value(argument))).collect()
+}
+
+/// All variables of a resource. That of a secret names a file in memory, which is added to `secrets`.
+fn variables(arguments: &[Argument], secrets: &mut Vec<File>) -> io::Result<BTreeMap<String, String>> {
+    let mut variables = public_variables(arguments);
+    for Argument { name, value_type, value, .. } in arguments {
+        if let (ValueType::Secret, Some(secret)) = (value_type, value) {
+            // The descriptor stays in this process, so that no other child inherits it.
+            let mut file = File::from(memfd_create("secret", MemfdFlags::CLOEXEC)?);
+            file.write_all(secret.as_bytes())?;
+            let path = format!("/proc/{}/fd/{}", fs::read_link("/proc/self")?.display(), file.as_raw_fd());
+            variables.insert(format!("{VARIABLE_PREFIX}{name}"), path);
+            secrets.push(file);
+        }
+    }
+    Ok(variables)
+}
+
+/// The resources of the kinds in `sees`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct SeenResources {
+    pub(super) list: String,
+    /// Whether the graph has more of them, whose parameters are not known.
+    pub(super) is_partial: bool,
+}
+
+/// What one call gets besides the arguments of its resource.
+#[derive(Clone, Copy, Default)]
+struct Request<'a> {
+    verb: &'a str,
+    differs: &'a [String],
+    undo_data: Option<&'a str>,
+    /// The resources of a batch, which take the place of that one.
+    batch: Option<&'a [&'a [Argument]]>,
+}
+
+/// What a `get` that is not ready waits for.
+fn awaited_thing(output: &CapturedOutput) -> String {
+    let what = output.last_lines.trim_start_matches([':', ' ']);
+    if what.is_empty() { "its program to be ready" } else { what }.to_owned()
+}
+
 /// What a question has found.
+#[derive(Debug, Clone)]
 pub(super) enum Reply {
     State(Answer, Differences),
     /// There is no answer yet. The text says what it waits for.
@@ -138,6 +201,7 @@ pub(super) struct ScriptCall<'a> {
     pub(super) folder: &'a ScriptFolder,
     pub(super) rules: CallRules,
     pub(super) arguments: &'a [Argument],
+    pub(super) seen: &'a SeenResources,
     pub(super) id: &'a str,
     pub(super) is_sensitive: bool,
     pub(super) host: &'a HostRef,
@@ -150,20 +214,24 @@ struct CallFiles {
 }
 
 impl ScriptCall<'_> {
-    fn prepare(&self) -> Result<(CallFiles, BTreeMap<String, String>), Fault> {
+    fn prepare(&self, request: Request<'_>) -> Result<(CallFiles, BTreeMap<String, String>), Fault> {
         let prepare = || {
-            let (directory, mut secrets, mut env) = (self.folder.copy()?, Vec::new(), BTreeMap::new());
-            for Argument { name, value_type, value, .. } in self.arguments {
-                let mut text = value.clone().unwrap_or_default();
-                if *value_type == ValueType::Secret && value.is_some() {
-                    // The descriptor stays in this process, so that no other child inherits it.
-                    let mut file = File::from(memfd_create("secret", MemfdFlags::CLOEXEC)?);
-                    file.write_all(text.as_bytes())?;
-                    text = format!("/proc/{}/fd/{}", fs::read_link("/proc/self")?.display(), file.as_raw_fd());
-                    secrets.push(file);
-                }
-                env.insert(format!("{VARIABLE_PREFIX}{name}"), text);
+            let (mut secrets, mut list, mut env) = (Vec::new(), String::new(), BTreeMap::new());
+            for (number, arguments) in (1..).zip(request.batch.unwrap_or(&[self.arguments])) {
+                env = variables(arguments, &mut secrets)?;
+                list += &list_entry(&self.folder.name, number, &env);
             }
+            if request.batch.is_some() {
+                env.clear();
+            }
+            let mut inputs = vec![("MGMT_PRELUDE", PRELUDE), ("MGMT_RESOURCES", &list), ("MGMT_SEEN", &self.seen.list)];
+            inputs.extend(request.undo_data.map(|data| ("MGMT_UNDO_FILE", data)));
+            let directory = self.folder.copy(&inputs)?;
+            for (variable, _) in inputs {
+                env.insert(variable.to_owned(), input_path(&directory, variable).display().to_string());
+            }
+            env.insert("MGMT_SEEN_ALL".to_owned(), (!self.seen.is_partial).to_string());
+            env.insert("MGMT_DIFFERS".to_owned(), request.differs.join(" "));
             env.extend(
                 mgmt_host::system::tools::proxies().map(|(name, value)| (name.into(), value.display().to_string())),
             );
@@ -179,41 +247,84 @@ impl ScriptCall<'_> {
         format!("{}/{RUN_FILE} {verb}: {what}", self.folder.shown())
     }
 
-    async fn run(&self, verb: &str, differs: &[String], mode: RunMode<'_>) -> Result<CapturedOutput, Fault> {
+    /// Runs the program to its end, with any exit code.
+    async fn capture(&self, request: Request<'_>, mode: RunMode<'_>) -> Result<CapturedOutput, Fault> {
         let mut words = self.folder.interpreter().map_err(|why| Fault::new(why).untouched())?;
-        let (files, mut env) = self.prepare().map_err(Fault::untouched)?;
+        let (files, env) = self.prepare(request).map_err(Fault::untouched)?;
         let copy = files.directory.path().display().to_string();
-        words.extend([format!("{copy}/{RUN_FILE}"), verb.to_owned()]);
-        env.insert("MGMT_DIFFERS".to_owned(), differs.join(" "));
-        let is_question = matches!(mode, RunMode::Question { .. });
+        words.extend([format!("{copy}/{RUN_FILE}"), request.verb.to_owned()]);
+        let limit = if matches!(mode, RunMode::Question { .. }) { self.rules.get } else { self.rules.set };
         let command = CapturedCommand::new(self.host, self.id, words, env).sensitive(self.is_sensitive);
-        let fault = match Box::pin(command.run(mode, if is_question { self.rules.get } else { self.rules.set })).await {
-            Ok(output) if output.code == Some(0) || (is_question && output.code == Some(NOT_READY)) => {
+        let shown = |text: &str| text.replace(&copy, &self.folder.shown());
+        let fault = match Box::pin(command.run(mode, limit)).await {
+            Ok(output) => return Ok(CapturedOutput { last_lines: shown(&output.last_lines), ..output }),
+            Err(RunError::NotStarted(fault)) => fault.untouched(),
+            Err(RunError::Failed(fault)) => fault,
+        };
+        let message = shown(&self.message(request.verb, &fault));
+        Err(fault.with_message(message))
+    }
+
+    async fn run(&self, request: Request<'_>, mode: RunMode<'_>) -> Result<CapturedOutput, Fault> {
+        let (verb, is_question) = (request.verb, matches!(mode, RunMode::Question { .. }));
+        let fault = match self.capture(request, mode).await? {
+            output if output.code == Some(0) || (is_question && output.code == Some(NOT_READY)) => {
                 return Ok(output);
             }
-            Ok(output) if output.code == Some(NOT_FOUND) => Fault::missing(output.ending + &output.last_lines),
-            Ok(output) if is_question && self.rules.read_only && output.last_lines.contains(READ_ONLY_ERROR) => {
+            output if output.code == Some(NOT_FOUND) => Fault::missing(output.ending + &output.last_lines),
+            output if is_question && self.rules.read_only && output.last_lines.contains(READ_ONLY_ERROR) => {
                 Fault::new(format!(
                     "{}{}. `{verb}` sees the files read-only: write only below /tmp, or set `read_only: false` in \
                      kind.yaml",
                     output.ending, output.last_lines
                 ))
             }
-            Ok(output) => Fault::new(output.ending + &output.last_lines),
-            Err(RunError::NotStarted(fault)) => fault.untouched(),
-            Err(RunError::Failed(fault)) => fault,
+            output => Fault::new(output.ending + &output.last_lines),
         };
-        let message = self.message(verb, &fault).replace(&copy, &self.folder.shown());
+        let message = self.message(verb, &fault);
         Err(fault.with_message(message))
     }
 
-    async fn ask(&self, verb: &str) -> Result<Result<Answer, String>, Fault> {
-        let output = self.run(verb, &[], RunMode::Question { is_read_only: self.rules.read_only }).await?;
+    async fn ask(&self, verb: &str, batch: Option<&[&[Argument]]>) -> Result<Result<Answer, String>, Fault> {
+        let mode = RunMode::Question { is_read_only: self.rules.read_only };
+        let output = self.run(Request { verb, batch, ..Request::default() }, mode).await?;
         if output.code == Some(NOT_READY) {
-            let what = output.last_lines.trim_start_matches([':', ' ']);
-            return Ok(Err(if what.is_empty() { "its program to be ready" } else { what }.to_owned()));
+            return Ok(Err(awaited_thing(&output)));
         }
-        Answer::parse(&output.answer, self.arguments).map(Ok).map_err(|why| Fault::new(self.message(verb, why)))
+        let text = Frames::split(&output.answer, 1).answer(0).unwrap_or_default();
+        Answer::parse(text.as_bytes(), self.arguments).map(Ok).map_err(|why| Fault::new(self.message(verb, why)))
+    }
+
+    /// The replies for a batch. A resource without one has to ask alone: so it learns why it has failed, and its message
+    /// holds nothing of the others.
+    pub(super) async fn get_many(&self, all: &[&[Argument]]) -> Vec<Option<Reply>> {
+        let (mut replies, mut open) = (vec![None; all.len()], Vec::from_iter(0..all.len()));
+        let mode = RunMode::Question { is_read_only: self.rules.read_only };
+        while open.len() > 1 {
+            let batch: Vec<_> = open.iter().map(|number| all[*number]).collect();
+            let request = Request { verb: "get", batch: Some(&batch), ..Request::default() };
+            let Ok(output) = self.capture(request, mode).await else { break };
+            let frames = Frames::split(&output.answer, batch.len());
+            match (output.code, frames.last) {
+                (_, None) if self.is_sensitive => break,
+                (Some(0), _) => {
+                    for (position, number) in std::mem::take(&mut open).into_iter().enumerate() {
+                        let Some(text) = frames.answer(position) else {
+                            open.push(number);
+                            continue;
+                        };
+                        let reply = |answer: Answer| answer.compare(all[number]).map(|it| Reply::State(answer, it));
+                        replies[number] = Answer::parse(text.as_bytes(), all[number]).and_then(reply).ok();
+                    }
+                }
+                (Some(NOT_READY), None) => {
+                    open.drain(..).for_each(|number| replies[number] = Some(Reply::NotReady(awaited_thing(&output))));
+                }
+                (_, Some(failed)) => _ = open.remove(failed),
+                (_, None) => break,
+            }
+        }
+        replies
     }
 
     fn compare(&self, verb: &str, answer: Answer) -> Result<(Answer, Differences), Fault> {
@@ -222,7 +333,7 @@ impl ScriptCall<'_> {
     }
 
     pub(super) async fn get(&self) -> Result<Reply, Fault> {
-        match self.ask("get").await? {
+        match self.ask("get", self.rules.batch.then_some(&[self.arguments])).await? {
             Ok(answer) => self.compare("get", answer).map(|(answer, differences)| Reply::State(answer, differences)),
             Err(what) => Ok(Reply::NotReady(what)),
         }
@@ -246,33 +357,76 @@ impl ScriptCall<'_> {
 
     /// What `get` will answer when the needs are there; `None` if the script does not know.
     pub(super) async fn predict(&self) -> Result<Option<(Answer, Differences)>, Fault> {
-        let answer = self.ask("predict").await?.ok().filter(|answer| !answer.is_empty());
+        let answer = self.ask("predict", None).await?.ok().filter(|answer| !answer.is_empty());
         answer.map(|answer| self.compare("predict", answer)).transpose()
     }
 
-    /// Calls `set`, and fails unless `get` confirms it or leaves the rest alone. Returns that rest.
+    pub(super) async fn change(
+        &self,
+        verb: &str,
+        differs: &[String],
+        context: &ApplyContext,
+    ) -> Result<CapturedOutput, Fault> {
+        self.run(Request { verb, differs, ..Request::default() }, RunMode::Change(context)).await
+    }
+
+    /// Calls `undo` unless the thing is as it was, and fails unless `get` confirms it.
+    pub(super) async fn undo(&self, earlier: &Answer, context: &ApplyContext) -> Result<(), Fault> {
+        let data = earlier.undo_data();
+        // The change may have broken `get`, and needs its undo all the more then.
+        if matches!(self.get().await, Ok(Reply::State(now, _)) if now.has_values_of(earlier) && now.undo_data() == data)
+        {
+            return Ok(());
+        } else if data.contains(char::REPLACEMENT_CHARACTER) {
+            return Err(Fault::new(self.message("get", "printed data for `undo` that is not UTF-8")));
+        }
+        self.run(Request { verb: "undo", undo_data: Some(&data), ..Request::default() }, RunMode::Change(context))
+            .await?;
+        match self.get_when_ready().await? {
+            (now, _) if now.has_values_of(earlier) || now.undo_data() == data => Ok(()),
+            _ => Err(Fault::new(self.message("undo", "reported success, but `get` does not find the earlier state"))),
+        }
+    }
+
+    pub(super) async fn refresh(&self, context: &ApplyContext) -> Result<(), Fault> {
+        let rest = self.change_and_confirm("refresh", &[], context).await?;
+        rest.require_wanted_values()
+    }
+
     pub(super) async fn set(&self, differs: &[String], context: &ApplyContext) -> Result<Differences, Fault> {
-        let output = self.run("set", differs, RunMode::Change(context)).await?;
+        self.change_and_confirm("set", differs, context).await
+    }
+
+    /// Fails unless `get` confirms the change, or leaves the rest alone. Returns that rest.
+    async fn change_and_confirm(
+        &self,
+        verb: &str,
+        differs: &[String],
+        context: &ApplyContext,
+    ) -> Result<Differences, Fault> {
+        let output = self.change(verb, differs, context).await?;
         let (answer, remaining) = tokio::select! {
             biased;
             () = context.stop.wait_for(mgmt_engine::resource::Urgency::Cancel) => {
-                return Err(Fault::new(self.message("set", "was cancelled before its result was checked")));
+                return Err(Fault::new(self.message(verb, "was cancelled before its result was checked")));
             }
             state = self.get_when_ready() => state.map_err(|fault| fault.after_change(true))?,
         };
-        if remaining.is_empty() || remaining.left_alone.is_some() {
+        // A script may report removals only once the rest is right, so that their hold delays no other repair.
+        let is_next_step = remaining.removals.is_some() && !remaining.names.iter().any(|name| differs.contains(name));
+        if remaining.is_empty() || remaining.left_alone.is_some() || is_next_step {
             return Ok(remaining);
         }
         let remark = answer.type_remark(self.arguments).unwrap_or_default();
         let said = if output.last_lines.is_empty() { "" } else { ". It printed" };
         Err(Fault::new(
-            self.message("set", format!("reported success, but {remaining}{remark}{said}{}", output.last_lines)),
+            self.message(verb, format!("reported success, but {remaining}{remark}{said}{}", output.last_lines)),
         ))
     }
 
     /// Runs the watch command until it ends, and returns how it has ended.
     pub(super) async fn follow(&self, line: &str, signal: &Signal) -> Result<String, Fault> {
-        let (_files, env) = self.prepare()?;
+        let (_files, env) = self.prepare(Request::default())?;
         let words = ["/bin/sh", "-c", line].map(str::to_owned).into();
         CapturedCommand::new(self.host, self.id, words, env).sensitive(self.is_sensitive).follow(signal).await
     }

@@ -3,30 +3,26 @@
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::sync::{Arc, Mutex};
 
+use mgmt_engine::reason::{Deferral, Reason};
 use mgmt_engine::resource::{
-    Applied, ApplyContext, CheckContext, CheckResult, Disturbance, Drift, Fault, PackageOverlap, PlannedEffect,
-    PlannedEffects, Purpose, Resource, ResourceTraits, ResourceWatch, Signal, Urgency,
+    Applied, ApplyContext, Cause, CheckContext, CheckResult, ContentChange, Disturbance, Drift, Fault, LeftAlone,
+    PackageOverlap, PlannedEffect, PlannedEffects, Purpose, Removals, Resource, ResourceTraits, ResourceWatch, Signal,
+    Urgency,
 };
 use mgmt_host::HostRef;
 use mgmt_host::system::paths::normalize_path;
 use mgmt_host::system::systemd::SubscriberId;
 use mgmt_host::system::tools::is_installed;
-use mgmt_host::system::watches::polls::poll;
 use tokio::sync::{Notify, Semaphore, SemaphorePermit};
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use super::answer::{Answer, Argument, Differences};
-use super::manifest::{Manifest, fill_in};
+use super::manifest::{Manifest, VARIABLE_PREFIX, ValueType, fill_in};
 use super::program::{READY_INTERVAL, Reply, ScriptCall, ScriptFolder};
+use super::shared::{Member, SharedWork, locked, run_watcher};
 use super::undo;
-
-/// No watch command says when it listens. A check after this time finds what it has missed until then.
-const WATCHER_START_TIME: Duration = Duration::from_secs(1);
-/// The delays before a watch command is started again double up to this.
-const WATCHER_DELAY_MAX: Duration = Duration::from_secs(60);
 
 /// One version of a kind. Equal folders share it.
 #[derive(Debug)]
@@ -34,6 +30,7 @@ pub(super) struct ScriptKind {
     pub(super) manifest: Manifest,
     pub(super) folder: ScriptFolder,
     pub(super) turns: Arc<Semaphore>,
+    pub(super) shared: SharedWork,
     /// Whether these bytes are part of this program, or of a graph that it has put in force.
     pub(super) is_trusted: AtomicBool,
 }
@@ -41,16 +38,17 @@ pub(super) struct ScriptKind {
 #[derive(Debug, Clone)]
 pub(super) struct ScriptResource {
     pub(super) kind: &'static ScriptKind,
-    pub(super) arguments: Vec<Argument>,
+    pub(super) member: Arc<Member>,
     pub(super) id: String,
-    pub(super) is_sensitive: bool,
     pub(super) host: HostRef,
     pub(super) memory: Arc<CheckMemory>,
 }
 
 impl PartialEq for ScriptResource {
     fn eq(&self, other: &Self) -> bool {
-        std::ptr::eq(self.kind, other.kind) && self.arguments == other.arguments
+        std::ptr::eq(self.kind, other.kind)
+            && self.member.arguments == other.member.arguments
+            && self.member.seen == other.member.seen
     }
 }
 
@@ -63,10 +61,8 @@ pub(super) struct CheckMemory {
     units: Mutex<Vec<(String, SubscriberId)>>,
     /// Raised by each check that finds all needs.
     has_needs: Notify,
-}
-
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    /// Those of the last answer, which are in the log.
+    notes: Mutex<Vec<String>>,
 }
 
 #[derive(Debug)]
@@ -84,6 +80,22 @@ impl fmt::Display for ScriptDrift {
 }
 
 impl Drift for ScriptDrift {
+    fn content_change(&self) -> Option<ContentChange> {
+        self.answer.details()
+    }
+
+    fn undo_refusal(&self) -> Option<&'static str> {
+        (!self.differences.losses.is_empty()).then_some("it loses data")
+    }
+
+    fn removals(&self) -> Option<&Removals> {
+        self.differences.removals.as_deref()
+    }
+
+    fn by_mended_rule(&self) -> bool {
+        self.differences.by_mended_rule
+    }
+
     fn package_overlap(&self) -> PackageOverlap {
         self.overlap
     }
@@ -95,13 +107,14 @@ impl Drift for ScriptDrift {
 
 impl ScriptResource {
     pub(super) fn call(&self) -> ScriptCall<'_> {
-        let Self { kind, arguments, id, is_sensitive, host, .. } = self;
+        let Self { kind, member, id, host, .. } = self;
         ScriptCall {
             folder: &kind.folder,
             rules: kind.manifest.calls,
-            arguments,
+            arguments: &member.arguments,
+            seen: &member.seen,
             id,
-            is_sensitive: *is_sensitive,
+            is_sensitive: member.is_sensitive,
             host,
         }
     }
@@ -109,9 +122,30 @@ impl ScriptResource {
     /// The entries of a list of the manifest, without those whose parameter is not given.
     pub(super) fn texts(&self, templates: &[String]) -> Vec<String> {
         let value_of = |name: &str| {
-            self.arguments.iter().find(|argument| argument.name == name)?.value.as_deref().filter(|it| !it.is_empty())
+            self.member
+                .arguments
+                .iter()
+                .find(|argument| argument.name == name)?
+                .value
+                .as_deref()
+                .filter(|it| !it.is_empty())
         };
-        templates.iter().filter_map(|template| fill_in(template, value_of).ok()).collect()
+        let is_set =
+            |name: &str| self.member.arguments.iter().any(|it| it.name == name && it.value_type == ValueType::Set);
+        let mut texts = Vec::new();
+        for template in templates {
+            // An entry that names a set stands for one entry for each member.
+            match fill_in(template, |name| (!is_set(name)).then_some(""))
+                .err()
+                .and_then(|it| it.strip_prefix(VARIABLE_PREFIX))
+            {
+                Some(set) => texts.extend(value_of(set).unwrap_or_default().lines().filter_map(|member| {
+                    fill_in(template, |name| if name == set { Some(member) } else { value_of(name) }).ok()
+                })),
+                None => texts.extend(fill_in(template, value_of).ok()),
+            }
+        }
+        texts
     }
 
     pub(super) fn paths(&self, templates: &[String]) -> Vec<PathBuf> {
@@ -130,7 +164,24 @@ impl ScriptResource {
     }
 
     pub(super) fn wants_absence(&self) -> bool {
-        self.arguments.iter().any(Argument::wants_absence)
+        self.member.arguments.iter().any(Argument::wants_absence)
+    }
+
+    /// The events of a unit that it needs tell of that daemon, and not of the things in it.
+    pub(super) fn is_only_polled(&self) -> bool {
+        let Manifest { needs, owns, watch, .. } = &self.kind.manifest;
+        self.texts(owns).is_empty()
+            && watch.command.is_none()
+            && self.texts(&watch.paths).is_empty()
+            && watch.units.iter().all(|unit| needs.units.contains(unit))
+    }
+
+    fn log_new_notes(&self, notes: &[String]) {
+        let logged = std::mem::replace(&mut *locked(&self.memory.notes), notes.to_vec());
+        for note in notes.iter().filter(|note| !logged.contains(note)) {
+            let note = if self.member.is_sensitive { "its warning is hidden: sensitive resource" } else { note };
+            tracing::warn!(id = self.id, "{note}");
+        }
     }
 
     pub(super) fn require_needs(&self) -> Result<(), Fault> {
@@ -148,10 +199,15 @@ impl ScriptResource {
     }
 
     fn result(&self, answer: Answer, differences: Differences) -> CheckResult<ScriptDrift> {
+        self.log_new_notes(&differences.notes);
         if differences.is_empty() {
             return CheckResult::Converged;
         } else if let Some(severity) = differences.left_alone {
             return CheckResult::left_alone(severity, differences.to_string());
+        } else if differences.removals.is_some() && self.member.seen.is_partial {
+            let kinds = self.kind.manifest.sees.join(", ");
+            let why = format!("nothing is removed until all resources of {kinds} are known; {differences}");
+            return CheckResult::left_alone(LeftAlone::Warning, why);
         }
         let paths = if self.kind.manifest.writes.is_some() { self.changed_paths() } else { vec!["/".into()] };
         let overlap =
@@ -219,12 +275,33 @@ impl ScriptResource {
         }
     }
 
-    async fn compare(&self) -> Result<CheckResult<ScriptDrift>, Fault> {
+    /// Asks `get`, unless a call since the last event has found the resource right.
+    async fn ask(&self, context: &CheckContext) -> Result<Reply, Fault> {
+        let ScriptKind { manifest, shared, turns, .. } = self.kind;
+        let asked_at = context.event_age.and_then(|age| Instant::now().checked_sub(age));
+        let has_bursts = manifest.calls.batch || manifest.watch.command.is_some();
+        if has_bursts && context.cause == Cause::Drift && !self.host.single_run {
+            shared.wait_for_quiet().await;
+        }
+        if let Some(reply) = asked_at.and_then(|time| shared.recent_reply(&self.member, time)) {
+            return Ok(reply);
+        } else if manifest.calls.batch
+            && let Some(reply) = shared.ask(&self.member, self.call(), turns).await
+        {
+            return Ok(reply);
+        }
+        let _turn = self.turn().await;
+        let start = Instant::now();
+        let reply = self.call().get().await;
+        self.member.record(start, reply.as_ref().ok());
+        reply
+    }
+
+    async fn compare(&self, context: &CheckContext) -> Result<CheckResult<ScriptDrift>, Fault> {
         *locked(&self.memory.planned_failure) = None;
         let since = locked(&self.memory.not_ready_since).take();
         self.require_needs()?;
-        let _turn = self.turn().await;
-        match self.call().get().await? {
+        match self.ask(context).await? {
             Reply::State(answer, differences) => Ok(self.result(answer, differences)),
             Reply::NotReady(what) if since.is_some_and(|since| since.elapsed() >= self.kind.manifest.calls.get) => {
                 Err(self.call().never_ready(&what))
@@ -248,33 +325,22 @@ impl ScriptResource {
             }
         }
     }
+}
 
-    async fn run_watcher(&self, line: &str, signal: &Signal) {
-        let mut delay = WATCHER_START_TIME;
-        loop {
-            self.memory.has_needs.notified().await;
-            let (start, call) = (Instant::now(), self.call());
-            let (ending, ()) = tokio::join!(Box::pin(call.follow(line, signal)), async {
-                sleep(WATCHER_START_TIME).await;
-                signal.poll();
-            });
-            if start.elapsed() >= WATCHER_DELAY_MAX {
-                delay = WATCHER_START_TIME;
-            }
-            let ending = ending.unwrap_or_else(|fault| fault.to_string());
-            let ending = if self.is_sensitive { "the reason is hidden: sensitive resource" } else { &ending };
-            if delay == WATCHER_START_TIME {
-                tracing::warn!(id = self.id, "its watch command has ended, and is started again: {ending}");
-            }
-            sleep(delay).await;
-            delay = (delay * 2).min(WATCHER_DELAY_MAX);
-        }
-    }
+/// Whether the gates, which have let the `checked` differences pass, might hold the `present` ones.
+fn needs_gates_again(checked: &Differences, present: &Differences) -> bool {
+    let was_checked = |now: &Removals| checked.removals.as_ref().is_some_and(|then| now.items.is_subset(&then.items));
+    !present.removals.as_deref().is_none_or(was_checked) || (present.by_mended_rule && !checked.by_mended_rule)
 }
 
 /// The paths at which a resource or a package may bring a program.
 pub(super) fn program_paths(name: &str) -> [PathBuf; 4] {
     ["/usr/bin", "/usr/sbin", "/usr/local/bin", "/usr/local/sbin"].map(|directory| Path::new(directory).join(name))
+}
+
+fn check_again(done: Option<String>) -> Applied {
+    let deferral = Deferral::new(Reason::NotReady, "another check, because the host has changed");
+    Applied::Deferred { deferral: Deferral { ask_again: Some(READY_INTERVAL), ..deferral }, done }
 }
 
 impl Resource for ScriptResource {
@@ -284,12 +350,20 @@ impl Resource for ScriptResource {
         let needs = &self.kind.manifest.needs;
         let uses_shipped_things = !needs.programs.is_empty() || !needs.units.is_empty();
         let disturbed_by = if uses_shipped_things { Disturbance::Both } else { Disturbance::Nothing };
-        ResourceTraits { uses_shipped_things, disturbed_by, check_starts_processes: true, ..ResourceTraits::DEFAULT }
+        let planned_refresh = (self.kind.manifest.refresh && !self.wants_absence()).then_some("would be refreshed");
+        ResourceTraits {
+            planned_refresh,
+            uses_shipped_things,
+            disturbed_by,
+            check_starts_processes: true,
+            ..ResourceTraits::DEFAULT
+        }
     }
 
     fn watch(&self, signal: &Signal) -> Result<ResourceWatch, Fault> {
         self.kind.is_trusted.store(true, Ordering::Relaxed);
         let (Manifest { watch, needs, owns, .. }, watches) = (&self.kind.manifest, &self.host.watches);
+        let signal = &self.kind.shared.subscribe(&self.member, signal);
         let mut guards = Vec::new();
         for path in [&watch.paths, &needs.paths, owns].into_iter().flat_map(|list| self.texts(list)) {
             guards.push(match path.ends_with('/') {
@@ -310,11 +384,13 @@ impl Resource for ScriptResource {
         *locked(&self.memory.units) = units.into_iter().zip(subscriptions.iter().map(|it| it.subscriber())).collect();
         let (this, signal) = (self.clone(), signal.clone());
         let task = Box::pin(async move {
-            let polls = poll(watch.poll, &signal);
-            match &watch.command {
-                Some(line) => tokio::join!(polls, this.run_watcher(line, &signal)).0,
-                None => polls.await,
-            }
+            let line = watch.command.as_deref();
+            let (own, common) = if this.kind.manifest.has_watcher_for_each() { (line, None) } else { (None, line) };
+            tokio::join!(
+                this.kind.shared.watch(watch.poll, common, this.call()),
+                run_watcher(own, this.call(), &this.memory.has_needs, &signal)
+            );
+            Ok(())
         });
         Ok(ResourceWatch::Both(Box::new((guards, subscriptions)), task))
     }
@@ -323,13 +399,31 @@ impl Resource for ScriptResource {
         self.kind.folder.interpreter().map_err(Fault::new)?;
         if self.require_needs().is_ok() {
             self.memory.has_needs.notify_one();
+            self.kind.shared.has_needs.notify_one();
         }
         Box::pin(self.read_units()).await;
         if context.purpose != Purpose::Converge {
             return Box::pin(self.plan(context)).await;
         }
         self.kind.is_trusted.store(true, Ordering::Relaxed);
-        Box::pin(self.compare()).await
+        Box::pin(self.compare(context)).await
+    }
+
+    async fn refresh(&self, context: &ApplyContext) -> Result<Applied, Fault> {
+        if self.traits().planned_refresh.is_none() {
+            return Ok(Applied::Unchanged);
+        }
+        let _turn = tokio::select! {
+            biased;
+            () = context.stop.wait_for(Urgency::Cancel) => return Err(Fault::new("cancelled before it started").untouched()),
+            turn = self.turn() => turn,
+        };
+        if self.kind.manifest.undo {
+            undo::record(self.call(), None, &[], self.changed_paths()).map_err(Fault::untouched)?;
+        }
+        let result = Box::pin(self.call().refresh(context)).await;
+        self.kind.shared.note_change();
+        result.map(|()| Applied::Changed { summary: "done".into(), refreshed: true })
     }
 
     async fn apply(&self, drift: ScriptDrift, context: &ApplyContext) -> Result<Applied, Fault> {
@@ -339,7 +433,7 @@ impl Resource for ScriptResource {
             // Such resources share their state, which another one may have changed since the check.
             match self.kind.manifest.serial {
                 Some(_) => Box::pin(call.get_when_ready()).await.map(|state| (turn, state)),
-                None => Ok((turn, (drift.answer, drift.differences))),
+                None => Ok((turn, (drift.answer, drift.differences.clone()))),
             }
         };
         let (_turn, (answer, differences)) = tokio::select! {
@@ -351,16 +445,22 @@ impl Resource for ScriptResource {
             return Ok(Applied::Unchanged);
         } else if let Some(severity) = differences.left_alone {
             return Ok(Applied::left_alone(severity, differences.to_string(), None));
+        } else if needs_gates_again(&drift.differences, &differences) {
+            return Ok(check_again(None));
         }
         if self.kind.manifest.undo {
-            undo::record(call, &answer, self.changed_paths()).map_err(Fault::untouched)?;
+            undo::record(call, Some(&answer), &differences.losses, self.changed_paths()).map_err(Fault::untouched)?;
         }
         let owned = self.paths(&self.kind.manifest.owns);
         let set = Box::pin(call.set(&differences.names, context));
-        let rest = undo::recording(call, owned, context.cause, self.kind.manifest.undo, set).await?;
+        let rest = undo::recording(call, owned, context.cause, self.kind.manifest.undo, set).await;
+        self.kind.shared.note_change();
+        let rest = rest?;
+        self.log_new_notes(&rest.notes);
         Ok(match rest.left_alone {
             Some(severity) => Applied::left_alone(severity, rest.to_string(), Some(differences.summary())),
-            None => Applied::changed(differences.summary()),
+            None if rest.is_empty() => Applied::changed(differences.summary()),
+            None => check_again(Some(differences.summary())),
         })
     }
 }

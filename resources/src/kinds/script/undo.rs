@@ -1,4 +1,4 @@
-//! Takes back the changes of script kinds when a deploy goes back: `set` with the answer from before the first change.
+//! Takes back the changes of script kinds when a deploy goes back, by the answer from before the first change.
 //!
 //! The restore point gets a folder with one record for each thing, and a copy of each kind. So the rescue needs no graph.
 
@@ -20,13 +20,15 @@ use mgmt_host::{HostRef, HostServices};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::answer::{Answer, Argument, Differences};
+use super::answer::{Answer, Argument};
 use super::manifest::{CallRules, Comparison, ValueType};
-use super::program::{ScriptCall, ScriptFolder};
+use super::program::{ScriptCall, ScriptFolder, SeenResources};
 
 /// Its number is that of the format.
 const RECORDS_FOLDER: &str = "scripts-1";
 const RECORD_ENDING: &str = "earlier";
+/// Earlier releases pass over these records.
+const REFRESH_ENDING: &str = "refreshed";
 
 /// Tells by its `kind[name]` and its paths whether an operator has paused a resource.
 pub type PauseTest<'a> = &'a (dyn Fn(&str, &[PathBuf]) -> bool + Sync);
@@ -44,6 +46,16 @@ struct EarlierAnswer {
     unknown: Vec<String>,
     paths: Vec<PathBuf>,
     is_sensitive: bool,
+    /// An answer with data for `run undo`. The arguments are then those of the change, and not the earlier values.
+    #[serde(default)]
+    answer: Option<Answer>,
+    #[serde(default)]
+    losses: Vec<String>,
+    #[serde(default)]
+    seen: SeenResources,
+    /// The thing has read files of the deploy, and has to read the old ones when they are back.
+    #[serde(default)]
+    is_refresh: bool,
 }
 
 const ON_DAMAGE: Damage = Damage::Refuse("Take the change back by hand");
@@ -57,30 +69,50 @@ fn read<T: Serialize + DeserializeOwned>(path: &Path) -> Result<T, Fault> {
     value.ok_or_else(|| Fault::path("read", path, "it is missing"))
 }
 
-/// Does nothing unless a deploy is on trial.
-pub(super) fn record(call: ScriptCall<'_>, answer: &Answer, paths: Vec<PathBuf>) -> Result<(), Fault> {
+/// Does nothing unless a deploy is on trial. Without an answer, it records a refresh.
+pub(super) fn record(
+    call: ScriptCall<'_>,
+    answer: Option<&Answer>,
+    losses: &[String],
+    paths: Vec<PathBuf>,
+) -> Result<(), Fault> {
     call.host.safety.restore_point.keep_beside(|top| {
         let (directory, folder) = (top.join(RECORDS_FOLDER), call.folder.digest());
         write_once(&directory.join(&folder), call.folder)?;
         let keys = call.arguments.iter().filter(|argument| argument.comparison == Comparison::Key);
         let thing = short_digest(format!("{} {:?}", call.folder.name, keys.map(|key| &key.value).collect::<Vec<_>>()));
-        let ((arguments, unknown), number) = (answer.as_wanted(call.arguments), paths_in(&directory)?.len());
-        let ScriptCall { id, rules, is_sensitive, .. } = call;
-        let earlier =
-            EarlierAnswer { number, id: id.to_owned(), folder, rules, arguments, unknown, paths, is_sensitive };
-        write_once(&directory.join(thing).with_extension(RECORD_ENDING), &earlier)
+        let (arguments, unknown) = match answer {
+            Some(answer) if !answer.has_undo_data() => answer.as_wanted(call.arguments),
+            _ => (call.arguments.to_vec(), Vec::new()),
+        };
+        let earlier = EarlierAnswer {
+            number: paths_in(&directory)?.len(),
+            id: call.id.to_owned(),
+            folder,
+            rules: call.rules,
+            arguments,
+            unknown,
+            paths,
+            is_sensitive: call.is_sensitive,
+            answer: answer.filter(|it| it.has_undo_data()).cloned(),
+            is_refresh: answer.is_none(),
+            losses: losses.iter().map(|loss| if call.is_sensitive { "data" } else { loss }.to_owned()).collect(),
+            seen: call.seen.clone(),
+        };
+        let ending = if earlier.is_refresh { REFRESH_ENDING } else { RECORD_ENDING };
+        write_once(&directory.join(thing).with_extension(ending), &earlier)
     })
 }
 
 /// Records the files and links among `paths`, and runs `set`. A directory may hold a whole database, and is left out.
 /// Only a kind with `undo` is recorded `for_deploy`: of any other, the files would go back without the rest of the thing.
-pub(super) async fn recording(
+pub(super) async fn recording<T>(
     call: ScriptCall<'_>,
     mut paths: Vec<PathBuf>,
     cause: Cause,
     for_deploy: bool,
-    set: impl Future<Output = Result<Differences, Fault>>,
-) -> Result<Differences, Fault> {
+    set: impl Future<Output = Result<T, Fault>>,
+) -> Result<T, Fault> {
     paths.retain(|path| path.is_symlink() || !path.is_dir());
     // A script may make secrets of its own, such as a password or a key.
     let has_secret = call.is_sensitive
@@ -96,27 +128,39 @@ pub(super) async fn recording(
 }
 
 impl EarlierAnswer {
+    async fn take_back(&self, call: ScriptCall<'_>) -> Result<(), Fault> {
+        // Otherwise, what the script writes now would be kept as the work of another program.
+        let recorded =
+            self.paths.iter().filter(|path| call.host.safety.restore_point.has_path(path)).cloned().collect();
+        let context = ApplyContext::for_cause(Cause::Reload);
+        if self.is_refresh {
+            // The present values keep the refresh from starting what going back has stopped or removed.
+            let (present, _) = call.get_when_ready().await?.0.as_wanted(call.arguments);
+            if !present.iter().any(Argument::wants_absence) {
+                Box::pin(ScriptCall { arguments: &present, ..call }.change("refresh", &[], &context)).await?;
+            }
+            return Ok(());
+        } else if let Some(answer) = &self.answer {
+            return recording(call, recorded, context.cause, true, Box::pin(call.undo(answer, &context))).await;
+        }
+        let rest = match call.get_when_ready().await?.1 {
+            rest if rest.is_empty() || rest.left_alone.is_some() => rest,
+            found => recording(call, recorded, context.cause, true, Box::pin(call.set(&found.names, &context))).await?,
+        };
+        rest.require_wanted_values()
+    }
+
     async fn restore(&self, directory: &Path, host: &HostRef) -> Result<(), Fault> {
-        let Self { id, rules, arguments, is_sensitive, .. } = self;
+        let Self { id, rules, arguments, seen, is_sensitive, .. } = self;
         if !arguments.iter().any(Argument::is_compared) {
             return Ok(());
         }
         let secrets = arguments.iter().filter(|argument| argument.value_type == ValueType::Secret);
         secrets.filter_map(|argument| argument.value.as_deref()).for_each(add_secret);
         let folder: ScriptFolder = read(&directory.join(&self.folder))?;
-        let call = ScriptCall { folder: &folder, rules: *rules, arguments, id, is_sensitive: *is_sensitive, host };
-        let result = match call.get_when_ready().await {
-            Ok((_, differences)) if differences.is_empty() || differences.left_alone.is_some() => Ok(differences),
-            Ok((_, differences)) => {
-                // Otherwise, what the script writes now would be kept as the work of another program.
-                let recorded =
-                    self.paths.iter().filter(|path| host.safety.restore_point.has_path(path)).cloned().collect();
-                let context = ApplyContext::for_cause(Cause::Reload);
-                recording(call, recorded, context.cause, true, Box::pin(call.set(&differences.names, &context))).await
-            }
-            Err(fault) => Err(fault),
-        };
-        let result = result.and_then(|rest| rest.require_wanted_values());
+        let call =
+            ScriptCall { folder: &folder, rules: *rules, arguments, seen, id, is_sensitive: *is_sensitive, host };
+        let result = self.take_back(call).await;
         result.map_err(|fault| Fault::new(if *is_sensitive { id.clone() } else { format!("{id}: {fault}") }))
     }
 }
@@ -124,7 +168,10 @@ impl EarlierAnswer {
 /// The records, the latest first, and a host to call their scripts on.
 fn open_records(directory: &Path, problems: &mut Vec<Fault>) -> io::Result<(Vec<EarlierAnswer>, HostRef)> {
     let mut records: Vec<EarlierAnswer> = Vec::new();
-    for path in paths_in(directory)?.iter().filter(|path| path.extension().is_some_and(|it| it == RECORD_ENDING)) {
+    for path in paths_in(directory)?
+        .iter()
+        .filter(|path| path.extension().is_some_and(|it| it == RECORD_ENDING || it == REFRESH_ENDING))
+    {
         records.extend(read(path).map_err(|fault| problems.push(fault)));
     }
     records.sort_by_key(|record| std::cmp::Reverse(record.number));
@@ -132,7 +179,7 @@ fn open_records(directory: &Path, problems: &mut Vec<Fault>) -> io::Result<(Vec<
 }
 
 /// Restores all of a restore point. Scripts go first, while the files and daemons that they have worked with are there.
-/// One that fails gets a second try when the old ones are back.
+/// One that fails gets a second try when the old ones are back. Refreshes come last.
 pub async fn restore(top: &Path, paused: &[PathBuf], is_paused: PauseTest<'_>) -> RestoreOutcome {
     let (directory, mut problems, mut failed) = (top.join(RECORDS_FOLDER), Vec::new(), Vec::new());
     match directory.exists().then(|| open_records(&directory, &mut problems)) {
@@ -153,13 +200,15 @@ pub async fn restore(top: &Path, paused: &[PathBuf], is_paused: PauseTest<'_>) -
                         .iter()
                         .map(|name| Fault::new(format!("{name} of {}, unless the earlier version sets it", record.id))),
                 );
-                if Box::pin(record.restore(&directory, &host)).await.is_err() {
+                problems.extend(record.losses.iter().map(|loss| Fault::new(format!("{} has lost {loss}", record.id))));
+                if record.is_refresh || Box::pin(record.restore(&directory, &host)).await.is_err() {
                     failed.push((record, host.clone()));
                 }
             }
         }
     }
     let mut outcome = Box::pin(restore_point::restore(top, paused)).await;
+    failed.sort_by_key(|(record, _)| record.is_refresh);
     for (record, host) in failed {
         host.safety.restore_point.close();
         problems.extend(Box::pin(record.restore(&directory, &host)).await.err());

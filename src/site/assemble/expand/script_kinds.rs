@@ -4,10 +4,10 @@ use std::path::Path;
 
 use mgmt_base::diagnostic::{GraphProblem, SourceLocation, suggest_word};
 use mgmt_resources::KindInfo;
-use mgmt_resources::kinds::script::register;
+use mgmt_resources::kinds::script::{LIBRARY, register};
 
 use super::expander::Expander;
-use crate::assemble::kinds::folder::{find_folder, is_reserved, read_folder};
+use crate::assemble::kinds::folder::{find_folder, has_folder, is_reserved, read_folder};
 use crate::assemble::kinds::manifest::read_manifest;
 use crate::assemble::kinds::{FoundKind, KindTable};
 use crate::document::{YamlNode, YamlValue};
@@ -58,7 +58,14 @@ impl Expander<'_> {
             self.report(GraphProblem::warning(used_at, name, why));
         }
         let declared = || manifest.parameters.iter().map(|parameter| &*parameter.name);
-        for unknown in folder.read_parameters().into_iter().filter(|read| declared().all(|known| known != *read)) {
+        // A misspelled kind would have no resources, and the script would remove all of its things.
+        let parent = path.parent().unwrap_or(path);
+        let is_script = |kind: &str| LIBRARY.iter().any(|it| it.name == kind) || has_folder(kind, parent);
+        if let Some(kind) = manifest.sees.iter().find(|kind| !is_script(kind)) {
+            return Err(format!("`sees` in its {KIND_MANIFEST} names '{kind}', which is no script kind"));
+        }
+        let is_unknown = |read: &&str| manifest.sees.is_empty() && declared().all(|known| known != *read);
+        for unknown in folder.read_parameters().into_iter().filter(is_unknown) {
             let message = format!("its `run` reads $p_{unknown}, but {KIND_MANIFEST} has no such parameter");
             self.report(GraphProblem::warning(used_at, name, message).hint(suggest_word(unknown, declared())));
         }

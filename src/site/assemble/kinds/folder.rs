@@ -103,11 +103,13 @@ fn load(folder: ScriptFolder, problems: &mut GraphProblems) -> Option<&'static K
     Some(register(read_manifest(&folder.name, &document, problems)?, folder))
 }
 
-pub(super) fn library_kind(LibraryKind { name, manifest, run }: &LibraryKind) -> &'static KindInfo {
+pub(super) fn library_kind(LibraryKind { name, manifest, run, included }: &LibraryKind) -> &'static KindInfo {
     let files = [(KIND_MANIFEST, manifest, false), (RUN_FILE, run, true)]
+        .into_iter()
+        .chain(included.iter().map(|(path, text)| (*path, text, false)))
         .map(|(path, text, is_executable)| (path.into(), ScriptFile { bytes: text.as_bytes().into(), is_executable }));
     let mut problems = GraphProblems::for_file(*name);
-    let info = load(ScriptFolder { name: (*name).to_owned(), is_shipped: true, files: files.into() }, &mut problems);
+    let info = load(ScriptFolder { name: (*name).to_owned(), is_shipped: true, files: files.collect() }, &mut problems);
     info.unwrap_or_else(|| unreachable!("a test reads each manifest of the library: {problems}"))
 }
 

@@ -127,8 +127,11 @@ impl ManifestReader<'_> {
     fn templates(&mut self, map: Section<'_>, key: &str) -> Vec<String> {
         let list = self.list(map, key);
         for (text, place) in &list {
-            let usable =
-                || self.parameters.iter().filter(|it| !matches!(it.value_type, ValueType::Set | ValueType::Secret));
+            let usable = || {
+                self.parameters.iter().filter(|it| {
+                    it.value_type != ValueType::Secret && (it.value_type != ValueType::Set || key == "resources")
+                })
+            };
             match fill_in(text, |name| usable().any(|it| it.name == name).then_some("/")) {
                 Err(variable) => {
                     let message = format!("{key}: ${} cannot be filled in", Printable(variable));

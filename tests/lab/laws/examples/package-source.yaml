@@ -14,6 +14,7 @@ defaults:
   - {run: systemctl is-active webd; grep -o 8080 /etc/webd/webd.ini, prints: "active\n8080"}
 cases:
 - name: a fresh host
+  unknown_max: 0
   damages:
   - run: rm /etc/apt/keyrings/mgmt-maker.gpg
   - run: rm /etc/apt/preferences.d/*maker*

@@ -218,3 +218,19 @@ fn only_a_good_version_reboots_and_only_after_its_trial() {
     let log = host.sh("journalctl -u mgmt");
     assert!(log.find("version 3 is good").unwrap() < log.find("the host reboots").unwrap(), "{log}");
 }
+
+#[test]
+fn a_dead_package_source_holds_back_only_a_request_of_an_earlier_release() {
+    needs!(LIGHT, SYSTEMD_NEEDS);
+    let before = "rm -f /etc/apt/sources.list.d/*; echo 'deb file:/srv/none ./' >/etc/apt/sources.list
+        echo 1 notified >/run/mgmt-reboot-requested";
+    let host = SystemdHost::with_service("true", "resources: {noop: [{name: own}]}\n");
+    let boot = host.read(BOOT_ID).unwrap();
+    host.sh(before);
+    host.write(GRAPH_FILE, "resources: {pkg_lists: [{name: daily}], reboot: [{name: host}]}\n");
+    host.wait_for("mgmt status", "1 failed");
+    host.wait_for("mgmt status", "and waits for pkg_lists[daily]");
+    host.shell("rm /run/mgmt-reboot-requested; touch /run/reboot-required");
+    wait_for_boot_after(&host, &boot);
+    host.wait_for("journalctl -u mgmt", "the host is ready again");
+}

@@ -6,7 +6,7 @@ use crate::clock::Moment;
 use crate::graph::Graph;
 use crate::reason::Reason;
 use crate::report::{CheckOutcome, ReportKind, VertexState};
-use crate::resource::{Applied, Cause, CheckEffect, Fault, FaultEffect, PackageOverlap, VertexTicket};
+use crate::resource::{Applied, Cause, CheckEffect, Fault, FaultEffect, PackageOverlap, RepairTarget, VertexTicket};
 use crate::schedule::contradictions::DriftDecision;
 use crate::schedule::package_waits::MissingOutcome;
 use crate::schedule::vertex::{ActionKind, CheckSummary, FollowUp, LastCheck, Phase, ScheduledVertex};
@@ -39,7 +39,7 @@ impl Schedule {
         let unfinished = self.unfinished_instead_of(slot, &result);
         let vertex = &mut self.vertices[slot as usize];
         let may_change = vertex.standstill(self.options.noop).is_none();
-        let as_drift = |text: String| Ok(CheckSummary::Drifted(text, PackageOverlap::None));
+        let as_drift = |text: String| Ok(CheckSummary::Drifted(text, PackageOverlap::None, RepairTarget::Moving));
         let result = match unfinished.map_or(result, Err) {
             // Work by hand may leave a state that no repair could handle. That must not block the successors.
             Err(fault) if vertex.pause.is_some() && fault.reason() != Reason::Unfinished => as_drift(fault.to_string()),
@@ -53,6 +53,7 @@ impl Schedule {
         };
         let result = vertex.watch_fault.take().map_or(result, Err);
         let is_refresh_due = vertex.is_refresh_due();
+        vertex.only_restores &= !matches!(result, Ok(CheckSummary::Drifted(.., RepairTarget::Moving)));
         self.count_check(slot, &result, may_change);
         let mut summary = match result {
             Ok(summary) => summary,
@@ -60,7 +61,7 @@ impl Schedule {
             Err(fault) => return self.action_failed(slot, &fault, now),
         };
         let obstacle = match &mut summary {
-            CheckSummary::Drifted(drift, overlap) => match self.judge_overlap(slot, drift, *overlap) {
+            CheckSummary::Drifted(drift, overlap, _) => match self.judge_overlap(slot, drift, *overlap) {
                 Some(MissingOutcome::Wait) => Some(FollowUp::AwaitPackages),
                 Some(MissingOutcome::WouldWait(words)) => {
                     *drift = words;
@@ -73,6 +74,7 @@ impl Schedule {
                 if self.settle_failures(slot) {
                     self.notify_successors(slot, now);
                 }
+                self.note_right(slot);
                 (may_change && is_refresh_due).then(|| self.apply_throttle(slot, now)).flatten()
             }
             CheckSummary::Deferred(deferral) => {
@@ -154,6 +156,9 @@ impl Schedule {
                     self.notify_successors(slot, now);
                     self.recheck_missing(slot, now);
                 }
+                if is_right {
+                    self.note_right(slot);
+                }
                 next
             }
             Err(fault) if fault.effect() == FaultEffect::Outdated => {
@@ -194,6 +199,7 @@ impl Schedule {
                 if changed || passes_refresh {
                     self.notify_successors(slot, now);
                 }
+                self.note_right(slot);
                 next
             }
             // The refresh stays pending, so no check can take it for done.
@@ -269,7 +275,7 @@ impl Schedule {
         let next = match outcome {
             MissingOutcome::Wait => FollowUp::AwaitPackages,
             MissingOutcome::WouldWait(drift) => {
-                let summary = CheckSummary::Drifted(drift, PackageOverlap::None);
+                let summary = CheckSummary::Drifted(drift, PackageOverlap::None, RepairTarget::Moving);
                 vertex.check_succeeded(summary, true, now, &mut |report| reports.push(report))
             }
             MissingOutcome::Fail(fault) => {
@@ -315,15 +321,23 @@ impl Schedule {
         }
     }
 
+    /// The vertex is right, and its successors have been notified of all that it has changed.
+    fn note_right(&mut self, slot: u32) {
+        let vertex = &mut self.vertices[slot as usize];
+        vertex.only_restores |= !vertex.owes_refresh();
+    }
+
     /// After a change: refreshes the successors behind notify edges, and checks failed and observing ones again.
     fn notify_successors(&mut self, slot: u32, now: Moment) {
         let from = self.vertices[slot as usize].replacement.unwrap_or(slot);
         let chain = self.recent_repairs.chain_of(slot);
+        let only_restores = self.vertices[slot as usize].only_restores;
         for edge in self.successors.edges_of(from) {
             let (to, notify) = self.successors.edge(edge);
             let revision = self.next_revision();
             let vertex = &mut self.vertices[to as usize];
-            if notify {
+            if notify && !(only_restores && vertex.traits.ignores_restorations) {
+                vertex.only_restores &= only_restores;
                 vertex.refresh_chain = chain;
                 vertex.request_refresh(revision);
                 self.update_pending_refresh(to);

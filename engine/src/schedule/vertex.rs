@@ -14,7 +14,7 @@ use crate::graph::meta::{Meta, Semaphore};
 use crate::id::Id;
 use crate::reason::{Deferral, Reason};
 use crate::report::{ReportKind, VertexState};
-use crate::resource::{Applied, Cause, Fault, FaultEffect, PackageOverlap, ResourceTraits};
+use crate::resource::{Applied, Cause, Fault, FaultEffect, PackageOverlap, RepairTarget, ResourceTraits};
 use crate::schedule::backoff::{
     ExponentialBackoff, FlapDetector, RECHECK_DELAY_MAX, RECHECK_DELAY_MIN, RepairDecision, RepairThrottle, TokenBucket,
 };
@@ -115,6 +115,9 @@ pub(crate) struct ScheduledVertex {
     pub(crate) repair_chain: Option<Box<RepairChain>>,
     /// The chain of the change that asked for a refresh of this vertex.
     pub(crate) refresh_chain: Option<u64>,
+    /// Whether it has been right with these parameters, and nothing new has come since: no drift with a moving target,
+    /// and no refresh but from other restorations. Its next change then only restores that state.
+    pub(crate) only_restores: bool,
     /// The activity that the schedule has counted for this vertex.
     pub(crate) counted_activity: Activity,
     /// The last event.
@@ -191,6 +194,7 @@ impl ScheduledVertex {
             flap_detector: None,
             repair_chain: None,
             refresh_chain: None,
+            only_restores: false,
             counted_activity: Activity::Idle,
             raised_revision: 1,
             checked_revision: 0,
@@ -326,6 +330,7 @@ impl ScheduledVertex {
 
     /// Takes over a refresh that was pending for the replaced vertex, or when an earlier run of mgmt ended.
     pub(crate) fn inherit_refresh(&mut self, revision: u64) {
+        self.only_restores = false;
         self.refresh_requested = revision;
     }
 
@@ -367,7 +372,7 @@ impl ScheduledVertex {
     ) -> FollowUp {
         let drift = match summary {
             CheckSummary::Converged => return self.converged(noop, report),
-            CheckSummary::Drifted(drift, _) => drift,
+            CheckSummary::Drifted(drift, ..) => drift,
             CheckSummary::Deferred(deferral) => return self.defer(deferral, now, report),
         };
         if let Some(reason) = self.standstill(noop) {
@@ -589,7 +594,7 @@ pub enum CheckSummary {
     /// As wanted.
     Converged,
     /// Not as wanted, with the drift in words.
-    Drifted(String, PackageOverlap),
+    Drifted(String, PackageOverlap, RepairTarget),
     /// It is not repaired now.
     Deferred(Deferral),
 }

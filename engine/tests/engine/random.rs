@@ -10,7 +10,7 @@ use std::time::Duration;
 use mgmt_engine::failed_repairs::DeclarationDigest;
 use mgmt_engine::graph::diff::diff_graphs;
 use mgmt_engine::reason::{Deferral, Reason};
-use mgmt_engine::resource::{Applied, Fault, FaultEffect, PackageOverlap, VertexTicket};
+use mgmt_engine::resource::{Applied, Fault, FaultEffect, PackageOverlap, RepairTarget, VertexTicket};
 use mgmt_engine::schedule::{ActionKind, CheckSummary, PausedVertices, Schedule, ScheduleEvent, ScheduleOptions};
 use mgmt_engine::{Edge, Graph, Id, Meta, Moment, Vertex};
 use mgmt_testkit::random::{Random, first_seed};
@@ -90,8 +90,10 @@ impl World {
                     Some(gate) if matches!(gate.reason, Reason::Window | Reason::Mount) => CheckSummary::Deferred(gate),
                     _ if thing.looks_right && name != "command" => CheckSummary::Converged,
                     Some(gate) if action.usage.may_change => CheckSummary::Deferred(gate),
-                    _ if self.random.chance(20) => CheckSummary::Drifted("absent".into(), PackageOverlap::Creates),
-                    _ => CheckSummary::Drifted("wrong".into(), PackageOverlap::None),
+                    _ if self.random.chance(20) => {
+                        CheckSummary::Drifted("absent".into(), PackageOverlap::Creates, RepairTarget::Fixed)
+                    }
+                    _ => CheckSummary::Drifted("wrong".into(), PackageOverlap::None, RepairTarget::Moving),
                 };
                 ScheduleEvent::Checked(ticket, Ok(summary))
             }

@@ -30,8 +30,8 @@ use mgmt_engine::failed_repairs::{Aftermath, DeclarationDigest};
 use mgmt_engine::graph::diff::diff_graphs;
 use mgmt_engine::reason::{Deferral, Reason};
 use mgmt_engine::resource::{
-    Applied, ApplyContext, CheckContext, CheckResult, Drift, Fault, FaultEffect, PackageOverlap, Resource,
-    ResourceTraits, VertexTicket,
+    Applied, ApplyContext, CheckContext, CheckResult, Drift, Fault, FaultEffect, PackageOverlap, RepairTarget,
+    Resource, ResourceTraits, VertexTicket,
 };
 use mgmt_engine::schedule::vertex::SemaphoreRequestId;
 use mgmt_engine::schedule::{
@@ -345,7 +345,7 @@ fn parse_summary(text: &str) -> CheckSummary {
         Some(("-", drift)) => (drift, PackageOverlap::ChangesOptional),
         _ => (text, PackageOverlap::None),
     };
-    CheckSummary::Drifted(drift.to_owned(), overlap)
+    CheckSummary::Drifted(drift.to_owned(), overlap, RepairTarget::Fixed)
 }
 
 fn run(script: &str, options: ScheduleOptions, in_place: bool, mutant: Option<RepairMutant>) -> String {

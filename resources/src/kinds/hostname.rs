@@ -10,10 +10,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use mgmt_engine::resource::{
-    self, Applied, ApplyContext, CheckContext, CheckResult, Fault, PlannedEffect, Resource, ResourceTraits,
-    ResourceWatch, Signal,
+    self, Applied, ApplyContext, CheckContext, CheckResult, Fault, PlannedEffect, RepairTarget, Resource,
+    ResourceTraits, ResourceWatch, Signal,
 };
 use mgmt_host::HostRef;
+use mgmt_host::gates::rights;
 use mgmt_host::system::bus::{Bus, error_text};
 use mgmt_host::system::watches::procfs;
 use zbus::Connection;
@@ -86,6 +87,10 @@ impl fmt::Display for Drift {
 }
 
 impl resource::Drift for Drift {
+    fn target(&self) -> RepairTarget {
+        RepairTarget::Fixed
+    }
+
     fn planned_effects(&self) -> Vec<(PathBuf, PlannedEffect)> {
         self.0
             .iter()
@@ -124,9 +129,7 @@ impl Resource for Hostname {
         if differences.is_empty() {
             return Ok(CheckResult::Converged);
         }
-        if !rustix::process::geteuid().is_root() {
-            return Err(Fault::new("only root may change the names of this machine"));
-        }
+        rights::require_root("changing the names of this machine")?;
         Ok(CheckResult::Drifted(Drift(differences)))
     }
 

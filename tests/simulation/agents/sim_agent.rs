@@ -275,9 +275,10 @@ impl SimAgent {
                     };
                     let (found, fix) = match resource.check(look).await {
                         Ok(CheckResult::Converged) => (Ok(CheckSummary::Converged), None),
-                        Ok(CheckResult::Drifted(fix)) => {
-                            (Ok(CheckSummary::Drifted(fix.to_string(), fix.package_overlap())), Some((ticket, fix)))
-                        }
+                        Ok(CheckResult::Drifted(fix)) => (
+                            Ok(CheckSummary::Drifted(fix.to_string(), fix.package_overlap(), fix.target())),
+                            Some((ticket, fix)),
+                        ),
                         Ok(CheckResult::Unknown(what)) => (Err(Fault::new(what)), None),
                         Ok(CheckResult::Deferred(what)) => (Ok(CheckSummary::Deferred(what)), None),
                         Err(fault) => (Err(fault), None),

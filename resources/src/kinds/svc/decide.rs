@@ -3,7 +3,7 @@
 use std::fmt;
 use std::path::PathBuf;
 
-use mgmt_engine::resource::{self, PackageOverlap, PlannedEffect};
+use mgmt_engine::resource::{self, PackageOverlap, PlannedEffect, RepairTarget};
 use mgmt_host::system::systemd::{ActiveState, LoadState, SystemdUnit};
 
 /// The ends of systemd's errors for a name that it can load only after a reload: that of a running unit whose file was
@@ -135,6 +135,10 @@ impl fmt::Display for UnitDrift {
 }
 
 impl resource::Drift for UnitDrift {
+    fn target(&self) -> RepairTarget {
+        if self.reload { RepairTarget::Moving } else { RepairTarget::Fixed }
+    }
+
     fn package_overlap(&self) -> PackageOverlap {
         match self.stop || self.disable.is_some() || self.mask {
             true => PackageOverlap::ChangesOptional,

@@ -10,7 +10,7 @@ use mgmt_engine::resource::Fault;
 use mgmt_host::Machine;
 use mgmt_host::system::files::{Durability, if_present, replace_file};
 
-/// Its line has the seconds since the boot, a space, and either [`NOTIFIED`] or a path.
+/// Its line has an optional `+`, the seconds since the boot, a space, and either [`NOTIFIED`] or a path.
 pub(crate) const REQUEST_FILE: &str = "/run/mgmt-reboot-requested";
 const NOTIFIED: &str = "notified";
 
@@ -22,6 +22,9 @@ pub(crate) fn uptime_s() -> u64 {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct RebootRequest {
     pub(crate) uptime_s: u64,
+    /// Whether a failed package source holds it back, as it did in the releases that write no `+`. Otherwise an upgrade
+    /// alone would reboot the host. Those releases read the `+` as the sign of the number.
+    pub(crate) waits_for_sources: bool,
     /// The file that asks for it; `None` for a notify edge.
     pub(crate) marker: Option<PathBuf>,
 }
@@ -32,14 +35,19 @@ impl RebootRequest {
         let text = if_present(std::fs::read_to_string(path)).map_err(|error| Fault::path("read", path, error))?;
         let parse = |text: String| {
             let (seconds, reason) = text.strip_suffix('\n')?.split_once(' ')?;
-            Some(Self { uptime_s: seconds.parse().ok()?, marker: (reason != NOTIFIED).then(|| reason.into()) })
+            Some(Self {
+                uptime_s: seconds.parse().ok()?,
+                waits_for_sources: !seconds.starts_with('+'),
+                marker: (reason != NOTIFIED).then(|| reason.into()),
+            })
         };
         text.map(|text| parse(text).ok_or_else(|| Fault::path("read", path, "it is damaged. Remove it"))).transpose()
     }
 
     pub(super) fn save(&self, machine: &Machine) -> std::io::Result<()> {
         let reason = self.marker.as_deref().unwrap_or(Path::new(NOTIFIED)).display();
-        let line = format!("{} {reason}\n", self.uptime_s);
+        let sign = if self.waits_for_sources { "" } else { "+" };
+        let line = format!("{sign}{} {reason}\n", self.uptime_s);
         replace_file(&machine.path(REQUEST_FILE), 0o644, Durability::None, |file| file.write_all(line.as_bytes()))
             .map(drop)
     }

@@ -16,7 +16,8 @@ use tokio::time::sleep;
 use mgmt_base::diagnostic::Escaped;
 use mgmt_base::plural::some_of;
 use mgmt_base::time::local_second_of_week;
-use mgmt_base::verdict::{Consumer, verdict};
+use mgmt_base::verdict::{Consumer, ResourceFacts, verdict};
+use mgmt_engine::report::VertexState;
 use mgmt_engine::resource::Fault;
 use mgmt_host::gates::system_work;
 use mgmt_host::system::system_info::boot_id;
@@ -143,14 +144,16 @@ impl RebootTask {
     }
 
     async fn gather(&self, resource: Option<&RebootResource>, node: Option<&Node>) -> Result<RebootFacts, Fault> {
-        let unready = self.other_work().await.or_else(|| self.unready_graph());
+        let other_work = self.other_work().await;
+        let request = RebootRequest::load(&self.control.host.machine)?;
+        let unready = other_work.or_else(|| self.unready_graph(request.as_ref()));
         let (windows, now) = (resource.map_or(&[][..], |resource| &resource.windows), local_second_of_week());
         let stands = |request: &RebootRequest| resource.is_some() && request.marker.as_deref().is_none_or(Path::exists);
         let is_paused = !self.control.pauses.state().in_force.is_empty();
         Ok(RebootFacts {
             boot: boot_id(),
             last: self.last_reboot()?,
-            request: RebootRequest::load(&self.control.host.machine)?.filter(stands),
+            request: request.filter(stands),
             cooldown_s: resource.map_or(0, |resource| resource.cooldown.as_secs()),
             is_in_window: windows.is_empty() || windows.iter().any(|window| window.contains(now)),
             is_paused,
@@ -171,7 +174,7 @@ impl RebootTask {
         File::open(&self.apply_lock).is_ok_and(is_locked).then(|| "the end of `mgmt apply`".to_owned())
     }
 
-    fn unready_graph(&self) -> Option<String> {
+    fn unready_graph(&self, request: Option<&RebootRequest>) -> Option<String> {
         let (control, health) = (&self.control, self.control.health());
         let verdict = verdict(&health, Consumer::Reboot);
         if control.deploys.state().trial.is_some() {
@@ -184,7 +187,14 @@ impl RebootTask {
         } else if control.pauses.state().awaits_restart {
             return Some("the restart of the agent".to_owned());
         }
-        let first_cause = verdict.resources.first().map(|(_, resource)| resource.name.clone());
+        let graph = control.engine.graph();
+        let sources = graph.vertices().iter().filter(|it| it.resource.traits().only_supplies_packages);
+        let is_excused = |resource: &ResourceFacts| {
+            resource.state == VertexState::Failed
+                && request.is_none_or(|request| !request.waits_for_sources)
+                && sources.clone().map(|source| source.id.to_string()).any(|name| name == resource.name)
+        };
+        let first_cause = verdict.resources.iter().find(|(_, it)| !is_excused(it)).map(|(_, it)| it.name.clone());
         // A resource that has left the graph may still be at work.
         first_cause.or_else(|| Some(control.engine.working().pop()?.0.to_string()))
     }

@@ -1,16 +1,18 @@
 //! The `group` kind: a group in the machine's own account files, with its number.
 //!
-//! Must not know the members of a group: user resources list their groups.
+//! It adds no members, because user resources list their groups. It only removes those that are not allowed.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use mgmt_engine::resource::{
-    self, Applied, ApplyContext, CheckContext, CheckResult, Fault, PackageOverlap, PlannedEffect, Resource,
-    ResourceTraits, ResourceWatch, Signal,
+    self, Applied, ApplyContext, CheckContext, CheckResult, Fault, LeftAlone, PackageOverlap, PlannedEffect, Removals,
+    RepairTarget, Resource, ResourceTraits, ResourceWatch, Signal,
 };
 use mgmt_host::HostRef;
+use mgmt_host::system::accounts::Accounts;
 use mgmt_host::system::accounts::editing::{self, AccountCommand};
 use mgmt_host::system::blocking::run_blocking;
 
@@ -23,17 +25,23 @@ use crate::traits::{KindTraits, MadePaths};
 /// The kind's table entry.
 pub static INFO: KindInfo = KindInfo {
     name: "group",
-    traits: KindTraits { paths: MadePaths::Nowhere, is_reversible: false, is_merged: true, ..KindTraits::RESTORED },
+    traits: KindTraits { paths: MadePaths::Nowhere, is_reversible: false, is_merged: true, reports_removals: true, ..KindTraits::RESTORED },
     summary: "manages a local group",
     notes: "\
-Creates, changes or removes a group in /etc/group. The name of the resource is the name of the group. Its members are
-not managed here: `user` resources list their groups.
+Creates, changes or removes a group in /etc/group. The name of the resource is the name of the group. It adds no members:
+`user` resources list their groups.
 
-The changes are made with groupadd, groupmod and groupdel. If another process locks the account files, mgmt waits for up
+`only_members` takes access away: all other members are removed, also those that are added by hand later, under the
+limit on removals. A `user` resource that puts another user into the group is an error. The resource fails while another
+user has the group as its primary one. Running processes keep their groups until the next login.
+
+The changes are made with groupadd, groupmod, groupdel and gpasswd.
+If another process locks the account files, mgmt waits for up
 to a minute.
 
 If another group already has the number in `gid`, the resource fails. When the number of a group changes, existing files
-keep the old number.
+keep the old number, also those of a `file` resource until its next check. A group without `gid` may get another number
+when it is created again.
 
 A group is not removed while it is the primary group of a user. The group root is never removed. A group that exists
 only in a directory service (found with getent) counts as existing. It is never changed, and `state: absent` ignores
@@ -64,6 +72,12 @@ resources:
             "false",
             "Create the group as a system group, with a low number. An existing group keeps its number.",
         ),
+        field(
+            "only_members",
+            ParamType::Texts,
+            "any user",
+            "The only users that may be in the group. All others are removed from it, and nobody is added.",
+        ),
     ],
     rare_fields: &[],
     build,
@@ -75,6 +89,7 @@ struct Group {
     wanted: WantedGroup,
     /// Whether a new group is one of the system.
     system: bool,
+    only_members: Option<BTreeSet<String>>,
     host: HostRef,
 }
 
@@ -84,11 +99,13 @@ enum WantedGroup {
     Absent,
 }
 
-/// What is wrong, and the command that repairs it.
+/// What is wrong, and the commands that repair it.
 #[derive(Debug, PartialEq, Eq)]
 struct Drift {
-    problem: GroupProblem,
-    command: AccountCommand,
+    problem: Option<GroupProblem>,
+    /// The members that `only_members` lacks.
+    strangers: Removals,
+    commands: Vec<AccountCommand>,
     /// Whether the graph gives the number. Such a group is created at once, before a package chooses another one.
     has_gid: bool,
     name: String,
@@ -101,29 +118,47 @@ enum GroupProblem {
     Number { actual: u32, wanted: u32 },
 }
 
+impl Drift {
+    /// Joins the words on the group itself with those on its members.
+    fn describe(&self, group: Option<String>, members: &str) -> String {
+        let names = Vec::from_iter(self.strangers.items.iter().map(String::as_str)).join(" ");
+        let members = (!names.is_empty()).then(|| format!("{members}: {names}"));
+        Vec::from_iter(group.into_iter().chain(members)).join(", ")
+    }
+}
+
 impl fmt::Display for Drift {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.problem {
-            GroupProblem::Missing => write!(f, "missing"),
-            GroupProblem::Present => write!(f, "exists, wanted absent"),
-            GroupProblem::Number { actual, wanted } => write!(f, "gid is {actual}, wanted {wanted}"),
-        }
+        let group = self.problem.map(|problem| match problem {
+            GroupProblem::Missing => "missing".to_owned(),
+            GroupProblem::Present => "exists, wanted absent".to_owned(),
+            GroupProblem::Number { actual, wanted } => format!("gid is {actual}, wanted {wanted}"),
+        });
+        f.write_str(&self.describe(group, "has other members"))
     }
 }
 
 impl resource::Drift for Drift {
+    fn target(&self) -> RepairTarget {
+        RepairTarget::Fixed
+    }
+
     fn package_overlap(&self) -> PackageOverlap {
         match self.problem {
-            GroupProblem::Missing if self.has_gid => PackageOverlap::None,
-            GroupProblem::Missing => PackageOverlap::Creates,
-            GroupProblem::Present => PackageOverlap::ChangesOptional,
-            GroupProblem::Number { .. } => PackageOverlap::ChangesRequired,
+            Some(GroupProblem::Missing) if self.has_gid => PackageOverlap::None,
+            Some(GroupProblem::Missing) => PackageOverlap::Creates,
+            Some(GroupProblem::Present) => PackageOverlap::ChangesOptional,
+            Some(GroupProblem::Number { .. }) | None => PackageOverlap::ChangesRequired,
         }
     }
 
+    fn removals(&self) -> Option<&Removals> {
+        Some(&self.strangers)
+    }
+
     fn planned_effects(&self) -> Vec<(PathBuf, PlannedEffect)> {
-        let creation =
-            (self.problem == GroupProblem::Missing).then(|| editing::PlannedAccount::Group(&self.name).creation());
+        let creation = (self.problem == Some(GroupProblem::Missing))
+            .then(|| editing::PlannedAccount::Group(&self.name).creation());
         editing::planned_effects().into_iter().chain(creation).collect()
     }
 }
@@ -143,7 +178,10 @@ impl Resource for Group {
         let present = self.host.accounts.local_group(&self.name)?;
         let problem = match (self.wanted, present) {
             (WantedGroup::Exists { gid }, None) => match self.directory_gid().await? {
-                None => GroupProblem::Missing,
+                None => Some(GroupProblem::Missing),
+                Some(_) if self.only_members.is_some() => {
+                    return Err(Fault::new("it comes from a directory service, so its members are managed there"));
+                }
                 Some(actual) if gid.is_none_or(|wanted| wanted == actual) => return Ok(CheckResult::Converged),
                 Some(actual) => {
                     let why =
@@ -152,36 +190,73 @@ impl Resource for Group {
                 }
             },
             (WantedGroup::Exists { gid: Some(wanted) }, Some(actual)) if actual != wanted => {
-                GroupProblem::Number { actual, wanted }
+                Some(GroupProblem::Number { actual, wanted })
             }
-            (WantedGroup::Absent, Some(_)) => GroupProblem::Present,
-            _ => return Ok(CheckResult::Converged),
+            (WantedGroup::Absent, Some(_)) => Some(GroupProblem::Present),
+            _ => None,
         };
-        if let Err(fault) = self.check_conflicts(problem, present) {
+        if let Some(Err(fault)) = problem.map(|problem| self.check_conflicts(problem, present)) {
             return editing::fail_or_unknown(context, fault);
         }
-        let command = self.repair_command(problem);
-        command.check_runnable()?;
-        self.host.accounts.check_not_just_failed(&command)?;
+        let items = self.strangers(Accounts::local_members)?;
+        let removal = |user| AccountCommand::new("gpasswd").arg("-d").arg(user).arg("--").arg(&self.name);
+        let commands: Vec<_> = items.iter().map(removal).chain(problem.map(|it| self.repair_command(it))).collect();
+        if commands.is_empty() {
+            return Ok(self
+                .primary_stranger()?
+                .map_or(CheckResult::Converged, |why| CheckResult::left_alone(LeftAlone::Error, why)));
+        }
+        for command in &commands {
+            command.check_runnable()?;
+            self.host.accounts.check_not_just_failed(command)?;
+        }
         let has_gid = matches!(self.wanted, WantedGroup::Exists { gid: Some(_) });
-        Ok(CheckResult::Drifted(Drift { problem, command, has_gid, name: self.name.clone() }))
+        let among = present.map(|gid| self.host.accounts.local_members(gid)).transpose()?.map(|all| all.len());
+        let strangers = Removals { items, among, ..Removals::default() };
+        Ok(CheckResult::Drifted(Drift { problem, strangers, commands, has_gid, name: self.name.clone() }))
     }
 
     async fn apply(&self, drift: Drift, context: &ApplyContext) -> Result<Applied, Fault> {
-        let output = self.host.accounts.run_command(&drift.command, &context.stop, Ok).await?;
-        tracing::debug!("group {}: {}", self.name, output.last_lines());
-        Ok(Applied::changed(match drift.problem {
-            GroupProblem::Present => "removed".to_owned(),
-            GroupProblem::Number { wanted, .. } => format!("gid set to {wanted}"),
-            GroupProblem::Missing => match self.host.accounts.local_group(&self.name)? {
-                Some(gid) => format!("created, gid {gid}"),
+        for (number, command) in drift.commands.iter().enumerate() {
+            let output = self.host.accounts.run_command(command, &context.stop, Ok).await;
+            let output = output.map_err(|fault| fault.after_change(number > 0))?;
+            tracing::debug!("group {}: {}", self.name, output.last_lines());
+        }
+        let group = match drift.problem {
+            None => None,
+            Some(GroupProblem::Present) => Some("removed".to_owned()),
+            Some(GroupProblem::Number { wanted, .. }) => Some(format!("gid set to {wanted}")),
+            Some(GroupProblem::Missing) => match self.host.accounts.local_group(&self.name)? {
+                Some(gid) => Some(format!("created, gid {gid}")),
                 None => return Err(Fault::new("the group was created, but another process has removed it again")),
             },
-        }))
+        };
+        let summary = drift.describe(group, "members removed");
+        Ok(match self.primary_stranger()? {
+            None => Applied::changed(summary),
+            Some(why) => Applied::left_alone(LeftAlone::Error, why, Some(summary)),
+        })
     }
 }
 
 impl Group {
+    /// Those users of the group that `only_members` lacks.
+    fn strangers(
+        &self,
+        users_of: impl Fn(&Accounts, u32) -> Result<Vec<String>, Fault>,
+    ) -> Result<BTreeSet<String>, Fault> {
+        let Some(allowed) = &self.only_members else { return Ok(BTreeSet::new()) };
+        let Some(gid) = self.host.accounts.local_group(&self.name)? else { return Ok(BTreeSet::new()) };
+        Ok(users_of(&self.host.accounts, gid)?.into_iter().filter(|user| !allowed.contains(user)).collect())
+    }
+
+    /// The failure for a user that cannot simply leave, because each user needs a primary group.
+    fn primary_stranger(&self) -> Result<Option<String>, Fault> {
+        let user = self.strangers(Accounts::local_users_with_primary_group)?.pop_first();
+        let remedy = "Give that user another `group`, or add it to `only_members`";
+        Ok(user.map(|user| format!("it is the primary group of user {user}. {remedy}")))
+    }
+
     async fn directory_gid(&self) -> Result<Option<u32>, Fault> {
         let (host, name) = (self.host.clone(), self.name.clone());
         run_blocking(move || host.accounts.remote_group(&name)).await?
@@ -192,7 +267,7 @@ impl Group {
         let accounts = &self.host.accounts;
         let wanted = match (problem, self.wanted, present) {
             (GroupProblem::Present, _, Some(gid)) => {
-                return match accounts.local_user_with_primary_group(gid)? {
+                return match accounts.local_users_with_primary_group(gid)?.first() {
                     Some(user) => Err(Fault::new(format!("cannot remove it: it is the primary group of user {user}"))),
                     None => Ok(()),
                 };
@@ -232,6 +307,11 @@ fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResourc
     if absent && context.original_name == "root" {
         problems.push(ParamProblem::new("state", "the group root is never removed"));
     }
+    let only_members = params.has("only_members").then(|| BTreeSet::from_iter(params.texts("only_members")));
+    let only_members = only_members.filter(|_| !absent);
+    for why in only_members.iter().flatten().filter_map(|user| account_fields::account_name_problem(user)) {
+        problems.push(ParamProblem::new("only_members", format!("the user name {why}")));
+    }
     if !problems.is_empty() {
         return Err(problems);
     }
@@ -252,10 +332,14 @@ fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResourc
             }
         }
     };
-    let relations = ResourceRelations { also_writes: vec!["/etc/group".into()], ..relations };
+    let relations = ResourceRelations {
+        also_writes: vec!["/etc/group".into()],
+        only_members: only_members.as_ref().map(|users| users.iter().cloned().map(DependencyKey::User).collect()),
+        ..relations
+    };
     let wanted = if absent { WantedGroup::Absent } else { WantedGroup::Exists { gid } };
     let system = params.bool("system").unwrap_or(false);
-    let resource = Group { name, wanted, system, host: HostRef(Arc::clone(context.host)) };
+    let resource = Group { name, wanted, system, only_members, host: HostRef(Arc::clone(context.host)) };
     Ok(BuiltResource { resource: Arc::new(resource), relations, warnings: Vec::new() })
 }
 
@@ -300,6 +384,7 @@ mod tests {
             name: "web".into(),
             wanted,
             system: false,
+            only_members: None,
             host: HostRef(Arc::new(HostServices::for_tests())),
         };
         let existing = group(WantedGroup::Exists { gid: Some(7) });

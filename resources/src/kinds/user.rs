@@ -17,8 +17,8 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use mgmt_engine::resource::{
-    self, Applied, ApplyContext, CheckContext, CheckResult, Fault, PackageOverlap, PlannedEffect, Purpose, Resource,
-    ResourceWatch, Signal,
+    self, Applied, ApplyContext, CheckContext, CheckResult, Fault, LeftAlone, PackageOverlap, PlannedEffect, Purpose,
+    Removals, RepairTarget, Resource, ResourceWatch, Signal,
 };
 use mgmt_host::HostRef;
 use mgmt_host::system::accounts::database::AccountUser;
@@ -41,6 +41,8 @@ const EXIT_USER_IN_USE: i32 = 8;
 struct User {
     name: String,
     wanted: WantedUser,
+    /// Only its own `meta.removals` counts. The limit of the service must not keep a user in a group.
+    limits_removals: bool,
     host: HostRef,
     keys_watch: KeysWatch,
 }
@@ -91,7 +93,7 @@ enum WantedUser {
 }
 
 /// The differences, and the commands that repair them. SSH keys need no command, because mgmt writes their file itself.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Drift {
     differences: Vec<UserDifference>,
     commands: Vec<AccountCommand>,
@@ -101,6 +103,7 @@ struct Drift {
     has_uid: bool,
     /// In a plan: the file of keys, if it changes or ends with the user.
     keys: Option<Box<resource::ContentChange>>,
+    left_groups: Option<Removals>,
 }
 
 impl fmt::Display for Drift {
@@ -115,6 +118,14 @@ impl fmt::Display for Drift {
 }
 
 impl resource::Drift for Drift {
+    fn removals(&self) -> Option<&Removals> {
+        self.left_groups.as_ref()
+    }
+
+    fn target(&self) -> RepairTarget {
+        RepairTarget::Fixed
+    }
+
     fn content_change(&self) -> Option<resource::ContentChange> {
         self.keys.as_deref().cloned()
     }
@@ -157,9 +168,8 @@ impl Resource for User {
                 return self.drifted(Drift {
                     differences: vec![UserDifference::Present],
                     commands,
-                    effects: Vec::new(),
-                    has_uid: false,
                     keys: planned_keys(None),
+                    ..Drift::default()
                 });
             }
             (WantedUser::Exists(desired), _) => desired,
@@ -192,10 +202,10 @@ impl Resource for User {
             differences.extend(self.private_differences(desired, user, moves).await?);
         }
         if differences.is_empty() {
-            return Ok(CheckResult::Converged);
+            return self.check_shadow_in_use(desired).await;
         }
         if remote.is_some() {
-            let drift = Drift { differences, commands: Vec::new(), effects: Vec::new(), has_uid: false, keys: None };
+            let drift = Drift { differences, ..Drift::default() };
             return Err(Fault::new(format!("it is in a directory service, which mgmt does not change: {drift}")));
         }
         if let Err(fault) = self.check_uid_free(desired, &differences) {
@@ -278,6 +288,7 @@ impl User {
         let password = desired.password.clone().filter(|_| sets_password);
         let password = password.map(|password| AccountCommand::set_password(&self.name, password));
         Ok(Drift {
+            left_groups: differences.iter().find_map(UserDifference::left_groups).filter(|_| self.limits_removals),
             differences,
             commands: command.into_iter().chain(password).collect(),
             effects,
@@ -321,6 +332,18 @@ impl User {
             differences.extend(change.map(UserDifference::AuthorizedKeys));
         }
         Ok(differences)
+    }
+
+    /// A login reads `/etc/shadow` only if `/etc/passwd` has an `x` as the password.
+    async fn check_shadow_in_use(&self, desired: &Desired) -> Result<CheckResult<Drift>, Fault> {
+        let Some(wanted) = &desired.password else { return Ok(CheckResult::Converged) };
+        let name = self.name.clone();
+        let entry = run_blocking(move || shadow::read_entry(Path::new("/etc/passwd"), &name)).await??;
+        if entry.is_none_or(|entry| entry.password.reveal() == "x" || entry.password == *wanted) {
+            return Ok(CheckResult::Converged);
+        }
+        let why = "its password is not in force: /etc/passwd has another one, or an empty one. Run `pwconv`";
+        Ok(CheckResult::left_alone(LeftAlone::Error, why))
     }
 
     async fn directory_user(&self) -> Result<Option<AccountUser>, Fault> {

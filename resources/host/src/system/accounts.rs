@@ -301,14 +301,13 @@ impl Accounts {
         Ok(gids)
     }
 
-    /// A user from the machine's own files, with the groups that list it there.
+    /// A user from the machine's own files, with the groups that list it there. The primary group may thus come twice.
     ///
     /// # Errors
     /// A file cannot be read.
     pub fn local_user(&self, name: &str) -> Result<Option<AccountUser>, Fault> {
         let Some(mut user) = self.users.read()?.by_name.get(name).cloned() else { return Ok(None) };
         let mut others = self.memberships(&user, true)?;
-        others.retain(|gid| *gid != user.gid);
         others.sort_unstable();
         others.dedup();
         user.groups.push(user.gid);
@@ -324,12 +323,20 @@ impl Accounts {
         Ok(self.groups.read()?.by_name.get(name).map(|group| group.gid))
     }
 
-    /// A user in the machine's own files that has this primary group.
+    /// The names that any line of `/etc/group` with this number lists.
     ///
     /// # Errors
     /// The file cannot be read.
-    pub fn local_user_with_primary_group(&self, gid: u32) -> Result<Option<String>, Fault> {
-        Ok(self.users.read()?.by_name.values().find(|user| user.gid == gid).map(|user| user.name.clone()))
+    pub fn local_members(&self, gid: u32) -> Result<Vec<String>, Fault> {
+        Ok(self.groups.read()?.members_of.get(&gid).cloned().unwrap_or_default())
+    }
+
+    /// The users in the machine's own files that have this primary group.
+    ///
+    /// # Errors
+    /// The file cannot be read.
+    pub fn local_users_with_primary_group(&self, gid: u32) -> Result<Vec<String>, Fault> {
+        Ok(self.users.read()?.by_name.values().filter(|user| user.gid == gid).map(|user| user.name.clone()).collect())
     }
 
     /// Looks up a user that the account files lack in the directory service. May block on a child process, so it must

@@ -23,6 +23,7 @@ pub static INFO: KindInfo = KindInfo {
         subject: Subject::Account,
         is_reversible: false,
         is_merged: true,
+        reports_removals: true,
         private_fields: &["password", "authorized_keys"],
         ..KindTraits::RESTORED
     },
@@ -38,6 +39,9 @@ up to a minute.
 directory that many users share, such as / or /srv, is not created, and neither is /nonexistent. When `homedir` changes
 later, only the entry in /etc/passwd changes: no directory is created or moved. When `uid` changes, the files in the
 home directory get the new owner, and other files do not.
+
+`groups` are the only groups of the user, unless `append` is set. With `removals` in `meta`, leaving more groups than
+that needs your consent. To keep all other users out of a group, give that `group` its `only_members`.
 
 ## Passwords and SSH keys
 
@@ -174,7 +178,8 @@ pub(super) fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<B
     let left_group = left_group(&name, absent, &desired, &host).filter(|key| !relations.provides.contains(key));
     relations.provides.extend(left_group);
     let wanted = if absent { WantedUser::Absent } else { WantedUser::Exists(Box::new(desired)) };
-    let resource = User { name, wanted, host, keys_watch: KeysWatch::default() };
+    let resource =
+        User { name, wanted, limits_removals: context.removals.is_some(), host, keys_watch: KeysWatch::default() };
     Ok(BuiltResource { resource: Arc::new(resource), relations, warnings: Vec::new() })
 }
 
@@ -268,13 +273,13 @@ fn left_group(name: &str, absent: bool, desired: &Desired, host: &HostRef) -> Op
     (!stays).then_some(DependencyKey::MemberRemoval(group))
 }
 
-/// The user comes after its groups and after the parent of its home directory. A removed user leaves its groups first.
 /// The home directory that is given, or else the usual one.
 fn home_of(name: &str, desired: &Desired) -> PathBuf {
     let usual = || if name == "root" { PathBuf::from("/root") } else { Path::new("/home").join(name) };
     desired.home.clone().unwrap_or_else(usual)
 }
 
+/// The user comes after its groups and after the parent of its home directory. A removed user leaves its groups first.
 fn relations(name: &str, absent: bool, desired: &Desired) -> ResourceRelations {
     let exclusive_name = Some(format!("the user {name}"));
     let primary = desired.group.clone().or_else(|| desired.gid.map(|gid| gid.to_string()));

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-use mgmt_engine::resource::Fault;
+use mgmt_engine::resource::{Fault, Removals};
 use mgmt_host::system::accounts::Accounts;
 use mgmt_host::system::accounts::database::AccountUser;
 use mgmt_host::system::accounts::editing::AccountCommand;
@@ -162,6 +162,11 @@ impl fmt::Display for UserDifference {
 }
 
 impl Expiry {
+    /// Older tools read a date in the local time zone, and store the day before it in New Zealand's summer.
+    fn argument(&self) -> String {
+        self.day.map(|day| day.to_string()).unwrap_or_default()
+    }
+
     fn shown(&self) -> &str {
         if self.date.is_empty() { "never" } else { &self.date }
     }
@@ -182,6 +187,12 @@ impl Desired {
 impl UserDifference {
     pub(super) fn is_uid(&self) -> bool {
         matches!(self, Self::Uid { .. })
+    }
+
+    pub(super) fn left_groups(&self) -> Option<Removals> {
+        let Self::Groups { actual, wanted } = self else { return None };
+        let items = actual.iter().filter(|group| !wanted.contains(group)).cloned().collect();
+        Some(Removals { items, among: Some(actual.len()), ..Removals::default() })
     }
 
     /// Whether the repair changes files in the home directory.
@@ -235,7 +246,8 @@ pub(super) fn differences(
         let primary = numbers.primary.unwrap_or(user.gid);
         let without_primary =
             |gids: &mut dyn Iterator<Item = u32>| -> BTreeSet<u32> { gids.filter(|gid| *gid != primary).collect() };
-        let actual = without_primary(&mut user.groups.iter().copied().filter(|gid| *gid != user.gid));
+        // A former primary group may list the user too, who would then stay in it.
+        let actual = without_primary(&mut user.groups.iter().copied().skip(1));
         let wanted = without_primary(&mut wanted.iter().copied());
         let names = |gids: BTreeSet<u32>| gids.into_iter().map(group_name).collect();
         if desired.append {
@@ -294,7 +306,7 @@ pub(super) fn create_command(name: &str, desired: &Desired, group_exists: bool) 
         command = command.arg("-c").arg(comment);
     }
     if let Some(expires) = desired.expires.as_ref().filter(|expires| expires.day.is_some()) {
-        command = command.arg("-e").arg(&expires.date);
+        command = command.arg("-e").arg(expires.argument());
     }
     command.arg("--").arg(name)
 }
@@ -327,7 +339,7 @@ pub(super) fn modify_command(name: &str, desired: &Desired, differences: &[UserD
             UserDifference::Shell { wanted, .. } => command.arg("-s").arg(wanted),
             UserDifference::Comment { wanted, .. } => command.arg("-c").arg(wanted),
             UserDifference::NotInGroups(groups) => command.arg("-a").arg("-G").arg(join_commas(groups)),
-            UserDifference::Expiry(wanted) => command.arg("-e").arg(&wanted.date),
+            UserDifference::Expiry(wanted) => command.arg("-e").arg(wanted.argument()),
         };
     }
     has_changes.then(|| command.arg("--").arg(name))

@@ -196,7 +196,7 @@ fn one_command_creates_a_user() {
     assert_eq!(create_command("x", &Desired::default(), false), account_command("useradd", "-- x"));
     let expires = Some(Expiry { date: "2027-01-31".to_owned(), day: Some(20849) });
     let system = Desired { system: true, create_home: Some(false), expires, ..Desired::default() };
-    assert_eq!(create_command("x", &system, false), account_command("useradd", "-r -M -e 2027-01-31 -- x"));
+    assert_eq!(create_command("x", &system, false), account_command("useradd", "-r -M -e 20849 -- x"));
     let keys = Desired { authorized_keys: parse_keys(&[], false).ok(), ..Desired::default() };
     assert_eq!(create_command("x", &keys, false), account_command("useradd", "-m -- x"));
 }

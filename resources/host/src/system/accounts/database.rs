@@ -122,12 +122,15 @@ pub(super) struct GroupEntry {
 #[derive(Debug, Default)]
 pub(super) struct GroupFile {
     pub(super) by_name: BTreeMap<String, GroupEntry>,
+    /// A login gets the numbers of all lines that list the user, also those of a second line with the same name.
+    pub(super) members_of: BTreeMap<u32, Vec<String>>,
     pub(super) name_of: BTreeMap<u32, String>,
 }
 
 impl ParseLines for GroupFile {
     fn add_line(&mut self, line: &str) {
         if let Some(group) = parse_group(line) {
+            self.members_of.entry(group.gid).or_default().extend_from_slice(&group.members);
             self.name_of.entry(group.gid).or_insert_with(|| group.name.clone());
             self.by_name.entry(group.name.clone()).or_insert(group);
         }

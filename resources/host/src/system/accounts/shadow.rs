@@ -18,8 +18,11 @@ pub const SHADOW_FILE: &str = "/etc/shadow";
 pub struct PasswordHash(String);
 
 impl PasswordHash {
+    /// Red Hat locks a hash with `!!`, which chpasswd of shadow 4.20 refuses. One `!` means the same.
     pub fn new(text: impl Into<String>) -> Self {
-        Self(text.into())
+        let text = text.into();
+        let hash = text.trim_start_matches('!');
+        Self(if hash.starts_with('$') && text.starts_with('!') { format!("!{hash}") } else { text })
     }
 
     /// The text itself, only for the program that stores it.

@@ -32,7 +32,7 @@ use tokio::time::Instant;
 
 use mgmt_engine::resource::{
     Applied, ApplyContext, BoxedFuture, Cause, CheckContext, CheckEffect, CheckResult, Disturbance, Drift, Fault,
-    PlannedEffects, Purpose, Resource, ResourceTraits, ResourceWatch, Signal, Urgency,
+    PlannedEffects, Purpose, RepairTarget, Resource, ResourceTraits, ResourceWatch, Signal, Urgency,
 };
 use mgmt_host::system::process::RunError;
 
@@ -96,7 +96,12 @@ impl fmt::Display for RunReason {
 }
 
 /// Keeps the default planned effect, "anything", because a command may change anything.
-impl Drift for RunReason {}
+impl Drift for RunReason {
+    /// A run for a refresh brings something new only if its notifier has.
+    fn target(&self) -> RepairTarget {
+        if *self == Self::Refreshed { RepairTarget::Fixed } else { RepairTarget::Moving }
+    }
+}
 
 /// The decision from the facts that can be found out without starting a process.
 #[derive(Debug, PartialEq, Eq)]
@@ -170,12 +175,21 @@ impl Exec {
     }
 
     /// The result when this parameter keeps the command from running.
-    fn nothing_to_do(&self, guard: &str, context: &CheckContext) -> CheckResult<RunReason> {
+    async fn nothing_to_do(&self, guard: &str, context: &CheckContext) -> Result<CheckResult<RunReason>, Fault> {
         if context.refresh_pending && context.purpose == Purpose::Converge {
             let id = &self.settings.id;
             tracing::warn!(target: "exec", id, "notified, but not run: its guard `{guard}` says that there is nothing to do");
         }
-        CheckResult::Converged
+        // A command that has never had to run needs times to compare with, too.
+        let host = &self.settings.host;
+        if !self.mtimes.is_empty()
+            && context.purpose == Purpose::Converge
+            && !host.noop
+            && FileMtimes::load(&host.saved_state, &self.name)?.is_none()
+        {
+            self.save_mtimes(FileMtimes::read(&self.mtimes)?).await?;
+        }
+        Ok(CheckResult::Converged)
     }
 
     /// `refreshcmd`, if it runs in place of `cmd` for this reason.
@@ -288,7 +302,7 @@ impl Resource for Exec {
         }
         let decision = self.decide()?;
         if decision == ExecDecision::Converged {
-            return Ok(self.nothing_to_do("creates", context));
+            return self.nothing_to_do("creates", context).await;
         }
         let reason = self.run_reason(&decision, context);
         // A missing user, directory or program is reported by the check, and so also by a plan.
@@ -307,7 +321,7 @@ impl Resource for Exec {
                     .await?
                     != expected
             {
-                return Ok(self.nothing_to_do(name, context));
+                return self.nothing_to_do(name, context).await;
             }
         }
         Ok(CheckResult::Drifted(reason))

@@ -145,7 +145,10 @@ impl Resource for KvResource {
         let is_plan = context.purpose != Purpose::Converge;
         let node = match self.store.mesh_handle.current_member() {
             Ok(Some(node)) => node,
-            _ if is_plan => return Ok(CheckResult::Unknown("the contents of the mesh are unknown here".to_owned())),
+            _ if is_plan => {
+                let why = "the contents of the mesh are unknown here. A key needs an agent: `mgmt apply` would fail";
+                return Ok(CheckResult::Unknown(why.to_owned()));
+            }
             Ok(None) => return Ok(CheckResult::not_ready("this host to join the mesh")),
             Err(error) => return Err(no_mesh(&error)),
         };

@@ -125,7 +125,9 @@ impl Resource for OnceExec {
             Ok(Some(node)) => node,
             _ if is_remembered => return Ok(CheckResult::Converged),
             _ if context.purpose != Purpose::Converge => {
-                return Ok(CheckResult::Unknown("another host may run it first".to_owned()));
+                // A plan cannot know whether an agent or `apply` will get the graph.
+                let why = "another host may run it first. `once` needs an agent in a mesh: `mgmt apply` would fail";
+                return Ok(CheckResult::Unknown(why.to_owned()));
             }
             Ok(None) => return Ok(CheckResult::not_ready("this host to join the mesh")),
             Err(error) => {

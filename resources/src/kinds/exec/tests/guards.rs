@@ -84,7 +84,6 @@ async fn newer_files_override_all_guards() {
     };
     write_with_mtime("source", 100);
     assert_eq!(bed.first_check().await.unwrap(), "converged", "without an earlier success, the guards decide");
-    bed.run().await.unwrap();
     assert_eq!(bed.first_check().await.unwrap(), "converged");
     write_with_mtime("source", 50);
     assert_eq!(bed.first_check().await.unwrap(), "converged", "older is not newer");

@@ -17,10 +17,11 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use mgmt_engine::resource::{
-    Applied, ApplyContext, CheckContext, CheckResult, Disturbance, Fault, PlannedEffect, Purpose, Resource,
-    ResourceTraits, ResourceWatch, Signal,
+    Applied, ApplyContext, CheckContext, CheckResult, Disturbance, Fault, PlannedEffect, Purpose, RepairTarget,
+    Resource, ResourceTraits, ResourceWatch, Signal,
 };
 use mgmt_host::HostRef;
+use mgmt_host::gates::rights;
 use mgmt_host::safety::change::EarlierState;
 use mgmt_host::system::accounts::editing;
 use mgmt_host::system::blocking::run_blocking;
@@ -105,6 +106,10 @@ impl fmt::Display for Drift {
 }
 
 impl mgmt_engine::resource::Drift for Drift {
+    fn target(&self) -> RepairTarget {
+        RepairTarget::Fixed
+    }
+
     fn planned_effects(&self) -> Vec<(PathBuf, PlannedEffect)> {
         self.timer.iter().chain(&self.service).flat_map(file::FileDrift::planned_effects).collect()
     }
@@ -204,13 +209,14 @@ impl Cron {
                 has_changed = true;
             }
         }
-        if reload {
-            manager.reload().await?;
-        }
-        let Some(job) = &self.job else { return Ok("removed") };
         if changes.enable {
             manager.change_links(&timer, LinkChange::Enable).await?;
         }
+        // After a change of links, systemd 257 calls all units of the host outdated until it has reloaded.
+        if reload || changes.enable || changes.disable {
+            manager.reload().await?;
+        }
+        let Some(job) = &self.job else { return Ok("removed") };
         if job.schedule == Schedule::Boot {
             return Ok("written for the next boot");
         }
@@ -297,7 +303,7 @@ impl Resource for Cron {
         if !changed && changes == UnitChanges::default() {
             return Ok(CheckResult::Converged);
         }
-        if context.purpose != Purpose::Converge && !rustix::process::geteuid().is_root() {
+        if context.purpose != Purpose::Converge && !rights::is_root() {
             return Ok(CheckResult::Unknown(
                 "its timer differs, and changing it needs root or a rule of polkit".into(),
             ));

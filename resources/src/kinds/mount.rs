@@ -13,9 +13,10 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use mgmt_engine::resource::{
-    self, Applied, ApplyContext, CheckContext, CheckResult, ContentChange, Disturbance, Fault, PlannedEffect, Resource,
-    ResourceTraits, ResourceWatch, Signal,
+    self, Applied, ApplyContext, CheckContext, CheckResult, ContentChange, Disturbance, Fault, PlannedEffect,
+    RepairTarget, Resource, ResourceTraits, ResourceWatch, Signal,
 };
+use mgmt_host::gates::rights;
 use mgmt_host::safety::change::EarlierState;
 use mgmt_host::system::blocking::run_blocking;
 use mgmt_host::system::paths::mount_table::{MOUNT_TABLE, MountTable, MountTableEntry, processes_using};
@@ -68,6 +69,7 @@ struct Drift {
     path: PathBuf,
     mount: Option<MountProblem>,
     file: Option<PartDrift>,
+    loss: Option<&'static str>,
 }
 
 impl fmt::Display for Drift {
@@ -78,6 +80,7 @@ impl fmt::Display for Drift {
             Some(MountProblem::Present) => f.write_str("mounted, wanted unmounted")?,
             Some(MountProblem::OtherOptions(difference, _)) => write!(f, "mounted {difference}")?,
         }
+        self.loss.map_or(Ok(()), |loss| write!(f, " ({loss})"))?;
         match (&self.mount, &self.file) {
             (Some(_), Some(file)) => write!(f, ", {file}"),
             (None, Some(file)) => file.fmt(f),
@@ -87,6 +90,10 @@ impl fmt::Display for Drift {
 }
 
 impl resource::Drift for Drift {
+    fn target(&self) -> RepairTarget {
+        RepairTarget::Fixed
+    }
+
     fn edited_file(&self) -> Option<&Path> {
         self.file.as_ref()?.edited_file()
     }
@@ -100,11 +107,6 @@ impl resource::Drift for Drift {
         let file = self.file.as_ref().map(PartDrift::planned_effects).unwrap_or_default();
         below.chain(file).collect()
     }
-}
-
-/// A mount that is refused has changed nothing. One that runs out of time may still appear.
-async fn run_mount(tool: Tool) -> Result<(), Fault> {
-    tool.within(MOUNT_TIMEOUT).run().await?.require_success("mount").map(drop).map_err(Fault::untouched)
 }
 
 impl Resource for Mount {
@@ -134,8 +136,8 @@ impl Resource for Mount {
             },
             other => other,
         };
-        if mount.is_some() && !rustix::process::geteuid().is_root() {
-            return Err(Fault::new("only root may mount and unmount"));
+        if mount.is_some() {
+            rights::require_root("mounting or unmounting")?;
         }
         let file = match &self.fstab_entry {
             None => None,
@@ -149,7 +151,8 @@ impl Resource for Mount {
         if mount.is_none() && file.is_none() {
             return Ok(CheckResult::Converged);
         }
-        Ok(CheckResult::Drifted(Drift { path: self.path.clone(), mount, file }))
+        let loss = self.loss(mount.as_ref())?;
+        Ok(CheckResult::Drifted(Drift { path: self.path.clone(), mount, file, loss }))
     }
 
     async fn apply(&self, drift: Drift, context: &ApplyContext) -> Result<Applied, Fault> {
@@ -161,7 +164,12 @@ impl Resource for Mount {
         match (drift.mount, &self.wanted) {
             (Some(MountProblem::Missing), WantedMount::Mounted(spec)) => {
                 let tool = Tool::new("mount").arg("-t").arg(&spec.fstype).arg("-o").arg(spec.options_text());
-                run_mount(tool.arg("--").arg(&spec.device).arg(&self.path)).await?;
+                self.run_mount(tool.arg("--").arg(&spec.device)).await?;
+                // With `nofail` or `bg`, mount(8) exits with 0 although the device or server is missing.
+                if self.top_mount()?.is_none() {
+                    let remedy = "If it may be missing, use `state: in_fstab`";
+                    return Err(Fault::new(format!("nothing was mounted: is {} there? {remedy}", spec.device)));
+                }
                 summaries.push("mounted".to_owned());
             }
             (Some(MountProblem::OtherOptions(difference, source)), WantedMount::Mounted(spec)) => {
@@ -203,6 +211,36 @@ impl Resource for Mount {
 }
 
 impl Mount {
+    /// What the repair takes away, besides what the graph asks for.
+    fn loss(&self, problem: Option<&MountProblem>) -> Result<Option<&'static str>, Fault> {
+        let table = MountTable::read()?;
+        let path = table.resolve(&self.path);
+        let has_files = || path.read_dir().is_ok_and(|mut entries| entries.next().is_some());
+        let is_in_memory = |mount: &MountTableEntry| mount.fstype == "tmpfs" && table.path_shown_by(mount).is_none();
+        Ok(match problem {
+            Some(MountProblem::Missing) if has_files() => Some("the mount hides the files that are there"),
+            Some(MountProblem::Present) if table.is_stacked(&path) => {
+                Some("several times: going back restores only the top mount")
+            }
+            Some(MountProblem::Present) if table.mount_at(&path).is_some_and(is_in_memory) && has_files() => {
+                Some("the files in this tmpfs are lost")
+            }
+            _ => None,
+        })
+    }
+
+    fn top_mount(&self) -> Result<Option<MountTableEntry>, Fault> {
+        let table = MountTable::read()?;
+        Ok(table.mount_at(&table.resolve(&self.path)).cloned())
+    }
+
+    /// A helper of mount(8) may fail after the mount. A mount that runs out of time may still appear.
+    async fn run_mount(&self, tool: Tool) -> Result<(), Fault> {
+        let before = self.top_mount()?;
+        let output = tool.arg(&self.path).within(MOUNT_TIMEOUT).run().await?;
+        output.require_success("mount").map(drop).map_err(|fault| fault.untouched_if(self.top_mount() == Ok(before)))
+    }
+
     /// What a restore point needs to bring the present mount back.
     fn present_state(&self) -> Result<EarlierState, Fault> {
         let table = MountTable::read()?;
@@ -274,8 +312,8 @@ impl Mount {
         let options: Vec<&str> =
             ["remount"].into_iter().chain(difference.defaults.iter().copied()).chain(wanted).collect();
         // Without the source, mount(8) would add the options that are still in /etc/fstab.
-        let tool = Tool::new("mount").arg("-o").arg(options.join(",")).arg("--").arg(source).arg(&self.path);
-        run_mount(tool).await?;
+        let tool = Tool::new("mount").arg("-o").arg(options.join(",")).arg("--").arg(source);
+        self.run_mount(tool).await?;
         match self.compare().await? {
             Some(MountProblem::OtherOptions(difference, _)) => {
                 Err(Fault::new(format!("it was remounted, but is still mounted {difference}. Unmount it by hand")))
@@ -315,13 +353,17 @@ impl Mount {
     }
 
     async fn unmount(&self) -> Result<(), Fault> {
+        let before = self.top_mount()?;
         let output = Tool::new("umount").arg("--").arg(&self.path).within(MOUNT_TIMEOUT).run().await?;
         if output.status.success() {
             return Ok(());
         }
         let message = output.last_lines();
         if !message.contains("busy") {
-            return output.require_success("umount").map(drop).map_err(Fault::untouched);
+            return output
+                .require_success("umount")
+                .map(drop)
+                .map_err(|fault| fault.untouched_if(self.top_mount() == Ok(before)));
         }
         let path = MountTable::read()?.resolve(&self.path);
         let users = run_blocking(move || processes_using(&path)).await?;

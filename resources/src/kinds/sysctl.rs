@@ -16,8 +16,8 @@ use rustix::io::Errno;
 use tokio::time::{MissedTickBehavior, interval};
 
 use mgmt_engine::resource::{
-    self, Applied, ApplyContext, CheckContext, CheckResult, ContentChange, Fault, LeftAlone, PlannedEffect, Resource,
-    ResourceTraits, ResourceWatch, Signal,
+    self, Applied, ApplyContext, CheckContext, CheckResult, ContentChange, Fault, LeftAlone, PlannedEffect,
+    RepairTarget, Resource, ResourceTraits, ResourceWatch, Signal,
 };
 use mgmt_host::HostRef;
 use mgmt_host::safety::change::EarlierState;
@@ -47,7 +47,8 @@ pub static INFO: KindInfo = KindInfo {
     summary: "sets a kernel parameter, now and at boot",
     notes: "\
 Sets a parameter of the running kernel through /proc/sys. With `persist` it also writes the file
-/etc/sysctl.d/60-mgmt-KEY.conf, which sets the parameter again at boot.
+/etc/sysctl.d/60-mgmt-KEY.conf, which sets the parameter again at boot. `persist: false` leaves an earlier file in
+place.
 
 The parts of `key` are separated by dots, as in net.ipv4.ip_forward. Slashes allow names that contain a dot, as in
 net/ipv4/conf/eth0.5/forwarding.
@@ -112,7 +113,10 @@ struct SysctlFile {
 impl FileEdit for SysctlFile {
     fn new_version(&self, before: Option<&[u8]>) -> Result<Option<EditedVersion>, Fault> {
         let after = self.text.as_bytes();
-        Ok((before != Some(after)).then(|| EditedVersion {
+        let present = String::from_utf8_lossy(before.unwrap_or_default());
+        let is_same = present.lines().count() == self.text.lines().count()
+            && present.lines().zip(self.text.lines()).all(|(one, other)| same_words(one, other));
+        Ok((!is_same).then(|| EditedVersion {
             after: after.to_vec(),
             difference: "not persisted",
             change: "persisted",
@@ -145,6 +149,10 @@ impl fmt::Display for Drift {
 }
 
 impl resource::Drift for Drift {
+    fn target(&self) -> RepairTarget {
+        RepairTarget::Fixed
+    }
+
     fn edited_file(&self) -> Option<&Path> {
         self.file.as_ref()?.edited_file()
     }

@@ -63,7 +63,8 @@ With `crontab: true`, the job is an entry in the crontab of `user` instead, and 
 line, the lines of `crontab_env`, and a line with `schedule` and `cmd` as they are given. So `schedule` has to be five
 fields or a word with `@`, and a percent sign in `cmd` needs a backslash. The name of the resource can be any one line.
 
-An existing entry ends with the first line after its marker that is neither a comment nor `NAME=value`. All other
+An existing entry is its marker, the `NAME=value` lines below it, and the job directly below those. So if you delete
+its job by hand, delete the marker too: otherwise the next job counts as the entry, and is replaced. All other
 lines stay. The program `crontab` reads and writes the table. When `crontab`, `marker` or `user` changes, the former
 timer or entry stays: remove it with `state: absent` first.",
     watches: "\

@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 use tokio::sync::Mutex;
 
 use mgmt_engine::resource::{
-    Applied, ApplyContext, CheckContext, CheckResult, Drift, Fault, PlannedEffect, Resource, ResourceTraits,
-    ResourceWatch, Signal,
+    Applied, ApplyContext, CheckContext, CheckResult, Drift, Fault, PlannedEffect, RepairTarget, Resource,
+    ResourceTraits, ResourceWatch, Signal,
 };
 use mgmt_host::HostRef;
 use mgmt_host::safety::change::{Keep, PathChange};
@@ -53,6 +53,10 @@ impl fmt::Display for CrontabDrift {
 }
 
 impl Drift for CrontabDrift {
+    fn target(&self) -> RepairTarget {
+        RepairTarget::Fixed
+    }
+
     fn planned_effects(&self) -> Vec<(PathBuf, PlannedEffect)> {
         self.spool_files.iter().map(|path| (path.clone(), PlannedEffect::File)).collect()
     }
@@ -101,11 +105,16 @@ impl Resource for Crontab {
             .map_err(Fault::untouched)?;
         change.sync(&self.host.fsync).await;
         let output = self.tool("-").input(version.after).run().await?;
-        if self.sensitive && !output.status.success() {
-            return Err(Fault::new(format!("crontab failed with {}", format_status(output.status))).untouched());
+        let result = match self.sensitive && !output.status.success() {
+            true => Err(Fault::new(format!("crontab failed with {}", format_status(output.status)))),
+            false => output.require_success("crontab").map(drop),
+        };
+        // The program may fail after it has installed the table.
+        let is_untouched = result.is_err() && matches!(self.new_version().await, Ok(Some(_)));
+        if !is_untouched {
+            change.done(None);
         }
-        output.require_success("crontab").map_err(Fault::untouched)?;
-        change.done(None);
+        result.map_err(|fault| fault.untouched_if(is_untouched))?;
         Ok(Applied::changed(version.change))
     }
 }

@@ -48,6 +48,9 @@ impl FileEdit for FstabEntry {
             ([number], Some(spec)) => {
                 let fields = lines.texts(*number, number + 1).next().map(fields).unwrap_or_default();
                 let rest = fields.get(4..).unwrap_or_default();
+                // At boot, `auto` cannot find the type of a file system without a disk.
+                let known_type = fields.get(2).filter(|_| spec.fstype == "auto" && has_device(spec, &fields[0]));
+                let spec = &MountSpec { fstype: known_type.unwrap_or(&spec.fstype).clone(), ..spec.clone() };
                 if is_equivalent(spec, &fields) && self.has_numbers(rest) {
                     return Ok(None);
                 }
@@ -112,15 +115,32 @@ fn entry_text(spec: &MountSpec, path: &str, rest: &str) -> String {
 
 /// Whether an entry says what is wanted, in whatever spelling.
 fn is_equivalent(spec: &MountSpec, fields: &[String]) -> bool {
-    let text = |field: &str| String::from_utf8_lossy(&unescape(field.as_bytes())).into_owned();
     let [device, _, fstype, rest @ ..] = fields else { return false };
-    let options = rest.first().map(|options| text(options)).unwrap_or_default();
-    let without_defaults = |options: &mut dyn Iterator<Item = &str>| -> Vec<String> {
-        options.filter(|option| !matches!(*option, "" | "defaults")).map(str::to_owned).collect()
-    };
-    text(device).replace('"', "") == spec.device.replace('"', "")
-        && *fstype == spec.fstype
-        && without_defaults(&mut options.split(',')) == without_defaults(&mut spec.options.iter().map(String::as_str))
+    let options = rest.first().map(String::as_str).map(unescaped).unwrap_or_default();
+    has_device(spec, device) && *fstype == spec.fstype && comparable(&options) == comparable(&spec.options_text())
+}
+
+fn has_device(spec: &MountSpec, field: &str) -> bool {
+    unescaped(field).replace('"', "") == spec.device.replace('"', "")
+}
+
+fn unescaped(field: &str) -> String {
+    String::from_utf8_lossy(&unescape(field.as_bytes())).into_owned()
+}
+
+/// Sorts options by what they decide. Those that may override each other, as in `user,exec`, keep their order.
+fn comparable(options: &str) -> Vec<&str> {
+    let mut options: Vec<_> = options.split(',').filter(|option| !matches!(*option, "" | "defaults")).collect();
+    if !options.iter().any(|option| matches!(*option, "user" | "users" | "owner" | "group")) {
+        options.sort_by_key(|option| match option.split('=').next().unwrap_or(option).trim_start_matches("no") {
+            "rw" => "ro",
+            "async" => "sync",
+            "soft" => "hard",
+            "relatime" | "strictatime" => "atime",
+            name => name,
+        });
+    }
+    options
 }
 
 /// Splits fields before the first one that starts a comment.
@@ -171,6 +191,14 @@ mod tests {
                 String::from_utf8(version.after).unwrap()
             }
             Err(fault) => fault.to_string(),
+        }
+    }
+
+    #[test]
+    fn only_options_that_override_each_other_have_an_order() {
+        assert_eq!(comparable("nodev,defaults,size=1m,ro"), comparable("ro,size=1m,nodev"));
+        for (one, other) in [("ro,rw", "rw,ro"), ("exec,noexec", "noexec,exec"), ("user,exec", "exec,user")] {
+            assert_ne!(comparable(one), comparable(other));
         }
     }
 

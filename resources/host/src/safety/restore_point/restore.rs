@@ -101,11 +101,7 @@ pub async fn restore(directory: &Path, paused: &[PathBuf]) -> RestoreOutcome {
         }
         results.push(result.map(drop));
     }
-    for session in [false, true] {
-        if let Some(unit) = units().find(|unit| unit.session == session) {
-            results.push(systemctl(unit).arg("daemon-reload").run_successfully().await.map(drop));
-        }
-    }
+    results.extend(reload_managers(&entries).await);
     for unit in units() {
         results.push(revive_unit(unit, entries.contains(&EarlierState::Restarted(unit.name.clone()))).await);
     }
@@ -113,17 +109,35 @@ pub async fn restore(directory: &Path, paused: &[PathBuf]) -> RestoreOutcome {
     RestoreOutcome { problems, kept: restorer.kept.take(), entries: Some(entries), failed }
 }
 
-fn systemctl(unit: &EarlierUnit) -> Tool {
-    Tool::new("systemctl").args(unit.session.then_some("--user")).within(TOOL_TIMEOUT)
+/// Makes systemd read the restored files. It also has a unit for each line of `/etc/fstab`.
+async fn reload_managers(entries: &[EarlierState]) -> Vec<Result<(), Fault>> {
+    let is_in_session = |entry: &EarlierState| match entry {
+        EarlierState::Unit(unit) => Some(unit.session),
+        _ => {
+            (entry.subject().1 == Path::new("/etc/fstab") && Path::new("/run/systemd/system").exists()).then_some(false)
+        }
+    };
+    let sessions: BTreeSet<_> = entries.iter().filter_map(is_in_session).collect();
+    let mut results = Vec::new();
+    for session in sessions {
+        results.push(systemctl(session).arg("daemon-reload").run_successfully().await.map(drop));
+    }
+    results
+}
+
+fn systemctl(session: bool) -> Tool {
+    Tool::new("systemctl").args(session.then_some("--user")).within(TOOL_TIMEOUT)
 }
 
 async fn command_unit(unit: &EarlierUnit, verb: &str) -> Result<(), Fault> {
-    systemctl(unit).args([verb, "--", &unit.name]).run_successfully().await.map(drop)
+    systemctl(unit.session).args([verb, "--", &unit.name]).run_successfully().await.map(drop)
 }
 
 async fn unit_property(unit: &EarlierUnit, name: &str) -> Result<String, Fault> {
-    let output =
-        systemctl(unit).args(["show", "--value", "--property", name, "--", &unit.name]).run_successfully().await?;
+    let output = systemctl(unit.session)
+        .args(["show", "--value", "--property", name, "--", &unit.name])
+        .run_successfully()
+        .await?;
     Ok(output.stdout.trim().to_owned())
 }
 

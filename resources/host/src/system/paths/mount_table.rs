@@ -162,6 +162,11 @@ impl MountTable {
         self.containing(path).filter(|mount| mount.point == path)
     }
 
+    /// Whether several file systems are mounted over each other at this path.
+    pub fn is_stacked(&self, path: &Path) -> bool {
+        self.0.iter().filter(|mount| mount.point == path && !mount.is_automount_point()).count() > 1
+    }
+
     /// The file system that contains a path, by its device number, and the path as seen from its root.
     pub fn place_of(&self, path: &Path) -> Option<((u32, u32), PathBuf)> {
         let mount = self.containing(path)?;

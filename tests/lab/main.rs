@@ -24,7 +24,6 @@ mod agent_growth;
 mod ansible;
 mod bootstrap;
 mod busy_host;
-mod cron;
 mod debian_releases;
 mod deploys;
 mod empty_root;

@@ -71,6 +71,11 @@ cases:
   probes:
   - {run: rules, prints: "reject from 203.0.113.7 comment 'by Fail2Ban' allow SSH deny 24/tcp route allow in on wg0 out on eth0"}
   damages: [ufw allow 3306]
+- name: a start and a purge in one run
+  before: ufw allow 22:23/tcp
+  declare: {purge: true}
+  plan_says: allow 22:23/tcp
+  probes: [{run: rules, prints: allow 22/tcp}]
 - name: purge does not lock out SSH
   before: mkdir -p /etc/ssh; echo Port 22 >/etc/ssh/sshd_config; ufw allow SSH; ufw allow 23
   declare: {purge: true}

@@ -22,7 +22,8 @@ resources:
     image: docker.io/library/busybox:1.37
     command: httpd -f -p 80 -h /www
     ports:
-    - 8080:80
+    # Without the address, other hosts may reach the port, even if ufw denies it.
+    - 127.0.0.1:8080:80
     volumes:
     - /srv/www:/www:ro
     # A named volume keeps its data when the container is replaced.

@@ -28,7 +28,8 @@ resources:
     command: httpd -f -p 80 -h /www
     restart: always
     ports:
-    - 8080:80
+    # Without the address, other hosts may reach the port, even if ufw denies it.
+    - 127.0.0.1:8080:80
     volumes:
     - /srv/www:/www:ro
     environment:

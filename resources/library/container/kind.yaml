@@ -5,20 +5,40 @@ notes: |
   or later, as in Debian 13. A missing image is pulled, and podman checks the new file, before the running container is touched.
   A tag is not pulled again: to upgrade, change `image`.
 
-  The container is restarted only if it runs with other arguments than the file gives, or if `environment_file` is newer than its
-  start. To restart it after a change of another file, notify a `svc` resource of the same name.
+  The container is restarted only if it runs with other arguments than the file gives, or if `environment_file` has changed since
+  its start.
 
   **Each restart makes a new container.** Only the data in `volumes` stays. mgmt never deletes a named volume or an image, also not
   with `absent`. If a container or a service of this name exists that is not from the quadlet, the resource fails and leaves it alone.
 
-  A parameter that is not given is not managed, so the other lines of a quadlet that was written by hand stay. To remove all ports,
-  write `ports: []`.
+  **If a replacement fails, the old container runs again.** The new one has to start, to run for 3 seconds, and not to turn unhealthy;
+  mgmt waits up to 2 minutes for its health check. What it has written to the volumes stays. If mgmt is killed meanwhile, the next
+  run takes over. An agent repeats the attempt after growing delays, and each one interrupts the service, so correct the graph or use
+  `mgmt pause`. A port that is taken fails the plan, and stops nothing. So two containers cannot swap their ports in one run.
+
+  A container that is unhealthy, or has crashed twice in 5 minutes, fails, is left alone, and blocks nothing. A notification restarts
+  a running container, also straight after its creation.
+
+  **A published port bypasses the rules of ufw for incoming connections.** mgmt warns of each one that ufw does not allow to all.
+  `127.0.0.1:8080:80` keeps a port on this host.
+
+  A parameter that was never given is not managed, so the other lines of a quadlet that was written by hand stay. To remove all its
+  ports, write `ports: []`. A comment in the quadlet lists the parameters that mgmt has set. If you delete one of these from a resource
+  that has an `image`, its lines go too.
+
+  ## What can be undone
+
+  A deploy that goes back restores the quadlet, and starts or stops its service. The data in volumes does not go back.
+
+  ## What is watched
+
+  Only the poll finds that a container has turned unhealthy.
 example: |
   resources:
     container:
     - name: web
       image: registry.example.org/web:1.4
-      ports: ['8080:80']
+      ports: ['127.0.0.1:8080:80']
       volumes: ['web-data:/var/lib/web']
 parameters:
   name:
@@ -67,3 +87,6 @@ watch:
   units: ['${p_name}.service']
 timeout: {get: 120, set: 1800}
 predict: true
+refresh: true
+undo: true
+sees: [ufw, ufw_rule]

@@ -5,8 +5,18 @@ notes: |
 
   Any difference except in `state` and `restart` **replaces the container, and only the data in its volumes stays**. The new
   container gets the unnamed volumes of the old one. No volume or image is ever deleted, also not with `absent`. The image is
-  pulled and the new container is created before the old one stops. If the new one then cannot start, the resource fails, and the
-  old one does not come back.
+  pulled and the new container is created before the old one stops. The old one is removed last.
+
+  **If a replacement fails, the old container runs again.** The new one has to start, to run for 3 seconds, and not to turn unhealthy;
+  mgmt waits up to 2 minutes for its health check. What it has written to the volumes stays. If mgmt is killed meanwhile, the next
+  run takes over. An agent repeats the attempt after growing delays, and each one interrupts the service, so correct the graph or use
+  `mgmt pause`. A port that is taken fails the plan, and stops nothing. So two containers cannot swap their ports in one run.
+
+  A container that is unhealthy, or has crashed twice in 5 minutes, fails, is left alone, and blocks nothing. A notification restarts
+  a running container, also straight after its creation.
+
+  **A published port bypasses the rules of ufw for incoming connections.** mgmt warns of each one that ufw does not allow to all.
+  `127.0.0.1:8080:80` keeps a port on this host.
 
   A container that was made by hand or by another tool counts as right if it matches the parameters that are given. It is started,
   stopped and removed like any other. It is never replaced, because its other settings would be lost: the resource fails and names
@@ -15,16 +25,21 @@ notes: |
   A container from mgmt follows the image that its tag names on this host. So `docker pull` upgrades it, and `pull_interval` does that
   regularly. Each such pull counts as a change, but only a new image replaces the container.
 
+  ## What can be undone
+
+  A deploy that goes back removes a container that it has added, and restores `state` and `restart` of others. It names one that it has
+  replaced or removed; the earlier version then makes a new one, if it declares it. The data in volumes does not go back.
+
   ## What is watched
 
-  An agent runs one `docker events` for each container. A notify edge does not restart the container.
+  An agent runs one `docker events` for each container.
 example: |
   resources:
     docker_container:
     - name: web
       image: nginx:1.28
       ports:
-      - 8080:80
+      - 127.0.0.1:8080:80
       volumes:
       - /srv/www:/usr/share/nginx/html:ro
       memory: 256m
@@ -45,8 +60,8 @@ parameters:
     match: '[A-Za-z0-9][A-Za-z0-9_.:/@-]*'
     compare: script
   pull_interval:
-    type: count
-    doc: The seconds after which the image is pulled again, at least 60. Without it, only a missing image is pulled.
+    type: seconds
+    doc: The time after which the image is pulled again, at least a minute. Without it, only a missing image is pulled.
     match: '[6-9][0-9]|[1-9][0-9]{2,9}'
     compare: script
   command:
@@ -105,3 +120,6 @@ watch:
   command: exec "$MGMT_KIND_DIR/run" watch
 timeout: {get: 120, set: 1800}
 predict: true
+refresh: true
+undo: true
+sees: [ufw, ufw_rule]

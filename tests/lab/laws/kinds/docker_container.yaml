@@ -1,0 +1,132 @@
+root: large
+packages: [busybox-static, ufw]
+prepare: |
+  # The root of a test host is an overlay.
+  mkdir -p /etc/docker /tmp/image/bin
+  echo '{"storage-driver": "vfs"}' >/etc/docker/daemon.json
+  apt-get install -qq --no-install-recommends docker.io $(apt-cache pkgnames docker-cli)
+  cp /bin/busybox /tmp/image/bin/sh; ln -s sh /tmp/image/bin/httpd; echo hello >/tmp/image/index.html
+  tar -C /tmp/image -c . | docker import -c 'STOPSIGNAL SIGKILL' -c 'VOLUME /data' - box
+shell: |
+  page() { curl -sm 5 127.0.0.1:$1 || echo closed; }
+  inside() { docker exec it sh -c "$1"; }
+  containers() { docker ps -aq | xargs -r docker inspect -f '{{.Name}} {{.State.Status}} {{.HostConfig.RestartPolicy.Name}}' | grep -v other; }
+  process() { docker inspect -f '{{.Id}} {{.State.Pid}}' $1; }
+  web() { apply "docker_container: [{name: it, image: box, command: ${1:-httpd -f}, ports: ['8080:80'], $2}]"; }
+  serving() { web "$@"; inside 'echo orders | tee /file >/data/file'; }
+  children() { cat /proc/$1/task/*/children; }
+  # Sends a signal to the script of a replacement as soon as its new container runs. Its mgmt makes no further attempt.
+  interrupt() {
+    web 'httpd -f -p 81' 'options: [--health-cmd=true, --health-interval=1h]' &
+    until docker ps --no-trunc | grep -q 'p 81'; do sleep 0.3; done
+    local mgmt=$(children $!); local script=$(children $mgmt)
+    kill -STOP $mgmt; kill -$1 $script
+    until grep -q zombie /proc/${script% }/status; do sleep 0.3; done
+    kill -KILL $mgmt; wait
+  }
+defaults:
+  declare: {image: box, command: httpd -f, ports: ['8080:80']}
+  judge: page 8080; containers
+  prints: hello /it running unless-stopped
+  tools: [docker]
+cases:
+- name: a web server
+  before: docker run -d --name it-other box httpd -f
+  declare: {restart: unless-stopped}
+  kept: process it-other
+  spellings: [{ports: ['0.0.0.0:8080:80/tcp'], image: 'box:latest', command: '"httpd"  -f'}]
+  states:
+  - {declare: {ports: null, restart: always}, prints: closed /it running always, plan_says: in no volume}
+  - {declare: {state: stopped}, prints: closed /it exited unless-stopped, judge: page 8080; containers | sed s/created/exited/}
+  damages: [docker stop it, docker update --restart=no it, docker rm --force it]
+  absent: {judge: containers; docker volume ls -qf dangling=true | grep -q . && echo kept, prints: kept, plan_says: in no volume}
+- name: a replacement keeps an unnamed volume, and texts arrive as written
+  before: |
+    serving '' 'environment: [GONE=1]'
+    printf '# note\nA=old\nB="b" $x\n' >/srv/env; docker network create one; docker network create two
+  declare:
+    command: sh -c 'echo "$GONE$A|$B|$1|$2" >/data/seen; exec httpd -f' - '' '* é'
+    environment: ["A=it's * é"]
+    environment_file: /srv/env
+    labels: ['rule=Host(`a`) && b']
+    ports: ['127.0.0.1:7000-7001:80-81', '5353:53/udp']
+    volumes: ['/srv/a b/:/a b/:rw', 'named:/named']
+    networks: [two, one]
+    options: [--read-only, --hostname=inside]
+  judge: inside 'cat /data/seen; hostname'; containers
+  prints: 'it''s * é|"b" $x||* é inside /it running unless-stopped'
+  kept: inside 'cat /data/file'
+  not_restored: the earlier container is gone
+- name: a container that was made by hand is started, although its tag has moved
+  before: docker create --name it -p 8080:80 box httpd -f; docker commit it box
+  kept: docker ps -aq
+  judge: page 8080
+  prints: hello
+- name: a container that was made by hand is not replaced
+  before: docker run -d --name it --restart unless-stopped -p 8080:80 box httpd -f
+  declare: {ports: ['9090:80']}
+  expect: failure
+  run_says: is not from mgmt, and differs in ports
+  kept: process it
+- name: a port that is taken stops nothing
+  before: serving; systemd-run -p Type=forking busybox httpd -p 9090
+  declare: {ports: ['8080:80', '9090:80']}
+  expect: failure
+  plan_says: port 9090/tcp is in use by busybox
+  run_says: port 9090/tcp is in use by busybox
+  kept: process it
+- name: a missing network, a missing image and a wrong option stop nothing
+  before: |
+    serving; process it >/tmp/process
+    web '' 'options: [--typo]' 2>&1 | grep 'unknown flag'
+    apply "docker_container: [{name: it, image: '127.0.0.1:5000/typo'}]" 2>&1 | grep 'cannot pull'
+  declare: {networks: [typo]}
+  expect: failure
+  plan_says: there is no network typo
+  run_says: there is no network typo
+  probes: [{run: process it | diff - /tmp/process, prints: ''}]
+- name: a successor that ends at once gives way, also after a killed replacement
+  before: serving; interrupt KILL; containers | grep mgmt-old
+  declare: {command: sh -c 'echo refused; false'}
+  expect: failure
+  run_says: 'ends right after its start: refused'
+  probes: [{run: inside 'cat /file', prints: orders}]
+- name: a successor that is unhealthy gives way, as does one that is interrupted
+  before: serving; interrupt TERM
+  declare: {options: [--health-cmd=false, --health-interval=1s]}
+  expect: failure
+  run_says: the new container is unhealthy
+  kept: inside 'cat /file'
+- name: a successor that is alone keeps its volumes
+  before: serving; docker stop it; docker rename it it.mgmt-new
+  probes: [{run: inside 'cat /data/file', prints: orders}]
+  not_restored: the earlier container is gone
+- name: an unhealthy container is left alone
+  before: |
+    docker run -d --name it --restart unless-stopped -p 8080:80 --health-cmd=false --health-interval=2s --health-retries=1 box httpd -f
+    until docker ps | grep -q unhealthy; do sleep 1; done
+  expect: failure
+  plan_says: is unhealthy
+  run_says: is unhealthy
+  kept: process it
+- name: a container that keeps crashing is not right
+  before: |
+    docker run -d --name it --restart unless-stopped -p 8080:80 box sh -c 'mkdir /1 || mkdir /2 || exec httpd -f; false'
+    until page 8080 | grep hello; do sleep 1; done
+  declare: {command: null}
+  expect: failure
+  plan_says: keeps crashing
+  run_says: keeps crashing
+- name: a port that bypasses ufw is a warning
+  before: ufw allow 8081/tcp; ufw --force enable; docker run -d --name it -p 8080-8081:80-81 -p 127.0.0.1:8082:80 box httpd -f
+  declare: {ports: ['8080-8081:80-81', '127.0.0.1:8082:80']}
+  expect: same
+  plan_says: published port 8080/tcp bypasses
+  prints: hello /it running no
+- name: a notification restarts
+  before: |
+    mkdir /srv/www; echo old >/srv/www/index.html; web "sh -c 'cp /www/* /; exec httpd -f'" "volumes: ['/srv/www:/www']"
+  declare: {command: sh -c 'cp /www/* /; exec httpd -f', volumes: ['/srv/www:/www']}
+  beside: {file: [{path: /srv/www/index.html, content: new, notify: ['docker_container[it]']}]}
+  judge: page 8080
+  prints: new

@@ -5,10 +5,14 @@ notes: |
   each package that is missing or has another version than required. Other packages stay, and none is upgraded without need. After an
   upgrade of the system to a new Python, the packages are installed again.
 
-  A check needs no network: pip, 22.2 or later, compares the requirements and their dependencies with its records. It
-  does not notice edited or deleted files of a package. A requirement that is a URL or a path is installed when its line
-  changes or its package is removed, and not when the code behind it changes. mgmt records these in `.mgmt-sources` in
-  the environment. Put a proxy, or an index with a password, into /etc/pip.conf.
+  A check needs no network: it compares the requirements and their dependencies with the records of pip. It does not notice edited
+  or deleted files of a package. It needs Python 3.8. An environment without pip, as uv makes it, works too, and gets none. Put a
+  proxy, or an index with a password, into /etc/pip.conf.
+
+  A requirement that is a URL or a path is installed again if pip has recorded another URL, revision or hash, even if the version
+  number is the same. New code behind the same URL is not noticed, so name a tag or a commit. If a plain name takes the place of the
+  URL, a package of a fitting version stays, with a warning. pip records no origin for `-e URL`, `-r URL` and `setup.py install`. These
+  are installed when their line changes, which mgmt notes in `.mgmt-sources` in the environment.
 
   An environment is neither created nor removed in a directory that has other entries than its own, such as a checkout.
 

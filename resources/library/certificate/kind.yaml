@@ -9,6 +9,9 @@ notes: |
   A certificate that an authority has issued is never replaced or removed. So a self-signed certificate can serve until the
   real one is copied over it. Use `mgmt pause` while a slow command writes one of the files in place.
 
+  Such a copy, and each later renewal, counts as a change and notifies the service. For that, each repair by root notes a checksum in
+  /var/lib/mgmt-certificates. A certificate that has needed no repair yet has none: reload its service yourself.
+
   An issued certificate that expires within `renew_days` is a warning. One that has expired, or lacks one of `domains`, fails.
   Neither blocks or notifies the service, which may have other sites. One that does not match the key blocks it.
 
@@ -42,12 +45,12 @@ parameters:
     doc: Whether the certificate exists. The key is never removed.
     default: exists
   days:
-    type: count
+    type: days
     doc: The lifetime of a new certificate.
     default: 365
     compare: never
   renew_days:
-    type: count
+    type: days
     doc: How many days before its end the certificate is renewed, or an issued one is warned of. Less than `days`.
     default: 30
     compare: script

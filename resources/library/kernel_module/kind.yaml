@@ -6,6 +6,7 @@ notes: |
   /etc/modules-load.d/mgmt-NAME.conf and /etc/modprobe.d/mgmt-NAME.conf.
 
   `absent` and `blocked` unload the module, and fail while it is in use. They turn its lines in the lists below /etc into comments.
+  `loaded` fails, also in a plan, if a file of somebody else or the command line of the kernel blocks the module.
 
   A module is never unloaded to change its `options`, since it may drive the disk or the network: they apply when it is next
   loaded. The initramfs is not rebuilt.
@@ -41,4 +42,5 @@ writes: [/etc/modules, /etc/modules-load.d/, /proc/sys/, /sys/]
 watch:
   paths: [/etc/modules, /etc/modules-load.d/, /etc/modprobe.d/]
   command: udevadm monitor --kernel --subsystem-match=module
+  shared: true
 serial: true

@@ -4,6 +4,8 @@ notes: |
   mgmt creates the file with mode 0600, turns it on, and adds a line to /etc/fstab, unless a line or an enabled swap unit names the
   file already. **A file that is not swap is never overwritten or deleted**: the resource fails instead.
 
+  A new or larger file has to leave 5 % of its disk free, or 1 GiB. Otherwise the resource fails, also in a plan.
+
   For another `size`, the new file is made beside the old one, so the disk needs room for both. Swap is turned off only if its
   contents fit into the available memory. If the host hibernates into the file, update `resume_offset` afterwards.
 
@@ -38,4 +40,5 @@ writes: [/etc/fstab]
 watch:
   paths: [$p_path, /etc/fstab]
   command: busctl monitor --json=short --match=type=signal,member=PropertiesChanged,arg0=org.freedesktop.systemd1.Swap
+  shared: true
 serial: true

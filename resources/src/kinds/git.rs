@@ -181,8 +181,12 @@ impl Checkout {
         let mode =
             self.mode_difference()?.map(|(present, wanted)| format!("mode is {present:04o}, wanted {wanted:04o}"));
         let checkout = self.difference(&tree, &target).await?;
-        let by_mended_rule =
-            checkout.is_some() && origin.is_none() && mode.is_none() && self.has_commits(&tree, &target).await?;
+        // Earlier releases took the edits of the graph for local work.
+        let was_refused = tree.has_managed_edits && self.local_work == LocalWork::Keep;
+        let by_mended_rule = checkout.is_some()
+            && origin.is_none()
+            && mode.is_none()
+            && (was_refused || self.has_commits(&tree, &target).await?);
         let mut differences: Vec<_> = [origin, mode, checkout].into_iter().flatten().collect();
         if differences.is_empty() && context.is_unfinished && self.is_clean(&tree).await? {
             // Its repair finds nothing to do, and so ends the failure.

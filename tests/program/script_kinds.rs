@@ -199,7 +199,7 @@ fn a_resource_of_a_batch_fails_alone() {
 fn one_watcher_and_one_get_serve_even_a_chain() {
     let site = site_with_flags(
         "resources:\n  flag: [{name: a}, {name: b, after: ['flag[a]']}, {name: c, after: ['flag[b]']}]\n== events",
-        "batch: true\nwatch: {command: 'echo started >>HERE/watchers; exec tail -f HERE/events'}",
+        "batch: true\nwatch: {shared: true, command: 'echo started >>HERE/watchers; exec tail -f HERE/events'}",
         r#"count() { count=$((${count:-0} + 1)); }
         case $1 in get) each_resource report; each_due count; [ $count = 1 ] || echo $count >count ;; set) change ;; esac"#,
     );

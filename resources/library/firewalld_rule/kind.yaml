@@ -59,6 +59,7 @@ watch:
   paths: [/etc/firewalld/zones/]
   units: [firewalld.service]
   command: busctl monitor --json=short --match=type=signal,path_namespace=/org/fedoraproject/FirewallD1
+  shared: true
 serial: true
 undo: true
 predict: true

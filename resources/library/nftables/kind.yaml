@@ -75,6 +75,7 @@ watch:
   - /etc/systemd/system/mgmt-nftables-${p_family}-${p_table}.service
   - /etc/systemd/system/sysinit.target.wants/mgmt-nftables-${p_family}-${p_table}.service
   command: nft monitor
+  shared: true
 serial: true
 undo: true
 predict: true

@@ -45,15 +45,6 @@ pub struct Manifest {
     pub sees: Vec<String>,
 }
 
-impl Manifest {
-    /// Whether the watch command may read parameters, so that each resource needs its own.
-    pub(super) fn has_watcher_for_each(&self) -> bool {
-        let line = self.watch.command.as_deref().unwrap_or_default();
-        let mut words = line.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
-        words.any(|word| word.starts_with(VARIABLE_PREFIX) || (word == "MGMT_KIND_DIR" && !self.calls.batch))
-    }
-}
-
 /// The prerequisites of a resource.
 #[derive(Debug, Default)]
 pub struct Needs {
@@ -80,6 +71,8 @@ pub struct Watches {
     pub units: Vec<String>,
     /// A line for the shell, which prints at each event.
     pub command: Option<String>,
+    /// Whether one command without parameters serves all resources.
+    pub shared: bool,
     /// The interval of the checks that no event asks for.
     pub poll: Duration,
 }

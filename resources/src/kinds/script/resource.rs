@@ -385,7 +385,7 @@ impl Resource for ScriptResource {
         let (this, signal) = (self.clone(), signal.clone());
         let task = Box::pin(async move {
             let line = watch.command.as_deref();
-            let (own, common) = if this.kind.manifest.has_watcher_for_each() { (line, None) } else { (None, line) };
+            let (own, common) = if this.kind.manifest.watch.shared { (None, line) } else { (line, None) };
             tokio::join!(
                 this.kind.shared.watch(watch.poll, common, this.call()),
                 run_watcher(own, this.call(), &this.memory.has_needs, &signal)

@@ -58,6 +58,7 @@ pub const SCRIPT_KINDS: ProseTopic = ProseTopic {
         key_doc("watch.paths", "", "A change of one leads to a check. With a slash at its end, that of a member too."),
         key_doc("watch.units", "", "The same for units of systemd."),
         key_doc("watch.command", "", "A line for the shell that keeps running. Its output leads to a check."),
+        key_doc("watch.shared", "false", "One `command` serves all resources of the kind, and gets no parameters."),
         key_doc("watch.poll", "5m", "The time between the checks that no event asks for."),
         key_doc("timeout.get", "1m", "The time until `get` or `predict` is stopped."),
         key_doc("timeout.set", "10m", "The time until `set` is stopped."),

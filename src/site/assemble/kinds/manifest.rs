@@ -161,7 +161,7 @@ impl ManifestReader<'_> {
         let needs = self.section(root.get("needs"), "programs paths units users groups resources");
         let [programs, paths, units, users, groups, resources] =
             ["programs", "paths", "units", "users", "groups", "resources"].map(|key| self.templates(needs, key));
-        let watch = self.section(root.get("watch"), "paths units command poll");
+        let watch = self.section(root.get("watch"), "paths units command shared poll");
         let (timeout, usual) = (self.section(root.get("timeout"), "get set"), CallRules::default());
         let (owns, writes) = (self.templates(top, "owns"), self.templates(top, "writes"));
         Manifest {
@@ -175,6 +175,7 @@ impl ManifestReader<'_> {
                 paths: self.templates(watch, "paths"),
                 units: self.templates(watch, "units"),
                 command: self.text(watch, "command").filter(|line| !line.trim().is_empty()),
+                shared: self.flag(watch, "shared").unwrap_or(false),
                 poll: self.time(watch, "poll").unwrap_or(USUAL_POLL),
             },
             calls: CallRules {

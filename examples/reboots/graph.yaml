@@ -20,7 +20,7 @@ resources:
   wait:
   - name: application
     url: http://localhost/
-    timeout: 300
+    timeout: 5m
 
   reboot:
   - name: host

@@ -35,7 +35,7 @@ resources:
     # A download can fail for a moment: five more attempts, two seconds apart.
     meta:
       retry: 5
-      delay: 2000
+      delay: 2s
 
   archive:
   - path: /opt/node_exporter

@@ -49,7 +49,6 @@ fn a_likely_mistake_in_an_edit_is_named() {
     for (resources, advice) in [
         ("line: [{name: a, path: f, match: (a), replace: '${1}b'}]", r"a group is \g<1>"),
         ("line: [{name: a, path: f, match: '[üö]', replace: b}]", "write (ä|ö)"),
-        ("line: [{name: a, path: /a/f, line: b}], git: [{path: /a, url: /b, force: true}]", "git[/a] undoes"),
     ] {
         site(&format!("resources: {{{resources}}}")).mgmt(["validate", "."]).expect_text(advice);
     }

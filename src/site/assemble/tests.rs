@@ -366,19 +366,19 @@ fn values_must_have_the_expected_type() {
     check_exec(
         "timeout: .inf\n    tries: -1\n    env: [a]\n    pollint: x",
         expect![[r#"
-        g:5:14: exec[a]: timeout: expected a number of seconds, not below 0, found '.inf'
-        g:6:12: exec[a]: tries: expected a whole number, not below 0, found '-1'
-        g:7:10: exec[a]: env: expected a map, found a list
-        g:8:14: exec[a]: pollint: expected a whole number, not below 0, found 'x'
-    "#]],
+            g:5:14: exec[a]: timeout: expected a time such as 30s, 5m, 2h or 7d, or a number of seconds, found '.inf'
+            g:6:12: exec[a]: tries: expected a whole number, not below 0, found '-1'
+            g:7:10: exec[a]: env: expected a map, found a list
+            g:8:14: exec[a]: pollint: expected a time such as 30s, 5m, 2h or 7d, or a whole number of seconds, found 'x'
+        "#]],
     );
     check_exec(
         "timeout: -2\n    tries: 1.5\n    env: {a: {b: c}}",
         expect![[r#"
-        g:5:14: exec[a]: timeout: expected a number of seconds, not below 0, found '-2'
-        g:6:12: exec[a]: tries: expected a whole number, not below 0, found '1.5'
-        g:7:14: exec[a]: env: expected a text, found a map
-    "#]],
+            g:5:14: exec[a]: timeout: expected a time such as 30s, 5m, 2h or 7d, or a number of seconds, found '-2'
+            g:6:12: exec[a]: tries: expected a whole number, not below 0, found '1.5'
+            g:7:14: exec[a]: env: expected a text, found a map
+        "#]],
     );
     check_exec(
         "tries: '5'",

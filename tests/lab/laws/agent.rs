@@ -55,13 +55,16 @@ fn wait_for_rest(trial: &Trial<'_>, seconds: u32) {
 pub(super) fn check_rest(trial: &Trial<'_>) {
     wait_for_rest(trial, short_or_full(3, 12));
     if let Some(Cost { run, processes_max }) = &trial.case.costs {
-        let count = count_processes(trial, run);
-        print_result(&format!("`{}` costs the agent {count} processes", run.trim()));
+        let count = count_processes(trial, run.as_deref());
+        print_result(&format!(
+            "`{}` costs the agent {count} processes",
+            run.as_deref().map_or("an idle minute", str::trim)
+        ));
         assert!(count <= *processes_max, "that is more than {processes_max}");
     }
 }
 
-fn count_processes(trial: &Trial<'_>, command: &str) -> usize {
+fn count_processes(trial: &Trial<'_>, command: Option<&str>) -> usize {
     let pids = fs::read_to_string(trial.host.path("/sys/fs/cgroup/system.slice/mgmt.service/cgroup.procs")).unwrap();
     let trace = tempfile::NamedTempFile::new().unwrap();
     let options = ["-fqq", "--trace=fork,vfork,clone,clone3", "--signal=none", "--successful-only", "-p", pids.trim()];
@@ -72,8 +75,10 @@ fn count_processes(trial: &Trial<'_>, command: &str) -> usize {
         WAIT_MAX,
         || if pids.lines().any(is_untraced) { Err("strace does not attach".into()) } else { Ok(()) },
     );
-    trial.host.sh(command);
-    wait_for_rest(trial, 4);
+    trial.host.sh(command.unwrap_or("sleep 60"));
+    if command.is_some() {
+        wait_for_rest(trial, 4);
+    }
     kill_process(Pid::from_child(&strace), Signal::TERM).unwrap();
     strace.wait().unwrap();
     let is_process =

@@ -64,6 +64,7 @@ pub(super) struct Case {
     pub(super) changes: Option<BTreeSet<String>>,
     pub(super) plan_says: String,
     pub(super) run_says: String,
+    pub(super) unknown_max: Option<usize>,
     pub(super) kept: Option<String>,
     pub(super) spellings: Vec<Value>,
     pub(super) states: Vec<OtherState>,
@@ -129,7 +130,8 @@ pub(super) enum Trigger {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Cost {
-    pub(super) run: String,
+    /// `None` stands for an idle minute.
+    pub(super) run: Option<String>,
     pub(super) processes_max: usize,
 }
 

@@ -221,6 +221,8 @@ impl<'a> Trial<'a> {
         let before = self.host.sh(&self.judges());
         let plan = self.expect_no_write("the plan", || self.run("plan"));
         assert_eq!(self.host.sh(&self.judges()), before, "the plan has changed the thing");
+        let unknown = plan.with_answer("unknown");
+        assert!(self.case.unknown_max.is_none_or(|most| unknown.len() <= most), "the plan does not know {unknown:?}");
         if !says.is_empty() {
             expect_words(&self.host.run(&format!("mgmt plan {}", self.graph())).1, says);
         }

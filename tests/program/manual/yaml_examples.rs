@@ -164,7 +164,7 @@ fn every_yaml_example_is_valid() {
 #[test]
 fn wrong_examples_are_found() {
     for (block, message) in [
-        ("yaml\nresources: {pkg: [{name: a, state: absent}]}", "uninstalled"),
+        ("yaml\nresources: {pkg: [{name: a, state: removed}]}", "uninstalled"),
         ("yaml\nresources: {file: [{path: /a, hosts: [db*], content: '{{ typo }}'}]}", "typo"),
         ("yaml\ndeploy: {typo: 1}", "typo"),
         ("yaml\nmetrics: {typo: 1}", "typo"),

@@ -1,6 +1,7 @@
 //! What the kinds share that run apt or dnf.
 
 use mgmt_engine::resource::{ApplyContext, CheckResult, Fault, Urgency};
+use mgmt_host::gates::rights;
 
 use crate::kind::{ParamInfo, ParamType, field};
 
@@ -13,9 +14,7 @@ pub(super) const NATIVE_PROVIDER: ParamInfo = field(
 
 /// Reports a drift, unless its repair cannot run.
 pub(super) fn drifted<D: std::fmt::Display>(drift: D) -> Result<CheckResult<D>, Fault> {
-    if !rustix::process::geteuid().is_root() {
-        return Err(Fault::new(format!("{drift}, and changing that needs root")));
-    }
+    rights::require_root(format_args!("{drift}, and changing that"))?;
     Ok(CheckResult::Drifted(drift))
 }
 

@@ -59,7 +59,8 @@ fn compared(desired: &Desired) -> (String, AccountCommand) {
     let differences = differences(desired, &numbers, &web, &accounts);
     let command = modify_command("web", desired, &differences);
     (
-        Drift { differences, commands: Vec::new(), effects: Vec::new(), has_uid: false, keys: None }.to_string(),
+        Drift { left_groups: None, differences, commands: Vec::new(), effects: Vec::new(), has_uid: false, keys: None }
+            .to_string(),
         command.unwrap_or_else(|| AccountCommand::new("none")),
     )
 }

@@ -128,7 +128,12 @@ async fn a_check_waits_while_joining_and_fails_without_a_mesh() {
     let context = CheckContext::for_cause(Cause::First);
     assert_eq!(kv.check(&context).await, Ok(CheckResult::not_ready("this host to join the mesh")));
     let planned = kv.check(&CheckContext { purpose: Purpose::Plan, ..context.clone() }).await;
-    assert_eq!(planned, Ok(CheckResult::Unknown("the contents of the mesh are unknown here".to_owned())));
+    assert_eq!(
+        planned,
+        Ok(CheckResult::Unknown(
+            "the contents of the mesh are unknown here. A key needs an agent: `mgmt apply` would fail".to_owned()
+        ))
+    );
     mesh_handle.set(None);
     let fault = kv.check(&context).await.expect_err("there is none").to_string();
     expect!["this run has no mesh, but keys are stored in the mesh: use `mgmt run` without --no-network"]

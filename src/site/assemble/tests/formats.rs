@@ -67,7 +67,7 @@ fn a_resource_with_a_key_that_decides_something_is_not_applied() {
         ("line", "{name: /s, path: /f, line: a, regexp: b}", "write '"),
         ("pkg", "{name: /s, version: 1.2}", "write 'state'"),
         ("pkg", "{name: /s, state: latest}", "write 'newest'"),
-        ("pkg", "{name: /s, state: absent}", "write 'uninstalled'"),
+        ("pkg", "{name: /s, state: removed}", "write 'uninstalled'"),
     ] {
         let text = format!("resources:\n  {kind}:\n  - {item}\n  noop:\n  - {{name: other}}\n");
         check_rejected(&text, &format!("!{kind}[/s] noop[other]"), hint);

@@ -56,8 +56,8 @@ fn meta_parameters() {
         &meta("{retry: -2, delay: x, poll: 1.5, noop: 3, sema: {a: b}}"),
         expect![[r#"
             g:5:19: exec[a]: meta.retry: expected a whole number, not below 0, found '-2' (-1 means "forever")
-            g:5:30: exec[a]: meta.delay: expected a whole number, not below 0, found 'x'
-            g:5:39: exec[a]: meta.poll: expected a whole number, not below 0, found '1.5'
+            g:5:30: exec[a]: meta.delay: expected a time such as 30s, 5m, 2h or 7d, or a whole number of milliseconds, found 'x'
+            g:5:39: exec[a]: meta.poll: expected a time such as 30s, 5m, 2h or 7d, or a whole number of seconds, found '1.5'
             g:5:50: exec[a]: meta.noop: expected yes or no, found '3'
             g:5:59: exec[a]: meta.sema: expected a list of texts, found a map
         "#]],

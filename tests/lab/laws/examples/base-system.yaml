@@ -12,6 +12,7 @@ defaults:
   - {run: su nobody -s /bin/sh -c 'ulimit -n', prints: '4096'}
 cases:
 - name: a fresh host
+  unknown_max: 0
   damages:
   - run: timedatectl set-timezone Asia/Tokyo
   - run: rm /etc/localtime; cp /usr/share/zoneinfo/Asia/Tokyo /etc/localtime

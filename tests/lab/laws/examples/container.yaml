@@ -28,6 +28,7 @@ defaults:
   - {run: "podman ps --all --format '{{.Names}}'", prints: web}
 cases:
 - name: a fresh host
+  unknown_max: 0
   damages:
   - run: systemctl stop web
   - run: rm /etc/containers/systemd/web.container

@@ -28,6 +28,7 @@ defaults:
     prints: '0'
 cases:
 - name: a fresh host
+  unknown_max: 1
   damages:
   - run: rm -r /srv/shop/venv
   - run: runuser -u shop -- git -C /srv/shop/code checkout -q v2.0

@@ -11,6 +11,7 @@ defaults:
     prints: '0'
 cases:
 - name: a fresh host
+  unknown_max: 0
   damages:
   - run: sed -i s/300/50/ /etc/mysql/mariadb.conf.d/60-local.cnf; systemctl restart mariadb
   - run: mariadb -e 'DROP DATABASE shop'

@@ -6,6 +6,7 @@ defaults:
   - {run: grep -c 'policy drop' /etc/nftables/mgmt-inet-filter.nft, prints: '1'}
 cases:
 - name: a fresh host
+  unknown_max: 0
   damages:
   # The poll that follows the start of a watch command may find the first damage.
   - {run: nft flush ruleset, noticed_by: poll}

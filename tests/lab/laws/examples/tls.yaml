@@ -14,6 +14,7 @@ defaults:
     prints: 600 644 644
 cases:
 - name: a fresh host
+  unknown_max: 0
   damages:
   - run: rm /etc/ssl/private/shop.key
   - run: rm /etc/ssl/shop.crt

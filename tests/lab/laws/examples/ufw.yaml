@@ -7,6 +7,7 @@ defaults:
   - {run: ip6tables -S ufw6-user-input | grep -c 'dport 22 ', prints: '1'}
 cases:
 - name: a fresh host
+  unknown_max: 0
   damages:
   # The poll that follows the start of a watch command may find the first damage.
   - {run: ufw disable, noticed_by: poll}

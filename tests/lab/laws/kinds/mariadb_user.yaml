@@ -123,4 +123,4 @@ cases:
   plan_says: loses the present password
   judge: can shop "$(grep -s . /etc/secret)"
   prints: login read delete ship
-  costs: {run: sleep 60, processes_max: 35}
+  costs: {processes_max: 35}

@@ -91,4 +91,4 @@ cases:
   judge: can shop "$(grep -s . /etc/secret)"
   prints: login
   kept: sql "SELECT xmin, rolpassword FROM pg_authid WHERE rolname = 'b'"
-  costs: {run: sleep 60, processes_max: 20}
+  costs: {processes_max: 20}

@@ -80,7 +80,8 @@ note_ufw_bypass() {
       if (!is_open && ++found <= 6) printf "%s%s", (found > 1 ? ", " : ""), (found == 6 ? "..." : ($3 ? $3 : "random") "/" $4)
     }')
   [ -z "$bypassing" ] || echo "!note=published port $bypassing bypasses the rules of ufw for incoming connections, so other hosts" \
-    'may reach it. Put `127.0.0.1:` before it, or allow it to all with a `ufw_rule`'
+    'may reach it. Put `127.0.0.1:` before it, since no `deny` of ufw closes it.' \
+    'If it is meant for all, ufw should allow it and deny it to nobody'
 }
 
 report_loss() { echo '!loses=the files in the container that are in no volume'; }

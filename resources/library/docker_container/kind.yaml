@@ -7,6 +7,9 @@ notes: |
   container gets the unnamed volumes of the old one. No volume or image is ever deleted, also not with `absent`. The image is
   pulled and the new container is created before the old one stops. The old one is removed last.
 
+  The new container has only what the graph gives: without `ports`, it publishes none. A volume that the graph drops, or puts another
+  one in place of, is detached. The plan names it, and its data is not copied.
+
   **If a replacement fails, the old container runs again.** The new one has to start, to run for 3 seconds, and not to turn unhealthy;
   mgmt waits up to 2 minutes for its health check. What it has written to the volumes stays. If mgmt is killed meanwhile, the next
   run takes over. An agent repeats the attempt after growing delays, and each one interrupts the service, so correct the graph or use
@@ -76,7 +79,9 @@ parameters:
     compare: script
   volumes:
     type: set
-    doc: Named volumes and paths of the host, such as `data:/var/lib/app` or `/srv/www:/www:ro`. Order the container `after` such a path.
+    doc: >-
+      Named volumes and paths of the host, such as `data:/var/lib/app` or `/srv/www:/www:ro`. Order the container `after` such a path.
+      For an unnamed volume, put `--volume=/data` into `options`.
     match: '[A-Za-z0-9/][^:]*:/[^:]+(:[A-Za-z,]+)?'
     compare: script
   networks:

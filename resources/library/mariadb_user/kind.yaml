@@ -68,12 +68,12 @@ parameters:
     compare: script
   grants:
     type: set
-    doc: Rights that it has, each as `PRIVILEGES ON DATABASE.TABLE`. `GRANT OPTION` is a privilege that `ALL` lacks.
+    doc: Rights that it has, each as `PRIVILEGES ON DATABASE.TABLE` without backticks or quotes. `GRANT OPTION` is a privilege that `ALL` lacks.
     match: '[A-Za-z_]+((, ?| )[A-Za-z_]+)* (ON|on) (\*\.\*|[\w\x80-\xff.-]+\.(\*|[\w\x80-\xff-]+))'
     compare: script
   revoked:
     type: set
-    doc: Rights that are taken from it, in the same form.
+    doc: Rights that are taken from it, each as `PRIVILEGES ON DATABASE.TABLE` without backticks or quotes.
     match: '[A-Za-z_]+((, ?| )[A-Za-z_]+)* (ON|on) (\*\.\*|[\w\x80-\xff.-]+\.(\*|[\w\x80-\xff-]+))'
     compare: script
   purge:

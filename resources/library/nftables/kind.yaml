@@ -10,7 +10,8 @@ notes: |
   The values of counters and quotas are not compared, nor are the elements that others add to a set with the flag `dynamic` or
   `timeout`. These elements, and named counters and quotas, also survive a change of the rules. Give such a flag to each set that another
   program fills. An element that `rules` gives for such a set is kept there unless it has a timeout, and is deleted when it leaves `rules`.
-  With `auto-merge`, the whole range that it has merged into is deleted.
+  With `auto-merge`, the whole range that it has merged into is deleted. Without it, an element that overlaps one of another program
+  fails the resource, and the table stays as it is.
 
   A plan shows the change of an existing table as a diff, in the spelling of nft.
 

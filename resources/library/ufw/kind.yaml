@@ -12,6 +12,9 @@ notes: |
   before.rules and after.rules are not compared: let the resource that edits them `notify` this one, which runs `ufw reload`. If
   iptables cannot read the files, the resource fails and the loaded rules stay.
 
+  A reload does not empty the tables `*nat` and `*mangle`: a rule that has left these files stays loaded until the next boot, and the
+  others are added once more. Delete it with `iptables -t nat -D`, or keep such rules in an `nftables` resource.
+
   `purge: true` deletes each `allow` and `limit` rule that no `ufw_rule` describes: for IPv4 and IPv6, in all directions, and also
   route rules and those of profiles. The plan lists them, and they count under the limit on removals; a held purge delays
   no other repair. `deny` and `reject` rules

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use mgmt_engine::resource::{
@@ -12,7 +12,7 @@ use mgmt_engine::resource::{
     RepairTarget, Resource, ResourceTraits, ResourceWatch, Signal,
 };
 use mgmt_host::HostRef;
-use mgmt_host::system::accounts::Accounts;
+use mgmt_host::system::accounts::database::GroupUsers;
 use mgmt_host::system::accounts::editing::{self, AccountCommand};
 use mgmt_host::system::blocking::run_blocking;
 
@@ -32,8 +32,10 @@ Creates, changes or removes a group in /etc/group. The name of the resource is t
 `user` resources list their groups.
 
 `only_members` takes access away: all other members are removed, also those that are added by hand later, under the
-limit on removals. A `user` resource that puts another user into the group is an error. The resource fails while another
-user has the group as its primary one. Running processes keep their groups until the next login.
+limit on removals. So are all other administrators (`gpasswd -A`), who could join again. A `user` resource that puts
+another user into the group is an error. The resource fails while another user has the group as its primary one, or is in
+a second group with the same number. Running processes keep their groups until the next login. A password of the group
+stays: `gpasswd -r` removes it.
 
 The changes are made with groupadd, groupmod, groupdel and gpasswd.
 If another process locks the account files, mgmt waits for up
@@ -46,7 +48,7 @@ when it is created again.
 A group is not removed while it is the primary group of a user. The group root is never removed. A group that exists
 only in a directory service (found with getent) counts as existing. It is never changed, and `state: absent` ignores
 it.",
-    watches: "Watches /etc/group and /etc/passwd. A refresh does nothing.",
+    watches: "Watches /etc/group and /etc/passwd, and with `only_members` /etc/gshadow. A refresh does nothing.",
     undo: "",
     example: "\
 resources:
@@ -103,7 +105,7 @@ enum WantedGroup {
 #[derive(Debug, PartialEq, Eq)]
 struct Drift {
     problem: Option<GroupProblem>,
-    /// The members that `only_members` lacks.
+    /// The members and administrators that `only_members` lacks.
     strangers: Removals,
     commands: Vec<AccountCommand>,
     /// Whether the graph gives the number. Such a group is created at once, before a package chooses another one.
@@ -171,7 +173,12 @@ impl Resource for Group {
     }
 
     fn watch(&self, signal: &Signal) -> Result<ResourceWatch, Fault> {
-        self.host.accounts.watch(&self.host.watches, signal)
+        let accounts = self.host.accounts.watch(&self.host.watches, signal)?;
+        if self.only_members.is_none() {
+            return Ok(accounts);
+        }
+        let administrators = self.host.watches.watch_path(Path::new("/etc/gshadow"), signal)?;
+        Ok(ResourceWatch::Guard(Box::new((accounts, administrators))))
     }
 
     async fn check(&self, context: &CheckContext) -> Result<CheckResult<Drift>, Fault> {
@@ -198,12 +205,11 @@ impl Resource for Group {
         if let Some(Err(fault)) = problem.map(|problem| self.check_conflicts(problem, present)) {
             return editing::fail_or_unknown(context, fault);
         }
-        let items = self.strangers(Accounts::local_members)?;
-        let removal = |user| AccountCommand::new("gpasswd").arg("-d").arg(user).arg("--").arg(&self.name);
-        let commands: Vec<_> = items.iter().map(removal).chain(problem.map(|it| self.repair_command(it))).collect();
+        let (strangers, mut commands) = self.removable_strangers(present)?;
+        commands.extend(problem.map(|it| self.repair_command(it)));
         if commands.is_empty() {
             return Ok(self
-                .primary_stranger()?
+                .remaining_stranger()?
                 .map_or(CheckResult::Converged, |why| CheckResult::left_alone(LeftAlone::Error, why)));
         }
         for command in &commands {
@@ -211,8 +217,6 @@ impl Resource for Group {
             self.host.accounts.check_not_just_failed(command)?;
         }
         let has_gid = matches!(self.wanted, WantedGroup::Exists { gid: Some(_) });
-        let among = present.map(|gid| self.host.accounts.local_members(gid)).transpose()?.map(|all| all.len());
-        let strangers = Removals { items, among, ..Removals::default() };
         Ok(CheckResult::Drifted(Drift { problem, strangers, commands, has_gid, name: self.name.clone() }))
     }
 
@@ -232,7 +236,7 @@ impl Resource for Group {
             },
         };
         let summary = drift.describe(group, "members removed");
-        Ok(match self.primary_stranger()? {
+        Ok(match self.remaining_stranger()? {
             None => Applied::changed(summary),
             Some(why) => Applied::left_alone(LeftAlone::Error, why, Some(summary)),
         })
@@ -240,21 +244,39 @@ impl Resource for Group {
 }
 
 impl Group {
-    /// Those users of the group that `only_members` lacks.
-    fn strangers(
-        &self,
-        users_of: impl Fn(&Accounts, u32) -> Result<Vec<String>, Fault>,
-    ) -> Result<BTreeSet<String>, Fault> {
-        let Some(allowed) = &self.only_members else { return Ok(BTreeSet::new()) };
-        let Some(gid) = self.host.accounts.local_group(&self.name)? else { return Ok(BTreeSet::new()) };
-        Ok(users_of(&self.host.accounts, gid)?.into_iter().filter(|user| !allowed.contains(user)).collect())
+    /// The users of this group's own line that `only_members` lacks, and the commands that remove them.
+    fn removable_strangers(&self, gid: Option<u32>) -> Result<(Removals, Vec<AccountCommand>), Fault> {
+        let (Some(allowed), Some(gid)) = (&self.only_members, gid) else { return Ok(Default::default()) };
+        let line = self.host.accounts.local_group_users(gid)?.into_iter().find(|(name, _)| *name == self.name);
+        let (_, GroupUsers { members, administrators }) = line.unwrap_or_default();
+        let gpasswd =
+            |option: &str, users: &str| AccountCommand::new("gpasswd").arg(option).arg(users).arg("--").arg(&self.name);
+        let mut commands = Vec::new();
+        if !administrators.is_subset(allowed) {
+            commands.push(gpasswd("-A", &Vec::from_iter(&administrators & allowed).join(",")));
+        }
+        let mut items = &members - allowed;
+        commands.extend(items.iter().map(|user| gpasswd("-d", user)));
+        items.extend(administrators.difference(allowed).map(|user| format!("{user} (administrator)")));
+        let among = Some(members.len() + administrators.len());
+        Ok((Removals { items, among, ..Removals::default() }, commands))
     }
 
-    /// The failure for a user that cannot simply leave, because each user needs a primary group.
-    fn primary_stranger(&self) -> Result<Option<String>, Fault> {
-        let user = self.strangers(Accounts::local_users_with_primary_group)?.pop_first();
-        let remedy = "Give that user another `group`, or add it to `only_members`";
-        Ok(user.map(|user| format!("it is the primary group of user {user}. {remedy}")))
+    /// The failure for a user that has the number of the group by a line which is not this resource's.
+    fn remaining_stranger(&self) -> Result<Option<String>, Fault> {
+        let accounts = &self.host.accounts;
+        let (Some(allowed), Some(gid)) = (&self.only_members, accounts.local_group(&self.name)?) else {
+            return Ok(None);
+        };
+        if let Some(user) = accounts.local_users_with_primary_group(gid)?.iter().find(|user| !allowed.contains(*user)) {
+            let remedy = "Give that user another `group`, or add it to `only_members`";
+            return Ok(Some(format!("it is the primary group of user {user}. {remedy}")));
+        }
+        Ok(accounts.local_group_users(gid)?.iter().find_map(|(group, users)| {
+            let user = users.members.union(&users.administrators).find(|user| !allowed.contains(*user))?;
+            let remedy = "Remove the user there, or add it to `only_members`";
+            Some(format!("user {user} is in a second group with gid {gid}, named {group}. {remedy}"))
+        }))
     }
 
     async fn directory_gid(&self) -> Result<Option<u32>, Fault> {

@@ -9,6 +9,17 @@ use crate::safety::removals::{DEFAULT_REMOVALS_MAX, HeldRemoval, RemovalOwner};
 use crate::safety::undo::NO_UNDO;
 use crate::services::HostRef;
 
+/// The most entries that a plan names, and the most files, of which a tree may have thousands.
+const LISTED_ENTRIES_MAX: usize = 100;
+const LISTED_FILES_MAX: usize = 5;
+
+fn listed(Removals { items, among, .. }: &Removals) -> String {
+    let most = if among.is_some() { LISTED_ENTRIES_MAX } else { LISTED_FILES_MAX };
+    let rest = (items.len() > most).then(|| format!("and {} more", items.len() - most));
+    let shown = items.iter().take(most).map(|item| item.replace(char::is_control, "?"));
+    shown.chain(rest).collect::<Vec<_>>().join(", ")
+}
+
 #[derive(Debug)]
 pub struct RemovalGate {
     pub host: HostRef,
@@ -46,7 +57,7 @@ impl Gate for RemovalGate {
         reason.extend((*unkept > 0).then(|| format!("; {unkept} of the removals {NO_UNDO}")));
         GateAnswer::Closed(match question.signal {
             // A plan stores nothing.
-            None => Deferral::new(Reason::Removals, reason),
+            None => Deferral::new(Reason::Removals, format!("{reason}. It would remove: {}", listed(removals))),
             Some(_) => guard.hold(&HeldRemoval { resource: owner.resource, reason, items: items.clone() }),
         })
     }

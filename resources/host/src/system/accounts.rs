@@ -25,7 +25,7 @@ use crate::system::getent;
 use crate::system::tools::ToolOutput;
 use crate::system::watches::FileWatches;
 
-use database::{AccountFile, FileVersion, GroupFile, PasswdFile};
+use database::{AccountFile, FileVersion, GroupFile, GroupShadowFile, GroupUsers, PasswdFile};
 
 impl Accounts {
     /// Watches the account files for a user or group. The programs rename, lock and unlock them; these events are
@@ -131,6 +131,7 @@ const CACHED_ANSWERS_MAX: usize = 4096;
 pub struct Accounts {
     users: AccountFile<PasswdFile>,
     groups: AccountFile<GroupFile>,
+    group_shadows: AccountFile<GroupShadowFile>,
     /// `None`: only the account files are searched.
     getent: Option<PathBuf>,
     /// Held while a program changes the account files: a second program would only wait for the lock of the first.
@@ -188,6 +189,7 @@ impl Accounts {
         Self {
             users: AccountFile::new(root.join("etc/passwd")),
             groups: AccountFile::new(root.join("etc/group")),
+            group_shadows: AccountFile::new(root.join("etc/gshadow")),
             getent: None,
             command_lock: tokio::sync::Mutex::default(),
             recent_failures: Mutex::default(),
@@ -323,12 +325,18 @@ impl Accounts {
         Ok(self.groups.read()?.by_name.get(name).map(|group| group.gid))
     }
 
-    /// The names that any line of `/etc/group` with this number lists.
+    /// The name and the users of each line of `/etc/group` with this number. A repeated name comes after its first line.
     ///
     /// # Errors
-    /// The file cannot be read.
-    pub fn local_members(&self, gid: u32) -> Result<Vec<String>, Fault> {
-        Ok(self.groups.read()?.members_of.get(&gid).cloned().unwrap_or_default())
+    /// A file cannot be read.
+    pub fn local_group_users(&self, gid: u32) -> Result<Vec<(String, GroupUsers)>, Fault> {
+        let (groups, shadows) = (self.groups.read()?, self.group_shadows.read()?);
+        let lines = groups.by_name.values().chain(&groups.repeated).filter(|group| group.gid == gid).map(|group| {
+            let mut users = shadows.by_name.get(&group.name).cloned().unwrap_or_default();
+            users.members.extend(group.members.iter().cloned());
+            (group.name.clone(), users)
+        });
+        Ok(lines.collect())
     }
 
     /// The users in the machine's own files that have this primary group.

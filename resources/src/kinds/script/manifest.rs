@@ -195,8 +195,8 @@ impl Parameter {
             "has a line break, and has to be one line".to_owned()
         } else if let Some((written, _)) = mismatch {
             let doc = self.doc.split_whitespace().collect::<Vec<_>>().join(" ");
-            let doc = if doc.is_empty() { doc } else { format!(" ({doc})") };
-            format!("{}has to match {written}{doc}", if is_set { "each member " } else { "" })
+            let doc = if doc.is_empty() { doc } else { format!(" {}.", doc.trim_end_matches('.')) };
+            format!("{}has the wrong form.{doc} It has to match {written}", if is_set { "a member " } else { "" })
         } else {
             return Ok(());
         })

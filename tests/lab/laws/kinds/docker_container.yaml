@@ -117,6 +117,21 @@ cases:
   expect: failure
   plan_says: keeps crashing
   run_says: keeps crashing
+- name: a crash loop outlasts a wrong correction, and ends with the right one
+  before: |
+    web 'sh -c false' 2>&1 | grep 'ends right after'
+    until containers | grep restarting; do sleep 1; done
+    web 'sh -c typo' 2>&1 | grep 'typo: not found'
+    until containers | grep '/it restarting'; do sleep 1; done
+  not_restored: the earlier container is gone
+- name: the plan names a detached volume and dropped ports
+  before: "serving '' 'options: [--volume=/more]'; inside 'echo more >/more/file'"
+  declare: {volumes: ['named:/data'], ports: null, options: [--volume=/more]}
+  plan_says: the use of the data at /data, which stays in the volume
+  run_says: its setting `ports` (8080:80/tcp)
+  prints: closed /it running unless-stopped
+  kept: cat /var/lib/docker/volumes/*/_data/file; inside 'cat /more/file'
+  not_restored: the earlier container is gone
 - name: a port that bypasses ufw is a warning
   before: ufw allow 8081/tcp; ufw --force enable; docker run -d --name it -p 8080-8081:80-81 -p 127.0.0.1:8082:80 box httpd -f
   declare: {ports: ['8080-8081:80-81', '127.0.0.1:8082:80']}

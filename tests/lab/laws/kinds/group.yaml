@@ -24,6 +24,7 @@ cases:
 - name: more members to remove than the limit
   declare: {only_members: [], meta: {removals: 2}}
   expect: failure
+  plan_says: 'It would remove: anna, bob, carol'
   run_says: would remove 3 of 3
   prints: anna bob carol
 - name: another member has it as the primary group
@@ -33,10 +34,18 @@ cases:
   run_says: it is the primary group of user bob
   prints: anna bob
 - name: another member comes through a second name of the number
-  before: gpasswd -M anna staff; groupadd -og 50 -U bob second
+  before: gpasswd -M anna,carol staff; groupadd -og 50 -U bob second
   declare: {only_members: [anna]}
   expect: failure
-  run_says: bob
+  run_says: user bob is in a second group with gid 50, named second
+  prints: anna bob
+- name: another administrator, and a member that only gshadow has
+  before: gpasswd -M anna -A bob staff; sed -i '/^staff:/s/$/,carol/' /etc/gshadow
+  declare: {only_members: [anna]}
+  plan_says: bob (administrator) carol
+  judge: 'getent gshadow staff | cut -d : -f 3,4'
+  prints: ':anna'
+  damages: [gpasswd -A bob staff]
 - name: a user of the graph is not among the members
   declare: {only_members: [anna]}
   beside: {user: [{name: bob, groups: [staff], append: true}]}

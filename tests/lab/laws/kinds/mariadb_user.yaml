@@ -124,3 +124,9 @@ cases:
   judge: can shop "$(grep -s . /etc/secret)"
   prints: login read delete ship
   costs: {processes_max: 35}
+- name: a misspelt database in revoked
+  declare: {user: other, revoked: [DROP ON Shop.*]}
+  expect: same
+  plan_says: the server has only shop
+  judge: sql "SHOW DATABASES LIKE 'Shop'"
+  prints: ''

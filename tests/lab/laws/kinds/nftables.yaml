@@ -83,6 +83,21 @@ cases:
   judge: addresses
   plan_says: -element nets 10.1.0.0/23
   prints: 10.1.9.0/24 10.2.0.0 10.2.0.0/24
+- name: a range that overlaps an element of another program
+  before: by_mgmt 'set nets { type ipv4_addr; flags interval, timeout; }'; nft add element inet filter nets '{ 10.7.0.1 }'
+  declare: {rules: 'set nets { type ipv4_addr; flags interval, timeout; elements = { 10.7.0.0/24 }; }'}
+  expect: failure
+  plan_says: overlaps one that is not from the graph (10.7.0.1)
+  run_says: nft delete element inet filter nets
+  judge: addresses
+  prints: 10.7.0.1
+- name: a range that overlaps only an earlier one of the graph
+  before: |
+    by_mgmt 'set nets { type ipv4_addr; flags interval, timeout; elements = { 10.6.0.0/24, 10.7.0.1 }; }'
+    nft add element inet filter nets '{ 10.8.0.1 }'
+  declare: {rules: 'set nets { type ipv4_addr; flags interval, timeout; elements = { 10.6.0.0/24, 10.7.0.0/24 }; }'}
+  judge: addresses
+  prints: 10.6.0.0/24 10.7.0.0/24 10.8.0.1
 - name: an interface that is missing at boot
   before: ip link add wg0 type veth
   declare: {rules: 'chain input { type filter hook input priority 0; iif wg0 accept; tcp dport 23 drop; }'}

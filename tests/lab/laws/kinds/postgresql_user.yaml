@@ -92,3 +92,9 @@ cases:
   prints: login
   kept: sql "SELECT xmin, rolpassword FROM pg_authid WHERE rolname = 'b'"
   costs: {processes_max: 20}
+- name: a misspelt role in not_member_of
+  declare: {name: other, not_member_of: [Staff]}
+  expect: same
+  plan_says: names the role Staff, which does not exist
+  judge: sql "SELECT rolname FROM pg_roles WHERE rolname = 'Staff'"
+  prints: ''

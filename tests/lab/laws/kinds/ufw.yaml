@@ -88,6 +88,12 @@ cases:
   expect: failure
   run_says: would remove 2
   kept: rules | grep '2[45]'
+- name: the plan lists a held purge
+  before: ufw allow 22/tcp; ufw allow 24/tcp; ufw allow 25/tcp; start
+  declare: {purge: true, meta: {removals: 1}}
+  expect: failure
+  plan_says: allow 24/tcp, allow 25/tcp
+  run_says: would remove 2
 - name: one ban with 15 rules
   before: for port in 22 {8001..8014}; do ufw allow $port/tcp; done; start
   declare: {purge: true}

@@ -108,3 +108,8 @@ cases:
   run_says: copied or moved from /opt/app
   judge: head -n 1 /opt/copy/bin/pip
   prints: '#!/opt/app/bin/python3'
+- name: a missing revision
+  before: pip --version
+  declare: {packages: ['git+file:///srv/lib@v9']}
+  expect: failure
+  run_says: pathspec 'v9' did not match

@@ -1,6 +1,7 @@
 //! One account file, parsed and cached until the file changes. Must not know about `getent`.
 
-use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io::{ErrorKind, Read as _};
 use std::os::unix::fs::MetadataExt as _;
@@ -122,17 +123,44 @@ pub(super) struct GroupEntry {
 #[derive(Debug, Default)]
 pub(super) struct GroupFile {
     pub(super) by_name: BTreeMap<String, GroupEntry>,
-    /// A login gets the numbers of all lines that list the user, also those of a second line with the same name.
-    pub(super) members_of: BTreeMap<u32, Vec<String>>,
+    /// Further lines with a name of `by_name`. A login gets their numbers too.
+    pub(super) repeated: Vec<GroupEntry>,
     pub(super) name_of: BTreeMap<u32, String>,
 }
 
 impl ParseLines for GroupFile {
     fn add_line(&mut self, line: &str) {
         if let Some(group) = parse_group(line) {
-            self.members_of.entry(group.gid).or_default().extend_from_slice(&group.members);
             self.name_of.entry(group.gid).or_insert_with(|| group.name.clone());
-            self.by_name.entry(group.name.clone()).or_insert(group);
+            match self.by_name.entry(group.name.clone()) {
+                Entry::Vacant(place) => _ = place.insert(group),
+                Entry::Occupied(_) => self.repeated.push(group),
+            }
+        }
+    }
+}
+
+/// The users that the account files list for a group.
+#[derive(Debug, Default, Clone)]
+pub struct GroupUsers {
+    /// Also those that only `/etc/gshadow` has, whom `newgrp` admits.
+    pub members: BTreeSet<String>,
+    /// They can add any member with `gpasswd`.
+    pub administrators: BTreeSet<String>,
+}
+
+/// `/etc/gshadow`, without the passwords.
+#[derive(Debug, Default)]
+pub(super) struct GroupShadowFile {
+    pub(super) by_name: BTreeMap<String, GroupUsers>,
+}
+
+impl ParseLines for GroupShadowFile {
+    fn add_line(&mut self, line: &str) {
+        let names = |list: &str| list.split(',').filter(|name| !name.is_empty()).map(str::to_owned).collect();
+        if let [name, _, administrators, members] = line.split(':').collect::<Vec<_>>()[..] {
+            let users = GroupUsers { members: names(members), administrators: names(administrators) };
+            self.by_name.entry(name.to_owned()).or_insert(users);
         }
     }
 }

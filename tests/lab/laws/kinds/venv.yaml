@@ -23,7 +23,7 @@ prepare: |
   wheel() { python3 -Bc "import maker; maker.make('/srv/wheels', '$1', '$2', {'$1.py': 'print($2)'}, '$3')"; }
   wheel shop_core 1.0 'Requires-Dist: base\nRequires-Dist: extra; extra == "more"'; wheel shop_core 2.0 'Requires-Dist: base'
   wheel base 1.0; wheel extra 1.0
-  wheel app 1.0 'Requires-Dist: lib @ git+file:///srv/lib@v2'
+  wheel app 1.0 'Requires-Dist: lib @ git+file://localhost/srv/lib@v2'
   printf '[global]\nno-index = true\nfind-links = /srv/wheels\n' >/etc/pip.conf
   python3 -m venv /opt/app
 shell: |
@@ -46,15 +46,15 @@ cases:
   damages: [rm -r /opt/my*/lib/*/*/base*]
   absent: {judge: ls /opt, prints: app, plan_says: with all its packages}
 - name: another tag with the same version
-  before: pip install git+file:///srv/lib@v1
-  declare: {packages: ['lib @ git+file:///srv/lib@v2']}
+  before: pip install git+file://localhost/srv/lib@v1
+  declare: {packages: ['lib @ git+file://localhost/srv/lib@v2']}
   judge: imports lib base
   prints: v2 1.0
-  spellings: [{packages: ['git+file:///srv/lib@v2#egg=lib']}]
-  states: [{declare: {packages: ['git+file:///srv/lib@v1']}, prints: v1 1.0}]
+  spellings: [{packages: ['git+file://localhost/srv/lib@v2#egg=lib']}]
+  states: [{declare: {packages: ['git+file://localhost/srv/lib@v1']}, prints: v1 1.0}]
   damages: [rm -r $venv/lib/*/*/base*]
 - name: another tag in a dependency, an extra, and a wheel by its path
-  before: pip install git+file:///srv/lib@v1 shop-core==1.0
+  before: pip install git+file://localhost/srv/lib@v1 shop-core==1.0
   declare: {packages: [/srv/wheels/app-1.0-py3-none-any.whl, 'shop-core[more]']}
   judge: imports lib extra app
   prints: v2 1.0 1.0

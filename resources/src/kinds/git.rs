@@ -4,6 +4,7 @@
 //! file that is not in the way.
 
 pub(crate) mod build;
+mod carried;
 mod directory;
 mod managed;
 mod program;

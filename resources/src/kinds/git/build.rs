@@ -45,8 +45,10 @@ includes the files in a directory that the new commit turns into a file or link.
 always stay. An edit that `--skip-worktree` or `--assume-unchanged` hides is never discarded: a move that changes its
 file fails.
 
-What a `file`, `line` or `ini` of the graph does to a file that it names in the clone is no local work. A checkout may
-put the committed version there, and that resource then repeats its change. Any further edit of the file is local work.
+What a `file`, `line` or `ini` of the graph does to a file that it names in the clone is no local work. A checkout
+keeps the present contents, mode and owner, also if that resource is paused, blocked or has `noop`. With `line` and
+`ini`, the rest of the file follows the commit. Any further edit is local work, and so is a part that has no place in
+the new version. A new clone has the committed files at first, so give what it notifies an `after` for those resources.
 
 A checkout that could not replace or remove some files, as in a directory of another user, fails and stays failed.
 Remove the cause, and run `git reset --hard` in the clone as its owner; with `force`, mgmt does that itself. The

@@ -1,5 +1,5 @@
-//! The files in a clone that other resources of the graph manage. What these do to them is no local work, because they
-//! do it again after a checkout.
+//! The files in a clone that other resources of the graph manage. What these do to them is no local work, because it
+//! is carried across a checkout.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -24,6 +24,38 @@ pub(super) struct ManagedFiles {
     edited: Vec<EditedFile>,
 }
 
+/// The version of a file in another commit, with the managed parts as they are now.
+pub(super) struct MergedFile {
+    pub(super) contents: Vec<u8>,
+    /// Whether the file differs from its present commit.
+    pub(super) had_edits: bool,
+    /// Whether the contents have all of these edits.
+    pub(super) is_complete: bool,
+}
+
+/// Stops at the size that no edited file has.
+fn read(path: &Path) -> io::Result<Vec<u8>> {
+    let file = rustix::fs::open(path, OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC, Mode::empty())?;
+    let mut contents = Vec::new();
+    File::from(file).take(EDITED_BYTES_MAX).read_to_end(&mut contents)?;
+    Ok(contents)
+}
+
+fn lines(text: &[u8]) -> Vec<&[u8]> {
+    text.split(|byte| *byte == b'\n').collect()
+}
+
+/// Makes the change between two versions in a third text. `None` unless it has exactly one place there.
+fn patched(text: &[u8], from: &[u8], to: &[u8]) -> Option<Vec<u8>> {
+    let [text, from, to] = [text, from, to].map(lines);
+    let start = from.iter().zip(&to).take_while(|(a, b)| a == b).count();
+    let end = from[start..].iter().rev().zip(to[start..].iter().rev()).take_while(|(a, b)| a == b).count();
+    let (from, to) = (&from[start..from.len() - end], &to[start..to.len() - end]);
+    let mut places = (0..=text.len()).filter(|at| text[*at..].starts_with(from));
+    let at = places.next().filter(|_| places.next().is_none())?;
+    Some([&text[..at], to, &text[at + from.len()..]].concat().join(&b'\n'))
+}
+
 impl PartialEq for ManagedFiles {
     fn eq(&self, other: &Self) -> bool {
         // Parts have types of their own, so only their texts can be compared.
@@ -43,6 +75,20 @@ impl ManagedFiles {
 
     pub(super) fn contains(&self, path: &Path) -> bool {
         self.paths.contains(path)
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.paths.is_empty()
+    }
+
+    pub(super) fn is_edited(&self, path: &Path) -> bool {
+        self.edited.iter().any(|file| file.path == path)
+    }
+
+    /// Whether removing the entry would take contents with it that a resource manages.
+    pub(super) fn has_contents_in(&self, entry: &Path) -> bool {
+        let mut paths = self.written.iter().chain(self.edited.iter().map(|file| &file.path));
+        !entry.is_symlink() && paths.any(|path| path.starts_with(entry) && path.symlink_metadata().is_ok())
     }
 
     /// Whether a resource replaces or removes whatever is at the path.
@@ -66,21 +112,40 @@ impl ManagedFiles {
 
     /// Whether the file differs from its committed contents only in the managed parts.
     pub(super) fn explains(&self, path: &Path, committed: Vec<u8>) -> io::Result<bool> {
-        let file = rustix::fs::open(path, OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC, Mode::empty())?;
-        let mut present = Vec::new();
-        if File::from(file).take(EDITED_BYTES_MAX).read_to_end(&mut present)? as u64 == EDITED_BYTES_MAX {
+        let present = read(path)?;
+        if present.len() as u64 == EDITED_BYTES_MAX {
             return Ok(false);
         }
         let parts = || self.edited.iter().filter(|file| file.path == path);
         let versions =
             [committed, present].map(|text| parts().fold(text, |text, file| file.part.edit(&text).unwrap_or(text)));
-        let [mut expected, mut present] =
-            versions.each_ref().map(|text| text.split(|byte| *byte == b'\n').collect::<Vec<_>>());
+        Ok(self.are_alike(path, &versions[0], &versions[1]))
+    }
+
+    fn are_alike(&self, path: &Path, one: &[u8], other: &[u8]) -> bool {
+        let [mut one, mut other] = [one, other].map(lines);
         // Several resources add their lines in any order.
-        if parts().count() > 1 {
-            expected.sort_unstable();
-            present.sort_unstable();
+        if self.edited.iter().filter(|file| file.path == path).count() > 1 {
+            one.sort_unstable();
+            other.sort_unstable();
         }
-        Ok(expected == present)
+        one == other
+    }
+
+    /// Moves the managed parts of the file from its `old` committed version to the `new` one, and repairs none of them.
+    pub(super) fn merge(&self, path: &Path, old: &str, new: &str) -> io::Result<MergedFile> {
+        let present = read(path)?;
+        let carry = |text: Vec<u8>, file: &EditedFile| {
+            let edited = file.part.edit(&text).unwrap_or_else(|| text.clone());
+            match file.part.edit(&present) {
+                Some(repaired) => patched(&edited, &repaired, &present).unwrap_or(text),
+                None => edited,
+            }
+        };
+        let [again, contents] =
+            [old, new].map(|text| self.edited.iter().filter(|file| file.path == path).fold(text.into(), carry));
+        let known: BTreeSet<_> = lines(old.as_bytes()).into_iter().chain(lines(&contents)).collect();
+        let is_complete = self.are_alike(path, &again, &present) && lines(&present).iter().all(|it| known.contains(it));
+        Ok(MergedFile { had_edits: String::from_utf8_lossy(&present) != old, is_complete, contents })
     }
 }

@@ -6,9 +6,12 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use mgmt_engine::Clock;
-use mgmt_engine::resource::Fault;
+use mgmt_engine::resource::{Fault, StopSignal};
 use mgmt_host::system::files::if_present;
+use mgmt_host::system::tools::ToolOutput;
 
+pub(super) use super::carried::LocalWork;
+use super::carried::{CarriedFiles, PATHS_PER_CALL, committed_text, obstacle};
 use super::program::GitProgram;
 use super::remote::{self, Target, abbreviate, commit_of};
 use super::url::GitUrl;
@@ -27,15 +30,6 @@ const UNFINISHED: [(&str, &str); 6] = [
 ];
 /// An older lock is probably left from a crash. Git then explains how to remove it.
 const LOCK_AGE_MAX: Duration = Duration::from_secs(30);
-/// Even the longest paths then fit into one list of arguments.
-const PATHS_PER_CALL: usize = 400;
-
-/// What happens to local work that is in the way.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum LocalWork {
-    Keep,
-    Discard,
-}
 
 pub(super) struct WorkTree<'a> {
     pub(super) git: GitProgram<'a>,
@@ -70,16 +64,6 @@ fn require_owner(git: &GitProgram<'_>, git_directory: &Path) -> Result<(), Fault
     Ok(())
 }
 
-/// The entry that has to go for a file at this path: anything there, or what is in the place of one of its directories.
-fn obstacle<'p>(top: &Path, path: &'p str) -> Option<&'p str> {
-    for (end, _) in path.match_indices('/') {
-        if !top.join(&path[..end]).symlink_metadata().ok()?.is_dir() {
-            return Some(&path[..end]);
-        }
-    }
-    top.join(path).symlink_metadata().is_ok().then_some(path)
-}
-
 /// Whether other resources account for a line of `git status`.
 async fn is_managed_change(git: &GitProgram<'_>, state: &str, name: &str) -> Result<bool, Fault> {
     let path = git.directory.join(name);
@@ -88,11 +72,8 @@ async fn is_managed_change(git: &GitProgram<'_>, state: &str, name: &str) -> Res
     } else if state != " M " || !git.managed.contains(&path) {
         return Ok(false);
     }
-    let committed = git.tool(&["cat-file", "--filters", &format!("HEAD:{name}")]).run().await?;
-    if !committed.status.success() {
-        return Err(git.failure("cat-file", &committed));
-    }
-    git.managed.explains(&path, committed.stdout.into_bytes()).map_err(|error| Fault::path("read", &path, error))
+    let committed = committed_text(git, "HEAD", name).await?;
+    git.managed.explains(&path, committed.into_bytes()).map_err(|error| Fault::path("read", &path, error))
 }
 
 /// Whether these deleted files are all that `rm -r *` takes, apart from those that other resources bring back.
@@ -218,12 +199,18 @@ impl<'a> WorkTree<'a> {
         if self.missing.is_empty() && (local_work == LocalWork::Discard || self.head.as_ref() != Some(&target.commit)) {
             all.extend(self.edits.clone().map(|edits| (edits, "Run `git stash` there")));
         }
+        let has_commit = remote::has_commit(&self.git, &target.commit).await?;
         let untracked = match local_work {
-            _ if remote::has_commit(&self.git, &target.commit).await? => self.untracked_in_the_way(target).await?,
+            _ if has_commit => self.untracked_in_the_way(target).await?,
             LocalWork::Discard => self.untracked_at_risk().await?,
             LocalWork::Keep => None,
         };
         all.extend(untracked.map(|files| (files, "Move that away")));
+        if has_commit && self.head.as_ref() != Some(&target.commit) {
+            let conflicts = Box::pin(CarriedFiles::find(&self.git, &target.commit, local_work)).await?.conflicts;
+            let work = list_names(&conflicts).map(|names| format!("changes in {names} that do not fit that commit"));
+            all.extend(work.map(|work| (work, "Run `git stash --all -- PATH` there")));
+        }
         // HEAD and the branch of the target move. All other references keep their commits.
         let tool = self
             .git
@@ -310,6 +297,10 @@ impl<'a> WorkTree<'a> {
         if (self.edits.is_some() && self.missing.is_empty()) || !changed.split_terminator('\0').any(is_managed) {
             return Ok(false);
         }
+        // A sparse checkout would take the flags off the carried files.
+        if self.git.find(&["config", "--bool", "core.sparseCheckout"]).await?.as_deref() == Some("true") {
+            return Ok(false);
+        }
         // `--assume-unchanged` may hide an edit.
         Ok(!self.git.run(&["ls-files", "-vz"]).await?.split('\0').any(|entry| entry.starts_with("h ")))
     }
@@ -339,10 +330,9 @@ impl<'a> WorkTree<'a> {
         Box::pin(tree.check_out(target, local_work)).await
     }
 
-    /// After half a checkout, HEAD is at the target, and all that is missing shows as local changes.
-    async fn check_out(&self, target: &Target, local_work: LocalWork) -> Result<(), Fault> {
-        let listing = ["diff-index", "--cached", "-z", "--name-only", "--diff-filter=A", &target.commit, "--"];
-        let dropped = self.git.run(&listing).await.map_err(Fault::untouched)?;
+    /// Returns the output of git, and the files that it had to remove.
+    async fn run_checkout(&self, target: &Target, local_work: LocalWork) -> Result<(ToolOutput, String), Fault> {
+        let carried = CarriedFiles::find(&self.git, &target.commit, local_work).await.map_err(Fault::untouched)?;
         let is_forced =
             local_work == LocalWork::Discard || self.displaces_only_managed(target).await.map_err(Fault::untouched)?;
         let overwrite = if is_forced { "--force" } else { "--no-overwrite-ignore" };
@@ -351,7 +341,27 @@ impl<'a> WorkTree<'a> {
             None => self.git.tool(&["checkout", "--quiet", overwrite, "--detach", &target.commit, "--"]),
         };
         // Half of a checkout would look like local changes.
-        let output = if self.head.is_some() { tool.uninterrupted() } else { tool }.run().await?;
+        let tool = if self.head.is_some() || carried.changes_index() { tool.uninterrupted() } else { tool };
+        let git = &GitProgram { stop: StopSignal::never(), ..self.git.clone() };
+        carried.hide(git, &target.commit).await.map_err(Fault::untouched)?;
+        let listing = ["diff-index", "--cached", "-z", "--name-only", "--diff-filter=A", &target.commit, "--"];
+        let result = match git.run(&listing).await {
+            Ok(dropped) => tool.run().await.map(|output| (output, dropped)),
+            Err(fault) => Err(fault.untouched()),
+        };
+        if result.as_ref().is_ok_and(|(output, _)| output.status.success())
+            || (self.head.is_some() && commit_of(git, "HEAD").await? != self.head)
+        {
+            carried.finish(git).await?;
+        } else {
+            carried.abandon(git, self.head.as_deref(), &self.git_directory.join("index")).await?;
+        }
+        result
+    }
+
+    /// After half a checkout, HEAD is at the target, and all that is missing shows as local changes.
+    async fn check_out(&self, target: &Target, local_work: LocalWork) -> Result<(), Fault> {
+        let (output, dropped) = Box::pin(self.run_checkout(target, local_work)).await?;
         let fault = self.git.failure("checkout", &output);
         let is_half = if output.status.success() {
             // Git only complains of a file that it cannot replace or remove. Changes without a complaint are no damage:

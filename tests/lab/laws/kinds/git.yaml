@@ -57,6 +57,45 @@ cases:
   expect: failure
   run_says: local changes in conf
   kept: cat /srv/app/conf
+- name: carried are the files that no resource would write again
+  before: |
+    echo a | tee /srv/up/{old,key,list}; release v3; clone; cd /srv/app
+    echo hotfix | tee lib/code old; echo port=9 >conf; echo hand >>list; chmod 600 lib/code key
+    up rm -q old; echo new=1 | tee -a /srv/up/{conf,key,list}; release v4
+    apply 'git: [{path: /srv/app, url: /srv/up, ref: main}]
+    ini: [{name: port, path: /srv/app/conf, key: port, value: 2, meta: {noop: true}}]
+    line: [{name: hand, path: /srv/app/list, line: hand, meta: {noop: true}}]
+    file:
+    - {path: /srv/app/lib/code, content: own, meta: {noop: true}}
+    - {path: /srv/app/old, content: own, meta: {noop: true}}
+    - {path: /srv/app/key, mode: "0600", meta: {noop: true}}'
+  expect: same
+  judge: cd /srv/app; cat VERSION lib/code old conf list key; stat -c %a lib/code key; app ls-files -v | grep -v ^H
+  prints: v4 hotfix hotfix port=9 new=1 a new=1 hand a new=1 600 600
+- name: carried files are right for what is notified
+  before: clone; echo port=2 >/srv/app/conf; echo own >/srv/app/lib/code; echo new=1 >>/srv/up/conf; release v3
+  declare: {force: true, notify: ['exec[r]']}
+  beside:
+    exec: [{name: r, cmd: cp /srv/app/conf /srv/app/lib/code /srv, refreshonly: true}]
+    ini: [{name: port, path: /srv/app/conf, key: port, value: 2, after: ['exec[r]']}]
+    file: [{path: /srv/app/lib/code, content: "own\n", after: ['exec[r]']}]
+  judge: cat /srv/app/VERSION /srv/conf /srv/code
+  prints: v3 port=2 new=1 own
+- name: a paused file outlasts a new clone and a sparse checkout
+  before: |
+    at() { apply "{git: [{path: /srv/app, url: /srv/up, ref: $1}], file: [{path: /srv/app/VERSION, content: own}]}"; }
+    at v1; mgmt pause /srv/app/VERSION; echo hotfix >/srv/app/VERSION
+    at v2; rm -r /srv/app/{.git*,conf,lib,storage}; at v1; app sparse-checkout set lib; at v2
+    mgmt resume /srv/app/VERSION
+  declare: {ref: v2}
+  expect: same
+  prints: hotfix v2
+- name: carried files do not yield to a link
+  before: clone; echo hotfix >/srv/app/storage/.gitignore; up rm -rq storage; ln -s /var/tmp /srv/up/storage; release v3
+  beside: {file: [{path: /srv/app/storage/.gitignore, content: own}]}
+  expect: failure
+  run_says: changes in storage that do not fit
+  kept: cat /srv/app/storage/.gitignore
 - name: a directory with uploads becomes a link
   before: &link clone; echo mine >/srv/app/storage/a.jpg; up rm -rq storage; ln -s /var/tmp /srv/up/storage; release v3
   expect: failure

@@ -80,8 +80,12 @@ pub async fn plan_graph(graph: &Graph, guards: bool, earlier: &EarlierRuns) -> V
     }
     // A command could change anything, but is not assumed to repair what would fail beside it.
     all_effects.remove(Path::new("/"));
-    if !all_effects.is_empty() && results.iter().any(|result| matches!(result, PlannedResult::WouldFail { .. })) {
-        reconsider_failures(graph, &incoming, &mut results, &changes, &Arc::new(all_effects), &packages).await;
+    if !all_effects.is_empty() {
+        let all_effects = Arc::new(all_effects);
+        if results.iter().any(|result| matches!(result, PlannedResult::WouldFail { .. })) {
+            reconsider_failures(graph, &incoming, &mut results, &changes, &all_effects, &packages).await;
+        }
+        reconsider_sources(graph, &mut results, &all_effects).await;
     }
     order::excuse_failures(graph, &mut results, &lacking);
     for number in without_directory {
@@ -131,6 +135,30 @@ async fn reconsider_failures(
                 }
             }
             PlannedResult::Ok | PlannedResult::WouldChange { .. } | PlannedResult::Deferred(_) => {}
+        }
+    }
+}
+
+/// Sources of packages have no order among them, and yet the change of one can make another one wrong.
+async fn reconsider_sources(
+    graph: &Graph,
+    results: &mut [PlannedResult],
+    all_effects: &BTreeMap<PathBuf, (PlannedEffect, String)>,
+) {
+    let is_source = |number: &usize| graph.vertices()[*number].resource.traits().only_supplies_packages;
+    let sources: BTreeMap<_, _> =
+        (0..results.len()).filter(is_source).map(|number| (graph.vertices()[number].id.to_string(), number)).collect();
+    let mut effects = all_effects.clone();
+    effects.retain(|_, (_, id)| sources.contains_key(id));
+    let effects = Arc::new(effects);
+    for number in sources.into_values() {
+        if !effects.is_empty() && matches!(results[number], PlannedResult::Ok) {
+            let mut context =
+                CheckContext { purpose: Purpose::PlanWithoutGuards, ..CheckContext::for_cause(Cause::Poll) };
+            context.planned_effects = PlannedEffects::none().with_unordered(Arc::clone(&effects));
+            if let result @ PlannedResult::Unknown { .. } = predict(graph, number, context).await.result {
+                results[number] = result;
+            }
         }
     }
 }

@@ -25,8 +25,8 @@ use std::time::Duration;
 
 use mgmt_engine::reason::{Deferral, Reason};
 use mgmt_engine::resource::{
-    Applied, ApplyContext, CheckContext, CheckResult, ContentChange, Disturbance, Drift, Fault, LeftAlone,
-    PlannedEffect, PlannedEffects, Purpose, Resource, ResourceTraits, ResourceWatch, Signal, StopSignal,
+    Applied, ApplyContext, Cause, CheckContext, CheckResult, ContentChange, Disturbance, Drift, Fault, PlannedEffect,
+    PlannedEffects, Purpose, Resource, ResourceTraits, ResourceWatch, Signal, StopSignal,
 };
 use mgmt_host::HostRef;
 use mgmt_host::system::checksum::short_digest;
@@ -37,7 +37,7 @@ use crate::kinds::file::edited::PartlyManagedFile;
 use crate::kinds::pkg::work::{drifted, until_stopped};
 use crate::traits::KindTraits;
 
-use definition::{PINS_DIRECTORY, SourceDefinition, Verification, pin_paths_of, read, writer_of};
+use definition::{PINS_DIRECTORY, SourceDefinition, Verification, pin_paths_of, read, server_of, writer_of};
 use dry_run::{LISTS_DIRECTORY, StagedSources};
 use key::SigningKey;
 use others::{ArrangedSources, OtherFile, Surroundings};
@@ -68,7 +68,7 @@ has it. If a source needs another package or a file, such as a password in /etc/
 If another file has the same source, the resource takes it over: that entry becomes a comment. The format, the key, http
 or https, and a trailing slash make no difference. Further suites, components and `deb-src` of such an entry stay. With
 dnf, a section with the same name or `baseurl` is the same source. The entry comes back as it was when the resource is
-absent, or describes another source. Delete the comment if it should not.
+absent, or describes another source. Its source then stays active, with a warning. Delete the comment if it should not.
 
 apt has one key for all entries of a suite. A resource without a key uses the `Signed-By` of those that stay. One with a
 key shares it with entries that name the same keys, or none. Other combinations are refused, and so are `architectures`
@@ -83,6 +83,7 @@ packages gets its pin at the first check after it has some.
 
 The pins of the host come first, but apt always prefers a pin that names packages to one for all. If the host's pins
 overrule that of the resource, that is a warning; a new pin below 500 for all packages is then refused.
+An overruled pin below 0 is an error, also for a single version.
 `APT::Default-Release` also overrules a pin for all packages, and is not examined.
 
 ## Renewed and expired keys
@@ -209,6 +210,16 @@ impl SourceDrift {
         Ok(())
     }
 
+    /// Tells other sources in a plan which servers gain or lose this one.
+    fn add_servers(&mut self, source: &SourceDefinition) -> Result<(), Fault> {
+        let present = read(&source.path())?.unwrap_or_default();
+        let earlier = apt_entries::entries(&source.path(), &String::from_utf8_lossy(&present));
+        let removed = earlier.first().map(|entry| lists_of_server(&entry.url, REMOVED_LISTS));
+        let added = (!source.is_absent).then(|| lists_of_server(&source.url, ADDED_LISTS));
+        self.effects.extend(removed.into_iter().chain(added).map(|it| (it.join(&source.name), PlannedEffect::File)));
+        Ok(())
+    }
+
     fn add_edits(&mut self, sources: &ArrangedSources) {
         for (OtherFile { path, .. }, version) in &sources.edits {
             self.differences.push(format!("{} {}", path.display(), version.difference));
@@ -216,7 +227,18 @@ impl SourceDrift {
             self.differences.extend(pins.map(|pin| format!("its pin {} stays in force", pin.display())));
             self.effects.push((path.clone(), PlannedEffect::File));
         }
+        if !self.differences.is_empty() {
+            self.differences.extend_from_slice(&sources.warnings);
+        }
     }
+}
+
+const ADDED_LISTS: &str = "added";
+const REMOVED_LISTS: &str = "removed";
+
+/// Stands for lists of a server among the effects of a plan. No file has this name.
+fn lists_of_server(url: &str, change: &str) -> PathBuf {
+    Path::new(LISTS_DIRECTORY).join(format!("{}_{change}", server_of(url)))
 }
 
 fn text_file(text: Option<String>) -> WantedFile {
@@ -290,6 +312,12 @@ impl Resource for PkgSource {
         let (source, mut drift) = (&sources.source, SourceDrift::default());
         drift.compare("source", source.path(), &text_file(source.text(&source.key_path())))?;
         let is_in_place = drift.differences.is_empty() && sources.edits.is_empty();
+        if !drift.differences.is_empty() && !source.is_dnf() {
+            drift.add_servers(source)?;
+        }
+        for warning in sources.warnings.iter().filter(|_| matches!(context.cause, Cause::First | Cause::Reload)) {
+            tracing::warn!("{}[{}]: {warning}", INFO.name, source.name);
+        }
         if source.url.is_empty()
             && !source.is_dnf()
             && drift.differences.is_empty()
@@ -311,7 +339,10 @@ impl Resource for PkgSource {
             return drifted(drift);
         }
         drop(reading);
-        if let Some((_, _, resource)) = key_writer {
+        // The selector of a pin depends on whether its server has other sources.
+        let lists = lists_of_server(&source.url, if sources.shares_server() { REMOVED_LISTS } else { ADDED_LISTS });
+        let selects_server = source.pin.as_ref().is_some_and(|pin| pin.selector.is_none());
+        if let Some((_, _, resource)) = key_writer.or_else(|| planned.effect_below(&lists).filter(|_| selects_server)) {
             return Ok(CheckResult::Unknown(format!("{resource} would change first")));
         }
         // Other users cannot read the passwords of apt.
@@ -322,8 +353,8 @@ impl Resource for PkgSource {
         {
             return Ok(result);
         }
-        let warning = pin.and_then(|pin| pin.warning);
-        Ok(warning.map_or(CheckResult::Converged, |warning| CheckResult::left_alone(LeftAlone::Warning, warning)))
+        let problem = pin.and_then(|pin| pin.problem);
+        Ok(problem.map_or(CheckResult::Converged, |(severity, why)| CheckResult::left_alone(severity, why)))
     }
 
     async fn apply(&self, drift: SourceDrift, context: &ApplyContext) -> Result<Applied, Fault> {

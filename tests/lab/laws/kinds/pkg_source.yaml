@@ -42,6 +42,30 @@ cases:
   expect: failure
   run_says: /etc/apt/preferences.d/all
   prints: debian/stable/main=900
+- name: a ban that the host would overrule
+  before: pin allow web 'version 2*' 600
+  declare: {url: 'http://127.0.0.1:8000/maker', key_file: /srv/www/maker.asc, pin_priority: -1, pin_packages: web}
+  expect: failure
+  run_says: its pin is overruled
+  prints: debian/stable/main=500
+- name: a second source on the server of a pinned one
+  before: |
+    apply "pkg_source: [{name: a, url: 'http://localhost:8000/maker', suites: stable, key_file: $WWW/maker.asc, pin_priority: 900}]"
+  declare:
+  - {name: a, url: 'http://localhost:8000/maker', suites: stable, key_file: /srv/www/maker.asc, pin_priority: 900}
+  - {name: b, url: 'http://localhost:8000/debian', suites: backports, key_file: /srv/www/debian.asc}
+  plan_says: pkg_source[b] would change first
+  judge: apt-cache policy | awk '/localhost:/ {print $1}' | sort
+  prints: 500 900
+- name: an unverified entry comes back
+  before: |
+    echo "deb [trusted=yes] $SERVER/maker stable main" >/etc/apt/sources.list.d/maker.list
+    apply "pkg_source: [{name: it, url: '$SERVER/maker', suites: stable, key_file: $WWW/maker.asc}]"
+  declare: {url: 'http://127.0.0.1:8000/maker', state: absent}
+  plan_says: keeps its source active, without any check
+  run_says: delete the entry there
+  judge: grep -c ^deb /etc/apt/sources.list.d/maker.list
+  prints: '1'
 - name: the host keeps a package at its version
   before: pin stay-on-2 web 'version 2*' 1001
   declare: {url: 'http://127.0.0.1:8000/maker', key_file: /srv/www/maker.asc, pin_priority: 900, pin_packages: web}

@@ -206,7 +206,7 @@ impl Entry {
         self.overlaps(source) && self.components.iter().all(|it| source.components.contains(it))
     }
 
-    fn is_part_of(&self, whole: &Self) -> bool {
+    pub(super) fn is_part_of(&self, whole: &Self) -> bool {
         (&self.entry_type, &self.url, &self.suite) == (&whole.entry_type, &whole.url, &whole.suite)
             && self.components.iter().all(|component| whole.components.contains(component))
             && self.options.iter().filter(|it| !verifies(it)).eq(whole.options.iter().filter(|it| !verifies(it)))

@@ -44,6 +44,26 @@ impl OtherFile {
         )
     }
 
+    /// Warns if the file has a source after the repair only because that was given back.
+    fn warning(&self, before: &str, after: &str) -> Option<String> {
+        let (source, path) = (&self.source, &self.path);
+        let (earlier, mut back) = (entries(path, before), entries(path, after));
+        back.retain(|entry| entry.overlaps(source) || !earlier.iter().any(|whole| entry.is_part_of(whole)));
+        let taken = |text: &str| text.matches(&remarks::taken_over(&source.name)).count();
+        let is_back = if source.is_dnf() {
+            taken(after) < taken(before) || self.without(after) != after
+        } else {
+            !back.is_empty()
+        };
+        let how = if back.iter().any(Entry::is_trusted) { ", without any check of signatures" } else { "" };
+        is_back.then(|| {
+            format!(
+                "the entry that {} gets back keeps its source active{how}. To end that, delete the entry there",
+                path.display()
+            )
+        })
+    }
+
     fn without(&self, text: &str) -> String {
         match self.source.is_dnf() {
             true => dnf_sections::without(&self.source, text),
@@ -91,6 +111,7 @@ pub(super) struct ArrangedSources {
     pub(super) source: SourceDefinition,
     pub(super) contents: Vec<(PathBuf, Vec<u8>)>,
     pub(super) edits: Vec<(OtherFile, EditedVersion)>,
+    pub(super) warnings: Vec<String>,
 }
 
 impl ArrangedSources {
@@ -145,11 +166,12 @@ impl Surroundings<'_> {
                 }
             }
         }
-        let (mut contents, mut edits) = (self.files.clone(), Vec::new());
+        let (mut contents, mut edits, mut warnings) = (self.files.clone(), Vec::new(), Vec::new());
         for (path, bytes) in &mut contents {
             file.path.clone_from(path);
-            let Some(version) = file.new_version(Some(bytes))? else { continue };
-            let text = decode(bytes);
+            let (text, version) = (decode(bytes), file.new_version(Some(bytes))?);
+            warnings.extend(file.warning(&text, &decode(version.as_ref().map_or(&bytes[..], |it| &it.after[..]))));
+            let Some(version) = version else { continue };
             // Another source of the graph accepts the key of its suite.
             let is_contested = match writer_of(path) {
                 Some(_) => entries(path, &text).iter().any(|entry| entry.overlaps(source)),
@@ -162,7 +184,7 @@ impl Surroundings<'_> {
             bytes.clone_from(&version.after);
             edits.push((file.clone(), version));
         }
-        Ok(ArrangedSources { source: file.source, contents, edits })
+        Ok(ArrangedSources { source: file.source, contents, edits, warnings })
     }
 
     /// The key that the source takes from an entry which stays in its suite. Fails if they cannot agree on one.

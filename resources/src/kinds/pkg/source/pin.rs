@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use mgmt_engine::resource::Fault;
+use mgmt_engine::resource::{Fault, LeftAlone};
 use mgmt_host::system::files::paths_in;
 
 use crate::kinds::pkg::source::definition::{
@@ -21,12 +21,15 @@ pub(super) struct ChosenPin {
     pub(super) text: String,
     /// Whether it stays where an earlier release has written it.
     pub(super) is_early: bool,
-    pub(super) warning: Option<String>,
+    pub(super) problem: Option<(LeftAlone, String)>,
 }
 
 enum Verdict {
-    Fits { warning: Option<String> },
-    Refused(String),
+    Fits {
+        warning: Option<String>,
+    },
+    /// The severity counts if the host has the pin already.
+    Refused(LeftAlone, String),
 }
 
 /// The pin of a source among those of the host.
@@ -89,12 +92,16 @@ impl<'a> PinChoice<'a> {
         self.needs_release || self.pin.selector.as_ref().is_some_and(|selector| !selector.starts_with("version"))
     }
 
+    fn forbids(&self) -> bool {
+        self.pin.priority.starts_with('-')
+    }
+
     fn needs_lists(&self) -> bool {
         self.may_reach_others() || self.precedence().is_some()
     }
 
-    fn chosen(&self, text: String, warning: Option<String>) -> ChosenPin {
-        ChosenPin { is_early: self.is_early && self.present.as_ref() == Some(&text), text, warning }
+    fn chosen(&self, text: String, problem: Option<(LeftAlone, String)>) -> ChosenPin {
+        ChosenPin { is_early: self.is_early && self.present.as_ref() == Some(&text), text, problem }
     }
 
     /// The pin as far as it is known without the lists of the source.
@@ -135,16 +142,16 @@ impl<'a> PinChoice<'a> {
         for text in &texts {
             match self.judge(view, &before, text).await? {
                 Verdict::Fits { warning } => {
-                    let mut chosen = self.chosen(text.clone(), warning);
-                    chosen.is_early = chosen.is_early && !self.overrides_host(view, text).await?;
+                    let mut chosen = self.chosen(text.clone(), warning.map(|why| (LeftAlone::Warning, why)));
+                    chosen.is_early = chosen.is_early && (self.forbids() || !self.overrides_host(view, text).await?);
                     return Ok(Some(chosen));
                 }
-                Verdict::Refused(why) => refusal = refusal.or(Some(why)),
+                Verdict::Refused(severity, why) => refusal = refusal.or(Some((severity, why))),
             }
         }
         match self.present.clone().filter(|present| texts.contains(present)) {
             Some(present) => Ok(Some(self.chosen(present, refusal))),
-            None => Err(Fault::new(refusal.unwrap_or_default())),
+            None => Err(Fault::new(refusal.map(|(_, why)| why).unwrap_or_default())),
         }
     }
 
@@ -174,13 +181,19 @@ impl<'a> PinChoice<'a> {
         if self.may_reach_others()
             && let Some(other) = view.foreign_change(self.source, before, &after).await?
         {
-            return Ok(Verdict::Refused(format!(
-                "its pin also sets the priority of {other}, from another source: narrow it with `pin` or `pin_packages`, \
+            return Ok(Verdict::Refused(
+                LeftAlone::Warning,
+                format!(
+                    "its pin also sets the priority of {other}, from another source: narrow it with `pin` or `pin_packages`, \
                  or write a pin for several sources with a `file`"
-            )));
+                ),
+            ));
         }
         let Some(precedence) = self.precedence() else { return Ok(Verdict::Fits { warning: None }) };
-        if has_early_others {
+        if self.forbids() && self.is_early && self.present.as_deref() == Some(text) {
+            // Such a pin stays in its place, because a move might lift the ban.
+            after = view.policy(&self.added_to(self.others.clone(), EARLY_PIN_PREFIX, text)).await?;
+        } else if has_early_others {
             after = view.policy(&self.added_to(self.others.clone(), PIN_PREFIX, text)).await?;
         }
         let without_main = AptView([&view.0[..], &["-oDir::Etc::preferences=/dev/null".to_owned()]].concat());
@@ -196,8 +209,14 @@ impl<'a> PinChoice<'a> {
         let is_useless =
             overruled.peek().is_some() || (!alone.pinned.is_empty() && alone.pinned.is_disjoint(&after.pinned));
         let why = format!("its pin is overruled, because {precedence}: change or remove one of them");
+        let is_forbidden =
+            |it: &[String; 3]| after.pinned.iter().any(|now| now[..2] == it[..2] && now[2].starts_with('-'));
+        if self.forbids() && (overruled.any(|(_, found)| found.priority >= 0) || !alone.pinned.iter().all(is_forbidden))
+        {
+            return Ok(Verdict::Refused(LeftAlone::Error, why));
+        }
         Ok(match overruled.any(|(wanted, found)| wanted.priority < DEFAULT_PRIORITY.min(found.priority)) {
-            true => Verdict::Refused(why),
+            true => Verdict::Refused(LeftAlone::Warning, why),
             false => Verdict::Fits { warning: is_useless.then_some(why) },
         })
     }

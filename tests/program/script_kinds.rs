@@ -253,6 +253,8 @@ fn the_test_of_a_kind_names_the_broken_law() {
     let owns = "owns: [HERE/$p_name]\nundo: true";
     for (manifest, script, law) in [
         ("writes: [HERE/log]", "echo >>log", "plan"),
+        ("writes: [HERE/shared]", "[ $1 != set ] || : >shared", "others"),
+        ("batch: true", "one() { echo ${first:=$(report)}; }; [ $1 != get ] || { each_resource one; exit; }", "others"),
         (owns, "[ ! -e a ] || touch a", "rest"),
         ("watch: {paths: [HERE/other]}", "", "damage"),
         (owns, "[ $1/$p_state != set/absent ] || exit 0", "absent"),
@@ -264,6 +266,7 @@ fn the_test_of_a_kind_names_the_broken_law() {
         ),
     ] {
         let site = site_with_flags("", manifest, &format!("{script}\ncase $1 in get) report ;; set) change ;; esac"));
+        site.write("shared", "theirs\n");
         site.ends(1, "kind test flag name=a -y").expect_text(&format!("FAILED  {law}:"));
     }
 }

@@ -57,6 +57,12 @@ pub fn require_writable(path: &Path) -> Result<(), Fault> {
     }
 }
 
+/// Whether this process may not look at the path, or read it. To a script, such a path looks missing or empty.
+pub fn is_unreadable(path: &Path) -> bool {
+    let access = if path.is_dir() { Access::READ_OK | Access::EXEC_OK } else { Access::READ_OK };
+    accessat(CWD, path, access, AtFlags::EACCESS) == Err(Errno::ACCESS)
+}
+
 /// What a resource that runs programs has declared: the paths that they write, and the accounts that they work for.
 #[derive(Debug)]
 pub struct RightsGate {

@@ -1,8 +1,11 @@
 //! `mgmt kind test`: takes one thing through its life on this host, and holds its script to the laws of kinds.
 //!
-//! The only judge is the script's own `get`. A law that cannot be tried is named, and never counts as held.
+//! The judges are the script's own `get`, and the lines of the files in `writes`. A law that cannot be tried is named,
+//! and never counts as held.
 
 use std::any::Any;
+use std::collections::BTreeSet;
+use std::io::{self, Write as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -13,12 +16,13 @@ use mgmt_engine::dyn_resource::AnyResource;
 use mgmt_engine::resource::{
     ApplyContext, Cause, CheckContext, Fault, Resource as _, Signal, SignalReceiver, StopSignal, Urgency, VertexTicket,
 };
+use mgmt_host::system::files::if_present;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
 use super::answer::{Answer, Argument};
 use super::manifest::{ABSENT, Comparison};
-use super::program::ScriptCall;
+use super::program::{Reply, ScriptCall};
 use super::resource::ScriptResource;
 use super::shared::WATCHER_START_TIME;
 
@@ -26,6 +30,8 @@ use super::shared::WATCHER_START_TIME;
 const EVENT_LAG: Duration = Duration::from_millis(300);
 /// The wait for an event that has to come, which allows for a busy host.
 const EVENT_WAIT_MAX: Duration = Duration::from_secs(5);
+/// A larger file is no list of settings, and its lines are not compared.
+const TEXT_BYTES_MAX: u64 = 16 << 20;
 
 /// The result of one step.
 #[derive(Debug)]
@@ -90,6 +96,59 @@ fn stamps(resource: &ScriptResource) -> Vec<(PathBuf, Option<impl PartialEq + us
     let paths = [resource.changed_paths(), resource.paths(&resource.kind.manifest.watch.paths)].concat();
     let stamp = |path: &PathBuf| path.metadata().ok().map(|it| (it.ino(), it.len(), it.ctime(), it.ctime_nsec()));
     paths.iter().map(|path| (path.clone(), stamp(path))).collect()
+}
+
+/// A text file in `writes`, as it was before the test.
+struct SharedFile {
+    path: PathBuf,
+    contents: Vec<u8>,
+    /// The lines that name no key of the tested thing.
+    foreign: BTreeSet<String>,
+}
+
+/// Tools may change the spaces in lines that they keep.
+fn lines_of(contents: &[u8]) -> BTreeSet<String> {
+    let plain = |line: &str| line.split_whitespace().collect::<String>();
+    String::from_utf8_lossy(contents).lines().map(plain).filter(|line| !line.is_empty()).collect()
+}
+
+impl SharedFile {
+    fn all_of(resource: &ScriptResource) -> Result<Vec<Self>, Fault> {
+        fn words(text: &str) -> BTreeSet<&str> {
+            text.split(|c: char| !c.is_alphanumeric()).filter(|word| !word.is_empty()).collect()
+        }
+        let keys = resource.member.arguments.iter().filter(|argument| argument.comparison == Comparison::Key);
+        let keys: Vec<_> = keys.filter_map(|key| key.value.as_deref().map(words)).filter(|it| !it.is_empty()).collect();
+        let (paths, mut all) =
+            (resource.paths(resource.kind.manifest.writes.as_deref().unwrap_or_default()), Vec::new());
+        for path in
+            paths.into_iter().filter(|it| it.metadata().is_ok_and(|it| it.is_file() && it.len() < TEXT_BYTES_MAX))
+        {
+            let contents = std::fs::read(&path).map_err(|error| Fault::path("read", &path, error))?;
+            let text = String::from_utf8_lossy(&contents);
+            let others = text.lines().filter(|line| !keys.iter().any(|key| key.is_subset(&words(line))));
+            let foreign: BTreeSet<_> = others.flat_map(|line| lines_of(line.as_bytes())).collect();
+            if !foreign.is_empty() && !contents.contains(&0) {
+                all.push(Self { path, contents, foreign });
+            }
+        }
+        Ok(all)
+    }
+
+    /// Fails if more than `lost_max` lines of others are gone, and saves the earlier contents then.
+    fn require_kept(&self, lost_max: usize) -> Result<(), Fault> {
+        let present = if_present(std::fs::read(&self.path)).map_err(|error| Fault::path("read", &self.path, error))?;
+        let lost = self.foreign.difference(&lines_of(&present.unwrap_or_default())).count();
+        if lost <= lost_max {
+            return Ok(());
+        }
+        let save = || -> io::Result<String> {
+            let (mut file, path) = tempfile::NamedTempFile::with_prefix("mgmt-kind-test-")?.keep()?;
+            file.write_all(&self.contents).map(|()| format!("is saved as {}", path.display()))
+        };
+        let saved = save().unwrap_or_else(|error| format!("cannot be saved: {error}"));
+        Err(Fault::new(format!("{} has lost {lost} of its lines. The earlier file {saved}", self.path.display())))
+    }
 }
 
 #[derive(Default)]
@@ -190,6 +249,42 @@ impl KindTest<'_> {
                 self.step(&format!("others: remove and set with {words}"), Box::pin(steps).await);
             }
         }
+    }
+
+    /// A thing with a slightly different key, for which `get` has another answer. It is only read.
+    async fn neighbour(&self, own: &Answer) -> Option<(Vec<Argument>, Answer)> {
+        let parameters = self.resource.kind.manifest.parameters.iter().enumerate();
+        for (position, key) in parameters.filter(|(_, it)| it.comparison == Comparison::Key) {
+            let Some(value) = &self.call.arguments[position].value else { continue };
+            let stem = value.strip_suffix(|_: char| true).unwrap_or_default();
+            for other in
+                ["1", "2", "x"].map(|end| format!("{stem}{end}")).into_iter().filter(|it| key.check(it).is_ok())
+            {
+                let mut arguments = self.call.arguments.to_vec();
+                arguments[position].value = Some(other);
+                let reply = ScriptCall { arguments: &arguments, ..self.call }.get().await;
+                if let Ok(Reply::State(answer, _)) = reply
+                    && !answer.has_values_of(own)
+                {
+                    return Some((arguments, answer));
+                }
+            }
+        }
+        None
+    }
+
+    /// Asks for two things at once. Returns whether that was possible.
+    async fn ask_for_two(&self) -> Result<bool, Fault> {
+        let (own, _) = self.call.get_when_ready().await?;
+        let Some((arguments, other)) = self.neighbour(&own).await else { return Ok(false) };
+        let (own, other) = ((self.call.arguments, &own), (&arguments[..], &other));
+        for pair in [[own, other], [other, own]] {
+            for (reply, (_, alone)) in self.call.get_many(&pair.map(|it| it.0)).await.into_iter().zip(pair) {
+                let is_same = matches!(reply, Some(Reply::State(answer, _)) if answer.has_values_of(alone));
+                require(is_same, "a thing gets another answer than alone. Read its state within `each_resource`")?;
+            }
+        }
+        Ok(true)
     }
 
     async fn try_transitions(&mut self, states: &[(&str, ScriptCall<'_>)]) {
@@ -350,12 +445,23 @@ pub async fn exercise(resource: &AnyResource, variants: &TestVariants, report: S
         Some((path, _)) => Err(Fault::new(format!("it has changed {}", path.display()))),
         None => require(again.names == found.names, "the second `get` finds other differences than the first"),
     };
+    let shared = SharedFile::all_of(resource)?;
     let events = Arc::new(Events::default());
     let (_guard, task) = resource.watch(&Signal::without_vertex(Arc::clone(&events) as _, 0))?.into_parts();
     let mut tasks = tokio::task::JoinSet::from_iter(task);
     let mut test = KindTest { resource, call, before, events, report };
     test.step(&format!("plan: get changes nothing, and says: {found}"), purity);
-    if Box::pin(test.try_success(&found.names)).await {
+    let is_set = Box::pin(test.try_success(&found.names)).await;
+    // Until the earlier state is back, each parameter that is set may have replaced a line.
+    let set_count = call.arguments.iter().filter(|it| it.is_compared()).count();
+    let mut kept = shared.iter().try_for_each(|file| file.require_kept(set_count.max(file.foreign.len() / 2)));
+    if is_set {
+        if call.rules.batch {
+            match Box::pin(test.ask_for_two()).await {
+                Ok(false) => test.skip("others: no second thing was found for a batch"),
+                result => _ = test.step("others: get for a batch of two", result.map(drop)),
+            }
+        }
         Box::pin(test.try_spellings(&spellings)).await;
         Box::pin(test.try_transitions(&states)).await;
         test.step("rest: get wakes no watch", Box::pin(test.try_rest()).await);
@@ -365,6 +471,14 @@ pub async fn exercise(resource: &AnyResource, variants: &TestVariants, report: S
         test.skip("others, transitions, rest, damage, interruption, absent: `set` has not made the thing right");
     }
     Box::pin(test.try_going_back()).await;
+    if test.can_reset() {
+        kept = kept.and_then(|()| shared.iter().try_for_each(|file| file.require_kept(0)));
+    }
+    if kept.is_err() || (test.can_reset() && !shared.is_empty()) {
+        test.step("others: the files in `writes` keep their lines", kept);
+    } else if resource.kind.manifest.writes.as_ref().is_some_and(|paths| !paths.is_empty()) {
+        test.skip("others: no lines of others in `writes` can be compared");
+    }
     tasks.shutdown().await;
     Ok(())
 }

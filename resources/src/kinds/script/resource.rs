@@ -12,6 +12,7 @@ use mgmt_engine::resource::{
     Urgency,
 };
 use mgmt_host::HostRef;
+use mgmt_host::gates::rights::is_unreadable;
 use mgmt_host::system::paths::normalize_path;
 use mgmt_host::system::systemd::SubscriberId;
 use mgmt_host::system::tools::is_installed;
@@ -250,6 +251,9 @@ impl ScriptResource {
         let need = self.planned_need(planned);
         if need.is_none() {
             self.require_needs()?;
+        }
+        if let Some(path) = self.changed_paths().iter().find(|path| is_unreadable(path)) {
+            return Ok(CheckResult::Unknown(format!("reading {} may need root", path.display())));
         }
         let failure = locked(&self.memory.planned_failure).take();
         if let Some(fault) = failure.filter(|_| context.purpose == Purpose::PlanWithoutGuards) {

@@ -34,3 +34,10 @@ cases:
   expect: failure
   run_says: not a regular file
   prints: root root 644 6
+- name: a plan by a user who cannot see it
+  before: |
+    echo secret >/etc/shop/password; chmod 600 /etc/shop/password; chmod 700 /etc/shop
+    echo 'resources: {password: [{name: it, path: /etc/shop/password, state: absent}]}' >/srv/absent.yaml
+  expect: same
+  judge: runuser -u nobody -- mgmt plan /srv/absent.yaml 2>&1 | grep -o '1 unknown'
+  prints: 1 unknown

@@ -24,7 +24,7 @@ const KEYS: &[ForeignKeys] = &[
     keys("unless not_if notif", &["nifcmd"], CONDITION),
     keys("creates removes onlyifexists", &["creates", "ifcmd"], CONDITION),
     keys("failed_when changed_when returns", &["returns", "donecmd"], "the result of a resource cannot be redefined"),
-    keys("ensure status running present absent", &["state"], "this kind has no state to choose"),
+    keys("ensure status running present absent", &["state", "action"], "this kind has no state to choose"),
     keys("enabled enable autostart boot onboot", &["startup", "persist"], "this kind has nothing to enable"),
     keys("mask masked", &["startup"], "only a svc can be masked"),
     keys("regexp regex pattern search search_string", &["match", "starts"], "this kind searches for nothing"),
@@ -81,6 +81,9 @@ const OPTIONAL_KEYS: &[(&str, &str)] = &[
 /// What to write instead of such a key, for an item with these keys.
 pub(super) fn optional_key_remedy(key: &str, known: &[&str]) -> Option<String> {
     let key = normalized(key);
+    if key == "state" && known.contains(&"action") {
+        return Some("write 'action', as in `action: absent`".to_owned());
+    }
     let (_, here) = OPTIONAL_KEYS.iter().find(|(words, here)| contains(words, &key) && known.contains(here))?;
     Some(format!("write '{here}'"))
 }
@@ -222,6 +225,7 @@ mod tests {
         assert_eq!(key_remedy("when", &["path", "meta"]).as_deref(), Some(CONDITION));
         assert_eq!(key_remedy("when", &["from", "to"]).as_deref(), Some(""));
         assert_eq!(optional_key_remedy("setype", &["selinux"]).as_deref(), Some("write 'selinux'"));
+        assert!(optional_key_remedy("state", &["action"]).unwrap().contains("action: absent"));
         assert_eq!(key_remedy("colour", &["path"]), None);
     }
 

@@ -7,7 +7,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 /// format. A graph or a resource follows it.
 pub const UPGRADE_HOLD: &str = "the upgrade of ";
 /// The reason in the record of a single resource. It is part of that format too.
-pub const MENDED_RULE: &str = "has found a difference that the earlier release called right";
+pub const MENDED_RULE: &str = "has found a difference that the earlier release left alone";
 
 /// Resources are written as `kind[name]`.
 #[derive(Debug, Clone, Default)]

@@ -415,7 +415,7 @@ pub const UPGRADE: ProseTopic = ProseTopic {
          resources and the purges above them, and `mgmt status` names them. `mgmt validate` names them beforehand, and \
          `mgmt plan` shows the changes. The hold ends with `mgmt resume --accept`, with an edit of the graph, and with \
          the next deploy. A host that has never run the graph holds nothing.",
-        "Some kinds now find differences that earlier releases called right. These are held in the same way. They depend \
+        "Some kinds now find differences that earlier releases left alone. These are held in the same way. They depend \
          on the host, so `mgmt plan` names them, and `mgmt validate` does not.",
     ],
     keys: &[],

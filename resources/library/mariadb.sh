@@ -29,9 +29,10 @@ is_hash() { case $1 in '*'*) is_hex "${1#?}" 40 ;; *) false ;; esac; }
 
 # root can write in spite of read_only, which stops the replication. Two writable servers that follow each other are primaries.
 # The question needs a client of its own, because an account may lack the right to the last two answers (1227).
+# Beside max() in one SELECT, @@read_only can be 0 although it is set.
 is_replica() {
   [ -n "${replication:-}" ] || replication=$(exec_client --vertical --column-names --execute "
-    SELECT @@read_only AS read_only, max(variable_value) AS running FROM information_schema.global_status
+    SELECT @@read_only AS read_only; SELECT max(variable_value) AS running FROM information_schema.global_status
     WHERE variable_name = 'SLAVES_RUNNING'; SHOW ALL SLAVES STATUS; SHOW SLAVE HOSTS" 2>&1) ||
     case $replication in *"ERROR 1227"*) ;; *) fail "$replication" ;; esac
   printf '%s\n' "$replication" | awk '

@@ -19,6 +19,7 @@ answer() {
 }
 
 differs() { case " $MGMT_DIFFERS " in *" $1 "*) ;; *) return 1 ;; esac; }
+is_given() { case " $MGMT_GIVEN " in *" $1 "*) ;; *) return 1 ;; esac; }
 has_line() { case $newline$1$newline in *"$newline$2$newline"*) ;; *) return 1 ;; esac; }
 
 include() { . "$MGMT_KIND_DIR/$1.sh"; }

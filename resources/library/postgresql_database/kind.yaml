@@ -8,7 +8,8 @@ notes: |
   `readers` may connect, and read the tables, views and sequences of all schemas. They are the members of the role
   `mgmt_readers_NAME`, which mgmt creates and which holds the grants. A role that leaves the list loses that membership, under the
   limit on removals. `readers: []` removes all of them and the role, while leaving the key out changes nothing. Rights that a role
-  has in another way stay, and row security still applies. A copy or dump of the database has the grants too.
+  has in another way stay, and row security still applies. A copied or renamed database keeps the
+  earlier readers until it has `readers` of its own.
 
   A new table or schema is readable at once if its creator is postgres, owns the database or a schema or table in it, or has been
   granted `CREATE` there. The first table of any other role is readable after the next poll.

@@ -144,7 +144,9 @@ pub(super) fn list_entry(kind: &str, number: usize, variables: &BTreeMap<String,
 /// The variables of a resource, in which secrets are empty.
 pub(super) fn public_variables(arguments: &[Argument]) -> BTreeMap<String, String> {
     let value = |it: &Argument| it.value.clone().filter(|_| it.value_type != ValueType::Secret).unwrap_or_default();
-    arguments.iter().map(|argument| (format!("{VARIABLE_PREFIX}{}", argument.name), value(argument))).collect()
+    let given: Vec<_> = arguments.iter().filter(|it| it.value.is_some()).map(|it| &*it.name).collect();
+    let values = arguments.iter().map(|argument| (format!("{VARIABLE_PREFIX}{}", argument.name), value(argument)));
+    values.chain([("MGMT_GIVEN".to_owned(), given.join(" "))]).collect()
 }
 
 /// All variables of a resource. That of a secret names a file in memory, which is added to `secrets`.

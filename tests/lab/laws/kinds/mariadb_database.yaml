@@ -43,11 +43,17 @@ cases:
     sql "GRANT ALL ON blog.* TO blog@localhost IDENTIFIED BY 'lab-only'"
     refused 'server needs' 'mariadb_database: [{name: mysql, state: absent}]'
     refused 'run get.*not valid' 'mariadb_database: [{name: new, charset: latin1, collation: utf8mb4_bin}]'
-    printf '%s\n' '[client]' user=blog password=lab-only >/root/.my.cnf
+    printf '%s\n' '[client]' user=blog password=lab-only >~/.my.cnf
     apply 'mariadb_database: [{name: blog}]'
   declare: {name: shop, state: absent}
   expect: failure
   run_says: cannot see the database
+
+- name: a read-only server without a source keeps its database
+  before: sql 'SET GLOBAL read_only = 1'
+  declare: {name: shop, state: absent}
+  expect: warning
+  run_says: read-only
 
 - name: a replica is only compared, also a stopped one without read_only
   before: |

@@ -49,6 +49,16 @@ cases:
   - {run: sql 'GRANT ALL ON orders TO mgmt_readers_shop' shop, noticed_by: recheck}
   absent: {declare: {readers: []}, prints: / /}
 
+- name: a renamed database loses its earlier readers
+  before: |
+    sql 'ALTER DATABASE shop RENAME TO old'; apply 'postgresql_database: [{name: old, readers: [anna, bert]}]'
+    refused held 'postgresql_database: [{name: old, readers: [], meta: {removals: 1}}]'
+    sql 'ALTER DATABASE old RENAME TO shop'
+  declare: {name: shop, readers: []}
+  plan_says: mgmt_readers_old
+  judge: reads anna
+  prints: /
+
 - name: names stay text
   declare:
     name: port=1 'a" é, which is too long to be a part of another name

@@ -35,7 +35,8 @@ For types that only Puppet or one of its modules knows, such as Mysql_user. A ca
 
 One Ruby process keeps running, and gets all resources that are due together as one transaction, in the order of the
 graph file. Each transaction runs in a fresh fork. A type sees the files, packages, services, accounts, mounts and
-jobs of the graph, and all resources of this kind, so a purge such as `Resources[user]` spares them. Without Puppet or
+jobs of the graph, and all resources of this kind, so a purge such as `Resources[user]` spares them. Of the resources
+that other types generate, it sees only the files of `concat`. Without Puppet or
 OpenVox, the resource fails. Changes name properties, never their values. A check runs Puppet with `--noop`, also in
 `mgmt plan`.",
     watches: "Nothing is watched: set `poll` in `meta`. A refresh does what the type does in Puppet.",

@@ -63,11 +63,16 @@ pub(super) fn whole_catalog(index: &CatalogIndex<'_>) -> KnownResources {
         data["tags"] = json!(resource.tags);
         data["is_container"] = index.is_container[number].into();
         data["containers"] = index.parents[number].iter().map(|parent| index.resources[*parent].reference()).collect();
-        data
+        let made = made_file(resource).map(|mut file| {
+            let mut parameters = marked_parameters(resource);
+            parameters.retain(|name, _| ["ensure", "owner", "group", "mode", "tag"].contains(&&**name));
+            file["parameters"] = parameters.into();
+            (file["tags"], file["containers"]) = (data["tags"].clone(), data["containers"].clone());
+            file
+        });
+        [data].into_iter().chain(made)
     };
-    KnownResources::new(
-        index.resources.iter().enumerate().map(whole).chain(index.resources.iter().filter_map(made_file)),
-    )
+    KnownResources::new(index.resources.iter().enumerate().flat_map(whole))
 }
 
 /// Takes the conditions from the items, and adds what Puppet needs if one does not hold.

@@ -59,6 +59,7 @@ cases:
       file { '/srv/b': content => 'plain', tag => 'listed' }
       file { '/srv/a': content => Deferred('join', [['de', 'ferred']]), tag => 'listed', require => File['/srv/b'] }
       file { '/srv/c': content => 'c', alias => 'other name' }
+      concat { '/srv/d': tag => 'listed' }
       lab_list { '/srv/list': current => 'yes', tag => 'listed' }
     }
     END
@@ -66,4 +67,4 @@ cases:
   declare: contain lab
   expect: same
   judge: cat /srv/list
-  prints: /srv/b plain Class[Lab] /srv/a deferred Class[Lab] File[/srv/b] File[/srv/c] tested
+  prints: /srv/b plain Class[Lab] /srv/a deferred Class[Lab] File[/srv/b] /srv/d Concat[/srv/d] File[/srv/c] tested

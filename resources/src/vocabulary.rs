@@ -1,5 +1,7 @@
 //! The words and units that all kinds share. The reader of graphs translates them, so a kind sees only its own.
 
+use std::time::Duration;
+
 /// The unit of a time that is written as a bare number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum TimeUnit {
@@ -12,13 +14,15 @@ pub enum TimeUnit {
 }
 
 impl TimeUnit {
-    /// Its length.
-    pub const fn seconds(self) -> f64 {
-        match self {
-            Self::Milliseconds => 0.001,
-            Self::Seconds => 1.0,
-            Self::Days => 86_400.0,
-        }
+    /// `None` unless the time is a whole number of this unit.
+    pub fn count_in(self, time: Duration) -> Option<u64> {
+        let unit = match self {
+            Self::Milliseconds => Duration::from_millis(1),
+            Self::Seconds => Duration::from_secs(1),
+            Self::Days => Duration::from_hours(24),
+        };
+        let (time, unit) = (time.as_nanos(), unit.as_nanos());
+        u64::try_from(time / unit).ok().filter(|_| time.is_multiple_of(unit))
     }
 
     /// Its name in the plural.

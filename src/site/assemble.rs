@@ -174,10 +174,8 @@ fn assemble_plain(
         let top = TopLevelKeys::read(document, kinds, options, &mut problems);
         let options = if top.format == GraphFormat::Second { &strict_options } else { options };
         (resources.options, resources.format, name) = (options, top.format, top.name);
-        for (map, first_dialect) in [(top.types, true), (top.resources, false)] {
-            if let Some(map) = map {
-                resources.read_kinds(map, first_dialect, top.applies_here, &mut problems);
-            }
+        for (map, first_dialect) in [top.types.zip(Some(true)), top.resources.zip(Some(false))].into_iter().flatten() {
+            resources.read_kinds(map, first_dialect, top.applies_here, &mut problems);
         }
         let listed = edges::read_edges(top.edges, options, &mut problems);
         listed_edges.edges.extend(listed.edges);
@@ -215,6 +213,7 @@ fn assemble_plain(
         },
     }
     vertices::gates::add_gates(&mut graph, &mut vertices, builder.host);
+    let claims = vertices.claims.take().filter(|_| expansion.translation.is_none());
     AssembledGraph {
         needs_mesh: needs_mesh(&graph, &vertices),
         declares_name,
@@ -227,11 +226,7 @@ fn assemble_plain(
         for_other_hosts: vertices.for_other_hosts,
         rejected: vertices.rejected,
         exchange: vertices.exchange,
-        collection: Collection {
-            known: builder.known_exports.clone(),
-            items: vertices.items,
-            claims: vertices.claims.filter(|_| expansion.translation.is_none()),
-        },
+        collection: Collection { known: builder.known_exports.clone(), items: vertices.items, claims },
     }
 }
 

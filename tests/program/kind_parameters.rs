@@ -53,3 +53,24 @@ fn a_likely_mistake_in_an_edit_is_named() {
         site(&format!("resources: {{{resources}}}")).mgmt(["validate", "."]).expect_text(advice);
     }
 }
+
+/// Two declarations of one resource are accepted only if they mean the same.
+#[test]
+fn times_and_states_have_one_vocabulary() {
+    for (kind, resource, released, same, other) in [
+        ("exec", "cmd: a, timeout: @", "5400", "1h30m", "1h"),
+        ("exec", "cmd: a, meta: {timeout: @}", "300000", "5m", "300ms"),
+        ("exec", "cmd: a, meta: {poll: @}", "120", "2m", "2s"),
+        ("pkg_lists", "max_age: @", "86400", "1d", "1h"),
+        ("certificate", "path: /c, key: /k, domains: a, days: @", "70", "10w", "71d"),
+        ("password", "path: /p, state: @", "exists", "present", "absent"),
+        ("diversion", "path: /p, state: @", "present", "exists", "absent"),
+        ("pkg", "state: @", "uninstalled", "absent", "present"),
+    ] {
+        for (word, code) in [(same, 0), (other, 65)] {
+            let [first, second] = [released, word].map(|word| format!("{{name: ab, {}}}", resource.replace('@', word)));
+            site(&format!("resources: {{{kind}: [{second}]}}")).mgmt(["validate", "."]).expect_code(0);
+            site(&format!("resources: {{{kind}: [{first}, {second}]}}")).mgmt(["validate", "."]).expect_code(code);
+        }
+    }
+}

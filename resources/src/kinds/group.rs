@@ -101,7 +101,7 @@ enum WantedGroup {
     Absent,
 }
 
-/// What is wrong, and the commands that repair it.
+/// The differences, and the commands that repair them.
 #[derive(Debug, PartialEq, Eq)]
 struct Drift {
     problem: Option<GroupProblem>,

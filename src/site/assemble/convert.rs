@@ -210,9 +210,7 @@ pub fn whole_time(node: YamlNode<'_>, unit: TimeUnit) -> Result<u64, ValueError>
     count(node).or_else(|_| {
         let examples = if unit == TimeUnit::Days { "30d or 2w" } else { "30s, 5m, 2h or 7d" };
         let wanted = format!("a time such as {examples}, or a whole number of {}", unit.name());
-        let nanos = |seconds| Duration::from_secs_f64(seconds).as_nanos();
-        let (time, step) = (nanos(time_with_unit(node, &wanted)?), nanos(unit.seconds()));
-        let whole = u64::try_from(time / step).ok().filter(|_| time % step == 0);
+        let whole = unit.count_in(Duration::from_secs_f64(time_with_unit(node, &wanted)?));
         whole.ok_or_else(|| ValueError::expected(node, &format!("a time in whole {}", unit.name())))
     })
 }

@@ -93,9 +93,8 @@ impl VertexBuilder<'_> {
             let timetable = timetable::gate(times, &id, &mut meta, self.host);
             vertices.timetables.extend(timetable.map(|gate| (vertices.locations.len(), gate)));
             vertices.placeholders.extend(note.is_placeholder.then_some(vertices.locations.len()));
-            vertices.exchange.waiting.extend(
-                note.waits_for.filter(|it| it.reason != Reason::UpgradeHold).map(|reason| (id.clone(), reason)),
-            );
+            let awaited = note.waits_for.filter(|it| it.reason != Reason::UpgradeHold);
+            vertices.exchange.waiting.extend(awaited.map(|reason| (id.clone(), reason)));
             vertices.exchange.health_entries.extend(built.relations.health_map.clone().map(|map| (id.clone(), map)));
             let result = graph.add(Vertex { declaration: digest, ..Vertex::new(id, built.resource, meta) });
             result.expect("duplicate ids were merged before");

@@ -70,7 +70,7 @@ resources:
     state: running
     meta:
       retry: 3
-      delay: 2000                # milliseconds between attempts
+      delay: 2s                  # between attempts
 ```
 ";
 

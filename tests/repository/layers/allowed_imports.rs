@@ -44,7 +44,7 @@ pub(crate) const TABLE: [(&str, &[Row]); 7] = [
     (
         "resources/src",
         &[
-            (&["traits"], ImportAbove),
+            (&["traits", "vocabulary"], ImportAbove),
             (&["relations"], ImportAbove),
             (&["kind"], ImportAbove),
             (&["kinds"], ImportAbove),

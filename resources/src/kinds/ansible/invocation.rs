@@ -54,7 +54,7 @@ pub(super) enum CallMode {
     Change,
 }
 
-/// What the check mode of a module says.
+/// The answer of the check mode of a module.
 pub(super) enum CheckAnswer {
     Right,
     Differs(ModuleResult),

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 const KIND: &str = "ansible";
 
-/// What is known of the real call of one declaration.
+/// The state of the real call of one declaration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(super) enum RealCall {

@@ -19,7 +19,7 @@ pub(super) struct IniSetting {
     /// Whether a new line gets the separator that the other lines have.
     pub(super) follows_file: bool,
     pub(super) syntax: FileSyntax,
-    /// What starts a comment after a value.
+    /// The mark that starts a comment after a value.
     pub(super) comment_sign: Option<u8>,
     /// Whether a key with several different values gets the wanted one in all its lines.
     pub(super) sets_all: bool,

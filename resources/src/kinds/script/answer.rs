@@ -27,7 +27,7 @@ const AMONG: &str = "!among";
 const DETAIL: &str = "!detail";
 const NOTE: &str = "!note";
 const MENDED_RULE: &str = "!mended_rule";
-/// What the answer for one resource of a batch begins with.
+/// The start of the answer for one resource of a batch.
 const FRAME: &str = "!resource=";
 
 /// A parameter of one resource.

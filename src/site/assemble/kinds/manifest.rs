@@ -11,7 +11,6 @@ use mgmt_resources::kinds::script::manifest::{
 };
 use mgmt_resources::vocabulary::TimeUnit;
 
-use crate::assemble::convert::whole_time;
 use crate::document::{Document, YamlNode, YamlPair, YamlValue};
 
 /// The only version so far.
@@ -272,10 +271,9 @@ impl ManifestReader<'_> {
             ValueType::Text => self.text(map, key),
             ValueType::Secret => self.scalar(map, key, "no default for a secret", |_| None),
             ValueType::Boolean => self.flag(map, key).map(|flag| flag.to_string()),
-            ValueType::Time(unit) => {
-                let time = whole_time(map?.get(key)?, *unit).ok();
-                self.scalar(map, key, &format!("a time in whole {}", unit.name()), |_| Some(time?.to_string()))
-            }
+            ValueType::Time(unit) => self.scalar(map, key, &format!("a time in whole {}", unit.name()), |text| {
+                Some(text.parse().ok().or_else(|| unit.count_in(parse_seconds(text).ok()?))?.to_string())
+            }),
             ValueType::Count => {
                 self.scalar(map, key, "a whole number", |text| Some(text.parse::<u64>().ok()?.to_string()))
             }

@@ -96,7 +96,7 @@ impl FileEdit for OtherFile {
     }
 }
 
-/// What is known before the other files are judged.
+/// The facts that are gathered before the other files are judged.
 pub(super) struct Surroundings<'a> {
     pub(super) files: Vec<(PathBuf, Vec<u8>)>,
     /// The files that resources of the graph own.

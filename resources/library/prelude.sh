@@ -5,9 +5,11 @@
 newline='
 '
 
-fail() { IFS=' '; printf '%s\n' "$*" >&2; exit 1; }
-not_ready() { IFS=' '; printf '%s\n' "$*" >&2; exit 75; }
-leave_alone() { IFS=' '; answer '!error' "$*"; exit 0; }
+# A trap of the script still needs its own IFS.
+mgmt_join() { local IFS=' '; mgmt_text="$*"; }
+fail() { mgmt_join "$@"; printf '%s\n' "$mgmt_text" >&2; exit 1; }
+not_ready() { mgmt_join "$@"; printf '%s\n' "$mgmt_text" >&2; exit 75; }
+leave_alone() { mgmt_join "$@"; answer '!error' "$mgmt_text"; exit 0; }
 
 # Prints NAME=LINE for each line of a text, so that no text can pass for another line of the answer.
 answer() {

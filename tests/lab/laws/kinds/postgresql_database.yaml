@@ -55,7 +55,7 @@ cases:
     refused held 'postgresql_database: [{name: old, readers: [], meta: {removals: 1}}]'
     sql 'ALTER DATABASE old RENAME TO shop'
   declare: {name: shop, readers: []}
-  plan_says: mgmt_readers_old
+  plan_says: the reader bert of mgmt_readers_old
   judge: reads anna
   prints: /
 

@@ -7,12 +7,12 @@ prepare: |
   printf '[containers]\npids_limit=0\ndefault_ulimits=["nofile=1024:1024", "nproc=1024:1024"]\n' >/etc/containers/containers.conf
   # A registry on this host serves an image of its busybox, as static files.
   apt-get install -qq busybox-static
-  mkdir -p /tmp/image/bin /srv/registry/v2/busybox/blobs /srv/registry/v2/busybox/manifests
-  cp /bin/busybox /tmp/image/bin/sh; ln -s sh /tmp/image/bin/httpd
+  mkdir -p /srv/image/bin /srv/registry/v2/busybox/blobs /srv/registry/v2/busybox/manifests
+  cp /bin/busybox /srv/image/bin/sh; ln -s sh /srv/image/bin/httpd
   cd /srv/registry/v2/busybox
   digest() { echo sha256:$(sha256sum <$1 | cut -c 1-64); }
   blob() { cp $1 blobs/$(digest $1); printf '{"mediaType":"application/vnd.oci.image.%s","digest":"%s","size":%s}' $2 $(digest $1) $(wc -c <$1); }
-  tar -C /tmp/image -cf layer .
+  tar -C /srv/image -cf layer .
   printf '{"os":"linux","architecture":"%s","rootfs":{"type":"layers","diff_ids":["%s"]}}' $(dpkg --print-architecture) $(digest layer) >config
   printf '{"schemaVersion":2,"config":%s,"layers":[%s]}' $(blob config config.v1+json) $(blob layer layer.v1.tar) >manifests/1.37
   touch ../index.html
@@ -23,7 +23,7 @@ prepare: |
   sed -i 's|docker.io/library|127.0.0.1:5000|' /srv/site/graph.yaml
 defaults:
   probes:
-  - {run: curl -sS -m 10 127.0.0.1:8080, prints: hello}
+  - {run: curl -s -m 10 127.0.0.1:8080, prints: hello}
   - {run: "grep -cE '8080:80|^WantedBy' /etc/containers/systemd/web.container", prints: '2'}
   - {run: "podman ps --all --format '{{.Names}}'", prints: web}
 cases:

@@ -5,13 +5,13 @@ prepare: |
   echo '{"storage-driver": "vfs"}' >/etc/docker/daemon.json
   # A registry on this host serves an image of its busybox, as static files. `publish N` moves the tag to a new image.
   apt-get install -qq busybox-static
-  mkdir -p /tmp/image/bin /srv/registry/v2/busybox/blobs /srv/registry/v2/busybox/manifests
-  cp /bin/busybox /tmp/image/bin/sh; ln -s sh /tmp/image/bin/httpd
+  mkdir -p /srv/image/bin /srv/registry/v2/busybox/blobs /srv/registry/v2/busybox/manifests
+  cp /bin/busybox /srv/image/bin/sh; ln -s sh /srv/image/bin/httpd
   cat >/srv/publish <<'END'
   cd /srv/registry/v2/busybox
   digest() { echo sha256:$(sha256sum <$1 | cut -c 1-64); }
   blob() { cp $1 blobs/$(digest $1); printf '{"mediaType":"application/vnd.oci.image.%s","digest":"%s","size":%s}' $2 $(digest $1) $(wc -c <$1); }
-  tar -C /tmp/image -cf layer .
+  tar -C /srv/image -cf layer .
   printf '{"os":"linux","architecture":"%s","rootfs":{"type":"layers","diff_ids":["%s"]},' $(dpkg --print-architecture) $(digest layer) >config
   printf '"config":{"Env":["BUILD=%s"],"Volumes":{"/data":{}},"StopSignal":"SIGKILL"}}' $1 >>config
   printf '{"schemaVersion":2,"config":%s,"layers":[%s]}' $(blob config config.v1+json) $(blob layer layer.v1.tar) >manifests/1.37
@@ -33,7 +33,7 @@ prepare: |
   sed -i 's|docker.io/library|127.0.0.1:5000|' /srv/site/graph.yaml
 defaults:
   probes:
-  - {run: curl -sS -m 3 127.0.0.1:8080, prints: hello}
+  - {run: curl -s -m 3 127.0.0.1:8080, prints: hello}
   - {run: "docker inspect -f '{{.Name}} {{.HostConfig.RestartPolicy.Name}}' $(docker ps -aq)", prints: /web always}
 cases:
 - name: a fresh host

@@ -20,7 +20,7 @@ prepare: |
   sed -i s,https://git.example.com,file:///srv, /srv/site/graph.yaml
 defaults:
   probes:
-  - run: curl -sS 127.0.0.1:8000
+  - run: curl -s 127.0.0.1:8000
     prints: shop 1.0
   - run: runuser -u shop -- /srv/shop/venv/bin/python -Bc 'import base, shop_core; print(shop_core.VERSION)'
     prints: '1.0'

@@ -3,7 +3,7 @@ prepare: |
   echo shop >/var/www/html/index.html
 defaults:
   probes:
-  - run: curl -sS --cacert /etc/ssl/shop.crt --connect-to ::127.0.0.1 https://www.shop.example.com/
+  - run: curl -s --cacert /etc/ssl/shop.crt --connect-to ::127.0.0.1 https://www.shop.example.com/
     prints: shop
   # nginx compares the key with the certificate only if their types are equal.
   - run: test "$(openssl pkey -pubout -in /etc/ssl/private/shop.key)" = "$(openssl x509 -pubkey -noout -in /etc/ssl/shop.crt)" && echo match

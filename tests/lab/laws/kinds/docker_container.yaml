@@ -123,6 +123,9 @@ cases:
     until containers | grep restarting; do sleep 1; done
     web 'sh -c typo' 2>&1 | grep 'typo: not found'
     until containers | grep '/it restarting'; do sleep 1; done
+  # A container that crashes is running at one moment and restarting at the next.
+  judge: page 8080
+  prints: hello
   not_restored: the earlier container is gone
 - name: the plan names a detached volume and dropped ports
   before: "serving '' 'options: [--volume=/more]'; inside 'echo more >/more/file'"
@@ -131,7 +134,7 @@ cases:
   run_says: its setting `ports` (8080:80/tcp)
   prints: closed /it running unless-stopped
   kept: cat /var/lib/docker/volumes/*/_data/file; inside 'cat /more/file'
-  not_restored: the earlier container is gone
+  not_restored: has lost the use of the data at /data
 - name: a port that bypasses ufw is a warning
   before: ufw allow 8081/tcp; ufw --force enable; docker run -d --name it -p 8080-8081:80-81 -p 127.0.0.1:8082:80 box httpd -f
   declare: {ports: ['8080-8081:80-81', '127.0.0.1:8082:80']}

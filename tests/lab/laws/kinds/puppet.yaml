@@ -63,7 +63,7 @@ cases:
       lab_list { '/srv/list': current => 'yes', tag => 'listed' }
     }
     END
-    puppet apply --modulepath /srv/site/modules -e 'class tested { contain lab } include tested'
+    puppet apply --modulepath /srv/site/modules:/usr/share/puppet/modules -e 'class tested { contain lab } include tested'
   declare: contain lab
   expect: same
   judge: cat /srv/list

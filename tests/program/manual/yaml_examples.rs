@@ -12,7 +12,7 @@ use serde_yaml::Value;
 use super::pages;
 use crate::site::{SiteDirectory, site};
 
-const OTHER_TOOLS: [&str; 6] = ["Ansible", "Hiera", "Prometheus", "Patroni", "GitHub", "GitLab"];
+const OTHER_TOOLS: [&str; 7] = ["Ansible", "Hiera", "Prometheus", "Patroni", "GitHub", "GitLab", "Lab"];
 /// A map with one of these keys is a graph, or a part of one.
 const GRAPH_KEYS: [&str; 8] = ["resources", "types", "sections", "use", "values", "layers", "collect", "deploy"];
 /// Graphs are validated for one host of each role: `web1` has the label `role=web`.

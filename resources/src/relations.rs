@@ -71,6 +71,8 @@ pub struct ResourceRelations {
     pub provides: Vec<DependencyKey>,
     /// What has to come before it. An item that no resource provides adds no edge.
     pub wants: Vec<DependencyKey>,
+    /// Set if it removes or stops something other than the path that it owns.
+    pub teardown: Option<Box<Teardown>>,
     /// The package that it installs.
     pub package: Option<PackageFiles>,
     /// Whether it has ticks, which check its successors and refresh none of them.
@@ -83,6 +85,25 @@ pub struct ResourceRelations {
     pub needs_mesh: bool,
     /// The map in which it keeps an entry that lives only while the host is healthy.
     pub health_map: Option<Box<str>>,
+}
+
+/// What orders a resource that removes or stops something. It comes before the removal of all that it wants or releases.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Teardown {
+    /// The account that it removes.
+    pub removes: Option<DependencyKey>,
+    /// The paths and accounts that are in use until it has succeeded, besides those that it wants.
+    pub releases: Vec<DependencyKey>,
+}
+
+impl Teardown {
+    pub(crate) fn removing(account: DependencyKey) -> Box<Self> {
+        Box::new(Self { removes: Some(account), releases: Vec::new() })
+    }
+
+    pub(crate) fn releasing(releases: Vec<DependencyKey>) -> Box<Self> {
+        Box::new(Self { removes: None, releases })
+    }
 }
 
 /// The state that a resource gives to the path that it owns. Equal if the type is, because the rest repeats the resource.
@@ -150,6 +171,11 @@ impl ResourceRelations {
         self.owned_type() == Some(NOTHING)
     }
 
+    /// Whether it removes or stops its thing.
+    pub fn tears_down(&self) -> bool {
+        self.teardown.is_some() || self.removes_path()
+    }
+
     /// Whether both cannot own the same entry, reached by different paths.
     pub fn contradicts_owner(&self, other: &Self) -> bool {
         let (Some(own), Some(other)) = (&self.owned_state, &other.owned_state) else { return true };
@@ -170,7 +196,7 @@ pub struct KeptState {
 }
 
 /// Something that one resource provides and another one depends on.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum DependencyKey {
     /// Exactly this path.
     Path(PathBuf),

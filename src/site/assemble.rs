@@ -19,6 +19,7 @@ mod meta;
 pub mod model;
 pub mod options;
 mod owners;
+mod part;
 mod resources;
 mod top_level;
 mod unknown_keys;
@@ -50,11 +51,13 @@ pub use collection::Collection;
 pub use expand::{EarlierRules, Expansion, GraphSite, HostInputs, RuleChange, ShownValue};
 pub use kinds::folder::{check_kind_name, shipped_kinds, site_kinds};
 pub use kinds::manifest::read_manifest;
+pub use part::{GraphPart, PartSummary};
 pub use top_level::declares_name;
 pub use unknown_keys::META_KEYS_UNSUPPORTED as META_UNSUPPORTED;
 
 pub use collect::ITEM_KEYS as COLLECT_KEYS;
 pub use resources::COMMON_KEYS;
+pub(crate) use top_level::SECOND_FORMAT_KEYS;
 pub use top_level::TOP_KEYS;
 pub use unknown_keys::META_KEYS_SUPPORTED as META_KEYS;
 
@@ -63,6 +66,8 @@ pub use unknown_keys::META_KEYS_SUPPORTED as META_KEYS;
 pub struct AssembledGraph {
     /// The finished graph; `None` if there are errors.
     pub graph: Option<Graph>,
+    /// What a partial run takes from it.
+    pub part: Option<GraphPart>,
     /// All problems, ordered by position.
     pub problems: GraphProblems,
     /// The position of each vertex in the file, by vertex number.
@@ -201,7 +206,7 @@ fn assemble_plain(
         edges.report_idle_notifications(&mut problems);
     }
     // What is wrong for another host rejects the file only where that was asked for.
-    if strict {
+    if strict && !options.site.is_for_no_host {
         edges::check_edges_elsewhere(&graph, &vertices, &all_items, &mut problems);
     }
     let optional_edges = optional_edges(&mut edges, &graph, &mut vertices, options);
@@ -215,6 +220,7 @@ fn assemble_plain(
     vertices::gates::add_gates(&mut graph, &mut vertices, builder.host);
     let claims = vertices.claims.take().filter(|_| expansion.translation.is_none());
     AssembledGraph {
+        part: GraphPart::choose(&graph, &vertices, expansion, options, &mut problems),
         needs_mesh: needs_mesh(&graph, &vertices),
         declares_name,
         expansion: Expansion::default(),
@@ -238,11 +244,14 @@ fn optional_edges(
     options: &AssembleOptions,
 ) -> Vec<Edge> {
     let mut optional = std::mem::take(&mut added.optional);
+    let mut found = automatic::AutomaticEdges::default();
     if !options.no_autoedge {
         automatic::linked_paths::add_real_paths(&mut vertices.relations);
-        optional.extend(automatic::find_automatic_edges(graph, &vertices.relations));
+        found = automatic::find_automatic_edges(graph, &vertices.relations);
     }
-    optional.append(&mut added.order);
+    for edges in [&mut found.forward, &mut added.order, &mut found.reversed, &mut added.leftover] {
+        optional.append(edges);
+    }
     optional
 }
 
@@ -256,7 +265,8 @@ fn needs_mesh(graph: &Graph, vertices: &VertexTable) -> bool {
 
 /// The automatic edges of a graph, also those that are written too, and those that it lacks because of a cycle.
 pub fn automatic_edges(graph: &Graph, relations: &[ResourceRelations]) -> Vec<Edge> {
-    automatic::find_automatic_edges(graph, relations)
+    let found = automatic::find_automatic_edges(graph, relations);
+    [found.forward, found.reversed].concat()
 }
 
 /// The name of a kind that graph files may call by another name, such as `service`.

@@ -3,4 +3,5 @@
 pub(crate) mod account_fields;
 pub(super) mod check_command;
 pub(super) mod file_names;
+pub(super) mod unit_settings;
 pub(super) mod unit_state;

@@ -17,7 +17,8 @@ use mgmt_host::system::accounts::editing::{self, AccountCommand};
 use mgmt_host::system::blocking::run_blocking;
 
 use crate::kind::{
-    BuildContext, BuiltResource, DependencyKey, KindInfo, ParamProblem, ParamType, Params, ResourceRelations, field,
+    BuildContext, BuiltResource, DependencyKey, KindInfo, ParamProblem, ParamType, Params, ResourceRelations, Teardown,
+    field,
 };
 use crate::kinds::common::account_fields;
 use crate::traits::{KindTraits, MadePaths};
@@ -342,6 +343,7 @@ fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResourc
     let relations = match absent {
         true => ResourceRelations {
             wants: vec![DependencyKey::MemberRemoval(name.clone())],
+            teardown: Some(Teardown::removing(DependencyKey::Group(name.clone()))),
             exclusive_name,
             ..ResourceRelations::default()
         },

@@ -2,6 +2,7 @@
 
 mod crashes;
 mod decide;
+mod environment;
 mod files;
 mod forecast;
 mod history;
@@ -23,11 +24,12 @@ use mgmt_host::system::systemd::{ActiveState, EventMute, LoadState, ServiceManag
 
 use crate::kind::{
     BuildContext, BuiltResource, DependencyKey, KeptState, KindInfo, ParamProblem, ParamType, Params,
-    ResourceRelations, field,
+    ResourceRelations, Teardown, field,
 };
 use crate::kinds::common::check_command::{CheckCommand, SERVICE_CHECK};
 use crate::kinds::common::unit_state::keep_unit_state;
 use crate::kinds::svc::decide::{DesiredUnitState, RefreshAction, RunState, StartupState, UnitDecision, UnitDrift};
+use crate::kinds::svc::environment::EnvironmentFiles;
 use crate::kinds::svc::files::{UnitFileStamps, UnitFiles};
 use crate::kinds::svc::forecast::PlannedUnit;
 use crate::kinds::svc::history::UnitHistory;
@@ -80,6 +82,12 @@ and is no failure. A generated unit starts at boot if the file that it is made f
 indirect or linked unit is enabled as far as systemd allows. A script in `/etc/init.d` is enabled and disabled as with
 `systemctl`. Other generated units cannot be disabled: mask them instead.
 
+## Retiring a service
+
+Give it `state: stopped` and `startup: disabled`, and give its files and its user `state: absent`. It is stopped and
+disabled before its unit file and drop-ins go, and before what these name: user, group, environment files, working
+directory, and the paths in its commands. If the stop fails, the files stay.
+
 ## Limits
 
 While a program changes packages, and during a shutdown, repairs and refreshes wait.
@@ -90,10 +98,12 @@ Watches the unit in systemd, its file, its drop-ins, and the links that enable i
 graph that are its unit file or drop-ins, and for the package that ships it. While the connection to systemd is lost,
 a warning is logged; all units are checked again when it is back.
 
-A refresh (a notify edge whose source changed) reloads the unit if it supports that and its own unit file is
-unchanged, and restarts it otherwise. Some services ignore a part of their configuration in a reload: use `refresh:
-restart` for them, or give a command in `refreshcmd`. A stopped unit is left alone, and a unit that has just been
-started is not refreshed.",
+A refresh (a notify edge whose source changed) reloads the unit if it supports that, and restarts it otherwise. It
+also restarts it if its unit file or an `EnvironmentFile` has changed since its start, because no reload changes the
+environment of a process. If `refresh: reload` or `refreshcmd` leaves the old environment in force, that is a warning.
+
+Some services ignore a part of their configuration in a reload: use `refresh: restart` for them, or give a command in
+`refreshcmd`. A stopped unit is left alone, and a unit that has just been started is not refreshed.",
     undo: "\
 A deploy that goes back restores whether the unit runs, and whether it is enabled or masked. A unit that the deploy
 has refreshed is reloaded or restarted with its old files.",
@@ -165,6 +175,7 @@ struct Svc {
     session: bool,
     sensitive: bool,
     files: UnitFiles,
+    environment: EnvironmentFiles,
     host: HostRef,
     /// What has been learnt about the unit since the resource was created. Always equal, because it is not a parameter.
     history: UnitHistory,
@@ -468,6 +479,7 @@ fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResourc
         unit,
         session,
         sensitive: context.sensitive,
+        environment: EnvironmentFiles::of(&files),
         files,
         host: HostRef(Arc::clone(context.host)),
         history: UnitHistory::default(),
@@ -501,7 +513,10 @@ fn relations(unit: &str, session: bool, files: &UnitFiles, desired: &DesiredUnit
     let kept = ["state", "startup"].into_iter().zip(desired.words()).filter_map(|(name, value)| {
         Some(KeptState { property: format!("the {name} of {label} {}", files.own_name), value: value? })
     });
+    // A unit that has to be enabled keeps its file, and may wait for the removal of its mask.
+    let is_retired = desired.state == Some(RunState::Stopped) && desired.startup != Some(StartupState::Enabled);
     ResourceRelations {
+        teardown: is_retired.then(|| Teardown::releasing(files.settings().in_use())),
         exclusive_name: Some(format!("{label} {unit}")),
         keeps: kept.collect(),
         // systemd refuses to start a socket while its service runs, and a socket starts its stopped service again.

@@ -2,6 +2,7 @@
 
 pub(super) mod linked_paths;
 mod shipped;
+pub(super) mod teardown;
 
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
@@ -53,8 +54,16 @@ impl<'a> ProvidedKey<'a> {
 /// Vertex numbers by what they provide.
 type Providers<'a> = HashMap<ProvidedKey<'a>, Vec<usize>>;
 
+/// The automatic edges of a graph.
+#[derive(Default)]
+pub(super) struct AutomaticEdges {
+    pub(super) forward: Vec<Edge>,
+    /// Those between removals. They give way to every other order, without a warning.
+    pub(super) reversed: Vec<Edge>,
+}
+
 /// Finds the edges. Their order depends only on the order of the vertices.
-pub(super) fn find_automatic_edges(graph: &Graph, relations: &[ResourceRelations]) -> Vec<Edge> {
+pub(super) fn find_automatic_edges(graph: &Graph, relations: &[ResourceRelations]) -> AutomaticEdges {
     let participants: Vec<(usize, &ResourceRelations)> =
         relations.iter().enumerate().filter(|(number, _)| graph.vertices()[*number].meta.autoedge).collect();
     let mut providers: Providers<'_> = HashMap::with_capacity(relations.len());
@@ -66,23 +75,25 @@ pub(super) fn find_automatic_edges(graph: &Graph, relations: &[ResourceRelations
     add_named(graph, &participants, &mut providers);
     let providers_inside = providers_by_directory(&participants);
     let shipping_packages = ShippingPackages::index(&participants);
+    let reversed = teardown::find_reversed_edges(&participants);
+    let reversed_pairs: foldhash::HashSet<_> = reversed.iter().map(|edge| (edge.from, edge.to)).collect();
     let mut edges = Vec::new();
     // These come last, so that they are left out of a cycle: a source may need something of one package.
     let mut between_steps = Vec::new();
     let mut packages = Vec::new();
     for (number, relations) in &participants {
+        let comes_first = |provider: &usize| provider != number && !reversed_pairs.contains(&(*number, *provider));
         for dependency in &relations.wants {
             let found = match dependency {
                 DependencyKey::ChildrenOf(path) => providers_inside.get(path.as_os_str().as_bytes()),
-                // The nearest provider other than the vertex itself.
                 DependencyKey::NearestParent(path) => ancestors(path.as_os_str().as_bytes())
                     .filter_map(|ancestor| providers.get(&ProvidedKey::Path(ancestor)))
-                    .find(|found| found.iter().any(|provider| provider != number)),
+                    .find(|found| found.iter().any(comes_first)),
                 dependency => ProvidedKey::of_dependency(dependency).and_then(|key| providers.get(&key)),
             };
             packages.clear();
             shipping_packages.add_packages_for(dependency, &mut packages);
-            let found = found.into_iter().flatten().chain(&packages).filter(|provider| *provider != number);
+            let found = found.into_iter().flatten().chain(&packages).filter(|provider| comes_first(provider));
             let order_only = *dependency == DependencyKey::PackageStep(PackageStep::Lists);
             let list =
                 if matches!(dependency, DependencyKey::PackageStep(_)) { &mut between_steps } else { &mut edges };
@@ -95,7 +106,7 @@ pub(super) fn find_automatic_edges(graph: &Graph, relations: &[ResourceRelations
     }
     between_steps.sort_by_key(|edge| edge.order_only);
     edges.append(&mut between_steps);
-    edges
+    AutomaticEdges { forward: edges, reversed }
 }
 
 /// Adds the vertices whose kind, id or exclusive name is wanted.
@@ -166,10 +177,12 @@ pub(super) fn reachable(successors: &[Vec<usize>], from: usize) -> Vec<bool> {
 pub(super) fn report_left_out(
     graph: &Graph,
     vertices: &VertexTable,
-    left_out: Vec<Edge>,
+    mut left_out: Vec<Edge>,
     is_first_format: bool,
     problems: &mut GraphProblems,
 ) {
+    let is_teardown = |edge: &Edge| [edge.from, edge.to].iter().all(|end| vertices.relations[*end].tears_down());
+    left_out.retain(|edge| !((edge.automatic || edge.notify) && is_teardown(edge)));
     let left_out = if is_first_format { left_out } else { without_overruled(graph, left_out) };
     // A package that a source needs comes before the refresh of the lists, and makes its own if it has to.
     let is_from_lists = |edge: &Edge| {

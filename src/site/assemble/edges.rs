@@ -11,6 +11,7 @@ use mgmt_engine::id::Id;
 use mgmt_engine::resource::CheckEffect;
 use mgmt_resources::traits::Subject;
 
+use crate::assemble::automatic::teardown::is_leftover_notification;
 use crate::assemble::collect::CollectItem;
 use crate::assemble::convert;
 use crate::assemble::kinds::KindTable;
@@ -28,6 +29,8 @@ pub(super) struct EdgeLocations {
     pub(super) optional: Vec<Edge>,
     /// Edges that only order. Every dependency, also an automatic one, counts more.
     pub(super) order: Vec<Edge>,
+    /// Notifications of stopped units by removed files. They count least.
+    pub(super) leftover: Vec<Edge>,
 }
 
 /// What one end of an edge refers to.
@@ -55,7 +58,7 @@ pub(super) fn add_edges(
     problems: &mut GraphProblems,
 ) -> EdgeLocations {
     let (mut locations, mut optional, mut order) = (HashMap::new(), Vec::new(), Vec::new());
-    let mut idle_notifications = BTreeMap::new();
+    let (mut idle_notifications, mut leftover) = (BTreeMap::new(), Vec::new());
     for edge in &expand_groups(vertices.edges.iter().chain(&listed_edges), &vertices.groups) {
         let ends = [("from", &edge.from), ("to", &edge.to)]
             .map(|(side, id)| resolve_end(graph, (vertices, &vertices.items), edge, side, id, problems));
@@ -73,6 +76,10 @@ pub(super) fn add_edges(
             locations.entry((from_number, to_number)).or_insert(edge.location);
             if edge.key == Some(ORDER_AFTER) {
                 order.extend((from_number != to_number).then(|| Edge::order(from_number, to_number)));
+            } else if edge.notify
+                && is_leftover_notification(&vertices.relations[from_number], &vertices.relations[to_number])
+            {
+                leftover.push(Edge::dependency(from_number, to_number, true));
             } else if matches!((from, to), (EdgeEnd::Own(_), EdgeEnd::Own(_))) {
                 graph.connect(from_number, to_number, edge.notify);
                 if edge.notify && !uses_notification(graph, vertices, to_number) {
@@ -89,7 +96,7 @@ pub(super) fn add_edges(
             }
         }
     }
-    EdgeLocations { locations, idle_notifications, optional, order }
+    EdgeLocations { locations, idle_notifications, optional, order, leftover }
 }
 
 fn uses_notification(graph: &Graph, vertices: &VertexTable, number: usize) -> bool {

@@ -11,6 +11,7 @@ mod lines;
 mod options;
 mod owners;
 mod steps;
+mod teardown;
 
 use std::num::NonZeroU32;
 

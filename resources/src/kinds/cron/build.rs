@@ -9,9 +9,10 @@ use mgmt_host::system::paths::{normalize_path, paths_in_text};
 
 use crate::kind::{
     BuildContext, BuiltResource, DependencyKey, KindInfo, ParamInfo, ParamProblem, ParamType, Params,
-    ResourceRelations, field,
+    ResourceRelations, Teardown, field,
 };
 use crate::kinds::common::account_fields::account_name_problem;
+use crate::kinds::common::unit_settings::UnitSettings;
 use crate::kinds::cron::command::{self, CronCommand};
 use crate::kinds::cron::crontab::Crontab;
 use crate::kinds::cron::crontab_entry::CrontabEntry;
@@ -159,6 +160,8 @@ fn build_crontab(params: &mut Params, context: &BuildContext<'_>) -> Result<Buil
     if entry.lines.is_some() {
         relations.wants.push(DependencyKey::User(user.clone()));
         add_command_relations(&mut relations, &cmd);
+    } else {
+        relations.teardown = Some(Teardown::releasing(vec![DependencyKey::User(user.clone())]));
     }
     let crontab = Crontab::new(user, entry, context);
     relations.also_writes = crontab.spool_files().into();
@@ -238,7 +241,10 @@ fn relations(stem: &str, job: Option<&CronJob>, timer: PathBuf, service: PathBuf
     let mut relations = ResourceRelations { owns: Some(timer.clone()), ..ResourceRelations::default() };
     relations.wants.push(DependencyKey::NearestParent(timer.clone()));
     relations.also_writes.push(service.clone());
-    let Some(job) = job else { return relations };
+    let Some(job) = job else {
+        let settings = UnitSettings::read(&format!("{stem}.service"), [service]);
+        return ResourceRelations { teardown: Some(Teardown::releasing(settings.in_use())), ..relations };
+    };
     let units = ["timer", "service"].map(|suffix| DependencyKey::Unit(format!("{stem}.{suffix}")));
     relations.provides = [timer, service].map(DependencyKey::Path).into_iter().chain(units).collect();
     relations.wants.extend(job.user.clone().map(DependencyKey::User));

@@ -202,7 +202,8 @@ fn relations(path: &Path, wanted: &WantedMount, fstab: Option<PathBuf>) -> Resou
     wants.extend(fstab.map(DependencyKey::Path));
     let mount_exemption = Some(Box::new(MountExemption { later_mounts: vec![path.into()], ..Default::default() }));
     let WantedMount::Mounted(spec) = wanted else {
-        return ResourceRelations { wants, mount_exemption, exclusive_name, ..ResourceRelations::default() };
+        let teardown = Some(Box::default());
+        return ResourceRelations { wants, teardown, mount_exemption, exclusive_name, ..ResourceRelations::default() };
     };
     if spec.device.starts_with('/') {
         let device = normalize_path(Path::new(&spec.device));

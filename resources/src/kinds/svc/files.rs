@@ -2,10 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use mgmt_host::system::systemd::{LoadState, SystemdUnit};
 
+use crate::kinds::common::unit_settings::{UnitSettings, read_unit_file};
 use crate::kinds::svc::init_script::InitScript;
 use crate::kinds::svc::name::{instance_name, template_name};
 
@@ -22,8 +23,6 @@ const USER_UNIT_DIRS: [&str; 4] =
     ["/etc/systemd/user", "/run/systemd/user", "/usr/local/lib/systemd/user", "/usr/lib/systemd/user"];
 /// Links are created only in the first directories: the administrator's, and the one that is lost at the next boot.
 const LINK_DIRS_COUNT: usize = 2;
-/// How much of a unit file is read to find its install section.
-const FILE_BYTES_MAX: u64 = 64 * 1024;
 /// The most links from one name of a unit to the next.
 const ALIAS_LINKS_MAX: usize = 8;
 /// The directories in which links enable init scripts, one for each runlevel.
@@ -86,6 +85,12 @@ impl UnitFiles {
     /// The present state of these paths, to detect later changes.
     pub(super) fn stamps(&self) -> UnitFileStamps {
         stamps_of(self.unit_paths.iter().chain(&self.drop_ins).cloned().chain(self.drop_in_entries()))
+    }
+
+    /// What the unit's file and its drop-ins say now.
+    pub(super) fn settings(&self) -> UnitSettings {
+        let file = self.unit_paths.iter().find(|path| path.exists()).cloned();
+        UnitSettings::read(&self.unit, file.into_iter().chain(self.drop_in_entries()))
     }
 
     fn drop_in_entries(&self) -> impl Iterator<Item = PathBuf> {
@@ -183,20 +188,6 @@ fn runlevel_links(script: &str) -> Vec<PathBuf> {
     };
     let entries = RUNLEVEL_DIRS.iter().filter_map(|directory| std::fs::read_dir(directory).ok()).flatten();
     entries.filter_map(|entry| Some(entry.ok()?.path())).filter(is_link).take(LINKS_MAX).collect()
-}
-
-/// Reads a unit file. An unreadable file counts as empty: its links are not watched, but systemd reports its own
-/// changes.
-fn read_unit_file(path: &Path) -> String {
-    use std::io::Read as _;
-    let mut bytes = Vec::new();
-    let Ok(file) = std::fs::File::open(path) else { return String::new() };
-    if !file.metadata().is_ok_and(|metadata| metadata.is_file())
-        || file.take(FILE_BYTES_MAX).read_to_end(&mut bytes).is_err()
-    {
-        return String::new();
-    }
-    String::from_utf8_lossy(&bytes).into_owned()
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

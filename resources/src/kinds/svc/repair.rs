@@ -296,11 +296,11 @@ impl Svc {
         }
         self.run_check(context).await?;
         // Between two automatic restarts, no process runs that could reload anything.
-        if !unit.awaits_restart() && self.reload_suffices(&unit)? {
+        if !unit.awaits_restart() && self.reload_suffices(&unit).await? {
             match self.run_job(JobType::Reload, "reload", context).await {
                 Ok(true) => {
                     self.confirm_running("reload", context).await?;
-                    return Ok(Applied::changed("reloaded"));
+                    return self.report_refresh("reloaded", &unit).await;
                 }
                 Ok(false) => return Err(job_replaced_fault("reload")),
                 // It has just ended, and systemd is about to restart it.
@@ -330,18 +330,30 @@ impl Svc {
         self.host.safety.change_state(EarlierState::Restarted(self.unit.clone()))?;
         command.run(&context.stop).await?;
         self.confirm_running("refreshcmd", context).await?;
-        Ok(Applied::changed("ran refreshcmd"))
+        self.report_refresh("ran refreshcmd", unit).await
+    }
+
+    /// The result of a refresh without a restart by mgmt. Warns if the service still has its old environment.
+    async fn report_refresh(&self, done: &'static str, unit: &SystemdUnit) -> Result<Applied, Fault> {
+        let Some(file) = self.environment.changed(self.manager(), unit).await? else {
+            return Ok(Applied::changed(done));
+        };
+        let problem = format!("its changed EnvironmentFile {} is not in force", file.display());
+        tracing::warn!("svc: {}: {problem}. Restart it, and use `refresh: restart`", self.unit);
+        Ok(Applied::changed(format!("{done}, but {problem}")))
     }
 
     /// Whether a refresh has to reload the running unit instead of restarting it.
-    fn reload_suffices(&self, unit: &SystemdUnit) -> Result<bool, Fault> {
+    async fn reload_suffices(&self, unit: &SystemdUnit) -> Result<bool, Fault> {
         match self.on_refresh {
             Some(RefreshAction::Restart) => Ok(false),
             Some(RefreshAction::Reload) if !unit.can_reload => {
                 Err(Fault::new(format!("{} does not support a reload; use `refresh: restart`", self.unit)).untouched())
             }
             Some(RefreshAction::Reload) => Ok(true),
-            None => Ok(unit.can_reload && !self.history.is_outdated(unit)),
+            None => Ok(unit.can_reload
+                && !self.history.is_outdated(unit)
+                && self.environment.changed(self.manager(), unit).await?.is_none()),
         }
     }
 
@@ -351,6 +363,7 @@ impl Svc {
             return Err(Fault::new(format!("cancelled before its {action}")));
         }
         if job_type != JobType::Reload {
+            self.environment.record(&self.files);
             self.host.safety.change_state(EarlierState::Restarted(self.unit.clone()))?;
         }
         let result = self.manager().run_job(job_type, &self.unit, &context.stop).await?;

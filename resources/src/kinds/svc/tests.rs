@@ -224,6 +224,7 @@ fn svc(
     let value = |key| pairs.iter().find(|(field, _)| *field == key).map(|(_, value)| *value);
     let unit = name::unit_name(name).unwrap();
     Ok(Svc {
+        environment: EnvironmentFiles::of(&UnitFiles::default()),
         desired: DesiredUnitState {
             state: value("state").map(|text| if text == "running" { RunState::Running } else { RunState::Stopped }),
             startup: value("startup")

@@ -9,7 +9,7 @@ use mgmt_host::system::paths::normalize_path;
 
 use crate::kind::{
     BuildContext, BuiltResource, DependencyKey, KindInfo, ParamInfo, ParamProblem, ParamType, Params,
-    ResourceRelations, field,
+    ResourceRelations, Teardown, field,
 };
 use crate::kinds::common::account_fields;
 use crate::kinds::user::compare::{Desired, Expiry, is_own_home};
@@ -240,6 +240,10 @@ fn check_group(field: &'static str, group: &str, problems: &mut Vec<ParamProblem
     let problem = match (is_number, group.parse::<u32>()) {
         (true, Ok(number)) if number != u32::MAX => None,
         (true, _) => Some(format!("{group} is not a group number")),
+        (false, _) if group.contains([',', ' ']) => Some(format!(
+            "'{}' is not one group: for several, write a list such as `groups: [adm, sudo]`",
+            group.escape_debug()
+        )),
         (false, _) => account_fields::account_name_problem(group).map(|why| format!("the group name {why}")),
     };
     let is_valid = problem.is_none();
@@ -290,6 +294,7 @@ fn relations(name: &str, absent: bool, desired: &Desired) -> ResourceRelations {
         let former_groups = groups.into_iter().chain(std::iter::once(name.to_owned())).collect::<BTreeSet<_>>();
         return ResourceRelations {
             provides: former_groups.into_iter().map(DependencyKey::MemberRemoval).collect(),
+            teardown: Some(Teardown::removing(DependencyKey::User(name.to_owned()))),
             exclusive_name,
             ..ResourceRelations::default()
         };

@@ -40,7 +40,8 @@ const RULES: [&str; 3] = [
      file (mgmt explain graph) or found automatically, if a resource depends on another one. mgmt graph draws \
      automatic edges as dashed lines.",
     "Automatic edges only define an order and never notify. An automatic edge that would close a cycle is left out, \
-     with a warning. autoedge: false in meta excludes one resource, --no-autoedges excludes all.",
+     with a warning. autoedge: false in meta excludes one resource, --no-autoedges excludes all. Removals run in \
+     reverse: what is absent or stopped comes before the absent files, directories and accounts that it needs.",
     "The package database tells which files a package ships. A package that is not installed yet is assumed to ship \
      the usual files: a service NAME, programs NAME, and whatever is below /etc/NAME, /etc/default/NAME, \
      /usr/share/NAME, /var/lib/NAME and similar paths. If it ships something under another name, write the edge \

@@ -273,6 +273,19 @@ impl ServiceManager {
         })
     }
 
+    /// The paths or patterns in `EnvironmentFile=` of a service. Other units have none.
+    ///
+    /// # Errors
+    /// systemd cannot be reached.
+    pub async fn environment_files(&self, unit: &str) -> Result<Vec<String>, Fault> {
+        let property = ("org.freedesktop.systemd1.Service", "EnvironmentFiles");
+        let reply = self.try_call(&unit::unit_path(unit), "org.freedesktop.DBus.Properties", "Get", &property).await?;
+        let Ok(reply) = reply else { return Ok(Vec::new()) };
+        let body = reply.body();
+        let files = body.deserialize::<Value<'_>>().and_then(|value| Ok(Vec::<(String, bool)>::try_from(value)?));
+        Ok(files.map_err(|error| unreadable_reply(&error))?.into_iter().map(|(path, _)| path).collect())
+    }
+
     /// Changes the links of a unit at once, without a reload. Returns whether a link was created or removed.
     ///
     /// # Errors

@@ -1,0 +1,80 @@
+//! The reversed automatic edges: what is removed or stopped comes before the removal of what it needs.
+//!
+//! A resource that stays keeps its place after a removal, so that a running service is refreshed without its drop-in.
+
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::Path;
+
+use foldhash::{HashMap, HashMapExt as _};
+use mgmt_engine::graph::Edge;
+use mgmt_resources::kind::{DependencyKey, ResourceRelations};
+use mgmt_resources::traits::Subject;
+
+use super::shipped::{ancestors, parent};
+
+/// What a vertex removes.
+#[derive(PartialEq, Eq, Hash)]
+enum RemovedKey<'a> {
+    Path(&'a [u8]),
+    MemberOf(&'a [u8]),
+    Account(&'a DependencyKey),
+}
+
+pub(super) fn find_reversed_edges(participants: &[(usize, &ResourceRelations)]) -> Vec<Edge> {
+    let ending = || participants.iter().filter(|(_, relations)| relations.tears_down());
+    let mut removers: HashMap<RemovedKey<'_>, Vec<usize>> = HashMap::new();
+    for (number, relations) in ending() {
+        removed_keys(relations).into_iter().for_each(|key| removers.entry(key).or_default().push(*number));
+    }
+    let mut edges = Vec::new();
+    for (number, relations) in ending() {
+        let released = relations.teardown.iter().flat_map(|teardown| &teardown.releases);
+        for key in relations.wants.iter().chain(released).flat_map(needed_keys) {
+            let Some(found) = removers.get(&key) else { continue };
+            // What is behind a link outlasts its removal, and must not be removed through it.
+            if relations.removes_path()
+                && matches!(key, RemovedKey::Path(path) if Path::new(OsStr::from_bytes(path)).is_symlink())
+            {
+                continue;
+            }
+            // No failure may prolong the access of a user, and a directory may take a member with it.
+            let order_only = matches!(key, RemovedKey::Account(_)) || relations.removes_path();
+            let edge = |to: &usize| Edge { automatic: true, order_only, ..Edge::dependency(*number, *to, false) };
+            edges.extend(found.iter().filter(|to| *to != number).map(edge));
+        }
+    }
+    edges
+}
+
+fn removed_keys(relations: &ResourceRelations) -> Vec<RemovedKey<'_>> {
+    let account = relations.teardown.as_ref().and_then(|teardown| teardown.removes.as_ref());
+    let mut keys = Vec::from_iter(account.map(RemovedKey::Account));
+    for key in relations.provides.iter().filter(|_| relations.removes_path()) {
+        if let DependencyKey::Path(path) = key {
+            let path = path.as_os_str().as_bytes();
+            keys.extend(parent(path).map(RemovedKey::MemberOf).into_iter().chain([RemovedKey::Path(path)]));
+        }
+    }
+    keys
+}
+
+/// The removals that take a dependency away.
+fn needed_keys(dependency: &DependencyKey) -> Vec<RemovedKey<'_>> {
+    match dependency {
+        DependencyKey::Path(path) | DependencyKey::NearestParent(path) | DependencyKey::ChildrenOf(path) => {
+            let path = path.as_os_str().as_bytes();
+            let own = (!matches!(dependency, DependencyKey::NearestParent(_))).then_some(path);
+            let members = matches!(dependency, DependencyKey::ChildrenOf(_)).then_some(RemovedKey::MemberOf(path));
+            ancestors(path).chain(own).map(RemovedKey::Path).chain(members).collect()
+        }
+        DependencyKey::User(_) | DependencyKey::Group(_) => vec![RemovedKey::Account(dependency)],
+        _ => Vec::new(),
+    }
+}
+
+/// Whether a written `notify` gives way to a reversed edge. A stopped unit has no refresh, so the `notify` of its removed
+/// file is left over from the time when it ran.
+pub(in crate::assemble) fn is_leftover_notification(from: &ResourceRelations, to: &ResourceRelations) -> bool {
+    from.removes_path() && to.tears_down() && to.traits.subject == Subject::Unit
+}

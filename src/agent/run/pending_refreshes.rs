@@ -80,13 +80,20 @@ pub struct PendingRefreshFile {
     path: PathBuf,
     /// The file that `apply` of the first release wrote.
     old_apply_path: PathBuf,
+    /// Whether only a part of the graph runs. The refreshes of the rest stay.
+    pub(super) is_for_part: bool,
     selection: Arc<Mutex<Selection>>,
 }
 
 impl PendingRefreshFile {
     /// The file in the state directory of this host name.
     pub fn in_directory(directory: &Path) -> Self {
-        Self { path: directory.join("owed"), old_apply_path: directory.join("apply/owed"), selection: Arc::default() }
+        Self {
+            path: directory.join("owed"),
+            old_apply_path: directory.join("apply/owed"),
+            is_for_part: false,
+            selection: Arc::default(),
+        }
     }
 
     fn selection(&self) -> MutexGuard<'_, Selection> {
@@ -99,7 +106,7 @@ impl PendingRefreshFile {
         let is_own = |stored: &StoredRefresh| match contains(&stored.id) {
             true => owner.succeeds(&stored.owner),
             // The resource has left this file, so the next write drops its refresh.
-            false => owner.file.is_some() && owner.file == stored.owner.file,
+            false => !self.is_for_part && owner.file.is_some() && owner.file == stored.owner.file,
         };
         let mut selection = self.selection();
         selection.lines = self.read_all().into_iter().filter(is_own).collect();

@@ -23,11 +23,11 @@ pub struct CatalogArgs {
     /// Take modules from DIRS, separated by colons [default: those beside the code]
     #[arg(long, help_heading = "Puppet", value_name = "DIRS", value_delimiter = ':')]
     pub modulepath: Vec<PathBuf>,
-    /// Take only these classes or tags. Puppet gets the rest with --skip_tags
-    #[arg(long, help_heading = "Puppet", value_name = "CLASSES", value_delimiter = ',')]
+    /// Take only these classes or tags of Puppet; in `plan` and `apply` also modules, graph files or resources
+    #[arg(long, value_name = "PARTS", value_delimiter = ',')]
     pub only: Vec<String>,
-    /// Leave out these classes or tags. Puppet gets them with --tags
-    #[arg(long, help_heading = "Puppet", value_name = "CLASSES", value_delimiter = ',')]
+    /// Leave out these parts, which are named as for --only
+    #[arg(long, value_name = "PARTS", value_delimiter = ',')]
     pub except: Vec<String>,
     /// Collect exported resources only from these hosts, with * and ?, or `none` [default: all hosts of the mesh]
     #[arg(long, help_heading = "Puppet", value_name = "HOSTS", value_delimiter = ',')]
@@ -38,6 +38,11 @@ impl PuppetArgs {
     /// The options for reading a catalog.
     pub fn options(&self) -> FrontEndOptions {
         self.catalog.options()
+    }
+
+    /// Whether the command line chooses a part of the graph.
+    pub fn chooses(&self) -> bool {
+        !self.catalog.only.is_empty() || !self.catalog.except.is_empty()
     }
 }
 
@@ -51,6 +56,7 @@ impl CatalogArgs {
             except: self.except.clone(),
             collect_from: self.collect_from.clone(),
             is_for_import: false,
+            chooses_once: false,
         }
     }
 }

@@ -48,6 +48,8 @@ pub struct SiteOptions {
     pub follows_mesh: bool,
     /// Whether the graph is only checked. Then a failure with a value of another host is an error too.
     pub is_review: bool,
+    /// Whether a module is checked by itself, as far as that needs no values, no host and no other graph file.
+    pub is_for_no_host: bool,
     /// Whether the graph is read to find its secret files. They are not opened then, and need not exist.
     pub lists_secrets: bool,
     /// A secret that is being edited. It replaces its file.
@@ -71,6 +73,11 @@ pub struct TestValues {
 }
 
 impl AssembleOptions {
+    /// Whether `--only` or `--except` chooses a part of the graph.
+    pub fn is_partial(&self) -> bool {
+        !self.site.front_end.only.is_empty() || !self.site.front_end.except.is_empty()
+    }
+
     /// Default options for the graph file at this path (`-`: standard input).
     ///
     /// # Errors

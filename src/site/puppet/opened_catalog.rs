@@ -40,10 +40,12 @@ impl OpenedCatalog {
     pub(crate) fn open(bytes: Option<&[u8]>, options: &CatalogOptions) -> Result<Option<Self>, GraphProblem> {
         match bytes.and_then(Catalog::parse).transpose()? {
             Some(catalog) => Ok(Some(Self { catalog, refused: BTreeMap::new(), conflicts: BTreeMap::new() })),
-            None if options.only.is_empty() && options.except.is_empty() => Ok(None),
-            None => {
-                Err(GraphProblem::error(None, "", "is no Puppet catalog, so --only and --except cannot choose from it"))
-            }
+            None if options.chooses_once || (options.only.is_empty() && options.except.is_empty()) => Ok(None),
+            None => Err(GraphProblem::error(
+                None,
+                "",
+                "is no Puppet catalog, so only `plan` and `apply` take --only and --except for it",
+            )),
         }
     }
 

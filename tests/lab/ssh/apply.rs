@@ -174,3 +174,16 @@ fn an_apply_respects_the_host_and_each_refusal_changes_nothing() {
     assert_eq!([a, b].map(|host| host.read("/etc/new")), [None, None]);
     assert!(a.sh("mgmt undo /etc/motd --list; mgmt status").contains("paused"));
 }
+
+#[test]
+fn a_part_of_a_site_is_applied_on_the_hosts_that_have_it() {
+    needs!(MEDIUM, SYSTEMD_NEEDS, NETWORK_NEEDS, SITE_NEEDS, SSH_NEEDS);
+    let hosts = SshHosts::boot(&["a", "b"], &[]);
+    hosts.write_site("use: [{module: web.yaml, hosts: [a]}]\nresources: {file: [{path: /etc/base, content: base}]}");
+    hosts.laptop.write("/srv/site/web.yaml", "resources: {file: [{path: /etc/web, content: web}]}");
+    hosts.expect("cd /srv; mgmt plan site --ssh a --except site/web.yaml", 0, &["file[/etc/base]", "a: 1 change"]);
+    hosts.expect(&format!("{APPLY} --only wbe"), 65, &["did you mean 'web'?"]);
+    hosts.expect(&format!("{APPLY} --only web"), 0, &["partial on a: 1 of 2", "partial on b: 0 of 1"]);
+    hosts.expect(&format!("{APPLY} --only web --json"), 0, &[r#""partial":{"#]);
+    hosts["a"].sh("test -e /etc/web && ! test -e /etc/base");
+}

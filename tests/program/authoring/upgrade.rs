@@ -55,6 +55,7 @@ fn a_run_from_cron_holds_until_the_graph_is_edited_or_accepted() {
     for is_edited in [true, false] {
         let site = left_by_earlier_release("apply . --hostname web1", "*/apply/resources");
         for _ in 0..2 {
+            site.ok("apply . --hostname web1 --only file[plain]");
             site.ends(1, "apply . --hostname web1");
             assert_eq!(files(&site), HELD);
         }
@@ -117,6 +118,21 @@ fn a_graph_with_a_new_error_cannot_be_accepted() {
     site.ends(1, "apply . --hostname web1");
     assert_has(&site.ends(65, "resume --accept").err, &["needs an edit of the graph", "graph.yaml:"]);
     site.ends(1, "apply . --hostname web1");
+}
+
+#[test]
+fn after_the_third_release_only_the_newline_of_a_raw_block_is_held() {
+    let site = site(&format!("{GRAPH}\n  - {{path: raw, template: t}}"));
+    site.write("t", "{% raw %}\na{% endraw %}");
+    site.ok("apply . --hostname web1");
+    site.shell(r#"printf a >raw; rm out/ssl; find . -name resources -exec sed -i 's/,"kind_rules":1//' {} +"#);
+    for _ in 0..2 {
+        site.ends(1, "apply . --hostname web1");
+        assert_eq!([site.read("raw"), files(&site)], ["a", ACCEPTED]);
+    }
+    site.ok("resume --accept");
+    site.ok("apply . --hostname web1");
+    assert_eq!(site.read("raw"), "\na");
 }
 
 /// A kind that keeps the word `right` in a file. Its earlier release also accepted `lax`.

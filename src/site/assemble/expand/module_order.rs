@@ -12,7 +12,7 @@ use mgmt_resources::traits::Subject;
 
 use super::expander::ExpansionPass;
 use super::merge::things;
-use super::output::{ExpandedItem, ItemSection, ModuleEdge, ModuleUse};
+use super::output::{ExpandedItem, ItemOrigin, ItemSection, ModuleEdge, ModuleUse};
 use crate::assemble::kinds::{JUNCTION, KindTable};
 use crate::jinja::{DataEntry, Datum};
 
@@ -176,6 +176,11 @@ impl<'p> ModuleOrder<'p> {
             self.push_edge(user, if *notifies { [&member, &other] } else { [&other, &member] }, *notifies, place);
         }
     }
+}
+
+pub(super) fn item_origin(item: &ExpandedItem) -> ItemOrigin {
+    let resources = ends(item).filter(|_| item.is_local_resource()).map(|((kind, name), _)| Id::new(&kind, &name));
+    ItemOrigin { module: item.module.prefix.clone(), place: item.place, resources: resources.collect() }
 }
 
 /// The resources of an item, each with the thing that it is about.

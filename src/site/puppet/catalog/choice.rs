@@ -28,6 +28,9 @@ pub struct CatalogOptions {
     /// Whether the translation is written to a graph file.
     #[serde(skip)]
     pub is_for_import: bool,
+    /// Whether `only` and `except` are those of one `plan` or `apply`. Then they also choose from other graphs.
+    #[serde(skip)]
+    pub chooses_once: bool,
 }
 
 impl CatalogOptions {

@@ -73,6 +73,14 @@ impl StateFile {
     }
 }
 
+/// Whether this host has joined a mesh. Creates nothing.
+///
+/// # Errors
+/// The directory cannot be searched.
+pub fn has_certificate(state_dir: &Path) -> io::Result<bool> {
+    state_dir.join("mesh").join(StateFile::Certificate.file_name()).try_exists()
+}
+
 /// The message about a file that a newer version has written, if there is one.
 ///
 /// # Errors

@@ -51,13 +51,14 @@ pub use collection::Collection;
 pub use expand::{EarlierRules, Expansion, GraphSite, HostInputs, RuleChange, ShownValue};
 pub use kinds::folder::{check_kind_name, shipped_kinds, site_kinds};
 pub use kinds::manifest::read_manifest;
+pub use model::PruneSwitch;
 pub use part::{GraphPart, PartSummary};
 pub use top_level::declares_name;
 pub use unknown_keys::META_KEYS_UNSUPPORTED as META_UNSUPPORTED;
+pub use vertices::gates::gates_of;
 
 pub use collect::ITEM_KEYS as COLLECT_KEYS;
 pub use resources::COMMON_KEYS;
-pub(crate) use top_level::SECOND_FORMAT_KEYS;
 pub use top_level::TOP_KEYS;
 pub use unknown_keys::META_KEYS_SUPPORTED as META_KEYS;
 
@@ -267,6 +268,11 @@ fn needs_mesh(graph: &Graph, vertices: &VertexTable) -> bool {
 pub fn automatic_edges(graph: &Graph, relations: &[ResourceRelations]) -> Vec<Edge> {
     let found = automatic::find_automatic_edges(graph, relations);
     [found.forward, found.reversed].concat()
+}
+
+/// A kind that is built in, or is in the library.
+pub fn shipped_kind(name: &str, kinds: &[&'static KindInfo]) -> Option<&'static KindInfo> {
+    KindTable { built_in: kinds, found: &FoundKinds::default() }.shipped(name)
 }
 
 /// The name of a kind that graph files may call by another name, such as `service`.

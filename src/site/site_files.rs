@@ -46,6 +46,31 @@ pub fn is_misnamed_member(path: &Path) -> bool {
     is_yaml && !is_graph_member(path) && is_graph_member(&path.with_extension("yaml"))
 }
 
+/// Where a module is looked for.
+pub(super) struct ModuleSearch {
+    /// Whether it is named by its path.
+    pub(super) is_path: bool,
+    /// Nearest first.
+    pub(super) folders: Vec<PathBuf>,
+    /// Its graph file, from one of these folders.
+    pub(super) file: PathBuf,
+}
+
+impl ModuleSearch {
+    /// `directory` is that of the file that uses the module.
+    pub(super) fn new(module: &str, directory: &Path) -> Self {
+        let is_file = module.ends_with(".yaml") || module.ends_with(".yml");
+        let is_path = is_file || module.contains('/');
+        let folders: Vec<_> = if is_path {
+            vec![directory.to_owned()]
+        } else {
+            directory.ancestors().map(|folder| folder.join("modules")).collect()
+        };
+        let file = if is_file { PathBuf::from(module) } else { Path::new(module).join(USUAL_GRAPH_FILE) };
+        Self { is_path, folders, file }
+    }
+}
+
 /// One file as it was read.
 #[derive(Debug)]
 pub(super) struct SiteFile {

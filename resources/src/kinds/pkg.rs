@@ -29,6 +29,7 @@ use mgmt_host::system::packages::wanted::WantedPackage;
 use mgmt_host::system::system_info::SystemInfo;
 use mgmt_host::{HostRef, HostServices};
 
+use crate::things::{Sign, Thing};
 use crate::kind::{
     BuildContext, BuiltResource, DependencyKey, KindInfo, PackageFiles, PackageStep, ParamProblem, ParamType, Params,
     ResourceRelations, field,
@@ -413,7 +414,9 @@ impl Pkg {
     fn relations(&self) -> ResourceRelations {
         let name = &self.package.name;
         let step = if TLS_PACKAGES.contains(&name.as_str()) { PackageStep::TlsSupport } else { PackageStep::Packages };
+        let thing = Thing::named(format!("the package {name}"), Sign::Package(name.clone()), "describe it with `state: uninstalled`");
         let mut relations = ResourceRelations {
+            things: [thing.unwanted_if(!self.traits().installs_package)].into(),
             exclusive_name: Some(format!("the package {name}")),
             provides: vec![DependencyKey::PackageStep(step)],
             ..ResourceRelations::default()
@@ -517,6 +520,9 @@ fn package_name_problem(name: &str) -> Option<&'static str> {
         && (architecture.is_empty() || architecture.contains(':'))
     {
         return Some("is not a package name: one architecture may follow a colon");
+    }
+    if name.trim().contains([' ', ',']) && !name.contains(['=', '<', '>']) {
+        return Some("is not a package name: for several packages, write a list such as `names: [git, curl]`");
     }
     if !name.chars().all(is_allowed) {
         return Some("is not a package name: use letters, digits, and + - . _ (a version belongs into state)");

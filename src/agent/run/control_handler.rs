@@ -4,6 +4,7 @@ pub(super) mod etcd_listener;
 pub(super) mod guards;
 pub(crate) mod host_report;
 mod host_requests;
+mod pruning;
 mod remarks;
 
 use std::collections::BTreeMap;
@@ -30,6 +31,7 @@ use mgmt_mesh::messages::peer_query::{CollectedExports, HostStatus};
 use mgmt_mesh::messages::printable;
 use mgmt_mesh::queries::server::{HostConvergence, StatusProvider};
 use mgmt_site::assemble::AssembleOptions;
+use mgmt_site::assemble::expand::UnreadFiles;
 use mgmt_site::facts::HostFacts;
 
 use self::guards::GuardAnswers;
@@ -54,6 +56,7 @@ pub(crate) struct AgentControlHandler {
     /// How the present graph is read.
     pub(crate) options: Mutex<AssembleOptions>,
     pub(crate) deploys: HostDeploys,
+    pub(crate) pruner: crate::prune::Pruner,
     pub(crate) started: SystemTime,
     pub(crate) graph_error: Mutex<Option<String>>,
     /// Whether the first compilation of the graph runs. The empty graph in its place does not count as converged.
@@ -66,6 +69,7 @@ pub(crate) struct AgentControlHandler {
     pub(crate) warnings: Mutex<BTreeMap<&'static str, String>>,
     /// The first warnings of the graph that runs, each with its place.
     pub(crate) graph_warnings: Mutex<Vec<String>>,
+    pub(crate) unread_files: Mutex<UnreadFiles>,
     pub(crate) etcd_listener: Mutex<Option<etcd_listener::EtcdListener>>,
     pub(crate) guards: GuardAnswers,
 }
@@ -156,7 +160,8 @@ impl AgentControlHandler {
             snapshot.vertices.iter().partition(|vertex| all || !vertex.state.is_right());
         postponed.retain(|vertex| vertex.reason.is_some_and(|reason| grade_of(reason, Consumer::Check) != Grade::Ok));
         let watches = self.host.watches.counts();
-        let (warnings, notes) = self.remarks();
+        let (warnings, mut notes) = self.remarks();
+        notes.extend(self.unread_file_notes());
         let file = self.options().file;
         let error = self.graph_error.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let pauses = self.pauses.state();

@@ -34,6 +34,7 @@ pub(super) fn start_engine(
     exchange_report: Arc<ExchangeReport>,
     mesh: MeshControl,
     deploys: HostDeploys,
+    pruner: crate::prune::Pruner,
 ) -> Result<Arc<AgentControlHandler>, Failure> {
     let (events, counters) = (Arc::new(EventHistory::new()), Arc::new(RunCounters::default()));
     let pauses = PauseFile::in_directory(&settings.host_directory);
@@ -73,6 +74,7 @@ pub(super) fn start_engine(
         records,
         graph_started: Mutex::new(Clock::wall()),
         warnings: Mutex::default(),
+        unread_files: Mutex::default(),
         graph_warnings: Mutex::default(),
         etcd_listener: Mutex::default(),
         guards: GuardAnswers::default(),
@@ -82,6 +84,7 @@ pub(super) fn start_engine(
         hostname: settings.hostname.clone(),
         options: Mutex::new(settings.options.clone()),
         deploys,
+        pruner,
         started: Clock::wall(),
         graph_error: Mutex::new(None),
         is_compiling: false.into(),

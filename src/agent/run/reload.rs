@@ -1,5 +1,6 @@
 //! Makes a new graph when its files, the facts of the host, or what other hosts share have changed.
 
+mod pruning;
 mod source_code;
 
 use std::sync::PoisonError;
@@ -12,8 +13,10 @@ use mgmt_base::diagnostic::GraphProblems;
 use mgmt_base::diagnostic::Severity;
 use mgmt_base::failure::Failure;
 use mgmt_engine::graph::diff::diff_graphs;
+use mgmt_site::assemble::expand::UnreadFiles;
 use mgmt_site::assemble::{Collection, GraphExchange, GraphSite};
 
+use crate::deploy::agent_state::locked;
 use crate::exchange::state::VersionedExports;
 use crate::run::Agent;
 use crate::run::loading::{GraphCause, LoadedGraph};
@@ -128,6 +131,7 @@ impl Agent {
                 self.accept(&mut loaded);
                 // Without a graph, the exports and pending refreshes of an earlier run stay.
                 if self.has_graph || !is_empty {
+                    self.add_removals_after_edit(&mut loaded);
                     self.apply_graph(loaded);
                     self.save_service_record();
                 }
@@ -180,6 +184,7 @@ impl Agent {
             Ok(mut loaded) => {
                 self.exchange.log_new_problems(&loaded.problems);
                 self.accept(&mut loaded);
+                self.add_removals(&mut loaded);
                 let current = self.engine.graph();
                 let difference = diff_graphs(&current, &loaded.graph);
                 is_new = !difference.removed_vertices.is_empty()
@@ -249,6 +254,10 @@ impl Agent {
 
     pub(super) fn follow_site(&mut self, was_reopened: bool) {
         tokio::task::block_in_place(|| self.site_watch.follow(&self.site, &self.settings, &self.host, was_reopened));
+        if was_reopened {
+            let default_graph = self.settings.service.as_ref().map(|start| start.source.default_graph());
+            *locked(&self.control.unread_files) = UnreadFiles::new(&self.site, default_graph);
+        }
         if was_reopened && self.host.is_service {
             let ignored = self.site_watch.rejected_site.as_ref().unwrap_or(&self.site).ignored_files();
             let names: Vec<_> = ignored.iter().map(|file| file.display().to_string()).collect();

@@ -150,13 +150,15 @@ impl SettingsSource {
         loaded
     }
 
+    /// The graph if no setting names one.
+    pub fn default_graph(&self) -> PathBuf {
+        self.file.with_file_name("graph.d")
+    }
+
     /// Reads all layers, and collects their problems instead of stopping at the first.
     pub fn load(&self) -> LoadedSettings {
-        let defaults = AgentSettings {
-            graph: self.file.with_file_name("graph.d"),
-            removals: DEFAULT_REMOVALS_MAX,
-            ..AgentSettings::default()
-        };
+        let defaults =
+            AgentSettings { graph: self.default_graph(), removals: DEFAULT_REMOVALS_MAX, ..AgentSettings::default() };
         let mut loaded = LoadedSettings {
             values: json!(defaults),
             places: BTreeMap::new(),

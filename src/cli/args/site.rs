@@ -77,6 +77,9 @@ pub struct ValidateArgs {
     /// Report unknown keys as warnings instead of errors, as `run` does
     #[arg(long)]
     pub no_strict: bool,
+    /// Exit with 65 after a warning too, as for a broken module of other hosts
+    #[arg(long)]
+    pub fail_on_warnings: bool,
     /// Validate for every host of the mesh, or of --mesh
     #[arg(long)]
     pub all_hosts: bool,
@@ -304,7 +307,7 @@ pub struct RecipientArgs {
     /// The graph that names the secret [default: the nearest one above it]
     #[arg(long, value_name = "FILE")]
     pub graph: Option<PathBuf>,
-    /// There is no mesh: this host is the only one
+    /// This host is the only one, even if others can open the secret now
     #[arg(long, conflicts_with_all = ["mesh", "ssh"])]
     pub local: bool,
     /// The hosts to ask for their keys, where there is no mesh.

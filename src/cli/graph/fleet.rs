@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use mgmt_agent::kinds::KINDS;
 use mgmt_agent::settings::GraphSource;
+use mgmt_base::control::ControlClient;
 use mgmt_base::control::members::MeshFacts;
 use mgmt_base::control::mesh::MeshControlRequest;
 use mgmt_base::diagnostic::suggest_word;
@@ -12,6 +13,7 @@ use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::host_dir::{HostDir, resolve_hostname};
 use mgmt_host::HostServices;
 use mgmt_host::Machine;
+use mgmt_mesh::state_dir::has_certificate;
 use mgmt_site::assemble::options::SiteOptions;
 use mgmt_site::assemble::{self, AssembleOptions, AssembledGraph, GraphSite, KnownExports};
 use mgmt_site::document;
@@ -159,6 +161,10 @@ pub fn load_fleet(args: &FleetArgs) -> Result<Fleet, Failure> {
     }
     let answer = args.agent.connect().and_then(|agent| agent.request_mesh(MeshControlRequest::Facts));
     let MeshFacts { hosts, silent } = answer.map_err(|failure| {
+        if single_host(args).is_some() {
+            let remedy = "leave out --all-hosts, or list the hosts in a file: --mesh fleet.yaml";
+            return Failure::new(failure.exit, format!("no other hosts are known here: {remedy}"));
+        }
         Failure::new(
             failure.exit,
             format!("the hosts are unknown: {}. Or list them in a file: --mesh fleet.yaml", failure.message),
@@ -167,6 +173,23 @@ pub fn load_fleet(args: &FleetArgs) -> Result<Fleet, Failure> {
     let mut fleet = Fleet::default();
     (fleet.hosts, fleet.silent) = (hosts, silent);
     Ok(fleet)
+}
+
+/// The name of this host, if it is in no mesh and the command leads to none. After any failure that is not certain, and
+/// [`load_fleet`] reports it.
+pub fn single_host(args: &FleetArgs) -> Option<String> {
+    if args.mesh.is_some() || args.agent.via.site.is_some() {
+        return None;
+    }
+    let agent = args.agent.reach().ok().filter(|agent| agent.remote().is_none())?;
+    let mut host_dir = HostDir::from_args(&args.agent.host_dir).ok()?;
+    match agent.connect().map(ControlClient::local_status) {
+        Ok(Ok(status)) if status.mesh.is_none() => host_dir.hostname = status.hostname,
+        // With another name, the key of this machine would pass for the key of that host.
+        Err(failure) if failure.exit == Exit::Unavailable && args.agent.host_dir.hostname.is_none() => {}
+        _ => return None,
+    }
+    (!has_certificate(&host_dir.path()).ok()?).then_some(host_dir.hostname)
 }
 
 /// Checks that a host is in a fleet.

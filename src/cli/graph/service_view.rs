@@ -12,6 +12,7 @@ use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::host_dir::{HostDir, HostDirArgs, default_prefix};
 use mgmt_host::Machine;
 use mgmt_site::assemble::options::SiteOptions;
+use mgmt_site::document;
 use mgmt_site::site_files::graph_path;
 
 /// The service and the token of one host. The default has neither.
@@ -21,6 +22,12 @@ pub struct ServiceView {
     /// Why the service refuses its settings.
     problems: Vec<String>,
     token_labels: HostLabels,
+}
+
+/// The name in `prune`. What is wrong with the file is reported when it is assembled.
+fn prune_name(graph: &Path) -> Option<String> {
+    let document = document::parse(&document::read(graph).ok()?).ok()?;
+    Some(document.root().get("prune")?.as_text()?.to_owned())
 }
 
 impl ServiceView {
@@ -71,23 +78,31 @@ impl ServiceView {
         Ok(record.deployed.clone().unwrap_or_else(|| settings.graph.clone()))
     }
 
-    /// The service, if this is its own graph, its deployed version, or a file in their directory.
+    /// The service, if this is its own graph, its deployed version, a file in their directory, or a working copy.
     fn running(&self, graph: &Path) -> Option<&(ServiceRecord, AgentSettings)> {
         let real = |path: &Path| graph_path(path).canonicalize().or_else(|_| path.canonicalize()).ok();
         let graph = real(graph)?;
+        let is_copy = |own: &Path| prune_name(own).is_some_and(|name| Some(name) == prune_name(&graph));
         self.service.as_ref().filter(|(record, settings)| {
             record
                 .deployed
                 .iter()
                 .chain([&settings.graph])
                 .filter_map(|own| real(own))
-                .any(|own| own == graph || Some(&*own) == graph.parent())
+                .any(|own| own == graph || Some(&*own) == graph.parent() || is_copy(&own))
         })
     }
 
     /// Whether the service runs this graph.
     pub fn runs(&self, graph: &Path) -> bool {
         self.running(graph).is_some()
+    }
+
+    /// The directory that the service would read by default, if it runs exactly this graph.
+    pub fn default_graph_beside(&self, graph: &Path) -> Option<PathBuf> {
+        let (record, settings) = self.service.as_ref()?;
+        let own = graph_path(record.deployed.as_ref().unwrap_or(&settings.graph));
+        (own.canonicalize().ok()? == graph.canonicalize().ok()?).then(|| record.settings.default_graph())
     }
 
     /// The settings of the service, if there is one.

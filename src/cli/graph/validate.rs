@@ -9,13 +9,15 @@ use mgmt_base::diagnostic::{Escaped, Printable};
 use mgmt_base::failure::{Exit, Failure, print_message};
 use mgmt_base::plural::counted;
 use mgmt_site::assemble::{AssembledGraph, EarlierRules, KnownExports, RuleChange};
+use mgmt_site::fleet::Fleet;
 use serde::Serialize;
 
 use crate::cli::args;
-use crate::cli::graph::fleet::{SiteReader, check_member, load_fleet};
+use crate::cli::graph::fleet::{OpenedSite, SiteReader, check_member, load_fleet};
 use crate::cli::graph::fleet_review::FleetReview;
 use crate::cli::graph::problems::print_problems;
 use crate::cli::graph::service_view::ServiceView;
+use crate::cli::graph::site_review::review_site;
 use crate::cli::graph::source;
 use crate::cli::print::versioned;
 
@@ -43,24 +45,18 @@ pub fn run(args: &args::ValidateArgs) -> Result<Exit, Failure> {
         }
         let _catalog =
             site.compile_source_code(Path::new(file), is_code, args.fleet.agent.host_dir.hostname.as_deref())?;
-        let Some(fleet) = &fleet else {
+        let first = reports.len();
+        if let Some(fleet) = &fleet {
+            let only = (!args.all_hosts && args.fleet.agent.host_dir.hostname.is_some()).then_some(&*reader.hostname);
+            warnings.extend(validate_fleet(file, &mut site, fleet, only, &mut reports)?);
+        } else {
             site.site.earlier_rules = EarlierRules::Compare;
             reports.push(ValidationReport::new(file, None, site.assemble_here(&KnownExports::default())));
-            continue;
-        };
-        let is_for_one = !args.all_hosts && args.fleet.agent.host_dir.hostname.is_some();
-        if is_for_one {
-            check_member(fleet, &reader.hostname)?;
         }
-        let mesh = site.settle(fleet)?;
-        site.site.earlier_rules = EarlierRules::Compare;
-        let mut review = FleetReview::default();
-        for host in fleet.hosts.keys().filter(|host| !is_for_one || **host == reader.hostname) {
-            let assembled = site.assemble_for(host, fleet, &mesh);
-            review.add(host, &assembled.expansion);
-            reports.push(ValidationReport::new(file, Some(host), assembled));
+        // Otherwise it would repeat their errors.
+        if reports[first..].iter().all(|report| report.valid) {
+            warnings.extend(review_site(&site.site, &reader, &service, &files)?);
         }
-        warnings.extend(review.warnings(&site, fleet, !is_for_one));
     }
     let (all_valid, mut out) = (reports.iter().all(|report| report.valid), std::io::stdout().lock());
     Failure::unless_closed(if args.output.is_data() {
@@ -78,6 +74,10 @@ pub fn run(args: &args::ValidateArgs) -> Result<Exit, Failure> {
     let silent = fleet.iter().flat_map(|fleet| &fleet.silent);
     let silent =
         silent.inspect(|(host, why)| tracing::warn!("not validated for {}: {}", Escaped(host), Escaped(why))).count();
+    let has_warnings = !warnings.is_empty() || reports.iter().any(|report| !report.problems.is_empty());
+    if all_valid && has_warnings && args.fail_on_warnings {
+        return Err(Failure::new(Exit::Graph, "there are warnings, and --fail-on-warnings is given"));
+    }
     Ok(match (all_valid, silent) {
         (false, _) => Exit::Graph,
         (true, 0) => Exit::Done,
@@ -85,12 +85,32 @@ pub fn run(args: &args::ValidateArgs) -> Result<Exit, Failure> {
     })
 }
 
+/// Adds a report for each host of a fleet, or for `only` one. Returns the warnings about the fleet.
+fn validate_fleet<'a>(
+    file: &'a str,
+    site: &mut OpenedSite,
+    fleet: &'a Fleet,
+    only: Option<&str>,
+    reports: &mut Vec<ValidationReport<'a>>,
+) -> Result<Vec<String>, Failure> {
+    only.into_iter().try_for_each(|host| check_member(fleet, host))?;
+    let mesh = site.settle(fleet)?;
+    site.site.earlier_rules = EarlierRules::Compare;
+    let mut review = FleetReview::default();
+    for host in fleet.hosts.keys().filter(|host| only.is_none_or(|only| only == *host)) {
+        let assembled = site.assemble_for(host, fleet, &mesh);
+        review.add(host, &assembled.expansion);
+        reports.push(ValidationReport::new(file, Some(host), assembled));
+    }
+    Ok(review.warnings(site, fleet, only.is_none()))
+}
+
 /// What `--json` prints.
 #[derive(Serialize)]
 struct ValidationRecord<'a> {
     valid: bool,
     files: &'a [ValidationReport<'a>],
-    /// What concerns the whole fleet.
+    /// What concerns the whole site or fleet.
     #[serde(skip_serializing_if = "<[String]>::is_empty")]
     warnings: &'a [String],
 }

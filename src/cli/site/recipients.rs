@@ -12,11 +12,11 @@ use mgmt_site::facts::HostFacts;
 use mgmt_site::fleet::Fleet;
 use mgmt_site::mesh_values::MeshValues;
 use mgmt_site::secrets::DraftSecret;
-use mgmt_site::secrets::SecretRecipient;
+use mgmt_site::secrets::{SecretHeader, SecretRecipient};
 use mgmt_site::site_files::{USUAL_GRAPH_FILE, is_graph_directory, is_graph_member, list_directory};
 
 use crate::cli::args::RecipientArgs;
-use crate::cli::graph::fleet::{OpenedSite, SiteReader, load_fleet};
+use crate::cli::graph::fleet::{OpenedSite, SiteReader, load_fleet, single_host};
 use crate::cli::graph::operators::{OPERATORS_FILE, read_operators};
 use crate::cli::graph::problems;
 use crate::cli::ssh::survey_fleet;
@@ -24,12 +24,16 @@ use crate::cli::ssh::survey_fleet;
 /// More hosts than this are only counted.
 const NAMED_HOSTS_MAX: usize = 20;
 
+const OTHER_HOSTS_REMEDY: &str = "name the other hosts with --ssh HOSTS or --mesh FILE";
+
 /// The secrets of one graph.
 pub(super) struct SiteSecrets {
     site: OpenedSite,
     mesh: Arc<MeshValues>,
     fleet: Fleet,
     skips_silent: bool,
+    /// Whether this host counts as the only one just because no others are known.
+    assumes_single_host: bool,
     pub(super) operators: Vec<SecretRecipient>,
     /// The hosts for each secret file, by its real path.
     pub(super) hosts: BTreeMap<PathBuf, Vec<String>>,
@@ -79,10 +83,14 @@ pub(super) fn find_graph(path: &Path) -> Result<PathBuf, Failure> {
 impl SiteSecrets {
     pub(super) fn read(graph: &Path, reader: &SiteReader, args: &RecipientArgs) -> Result<Self, Failure> {
         let (mut fleet, local_facts) = (Fleet::default(), HostFacts::collect(&reader.options.facts).to_json());
+        let mut assumes_single_host = false;
         if args.local {
             fleet.hosts.insert(reader.hostname.clone(), local_facts.clone());
         } else if let Some(list) = &args.login.ssh {
             fleet = survey_fleet(&args.login, list, args.fleet.agent.via.sudo_password_file.clone())?;
+        } else if let Some(host) = single_host(&args.fleet) {
+            fleet.hosts.insert(host, local_facts.clone());
+            assumes_single_host = true;
         } else {
             let other_way =
                 if args.fleet.mesh.is_none() { ". Or ask them: --ssh HOSTS. For this host alone: --local" } else { "" };
@@ -120,7 +128,16 @@ impl SiteSecrets {
             Vec::new()
         });
         site.options.site.lists_secrets = false;
-        Ok(Self { site, mesh, fleet, skips_silent: args.skip_silent, operators, hosts, whole_files })
+        Ok(Self {
+            site,
+            mesh,
+            fleet,
+            skips_silent: args.skip_silent,
+            assumes_single_host,
+            operators,
+            hosts,
+            whole_files,
+        })
     }
 
     /// The errors that the hosts of a secret would get from this text, and do not have with the one before.
@@ -151,8 +168,9 @@ impl SiteSecrets {
         let (mut keys, mut names, shown) = (self.operators.clone(), Vec::new(), secret.display());
         let hosts = self.hosts.get(&real_path(secret)).map_or(&[][..], Vec::as_slice);
         if hosts.is_empty() {
+            let other_way = if self.assumes_single_host { format!(" or {OTHER_HOSTS_REMEDY}") } else { String::new() };
             tracing::warn!(
-                "no layer of {} names {shown} for a known host: add one, then run `mgmt secret rekey`",
+                "no layer of {} names {shown} for a known host: add one{other_way}, then run `mgmt secret rekey`",
                 self.site.options.file
             );
         }
@@ -187,6 +205,32 @@ impl SiteSecrets {
             names = vec![counted(names.len() as u64, "host")];
         }
         names.push(counted(self.operators.len() as u64, "operator"));
+        if secret.exists() {
+            self.check_no_host_loses(secret, secret, &keys)?;
+        }
         Ok(SecretAudience { keys, description: names.join(", ") })
+    }
+
+    /// Refuses to drop a key from a version of a secret, unless the user has said which hosts there are.
+    pub(super) fn check_no_host_loses(
+        &self,
+        secret: &Path,
+        version: &Path,
+        keys: &[SecretRecipient],
+    ) -> Result<(), Failure> {
+        if !self.assumes_single_host {
+            return Ok(());
+        }
+        let bytes = document::read(version)
+            .map_err(|problem| Failure::new(Exit::Graph, problem.line(&version.to_string_lossy())))?;
+        // No key opens a damaged file.
+        let Ok(lost @ 1..) = SecretHeader::read(&bytes).map(|header| header.others(keys)) else { return Ok(()) };
+        let message = format!(
+            "{}: unchanged, because {} of another host or a former operator could no longer open it: \
+             {OTHER_HOSTS_REMEDY}, or add --local if this host is the only one",
+            secret.display(),
+            counted(lost as u64, "key")
+        );
+        Err(Failure::new(Exit::Unavailable, message))
     }
 }

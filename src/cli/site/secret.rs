@@ -302,6 +302,7 @@ impl<'a> SecretTool<'a> {
             failure(Exit::Failed, file, format_args!("both sides have changed {what}: {remedy}"))
         })?;
         let audience = site.audience(file)?;
+        versions[1..].iter().try_for_each(|version| site.check_no_host_loses(file, version, &audience.keys))?;
         self.check_access(file, &audience)?;
         self.write(&site, (file, versions[1]), merged.as_bytes(), &audience)
     }

@@ -21,6 +21,7 @@ mod rule_changes;
 mod script_kinds;
 mod shapes;
 mod site;
+mod typos;
 mod values;
 mod write;
 
@@ -28,4 +29,6 @@ pub use collect::MESH_ITEM_KEYS;
 pub use layers::LAYER_KEYS;
 pub use modules::USE_KEYS;
 pub use output::{Expansion, HostInputs, RuleChange, ShownValue};
+pub use site::named_files::NamedFiles;
+pub use site::unread_files::UnreadFiles;
 pub use site::{EarlierRules, GraphSite};

@@ -20,7 +20,7 @@ pub const TOP_KEYS: [&str; 9] =
     ["graph", "comment", "types", "resources", "collect", "edges", "hosts", "remote", "hostname"];
 
 /// The keys of the second format, and the one that marks the first.
-const SECOND_FORMAT_KEYS: [&str; 13] = [
+pub(super) const SECOND_FORMAT_KEYS: [&str; 14] = [
     "graph",
     "comment",
     "resources",
@@ -34,6 +34,7 @@ const SECOND_FORMAT_KEYS: [&str; 13] = [
     "use",
     "meta",
     "deploy",
+    "prune",
 ];
 
 /// The usual name of a graph file. Its directory says more about the graph.
@@ -82,7 +83,7 @@ impl<'d> TopLevelKeys<'d> {
         let errors_before = problems.errors();
         pairs.for_each(|pair| top.read_key(pair, kinds, options, problems));
         let has_graph = pairs.clone().any(|pair| {
-            matches!(pair.key, "graph" | "resources" | "sections" | "collect" | "use" | "values" | "edges")
+            matches!(pair.key, "graph" | "resources" | "sections" | "collect" | "use" | "values" | "edges" | "prune")
         });
         if !has_graph && problems.errors() == errors_before {
             problems.push(GraphProblem::error(root.place(), "", "the key 'resources' is missing"));
@@ -106,7 +107,7 @@ impl<'d> TopLevelKeys<'d> {
             "edges" => self.edges = value,
             "deploy" if self.format == GraphFormat::Second => problems.extend(DeploySettings::read(pair.value).1),
             // The expansion reads them.
-            "hosts" | "values" | "entries" | "layers" | "use" | "meta" | "sections"
+            "hosts" | "values" | "entries" | "layers" | "use" | "meta" | "sections" | "prune"
                 if self.format == GraphFormat::Second => {}
             "values" | "entries" | "layers" | "use" | "meta"
                 if value.is_some_and(|value| value.as_text().is_none() && !value.is_used_by_alias()) =>
@@ -132,6 +133,14 @@ impl<'d> TopLevelKeys<'d> {
                     let message = format!("nothing is applied: this file is not for this host, {}", options.hostname);
                     problems.push(GraphProblem::warning(pair.location, "", message));
                 }
+            }
+            "prune" => {
+                let warning = GraphProblem::warning(
+                    pair.location,
+                    "",
+                    "nothing is pruned: a file with `graph:` has no key 'prune'",
+                );
+                problems.push(warning.hint(DELETE_GRAPH_LINE.to_owned()));
             }
             "comment" => {}
             "types" if self.format == GraphFormat::First => self.types = value,

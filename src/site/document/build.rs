@@ -273,9 +273,16 @@ impl DocumentBuilder {
             None => Ok(()),
             Some((first, key)) => {
                 let message = format!("duplicate key '{}'", mgmt_base::diagnostic::Printable(self.key(key)));
+                let remedy = match self.document.entry(self.document.entry(key).end).node_kind {
+                    NodeKind::List | NodeKind::Map => "write the key once, with all its items below it",
+                    _ if self.open.last().is_some_and(|outer| !outer.is_map) => {
+                        "if a new item begins here, put a dash before it"
+                    }
+                    _ => "remove one of them",
+                };
                 let first = self.document.entry(first).location;
                 Err(GraphProblem::error(self.document.entry(key).location, "", message)
-                    .hint(format!("also at {first}")))
+                    .hint(format!("also at {first}; {remedy}")))
             }
         }
     }

@@ -85,7 +85,7 @@ fn invalid_documents_are_rejected() {
     check(b"a: b\nc: \xff\xfe", expect!["g:2:4: is not UTF-8 text (save the file as UTF-8)"]);
     check(b"\x7fELF\0\0", expect!["g:1:5: is binary, not text (save the file as UTF-8)"]);
     check("a: b\n---\nc: d", expect!["g:2:1: a graph file must be a single YAML document"]);
-    check("a: 1\nb: 2\na: 3", expect!["g:3:1: duplicate key 'a' (also at 1:1)"]);
+    check("a: 1\nb: 2\na: 3", expect!["g:3:1: duplicate key 'a' (also at 1:1; remove one of them)"]);
     check(
         "a: \"unfinished",
         expect![

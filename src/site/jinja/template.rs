@@ -12,7 +12,7 @@ use minijinja::{Environment, Error, ErrorKind, Value};
 use super::data::{Datum, fingerprint};
 use super::environment::new_environment;
 use super::errors::{FailedEvaluation, JinjaError, JinjaFailure, is_guarded, prepare};
-use super::limits::has_earlier_rules;
+use super::limits::{has_earlier_rules, trims_raw_blocks};
 use super::rewrite::RewrittenSource;
 use super::scope::{ValueScope, is_function};
 use super::syntax;
@@ -55,7 +55,7 @@ impl TemplateSources {
         let template = (!file.is_missing).then(|| {
             Arc::new(match file.text() {
                 Ok(text) => TemplateFile {
-                    fingerprint: fingerprint((text.as_str(), has_earlier_rules())),
+                    fingerprint: fingerprint((text.as_str(), has_earlier_rules(), trims_raw_blocks())),
                     rewritten: prepare_template(text.as_str()).map_err(|error| *error),
                     text,
                 },
@@ -154,6 +154,12 @@ impl TemplateSet {
         })
     }
 
+    /// Whether a template that has been read may have a `{% raw %}`.
+    pub(crate) fn has_raw_block(&self) -> bool {
+        let known = self.sources.known.lock().unwrap_or_else(PoisonError::into_inner);
+        known.values().flatten().any(|file| file.text.as_str().contains("endraw"))
+    }
+
     pub(crate) fn exists(&self, path: &str) -> bool {
         self.sources.get(path).is_some()
     }
@@ -219,6 +225,21 @@ impl TemplateSet {
     pub(crate) fn syntax_error(&self, path: &str) -> Option<JinjaError> {
         let error = self.sources.get(path)?.rewritten.as_ref().err()?.clone();
         Some(JinjaError { template: Some(path.to_owned()), ..error })
+    }
+
+    /// The templates that one includes or imports by a written name, each with the offset of that name.
+    pub(crate) fn includes(&self, path: &str) -> Vec<(usize, String)> {
+        let Some(file) = self.sources.get(path) else { return Vec::new() };
+        let tokens = syntax::tokens(file.text.as_str(), false);
+        let found = tokens.windows(3).filter_map(|tag| match tag {
+            [
+                (Token::Ident("include" | "import" | "from" | "extends"), _),
+                (Token::Str(name), range),
+                (Token::BlockEnd | Token::Ident("as" | "import" | "with" | "without"), _),
+            ] => Some((range.start, self.sources.included_path(name, path))),
+            _ => None,
+        });
+        found.collect()
     }
 
     /// The names in a template that nothing defines. Rendering stops at the first problem, so it does not find all.

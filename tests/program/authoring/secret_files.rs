@@ -33,6 +33,22 @@ fn edit(site: &SiteDirectory, text: &str) -> ProgramOutput {
 }
 
 #[test]
+fn a_single_host_needs_no_option_unless_another_would_lose_the_secret() {
+    let site = with_secret(" {}");
+    let (before, here) = (site.read("s.yaml.age"), "--host-key other -i operators");
+    site.write("s.yaml", "password: new\n");
+    for verb in ["rekey", "edit s.yaml.age", "encrypt s.yaml --force"] {
+        assert_has(&site.ends(69, &format!("secret {verb} {here}")).err, &["1 key of another host", "--local"]);
+    }
+    assert_eq!(site.read("s.yaml.age"), before);
+    site.ok(&format!("secret rekey --local {here}"));
+    assert_eq!(site.ends(0, &format!("secret encrypt s.yaml --force {here}")).err, "");
+    assert_eq!(site.ok("secret show s.yaml.age --host-key other"), "password: new\n");
+    let _agent = site.start(". --host-key other --hostname solo");
+    assert_has(&site.ok(&format!("secret rekey {here}")), &["for solo, 1 operator"]);
+}
+
+#[test]
 fn nothing_is_replaced_or_stored_that_would_not_load() {
     let site = with_secret(" {noop: [{name: a, comment: '{{ password }}'}]}");
     site.write("s.yaml", "a: second\n");

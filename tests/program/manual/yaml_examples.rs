@@ -90,7 +90,9 @@ impl<'p> ExampleSite<'p> {
 
     fn run(&self, line: &str) -> Result<(), String> {
         let ended = self.site.mgmt(line.split(' '));
-        if ended.code == 0 && ended.err.is_empty() { Ok(()) } else { Err(format!("mgmt {line}\n{}", ended.err)) }
+        // The modules of earlier examples stay in the directory.
+        let is_quiet = ended.err.lines().all(|line| line.contains("nothing reads"));
+        if ended.code == 0 && is_quiet { Ok(()) } else { Err(format!("mgmt {line}\n{}", ended.err)) }
     }
 
     fn check(&self, block: &CodeBlock<'_>) -> Result<(), String> {
@@ -130,8 +132,11 @@ impl<'p> ExampleSite<'p> {
         }
     }
 
-    /// Writes a graph file and its templates. A part of a graph gets an empty list of resources.
+    /// Writes a graph file with its templates and sources. A part of a graph gets an empty list of resources.
     fn write_graph(&self, directory: &str, block: &CodeBlock<'_>, yaml: &Value) {
+        for source in block.values_of("source").filter(|source| source.ends_with('/') && !source.starts_with('/')) {
+            self.site.directory(&format!("{directory}/{source}"));
+        }
         let is_complete = ["resources", "types", "sections"].iter().any(|key| yaml.get(key).is_some());
         let rest = if is_complete { "" } else { "resources: {}\n" };
         self.site.write(&format!("{directory}/graph.yaml"), format!("{}{rest}", block.text));

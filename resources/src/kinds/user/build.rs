@@ -53,10 +53,17 @@ bypass a new restriction. To give a key two lines, list it twice with different 
 directory and the file belong to the user, with modes 0700 and 0600. Symbolic links below the home directory are not
 followed.
 
+A damaged key, such as one that a mail program has wrapped, gets a warning and is not set. All else is repaired, but no
+key is removed, and the resource counts as failed.
+
 ## Removing a user
 
 A removed user leaves its home directory behind. A user that is logged in or has running processes is not removed, and
 its `uid` and `homedir` are not changed. The resource fails, and mgmt tries again.
+
+If the removal fails, access ends all the same: the user leaves its supplementary groups, and the account expires on
+1970-01-03. That stops new logins and sudo. Running processes keep the groups that they have. A `user` that should
+exist, and has no `expires`, lifts exactly this date.
 
 The user root is never removed. A user that exists only in a directory service (found with getent) counts as existing.
 It is never changed, and `state: absent` ignores it.",
@@ -74,7 +81,7 @@ resources:
     homedir: /srv/deploy
     shell: /bin/sh
     authorized_keys:
-    - ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIJ9Hm0cTEXAMPLEonlyNotARealKeyAtAll0000 alice@desk
+    - ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIJ9Hm0cTEXAMPLEonlyNotARealKeyAtAll000000000 alice@desk
   - name: metrics
     system: true
     homedir: /nonexistent
@@ -168,6 +175,8 @@ pub(super) fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<B
     }
     let host = HostRef(Arc::clone(context.host));
     let mut relations = relations(&name, absent, &desired);
+    relations.has_unknown_things = !absent && desired.damaged_key.is_some();
+    relations.things = super::things::things(&name, absent, &desired, context.host);
     relations.also_writes = ["/etc/passwd", "/etc/shadow", "/etc/group"].map(Into::into).into();
     if desired.authorized_keys.is_some() {
         // An existing user may live anywhere. The check reports accounts that cannot be read.
@@ -177,10 +186,12 @@ pub(super) fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<B
     }
     let left_group = left_group(&name, absent, &desired, &host).filter(|key| !relations.provides.contains(key));
     relations.provides.extend(left_group);
+    let damaged_key = desired.damaged_key.iter().filter(|_| !absent);
+    let warnings = damaged_key.map(|why| ParamProblem::new("authorized_keys", why.clone())).collect();
     let wanted = if absent { WantedUser::Absent } else { WantedUser::Exists(Box::new(desired)) };
     let resource =
         User { name, wanted, limits_removals: context.removals.is_some(), host, keys_watch: KeysWatch::default() };
-    Ok(BuiltResource { resource: Arc::new(resource), relations, warnings: Vec::new() })
+    Ok(BuiltResource { resource: Arc::new(resource), relations, warnings })
 }
 
 fn parse_desired(params: &mut Params, problems: &mut Vec<ParamProblem>) -> Desired {
@@ -227,11 +238,12 @@ fn parse_secrets(params: &mut Params, problems: &mut Vec<ParamProblem>) -> Desir
     let exact = params.bool("exact_keys").unwrap_or(false);
     let has_keys = params.has("authorized_keys");
     let keys = authorized_keys::parse_keys(&params.texts("authorized_keys"), exact);
-    let authorized_keys = keys.map_err(|why| or_problem("authorized_keys", why)).ok().filter(|_| has_keys);
+    let mut authorized_keys = keys.map_err(|why| or_problem("authorized_keys", why)).ok().filter(|_| has_keys);
     if exact && !has_keys {
         or_problem("exact_keys", "needs authorized_keys, which are not given".to_owned());
     }
-    Desired { password, expires, authorized_keys, ..Desired::default() }
+    let damaged_key = authorized_keys.as_mut().and_then(authorized_keys::AuthorizedKeys::remove_damaged);
+    Desired { password, expires, authorized_keys, damaged_key, ..Desired::default() }
 }
 
 /// Checks the name or number of a group, and reports a problem with it.

@@ -76,7 +76,7 @@ fn bad_values_are_refused_with_their_field() {
     assert!(refused("a", &[("uid", ParamValue::Count(4_294_967_295))]).starts_with("uid: has to be less than"));
     let both = [("group", text("7")), ("gid", ParamValue::Count(8))];
     assert_eq!(refused("a", &both), "gid: contradicts group (7): give only one of them");
-    assert!(refused("a", &[("groups", list(&["adm", "x,y"]))]).starts_with("groups: the group name 'x,y' has"));
+    assert!(refused("a", &[("groups", list(&["adm", "x,y"]))]).starts_with("groups: 'x,y' is not one group"));
     assert!(refused("a", &[("homedir", text("/a:b"))]).starts_with("homedir: /a:b has to be an absolute path"));
     assert!(refused("a", &[("allowduplicateuid", ParamValue::Bool(true))]).starts_with("allowduplicateuid: needs uid"));
     assert_eq!(refused("a", &[("append", ParamValue::Bool(true))]), "append: needs groups, which are not given");

@@ -11,6 +11,7 @@ use crate::deploy::agent_state::locked;
 use super::AgentControlHandler;
 
 const GRAPH_WARNINGS_MAX: usize = 5;
+const UNREAD_FILES_MAX: usize = 20;
 const POLLED_NAMES_MAX: usize = 20;
 
 impl AgentControlHandler {
@@ -39,6 +40,16 @@ impl AgentControlHandler {
             lines.push(format!("the graph has {}; `mgmt validate` shows all", counted(more as u64, "further warning")));
         }
         *locked(&self.graph_warnings) = lines;
+    }
+
+    /// Nothing watches such files, so they are looked for at each request.
+    pub(super) fn unread_file_notes(&self) -> Vec<String> {
+        let mut notes = locked(&self.unread_files).find(&[]).to_vec();
+        if let more @ 1.. = notes.len().saturating_sub(UNREAD_FILES_MAX) {
+            notes.truncate(UNREAD_FILES_MAX);
+            notes.push(format!("nothing reads {}; `mgmt validate` shows all", counted(more as u64, "further file")));
+        }
+        notes
     }
 
     pub(super) fn etcd_url(&self) -> Option<String> {
@@ -74,6 +85,9 @@ impl AgentControlHandler {
         }
         let mut notes = locked(&self.graph_warnings).clone();
         notes.extend(objections.notes);
+        let remnants = self.pruner.remnants();
+        warnings.extend(remnants.warnings());
+        notes.extend(remnants.notes());
         notes.extend(self.polled_note());
         notes.extend(etcd.iter().flat_map(|listener| listener.notes(&self.host)));
         let (unrestored, kept) = self.deploys.leftover_remarks();

@@ -76,7 +76,7 @@ fn certificate_finding(state_dir: &Path) -> Option<Finding> {
     let now_s = unix_ms() / 1000;
     Some(match credentials {
         Err(why) => Finding::bad("certificate", why, "join again with a token: mgmt join --help"),
-        Ok(None) => Finding::good("certificate", "this host has none: it was never in a mesh"),
+        Ok(None) => Finding::good("certificate", "this host has none, and needs none while it is alone"),
         Ok(Some(credentials)) => {
             let expires_s = credentials.certificate.not_after_s();
             let days_left = expires_s.saturating_sub(now_s) / 86_400;

@@ -34,6 +34,9 @@ impl Expander<'_> {
         if node.get("sensitive").is_some() || secrets.any(|secret| !has_expressions(secret)) {
             self.problems.hide_lines(node.place(), node.last_line());
         }
+        if section.is_about(Subject::File) {
+            self.check_written_content(node);
+        }
         let is_computed =
             has_expressions(node) || ["for", "when", "template"].iter().any(|key| node.get(key).is_some());
         let key = is_computed.then(|| self.memory_key(section, node, module));

@@ -163,7 +163,12 @@ impl Expander<'_> {
         if file.is_blank() {
             return Ok(Vec::new());
         }
-        let document = self.open(&path, &file, self.problems.source(named.place).and_then(|source| source.via))?;
+        let Ok(document) = self.open(&path, &file, self.problems.source(named.place).and_then(|source| source.via))
+        else {
+            // It may have set any value, so errors about the defaults would only hide this one.
+            table.has_errors = true;
+            return Ok(waiting(table, None, named.place, &Unavailable::Reported));
+        };
         self.checked(|problems| top_level::check_tags(&document, problems));
         Ok(self.assignments(&document, Some(document.root()), "a value file"))
     }

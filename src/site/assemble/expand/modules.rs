@@ -10,6 +10,7 @@ use super::expander::{ErrorHandling, Expander};
 use super::output::{ItemSection, ModuleEdge, ModuleUse};
 use super::rounds::ItemRound;
 use super::shapes::{AssignedValue, Assignment};
+use crate::assemble::model::PruneSwitch;
 use crate::assemble::collect::makes_value;
 use crate::assemble::resources;
 use crate::assemble::top_level::{TopLevelKeys, declares_name};
@@ -17,7 +18,7 @@ use crate::assemble::unknown_keys::META_KEYS_SUPPORTED;
 use crate::document::{Document, YamlNode};
 use crate::jinja::DataEntry;
 use crate::jinja::{Datum, Marks, Unavailable, ValueScope};
-use crate::site_files::{USUAL_GRAPH_FILE, is_planted, list_directory};
+use crate::site_files::{ModuleSearch, USUAL_GRAPH_FILE, is_planted, list_directory};
 
 /// The keys of an item of `use`.
 pub const USE_KEYS: [&str; 8] = ["module", "name", "with", "after", "notify", "hosts", "for", "when"];
@@ -77,6 +78,7 @@ impl Expander<'_> {
             module.for_modules = self.module_assignments(&mut table);
             module.meta = self.file_meta(root, &file.scope, inherited_meta);
         }
+        self.read_prune_switch(root, &module.prefix);
         let module = Arc::new(module);
 
         self.expand_sections(root, export_items, &module, &file);
@@ -85,6 +87,29 @@ impl Expander<'_> {
         for assignment in module.for_modules.iter().filter(is_own).collect::<Vec<_>>() {
             self.check_module_is_named(&module.prefix, assignment);
         }
+    }
+
+    fn read_prune_switch(&mut self, root: YamlNode<'_>, prefix: &str) {
+        let Some(node) = root.get("prune") else { return };
+        let is_flag = |text: &str| ["true", "false", "yes", "no", "on", "off", "y", "n"].contains(&&*text.to_lowercase());
+        let is_name = |text: &&str| {
+            (1..=100).contains(&text.len()) && !is_flag(text) && text.bytes().all(|it| it.is_ascii_alphanumeric() || b"-_.".contains(&it))
+        };
+        let result = &mut self.pass.result;
+        let (message, hint) = match (node.as_text().filter(|text| !node.is_null() && is_name(text)), &result.prune) {
+            _ if !prefix.is_empty() => ("a module cannot have `prune`", "move it to the top of the site"),
+            (None, _) => (
+                "prune: has to be a name of letters, digits and -_.",
+                "choose one that no other site on these hosts has, as in `prune: shop-7f3a`; to prune nothing, leave it out",
+            ),
+            (Some(name), Some(first)) if first.name != name => ("prune: another file has another name", "write it once"),
+            (Some(name), _) => {
+                let is_noop = result.gaps.noop_sources.contains(&root.place().source);
+                result.prune = Some(PruneSwitch { name: name.to_owned(), is_noop });
+                return;
+            }
+        };
+        self.report(GraphProblem::error(node.place(), "", message).hint(hint.to_owned()));
     }
 
     fn expand_sections<'d>(
@@ -212,6 +237,10 @@ impl Expander<'_> {
     fn file_applies(&mut self, root: YamlNode<'_>, path: &Path, scope: &Arc<ValueScope>) -> bool {
         let (hosts, options) = (root.get("hosts").unwrap_or(root), self.input.options);
         self.subject = ("", None);
+        if options.site.is_for_no_host {
+            ["values", "layers"].into_iter().filter_map(|key| root.get(key)).for_each(|node| self.check_syntax(node));
+            return false;
+        }
         let result = self.is_for_this_host(root, scope);
         match result {
             Ok(false) if !options.strict && self.shown_path(path) == options.file => {
@@ -309,14 +338,7 @@ impl Expander<'_> {
     }
 
     fn find_module(&mut self, module: &str, named: &Datum, directory: &Path) -> Result<PathBuf, Unavailable> {
-        let is_file = module.ends_with(".yaml") || module.ends_with(".yml");
-        let is_path = is_file || module.contains('/');
-        let folders: Vec<_> = if is_path {
-            vec![directory.to_owned()]
-        } else {
-            directory.ancestors().map(|folder| folder.join("modules")).collect()
-        };
-        let file = if is_file { PathBuf::from(module) } else { Path::new(module).join(USUAL_GRAPH_FILE) };
+        let ModuleSearch { is_path, folders, file } = ModuleSearch::new(module, directory);
         let found = folders
             .iter()
             .map(|folder| (folder, normalize_path(&folder.join(&file))))

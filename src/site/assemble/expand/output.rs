@@ -203,6 +203,16 @@ pub struct ShownValue {
     pub from: Vec<String>,
 }
 
+/// Where an item is declared.
+#[derive(Debug)]
+pub(in crate::assemble) struct ItemOrigin {
+    /// The prefix of its module.
+    pub(in crate::assemble) module: String,
+    pub(in crate::assemble) place: SourceLocation,
+    /// What it makes on this host.
+    pub(in crate::assemble) resources: Vec<mgmt_engine::Id>,
+}
+
 /// The result of an expansion.
 #[derive(Debug, Default)]
 pub struct Expansion {
@@ -211,11 +221,16 @@ pub struct Expansion {
     /// Notes on the resources of that document, by their node numbers.
     pub(in crate::assemble) notes: HashMap<u32, ResourceNote>,
     pub(in crate::assemble) gaps: ExpansionGaps,
+    /// Only for a partial run.
+    pub(in crate::assemble) origins: Vec<ItemOrigin>,
     /// The prefixes of the keys of the store that `collect` reads.
     pub(in crate::assemble) key_prefixes: BTreeSet<String>,
     pub(super) secret_places: HashSet<SourceLocation>,
+    /// The boolean parameters of the kinds in the documents.
+    pub(super) flags: HashMap<String, Vec<&'static str>>,
     pub(super) values: Vec<ResolvedValue>,
     pub(super) memory: ExpansionMemory,
+    pub prune: Option<crate::assemble::model::PruneSwitch>,
     /// What a front end has made, if the graph is in another language.
     pub translation: Option<Translation>,
     /// The secret files that layers name for this host.

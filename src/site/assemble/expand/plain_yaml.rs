@@ -1,6 +1,6 @@
 //! The expanded graph as data, for `mgmt expand`. The parameters of sensitive resources are hidden.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 
 use mgmt_resources::kind::ParamType;
 use serde_yaml::value::{Tag, TaggedValue};
@@ -9,6 +9,7 @@ use serde_yaml::{Mapping, Value};
 use super::fields::SHOWN_KEYS;
 use super::output::{Expansion, HIDDEN_TEXT};
 use crate::assemble::convert::{self, nested};
+use crate::assemble::kinds::KindTable;
 use crate::assemble::top_level::declares_name;
 use crate::document::{TEXT_TAG, YamlNode, YamlValue};
 
@@ -18,6 +19,7 @@ const HARMLESS_KEYS: [&str; 8] = ["sensitive", "state", "mode", "owner", "group"
 struct PlainConverter<'e> {
     /// `None` for a file with `graph:`.
     expansion: Option<&'e Expansion>,
+    flags: &'e HashMap<String, Vec<&'static str>>,
     with_tags: bool,
     /// Whether nested parameters have to mean the same when the result is read again.
     keeps_types: bool,
@@ -31,6 +33,8 @@ struct Position<'d> {
     depth: usize,
     /// The key below `resources`.
     kind: &'d str,
+    /// The key of the resource or edge.
+    field: &'d str,
     /// Whether it is in a parameter in which quotes decide about types.
     is_nested: bool,
 }
@@ -43,7 +47,8 @@ impl<'d> Position<'d> {
             fields.any(|field| field.name == key && field.param_type == ParamType::Nested)
         };
         let kind = if self.depth == 1 { key } else { self.kind };
-        Self { depth: self.depth + 1, kind, is_nested: self.is_nested || is_nested_field() }
+        let field = if self.depth <= 3 { key } else { self.field };
+        Self { depth: self.depth + 1, kind, field, is_nested: self.is_nested || is_nested_field() }
     }
 }
 
@@ -62,6 +67,17 @@ fn with_kept_type(node: YamlNode<'_>, text: &str) -> Option<Value> {
 }
 
 impl Expansion {
+    pub(super) fn note_flags(&mut self, kinds: KindTable<'_>) {
+        for map in self.documents.iter().filter_map(|document| document.root().get("resources")) {
+            let YamlValue::Map(lists) = map.value() else { continue };
+            for list in lists {
+                let fields = kinds.get(&KindTable::canonical(list.key)).into_iter().flat_map(|info| info.fields);
+                let flags = fields.filter(|field| field.param_type == ParamType::Bool).map(|field| field.name);
+                self.flags.insert(list.key.to_owned(), flags.collect());
+            }
+        }
+    }
+
     /// The plain documents. `with_tags` marks texts with `{{`, so that the result means the same as a graph file.
     pub fn plain_documents(&self, with_tags: bool) -> Vec<Value> {
         self.documents
@@ -70,6 +86,7 @@ impl Expansion {
                 let expansion = Some(self).filter(|_| !declares_name(document));
                 let mut converter = PlainConverter {
                     expansion,
+                    flags: &self.flags,
                     with_tags: with_tags && expansion.is_some(),
                     keeps_types: with_tags,
                     left_out: HashSet::new(),
@@ -93,6 +110,14 @@ impl PlainConverter<'_> {
                     && let Some(value) = with_kept_type(node, scalar.text) =>
             {
                 value
+            }
+            // The printer would put `TRUE` into quotes, which makes it a text.
+            YamlValue::Scalar(scalar)
+                if scalar.plain
+                    && self.takes_flag(position)
+                    && let Ok(flag) = scalar.text.to_lowercase().parse() =>
+            {
+                Value::Bool(flag)
             }
             YamlValue::Scalar(scalar) => match (scalar.text.parse::<serde_yaml::Number>(), scalar.text.parse::<bool>())
             {
@@ -125,6 +150,11 @@ impl PlainConverter<'_> {
                 )
             }
         }
+    }
+
+    fn takes_flag(&self, Position { kind, field, .. }: Position<'_>) -> bool {
+        matches!(field, "meta" | "sensitive" | "notify")
+            || self.flags.get(kind).is_some_and(|flags| flags.contains(&field))
     }
 
     /// Resources for other hosts are left out. So are waiting ones: with some of their parameters they would do harm.

@@ -214,6 +214,7 @@ impl Expander<'_> {
             self.report(error.into_problem(self.subject.0, "hosts"));
             return Err(Unavailable::Reported);
         }
+        self.check_host_names(&names);
         Ok(Some(choice))
     }
 

@@ -1,21 +1,25 @@
 //! A graph file or directory, with all files that it has used and what it has made last.
 
+pub(super) mod named_files;
+pub(super) mod unread_files;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use mgmt_base::diagnostic::{GraphProblem, GraphProblems};
-use mgmt_host::HostServices;
 use mgmt_host::system::checksum::short_digest;
 use mgmt_host::system::paths::normalize_path;
+use mgmt_host::{HostServices, Machine};
 
 use super::expander::{Expander, ExpansionInput, ExpansionPass};
 use super::exposure::exposed_secrets;
 use super::merge::complete_duplicates;
-use super::module_order::order_modules;
+use super::module_order::{item_origin, order_modules};
 use super::output::{Expansion, ExpansionMemory, HostInputs};
 use super::rule_changes::{find_changes, hold};
+use super::typos::find_typos;
 use super::write::write_document;
 use crate::assemble::kinds::KindTable;
 use crate::assemble::options::AssembleOptions;
@@ -47,6 +51,8 @@ pub enum EarlierRules {
     Compare,
     /// It also holds those resources, and follows the earlier rules for all others.
     Hold,
+    /// The same for the third release, which differs only in the newline after `{% raw %}`.
+    HoldRawBlocks,
 }
 
 /// The files of a graph at one moment. It can be expanded many times, for other hosts, facts and announcements.
@@ -77,6 +83,18 @@ fn members(directory: &Path) -> Result<Vec<PathBuf>, GraphProblem> {
     let paths =
         list_directory(directory).map_err(|error| GraphProblem::error(None, "", format!("cannot be read: {error}")))?;
     Ok(paths.into_iter().filter(|path| is_graph_member(path) || is_misnamed_member(path)).collect())
+}
+
+/// Adds a remedy to the problem of a directory that has other YAML files, as a renamed copy of `graph.d` does.
+fn explain_missing(path: &Path, file: Arc<SiteFile>) -> Arc<SiteFile> {
+    let has_others = |directory| graph_path(directory) == path && members(directory).is_ok_and(|it| !it.is_empty());
+    match &file.bytes {
+        Err(problem) if file.is_missing && path.parent().is_some_and(has_others) => {
+            let hint = "write one that lists the other files under `use`, or let the name of the directory end in .d";
+            Arc::new(SiteFile::new(Err(problem.clone().hint(hint.to_owned()))))
+        }
+        _ => file,
+    }
 }
 
 impl GraphSite {
@@ -154,6 +172,16 @@ impl GraphSite {
         self.paths().into_iter().filter_map(digest).collect()
     }
 
+    /// The hash of a graph that is no file.
+    pub fn text_digest(&self) -> Option<String> {
+        if let SiteRoot::Text(text) = &self.root { text.bytes.as_deref().ok().map(short_digest) } else { None }
+    }
+
+    /// Whether it is in another language.
+    pub const fn is_translated(&self) -> bool {
+        self.foreign.is_some()
+    }
+
     /// The directory whose files are the graph.
     pub fn directory(&self) -> Option<&Path> {
         if let SiteRoot::Directory(path, _) = &self.root { Some(path) } else { None }
@@ -204,7 +232,7 @@ impl GraphSite {
         let mut expansion = Expansion::default();
         let file = match self.open_foreign(&options.site.front_end) {
             Ok(Some(file)) => file,
-            Ok(None) => return self.expand_files(options, known_exports, kinds, problems),
+            Ok(None) => return self.expand_files((options, &host.machine), known_exports, kinds, problems),
             Err(problem) => {
                 problems.push(problem);
                 return expansion;
@@ -240,7 +268,7 @@ impl GraphSite {
 
     fn expand_files(
         &mut self,
-        options: &AssembleOptions,
+        (options, machine): (&AssembleOptions, &Machine),
         known_exports: &KnownExports,
         kinds: KindTable<'_>,
         problems: &mut GraphProblems,
@@ -257,14 +285,19 @@ impl GraphSite {
             secrets: &self.secrets,
         };
         let mut files = self.expand_roots(input, LanguageRules::Current, problems);
-        if self.earlier_rules != EarlierRules::Ignore && files.has_second_format {
+        let compared = match self.earlier_rules {
+            EarlierRules::Ignore => None,
+            EarlierRules::Compare | EarlierRules::Hold => Some(LanguageRules::Earlier),
+            EarlierRules::HoldRawBlocks => self.templates.has_raw_block().then_some(LanguageRules::TrimmedRaw),
+        };
+        if let Some(rules) = compared.filter(|_| files.has_second_format) {
             let (input, mut earlier_problems) =
                 (ExpansionInput { templates: &self.earlier_templates, ..input }, unused);
-            let mut earlier = self.expand_roots(input, LanguageRules::Earlier, &mut earlier_problems);
+            let mut earlier = self.expand_roots(input, rules, &mut earlier_problems);
             // No earlier release has run a graph that had errors for it.
             if earlier_problems.errors() == 0 {
                 let changes = find_changes((&earlier.pass, &earlier_problems), (&files.pass, problems));
-                if self.earlier_rules == EarlierRules::Hold && !changes.is_empty() {
+                if self.earlier_rules != EarlierRules::Compare && !changes.is_empty() {
                     hold(&mut earlier.pass, &files.pass, &changes);
                     (files, *problems) = (earlier, earlier_problems);
                 }
@@ -276,12 +309,17 @@ impl GraphSite {
         if !is_stopped && (has_second_format || self.directory().is_some()) {
             let wrong_references = order_modules(&mut pass);
             problems.extend(wrong_references);
+            if options.is_partial() {
+                pass.result.origins = pass.items.iter().map(|item| item_origin(item)).collect();
+            }
             complete_duplicates(&mut pass.items);
             problems.extend(exposed_secrets(&pass.items, options.site.other_host.is_none()));
+            problems.extend(find_typos(&pass, options, machine));
             let document = write_document(&pass.items, &mut pass.result);
             pass.result.documents.push(Arc::new(document));
             self.host_inputs = Some(host);
         }
+        pass.result.note_flags(kinds);
         pass.result
     }
 
@@ -331,7 +369,7 @@ impl GraphSite {
     fn open_roots(&self, expander: &mut Expander<'_>) -> Vec<(PathBuf, Arc<Document>)> {
         let options = expander.input.options;
         let files = match &self.root {
-            SiteRoot::File(path) => vec![(path.clone(), self.files.get(path))],
+            SiteRoot::File(path) => vec![(path.clone(), explain_missing(path, self.files.get(path)))],
             SiteRoot::Text(text) => vec![(
                 options.directory.join(Path::new(&options.file).file_name().unwrap_or_default()),
                 Arc::clone(text),

@@ -1,0 +1,51 @@
+//! What no expansion shows: mistakes in the files that only other hosts read, and graph files that no host reads.
+
+use std::path::{Path, PathBuf};
+
+use mgmt_base::diagnostic::{GraphProblem, Severity};
+use mgmt_base::failure::{Exit, Failure};
+use mgmt_host::system::paths::normalize_path;
+use mgmt_site::assemble::expand::{NamedFiles, UnreadFiles};
+use mgmt_site::assemble::{GraphSite, KnownExports};
+use mgmt_site::site_files::graph_path;
+
+use super::fleet::SiteReader;
+use super::service_view::ServiceView;
+
+/// The warnings about a site that was assembled without errors. `given` are all graphs of the command line.
+pub(super) fn review_site(
+    site: &GraphSite,
+    reader: &SiteReader,
+    service: &ServiceView,
+    given: &[String],
+) -> Result<Vec<String>, Failure> {
+    let Some(root) = site.path() else { return Ok(Vec::new()) };
+    let here = std::env::current_dir().unwrap_or_default();
+    let shown = |path: &Path| path.strip_prefix(&here).unwrap_or(path).to_owned();
+    // Only a site that was expanded has modules, layers and templates.
+    let named = NamedFiles::of(site.host_inputs().map(|_| root.to_owned()));
+    let problems =
+        named.problems().map_err(|error| Failure::new(Exit::Unavailable, format!("cannot start a thread: {error}")))?;
+    let mut warnings: Vec<_> =
+        problems.iter().map(|(file, problem)| problem.line(&shown(file).to_string_lossy()).to_string()).collect();
+    for path in named.graphs.difference(&site.paths().iter().map(|path| normalize_path(path)).collect()) {
+        let mut module = reader.open(&shown(path))?;
+        let options = &mut module.options.site;
+        (options.is_for_no_host, options.is_review, options.set) = (true, true, Vec::new());
+        let assembled = module.assemble_here(&KnownExports::default());
+        if assembled.declares_name && assembled.graph.is_some() {
+            warnings.push(format!(
+                "{} has `graph:`, and cannot be a module: convert it with `mgmt import`",
+                module.options.file
+            ));
+        }
+        // The caller marks each line as a warning.
+        let unmarked = |problem: &GraphProblem| GraphProblem { severity: Severity::Error, ..problem.clone() };
+        warnings
+            .extend(assembled.problems.shown().iter().map(|problem| assembled.problems.headline(&unmarked(problem))));
+    }
+    let given: Vec<PathBuf> =
+        given.iter().filter(|file| *file != "-").map(|file| graph_path(&here.join(file))).collect();
+    warnings.extend_from_slice(UnreadFiles::new(site, service.default_graph_beside(root)).find(&given));
+    Ok(warnings)
+}

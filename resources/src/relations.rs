@@ -10,6 +10,7 @@ use std::sync::{Arc, OnceLock};
 use mgmt_host::gates::MountExemption;
 use mgmt_host::system::lines::pattern::EditedLines;
 
+use crate::things::DeclaredThings;
 use crate::traits::KindTraits;
 
 /// How a resource relates to the others of its graph. Automatic edges and conflicts are derived from this.
@@ -17,6 +18,10 @@ use crate::traits::KindTraits;
 pub struct ResourceRelations {
     /// Those of its kind. They are filled in when the resource enters the graph.
     pub traits: &'static KindTraits,
+    /// What it puts on the host. Without any, [`KindTraits::leaves_remnants`] decides.
+    pub things: DeclaredThings,
+    /// Whether a mistake hides some of its things, so that none of its earlier ones counts as having left.
+    pub has_unknown_things: bool,
     /// Whether no event tells of its drift, so that only its poll finds it.
     pub only_polled: bool,
     /// The path that this resource owns, normalised, without a trailing slash. No other resource may own the same path.
@@ -71,7 +76,7 @@ pub struct ResourceRelations {
     pub provides: Vec<DependencyKey>,
     /// What has to come before it. An item that no resource provides adds no edge.
     pub wants: Vec<DependencyKey>,
-    /// Set if it removes or stops something other than the path that it owns.
+    /// Set if it removes or stops more than the path that it owns.
     pub teardown: Option<Box<Teardown>>,
     /// The package that it installs.
     pub package: Option<PackageFiles>,
@@ -94,15 +99,17 @@ pub struct Teardown {
     pub removes: Option<DependencyKey>,
     /// The paths and accounts that are in use until it has succeeded, besides those that it wants.
     pub releases: Vec<DependencyKey>,
+    /// Whether it removes a directory with all members, so that these need not go first.
+    pub removes_members: bool,
 }
 
 impl Teardown {
     pub(crate) fn removing(account: DependencyKey) -> Box<Self> {
-        Box::new(Self { removes: Some(account), releases: Vec::new() })
+        Box::new(Self { removes: Some(account), ..Self::default() })
     }
 
     pub(crate) fn releasing(releases: Vec<DependencyKey>) -> Box<Self> {
-        Box::new(Self { removes: None, releases })
+        Box::new(Self { releases, ..Self::default() })
     }
 }
 
@@ -268,8 +275,16 @@ pub trait WholeContents: Send + Sync {
 
 /// A part of a file that a resource keeps as it wants it.
 pub trait FilePart: fmt::Debug + Send + Sync {
-    /// The contents after a repair. `None` if nothing is to be repaired, or if the place of the part is not there.
-    fn edit(&self, contents: &[u8]) -> Option<Vec<u8>>;
+    /// The contents after a repair; `None` if nothing is to be repaired.
+    ///
+    /// # Errors
+    /// The place of the part is not there.
+    fn try_edit(&self, contents: &[u8]) -> Result<Option<Vec<u8>>, mgmt_engine::resource::Fault>;
+
+    /// The same, but `None` without that place too.
+    fn edit(&self, contents: &[u8]) -> Option<Vec<u8>> {
+        self.try_edit(contents).ok()?
+    }
 }
 
 /// A shared [`WholeContents`]. Always equal, because it repeats what other fields decide.

@@ -65,9 +65,14 @@ pub struct UpgradeHold {
 impl UpgradeHold {
     /// The hold for the state in this directory.
     pub(crate) fn open(host_directory: &Path) -> Self {
-        let is_upgraded = UpgradeRecord::file(host_directory, RuleSet::Language).path().exists()
-            || UpgradeRecord::load(host_directory, RuleSet::Language).is_some();
-        let directory = is_upgraded.then(|| host_directory.to_owned());
+        let record = UpgradeRecord::load(host_directory, RuleSet::Language);
+        // A run without a valid graph may replace the list that tells of the earlier release.
+        if let Some(record) = record.as_ref().filter(|record| record.language_hold() == EarlierRules::HoldRawBlocks)
+            && let Err(error) = UpgradeRecord::file(host_directory, RuleSet::Language).save_if_changed(record)
+        {
+            tracing::warn!("cannot note the upgrade: {error}");
+        }
+        let directory = record.is_some().then(|| host_directory.to_owned());
         Self { directory, state: Mutex::default() }
     }
 
@@ -107,13 +112,15 @@ impl UpgradeHold {
             state.held = if let GraphUpgrade::Held(files) = known { Some(files.clone()) } else { None };
         }
         let hold = GraphHold { guard: RemovalGuard::in_directory(directory), name: format!("{UPGRADE_HOLD}{name}") };
+        let held_rules =
+            if record.language_hold() == EarlierRules::Hold { IndexRules::Earlier } else { IndexRules::Current };
         let mut held = None;
         if state.held.is_some() || !state.is_decided {
-            site.earlier_rules = EarlierRules::Hold;
+            site.earlier_rules = record.language_hold();
             let assembled = assemble(site);
             site.earlier_rules = EarlierRules::Ignore;
             // A broken or half-written file ends nothing.
-            let Some(graph) = &assembled.graph else { return (assembled, IndexRules::Earlier) };
+            let Some(graph) = &assembled.graph else { return (assembled, held_rules) };
             let mut files = digests_of(site);
             let is_same_graph = state
                 .held
@@ -139,7 +146,7 @@ impl UpgradeHold {
             // The list of resources then tells the next run of the upgrade.
             Err(error) => {
                 tracing::warn!("cannot note the upgrade: {error}");
-                (assembled, if state.held.is_some() { IndexRules::Earlier } else { IndexRules::Current })
+                (assembled, if state.held.is_some() { held_rules } else { IndexRules::Current })
             }
         }
     }

@@ -22,7 +22,11 @@ pub fn crontab(bytes: &[u8]) {
     let Some(with) = edit(before, "exists") else { return };
     assert_eq!(edit(&with, "exists").as_ref(), Some(&with), "a second edit changes nothing");
     let removed = edit(&with, "absent").expect("as before");
-    assert!(removed.split_terminator('\n').eq(without.split_terminator('\n')), "the other lines stay: {removed:?}");
+    // An equal job is adopted.
+    let job = format!("{schedule} {cmd}");
+    let is_other = |line: &&str| line.split_ascii_whitespace().ne(job.split_ascii_whitespace());
+    let [after, before] = [&removed, &without].map(|text| text.split_terminator('\n').filter(is_other));
+    assert!(after.eq(before), "the other lines stay: {removed:?}");
 }
 
 /// The same, for a short input.

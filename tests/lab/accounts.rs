@@ -24,7 +24,7 @@ fn a_logged_in_user_is_removed_after_the_logout() {
     let output = applied(&host, gone);
     assert!(output.contains("user bob is currently used by process"), "{output}");
     assert!(output.contains("End its processes"), "{output}");
-    assert_eq!(host.shell("id -ng bob"), "web\n", "a failed removal must change nothing");
+    assert_eq!(host.shell("id -ng bob"), "web\n", "the account stays");
     host.shell("pkill -u bob");
     wait_until("bob runs nothing", || host.shell("pgrep -u bob").is_empty());
     let output = applied(&host, gone);

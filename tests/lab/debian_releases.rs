@@ -23,7 +23,7 @@ const LAB_FILES: [(&str, &str); 3] = [
     ("prepare.sh", include_str!("debian_releases/prepare.sh")),
     ("serve.sh", SERVE_SCRIPT),
 ];
-const PUBLIC_KEY: &str = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIJ9Hm0cTEXAMPLEonlyNotARealKeyAtAll0000 lab";
+const PUBLIC_KEY: &str = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIJ9Hm0cTEXAMPLEonlyNotARealKeyAtAll000000000 lab";
 
 /// The only file of the package `labd`.
 const UNIT: &str = "/usr/lib/systemd/system/labd.service=[Service]

@@ -129,7 +129,8 @@ fn the_keys_of_a_user_can_be_paused_and_come_back() {
     needs!(LIGHT, SYSTEMD_NEEDS);
     let host = SystemdHost::with_service(
         "",
-        "resources: {user: [{name: bk, homedir: /srv/bk, exact_keys: true, authorized_keys: ['ssh-ed25519 AAAAwanted']}]}",
+        "resources: {user: [{name: bk, homedir: /srv/bk, exact_keys: true, \
+         authorized_keys: ['ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIJ9Hm0cTEXAMPLEonlyNotARealKeyAtAll000000000']}]}",
     );
     host.wait_until_right();
     let keys = "/srv/bk/.ssh/authorized_keys";

@@ -61,8 +61,10 @@ const DOORS: &[(&str, &[&str])] = &[
         "base64",
         &[
             "resources/src/kinds/pkg/source/openpgp",
+            "resources/src/kinds/user/authorized_keys",
             "src/site/secrets",
             "resources/src/kinds/file/desired/encoding",
+            "resources/src/kinds/user/public_key",
             "src/cli/host/page",
             "src/agent/deploy/files/blobs",
             "src/site/puppet/values",
@@ -116,6 +118,7 @@ const DOORS: &[(&str, &[&str])] = &[
         "ring",
         &[
             "resources/src/kinds/pkg/source/openpgp",
+            "resources/src/kinds/user/authorized_keys",
             "consensus/src/pki",
             "consensus/src/quic",
             "src/site/jinja/filters/encodings",

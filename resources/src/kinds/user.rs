@@ -4,10 +4,12 @@
 //! that they are complete or absent. Password and keys follow. A user is never removed by force.
 
 mod authorized_keys;
+pub(crate) mod things;
 mod build;
 mod compare;
 mod creation;
 mod password;
+mod public_key;
 mod ssh_directory;
 #[cfg(test)]
 mod tests;
@@ -30,7 +32,7 @@ use mgmt_host::system::watches::{FileWatchGuard, FileWatches};
 
 use crate::kinds::user::compare::Desired;
 
-use compare::{GroupNumbers, UserDifference};
+use compare::{ACCESS_ENDED_DAY, GroupNumbers, UserDifference};
 
 pub use build::INFO;
 
@@ -122,6 +124,10 @@ impl resource::Drift for Drift {
         self.left_groups.as_ref()
     }
 
+    fn by_mended_rule(&self) -> bool {
+        self.differences == [UserDifference::AccessEnded(None)]
+    }
+
     fn target(&self) -> RepairTarget {
         RepairTarget::Fixed
     }
@@ -201,8 +207,14 @@ impl Resource for User {
             let moves = differences.iter().any(|found| matches!(found, UserDifference::Home { .. }));
             differences.extend(self.private_differences(desired, user, moves).await?);
         }
+        if present.is_some() && desired.expires.is_none() && self.has_access_ended().await? {
+            differences.push(UserDifference::AccessEnded(things::earlier_expiry(&self.name, &self.host)?));
+        }
         if differences.is_empty() {
-            return self.check_shadow_in_use(desired).await;
+            return match &desired.damaged_key {
+                Some(why) => Ok(CheckResult::left_alone(LeftAlone::Error, format!("authorized_keys: {why}"))),
+                None => self.check_shadow_in_use(desired).await,
+            };
         }
         if remote.is_some() {
             let drift = Drift { differences, ..Drift::default() };
@@ -219,8 +231,14 @@ impl Resource for User {
         let accounts = &self.host.accounts;
         for (number, command) in drift.commands.iter().enumerate() {
             let output = accounts.run_command(command, &context.stop, |output| self.check_not_in_use(output)).await;
-            let output = output.map_err(|fault| fault.after_change(number > 0))?;
+            let output = match output {
+                Err(fault) if self.wanted == WantedUser::Absent => return Err(self.end_access(fault, context).await?),
+                output => output.map_err(|fault| fault.after_change(number > 0))?,
+            };
             tracing::debug!("user {}: {}", self.name, output.last_lines());
+        }
+        if drift.differences.iter().any(|it| matches!(it, UserDifference::AccessEnded(Some(_)) | UserDifference::Present)) {
+            things::keep_earlier_expiry(&self.name, None, &self.host)?;
         }
         let user = accounts.local_user(&self.name)?;
         if let (Some(user), WantedUser::Exists(desired)) = (&user, &self.wanted)
@@ -248,6 +266,30 @@ impl User {
             self.host.accounts.check_not_just_failed(command)?;
         }
         Ok(CheckResult::Drifted(drift))
+    }
+
+    /// Whether the account has the date that ends access. A process that cannot read the date could not change it either.
+    async fn has_access_ended(&self) -> Result<bool, Fault> {
+        if rustix::fs::access(SHADOW_FILE, rustix::fs::Access::READ_OK).is_err() {
+            return Ok(false);
+        }
+        let name = self.name.clone();
+        let entry = run_blocking(move || shadow::read_entry(Path::new(SHADOW_FILE), &name)).await??;
+        Ok(entry.is_some_and(|entry| entry.expires == Some(ACCESS_ENDED_DAY)))
+    }
+
+    /// Ends the access of a user whose removal has failed, and returns that failure.
+    async fn end_access(&self, removal: Fault, context: &ApplyContext) -> Result<Fault, Fault> {
+        let Some(user) = self.host.accounts.local_user(&self.name)? else { return Ok(removal) };
+        if user.groups.iter().all(|gid| *gid == user.gid) && self.has_access_ended().await? {
+            return Ok(removal);
+        }
+        let arguments = ["-e", &ACCESS_ENDED_DAY.to_string(), "-G", "", "--", &self.name];
+        let command = arguments.iter().fold(AccountCommand::new("usermod"), AccountCommand::arg);
+        Ok(Fault::new(match self.host.accounts.run_command(&command, &context.stop, Ok).await {
+            Ok(_) => format!("{removal}. Its account has expired, and it has left its groups"),
+            Err(fault) => format!("{removal}. It can still log in: {fault}"),
+        }))
     }
 
     /// Whether a missing user can be created after the groups that a plan creates.
@@ -385,6 +427,6 @@ impl User {
         let message = output.last_lines();
         let message = message.split_once(": ").map_or(message.as_str(), |(_, message)| message);
         let remedy = format!("End its processes (pkill -u {0}, or loginctl terminate-user {0})", self.name);
-        Err(Fault::new(format!("{message}. Nothing was changed. {remedy}; mgmt tries again")))
+        Err(Fault::new(format!("{message}. {remedy}; mgmt tries again")))
     }
 }

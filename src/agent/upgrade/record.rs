@@ -6,7 +6,7 @@ use std::time::SystemTime;
 
 use mgmt_engine::{Clock, Graph};
 use mgmt_host::system::files::state::{Damage, StateFile};
-use mgmt_site::assemble::GraphSite;
+use mgmt_site::assemble::{EarlierRules, GraphSite};
 use serde::{Deserialize, Serialize};
 
 use crate::service::index::{HostIndex, RuleSet};
@@ -36,6 +36,9 @@ pub(crate) struct UpgradeRecord {
     /// For the rules of kinds: the last good deployed version at the upgrade, or 0 if there was none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) version: Option<u64>,
+    /// For the rules of the language: whether the earlier release was the third one.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    only_raw_blocks: bool,
 }
 
 /// The files of a site that a record can name.
@@ -50,7 +53,14 @@ pub(super) fn is_unedited(known: &FileDigests, files: &FileDigests) -> bool {
 
 impl UpgradeRecord {
     const fn new(listed_at: SystemTime, managed: BTreeSet<String>) -> Self {
-        Self { listed_at, managed, graphs: BTreeMap::new(), declarations: BTreeMap::new(), version: None }
+        Self {
+            listed_at,
+            managed,
+            graphs: BTreeMap::new(),
+            declarations: BTreeMap::new(),
+            version: None,
+            only_raw_blocks: false,
+        }
     }
 
     pub(crate) fn file(host_directory: &Path, rules: RuleSet) -> StateFile<Self> {
@@ -68,13 +78,37 @@ impl UpgradeRecord {
             tracing::warn!("{error}; what the upgrade has changed is held again");
             Some(Self::new(Clock::wall(), BTreeSet::new()))
         });
+        let record = Self::from_lists(host_directory, rules, saved.as_ref()).or(saved);
+        // The lists of the third release call its language current. They are known by their rules of kinds.
+        let third = match rules {
+            RuleSet::Language => Self::from_lists(host_directory, RuleSet::Kinds, record.as_ref()),
+            RuleSet::Kinds => None,
+        };
+        match (record, third) {
+            (record, None) => record,
+            // A hold that the third release has kept goes on, and covers raw blocks too.
+            (Some(record), Some(third)) if record.has_older_hold() => {
+                Some(Self { listed_at: third.listed_at, ..record })
+            }
+            (_, Some(third)) => Some(Self { only_raw_blocks: true, ..third }),
+        }
+    }
+
+    fn has_older_hold(&self) -> bool {
+        !self.only_raw_blocks && self.graphs.values().any(|graph| *graph != GraphUpgrade::Ended)
+    }
+
+    pub(super) const fn language_hold(&self) -> EarlierRules {
+        if self.only_raw_blocks { EarlierRules::HoldRawBlocks } else { EarlierRules::Hold }
+    }
+
+    /// A new record, if an earlier release has written a list of resources since the known one.
+    fn from_lists(host_directory: &Path, rules: RuleSet, known: Option<&Self>) -> Option<Self> {
         let lists = [host_directory.to_owned(), host_directory.join("apply")];
         let earlier: Vec<_> =
             lists.iter().filter_map(|list| Some((list, HostIndex::written_by_earlier_release(list, rules)?))).collect();
         let last = earlier.iter().map(|(_, time)| *time).max();
-        let Some(listed_at) = last.filter(|last| saved.as_ref().is_none_or(|saved| saved.listed_at < *last)) else {
-            return saved;
-        };
+        let listed_at = last.filter(|last| known.is_none_or(|known| known.listed_at < *last))?;
         let resources = earlier.iter().flat_map(|(list, _)| HostIndex::load(list).resources);
         let managed = resources.map(|resource| resource.id.0.to_string()).collect();
         Some(Self::new(listed_at, managed))

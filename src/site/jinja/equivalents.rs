@@ -1,23 +1,21 @@
 //! What to do in place of the filters and functions of Ansible that do not exist here.
 
 /// Names, and an expression that does their job.
-const EQUIVALENTS: [(&str, &str); 6] = [
+const EQUIVALENTS: [(&str, &str); 5] = [
     ("truncate", "host[:8]"),
     ("wordcount", "host.split()|length"),
     ("human_to_bytes", "512 * 1024 ** 2"),
-    ("random", "(host|sha256)[:8]|int(base=16) % 60"),
     ("has_key", "'a' in {'a': 1}"),
     ("to_uuid md5", "host|sha256"),
 ];
 
 /// Names, and the advice for them.
-const ADVICE: [(&str, &str); 5] = [
+const ADVICE: [(&str, &str); 4] = [
     (
         "lookup query q",
         "file(PATH) reads a file of the host, {% include %} a template, and `values` hold all else: nothing runs on a \
          control machine",
     ),
-    ("shuffle", "the result must be the same each time: use |sort"),
     ("now strftime to_datetime", "the result must be the same each time: put the date into a value"),
     ("password_hash", "make the hash once, with `mkpasswd`, and put it into a secret"),
     (

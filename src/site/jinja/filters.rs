@@ -7,6 +7,7 @@ mod methods;
 mod numbers;
 mod patterns;
 mod predicates;
+mod random;
 mod texts;
 mod yaml;
 
@@ -20,8 +21,8 @@ pub(super) use methods::call_method;
 pub(super) use numbers::{decimal, operand};
 
 /// Each row has the names of a filter, with blanks between them.
-const TABLES: [&[(&str, Filter)]; 5] =
-    [texts::FILTERS, encodings::FILTERS, collections::FILTERS, numbers::FILTERS, patterns::FILTERS];
+const TABLES: [&[(&str, Filter)]; 6] =
+    [texts::FILTERS, encodings::FILTERS, collections::FILTERS, numbers::FILTERS, patterns::FILTERS, random::FILTERS];
 /// The filters of the library that are used as they are.
 const LIBRARY_FILTERS: &str = "length map unique attr batch chain first groupby items last list reject rejectattr reverse select selectattr slice zip";
 

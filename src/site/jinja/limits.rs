@@ -22,6 +22,8 @@ pub(crate) enum LanguageRules {
     /// Those of docs/reference/authoring.md.
     #[default]
     Current,
+    /// Those of the third release: the current ones, but the newline after `{% raw %}` is dropped.
+    TrimmedRaw,
     /// Those of the releases with format version 2. An upgraded agent compares the results of both.
     Earlier,
 }
@@ -89,6 +91,10 @@ pub(crate) fn run_bounded<T: Send>(rules: LanguageRules, expand: impl FnOnce() -
 
 pub(crate) fn has_earlier_rules() -> bool {
     LIMITS.get().is_some_and(|limits| limits.rules == LanguageRules::Earlier)
+}
+
+pub(super) fn trims_raw_blocks() -> bool {
+    LIMITS.get().is_some_and(|limits| limits.rules != LanguageRules::Current)
 }
 
 pub(crate) fn is_out_of_cpu_time() -> bool {

@@ -54,7 +54,7 @@ impl RewrittenSource {
         } else {
             let changes = |call: &[(Token<'_>, _)]| matches!(call, [(Token::Dot, _), (Token::Ident(name), _), (Token::ParenOpen, _)] if CHANGING_METHODS.contains(name));
             let template = machinery::parse(body.text, "", body.config.clone())?;
-            let mut statements = StatementWriter::new(&mut writer, body.text, body.tag_line_indentations(&tokens));
+            let mut statements = StatementWriter::new(&mut writer, body, body.tag_line_indentations(&tokens));
             prints_last_newline = statements.write_template(&template, tokens.windows(3).any(changes));
         }
         let (text, places, names) = writer.finish();

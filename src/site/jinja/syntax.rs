@@ -7,7 +7,7 @@ use minijinja::machinery::{self, Token};
 use minijinja::syntax::SyntaxConfig;
 use minijinja::{Error, ErrorKind};
 
-use super::limits::has_earlier_rules;
+use super::limits::{has_earlier_rules, trims_raw_blocks};
 
 /// Most operators in one expression. The library recurses once for each.
 const OPERATORS_MAX: usize = 300;
@@ -83,6 +83,19 @@ impl<'s> SourceBody<'s> {
             Ok(())
         });
         (tokens, result)
+    }
+
+    /// Where a text really starts. The library drops the newline after `{% raw %}`, which Jinja keeps.
+    pub(super) fn text_start(&self, text: Range<usize>) -> usize {
+        let (open, close) = self.config.block_delimiters();
+        let end_of_raw_tag = || {
+            let before = self.text[..text.start].strip_suffix('\n')?.trim_end_matches('\r');
+            let tag = before.strip_suffix(close)?.trim_end().strip_suffix("raw")?.trim_end();
+            let next_tag = self.text[text.end..].trim_start().strip_prefix(open);
+            let is_stripped = text.is_empty() && next_tag.is_some_and(|tag| tag.starts_with('-'));
+            (tag.trim_end_matches(['-', '+']).ends_with(open) && !is_stripped).then_some(before.len())
+        };
+        end_of_raw_tag().filter(|_| !trims_raw_blocks()).unwrap_or(text.start)
     }
 
     /// For each indented line with nothing but tags: where its indentation ends, and where it starts.

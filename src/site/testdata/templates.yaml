@@ -82,3 +82,9 @@ cases:
   error: more than 3000000 steps
 - template: "{{ grouped }} {{ grouped + grouped }} {{ grouped|int }} {{ grouped|json }}"
   result: "1_000 2000 1000 \"1_000\""
+- template: "{{ 60|random }}"
+  error: give a seed
+- template: "{{ [1, 2]|shuffle(seed='') }}"
+  error: give a seed
+- template: "{{ 5|random(9, seed=1) }}"
+  error: nothing to choose from

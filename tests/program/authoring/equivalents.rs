@@ -5,7 +5,7 @@ use crate::site::site;
 #[test]
 fn a_remedy_for_an_unknown_filter_or_method_can_be_copied() {
     let site = site("resources: {file: [{path: /out, template: t}]}");
-    for (unknown, result) in [("1|random", "50"), ("{}.has_key('a')", "true"), ("1|to_uuid", "659a7fb2")] {
+    for (unknown, result) in [("{}.has_key('a')", "true"), ("1|to_uuid", "659a7fb2")] {
         let expand = |expression: &str| {
             site.write("t", format!("is {{{{ {expression} }}}}").as_str());
             site.mgmt(["expand", "graph.yaml", "--hostname", "web1"])

@@ -7,6 +7,8 @@ use std::time::Duration;
 use mgmt_host::HostRef;
 use mgmt_host::system::paths::{normalize_path, paths_in_text};
 
+use crate::things::{Declaration, PruneRule, Sign, Thing, line_digest};
+use crate::kind::ParamValue;
 use crate::kind::{
     BuildContext, BuiltResource, DependencyKey, KindInfo, ParamInfo, ParamProblem, ParamType, Params,
     ResourceRelations, Teardown, field,
@@ -64,9 +66,15 @@ With `crontab: true`, the job is an entry in the crontab of `user` instead, and 
 line, the lines of `crontab_env`, and a line with `schedule` and `cmd` as they are given. So `schedule` has to be five
 fields or a word with `@`, and a percent sign in `cmd` needs a backslash. The name of the resource can be any one line.
 
-An existing entry is its marker, the `NAME=value` lines below it, and the job directly below those. So if you delete
-its job by hand, delete the marker too: otherwise the next job counts as the entry, and is replaced. All other
-lines stay. The program `crontab` reads and writes the table. When `crontab`, `marker` or `user` changes, the former
+An existing entry is its marker, the `NAME=value` lines below it, and the job directly below those. All other lines
+stay. A line with the same schedule and command that has no marker is adopted: it gets the marker, and with
+`crontab_env` it moves to the end.
+
+If you delete the job by hand, delete its marker too. A running agent keeps the next job if both its schedule and its
+command differ. Otherwise that job counts as the entry and is replaced: the plan and the log name it, and `mgmt undo`
+has the earlier crontab.
+
+The program `crontab` reads and writes the table. When `crontab`, `marker` or `user` changes, the former
 timer or entry stays: remove it with `state: absent` first.",
     watches: "\
 Watches both unit files, the link that enables the timer, and the state of the timer. If one of them is changed,
@@ -135,11 +143,12 @@ static FIELDS: &[ParamInfo] = &[
 ];
 
 fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResource, Vec<ParamProblem>> {
-    if params.bool("crontab").unwrap_or(false) { build_crontab(params, context) } else { build_timer(params, context) }
+    if params.iter().any(|it| it == ("crontab", &ParamValue::Bool(true))) { build_crontab(params, context) } else { build_timer(params, context) }
 }
 
 fn build_crontab(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResource, Vec<ParamProblem>> {
     let mut problems = Vec::new();
+    let removal = Declaration::absent(INFO.name, context.original_name, params, &["crontab", "user", "marker"]);
     let is_persistent = params.bool("persistent").unwrap_or(false);
     let given = ["stdin", "delay", "accuracy"].into_iter().filter(|field| params.has(field));
     for field in given.chain(is_persistent.then_some("persistent")) {
@@ -163,7 +172,11 @@ fn build_crontab(params: &mut Params, context: &BuildContext<'_>) -> Result<Buil
     } else {
         relations.teardown = Some(Teardown::releasing(vec![DependencyKey::User(user.clone())]));
     }
+    let (marker, is_absent) = (entry.marker.clone(), entry.lines.is_none());
+    let job = entry.lines.iter().flatten().last().map_or_else(String::new, |line| line_digest(line.as_bytes()));
     let crontab = Crontab::new(user, entry, context);
+    let thing = |name| Thing::new(name, Sign::Job(marker, crontab.spool_files().into(), job), PruneRule::Always);
+    relations.things = relations.exclusive_name.clone().map(|name| thing(name).removed_by(removal).unwanted_if(is_absent)).into();
     relations.also_writes = crontab.spool_files().into();
     Ok(BuiltResource { resource: Arc::new(crontab), relations, warnings: Vec::new() })
 }
@@ -190,8 +203,11 @@ fn build_timer(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltR
     };
     let (timer_path, timer) = file("timer", units::timer_text)?;
     let (service_path, service) = file("service", units::service_text)?;
-    let relations = relations(&stem, job.as_ref(), timer_path, service_path);
+    let thing = Thing::new(format!("the timer {stem}.timer"), Sign::Exists(timer_path.clone()), PruneRule::Always);
+    let thing = thing.removed_by(Declaration::absent(INFO.name, context.original_name, params, &[]));
+    let mut relations = relations(&stem, job.as_ref(), timer_path, service_path);
     let host = HostRef(Arc::clone(context.host));
+    relations.things = [thing.unwanted_if(!wanted)].into();
     let cron = Cron { stem, job, timer, service, host, schedule_validated: ScheduleValidated::default() };
     Ok(BuiltResource { resource: Arc::new(cron), relations, warnings })
 }

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use tokio::sync::Mutex;
 
 use mgmt_engine::resource::{
-    Applied, ApplyContext, CheckContext, CheckResult, Drift, Fault, PlannedEffect, RepairTarget, Resource,
+    Applied, ApplyContext, Cause, CheckContext, CheckResult, Drift, Fault, PlannedEffect, RepairTarget, Resource,
     ResourceTraits, ResourceWatch, Signal,
 };
 use mgmt_host::HostRef;
@@ -42,13 +42,13 @@ pub(super) struct Crontab {
 /// The difference between the present entry and the wanted one.
 #[derive(Debug)]
 pub(super) struct CrontabDrift {
-    difference: &'static str,
+    difference: String,
     spool_files: [PathBuf; 3],
 }
 
 impl fmt::Display for CrontabDrift {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.difference)
+        f.write_str(&self.difference)
     }
 }
 
@@ -83,9 +83,10 @@ impl Resource for Crontab {
             Err(fault) if fault.is_missing() && self.entry.lines.is_none() => return Ok(CheckResult::Converged),
             Err(fault) => return editing::fail_or_unknown(context, fault),
         }
-        Ok(match self.new_version().await? {
+        Ok(match self.new_version(context.cause).await? {
             None => CheckResult::Converged,
-            Some(EditedCrontab { difference, .. }) => {
+            Some(EditedCrontab { difference, lost_jobs, .. }) => {
+                let difference = self.with_lost_jobs(difference, &lost_jobs);
                 CheckResult::Drifted(CrontabDrift { difference, spool_files: self.spool_files() })
             }
         })
@@ -93,7 +94,9 @@ impl Resource for Crontab {
 
     async fn apply(&self, drift: CrontabDrift, context: &ApplyContext) -> Result<Applied, Fault> {
         let _lock = EDIT_LOCK.lock().await;
-        let Some(version) = self.new_version().await.map_err(Fault::untouched)? else { return Ok(Applied::Unchanged) };
+        let Some(version) = self.new_version(context.cause).await.map_err(Fault::untouched)? else {
+            return Ok(Applied::Unchanged);
+        };
         let is_directory = |path: &Path| path.symlink_metadata().is_ok_and(|metadata| metadata.is_dir());
         let files = drift.spool_files.iter().filter(|path| path.parent().is_some_and(is_directory));
         let files: Vec<_> =
@@ -110,12 +113,12 @@ impl Resource for Crontab {
             false => output.require_success("crontab").map(drop),
         };
         // The program may fail after it has installed the table.
-        let is_untouched = result.is_err() && matches!(self.new_version().await, Ok(Some(_)));
+        let is_untouched = result.is_err() && matches!(self.new_version(context.cause).await, Ok(Some(_)));
         if !is_untouched {
             change.done(None);
         }
         result.map_err(|fault| fault.untouched_if(is_untouched))?;
-        Ok(Applied::changed(version.change))
+        Ok(Applied::changed(self.with_lost_jobs(version.change, &version.lost_jobs)))
     }
 }
 
@@ -130,18 +133,25 @@ impl Crontab {
         SPOOL_DIRS.map(|directory| Path::new(directory).join(&self.user))
     }
 
+    fn with_lost_jobs(&self, text: &str, jobs: &[String]) -> String {
+        match jobs.is_empty() || self.sensitive {
+            true => text.to_owned(),
+            false => format!("{text}; this ends the job {}", jobs.join(" and ")),
+        }
+    }
+
     fn tool(&self, action: &str) -> Tool {
         Tool::new(self.program.clone()).args(["-u", &self.user, action])
     }
 
     /// Reads the crontab and edits it in memory. `None` if the entry is right.
-    async fn new_version(&self) -> Result<Option<EditedCrontab>, Fault> {
+    async fn new_version(&self, cause: Cause) -> Result<Option<EditedCrontab>, Fault> {
         let before = self.read().await?;
         let refusal = |why: &str| Err(Fault::new(format!("cannot edit the crontab of {}: {why}", self.user)));
         if before.len() >= CRONTAB_BYTES_MAX {
             return refusal(&format!("it has {} MiB or more", CRONTAB_BYTES_MAX >> 20));
         }
-        match self.entry.edit(&before) {
+        match self.entry.edit(&before, cause) {
             // The output of a program has this character in place of invalid bytes, which would be lost.
             Some(version) if version.after.contains(char::REPLACEMENT_CHARACTER) => {
                 refusal("it is not valid UTF-8. Convert it, for example with iconv")
@@ -207,7 +217,10 @@ esac
             assert_eq!(bed::check_text(job).await.unwrap(), "right");
         }
         for name in ["a", "b", "c", "d"] {
-            assert_eq!(bed::converge(&job(&bed, "root", name, false)).await.unwrap(), "removed from the crontab");
+            assert_eq!(
+                bed::converge(&job(&bed, "root", name, false)).await.unwrap(),
+                format!("removed from the crontab; this ends the job `@daily {name}`")
+            );
         }
         assert_eq!(bed.read("table").unwrap(), "");
     }

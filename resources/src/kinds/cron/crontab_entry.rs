@@ -1,6 +1,10 @@
 //! One marked entry of a crontab: builds it from parameters, and edits the text of the crontab. Pure. Must not know
 //! what a schedule or a command means.
 
+use std::ops::Range;
+
+use mgmt_engine::resource::Cause;
+
 use crate::kind::{ParamProblem, Params};
 
 /// The wanted entry.
@@ -18,6 +22,8 @@ pub(super) struct EditedCrontab {
     pub(super) after: String,
     pub(super) difference: &'static str,
     pub(super) change: &'static str,
+    /// The beginnings of the removed jobs with another command. One of them may belong to somebody else.
+    pub(super) lost_jobs: Vec<String>,
 }
 
 impl CrontabEntry {
@@ -48,29 +54,100 @@ impl CrontabEntry {
     }
 
     /// The crontab with this entry, or `None` if it is right. Further entries with the same marker are removed.
-    pub(super) fn edit(&self, before: &str) -> Option<EditedCrontab> {
+    pub(super) fn edit(&self, before: &str, cause: Cause) -> Option<EditedCrontab> {
         let present: Vec<&str> = before.split_terminator('\n').collect();
         let mut wanted =
             self.lines.as_ref().map(|lines| std::iter::once(&self.marker).chain(lines).map(String::as_str));
-        let (mut after, mut rest, mut was_found) = (Vec::new(), present.as_slice(), false);
-        while let [line, below @ ..] = rest {
-            if line.trim_ascii() == self.marker {
+        let entries = self.marked_entries(&present, cause);
+        let jobs: Vec<_> = entries.iter().filter_map(|entry| JobLine::parse(present[entry.end - 1])).collect();
+        let adopted = self.unmarked_job(&present).filter(|_| jobs.is_empty());
+        // In the place of the adopted line, variables would reach the later jobs of others.
+        let has_variables = self.lines.as_ref().is_some_and(|lines| lines.len() > 1);
+        let place = entries.first().map(|entry| entry.start).or(adopted.filter(|_| !has_variables));
+        let mut after = Vec::new();
+        for (number, line) in present.iter().enumerate() {
+            if place == Some(number) {
                 after.extend(wanted.take().into_iter().flatten());
-                (rest, was_found) = (&below[entry_length(below)..], true);
-            } else {
+            } else if adopted != Some(number) && !entries.iter().any(|entry| entry.contains(&number)) {
                 after.push(*line);
-                rest = below;
             }
         }
         after.extend(wanted.into_iter().flatten());
-        let (difference, change) = match (was_found, &self.lines) {
+        let (difference, change) = match &self.lines {
             _ if after == present => return None,
-            (_, None) => ("in the crontab, wanted absent", "removed from the crontab"),
-            (true, Some(_)) => ("its entry in the crontab differs", "set in the crontab"),
-            (false, Some(_)) => ("not in the crontab", "added to the crontab"),
+            None => ("in the crontab, wanted absent", "removed from the crontab"),
+            _ if adopted.is_some() => ("in the crontab without its marker", "adopted in the crontab"),
+            _ if entries.is_empty() => ("not in the crontab", "added to the crontab"),
+            _ => ("its entry in the crontab differs", "set in the crontab"),
         };
+        let lost = jobs.iter().filter(|job| self.job().is_none_or(|own| own.command != job.command));
         // cron needs a line end after the last line, too.
-        Some(EditedCrontab { after: after.into_iter().flat_map(|line| [line, "\n"]).collect(), difference, change })
+        let after = after.into_iter().flat_map(|line| [line, "\n"]).collect();
+        Some(EditedCrontab { after, difference, change, lost_jobs: lost.map(JobLine::beginning).collect() })
+    }
+
+    fn job(&self) -> Option<JobLine<'_>> {
+        JobLine::parse(self.lines.as_ref()?.last()?)
+    }
+
+    /// The lines of each entry with this marker.
+    fn marked_entries(&self, present: &[&str], cause: Cause) -> Vec<Range<usize>> {
+        // If the entry was right before, a job with nothing in common has moved up into the place of a deleted one.
+        // At other times it may be that of an earlier graph.
+        let is_foreign = |line: &str| {
+            let jobs = JobLine::parse(line).zip(self.job()).filter(|_| cause == Cause::Drift);
+            jobs.is_some_and(|(job, own)| job.schedule != own.schedule && job.command != own.command)
+        };
+        let is_own = |line: &&&str| self.lines.iter().flatten().any(|own| own == **line);
+        let entry = |start: usize| {
+            let below = &present[start + 1..];
+            match entry_length(below) {
+                length if is_foreign(present[start + length]) => {
+                    start..start + 1 + below.iter().take_while(is_own).count()
+                }
+                length => start..start + 1 + length,
+            }
+        };
+        (0..present.len()).filter(|number| present[*number].trim_ascii() == self.marker).map(entry).collect()
+    }
+
+    /// The last line with the wanted job that is no entry of another resource.
+    fn unmarked_job(&self, present: &[&str]) -> Option<usize> {
+        let own = self.job()?;
+        // Markers from one source begin alike, as with `# Puppet Name:`.
+        let is_marker = |line: &&str| {
+            let begins_like = |marker: &str| line.split_whitespace().take(2).eq(marker.split_whitespace().take(2));
+            begins_like("# mgmt") || begins_like(&self.marker)
+        };
+        (0..present.len()).rfind(|number| {
+            JobLine::parse(present[*number]).is_some_and(|job| job == own)
+                && !present[..*number].iter().rfind(|line| !is_variable(line)).is_some_and(is_marker)
+        })
+    }
+}
+
+/// A job, without the blanks that mean nothing.
+#[derive(PartialEq, Eq)]
+struct JobLine<'l> {
+    schedule: Vec<&'l str>,
+    command: &'l str,
+}
+
+impl<'l> JobLine<'l> {
+    fn parse(line: &'l str) -> Option<Self> {
+        let (mut schedule, mut command) = (Vec::new(), line.trim_ascii());
+        for _ in 0..if command.starts_with('@') { 1 } else { 5 } {
+            let (field, rest) = command.split_once([' ', '\t'])?;
+            schedule.push(field);
+            command = rest.trim_ascii_start();
+        }
+        (!is_comment(line) && !is_variable(line)).then_some(Self { schedule, command })
+    }
+
+    /// The schedule and the program. The rest may have a password.
+    fn beginning(&self) -> String {
+        let program = self.command.split([' ', '\t', '=', '%']).next().unwrap_or_default();
+        format!("`{} {program}{}`", self.schedule.join(" "), if program == self.command { "" } else { " …" })
     }
 }
 
@@ -123,8 +200,8 @@ mod tests {
     /// The edited text, or `=` if nothing changes. Checks that a second edit changes nothing.
     fn edited(state: &str, before: &str) -> String {
         let entry = parsed(&[("state", state)], "date +%F\n").unwrap();
-        let Some(edited) = entry.edit(before) else { return "=".to_owned() };
-        assert_eq!(entry.edit(&edited.after), None, "a second time changes nothing");
+        let Some(edited) = entry.edit(before, Cause::First) else { return "=".to_owned() };
+        assert_eq!(entry.edit(&edited.after, Cause::First), None, "a second time changes nothing");
         edited.after
     }
 
@@ -145,6 +222,23 @@ mod tests {
         assert_eq!(edited("exists", "# mgmt a b\nB=2\n# end\n"), format!("{ENTRY}# end\n"));
         assert_eq!(edited("exists", "# mgmt a b\n\n@daily x\n"), format!("{ENTRY}\n@daily x\n"));
         assert_eq!(edited("exists", "# mgmt a b\n#@daily own\n@daily x\n"), format!("{ENTRY}#@daily own\n@daily x\n"));
+    }
+
+    #[test]
+    fn an_equal_job_is_adopted_unless_it_has_another_marker() {
+        let job = "0,30\t2 * * mon   date +%F\n";
+        assert_eq!(edited("exists", &format!("{job}@daily x\n")), format!("@daily x\n{ENTRY}"));
+        assert_eq!(edited("exists", &format!("# mgmt a b\n# why\n{job}")), format!("{ENTRY}# why\n"));
+        assert_eq!(edited("exists", &format!("# mgmt c\nB=2\n{job}")), format!("# mgmt c\nB=2\n{job}{ENTRY}"));
+        assert_eq!([edited("exists", &format!("{job}{ENTRY}")), edited("absent", job)], ["=", "="]);
+    }
+
+    #[test]
+    fn another_job_below_the_marker_stays_or_is_named() {
+        let (entry, other) = (parsed(&[], "date +%F").unwrap(), "B=2\n@daily dump -psecret\n");
+        let edit = |cause| entry.edit(&format!("# mgmt a b\nA=1\n{other}"), cause).unwrap();
+        assert_eq!(edit(Cause::Drift).after, format!("{ENTRY}{other}"));
+        assert_eq!(edit(Cause::First).lost_jobs, ["`@daily dump …`"]);
     }
 
     #[test]

@@ -1,5 +1,7 @@
 //! For fuzzing: the parsers of this kind, without a host.
 
+use mgmt_engine::resource::Cause;
+
 use crate::kind::{ParamValue, Params};
 use crate::kinds::cron::command::{CronCommand, may_expect_input};
 use crate::kinds::cron::crontab_entry::CrontabEntry;
@@ -31,5 +33,7 @@ pub fn edited_crontab(crontab: &str, state: &str, [schedule, cmd, variable]: [&s
     params.set("schedule", ParamValue::Text(schedule.into()));
     params.set("crontab_env", ParamValue::Texts(vec![variable.into()]));
     let entry = CrontabEntry::parse(&mut params, cmd, "fuzz", &mut problems);
-    problems.is_empty().then(|| entry.edit(crontab).map_or_else(|| crontab.to_owned(), |edited| edited.after))
+    problems
+        .is_empty()
+        .then(|| entry.edit(crontab, Cause::First).map_or_else(|| crontab.to_owned(), |edited| edited.after))
 }

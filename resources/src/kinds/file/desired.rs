@@ -21,6 +21,7 @@ use crate::kinds::common::check_command::CheckCommand;
 use crate::kinds::file::contents::DesiredContents;
 use crate::kinds::file::desired::options::{FileOptions, parse_mode};
 use crate::kinds::file::modes::FileMode;
+use crate::things::{DeclaredThings, PruneRule, Sign, Thing};
 
 /// The permission bits of a new file without a given mode.
 pub(super) const FILE_MODE: u32 = 0o644;
@@ -480,6 +481,7 @@ impl FileSpec {
             DesiredType::File(_) => "a file",
         };
         ResourceRelations {
+            things: things(self),
             owns: Some(self.path.clone()),
             purges: self.purge.then(|| self.path.clone()),
             copies_from: match &self.entry_type {
@@ -491,6 +493,8 @@ impl FileSpec {
                 (self.is_tree() && !self.graph_paths.used.contains(&self.path)).then(|| self.path.clone()),
             ),
             manages_members: self.is_tree(),
+            teardown: (entry_type == kind::NOTHING && self.recurse && self.force)
+                .then(|| Box::new(kind::Teardown { removes_members: true, ..Default::default() })),
             decides_member_attributes: self.is_tree() && self.has_attributes(),
             // A link that is not replaced may lead elsewhere.
             links_to: link_target.filter(|_| self.options.replace).cloned(),
@@ -501,4 +505,44 @@ impl FileSpec {
             ..ResourceRelations::default()
         }
     }
+}
+
+/// The things of a path, for the ledger.
+fn things(spec: &FileSpec) -> DeclaredThings {
+    let at = |sign| Thing::at(&spec.path, sign);
+    let by_name = |why: &str| Thing { rule: PruneRule::ByName(why.to_owned()), ..at(Sign::Entry) };
+    let thing = match &spec.entry_type {
+        DesiredType::Absent { .. } => return [at(Sign::Entry).unwanted_if(true)].into(),
+        DesiredType::Directory(_) => at(Sign::Directory),
+        _ if spec.sensitive => by_name("it is sensitive"),
+        _ if spec.options.keeps_type() => by_name("mgmt has not managed its contents"),
+        DesiredType::File(DesiredContents::Unmanaged) => by_name("mgmt has not managed its contents"),
+        DesiredType::File(DesiredContents::Inline(bytes)) => at(Sign::of_contents(bytes)),
+        DesiredType::File(_) => at(Sign::Stamp(None)),
+        DesiredType::Link(target) => at(Sign::Link(target.clone())),
+    };
+    let usual_mode = FileMode::Exact(if thing.sign == Sign::Directory { DIRECTORY_MODE } else { FILE_MODE });
+    let settings = [
+        ("content", matches!(&spec.entry_type, DesiredType::File(contents) if contents.is_managed())),
+        ("mode", spec.mode.is_some()),
+        ("owner", spec.owner.is_some()),
+        ("group", spec.group.is_some()),
+        ("acl, capabilities or label", spec.options.security.is_some()),
+    ];
+    let mut thing = thing.with_settings(settings);
+    let is_root = |account: &Option<String>| matches!(account.as_deref(), Some("root" | "0"));
+    let usual =
+        [("mode", spec.mode == Some(usual_mode)), ("owner", is_root(&spec.owner)), ("group", is_root(&spec.group))];
+    for setting in &mut thing.settings {
+        setting.extend(usual.contains(&(setting.as_str(), true)).then_some(Thing::USUAL));
+    }
+    // Another type replaces the entry, except that a link serves as a directory.
+    let by_type: &[&str] = match &spec.entry_type {
+        DesiredType::Link(_) => &["symlink", "content=", "mode="],
+        DesiredType::Directory(_) => &["content="],
+        _ => &[],
+    };
+    thing.settings.extend(by_type.iter().map(|it| (*it).to_owned()));
+    let parents = spec.parent().ancestors().take_while(|_| spec.options.parents);
+    [thing].into_iter().chain(parents.map(|parent| Thing::at(parent, Sign::Directory).implied())).into()
 }

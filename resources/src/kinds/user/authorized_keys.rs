@@ -2,6 +2,8 @@
 
 use mgmt_host::system::lines::TextLines;
 
+use crate::kinds::user::public_key::is_readable;
+
 /// The types of keys that sshd knows, or the beginnings of their names.
 const KEY_TYPES: [&str; 5] = ["ssh-ed25519", "ssh-rsa", "ssh-dss", "ecdsa-sha2-", "sk-"];
 /// Every key begins with the length of its type, which reads like this in base64.
@@ -57,6 +59,20 @@ fn without_comment(line: &str) -> Vec<&str> {
 }
 
 impl AuthorizedKeys {
+    /// Leaves out the keys that sshd cannot read, and describes the first one. No key is removed then, because it may
+    /// be the one that a damaged key should replace.
+    pub(super) fn remove_damaged(&mut self) -> Option<String> {
+        let number = self.lines.iter().position(|line| !is_readable(line))? + 1;
+        let damaged: Vec<_> =
+            self.lines.iter().filter(|line| !is_readable(line)).map(|line| key_of(line.as_bytes())).collect();
+        self.lines.retain(|line| !damaged.contains(&key_of(line.as_bytes())));
+        self.exact = false;
+        Some(format!(
+            "key {number} is damaged, so it is not set and no key is removed. Copy it again as one line, and test it \
+             with `ssh-keygen -lf FILE`"
+        ))
+    }
+
     /// The new text of the file and what changes, or `None` if it is as wanted.
     pub(super) fn new_text(&self, before: &[u8]) -> Option<(Vec<u8>, String)> {
         let mut lines = TextLines::parse(before);
@@ -86,6 +102,38 @@ impl AuthorizedKeys {
             (set, removed) => format!("{set} to set, {removed} to remove"),
         };
         Some((lines.to_bytes(), change))
+    }
+}
+
+
+/// The fingerprint of the key in a line, as `ssh-keygen -l` prints it, and its comment.
+pub(super) fn fingerprint_and_comment(line: &[u8]) -> Option<(String, String)> {
+    use base64::prelude::{BASE64_STANDARD, BASE64_STANDARD_NO_PAD, Engine as _};
+    let key = key_of(line)?;
+    let comment = String::from_utf8_lossy(line).split_once(&*String::from_utf8_lossy(&key))?.1.trim().to_owned();
+    let hash = ring::digest::digest(&ring::digest::SHA256, &BASE64_STANDARD.decode(&key).unwrap_or(key));
+    Some((format!("SHA256:{}", BASE64_STANDARD_NO_PAD.encode(hash)), comment))
+}
+
+/// A change of the file with the keys.
+pub(super) trait KeysEdit {
+    /// The new text; `None` if the file is as wanted.
+    fn edit(&self, before: &[u8]) -> Option<Vec<u8>>;
+}
+
+impl KeysEdit for AuthorizedKeys {
+    fn edit(&self, before: &[u8]) -> Option<Vec<u8>> {
+        self.new_text(before).map(|(text, _)| text)
+    }
+}
+
+/// Takes out each line with the key that has this fingerprint.
+pub(super) struct KeyRemoval(pub(super) String);
+
+impl KeysEdit for KeyRemoval {
+    fn edit(&self, before: &[u8]) -> Option<Vec<u8>> {
+        let mut lines = TextLines::parse(before);
+        lines.remove(|_, line| fingerprint_and_comment(line).is_some_and(|(key, _)| key == self.0)).then(|| lines.to_bytes())
     }
 }
 

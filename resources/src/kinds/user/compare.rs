@@ -38,7 +38,12 @@ pub(crate) struct Desired {
     pub(crate) expires: Option<Expiry>,
     pub(crate) password: Option<PasswordHash>,
     pub(crate) authorized_keys: Option<AuthorizedKeys>,
+    /// Why `authorized_keys` lacks a key that the graph lists. No key may be removed then.
+    pub(crate) damaged_key: Option<String>,
 }
+
+/// The expiry date by which mgmt ends the access of a user: 1970-01-03. People use day 0 or 1.
+pub(crate) const ACCESS_ENDED_DAY: i64 = 2;
 
 /// The wanted end of an account.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -131,6 +136,8 @@ pub(super) enum UserDifference {
     /// The user is not in these groups, and stays in its other ones.
     NotInGroups(Vec<String>),
     Expiry(Expiry),
+    /// The account has expired on [`ACCESS_ENDED_DAY`], and no date is wanted. It gets back this day, or none.
+    AccessEnded(Option<i64>),
     Password(PasswordHash),
     /// What has to be done with the keys.
     AuthorizedKeys(String),
@@ -155,6 +162,7 @@ impl fmt::Display for UserDifference {
             Self::Comment { actual, wanted } => write!(f, "comment is {actual:?}, wanted {wanted:?}"),
             Self::NotInGroups(groups) => write!(f, "not in groups {}", groups.join(" ")),
             Self::Expiry(wanted) => write!(f, "another expiry date, wanted {}", wanted.shown()),
+            Self::AccessEnded(_) => f.write_str("expired on 1970-01-03, which marks a removed user"),
             Self::Password(_) => f.write_str("another password"),
             Self::AuthorizedKeys(change) => write!(f, "authorized keys: {change}"),
         }
@@ -213,6 +221,7 @@ impl UserDifference {
             Self::Comment { wanted, .. } => format!("comment set to {wanted:?}"),
             Self::NotInGroups(groups) => format!("added to groups {}", groups.join(" ")),
             Self::Expiry(wanted) => format!("expiry date set to {}", wanted.shown()),
+            Self::AccessEnded(_) => "expiry date lifted".to_owned(),
             Self::Password(_) => "password set".to_owned(),
             Self::AuthorizedKeys(_) => "authorized keys set".to_owned(),
         }
@@ -339,6 +348,7 @@ pub(super) fn modify_command(name: &str, desired: &Desired, differences: &[UserD
             UserDifference::Shell { wanted, .. } => command.arg("-s").arg(wanted),
             UserDifference::Comment { wanted, .. } => command.arg("-c").arg(wanted),
             UserDifference::NotInGroups(groups) => command.arg("-a").arg("-G").arg(join_commas(groups)),
+            UserDifference::AccessEnded(day) => command.arg("-e").arg(day.map_or_else(String::new, |day| day.to_string())),
             UserDifference::Expiry(wanted) => command.arg("-e").arg(wanted.argument()),
         };
     }

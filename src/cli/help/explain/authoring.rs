@@ -12,7 +12,7 @@ pub(super) const HOSTS_DOC: &str = "Only on hosts that match any of these names 
                          each '&env=prod', and no '!web1'.";
 
 /// The top-level keys that only the second format has.
-pub const TOP_KEY_DOCS: [KeyDoc; 7] = [
+pub const TOP_KEY_DOCS: [KeyDoc; 8] = [
     key_doc(
         "sections",
         "",
@@ -23,6 +23,7 @@ pub const TOP_KEY_DOCS: [KeyDoc; 7] = [
     key_doc("layers", "", "Other values for some hosts (`mgmt explain layers`)."),
     key_doc("use", "", "The modules that it includes (`mgmt explain modules`)."),
     key_doc("meta", "", "Defaults for `meta` of its resources and modules, such as `noop: true`."),
+    key_doc("prune", "", "A unique name of this site. With it, what leaves the graph leaves the host (`mgmt prune --help`)."),
     key_doc("deploy", "", "How `mgmt deploy` tries a version (`mgmt explain deploy`)."),
 ];
 
@@ -202,7 +203,7 @@ pub const TEMPLATES: ProseTopic = ProseTopic {
             "b64decode, b64encode, basename, bool, checksum, combine, comment, dict2items, difference, dirname, extract, \
              flatten, from_json, from_yaml, hash, intersect, items2dict, log, mandatory, path_join, pow, product, root, \
              splitext, subelements, symmetric_difference, ternary, to_json, to_nice_json, to_nice_yaml, to_yaml, \
-             type_debug, union",
+             type_debug, union; random and shuffle with a seed",
         ),
         key_doc("patterns", "", "regex_replace, regex_search, regex_findall, regex_escape, with the syntax of Python."),
         key_doc(

@@ -2,7 +2,6 @@
 //!
 //! A resource that stays keeps its place after a removal, so that a running service is refreshed without its drop-in.
 
-use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 
@@ -23,28 +22,32 @@ enum RemovedKey<'a> {
 
 pub(super) fn find_reversed_edges(participants: &[(usize, &ResourceRelations)]) -> Vec<Edge> {
     let ending = || participants.iter().filter(|(_, relations)| relations.tears_down());
-    let mut removers: HashMap<RemovedKey<'_>, Vec<usize>> = HashMap::new();
+    let mut removers: HashMap<RemovedKey<'_>, Vec<_>> = HashMap::new();
     for (number, relations) in ending() {
-        removed_keys(relations).into_iter().for_each(|key| removers.entry(key).or_default().push(*number));
+        removed_keys(relations)
+            .into_iter()
+            .for_each(|key| removers.entry(key).or_default().push((*number, *relations)));
     }
     let mut edges = Vec::new();
     for (number, relations) in ending() {
         let released = relations.teardown.iter().flat_map(|teardown| &teardown.releases);
         for key in relations.wants.iter().chain(released).flat_map(needed_keys) {
-            let Some(found) = removers.get(&key) else { continue };
-            // What is behind a link outlasts its removal, and must not be removed through it.
-            if relations.removes_path()
-                && matches!(key, RemovedKey::Path(path) if Path::new(OsStr::from_bytes(path)).is_symlink())
-            {
-                continue;
-            }
-            // No failure may prolong the access of a user, and a directory may take a member with it.
+            // No failure may prolong the access of a user. A directory finds out by itself that a member has stayed.
             let order_only = matches!(key, RemovedKey::Account(_)) || relations.removes_path();
-            let edge = |to: &usize| Edge { automatic: true, order_only, ..Edge::dependency(*number, *to, false) };
-            edges.extend(found.iter().filter(|to| *to != number).map(edge));
+            for (to, remover) in removers.get(&key).into_iter().flatten() {
+                if to != number && !(relations.removes_path() && ends_paths_below(remover)) {
+                    edges.push(Edge { automatic: true, order_only, ..Edge::dependency(*number, *to, false) });
+                }
+            }
         }
     }
     edges
+}
+
+/// Whether the paths below a removed one go with it. What is behind a link must not be removed through it.
+fn ends_paths_below(remover: &ResourceRelations) -> bool {
+    remover.teardown.as_ref().is_some_and(|teardown| teardown.removes_members)
+        || remover.owns.as_deref().is_some_and(Path::is_symlink)
 }
 
 fn removed_keys(relations: &ResourceRelations) -> Vec<RemovedKey<'_>> {

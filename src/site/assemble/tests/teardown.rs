@@ -37,6 +37,13 @@ fn a_member_goes_before_its_directory_and_after_what_stays() {
 }
 
 #[test]
+fn a_directory_that_takes_its_members_with_it_comes_first() {
+    let files = "file: [{name: a, path: a/, state: absent, recurse: true, force: true}, \
+                 {name: b, path: a/b/, state: absent}]";
+    assert_eq!(order(files), "file[a] -> file[b] automatic\n");
+}
+
+#[test]
 fn a_job_goes_before_its_user_and_that_before_its_group() {
     let resources = "cron: [{name: a, crontab: true, user: a, state: absent}], user: [{name: a, state: absent}], \
                      group: [{name: a, state: absent}]";

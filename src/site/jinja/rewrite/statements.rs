@@ -5,13 +5,14 @@ use std::collections::HashMap;
 use minijinja::machinery::ast::{self, Expr, Stmt};
 
 use super::expressions::ExpressionWriter;
+use crate::jinja::syntax::SourceBody;
 
 /// A variable that takes a value for a moment. Its underscore keeps it out of imports.
 const TEMPORARY: &str = "__mgmt_value";
 
 pub(super) struct StatementWriter<'w, 's> {
     out: &'w mut ExpressionWriter<'s>,
-    source: &'s str,
+    source: &'w SourceBody<'s>,
     /// Where an indentation that is left out ends, and where it starts.
     indentations: HashMap<usize, usize>,
 }
@@ -59,7 +60,11 @@ fn write_parameters(out: &mut ExpressionWriter<'_>, declaration: &ast::Macro<'_>
 }
 
 impl<'w, 's> StatementWriter<'w, 's> {
-    pub(super) fn new(out: &'w mut ExpressionWriter<'s>, source: &'s str, indentations: HashMap<usize, usize>) -> Self {
+    pub(super) fn new(
+        out: &'w mut ExpressionWriter<'s>,
+        source: &'w SourceBody<'s>,
+        indentations: HashMap<usize, usize>,
+    ) -> Self {
         Self { out, source, indentations }
     }
 
@@ -73,11 +78,11 @@ impl<'w, 's> StatementWriter<'w, 's> {
         let has_parent = template.children.iter().any(|statement| matches!(statement, Stmt::Extends(_)));
         !has_parent
             && matches!(template.children.last(), Some(Stmt::EmitRaw(text))
-                if text.raw.ends_with('\n') && self.offset_of(text.raw) + text.raw.len() == self.source.len())
+                if text.raw.ends_with('\n') && self.offset_of(text.raw) + text.raw.len() == self.source.text.len())
     }
 
     fn offset_of(&self, part: &str) -> usize {
-        part.as_ptr().addr() - self.source.as_ptr().addr()
+        part.as_ptr().addr() - self.source.text.as_ptr().addr()
     }
 
     fn tag(&mut self, keyword: &str, rest: impl FnOnce(&mut ExpressionWriter<'s>)) {
@@ -151,8 +156,9 @@ impl<'w, 's> StatementWriter<'w, 's> {
     }
 
     fn text(&mut self, text: &str) {
-        let offset = self.offset_of(text);
-        let text = self.indentations.get(&(offset + text.len())).map_or(text, |start| &text[..start - offset]);
+        let end = self.offset_of(text) + text.len();
+        let offset = self.source.text_start(self.offset_of(text)..end);
+        let text = &self.source.text[offset..*self.indentations.get(&end).unwrap_or(&end)];
         // It may come from {% raw %}, or meet another text where a comment was.
         for part in text.split_inclusive('{') {
             let next = text.as_bytes().get(self.offset_of(part) + part.len() - offset);

@@ -33,11 +33,13 @@ cases:
   - sed -i s/02:30/03:30/ $units/mgmt-it.timer; systemctl daemon-reload
   - sed -i s/echo/true/ $units/mgmt-it.service; systemctl daemon-reload
   absent: {prints: none inactive}
+  pruned: {prints: none inactive}
 - name: the job runs as under cron
   declare: {schedule: '*-*-* *:*:0/2', cmd: 'echo "$(id -un) $HOME $(pwd) $SHELL 100%" >>/run/ticks'}
   judge: uniq /run/ticks
   prints: root /root /root /bin/sh 100%
   except: {rest: Each run of the job is an event., going_back: The judge reads what the job has written.}
+  pruned: {judge: timer, prints: none inactive}
 - name: an entry in a crontab
   declare: {crontab: true}
   judge: crontab -l | grep -vE 'ops|other'
@@ -47,6 +49,7 @@ cases:
   absent: {prints: ''}
   obstacle: null
   tools: [crontab]
+  pruned: {prints: ''}
 - name: a wrong schedule leaves the old timer
   before: "apply 'cron: [{name: it, schedule: daily, cmd: echo}]'"
   declare: {schedule: whenever}
@@ -58,3 +61,13 @@ cases:
   expect: failure
   run_says: user stranger does not exist
   prints: none inactive
+- name: an equal line in the crontab
+  before: (printf '30  2 * * *\techo own\n'; crontab -l) | crontab -
+  declare: {crontab: true}
+  plan_says: without its marker
+  judge: crontab -l
+  prints: '# mgmt it 30 2 * * * echo own MAILTO=ops @yearly echo other'
+  damages: [crontab -l | grep -v own | crontab -, crontab -l | grep -v mgmt | crontab -]
+  obstacle: null
+  tools: [crontab]
+  except: {pruning: 'A pruned entry comes back at the end, and the judge sees the order.'}

@@ -1,4 +1,4 @@
-packages: [openssh-server, tzdata]
+packages: [openssh-server, sudo, tzdata]
 prepare: |
   groupadd web; useradd -m -G adm,staff anna
   ssh-keygen -qt ed25519 -N '' -f /srv/key
@@ -6,6 +6,8 @@ shell: |
   account() { getent passwd bob | cut -d: -f3,6,7; id -nG bob 2>/dev/null || echo none; }
   password() { echo "$1" | setpriv --reuid nobody su bob -c 'echo admitted' 2>/dev/null || echo refused; }
   login() { ssh -qi /srv/key -o BatchMode=yes -o StrictHostKeyChecking=no -o UserKnownHostsFile=/dev/null bob@127.0.0.1 echo admitted || echo refused; }
+  expiry() { getent shadow bob | cut -d: -f8; }
+  admit() { useradd -m "$@" bob; install -d -o bob ~bob/.ssh; install -o bob /srv/key.pub ~bob/.ssh/authorized_keys; }
 defaults:
   declare: {name: bob}
   judge: account
@@ -21,12 +23,14 @@ cases:
   states: [{declare: {uid: 4002, group: adm, groups: [staff], shell: /bin/bash}, prints: '4002:/srv/bob:/bin/bash adm staff'}]
   damages: [usermod -s /bin/false -G sudo bob, userdel bob]
   absent: {judge: account; ls -d /srv/bob, prints: none /srv/bob}
+  pruned: {judge: account; expiry, prints: '4001:/srv/bob:/bin/sh web 2'}
 - name: with its group and its file, in the order that they need
   declare: {groups: [logs]}
   beside: {group: [{name: logs, gid: 4100}], file: [{path: /srv/file, content: x, owner: bob, group: logs}]}
   judge: id -nG bob; stat -c %U:%G /srv/file
   prints: bob logs bob:logs
   damages: [groupdel logs]
+  pruned: {prints: 'bob bob:logs'}
 - name: a password, and the lock of Red Hat
   before: sed -i 's/pam_unix.so/& nodelay/' /etc/pam.d/common-auth
   declare: {password: '$5$labsalt$PiT.ZLL.ABXEa9b12Tes42gIHr0N7kvn/8te0XwqnAB', expires: never}
@@ -34,12 +38,14 @@ cases:
   prints: bob admitted
   states: [{declare: {password: '!!$5$labsalt$PiT.ZLL.ABXEa9b12Tes42gIHr0N7kvn/8te0XwqnAB'}, prints: bob refused}]
   damages: [passwd -l bob, usermod -e 1 bob]
+  pruned: {prints: bob refused}
 - name: both locks mean the same
   before: useradd -p '!!$5$labsalt$PiT.ZLL.ABXEa9b12Tes42gIHr0N7kvn/8te0XwqnAB' bob
   declare: {password: '!$5$labsalt$PiT.ZLL.ABXEa9b12Tes42gIHr0N7kvn/8te0XwqnAB'}
   expect: same
   judge: passwd -S bob | cut -d' ' -f2
   prints: L
+  pruned: {judge: expiry, prints: '2'}
 - name: an empty password in /etc/passwd
   before: useradd bob; sed -i s/^bob:x:/bob::/ /etc/passwd
   declare: {password: '!'}
@@ -63,6 +69,7 @@ cases:
   declare: {expires: '2037-01-31'}
   judge: getent shadow bob | cut -d':' -f8
   prints: '24502'
+  pruned: {prints: '2'}
 - name: more groups to leave than the limit
   before: useradd -G adm,staff bob
   declare: {groups: [], meta: {removals: 1}}
@@ -75,3 +82,30 @@ cases:
   expect: failure
   run_says: uid 1000 belongs to user anna
   prints: none
+- name: access ends although a process keeps the account
+  before: |
+    admit -G sudo; echo '%sudo ALL=NOPASSWD:ALL' >/etc/sudoers.d/all
+    systemd-run -q --service-type exec --uid bob sleep 1d; login | grep admitted
+  declare: {state: absent}
+  expect: failure
+  run_says: End its processes
+  # An open login still has the group.
+  judge: login 2>/dev/null | tail -1; id -nG bob; setpriv --reuid bob --regid bob --groups sudo sudo -n true 2>/dev/null || echo refused
+  prints: refused bob refused
+- name: access comes back
+  before: admit -e 2
+  judge: login
+  prints: admitted
+  pruned: {judge: expiry, prints: '2'}
+- name: access that a person has ended
+  before: admit -e 1
+  expect: same
+  judge: login 2>/dev/null | tail -1
+  prints: refused
+- name: access outlasts a wrapped key
+  before: admit
+  declare: {authorized_keys: ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIEcSXqSCtPUhd0Ss2w9sGBWYX9SVBJLTX+dh bO0JOgVV desk, exact_keys: true, groups: [web]}
+  expect: failure
+  run_says: key 1 is damaged
+  judge: login; id -nG bob
+  prints: admitted bob web

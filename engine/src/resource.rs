@@ -95,7 +95,8 @@ pub struct ResourceTraits {
     pub disturbed_by: Disturbance,
     /// Whether its repair waits until no other vertex is at work.
     pub runs_last: bool,
-    /// Why it takes the place of a resource that cannot be built. That reason comes before those of the gates.
+    /// Why it takes the place of a resource that is not built or not run. That reason comes before those of the gates,
+    /// and its check ends no failure of that resource.
     pub stands_in_for: Option<Reason>,
 }
 
@@ -192,6 +193,11 @@ pub trait Drift: Display + Debug + Send + 'static {
     /// The file whose other contents the repair has to keep.
     fn edited_file(&self) -> Option<&Path> {
         self.inner()?.edited_file()
+    }
+
+    /// Whether the thing does not exist at all. Only a kind whose things nothing but its check can see has to answer.
+    fn is_of_missing_thing(&self) -> bool {
+        self.inner().is_some_and(Drift::is_of_missing_thing)
     }
 
     fn removals(&self) -> Option<&Removals> {

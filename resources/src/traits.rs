@@ -16,6 +16,8 @@ pub struct KindTraits {
     /// Whether a notification can make it act. A kind in which that depends on the parameters leaves this to the traits
     /// of each resource.
     pub is_refreshable: bool,
+    /// Whether a resource that declares no things is named when it has left the graph. The effects of commands are not.
+    pub leaves_remnants: bool,
     /// Whether a drift may name removals, although the resource purges no directory.
     pub reports_removals: bool,
     /// Whether a missing parameter means "leave it as it is", so that several resources can describe one thing.
@@ -39,6 +41,7 @@ impl KindTraits {
         is_reversible: false,
         runs_commands: true,
         is_refreshable: false,
+        leaves_remnants: true,
         reports_removals: false,
         is_merged: false,
         sharing: Sharing::Never,

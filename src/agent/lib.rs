@@ -9,6 +9,7 @@ pub mod exchange;
 pub mod kinds;
 pub mod obeyed_site;
 pub mod progress;
+pub mod prune;
 pub mod run;
 pub mod service;
 pub mod settings;

@@ -48,11 +48,13 @@ use mgmt_mesh::control::api::{MeshControl, MeshStartRequest};
 use mgmt_mesh::control::handle::MeshHandle;
 use mgmt_mesh::state::{Mesh, MeshExit};
 use mgmt_site::assemble::GraphExchange;
-use mgmt_site::assemble::GraphSite;
+use mgmt_site::assemble::{GraphSite, PartSummary};
 
 use crate::exchange::{ExchangeReport, ExchangeState, semaphores};
+use crate::prune::{Pruner, RemnantList};
 use crate::run::site_watch::SiteWatch;
 use crate::run::site_watch::source_code::{CodeFollower, next_code_event};
+use crate::service::index::{HostIndex, REMOVAL_PLACE};
 use crate::settings::RunSettings;
 
 use crate::deploy::agent_state::HostDeploys;
@@ -75,6 +77,8 @@ const SETTLED_IDLE_TIME: Duration = Duration::from_secs(1);
 /// Far more repairs than it takes to find resources that undo each other. Another program must not hold up the end.
 const SETTLE_ROUNDS_MAX: usize = 200;
 
+const STOPPING: &str = "letting running resources finish, starting no others; repeat to cancel them";
+
 /// How often a run reads its graph at the start, if that changes each time.
 const START_READS_MAX: usize = 20;
 
@@ -83,10 +87,13 @@ const START_READS_MAX: usize = 20;
 pub struct RunOutcome {
     /// The final graph.
     pub graph: Arc<Graph>,
+    /// Set if that is only a part of the assembled one.
+    pub part: Option<PartSummary>,
     /// The final state of each vertex, by number.
     pub snapshot: EngineSnapshot,
     /// What the graph exported and collected.
     pub exchange: Arc<GraphExchange>,
+    pub remnants: RemnantList,
     /// Counts over the whole run.
     pub counters: Arc<RunCounters>,
     /// Whether `--max-runtime` passed.
@@ -138,6 +145,7 @@ pub fn runtime() -> Result<Runtime, Failure> {
 pub fn run(mut settings: RunSettings, host: &Arc<HostServices>, program_start: Instant) -> Result<RunOutcome, Failure> {
     state_files::refuse_newer(&settings.host_directory)?;
     let runtime = runtime()?;
+    let pruner = Pruner::open(&settings.host_directory, host, settings.timer_divisor);
     let exchange_state = ExchangeState::new(std::mem::take(&mut settings.known_exports));
     let deploys = runtime.block_on(HostDeploys::open(&mut settings, host, exchange_state.clone()))?;
     let (mut site, upgrade) = (loading::open_site(&settings.source), UpgradeHold::open(&settings.host_directory));
@@ -161,7 +169,7 @@ pub fn run(mut settings: RunSettings, host: &Arc<HostServices>, program_start: I
     let graph = graph.map(with_logged_problems).transpose().map_err(|problems| loading::invalid_graph(&problems))?;
     let mended_rules = MendedRuleHold::open(&settings.host_directory);
     let outcome: Result<RunOutcome, Failure> = runtime.block_on(async {
-        let mut agent = Agent::start(settings, site, Arc::clone(host), program_start, exchange_state, deploys)?;
+        let mut agent = Agent::start(settings, site, Arc::clone(host), program_start, exchange_state, deploys, pruner)?;
         agent.upgrade = upgrade;
         agent.mended_rules = mended_rules;
         agent.start_operator_inputs().await;
@@ -173,6 +181,7 @@ pub fn run(mut settings: RunSettings, host: &Arc<HostServices>, program_start: I
                 agent.site_watch.edits.accept(&agent.site.paths());
                 agent.yield_like_the_service();
                 agent.warn_of_upgrade(&graph);
+                agent.add_removals(&mut graph);
                 agent.apply_graph(graph);
                 agent.follow_site(true);
             }
@@ -207,6 +216,7 @@ struct Agent {
     source_code: Option<CodeFollower>,
     /// False in a service whose graph has been empty or invalid since its start.
     has_graph: bool,
+    part: Option<PartSummary>,
     operator: OperatorInputs,
     upkeep: tokio::task::JoinSet<()>,
     mesh: Option<Mesh>,
@@ -216,6 +226,8 @@ struct Agent {
     exchange: AgentExchange,
     mesh_wait: MeshConvergenceWait,
     graph_start: GraphStart,
+    /// When the ledger gets what the run has seen.
+    settles_at: Option<Instant>,
     /// The number of repairs when the resources without their disk were last tried.
     changes_at_retry: u64,
     timed_out: bool,
@@ -243,15 +255,24 @@ impl Agent {
         program_start: Instant,
         exchange_state: ExchangeState,
         (deploys, site_switches): (HostDeploys, mpsc::Receiver<SiteSwitchRequest>),
+        pruner: Pruner,
     ) -> Result<Self, Failure> {
         let runtime = &Handle::current();
         let signals = ProcessSignals::listen().map_err(|error| operation_failure("listen for signals", &error))?;
-        let refresh_file = PendingRefreshFile::in_directory(&settings.host_directory);
+        let mut refresh_file = PendingRefreshFile::in_directory(&settings.host_directory);
+        refresh_file.is_for_part = settings.options.site.front_end.chooses_once;
         let exchange_report = Arc::new(ExchangeReport::new(exchange_state.clone()));
         let (start_requests, mesh_requests) = mpsc::channel(1);
         let mesh_control = MeshControl::new(MeshHandle::from_host_extensions(&host), start_requests);
-        let control =
-            start_engine(&mut settings, &host, &refresh_file, Arc::clone(&exchange_report), mesh_control, deploys)?;
+        let control = start_engine(
+            &mut settings,
+            &host,
+            &refresh_file,
+            Arc::clone(&exchange_report),
+            mesh_control,
+            deploys,
+            pruner,
+        )?;
         let engine = Arc::clone(&control.engine);
         let mesh_wait = MeshConvergenceWait::start(&mut settings, &host, engine.subscribe_state(), runtime);
         semaphores::provide_to_engine(&engine, MeshHandle::from_host_extensions(&host), runtime.clone());
@@ -260,7 +281,9 @@ impl Agent {
             socket: socket.map_err(|error| operation_failure("open the control socket", &error))?,
             graph_start: GraphStart { changes: 0, failures: 0, started_at: Instant::now(), is_reported: false },
             changes_at_retry: 0,
+            settles_at: None,
             has_graph: false,
+            part: None,
             operator: OperatorInputs::default(),
             upkeep: control.records.start_upkeep(settings.hostname.clone()),
             settings,
@@ -290,7 +313,12 @@ impl Agent {
 
     /// Gives the engine a new graph.
     fn apply_graph(&mut self, loaded: LoadedGraph) {
-        let LoadedGraph { cause, graph, mut index, exchange, exports_version, declares_name, problems, .. } = loaded;
+        let LoadedGraph { cause, graph, exchange, exports_version, declares_name, problems, .. } = loaded;
+        let places = loaded.places.into_iter().chain(std::iter::repeat_with(|| REMOVAL_PLACE.to_owned()));
+        let mut index = HostIndex::new(&graph, loaded.relations.into_iter().zip(places), &exchange);
+        index.rules = loaded.rules;
+        let part = loaded.part.as_ref().map(|part| part.cut_from(&graph));
+        self.part = loaded.part.map(|part| part.summary);
         self.has_graph = true;
         self.notify_ready();
         self.exchange.set_problems(&problems);
@@ -302,7 +330,7 @@ impl Agent {
                 false => {
                     let name = declares_name.then(|| graph.name());
                     let owner = RefreshOwner::new(name, self.settings.source.file());
-                    self.refresh_file.switch_to(owner, |id| graph.number(id).is_some())
+                    self.refresh_file.switch_to(owner, |id| part.as_ref().unwrap_or(&graph).number(id).is_some())
                 }
             };
         self.note_graph_start(cause);
@@ -317,6 +345,7 @@ impl Agent {
         let inheritance = self.mended_rules.note_graph(&self.site, &graph, self.deployed_versions(), &mut index);
         // The resources of both graphs are held during the switch.
         self.host.safety.inherited.add(inheritance.clone());
+        let graph = part.unwrap_or(graph);
         let difference = self.control.pauses.with_new_graph(index, || match cause {
             GraphCause::InputsChanged => self.engine.update(graph),
             GraphCause::FileRead => self.engine.replace(graph, &pending_refreshes),
@@ -332,7 +361,9 @@ impl Agent {
         if cause == GraphCause::InputsChanged {
             tracing::debug!("graph updated: {} new or changed, {removed} removed", added + replaced);
         } else if kept + removed + replaced > 0 {
-            tracing::info!("graph replaced: {kept} kept, {replaced} changed, {added} new, {removed} removed");
+            tracing::info!(
+                "graph replaced: {kept} kept, {replaced} changed, {added} new, {removed} no longer in the graph"
+            );
         }
     }
 
@@ -372,14 +403,11 @@ impl Agent {
                 self.converged_at_end = true;
                 return;
             }
+            let ledger_time = self.next_ledger_time();
             tokio::select! {
                 biased;
                 request = self.signals.next() => match request {
-                    SignalRequest::Stop { signal, .. } => {
-                        let explanation = "letting running resources finish, starting no others; repeat to cancel them";
-                        tracing::info!("{signal}: {explanation}");
-                        return;
-                    }
+                    SignalRequest::Stop { signal, .. } => return tracing::info!("{signal}: {STOPPING}"),
                     SignalRequest::Reload => has_hangup = true,
                 },
                 () = &mut runtime_limit, if self.settings.max_runtime.is_some() => {
@@ -402,7 +430,9 @@ impl Agent {
                 () = self.exchange.changed() => convergence_logged &= !self.apply_known_exports(),
                 () = self.exchange.source_changed() => self.publish_changed_sources().await,
                 () = sleep_until_some(exchange_deadline), if converged => {}
-                _ = engine_state.changed() => {}
+                _ = engine_state.changed() => self.settle_soon(self.control.pruner.has_removals()),
+                () = self.control.pruner.news(), if self.settles_at.is_none() => self.settle_soon(true),
+                () = sleep_until_some(ledger_time) => self.keep_ledger(),
                 () = self.mesh_wait.changed() => {
                     if self.settings.exit_when_converged && self.mesh_wait.failure_reason().is_some() {
                         return;

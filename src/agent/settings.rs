@@ -88,6 +88,7 @@ pub struct RunSettings {
     pub consent: Option<ConsentPrompt>,
     /// The history names this operator for each event.
     pub operator: Option<String>,
+    pub prune: crate::prune::PruneOptions,
     /// Shortens the time until a contest counts as over.
     pub timer_divisor: TimerDivisor,
     /// Only for `mgmt agent`.
@@ -125,6 +126,7 @@ impl RunSettings {
             etcd: Default::default(),
             consent: None,
             operator: None,
+            prune: crate::prune::PruneOptions::default(),
             timer_divisor: TimerDivisor::NONE,
             service: None,
         }

@@ -133,7 +133,7 @@ fn a_graph_is_swapped_under_a_running_agent() {
     wait_until("the changed file is updated", || bench.read("files/changed") == "i am of the second graph\n");
     wait_until("the graph has converged", || status()["converged"] == true);
     assert_eq!(status()["graph"]["error"], Value::Null);
-    agent.wait_for_log("graph replaced: 2 kept, 1 changed, 1 new, 1 removed", 1);
+    agent.wait_for_log("graph replaced: 2 kept, 1 changed, 1 new, 1 no longer in the graph", 1);
     same("the swap");
     fs::remove_file(bench.path("files/removed")).unwrap();
     fs::write(&shared, "drift").unwrap();

@@ -32,6 +32,8 @@ pub struct Safeguards {
     pub inherited: inherited::SharedInheritance,
     pub open_writers: open_writers::OpenWriters,
     pub programs: programs::YieldedPrograms,
+    /// The last gate of every resource, by which the ledger learns who makes a thing.
+    pub witness: std::sync::OnceLock<std::sync::Arc<dyn mgmt_engine::gate::Gate>>,
     pub(crate) waiters: waiters::GateWaiters,
     paused_paths: Mutex<Vec<PathBuf>>,
     is_restart_due: AtomicBool,
@@ -49,6 +51,7 @@ impl Safeguards {
             inherited: inherited::SharedInheritance::default(),
             open_writers: open_writers::OpenWriters::default(),
             programs: programs::YieldedPrograms::new(machine),
+            witness: std::sync::OnceLock::new(),
             waiters: waiters::GateWaiters::default(),
             paused_paths: Mutex::default(),
             is_restart_due: AtomicBool::default(),

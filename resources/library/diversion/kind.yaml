@@ -35,6 +35,7 @@ parameters:
     type: [present, absent]
     doc: Whether the host has a local diversion of the file.
     default: present
+removal: {state: absent}
 needs:
   programs: [dpkg-divert]
 # No `writes`: it would have to list `path` for `absent`, and a `file` resource could then not manage that path.

@@ -35,6 +35,7 @@ parameters:
     type: set
     doc: Options for the next load, such as `max_loop=16`. Those in other files of modprobe.d count too, and stay.
     match: '[A-Za-z0-9_-]+(=[A-Za-z0-9_.,:/+=-]+)?'
+removal: {state: absent}
 needs:
   programs: [modprobe]
 owns: ['/etc/modules-load.d/mgmt-${p_name}.conf', '/etc/modprobe.d/mgmt-${p_name}.conf']

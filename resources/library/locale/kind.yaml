@@ -25,6 +25,7 @@ parameters:
   default:
     type: boolean
     doc: Whether it is `LANG` in /etc/default/locale, for new logins. `LC_ALL` and other `LC_` lines there stay, and win. Set it for only one locale of a host.
+removal: {state: absent}
 needs:
   programs: [locale-gen]
 writes: [/etc/locale.gen, /etc/default/locale, /etc/locale.conf, /usr/lib/locale/locale-archive]

@@ -32,6 +32,7 @@ parameters:
     type: [active, absent]
     doc: With `absent`, the swap is turned off, and the file and its line are deleted.
     default: active
+removal: {state: absent}
 needs:
   programs: [mkswap, swapon, blkid]
   resources: [mount]   # they edit /etc/fstab too, and may bring its file system

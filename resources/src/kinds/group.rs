@@ -21,6 +21,7 @@ use crate::kind::{
     field,
 };
 use crate::kinds::common::account_fields;
+use crate::things::{Sign, Thing, WRITE_ABSENT};
 use crate::traits::{KindTraits, MadePaths};
 
 /// The kind's table entry.
@@ -357,6 +358,9 @@ fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResourc
         }
     };
     let relations = ResourceRelations {
+        things:
+            [Thing::named(format!("the group {name}"), Sign::Group(name.clone()), WRITE_ABSENT).unwanted_if(absent)]
+                .into(),
         also_writes: vec!["/etc/group".into()],
         only_members: only_members.as_ref().map(|users| users.iter().cloned().map(DependencyKey::User).collect()),
         ..relations

@@ -10,7 +10,8 @@ mod tests;
 use crate::kind::{BuildContext, BuiltResource, KindInfo, ParamInfo, ParamProblem, ParamType, Params, field};
 use crate::kinds::common::check_command::FILE_CHECK;
 use crate::kinds::file::edited::FileEdit as _;
-use crate::kinds::line::text_file::{CREATE_FILE, build_resource, parse_path};
+use crate::kinds::line::text_file::{CREATE_FILE, build_resource, parse_path, part_things};
+use crate::things::{Declaration, PruneRule, Sign, Thing};
 use crate::traits::{Identity, KindTraits, MadePaths, Subject};
 use std::path::Path;
 
@@ -111,6 +112,12 @@ static FIELDS: &[ParamInfo] = &[
 
 fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResource, Vec<ParamProblem>> {
     let mut problems = Vec::new();
+    let removal = Declaration::absent(
+        INFO.name,
+        context.name,
+        params,
+        &["path", "section", "key", "value", "separator", "check"],
+    );
     let path = parse_path(params, &mut problems);
     let setting = parse_setting(params, path.as_deref(), &mut problems);
     let (Some(path), true) = (path, problems.is_empty()) else { return Err(problems) };
@@ -119,7 +126,12 @@ fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResourc
     let is_split = |value: &String| value.contains([' ', '\t']) && !value.contains(['"', '\'', '\\', '#', '(']);
     let needs_quotes = setting.syntax == FileSyntax::Shell && setting.value.as_ref().is_some_and(is_split);
     let has_idle_value = setting.absent && setting.value.is_some() && !setting.sets_all;
+    let key =
+        setting.section.as_ref().map_or_else(|| setting.key.clone(), |name| format!("{} of [{name}]", setting.key));
+    let thing = Thing::new(format!("the key {key}"), Sign::Line(path.clone()), PruneRule::IfMade).removed_by(removal);
+    let things = part_things(thing.unwanted_if(setting.absent), setting.create && !setting.absent, context);
     let mut built = build_resource(&path, setting, params, context)?;
+    built.relations.things = things;
     let remedy = "has blanks, so a shell that reads this file runs the rest as a command: put quotes into the value";
     built.warnings.extend(needs_quotes.then(|| ParamProblem::new("value", remedy)));
     let remedy = "ignored: `state: absent` removes the key with any value. To remove one entry of a list, use `line`";

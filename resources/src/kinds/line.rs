@@ -8,16 +8,20 @@ mod replace;
 mod text;
 pub(super) mod text_file;
 
+use std::collections::BTreeMap;
+use std::path::Path;
+
 use mgmt_host::system::lines::pattern::LinePattern;
 use mgmt_host::system::lines::pattern::substitution::{Substitution, SubstitutionError};
 
 use crate::kind::{BuildContext, BuiltResource, KindInfo, ParamInfo, ParamProblem, ParamType, Params, field};
 use crate::kinds::common::check_command::FILE_CHECK;
+use crate::things::{Declaration, PruneRule, Sign, StoredValue, Thing, line_digest};
 use crate::traits::{Identity, KindTraits, MadePaths, Subject};
 
 use replace::ReplaceEdit;
 use text::{InsertPosition, ManagedPart, PartEdit};
-use text_file::{CREATE_FILE, build_resource, parse_path};
+use text_file::{CREATE_FILE, build_resource, parse_path, part_things};
 
 /// The kind's table entry.
 pub static INFO: KindInfo = KindInfo {
@@ -175,6 +179,8 @@ static FIELDS: &[ParamInfo] = &[
 
 fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResource, Vec<ParamProblem>> {
     let mut problems = Vec::new();
+    let removal = Declaration::absent(INFO.name, context.name, params, &["path", "line", "marker", "above", "check"]);
+    let setting = Declaration::absent(INFO.name, context.name, params, &["starts", "match", "below", "above"]).params;
     let path = parse_path(params, &mut problems);
     if let Some(replacement) = params.text("replace") {
         let edit = parse_replacement(params, &replacement, &mut problems);
@@ -195,10 +201,38 @@ fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResourc
     }
     let (Some(path), Some(part), true) = (path, part, problems.is_empty()) else { return Err(problems) };
     let edits = Some(part.edited_lines(&path, absent));
+    let thing = match &part {
+        // No other value of it replaces this one.
+        ManagedPart::Line { line: Some(line), versions: None } if context.sensitive => {
+            let digest = line_digest(line.as_bytes());
+            let name = format!("an earlier sensitive line in {}\0{digest}", path.display());
+            Thing::named(name, Sign::HiddenLine(path.clone(), digest), "edit the file, or give the resource `starts`")
+        }
+        _ => thing(&part, &path, &setting, removal),
+    };
+    let things = part_things(thing.unwanted_if(absent), create && !absent, context);
     let edit = PartEdit { part, absent, position, append, create, sensitive: context.sensitive };
     let mut built = build_resource(&path, edit, params, context)?;
-    built.relations.edits = edits;
+    (built.relations.edits, built.relations.things) = (edits, things);
     Ok(built)
+}
+
+/// `setting` has the parameters by which a line stays the same thing with another value.
+fn thing(part: &ManagedPart, path: &Path, setting: &BTreeMap<String, StoredValue>, removal: Declaration) -> Thing {
+    let words = setting.iter().filter_map(|(field, value)| match value {
+        StoredValue::Text(text) => Some(format!("{field} '{text}'")),
+        _ => None,
+    });
+    let name = match part {
+        ManagedPart::Block { begin, .. } => {
+            let rule = if removal.params.contains_key("marker") { PruneRule::IfMade } else { PruneRule::Always };
+            return Thing::new(format!("the block '{begin}'"), Sign::Block(path.into()), rule)
+                .removed_by(removal.with_text("block", ""));
+        }
+        ManagedPart::Line { line: Some(line), versions: None } => format!("the line '{line}'"),
+        ManagedPart::Line { .. } => format!("the line ({})", Vec::from_iter(words).join(", ")),
+    };
+    Thing::new(name, Sign::Line(path.into()), PruneRule::IfMade).removed_by(removal)
 }
 
 fn parse_replacement(params: &mut Params, replacement: &str, problems: &mut Vec<ParamProblem>) -> Option<ReplaceEdit> {

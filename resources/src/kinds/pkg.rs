@@ -29,7 +29,6 @@ use mgmt_host::system::packages::wanted::WantedPackage;
 use mgmt_host::system::system_info::SystemInfo;
 use mgmt_host::{HostRef, HostServices};
 
-use crate::things::{Sign, Thing};
 use crate::kind::{
     BuildContext, BuiltResource, DependencyKey, KindInfo, PackageFiles, PackageStep, ParamProblem, ParamType, Params,
     ResourceRelations, field,
@@ -37,6 +36,7 @@ use crate::kind::{
 use crate::kinds::pkg::package_file::PackageFile;
 use crate::kinds::pkg::settings::PackageSettings;
 use crate::kinds::pkg::work::{drifted, until_stopped};
+use crate::things::{Sign, Thing};
 use crate::traits::{KindTraits, MadePaths, Sharing, Subject};
 
 /// The kind's table entry.
@@ -414,7 +414,11 @@ impl Pkg {
     fn relations(&self) -> ResourceRelations {
         let name = &self.package.name;
         let step = if TLS_PACKAGES.contains(&name.as_str()) { PackageStep::TlsSupport } else { PackageStep::Packages };
-        let thing = Thing::named(format!("the package {name}"), Sign::Package(name.clone()), "describe it with `state: uninstalled`");
+        let thing = Thing::named(
+            format!("the package {name}"),
+            Sign::Package(name.clone()),
+            "describe it with `state: uninstalled`",
+        );
         let mut relations = ResourceRelations {
             things: [thing.unwanted_if(!self.traits().installs_package)].into(),
             exclusive_name: Some(format!("the package {name}")),

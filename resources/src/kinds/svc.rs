@@ -10,6 +10,7 @@ mod init_script;
 pub mod name;
 mod refresh_command;
 mod repair;
+pub(crate) mod things;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -433,6 +434,8 @@ fn describe_triggers(triggers: &[String]) -> String {
 }
 
 fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResource, Vec<ParamProblem>> {
+    let unit = name::unit_name(context.original_name).map_err(|message| vec![ParamProblem::new("", message)])?;
+    let things = things::things(&unit, params, context);
     let state = params.non_empty_text("state").and_then(|text| match text.as_str() {
         "running" => Some(RunState::Running),
         "stopped" => Some(RunState::Stopped),
@@ -450,7 +453,6 @@ fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResourc
         _ => None,
     });
     let session = params.bool("session").unwrap_or(false);
-    let unit = name::unit_name(context.original_name).map_err(|message| vec![ParamProblem::new("", message)])?;
     let is_own_unit = context.host.is_service && unit == "mgmt.service" && !session;
     if is_own_unit
         && (state == Some(RunState::Stopped) || matches!(startup, Some(StartupState::Disabled | StartupState::Masked)))
@@ -484,7 +486,11 @@ fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResourc
         host: HostRef(Arc::clone(context.host)),
         history: UnitHistory::default(),
     };
-    Ok(BuiltResource { resource: Arc::new(svc), relations, warnings: Vec::new() })
+    Ok(BuiltResource {
+        resource: Arc::new(svc),
+        relations: ResourceRelations { things, ..relations },
+        warnings: Vec::new(),
+    })
 }
 
 fn parse_refreshcmd(

@@ -4,7 +4,6 @@
 //! that they are complete or absent. Password and keys follow. A user is never removed by force.
 
 mod authorized_keys;
-pub(crate) mod things;
 mod build;
 mod compare;
 mod creation;
@@ -13,6 +12,7 @@ mod public_key;
 mod ssh_directory;
 #[cfg(test)]
 mod tests;
+pub(crate) mod things;
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -237,7 +237,11 @@ impl Resource for User {
             };
             tracing::debug!("user {}: {}", self.name, output.last_lines());
         }
-        if drift.differences.iter().any(|it| matches!(it, UserDifference::AccessEnded(Some(_)) | UserDifference::Present)) {
+        if drift
+            .differences
+            .iter()
+            .any(|it| matches!(it, UserDifference::AccessEnded(Some(_)) | UserDifference::Present))
+        {
             things::keep_earlier_expiry(&self.name, None, &self.host)?;
         }
         let user = accounts.local_user(&self.name)?;

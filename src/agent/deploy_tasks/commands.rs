@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use mgmt_base::failure::Failure;
 use mgmt_base::json::to_json;
 use mgmt_base::time::unix_ms;
 use mgmt_consensus::RaftMember;
@@ -22,6 +23,7 @@ use crate::deploy::messages::{
 use crate::deploy::peers::fetch_bundle;
 use crate::deploy::signed::command::{COMMAND_LIFE_MS, OperatorAction, OperatorCommand};
 use crate::deploy::signed::text::Signed;
+use crate::prune::{PruneAnswer, PruneRequest, PruneStep};
 use crate::run::control_handler::AgentControlHandler;
 use crate::service::history::entry::HistoryEntry;
 use crate::service::pauses::HostPause;
@@ -31,6 +33,9 @@ use crate::service::selector::ResourceSelector;
 const COMMANDS_MAX: usize = 200;
 /// How long a question waits for the result of its signed command, before the answer is "pending".
 const RESULT_WAIT: Duration = Duration::from_millis(400);
+/// With these two, the list of remnants and the result of pruning them each fit into an answer.
+const REMNANTS_BYTES_MAX: usize = HOST_ANSWER_BYTES_MAX / 2;
+const PROBLEMS_MAX: usize = 20;
 
 fn still_counts(time_ms: u64) -> bool {
     unix_ms() <= time_ms.saturating_add(COMMAND_LIFE_MS)
@@ -136,7 +141,10 @@ impl AgentControlHandler {
             OperatorAction::Plan { files: None, .. } => Ok(to_json(self.plan_present().await)),
             OperatorAction::Plan { files: Some(bundle), guards } => {
                 fetch_bundle(node, &self.deploys.blobs, *bundle).await.map_err(|failure| failure.message)?;
-                let plan = self.plan_version(*bundle, *guards).await.map_err(|failure| failure.message);
+                let plan = self
+                    .plan_version(*bundle, command.fingerprints(), *guards)
+                    .await
+                    .map_err(|failure| failure.message);
                 self.deploys.tidy(node).await;
                 let plan = plan?;
                 let ssh = if plan.changes > 0 { Some(ssh_ports(node).await) } else { None };
@@ -173,10 +181,65 @@ impl AgentControlHandler {
                 let (resumed, kept) = self.change_pauses(command, &by, "resumed", is_meant, Vec::new())?;
                 Ok(to_json(PausesEnded { resumed, kept }))
             }
+            OperatorAction::Remnants { patterns } => self.list_remnants(patterns).map(to_json),
+            OperatorAction::Prune { patterns, keep, shown } => {
+                self.use_up(command)?;
+                let listed = self.list_remnants(patterns)?;
+                if self.deploys.state().trial.is_some() {
+                    // Going back would restore the ledger.
+                    return Err(
+                        "it has a version on trial: try again when `mgmt deploy status` shows its end".to_owned()
+                    );
+                } else if !shown.contains(&listed.digest(&self.hostname, *keep)) {
+                    return Err("its remnants have changed since they were listed: try again".to_owned());
+                }
+                self.prune_for(&by, listed.request(patterns, *keep))
+                    .await
+                    .map(to_json)
+                    .map_err(|failure| failure.message)
+            }
             OperatorAction::Decide { .. } | OperatorAction::Label { .. } => {
                 Err("this signed command is for the leader".to_owned())
             }
         }
+    }
+
+    /// Saves that a command has been carried out, so that a restart does not let anybody repeat it.
+    fn use_up(&self, command: &Signed<OperatorCommand>) -> Result<(), String> {
+        if self.deploys.state().commands.contains_key(&command.hash()) {
+            return Err("this signed command was carried out before the agent started again".to_owned());
+        }
+        let saved = self.deploys.update(|state| {
+            state.commands.retain(|_, time_ms| still_counts(*time_ms));
+            state.commands.insert(command.hash(), command.time_ms);
+        });
+        saved.map_err(|failure| failure.message)
+    }
+
+    fn list_remnants(&self, patterns: &[String]) -> Result<PruneAnswer, String> {
+        let list = |only| {
+            block_in_place(|| PruneRequest::listing(patterns).enter(&self.pruner.file, only, &self.host))
+                .map_err(|failure| failure.message)
+        };
+        let graph = self.pruner.graph();
+        let own = if graph.is_some() { list(graph)? } else { Vec::new() };
+        let of_other_graphs = list(None)?.iter().filter(|it| Some(it.graph) != graph).count();
+        Ok(PruneAnswer { of_other_graphs, ..PruneAnswer::listing_within(own, REMNANTS_BYTES_MAX) })
+    }
+
+    async fn prune_for(&self, operator: &str, request: PruneRequest) -> Result<PruneAnswer, Failure> {
+        let graph = self.pruner.graph();
+        let enter = |request: &PruneRequest| block_in_place(|| request.enter(&self.pruner.file, graph, &self.host));
+        let remnants = enter(&request)?;
+        remnants.iter().for_each(|it| self.records.history.push(request.history_entry(it, operator)));
+        let progress = self.prune_now().await?;
+        let problems = if request.step == PruneStep::Prune { progress.problems } else { Vec::new() };
+        let mut answer =
+            PruneAnswer::result(&remnants, &enter(&PruneRequest { step: PruneStep::List, ..request })?, problems);
+        let more = answer.problems.len().saturating_sub(PROBLEMS_MAX);
+        let first = answer.problems.iter().take(PROBLEMS_MAX).map(|it| printable(it));
+        answer.problems = first.chain((more > 0).then(|| format!("and {more} more"))).collect();
+        Ok(answer)
     }
 
     /// Replaces the selected pauses by new ones, except those that were made on this host. Returns the targets of the
@@ -189,14 +252,8 @@ impl AgentControlHandler {
         selects: impl Fn(&HostPause) -> bool,
         mut new: Vec<HostPause>,
     ) -> Result<(Vec<String>, Vec<String>), String> {
-        if self.deploys.state().commands.contains_key(&command.hash()) {
-            return Err("this signed command was carried out before the agent started again".to_owned());
-        }
+        self.use_up(command)?;
         let (mut changed, mut kept) = (Vec::new(), Vec::new());
-        let remembered = self.deploys.update(|state| {
-            state.commands.retain(|_, time_ms| still_counts(*time_ms));
-            state.commands.insert(command.hash(), command.time_ms);
-        });
         let change = |pauses: &mut Vec<HostPause>| {
             // A new pause leaves that of another operator as it is.
             let is_resume = new.is_empty();
@@ -210,9 +267,7 @@ impl AgentControlHandler {
             pauses.extend(new.iter().cloned());
             changed = if is_resume { ended } else { new };
         };
-        remembered
-            .and_then(|()| block_in_place(|| self.pauses.file.change(change)))
-            .map_err(|failure| failure.message)?;
+        block_in_place(|| self.pauses.file.change(change)).map_err(|failure| failure.message)?;
         block_in_place(|| self.pauses.review());
         self.pauses.announced.notify_one();
         for pause in &changed {

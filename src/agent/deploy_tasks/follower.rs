@@ -26,6 +26,7 @@ use crate::deploy::records::{
 };
 use crate::deploy::signed::manifest::DeployManifest;
 use crate::deploy::signed::selector::label_list;
+use crate::deploy::signed::text::Signed;
 use crate::obeyed_site::ObeyedSite;
 use crate::run::control_handler::AgentControlHandler;
 
@@ -255,14 +256,18 @@ impl SiteFollower {
         self.retry_within(if is_reported { delay } else { Some(WAIT_DELAY / 3) });
     }
 
-    pub(super) async fn plan(&self, manifest: &DeployManifest) -> OfferReport {
+    pub(super) async fn plan(&self, manifest: &Signed<DeployManifest>) -> OfferReport {
         let plan = async {
             let node = &self.control.deploys.mesh.node().ok_or("it takes no part in the mesh now")?;
             if let Some(why) = self.control.standstill() {
                 return Err(why);
             }
             fetch_bundle(node, &self.control.deploys.blobs, manifest.files).await.map_err(|failure| failure.message)?;
-            let plan = self.control.plan_version(manifest.files, false).await.map_err(|failure| failure.message)?;
+            let plan = self
+                .control
+                .plan_version(manifest.files, manifest.fingerprints(), false)
+                .await
+                .map_err(|failure| failure.message)?;
             plan.obstacle(&manifest.removals).map_or(Ok(plan), Err)
         };
         match Box::pin(plan).await {

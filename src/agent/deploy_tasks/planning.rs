@@ -14,6 +14,7 @@ use mgmt_engine::graph::diff::{VertexDiff, diff_graphs};
 use mgmt_engine::reason::Reason;
 use mgmt_engine::{Graph, Id, Vertex};
 use mgmt_mesh::messages::printable;
+use mgmt_resources::remnants::is_removal;
 use mgmt_resources::traits::Subject;
 use mgmt_site::assemble::{self, AssembleOptions, GraphExchange};
 use tokio::task::block_in_place;
@@ -26,10 +27,11 @@ use crate::deploy::messages::{ClosedLogin, HostPlan, PlannedLine, PlannedOutcome
 use crate::deploy::signed::command::LabelChanges;
 use crate::deploy::signed::manifest::BundleId;
 use crate::kinds::{KINDS, is_command, subject_of};
+use crate::prune::{self, Occasion, Operator, PruneOptions, RemnantList};
 use crate::run::control_handler::AgentControlHandler;
 use crate::run::loading::open_site;
 use crate::run::plan::{EarlierRuns, PlanAnswer, PlannedResult, plan_graph};
-use crate::service::index::{HostIndex, IndexedResource};
+use crate::service::index::HostIndex;
 use crate::service::pauses::paused_vertices;
 use crate::service::selector::ResourceSelector;
 
@@ -47,7 +49,7 @@ fn first_names(names: impl IntoIterator<Item = String>) -> BTreeSet<String> {
 
 fn share_line(name: &str) -> PlannedLine {
     let text = "other hosts get other values".to_owned();
-    PlannedLine { resource: format!("export[{name}]"), outcome: PlannedOutcome::Changes, text }
+    PlannedLine { resource: format!("export[{name}]"), outcome: PlannedOutcome::Changes, text, is_removal: false }
 }
 
 fn closed_logins_of(graph: &Graph, index: &HostIndex, results: &[PlannedResult]) -> Vec<(String, ClosedLogin)> {
@@ -88,11 +90,19 @@ impl PlannedOutcome {
 }
 
 impl HostPlan {
-    /// The plan with the first of these lines, failures first.
+    #[must_use]
+    pub fn with_remnants(mut self, remnants: &RemnantList) -> Self {
+        let released: BTreeSet<_> = remnants.left().map(|remnant| remnant.resource.clone()).collect();
+        self.warnings.extend(first_names(remnants.warnings()));
+        Self { released_count: released.len(), released: first_names(released), ..self }
+    }
+
+    /// The plan with the first of these lines: failures, then removals, then the rest.
     pub fn of_lines(mut lines: Vec<PlannedLine>, hostname: &str, lines_max: usize) -> Self {
-        lines.sort_by_key(|line| line.outcome.min(PlannedOutcome::Changes));
-        let likeness: BTreeSet<_> =
-            lines.iter().map(|line| (without_word(&line.resource, hostname), line.outcome)).collect();
+        lines.sort_by_key(|line| (line.outcome.min(PlannedOutcome::Changes), !line.is_removal));
+        // Without removals, older hosts have to arrive at the same group.
+        let name = |line: &PlannedLine| without_word(&line.resource, hostname) + if line.is_removal { "-" } else { "" };
+        let likeness: BTreeSet<_> = lines.iter().map(|line| (name(line), line.outcome)).collect();
         let (group, changes) = (format!("{:.12}", ContentHash::of(format!("{likeness:?}"))), lines.len());
         lines.truncate(lines_max);
         Self { lines, changes, group, ..Self::default() }
@@ -115,20 +125,30 @@ impl AgentControlHandler {
         let _planning = self.deploys.planning.lock().await;
         let (index, exchange) = (self.records.index(), self.exchange_report.graph_exchange());
         let graph = self.engine.graph();
-        self.plan_graph(&PlannedGraph { graph: &graph, index: &index, exchange: &exchange, changed: None }, true).await
+        self.plan_graph(&PlannedGraph { graph: &graph, index: &index, exchange: &exchange, changed: None }, true)
+            .await
+            .with_remnants(&block_in_place(|| self.pruner.remnants()))
     }
 
-    /// The plan for a version whose files are here.
-    pub(super) async fn plan_version(&self, bundle: BundleId, guards: bool) -> Result<HostPlan, Failure> {
-        self.plan_files(Some(bundle), self.options(), guards).await
+    /// The plan for a version whose files are here. `keys` are the fingerprints of its operators.
+    pub(super) async fn plan_version(
+        &self,
+        bundle: BundleId,
+        keys: Vec<String>,
+        guards: bool,
+    ) -> Result<HostPlan, Failure> {
+        let given =
+            PruneOptions { operator: Operator { account: None, keys }, ..self.prune_options(PruneOptions::default()) };
+        self.plan_files(Some(bundle), self.options(), given, guards).await
     }
 
     /// The plan for the graph that runs, with other labels.
     pub(super) async fn plan_labels(&self, changes: &LabelChanges) -> Result<HostPlan, Failure> {
-        let (mut given, mut options) = (self.deploys.directory.labels()?.unwrap_or_default().labels, self.options());
-        change_labels(&mut given, changes);
-        options.site.facts.labels = self.deploys.own_labels.clone().into_iter().chain(given).collect();
-        self.plan_files(self.deploys.state().active().map(|manifest| manifest.files), options, false).await
+        let (mut labels, mut options) = (self.deploys.directory.labels()?.unwrap_or_default().labels, self.options());
+        change_labels(&mut labels, changes);
+        options.site.facts.labels = self.deploys.own_labels.clone().into_iter().chain(labels).collect();
+        let given = self.prune_options(PruneOptions { occasion: Occasion::Labels, ..PruneOptions::default() });
+        self.plan_files(self.deploys.state().active().map(|manifest| manifest.files), options, given, false).await
     }
 
     /// Without files, it plans the host's own graph.
@@ -136,6 +156,7 @@ impl AgentControlHandler {
         &self,
         bundle: Option<BundleId>,
         mut options: AssembleOptions,
+        given: PruneOptions,
         guards: bool,
     ) -> Result<HostPlan, Failure> {
         let (_planning, directory) = (self.deploys.planning.lock().await, &self.deploys.directory);
@@ -148,8 +169,15 @@ impl AgentControlHandler {
         let absolute = |path: &Path| std::path::absolute(path).unwrap_or_default().display().to_string();
         options.site.later_move = Some([absolute(&top), absolute(&directory.path("site"))]);
         let known = self.deploys.exchange.status().exports.known;
-        let assembled =
-            block_in_place(|| assemble::assemble(&mut open_site(&choice.source), &options, &known, KINDS, &self.host));
+        let mut site = open_site(&choice.source);
+        let mut assembled = block_in_place(|| assemble::assemble(&mut site, &options, &known, KINDS, &self.host));
+        let graph = site.path().and_then(|path| path.strip_prefix(absolute(&top)).ok());
+        let given = PruneOptions {
+            applied_as: graph.map(|it| Path::new(&absolute(&directory.path("site"))).join(it)),
+            ..given
+        };
+        let remnants =
+            block_in_place(|| prune::plan(&self.pruner.file, &mut assembled, (&site, &options), &self.host, &given))?;
         let mut plan = match &assembled.graph {
             Some(graph) => {
                 let index = HostIndex::new(
@@ -179,7 +207,7 @@ impl AgentControlHandler {
             .chain(plan.lines.iter_mut().map(|line| &mut line.text))
             .for_each(|text| *text = text.replace(&prefix, ""));
         block_in_place(|| drop(scratch));
-        Ok(plan)
+        Ok(plan.with_remnants(&remnants))
     }
 
     /// The resources that are new or declared differently. Their built forms would differ by the place of the site.
@@ -216,7 +244,8 @@ impl AgentControlHandler {
         let is_postponed =
             |id: &Id| self.pauses.state().paused.contains(id) || present[id].reason == Some(Reason::UpgradeHold);
         let mut lines = Vec::new();
-        for (id, result) in graph.order().into_iter().map(|number| (&graph.vertices()[number].id, &results[number])) {
+        for number in graph.order() {
+            let (Vertex { id, resource, .. }, result) = (&graph.vertices()[number], &results[number]);
             let (outcome, text) = match result {
                 // An earlier failure is no change of this version.
                 _ if is_new && kept.contains(id) && unwell.contains(id) && !is_postponed(id) => continue,
@@ -229,7 +258,8 @@ impl AgentControlHandler {
                 }
                 _ => continue,
             };
-            lines.push((id, PlannedLine { resource: printable(&id.to_string()), outcome, text: printable(&text) }));
+            let (text, is_removal) = (printable(&text), is_removal(resource));
+            lines.push((id, PlannedLine { resource: printable(&id.to_string()), outcome, text, is_removal }));
         }
         let changed: Vec<&Id> = lines.iter().map(|(id, _)| *id).collect();
         let waits = self
@@ -240,15 +270,12 @@ impl AgentControlHandler {
             first_names(changed.iter().filter(|id| !index.traits(id).is_reversible).map(ToString::to_string));
         let shares = self.changed_shares(exchange);
         let lines = lines.into_iter().map(|(_, line)| line).chain(shares.iter().map(|name| share_line(name))).collect();
-        let released = self.released(index);
         HostPlan {
             waits,
             is_quiet: snapshot.quiet_since.is_some() && unwell.is_empty(),
             irreversible,
             shares,
             collects: first_names(exchange.collected_kinds.iter().cloned()),
-            released_count: released.len(),
-            released: first_names(released),
             closed_logins: closed_logins_of(graph, index, &results),
             lacks_secret: exchange.lack(&lacking).as_deref().map(printable),
             untried: untried.iter().collect(),
@@ -256,24 +283,6 @@ impl AgentControlHandler {
             warnings: earlier.warnings(graph, &results).into_iter().take(NAMES_MAX).collect(),
             ..HostPlan::of_lines(lines, &self.hostname, LINES_MAX)
         }
-    }
-
-    /// The resources of the running graph whose paths, units, packages or accounts the new one does not manage.
-    fn released(&self, new: &HostIndex) -> Vec<String> {
-        let subjects: BTreeSet<_> = new.resources.iter().filter_map(IndexedResource::subject).collect();
-        let trees = new.resources.iter().filter(|resource| resource.members.is_some());
-        let trees: BTreeSet<_> = trees.flat_map(|resource| resource.paths.iter().map(|path| &**path)).collect();
-        let stays = |resource: &&IndexedResource| {
-            // Whether a purge removes the path, its own line says.
-            let is_left =
-                |path: &Path| path.symlink_metadata().is_ok() && !path.ancestors().any(|top| trees.contains(top));
-            // One line of a file does not stand for another.
-            let is_part = resource.thing.is_none() && resource.traits.subject == Subject::FilePart;
-            new.get(&resource.id.0).is_none_or(|same| same.subject() != resource.subject())
-                && (is_part || resource.subject().is_some_and(|subject| !subjects.contains(subject)))
-                && (resource.thing.is_some() || resource.paths.iter().any(|path| is_left(path)))
-        };
-        self.records.index().resources.iter().filter(stays).map(|resource| resource.id.0.to_string()).collect()
     }
 
     fn paused_change(&self, changed: &[&Id], index: &HostIndex) -> Option<String> {

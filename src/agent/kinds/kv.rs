@@ -49,6 +49,7 @@ const RAISE_ATTEMPTS_MAX: usize = 64;
 pub static INFO: KindInfo = KindInfo {
     name: "kv",
     traits: KindTraits {
+        leaves_remnants: false,
         identity: Identity::Parameter("key"),
         subject: Subject::MeshKey,
         paths: MadePaths::Nowhere,

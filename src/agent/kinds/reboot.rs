@@ -37,6 +37,7 @@ const DEFAULT_COOLDOWN: Duration = Duration::from_secs(600);
 pub(super) static INFO: KindInfo = KindInfo {
     name: "reboot",
     traits: KindTraits {
+        leaves_remnants: false,
         is_refreshable: true,
         identity: Identity::Name,
         paths: MadePaths::Nowhere,

@@ -9,11 +9,11 @@ use mgmt_base::plural::counted;
 use mgmt_engine::Graph;
 use mgmt_host::HostServices;
 use mgmt_site::assemble::GraphSite;
-use mgmt_site::assemble::{self, AssembledGraph, Collection, GraphExchange};
+use mgmt_site::assemble::{self, AssembledGraph, Collection, GraphExchange, GraphPart};
 
 use crate::exchange::state::VersionedExports;
 use crate::kinds::KINDS;
-use crate::service::index::HostIndex;
+use crate::service::index::IndexRules;
 use crate::service::trust::untrusted_file;
 use crate::settings::{GraphSource, RunSettings};
 use crate::upgrade::UpgradeHold;
@@ -31,7 +31,12 @@ pub(super) enum GraphCause {
 pub(super) struct LoadedGraph {
     pub(super) cause: GraphCause,
     pub(super) graph: Graph,
-    pub(super) index: HostIndex,
+    pub(super) part: Option<GraphPart>,
+    pub(super) relations: Vec<mgmt_resources::kind::ResourceRelations>,
+    /// The file and line of each vertex. Removals have none.
+    pub(super) places: Vec<String>,
+    pub(super) rules: IndexRules,
+    pub(super) switch: Option<assemble::PruneSwitch>,
     pub(super) exchange: GraphExchange,
     /// The version of the known exports that the graph was assembled with.
     pub(super) exports_version: u64,
@@ -79,8 +84,9 @@ pub(super) fn load_quietly(
     let (assembled, rules) = upgrade.assemble(site, &settings.options.file, assemble);
     let AssembledGraph {
         graph,
+        part,
         mut problems,
-        exchange,
+        mut exchange,
         collection,
         needs_mesh,
         declares_name,
@@ -99,18 +105,22 @@ pub(super) fn load_quietly(
         tracing::debug!("rendered {}", counted(expansion.rendered_templates as u64, "template"));
     }
     let held = expansion.rule_changes.iter().map(|change| change.resource.clone()).collect();
+    let switch = expansion.prune.clone();
     site.remember(expansion);
     // With a mesh, each change of an export may need them.
     if !needs_mesh {
         site.free_documents();
     }
-    let places = locations.iter().map(|location| problems.file_and_line(*location));
-    let mut index = HostIndex::new(&graph, relations.into_iter().zip(places), &exchange);
-    index.rules = rules;
+    let places = locations.iter().map(|location| problems.file_and_line(*location)).collect();
+    exchange.waiting.retain(|id, _| part.as_ref().is_none_or(|part| part.contains(id)));
     Ok(LoadedGraph {
         cause,
         graph,
-        index,
+        part,
+        relations,
+        places,
+        rules,
+        switch,
         exchange,
         exports_version: exports.version,
         collection: Some(collection),

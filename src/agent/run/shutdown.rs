@@ -45,6 +45,7 @@ impl Agent {
         }
         self.stop_mesh().await;
         let snapshot = merge_snapshots(before, self.control.snapshot(), converged);
+        let remnants = tokio::task::block_in_place(|| self.control.pruner.close(&snapshot));
         let counters = Arc::clone(&self.control.counters);
         let records = Arc::clone(&self.control.records);
         let health = HealthFacts::new(self.control.conditions(), &snapshot.vertices);
@@ -67,8 +68,10 @@ impl Agent {
         drop(settings.state);
         RunOutcome {
             health,
+            remnants,
             restart: restart.filter(|_| !signals.is_stopping()),
             graph,
+            part: self.part,
             exchange,
             snapshot,
             counters,

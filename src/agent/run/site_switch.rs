@@ -9,6 +9,7 @@ use crate::deploy::agent_state::graph_choice::{GraphChoice, SiteSwitch, SiteSwit
 use crate::deploy::agent_state::locked;
 use crate::deploy::signed::manifest::BundleId;
 use crate::kinds::is_command;
+use crate::prune::Occasion;
 use crate::run::Agent;
 use crate::run::loading::{load_graph, open_site};
 
@@ -39,7 +40,13 @@ impl Agent {
             SiteSwitch::Labels(labels) => {
                 self.settings.options.site.facts.labels = labels;
                 locked(&self.control.options).clone_from(&self.settings.options);
+                self.settings.prune.occasion = Occasion::Labels;
                 self.reload();
+                self.settings.prune.occasion = Occasion::Other;
+                Ok(false)
+            }
+            SiteSwitch::Prune => {
+                self.prune_again();
                 Ok(false)
             }
             SiteSwitch::Reload => {
@@ -76,6 +83,7 @@ impl Agent {
                 Ok(mut loaded) => {
                     (self.site, self.site_watch.rejected_site) = (site, None);
                     self.accept(&mut loaded);
+                    self.add_removals(&mut loaded);
                     self.apply_graph(loaded);
                     Ok(())
                 }

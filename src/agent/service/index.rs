@@ -19,8 +19,11 @@ use serde::{Deserialize, Serialize};
 
 use mgmt_site::exports::GraphExchange;
 
+/// The place of a resource that prunes something. No file declares it.
+pub const REMOVAL_PLACE: &str = "the ledger";
+
 /// An id that is stored and sent as `kind[name]`.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Deserialize)]
 #[serde(try_from = "String")]
 pub struct StoredId(pub Id);
 

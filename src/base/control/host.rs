@@ -32,6 +32,8 @@ pub enum HostControlRequest {
     Refresh(Vec<String>),
     /// Read the settings and the graph again, check all resources and ask all guards. Answers when that is done.
     Recheck,
+    /// Make the removals to which the ledger has consent. Answers when nothing is at work.
+    Prune,
     /// The metrics, as one text.
     Metrics,
     /// The status, the edges and the last events, for the page of an older release.

@@ -92,6 +92,9 @@ pub struct SetupArgs {
     /// Stop the service, and remove the unit and the program; graphs and state stay
     #[arg(long)]
     pub remove: bool,
+    /// Only tell the ledger that the service has gone; for the scripts of packages
+    #[arg(long, hide = true, conflicts_with_all = ["remove", "dry_run"])]
+    pub forget_service: bool,
     /// Print the steps, change nothing
     #[arg(long)]
     pub dry_run: bool,
@@ -153,6 +156,38 @@ pub struct ResumeArgs {
     /// Host name and state directory.
     #[command(flatten)]
     pub host_dir: HostDirArgs,
+}
+
+/// `mgmt prune`
+#[derive(Debug, ArgGroup)]
+#[command(
+    after_help = "A remnant has left its graph and is still in force. This lists them, asks, and removes those that \
+mgmt has made, and keys and groups. A file that was there before or has changed goes only by its exact name. For the \
+rest, such as packages and databases, the list says what to do.\n\nWith `prune: NAME` at the top of a site, runs prune by \
+themselves, and only doubtful remnants wait for this command."
+)]
+pub struct PruneArgs {
+    #[command(flatten)]
+    pub choice: PruneChoice,
+    #[command(flatten)]
+    pub output: OutputArgs,
+    #[command(flatten)]
+    pub remote: super::ssh::SshChoiceArgs,
+    #[command(flatten)]
+    pub host_dir: HostDirArgs,
+}
+
+#[derive(Debug, Clone, ArgGroup)]
+pub struct PruneChoice {
+    /// A resource such as 'cron[backup]', a path, or a pattern with * and ? [default: all remnants]
+    #[arg(value_name = "PATTERN")]
+    pub patterns: Vec<String>,
+    /// Leave them on the host, and forget them
+    #[arg(long)]
+    pub keep: bool,
+    /// Do not ask. Without this and without a terminal, they are only listed
+    #[arg(short, long)]
+    pub yes: bool,
 }
 
 /// `mgmt edit`

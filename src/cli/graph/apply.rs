@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use mgmt_agent::progress::ProgressLine;
+use mgmt_agent::prune::{PruneOptions, RemnantList, RemnantRecord};
 use mgmt_agent::run::RunOutcome;
 use mgmt_agent::settings::EventListener;
 use mgmt_agent::settings::RunSettings;
@@ -22,12 +23,14 @@ use mgmt_base::verdict::Grade;
 use mgmt_base::wording::EventKind;
 use mgmt_engine::reason::Reason;
 use mgmt_engine::report::VertexState;
+use mgmt_site::assemble::PartSummary;
 
 use crate::cli::args;
 use crate::cli::graph::run as batch;
 use crate::cli::graph::source::{self, ExportsAgeRecord, KnownExportsAge};
 use crate::cli::graph::source_code;
 use crate::cli::operate::accept::consent_prompt;
+use crate::cli::operate::local::local_operator;
 use crate::cli::print::{Colour, ResultStyle, versioned};
 
 /// Runs `mgmt apply`.
@@ -36,7 +39,8 @@ use crate::cli::print::{Colour, ResultStyle, versioned};
 /// The run could not start, or its output cannot be written.
 pub fn run(args: args::ApplyArgs, progress: ProgressLine, style: ResultStyle, start: Instant) -> Result<Exit, Failure> {
     let attendance = if args.output.is_data() { Attendance::Program(None) } else { Attendance::Person(style) };
-    apply(&args, attendance, progress, start, |report| {
+    let prune = PruneOptions { operator: local_operator(), ..PruneOptions::default() };
+    apply(&args, attendance, prune, progress, start, |report| {
         Failure::unless_closed(match args.output.is_data() {
             true => args.output.write(&versioned(report.record()), &mut std::io::stdout()),
             false => report.print(style),
@@ -62,6 +66,7 @@ pub(in crate::cli) struct ApplySummary {
     pub(in crate::cli) paused: usize,
     /// Empty only if the host has converged.
     pub(in crate::cli) problems: Vec<String>,
+    pub(in crate::cli) remnants: RemnantList,
     /// What `--json` prints.
     pub(in crate::cli) record: serde_json::Value,
 }
@@ -70,15 +75,17 @@ pub(in crate::cli) struct ApplySummary {
 pub(in crate::cli) fn run_unattended(
     args: &args::ApplyArgs,
     operator: String,
+    prune: PruneOptions,
     progress: ProgressLine,
     start: Instant,
 ) -> Result<ApplySummary, Failure> {
-    apply(args, Attendance::Program(Some(operator)), progress, start, |report| Ok(report.summary()))
+    apply(args, Attendance::Program(Some(operator)), prune, progress, start, |report| Ok(report.summary()))
 }
 
 fn apply<T>(
     args: &args::ApplyArgs,
     attendance: Attendance,
+    prune: PruneOptions,
     progress: ProgressLine,
     start: Instant,
     conclude: impl FnOnce(&ApplyReport<'_>) -> Result<T, Failure>,
@@ -86,6 +93,7 @@ fn apply<T>(
     // Uses a state directory of its own, because an agent may be running for the same host name.
     let (mut source, host_dir, mut options, state) =
         source::prepare_run(&args.source, &args.host_dir, &args.common, Some("apply"))?;
+    options.site.front_end.chooses_once = args.source.puppet.chooses();
     let (known_exports, age) = source::load_known_exports(&host_dir, &args.host_dir)?;
     let mut host = source::local_host(&host_dir, &source, args.common.noop)?;
     Arc::get_mut(&mut host).expect("nothing else uses the host yet").single_run = true;
@@ -112,6 +120,7 @@ fn apply<T>(
         listener: Some(listener),
         consent,
         operator,
+        prune,
         ..RunSettings::new(&host_dir, state, source, options, progress)
     };
     let outcome = mgmt_agent::run::run(settings, &host, start)?;
@@ -167,6 +176,10 @@ struct ApplyRecord<'a> {
     counts: ApplyCounts,
     events: &'a [EventRecord],
     resources: Vec<ResourceRecord<'a>>,
+    #[serde(skip_serializing_if = "<[_]>::is_empty")]
+    remnants: &'a [RemnantRecord],
+    #[serde(skip_serializing_if = "Option::is_none")]
+    partial: Option<&'a PartSummary>,
     #[serde(skip_serializing_if = "Option::is_none")]
     collected_as_of: Option<&'a ExportsAgeRecord>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -266,6 +279,8 @@ impl ApplyReport<'_> {
             },
             events: self.events,
             resources: resources.collect(),
+            remnants: &self.outcome.remnants.records,
+            partial: self.outcome.part.as_ref(),
             collected_as_of: self.age.as_ref().map(|(_, record)| record),
             agent: self.agent.as_ref(),
         }
@@ -289,6 +304,7 @@ impl ApplyReport<'_> {
             repairs,
             paused: self.count(&[VertexState::Paused]),
             problems,
+            remnants: self.outcome.remnants.clone(),
             record: versioned(self.record()),
         }
     }
@@ -298,10 +314,14 @@ impl ApplyReport<'_> {
         if let Some((text, _)) = &self.age {
             write!(out, "{}", style.fold(&format!("({text})")))?;
         }
+        if let Some(part) = &self.outcome.part {
+            write!(out, "{}", style.line(Colour::Yellow, "partial: ", &part.to_string()))?;
+        }
         if let Some(agent) = &self.agent {
             let text = Escaped(&agent.describe()).to_string();
             write!(out, "{}", style.line(Colour::Yellow, "warning: ", &text))?;
         }
+        write!(out, "{}", style.remnants(&self.outcome.remnants))?;
         let (failed, blocked) = (self.count(&[VertexState::Failed]), self.count(&[VertexState::Blocked]));
         let contested = self.count(&[VertexState::Contested]);
         let verdict = self.outcome.verdict();

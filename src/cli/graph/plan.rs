@@ -2,10 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::io::Write;
-use std::path::Path;
 
 use mgmt_agent::kinds::per_boot::BootRecords;
+use mgmt_agent::prune::{self, LedgerFile, PruneOptions, RemnantList, RemnantRecord, Runner};
 use mgmt_agent::service::unfinished::UnfinishedFile;
+use mgmt_agent::settings::GraphSource;
+use mgmt_resources::remnants::is_removal;
 use serde::Serialize;
 
 use mgmt_agent::kinds::KINDS;
@@ -20,12 +22,13 @@ use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::host_dir::HostDir;
 use mgmt_base::wording::describe_planned;
 use mgmt_engine::Graph;
-use mgmt_site::assemble::{self, AssembledGraph};
+use mgmt_site::assemble::{self, AssembledGraph, PartSummary};
 
 use crate::cli::args;
 use crate::cli::graph::service_view::ServiceView;
 use crate::cli::graph::source::{self, ExportsAgeRecord, KnownExportsAge};
 use crate::cli::graph::{problems, source_code};
+use crate::cli::operate::local::local_operator;
 use crate::cli::print::{Colour, ResultStyle, versioned};
 
 /// Runs `mgmt plan`.
@@ -37,7 +40,8 @@ pub fn run(args: &args::PlanArgs, style: ResultStyle) -> Result<Exit, Failure> {
         problems::print_problems(&assembled.problems);
         Ok(())
     };
-    let Some(plan) = make(args, None, print_problems)? else { return Ok(Exit::Graph) };
+    let given = PruneOptions { operator: local_operator(), ..PruneOptions::default() };
+    let Some(plan) = make(args, given, print_problems)? else { return Ok(Exit::Graph) };
     let mut out = std::io::BufWriter::new(std::io::stdout().lock());
     let result = if args.output.is_data() {
         args.output.write(&plan.to_json(), &mut out)
@@ -59,6 +63,8 @@ pub(in crate::cli) struct GraphPlan {
     pub(in crate::cli) graph: Graph,
     pub(in crate::cli) results: Vec<PlannedResult>,
     pub(in crate::cli) warnings: Vec<String>,
+    pub(in crate::cli) part: Option<PartSummary>,
+    pub(in crate::cli) remnants: RemnantList,
     age: ExportsAge,
 }
 
@@ -69,48 +75,41 @@ impl GraphPlan {
     }
 }
 
-/// `None` if the graph has errors. `inspect` sees it before any guard runs. `applied_as` is the path under which a copy
-/// of the graph is applied, and so owes its refreshes.
+/// `None` if the graph has errors. `inspect` sees it before any guard runs. A copy of the graph owes its refreshes
+/// under the path of [`PruneOptions::applied_as`].
 pub(in crate::cli) fn make(
     args: &args::PlanArgs,
-    applied_as: Option<&Path>,
+    given: PruneOptions,
     inspect: impl FnOnce(&AssembledGraph) -> Result<(), Failure>,
 ) -> Result<Option<GraphPlan>, Failure> {
     let service = ServiceView::find(&args.host_dir)?;
     let mut source = args.source.resolve_or_service(&service)?;
     let host_dir = HostDir::from_args(&args.host_dir)?;
-    let mut options = source::assemble_options(&source, &host_dir.hostname)?;
-    options.strict = args.source.strict;
-    options.site = args.source.site.options();
-    options.site.front_end = args.source.puppet.options();
-    service.complete(source.file(), &mut options.site);
-    options.no_autoedge = args.no_autoedges;
+    let mut options = read_options(args, &source, &host_dir, &service)?;
     let (known_exports, age) = source::load_known_exports(&host_dir, &args.host_dir)?;
-    let mut host = source::local_host(&host_dir, &source, true)?;
-    if source.file().is_some_and(|graph| service.runs(graph)) {
-        let services = std::sync::Arc::get_mut(&mut host).expect("nothing else uses the host yet");
-        services.extensions = std::mem::take(&mut services.extensions).with(BootRecords::read_only(&host_dir.path()));
-        if service.is_noop() {
-            tracing::warn!("the settings of the service say `noop`: it makes none of these changes");
-        }
-    }
+    let host = planned_host(&source, &host_dir, &service)?;
     let code = (args.source.puppet.puppet.is_some(), args.host_dir.hostname.as_deref());
     let _catalog = source_code::compile_for_now(&mut source, &mut options, code, &known_exports, &host)?;
     let path =
         source.file().ok_or_else(|| Failure::new(Exit::Usage, "an empty graph has no plan: name a graph file"))?;
     let mut site = assemble::GraphSite::open(path);
-    let assembled = assemble::assemble(&mut site, &options, &known_exports, KINDS, &host);
+    let mut assembled = assemble::assemble(&mut site, &options, &known_exports, KINDS, &host);
     source::warn_of_writers(&site);
     if let Some(graph) = &assembled.graph {
         host.safety.inherited.add(planned_inheritance(&host_dir.path(), &site, graph));
     }
+    let given = PruneOptions { runner: Runner::Preview, ..given };
+    let remnants =
+        prune::plan(&LedgerFile::in_directory(&host_dir.path()), &mut assembled, (&site, &options), &host, &given)?;
     drop(site);
     inspect(&assembled)?;
     let age = KnownExportsAge::describe(age, &assembled.exchange);
-    let Some(graph) = assembled.graph else { return Ok(None) };
+    let Some(whole) = assembled.graph else { return Ok(None) };
+    let graph = assembled.part.as_ref().map_or_else(|| whole.clone(), |part| part.cut_from(&whole));
     crate::cli::graph::run::prepare_process()?;
     let runtime = mgmt_agent::run::runtime()?;
-    let owner = RefreshOwner::new(assembled.declares_name.then(|| graph.name()), applied_as.or(source.file()));
+    let owner =
+        RefreshOwner::new(assembled.declares_name.then(|| graph.name()), given.applied_as.as_deref().or(source.file()));
     mgmt_agent::run::state_files::refuse_newer(&host_dir.path())?;
     let refreshes = PendingRefreshFile::in_directory(&host_dir.path()).load(owner, |id| graph.number(id).is_some());
     let failures = UnfinishedFile::in_directory(&host_dir.path()).read()?;
@@ -123,27 +122,60 @@ pub(in crate::cli) fn make(
         results
     });
     for (id, reason) in &assembled.exchange.waiting {
-        if let Some(number) = graph.number(id) {
+        if let Some(number) = graph.number(id).filter(|_| assembled.part.as_ref().is_none_or(|it| it.contains(id))) {
             results[number] = PlannedResult::Deferred(reason.clone());
         }
     }
     if !pauses.is_empty() {
         let details = assembled.relations.into_iter().zip(std::iter::repeat(String::new()));
-        let paused = paused_vertices(&pauses, &HostIndex::new(&graph, details, &assembled.exchange));
+        let paused = paused_vertices(&pauses, &HostIndex::new(&whole, details, &assembled.exchange));
         for (result, vertex) in results.iter_mut().zip(graph.vertices()) {
             if let (PlannedResult::WouldChange { drift, .. }, true) = (result, paused.contains(&vertex.id)) {
                 drift.push_str(" (not while it is paused)");
             }
         }
     }
-    Ok(Some(GraphPlan { warnings: earlier.warnings(&graph, &results), graph, results, age }))
+    let part = assembled.part.map(|part| part.summary);
+    Ok(Some(GraphPlan { warnings: earlier.warnings(&graph, &results), graph, results, part, remnants, age }))
+}
+
+fn read_options(
+    args: &args::PlanArgs,
+    source: &GraphSource,
+    host_dir: &HostDir,
+    service: &ServiceView,
+) -> Result<assemble::AssembleOptions, Failure> {
+    let mut options = source::assemble_options(source, &host_dir.hostname)?;
+    options.strict = args.source.strict;
+    options.site = args.source.site.options();
+    options.site.front_end = args.source.puppet.options();
+    options.site.front_end.chooses_once = args.source.puppet.chooses();
+    service.complete(source.file(), &mut options.site);
+    options.no_autoedge = args.no_autoedges;
+    Ok(options)
+}
+
+fn planned_host(
+    source: &GraphSource,
+    host_dir: &HostDir,
+    service: &ServiceView,
+) -> Result<std::sync::Arc<mgmt_host::HostServices>, Failure> {
+    let mut host = source::local_host(host_dir, source, true)?;
+    if source.file().is_some_and(|graph| service.runs(graph)) {
+        let services = std::sync::Arc::get_mut(&mut host).expect("nothing else uses the host yet");
+        services.extensions = std::mem::take(&mut services.extensions).with(BootRecords::read_only(&host_dir.path()));
+        if service.is_noop() {
+            tracing::warn!("the settings of the service say `noop`: it makes none of these changes");
+        }
+    }
+    Ok(host)
 }
 
 /// The age of what is known of other hosts' exports, as text and as JSON.
 type ExportsAge = Option<(String, ExportsAgeRecord)>;
 
 fn print(out: &mut impl Write, plan: &GraphPlan, args: &args::PlanArgs, style: ResultStyle) -> std::io::Result<()> {
-    let GraphPlan { graph, results, warnings, age } = plan;
+    let GraphPlan { graph, results, warnings, part, remnants, age } = plan;
     if let Some((text, _)) = age {
         write!(out, "{}", style.fold(&format!("({text})")))?;
     }
@@ -157,8 +189,17 @@ fn print(out: &mut impl Write, plan: &GraphPlan, args: &args::PlanArgs, style: R
             PlannedResult::WouldChange { drift, change, noop } => {
                 let noop = if *noop { " (but is left alone because of meta.noop)" } else { "" };
                 let text = format!(": {}{noop}", Escaped(&describe_planned(drift)));
-                write!(out, "{}", line(Colour::Yellow, '~', text))?;
-                if let Some(change) = change {
+                let is_pruned = is_removal(&graph.vertices()[number].resource);
+                write!(
+                    out,
+                    "{}",
+                    if is_pruned {
+                        line(Colour::Red, '-', format!(": {}{noop}", Escaped(drift)))
+                    } else {
+                        line(Colour::Yellow, '~', text)
+                    }
+                )?;
+                if let Some(change) = change.as_ref().filter(|_| !is_pruned) {
                     write!(out, "{}", style.diff(&format_diff(change, lines_max)))?;
                 }
             }
@@ -174,6 +215,8 @@ fn print(out: &mut impl Write, plan: &GraphPlan, args: &args::PlanArgs, style: R
         }
     }
     warnings.iter().try_for_each(|text| write!(out, "{}", style.line(Colour::Yellow, "warning: ", text)))?;
+    part.iter().try_for_each(|part| write!(out, "{}", style.line(Colour::Yellow, "partial: ", &part.to_string())))?;
+    write!(out, "{}", style.remnants(remnants))?;
     let counts = counts(results);
     let parts: Vec<_> = counts.iter().map(|(name, count)| format!("{count} {name}")).collect();
     writeln!(out, "plan: {}; nothing was changed", parts.join(", "))
@@ -194,6 +237,10 @@ struct PlanRecord<'a> {
     resources: Vec<ResourceRecord>,
     #[serde(skip_serializing_if = "<[_]>::is_empty")]
     warnings: &'a [String],
+    #[serde(skip_serializing_if = "<[_]>::is_empty")]
+    remnants: &'a [RemnantRecord],
+    #[serde(skip_serializing_if = "Option::is_none")]
+    partial: Option<&'a PartSummary>,
     #[serde(skip_serializing_if = "Option::is_none")]
     collected_as_of: Option<&'a ExportsAgeRecord>,
 }
@@ -216,7 +263,7 @@ enum ResultDetails {
     WouldFail { fault: String },
 }
 
-fn record(GraphPlan { graph, results, warnings, age }: &GraphPlan) -> PlanRecord<'_> {
+fn record(GraphPlan { graph, results, warnings, part, remnants, age }: &GraphPlan) -> PlanRecord<'_> {
     let resource = |number: usize| ResourceRecord {
         resource: graph.vertices()[number].id.to_string(),
         answer: results[number].answer().name(),
@@ -245,6 +292,8 @@ fn record(GraphPlan { graph, results, warnings, age }: &GraphPlan) -> PlanRecord
         counts: counts(results).into_iter().map(|(name, count)| (name.replace(' ', "_"), count)).collect(),
         resources: graph.order().into_iter().map(resource).collect(),
         warnings,
+        remnants: &remnants.records,
+        partial: part.as_ref(),
         collected_as_of: age.as_ref().map(|(_, record)| record),
     }
 }

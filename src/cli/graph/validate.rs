@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io::Write;
 use std::path::Path;
 
-use mgmt_base::diagnostic::GraphProblems;
+use mgmt_base::diagnostic::GraphProblem, GraphProblems;
 use mgmt_base::diagnostic::{Escaped, Printable};
 use mgmt_base::failure::{Exit, Failure, print_message};
 use mgmt_base::plural::counted;
@@ -55,7 +55,9 @@ pub fn run(args: &args::ValidateArgs) -> Result<Exit, Failure> {
         }
         // Otherwise it would repeat their errors.
         if reports[first..].iter().all(|report| report.valid) {
-            warnings.extend(review_site(&site.site, &reader, &service, &files)?);
+            let review = review_site(&site.site, &reader, &service, &files)?;
+            warnings.extend(review.warnings);
+            reports[first..].iter_mut().for_each(|report| report.add_errors(&review.errors));
         }
     }
     let (all_valid, mut out) = (reports.iter().all(|report| report.valid), std::io::stdout().lock());
@@ -151,6 +153,11 @@ impl<'a> ValidationReport<'a> {
             waiting,
             upgrade_holds: assembled.expansion.rule_changes,
         }
+    }
+
+    fn add_errors(&mut self, errors: &[String]) {
+        self.valid &= errors.is_empty();
+        self.problems.extend(errors.iter().map(|error| GraphProblem::error(None, "a module for other hosts", error)));
     }
 
     fn print(&self, out: &mut impl Write) -> std::io::Result<()> {

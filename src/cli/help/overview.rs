@@ -21,7 +21,7 @@ pub(super) const HEADINGS: [(&str, &[&str]); 5] = [
     (
         "Operate this host",
         &[
-            "status", "recheck", "doctor", "events", "logs", "pause", "resume", "edit", "undo", "who", "page",
+            "status", "recheck", "doctor", "events", "logs", "pause", "resume", "edit", "undo", "prune", "who", "page",
             "metrics", "audit", "setup", "agent",
         ],
     ),
@@ -39,7 +39,7 @@ const FIRST_STEPS: [(&str, &str); 5] = [
     ("mgmt explain file", "Learn the parameters of a kind of resource"),
 ];
 
-const KEEP_RUNNING: &str = "To keep a graph in force, copy it into /etc/mgmt/graph.d for the service, or use `mgmt run`. \
+const KEEP_RUNNING: &str = "To keep a graph in force, hand it to the service as `mgmt init` shows, or use `mgmt run`. \
     `mgmt status` then shows its state.";
 
 /// The columns at which the descriptions start.

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use mgmt_agent::kinds::subject_of;
+use mgmt_agent::prune::Operator;
 use mgmt_agent::service::history::entry::HistoryEntry;
 use mgmt_agent::service::history::files::HistoryFiles;
 use mgmt_agent::service::index::{HostIndex, IndexedResource};
@@ -29,7 +30,7 @@ use super::dialog::print_line;
 const PREVIEW_BATCH: usize = 200;
 
 pub(in crate::cli) struct OperatedHost {
-    args: HostDirArgs,
+    pub(in crate::cli) args: HostDirArgs,
     pub(in crate::cli) directory: PathBuf,
     pub(in crate::cli) pauses: PauseFile,
 }
@@ -81,7 +82,7 @@ impl OperatedHost {
     }
 
     /// The same, for a command that writes. The agent could not read the files of another user.
-    pub(super) fn find_for_change(args: &HostDirArgs) -> Result<Self, Failure> {
+    pub(in crate::cli) fn find_for_change(args: &HostDirArgs) -> Result<Self, Failure> {
         let host = Self::find(args)?;
         HistoryFiles::open(&host.directory)?;
         mgmt_agent::run::state_files::refuse_newer(&host.directory)?;
@@ -103,7 +104,7 @@ impl OperatedHost {
     }
 
     /// `None` if no agent runs.
-    pub(super) fn ask<T: DeserializeOwned>(&self, request: HostControlRequest) -> Result<Option<T>, Failure> {
+    pub(in crate::cli) fn ask<T: DeserializeOwned>(&self, request: HostControlRequest) -> Result<Option<T>, Failure> {
         let attempt = || match connect_to_agent(&self.args) {
             Err(failure) if failure.exit == Exit::Unavailable => Ok(None),
             agent => agent?.request_host(request.clone()).map(Some),
@@ -182,7 +183,7 @@ impl OperatedHost {
     }
 
     /// Adds an action of the operator to the history. A full disk does not undo the action.
-    pub(super) fn record(
+    pub(in crate::cli) fn record(
         &self,
         event: &str,
         subject: impl ToString,
@@ -195,9 +196,13 @@ impl OperatedHost {
             by: Some(operator_name()),
             ..HistoryEntry::note(event, text)
         };
+        self.record_all(vec![entry])
+    }
+
+    pub(in crate::cli) fn record_all(&self, entries: Vec<HistoryEntry>) -> Result<(), Failure> {
         let files = HistoryFiles::open(&self.directory)?;
         let rotate = |()| files.rotate(RetentionLimits::load(&self.directory).history, mgmt_engine::Clock::wall());
-        if let Err(error) = files.append(vec![entry]).and_then(|_| files.sync()).and_then(rotate) {
+        if let Err(error) = files.append(entries).and_then(|_| files.sync()).and_then(rotate) {
             tracing::warn!("cannot add this to the history in {}: {error}", files.0.display());
         }
         Ok(())
@@ -210,11 +215,17 @@ impl OperatedHost {
     }
 }
 
+/// The account that has called sudo. Root is nobody in particular.
+pub(in crate::cli) fn local_operator() -> Operator {
+    let mut names = ["SUDO_USER", "DOAS_USER"].into_iter().flat_map(std::env::var);
+    Operator { account: names.find(|name| !name.is_empty() && name != "root"), keys: Vec::new() }
+}
+
 /// The person behind this command, as far as sudo tells it.
 pub(in crate::cli) fn operator_name() -> String {
     let uid = rustix::process::getuid().as_raw();
-    let by_sudo = ["SUDO_USER", "DOAS_USER"].into_iter().flat_map(std::env::var).find(|name| !name.is_empty());
-    Printable(&by_sudo.or_else(|| Accounts::new().user_name(uid)).unwrap_or_else(|| uid.to_string())).to_string()
+    Printable(&local_operator().account.or_else(|| Accounts::new().user_name(uid)).unwrap_or_else(|| uid.to_string()))
+        .to_string()
 }
 
 pub(super) fn no_such_resource(target: &ResourceSelector, index: &HostIndex) -> Failure {

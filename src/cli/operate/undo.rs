@@ -6,7 +6,7 @@ use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 use mgmt_agent::deploy::host::directory::DeployDirectory;
-use mgmt_agent::service::index::IndexedResource;
+use mgmt_agent::service::index::{IndexedResource, REMOVAL_PLACE};
 use mgmt_agent::service::limits::RetentionLimits;
 use mgmt_agent::service::pauses::{BootMoment, HostPause};
 use mgmt_agent::service::selector::{ResourceSelector, is_within};
@@ -229,6 +229,9 @@ fn restore(
     print_line(format!("{summary}; {pause}"))?;
     if restored > 0 && !resources.is_empty() {
         refresh_services(host, &resources)?;
+    }
+    // A removal is made only once.
+    if restored > 0 && resources.iter().any(|resource| &*resource.at != REMOVAL_PLACE) {
         print_graph_reminder(&resources, pause.time_left(&BootMoment::now()))?;
     }
     Ok(Exit::from_result(restored < chosen.len(), false, false))

@@ -44,6 +44,14 @@ pub(super) struct ResourceNote {
     pub(super) waits_for: Option<Deferral>,
 }
 
+/// `prune: NAME` at the top of a site.
+#[derive(Debug, Clone)]
+pub struct PruneSwitch {
+    pub name: String,
+    /// Whether its file has `noop` for all resources.
+    pub is_noop: bool,
+}
+
 /// What an expanded graph may lack.
 #[derive(Debug, Clone, Default)]
 pub(super) struct ExpansionGaps {

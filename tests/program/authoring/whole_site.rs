@@ -26,10 +26,12 @@ port: [
 == modules/broken/graph.yaml
 resources: [[[",
     );
-    let warnings = site.ends(0, "validate . --hostname runner").err;
+    let warnings = site.ends(65, "validate . --hostname runner").err;
     let wanted = ["broken/graph.yaml:", "web1.yaml:", "b.j2:1", "'lost'", "'lost.yaml'", "'lost.txt'", "'mdoe'"];
     assert_has(&warnings, &wanted);
     assert_eq!(warnings.lines().count(), wanted.len(), "{warnings}");
+    site.write("modules/broken/graph.yaml", GRAPH);
+    site.ok("validate . --hostname runner");
     site.ends(65, "validate . --hostname runner --fail-on-warnings");
 }
 

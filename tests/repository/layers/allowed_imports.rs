@@ -12,6 +12,7 @@ pub(crate) const TABLE: [(&str, &[Row]); 7] = [
             (&["content_hash"], ImportAbove),
             (&["obeyed_site"], ImportAbove),
             (&["exchange", "kinds", "progress", "service"], ImportAbove),
+            (&["prune"], ImportAbove),
             (&["settings", "upgrade"], ImportAbove),
             (&["deploy"], ImportOnly(&["content_hash", "exchange", "obeyed_site", "service", "settings"])),
             (&["run"], ImportAbove),
@@ -44,10 +45,12 @@ pub(crate) const TABLE: [(&str, &[Row]); 7] = [
     (
         "resources/src",
         &[
-            (&["traits", "vocabulary"], ImportAbove),
+            (&["params", "traits", "vocabulary"], ImportAbove),
+            (&["things"], ImportAbove),
             (&["relations"], ImportAbove),
             (&["kind"], ImportAbove),
             (&["kinds"], ImportAbove),
+            (&["remnants"], ImportAbove),
         ],
     ),
     (

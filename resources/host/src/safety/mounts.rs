@@ -77,6 +77,11 @@ impl ExpectedMounts {
         missing
     }
 
+    /// Whether a path is on a disk that is not mounted.
+    pub fn hides(&self, path: &Path) -> bool {
+        !self.missing_above(|| vec![path.to_owned()], Duration::from_secs(1)).is_empty()
+    }
+
     fn points(&self) -> std::io::Result<Arc<[PathBuf]>> {
         let file = std::fs::metadata(&self.fstab)?;
         let version = (file.ino(), file.size(), file.ctime(), file.ctime_nsec());

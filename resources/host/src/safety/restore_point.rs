@@ -30,13 +30,12 @@ use rustix::fs::CWD;
 use crate::safety::undo::UndoStore;
 use crate::safety::undo::change::UndoChange;
 use crate::safety::undo::copy::{copy_entry, extended_attributes, is_node};
+use crate::system::files::FileStamp;
 use crate::system::files::{create_private_directories, if_present, paths_in, sync_directory};
 
 pub use entry::{EarlierState, EarlierUnit};
 pub use leftovers::RestoreLeftovers;
 pub use restore::{RestoreOutcome, restore};
-
-use stamps::FileStamp;
 
 const LIST_FILE: &str = "list";
 /// The store of displaced entries, beside the restore points.

@@ -8,10 +8,12 @@ pub mod writers;
 use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::fs::{self, DirBuilder, File, OpenOptions};
-use std::io;
-use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
+use std::io::{self, Read as _};
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
+
+use rustix::fs::{Mode, OFlags};
 
 /// What a power failure may do to a replaced file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -141,6 +143,39 @@ pub fn paths_in(directory: &Path) -> io::Result<Vec<PathBuf>> {
 /// One of them cannot be created.
 pub fn create_private_directories(path: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(path)
+}
+
+/// The size of an entry and the time of its contents. A new owner or mode changes neither, nor does going back.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, serde::Serialize, serde::Deserialize)]
+pub struct FileStamp {
+    pub(crate) size: u64,
+    pub(crate) modified: (i64, i64),
+}
+
+impl FileStamp {
+    pub fn of(path: &Path) -> Option<Self> {
+        path.symlink_metadata().ok().map(|file| Self { size: file.len(), modified: (file.mtime(), file.mtime_nsec()) })
+    }
+}
+
+/// The contents of a regular file; `None` if it is missing.
+///
+/// # Errors
+/// It cannot be read, is too large, or is something else.
+pub fn read_regular(path: &Path, bytes_max: u64) -> io::Result<Option<Vec<u8>>> {
+    let damaged = |reason| Err(io::Error::new(io::ErrorKind::InvalidData, reason));
+    // Without NONBLOCK, opening a pipe would wait for a writer.
+    let mut file = match rustix::fs::open(path, OFlags::NONBLOCK | OFlags::NOCTTY | OFlags::CLOEXEC, Mode::empty()) {
+        Err(rustix::io::Errno::NOENT) if path.is_symlink() => return damaged("it is a link to nothing"),
+        Err(rustix::io::Errno::NOENT) => return Ok(None),
+        file => File::from(file?),
+    };
+    let mut bytes = Vec::new();
+    match file.metadata()? {
+        metadata if !metadata.is_file() => damaged("it is not a regular file"),
+        metadata if metadata.len() > bytes_max => damaged("it is too large"),
+        _ => file.read_to_end(&mut bytes).map(|_| Some(bytes)),
+    }
 }
 
 #[cfg(test)]

@@ -235,6 +235,25 @@ impl Packages {
         self.work.on(paths).await
     }
 
+    /// Those of these paths, which have resolved parents, that belong to a package. Blocks.
+    ///
+    /// # Errors
+    /// The database cannot be read.
+    pub fn shipped_among(&self, paths: &[&Path]) -> std::io::Result<Vec<std::path::PathBuf>> {
+        if paths.is_empty() { Ok(Vec::new()) } else { backend::ownership::shipped_among(&self.machine, paths) }
+    }
+
+    /// False only if dpkg's lists show that a package is not installed.
+    pub fn may_be_installed(&self, name: &str) -> bool {
+        // A removed package keeps the list of its settings, and of the directories that are not empty.
+        let is_payload = |path: &Path| !path.starts_with("/etc") && !path.is_dir();
+        let lists = self.machine.path(backend::ownership::DPKG_LISTS);
+        // It loses its checksums. They tell for a package that has nothing but settings.
+        !lists.is_dir()
+            || lists.join(format!("{name}.md5sums")).exists()
+            || self.files(Provider::Apt, name).iter().any(|it| is_payload(it))
+    }
+
     /// The files that belong to an installed package, if the database has a list that is cheap to read.
     pub fn files(&self, provider: Provider, name: &str) -> Vec<Box<Path>> {
         self.active_provider(provider).backend.files(name)

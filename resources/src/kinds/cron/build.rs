@@ -7,7 +7,6 @@ use std::time::Duration;
 use mgmt_host::HostRef;
 use mgmt_host::system::paths::{normalize_path, paths_in_text};
 
-use crate::things::{Declaration, PruneRule, Sign, Thing, line_digest};
 use crate::kind::ParamValue;
 use crate::kind::{
     BuildContext, BuiltResource, DependencyKey, KindInfo, ParamInfo, ParamProblem, ParamType, Params,
@@ -22,6 +21,7 @@ use crate::kinds::cron::schedule::Schedule;
 use crate::kinds::cron::units::{self, CronJob};
 use crate::kinds::cron::{Cron, ScheduleValidated, UNIT_DIR};
 use crate::kinds::file::FileResource;
+use crate::things::{Declaration, PruneRule, Sign, Thing, line_digest};
 use crate::traits::KindTraits;
 
 /// The default accuracy. systemd's own default would be a minute.
@@ -143,7 +143,11 @@ static FIELDS: &[ParamInfo] = &[
 ];
 
 fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResource, Vec<ParamProblem>> {
-    if params.iter().any(|it| it == ("crontab", &ParamValue::Bool(true))) { build_crontab(params, context) } else { build_timer(params, context) }
+    if params.iter().any(|it| it == ("crontab", &ParamValue::Bool(true))) {
+        build_crontab(params, context)
+    } else {
+        build_timer(params, context)
+    }
 }
 
 fn build_crontab(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResource, Vec<ParamProblem>> {
@@ -176,7 +180,8 @@ fn build_crontab(params: &mut Params, context: &BuildContext<'_>) -> Result<Buil
     let job = entry.lines.iter().flatten().last().map_or_else(String::new, |line| line_digest(line.as_bytes()));
     let crontab = Crontab::new(user, entry, context);
     let thing = |name| Thing::new(name, Sign::Job(marker, crontab.spool_files().into(), job), PruneRule::Always);
-    relations.things = relations.exclusive_name.clone().map(|name| thing(name).removed_by(removal).unwanted_if(is_absent)).into();
+    relations.things =
+        relations.exclusive_name.clone().map(|name| thing(name).removed_by(removal).unwanted_if(is_absent)).into();
     relations.also_writes = crontab.spool_files().into();
     Ok(BuiltResource { resource: Arc::new(crontab), relations, warnings: Vec::new() })
 }

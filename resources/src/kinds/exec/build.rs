@@ -24,6 +24,7 @@ use crate::traits::{Identity, KindTraits, Sharing, Subject};
 pub static INFO: KindInfo = KindInfo {
     name: "exec",
     traits: KindTraits {
+        leaves_remnants: false,
         is_refreshable: true,
         identity: Identity::Label,
         subject: Subject::Command,

@@ -112,8 +112,8 @@ pub(crate) struct PartlyManagedFile<E> {
 struct ManagedEdit<E>(Arc<E>);
 
 impl<E: FileEdit> FilePart for ManagedEdit<E> {
-    fn edit(&self, contents: &[u8]) -> Option<Vec<u8>> {
-        self.0.new_version(Some(contents)).ok()?.map(|version| version.after)
+    fn try_edit(&self, contents: &[u8]) -> Result<Option<Vec<u8>>, Fault> {
+        Ok(self.0.new_version(Some(contents))?.map(|version| version.after))
     }
 }
 

@@ -27,6 +27,7 @@ const PRIORITIES: [&str; 8] = ["emerg", "alert", "crit", "err", "warning", "noti
 pub static INFO: KindInfo = KindInfo {
     name: "msg",
     traits: KindTraits {
+        leaves_remnants: false,
         identity: Identity::Label,
         paths: MadePaths::Nowhere,
         sharing: Sharing::AnyHost,

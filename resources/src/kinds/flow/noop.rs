@@ -12,6 +12,7 @@ use crate::traits::{Identity, KindTraits, MadePaths, Sharing, Subject};
 pub static INFO: KindInfo = KindInfo {
     name: "noop",
     traits: KindTraits {
+        leaves_remnants: false,
         identity: Identity::Label,
         subject: Subject::Junction,
         paths: MadePaths::Nowhere,

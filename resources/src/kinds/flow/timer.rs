@@ -19,6 +19,7 @@ use crate::traits::{Identity, KindTraits, MadePaths};
 pub static INFO: KindInfo = KindInfo {
     name: "timer",
     traits: KindTraits {
+        leaves_remnants: false,
         is_refreshable: true,
         identity: Identity::Label,
         paths: MadePaths::Nowhere,

@@ -17,6 +17,7 @@ use crate::kind::{
 use crate::kinds::common::check_command::CheckCommand;
 use crate::kinds::file::edited::{EditedVersion, FileEdit, PartDrift, PartlyManagedFile};
 use crate::kinds::line::encoding::TextEncoding;
+use crate::things::{DeclaredThings, Sign, Thing, WRITE_ABSENT};
 
 /// The parameter `create`.
 pub(crate) const CREATE_FILE: ParamInfo =
@@ -120,4 +121,17 @@ pub(crate) fn edit_text(
     let mut lines = TextLines::parse(&text);
     let Some((difference, change)) = edit(&mut lines)? else { return Ok(None) };
     Ok(Some(EditedVersion { after: encoding.encode(lines.to_bytes()), difference, change }))
+}
+
+/// The things of a resource with this part. The ledger gets no text of a sensitive one.
+pub(crate) fn part_things(part: Thing, creates_file: bool, context: &BuildContext<'_>) -> DeclaredThings {
+    let container = part.file().filter(|_| creates_file).map(|file| Thing::at(file, Sign::Container).implied());
+    let part = match (part.file(), &part.removal) {
+        (Some(file), Some(removal)) if context.sensitive => {
+            let name = format!("the sensitive part {}[{}] in {}", removal.kind, context.name, file.display());
+            Thing { role: part.role, ..Thing::named(name, Sign::Unseen, WRITE_ABSENT) }
+        }
+        _ => part,
+    };
+    [part].into_iter().chain(container).into()
 }

@@ -25,6 +25,7 @@ use crate::vocabulary::TimeUnit;
 pub static INFO: KindInfo = KindInfo {
     name: "pkg_lists",
     traits: KindTraits {
+        leaves_remnants: false,
         is_refreshable: true,
         identity: Identity::Label,
         subject: Subject::Package,

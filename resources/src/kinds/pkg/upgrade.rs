@@ -26,6 +26,7 @@ use crate::traits::{Identity, KindTraits, MadePaths, Subject};
 pub static INFO: KindInfo = KindInfo {
     name: "pkg_upgrade",
     traits: KindTraits {
+        leaves_remnants: false,
         identity: Identity::Label,
         subject: Subject::Package,
         paths: MadePaths::Nowhere,

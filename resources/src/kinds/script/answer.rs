@@ -82,6 +82,8 @@ pub struct Differences {
     pub(super) losses: Vec<String>,
     pub(super) removals: Option<Box<Removals>>,
     pub(super) by_mended_rule: bool,
+    /// Whether the script has reported the thing as absent.
+    pub(super) is_missing: bool,
     /// Warnings, which a thing without a difference may have too.
     pub(super) notes: Vec<String>,
 }
@@ -279,7 +281,8 @@ impl Answer {
             return Err("has nothing to report, because no parameter is given that is compared".to_owned());
         }
         let deciding = compared().find(|argument| argument.wants_absence() || self.reports_absence(argument));
-        let mut found = Differences::default();
+        let mut found =
+            Differences { is_missing: deciding.is_some_and(|it| !it.wants_absence()), ..Differences::default() };
         for argument in compared().filter(|argument| deciding.is_none_or(|only| only.name == argument.name)) {
             if let Some((fragment, change)) = self.difference(argument)? {
                 found.names.push(argument.name.clone());

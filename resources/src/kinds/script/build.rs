@@ -21,6 +21,7 @@ use crate::kind::{
     BuildContext, BuiltResource, DependencyKey, KindInfo, ParamInfo, ParamProblem, ParamType, Params,
     ResourceRelations, field,
 };
+use crate::things::{BY_HAND, Declaration, PruneRule, Sign, Thing};
 use crate::traits::{Identity, KindTraits};
 
 /// The parameter that gets the name of the resource.
@@ -146,6 +147,10 @@ fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResourc
     let is_meant = |info: &KindInfo| context.kind.is_some_and(|meant| std::ptr::eq(meant, info));
     let entry = registry().by_digest.values().find(|(info, _)| is_meant(info)).copied();
     let (info, kind) = entry.expect("only registered entries have this function, and the context names the entry");
+    let is_kept = |it: &&Parameter| it.is_required || matches!(it.comparison, Comparison::Key | Comparison::Never);
+    let kept = kind.manifest.parameters.iter().filter(|it| is_kept(it) && it.value_type != ValueType::Secret);
+    let removal =
+        Declaration::absent(info.name, context.original_name, params, &kept.map(|it| &*it.name).collect::<Vec<_>>());
     let (mut arguments, mut problems) = (Vec::new(), Vec::new());
     for parameter in &kind.manifest.parameters {
         match argument(parameter, params, context.original_name) {
@@ -168,7 +173,27 @@ fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResourc
     if !problems.is_empty() {
         return Err(problems);
     }
-    Ok(BuiltResource { relations: relations(&resource), resource: Arc::new(resource), warnings: Vec::new() })
+    let mut relations = relations(&resource);
+    relations.things = relations.exclusive_name.clone().map(|name| thing(name, &resource, removal)).into();
+    Ok(BuiltResource { relations, resource: Arc::new(resource), warnings: Vec::new() })
+}
+
+fn thing(name: String, resource: &ScriptResource, removal: Declaration) -> Thing {
+    let (manifest, arguments) = (&resource.kind.manifest, &resource.member.arguments);
+    let remedy = match arguments.iter().find(|argument| argument.tells_absence()) {
+        Some(state) => format!("describe it with `{}: absent`", state.name),
+        None => BY_HAND.to_owned(),
+    };
+    let thing = match &manifest.removal {
+        Some(state) => Thing::new(name, Sign::Unseen, PruneRule::IfMade).removed_by(Declaration {
+            ending: [(state.clone(), super::manifest::ABSENT.to_owned())].into(),
+            ..removal
+        }),
+        None => Thing::named(name, Sign::Unseen, &remedy),
+    };
+    let is_compared =
+        |it: &Argument| it.value.is_some() && !matches!(it.comparison, Comparison::Key | Comparison::Never);
+    thing.with_settings(arguments.iter().map(|it| (&*it.name, is_compared(it)))).unwanted_if(resource.wants_absence())
 }
 
 /// Gives each resource of a kind with `sees` the others. `kind_of` takes a position in `all`, and answers `None` for a

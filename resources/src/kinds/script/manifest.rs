@@ -43,6 +43,8 @@ pub struct Manifest {
     pub refresh: bool,
     /// The kinds whose resources each call gets too.
     pub sees: Vec<String>,
+    /// The parameter that is `absent` in the removal of a thing which has left the graph. Without one, it is only named.
+    pub removal: Option<String>,
 }
 
 /// The prerequisites of a resource.

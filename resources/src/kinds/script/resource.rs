@@ -93,6 +93,10 @@ impl Drift for ScriptDrift {
         self.differences.removals.as_deref()
     }
 
+    fn is_of_missing_thing(&self) -> bool {
+        self.differences.is_missing
+    }
+
     fn by_mended_rule(&self) -> bool {
         self.differences.by_mended_rule
     }

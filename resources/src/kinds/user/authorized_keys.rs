@@ -105,7 +105,6 @@ impl AuthorizedKeys {
     }
 }
 
-
 /// The fingerprint of the key in a line, as `ssh-keygen -l` prints it, and its comment.
 pub(super) fn fingerprint_and_comment(line: &[u8]) -> Option<(String, String)> {
     use base64::prelude::{BASE64_STANDARD, BASE64_STANDARD_NO_PAD, Engine as _};
@@ -133,7 +132,9 @@ pub(super) struct KeyRemoval(pub(super) String);
 impl KeysEdit for KeyRemoval {
     fn edit(&self, before: &[u8]) -> Option<Vec<u8>> {
         let mut lines = TextLines::parse(before);
-        lines.remove(|_, line| fingerprint_and_comment(line).is_some_and(|(key, _)| key == self.0)).then(|| lines.to_bytes())
+        lines
+            .remove(|_, line| fingerprint_and_comment(line).is_some_and(|(key, _)| key == self.0))
+            .then(|| lines.to_bytes())
     }
 }
 

@@ -348,7 +348,9 @@ pub(super) fn modify_command(name: &str, desired: &Desired, differences: &[UserD
             UserDifference::Shell { wanted, .. } => command.arg("-s").arg(wanted),
             UserDifference::Comment { wanted, .. } => command.arg("-c").arg(wanted),
             UserDifference::NotInGroups(groups) => command.arg("-a").arg("-G").arg(join_commas(groups)),
-            UserDifference::AccessEnded(day) => command.arg("-e").arg(day.map_or_else(String::new, |day| day.to_string())),
+            UserDifference::AccessEnded(day) => {
+                command.arg("-e").arg(day.map_or_else(String::new, |day| day.to_string()))
+            }
             UserDifference::Expiry(wanted) => command.arg("-e").arg(wanted.argument()),
         };
     }

@@ -21,7 +21,7 @@ use rustix::io::Errno;
 use mgmt_engine::resource::{Cause, Fault};
 
 use crate::kinds::file::edited::EDIT_ATTEMPTS_MAX;
-use crate::kinds::user::authorized_keys::AuthorizedKeys;
+use crate::kinds::user::authorized_keys::{AuthorizedKeys, KeysEdit};
 
 /// The directory with the keys, in the home directory.
 pub(super) const DIRECTORY: &str = ".ssh";
@@ -58,8 +58,15 @@ pub(super) fn difference(user: &AccountUser, keys: &AuthorizedKeys) -> Result<Op
     Ok(change.or_else(|| (needs_file && !present.is_private).then(|| "wrong owner or mode".to_owned())))
 }
 
+pub(super) fn would_edit(user: &AccountUser, keys: &dyn KeysEdit) -> Result<bool, Fault> {
+    Ok(keys.edit(&read(user)?.1.text).is_some())
+}
+
 /// Writes the wanted keys, and makes directory and file private to the user.
-pub(super) fn write(user: &AccountUser, keys: &AuthorizedKeys, safety: &Safeguards, cause: Cause) -> Result<(), Fault> {
+pub(super) fn write(user: &AccountUser, keys: &dyn KeysEdit, safety: &Safeguards, cause: Cause) -> Result<(), Fault> {
+    // The resource of a user and the removals of its keys write the same file.
+    static TURNS: [std::sync::Mutex<()>; 16] = [const { std::sync::Mutex::new(()) }; 16];
+    let _turn = TURNS[user.uid as usize % TURNS.len()].lock();
     // This refuses the links of the user before anything is copied.
     read(user)?;
     let directory = user.home.join(DIRECTORY);
@@ -76,7 +83,7 @@ pub(super) fn write(user: &AccountUser, keys: &AuthorizedKeys, safety: &Safeguar
 }
 
 /// Returns false, and leaves the file alone, if another program has changed it meanwhile.
-fn try_write(user: &AccountUser, keys: &AuthorizedKeys, change: &Change<'_>) -> Result<bool, Fault> {
+fn try_write(user: &AccountUser, keys: &dyn KeysEdit, change: &Change<'_>) -> Result<bool, Fault> {
     let path = user.home.join(DIRECTORY);
     let fault = |error: Errno| Fault::path("write keys into", &path, error);
     let (home, present) = read(user)?;
@@ -92,7 +99,7 @@ fn try_write(user: &AccountUser, keys: &AuthorizedKeys, change: &Change<'_>) -> 
     fchown(&directory, uid, gid)
         .and_then(|()| fchmod(&directory, Mode::from_raw_mode(DIRECTORY_MODE)))
         .map_err(fault)?;
-    let text = keys.new_text(&present.text).map_or_else(|| present.text.clone(), |(text, _)| text);
+    let text = keys.edit(&present.text).unwrap_or_else(|| present.text.clone());
     match unlinkat(&directory, NEW_FILE, AtFlags::empty()) {
         Ok(()) | Err(Errno::NOENT) => {}
         Err(error) => return Err(fault(error)),
@@ -186,7 +193,7 @@ mod tests {
 
     use super::*;
 
-    fn write(user: &AccountUser, keys: &AuthorizedKeys) -> Result<(), Fault> {
+    fn write(user: &AccountUser, keys: &dyn KeysEdit) -> Result<(), Fault> {
         super::write(user, keys, &Safeguards::new(&mgmt_host::Machine::of_process()), Cause::First)
     }
     use crate::kinds::user::authorized_keys::parse_keys;

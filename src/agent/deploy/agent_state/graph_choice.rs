@@ -62,6 +62,8 @@ pub(crate) enum SiteSwitch {
     Labels(HostLabels),
     /// Read the program and the settings of the service again.
     CheckProgram,
+    /// Read the ledger again.
+    Prune,
     /// Read everything again, as at HUP.
     Reload,
 }

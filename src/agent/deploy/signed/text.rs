@@ -100,6 +100,12 @@ impl<T: SignedKind> Signed<T> {
         self.hash
     }
 
+    /// Those of the keys that its signatures name.
+    pub fn fingerprints(&self) -> Vec<String> {
+        let signatures = self.signed.signatures.iter().filter_map(|text| SshSig::from_pem(text).ok());
+        signatures.map(|signature| signature.public_key().fingerprint(HashAlg::Sha256).to_string()).collect()
+    }
+
     /// Whether one of the signatures is by this key, for this text and its kind.
     pub fn is_signed_by(&self, key: &OperatorKey) -> bool {
         let mut signatures = self.signed.signatures.iter().filter_map(|text| SshSig::from_pem(text).ok());

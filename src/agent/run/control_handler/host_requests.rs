@@ -59,6 +59,7 @@ impl AgentControlHandler {
                 Value::Null
             }
             HostControlRequest::Recheck => self.recheck().await.map(|()| Value::Null)?,
+            HostControlRequest::Prune => to_json(self.prune_now().await?),
             HostControlRequest::Metrics => self.metrics().await?.into(),
             HostControlRequest::Overview => to_json(self.overview().await),
             HostControlRequest::Summary => {
@@ -89,14 +90,18 @@ impl AgentControlHandler {
                     || state == VertexState::Failed
             })
         });
+        self.wait_until_idle().await;
+        self.guards.ask_all(&self.engine, &self.host).await;
+        Ok(())
+    }
+
+    pub(super) async fn wait_until_idle(&self) {
         // Between two resources of a chain, nothing works for a moment.
         let mut idle_looks = 0;
         while idle_looks < 3 {
             tokio::time::sleep(Duration::from_millis(20)).await;
             idle_looks = if self.engine.working().is_empty() { idle_looks + 1 } else { 0 };
         }
-        self.guards.ask_all(&self.engine, &self.host).await;
-        Ok(())
     }
 
     async fn preview(&self, ids: &BTreeSet<Id>) -> Vec<PendingWork> {

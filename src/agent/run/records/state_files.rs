@@ -5,6 +5,7 @@ use std::path::Path;
 use mgmt_host::safety::removals::RemovalGuard;
 use mgmt_host::system::files::state::StateError;
 
+use crate::prune::LedgerFile;
 use crate::run::pending_refreshes::PendingRefreshFile;
 use crate::service::index::{HostIndex, RuleSet};
 use crate::service::limits::RetentionLimits;
@@ -27,6 +28,7 @@ pub fn refuse_newer(directory: &Path) -> Result<(), StateError> {
     PendingRefreshFile::in_directory(directory).file().refuse_newer()?;
     PauseFile::in_directory(directory).file().refuse_newer()?;
     UnfinishedFile::in_directory(directory).file().refuse_newer()?;
+    LedgerFile::in_directory(directory).file().refuse_newer()?;
     RemovalGuard::in_directory(directory).refuse_newer()
 }
 
@@ -81,6 +83,7 @@ mod tests {
         check(top, &deploy.obey_file(), REFUSED, REFUSED);
         check(top, &deploy.state_file(), REFUSED, REFUSED);
         check(top, &deploy.labels_file(), REFUSED, REFUSED);
+        check(top, &LedgerFile::in_directory(top).file(), ABSENT, ABSENT);
         check(top, &RetentionLimits::file(top), ABSENT, ABSENT);
         check(top, &HostIndex::file::<HostIndex>(top), ABSENT, ABSENT);
         check(top, &HostIndex::file::<HostIndex>(&top.join("apply")), ABSENT, ABSENT);

@@ -23,7 +23,11 @@ pub const TOP_KEY_DOCS: [KeyDoc; 8] = [
     key_doc("layers", "", "Other values for some hosts (`mgmt explain layers`)."),
     key_doc("use", "", "The modules that it includes (`mgmt explain modules`)."),
     key_doc("meta", "", "Defaults for `meta` of its resources and modules, such as `noop: true`."),
-    key_doc("prune", "", "A unique name of this site. With it, what leaves the graph leaves the host (`mgmt prune --help`)."),
+    key_doc(
+        "prune",
+        "",
+        "A unique name of this site. With it, what leaves the graph leaves the host (`mgmt prune --help`).",
+    ),
     key_doc("deploy", "", "How `mgmt deploy` tries a version (`mgmt explain deploy`)."),
 ];
 

@@ -72,6 +72,11 @@ pub const SCRIPT_KINDS: ProseTopic = ProseTopic {
         key_doc("predict", "false", "While its needs are only planned, `run predict` prints what `get` will answer."),
         key_doc("refresh", "false", "A notification calls `run refresh`."),
         key_doc("batch", "false", "One `run get` answers for all resources that are due."),
+        key_doc(
+            "removal",
+            "it is only named",
+            "`{state: absent}` prunes a thing that mgmt has made and that has left the graph. Not for things with data.",
+        ),
         key_doc("sees", "", "Script kinds. Each call also gets the parameters of all their resources in the graph."),
     ],
     example: "\

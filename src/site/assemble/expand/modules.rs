@@ -10,8 +10,8 @@ use super::expander::{ErrorHandling, Expander};
 use super::output::{ItemSection, ModuleEdge, ModuleUse};
 use super::rounds::ItemRound;
 use super::shapes::{AssignedValue, Assignment};
-use crate::assemble::model::PruneSwitch;
 use crate::assemble::collect::makes_value;
+use crate::assemble::model::PruneSwitch;
 use crate::assemble::resources;
 use crate::assemble::top_level::{TopLevelKeys, declares_name};
 use crate::assemble::unknown_keys::META_KEYS_SUPPORTED;
@@ -91,9 +91,12 @@ impl Expander<'_> {
 
     fn read_prune_switch(&mut self, root: YamlNode<'_>, prefix: &str) {
         let Some(node) = root.get("prune") else { return };
-        let is_flag = |text: &str| ["true", "false", "yes", "no", "on", "off", "y", "n"].contains(&&*text.to_lowercase());
+        let is_flag =
+            |text: &str| ["true", "false", "yes", "no", "on", "off", "y", "n"].contains(&&*text.to_lowercase());
         let is_name = |text: &&str| {
-            (1..=100).contains(&text.len()) && !is_flag(text) && text.bytes().all(|it| it.is_ascii_alphanumeric() || b"-_.".contains(&it))
+            (1..=100).contains(&text.len())
+                && !is_flag(text)
+                && text.bytes().all(|it| it.is_ascii_alphanumeric() || b"-_.".contains(&it))
         };
         let result = &mut self.pass.result;
         let (message, hint) = match (node.as_text().filter(|text| !node.is_null() && is_name(text)), &result.prune) {
@@ -102,7 +105,9 @@ impl Expander<'_> {
                 "prune: has to be a name of letters, digits and -_.",
                 "choose one that no other site on these hosts has, as in `prune: shop-7f3a`; to prune nothing, leave it out",
             ),
-            (Some(name), Some(first)) if first.name != name => ("prune: another file has another name", "write it once"),
+            (Some(name), Some(first)) if first.name != name => {
+                ("prune: another file has another name", "write it once")
+            }
             (Some(name), _) => {
                 let is_noop = result.gaps.noop_sources.contains(&root.place().source);
                 result.prune = Some(PruneSwitch { name: name.to_owned(), is_noop });

@@ -16,7 +16,7 @@ use crate::document::{Document, YamlNode, YamlPair, YamlValue};
 /// The only version so far.
 const PROTOCOL: &str = "1";
 const TOP_KEYS: &str = "protocol summary notes example parameters needs owns writes watch timeout read_only serial undo \
- predict refresh batch sees";
+ predict refresh batch sees removal";
 /// Keys that mean something in every resource.
 const TAKEN_NAMES: &str = "names meta hosts after order_after notify sensitive for when";
 /// The range of a poll or a timeout, in seconds.
@@ -191,7 +191,32 @@ impl ManifestReader<'_> {
             predict: self.flag(top, "predict") == Some(true),
             refresh: self.flag(top, "refresh") == Some(true),
             sees: self.list(top, "sees").into_iter().map(|(kind, _)| kind).collect(),
+            removal: self.removal(root.get("removal")),
             parameters: std::mem::take(&mut self.parameters),
+        }
+    }
+
+    fn removal(&mut self, node: Section<'_>) -> Option<String> {
+        let can_be_absent = |it: &Parameter| {
+            it.comparison == Comparison::Value
+                && matches!(&it.value_type, ValueType::Words(words) if words.iter().any(|word| word == "absent"))
+        };
+        match self.pairs(node)[..] {
+            [] => None,
+            [pair]
+                if pair.value.as_text() == Some("absent")
+                    && self.parameters.iter().any(|it| it.name == pair.key && can_be_absent(it)) =>
+            {
+                Some(pair.key.to_owned())
+            }
+            [pair, ..] => {
+                self.report(
+                    pair.location,
+                    "removal has to name one parameter that can be `absent`",
+                    "write `removal: {state: absent}`",
+                );
+                None
+            }
         }
     }
 

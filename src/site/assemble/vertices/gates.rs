@@ -99,11 +99,17 @@ fn gates_for(needs: &GateNeeds<'_>, timetable: Option<Arc<dyn Gate>>, host: &Arc
         gate(is_disturbed, ShutdownGate { host: host(), disturbed_by }, Mutant::ShutdownIgnored),
         gate(writes, OpenWriterGate(host()), Mutant::OpenWriterIgnored),
         gate(needs.purges, RemovalGate { host: host(), limit: needs.removals_max }, Mutant::RemovalLimitIgnored),
-        // It is the last one, because a plan looks behind it.
+        // It is the last one that closes, because a plan looks behind it.
         Some(Arc::new(UpgradeGate { host: host(), is_sensitive: needs.is_sensitive }) as _),
         (needs.runs_commands && !is_root()).then(|| Arc::new(rights()) as Arc<dyn Gate>),
+        host().safety.witness.get().cloned(),
     ];
     gates.into_iter().flatten().collect()
+}
+
+/// The gates of a vertex that is added to an assembled graph.
+pub fn gates_of(vertex: &Vertex, relations: &ResourceRelations, host: &Arc<HostServices>) -> Gates {
+    gates_for(&GateNeeds::of(vertex, relations, Vec::new()), None, host)
 }
 
 /// Gives each vertex its gates. The graph has to have all of its edges.

@@ -15,7 +15,7 @@ use rustix::io::Errno;
 
 use super::compare::{has_same_contents, other_attributes};
 use super::entry::EarlierState;
-use super::stamps::{FileStamp, read_stamps};
+use super::stamps::read_stamps;
 use super::{
     DIFFERENCE_ENDING, KEPT_FOLDER, ORIGINAL_ENDING, OVERWRITTEN_FOLDER, TREE_DEPTH_MAX, copy_path, is_node_copy,
     security,
@@ -23,6 +23,7 @@ use super::{
 use crate::safety::undo::change::UndoChange;
 use crate::safety::undo::copy::copy_entry;
 use crate::safety::undo::{KeptVersion, UndoStore, open_parent};
+use crate::system::files::FileStamp;
 use crate::system::files::writers::find_writers;
 use crate::system::files::{if_present, ignore_missing, paths_in, sync_directory};
 

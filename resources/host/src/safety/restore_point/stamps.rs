@@ -7,26 +7,14 @@ use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::io;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use crate::system::files::if_present;
+use crate::system::files::{FileStamp, if_present};
 use crate::system::hex::{hex, unhex};
 
 pub(super) const STAMPS_FILE: &str = "left";
 
-/// The size of an entry and the time of its contents. A new owner or mode changes neither, nor does going back.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct FileStamp {
-    pub(super) size: u64,
-    modified: (i64, i64),
-}
-
 impl FileStamp {
-    pub(super) fn of(path: &Path) -> Option<Self> {
-        path.symlink_metadata().ok().map(|file| Self { size: file.len(), modified: (file.mtime(), file.mtime_nsec()) })
-    }
-
     pub(super) fn to_line(self, path: &Path) -> String {
         format!("{} {} {} {}\n", self.size, self.modified.0, self.modified.1, hex(path.as_os_str().as_bytes()))
     }

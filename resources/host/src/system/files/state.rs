@@ -3,11 +3,10 @@
 //! Each declares the version of its format, and what its damage means. Whatever its layout, a file is too new if it
 //! begins with a JSON object whose `format_version` is higher. It is then neither read, replaced nor removed.
 
-use std::fs::{self, File};
-use std::io::{self, ErrorKind, Read as _, Write as _};
+use std::fs;
+use std::io::{self, ErrorKind, Write as _};
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{Mode, OFlags};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
@@ -168,7 +167,7 @@ impl<T> StateFile<T> {
     }
 
     fn read(&self) -> Result<Option<Vec<u8>>, StateError> {
-        match read_regular(&self.path).map_err(|error| self.failed("read", error))? {
+        match super::read_regular(&self.path, STATE_BYTES_MAX).map_err(|error| self.failed("read", error))? {
             Some(bytes) if stated_version(&bytes) > Some(self.version.into()) => {
                 Err(StateError::TooNew(self.path.clone()))
             }
@@ -190,22 +189,6 @@ impl<T> StateFile<T> {
 
     fn failed(&self, operation: &'static str, error: io::Error) -> StateError {
         StateError::Io { operation, path: self.path.clone(), error }
-    }
-}
-
-fn read_regular(path: &Path) -> io::Result<Option<Vec<u8>>> {
-    let damaged = |reason| Err(io::Error::new(ErrorKind::InvalidData, reason));
-    // Without NONBLOCK, opening a pipe would wait for a writer.
-    let mut file = match rustix::fs::open(path, OFlags::NONBLOCK | OFlags::NOCTTY | OFlags::CLOEXEC, Mode::empty()) {
-        Err(rustix::io::Errno::NOENT) if path.is_symlink() => return damaged("it is a link to nothing"),
-        Err(rustix::io::Errno::NOENT) => return Ok(None),
-        file => File::from(file?),
-    };
-    let mut bytes = Vec::new();
-    match file.metadata()? {
-        metadata if !metadata.is_file() => damaged("it is not a regular file"),
-        metadata if metadata.len() > STATE_BYTES_MAX => damaged("it is too large"),
-        _ => file.read_to_end(&mut bytes).map(|_| Some(bytes)),
     }
 }
 

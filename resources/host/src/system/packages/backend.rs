@@ -1,6 +1,8 @@
 //! The backends of the package module. Each one only reads the state of packages, and runs one transaction at a time.
 //! All decisions that they have in common are made elsewhere.
 
+pub(super) mod ownership;
+
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;

@@ -23,6 +23,7 @@ const DEFAULT_INTERVAL: Duration = Duration::from_secs(10);
 pub(crate) static INFO: KindInfo = KindInfo {
     name: "wait",
     traits: KindTraits {
+        leaves_remnants: false,
         identity: Identity::Label,
         paths: MadePaths::Nowhere,
         sharing: Sharing::Never,

@@ -1,0 +1,199 @@
+//! The things of an account, and the repairs that end one key, one membership, or its logins.
+
+use std::fmt;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use mgmt_engine::redaction::blank_secrets;
+use mgmt_engine::resource::{
+    Applied, ApplyContext, CheckContext, CheckResult, Drift, Fault, PlannedEffect, Resource, ResourceTraits,
+};
+use mgmt_host::system::accounts::editing::AccountCommand;
+use mgmt_host::system::accounts::shadow::{self, SHADOW_FILE};
+use mgmt_host::system::blocking::run_blocking;
+use mgmt_host::system::files::paths_in;
+use mgmt_host::{HostRef, HostServices};
+
+use super::authorized_keys::{KeyRemoval, fingerprint_and_comment};
+use super::compare::{ACCESS_ENDED_DAY, Desired};
+use super::ssh_directory;
+use crate::kind::{BuiltResource, ResourceRelations};
+use crate::things::{BY_HAND, DeclaredThings, Presence, PruneRule, Sign, Thing, WRITE_ABSENT};
+use crate::traits::KindTraits;
+
+/// Lower numbers belong to the system.
+const FIRST_PERSON: u32 = 1000;
+const NOBODY: u32 = 65534;
+/// The name in the saved state of the expiry date that a pruned account had.
+const EARLIER_EXPIRY: &str = "expiry";
+
+pub(super) fn things(name: &str, absent: bool, desired: &Desired, host: &HostServices) -> DeclaredThings {
+    let user = || name.to_owned();
+    let account = Thing::named(
+        format!("the user {name}"),
+        Sign::User(user()),
+        if name == "root" { BY_HAND } else { WRITE_ABSENT },
+    )
+    .with_settings([
+        ("password", desired.password.is_some()),
+        ("expires", desired.expires.is_some()),
+        ("shell", desired.shell.is_some()),
+        ("comment", desired.comment.is_some()),
+        ("home", desired.home.is_some()),
+        ("group", desired.group.is_some() || desired.gid.is_some()),
+    ]);
+    let gives_access = desired.password.is_some() || desired.authorized_keys.is_some();
+    let rule = if gives_access { PruneRule::Always } else { PruneRule::IfMade };
+    let login = Thing::new(format!("the login of {name}"), Sign::Login(user()), rule);
+    let keys = desired.authorized_keys.iter().flat_map(|keys| &keys.lines).filter_map(|line| {
+        let (fingerprint, comment) = fingerprint_and_comment(line.as_bytes())?;
+        let label = format!("the key {fingerprint} of {name}");
+        let comment = blank_secrets(&comment).to_string();
+        Some(Thing::new(label, Sign::Key { user: user(), fingerprint, comment }, PruneRule::Always))
+    });
+    let groups = desired.groups.iter().flatten().map(|group| {
+        let group = group_name(group, host);
+        Thing::new(
+            format!("the membership of {name} in {group}"),
+            Sign::Member { user: user(), group },
+            PruneRule::Always,
+        )
+    });
+    [account, login].map(|it| it.unwanted_if(absent)).into_iter().chain(keys.chain(groups).filter(|_| !absent)).into()
+}
+
+fn expiry_day(name: &str) -> Result<Option<i64>, Fault> {
+    Ok(shadow::read_entry(Path::new(SHADOW_FILE), name)?.and_then(|entry| entry.expires))
+}
+
+/// The day on which an account was to end before it was pruned.
+pub(super) fn earlier_expiry(name: &str, host: &HostServices) -> Result<Option<i64>, Fault> {
+    let saved = host.saved_state.get(EARLIER_EXPIRY, name);
+    let saved = saved.map_err(|error| Fault::new(format!("cannot read its earlier expiry date: {error}")))?;
+    Ok(saved.and_then(|day| String::from_utf8_lossy(&day).parse().ok()))
+}
+
+pub(super) fn keep_earlier_expiry(name: &str, day: Option<i64>, host: &HostServices) -> Result<(), Fault> {
+    let saved = match day {
+        Some(day) => host.saved_state.save(EARLIER_EXPIRY, name, day.to_string().as_bytes()),
+        None => host.saved_state.remove(EARLIER_EXPIRY, name),
+    };
+    saved.map_err(|error| Fault::new(format!("cannot keep its expiry date: {error}")))
+}
+
+fn group_name(group: &str, host: &HostServices) -> String {
+    group.parse().ok().and_then(|gid| host.accounts.group_name(gid)).unwrap_or_else(|| group.to_owned())
+}
+
+pub(crate) fn presence(sign: &Sign, host: &HostServices) -> Result<Presence, Fault> {
+    let Some(user) = sign.account().map(|name| host.accounts.local_user(name)).transpose()?.flatten() else {
+        return Ok(Presence::Gone);
+    };
+    let is_there = match sign {
+        Sign::Key { fingerprint, .. } => {
+            user.home.exists() && ssh_directory::would_edit(&user, &KeyRemoval(fingerprint.clone()))?
+        }
+        Sign::Member { group, .. } => match host.accounts.local_group(&group_name(group, host))? {
+            Some(gid) => gid != user.gid && user.groups.contains(&gid),
+            None => false,
+        },
+        _ if user.uid < FIRST_PERSON || user.uid == NOBODY => return Ok(Presence::Changed),
+        _ => expiry_day(&user.name)? != Some(ACCESS_ENDED_DAY),
+    };
+    Ok(if is_there { Presence::Intact } else { Presence::Gone })
+}
+
+/// The file with the keys of a local user.
+pub fn keys_file(name: &str, host: &HostServices) -> Option<PathBuf> {
+    Some(host.accounts.local_user(name).ok()??.home.join(ssh_directory::DIRECTORY).join(ssh_directory::FILE))
+}
+
+/// The number of processes of a user other than root; `None` if there are none, or if that cannot be told.
+pub fn process_count(name: &str, host: &HostServices) -> Option<usize> {
+    let uid = host.accounts.local_user(name).ok()?.filter(|user| user.uid != 0)?.uid;
+    let processes = paths_in(Path::new("/proc")).ok()?;
+    Some(processes.iter().filter(|it| it.symlink_metadata().is_ok_and(|it| it.uid() == uid)).count())
+        .filter(|it| *it > 0)
+}
+
+pub(crate) fn removal(account: &str, sign: &Sign, host: &Arc<HostServices>) -> BuiltResource {
+    let written = match sign {
+        Sign::Key { .. } => keys_file(account, host),
+        Sign::Member { .. } => Some("/etc/group".into()),
+        _ => Some(SHADOW_FILE.into()),
+    };
+    // An earlier graph gives the access back.
+    let traits = &KindTraits::RESTORED;
+    BuiltResource {
+        resource: Arc::new(AccessEnd { account: account.into(), sign: sign.clone(), host: HostRef(Arc::clone(host)) }),
+        relations: ResourceRelations { traits, also_writes: Vec::from_iter(written), ..ResourceRelations::default() },
+        warnings: Vec::new(),
+    }
+}
+
+#[derive(Debug, Clone, PartialEq)]
+struct AccessEnd {
+    account: String,
+    sign: Sign,
+    host: HostRef,
+}
+
+#[derive(Debug)]
+struct OpenAccess;
+
+impl fmt::Display for OpenAccess {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("is in force")
+    }
+}
+
+impl Drift for OpenAccess {
+    fn planned_effects(&self) -> Vec<(PathBuf, PlannedEffect)> {
+        Vec::new()
+    }
+}
+
+impl Resource for AccessEnd {
+    type Drift = OpenAccess;
+
+    fn traits(&self) -> ResourceTraits {
+        ResourceTraits::PROVABLE
+    }
+
+    async fn check(&self, _: &CheckContext) -> Result<CheckResult<OpenAccess>, Fault> {
+        let Self { sign, host, .. } = self.clone();
+        let is_open = run_blocking(move || presence(&sign, &host)).await?? == Presence::Intact;
+        Ok(if is_open { CheckResult::Drifted(OpenAccess) } else { CheckResult::Converged })
+    }
+
+    async fn apply(&self, _: OpenAccess, context: &ApplyContext) -> Result<Applied, Fault> {
+        let (Self { account, sign, host }, cause) = (self.clone(), context.cause);
+        let Some(user) = host.accounts.local_user(&account)? else { return Ok(Applied::Unchanged) };
+        let (command, summary) = match sign {
+            Sign::Key { fingerprint, .. } => {
+                let keys = KeyRemoval(fingerprint);
+                run_blocking(move || ssh_directory::write(&user, &keys, &host.safety, cause)).await??;
+                return Ok(Applied::changed("removed"));
+            }
+            Sign::Member { group, .. } => (
+                AccountCommand::new("gpasswd").arg("-d").arg(&account).arg("--").arg(group_name(&group, &host)),
+                "removed",
+            ),
+            _ => {
+                keep_earlier_expiry(&account, expiry_day(&account)?, &host)?;
+                (
+                    AccountCommand::new("usermod").arg("-e").arg(ACCESS_ENDED_DAY.to_string()).arg("--").arg(&account),
+                    "the account has expired",
+                )
+            }
+        };
+        host.accounts.run_command(&command, &context.stop, Ok).await?;
+        Ok(Applied::changed(summary))
+    }
+}
+
+/// That of the key in a line of such a file.
+pub fn key_fingerprint(line: &str) -> Option<String> {
+    fingerprint_and_comment(line.as_bytes()).map(|(fingerprint, _)| fingerprint)
+}

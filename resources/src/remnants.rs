@@ -1,0 +1,250 @@
+//! Looks for a [`Thing`] on the host, and builds the resource that removes it. Nothing here changes the host.
+
+mod removal;
+
+use std::fs;
+use std::io::{self, ErrorKind};
+use std::ops::ControlFlow;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use mgmt_host::HostServices;
+use mgmt_host::system::files::{FileStamp, read_regular};
+use mgmt_host::system::paths::mount_table::MountTable;
+use mgmt_host::system::paths::{RealPaths, remote_mounts};
+
+use crate::kind::{BuildContext, BuiltResource, FilePart, KindInfo, ParamType, ParamValue, Params};
+use crate::kinds::file::edited::EDITED_BYTES_MAX;
+use crate::kinds::{file, ini, line, svc, user};
+use crate::things::{Declaration, Presence, Sign, Thing, line_digest};
+
+pub use removal::is_removal;
+pub use svc::things::{unit_files, units_in_force};
+pub use user::things::{key_fingerprint, keys_file, process_count};
+
+/// A file that is small enough to have parts; `None` if there is none.
+///
+/// # Errors
+/// It cannot be read.
+pub fn read_edited(path: &Path) -> io::Result<Option<Vec<u8>>> {
+    read_regular(path, EDITED_BYTES_MAX)
+}
+
+/// Whether a thing is there. May block briefly.
+pub fn presence(thing: &Thing, host: &Arc<HostServices>) -> Presence {
+    // A dead server would block the agent.
+    if remote_mounts::any_remote(thing.file().into_iter()) {
+        return Presence::Unreadable;
+    }
+    look(thing, host).unwrap_or_else(|error| match error.kind() {
+        ErrorKind::NotFound | ErrorKind::NotADirectory => Presence::Gone,
+        _ => Presence::Unreadable,
+    })
+}
+
+fn look(thing: &Thing, host: &Arc<HostServices>) -> io::Result<Presence> {
+    let is_there = match &thing.sign {
+        Sign::Contents(..)
+        | Sign::Stamp(_)
+        | Sign::Link(_)
+        | Sign::Directory
+        | Sign::Container
+        | Sign::Entry
+        | Sign::Copy(_) => {
+            return look_at_path(Path::new(&thing.name), &thing.sign);
+        }
+        Sign::Line(path) | Sign::Block(path) => return look_at_part(thing, path, host),
+        Sign::Key { .. } | Sign::Member { .. } | Sign::Login(_) => {
+            return user::things::presence(&thing.sign, host).map_err(io::Error::other);
+        }
+        Sign::Marker(marker, files) => {
+            let texts = files.iter().map(|file| read_edited(file)).collect::<io::Result<Vec<_>>>()?;
+            texts.iter().flatten().flat_map(|text| lines(text)).any(|line| line == marker.as_bytes())
+        }
+        Sign::Job(marker, files, digest) => return look_at_job(marker, files, digest),
+        Sign::HiddenLine(path, digest) => {
+            read_edited(path)?.is_some_and(|text| lines(&text).any(|it| line_digest(it) == *digest))
+        }
+        Sign::Exists(path) => path.symlink_metadata().map(|_| true)?,
+        Sign::Unit(unit) => svc::things::is_in_force(unit, host)?,
+        Sign::User(name) => host.accounts.local_user(name).map_err(io::Error::other)?.is_some(),
+        Sign::Group(name) => host.accounts.local_group(name).map_err(io::Error::other)?.is_some(),
+        Sign::Package(name) => host.packages.may_be_installed(name),
+        Sign::Mount(path) => {
+            let path = &RealPaths::default().of_entry(path);
+            MountTable::read().map_err(io::Error::other)?.mount_at(path).is_some() || host.safety.mounts.hides(path)
+        }
+        Sign::Value(path, words) => fs::read_to_string(path)?.split_whitespace().eq(words.split_whitespace()),
+        Sign::Unseen => true,
+    };
+    Ok(if is_there { Presence::Intact } else { Presence::Gone })
+}
+
+fn look_at_path(path: &Path, sign: &Sign) -> io::Result<Presence> {
+    let entry = path.symlink_metadata()?;
+    let is_same = match sign {
+        Sign::Contents(size, _) if entry.is_file() && entry.len() == *size => {
+            read_regular(path, *size)?.is_some_and(|bytes| Sign::of_contents(&bytes) == *sign)
+        }
+        Sign::Stamp(stamp) => !entry.is_dir() && *stamp == FileStamp::of(path),
+        Sign::Link(target) => entry.is_symlink() && fs::read_link(path)? == *target,
+        Sign::Directory => entry.is_dir(),
+        Sign::Container => entry.is_file(),
+        other => matches!(other, Sign::Entry | Sign::Copy(_)),
+    };
+    // A directory on the way may have become a link, which leads to the file of somebody else.
+    Ok(if is_same && RealPaths::default().of_entry(path) == path { Presence::Intact } else { Presence::Changed })
+}
+
+/// The lines that are not blank. NULs are those of UTF-16.
+fn lines(text: &[u8]) -> impl Iterator<Item = &[u8]> {
+    text.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii).filter(|line| line.iter().any(|byte| *byte != 0))
+}
+
+fn look_at_job(marker: &str, files: &[PathBuf], digest: &str) -> io::Result<Presence> {
+    let texts = files.iter().map(|file| read_edited(file)).collect::<io::Result<Vec<_>>>()?;
+    let mut rest = texts.iter().flatten().flat_map(|text| lines(text)).skip_while(|line| *line != marker.as_bytes());
+    Ok(match (rest.next(), rest.find(|line| line[0].is_ascii_digit() || b"*@#".contains(&line[0]))) {
+        (None, _) => Presence::Gone,
+        (_, Some(job)) if job[0] != b'#' && line_digest(job) != digest => Presence::Changed,
+        _ => Presence::Intact,
+    })
+}
+
+fn look_at_part(thing: &Thing, path: &Path, host: &Arc<HostServices>) -> io::Result<Presence> {
+    let Some(text) = read_edited(path)? else { return Ok(Presence::Gone) };
+    let Some((ending, kept)) = part_removal(thing, host).zip(part(thing, Aim::Keep, host)) else {
+        return Ok(Presence::Unreadable);
+    };
+    Ok(match ending.try_edit(&text) {
+        Ok(None) => Presence::Gone,
+        Ok(Some(_)) if matches!(thing.sign, Sign::Block(_)) => Presence::Intact,
+        // Of two equal lines, one is not from mgmt.
+        Ok(Some(rest)) if lines(&text).count() == lines(&rest).count() + 1 && kept.edit(&text).is_none() => {
+            Presence::Intact
+        }
+        Ok(Some(_)) | Err(_) => Presence::Changed,
+    })
+}
+
+/// Like [`presence`], before a repair. A part that would replace other lines is [`Presence::Changed`].
+pub fn presence_before(thing: &Thing, part: Option<&dyn FilePart>, host: &Arc<HostServices>) -> Presence {
+    let replaces = || {
+        let before = read_edited(thing.sign.edited_file()?).ok()??;
+        let Ok(after) = part?.try_edit(&before) else { return None };
+        let after = after?;
+        let mut rest = lines(&after);
+        Some(!lines(&before).all(|line| rest.any(|other| other == line)))
+    };
+    match presence(thing, host) {
+        Presence::Gone if replaces() == Some(true) => Presence::Changed,
+        presence => presence,
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Aim {
+    Keep,
+    End,
+}
+
+fn part(thing: &Thing, aim: Aim, host: &Arc<HostServices>) -> Option<Arc<dyn FilePart>> {
+    let declaration = thing.removal.as_ref()?;
+    let info = [&line::INFO, &ini::INFO].into_iter().find(|info| info.name == declaration.kind)?;
+    Some(build(declaration, aim, info, &BuildContext::new(host, "")).ok()?.relations.edited_file?.part)
+}
+
+/// The edit that takes a part out of its file.
+pub fn part_removal(thing: &Thing, host: &Arc<HostServices>) -> Option<Arc<dyn FilePart>> {
+    part(thing, Aim::End, host)
+}
+
+fn build(
+    declaration: &Declaration,
+    aim: Aim,
+    info: &'static KindInfo,
+    context: &BuildContext<'_>,
+) -> Result<BuiltResource, String> {
+    let stored = declaration.params.iter().map(|(name, value)| (name, value.clone().into()));
+    let ending = declaration.ending.iter().filter(|_| aim == Aim::End);
+    let mut params = Params::default();
+    for (name, value) in stored.chain(ending.map(|(name, word)| (name, ParamValue::Text(word.clone())))) {
+        // The kind of a site may have been edited since.
+        let fits = |wanted: ParamType| match (&value, wanted) {
+            (ParamValue::Text(word), ParamType::Choice(words)) => words.contains(&word.as_str()),
+            (ParamValue::Text(_), ParamType::Text | ParamType::Path)
+            | (ParamValue::Bool(_), ParamType::Bool)
+            | (ParamValue::Count(_), ParamType::Count | ParamType::WholeTime(_))
+            | (ParamValue::Texts(_), ParamType::Texts | ParamType::Paths) => true,
+            _ => false,
+        };
+        let field = info.fields.iter().find(|field| field.name == name && fits(field.param_type));
+        params.set(field.ok_or_else(|| format!("its kind no longer takes its `{name}`"))?.name, value);
+    }
+    let context =
+        BuildContext { kind: Some(info), name: &declaration.name, original_name: &declaration.name, ..*context };
+    let mut built = (info.build)(&mut params, &context).map_err(|problems| {
+        problems.iter().map(|it| format!("{} {}", it.field, it.message)).collect::<Vec<_>>().join("; ")
+    })?;
+    built.relations.traits = &info.traits;
+    Ok(built)
+}
+
+/// The resource that only passes refreshes to a unit whose own resource has left the graph.
+pub fn refresher(unit: &Thing, host: &Arc<HostServices>) -> Option<BuiltResource> {
+    let declaration = unit.removal.as_ref().filter(|_| matches!(unit.sign, Sign::Unit(_)))?;
+    build(declaration, Aim::Keep, &svc::INFO, &BuildContext::new(host, "")).ok()
+}
+
+/// The resource that removes a thing once, unless it changes until then. `text` is what plans say.
+///
+/// # Errors
+/// Why there is none.
+pub fn removal(
+    thing: &Thing,
+    text: String,
+    find_kind: &dyn Fn(&str) -> Option<&'static KindInfo>,
+    context: &BuildContext<'_>,
+) -> Result<BuiltResource, String> {
+    let mut built = match (&thing.removal, thing.sign.account()) {
+        (Some(declaration), _) => {
+            let info = find_kind(&declaration.kind).ok_or("the folder of its kind has gone")?;
+            build(declaration, Aim::End, info, context)?
+        }
+        (None, Some(account)) => user::things::removal(account, &thing.sign, context.host),
+        (None, None) => {
+            let path = format!("{}{}", thing.name, if thing.sign == Sign::Directory { "/" } else { "" });
+            let declaration = Declaration::absent(file::INFO.name, &thing.name, &Params::default(), &[]);
+            build(&declaration.with_text("path", path), Aim::End, &file::INFO, context)?
+        }
+    };
+    let (looked_at, host) = (thing.clone(), Arc::clone(context.host));
+    built.resource = removal::once(built.resource, thing, text, Box::new(move || presence(&looked_at, &host)));
+    Ok(built)
+}
+
+/// The members of a directory, but at most one more than `count_max`.
+///
+/// # Errors
+/// It cannot be read.
+pub fn members(directory: &Path, count_max: usize) -> io::Result<Vec<PathBuf>> {
+    fs::read_dir(directory)?.take(count_max + 1).map(|member| Ok(member?.path())).collect()
+}
+
+/// The first files that a directory gets from its source.
+pub fn copied_members(directory: &Path, source: &Path, count_max: usize) -> Vec<Thing> {
+    let mut things = Vec::new();
+    let mut add = |member: &Path, _: &fs::Metadata| {
+        let path = member.strip_prefix(source).ok().filter(|_| member != source).map(|rest| directory.join(rest));
+        let remedy = "delete it by hand, or give its directory `purge`";
+        things.extend(path.map(|path| Thing::named(path.to_string_lossy(), Sign::Copy(directory.into()), remedy)));
+        if things.len() < count_max { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+    };
+    if !remote_mounts::any_remote([directory, source].into_iter())
+        && let Err(error) = file::visit_files(source, 0, &mut add)
+    {
+        // The check of its resource fails with that.
+        tracing::debug!("cannot list {}: {error}", source.display());
+    }
+    things
+}

@@ -1,0 +1,134 @@
+//! A removal that ends with its first success, and spares a thing that has changed since the decision.
+
+use std::any::Any;
+use std::fmt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use mgmt_engine::dyn_resource::{AnyResource, PendingRepair};
+use mgmt_engine::resource::{
+    Applied, ApplyContext, CheckContext, CheckResult, ContentChange, Drift, Fault, PlannedEffect, PlannedEffects,
+    Purpose, RepairTarget, Resource, ResourceTraits, ResourceWatch, Signal,
+};
+
+use crate::things::{Presence, Sign, Thing};
+
+type Probe = Box<dyn Fn() -> Presence + Send + Sync>;
+
+struct Removal {
+    inner: AnyResource,
+    thing: Thing,
+    text: String,
+    probe: Probe,
+    is_done: AtomicBool,
+}
+
+pub(super) fn once(inner: AnyResource, thing: &Thing, text: String, probe: Probe) -> AnyResource {
+    Arc::new(Removal { inner, thing: thing.clone(), text, probe, is_done: AtomicBool::new(false) })
+}
+
+/// Whether a resource prunes something.
+pub fn is_removal(resource: &AnyResource) -> bool {
+    (&**resource as &dyn Any).is::<Removal>()
+}
+
+impl PartialEq for Removal {
+    fn eq(&self, other: &Self) -> bool {
+        // A thing that is due again needs another removal.
+        let is_done = |removal: &Self| removal.is_done.load(Ordering::Relaxed);
+        self.thing == other.thing && is_done(self) == is_done(other)
+    }
+}
+
+impl fmt::Debug for Removal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.text)
+    }
+}
+
+#[derive(Debug)]
+struct RemovalDrift {
+    text: String,
+    /// `None` in the plan for something that other removals empty first.
+    repair: Option<Box<dyn PendingRepair>>,
+}
+
+impl fmt::Display for RemovalDrift {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.text)
+    }
+}
+
+impl Drift for RemovalDrift {
+    fn inner(&self) -> Option<&dyn Drift> {
+        self.repair.as_ref().map(|repair| repair as _)
+    }
+
+    fn sensitive_text(&self) -> String {
+        self.text.clone()
+    }
+
+    /// The lines around a part may be secrets of a resource that has left too.
+    fn content_change(&self) -> Option<ContentChange> {
+        self.inner()?.content_change().map(|change| ContentChange { hidden: true, ..change })
+    }
+
+    fn target(&self) -> RepairTarget {
+        RepairTarget::Moving
+    }
+
+    fn planned_effects(&self) -> Vec<(PathBuf, PlannedEffect)> {
+        self.inner().map_or_else(Vec::new, Drift::planned_effects)
+    }
+}
+
+impl Removal {
+    fn must_stay(&self) -> bool {
+        let path = Path::new(&self.thing.name);
+        match (&self.thing.sign, (self.probe)()) {
+            (_, Presence::Changed) => true,
+            (_, Presence::Unreadable) => self.thing.file().is_some(),
+            (Sign::Directory, _) => path.read_dir().is_ok_and(|mut members| members.next().is_some()),
+            (Sign::Container, _) => path.metadata().is_ok_and(|file| file.len() > 0),
+            _ => false,
+        }
+    }
+}
+
+impl Resource for Removal {
+    type Drift = RemovalDrift;
+
+    fn traits(&self) -> ResourceTraits {
+        self.inner.traits()
+    }
+
+    fn watch(&self, signal: &Signal) -> Result<ResourceWatch, Fault> {
+        self.inner.watch(signal)
+    }
+
+    async fn check(&self, context: &CheckContext) -> Result<CheckResult<RemovalDrift>, Fault> {
+        let is_plan = context.purpose != Purpose::Converge;
+        let drift = |repair| RemovalDrift { text: self.text.clone(), repair };
+        if self.is_done.load(Ordering::Relaxed) {
+            return Ok(CheckResult::Converged);
+        } else if is_plan && matches!(self.thing.sign, Sign::Directory | Sign::Container) {
+            return Ok(CheckResult::Drifted(drift(None)));
+        }
+        // The decision to prune has taken the other resources into account.
+        let context = CheckContext { planned_effects: PlannedEffects::none(), ..context.clone() };
+        let result =
+            if self.must_stay() { CheckResult::Converged } else { Arc::clone(&self.inner).check(context).await? };
+        self.is_done.fetch_or(!is_plan && matches!(result, CheckResult::Converged), Ordering::Relaxed);
+        Ok(result.map(|repair| drift(Some(repair))))
+    }
+
+    async fn apply(&self, drift: RemovalDrift, context: &ApplyContext) -> Result<Applied, Fault> {
+        let applied = match drift.repair.filter(|_| !self.must_stay()) {
+            Some(repair) => repair.apply(context.clone()).await?,
+            None => Applied::Unchanged,
+        };
+        self.is_done.store(!matches!(applied, Applied::Deferred { .. }), Ordering::Relaxed);
+        Ok(applied)
+    }
+}

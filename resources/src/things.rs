@@ -1,0 +1,294 @@
+//! The things that a resource puts on a host, and how each is removed when it has left the graph.
+//!
+//! Plain values without secrets. The ledger stores them, so their JSON is a stored format. Must not know any kind.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use mgmt_host::system::checksum::short_digest;
+use mgmt_host::system::files::FileStamp;
+use mgmt_host::system::paths::RealPaths;
+use serde::{Deserialize, Serialize};
+
+use crate::params::{ParamValue, Params};
+
+/// The usual way to remove a thing that is never pruned.
+pub const WRITE_ABSENT: &str = "describe it with `state: absent`";
+/// The way for a kind without such a state.
+pub const BY_HAND: &str = "take it back by hand";
+
+/// For `skip_serializing_if`.
+pub fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
+}
+
+/// One thing on a host. A resource may have several, and another resource may take one over.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Thing {
+    /// Tells it from all others: a path, or words such as `the unit app.service`. What follows a NUL is never shown.
+    pub name: String,
+    pub sign: Sign,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub rule: PruneRule,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub role: ThingRole,
+    /// The resource that removes it. Paths and access need none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub removal: Option<Box<Declaration>>,
+    /// The given parameters whose values stay in force when they are dropped.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub settings: Vec<String>,
+}
+
+/// How the host shows that a thing is there, as mgmt has left it.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Sign {
+    /// A file with this size and digest.
+    Contents(u64, String),
+    /// A file whose contents the graph does not have. The stamp is taken whenever its resource is right.
+    Stamp(Option<FileStamp>),
+    Link(PathBuf),
+    Directory,
+    /// A file that was created for its parts.
+    Container,
+    /// Anything at the path.
+    Entry,
+    /// One line of this file, which its removal would take out.
+    Line(PathBuf),
+    /// The same for lines between markers.
+    Block(PathBuf),
+    /// This line in one of these files.
+    Marker(String, Vec<PathBuf>),
+    /// The same, above a line with this digest and no other but variables.
+    Job(String, Vec<PathBuf>, String),
+    /// A sensitive line with this digest in this file.
+    HiddenLine(PathBuf, String),
+    /// Anything at the path, which was copied into this directory.
+    Copy(PathBuf),
+    /// A thing with another name, which has this path.
+    Exists(PathBuf),
+    /// A unit that is active or enabled.
+    Unit(String),
+    Key {
+        user: String,
+        fingerprint: String,
+        comment: String,
+    },
+    Member {
+        user: String,
+        group: String,
+    },
+    /// The account of a person, unless it has expired.
+    Login(String),
+    User(String),
+    Group(String),
+    Package(String),
+    Mount(PathBuf),
+    /// A file of the kernel that has these words.
+    Value(PathBuf, String),
+    /// Only the check of its resource could tell.
+    Unseen,
+}
+
+/// When a thing that has left its graph may be removed.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum PruneRule {
+    /// If mgmt has made it, and it is unchanged.
+    #[default]
+    IfMade,
+    /// Also if it was found: it gives access, or bears the mark of mgmt.
+    Always,
+    /// If all files that define the unit are pruned.
+    WithUnitFile,
+    /// Only if an operator names it, for this reason.
+    ByName(String),
+    /// Never. This is the way to remove it.
+    Never(String),
+}
+
+/// What a resource says about a thing.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum ThingRole {
+    #[default]
+    Wanted,
+    /// It comes along, as a parent directory does. It is not named if it has to stay.
+    Implied,
+    /// The resource removes it.
+    Unwanted,
+}
+
+/// Enough to build a resource without its graph.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Declaration {
+    pub kind: String,
+    pub name: String,
+    /// Those that say which thing is meant, and how it is checked.
+    pub params: BTreeMap<String, StoredValue>,
+    /// Those that ask for its end.
+    pub ending: BTreeMap<String, String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(untagged)]
+pub enum StoredValue {
+    Bool(bool),
+    Count(u64),
+    Text(String),
+    Texts(Vec<String>),
+}
+
+impl Declaration {
+    /// A resource with `state: absent`, and with those of these parameters that are given.
+    pub fn absent(kind: &str, name: &str, params: &Params, fields: &[&str]) -> Self {
+        let store = |(field, value): (&str, &ParamValue)| {
+            let value = match value.clone() {
+                ParamValue::Bool(flag) => StoredValue::Bool(flag),
+                ParamValue::Count(count) => StoredValue::Count(count),
+                ParamValue::Text(text) => StoredValue::Text(text),
+                ParamValue::Texts(texts) => StoredValue::Texts(texts),
+                ParamValue::Bytes(_) | ParamValue::Seconds(_) | ParamValue::Map(_) => return None,
+            };
+            Some((field.to_owned(), value))
+        };
+        let params = params.iter().filter(|(field, _)| fields.contains(field)).filter_map(store).collect();
+        Self { kind: kind.into(), name: name.into(), params, ending: [("state".into(), "absent".into())].into() }
+    }
+
+    #[must_use]
+    pub fn with_text(mut self, field: &str, text: impl Into<String>) -> Self {
+        self.params.insert(field.to_owned(), StoredValue::Text(text.into()));
+        self
+    }
+}
+
+impl From<StoredValue> for ParamValue {
+    fn from(value: StoredValue) -> Self {
+        match value {
+            StoredValue::Bool(flag) => Self::Bool(flag),
+            StoredValue::Count(count) => Self::Count(count),
+            StoredValue::Text(text) => Self::Text(text),
+            StoredValue::Texts(texts) => Self::Texts(texts),
+        }
+    }
+}
+
+/// Equal for lines that differ only in their blanks.
+pub fn line_digest(line: &[u8]) -> String {
+    short_digest(line.split(u8::is_ascii_whitespace).filter(|word| !word.is_empty()).collect::<Vec<_>>().join(&b' '))
+}
+
+impl Sign {
+    pub fn of_contents(bytes: &[u8]) -> Self {
+        Self::Contents(bytes.len() as u64, short_digest(bytes))
+    }
+
+    /// The account to which it gives access.
+    pub fn account(&self) -> Option<&str> {
+        match self {
+            Self::Key { user, .. } | Self::Member { user, .. } | Self::Login(user) => Some(user),
+            _ => None,
+        }
+    }
+
+    /// The file of which it is a part.
+    pub fn edited_file(&self) -> Option<&Path> {
+        if let Self::Line(path) | Self::Block(path) = self { Some(path) } else { None }
+    }
+}
+
+impl Thing {
+    /// Ends a setting whose value a fresh host has too. Dropping it leaves no difference.
+    pub const USUAL: char = '=';
+
+    pub fn new(name: impl Into<String>, sign: Sign, rule: PruneRule) -> Self {
+        Self { name: name.into(), sign, rule, role: ThingRole::Wanted, removal: None, settings: Vec::new() }
+    }
+
+    /// A path that is pruned if mgmt has made it.
+    pub fn at(path: &Path, sign: Sign) -> Self {
+        Self::new(path.to_string_lossy(), sign, PruneRule::IfMade)
+    }
+
+    /// A thing that is only named.
+    pub fn named(name: impl Into<String>, sign: Sign, remedy: &str) -> Self {
+        Self::new(name, sign, PruneRule::Never(remedy.to_owned()))
+    }
+
+    #[must_use]
+    pub fn removed_by(self, removal: Declaration) -> Self {
+        Self { removal: Some(Box::new(removal)), ..self }
+    }
+
+    #[must_use]
+    pub fn implied(self) -> Self {
+        Self { role: ThingRole::Implied, ..self }
+    }
+
+    #[must_use]
+    pub fn unwanted_if(self, is_unwanted: bool) -> Self {
+        if is_unwanted { Self { role: ThingRole::Unwanted, ..self } } else { self }
+    }
+
+    /// Takes each parameter, and whether it is in force.
+    #[must_use]
+    pub fn with_settings<'s>(self, settings: impl IntoIterator<Item = (&'s str, bool)>) -> Self {
+        Self { settings: settings.into_iter().filter(|(_, is_set)| *is_set).map(|(it, _)| it.into()).collect(), ..self }
+    }
+
+    pub fn shown_name(&self) -> &str {
+        self.name.split_once('\0').map_or(&self.name, |(shown, _)| shown)
+    }
+
+    /// The path that it is.
+    pub fn path(&self) -> Option<&Path> {
+        self.name.starts_with('/').then(|| Path::new(&self.name))
+    }
+
+    /// The path that it is, has, or is a part of.
+    pub fn file(&self) -> Option<&Path> {
+        if let Sign::Exists(path) = &self.sign { Some(path) } else { self.sign.edited_file().or(self.path()) }
+    }
+
+    /// Gives it the name that all spellings of its path share. A part gets its file into the name.
+    pub fn resolve(&mut self, real: &mut RealPaths) {
+        if let Sign::Line(path) | Sign::Block(path) = &mut self.sign {
+            *path = real.of_entry(path);
+            self.name = format!("{} in {}", self.name, path.display());
+        } else if let Some(path) = self.path() {
+            self.name = real.of_entry(path).to_string_lossy().into_owned();
+        }
+    }
+}
+
+/// The things of a resource; `None` if its kind declares none. Always equal, because they repeat the resource.
+#[derive(Debug, Clone, Default)]
+pub struct DeclaredThings(pub Option<Vec<Thing>>);
+
+impl<I: IntoIterator<Item = Thing>> From<I> for DeclaredThings {
+    fn from(things: I) -> Self {
+        Self(Some(things.into_iter().collect()))
+    }
+}
+
+impl PartialEq for DeclaredThings {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
+}
+
+impl Eq for DeclaredThings {}
+
+/// What the host shows of a thing.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Presence {
+    Gone,
+    /// As its sign says.
+    Intact,
+    /// Something else is in its place.
+    Changed,
+    /// It cannot be looked at now.
+    Unreadable,
+}

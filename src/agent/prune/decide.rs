@@ -1,0 +1,175 @@
+//! The decision: a graph enters the ledger, and each thing that has left it gets a verdict.
+//!
+//! No clock, disk or lock. The host is only asked questions, through [`HostView`].
+
+mod doubts;
+mod graphs;
+mod model;
+#[cfg(test)]
+mod tests;
+mod verdicts;
+
+use mgmt_resources::things::{Presence, PruneRule, Sign, Thing, ThingRole};
+
+use super::ledger::{Departure, Doubt, Entry, GraphNumber, Ledger, Origin, Usage};
+
+pub(super) use doubts::{is_key, is_sudo_rule};
+pub(super) use model::{Completeness, Described, GraphRun, HostView, Remnant, Stay, Verdict};
+pub use model::{Occasion, Operator, Runner};
+pub(super) use verdicts::judge;
+
+use model::Descriptions;
+
+pub(super) fn decide(
+    ledger: &mut Ledger,
+    run: &GraphRun,
+    things: &[Described],
+    host: &dyn HostView,
+) -> (GraphNumber, Vec<Remnant>) {
+    let mut described = Descriptions::default();
+    for thing in things {
+        let known = described.entry(&thing.entry.thing.name).or_insert(thing);
+        if known.entry.thing.role == ThingRole::Implied || matches!(known.entry.thing.sign, Sign::Copy(_)) {
+            *known = thing;
+        }
+    }
+    let goes_back = graphs::follow_version(ledger, run, &described);
+    let graph = graphs::identify(ledger, run, &described);
+    let size_before = ledger.entries.values().filter(|entry| entry.is_described_by(graph)).count();
+    let news = described.values().filter(|thing| record(ledger, graph, thing, host)).count();
+    if run.completeness != Completeness::Partial {
+        let leaving = mark_departures(ledger, graph, &described, host);
+        let edit = doubts::Edit { run, graph, leaving: &leaving, size_before, adds_something: news > 0, goes_back };
+        edit.mark_doubts(ledger, host);
+    }
+    graphs::finish(ledger, graph, run);
+    let remnants = judge(ledger, graph, run.now_ms, host);
+    for remnant in remnants.iter().filter(|_| run.completeness != Completeness::Partial) {
+        if let Some(departure) = ledger.entries.get_mut(remnant.name()).and_then(|entry| entry.departure_mut(graph)) {
+            departure.is_begun = remnant.verdict == Verdict::Prune;
+        }
+    }
+    (graph, remnants)
+}
+
+fn origin_of(described: &Entry, host: &dyn HostView) -> Origin {
+    let matters = matches!(described.thing.rule, PruneRule::IfMade | PruneRule::ByName(_));
+    let is_missing =
+        described.thing.sign == Sign::Unseen || (matters && host.presence_before(described) == Presence::Gone);
+    if is_missing { Origin::Expected } else { Origin::Found }
+}
+
+/// Enters a thing of the graph. Returns whether it is new or different.
+fn record(ledger: &mut Ledger, graph: GraphNumber, described: &Described, host: &dyn HostView) -> bool {
+    let mut new = described.entry.clone();
+    let Some(old) = ledger.entries.get_mut(&new.thing.name) else {
+        if described.is_noop || new.thing.role == ThingRole::Unwanted {
+            return false;
+        }
+        new.origin = match (origin_of(&new, host), new.thing.role, new.thing.path()) {
+            // Any of several resources may make it, and it is removed only while it is empty.
+            (Origin::Expected, ThingRole::Implied, _) => Origin::Made,
+            (_, ThingRole::Implied, Some(_)) => return false,
+            (origin, ..) => origin,
+        };
+        new.set_claim(graph, None);
+        ledger.entries.insert(new.thing.name.clone(), new);
+        return true;
+    };
+    let has_returned = !old.is_described_by(graph);
+    old.set_claim(graph, None);
+    if described.is_noop {
+        if !matches!(old.thing.rule, PruneRule::Never(_)) {
+            old.thing.rule = PruneRule::ByName("its resource had `noop`".to_owned());
+        }
+        return has_returned;
+    } else if new.thing.role == ThingRole::Unwanted {
+        // The entry stays until the removal has succeeded.
+        (old.is_new, old.resource, old.dropped) = (true, new.resource, Vec::new());
+        return has_returned;
+    }
+    match (&old.thing.sign, &new.thing.sign) {
+        (Sign::Stamp(_), Sign::Stamp(_)) => new.thing.sign = old.thing.sign.clone(),
+        // A password or an unlisted key outlasts its parameter.
+        (Sign::Login(_), _) if old.thing.rule == PruneRule::Always => new.thing.rule = PruneRule::Always,
+        _ => {}
+    }
+    let differs = old.thing != new.thing;
+    if differs || has_returned || !old.has_origin() {
+        let presence = settle_origin(old, host);
+        // Somebody may have put a file of their own in the place of a remnant.
+        if old.origin == Origin::Missing || presence == Presence::Gone || (has_returned && presence != Presence::Intact)
+        {
+            old.origin = origin_of(&new, host);
+        }
+        old.earlier = (old.thing != new.thing && presence == Presence::Intact).then(|| Box::new(old.thing.clone()));
+    }
+    new.dropped = dropped_settings(old, &new.thing);
+    new.is_new = old.is_new || has_returned || old.thing.sign != new.thing.sign || old.earlier.is_some();
+    *old = Entry { origin: old.origin, earlier: old.earlier.take(), claims: std::mem::take(&mut old.claims), ..new };
+    differs || has_returned
+}
+
+fn dropped_settings(old: &Entry, new: &Thing) -> Vec<String> {
+    // A file replaces a link, and a copy replaces anything.
+    if matches!((&old.thing.sign, &new.sign), (Sign::Link(_), Sign::Contents(..) | Sign::Stamp(_)) | (_, Sign::Copy(_)))
+    {
+        return Vec::new();
+    }
+    let is_given = |name: &String| new.settings.iter().any(|setting| setting.trim_end_matches(Thing::USUAL) == name);
+    let in_force = old.thing.settings.iter().filter(|setting| old.has_origin() && !setting.ends_with(Thing::USUAL));
+    let mut dropped: Vec<_> = old.dropped.iter().chain(in_force).filter(|name| !is_given(name)).cloned().collect();
+    dropped.sort();
+    dropped.dedup();
+    dropped
+}
+
+/// Makes the entry say what an interrupted or failed run has left on the host.
+fn settle_origin(entry: &mut Entry, host: &dyn HostView) -> Presence {
+    let mut presence = host.presence(&entry.thing);
+    if let Some(earlier) =
+        entry.earlier.take().filter(|it| presence != Presence::Intact && host.presence(it) == Presence::Intact)
+    {
+        (entry.thing, presence) = (*earlier, Presence::Intact);
+    }
+    entry.origin = match (entry.origin, presence, &entry.thing.sign) {
+        (Origin::Expected | Origin::Missing, _, Sign::Unseen) => return Presence::Gone,
+        // Only the next check of its resource can tell.
+        (Origin::Expected, _, Sign::Stamp(None)) => Origin::Expected,
+        (Origin::Expected, Presence::Intact, sign) if *sign != Sign::Entry => Origin::Made,
+        (Origin::Expected | Origin::Missing, Presence::Intact | Presence::Changed, _) => Origin::Found,
+        (origin, ..) => origin,
+    };
+    presence
+}
+
+/// Forgets the remnants that have gone. Returns the names of those that are new, or were unknown until now.
+fn mark_departures(
+    ledger: &mut Ledger,
+    graph: GraphNumber,
+    described: &Descriptions<'_>,
+    host: &dyn HostView,
+) -> Vec<String> {
+    let mut leaving = Vec::new();
+    for (name, entry) in ledger.entries.iter_mut().filter(|(name, _)| !described.contains_key(name.as_str())) {
+        let Some(claim) = entry.claim(graph).filter(|_| !host.is_waiting(&entry.resource)) else { continue };
+        let known = claim.left.as_deref().cloned();
+        let is_gone = settle_origin(entry, host) == Presence::Gone && !known.as_ref().is_some_and(|it| it.is_begun);
+        let usage = if is_gone { None } else { host.usage(entry) };
+        if is_gone || usage == Some(Usage::Overwritten) {
+            entry.drop_claim(graph);
+            continue;
+        }
+        // The end of its last use is as much an edit as its own departure was.
+        let is_released =
+            |it: &Departure| it.doubt.is_none() && verdicts::is_used(&it.usage) && !verdicts::is_used(&usage);
+        leaving.extend(
+            known
+                .as_ref()
+                .is_none_or(|it| it.doubt == Some(Doubt::Incomplete) || is_released(it))
+                .then(|| name.clone()),
+        );
+        entry.set_claim(graph, Some(Departure { usage, ..known.unwrap_or_default() }));
+    }
+    leaving
+}

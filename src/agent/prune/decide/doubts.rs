@@ -1,0 +1,148 @@
+//! Whether things have left by accident. That is decided when they leave, and later edits do not change it.
+
+use std::collections::BTreeSet;
+
+use mgmt_resources::things::{PruneRule, Sign, Thing, ThingRole};
+
+use super::model::{Completeness, GraphRun, HostView, Occasion, Operator, Runner};
+use super::verdicts::is_used;
+use crate::prune::ledger::{Doubt, Entry, GraphInputs, GraphNumber, Ledger, Origin};
+
+/// The groups to which distributions give sudo.
+const SUDO_GROUPS: [&str; 3] = ["sudo", "wheel", "admin"];
+
+/// The step from the last graph to this one.
+pub(super) struct Edit<'a> {
+    pub(super) run: &'a GraphRun,
+    pub(super) graph: GraphNumber,
+    /// Sorted.
+    pub(super) leaving: &'a [String],
+    pub(super) size_before: usize,
+    pub(super) adds_something: bool,
+    pub(super) goes_back: bool,
+}
+
+impl Edit<'_> {
+    pub(super) fn mark_doubts(&self, ledger: &mut Ledger, host: &dyn HostView) {
+        let run = self.run;
+        let (of_all, access) = (self.doubt_of_all(ledger, host), GuardedAccess::new(self, ledger, host));
+        let is_save = run.occasion == Occasion::Save;
+        for (name, entry) in &mut ledger.entries {
+            let doubt =
+                self.leaving.binary_search(name).is_ok().then(|| of_all.or_else(|| access.doubt(&entry.thing, host)));
+            let Some(departure) = entry.departure_mut(self.graph) else { continue };
+            if let Some(doubt) = doubt {
+                (departure.doubt, departure.due_ms) = (doubt, if is_save { u64::MAX } else { 0 });
+            }
+            // The bound also holds after the clock was set back.
+            departure.due_ms =
+                departure.due_ms.min(if is_save && self.adds_something { 0 } else { run.now_ms + run.delay_ms });
+        }
+    }
+
+    fn doubt_of_all(&self, ledger: &Ledger, host: &dyn HostView) -> Option<Doubt> {
+        let (run, last) = (self.run, &ledger.graphs[&self.graph]);
+        let would_go = |entry: &&Entry| {
+            entry.departure(self.graph).is_some_and(|it| !is_used(&it.usage))
+                && (entry.thing.rule == PruneRule::Always
+                    || (&entry.thing.rule, entry.origin) == (&PruneRule::IfMade, Origin::Made))
+        };
+        let resources: BTreeSet<_> =
+            self.leaving.iter().map(|name| &ledger.entries[name]).filter(would_go).map(|it| &it.resource).collect();
+        let is_confirmed = run.occasion == Occasion::Labels || self.goes_back;
+        let doubts = [
+            (!last.prunes, Doubt::NoSwitch),
+            (run.completeness != Completeness::Complete, Doubt::Incomplete),
+            (!is_confirmed && last.inputs.options != run.inputs.options, Doubt::OtherOptions),
+            (run.is_empty, Doubt::EmptyGraph),
+            (
+                last.inputs.checkout != run.inputs.checkout && self.leaving.len() * 2 > self.size_before,
+                Doubt::OtherCheckout,
+            ),
+            (!is_confirmed && !self.is_edited(&last.inputs, host), Doubt::NoEdit),
+            (resources.len() > run.removals_max, Doubt::TooMany),
+        ];
+        doubts.into_iter().find(|(applies, _)| *applies).map(|(_, doubt)| doubt)
+    }
+
+    /// Another fact may lead to other files of the same site, so only a file of the last run can tell.
+    fn is_edited(&self, last: &GraphInputs, host: &dyn HostView) -> bool {
+        last.files.iter().any(|(path, digest)| match self.run.inputs.files.get(path) {
+            Some(present) => present != digest,
+            None => digest.is_empty() == host.exists(&self.run.directory.join(path)),
+        })
+    }
+}
+
+pub(in crate::prune) fn is_sudo_rule(thing: &Thing) -> bool {
+    match &thing.sign {
+        Sign::Member { group, .. } => SUDO_GROUPS.contains(&group.as_str()),
+        Sign::Directory | Sign::Container => false,
+        _ => thing.file().is_some_and(|path| path.starts_with("/etc/sudoers.d") || path.starts_with("/etc/sudoers")),
+    }
+}
+
+pub(in crate::prune) fn is_key(thing: &Thing) -> bool {
+    matches!(thing.sign, Sign::Key { .. }) || thing.file().is_some_and(|path| path.ends_with("authorized_keys"))
+}
+
+/// The access whose end could lock the operator out, or everybody.
+struct GuardedAccess {
+    doubt: Doubt,
+    /// Their logins and groups.
+    accounts: BTreeSet<String>,
+    /// The keys of those accounts. All of them, if it is empty.
+    keys: Vec<String>,
+    guards_key_files: bool,
+    guards_all_sudo: bool,
+}
+
+impl GuardedAccess {
+    fn new(edit: &Edit<'_>, ledger: &Ledger, host: &dyn HostView) -> Self {
+        // The service will not know who has edited its site.
+        let is_anonymous = edit.run.runner == Runner::Preview && ledger.graphs[&edit.graph].is_service;
+        let operator = if is_anonymous { &Operator::default() } else { &edit.run.operator };
+        let own = ledger.entries.values().filter(|entry| !edit.leaving.is_empty() && entry.claim(edit.graph).is_some());
+        let (mut accounts, mut keys) = (BTreeSet::from_iter(operator.account.clone()), Vec::new());
+        for entry in own.clone() {
+            if let Sign::Key { user, fingerprint, .. } = &entry.thing.sign
+                && operator.keys.contains(fingerprint)
+                && operator.account.as_ref().is_none_or(|account| account == user)
+            {
+                accounts.insert(user.clone());
+                keys.push(fingerprint.clone());
+            }
+        }
+        let staying =
+            own.filter(|it| it.is_described_by(edit.graph) && it.thing.role == ThingRole::Wanted).map(|it| &it.thing);
+        let guards_key_files = !staying.clone().any(is_key);
+        if !accounts.is_empty() {
+            return Self { doubt: Doubt::OwnAccess, accounts, keys, guards_key_files, guards_all_sudo: false };
+        }
+        let guards_all_sudo =
+            !staying.clone().any(|it| is_sudo_rule(it) || (is_key(it) && it.sign.account() == Some("root")));
+        let leaving = edit.leaving.iter().map(|name| &ledger.entries[name].thing);
+        let last =
+            leaving.clone().filter(|it| (guards_key_files && is_key(it)) || (guards_all_sudo && is_sudo_rule(it)));
+        // A key or a rule is of no use without its account.
+        let is_served =
+            |account: &&str| last.clone().any(|it| it.sign.account() == Some(account) || host.gives_sudo(it, account));
+        let accounts = leaving.filter_map(|thing| thing.sign.account()).filter(is_served).map(str::to_owned).collect();
+        Self { doubt: Doubt::LastAccess, accounts, keys, guards_key_files, guards_all_sudo }
+    }
+
+    fn doubt(&self, thing: &Thing, host: &dyn HostView) -> Option<Doubt> {
+        let is_guarded = match (&thing.sign, thing.sign.account()) {
+            (Sign::Key { fingerprint, .. }, _) if !self.keys.is_empty() && !self.keys.contains(fingerprint) => false,
+            (_, Some(account)) => self.accounts.contains(account),
+            _ if is_sudo_rule(thing) => {
+                self.guards_all_sudo || self.accounts.iter().any(|it| host.gives_sudo(thing, it))
+            }
+            _ => {
+                let is_in_home = |account: &String| thing.name.split('/').any(|part| part == account);
+                is_key(thing) && (self.guards_key_files || self.accounts.iter().any(is_in_home))
+            }
+        };
+        is_guarded.then_some(self.doubt)
+    }
+}

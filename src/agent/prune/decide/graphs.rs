@@ -1,0 +1,129 @@
+//! Which graph of the ledger a run continues, and what it takes over from others.
+
+use super::model::{Completeness, Descriptions, GraphRun, Runner};
+use crate::prune::ledger::{Departure, Doubt, Entry, GraphNumber, GraphRecord, Ledger};
+
+/// Each file that was ever applied would stay otherwise. Those that have changed last are kept.
+const UNNAMED_GRAPHS_MAX: usize = 100;
+
+/// Keeps what a new version changes, and puts it back for an older one. Returns whether the host goes back.
+pub(super) fn follow_version(ledger: &mut Ledger, run: &GraphRun, described: &Descriptions<'_>) -> bool {
+    let Some(version) = run.version.filter(|version| *version != ledger.version) else { return false };
+    let goes_back = version < std::mem::replace(&mut ledger.version, version);
+    let own = ledger.graphs.iter().find(|(number, graph)| is_replaced(**number, graph, run)).map(|(number, _)| *number);
+    let before = std::mem::take(&mut ledger.before_version);
+    let Some(own) = own else { return goes_back };
+    if !goes_back {
+        let stays = |entry: &Entry| {
+            entry.is_described_by(own)
+                && described.get(&*entry.thing.name).is_some_and(|it| it.entry.thing == entry.thing)
+        };
+        ledger.before_version =
+            ledger.entries.values().filter(|it| it.claim(own).is_some() && !stays(it)).cloned().collect();
+        return false;
+    }
+    for mut entry in before {
+        // The version may have had another name.
+        entry.claims.iter_mut().filter(|it| !ledger.graphs.contains_key(&it.graph)).for_each(|claim| claim.graph = own);
+        // A setting that only the version has had may still be in force.
+        if let Some(present) = ledger.entries.get(&entry.thing.name).filter(|it| it.thing.file().is_none()) {
+            entry.thing.settings.clone_from(&present.thing.settings);
+        }
+        ledger.entries.insert(entry.thing.name.clone(), entry);
+    }
+    true
+}
+
+fn is_replaced(number: GraphNumber, graph: &GraphRecord, run: &GraphRun) -> bool {
+    run.replaces == Some(number) || (graph.is_service && run.runner == Runner::Service)
+}
+
+pub(super) fn identify(ledger: &mut Ledger, run: &GraphRun, described: &Descriptions<'_>) -> GraphNumber {
+    let has_name = |graph: &GraphRecord| graph.prunes && graph.name == run.name;
+    // The plan of one file says nothing about the other files of `graph.d`.
+    let is_fragment = |of: &GraphRecord| {
+        let members = of
+            .inputs
+            .files
+            .keys()
+            .filter(|file| file.iter().count() == 1 && file.extension().is_some_and(|it| it == "yaml"));
+        run.runner == Runner::Preview && of.path == of.directory && run.path != run.directory && members.count() > 1
+    };
+    let is_taken = ledger
+        .graphs
+        .values()
+        .any(|it| it.is_service && has_name(it) && (run.runner == Runner::Command || is_fragment(it)));
+    let prunes = run.name.is_some() && !is_taken;
+    let is_same = |graph: &GraphRecord| if prunes { has_name(graph) } else { !graph.prunes && graph.path == run.path };
+    let known = ledger.graphs.iter().find(|(_, graph)| is_same(graph)).map(|(number, _)| *number);
+    let own = known.unwrap_or_else(|| GraphNumber(ledger.graphs.keys().last().map_or(0, |last| last.0 + 1)));
+    let is_described = |entry: &Entry| described.contains_key(&*entry.thing.name);
+    for (number, other) in ledger.graphs.clone().into_iter().filter(|(number, _)| *number != own) {
+        // `apply --ssh` puts all sites at one path.
+        let is_alike = || {
+            let things = ledger.entries.values().filter(|entry| entry.is_described_by(number));
+            things.clone().filter(|entry| is_described(entry)).count() * 2 > things.count()
+        };
+        let is_renamed = known.is_none()
+            && other.path == run.path
+            && !(other.is_service && run.runner == Runner::Command)
+            && (!other.prunes || is_alike());
+        if is_renamed || is_replaced(number, &other, run) {
+            ledger.graphs.remove(&number);
+            for entry in ledger.entries.values_mut().filter(|it| it.claim(number).is_some() && it.claim(own).is_none())
+            {
+                let stays = entry.is_described_by(number) && is_described(entry);
+                entry.set_claim(
+                    own,
+                    (!stays).then(|| Departure { doubt: Some(Doubt::NoSwitch), ..Departure::default() }),
+                );
+            }
+        } else if prunes && known.is_none() && !other.prunes && !other.is_service {
+            for entry in
+                ledger.entries.values_mut().filter(|entry| entry.is_described_by(number) && is_described(entry))
+            {
+                entry.drop_claim(number);
+                entry.set_claim(own, None);
+            }
+        }
+    }
+    let record = ledger
+        .graphs
+        .entry(own)
+        .or_insert_with(|| GraphRecord { inputs: run.inputs.clone(), ..GraphRecord::default() });
+    if run.runner == Runner::Preview && record.is_service {
+        // The edit will be copied to the place of the service.
+        record.inputs.checkout.clone_from(&run.inputs.checkout);
+    }
+    (record.name, record.prunes) = (run.name.clone(), prunes);
+    if run.runner == Runner::Service && !std::mem::replace(&mut record.is_service, true) {
+        ledger.graphs.values_mut().for_each(|graph| graph.shortcut = None);
+    }
+    own
+}
+
+/// Makes this run the last one of its graph.
+pub(super) fn finish(ledger: &mut Ledger, own: GraphNumber, run: &GraphRun) {
+    let size = ledger.entries.values().filter(|entry| entry.claim(own).is_some()).count();
+    let record = ledger.graphs.entry(own).or_default();
+    if std::mem::replace(&mut record.size, size) != size {
+        record.recorded_ms = run.now_ms;
+    }
+    (record.path, record.directory) = (run.path.clone(), run.directory.clone());
+    if run.completeness != Completeness::Partial {
+        record.is_complete = run.completeness == Completeness::Complete;
+    }
+    if run.completeness == Completeness::Complete {
+        record.inputs = run.inputs.clone();
+    } else if record.inputs.options != run.inputs.options {
+        // It now has things from runs with two sets of options.
+        record.inputs.options.clear();
+    }
+    let unnamed = ledger.graphs.iter().filter(|(number, graph)| **number != own && !graph.prunes && !graph.is_service);
+    if unnamed.clone().count() >= UNNAMED_GRAPHS_MAX
+        && let Some((&oldest, _)) = unnamed.min_by_key(|(_, graph)| graph.recorded_ms)
+    {
+        ledger.graphs.remove(&oldest);
+    }
+    ledger.tidy();
+}

@@ -1,0 +1,261 @@
+//! The decision against a model of a host, on which people, crashes and several graphs act at random.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+
+use mgmt_engine::Id;
+
+use super::*;
+use crate::prune::ledger::{GraphInputs, Sighting};
+use crate::service::index::StoredId;
+
+#[derive(Debug, Clone, Copy)]
+struct ModelFile {
+    text: usize,
+    is_made: bool,
+    /// Whether a person has written it after mgmt.
+    is_changed: bool,
+}
+
+#[derive(Default)]
+struct ModelHost(BTreeMap<String, ModelFile>);
+
+fn sign(text: usize) -> Sign {
+    Sign::Contents(text as u64, String::new())
+}
+
+impl HostView for ModelHost {
+    fn presence(&self, thing: &Thing) -> Presence {
+        match self.0.get(&thing.name) {
+            _ if thing.sign.account().is_some() => Presence::Intact,
+            Some(file) if sign(file.text) == thing.sign => Presence::Intact,
+            Some(_) => Presence::Changed,
+            None => Presence::Gone,
+        }
+    }
+    fn presence_before(&self, described: &Entry) -> Presence {
+        self.presence(&described.thing)
+    }
+    fn usage(&self, _: &Entry) -> Option<Usage> {
+        None
+    }
+    fn is_waiting(&self, _: &StoredId) -> bool {
+        false
+    }
+    fn is_empty_without(&self, _: &Thing, _: &[&Thing]) -> bool {
+        false
+    }
+    fn unit_files(&self, _: &str) -> Vec<PathBuf> {
+        Vec::new()
+    }
+    fn units_of(&self, _: &Path) -> Vec<String> {
+        Vec::new()
+    }
+    fn shipped(&self, _: &[&Path]) -> Vec<PathBuf> {
+        Vec::new()
+    }
+    fn gives_sudo(&self, _: &Thing, _: &str) -> bool {
+        false
+    }
+    fn exists(&self, _: &Path) -> bool {
+        true
+    }
+}
+
+fn described(thing: Thing) -> Described {
+    let id = StoredId(Id::new("file", &thing.name));
+    Described { entry: Entry::new(thing, id), is_noop: false }
+}
+
+/// The site 0 has no name. Each other `edit` is another text of the site.
+fn run_of(site: usize, edit: usize) -> GraphRun {
+    GraphRun {
+        name: (site > 0).then(|| format!("site-{site}")),
+        path: format!("/{site}/graph.yaml").into(),
+        inputs: GraphInputs { files: [("graph.yaml".into(), edit.to_string())].into(), ..GraphInputs::default() },
+        removals_max: 20,
+        ..GraphRun::default()
+    }
+}
+
+#[derive(Default)]
+struct World {
+    random: u64,
+    host: ModelHost,
+    ledger: Ledger,
+    /// What each site has described in its last complete run.
+    applied: [BTreeMap<String, usize>; 3],
+    sites: [BTreeMap<String, usize>; 3],
+    pruned: usize,
+}
+
+impl World {
+    fn below(&mut self, bound: usize) -> usize {
+        self.random = self.random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        (self.random >> 33) as usize % bound
+    }
+
+    fn path(&mut self) -> String {
+        format!("/{}", self.below(6))
+    }
+
+    fn edit(&mut self, site: usize) {
+        let (path, text) = (self.path(), self.below(3));
+        if self.below(2) == 0 {
+            self.sites[site].remove(&path)
+        } else {
+            self.sites[site].insert(path, text)
+        };
+    }
+
+    /// A person's text differs from all of mgmt: an equal file would be no loss.
+    fn meddle(&mut self) {
+        let path = self.path();
+        let file = self.host.0.entry(path).or_insert(ModelFile { text: 0, is_made: false, is_changed: true });
+        (file.text, file.is_changed) = (99, true);
+    }
+
+    /// With `has_faults`, values are missing, repairs fail, people interfere, and the run may crash.
+    fn apply(&mut self, site: usize, edit: usize, has_faults: bool) {
+        let (mut run, mut wanted) = (run_of(site, edit), self.sites[site].clone());
+        if has_faults && self.below(5) == 0 {
+            run.completeness = Completeness::Waiting;
+            wanted.retain(|_, _| self.below(2) == 0);
+        } else {
+            self.applied[site] = wanted.clone();
+        }
+        let things: Vec<_> =
+            wanted.iter().map(|(path, text)| described(Thing::at(path.as_ref(), sign(*text)))).collect();
+        let (_, remnants) = decide(&mut self.ledger, &run, &things, &self.host);
+        let mut sightings = Vec::new();
+        for name in remnants.iter().filter(|it| it.verdict == Verdict::Prune).map(Remnant::name) {
+            assert!(site > 0 && run.completeness == Completeness::Complete, "{name} is pruned by {run:?}");
+            assert!(self.applied[1..].iter().all(|graph| !graph.contains_key(name)), "{name} is still wanted");
+            assert!(self.host.0.get(name).is_none_or(|it| it.is_made && !it.is_changed), "{name} is not from mgmt");
+            if !has_faults || self.below(5) > 0 {
+                self.pruned += usize::from(self.host.0.remove(name).is_some());
+                sightings.push((name.to_owned(), Sighting::Removed));
+            }
+        }
+        if has_faults && self.below(4) == 0 {
+            self.meddle();
+        }
+        for (path, text) in wanted {
+            if has_faults && self.below(5) == 0 {
+                sightings.push((path, Sighting::Origin(Origin::Missing)));
+                continue;
+            }
+            // What the witness does before a repair.
+            let present = self.host.0.get(&path).copied();
+            present.iter().for_each(|_| self.ledger.note(&path, Sighting::Origin(Origin::Found)));
+            self.host.0.insert(
+                path.clone(),
+                ModelFile { text, is_made: present.is_none_or(|it| it.is_made), is_changed: false },
+            );
+            sightings.extend([(path.clone(), Sighting::Origin(Origin::Made)), (path, Sighting::Applied)]);
+        }
+        if !has_faults || self.below(4) > 0 {
+            sightings.into_iter().for_each(|(name, sighting)| self.ledger.note(&name, sighting));
+        }
+    }
+}
+
+#[test]
+fn no_file_that_mgmt_did_not_make_or_that_has_changed_is_pruned() {
+    let mut pruned = 0;
+    for seed in 0..500 {
+        println!("seed {seed}");
+        let mut world = World { random: seed, ..World::default() };
+        for edit in 0..100 {
+            let site = [0, 1, 1, 1, 1, 2][world.below(6)];
+            match world.below(100) {
+                0 => (world.ledger, world.applied) = Default::default(),
+                1..4 => world.meddle(),
+                4..60 => world.edit(site),
+                _ => world.apply(site, edit, true),
+            }
+        }
+        pruned += world.pruned;
+    }
+    assert!(pruned > 200, "only {pruned} files were pruned, which shows little");
+}
+
+#[test]
+fn an_undisturbed_host_equals_a_fresh_one_after_each_edit() {
+    let mut world = World::default();
+    for edit in 0..2000 {
+        world.edit(1);
+        world.apply(1, edit, false);
+        assert!(world.host.0.keys().eq(world.sites[1].keys()) && world.ledger.entries.keys().eq(world.sites[1].keys()));
+    }
+}
+
+#[test]
+fn going_back_restores_what_the_ledger_knew() {
+    let (mut ledger, mut host) = (Ledger::default(), ModelHost::default());
+    let (file, things) =
+        (ModelFile { text: 1, is_made: true, is_changed: false }, [described(Thing::at("/a".as_ref(), sign(1)))]);
+    let mut deploy = |version: u64, things: &[Described], host: &ModelHost, seen: Sighting| {
+        let run = GraphRun { runner: Runner::Service, version: Some(version), ..run_of(1, version as usize) };
+        let verdicts: Vec<_> = decide(&mut ledger, &run, things, host).1.into_iter().map(|it| it.verdict).collect();
+        ledger.note("/a", seen);
+        verdicts
+    };
+    deploy(1, &things, &host, Sighting::Origin(Origin::Made));
+    host.0.insert("/a".to_owned(), file);
+    assert_eq!(deploy(2, &[], &host, Sighting::Removed), [Verdict::Prune]);
+    // The restore point has brought the file back.
+    assert_eq!(deploy(1, &things, &host, Sighting::Applied), []);
+    assert_eq!(deploy(3, &[], &host, Sighting::Removed), [Verdict::Prune]);
+}
+
+/// `anna` is a login, `anna:k` a key, and `anna+g` a membership.
+fn access(word: &str) -> Described {
+    let sign = match (word.split_once(':'), word.split_once('+')) {
+        (Some((user, key)), _) => Sign::Key { user: user.into(), fingerprint: key.into(), comment: String::new() },
+        (_, Some((user, group))) => Sign::Member { user: user.into(), group: group.into() },
+        _ => Sign::Login(word.into()),
+    };
+    described(Thing::new(word, sign, PruneRule::Always))
+}
+
+#[test]
+fn the_access_of_the_operator_is_doubtful_or_else_the_last_one() {
+    let all = "anna anna:a anna:x anna+sudo ben ben:b ben+adm";
+    for (account, key, staying, doubtful) in [
+        (None, None, "anna anna:a anna+sudo", ""),
+        (None, None, "ben ben:b", "anna anna:a anna:x anna+sudo"),
+        (None, None, "ben ben:b ben+wheel", ""),
+        (None, None, "root:r", ""),
+        (None, None, "anna anna+sudo ben ben+adm", "anna:a anna:x ben:b"),
+        (None, Some("unlisted"), "ben ben:b", "anna anna:a anna:x anna+sudo"),
+        (None, Some("a"), "root:r", "anna anna:a anna+sudo"),
+        (Some("ben"), None, "", "ben ben:b ben+adm"),
+        (Some("anna"), Some("x"), "anna anna:n anna+sudo", "anna:x"),
+    ] {
+        let (mut ledger, host) = (Ledger::default(), ModelHost::default());
+        let things = |words: &str| words.split_whitespace().map(access).collect::<Vec<_>>();
+        decide(&mut ledger, &run_of(1, 0), &things(all), &host);
+        let operator = Operator { account: account.map(Into::into), keys: Vec::from_iter(key.map(Into::into)) };
+        let (_, remnants) = decide(&mut ledger, &GraphRun { operator, ..run_of(1, 1) }, &things(staying), &host);
+        let held: BTreeSet<_> = remnants.iter().filter(|it| it.verdict != Verdict::Prune).map(Remnant::name).collect();
+        assert_eq!(held, doubtful.split_whitespace().collect(), "{account:?} {key:?} leaves {staying}");
+    }
+}
+
+#[test]
+fn a_save_that_only_takes_away_waits_for_the_next_one() {
+    let (mut ledger, host) = (Ledger::default(), ModelHost::default());
+    let mut save = |now_ms: u64, occasion, words: &str| {
+        let run = GraphRun { now_ms, delay_ms: 60, occasion, ..run_of(1, now_ms as usize) };
+        let things: Vec<_> = words.split(' ').map(access).collect();
+        decide(&mut ledger, &run, &things, &host).1.into_iter().map(|it| it.verdict).collect::<Vec<_>>()
+    };
+    save(1, Occasion::Other, "a b");
+    assert_eq!(save(10, Occasion::Save, "a"), [Verdict::Wait(70)]);
+    assert_eq!(save(20, Occasion::Other, "a"), [Verdict::Wait(70)], "a restart");
+    assert_eq!(save(30, Occasion::Save, "a b"), []);
+    assert_eq!(save(40, Occasion::Save, "a"), [Verdict::Wait(100)]);
+    assert_eq!(save(100, Occasion::Other, "a"), [Verdict::Prune]);
+    assert_eq!(save(110, Occasion::Save, "b c"), [Verdict::Prune]);
+}

@@ -1,0 +1,185 @@
+//! The verdict on each remnant of a graph: first on its own, then beside the others.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+
+use mgmt_host::system::paths::normalize_path;
+use mgmt_resources::things::{Presence, PruneRule, Sign, Thing, ThingRole};
+
+use super::model::{HostView, Remnant, Stay, Verdict};
+use crate::prune::ledger::{Consent, Departure, Doubt, Entry, GraphNumber, Ledger, Origin, Usage};
+use crate::service::index::StoredId;
+
+pub(super) const fn is_used(usage: &Option<Usage>) -> bool {
+    matches!(usage, Some(Usage::Needed(_) | Usage::Wanted))
+}
+
+/// In the order of their names.
+pub(in crate::prune) fn judge(ledger: &Ledger, graph: GraphNumber, now_ms: u64, host: &dyn HostView) -> Vec<Remnant> {
+    let remnant = |entry: &Entry| {
+        let verdict = match entry.claim(graph)?.left.as_deref() {
+            Some(departure) => judge_alone(ledger, graph, entry, departure, host)?,
+            None if entry.dropped.is_empty() => return None,
+            None => Verdict::Stay(Stay::Dropped),
+        };
+        Some(Remnant { graph, entry: entry.clone(), verdict })
+    };
+    let mut remnants: Vec<_> = ledger.entries.values().filter_map(remnant).collect();
+    let unnamed = remnants.iter().filter(|it| it.verdict == Verdict::Prune && !is_named(it));
+    let shipped = host.shipped(&unnamed.filter_map(|it| it.entry.thing.path()).collect::<Vec<_>>());
+    for remnant in remnants.iter_mut().filter(|it| shipped.iter().any(|path| path.as_os_str() == it.name())) {
+        remnant.verdict = Verdict::Stay(Stay::Shipped);
+    }
+    let units =
+        ledger.entries.values().filter(|it| matches!(it.thing.sign, Sign::Unit(_))).map(|it| &it.resource).collect();
+    // This comes before the doubts too, so that only what consent would remove is doubtful.
+    keep_together(&mut remnants, &units, host);
+    let is_complete = ledger.graphs.get(&graph).is_some_and(|graph| graph.is_complete);
+    for remnant in remnants.iter_mut().filter(|it| it.verdict == Verdict::Prune) {
+        let Some(&Departure { doubt, due_ms, consent, .. }) = remnant.entry.departure(graph) else { continue };
+        remnant.verdict = match (consent, doubt) {
+            (Some(Consent::ExactName), _) => Verdict::Prune,
+            (None, Some(doubt)) => Verdict::Doubtful(doubt),
+            _ if !is_complete => Verdict::Doubtful(Doubt::Incomplete),
+            (None, None) if due_ms > now_ms => Verdict::Wait(due_ms),
+            _ => Verdict::Prune,
+        };
+    }
+    keep_together(&mut remnants, &units, host);
+    for remnant in remnants.iter_mut().filter(|it| it.entry.thing.role == ThingRole::Implied) {
+        let has_rest = remnant.entry.thing.sign == Sign::Container && remnant.verdict == Verdict::Stay(Stay::NotEmpty);
+        if !has_rest && matches!(&remnant.verdict, Verdict::Stay(why) if *why != Stay::Dropped) {
+            remnant.verdict = Verdict::Silent;
+        }
+    }
+    remnants
+}
+
+fn is_named(remnant: &Remnant) -> bool {
+    remnant.entry.departure(remnant.graph).is_some_and(|it| it.consent == Some(Consent::ExactName))
+}
+
+/// `None` if it has gone.
+fn judge_alone(
+    ledger: &Ledger,
+    graph: GraphNumber,
+    entry: &Entry,
+    departure: &Departure,
+    host: &dyn HostView,
+) -> Option<Verdict> {
+    let (thing, presence) = (&entry.thing, host.presence(&entry.thing));
+    let is_named = departure.consent == Some(Consent::ExactName);
+    let own_name = ledger.graphs.get(&graph).and_then(|graph| graph.name.as_ref());
+    let others = entry.claims.iter().filter(|claim| claim.left.is_none()).filter_map(|it| ledger.graphs.get(&it.graph));
+    // An `apply` of the service's own site is no second owner.
+    let mut owners = others.filter(|other| other.prunes || other.name.is_none() || other.name.as_ref() != own_name);
+    let is_found = thing.rule == PruneRule::IfMade && entry.origin != Origin::Made;
+    Some(Verdict::Stay(match (&departure.usage, presence, &thing.rule) {
+        (_, Presence::Gone, _) if !departure.is_begun => return None,
+        (Some(Usage::Wanted), ..) => return Some(Verdict::Silent),
+        // Its account is named.
+        _ if matches!(thing.sign, Sign::Login(_)) && (is_found || presence == Presence::Changed) => {
+            return Some(Verdict::Silent);
+        }
+        (_, _, PruneRule::Never(_)) => Stay::Rule,
+        (Some(Usage::Needed(resource)), ..) => Stay::Needed(resource.0.to_string()),
+        _ if !is_named && let Some(other) = owners.next() => Stay::Shared(other.title()),
+        (_, _, PruneRule::ByName(_)) if !is_named => Stay::Rule,
+        _ if is_found && !is_named => Stay::Found,
+        (_, Presence::Changed, _) => Stay::Changed,
+        // The end of an access is tried all the same, so that it fails visibly.
+        (_, Presence::Unreadable, _) if thing.sign.account().is_none() => Stay::Unreadable,
+        _ => return Some(Verdict::Prune),
+    }))
+}
+
+/// Keeps each remnant that cannot go without one which stays.
+fn keep_together(remnants: &mut [Remnant], units: &BTreeSet<&StoredId>, host: &dyn HostView) {
+    loop {
+        let others = Neighbours::new(remnants, units, host);
+        let going = remnants.iter().enumerate().filter(|(_, it)| it.verdict == Verdict::Prune);
+        let kept: Vec<_> = going.filter_map(|(number, it)| Some((number, others.reason_to_stay(it, host)?))).collect();
+        if kept.is_empty() {
+            return;
+        }
+        kept.into_iter().for_each(|(number, why)| remnants[number].verdict = Verdict::Stay(why));
+    }
+}
+
+#[derive(Default)]
+struct Neighbours<'r> {
+    going_paths: BTreeSet<&'r Path>,
+    going_units: BTreeSet<&'r str>,
+    /// By their directory or file.
+    going_members: BTreeMap<&'r Path, Vec<&'r Thing>>,
+    /// For each service that keeps running: one of its remnants that stays.
+    staying_for: BTreeMap<&'r StoredId, &'r str>,
+    /// The files that stay, by the resources that they came after.
+    staying_after: BTreeMap<&'r StoredId, &'r str>,
+    /// The links that stay, by their targets.
+    staying_links: BTreeMap<std::path::PathBuf, &'r str>,
+}
+
+impl<'r> Neighbours<'r> {
+    fn new(remnants: &'r [Remnant], units: &BTreeSet<&StoredId>, host: &dyn HostView) -> Self {
+        let mut all = Self::default();
+        let mut staying_paths = BTreeMap::new();
+        for remnant @ Remnant { entry: Entry { thing, notifies, .. }, verdict, .. } in remnants {
+            let Some(file) = thing.file() else { continue };
+            if *verdict == Verdict::Prune {
+                all.going_paths.extend(thing.path());
+                all.going_members
+                    .entry(thing.sign.edited_file().or(file.parent()).unwrap_or(file))
+                    .or_default()
+                    .push(thing);
+            } else if !matches!(verdict, Verdict::Silent | Verdict::Stay(Stay::Dropped))
+                && !matches!(thing.sign, Sign::Directory | Sign::Container)
+                && remnant.covered_by().is_none()
+            {
+                staying_paths.insert(file, &*thing.name);
+                all.staying_for.extend(notifies.iter().filter(|id| units.contains(id)).map(|id| (id, &*thing.name)));
+                all.staying_after.extend(remnant.entry.after.iter().map(|id| (id, &*thing.name)));
+                if let Sign::Link(target) = &thing.sign {
+                    all.staying_links.insert(normalize_path(&file.with_file_name("").join(target)), &thing.name);
+                }
+            }
+        }
+        for Remnant { entry: Entry { thing, resource, .. }, verdict, .. } in remnants {
+            let Sign::Unit(unit) = &thing.sign else { continue };
+            if *verdict == Verdict::Prune {
+                all.going_units.insert(unit);
+                all.staying_for.remove(resource);
+            } else if let Some(file) = host.unit_files(unit).iter().find_map(|file| staying_paths.get(&**file)) {
+                all.staying_for.insert(resource, file);
+            }
+        }
+        all
+    }
+
+    fn reason_to_stay(&self, remnant: &Remnant, host: &dyn HostView) -> Option<Stay> {
+        let Entry { thing, notifies, .. } = &remnant.entry;
+        if let Sign::Unit(unit) = &thing.sign {
+            let files = host.unit_files(unit);
+            let is_begun = remnant.entry.departure(remnant.graph).is_some_and(|it| it.is_begun);
+            let is_own = files.iter().all(|file| self.going_paths.contains(&**file)) && (is_begun || !files.is_empty());
+            return (!is_own).then_some(Stay::ForeignUnit);
+        } else if thing.sign == Sign::Unseen && !is_named(remnant) {
+            // The end of a diversion would replace the file that stays.
+            return self.staying_after.get(&remnant.entry.resource).map(|file| Stay::Needed((*file).to_owned()));
+        }
+        let file = thing.file()?;
+        let members = self.going_members.get(file).map_or(&[][..], Vec::as_slice);
+        if matches!(thing.sign, Sign::Directory | Sign::Container) && !host.is_empty_without(thing, members) {
+            return Some(Stay::NotEmpty);
+        } else if is_named(remnant) {
+            return None;
+        } else if let Some(path) = thing.path() {
+            let unit = host.units_of(path).into_iter().find(|unit| !self.going_units.contains(&**unit));
+            let link = self.staying_links.get(path).map(|link| format!("the link {link}"));
+            if let Some(user) = unit.map(|unit| format!("the unit {unit}")).or(link) {
+                return Some(Stay::Needed(user));
+            }
+        }
+        notifies.iter().find_map(|unit| self.staying_for.get(unit)).map(|other| Stay::Together((*other).to_owned()))
+    }
+}

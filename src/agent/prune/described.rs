@@ -1,0 +1,204 @@
+//! Reads an assembled graph for the ledger: its things, and the circumstances of its run.
+
+use std::collections::BTreeSet;
+use std::hash::BuildHasher as _;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use mgmt_base::time::unix_ms;
+use mgmt_engine::graph::Graph;
+use mgmt_engine::{Id, Vertex};
+use mgmt_host::HostServices;
+use mgmt_host::safety::removals::{DEFAULT_REMOVALS_MAX, RemovalOwner};
+use mgmt_host::system::checksum::short_digest;
+use mgmt_host::system::paths::{RealPaths, normalize_path};
+use mgmt_resources::kind::ResourceRelations;
+use mgmt_resources::remnants::copied_members;
+use mgmt_resources::things::{BY_HAND, PruneRule, Sign, Thing, ThingRole};
+use mgmt_site::assemble::{AssembleOptions, GraphExchange, GraphSite, PruneSwitch};
+
+use super::decide::{Completeness, Described, GraphRun, Occasion, Operator, Runner};
+use super::ledger::{Entry, GraphInputs, GraphNumber};
+use crate::service::index::StoredId;
+
+/// A move may take two saves. After the first one, an agent waits this long for the second.
+pub(crate) const SECOND_SAVE_WAIT: Duration = Duration::from_secs(60);
+
+/// The files of a copied tree that are named when they leave its source. A larger tree would slow down each load.
+const COPIED_MEMBERS_MAX: usize = 1000;
+
+/// What the ledger has to know about a run, besides its graph.
+#[derive(Debug, Clone, Default)]
+pub struct PruneOptions {
+    pub runner: Runner,
+    pub occasion: Occasion,
+    pub operator: Operator,
+    /// The path under which a copy of the graph runs.
+    pub applied_as: Option<PathBuf>,
+    /// The path of the site on the machine of the operator.
+    pub checkout: Option<PathBuf>,
+    /// The graph that the agent has run until now.
+    pub replaces: Option<GraphNumber>,
+    /// For an agent that takes versions: the number of this one, or 0.
+    pub version: Option<u64>,
+    /// The run has no graph of its own. It makes the removals of this one that an operator has asked for.
+    pub stands_in_for: Option<GraphNumber>,
+}
+
+/// A graph, which gets the removals.
+pub struct PruneInput<'a> {
+    pub graph: &'a mut Graph,
+    pub relations: &'a mut Vec<ResourceRelations>,
+    pub exchange: &'a GraphExchange,
+    pub switch: Option<&'a PruneSwitch>,
+    pub site: &'a GraphSite,
+    pub options: &'a AssembleOptions,
+    pub host: &'a Arc<HostServices>,
+}
+
+pub(super) fn is_stand_in(vertex: &Vertex) -> bool {
+    vertex.resource.traits().stands_in_for.is_some()
+}
+
+impl PruneInput<'_> {
+    pub(super) fn run(&self, given: &PruneOptions, delay: Duration) -> GraphRun {
+        let (options, vertices) = (self.options, self.graph.vertices());
+        // A catalog is known by its source code.
+        let path = match self.site.path() {
+            Some(path) if self.site.is_translated() => {
+                std::path::absolute(&options.file).unwrap_or_else(|_| path.into())
+            }
+            path => path.unwrap_or(Path::new(&options.file)).to_owned(),
+        };
+        let path = given.applied_as.clone().unwrap_or(if path.is_absolute() { normalize_path(&path) } else { path });
+        let is_waiting = !self.exchange.waiting.is_empty() || vertices.iter().any(is_stand_in);
+        let owner =
+            RemovalOwner { resource: String::new(), limit: vertices.iter().map(|it| it.meta.removals).min().flatten() };
+        let limit = self.host.safety.removals.as_ref().and_then(|guard| guard.limit_for(&owner));
+        GraphRun {
+            name: self.switch.map(|switch| switch.name.clone()),
+            inputs: self
+                .switch
+                .map_or_else(GraphInputs::default, |_| self.inputs(given.checkout.as_ref().unwrap_or(&path))),
+            path,
+            directory: options.directory.clone(),
+            runner: given.runner,
+            occasion: given.occasion,
+            completeness: match (options.is_partial(), is_waiting) {
+                (true, _) => Completeness::Partial,
+                (false, true) => Completeness::Waiting,
+                (false, false) => Completeness::Complete,
+            },
+            is_empty: vertices.is_empty(),
+            replaces: given.replaces,
+            version: given.version,
+            operator: given.operator.clone(),
+            removals_max: limit.unwrap_or(DEFAULT_REMOVALS_MAX) as usize,
+            now_ms: unix_ms(),
+            delay_ms: delay.as_millis() as u64,
+        }
+    }
+
+    fn inputs(&self, checkout: &Path) -> GraphInputs {
+        let (options, mut digests) = (self.options, self.site.digests());
+        let directory = normalize_path(&options.directory);
+        let file = |path: PathBuf| {
+            let digest = digests.remove(&path).unwrap_or_else(String::new);
+            let path = normalize_path(&path);
+            (path.strip_prefix(&directory).map_or_else(|_| path.clone(), Path::to_owned), digest)
+        };
+        let files =
+            self.site.paths().into_iter().map(file).chain(self.site.text_digest().map(|it| ("-".into(), it))).collect();
+        let set: BTreeSet<_> = options.site.set.iter().collect();
+        let options = short_digest(serde_json::json!([set, options.site.facts.labels]).to_string());
+        GraphInputs { checkout: checkout.to_owned(), files, options }
+    }
+
+    pub(super) fn real_paths(&self) -> RealPaths {
+        RealPaths::with_planned_links(
+            self.relations
+                .iter()
+                .filter_map(|it| it.links_to.clone().and_then(|to| Some((it.owns.clone()?, to))))
+                .collect(),
+        )
+    }
+
+    /// Moves the things out of the relations.
+    pub(super) fn take_things(&mut self) -> Vec<Described> {
+        let (mut real, vertices) = (self.real_paths(), self.graph.vertices());
+        let (mut before, mut notified) = (vec![Vec::new(); vertices.len()], vec![Vec::new(); vertices.len()]);
+        for edge in self.graph.edges().iter().filter(|edge| !edge.order_only) {
+            // The order of a directory and its members follows from their paths.
+            before[edge.to]
+                .extend((!(edge.automatic && self.relations[edge.from].owns_directory())).then_some(edge.from));
+            notified[edge.from].extend(edge.notify.then_some(edge.to));
+        }
+        let collected: foldhash::HashSet<&Id> = self.exchange.collected.iter().map(|it| &it.id).collect();
+        let ids = |numbers: &[usize]| numbers.iter().map(|it| StoredId(vertices[*it].id.clone())).collect();
+        let mut described = Vec::with_capacity(vertices.len());
+        // The parameters of a resource that waits are not all known.
+        for (number, vertex) in vertices.iter().enumerate().filter(|(_, vertex)| !is_stand_in(vertex)) {
+            let relations = &mut self.relations[number];
+            let mut things =
+                relations.things.0.take().unwrap_or_else(|| Vec::from_iter(default_thing(vertex, relations)));
+            if let (Some(directory), Some(source), None) = (&relations.owns, &relations.copies_from, &relations.purges)
+            {
+                things.extend(copied_members(directory, source, COPIED_MEMBERS_MAX));
+            }
+            for mut thing in things {
+                if collected.contains(&vertex.id) && thing.role != ThingRole::Unwanted {
+                    only_name(&mut thing);
+                }
+                thing.resolve(&mut real);
+                let entry = Entry {
+                    after: ids(&before[number]),
+                    notifies: ids(&receivers(self.graph, &notified, number)),
+                    is_sensitive: vertex.meta.sensitive,
+                    ..Entry::new(thing, StoredId(vertex.id.clone()))
+                };
+                described.push(Described { entry, is_noop: vertex.meta.noop && !self.options.noop });
+            }
+        }
+        described
+    }
+}
+
+/// For a kind that declares none.
+fn default_thing(vertex: &Vertex, relations: &ResourceRelations) -> Option<Thing> {
+    let name = relations.exclusive_name.as_deref().or(relations.closed_to_exports.as_deref());
+    relations.traits.leaves_remnants.then(|| match &relations.owns {
+        Some(path) => Thing::named(path.to_string_lossy(), Sign::Entry, "remove it by hand"),
+        None => Thing::named(name.map_or_else(|| vertex.id.to_string(), str::to_owned), Sign::Unseen, BY_HAND),
+    })
+}
+
+/// Another host must not be able to remove anything by withdrawing an export.
+fn only_name(thing: &mut Thing) {
+    if !matches!(thing.rule, PruneRule::Never(_)) {
+        thing.rule = PruneRule::ByName("another host has exported it".to_owned());
+    }
+    if matches!(thing.sign, Sign::Contents(..) | Sign::Stamp(_)) {
+        thing.sign = Sign::Entry;
+    }
+    thing.settings.clear();
+}
+
+/// The vertices that a change of this one refreshes, behind those that only pass that on.
+fn receivers(graph: &Graph, notified: &[Vec<usize>], from: usize) -> Vec<usize> {
+    let (mut seen, mut unvisited, mut found) = (BTreeSet::new(), notified[from].clone(), Vec::new());
+    while let Some(next) = unvisited.pop() {
+        match (seen.insert(next), graph.vertices()[next].resource.traits().passes_refresh) {
+            (true, true) => unvisited.extend(&notified[next]),
+            (true, false) => found.push(next),
+            (false, _) => {}
+        }
+    }
+    found
+}
+
+/// Equal for two runs that give the ledger the same. Another release may hash differently, which only costs time.
+pub(super) fn shortcut(run: &GraphRun, things: &[Described]) -> u64 {
+    let GraphRun { name, path, inputs, runner, completeness, version, .. } = run;
+    foldhash::quality::FixedState::default().hash_one((name, path, inputs, runner, completeness, version, things))
+}

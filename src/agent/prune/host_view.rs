@@ -1,0 +1,277 @@
+//! Answers the questions of the decision from this host and its new graph. It changes nothing.
+
+use std::cell::{OnceCell, RefCell};
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use mgmt_engine::Graph;
+use mgmt_host::HostServices;
+use mgmt_host::system::paths::{RealPaths, paths_in_text};
+use mgmt_resources::kind::{DependencyKey, FilePart, ResourceRelations};
+use mgmt_resources::remnants;
+use mgmt_resources::things::{Presence, Sign, Thing, line_digest};
+use mgmt_resources::traits::Subject;
+
+use super::decide::HostView;
+use super::described::is_stand_in;
+use super::ledger::{Entry, Usage};
+use crate::service::index::StoredId;
+
+pub(super) struct LocalView<'a> {
+    host: &'a Arc<HostServices>,
+    graph: &'a Graph,
+    relations: &'a [ResourceRelations],
+    real: RefCell<RealPaths>,
+    /// Most graphs have no remnants.
+    paths: OnceCell<PathUsers>,
+}
+
+/// Vertex numbers by resolved path.
+#[derive(Default)]
+struct PathUsers {
+    owners: BTreeMap<PathBuf, usize>,
+    editors: BTreeMap<PathBuf, Vec<usize>>,
+    users: BTreeMap<PathBuf, usize>,
+    /// In the text of a managed file, such as `ExecStart` or `include`.
+    mentions: BTreeMap<PathBuf, usize>,
+    job_users: BTreeMap<String, usize>,
+}
+
+/// Whether a unit starts the service of its name.
+fn is_trigger(unit: &Path) -> bool {
+    unit.extension().is_some_and(|ending| ["timer", "socket", "path"].iter().any(|it| ending == *it))
+}
+
+impl<'a> LocalView<'a> {
+    pub(super) fn new(host: &'a Arc<HostServices>, graph: &'a Graph, relations: &'a [ResourceRelations]) -> Self {
+        Self { host, graph, relations, real: RefCell::default(), paths: OnceCell::new() }
+    }
+
+    fn resolve(&self, path: &Path) -> PathBuf {
+        self.real.borrow_mut().of_entry(path)
+    }
+
+    fn id(&self, number: usize) -> StoredId {
+        StoredId(self.graph.vertices()[number].id.clone())
+    }
+
+    fn paths(&self) -> &PathUsers {
+        self.paths.get_or_init(|| {
+            let mut paths = PathUsers::default();
+            for (number, relations) in self.relations.iter().enumerate() {
+                paths
+                    .owners
+                    .extend(relations.owns.iter().chain(&relations.also_owns).map(|it| (self.resolve(it), number)));
+                if let Some(file) = &relations.edited_file {
+                    paths.editors.entry(self.resolve(&file.path)).or_default().push(number);
+                }
+                let keys = relations.wants.iter().chain(&relations.provides);
+                let named =
+                    keys.filter_map(|key| if let DependencyKey::Path(path) = key { Some(&**path) } else { None });
+                let used = relations.uses.iter().chain(&relations.home).map(PathBuf::as_path);
+                for path in named.chain(used).chain(relations.written_paths()).filter(|_| !relations.tears_down()) {
+                    // A link on the way is used too.
+                    paths.users.extend([(self.resolve(path), number), (path.to_owned(), number)]);
+                }
+                if let Some(unit) = relations.owns.as_ref().filter(|it| is_trigger(it) && !relations.tears_down()) {
+                    paths.users.insert(self.resolve(&unit.with_extension("service")), number);
+                }
+                let is_crontab =
+                    relations.written_paths().any(|it| it.starts_with("/etc/cron.d") || it.ends_with("etc/crontab"));
+                let contents = relations.writes.as_ref().and_then(|it| String::from_utf8(it.0.read()?).ok());
+                let parts = relations.edits.iter().flat_map(|edits| &edits.wanted);
+                for line in
+                    contents.iter().chain(parts).flat_map(|text| text.lines()).filter(|it| !it.trim().starts_with('#'))
+                {
+                    paths.mentions.extend(paths_in_text(line, None).map(|path| (self.resolve(&path), number)));
+                    let user =
+                        line.split_whitespace().nth(if line.starts_with('@') { 1 } else { 5 }).filter(|_| is_crontab);
+                    paths.job_users.extend(user.map(|user| (user.to_owned(), number)));
+                }
+            }
+            paths
+        })
+    }
+
+    fn path_usage(&self, path: &Path) -> Option<Usage> {
+        let (paths, path) = (self.paths(), self.resolve(path));
+        for (directory, number) in path.ancestors().filter_map(|above| paths.owners.get_key_value(above)) {
+            let owner = &self.relations[*number];
+            let source =
+                owner.copies_from.as_ref().zip(path.strip_prefix(directory).ok()).map(|(top, rest)| top.join(rest));
+            if owner.removes_path() {
+                return Some(Usage::Covered(self.id(*number)));
+            } else if *directory == path || source.is_some_and(|source| source.symlink_metadata().is_ok()) {
+                return Some(Usage::Wanted);
+            }
+        }
+        let user = paths.users.range(path.clone()..).next().filter(|(used, _)| used.starts_with(&path));
+        let user = user.or_else(|| paths.mentions.get_key_value(&path));
+        let purges = |number: &&usize| self.relations[**number].purges.is_some();
+        let purge = || path.ancestors().filter_map(|above| paths.owners.get(above)).find(purges);
+        user.map(|(_, number)| Usage::Needed(self.id(*number))).or_else(|| Some(Usage::Covered(self.id(*purge()?))))
+    }
+
+    fn is_overwritten(&self, file: &Path) -> bool {
+        self.paths().owners.get(&self.resolve(file)).is_some_and(|number| self.relations[*number].writes.is_some())
+    }
+
+    fn editors(&self, file: &Path) -> impl Iterator<Item = (usize, &dyn FilePart)> {
+        let numbers = self.paths().editors.get(&self.resolve(file)).into_iter().flatten();
+        numbers.filter_map(|number| Some((*number, &*self.relations[*number].edited_file.as_ref()?.part)))
+    }
+
+    fn wanted_lines(&self, file: &Path) -> impl Iterator<Item = &String> {
+        self.editors(file).flat_map(|(number, _)| &self.relations[number].edits).flat_map(|it| &it.wanted)
+    }
+
+    /// Tries the removal on the file as the other parts will leave it.
+    fn part_usage(&self, thing: &Thing, file: &Path) -> Option<Usage> {
+        let (removal, mut text) = (remnants::part_removal(thing, self.host)?, remnants::read_edited(file).ok()??);
+        for (number, part) in self.editors(file) {
+            let Some(edited) = part.edit(&text) else { continue };
+            text = edited;
+            if removal.edit(&text).is_none() {
+                return Some(Usage::Covered(self.id(number)));
+            }
+        }
+        // Its other lines have to go. The event of that brings back the one that is still wanted.
+        let rest = removal.edit(&text).filter(|_| !matches!(thing.sign, Sign::Block(_)))?;
+        self.editors(file).any(|(_, part)| part.edit(&rest).is_some()).then_some(Usage::Wanted)
+    }
+
+    fn access_usage(&self, remnant: &Entry, account: &str) -> Option<Usage> {
+        if self.graph.number(&remnant.resource.0).is_some_and(|number| self.relations[number].tears_down()) {
+            return Some(Usage::Covered(remnant.resource.clone()));
+        }
+        match &remnant.thing.sign {
+            Sign::Key { fingerprint, .. } => {
+                let file = remnants::keys_file(account, self.host)?;
+                let is_wanted =
+                    self.wanted_lines(&file).any(|line| remnants::key_fingerprint(line).as_ref() == Some(fingerprint));
+                (is_wanted || self.is_overwritten(&file)).then_some(Usage::Overwritten)
+            }
+            Sign::Login(_) => {
+                // An account that only owns something can expire. cron runs no job for it then.
+                let key = DependencyKey::User(account.to_owned());
+                let runs_as = |it: &ResourceRelations| {
+                    it.wants.contains(&key)
+                        && !it.tears_down()
+                        && it.owned_state.is_none()
+                        && !it.traits.runs_commands
+                        && it.traits.subject == Subject::Other
+                        && !it.replaces_directory
+                };
+                self.relations
+                    .iter()
+                    .position(runs_as)
+                    .or_else(|| self.paths().job_users.get(account).copied())
+                    .map(|number| Usage::Needed(self.id(number)))
+            }
+            _ => None,
+        }
+    }
+}
+
+impl HostView for LocalView<'_> {
+    fn presence(&self, thing: &Thing) -> Presence {
+        match remnants::presence(thing, self.host) {
+            Presence::Gone if thing.file().is_some_and(|file| self.host.safety.mounts.hides(file)) => {
+                Presence::Unreadable
+            }
+            presence => presence,
+        }
+    }
+
+    fn presence_before(&self, described: &Entry) -> Presence {
+        let file =
+            self.graph.number(&described.resource.0).and_then(|number| self.relations[number].edited_file.as_ref());
+        remnants::presence_before(&described.thing, file.map(|file| &*file.part), self.host)
+    }
+
+    fn usage(&self, remnant: &Entry) -> Option<Usage> {
+        let thing = &remnant.thing;
+        match (thing.sign.edited_file(), thing.sign.account(), &thing.sign) {
+            (Some(file), ..) if self.is_overwritten(file) => Some(Usage::Overwritten),
+            (Some(file), ..) => self.part_usage(thing, file),
+            (_, Some(account), _) => self.access_usage(remnant, account),
+            // The directory is named in its place.
+            (_, _, Sign::Copy(top)) if !self.paths().owners.contains_key(&self.resolve(top)) => {
+                Some(Usage::Overwritten)
+            }
+            (_, _, Sign::HiddenLine(file, digest)) => {
+                let is_wanted = self.wanted_lines(file).any(|line| line_digest(line.as_bytes()) == *digest);
+                (is_wanted || self.is_overwritten(file)).then_some(Usage::Overwritten)
+            }
+            (_, _, Sign::Job(_, files, _)) => {
+                files.iter().any(|file| self.is_overwritten(file)).then_some(Usage::Overwritten)
+            }
+            _ => self.path_usage(thing.file()?),
+        }
+    }
+
+    fn is_waiting(&self, resource: &StoredId) -> bool {
+        self.graph.number(&resource.0).is_some_and(|number| {
+            is_stand_in(&self.graph.vertices()[number]) || self.relations[number].has_unknown_things
+        })
+    }
+
+    fn is_empty_without(&self, container: &Thing, going: &[&Thing]) -> bool {
+        let path = Path::new(&container.name);
+        if container.sign == Sign::Directory {
+            let going: foldhash::HashSet<_> = going.iter().filter_map(|thing| thing.file()).collect();
+            let members = remnants::members(path, going.len());
+            return members
+                .map_or_else(|_| !self.exists(path), |members| members.iter().all(|it| going.contains(&**it)));
+        }
+        let removals = going.iter().filter_map(|part| remnants::part_removal(part, self.host));
+        let is_emptied = |text: Vec<u8>| removals.fold(text, |text, it| it.edit(&text).unwrap_or(text)).is_empty();
+        remnants::read_edited(path).is_ok_and(|text| text.is_none_or(is_emptied))
+    }
+
+    fn unit_files(&self, unit: &str) -> Vec<PathBuf> {
+        remnants::unit_files(unit).iter().map(|file| self.resolve(file)).collect()
+    }
+
+    fn units_of(&self, file: &Path) -> Vec<String> {
+        let in_systemd = file.parent().is_some_and(|directory| directory.ends_with("systemd/system"));
+        let Some(stem) = file.file_stem().and_then(|stem| stem.to_str()).filter(|_| in_systemd) else {
+            return Vec::new();
+        };
+        let needs_file = |unit: &String| {
+            let service =
+                is_trigger(unit.as_ref()).then(|| Path::new(unit).with_extension("service").display().to_string());
+            unit.starts_with(stem)
+                && service.iter().chain([unit]).flat_map(|it| self.unit_files(it)).any(|it| it == file)
+        };
+        match remnants::units_in_force(self.host) {
+            Ok(units) => units.into_iter().filter(needs_file).collect(),
+            Err(error) => vec![format!("that cannot be read ({error})")],
+        }
+    }
+
+    fn shipped(&self, paths: &[&Path]) -> Vec<PathBuf> {
+        self.host.packages.shipped_among(paths).unwrap_or_else(|error| {
+            tracing::warn!("no file is pruned, because the files of the packages cannot be listed: {error}");
+            paths.iter().map(PathBuf::from).collect()
+        })
+    }
+
+    fn gives_sudo(&self, rule: &Thing, account: &str) -> bool {
+        let text = match (&rule.sign, rule.file().map(remnants::read_edited)) {
+            (Sign::Line(_), _) => format!("{:?}", rule.removal.as_ref().map(|removal| &removal.params)),
+            (_, Some(Ok(Some(text)))) => String::from_utf8_lossy(&text).into_owned(),
+            (_, unread) => return matches!(unread, Some(Err(_))),
+        };
+        let accounts = &self.host.accounts;
+        let groups = accounts.local_user(account).into_iter().flatten().flat_map(|user| user.groups);
+        let groups: Vec<_> = groups.filter_map(|gid| Some(format!("%{}", accounts.group_name(gid)?))).collect();
+        let mut words = text.split(|sign: char| sign.is_whitespace() || ",=\"".contains(sign));
+        account != "root" && words.any(|word| word == account || groups.iter().any(|group| group == word))
+    }
+
+    fn exists(&self, path: &Path) -> bool {
+        path.symlink_metadata().is_ok()
+    }
+}

@@ -1,0 +1,244 @@
+//! The things that graphs have described on this host, as plain values. Their JSON is a stored format.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use mgmt_host::system::files::FileStamp;
+use mgmt_resources::things::{Sign, Thing, is_default};
+use serde::{Deserialize, Serialize};
+
+use crate::service::index::StoredId;
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct GraphNumber(pub(super) u32);
+
+#[derive(Debug, Clone, Default, PartialEq)]
+pub(crate) struct Ledger {
+    pub(super) graphs: BTreeMap<GraphNumber, GraphRecord>,
+    /// By the name of the thing.
+    pub(super) entries: BTreeMap<String, Entry>,
+    /// The deployed version that ran last; 0 for none.
+    pub(super) version: u64,
+    /// The entries that it has taken out of the graph or back into it, as they were before.
+    pub(super) before_version: Vec<Entry>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+pub(super) struct GraphRecord {
+    /// That of `prune: NAME`.
+    pub(super) name: Option<String>,
+    /// Whether it is known by that name. Otherwise it is known by its path, and nothing is pruned by itself.
+    pub(super) prunes: bool,
+    pub(super) path: PathBuf,
+    /// Where its kinds are looked for.
+    pub(super) directory: PathBuf,
+    pub(super) is_service: bool,
+    pub(super) is_complete: bool,
+    /// Those of its last complete run.
+    pub(super) inputs: GraphInputs,
+    pub(super) recorded_ms: u64,
+    /// A hash of all that its last run has described. `None` while any of its entries may still change.
+    pub(super) shortcut: Option<u64>,
+    /// The number of entries that it had then.
+    pub(super) size: usize,
+}
+
+/// What tells an edit from an accident.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub(super) struct GraphInputs {
+    /// The operator's copy of the site.
+    pub(super) checkout: PathBuf,
+    /// A digest of each file that was read, by its path in the site. Empty for one that was missing.
+    pub(super) files: BTreeMap<PathBuf, String>,
+    /// A digest of `--set` and the labels.
+    pub(super) options: String,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub(super) struct Entry {
+    pub(super) thing: Thing,
+    pub(super) resource: StoredId,
+    pub(super) origin: Origin,
+    pub(super) claims: Vec<Claim>,
+    /// Whether its resource has yet to succeed with it.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(super) is_new: bool,
+    /// Until then: the version that is still on the host.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) earlier: Option<Box<Thing>>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) after: Vec<StoredId>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) notifies: Vec<StoredId>,
+    /// The settings that its resource no longer has.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) dropped: Vec<String>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(super) is_sensitive: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) enum Origin {
+    /// It was missing, and a run is about to make it. If that run has crashed, what is there as wanted is its work.
+    Expected,
+    /// A run has ended without making it.
+    Missing,
+    Made,
+    Found,
+}
+
+/// What one graph says about a thing.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub(super) struct Claim {
+    pub(super) graph: GraphNumber,
+    /// `None` while the graph describes it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) left: Option<Box<Departure>>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub(super) struct Departure {
+    pub(super) doubt: Option<Doubt>,
+    /// Not before this time, in milliseconds since 1970.
+    pub(super) due_ms: u64,
+    pub(super) consent: Option<Consent>,
+    /// As of the last run of its graph.
+    pub(super) usage: Option<Usage>,
+    /// Whether its removal has entered a graph. It stays there until it has succeeded and notified.
+    pub(super) is_begun: bool,
+}
+
+/// Why a remnant waits for `mgmt prune`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) enum Doubt {
+    /// Its graph had no `prune:`, or another name. That is no warning.
+    NoSwitch,
+    /// The next complete run decides anew.
+    Incomplete,
+    EmptyGraph,
+    TooMany,
+    NoEdit,
+    OtherOptions,
+    OtherCheckout,
+    OwnAccess,
+    LastAccess,
+}
+
+/// How an operator has asked for a removal.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) enum Consent {
+    Pattern,
+    ExactName,
+}
+
+/// What the present graph does with a thing that it does not describe.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) enum Usage {
+    /// This resource needs it.
+    Needed(StoredId),
+    /// A fresh host would have it too.
+    Wanted,
+    /// It is in a file whose whole contents are managed now.
+    Overwritten,
+    /// This resource is about to remove or replace it anyway.
+    Covered(StoredId),
+}
+
+/// What a run has seen of a thing.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Sighting {
+    Origin(Origin),
+    /// Its resource has succeeded.
+    Applied,
+    Stamp(FileStamp),
+    Removed,
+}
+
+impl Entry {
+    pub(super) fn new(thing: Thing, resource: StoredId) -> Self {
+        Self {
+            thing,
+            resource,
+            origin: Origin::Found,
+            claims: Vec::new(),
+            is_new: true,
+            earlier: None,
+            after: Vec::new(),
+            notifies: Vec::new(),
+            dropped: Vec::new(),
+            is_sensitive: false,
+        }
+    }
+
+    pub(super) fn claim(&self, graph: GraphNumber) -> Option<&Claim> {
+        self.claims.iter().find(|claim| claim.graph == graph)
+    }
+
+    pub(super) fn departure(&self, graph: GraphNumber) -> Option<&Departure> {
+        self.claim(graph)?.left.as_deref()
+    }
+
+    pub(super) fn departure_mut(&mut self, graph: GraphNumber) -> Option<&mut Departure> {
+        self.claims.iter_mut().find(|claim| claim.graph == graph)?.left.as_deref_mut()
+    }
+
+    pub(super) fn is_described_by(&self, graph: GraphNumber) -> bool {
+        self.claim(graph).is_some_and(|claim| claim.left.is_none())
+    }
+
+    pub(super) fn set_claim(&mut self, graph: GraphNumber, left: Option<Departure>) {
+        let claim = Claim { graph, left: left.map(Box::new) };
+        match self.claims.iter_mut().find(|other| other.graph == graph) {
+            Some(other) => *other = claim,
+            None => self.claims.push(claim),
+        }
+    }
+
+    pub(super) fn drop_claim(&mut self, graph: GraphNumber) {
+        self.claims.retain(|claim| claim.graph != graph);
+    }
+
+    pub(super) const fn has_origin(&self) -> bool {
+        matches!(self.origin, Origin::Made | Origin::Found)
+    }
+}
+
+impl GraphRecord {
+    /// Its name or path, for messages.
+    pub(super) fn title(&self) -> String {
+        self.name.clone().filter(|_| self.prunes).unwrap_or_else(|| self.path.display().to_string())
+    }
+}
+
+impl Ledger {
+    pub(super) fn note(&mut self, name: &str, sighting: Sighting) {
+        let Some(entry) = self.entries.get_mut(name) else { return };
+        match sighting {
+            Sighting::Origin(origin) if !entry.has_origin() => entry.origin = origin,
+            Sighting::Applied => (entry.is_new, entry.earlier) = (false, None),
+            Sighting::Stamp(stamp) if matches!(entry.thing.sign, Sign::Stamp(_)) => {
+                entry.thing.sign = Sign::Stamp(Some(stamp))
+            }
+            Sighting::Removed => drop(self.entries.remove(name)),
+            Sighting::Origin(_) | Sighting::Stamp(_) => {}
+        }
+    }
+
+    /// Drops the entries that no graph claims, and the shortcuts that no longer hold.
+    pub(super) fn tidy(&mut self) {
+        self.entries.retain(|_, entry| {
+            entry.claims.retain(|claim| self.graphs.contains_key(&claim.graph));
+            !entry.claims.is_empty()
+        });
+        for (number, graph) in &mut self.graphs {
+            let own = || self.entries.values().filter(|entry| entry.claim(*number).is_some());
+            let is_final =
+                |it: &Entry| it.is_described_by(*number) && it.has_origin() && !it.is_new && it.dropped.is_empty();
+            graph.shortcut = graph.shortcut.filter(|_| own().count() == graph.size && own().all(is_final));
+        }
+    }
+}

@@ -1,0 +1,316 @@
+//! Carries the decision out: for a plan on a copy of the ledger, and for a run on the file.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use mgmt_base::failure::Failure;
+use mgmt_base::time::unix_ms;
+use mgmt_base::timer_divisor::TimerDivisor;
+use mgmt_engine::runner::EngineSnapshot;
+use mgmt_host::HostServices;
+use mgmt_host::system::files::state::StateError;
+use mgmt_resources::remnants::presence;
+use mgmt_resources::things::{Presence, Sign, ThingRole};
+use mgmt_site::assemble::{AssembleOptions, AssembledGraph, GraphSite};
+
+use super::decide::{Completeness, Described, GraphRun, Remnant, Stay, Verdict, decide, judge};
+use super::described::{PruneInput, PruneOptions, SECOND_SAVE_WAIT, shortcut};
+use super::host_view::LocalView;
+use super::ledger::{Doubt, GraphNumber, Ledger, Origin, Sighting};
+use super::ledger_file::LedgerFile;
+use super::removals::{self, AddedRemoval, Surroundings};
+use super::report::RemnantList;
+use super::witness::{Making, Watched, WatchedThings, Witness};
+
+/// The result of the decision on one graph.
+#[derive(Default)]
+struct Decision {
+    graph: Option<GraphNumber>,
+    remnants: Vec<Remnant>,
+    around: Surroundings,
+    /// Whether the service has the name of this graph, which so prunes nothing.
+    is_name_taken: bool,
+}
+
+impl Decision {
+    fn make(ledger: &mut Ledger, input: &PruneInput<'_>, run: &GraphRun, things: &[Described]) -> Self {
+        let (graph, mut remnants) =
+            decide(ledger, run, things, &LocalView::new(input.host, input.graph, input.relations));
+        for remnant in remnants.iter_mut().filter(|_| run.completeness == Completeness::Partial) {
+            if remnant.verdict == Verdict::Prune {
+                remnant.verdict = Verdict::Doubtful(Doubt::Incomplete);
+            }
+        }
+        let is_name_taken = run.name.is_some() && !ledger.graphs[&graph].prunes;
+        Self { graph: Some(graph), around: Surroundings::new(ledger, graph, &remnants), remnants, is_name_taken }
+    }
+
+    /// Only the removals that an operator has asked for.
+    fn on_request(ledger: &Ledger, input: &PruneInput<'_>, graph: GraphNumber) -> Self {
+        let mut remnants = judge(ledger, graph, unix_ms(), &LocalView::new(input.host, input.graph, input.relations));
+        remnants.retain(|it| it.entry.departure(graph).is_some_and(|it| it.consent.is_some()));
+        Self { graph: Some(graph), around: Surroundings::new(ledger, graph, &remnants), remnants, is_name_taken: false }
+    }
+}
+
+/// Adds to a graph what a run would prune, and returns its remnants. It writes nothing.
+///
+/// # Errors
+/// The ledger is too new.
+pub fn plan(
+    file: &LedgerFile,
+    AssembledGraph { graph, relations, exchange, expansion, .. }: &mut AssembledGraph,
+    (site, options): (&GraphSite, &AssembleOptions),
+    host: &Arc<HostServices>,
+    given: &PruneOptions,
+) -> Result<RemnantList, Failure> {
+    let mut ledger = match file.load() {
+        Err(error @ StateError::Io { .. }) => {
+            return Ok(RemnantList { problem: Some(format!("nothing is pruned: {error}")), ..RemnantList::default() });
+        }
+        ledger => ledger?,
+    };
+    let Some(graph) = graph.as_mut().filter(|_| !ledger.entries.is_empty()) else { return Ok(RemnantList::default()) };
+    let mut input = PruneInput { graph, relations, exchange, switch: expansion.prune.as_ref(), site, options, host };
+    let (run, things) = (input.run(given, Duration::ZERO), input.take_things());
+    let Decision { mut remnants, around, .. } = Decision::make(&mut ledger, &input, &run, &things);
+    removals::add(&mut input, &mut remnants, &around);
+    // The line of the resource that covers it says more.
+    let shown = remnants.iter().filter(|it| it.verdict == Verdict::Prune || it.covered_by().is_none());
+    Ok(RemnantList::new(shown, input.host))
+}
+
+#[derive(Default)]
+struct RunningGraph {
+    decision: Decision,
+    removals: Vec<AddedRemoval>,
+    shortcut: Option<u64>,
+    due_ms: Option<u64>,
+    /// Why the ledger cannot be used.
+    problem: Option<String>,
+}
+
+/// Keeps the ledger for one run.
+pub(crate) struct Pruner {
+    pub(crate) file: LedgerFile,
+    host: Arc<HostServices>,
+    witness: Arc<Witness>,
+    delay: Duration,
+    running: Mutex<RunningGraph>,
+}
+
+impl Pruner {
+    /// Has to come before the first graph is assembled, which gets its gate.
+    pub(crate) fn open(host_directory: &Path, host: &Arc<HostServices>, timers: TimerDivisor) -> Self {
+        let file = LedgerFile::in_directory(host_directory);
+        let witness = Arc::new(Witness::new(file.clone(), host));
+        host.safety.witness.get_or_init(|| Arc::clone(&witness) as _);
+        Self {
+            file,
+            host: Arc::clone(host),
+            witness,
+            delay: timers.shorten(SECOND_SAVE_WAIT),
+            running: Mutex::default(),
+        }
+    }
+
+    fn running(&self) -> MutexGuard<'_, RunningGraph> {
+        self.running.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn graph(&self) -> Option<GraphNumber> {
+        self.running().decision.graph
+    }
+
+    /// Records a graph that is about to run, and adds its removals. Blocks.
+    pub(crate) fn prepare(&self, mut input: PruneInput<'_>, options: &PruneOptions) {
+        let run = input.run(options, self.delay);
+        let things = input.take_things();
+        let hash = shortcut(&run, &things);
+        let preview =
+            || self.file.load().map(|mut it| Decision::make(&mut it, &input, &run, &things)).map_err(Failure::from);
+        let result = match options.stands_in_for {
+            Some(graph) => self.file.load().map(|it| Decision::on_request(&it, &input, graph)).map_err(Failure::from),
+            None if self.host.noop => preview(),
+            None => self.record(&input, &run, &things, hash),
+        };
+        let problem = result.as_ref().err().map(|failure| format!("nothing is pruned: {}", failure.message));
+        // The warning above has the reason if the ledger cannot be read either.
+        let mut decision =
+            result.or_else(|_| preview()).unwrap_or_else(|_| Decision { graph: run.replaces, ..Decision::default() });
+        for remnant in decision.remnants.iter_mut().filter(|_| problem.is_some()) {
+            if matches!(remnant.verdict, Verdict::Prune | Verdict::Wait(_)) {
+                remnant.verdict = Verdict::Stay(Stay::NoRemoval("the ledger cannot be written".to_owned()));
+            }
+        }
+        let removals = removals::add(&mut input, &mut decision.remnants, &decision.around);
+        let vertices = removals.iter().flat_map(|removal| &removal.vertices);
+        self.witness.observations().watched.extend(vertices.map(|id| (id.clone(), Vec::new())));
+        let shortcut =
+            (problem.is_none() && options.stands_in_for.is_none() && !decision.is_name_taken).then_some(hash);
+        let due = |remnant: &Remnant| if let Verdict::Wait(due_ms) = remnant.verdict { Some(due_ms) } else { None };
+        let due_ms = decision.remnants.iter().filter_map(due).min();
+        *self.running() = RunningGraph { due_ms, decision, removals, shortcut, problem };
+    }
+
+    fn record(
+        &self,
+        input: &PruneInput<'_>,
+        run: &GraphRun,
+        things: &[Described],
+        hash: u64,
+    ) -> Result<Decision, Failure> {
+        let mut seen = self.witness.observations();
+        let known = self.file.graph_with_shortcut(hash).filter(|graph| run.replaces.is_none_or(|it| it == *graph));
+        if known.is_some() {
+            seen.watched = things_to_watch(&Ledger::default(), input, things, &BTreeSet::new());
+            return Ok(Decision { graph: known, ..Decision::default() });
+        }
+        seen.note_missing(true, &self.host);
+        let before = std::mem::take(&mut seen.watched);
+        let begun =
+            before.values().flatten().filter(|it| it.making == Making::Begun).map(|it| &*it.thing.name).collect();
+        let (decision, watched) = self.file.change(|ledger| {
+            seen.sightings.iter().for_each(|(name, sighting)| ledger.note(name, *sighting));
+            let decision = Decision::make(ledger, input, run, things);
+            set_shortcut(ledger, decision.graph, Some(hash).filter(|_| !decision.is_name_taken));
+            (decision, things_to_watch(ledger, input, things, &begun))
+        })?;
+        (seen.watched, seen.sightings) = (watched, Vec::new());
+        Ok(decision)
+    }
+
+    /// Returns when there is something for [`Self::settle`]. Cancel safe.
+    pub(crate) async fn news(&self) {
+        self.witness.has_news.notified().await;
+    }
+
+    pub(crate) fn has_removals(&self) -> bool {
+        !self.running().removals.is_empty()
+    }
+
+    /// The time until the next remnant is due.
+    pub(crate) fn next_due(&self) -> Option<Duration> {
+        self.running().due_ms.map(|due_ms| Duration::from_millis(due_ms.saturating_sub(unix_ms())))
+    }
+
+    /// Whether that time has come. It says so once.
+    pub(crate) fn take_due(&self) -> bool {
+        self.running().due_ms.take_if(|due_ms| *due_ms <= unix_ms()).is_some()
+    }
+
+    /// The vertices of the removals that have not ended.
+    pub(crate) fn vertices(&self) -> BTreeSet<mgmt_engine::Id> {
+        self.running().removals.iter().flat_map(|removal| removal.vertices.clone()).collect()
+    }
+
+    /// Writes what the run has seen. Returns whether a removal has ended. Blocks.
+    pub(crate) fn settle(&self, snapshot: Option<&EngineSnapshot>) -> bool {
+        if self.host.noop {
+            return false;
+        }
+        let mut running = self.running();
+        let vertices = snapshot.iter().filter(|_| !running.removals.is_empty()).flat_map(|snapshot| &snapshot.vertices);
+        let right: BTreeSet<_> = vertices
+            .filter(|it| it.state.is_right() && it.reason.is_none() && !it.deferred_refresh)
+            .map(|it| &it.id)
+            .collect();
+        let ended: Vec<_> =
+            running.removals.extract_if(.., |it| it.vertices.iter().all(|id| right.contains(id))).collect();
+        let mut sightings = std::mem::take(&mut self.witness.observations().sightings);
+        let known = sightings.len();
+        for AddedRemoval { thing, .. } in &ended {
+            let remnants = &mut running.decision.remnants;
+            let position =
+                remnants.binary_search_by(|it| it.name().cmp(&thing.name)).expect("each removal has its remnant");
+            // A removal spares a file that has changed at the last moment.
+            remnants[position].verdict = match (thing.file().is_some() || matches!(thing.sign, Sign::Job(..)))
+                .then(|| presence(thing, &self.host))
+            {
+                None | Some(Presence::Gone) => {
+                    sightings.push((thing.name.clone(), Sighting::Removed));
+                    Verdict::Silent
+                }
+                Some(_) => Verdict::Stay(Stay::Changed),
+            };
+        }
+        let has_removed = sightings.len() > known;
+        let note_all = |ledger: &mut Ledger| {
+            sightings.iter().for_each(|(name, sighting)| ledger.note(name, *sighting));
+            set_shortcut(ledger, running.decision.graph, running.shortcut);
+        };
+        if !sightings.is_empty()
+            && let Err(failure) = self.file.change(note_all)
+        {
+            running.problem = Some(format!("the ledger is behind: {}", failure.message));
+            self.witness.observations().sightings.splice(..0, sightings);
+        }
+        has_removed
+    }
+
+    /// Ends the run.
+    pub(crate) fn close(&self, snapshot: &EngineSnapshot) -> RemnantList {
+        self.witness.observations().note_missing(false, &self.host);
+        self.settle(Some(snapshot));
+        for remnant in
+            self.running().decision.remnants.iter_mut().filter(|it| it.verdict == Verdict::Prune && !self.host.noop)
+        {
+            remnant.verdict = Verdict::Stay(Stay::NoRemoval(
+                "its removal is paused, has failed, or waits for a new resource that has".to_owned(),
+            ));
+        }
+        self.remnants()
+    }
+
+    /// Those that are still there. Blocks.
+    pub(crate) fn remnants(&self) -> RemnantList {
+        let RunningGraph { decision, problem, .. } = &*self.running();
+        let is_there = |it: &&Remnant| match it.verdict {
+            Verdict::Silent => false,
+            Verdict::Prune | Verdict::Stay(Stay::Unreadable) => true,
+            _ => presence(&it.entry.thing, &self.host) != Presence::Gone,
+        };
+        let list = RemnantList::new(decision.remnants.iter().filter(is_there), &self.host);
+        RemnantList { problem: problem.clone(), is_name_taken: decision.is_name_taken, ..list }
+    }
+}
+
+/// Saving takes it away again unless all entries of the graph are final.
+fn set_shortcut(ledger: &mut Ledger, graph: Option<GraphNumber>, hash: Option<u64>) {
+    if let Some(record) = graph.and_then(|graph| ledger.graphs.get_mut(&graph)) {
+        record.shortcut = hash;
+    }
+}
+
+/// `begun` are the things whose repair the graph before this one may be making.
+fn things_to_watch(
+    ledger: &Ledger,
+    input: &PruneInput<'_>,
+    things: &[Described],
+    begun: &BTreeSet<&str>,
+) -> WatchedThings {
+    let mut all = WatchedThings::default();
+    for Described { entry: described, .. } in things.iter().filter(|thing| !thing.is_noop) {
+        let (thing, id) = (&described.thing, &described.resource.0);
+        let entry = ledger.entries.get(&thing.name).filter(|entry| entry.resource == described.resource);
+        let has_stamp = matches!(thing.sign, Sign::Stamp(_));
+        let making = match entry.map(|entry| entry.origin) {
+            Some(Origin::Expected) if thing.role == ThingRole::Unwanted => Making::Decided,
+            // A run has crashed before it could take the stamp.
+            Some(Origin::Expected) if has_stamp && presence(thing, input.host) != Presence::Gone => Making::Begun,
+            Some(Origin::Expected) if begun.contains(&*thing.name) => Making::Begun,
+            Some(Origin::Expected) => Making::Awaited,
+            _ => Making::Decided,
+        };
+        let is_new = entry.is_some_and(|entry| entry.is_new);
+        if is_new || has_stamp || making != Making::Decided {
+            let file = input.graph.number(id).and_then(|number| input.relations[number].edited_file.as_ref());
+            let watched =
+                Watched { thing: thing.clone(), part: file.map(|file| Arc::clone(&file.part)), making, is_new };
+            all.entry(id.clone()).or_insert_with(|| Vec::with_capacity(1)).push(watched);
+        }
+    }
+    all
+}

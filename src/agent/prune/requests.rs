@@ -1,0 +1,137 @@
+//! What `mgmt prune` does to the ledger. It only notes consent: a run makes the removals.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use mgmt_base::failure::Failure;
+use mgmt_base::time::unix_ms;
+use mgmt_engine::Graph;
+use mgmt_host::HostServices;
+use mgmt_host::system::files::FileStamp;
+use mgmt_host::system::paths::{RealPaths, glob, normalize_path};
+use mgmt_resources::things::{Presence, Sign, ThingRole};
+use serde::{Deserialize, Serialize};
+
+use super::decide::{HostView, Remnant, Verdict, judge};
+use super::host_view::LocalView;
+use super::ledger::{Consent, Entry, GraphNumber, Ledger};
+use super::ledger_file::LedgerFile;
+use super::report::{RemnantList, RemnantRecord};
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct PruneRequest {
+    /// Resources and things, with wildcards. Without any, all remnants are meant.
+    pub patterns: Vec<String>,
+    pub step: PruneStep,
+    /// The things that the operator has seen. One that has left since then is not meant.
+    pub shown: Option<Vec<String>>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum PruneStep {
+    /// Change nothing.
+    List,
+    Prune,
+    /// Forget them.
+    Keep,
+}
+
+impl PruneRequest {
+    fn consent_to(&self, entry: &Entry) -> Option<Consent> {
+        let (resource, thing) = (entry.resource.0.to_string(), &entry.thing);
+        let by = |pattern: &String| {
+            let path =
+                pattern.starts_with('/').then(|| RealPaths::default().of_entry(&normalize_path(Path::new(pattern))));
+            if *pattern == resource
+                || pattern == thing.shown_name()
+                || (path.is_some() && path.as_deref() == thing.path())
+            {
+                return Some(Consent::ExactName);
+            }
+            let is_below = path.zip(thing.file()).is_some_and(|(top, file)| file.starts_with(top));
+            let mut names = [&*resource, &entry.resource.0.name, thing.shown_name()].into_iter();
+            (is_below || names.any(|name| glob::matches(pattern, name))).then_some(Consent::Pattern)
+        };
+        let consent =
+            if self.patterns.is_empty() { Some(Consent::Pattern) } else { self.patterns.iter().filter_map(by).max() };
+        consent.filter(|_| self.shown.as_ref().is_none_or(|shown| shown.iter().any(|it| it == thing.shown_name())))
+    }
+
+    /// The remnants that are meant, with the verdicts that they have after the consent.
+    fn preview(&self, mut ledger: Ledger, graphs: &[GraphNumber], host: &dyn HostView) -> Vec<Remnant> {
+        for entry in ledger.entries.values_mut().filter(|entry| graphs.iter().any(|it| entry.departure(*it).is_some()))
+        {
+            let Some(consent) = self.consent_to(entry) else { continue };
+            entry
+                .claims
+                .iter_mut()
+                .filter(|it| graphs.contains(&it.graph))
+                .flat_map(|it| &mut it.left)
+                .for_each(|it| it.consent = it.consent.max(Some(consent)));
+            let thing = &mut entry.thing;
+            // The consent is to the file as it is now.
+            if let Some(path) =
+                thing.path().filter(|_| consent == Consent::ExactName && thing.role == ThingRole::Wanted)
+                && thing.sign != Sign::Directory
+                && host.presence(thing) != Presence::Unreadable
+                && path.symlink_metadata().is_ok_and(|file| !file.is_dir())
+            {
+                thing.sign = Sign::Stamp(FileStamp::of(path));
+            } else if let (Sign::Job(marker, files, _), Consent::ExactName) = (&thing.sign, consent) {
+                thing.sign = Sign::Marker(marker.clone(), files.clone());
+            }
+        }
+        let remnants = graphs.iter().flat_map(|graph| judge(&ledger, *graph, unix_ms(), host));
+        remnants.filter(|remnant| self.consent_to(&remnant.entry).is_some()).collect()
+    }
+
+    fn note(&self, ledger: &mut Ledger, remnant: &Remnant) {
+        let Some(entry) = ledger.entries.get_mut(remnant.name()) else { return };
+        match self.step {
+            PruneStep::Prune if remnant.verdict == Verdict::Prune => entry.clone_from(&remnant.entry),
+            PruneStep::Keep if entry.is_described_by(remnant.graph) => entry.dropped.clear(),
+            // Its entry knows how it is refreshed.
+            PruneStep::Keep
+                if matches!(
+                    (&entry.thing.sign, &remnant.verdict),
+                    (Sign::Unit(_), Verdict::Stay(_) | Verdict::Silent)
+                ) =>
+            {
+                entry.thing.role = ThingRole::Implied;
+            }
+            PruneStep::Keep => entry.drop_claim(remnant.graph),
+            PruneStep::List | PruneStep::Prune => {}
+        }
+    }
+
+    /// Returns the remnants that are meant, of one graph or of all. Those that consent removes are `pruning`.
+    ///
+    /// # Errors
+    /// The ledger cannot be read or written.
+    pub fn enter(
+        &self,
+        file: &LedgerFile,
+        only: Option<GraphNumber>,
+        host: &Arc<HostServices>,
+    ) -> Result<Vec<RemnantRecord>, Failure> {
+        let no_graph = Graph::default();
+        let work = |ledger: &mut Ledger| {
+            let graphs: Vec<_> =
+                ledger.graphs.keys().copied().filter(|it| only.is_none_or(|only| only == *it)).collect();
+            let remnants = self.preview(ledger.clone(), &graphs, &LocalView::new(host, &no_graph, &[]));
+            remnants.iter().for_each(|remnant| self.note(ledger, remnant));
+            RemnantList::new(remnants.iter(), host).records
+        };
+        if self.step == PruneStep::List { Ok(work(&mut file.load()?)) } else { file.change(work) }
+    }
+}
+
+/// How far an agent has come with the removals of its graph.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct PruneProgress {
+    pub graph: Option<GraphNumber>,
+    /// Each removal that has not succeeded, with the reason.
+    pub problems: Vec<String>,
+}

@@ -1,0 +1,163 @@
+//! A gate that is always open, and sees who makes a thing.
+//!
+//! A path that was missing when the graph was loaded may come from a package or a person before its resource has its
+//! turn. So each new thing is looked at again right before its first repair. Settled things cost nothing.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+
+use foldhash::HashMap;
+use mgmt_engine::Id;
+use mgmt_engine::gate::{Gate, GateAnswer, GateQuestion, Stage};
+use mgmt_engine::resource::{BoxedFuture, Drift, Fault};
+use mgmt_host::HostServices;
+use mgmt_host::system::files::FileStamp;
+use mgmt_host::system::paths::remote_mounts;
+use mgmt_resources::kind::FilePart;
+use mgmt_resources::remnants::{presence, presence_before};
+use mgmt_resources::things::{Presence, Sign, Thing, ThingRole};
+use tokio::sync::Notify;
+
+use super::ledger::{Origin, Sighting};
+use super::ledger_file::LedgerFile;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Making {
+    /// Its origin is known.
+    Decided,
+    Awaited,
+    /// A repair has begun while it was missing.
+    Begun,
+}
+
+#[derive(Debug)]
+pub(super) struct Watched {
+    pub(super) thing: Thing,
+    pub(super) part: Option<Arc<dyn FilePart>>,
+    pub(super) making: Making,
+    pub(super) is_new: bool,
+}
+
+/// An empty list only asks for [`Witness::has_news`].
+pub(super) type WatchedThings = HashMap<Id, Vec<Watched>>;
+
+#[derive(Debug, Default)]
+pub(super) struct Observations {
+    pub(super) watched: WatchedThings,
+    /// Those that the ledger does not have yet.
+    pub(super) sightings: Vec<(String, Sighting)>,
+}
+
+#[derive(Debug)]
+pub(super) struct Witness {
+    file: LedgerFile,
+    host: Weak<HostServices>,
+    observations: Mutex<Observations>,
+    pub(super) has_news: Notify,
+}
+
+impl Witness {
+    pub(super) fn new(file: LedgerFile, host: &Arc<HostServices>) -> Self {
+        Self { file, host: Arc::downgrade(host), observations: Mutex::default(), has_news: Notify::new() }
+    }
+
+    /// No repair begins or ends while this is locked.
+    pub(super) fn observations(&self) -> MutexGuard<'_, Observations> {
+        self.observations.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Observations {
+    /// Notes the things that this graph has not made. `is_running`: a repair that has begun may still do so.
+    pub(super) fn note_missing(&mut self, is_running: bool, host: &Arc<HostServices>) {
+        let is_missing = |it: &&Watched| match it.making {
+            Making::Decided => false,
+            Making::Awaited => true,
+            Making::Begun => !is_running && presence(&it.thing, host) == Presence::Gone,
+        };
+        let missing = self.watched.values().flatten().filter(is_missing);
+        self.sightings.extend(missing.map(|it| (it.thing.name.clone(), Sighting::Origin(Origin::Missing))));
+    }
+}
+
+impl Watched {
+    fn before_repair(&mut self, drift: &dyn Drift, host: &Arc<HostServices>) -> Option<Origin> {
+        let origin = match (self.making, &self.thing.sign) {
+            (Making::Decided, _) => return None,
+            (_, Sign::Unseen) => Some(if drift.is_of_missing_thing() { Origin::Made } else { Origin::Found }),
+            _ => match presence_before(&self.thing, self.part.as_deref(), host) {
+                Presence::Gone => None,
+                Presence::Intact if self.making == Making::Begun && self.thing.sign != Sign::Entry => {
+                    Some(Origin::Made)
+                }
+                _ => Some(Origin::Found),
+            },
+        };
+        self.making = if origin.is_some() { Making::Decided } else { Making::Begun };
+        origin
+    }
+
+    /// Returns whether it has to be watched further.
+    fn after_success(&mut self, host: &Arc<HostServices>, sightings: &mut Vec<(String, Sighting)>) -> bool {
+        let name = self.thing.name.clone();
+        let mut note = |sighting| sightings.push((name.clone(), sighting));
+        let is_gone = || presence(&self.thing, host) == Presence::Gone;
+        if self.thing.role == ThingRole::Unwanted {
+            note(if self.thing.path().is_none() || is_gone() { Sighting::Removed } else { Sighting::Applied });
+            return false;
+        } else if std::mem::take(&mut self.is_new) {
+            note(Sighting::Applied);
+        }
+        match self.making {
+            // Some resources are right without their thing, and only correct one that appears.
+            Making::Awaited if is_gone() => return true,
+            Making::Awaited => note(Sighting::Origin(Origin::Found)),
+            Making::Begun => note(Sighting::Origin(Origin::Made)),
+            Making::Decided => {}
+        }
+        self.making = Making::Decided;
+        let Sign::Stamp(last) = &mut self.thing.sign else { return false };
+        let path = Some(name.as_ref()).filter(|path| !remote_mounts::any_remote(std::iter::once(*path)));
+        if let Some(stamp) = path.and_then(FileStamp::of).filter(|stamp| last.replace(*stamp) != Some(*stamp)) {
+            note(Sighting::Stamp(stamp));
+        }
+        true
+    }
+}
+
+impl Gate for Witness {
+    fn ask(&self, question: &GateQuestion<'_>) -> GateAnswer {
+        let (Stage::BeforeChange(Some(drift)), Some(_)) = (question.stage, question.signal) else {
+            return GateAnswer::Open;
+        };
+        let Observations { watched, sightings } = &mut *self.observations();
+        let Some((things, host)) = watched.get_mut(question.id).zip(self.host.upgrade()) else {
+            return GateAnswer::Open;
+        };
+        for watched in things {
+            let Some(sighting) = watched.before_repair(drift, &host).map(Sighting::Origin) else { continue };
+            let Thing { name, sign, removal, .. } = &watched.thing;
+            sightings.push((name.clone(), sighting));
+            // After a crash, the result of this repair would tell another origin.
+            if (*sign != Sign::Unseen || removal.is_some())
+                && let Err(failure) = self.file.change(|ledger| ledger.note(name, sighting))
+            {
+                tracing::warn!("{}", failure.message);
+            }
+        }
+        GateAnswer::Open
+    }
+
+    fn note_success(&self, id: &Id) -> Option<BoxedFuture<Result<(), Fault>>> {
+        let Observations { watched, sightings } = &mut *self.observations();
+        let (things, host, known) = (watched.get_mut(id)?, self.host.upgrade()?, sightings.len());
+        let is_removal = things.is_empty();
+        things.retain_mut(|thing| thing.after_success(&host, sightings));
+        if things.is_empty() && !is_removal {
+            watched.remove(id);
+        }
+        if is_removal || sightings.len() > known {
+            self.has_news.notify_one();
+        }
+        None
+    }
+}

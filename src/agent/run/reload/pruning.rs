@@ -1,0 +1,72 @@
+//! Gives each graph of the agent its removals, and takes them out again when they have succeeded.
+
+use std::time::Duration;
+
+use tokio::task::block_in_place;
+use tokio::time::Instant;
+
+use crate::prune::{Occasion, PruneInput, PruneOptions};
+use crate::run::Agent;
+use crate::run::loading::LoadedGraph;
+
+/// The repairs of this time share one write of the ledger.
+const SETTLE_DELAY: Duration = Duration::from_millis(300);
+
+impl Agent {
+    pub(in crate::run) fn add_removals(&self, loaded: &mut LoadedGraph) {
+        self.prepare_pruning(loaded, Occasion::Other);
+    }
+
+    pub(super) fn add_removals_after_edit(&self, loaded: &mut LoadedGraph) {
+        let may_wait = self.has_graph && !self.settings.exit_when_converged;
+        let given = self.settings.prune.occasion;
+        self.prepare_pruning(loaded, if may_wait && given == Occasion::Other { Occasion::Save } else { given });
+    }
+
+    fn prepare_pruning(&self, loaded: &mut LoadedGraph, occasion: Occasion) {
+        let LoadedGraph { graph, relations, exchange, switch, .. } = loaded;
+        let (site, options, host) = (&self.site, &self.settings.options, &self.host);
+        let input = PruneInput { graph, relations, exchange, switch: switch.as_ref(), site, options, host };
+        let given = self.control.prune_options(PruneOptions { occasion, ..self.settings.prune.clone() });
+        let pruner = &self.control.pruner;
+        block_in_place(|| {
+            if pruner.has_removals() {
+                self.settle_ledger();
+            }
+            let before = pruner.remnants();
+            pruner.prepare(input, &given);
+            // `apply` prints them at its end.
+            if self.settings.state.directory() == self.settings.host_directory {
+                pruner.remnants().log_since(&before);
+            }
+        });
+    }
+
+    /// A run that ends by itself settles once, at its end.
+    pub(in crate::run) fn settle_soon(&mut self, has_news: bool) {
+        if has_news {
+            self.settles_at.get_or_insert_with(|| Instant::now() + SETTLE_DELAY);
+        }
+    }
+
+    pub(in crate::run) fn next_ledger_time(&self) -> Option<Instant> {
+        let due = self.control.pruner.next_due().map(|time| Instant::now() + time);
+        self.settles_at.into_iter().chain(due).min().filter(|_| !self.settings.exit_when_converged)
+    }
+
+    fn settle_ledger(&self) -> bool {
+        let pruner = &self.control.pruner;
+        pruner.settle(pruner.has_removals().then(|| self.engine.snapshot()).as_ref())
+    }
+
+    pub(in crate::run) fn keep_ledger(&mut self) {
+        self.settles_at = None;
+        if block_in_place(|| self.settle_ledger()) | self.control.pruner.take_due() {
+            self.prune_again();
+        }
+    }
+
+    pub(in crate::run) fn prune_again(&mut self) {
+        self.assemble_again(&self.exchange.state.status().exports);
+    }
+}

@@ -31,8 +31,8 @@ fn the_tutorial_works_as_shown() {
     needs!(MEDIUM.long(), SYSTEMD_NEEDS, NETWORK_NEEDS, SITE_NEEDS, READER_NEEDS);
     let tutorial = read("docs/tutorial.md");
     assert!(!tutorial.contains("```sh"), "commands in an `sh` block would not be run");
-    let mut reader = PageReader::boot(&["web1", "web2"], &["nginx", "openssh-server"]);
-    reader.prepare("web1", &format!("{INSTALL_SSHD} && mgmt setup && echo 192.0.2.2 web2 >>/etc/hosts"));
+    let mut reader = PageReader::boot(&["web1", "web2"], &["nginx", "openssh-server", "rsync"]);
+    reader.prepare("web1", &format!("{INSTALL_SSHD} rsync && mgmt setup && echo 192.0.2.2 web2 >>/etc/hosts"));
     reader.prepare("web2", &format!("{INSTALL_SSHD} && rm /usr/local/bin/mgmt"));
     reader.follow_with_event(&tutorial, "6. A second host", |reader| {
         let key = reader.prepare("web1", "cat ~/.ssh/id_ed25519.pub");
@@ -46,8 +46,8 @@ fn the_tutorial_works_as_shown() {
 #[test]
 fn the_readme_works_from_the_top_and_its_server_is_changed_by_hand() {
     needs!(MEDIUM.long(), SYSTEMD_NEEDS, NETWORK_NEEDS, SITE_NEEDS, READER_NEEDS, PACKAGING_NEEDS);
-    let mut reader = PageReader::boot(&["web1"], &["nginx", "sudo"]);
-    reader.prepare("web1", "apt-get install -qy sudo && mv /usr/local/bin/mgmt . && mkdir target");
+    let mut reader = PageReader::boot(&["web1"], &["nginx", "sudo", "rsync"]);
+    reader.prepare("web1", "apt-get install -qy sudo rsync && mv /usr/local/bin/mgmt . && mkdir target");
     // The host compiles nothing. It gets the program under test, and the packages that were built from it.
     let packages = reader.machine("web1").path("/var/tmp/packages");
     let mut copy = std::process::Command::new("cp");
@@ -75,14 +75,14 @@ fn a_server_is_compared_without_a_change_and_then_managed_from_cron() {
 #[test]
 fn the_program_that_keeps_changing_a_file_is_found() {
     needs!(LIGHT, SYSTEMD_NEEDS, NETWORK_NEEDS, SITE_NEEDS, READER_NEEDS);
-    let mut reader = PageReader::boot(&["web1"], &[]);
+    let mut reader = boot_with_site(&["web1"], &[], &[]);
     let graph = "resources: {file: [{path: /etc/motd, content: \"This host is managed by mgmt.\\n\"}]}";
     let script =
         "while sleep 0.1; do echo Problems? Call the helpdesk. >/etc/motd.new; mv /etc/motd.new /etc/motd; done";
     let unit = format!("[Service]\nExecStart=sh -c '{script}'\n[Install]\nWantedBy=multi-user.target\n");
-    reader.machine("web1").write("/etc/mgmt/graph.d/motd.yaml", graph);
+    reader.machine("web1").write("/etc/mgmt/site/graph.yaml", graph);
     reader.machine("web1").write("/etc/systemd/system/banner.service", &unit);
-    reader.prepare("web1", "mgmt setup && systemctl enable --now banner");
+    reader.prepare("web1", "systemctl enable --now banner");
     reader.follow(&how_to("find-what-keeps-changing"));
 }
 
@@ -98,6 +98,81 @@ fn a_module_is_shared_as_a_submodule() {
         let edit = "sed -i 's/Questions go to/Write to/' graph.yaml && git commit -am 'Be brief'";
         reader.prepare("laptop", &format!("(cd ~/motd && {edit} && git push /srv/git/motd.git HEAD)"));
     });
+}
+
+/// A host as the README leaves it, with an empty site. It has the `installed` packages, and can get the others.
+fn boot_with_site(names: &'static [&'static str], installed: &[&str], others: &[&str]) -> PageReader {
+    let mut reader = PageReader::boot(names, &[&["rsync"], installed, others].concat());
+    reader
+        .prepare("web1", &format!("DEBIAN_FRONTEND=noninteractive apt-get install -qy rsync {}", installed.join(" ")));
+    reader
+        .prepare("web1", "mgmt setup && mkdir site && echo 'resources: {}' >site/graph.yaml && cp -r site /etc/mgmt/");
+    reader.prepare("web1", "echo 'graph: /etc/mgmt/site' >/etc/mgmt/agent.d/site.yaml");
+    reader
+}
+
+#[test]
+fn a_certificate_is_got_and_renewed() {
+    needs!(MEDIUM.long(), SYSTEMD_NEEDS, NETWORK_NEEDS, SITE_NEEDS, READER_NEEDS);
+    let mut reader = boot_with_site(&["web1"], &["pebble", "openssl"], &["nginx", "certbot"]);
+    // The CA is pebble, on the host itself.
+    let host = reader.machine("web1");
+    host.write("/etc/letsencrypt/cli.ini", "server = https://127.0.0.1:14000/dir\nno-verify-ssl = true\n");
+    host.write(
+        "/srv/ca.json",
+        r#"{"pebble": {"listenAddress": "127.0.0.1:14000", "managementListenAddress": "127.0.0.1:15000",
+            "httpPort": 80, "tlsPort": 443, "certificate": "/srv/ca.crt", "privateKey": "/srv/ca.key"}}"#,
+    );
+    host.sh("cd /srv; echo 127.0.0.1 shop.example.com >>/etc/hosts
+        openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout ca.key -out ca.crt \
+            -subj /CN=ca -addext subjectAltName=IP:127.0.0.1
+        systemd-run -E PEBBLE_VA_NOSLEEP=1 -E PEBBLE_WFE_NONCEREJECT=0 -E PEBBLE_AUTHZREUSE=0 pebble -config /srv/ca.json");
+    host.wait_for("ss -Hltn", ":15000");
+    reader.prepare("web1", "curl -f --cacert /srv/ca.crt -o /srv/root.crt https://127.0.0.1:15000/roots/0");
+    reader.prepare("web1", "export CURL_CA_BUNDLE=/srv/root.crt");
+    reader.follow(&how_to("get-certificates"));
+
+    let renewed = reader.prepare("web1", "openssl x509 -noout -serial -in /etc/letsencrypt/archive/*/cert2.pem");
+    let served = "openssl s_client -connect 127.0.0.1:443 </dev/null | openssl x509 -noout -serial";
+    reader.machine("web1").wait_for(served, &renewed);
+}
+
+#[test]
+fn a_colleague_leaves() {
+    needs!(MEDIUM.long(), SYSTEMD_NEEDS, NETWORK_NEEDS, SITE_NEEDS, READER_NEEDS);
+    let mut reader = boot_with_site(&["web1", "desk"], &["openssh-server", "sudo"], &[]);
+    reader.prepare("desk", "mkdir .ssh && printf 'BatchMode yes\\nIdentityFile ~/%%r\\n' >.ssh/config");
+    reader.prepare("desk", "ssh-keyscan -t ed25519 -T 120 web1 >.ssh/known_hosts");
+    let mut page = how_to("remove-a-colleague");
+    for name in ["anna", "bela", "own"] {
+        let key =
+            reader.prepare("desk", &format!("ssh-keygen -qt ed25519 -N '' -C {name}@desk -f {name}; cat {name}.pub"));
+        let shown = regex::Regex::new(&format!("ssh-ed25519 [^ ]+ {name}@desk")).unwrap();
+        page = shown.replace(&page, key.trim()).into_owned();
+    }
+    let (pruning, deletion) = page.split_once("## Delete the account").unwrap();
+    let with_own_key = "ssh -F none -o BatchMode=yes -i own bela@web1 true";
+    reader.follow_with_event(pruning, "End new logins", |reader| {
+        reader.prepare("desk", "ssh bela@web1 'cat >>.ssh/authorized_keys; nohup sleep 1d >/dev/null 2>&1 &' <own.pub");
+        reader.prepare("desk", with_own_key);
+    });
+    reader.machine("web1").wait_until_right();
+    reader.prepare("desk", &format!("! {with_own_key}"));
+    reader.machine("web1").wait_for("sudo -lU bela", "not allowed");
+    reader.follow(deletion);
+    reader.prepare("desk", "ssh anna@web1 sudo test -d /home/bela/.ssh");
+}
+
+#[test]
+fn a_service_is_retired() {
+    needs!(LIGHT.long(), SYSTEMD_NEEDS, NETWORK_NEEDS, SITE_NEEDS, READER_NEEDS);
+    let mut reader = boot_with_site(&["web1"], &[], &[]);
+    reader.follow_with_event(&how_to("retire-a-service"), "Take it out", |reader| {
+        reader.prepare("web1", "! test -e /var/lib/queue/jobs");
+    });
+    let host = reader.machine("web1");
+    host.wait_until_right();
+    assert_eq!(host.sh("find /etc/systemd/system /etc/default /var/lib -maxdepth 2 -name 'queue*'"), "");
 }
 
 /// Lets the user of `laptop` log in to `web1`.

@@ -27,7 +27,7 @@ fn the_first_screen_of_the_help_is_enough_to_start() {
         directory.mgmt(step.split(' ')).expect_code(0);
     }
     assert_eq!(directory.read("hello/files/f1"), "i am f1\n");
-    for word in ["/etc/mgmt/graph.d", "mgmt run", "mgmt status", "Write a graph:"] {
+    for word in ["the service", "mgmt run", "mgmt status", "Write a graph:"] {
         assert!(screen.join("\n").contains(word), "{word} is not on the first screen:\n{help}");
     }
 }

@@ -7,6 +7,7 @@ use std::io::{ErrorKind, Write};
 use std::path::Path;
 
 use mgmt_base::failure::{Exit, Failure};
+use mgmt_consensus::platform::random_u64;
 use mgmt_host::shell::{quoted, quoted_if_needed};
 use mgmt_host::system::files::{Durability, replace_file};
 
@@ -14,6 +15,10 @@ use crate::cli::{args, print};
 
 /// The first graph.
 const GRAPH: &str = include_str!("init/graph.yaml");
+/// The word in it that the name of the site replaces.
+const NAME_MARK: &str = "UNIQUE-NAME";
+/// The most characters that this name takes from its directory.
+const STEM_CHARS_MAX: usize = 32;
 
 /// The usual name of a graph file.
 const FILE: &str = "graph.yaml";
@@ -40,7 +45,7 @@ pub fn run(args: &args::InitArgs, out: &mut dyn Write) -> Result<Exit, Failure> 
         }
         Err(error) => return Err(failure("write into", error)),
     };
-    if let Err(error) = file.write_all(GRAPH.as_bytes()) {
+    if let Err(error) = file.write_all(GRAPH.replace(NAME_MARK, &unique_name(directory)).as_bytes()) {
         // A partial graph would block the next attempt.
         drop(fs::remove_file(&path));
         return Err(Failure::new(Exit::Disk, format!("cannot write {}: {error}", path.display())));
@@ -52,9 +57,19 @@ pub fn run(args: &args::InitArgs, out: &mut dyn Write) -> Result<Exit, Failure> 
     Ok(Exit::Done)
 }
 
+/// The name for `prune`. It begins with a letter, so that YAML reads it as a text.
+fn unique_name(directory: &Path) -> String {
+    let directory = directory.canonicalize().unwrap_or_else(|_| directory.to_owned());
+    let name = directory.file_name().unwrap_or_default().to_string_lossy();
+    let allowed = name.chars().filter(|it| it.is_ascii_alphanumeric() || "-_.".contains(*it));
+    let stem: String = allowed.skip_while(|it| !it.is_ascii_alphabetic()).take(STEM_CHARS_MAX).collect();
+    format!("{}-{:08x}", if stem.is_empty() { "site" } else { &stem }, random_u64() as u32)
+}
+
 /// Suggests what to try next.
 fn next_steps(directory: &Path, path: &Path) -> String {
-    let (graph, files) = (shell_quoted(path), shell_quoted(&directory.join("files")));
+    let (graph, files) = (shell_quoted(directory), shell_quoted(&directory.join("files")));
+    let contents = shell_quoted(&directory.join(""));
     format!(
         "Wrote {}: a directory, three files that exist, one that does not, and a command.\n\nTry next:\n  \
         mgmt plan {graph}      # show what would change, change nothing\n  \
@@ -64,7 +79,10 @@ fn next_steps(directory: &Path, path: &Path) -> String {
         cd {files}\n  \
         rm f2; sleep 1; cat f2           # it is back\n  \
         echo oops > f2; sleep 1; cat f2  # its contents are back\n  \
-        touch f4; sleep 1; ls            # f4 is removed again\n",
+        touch f4; sleep 1; ls            # f4 is removed again\n\n\
+        When it describes your server, give the service a copy, as root:\n  \
+        rsync -rl --delete {contents} /etc/mgmt/site    # again after each edit and its plan\n  \
+        echo 'graph: /etc/mgmt/site' > /etc/mgmt/agent.d/site.yaml\n",
         path.display(),
     )
 }
@@ -93,10 +111,21 @@ mod tests {
         let directory = root.path().join("a/b");
         let (result, output) = init(&directory);
         assert_eq!(result, Ok(Exit::Done));
-        assert!(output.contains(&format!("mgmt run {}", directory.join(FILE).display())), "{output}");
-        assert_eq!(fs::read_to_string(directory.join(FILE)).expect("it is there"), GRAPH);
+        assert!(output.contains(&format!("mgmt run {} ", directory.display())), "{output}");
+        assert!(fs::read_to_string(directory.join(FILE)).expect("it is there").contains("\nprune: b-"));
         assert!(directory.join(".mgmt.schema.json").is_file());
         assert_eq!(fs::read_dir(&directory).expect("it is there").count(), 2);
+    }
+
+    #[test]
+    fn each_site_gets_a_name_of_its_own() {
+        for (directory, stem) in
+            [("/none/my: site.d", "mysite.d"), ("/none/-1e", "e"), ("/none/äö", "site"), ("/", "site")]
+        {
+            let name = unique_name(Path::new(directory));
+            assert_eq!(name.rsplit_once('-').map(|(stem, digits)| (stem, digits.len())), Some((stem, 8)));
+            assert_ne!(name, unique_name(Path::new(directory)));
+        }
     }
 
     #[test]

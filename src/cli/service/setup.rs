@@ -4,10 +4,12 @@ use std::fs;
 use std::io::{self, Write};
 use std::path::Path;
 
+use mgmt_agent::prune::LedgerFile;
 use mgmt_agent::service::program::RUNNING_PROGRAM;
 use mgmt_agent::service::unit::{LOCAL_UNIT, PACKAGED_UNITS, UNIT_TEXT};
 use mgmt_base::failure::{Exit, Failure};
-use mgmt_host::system::files::{Durability, if_present, ignore_missing, replace_file};
+use mgmt_host::Machine;
+use mgmt_host::system::files::{Durability, if_present, ignore_missing, paths_in, replace_file};
 use mgmt_host::system::selinux;
 use rustix::fs::FileType;
 
@@ -22,11 +24,15 @@ enum SetupStep {
     CreateDirectory(&'static str),
     CopyProgram,
     WriteUnit,
+    ForgetService,
     Remove(&'static str),
     Systemctl(&'static str),
 }
 
 pub(in crate::cli) fn run(args: &SetupArgs) -> Result<Exit, Failure> {
+    if args.forget_service {
+        return forget_service().map(|()| Exit::Done);
+    }
     let (steps, ending) = plan_steps(args.remove)?;
     if !args.dry_run && !steps.is_empty() && !rustix::process::geteuid().is_root() {
         return Err(Failure::new(Exit::NotAllowed, "only root can change services: use sudo"));
@@ -43,9 +49,16 @@ pub(in crate::cli) fn run(args: &SetupArgs) -> Result<Exit, Failure> {
         .map(|()| Exit::Done)
 }
 
+/// Otherwise no `apply` could ever prune under the name that the service has had.
+fn forget_service() -> Result<(), Failure> {
+    let prefix = Machine::of_process().path("/var/lib/mgmt");
+    let hosts = paths_in(&prefix).map_err(|error| Failure::path("read", &prefix, &error))?;
+    hosts.iter().try_for_each(|host| LedgerFile::in_directory(host).forget_service())
+}
+
 /// The steps, and the sentence after them.
 fn plan_steps(removes: bool) -> Result<(Vec<SetupStep>, &'static str), Failure> {
-    use SetupStep::{CopyProgram, CreateDirectory, Remove, Systemctl, WriteUnit};
+    use SetupStep::{CopyProgram, CreateDirectory, ForgetService, Remove, Systemctl, WriteUnit};
     let unit =
         if_present(fs::read(LOCAL_UNIT)).map_err(|error| Failure::path("read", Path::new(LOCAL_UNIT), &error))?;
     let is_own = unit.map(|unit| unit.starts_with(UNIT_MARK.as_bytes()));
@@ -56,6 +69,7 @@ fn plan_steps(removes: bool) -> Result<(Vec<SetupStep>, &'static str), Failure> 
                 Remove(LOCAL_UNIT),
                 Remove(SETUP_PROGRAM),
                 Systemctl("daemon-reload"),
+                ForgetService,
             ];
             return Ok((steps, "The service is removed. /etc/mgmt and /var/lib/mgmt stay."));
         }
@@ -77,7 +91,7 @@ fn plan_steps(removes: bool) -> Result<(Vec<SetupStep>, &'static str), Failure> 
                 Systemctl("enable mgmt"),
                 Systemctl("reload-or-restart mgmt"),
             ]);
-            return Ok((steps, "The service runs. Put a graph file into /etc/mgmt/graph.d, then see `mgmt status`."));
+            return Ok((steps, "The service runs. `mgmt init DIR` writes a first site, and says how to hand it over."));
         }
     };
     Err(Failure::new(Exit::Failed, refusal))
@@ -89,6 +103,7 @@ impl SetupStep {
             Self::CreateDirectory(path) => format!("create {path}"),
             Self::CopyProgram => format!("copy this program to {SETUP_PROGRAM}"),
             Self::WriteUnit => format!("write {LOCAL_UNIT}"),
+            Self::ForgetService => "note in the ledger that the service has gone".to_owned(),
             Self::Remove(path) => format!("remove {path}"),
             Self::Systemctl(arguments) => format!("run systemctl {arguments}"),
         }
@@ -110,6 +125,7 @@ impl SetupStep {
                 0o644,
                 format!("{UNIT_MARK}{}", UNIT_TEXT.replace("/usr/bin/mgmt", SETUP_PROGRAM)).as_bytes(),
             ),
+            Self::ForgetService => forget_service().map_err(|failure| io::Error::other(failure.message)),
             Self::Remove(path) => ignore_missing(fs::remove_file(path)),
             Self::Systemctl(arguments) => {
                 match std::process::Command::new("systemctl").args(arguments.split(' ')).status()? {

@@ -14,7 +14,7 @@ use crate::tools::systemd_host::{SystemdHost, script};
 
 /// Commands that only show a state. The agent works in the background, so they are repeated until the state is reached.
 /// All other commands run once.
-const OBSERVING_COMMANDS: [&str; 11] = [
+const OBSERVING_COMMANDS: [&str; 12] = [
     "cat ",
     "curl ",
     "grep ",
@@ -25,6 +25,7 @@ const OBSERVING_COMMANDS: [&str; 11] = [
     "mgmt on '*' -- status",
     "mgmt plan",
     "mgmt status",
+    "sudo whoami",
     "systemctl show",
 ];
 /// The longest time for a command or a state, which may include installing packages on a busy machine.
@@ -126,7 +127,7 @@ impl PageReader {
 
     fn check_command(&mut self, command: &PageCommand) {
         let PageCommand { host, line, output: shown, code: shown_code } = command;
-        let is_observing = OBSERVING_COMMANDS.iter().any(|start| line.starts_with(start));
+        let is_observing = OBSERVING_COMMANDS.iter().any(|start| line.starts_with(start) || line.ends_with(start));
         let mut last = (0, String::new());
         let matched = wait_within(if is_observing { STEP_TIME_MAX } else { Duration::ZERO }, || {
             last = self.type_line(host, line);

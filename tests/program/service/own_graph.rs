@@ -36,3 +36,24 @@ fn without_a_file_they_take_its_graph_settings_and_options_also_while_it_is_stop
     host.write("agent.yaml", "lables: {}");
     assert_has(&host.ends(65, "plan").err, &["agent.yaml:1"]);
 }
+
+#[test]
+fn a_working_copy_is_planned_as_the_service_would_run_it() {
+    let host = site(
+        "#
+== agent.yaml
+labels: {role: web}
+graph: live
+== live/graph.yaml
+prune: one
+resources:
+  file: [{path: ../web, content: web, hosts: ['role=web']}, {path: ../old, content: text}]",
+    );
+    let agent = host.agent("agent --config .".split(' '));
+    agent.wait_for_log("converged after", 1);
+    host.shell("cp -r live draft");
+    host.edit("draft/graph.yaml", "../old", "../new");
+    assert_has(&host.ok("plan draft"), &["\n- file[", "2 would change, 1 ok"]);
+    host.edit("draft/graph.yaml", "prune: one", "prune: other");
+    assert_has(&host.ok("plan draft"), &["1 would change, 0 ok"]);
+}

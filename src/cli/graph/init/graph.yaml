@@ -2,6 +2,18 @@
 ---
 # A first graph. All files are in the directory files/ beside this one; no privileges are needed.
 # For an explanation of the keys, run:  mgmt explain file   mgmt explain exec   mgmt explain meta   mgmt explain graph
+
+# What you delete from this graph is removed from the host. No other site may have this name.
+prune: UNIQUE-NAME
+
+# When this file grows, move resources into modules/NAME/graph.yaml, and pass them the values that they share:
+# values:
+#   domain: example.com
+# use:
+# - module: NAME
+#   with:
+#     domain: "{{ domain }}"
+
 resources:
   file:
   # A path that ends with a slash is a directory. Relative paths start at the directory of this file.

@@ -44,6 +44,8 @@ fi
 if [ "$1" = 0 ] && ! has_other_unit && command -v systemctl >/dev/null; then
   systemctl --no-reload disable mgmt.service
   if systemd_runs; then systemctl stop mgmt.service; fi
+  # Lets 'mgmt apply' prune under the name of the service. A failure is printed, and must not stop the removal.
+  /usr/bin/mgmt setup --forget-service || :
 fi
 
 %postun

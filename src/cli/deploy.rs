@@ -11,6 +11,7 @@ pub(super) mod obey;
 pub(super) mod on;
 mod plan;
 mod progress;
+mod prune;
 mod release;
 mod session;
 mod signing;

@@ -60,6 +60,26 @@ pub(super) struct SshTarget {
     pub(super) port: Option<u16>,
 }
 
+/// What ssh would use for a login, as `ssh -G` prints it. Empty if ssh does not run, which the login itself reports.
+pub(super) struct SshSettings(String);
+
+impl SshSettings {
+    pub(super) fn of(target: &SshTarget) -> Self {
+        let mut ssh = Command::new("ssh");
+        ssh.arg("-G").args(target.port.map(|port| format!("-p{port}"))).args(["--", &target.destination]);
+        let output = ssh.stdin(Stdio::null()).output().map(|output| output.stdout).unwrap_or_default();
+        Self(String::from_utf8_lossy(&output).into_owned())
+    }
+
+    pub(super) fn values(&self, name: &str) -> impl Iterator<Item = &str> {
+        self.0.lines().filter_map(move |line| line.strip_prefix(name)?.strip_prefix(' '))
+    }
+
+    pub(super) fn user(&self) -> Option<String> {
+        self.values("user").next().map(str::to_owned)
+    }
+}
+
 impl std::fmt::Display for SshTarget {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{}", self.destination)?;

@@ -1,4 +1,4 @@
-//! Work on hosts that need nothing but sshd: `plan --ssh`, `apply --ssh`, and the steps of `mgmt enroll`.
+//! Work on hosts that need nothing but sshd: `plan --ssh`, `apply --ssh`, `prune --ssh`, and the steps of `mgmt enroll`.
 //!
 //! The operator's side logs in, brings this program to the host, and starts it there as a worker of root. Every host is
 //! surveyed before anything is changed.
@@ -7,6 +7,7 @@ mod connection;
 mod hosts;
 mod program;
 pub(super) mod protocol;
+pub(super) mod prune;
 mod report;
 pub(super) mod run;
 pub(super) mod worker;
@@ -22,8 +23,9 @@ use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::host_name;
 use mgmt_site::fleet::Fleet;
 
-use crate::cli::args::SshArgs;
+use crate::cli::args::{HostDirArgs, SshArgs, SshChoiceArgs};
 use crate::cli::login::{Sharing, SshTarget};
+use crate::cli::operate::operator_name;
 
 use connection::WorkerConnection;
 use hosts::entry::ListedHost;
@@ -104,6 +106,22 @@ pub(super) fn survey(
         return Err(Failure::new(Exit::Usage, format!("no host of the list matches '{choice}'")));
     }
     check_distinct(&hosts).map(|()| (hosts, setbacks))
+}
+
+fn survey_choice(args: &SshChoiceArgs) -> Result<(Access, Vec<SurveyedHost>, Setbacks), Failure> {
+    let access = Access::new(&args.hosts.program, args.sudo_password_file.clone())?;
+    let (hosts, setbacks) = survey(&access, args.hosts.ssh.as_deref().unwrap_or_default(), args.on.as_ref())?;
+    Ok((access, hosts, setbacks))
+}
+
+fn refuse_host_dir(args: &HostDirArgs) -> Result<(), Failure> {
+    let message = "--ssh cannot be used with --hostname or --prefix: name a host in the list, as NAME=TARGET";
+    if args.hostname.is_some() || args.prefix.is_some() { Err(Failure::new(Exit::Usage, message)) } else { Ok(()) }
+}
+
+/// What the history of a host calls the operator.
+fn operator_address() -> String {
+    format!("{}@{}", operator_name(), host_name::machine_name())
 }
 
 /// A misspelled name would leave its host out, and the others would succeed.

@@ -6,6 +6,7 @@ mod forgeries;
 mod keys;
 mod labels;
 mod local_fleet;
+mod pruning;
 mod questions;
 mod script_kinds;
 mod seeds;

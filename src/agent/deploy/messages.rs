@@ -10,7 +10,7 @@ use mgmt_base::plural::{counted, some_of};
 
 use super::files::blobs::BlobPart;
 use super::records::{DeployTurn, HostPermit, HostReport, Untried};
-use super::signed::command::OperatorCommand;
+use super::signed::command::{OperatorAction, OperatorCommand};
 use super::signed::keys::KeyList;
 use super::signed::manifest::{BundleId, DeployManifest};
 use super::signed::selector::{HostLabels, HostSelector};
@@ -19,6 +19,8 @@ use crate::content_hash::ContentHash;
 
 /// The longest answer of a host to a question.
 pub const HOST_ANSWER_BYTES_MAX: usize = 64 << 10;
+/// About a host whose agent keeps no ledger.
+pub const TOO_OLD_TO_PRUNE: &str = "its mgmt is older than 0.2.0, and knows no remnants: upgrade it";
 
 /// A signed text for the store.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -55,14 +57,21 @@ impl FleetQuestion {
             Self::Command(command) => &command.hosts,
         }
     }
+
+    /// What it means if an agent cannot read it.
+    pub fn why_unsupported(&self) -> Option<&'static str> {
+        let Self::Command(command) = self else { return None };
+        matches!(command.action, OperatorAction::Remnants { .. } | OperatorAction::Prune { .. })
+            .then_some(TOO_OLD_TO_PRUNE)
+    }
 }
 
 /// The result of asking one host.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum FleetAnswer {
-    /// Its answer. The question decides what it is: a [`BriefStatus`], facts, a [`HostPlan`], [`PausesBegun`] or
-    /// [`PausesEnded`].
+    /// Its answer. The question decides what it is: a [`BriefStatus`], facts, a [`HostPlan`], [`PausesBegun`],
+    /// [`PausesEnded`] or a `PruneAnswer`.
     Answer(Value),
     /// Why it does not do it.
     Refused(String),
@@ -235,6 +244,9 @@ pub struct PlannedLine {
     pub outcome: PlannedOutcome,
     /// The difference, or the reason.
     pub text: String,
+    /// Whether it prunes a remnant. That is no outcome, because older programs refuse an unknown one.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_removal: bool,
 }
 
 /// The plan of one host.

@@ -206,12 +206,15 @@ async fn ask(
             keyspace.hosts().map(|(host, ..)| host.to_string()).filter(may_be_meant).collect()
         })
     });
+    let why_unsupported = question.why_unsupported();
     let mut answers =
         call_hosts::<FleetAnswer>(node, |host| hosts.contains(host), &FleetRequest::Question(question), wait).await;
     let answer = |host: String| {
         let answer = match answers.remove(&host) {
             Some(Ok(answer)) => answer,
-            Some(Err(Failure { exit: Exit::Outdated, message })) => FleetAnswer::Refused(message),
+            Some(Err(Failure { exit: Exit::Outdated, message })) => {
+                FleetAnswer::Refused(why_unsupported.map_or(message, str::to_owned))
+            }
             Some(Err(failure)) => FleetAnswer::Silent(failure.message),
             None => FleetAnswer::Silent("it takes no part in the mesh now".to_owned()),
         };

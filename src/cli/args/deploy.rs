@@ -9,7 +9,7 @@ use mgmt_agent::deploy::signed::selector::HostSelector;
 use mgmt_agent::obeyed_site::ObeyedSite;
 use mgmt_base::host_dir::HostDirArgs;
 
-use crate::cli::args::host::PauseTermsArgs;
+use crate::cli::args::host::{PauseTermsArgs, PruneChoice};
 use crate::cli::args::mesh::{REACH, ViaArgs};
 use crate::cli::args::values::{parse_assignment, parse_seconds};
 use crate::cli::print::OutputArgs;
@@ -288,6 +288,7 @@ fn parse_label_change(text: &str) -> Result<(String, Option<String>), &'static s
   plan                             what the running graph would change; signed
   pause [RESOURCE]... --for TIME   24 hours at most; signed
   resume [RESOURCE]...             ends only pauses of `mgmt on`; signed
+  prune [PATTERN]... [--keep] [-y] remove what has left the graph; signed
 
 Example: mgmt on role=web -- pause 'svc[nginx]' --for 10m")]
 pub struct OnArgs {
@@ -352,4 +353,6 @@ pub enum OnQuestion {
         #[arg(value_name = "RESOURCE")]
         targets: Vec<String>,
     },
+    /// Remove what has left the graph and is still on the hosts
+    Prune(PruneChoice),
 }

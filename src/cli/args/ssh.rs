@@ -18,18 +18,26 @@ pub struct SshArgs {
     pub program: Vec<PathBuf>,
 }
 
-/// The hosts of `plan --ssh` and `apply --ssh`.
+/// The hosts of `plan --ssh` and `apply --ssh`, and what they get.
 #[derive(Debug, Clone, Default, Args)]
 pub struct SshRunArgs {
+    /// The hosts.
+    #[command(flatten)]
+    pub choice: SshChoiceArgs,
+    /// Send all of DIR with the graph file in it
+    #[arg(long, value_name = "DIR", requires = "ssh", help_heading = HEADING)]
+    pub root: Option<PathBuf>,
+}
+
+/// Some hosts of a list, on which a command works as root.
+#[derive(Debug, Clone, Default, Args)]
+pub struct SshChoiceArgs {
     /// The list.
     #[command(flatten)]
     pub hosts: SshArgs,
     /// Take only some of the list: names, patterns such as 'web*', or labels
     #[arg(long, value_name = "HOSTS", requires = "ssh", help_heading = HEADING)]
     pub on: Option<HostSelector>,
-    /// Send all of DIR with the graph file in it
-    #[arg(long, value_name = "DIR", requires = "ssh", help_heading = HEADING)]
-    pub root: Option<PathBuf>,
     /// Read the password for sudo from FILE [default: ask]
     #[arg(long, value_name = "FILE", requires = "ssh", help_heading = HEADING)]
     pub sudo_password_file: Option<PathBuf>,

@@ -6,7 +6,8 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use mgmt_agent::deploy::messages::{FleetAnswer, FleetQuestion, OperatorRequest};
-use mgmt_base::failure::Failure;
+use mgmt_agent::deploy::signed::selector::HostSelector;
+use mgmt_base::failure::{Exit, Failure};
 
 use super::link::AgentLink;
 
@@ -15,6 +16,10 @@ const LATER_ROUNDS: Duration = Duration::from_secs(2);
 const ROUND_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a host may work on a signed command.
 const WORK_WAIT: Duration = Duration::from_secs(300);
+
+pub(super) fn no_host_matches(hosts: &HostSelector) -> Failure {
+    Failure::new(Exit::Failed, format!("no host matches '{hosts}': `mgmt members` lists the hosts"))
+}
 
 /// Asks `hosts`, or else all that the question may mean. `on_answers` gets the final answers of each round, and at
 /// the end the hosts that were silent for `wait` or are still at work.

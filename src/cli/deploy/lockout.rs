@@ -1,11 +1,12 @@
 //! The lines of a plan about SSH: the ports that are guarded, and the changes that would end the operator's own login.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::process::{Command, Stdio};
 
 use mgmt_agent::deploy::messages::{ClosedLogin, HostPlan};
 use mgmt_base::plural::some_of;
 use mgmt_host::system::paths::glob;
+
+use crate::cli::login::{SshSettings, SshTarget};
 
 use super::session::SiteSession;
 
@@ -25,17 +26,12 @@ pub(super) fn port_lines(plans: &BTreeMap<String, HostPlan>) -> Vec<String> {
     lines.collect()
 }
 
-/// The user name with which ssh would log in to a host.
-fn login_user(destination: &str) -> Option<String> {
-    let output = Command::new("ssh").args(["-G", "--", destination]).stdin(Stdio::null()).output().ok()?;
-    String::from_utf8_lossy(&output.stdout).lines().find_map(|line| Some(line.strip_prefix("user ")?.to_owned()))
-}
-
 /// The port stays open with these changes, so no host would go back from them.
 pub(super) fn login_lines(plans: &BTreeMap<String, HostPlan>, session: &SiteSession) -> Vec<String> {
     let Some((first, _)) = plans.iter().find(|(_, plan)| !plan.closed_logins.is_empty()) else { return Vec::new() };
     let keys: BTreeSet<_> = session.own_keys().iter().map(|key| key.key.fingerprint()).collect();
-    let user = login_user(session.link.destination().as_ref().unwrap_or(first)).unwrap_or_else(|| "root".to_owned());
+    let target = SshTarget { destination: session.link.destination().unwrap_or_else(|| first.clone()), port: None };
+    let user = SshSettings::of(&target).user().unwrap_or_else(|| "root".to_owned());
     let is_named = |patterns: &[String]| patterns.iter().any(|pattern| glob::matches(pattern, &user));
     let mut groups = BTreeMap::<_, Vec<_>>::new();
     for (host, plan) in plans {

@@ -20,9 +20,9 @@ use crate::cli::operate::dialog::print_line;
 use crate::cli::print;
 use crate::cli::reach::{AgentReach, Subject};
 
-use super::asking::ask_hosts;
+use super::asking::{ask_hosts, no_host_matches};
 use super::link::AgentLink;
-use super::plan::plan_lines;
+use super::plan::{plan_lines, released_names};
 use super::session::SiteSession;
 
 pub(in crate::cli) fn run(args: &OnArgs) -> Result<Exit, Failure> {
@@ -35,15 +35,18 @@ pub(in crate::cli) fn run(args: &OnArgs) -> Result<Exit, Failure> {
                 .map_err(|error| Failure::output(&error));
         }
     };
+    let is_data = json || args.json;
+    if let OnQuestion::Prune(choice) = &verb {
+        let (answers, exit) = super::prune::run(args, choice, is_data)?;
+        return if is_data { print_json(&answers).map(|()| exit) } else { Ok(exit) };
+    }
     let (link, question) = prepare(args, &verb)?;
     let (mut answered, mut has_failed) = (0, false);
     ask_hosts(&link, &question, None, args.wait, |answers| {
         answered += answers.len();
         has_failed |= answers.values().any(|answer| !matches!(answer, FleetAnswer::Answer(_)));
-        if json || args.json {
-            return answers.iter().try_for_each(|(host, answer)| {
-                print::text(&format!("{}\n", json_line(host, answer)), &mut std::io::stdout())
-            });
+        if is_data {
+            return print_json(&answers);
         }
         let mut groups = BTreeMap::<_, Vec<_>>::new();
         answers.into_iter().for_each(|(host, answer)| {
@@ -52,10 +55,7 @@ pub(in crate::cli) fn run(args: &OnArgs) -> Result<Exit, Failure> {
         groups.into_iter().try_for_each(|((_, lines), hosts)| print_group(&hosts, &lines))
     })?;
     if answered == 0 {
-        return Err(Failure::new(
-            Exit::Failed,
-            format!("no host matches '{}': `mgmt members` lists the hosts", args.hosts),
-        ));
+        return Err(no_host_matches(&args.hosts));
     }
     Ok(if has_failed { Exit::Failed } else { Exit::Done })
 }
@@ -79,6 +79,7 @@ fn prepare(args: &OnArgs, verb: &OnQuestion) -> Result<(AgentLink, FleetQuestion
         OnQuestion::Facts { name } => {
             return Ok((link()?, FleetQuestion::Facts(args.hosts.clone(), name.clone())));
         }
+        OnQuestion::Prune(_) => unreachable!("it has a dialog of its own"),
         OnQuestion::Plan => OperatorAction::Plan { files: None, guards: true },
         OnQuestion::Pause { targets, terms } => OperatorAction::Pause {
             targets: checked(targets)?,
@@ -112,6 +113,11 @@ fn json_line(host: &str, answer: &FleetAnswer) -> Value {
     print::versioned(AnswerRecord { host, answered: !is_silent, answer: value, error })
 }
 
+fn print_json(answers: &BTreeMap<String, FleetAnswer>) -> Result<(), Failure> {
+    let mut lines = answers.iter().map(|(host, answer)| format!("{}\n", json_line(host, answer)));
+    lines.try_for_each(|line| print::text(&line, &mut std::io::stdout()))
+}
+
 fn print_group(hosts: &[String], lines: &[String]) -> Result<(), Failure> {
     let first = lines.first().map_or("", String::as_str);
     match hosts {
@@ -135,8 +141,12 @@ fn describe(verb: &OnQuestion, answer: &FleetAnswer) -> Vec<String> {
     };
     let lines = match verb {
         OnQuestion::Status => BriefStatus::deserialize(value).map(status_lines),
-        OnQuestion::Plan => HostPlan::deserialize(value)
-            .map(|plan| [counted(plan.changes as u64, "change")].into_iter().chain(plan_lines(&plan)).collect()),
+        OnQuestion::Plan => HostPlan::deserialize(value).map(|plan| {
+            let remnants =
+                released_names(&plan).map(|names| format!("remnants, for `mgmt on HOSTS -- prune`: {names}"));
+            [counted(plan.changes as u64, "change")].into_iter().chain(plan_lines(&plan)).chain(remnants).collect()
+        }),
+        OnQuestion::Prune(_) => unreachable!("it has a dialog of its own"),
         OnQuestion::Facts { name } => Ok(fact_lines(name.as_deref(), value)),
         OnQuestion::Pause { terms, .. } => PausesBegun::deserialize(value).map(|PausesBegun { paused, kept, by }| {
             let summary = match paused.is_empty() {

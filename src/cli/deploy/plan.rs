@@ -34,6 +34,10 @@ pub(super) struct FleetPlan {
 /// The lines of the plan of one host.
 pub(super) fn plan_lines(plan: &HostPlan) -> Vec<String> {
     let lines = plan.lines.iter().map(|line| match line.outcome {
+        PlannedOutcome::Changes if line.is_removal => format!("- {}: {}", line.resource, line.text),
+        PlannedOutcome::Unknown if line.is_removal => {
+            format!("? {}: it has left the graph; its removal is unknown, because {}", line.resource, line.text)
+        }
         PlannedOutcome::Changes => format!("~ {}: {}", line.resource, describe_drift(&line.text)),
         PlannedOutcome::Unknown => format!("? {}: unknown, because {}", line.resource, line.text),
         PlannedOutcome::Fails => format!("! {}: would fail: {}", line.resource, line.text),
@@ -43,6 +47,13 @@ pub(super) fn plan_lines(plan: &HostPlan) -> Vec<String> {
         plan.changes.checked_sub(plan.lines.len()).filter(|more| *more > 0).map(|more| format!("and {more} more"));
     let warnings = plan.warnings.iter().map(|text| format!("warning: {text}"));
     plan.errors.iter().cloned().chain(lines).chain(more).chain(warnings).collect()
+}
+
+/// The resources whose remnants would stay, if there are any.
+pub(super) fn released_names(plan: &HostPlan) -> Option<String> {
+    let more = plan.released_count.saturating_sub(plan.released.len());
+    let names: Vec<_> = plan.released.iter().cloned().chain((more > 0).then(|| format!("and {more} more"))).collect();
+    (!names.is_empty()).then(|| names.join(", "))
 }
 
 /// The plans of hosts, like ones together.
@@ -179,15 +190,14 @@ impl FleetPlan {
     /// What an earlier version has made, and this one leaves behind.
     fn released_lines(&self) -> Vec<String> {
         let mut groups = BTreeMap::<_, Vec<_>>::new();
-        for (host, plan) in self.hosts.iter().filter(|(_, plan)| plan.released_count > 0) {
-            groups.entry((&plan.released, plan.released_count)).or_default().push(host);
+        for (host, plan) in &self.hosts {
+            released_names(plan).into_iter().for_each(|names| groups.entry(names).or_default().push(host));
         }
-        let remedy = (!groups.is_empty()).then(|| "  to remove one, deploy it with `state: absent`".to_owned());
-        let lines = groups.into_iter().map(|((names, count), hosts)| {
-            let more = count.checked_sub(names.len()).filter(|more| *more > 0).map(|more| format!("and {more} more"));
-            let names: Vec<_> = names.iter().cloned().chain(more).collect();
-            format!("no longer managed, and left on {}: {}", some_of(hosts), names.join(", "))
-        });
+        let remedy = "  afterwards, `mgmt on HOSTS -- prune` lists them, and removes them or says how";
+        let remedy = (!groups.is_empty()).then(|| remedy.to_owned());
+        let lines = groups
+            .into_iter()
+            .map(|(names, hosts)| format!("no longer managed, and left on {}: {names}", some_of(hosts)));
         lines.take(DETAILED_GROUPS_MAX).chain(remedy).collect()
     }
 

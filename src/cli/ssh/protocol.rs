@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use mgmt_agent::content_hash::ContentHash;
@@ -10,9 +11,11 @@ use mgmt_agent::deploy::files::bundle::BundleList;
 use mgmt_agent::deploy::messages::HostPlan;
 use mgmt_agent::deploy::signed::selector::HostLabels;
 use mgmt_agent::obeyed_site::ObeyedSite;
+use mgmt_agent::prune::{Operator, PruneOptions, PruneRequest, RemnantList};
 use mgmt_base::control::mesh::JsonBytes;
 use mgmt_base::control::status::{AgentStatus, NodeStatus};
 use mgmt_base::failure::{Exit, Failure};
+use mgmt_site::assemble::PartSummary;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -38,7 +41,9 @@ pub(in crate::cli) enum WorkerRequest {
     /// Prepares a copy of a site from these files and those of the last apply. Answers with the hashes that it lacks.
     Stage { list: BundleList, contents: BTreeMap<ContentHash, JsonBytes> },
     /// Answers with the [`SitePlan`] of that copy, with these options of `mgmt plan`.
-    Plan { options: Vec<String> },
+    Plan { options: Vec<String>, sender: SiteSender },
+    /// Answers as `mgmt prune` does. `operator` is for the history.
+    Prune { request: PruneRequest, operator: String },
     /// Starts to apply the copy. The run outlives the worker.
     Start { run: String, job: ApplyJob },
     /// Answers with a [`JobState`] after a moment. The run gets one TERM for each of `stops`.
@@ -103,6 +108,8 @@ pub(super) struct SitePlan {
     /// All resources that may change. The summary has only the first ones.
     pub(super) pending: BTreeSet<String>,
     pub(super) warnings: Vec<String>,
+    pub(super) remnants: RemnantList,
+    pub(super) part: Option<PartSummary>,
     /// The differences of contents, each with its resource.
     pub(super) diffs: Vec<(String, String)>,
     /// As `mgmt plan --json` prints it.
@@ -115,6 +122,21 @@ pub(in crate::cli) struct ApplyJob {
     pub(super) options: Vec<String>,
     /// For the history.
     pub(super) operator: String,
+    pub(super) sender: SiteSender,
+}
+
+/// Who has sent a site, and from where. Pruning tells accidents by that.
+#[derive(Clone, Serialize, Deserialize)]
+pub(in crate::cli) struct SiteSender {
+    pub(super) login: Operator,
+    /// The path of the graph on the operator's machine.
+    pub(super) checkout: String,
+}
+
+impl From<SiteSender> for PruneOptions {
+    fn from(sender: SiteSender) -> Self {
+        Self { operator: sender.login, checkout: Some(PathBuf::from(sender.checkout)), ..Self::default() }
+    }
 }
 
 #[derive(Serialize, Deserialize)]

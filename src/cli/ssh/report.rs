@@ -1,11 +1,25 @@
 //! The hosts on which a command has not succeeded, and the exit code that follows from them.
 
 use std::collections::BTreeMap;
+use std::io::Write as _;
 
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::plural::some_of;
 
 use crate::cli::operate::dialog::print_line;
+use crate::cli::print::{OutputArgs, versioned};
+
+/// Prints a line of JSON, or a document of YAML, for each host.
+pub(super) fn print_records(
+    records: impl Iterator<Item = impl serde::Serialize>,
+    output: OutputArgs,
+) -> Result<(), Failure> {
+    let out = &mut std::io::stdout().lock();
+    Failure::unless_closed(records.map(versioned).try_for_each(|record| match output.is_json() {
+        true => writeln!(out, "{record}"),
+        false => writeln!(out, "---").and_then(|()| output.write(&record, out)),
+    }))
+}
 
 /// In the order in which they decide the exit code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -1,30 +1,34 @@
 //! `mgmt plan --ssh` and `mgmt apply --ssh`: all hosts plan, the operator agrees, one host goes first, the rest follow.
 
+mod operator;
 mod rollout;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::{self, IsTerminal as _, Write as _};
+use std::io::{self, IsTerminal as _};
 use std::time::Duration;
 
 use mgmt_agent::content_hash::ContentHash;
 use mgmt_agent::deploy::files::folder::SiteFolder;
 use mgmt_agent::deploy::messages::PlannedOutcome;
+use mgmt_agent::prune::RemnantList;
 use mgmt_base::control::mesh::JsonBytes;
 use mgmt_base::diagnostic::Escaped;
 use mgmt_base::failure::{Exit, Failure, print_message};
 use mgmt_base::plural::some_of;
+use mgmt_host::system::paths::normalize_path;
 use mgmt_site::front_end::SourceCode;
 use serde::Serialize;
 use serde_json::Value;
 
 use crate::cli::args::{ApplyArgs, GraphSourceArgs, HostDirArgs, OutputArgs, PlanArgs, SshRunArgs};
 use crate::cli::deploy::grouped_plan_lines;
+use crate::cli::graph::source::assemble_options;
 use crate::cli::operate::dialog::{confirm, print_diff, print_line};
-use crate::cli::operate::operator_name;
-use crate::cli::print::{self, ResultStyle};
+use crate::cli::print::ResultStyle;
 
-use super::protocol::{ApplyJob, SitePlan, Survey, WorkerRequest};
-use super::{Access, Setback, SetbackKind, Setbacks, SurveyedHost, in_parallel, survey};
+use super::protocol::{SitePlan, SiteSender, Survey, WorkerRequest};
+use super::report::print_records;
+use super::{Access, Setback, SetbackKind, Setbacks, SurveyedHost, in_parallel, refuse_host_dir, survey_choice};
 use rollout::{PlannedHost, host_options};
 
 /// The hosts of one command.
@@ -33,6 +37,12 @@ struct SshRun {
     hosts: Vec<PlannedHost>,
     setbacks: Setbacks,
     output: OutputArgs,
+}
+
+struct SentSite {
+    folder: SiteFolder,
+    /// See [`SiteSender::checkout`].
+    checkout: String,
 }
 
 /// One line of `--json`.
@@ -53,10 +63,11 @@ enum Purpose {
 }
 
 pub(in crate::cli) fn plan(args: &PlanArgs, style: ResultStyle) -> Result<Exit, Failure> {
-    let folder = read_site(&args.source, &args.host_dir, &args.remote)?;
+    let site = read_site(&args.source, &args.host_dir, &args.remote)?;
     let mut options = graph_options(&args.source, args.no_autoedges);
+    options.extend(part_options(&args.source)?);
     options.extend(args.no_guards.then(|| "--no-guards".to_owned()));
-    let mut run = SshRun::plan(&folder, &args.remote, &options, Purpose::Plan, args.output)?;
+    let mut run = SshRun::plan(&site, &args.remote, &options, Purpose::Plan, args.output)?;
     if !args.output.is_data() {
         run.plan_lines().into_iter().try_for_each(print_line)?;
         if args.full_diff {
@@ -75,9 +86,10 @@ pub(in crate::cli) fn apply(args: &ApplyArgs) -> Result<Exit, Failure> {
         let message = "--ssh cannot be used with --noop, --tmp-prefix or --graphviz. `mgmt plan --ssh` changes nothing";
         return Err(Failure::new(Exit::Usage, message));
     }
-    let folder = read_site(&args.source, &args.host_dir, &args.remote)?;
+    let site = read_site(&args.source, &args.host_dir, &args.remote)?;
     let mut options = graph_options(&args.source, common.no_autoedges);
-    let mut run = SshRun::plan(&folder, &args.remote, &options, Purpose::Apply, args.output)?;
+    options.extend(part_options(&args.source)?);
+    let mut run = SshRun::plan(&site, &args.remote, &options, Purpose::Apply, args.output)?;
     let lines = run.plan_lines();
     if !args.output.is_data() {
         lines.into_iter().try_for_each(print_line)?;
@@ -90,8 +102,7 @@ pub(in crate::cli) fn apply(args: &ApplyArgs) -> Result<Exit, Failure> {
     }
     options.extend(common.sema.and_then(|count| count.0).map(|count| format!("--sema={count}")));
     options.extend(common.max_runtime.map(|time| format!("--max-runtime={}", time.as_secs_f64())));
-    let operator = format!("{}@{}", operator_name(), mgmt_base::host_name::machine_name());
-    rollout::apply_all(&mut run.hosts, &run.access, &ApplyJob { options, operator }, &mut run.setbacks)?;
+    rollout::apply_all(&mut run.hosts, &run.access, &options, &mut run.setbacks)?;
     run.print_records()?;
     if !args.output.is_data() {
         let paused = run.hosts.iter().filter(|host| host.applied.as_ref().is_some_and(|applied| applied.paused > 0));
@@ -108,15 +119,14 @@ pub(in crate::cli) fn apply(args: &ApplyArgs) -> Result<Exit, Failure> {
     Ok(run.exit(common.detailed_exitcode, false, has_changed))
 }
 
-fn read_site(source: &GraphSourceArgs, host_dir: &HostDirArgs, remote: &SshRunArgs) -> Result<SiteFolder, Failure> {
+fn read_site(source: &GraphSourceArgs, host_dir: &HostDirArgs, remote: &SshRunArgs) -> Result<SentSite, Failure> {
     let usage = |message: &str| Err(Failure::new(Exit::Usage, message));
     let graph = source.resolve()?;
     let Some(path) = graph.file() else { return usage("--ssh needs a site: name its folder or its graph file") };
     if source.puppet.puppet.is_some() || SourceCode::is_at(path) {
         return usage("--ssh takes no Puppet code: convert it with `mgmt import`, or run it on the host");
-    } else if host_dir.hostname.is_some() || host_dir.prefix.is_some() {
-        return usage("--ssh cannot be used with --hostname or --prefix: name a host in the list, as NAME=TARGET");
     }
+    refuse_host_dir(host_dir)?;
     let given =
         source.yaml_file.as_ref().or(source.file.as_ref()).or(source.graph.as_ref()).map_or(path, AsRef::as_ref);
     let folder = SiteFolder::read(given, remote.root.as_deref(), false)
@@ -124,7 +134,8 @@ fn read_site(source: &GraphSourceArgs, host_dir: &HostDirArgs, remote: &SshRunAr
     if !folder.untracked.is_empty() {
         tracing::warn!("not sent, because git does not track them: {}", Escaped(&some_of(&folder.untracked)));
     }
-    Ok(folder)
+    let checkout = path.canonicalize().map_err(|error| Failure::path("read", path, &error))?;
+    Ok(SentSite { folder, checkout: checkout.display().to_string() })
 }
 
 /// The options that `plan` and `apply` share, for the hosts.
@@ -136,6 +147,23 @@ fn graph_options(source: &GraphSourceArgs, no_autoedges: bool) -> Vec<String> {
         .chain(site.facts.label.iter().map(|(name, value)| format!("--label={name}={value}")))
         .chain(site.facts.host_key.iter().map(|path| format!("--host-key={}", path.display())))
         .collect()
+}
+
+/// `--only` and `--except` for the hosts, which know a file of the site only by its path within the site.
+fn part_options(source: &GraphSourceArgs) -> Result<Vec<String>, Failure> {
+    let site = normalize_path(&assemble_options(&source.resolve()?, "")?.directory);
+    let within_site = |word: &str| {
+        let path = normalize_path(&std::path::absolute(word).ok()?);
+        Some(path.strip_prefix(&site).ok().filter(|_| path.exists())?.display().to_string())
+    };
+    let (words, mut options) = (&source.puppet.catalog, Vec::new());
+    for (option, words) in [("--only", &words.only), ("--except", &words.except)] {
+        for word in words {
+            let file = within_site(word).filter(|_| word.contains('/'));
+            options.push(format!("{option}={}", file.as_ref().unwrap_or(word)));
+        }
+    }
+    Ok(options)
 }
 
 /// An agent would undo what the run changes, after the run has reported success.
@@ -160,10 +188,10 @@ fn check_unmanaged(survey: &Survey) -> Result<(), Setback> {
 
 fn plan_host(
     host: &mut SurveyedHost,
-    folder: &SiteFolder,
+    SentSite { folder, checkout }: &SentSite,
     options: &[String],
     purpose: Purpose,
-) -> Result<SitePlan, Setback> {
+) -> Result<(SitePlan, SiteSender), Setback> {
     if purpose == Purpose::Apply {
         host.lock(Duration::ZERO)?;
     }
@@ -178,24 +206,29 @@ fn plan_host(
         return Err(SetbackKind::Busy.because("its copy of the site has changed meanwhile: try again"));
     }
     let options = host_options(host, options);
-    host.worker.ask(&WorkerRequest::Plan { options })
+    let sender = SiteSender { login: operator::operator_of(&host.target), checkout: checkout.clone() };
+    Ok((host.worker.ask(&WorkerRequest::Plan { options, sender: sender.clone() })?, sender))
+}
+
+/// The warnings and notes about remnants, each with its title.
+fn remarks(list: &RemnantList) -> Vec<(&'static str, String)> {
+    let notes = list.notes_for("mgmt prune --ssh HOSTS").into_iter().map(|text| ("note", text));
+    list.warnings().into_iter().map(|text| ("warning", text)).chain(notes).collect()
 }
 
 impl SshRun {
     fn plan(
-        folder: &SiteFolder,
+        site: &SentSite,
         args: &SshRunArgs,
         options: &[String],
         purpose: Purpose,
         output: OutputArgs,
     ) -> Result<Self, Failure> {
-        let access = Access::new(&args.hosts.program, args.sudo_password_file.clone())?;
-        let (surveyed, mut setbacks) =
-            survey(&access, args.hosts.ssh.as_deref().unwrap_or_default(), args.on.as_ref())?;
+        let (access, surveyed, mut setbacks) = survey_choice(&args.choice)?;
         let (mut hosts, mut warnings) = (Vec::new(), BTreeMap::<_, Vec<_>>::new());
-        for (plan, host) in in_parallel(surveyed, |mut host| (plan_host(&mut host, folder, options, purpose), host)) {
+        for (plan, host) in in_parallel(surveyed, |mut host| (plan_host(&mut host, site, options, purpose), host)) {
             match plan {
-                Ok(plan) => hosts.push(PlannedHost { host, plan, applied: None }),
+                Ok((plan, sender)) => hosts.push(PlannedHost { host, sender, plan, applied: None }),
                 Err(setback) => setbacks.add(&host.survey.name, setback),
             }
         }
@@ -210,17 +243,42 @@ impl SshRun {
 
     fn plan_lines(&mut self) -> Vec<String> {
         let plans = self.hosts.iter().map(|host| (host.host.survey.name.clone(), host.plan.summary.clone())).collect();
-        [grouped_plan_lines(&plans), self.setbacks.take_lines()].concat()
+        let mut parts = BTreeMap::<_, Vec<_>>::new();
+        for PlannedHost { host, plan, .. } in &self.hosts {
+            plan.part.iter().for_each(|part| parts.entry(part.to_string()).or_default().push(&host.survey.name));
+        }
+        let parts = parts.into_iter().map(|(part, names)| format!("partial on {}: {part}", some_of(names))).collect();
+        [
+            grouped_plan_lines(&plans),
+            parts,
+            self.remnant_lines(|host| remarks(&host.plan.remnants)),
+            self.setbacks.take_lines(),
+        ]
+        .concat()
     }
 
-    /// One line for each repair that the plan of its host did not show.
+    /// Hosts with equal remarks share their lines.
+    fn remnant_lines(&self, remarks_of: impl Fn(&PlannedHost) -> Vec<(&'static str, String)>) -> Vec<String> {
+        let mut groups = BTreeMap::<_, Vec<_>>::new();
+        self.hosts.iter().for_each(|host| groups.entry(remarks_of(host)).or_default().push(&host.host.survey.name));
+        let lines = groups.iter().flat_map(|(remarks, names)| {
+            remarks.iter().map(move |(title, text)| format!("{title} on {}: {text}", some_of(names)))
+        });
+        lines.collect()
+    }
+
+    /// One line for each repair and each remnant that the plan of its host did not show.
     fn unplanned_lines(&self) -> Vec<String> {
-        let lines = self.hosts.iter().flat_map(|PlannedHost { host, plan, applied }| {
+        let lines = self.hosts.iter().flat_map(|PlannedHost { host, plan, applied, .. }| {
             let repairs = applied.iter().flat_map(|applied| &applied.repairs);
             let unplanned = repairs.filter(|(resource, _)| !plan.pending.contains(resource));
             unplanned.map(|(_, repair)| format!("{}, beyond its plan: {repair}", host.survey.name))
         });
-        lines.collect()
+        let remnants = self.remnant_lines(|host| {
+            let planned = remarks(&host.plan.remnants);
+            host.applied.iter().flat_map(|it| remarks(&it.remnants)).filter(|it| !planned.contains(it)).collect()
+        });
+        lines.chain(remnants).collect()
     }
 
     /// Each difference once, with the hosts that have it.
@@ -240,7 +298,7 @@ impl SshRun {
 
     fn print_records(&self) -> Result<(), Failure> {
         let mut records = BTreeMap::new();
-        for PlannedHost { host, plan, applied } in self.hosts.iter().filter(|_| self.output.is_data()) {
+        for PlannedHost { host, plan, applied, .. } in self.hosts.iter().filter(|_| self.output.is_data()) {
             let result = match applied {
                 Some(applied) if applied.changed > 0 => "changed",
                 None if plan.summary.resources(PlannedOutcome::Fails).next().is_some() => "would-fail",
@@ -258,13 +316,7 @@ impl SshRun {
             let record = records.entry(host).or_insert(empty);
             (record.result, record.why) = (setback.kind.words().replace(' ', "-"), Some(setback.why.as_str()));
         }
-        let out = &mut io::stdout().lock();
-        Failure::unless_closed(records.into_values().map(print::versioned).try_for_each(|record| {
-            match self.output.is_json() {
-                true => writeln!(out, "{record}"),
-                false => writeln!(out, "---").and_then(|()| self.output.write(&record, out)),
-            }
-        }))
+        print_records(records.into_values(), self.output)
     }
 
     fn totals(&self) -> String {

@@ -13,6 +13,7 @@ use std::path::Path;
 use std::sync::mpsc;
 
 use mgmt_agent::progress::ProgressLine;
+use mgmt_agent::prune::PruneStep;
 use mgmt_base::control::mesh::MeshControlReply;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::host_dir::HostDir;
@@ -21,7 +22,9 @@ use serde_json::Value;
 use tokio::time::Instant;
 
 use crate::cli::args::SshWorkerArgs;
+use crate::cli::graph::prune;
 use crate::cli::login::MARKER;
+use crate::cli::operate::local::OperatedHost;
 
 use super::protocol::{HEARTBEAT_INTERVAL, LINE_BYTES_MAX, WORKER_GREETING, WorkerRequest, out_of_order};
 use lock::HostLock;
@@ -110,8 +113,13 @@ impl Worker {
                 }
                 Err(lacking) => to_json(lacking),
             },
-            WorkerRequest::Plan { options } => {
-                to_json(self.site.as_ref().ok_or_else(out_of_order)?.plan(&self.host_dir()?, &options)?)
+            WorkerRequest::Plan { options, sender } => {
+                to_json(self.site.as_ref().ok_or_else(out_of_order)?.plan(&self.host_dir()?, &options, sender)?)
+            }
+            WorkerRequest::Prune { request, operator } => {
+                let host_dir = if request.step == PruneStep::List { self.host_dir() } else { self.locked_host_dir() }?;
+                let host = OperatedHost::find_for_change(&OperatedHost::at(&host_dir).args)?;
+                to_json(prune::answer(&host, &request, &operator)?)
             }
             WorkerRequest::Start { run, job } => {
                 job::start(&self.locked_host_dir()?, self.site.take().ok_or_else(out_of_order)?, &run, job)?;

@@ -176,7 +176,7 @@ fn an_apply_respects_the_host_and_each_refusal_changes_nothing() {
 }
 
 #[test]
-fn a_part_of_a_site_is_applied_on_the_hosts_that_have_it() {
+fn a_part_of_a_site_is_applied_and_what_leaves_it_is_pruned() {
     needs!(MEDIUM, SYSTEMD_NEEDS, NETWORK_NEEDS, SITE_NEEDS, SSH_NEEDS);
     let hosts = SshHosts::boot(&["a", "b"], &[]);
     hosts.write_site("use: [{module: web.yaml, hosts: [a]}]\nresources: {file: [{path: /etc/base, content: base}]}");
@@ -186,4 +186,41 @@ fn a_part_of_a_site_is_applied_on_the_hosts_that_have_it() {
     hosts.expect(&format!("{APPLY} --only web"), 0, &["partial on a: 1 of 2", "partial on b: 0 of 1"]);
     hosts.expect(&format!("{APPLY} --only web --json"), 0, &[r#""partial":{"#]);
     hosts["a"].sh("test -e /etc/web && ! test -e /etc/base");
+    prune_on_request(&hosts);
+    prune_under_one_name(&hosts);
+}
+
+/// A site with these files in `/etc`, and then further lines.
+fn write_files(hosts: &SshHosts, names: &str, rest: &str) {
+    let files: String = names.split(' ').map(|name| format!("  - {{path: /etc/{name}, content: x}}\n")).collect();
+    hosts.write_site(&format!("resources:\n  file:\n{files}{rest}"));
+}
+
+fn prune_on_request(hosts: &SshHosts) {
+    write_files(hosts, "base", "");
+    hosts.expect(APPLY, 0, &["note on a: remnant file[/etc/web]", "`mgmt prune --ssh HOSTS`"]);
+    hosts.expect("mgmt prune --ssh a,b", 0, &["a:\n  - file[/etc/web]", "b: no remnants", "nothing was changed"]);
+    hosts.expect("mgmt prune --ssh a,b --on a --json", 0, &[r#""result":"would-change""#]);
+    hosts.expect("mgmt prune --ssh a,off=b:23 --yes", 69, &["not reached: off", "a: pruned: 1 of 1"]);
+    hosts["a"].sh("test ! -e /etc/web && grep -r 'may be pruned' /var/lib/mgmt/a/history | grep root@laptop");
+}
+
+/// The name of a site goes from `apply --ssh` to the service, and back.
+fn prune_under_one_name(hosts: &SshHosts) {
+    let (switch, apply) = ("prune: shop\n", "mgmt apply /srv/site --ssh a");
+    let keys = hosts.expect("ssh-keygen -qt ed25519 -N '' -C lost -f lost; cat lost.pub .ssh/id_ed25519.pub", 0, &[]);
+    let root = format!("  user: [{{name: root, authorized_keys: {:?}}}]\n{switch}", Vec::from_iter(keys.lines()));
+    write_files(hosts, "base one two three", &root);
+    hosts.expect(apply, 0, &[]);
+    write_files(hosts, "base one two", switch);
+    hosts.expect("cp -r /srv/site copy; sed -i /one/d copy/graph.yaml; mgmt plan copy --ssh a", 0, &["another path"]);
+    hosts.expect(apply, 0, &["- file[/etc/three]", "warning on a: remnant user[root]", "own way in"]);
+    hosts["a"].sh("test ! -e /etc/three && ! grep lost ~root/.ssh/authorized_keys");
+
+    write_files(hosts, "base one", switch);
+    hosts.expect("mgmt enroll a && mgmt deploy /srv/site --soak 1s", 0, &["- file[/etc/two]", "1 is done"]);
+    hosts.expect("mgmt prune --ssh a --keep --yes", 0, &["own way in", "a: forgotten: "]);
+    hosts["a"].sh("test ! -e /etc/two && mgmt setup --remove");
+    write_files(hosts, "base", switch);
+    hosts.expect(&format!("{apply} && ssh a test ! -e /etc/one"), 0, &["- file[/etc/one]"]);
 }

@@ -41,6 +41,10 @@ pub enum OperatorAction {
     Decide { manifest: ContentHash, decisions: u32, decision: DeployDecision },
     /// Set or remove labels, or only plan the running graph with them.
     Label { changes: LabelChanges, plan: bool },
+    /// List the remnants of the graph that runs.
+    Remnants { patterns: Vec<String> },
+    /// Remove or forget them. `shown` has a digest for each host, of its name and of the list that the operator has seen.
+    Prune { patterns: Vec<String>, keep: bool, shown: Vec<String> },
 }
 
 /// New values of labels, by name. `None` removes a label.
@@ -65,8 +69,11 @@ impl OperatorAction {
             Self::Plan { files: Some(_), guards } => (KeyRight::Deploy, *guards),
             // Labels choose what runs.
             Self::Label { plan, .. } => (KeyRight::Deploy, !*plan),
+            Self::Prune { .. } => (KeyRight::Deploy, true),
             Self::Decide { .. } => (KeyRight::Deploy, false),
-            Self::Plan { files: None, .. } | Self::Pause { .. } | Self::Resume { .. } => (KeyRight::Command, false),
+            Self::Plan { files: None, .. } | Self::Pause { .. } | Self::Resume { .. } | Self::Remnants { .. } => {
+                (KeyRight::Command, false)
+            }
         }
     }
 }

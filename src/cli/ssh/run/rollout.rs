@@ -14,8 +14,8 @@ use tokio::time::Instant;
 use crate::cli::graph::apply::ApplySummary;
 use crate::cli::login::Sharing;
 use crate::cli::ssh::connection::WorkerConnection;
-use crate::cli::ssh::protocol::{ApplyJob, JobState, SitePlan, WorkerRequest};
-use crate::cli::ssh::{Access, Setback, SetbackKind, Setbacks, SurveyedHost, in_parallel};
+use crate::cli::ssh::protocol::{ApplyJob, JobState, SitePlan, SiteSender, WorkerRequest};
+use crate::cli::ssh::{Access, Setback, SetbackKind, Setbacks, SurveyedHost, in_parallel, operator_address};
 
 /// How long a host that was lost during its apply is tried again.
 const RECONNECT_TIME: Duration = Duration::from_secs(60);
@@ -37,6 +37,7 @@ static STOPS: AtomicUsize = AtomicUsize::new(0);
 /// A host with its plan, and later with the result of its apply.
 pub(super) struct PlannedHost {
     pub(super) host: SurveyedHost,
+    pub(super) sender: SiteSender,
     pub(super) plan: SitePlan,
     pub(super) applied: Option<ApplySummary>,
 }
@@ -61,7 +62,7 @@ pub(super) fn next_alone(hosts: &[PlannedHost], tried: &BTreeSet<String>) -> Opt
 pub(super) fn apply_all(
     hosts: &mut [PlannedHost],
     access: &Access,
-    job: &ApplyJob,
+    options: &[String],
     setbacks: &mut Setbacks,
 ) -> Result<(), Failure> {
     count_signals().map_err(|error| Failure::new(Exit::Unavailable, format!("cannot handle signals: {error}")))?;
@@ -69,7 +70,7 @@ pub(super) fn apply_all(
     while let Some(number) = next_alone(hosts, &tried).filter(|_| stopped_at.is_none()) {
         let host = &mut hosts[number];
         let name = host.host.survey.name.clone();
-        if let Err(setback) = apply_host(host, access, job).and_then(|()| check_login(&host.host, access)) {
+        if let Err(setback) = apply_host(host, access, options).and_then(|()| check_login(&host.host, access)) {
             setbacks.add(&name, setback);
             stopped_at = Some((number, name));
         } else if host.applied.as_ref().is_some_and(|applied| applied.paused == 0) {
@@ -85,7 +86,7 @@ pub(super) fn apply_all(
             Some((_, first)) if STOPS.load(Ordering::Relaxed) == 0 => {
                 Err(SetbackKind::NotStarted.because(format!("{first} went first. To leave it out, use --on")))
             }
-            _ => apply_host(host, access, job),
+            _ => apply_host(host, access, options),
         };
         (host.host.survey.name.clone(), result)
     });
@@ -130,12 +131,13 @@ fn check_login(host: &SurveyedHost, access: &Access) -> Result<(), Setback> {
     })
 }
 
-fn apply_host(planned: &mut PlannedHost, access: &Access, job: &ApplyJob) -> Result<(), Setback> {
+fn apply_host(planned: &mut PlannedHost, access: &Access, options: &[String]) -> Result<(), Setback> {
     if STOPS.load(Ordering::Relaxed) > 0 {
         return Err(SetbackKind::NotStarted.because("interrupted"));
     }
     let (host, run) = (&mut planned.host, format!("{}-{}", unix_ms(), std::process::id()));
-    let job = ApplyJob { options: host_options(host, &job.options), ..job.clone() };
+    let job =
+        ApplyJob { options: host_options(host, options), operator: operator_address(), sender: planned.sender.clone() };
     match host.worker.ask::<()>(&WorkerRequest::Start { run: run.clone(), job }) {
         Err(setback) if setback.kind != SetbackKind::NotReached => return Err(setback),
         _ => {}

@@ -128,5 +128,5 @@ fn apply_site(directory: &Path, progress: ProgressLine, start: Instant) -> Resul
     let CliCommand::Apply(args) = parse_command("apply", &host_dir, &site.join(&file.graph), &file.job.options)? else {
         return Err(out_of_order());
     };
-    relative_to(&site, &apply::run_unattended(&args, file.job.operator, progress, start)?)
+    relative_to(&site, &apply::run_unattended(&args, file.job.operator, file.job.sender.into(), progress, start)?)
 }

@@ -10,6 +10,7 @@ use clap::Parser as _;
 use mgmt_agent::content_hash::ContentHash;
 use mgmt_agent::deploy::files::bundle::{BundleEntry, BundleList};
 use mgmt_agent::deploy::messages::{HostPlan, PlannedLine, PlannedOutcome};
+use mgmt_agent::prune::PruneOptions;
 use mgmt_agent::run::plan::PlannedResult;
 use mgmt_base::control::mesh::JsonBytes;
 use mgmt_base::diagnostic::Severity;
@@ -17,13 +18,14 @@ use mgmt_base::diff::format_diff;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::host_dir::HostDir;
 use mgmt_host::system::files::create_private_directories;
+use mgmt_resources::remnants::is_removal;
 use mgmt_site::assemble::AssembledGraph;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::cli::args::{CliArgs, CliCommand};
 use crate::cli::graph::plan::{self, GraphPlan};
-use crate::cli::ssh::protocol::{SitePlan, out_of_order};
+use crate::cli::ssh::protocol::{SitePlan, SiteSender, out_of_order};
 
 use super::places::{WORK_DIRECTORY, remove_old_directories};
 
@@ -78,13 +80,14 @@ impl StagedSite {
         stage().map_err(|error: io::Error| Failure::path("copy the site to", work, &error))
     }
 
-    pub(super) fn plan(&self, host_dir: &HostDir, options: &[String]) -> Result<SitePlan, Failure> {
+    pub(super) fn plan(&self, host_dir: &HostDir, options: &[String], sender: SiteSender) -> Result<SitePlan, Failure> {
         let site = self.directory.path().join("site");
         let CliCommand::Plan(args) = parse_command("plan", host_dir, &site.join(&self.graph), options)? else {
             return Err(out_of_order());
         };
         let mut warnings = Vec::new();
-        let planned = plan::make(&args, Some(&applied_site(host_dir).join(&self.graph)), |assembled| {
+        let given = PruneOptions { applied_as: Some(applied_site(host_dir).join(&self.graph)), ..sender.into() };
+        let planned = plan::make(&args, given, |assembled| {
             warnings = problems(assembled, Severity::Warning);
             check_graph(assembled, &site)
         });
@@ -156,13 +159,15 @@ fn describe(planned: &GraphPlan, hostname: &str, warnings: Vec<String>) -> SiteP
     let (mut lines, mut diffs) = (Vec::new(), Vec::new());
     for number in planned.graph.order() {
         let resource = planned.graph.vertices()[number].id.to_string();
-        if let PlannedResult::WouldChange { change: Some(change), .. } = &planned.results[number] {
+        let is_removal = is_removal(&planned.graph.vertices()[number].resource);
+        if !is_removal && let PlannedResult::WouldChange { change: Some(change), .. } = &planned.results[number] {
             diffs.push((resource.clone(), format_diff(change, usize::MAX)));
         }
         lines.extend(PlannedOutcome::of(&planned.results[number]).map(|(outcome, text)| PlannedLine {
             resource,
             outcome,
             text,
+            is_removal,
         }));
     }
     let pending = lines.iter().map(|line| line.resource.clone()).collect();
@@ -170,6 +175,8 @@ fn describe(planned: &GraphPlan, hostname: &str, warnings: Vec<String>) -> SiteP
         pending,
         summary: HostPlan { warnings: planned.warnings.clone(), ..HostPlan::of_lines(lines, hostname, LINES_MAX) },
         warnings,
+        remnants: planned.remnants.clone(),
+        part: planned.part.clone(),
         diffs,
         record: planned.to_json(),
     }

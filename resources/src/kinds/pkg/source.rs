@@ -97,7 +97,7 @@ the host to have it fetched again.
 ## Removing and renaming
 
 `state: absent` removes the three files, and gives back what the resource has taken over. With `url`, it also disables
-the source in files from which it has taken nothing. Packages stay installed. After a rename, add the old name with
+the source in files from which it has taken nothing. Packages stay installed. After a rename, prune, or add the old name with
 `state: absent` and without `url`, or the pin of the old name stays in force.",
     watches: "\
 Watches its files, `key_file`, the other sources and pins, and each `apt-get update`. A refused signature is checked

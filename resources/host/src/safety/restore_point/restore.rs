@@ -163,6 +163,8 @@ async fn revive_unit(unit: &EarlierUnit, was_restarted: bool) -> Result<(), Faul
         command_unit(unit, if was_restarted { "restart" } else { "reload-or-restart" }).await?;
     }
     match unit_property(unit, "UnitFileState").await? {
+        // The version has brought the unit file, which has gone again.
+        state if state.is_empty() && unit.file_state == "disabled" => Ok(()),
         state if state != unit.file_state && LINKED_STATES.contains(&&*unit.file_state) => {
             Err(Fault::new(format!("{} was {}, and is {state:?} now", unit.name, unit.file_state)))
         }

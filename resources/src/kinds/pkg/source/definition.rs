@@ -7,7 +7,7 @@ use mgmt_engine::resource::Fault;
 use mgmt_host::system::files::{if_present, paths_in};
 use mgmt_host::system::packages::model::Provider;
 
-const HEADER: &str = "# Written by mgmt, which undoes changes to this file.\n";
+pub(super) const HEADER: &str = "# Written by mgmt, which undoes changes to this file.\n";
 pub(super) const PINS_DIRECTORY: &str = "/etc/apt/preferences.d";
 /// Of two pins for a version, apt takes the first. So this name lets those of the host win.
 pub(super) const PIN_PREFIX: &str = "zzzz-mgmt-";

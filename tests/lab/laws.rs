@@ -4,7 +4,8 @@
 mod agent;
 mod case;
 mod host;
-mod roots;
+mod pruning;
+pub(crate) mod roots;
 mod runs;
 mod trial;
 
@@ -26,6 +27,9 @@ use crate::tools::systemd_host::SYSTEMD_NEEDS;
 
 /// Each host keeps its disk in memory.
 const HOSTS_AT_ONCE: usize = 6;
+/// `docs/concepts/pruning.md` promises it. So it does for `svc`, whose unit file leaves with it in `tests/lab/pruning.rs`.
+const PRUNED_KINDS: &str =
+    "file download line ini cron user sysctl pkg_source diversion kernel_module locale swap_file";
 
 fn is_selected(law: Law) -> bool {
     let parse = |word| serde_yaml::from_str::<Law>(word).expect("MGMT_LAWS lists laws");
@@ -74,6 +78,8 @@ fn check_case(host: &LawHost, file: &CaseFile, case: &Case, failures: &Mutex<Vec
             converged = attempt(failures, name(part), step).flatten().filter(|_| is_host_reusable);
         }
     };
+    // It comes first, because a repair after a damage turns a found thing into a made one.
+    continue_with("pruning", applies(Law::Pruning), true, &pruning::check_pruning);
     continue_with("others", applies(Law::Others) && case.converges(), true, &runs::check_spellings);
     continue_with("transitions", applies(Law::Transitions), true, &runs::check_transitions);
     // A damage may destroy what `kept` prints.
@@ -153,6 +159,9 @@ fn each_kind_has_a_case_or_a_reason_for_each_law() {
         };
         gaps.extend(Law::ALL.iter().filter(|law| !is_covered(law)).map(|law| format!("{name} lacks {law:?}")));
     }
+    let is_pruned = |case: &Case| case.pruned.is_some() && case.is_held_to(Law::Pruning);
+    let unpruned = PRUNED_KINDS.split(' ').filter(|kind| !load_file(kind).cases.iter().any(is_pruned));
+    gaps.extend(unpruned.map(|kind| format!("{kind} lacks a case with `pruned`")));
     assert_eq!(gaps, [""; 0]);
 }
 

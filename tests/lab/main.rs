@@ -60,6 +60,7 @@ mod page;
 mod partitions;
 mod patroni;
 mod permissions;
+mod pruning;
 mod puppet;
 mod quorum_loss;
 mod reboots;

@@ -152,12 +152,12 @@ fn become_site(trial: &Trial<'_>) {
     let steps = [
         "mgmt deploy keys init prod --key ~/.ssh/id_ed25519.pub >~/site",
         "mgmt obey \"$(<~/site)\"",
-        "mgmt deploy status | grep '1 host'",
+        "mgmt deploy status | tee ~/status; grep -q '1 host' ~/status",
     ];
     for step in steps {
         retry_within(WAIT_MAX, || match host.run(&format!("HOME=/run/laws/anna; {step}")) {
             (0, _) => Ok(()),
-            (_, output) => Err(format!("`{step}`: {output}")),
+            (_, output) => Err(with_log(trial, &format!("`{step}`: {output}"))),
         });
     }
 }

@@ -21,12 +21,13 @@ pub(super) enum Law {
     Interruption,
     GoingBack,
     Rest,
+    Pruning,
 }
 
 impl Law {
-    pub(super) const ALL: [Self; 9] = {
-        use Law::{Absent, Damage, GoingBack, Interruption, Others, Plan, Rest, Success, Transitions};
-        [Plan, Success, Others, Transitions, Damage, Absent, Interruption, GoingBack, Rest]
+    pub(super) const ALL: [Self; 10] = {
+        use Law::{Absent, Damage, GoingBack, Interruption, Others, Plan, Pruning, Rest, Success, Transitions};
+        [Plan, Success, Others, Transitions, Damage, Absent, Interruption, GoingBack, Rest, Pruning]
     };
 }
 
@@ -69,6 +70,7 @@ pub(super) struct Case {
     pub(super) spellings: Vec<Value>,
     pub(super) states: Vec<OtherState>,
     pub(super) absent: Option<OtherState>,
+    pub(super) pruned: Option<OtherState>,
     pub(super) damages: Vec<Damage>,
     pub(super) costs: Option<Cost>,
     pub(super) reboot: bool,
@@ -146,16 +148,25 @@ pub(super) struct DeclaredState {
 impl Case {
     pub(super) fn is_held_to(&self, law: Law) -> bool {
         let applies = match law {
-            Law::Plan | Law::Interruption if self.needs_mesh => false,
+            Law::Plan | Law::Interruption | Law::Pruning if self.needs_mesh => false,
             Law::Plan | Law::Success => true,
             Law::Others => self.kept.is_some() || !self.spellings.is_empty() || self.expect == Outcome::Same,
             Law::Transitions => self.converges() && !self.states.is_empty(),
             Law::Damage => self.expect != Outcome::Failure && !self.damages.is_empty(),
             Law::Absent => self.converges() && self.absent.is_some(),
             Law::Interruption | Law::GoingBack => self.expect == Outcome::Change && self.example.is_none(),
+            Law::Pruning => self.converges() && self.example.is_none() && self.lasting_count() > 0,
             Law::Rest => self.expect != Outcome::Failure,
         };
         applies && !self.except.contains_key(&law)
+    }
+
+    /// The declared resources, without those that only remove or stop something.
+    pub(super) fn lasting_count(&self) -> usize {
+        let ends = |it: &Value| it["action"] == "absent" || it["state"] == "absent" || it["state"] == "unmounted";
+        let stops = |it: &Value| it["state"] == "stopped" && it["startup"] != "masked";
+        let declared = self.declare.as_array().map_or(std::slice::from_ref(&self.declare), Vec::as_slice);
+        declared.iter().filter(|it| !ends(it) && !stops(it)).count()
     }
 
     pub(super) fn converges(&self) -> bool {

@@ -52,3 +52,6 @@ cases:
   declare: {flaw: forgets}
 - name: the agent does not rest
   before: touch /srv/restless
+# The manifest lacks `removal`.
+- name: it is not pruned
+  pruned: {prints: ''}

@@ -16,7 +16,7 @@ const KERNEL: &str = "udev kmod locales nano vim-tiny openssh-client linux-image
 
 #[derive(Deserialize, Default, Clone, Copy, PartialEq, Eq)]
 #[serde(rename_all = "lowercase")]
-pub(super) enum Root {
+pub(crate) enum Root {
     #[default]
     Small,
     Large,
@@ -30,7 +30,7 @@ impl Root {
     }
 
     /// Makes the root unless it exists, and returns its path.
-    pub(super) fn make(self, suite: &str) -> String {
+    pub(crate) fn make(self, suite: &str) -> String {
         let words = match (self, suite) {
             (Self::Machine, _) => return "/".into(),
             (Self::Kernel, _) => format!("{suite} {KERNEL}"),

@@ -1,6 +1,6 @@
 //! One case on a freshly restored host, with the steps that the laws are made of.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use mgmt_testkit::wait::{WAIT_MAX, delay_for};
@@ -45,6 +45,8 @@ struct RunJson {
     resources: Vec<ResourceJson>,
     #[serde(default)]
     events: Vec<EventJson>,
+    #[serde(default)]
+    remnants: Vec<ResourceJson>,
 }
 
 #[derive(Deserialize)]
@@ -67,9 +69,19 @@ pub(super) struct Run {
     /// All texts of its JSON, and its log.
     pub(super) output: String,
     resources: Vec<ResourceJson>,
+    remnants: Vec<ResourceJson>,
 }
 
 impl Run {
+    pub(super) fn ids(&self) -> BTreeSet<String> {
+        self.resources.iter().map(|it| it.resource.clone()).collect()
+    }
+
+    /// The resources of which something is still in force after the run.
+    pub(super) fn remnants(&self) -> BTreeSet<String> {
+        self.remnants.iter().filter(|it| it.answer != "pruning").map(|it| it.resource.clone()).collect()
+    }
+
     pub(super) fn with_answer(&self, answer: &str) -> BTreeSet<String> {
         self.resources.iter().filter(|it| it.answer == answer).map(|it| it.resource.clone()).collect()
     }
@@ -123,6 +135,24 @@ impl<'a> Trial<'a> {
         }
         let mut resources = self.case.beside.clone();
         resources.entry(self.file.name.clone()).or_default().extend(declared);
+        self.write_graph(resources, witness);
+    }
+
+    /// Takes the declared resources out of the graph, with the edges that those beside them have to their kind.
+    pub(super) fn withdraw(&self) {
+        if self.case.declare.is_string() {
+            return self.declare(&json!(""));
+        }
+        let stays = |it: &Value| !it.as_str().is_some_and(|id| id.starts_with(&format!("{}[", self.file.name)));
+        let mut resources = self.case.beside.clone();
+        for parameters in resources.values_mut().flatten().filter_map(Value::as_object_mut) {
+            parameters.values_mut().filter_map(Value::as_array_mut).for_each(|list| list.retain(stays));
+            parameters.retain(|_, value| stays(value));
+        }
+        self.write_graph(resources, &json!({"cmd": NOTE_REFRESH, "refreshonly": true}));
+    }
+
+    fn write_graph(&self, mut resources: BTreeMap<String, Vec<Value>>, witness: &Value) {
         let witness = merged(&json!({"name": "laws-witness", "shell": "/bin/sh"}), witness);
         resources.entry("exec".into()).or_default().push(witness);
         self.host.sh(&format!("echo {} >/srv/site/graph.yaml", quoted(&json!({"resources": resources}).to_string())));
@@ -144,7 +174,7 @@ impl<'a> Trial<'a> {
         let (json, log) = output.split_once('\u{1}').unwrap();
         // A graph that is refused has only a log.
         let json = if json.is_empty() && code != 0 { r#"{"resources": []}"# } else { json };
-        let RunJson { mut resources, events } = serde_json::from_str(json).unwrap();
+        let RunJson { mut resources, events, remnants } = serde_json::from_str(json).unwrap();
         let has_failure = events.iter().any(|it| it.event == "failed");
         resources.retain(|it| it.resource != WITNESS);
         Run {
@@ -152,6 +182,7 @@ impl<'a> Trial<'a> {
             has_failure,
             output: texts_of(&serde_json::from_str(json).unwrap()) + log,
             resources,
+            remnants,
         }
     }
 

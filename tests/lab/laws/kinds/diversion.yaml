@@ -20,6 +20,7 @@ cases:
   states: [{declare: {state: absent}, prints: /usr/bin/tool 1}]
   damages: [dpkg-divert --no-rename --remove /usr/bin/tool]
   absent: {prints: /usr/bin/tool 1}
+  pruned: {prints: /usr/bin/tool 1}
 - name: an upgrade leaves the local files alone, and absent keeps them
   before: |
     apply "diversion: [{path: /usr/bin/tool, to: \"/usr/bin/tool's old\"}, {path: /etc/tool.conf}]"
@@ -33,6 +34,7 @@ cases:
   judge: dpkg-divert --truename /usr/bin/tool; cat /usr/bin/tool.distrib.~1~
   prints: /usr/bin/tool.distrib notes
   kept: ls -i /usr/bin/tool
+  except: {pruning: 'A removal moves the copy back, and `kept` has the inode.'}
 - name: another target is refused
   before: dpkg-divert --rename --divert /usr/bin/tool.old /usr/bin/tool
   declare: {to: /usr/bin/other}

@@ -31,3 +31,9 @@ cases:
   expect: failure
   run_says: '404'
   prints: old root 644
+- name: a new file
+  declare: {path: /srv/cache/new}
+  judge: cat /srv/cache/*
+  prints: one old old
+  kept: cat /srv/cache/other
+  pruned: {prints: old old}

@@ -5,7 +5,7 @@ defaults:
   prints: one
   tools: [cp]
   not_restored: exec[it]
-  except: {absent: A command has no opposite.}
+  except: {absent: A command has no opposite., pruning: The effects of a command are unknown.}
 cases:
 - name: a guard and a watched file
   declare: {nifcmd: cmp /srv/one /srv/made, watchfiles: [/srv/made]}

@@ -101,3 +101,12 @@ cases:
   - cd /srv/own; chown daemon program setuid
   - cd /srv/own; setcap cap_chown=ep capable
   - cd /srv/own; mv old/a /srv/moved
+  pruned: {judge: find /srv/own/old, prints: /srv/own/old}
+- name: a new file and a link in a new directory
+  declare:
+  - {path: /srv/data/new/, state: exists}
+  - {path: /srv/data/new/conf, content: "one\n"}
+  - {path: /srv/data/new/link, source: conf, symlink: true}
+  judge: cat /srv/data/new/link; ls /srv/data
+  prints: one conf new other tree
+  pruned: {judge: ls /srv/data, prints: conf other tree}

@@ -13,6 +13,7 @@ cases:
   states: [{declare: {value: two words}, prints: two words}]
   damages: [git config -f /srv/etc/conf b.port 1, sed -i /8080/d /srv/etc/conf]
   absent: {prints: '', plan_says: removes the key with any value}
+  pruned: {prints: ''}
 - name: absent with a value does not take a whole list
   declare: {key: extension, value: y, state: absent}
   expect: failure

@@ -19,6 +19,7 @@ cases:
   damages: [rmmod loop, rm /etc/modules-load.d/mgmt-*]
   absent: {judge: loaded loop; find /etc/mod* -name 'mgmt-*', prints: ''}
   reboot: true
+  pruned: {judge: loaded loop; find /etc/mod* -name 'mgmt-*', prints: ''}
 - name: settings by hand, and in another spelling
   before: |
     printf 'br-netfilter\ndummy\n' >>/etc/modules; modprobe --all br-netfilter dummy
@@ -36,6 +37,7 @@ cases:
   prints: 'dummy nls_utf8 # br-netfilter'
   kept: cat /etc/modprobe.d/hardening.conf
   reboot: true
+  pruned: {prints: 'dummy # br-netfilter'}
 - name: the plan names what cannot be done
   before: echo 'blacklist sctp' >/etc/modprobe.d/hardening.conf; modprobe br_netfilter
   declare: [{name: sctp}, {name: brigde}, {name: bridge, state: absent}, {name: ipv6, state: blocked}]

@@ -5,6 +5,7 @@ defaults:
   judge: mgmt kv get it 2>/dev/null || echo none
   not_restored: kv[it]
   except:
+    pruning: A key belongs to the mesh, and a ledger to one host.
     interruption: A write is one transaction.
     others: No other key can exist before the agent has founded the mesh.
 cases:

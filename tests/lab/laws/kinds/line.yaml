@@ -19,6 +19,7 @@ cases:
   judge: tail -n +3 /srv/etc/conf | tr '\r' R
   prints: 'bR #BEGINR oneR twoR #ENDR'
   damages: [sed -i /one/d /srv/etc/conf]
+  pruned: {prints: bR}
 - name: a group that is written with a dollar
   declare: {match: '^(UsePAM) yes', replace: $1 no}
   judge: sed -n 2p /srv/etc/conf
@@ -30,3 +31,8 @@ cases:
   expect: failure
   run_says: marker
   kept: cat /srv/etc/conf
+- name: an added line
+  declare: {line: Banner none}
+  judge: tail -n 1 /srv/etc/conf
+  prints: Banner none
+  pruned: {prints: Port 9}

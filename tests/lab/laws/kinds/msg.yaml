@@ -6,6 +6,7 @@ defaults:
     others: &log A log only grows.
     damage: *log
     absent: *log
+    pruning: *log
     going_back: *log
     interruption: A message is one datagram.
 cases:

@@ -7,6 +7,7 @@ prepare: |
 defaults:
   judge: candidate db
   except:
+    pruning: Lists go with their source.
     absent: Lists go with their source.
     going_back: Lists are a cache of the server, which no longer has the earlier ones.
 cases:

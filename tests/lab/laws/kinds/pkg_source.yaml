@@ -26,11 +26,13 @@ cases:
   - echo "deb [signed-by=$WWW/maker.asc] $SERVER/maker/ stable main" >/etc/apt/sources.list.d/again.list
   - rm /etc/apt/sources.list.d/*
   absent: {prints: debian/stable/main=500 verified}
+  pruned: {prints: debian/stable/main=500 verified}
 - name: backports on the server of the distribution
   declare: {suites: backports, key_file: /srv/www/debian.asc, pin_priority: 100}
   judge: priorities; candidate db
   prints: debian/backports/main=100 debian/stable/main=500 1
   states: [{declare: {pin_packages: db}, prints: debian/backports/main=500 debian/stable/main=500 1}]
+  pruned: {prints: debian/stable/main=500 1}
 - name: a pin that would reach the distribution
   declare: {suites: backports, key_file: /srv/www/debian.asc, pin: release c=main, pin_packages: db, pin_priority: 100}
   expect: failure
@@ -57,6 +59,7 @@ cases:
   plan_says: pkg_source[b] would change first
   judge: apt-cache policy | awk '/localhost:/ {print $1}' | sort
   prints: 500 900
+  pruned: {prints: ''}
 - name: an unverified entry comes back
   before: |
     echo "deb [trusted=yes] $SERVER/maker stable main" >/etc/apt/sources.list.d/maker.list
@@ -72,6 +75,7 @@ cases:
   plan_says: stay-on-2
   judge: candidate web
   prints: '2'
+  pruned: {prints: ''}
 - name: a harmless pin of an earlier release
   before: |
     apply "pkg_source: [{name: it, url: '$SERVER/maker', suites: stable, key_file: $WWW/maker.asc}]"
@@ -80,6 +84,7 @@ cases:
   declare: {url: 'http://127.0.0.1:8000/maker', key_file: /srv/www/maker.asc, pin_priority: 900, pin_packages: web}
   expect: same
   prints: debian/stable/main=500 maker/stable/main=500
+  pruned: {prints: debian/stable/main=500}
 - name: two pins of an earlier release cover the distribution
   before: |
     apply "pkg_source:
@@ -93,12 +98,14 @@ cases:
   prints: debian/backports/main=100 debian/stable/main=500 maker/stable/main=100
   obstacle: mount --bind -o ro /etc/apt/preferences.d /etc/apt/preferences.d
   recovery: umount /etc/apt/preferences.d
+  pruned: {prints: debian/stable/main=500}
 - name: two further components keep the key of their suite
   declare:
   - {name: contrib, url: 'http://127.0.0.1:8000/debian', suites: stable, components: contrib}
   - {name: non-free, url: 'http://127.0.0.1:8000/debian', suites: stable, components: non-free}
   prints: debian/stable/contrib=500 debian/stable/main=500 debian/stable/non-free=500
   kept: cat /etc/apt/sources.list
+  pruned: {prints: debian/stable/main=500}
 - name: a suite of the host is not made trusted
   declare: {components: contrib, trusted: true}
   expect: failure
@@ -112,6 +119,7 @@ cases:
   states:
   - {declare: {components: contrib}, prints: debian/stable/contrib=500 debian/stable/main=500}
   absent: {prints: debian/stable/main=500, plan_says: wanted back}
+  pruned: {prints: debian/stable/main=500}
 - name: two resources take parts of one stanza
   before: |
     printf '%s\n' 'Types: deb deb-src' "URIs: $SERVER/debian/" '# both' 'Suites: stable backports' 'Components: main' Signed-By: >/srv/before
@@ -126,6 +134,7 @@ cases:
     declare: [{name: a, state: absent}, {name: b, state: absent}]
     judge: diff /srv/before /etc/apt/sources.list.d/*; ls /etc/apt/keyrings; verification
     prints: verified
+  pruned: {prints: debian/backports/main=500 debian/stable/main=500 verified}
 - name: a source that was added by hand is absent
   before: echo "deb [signed-by=$WWW/maker.asc] $SERVER/maker stable main" >/etc/apt/sources.list.d/maker.list; apt-get update -qq
   declare: {url: 'http://127.0.0.1:8000/maker', state: absent}
@@ -145,6 +154,7 @@ cases:
     apt-get update || true
   obstacle: mount --bind -o ro /etc/apt/keyrings /etc/apt/keyrings
   recovery: umount /etc/apt/keyrings
+  pruned: {judge: priorities; ls /etc/apt/keyrings, prints: debian/stable/main=500}
 - name: an expired key blocks no package
   before: |
     apply "pkg_source: [{name: it, url: '$SERVER/maker', suites: stable, key_file: $WWW/maker.asc}]"

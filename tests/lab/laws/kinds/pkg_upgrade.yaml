@@ -11,7 +11,7 @@ defaults:
   obstacle: touch /run/busy
   recovery: rm /run/busy
   not_restored: pkg_upgrade[it]
-  except: {absent: An upgrade is no thing that could be removed.}
+  except: {absent: &no_thing An upgrade is no thing that could be removed., pruning: *no_thing}
 cases:
 - name: all but the held package
   before: echo ours >/etc/db

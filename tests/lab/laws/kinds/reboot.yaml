@@ -2,6 +2,7 @@
 defaults:
   judge: cut -d' ' -f2 /run/mgmt-reboot-requested 2>/dev/null || echo none
   except:
+    pruning: A request ends with the next boot.
     transitions: A request outlasts the graph that has made it.
     absent: Only a person withdraws a request.
     interruption: One rename writes the request.

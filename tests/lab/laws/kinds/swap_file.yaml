@@ -14,12 +14,14 @@ cases:
   damages: [swapoff /swapfile, swapoff /swapfile; rm /swapfile, chmod 644 /swapfile, sed -i /swapfile/d /etc/fstab]
   absent: {prints: ''}
   reboot: true
+  pruned: {prints: ''}
 - name: a file by hand keeps its line and its priority
   before: umask 077; fallocate -l 16M /swapfile; mkswap /swapfile; printf '//swapfile\tswap\tswap\tpri=5' >>/etc/fstab; swapon --all
   declare: [{path: /swapfile, size: 8M}, {path: /srv/second, size: 8M}]
   judge: swapon --noheadings --show=name,size,prio | sort; findmnt --fstab --noheadings --types swap --output source
   prints: /srv/second 8M -2 /swapfile 8M 5 //swapfile /srv/second
   reboot: true
+  pruned: {prints: /swapfile 8M 5 //swapfile}
 - name: data stays, and so does room on the disk
   before: |
     echo orders | tee /srv/data >/srv/more; ln -s more /srv/link

@@ -17,16 +17,19 @@ cases:
   states: [{declare: {value: 80}, prints: 80 80}]
   damages: [rm /etc/sysctl.d/60-mgmt-*, {run: echo 90 >/proc/sys/net/ipv4/ip_default_ttl, noticed_by: poll}]
   reboot: true
+  pruned: {prints: '70'}
 - name: several words
   declare: {key: net.ipv4.ip_local_port_range, value: 20000 50000}
   judge: parameter ip_local_port_range
   prints: 20000 50000 20000 50000
   spellings: [{value: "20000\t 50000"}]
+  pruned: {prints: 20000 50000}
 - name: an empty value
   before: echo 8080 >/proc/sys/net/ipv4/ip_local_reserved_ports
   declare: {key: net.ipv4.ip_local_reserved_ports, value: ''}
   judge: parameter ip_local_reserved_ports
   prints: ''
+  pruned: {judge: ls /etc/sysctl.d | grep -c mgmt, prints: '0'}
 - name: a later file has another value
   before: echo net/ipv4/ip_default_ttl=99 >/etc/sysctl.d/90-late.conf
   expect: failure

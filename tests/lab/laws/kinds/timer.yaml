@@ -7,6 +7,7 @@ defaults:
   except:
     transitions: &nothing It changes nothing.
     absent: *nothing
+    pruning: *nothing
     interruption: *nothing
     going_back: *nothing
 cases:

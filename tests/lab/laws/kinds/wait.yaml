@@ -9,6 +9,7 @@ defaults:
     transitions: &nothing It changes nothing.
     damage: *nothing
     absent: *nothing
+    pruning: *nothing
     interruption: *nothing
 cases:
 - name: an open port

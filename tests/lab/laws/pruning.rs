@@ -1,0 +1,64 @@
+//! The law of pruning: what leaves the graph is pruned or named. It leaves the host in the first state of the case.
+
+use std::collections::BTreeSet;
+
+use super::case::DeclaredState;
+use super::trial::{Run, Trial};
+
+pub(super) fn check_pruning(trial: &Trial<'_>) {
+    let (case, state) = (trial.case, trial.case.first_state());
+    let described = trial.apply().ids();
+    trial.withdraw();
+    let unpruned = trial.expect_no_change("the run without `prune:`");
+    trial.expect_agreement(&state.probes, &unpruned.output);
+    let named = &(&unpruned.remnants() & &described) - &unpruned.ids();
+    assert!(named.len() >= case.lasting_count(), "only {named:?} are named as remnants: {}", unpruned.output);
+    trial.declare(&state.declare);
+    // A manifest has no switch.
+    if !state.declare.is_string() {
+        set_switch(trial);
+        trial.expect_no_change("the run that adds `prune:`");
+        check_removal(trial, &named);
+        trial.declare(&state.declare);
+    }
+    if case.pruned.is_some() {
+        trial.converge(&DeclaredState { plan_says: String::new(), ..state });
+    }
+}
+
+fn set_switch(trial: &Trial<'_>) {
+    trial.host.sh(&format!(r#"sed -i '1s/^{{/{{"prune": "laws", /' {}"#, trial.graph()));
+}
+
+fn check_removal(trial: &Trial<'_>, leaving: &BTreeSet<String>) {
+    let case = trial.case;
+    trial.withdraw();
+    set_switch(trial);
+    let plan = trial.plan("");
+    let run = match &case.pruned {
+        Some(pruned) => expect_pruned(trial, &case.other_state(pruned)),
+        None => {
+            let run = trial.expect_no_change("without `pruned` in the case, the run with `prune:`");
+            trial.expect_agreement(&case.first_state().probes, &run.output);
+            run
+        }
+    };
+    let (changed, named) = (run.with_answer("changed"), run.remnants());
+    assert!(leaving.is_subset(&(&changed | &named)), "{leaving:?} are neither pruned nor named: {}", run.output);
+    if let Some(plan) = plan {
+        let is_true = plan.is_green && plan.with_answer("would change") == &changed - &plan.with_answer("unknown");
+        assert!(is_true && plan.remnants() == named, "the plan was false: {}\nThe run: {}", plan.output, run.output);
+    }
+    trial.expect_kept();
+}
+
+fn expect_pruned(trial: &Trial<'_>, pruned: &DeclaredState) -> Run {
+    assert!(trial.ask(&pruned.probes).is_err(), "the judge finds the thing pruned before its removal");
+    let run = trial.apply();
+    assert!(run.is_green && !run.with_answer("changed").is_empty(), "it is not pruned: {}", run.output);
+    trial.expect_agreement(&pruned.probes, &run.output);
+    assert!(trial.was_notified(), "the removal has not notified: {}", run.output);
+    let second = trial.expect_no_change("the run after the removal");
+    assert_eq!(second.remnants(), run.remnants(), "{}", second.output);
+    run
+}

@@ -1,0 +1,186 @@
+# Each story runs in `bash -e` on a fresh host, with the functions of host.sh.
+access:
+  a colleague who is older than mgmt leaves and returns: |
+    people() {
+      save $SITE/people.yaml <<END
+    values: {people: {$1}}
+    resources:
+      user:
+      - {name: '{{ name }}', for: 'name, key in people', groups: [sudo], append: true, authorized_keys: ['{{ key }}']}
+    END
+    }
+    bob_by_hand 0 2; echo thesis >~bob/data
+    people "bob: $(key 0)"; start_service; eventually is_settled
+    prints 'root refused root' logins bob
+    people ''
+    eventually prints 'user[bob] stays' remnants
+    prints 'refused refused refused' logins bob
+    prints 'bob staff' id -nG bob
+    prints thesis cat ~bob/data
+    people "bob: $(key 1)"
+    eventually prints 'refused root root' logins bob
+    eventually prints '' remnants
+  the key of a lost laptop is exchanged: |
+    bob_by_hand 0 2
+    apply "user: [{name: bob, authorized_keys: ['$(key 0)']}]"
+    describe "user: [{name: bob, authorized_keys: ['$(key 1)']}]"
+    says 0 '- user.*key-0' mgmt plan $SITE
+    prints 'root refused root' logins bob
+    mgmt apply $SITE
+    prints 'refused root root' logins bob
+  a damaged new key prunes no old key: |
+    apply "user: [{name: bob, authorized_keys: ['$(key 0)']}]"
+    for run in 1 2; do says 1 damaged apply "user: [{name: bob, authorized_keys: ['$(key 1 | cut -c-60)']}]"; done
+    prints 'user refused refused' logins bob
+    apply "user: [{name: bob, authorized_keys: ['$(key 1)']}]"
+    prints 'refused user refused' logins bob
+  an earlier expiry date comes back: |
+    bob_by_hand 0
+    bob="user: [{name: bob, authorized_keys: ['$(key 0)']}]"
+    for day in 40000 100 ''; do
+      usermod -e "$day" bob; apply "$bob"
+      apply ''; prints 2 expiry bob
+      apply "$bob"; prints "$day" expiry bob
+    done
+    prints 'root refused refused' logins bob
+  an open login loses sudo and is named: |
+    apply "user: [{name: bob, groups: [sudo], authorized_keys: ['$(key 0)']}]"
+    systemd-run -q --service-type exec --uid bob -u work sleep 1d
+    session() { setpriv --reuid bob --regid bob --groups sudo sudo -n whoami; }
+    prints root session
+    says 0 'processes still run' apply ''
+    says 1 sudo session
+    systemctl is-active work
+  the user of a job keeps the account and loses the key: |
+    job="cron: [{name: report, schedule: 0 1 * * *, cmd: 'true', user: bob, crontab: true}]"
+    apply "$job, user: [{name: bob, authorized_keys: ['$(key 0)']}]"
+    apply "$job"
+    prints bob su bob -c whoami
+    prints 'refused refused refused' logins bob
+    apply ''
+    prints 2 expiry bob
+    prints '' crontab -lu bob
+  a refused sudo file does not cost the working one: |
+    rule() {
+      apply "user: [{name: bob, authorized_keys: ['$(key 0)']}],
+        file: [{path: /etc/sudoers.d/$1, content: \"$2\\n\", mode: '0440', check: /usr/sbin/visudo -cf %s}]"
+    }
+    rule bob-old 'bob ALL=NOPASSWD:ALL'
+    for run in 1 2; do says 1 'syntax error' rule bob-new 'bad bad'; done
+    prints 'root refused refused' logins bob
+    rule bob-new 'bob ALL=NOPASSWD:/bin/true'
+    prints 'user refused refused' logins bob
+  the operator is not locked out: |
+    apply "user: [{name: bob, groups: [sudo], authorized_keys: ['$(key 0)']}]"
+    describe ''
+    says 0 'own way in' su bob -c "sudo mgmt apply $SITE"
+    prints 'root refused refused' logins bob
+    mgmt prune --yes
+    prints 'refused refused refused' logins bob
+
+services:
+  a job, a vhost and a unit are renamed: |
+    named() {
+      local unit="[Service]\nExecStart=flock -n /run/port sleep 1d\nExecStop=sleep 1\nExecStop=touch /run/stopped-$1\n"
+      apply "cron: [{name: shop-$1, schedule: daily, cmd: 'true'}],
+        file: [$(vhost shop-$1), {path: /etc/systemd/system/shop-$1.service, content: \"$unit[Install]\nWantedBy=multi-user.target\n\"}],
+        svc: [$(nginx_svc), {name: shop-$1, state: running, startup: enabled}]"
+    }
+    named old; eventually prints shop-old page
+    named new; eventually prints shop-new page
+    prints 'shop-new.service active mgmt-shop-new.timer active' units 'shop-*' 'mgmt-shop-*.timer'
+    prints /run/stopped-old ls /run/stopped-*
+    prints '' find /etc -name '*shop-old*'
+    prints '' remnants
+  a label is forgotten: |
+    apply "cron: [{name: web, schedule: daily, cmd: 'true', hosts: [role=web]}]" --label role=web
+    echo '# An edit.' >>$SITE/story.yaml
+    for run in 1 2; do says 0 'other labels' mgmt apply $SITE; done
+    prints 'cron[web] doubtful' planned_remnants
+    systemctl is-active mgmt-web.timer
+    mgmt apply $SITE --label role=web
+    prints '' remnants
+    systemctl is-active mgmt-web.timer
+  jobs that are older than the ledger are renamed: |
+    named() { apply "cron: [{name: $1, schedule: daily, cmd: 'true'}, {name: tab-$1, schedule: 0 1 * * *, cmd: echo $1, crontab: true}]"; }
+    named old; rm /var/lib/mgmt/*/ledger; named old; named new
+    prints 'mgmt-new.timer active' units 'mgmt-*.timer'
+    prints '# mgmt tab-new 0 1 * * * echo new' crontab -l
+  a job in a crontab is renamed: |
+    echo '@yearly other' | crontab -
+    for name in old new; do apply "cron: [{name: $name, schedule: 0 1 * * *, cmd: backup, crontab: true}]"; done
+    prints '@yearly other # mgmt new 0 1 * * * backup' crontab -l
+  a source of packages is renamed: |
+    . /usr/lib/lab/packages.sh
+    serve_packages
+    for SOURCE in debian maker; do deb stable/main $SOURCE 1; publish stable "Origin: $SOURCE"; done
+    apt-get update -qq
+    for name in first second; do
+      apply "pkg_source: [{name: $name, url: '$SERVER/maker', suites: stable, key_file: $WWW/maker.asc, pin_priority: 900}]"
+    done
+    prints 'debian/stable/main=500 maker/stable/main=900' priorities
+    prints verified verification
+    prints '' find /etc/apt -name '*first*'
+    apply ''
+    prints debian/stable/main=500 priorities
+  a vhost leaves with its svc: |
+    apply "file: [$(vhost shop)], svc: [$(nginx_svc)]"; eventually prints shop page
+    apply ''; eventually prints closed page
+    systemctl is-active nginx
+  a found vhost keeps the file that it includes: |
+    touch /etc/nginx/conf.d/shop.conf
+    apply "file: [$(vhost shop 'include /srv/part'), {path: /srv/part, content: return 200 part;, notify: 'svc[nginx]'}], svc: [$(nginx_svc)]"
+    says 0 'stays, and may need it' apply "svc: [$(nginx_svc)]"
+    systemctl restart nginx
+    prints part page
+  ssh runs on although mgmt has started it: |
+    bob_by_hand 0; systemctl disable --now ssh
+    apply 'svc: [{name: ssh, state: running, startup: enabled}]'; apply ''
+    prints 'svc[ssh] stays' remnants
+    prints enabled systemctl is-enabled ssh
+    prints 'root refused refused' logins bob
+  ssh runs on when the override of its unit file leaves: |
+    bob_by_hand 0
+    apply "file: [{path: /etc/systemd/system/ssh.service, source: /lib/systemd/system/ssh.service, notify: 'svc[ssh]'}],
+      svc: [{name: ssh, state: running, startup: enabled}]"
+    apply ''
+    prints enabled systemctl is-enabled ssh
+    prints 'root refused refused' logins bob
+    prints 'file[/etc/systemd/system/ssh.service] stays svc[ssh] stays' remnants
+    mgmt prune --yes /etc/systemd/system/ssh.service
+    test ! -e /etc/systemd/system/ssh.service
+    prints 'root refused refused' logins bob
+  the files of packages stay: |
+    # mgmt makes the first one anew. The second one is missing at the start of the run, and comes with its package.
+    rm /etc/nginx/proxy_params
+    apply "pkg: [{name: nano}], file: [{path: /etc/nginx/proxy_params, content: one}, {path: /etc/nanorc, content: two, after: 'pkg[nano]'}]"
+    apply ''
+    prints onetwo cat /etc/nginx/proxy_params /etc/nanorc
+    prints 'file[/etc/nanorc] stays file[/etc/nginx/proxy_params] stays pkg[nano] stays' remnants
+  a unit file in another spelling stops nothing: |
+    below() { apply "file: [{path: $1/systemd/system/shop.service, content: \"[Service]\nExecStart=sleep 1d\n\"}], svc: [{name: $2, state: running}]"; }
+    below /lib shop; first=$(systemctl show -P InvocationID shop)
+    below /usr/lib shop.service
+    prints "$first" systemctl show -P InvocationID shop
+    apply ''
+    prints inactive systemctl is-active shop
+    test ! -e /lib/systemd/system/shop.service
+
+upgrade:
+  a job leaves a graph without the switch: |
+    mv /usr/local/bin/mgmt /root/mgmt-new; install /root/mgmt-old /usr/local/bin/mgmt
+    sed -i 's/prune: lab, //' $SITE/base.yaml
+    describe "cron: [{name: backup, schedule: daily, cmd: 'true'}]"
+    start_service; eventually systemctl is-active mgmt-backup.timer; eventually mgmt status --check
+    mv /root/mgmt-new /usr/local/bin/mgmt; mgmt setup; systemctl restart mgmt; eventually is_settled
+    describe ''
+    eventually says 0 'remnant cron.backup' mgmt status
+    systemctl restart mgmt; eventually is_settled
+    says 0 'remnant cron.backup' mgmt status
+    mgmt status --check
+    prints 'cron[backup] prunable' planned_remnants
+    systemctl is-active mgmt-backup.timer
+    mgmt prune --yes
+    prints '' units 'mgmt-backup*'
+    prints '' find /etc/systemd -name 'mgmt-backup*'
+    eventually prints 0 sh -c 'mgmt status | grep -c "remnant cron"'

@@ -202,6 +202,8 @@ impl Sign {
 impl Thing {
     /// Ends a setting whose value a fresh host has too. Dropping it leaves no difference.
     pub const USUAL: char = '=';
+    /// The setting of a link. It is in force for as long as the link serves as a directory.
+    pub const LINK: &str = "symlink";
 
     pub fn new(name: impl Into<String>, sign: Sign, rule: PruneRule) -> Self {
         Self { name: name.into(), sign, rule, role: ThingRole::Wanted, removal: None, settings: Vec::new() }

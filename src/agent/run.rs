@@ -277,6 +277,10 @@ impl Agent {
         let mesh_wait = MeshConvergenceWait::start(&mut settings, &host, engine.subscribe_state(), runtime);
         semaphores::provide_to_engine(&engine, MeshHandle::from_host_extensions(&host), runtime.clone());
         let socket = settings.serve_control.then(|| ControlSocket::open(settings.state.directory())).transpose();
+        if control.deploys.takes_versions {
+            // Until now, `mgmt obey` had no socket through which to announce its file.
+            control.deploys.read_obedience()?;
+        }
         Ok(Self {
             socket: socket.map_err(|error| operation_failure("open the control socket", &error))?,
             graph_start: GraphStart { changes: 0, failures: 0, started_at: Instant::now(), is_reported: false },

@@ -105,6 +105,7 @@ fn record(ledger: &mut Ledger, graph: GraphNumber, described: &Described, host: 
         old.earlier = (old.thing != new.thing && presence == Presence::Intact).then(|| Box::new(old.thing.clone()));
     }
     new.dropped = dropped_settings(old, &new.thing);
+    new.dropped.retain(|setting| setting != Thing::LINK || host.presence(&new.thing) == Presence::Changed);
     new.is_new = old.is_new || has_returned || old.thing.sign != new.thing.sign || old.earlier.is_some();
     *old = Entry { origin: old.origin, earlier: old.earlier.take(), claims: std::mem::take(&mut old.claims), ..new };
     differs || has_returned

@@ -18,6 +18,9 @@ use super::described::is_stand_in;
 use super::ledger::{Entry, Usage};
 use crate::service::index::StoredId;
 
+/// Stands for the unknown directory at which the relative paths of a text start.
+const RELATIVE: &str = "/\0";
+
 pub(super) struct LocalView<'a> {
     host: &'a Arc<HostServices>,
     graph: &'a Graph,
@@ -107,7 +110,7 @@ impl<'a> LocalView<'a> {
             }
         }
         let user = paths.users.range(path.clone()..).next().filter(|(used, _)| used.starts_with(&path));
-        let user = user.or_else(|| paths.mentions.get_key_value(&path));
+        let user = user.or_else(|| paths.mentions.get_key_value(&path).filter(|_| !path.starts_with("/etc/sudoers.d")));
         let purges = |number: &&usize| self.relations[**number].purges.is_some();
         let purge = || path.ancestors().filter_map(|above| paths.owners.get(above)).find(purges);
         user.map(|(_, number)| Usage::Needed(self.id(*number))).or_else(|| Some(Usage::Covered(self.id(*purge()?))))
@@ -269,6 +272,25 @@ impl HostView for LocalView<'_> {
         let groups: Vec<_> = groups.filter_map(|gid| Some(format!("%{}", accounts.group_name(gid)?))).collect();
         let mut words = text.split(|sign: char| sign.is_whitespace() || ",=\"".contains(sign));
         account != "root" && words.any(|word| word == account || groups.iter().any(|group| group == word))
+    }
+
+    fn paths_in(&self, thing: &Thing) -> Option<Vec<PathBuf>> {
+        let text = match (&thing.sign, thing.file()) {
+            (Sign::Line(_), _) => format!("{:?}", thing.removal.as_ref()?.params),
+            _ if self.presence(thing) == Presence::Unreadable => return None,
+            (_, Some(file)) if !file.is_file() => String::new(),
+            // A program or an archive has no text.
+            (_, file) => String::from_utf8(remnants::read_edited(file?).ok()?.unwrap_or_default()).unwrap_or_default(),
+        };
+        let words = text
+            .lines()
+            .filter(|it| !it.trim().starts_with('#'))
+            .flat_map(|line| paths_in_text(line, Some(RELATIVE.as_ref())));
+        let path = |word: PathBuf| {
+            let plain = word.ancestors().find(|it| !it.as_os_str().as_encoded_bytes().contains(&b'*'))?;
+            if plain.starts_with(RELATIVE) { plain.file_name().map(PathBuf::from) } else { Some(self.resolve(plain)) }
+        };
+        Some(words.filter_map(path).collect())
     }
 
     fn exists(&self, path: &Path) -> bool {

@@ -32,6 +32,8 @@ pub(super) struct Surroundings {
     /// Those of them that bring the only keys, or the only sudo rules.
     new_ways_in: BTreeSet<Id>,
     new_sudo_files: BTreeSet<Id>,
+    /// An account, and a new resource that takes over one of its keys, or a group that nobody else has.
+    heirs: Vec<(String, Id)>,
     units: BTreeMap<Id, Thing>,
     directory: std::path::PathBuf,
 }
@@ -51,7 +53,21 @@ impl Surroundings {
         let rules = own.clone().filter(|it| {
             it.is_new && it.is_described_by(graph) && it.thing.file().is_some() && is_sudo_rule(&it.thing)
         });
+        let (access, mut heirs) =
+            (own.clone().filter(|it| it.is_described_by(graph) && it.thing.sign.account().is_some()), Vec::new());
+        for old in remnants.iter().map(|it| &it.entry.thing.sign) {
+            let Some(account) = old.account() else { continue };
+            let equal = access.clone().filter(|it| match (old, &it.thing.sign) {
+                (Sign::Key { fingerprint: one, .. }, Sign::Key { fingerprint: other, .. })
+                | (Sign::Member { group: one, .. }, Sign::Member { group: other, .. }) => one == other,
+                _ => false,
+            });
+            if equal.clone().all(|it| it.is_new) {
+                heirs.extend(equal.map(|it| (account.to_owned(), it.resource.0.clone())));
+            }
+        }
         Self {
+            heirs,
             new_ways_in,
             new_sudo_files: rules.map(|it| it.resource.0.clone()).collect(),
             new: own.filter(|it| it.is_new && it.is_described_by(graph)).map(|it| it.resource.0.clone()).collect(),
@@ -169,7 +185,8 @@ fn order_beside_new(input: &mut PruneInput<'_>, going: &[(usize, &Remnant)], aro
         }
         // An access waits only for what may succeed it, so that a mistake elsewhere does not keep it open.
         let files = around.new_sudo_files.iter().filter(|_| is_sudo_rule(thing));
-        let successors = around.new_ways_in.iter().chain(files).chain(around.new.get(&resource.0));
+        let heirs = around.heirs.iter().filter(|(account, _)| thing.sign.account() == Some(account)).map(|(_, id)| id);
+        let successors = around.new_ways_in.iter().chain(heirs).chain(files).chain(around.new.get(&resource.0));
         let successors =
             successors.filter_map(|id| input.graph.number(id)).filter(|it| !input.relations[*it].tears_down());
         edges.extend(successors.map(|new| Edge::dependency(new, *number, false)));

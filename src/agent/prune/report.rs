@@ -89,11 +89,14 @@ fn stay_text(why: &Stay, thing: &Thing) -> String {
         (Stay::Changed, _) => by_name("it has changed since mgmt wrote it"),
         (Stay::Shipped, _) => by_name("it belongs to a package"),
         (Stay::Shared(graph), _) => by_name(&format!("the graph {graph} describes it too")),
-        (Stay::Together(other), _) => by_name(&format!("{other} stays, which the same service reads")),
+        (Stay::Together(other), _) => by_name(&format!("{other} stays, and may need it")),
         (Stay::Unreadable, _) => "it cannot be read, or is on a remote or unmounted disk".to_owned(),
         (Stay::Needed(user), _) => format!("{user} uses it"),
         (Stay::NotEmpty, _) => "it is not empty".to_owned(),
         (Stay::ForeignUnit, _) => "its unit file stays. To end it, describe it as stopped and disabled".to_owned(),
+        (Stay::Dropped, _) if thing.sign == Sign::Directory && thing.path().is_some_and(|it| it.is_symlink()) => {
+            "for a real directory, remove the link by hand".to_owned()
+        }
         (Stay::Dropped, _) => "describe the value that you want".to_owned(),
         (Stay::NoRemoval(why), _) => why.clone(),
     }
@@ -135,7 +138,12 @@ impl RemnantRecord {
                     (Sign::User(_), _) => "stays with its home".to_owned(),
                     _ => "stays".to_owned(),
                 };
-                (RemnantStanding::Stays, format!("{state}: {}", stay_text(why, thing)))
+                // Access that stays open is worth a warning.
+                let is_open = thing.sign.account().is_some() && matches!(why, Stay::Needed(_));
+                (
+                    if is_open { RemnantStanding::Doubtful } else { RemnantStanding::Stays },
+                    format!("{state}: {}", stay_text(why, thing)),
+                )
             }
         };
         let text = format!("{} {rest}", title(thing, &entry.resource.0));

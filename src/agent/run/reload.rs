@@ -255,7 +255,9 @@ impl Agent {
     pub(super) fn follow_site(&mut self, was_reopened: bool) {
         tokio::task::block_in_place(|| self.site_watch.follow(&self.site, &self.settings, &self.host, was_reopened));
         if was_reopened {
-            let default_graph = self.settings.service.as_ref().map(|start| start.source.default_graph());
+            // The status of a deploy names the files of the own graph.
+            let service = self.settings.service.as_ref().filter(|_| self.deployed_versions().is_none());
+            let default_graph = service.map(|start| start.source.default_graph());
             *locked(&self.control.unread_files) = UnreadFiles::new(&self.site, default_graph);
         }
         if was_reopened && self.host.is_service {

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::io::Write;
 use std::path::Path;
 
-use mgmt_base::diagnostic::GraphProblem, GraphProblems;
 use mgmt_base::diagnostic::{Escaped, Printable};
+use mgmt_base::diagnostic::{GraphProblem, GraphProblems};
 use mgmt_base::failure::{Exit, Failure, print_message};
 use mgmt_base::plural::counted;
 use mgmt_site::assemble::{AssembledGraph, EarlierRules, KnownExports, RuleChange};

@@ -257,6 +257,8 @@ impl VertexBuilder<'_> {
         declarations.iter().for_each(|(_, built)| graph_paths.add(&built.relations));
         let purged = declarations.iter().filter_map(|(_, built)| built.relations.purges.clone());
         graph_paths.waiting_purges = purged.filter(|directory| self.purge_must_wait(directory, vertices)).collect();
+        // A resource stays the same if others change their order.
+        graph_paths.edited.sort_by(|one, other| one.path.cmp(&other.path));
         let graph_paths = Arc::new(graph_paths);
         let all = declarations.declared.iter_mut().zip(&mut declarations.built);
         for (declared, built) in all.filter(|(_, built)| built.relations.needs_graph_paths()) {

@@ -131,6 +131,13 @@ $ test "$(cat f)" = y
 > uses it
 $ test -e a; test ! -e b
 
+# a found file keeps what it names, and no more
+$ touch c
+= a, b, {path: www/index, content: x, parents: true}, {path: c, content: "include HERE/a;root HERE/www;"}
+=
+> and may need it
+$ test -e a; test -e www/index; test ! -e b
+
 # a file that has left the source of a tree is named
 $ mkdir s; touch s/a s/b
 = {path: d/, source: s/, recurse: true}

@@ -75,7 +75,7 @@ command differ. Otherwise that job counts as the entry and is replaced: the plan
 has the earlier crontab.
 
 The program `crontab` reads and writes the table. When `crontab`, `marker` or `user` changes, the former
-timer or entry stays: remove it with `state: absent` first.",
+timer or entry stays until it is pruned.",
     watches: "\
 Watches both unit files, the link that enables the timer, and the state of the timer. If one of them is changed,
 removed, disabled or stopped, it is restored. With `crontab: true`, the file of the crontab below /var/spool/cron is

@@ -538,7 +538,7 @@ fn things(spec: &FileSpec) -> DeclaredThings {
     }
     // Another type replaces the entry, except that a link serves as a directory.
     let by_type: &[&str] = match &spec.entry_type {
-        DesiredType::Link(_) => &["symlink", "content=", "mode="],
+        DesiredType::Link(_) => &[Thing::LINK, "content=", "mode="],
         DesiredType::Directory(_) => &["content="],
         _ => &[],
     };

@@ -119,15 +119,26 @@ impl GuardedAccess {
         if !accounts.is_empty() {
             return Self { doubt: Doubt::OwnAccess, accounts, keys, guards_key_files, guards_all_sudo: false };
         }
-        let guards_all_sudo =
-            !staying.clone().any(|it| is_sudo_rule(it) || (is_key(it) && it.sign.account() == Some("root")));
         let leaving = edit.leaving.iter().map(|name| &ledger.entries[name].thing);
-        let last =
-            leaving.clone().filter(|it| (guards_key_files && is_key(it)) || (guards_all_sudo && is_sudo_rule(it)));
-        // A key or a rule is of no use without its account.
-        let is_served =
-            |account: &&str| last.clone().any(|it| it.sign.account() == Some(account) || host.gives_sudo(it, account));
-        let accounts = leaving.filter_map(|thing| thing.sign.account()).filter(is_served).map(str::to_owned).collect();
+        let applies_to = |rule: &Thing, access: &Thing| match &access.sign {
+            Sign::Member { group, .. } => host.gives_sudo(rule, &format!("%{group}")),
+            Sign::Login(user) => host.gives_sudo(rule, user),
+            _ => false,
+        };
+        // A rule that stays is of no use when its last person has left, nor is a key or a rule without its account.
+        let is_deserted = |rule: &&Thing| {
+            leaving.clone().any(|it| applies_to(rule, it)) && !staying.clone().any(|it| applies_to(rule, it))
+        };
+        let (deserted, served): (Vec<_>, Vec<_>) = staying.clone().filter(|it| is_sudo_rule(it)).partition(is_deserted);
+        let guards_all_sudo =
+            served.is_empty() && !staying.clone().any(|it| is_key(it) && it.sign.account() == Some("root"));
+        let last = leaving
+            .clone()
+            .chain(deserted)
+            .filter(|it| (guards_key_files && is_key(it)) || (guards_all_sudo && is_sudo_rule(it)));
+        let is_served = |access: &&Thing| last.clone().any(|it| it == *access || applies_to(it, access));
+        let accounts =
+            leaving.clone().filter(is_served).filter_map(|it| it.sign.account()).map(str::to_owned).collect();
         Self { doubt: Doubt::LastAccess, accounts, keys, guards_key_files, guards_all_sudo }
     }
 

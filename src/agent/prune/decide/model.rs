@@ -93,8 +93,10 @@ pub(in crate::prune) trait HostView {
     fn units_of(&self, file: &Path) -> Vec<String>;
     /// Those of these paths that belong to a package.
     fn shipped(&self, paths: &[&Path]) -> Vec<PathBuf>;
-    /// Whether a file or line of sudo may apply to this account.
+    /// Whether a file or line of sudo may apply to this account, or to this `%group`.
     fn gives_sudo(&self, rule: &Thing, account: &str) -> bool;
+    /// The absolute paths in the text of a thing, and the last parts of its other words. `None` if it cannot be read.
+    fn paths_in(&self, thing: &Thing) -> Option<Vec<PathBuf>>;
     fn exists(&self, path: &Path) -> bool;
 }
 
@@ -124,7 +126,7 @@ pub(in crate::prune) enum Stay {
     Needed(String),
     NotEmpty,
     ForeignUnit,
-    /// This remnant stays, and has notified the same service.
+    /// This remnant stays, and may need it.
     Together(String),
     /// Only some of its settings have left.
     Dropped,

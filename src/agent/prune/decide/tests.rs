@@ -54,8 +54,11 @@ impl HostView for ModelHost {
     fn shipped(&self, _: &[&Path]) -> Vec<PathBuf> {
         Vec::new()
     }
-    fn gives_sudo(&self, _: &Thing, _: &str) -> bool {
-        false
+    fn gives_sudo(&self, rule: &Thing, account: &str) -> bool {
+        rule.name.strip_prefix("/etc/sudoers.d/") == Some(account)
+    }
+    fn paths_in(&self, _: &Thing) -> Option<Vec<PathBuf>> {
+        None
     }
     fn exists(&self, _: &Path) -> bool {
         true
@@ -214,6 +217,7 @@ fn access(word: &str) -> Described {
     let sign = match (word.split_once(':'), word.split_once('+')) {
         (Some((user, key)), _) => Sign::Key { user: user.into(), fingerprint: key.into(), comment: String::new() },
         (_, Some((user, group))) => Sign::Member { user: user.into(), group: group.into() },
+        _ if word.starts_with('/') => Sign::Entry,
         _ => Sign::Login(word.into()),
     };
     described(Thing::new(word, sign, PruneRule::Always))
@@ -227,6 +231,8 @@ fn the_access_of_the_operator_is_doubtful_or_else_the_last_one() {
         (None, None, "ben ben:b", "anna anna:a anna:x anna+sudo"),
         (None, None, "ben ben:b ben+wheel", ""),
         (None, None, "root:r", ""),
+        (None, None, "ben ben:b ben+adm /etc/sudoers.d/%adm", ""),
+        (None, None, "anna anna:a /etc/sudoers.d/%adm", "anna:x anna+sudo ben ben:b ben+adm"),
         (None, None, "anna anna+sudo ben ben+adm", "anna:a anna:x ben:b"),
         (None, Some("unlisted"), "ben ben:b", "anna anna:a anna:x anna+sudo"),
         (None, Some("a"), "root:r", "anna anna:a anna+sudo"),

@@ -6,6 +6,7 @@ use std::path::Path;
 use mgmt_host::system::paths::normalize_path;
 use mgmt_resources::things::{Presence, PruneRule, Sign, Thing, ThingRole};
 
+use super::doubts::is_sudo_rule;
 use super::model::{HostView, Remnant, Stay, Verdict};
 use crate::prune::ledger::{Consent, Departure, Doubt, Entry, GraphNumber, Ledger, Origin, Usage};
 use crate::service::index::StoredId;
@@ -95,7 +96,7 @@ fn judge_alone(
 
 /// Keeps each remnant that cannot go without one which stays.
 fn keep_together(remnants: &mut [Remnant], units: &BTreeSet<&StoredId>, host: &dyn HostView) {
-    loop {
+    while remnants.iter().any(|it| it.verdict == Verdict::Prune) {
         let others = Neighbours::new(remnants, units, host);
         let going = remnants.iter().enumerate().filter(|(_, it)| it.verdict == Verdict::Prune);
         let kept: Vec<_> = going.filter_map(|(number, it)| Some((number, others.reason_to_stay(it, host)?))).collect();
@@ -112,7 +113,10 @@ struct Neighbours<'r> {
     going_units: BTreeSet<&'r str>,
     /// By their directory or file.
     going_members: BTreeMap<&'r Path, Vec<&'r Thing>>,
-    /// For each service that keeps running: one of its remnants that stays.
+    /// The files that stay, by the paths in their texts. A relative one counts for the services that they have notified.
+    staying_mentions: BTreeMap<(Option<&'r StoredId>, std::path::PathBuf), &'r str>,
+    directories: BTreeSet<&'r Path>,
+    /// For each service that keeps running: a remnant that stays, and may need any other.
     staying_for: BTreeMap<&'r StoredId, &'r str>,
     /// The files that stay, by the resources that they came after.
     staying_after: BTreeMap<&'r StoredId, &'r str>,
@@ -126,6 +130,11 @@ impl<'r> Neighbours<'r> {
         let mut staying_paths = BTreeMap::new();
         for remnant @ Remnant { entry: Entry { thing, notifies, .. }, verdict, .. } in remnants {
             let Some(file) = thing.file() else { continue };
+            all.directories.extend(
+                (thing.sign == Sign::Directory
+                    && remnant.entry.departure(remnant.graph).is_some_and(|it| it.usage.is_none()))
+                .then_some(file),
+            );
             if *verdict == Verdict::Prune {
                 all.going_paths.extend(thing.path());
                 all.going_members
@@ -137,7 +146,7 @@ impl<'r> Neighbours<'r> {
                 && remnant.covered_by().is_none()
             {
                 staying_paths.insert(file, &*thing.name);
-                all.staying_for.extend(notifies.iter().filter(|id| units.contains(id)).map(|id| (id, &*thing.name)));
+                all.add_mentions(thing, notifies.iter().filter(|id| units.contains(id)).collect(), host);
                 all.staying_after.extend(remnant.entry.after.iter().map(|id| (id, &*thing.name)));
                 if let Sign::Link(target) = &thing.sign {
                     all.staying_links.insert(normalize_path(&file.with_file_name("").join(target)), &thing.name);
@@ -156,7 +165,27 @@ impl<'r> Neighbours<'r> {
         all
     }
 
-    fn reason_to_stay(&self, remnant: &Remnant, host: &dyn HostView) -> Option<Stay> {
+    fn add_mentions(&mut self, staying: &'r Thing, services: Vec<&'r StoredId>, host: &dyn HostView) {
+        let Some(paths) = host.paths_in(staying) else {
+            return self.staying_for.extend(services.into_iter().map(|id| (id, &*staying.name)));
+        };
+        for path in paths {
+            let readers = if path.is_absolute() { vec![None] } else { services.iter().copied().map(Some).collect() };
+            self.staying_mentions.extend(readers.into_iter().map(|id| ((id, path.clone()), &*staying.name)));
+        }
+    }
+
+    /// The file that stays, and names this path or a directory above it that has left too.
+    fn mentioned_by(&self, path: &Path, notifies: &'r [StoredId]) -> Option<&'r str> {
+        let tops = path.ancestors().filter(|it| *it == path || self.directories.contains(it));
+        let relative = |top: &Path| Some(Path::new(top.file_name()?).to_owned());
+        let mut keys = tops.flat_map(|top| {
+            notifies.iter().filter_map(move |id| Some((Some(id), relative(top)?))).chain([(None, top.to_owned())])
+        });
+        keys.find_map(|key| self.staying_mentions.get(&key).copied())
+    }
+
+    fn reason_to_stay(&self, remnant: &'r Remnant, host: &dyn HostView) -> Option<Stay> {
         let Entry { thing, notifies, .. } = &remnant.entry;
         if let Sign::Unit(unit) = &thing.sign {
             let files = host.unit_files(unit);
@@ -171,15 +200,14 @@ impl<'r> Neighbours<'r> {
         let members = self.going_members.get(file).map_or(&[][..], Vec::as_slice);
         if matches!(thing.sign, Sign::Directory | Sign::Container) && !host.is_empty_without(thing, members) {
             return Some(Stay::NotEmpty);
-        } else if is_named(remnant) {
+        } else if let Some(link) = self.staying_links.get(thing.path()?) {
+            return Some(Stay::Needed(format!("the link {link}")));
+        } else if is_named(remnant) || is_sudo_rule(thing) {
             return None;
-        } else if let Some(path) = thing.path() {
-            let unit = host.units_of(path).into_iter().find(|unit| !self.going_units.contains(&**unit));
-            let link = self.staying_links.get(path).map(|link| format!("the link {link}"));
-            if let Some(user) = unit.map(|unit| format!("the unit {unit}")).or(link) {
-                return Some(Stay::Needed(user));
-            }
+        } else if let Some(unit) = host.units_of(file).into_iter().find(|unit| !self.going_units.contains(&**unit)) {
+            return Some(Stay::Needed(format!("the unit {unit}")));
         }
-        notifies.iter().find_map(|unit| self.staying_for.get(unit)).map(|other| Stay::Together((*other).to_owned()))
+        let other = notifies.iter().find_map(|unit| self.staying_for.get(unit).copied());
+        other.or_else(|| self.mentioned_by(file, notifies)).map(|other| Stay::Together(other.to_owned()))
     }
 }

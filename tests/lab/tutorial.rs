@@ -160,7 +160,7 @@ fn a_colleague_leaves() {
     reader.prepare("desk", &format!("! {with_own_key}"));
     reader.machine("web1").wait_for("sudo -lU bela", "not allowed");
     reader.follow(deletion);
-    reader.prepare("desk", "ssh anna@web1 sudo test -d /home/bela/.ssh");
+    reader.prepare("desk", "ssh anna@web1 sudo test -d ../bela/.ssh");
 }
 
 #[test]

@@ -172,6 +172,12 @@ impl HostDeploys {
         locked(&self.obedience).clone()
     }
 
+    pub(crate) fn read_obedience(&self) -> Result<(), Failure> {
+        *locked(&self.obedience) = self.directory.obedience()?;
+        self.obedience_changed.notify_one();
+        Ok(())
+    }
+
     /// Changes the state if it can be saved.
     pub(crate) fn update(&self, change: impl FnOnce(&mut HostDeployState)) -> Result<(), Failure> {
         let mut known = locked(&self.state);

@@ -19,7 +19,6 @@ use serde_json::Value;
 use tokio::runtime::Handle;
 
 use crate::content_hash::ContentHash;
-use crate::deploy::agent_state::locked;
 use crate::deploy::files::blobs::BlobPart;
 use crate::deploy::host::reach::witness;
 use crate::deploy::leader::publish::{publish, stored_trust};
@@ -126,8 +125,7 @@ impl AgentControlHandler {
         Ok(match serde_json::from_value(request).map_err(|error| unknown_request(&error))? {
             OperatorRequest::Obeyed => to_json(deploys.obedience()),
             OperatorRequest::ReadObedience => {
-                *locked(&deploys.obedience) = deploys.directory.obedience()?;
-                deploys.obedience_changed.notify_one();
+                deploys.read_obedience()?;
                 to_json(deploys.takes_versions)
             }
             OperatorRequest::Site { site, texts } => to_json(snapshot(&*node?, site, texts).await),

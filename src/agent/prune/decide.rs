@@ -13,9 +13,9 @@ use mgmt_resources::things::{Presence, PruneRule, Sign, Thing, ThingRole};
 
 use super::ledger::{Departure, Doubt, Entry, GraphNumber, Ledger, Origin, Usage};
 
-pub(super) use doubts::{is_key, is_sudo_rule};
 pub(super) use model::{Completeness, Described, GraphRun, HostView, Remnant, Stay, Verdict};
 pub use model::{Occasion, Operator, Runner};
+pub(super) use model::{is_key, is_sudo_rule};
 pub(super) use verdicts::judge;
 
 use model::Descriptions;
@@ -38,7 +38,7 @@ pub(super) fn decide(
     let size_before = ledger.entries.values().filter(|entry| entry.is_described_by(graph)).count();
     let news = described.values().filter(|thing| record(ledger, graph, thing, host)).count();
     if run.completeness != Completeness::Partial {
-        let leaving = mark_departures(ledger, graph, &described, host);
+        let leaving = mark_departures(ledger, graph, run, &described, host);
         let edit = doubts::Edit { run, graph, leaving: &leaving, size_before, adds_something: news > 0, goes_back };
         edit.mark_doubts(ledger, host);
     }
@@ -148,6 +148,7 @@ fn settle_origin(entry: &mut Entry, host: &dyn HostView) -> Presence {
 fn mark_departures(
     ledger: &mut Ledger,
     graph: GraphNumber,
+    run: &GraphRun,
     described: &Descriptions<'_>,
     host: &dyn HostView,
 ) -> Vec<String> {
@@ -156,6 +157,9 @@ fn mark_departures(
         let Some(claim) = entry.claim(graph).filter(|_| !host.is_waiting(&entry.resource)) else { continue };
         let known = claim.left.as_deref().cloned();
         let is_gone = settle_origin(entry, host) == Presence::Gone && !known.as_ref().is_some_and(|it| it.is_begun);
+        if is_gone && known.is_none() && run.completeness != Completeness::Complete {
+            continue;
+        }
         let usage = if is_gone { None } else { host.usage(entry) };
         if is_gone || usage == Some(Usage::Overwritten) {
             entry.drop_claim(graph);

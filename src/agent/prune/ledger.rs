@@ -207,6 +207,13 @@ impl Entry {
     }
 }
 
+impl Claim {
+    /// A graph that waits for a value may still want what it lacks.
+    pub(super) fn may_be_wanted(&self) -> bool {
+        self.left.as_ref().is_none_or(|left| left.doubt == Some(Doubt::Incomplete))
+    }
+}
+
 impl GraphRecord {
     /// Its name or path, for messages.
     pub(super) fn title(&self) -> String {

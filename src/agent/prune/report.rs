@@ -139,7 +139,9 @@ impl RemnantRecord {
                     _ => "stays".to_owned(),
                 };
                 // Access that stays open is worth a warning.
-                let is_open = thing.sign.account().is_some() && matches!(why, Stay::Needed(_));
+                let is_open = thing.sign.account().is_some()
+                    && matches!(why, Stay::Needed(_))
+                    && entry.departure(*graph).is_some_and(|it| it.doubt.is_none());
                 (
                     if is_open { RemnantStanding::Doubtful } else { RemnantStanding::Stays },
                     format!("{state}: {}", stay_text(why, thing)),

@@ -168,7 +168,7 @@ impl Site {
         let directory = self.items.last().and_then(|item| match item.sort {
             // The other directories have to go.
             Sort::File if item.number < NAMES / 2 => Some(format!("/srv/app/{}", item.name())),
-            Sort::Person => Some(format!("/home/{}", item.name())),
+            Sort::Person => Some(["/home", &item.name()].join("/")),
             _ => None,
         });
         if let Some(path) = directory.map(|directory| format!("{directory}/data-{}", self.edit_count)) {

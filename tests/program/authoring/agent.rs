@@ -55,7 +55,7 @@ fn a_directory_is_followed() {
     site.write("site.d/a.yaml", "resources: {file: [{path: ../a, content: a}]}");
     site.wait_for_file("a", "a");
     fs::remove_file(site.path("site.d/a.yaml")).unwrap();
-    agent.wait_for_log("1 removed", 1);
+    agent.wait_for_log("1 no longer in the graph", 1);
 }
 
 const WAITING: &str = r#"

@@ -52,7 +52,7 @@ fn a_pause_follows_a_new_name_and_guards_its_path_from_a_purge() {
     host.edit("graph.yaml", "old", "new");
     let agent = host.service();
     host.edit("graph.yaml", "  - {name: new", "#");
-    agent.wait_for_log("1 removed", 1);
+    agent.wait_for_log("1 no longer in the graph", 1);
     host.write("d/foreign", "");
     wait_until("the purge works", || !host.path("d/foreign").exists());
     assert_eq!(host.read("d/a"), "by hand");

@@ -4,12 +4,9 @@ use std::collections::BTreeSet;
 
 use mgmt_resources::things::{PruneRule, Sign, Thing, ThingRole};
 
-use super::model::{Completeness, GraphRun, HostView, Occasion, Operator, Runner};
+use super::model::{Completeness, GraphRun, HostView, Occasion, Operator, Runner, is_key, is_sudo_rule};
 use super::verdicts::is_used;
 use crate::prune::ledger::{Doubt, Entry, GraphInputs, GraphNumber, Ledger, Origin};
-
-/// The groups to which distributions give sudo.
-const SUDO_GROUPS: [&str; 3] = ["sudo", "wheel", "admin"];
 
 /// The step from the last graph to this one.
 pub(super) struct Edit<'a> {
@@ -51,8 +48,8 @@ impl Edit<'_> {
             self.leaving.iter().map(|name| &ledger.entries[name]).filter(would_go).map(|it| &it.resource).collect();
         let is_confirmed = run.occasion == Occasion::Labels || self.goes_back;
         let doubts = [
-            (!last.prunes, Doubt::NoSwitch),
             (run.completeness != Completeness::Complete, Doubt::Incomplete),
+            (!last.prunes, Doubt::NoSwitch),
             (!is_confirmed && last.inputs.options != run.inputs.options, Doubt::OtherOptions),
             (run.is_empty, Doubt::EmptyGraph),
             (
@@ -72,18 +69,6 @@ impl Edit<'_> {
             None => digest.is_empty() == host.exists(&self.run.directory.join(path)),
         })
     }
-}
-
-pub(in crate::prune) fn is_sudo_rule(thing: &Thing) -> bool {
-    match &thing.sign {
-        Sign::Member { group, .. } => SUDO_GROUPS.contains(&group.as_str()),
-        Sign::Directory | Sign::Container => false,
-        _ => thing.file().is_some_and(|path| path.starts_with("/etc/sudoers.d") || path.starts_with("/etc/sudoers")),
-    }
-}
-
-pub(in crate::prune) fn is_key(thing: &Thing) -> bool {
-    matches!(thing.sign, Sign::Key { .. }) || thing.file().is_some_and(|path| path.ends_with("authorized_keys"))
 }
 
 /// The access whose end could lock the operator out, or everybody.

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use mgmt_resources::things::{Presence, Thing};
+use mgmt_resources::things::{Presence, Sign, Thing};
 use serde::{Deserialize, Serialize};
 
 use crate::prune::ledger::{Doubt, Entry, GraphInputs, GraphNumber, Usage};
@@ -154,4 +154,19 @@ impl Remnant {
             None
         }
     }
+}
+
+/// The groups to which distributions give sudo.
+const SUDO_GROUPS: [&str; 3] = ["sudo", "wheel", "admin"];
+
+pub(in crate::prune) fn is_sudo_rule(thing: &Thing) -> bool {
+    match &thing.sign {
+        Sign::Member { group, .. } => SUDO_GROUPS.contains(&group.as_str()),
+        Sign::Directory | Sign::Container => false,
+        _ => thing.file().is_some_and(|path| path.starts_with("/etc/sudoers.d") || path.starts_with("/etc/sudoers")),
+    }
+}
+
+pub(in crate::prune) fn is_key(thing: &Thing) -> bool {
+    matches!(thing.sign, Sign::Key { .. }) || thing.file().is_some_and(|path| path.ends_with("authorized_keys"))
 }

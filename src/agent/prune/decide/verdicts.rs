@@ -6,8 +6,7 @@ use std::path::Path;
 use mgmt_host::system::paths::normalize_path;
 use mgmt_resources::things::{Presence, PruneRule, Sign, Thing, ThingRole};
 
-use super::doubts::is_sudo_rule;
-use super::model::{HostView, Remnant, Stay, Verdict};
+use super::model::{HostView, Remnant, Stay, Verdict, is_sudo_rule};
 use crate::prune::ledger::{Consent, Departure, Doubt, Entry, GraphNumber, Ledger, Origin, Usage};
 use crate::service::index::StoredId;
 
@@ -35,11 +34,13 @@ pub(in crate::prune) fn judge(ledger: &Ledger, graph: GraphNumber, now_ms: u64, 
         ledger.entries.values().filter(|it| matches!(it.thing.sign, Sign::Unit(_))).map(|it| &it.resource).collect();
     // This comes before the doubts too, so that only what consent would remove is doubtful.
     keep_together(&mut remnants, &units, host);
-    let is_complete = ledger.graphs.get(&graph).is_some_and(|graph| graph.is_complete);
+    let (prunes, is_complete) = ledger.graphs.get(&graph).map_or((false, false), |it| (it.prunes, it.is_complete));
     for remnant in remnants.iter_mut().filter(|it| it.verdict == Verdict::Prune) {
         let Some(&Departure { doubt, due_ms, consent, .. }) = remnant.entry.departure(graph) else { continue };
         remnant.verdict = match (consent, doubt) {
             (Some(Consent::ExactName), _) => Verdict::Prune,
+            // Only a graph with a name warns.
+            (None, _) if !prunes => Verdict::Doubtful(Doubt::NoSwitch),
             (None, Some(doubt)) => Verdict::Doubtful(doubt),
             _ if !is_complete => Verdict::Doubtful(Doubt::Incomplete),
             (None, None) if due_ms > now_ms => Verdict::Wait(due_ms),
@@ -71,7 +72,11 @@ fn judge_alone(
     let (thing, presence) = (&entry.thing, host.presence(&entry.thing));
     let is_named = departure.consent == Some(Consent::ExactName);
     let own_name = ledger.graphs.get(&graph).and_then(|graph| graph.name.as_ref());
-    let others = entry.claims.iter().filter(|claim| claim.left.is_none()).filter_map(|it| ledger.graphs.get(&it.graph));
+    let others = entry
+        .claims
+        .iter()
+        .filter(|claim| claim.graph != graph && claim.may_be_wanted())
+        .filter_map(|it| ledger.graphs.get(&it.graph));
     // An `apply` of the service's own site is no second owner.
     let mut owners = others.filter(|other| other.prunes || other.name.is_none() || other.name.as_ref() != own_name);
     let is_found = thing.rule == PruneRule::IfMade && entry.origin != Origin::Made;

@@ -80,6 +80,8 @@ pub struct ResourceRelations {
     pub teardown: Option<Box<Teardown>>,
     /// The package that it installs.
     pub package: Option<PackageFiles>,
+    /// For a unit that a refresh never restarts: its environment files, by its files on the host.
+    pub unread_environment: Option<Box<[PathBuf]>>,
     /// Whether it has ticks, which check its successors and refresh none of them.
     pub ticks: bool,
     /// Whether it acts only when it is refreshed.

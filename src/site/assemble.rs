@@ -205,6 +205,7 @@ fn assemble_plain(
     // Puppet code notifies whole classes, most of whose resources have no refresh.
     if expansion.translation.is_none() {
         edges.report_idle_notifications(&mut problems);
+        edges::environments::report_unread(&graph, &vertices, &mut problems);
     }
     // What is wrong for another host rejects the file only where that was asked for.
     if strict && !options.site.is_for_no_host {

@@ -71,5 +71,5 @@ fn old_services_end_and_others_keep_working() {
 fn an_upgrade_from_the_last_release_prunes_nothing() {
     needs!(MEDIUM, SYSTEMD_NEEDS, RELEASE_NEEDS);
     let program = LAST_RELEASE.program();
-    check_stories("upgrade", |host| host.control("put", &[&program, "/root/mgmt-old"]));
+    check_stories("upgrade", |host| host.control("put", &[&program, "/srv/mgmt-old"]));
 }

@@ -38,6 +38,8 @@ use crate::kinds::svc::init_script::InitScript;
 use crate::kinds::svc::refresh_command::RefreshCommand;
 use crate::traits::{KindTraits, Subject};
 
+pub use crate::kinds::common::unit_settings::environment_files_in;
+
 /// The kind's table entry.
 pub static INFO: KindInfo = KindInfo {
     name: "svc",
@@ -473,6 +475,9 @@ fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResourc
     let files = UnitFiles::of(&unit, session);
     let desired = DesiredUnitState { state, startup };
     let relations = relations(&unit, session, &files, &desired);
+    let only_reloads =
+        refreshcmd.as_ref().map_or(on_refresh == Some(RefreshAction::Reload), |it| !it.contains("start"));
+    let unread_environment = (only_reloads && !is_own_unit).then(|| files.settings().environment_files().collect());
     let svc = Svc {
         check: CheckCommand::parse(params, false)?,
         desired,
@@ -488,7 +493,7 @@ fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResourc
     };
     Ok(BuiltResource {
         resource: Arc::new(svc),
-        relations: ResourceRelations { things, ..relations },
+        relations: ResourceRelations { things, unread_environment, ..relations },
         warnings: Vec::new(),
     })
 }

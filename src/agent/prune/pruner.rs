@@ -151,8 +151,13 @@ impl Pruner {
         let shortcut =
             (problem.is_none() && options.stands_in_for.is_none() && !decision.is_name_taken).then_some(hash);
         let due = |remnant: &Remnant| if let Verdict::Wait(due_ms) = remnant.verdict { Some(due_ms) } else { None };
-        let due_ms = decision.remnants.iter().filter_map(due).min();
+        let due_ms = decision.remnants.iter().filter_map(due).chain(problem.is_some().then(|| self.retry_time())).min();
         *self.running() = RunningGraph { due_ms, decision, removals, shortcut, problem };
+    }
+
+    /// A full disk may have room again by then.
+    fn retry_time(&self) -> u64 {
+        unix_ms() + self.delay.as_millis() as u64
     }
 
     fn record(
@@ -245,6 +250,7 @@ impl Pruner {
             && let Err(failure) = self.file.change(note_all)
         {
             running.problem = Some(format!("the ledger is behind: {}", failure.message));
+            running.due_ms = running.due_ms.or(Some(self.retry_time()));
             self.witness.observations().sightings.splice(..0, sightings);
         }
         has_removed

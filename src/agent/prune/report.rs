@@ -85,6 +85,7 @@ fn stay_text(why: &Stay, thing: &Thing) -> String {
         (Stay::Found | Stay::Changed, _) if thing.sign.edited_file().is_some() => {
             "it was there before, has replaced a line, or was edited. Correct the file by hand".to_owned()
         }
+        (Stay::Found, _) if thing.sign == Sign::Unseen => by_name("its kind did not report it as absent before"),
         (Stay::Rule | Stay::Found, _) => by_name("it was there before"),
         (Stay::Changed, _) => by_name("it has changed since mgmt wrote it"),
         (Stay::Shipped, _) => by_name("it belongs to a package"),

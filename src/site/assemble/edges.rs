@@ -1,5 +1,6 @@
 //! Explicit edges: items of `edges`, and the keys `after`, `order_after` and `notify` of resources.
 
+pub(super) mod environments;
 pub(super) mod translated;
 mod written_order;
 

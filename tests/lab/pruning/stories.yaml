@@ -168,11 +168,11 @@ services:
 
 upgrade:
   a job leaves a graph without the switch: |
-    mv /usr/local/bin/mgmt /root/mgmt-new; install /root/mgmt-old /usr/local/bin/mgmt
+    mv /usr/local/bin/mgmt /srv/mgmt-new; install /srv/mgmt-old /usr/local/bin/mgmt
     sed -i 's/prune: lab, //' $SITE/base.yaml
     describe "cron: [{name: backup, schedule: daily, cmd: 'true'}]"
     start_service; eventually systemctl is-active mgmt-backup.timer; eventually mgmt status --check
-    mv /root/mgmt-new /usr/local/bin/mgmt; mgmt setup; systemctl restart mgmt; eventually is_settled
+    mv /srv/mgmt-new /usr/local/bin/mgmt; mgmt setup; systemctl restart mgmt; eventually is_settled
     describe ''
     eventually says 0 'remnant cron.backup' mgmt status
     systemctl restart mgmt; eventually is_settled

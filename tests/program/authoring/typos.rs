@@ -67,3 +67,14 @@ fn expanded_flags_can_be_read_again() {
     site.write("plain.yaml", site.ok("expand ."));
     assert_has(&site.ok("expand plain.yaml"), &["append: true", "comment: 'TRUE'", "noop: false"]);
 }
+
+#[test]
+fn an_environment_file_that_only_reloads_is_a_warning() {
+    let files = "file: [{path: /etc/systemd/system/a.service, content: EnvironmentFile=-/e}, {path: /e, content: a, notify: ['svc[a]']}]";
+    for (refresh, warns) in
+        [("refresh: reload", true), ("refreshcmd: a -s", true), ("refresh: restart", false), ("", false)]
+    {
+        let warnings = validate(&format!("{files}\n  svc: [{{name: a, {refresh}}}]")).expect_code(0).err;
+        assert_eq!(warnings.contains("only a restart reads that"), warns, "{refresh}: {warnings}");
+    }
+}

@@ -41,6 +41,11 @@ impl UnitSettings {
     }
 }
 
+/// The environment files that the text of a unit or drop-in names.
+pub fn environment_files_in(text: &[u8]) -> Vec<PathBuf> {
+    UnitSettings(String::from_utf8_lossy(text).into_owned()).environment_files().collect()
+}
+
 /// The path in a value, without quotes and prefixes such as the `-` of an optional file.
 fn absolute_path(value: &str) -> Option<PathBuf> {
     let path = Path::new(value.trim_matches(['"', '\'']).trim_start_matches(['-', '@', ':', '+', '!']));

@@ -185,7 +185,11 @@ fn order_beside_new(input: &mut PruneInput<'_>, going: &[(usize, &Remnant)], aro
         }
         // An access waits only for what may succeed it, so that a mistake elsewhere does not keep it open.
         let files = around.new_sudo_files.iter().filter(|_| is_sudo_rule(thing));
-        let heirs = around.heirs.iter().filter(|(account, _)| thing.sign.account() == Some(account)).map(|(_, id)| id);
+        let heirs = around
+            .heirs
+            .iter()
+            .filter(|(account, _)| thing.sign.account().is_none_or(|own| own == account))
+            .map(|(_, id)| id);
         let successors = around.new_ways_in.iter().chain(heirs).chain(files).chain(around.new.get(&resource.0));
         let successors =
             successors.filter_map(|id| input.graph.number(id)).filter(|it| !input.relations[*it].tears_down());

@@ -93,6 +93,7 @@ fn stay_text(why: &Stay, thing: &Thing) -> String {
         (Stay::Together(other), _) => by_name(&format!("{other} stays, and may need it")),
         (Stay::Unreadable, _) => "it cannot be read, or is on a remote or unmounted disk".to_owned(),
         (Stay::Needed(user), _) => format!("{user} uses it"),
+        (Stay::Linked(link), _) => format!("the link {link} uses it"),
         (Stay::NotEmpty, _) => "it is not empty".to_owned(),
         (Stay::ForeignUnit, _) => "its unit file stays. To end it, describe it as stopped and disabled".to_owned(),
         (Stay::Dropped, _) if thing.sign == Sign::Directory && thing.path().is_some_and(|it| it.is_symlink()) => {

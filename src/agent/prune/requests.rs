@@ -12,7 +12,7 @@ use mgmt_host::system::paths::{RealPaths, glob, normalize_path};
 use mgmt_resources::things::{Presence, Sign, ThingRole};
 use serde::{Deserialize, Serialize};
 
-use super::decide::{HostView, Remnant, Verdict, judge};
+use super::decide::{HostView, Remnant, Stay, Verdict, judge};
 use super::host_view::LocalView;
 use super::ledger::{Consent, Entry, GraphNumber, Ledger};
 use super::ledger_file::LedgerFile;
@@ -121,10 +121,26 @@ impl PruneRequest {
             let graphs: Vec<_> =
                 ledger.graphs.keys().copied().filter(|it| only.is_none_or(|only| only == *it)).collect();
             let remnants = self.preview(ledger.clone(), &graphs, &LocalView::new(host, &no_graph, &[]));
+            if self.step == PruneStep::Keep {
+                keep_needs(ledger, &graphs, &remnants, &LocalView::new(host, &no_graph, &[]));
+            }
             remnants.iter().for_each(|remnant| self.note(ledger, remnant));
             RemnantList::new(remnants.iter(), host).records
         };
         if self.step == PruneStep::List { Ok(work(&mut file.load()?)) } else { file.change(work) }
+    }
+}
+
+/// Forgets the remnants that stay only for those which are kept. The next run would prune them otherwise.
+fn keep_needs(ledger: &mut Ledger, graphs: &[GraphNumber], kept: &[Remnant], host: &dyn HostView) {
+    let mut others: Vec<_> = graphs.iter().flat_map(|graph| judge(ledger, *graph, unix_ms(), host)).collect();
+    let mut unvisited: Vec<_> = kept.iter().map(|remnant| remnant.name().to_owned()).collect();
+    while let Some(name) = unvisited.pop() {
+        let is_needed = |it: &mut Remnant| matches!(&it.verdict, Verdict::Stay(Stay::Together(by) | Stay::Linked(by)) if *by == name);
+        for needed in others.extract_if(.., is_needed) {
+            ledger.entries.entry(needed.name().to_owned()).and_modify(|entry| entry.drop_claim(needed.graph));
+            unvisited.push(needed.entry.thing.name);
+        }
     }
 }
 

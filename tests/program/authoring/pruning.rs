@@ -136,7 +136,9 @@ $ touch c
 = a, b, {path: www/index, content: x, parents: true}, {path: c, content: "include HERE/a;root HERE/www;"}
 =
 > and may need it
-$ test -e a; test -e www/index; test ! -e b
+$ test ! -e b; m prune --keep $PWD/c --yes
+=
+$ test -e a; test -e www/index
 
 # a file that has left the source of a tree is named
 $ mkdir s; touch s/a s/b

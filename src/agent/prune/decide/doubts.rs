@@ -1,4 +1,4 @@
-//! Whether things have left by accident. That is decided when they leave, and later edits do not change it.
+//! Whether things have left by accident. That is decided when they leave, and later edits lift no doubt.
 
 use std::collections::BTreeSet;
 
@@ -25,16 +25,23 @@ impl Edit<'_> {
         let (of_all, access) = (self.doubt_of_all(ledger, host), GuardedAccess::new(self, ledger, host));
         let is_save = run.occasion == Occasion::Save;
         for (name, entry) in &mut ledger.entries {
-            let doubt =
-                self.leaving.binary_search(name).is_ok().then(|| of_all.or_else(|| access.doubt(&entry.thing, host)));
+            let of_access = self.is_unquestioned(entry).then(|| access.doubt(&entry.thing, host)).flatten();
             let Some(departure) = entry.departure_mut(self.graph) else { continue };
-            if let Some(doubt) = doubt {
-                (departure.doubt, departure.due_ms) = (doubt, if is_save { u64::MAX } else { 0 });
+            if self.leaving.binary_search(name).is_ok() {
+                (departure.doubt, departure.due_ms) = (of_all, if is_save { u64::MAX } else { 0 });
             }
+            departure.doubt = departure.doubt.or(of_access);
             // The bound also holds after the clock was set back.
             departure.due_ms =
                 departure.due_ms.min(if is_save && self.adds_something { 0 } else { run.now_ms + run.delay_ms });
         }
+    }
+
+    /// Whether it is on its way out. An access that has waited for a successor is the last one if that leaves again.
+    fn is_unquestioned(&self, entry: &Entry) -> bool {
+        entry
+            .departure(self.graph)
+            .is_some_and(|it| matches!(it.doubt, None | Some(Doubt::Incomplete)) && it.consent.is_none())
     }
 
     fn doubt_of_all(&self, ledger: &Ledger, host: &dyn HostView) -> Option<Doubt> {
@@ -87,7 +94,10 @@ impl GuardedAccess {
         // The service will not know who has edited its site.
         let is_anonymous = edit.run.runner == Runner::Preview && ledger.graphs[&edit.graph].is_service;
         let operator = if is_anonymous { &Operator::default() } else { &edit.run.operator };
-        let own = ledger.entries.values().filter(|entry| !edit.leaving.is_empty() && entry.claim(edit.graph).is_some());
+        let leaving: Vec<_> =
+            ledger.entries.values().filter(|it| edit.is_unquestioned(it)).map(|it| &it.thing).collect();
+        let (has_leavers, leaving) = (!leaving.is_empty(), leaving.iter().copied());
+        let own = ledger.entries.values().filter(|entry| has_leavers && entry.claim(edit.graph).is_some());
         let (mut accounts, mut keys) = (BTreeSet::from_iter(operator.account.clone()), Vec::new());
         for entry in own.clone() {
             if let Sign::Key { user, fingerprint, .. } = &entry.thing.sign
@@ -104,7 +114,6 @@ impl GuardedAccess {
         if !accounts.is_empty() {
             return Self { doubt: Doubt::OwnAccess, accounts, keys, guards_key_files, guards_all_sudo: false };
         }
-        let leaving = edit.leaving.iter().map(|name| &ledger.entries[name].thing);
         let applies_to = |rule: &Thing, access: &Thing| match &access.sign {
             Sign::Member { group, .. } => host.gives_sudo(rule, &format!("%{group}")),
             Sign::Login(user) => host.gives_sudo(rule, user),

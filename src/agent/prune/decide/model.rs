@@ -124,6 +124,8 @@ pub(in crate::prune) enum Stay {
     Shared(String),
     /// This resource or remnant needs it.
     Needed(String),
+    /// This link to it stays.
+    Linked(String),
     NotEmpty,
     ForeignUnit,
     /// This remnant stays, and may need it.

@@ -265,3 +265,13 @@ fn a_save_that_only_takes_away_waits_for_the_next_one() {
     assert_eq!(save(100, Occasion::Other, "a"), [Verdict::Prune]);
     assert_eq!(save(110, Occasion::Save, "b c"), [Verdict::Prune]);
 }
+
+#[test]
+fn an_access_is_the_last_one_when_its_successor_leaves_again() {
+    let (mut ledger, host, mut verdicts) = (Ledger::default(), ModelHost::default(), Vec::new());
+    for (edit, words) in ["x:k a+sudo", "x:k b+sudo", "x:k"].into_iter().enumerate() {
+        let things: Vec<_> = words.split(' ').map(access).collect();
+        verdicts.extend(decide(&mut ledger, &run_of(1, edit), &things, &host).1.first().map(|it| it.verdict.clone()));
+    }
+    assert_eq!(verdicts, [Verdict::Prune, Verdict::Doubtful(Doubt::LastAccess)]);
+}

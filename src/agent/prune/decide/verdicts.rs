@@ -206,7 +206,7 @@ impl<'r> Neighbours<'r> {
         if matches!(thing.sign, Sign::Directory | Sign::Container) && !host.is_empty_without(thing, members) {
             return Some(Stay::NotEmpty);
         } else if let Some(link) = self.staying_links.get(thing.path()?) {
-            return Some(Stay::Needed(format!("the link {link}")));
+            return Some(Stay::Linked((*link).to_owned()));
         } else if is_named(remnant) || is_sudo_rule(thing) {
             return None;
         } else if let Some(unit) = host.units_of(file).into_iter().find(|unit| !self.going_units.contains(&**unit)) {

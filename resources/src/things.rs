@@ -236,8 +236,10 @@ impl Thing {
 
     /// Takes each parameter, and whether it is in force.
     #[must_use]
-    pub fn with_settings<'s>(self, settings: impl IntoIterator<Item = (&'s str, bool)>) -> Self {
-        Self { settings: settings.into_iter().filter(|(_, is_set)| *is_set).map(|(it, _)| it.into()).collect(), ..self }
+    pub fn with_settings<'s>(mut self, settings: impl IntoIterator<Item = (&'s str, bool)>) -> Self {
+        self.settings.reserve_exact(1);
+        self.settings.extend(settings.into_iter().filter(|(_, is_set)| *is_set).map(|(it, _)| it.into()));
+        self
     }
 
     pub fn shown_name(&self) -> &str {
@@ -259,7 +261,7 @@ impl Thing {
         if let Sign::Line(path) | Sign::Block(path) = &mut self.sign {
             *path = real.of_entry(path);
             self.name = format!("{} in {}", self.name, path.display());
-        } else if let Some(path) = self.path() {
+        } else if let Some(path) = self.path().filter(|path| !real.has_real_parent(path)) {
             self.name = real.of_entry(path).to_string_lossy().into_owned();
         }
     }
@@ -271,7 +273,10 @@ pub struct DeclaredThings(pub Option<Vec<Thing>>);
 
 impl<I: IntoIterator<Item = Thing>> From<I> for DeclaredThings {
     fn from(things: I) -> Self {
-        Self(Some(things.into_iter().collect()))
+        // Most resources have one, and `collect` would make room for four.
+        let mut all = Vec::with_capacity(1);
+        all.extend(things);
+        Self(Some(all))
     }
 }
 

@@ -51,7 +51,7 @@ use mgmt_site::assemble::GraphExchange;
 use mgmt_site::assemble::{GraphSite, PartSummary};
 
 use crate::exchange::{ExchangeReport, ExchangeState, semaphores};
-use crate::prune::{Pruner, RemnantList};
+use crate::prune::{LedgerFile, Pruner, RemnantList};
 use crate::run::site_watch::SiteWatch;
 use crate::run::site_watch::source_code::{CodeFollower, next_code_event};
 use crate::service::index::{HostIndex, REMOVAL_PLACE};
@@ -145,7 +145,12 @@ pub fn runtime() -> Result<Runtime, Failure> {
 pub fn run(mut settings: RunSettings, host: &Arc<HostServices>, program_start: Instant) -> Result<RunOutcome, Failure> {
     state_files::refuse_newer(&settings.host_directory)?;
     let runtime = runtime()?;
-    let pruner = Pruner::open(&settings.host_directory, host, settings.timer_divisor);
+    let ledger = LedgerFile::in_directory(&settings.host_directory);
+    let pruner = Pruner::open(
+        if settings.exit_when_converged { ledger.with_memory() } else { ledger },
+        host,
+        settings.timer_divisor,
+    );
     let exchange_state = ExchangeState::new(std::mem::take(&mut settings.known_exports));
     let deploys = runtime.block_on(HostDeploys::open(&mut settings, host, exchange_state.clone()))?;
     let (mut site, upgrade) = (loading::open_site(&settings.source), UpgradeHold::open(&settings.host_directory));

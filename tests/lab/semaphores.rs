@@ -126,10 +126,12 @@ fn a_host_that_missed_its_lease_stops_its_command() {
     let ends = turns.count("b", "end");
     let b = turns.field.peers.get("b");
     b.signal(Signal::CONT);
-    for message in ["cluster/turn goes to another host", "mgmt stopped the running action: cancelled"] {
+    // The keeper has stopped the command meanwhile. The agent may see that before it cancels the action itself.
+    let endings = ["mgmt stopped the running action: cancelled", "failed: exit status 77"];
+    for messages in [&["cluster/turn goes to another host"][..], &endings] {
         assert!(
-            wait_within(WAIT_MAX, || b.log().contains(message)).is_some(),
-            "'{message}' was not logged:\n{}",
+            wait_within(WAIT_MAX, || messages.iter().any(|message| b.log().contains(message))).is_some(),
+            "{messages:?} was not logged:\n{}",
             b.log_tail()
         );
     }

@@ -36,7 +36,8 @@ pub(super) fn decide(
     let goes_back = graphs::follow_version(ledger, run, &described);
     let graph = graphs::identify(ledger, run, &described);
     let size_before = ledger.entries.values().filter(|entry| entry.is_described_by(graph)).count();
-    let news = described.values().filter(|thing| record(ledger, graph, thing, host)).count();
+    let chosen = things.iter().filter(|thing| std::ptr::eq(*thing, described[&*thing.entry.thing.name]));
+    let news = chosen.filter(|thing| record(ledger, graph, thing, host)).count();
     if run.completeness != Completeness::Partial {
         let leaving = mark_departures(ledger, graph, run, &described, host);
         let edit = doubts::Edit { run, graph, leaving: &leaving, size_before, adds_something: news > 0, goes_back };

@@ -1,7 +1,7 @@
 //! Reads an assembled graph for the ledger: its things, and the circumstances of its run.
 
 use std::collections::BTreeSet;
-use std::hash::BuildHasher as _;
+use std::hash::{BuildHasher as _, Hash as _, Hasher as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -124,9 +124,43 @@ impl PruneInput<'_> {
         )
     }
 
-    /// Moves the things out of the relations.
-    pub(super) fn take_things(&mut self) -> Vec<Described> {
-        let (mut real, vertices) = (self.real_paths(), self.graph.vertices());
+    /// Gives each vertex all of its things, with their final names.
+    pub(super) fn complete_things(&mut self) {
+        let mut real = self.real_paths();
+        let collected: foldhash::HashSet<&Id> = self.exchange.collected.iter().map(|it| &it.id).collect();
+        for (vertex, relations) in self.graph.vertices().iter().zip(self.relations.iter_mut()) {
+            let mut things =
+                relations.things.0.take().unwrap_or_else(|| Vec::from_iter(default_thing(vertex, relations)));
+            if let (Some(directory), Some(source), None) = (&relations.owns, &relations.copies_from, &relations.purges)
+            {
+                things.extend(copied_members(directory, source, COPIED_MEMBERS_MAX));
+            }
+            for thing in &mut things {
+                if collected.contains(&vertex.id) && thing.role != ThingRole::Unwanted {
+                    only_name(thing);
+                }
+                thing.resolve(&mut real);
+            }
+            // The parameters of a resource that waits are not all known.
+            relations.things.0 = (!is_stand_in(vertex)).then_some(things);
+        }
+    }
+
+    /// Equal for two runs that give the ledger the same. Another release may hash differently, which only costs time.
+    pub(super) fn shortcut(&self, run: &GraphRun) -> u64 {
+        let GraphRun { name, path, inputs, runner, completeness, version, .. } = run;
+        let mut hasher = foldhash::quality::FixedState::default().build_hasher();
+        (name, path, inputs, runner, completeness, version).hash(&mut hasher);
+        for (Vertex { id, meta, .. }, it) in self.graph.vertices().iter().zip(self.relations.iter()) {
+            (id, meta.sensitive, meta.noop, &it.things.0, it.has_unknown_things).hash(&mut hasher);
+        }
+        self.graph.edges().iter().for_each(|it| (it.from, it.to, it.notify, it.order_only).hash(&mut hasher));
+        hasher.finish()
+    }
+
+    /// Moves the completed things out of the relations, and returns those that are needed.
+    pub(super) fn take_things(&mut self, is_needed: impl Fn(&Thing) -> bool) -> Vec<Described> {
+        let vertices = self.graph.vertices();
         let (mut before, mut notified) = (vec![Vec::new(); vertices.len()], vec![Vec::new(); vertices.len()]);
         for edge in self.graph.edges().iter().filter(|edge| !edge.order_only) {
             // The order of a directory and its members follows from their paths.
@@ -134,23 +168,10 @@ impl PruneInput<'_> {
                 .extend((!(edge.automatic && self.relations[edge.from].owns_directory())).then_some(edge.from));
             notified[edge.from].extend(edge.notify.then_some(edge.to));
         }
-        let collected: foldhash::HashSet<&Id> = self.exchange.collected.iter().map(|it| &it.id).collect();
         let ids = |numbers: &[usize]| numbers.iter().map(|it| StoredId(vertices[*it].id.clone())).collect();
         let mut described = Vec::with_capacity(vertices.len());
-        // The parameters of a resource that waits are not all known.
-        for (number, vertex) in vertices.iter().enumerate().filter(|(_, vertex)| !is_stand_in(vertex)) {
-            let relations = &mut self.relations[number];
-            let mut things =
-                relations.things.0.take().unwrap_or_else(|| Vec::from_iter(default_thing(vertex, relations)));
-            if let (Some(directory), Some(source), None) = (&relations.owns, &relations.copies_from, &relations.purges)
-            {
-                things.extend(copied_members(directory, source, COPIED_MEMBERS_MAX));
-            }
-            for mut thing in things {
-                if collected.contains(&vertex.id) && thing.role != ThingRole::Unwanted {
-                    only_name(&mut thing);
-                }
-                thing.resolve(&mut real);
+        for (number, vertex) in vertices.iter().enumerate() {
+            for thing in self.relations[number].things.0.take().into_iter().flatten().filter(&is_needed) {
                 let entry = Entry {
                     after: ids(&before[number]),
                     notifies: ids(&receivers(self.graph, &notified, number)),
@@ -195,10 +216,4 @@ fn receivers(graph: &Graph, notified: &[Vec<usize>], from: usize) -> Vec<usize> 
         }
     }
     found
-}
-
-/// Equal for two runs that give the ledger the same. Another release may hash differently, which only costs time.
-pub(super) fn shortcut(run: &GraphRun, things: &[Described]) -> u64 {
-    let GraphRun { name, path, inputs, runner, completeness, version, .. } = run;
-    foldhash::quality::FixedState::default().hash_one((name, path, inputs, runner, completeness, version, things))
 }

@@ -192,8 +192,9 @@ impl Entry {
 
     pub(super) fn set_claim(&mut self, graph: GraphNumber, left: Option<Departure>) {
         let claim = Claim { graph, left: left.map(Box::new) };
-        match self.claims.iter_mut().find(|other| other.graph == graph) {
-            Some(other) => *other = claim,
+        match self.claims.iter().position(|other| other.graph == graph) {
+            Some(position) => self.claims[position] = claim,
+            None if self.claims.is_empty() => self.claims = vec![claim],
             None => self.claims.push(claim),
         }
     }

@@ -4,10 +4,12 @@
 
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::io;
+use std::io::{self, BufRead as _, BufReader};
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use mgmt_base::failure::Failure;
+use mgmt_host::system::files::read_regular;
 use mgmt_host::system::files::state::{Damage, StateError, StateFile};
 use serde::{Deserialize, Serialize};
 
@@ -55,16 +57,27 @@ fn encode(ledger: &Ledger, format_version: u32) -> io::Result<Vec<u8>> {
 }
 
 #[derive(Debug, Clone)]
-pub struct LedgerFile(PathBuf);
+pub struct LedgerFile {
+    path: PathBuf,
+    memory: Option<Arc<Mutex<Option<WrittenLedger>>>>,
+}
+
+/// The bytes of the last write, and what they stand for.
+type WrittenLedger = (Vec<u8>, Ledger);
 
 impl LedgerFile {
     pub fn in_directory(host_directory: &Path) -> Self {
-        Self(host_directory.join("ledger"))
+        Self { path: host_directory.join("ledger"), memory: None }
+    }
+
+    /// Spares the next change from decoding what the last one has written. An agent would keep that memory for good.
+    pub(crate) fn with_memory(self) -> Self {
+        Self { memory: Some(Arc::default()), ..self }
     }
 
     pub(crate) fn file(&self) -> StateFile<Ledger> {
         let damage = Damage::Discard("All things count as found now, and earlier remnants are no longer named");
-        StateFile::with_layout(self.0.clone(), FORMAT_VERSION, damage, decode, encode)
+        StateFile::with_layout(self.path.clone(), FORMAT_VERSION, damage, decode, encode)
     }
 
     /// A missing or damaged ledger is empty.
@@ -74,21 +87,35 @@ impl LedgerFile {
 
     /// The graph whose last run had this hash, and has left nothing to do. [`Self::load`] reports any error.
     pub(super) fn graph_with_shortcut(&self, hash: u64) -> Option<GraphNumber> {
-        let first_line = |bytes: &[u8]| split(bytes).map(|(ledger, _)| ledger);
-        let file = StateFile::with_layout(self.0.clone(), FORMAT_VERSION, Damage::Refuse(""), first_line, encode);
-        file.load().ok()??.graphs.into_iter().find(|(_, graph)| graph.shortcut == Some(hash)).map(|(number, _)| number)
+        let (size, mut line) = (self.path.metadata().ok().filter(|it| it.is_file())?.len(), String::new());
+        BufReader::new(File::open(&self.path).ok()?).read_line(&mut line).ok()?;
+        let is_whole = |it: &FirstLine| {
+            it.format_version == FORMAT_VERSION && (size as usize).checked_sub(line.len()) == Some(it.bytes)
+        };
+        let graphs = serde_json::from_str(&line).ok().filter(is_whole)?.graphs;
+        graphs.into_iter().find(|(_, graph)| graph.shortcut == Some(hash)).map(|(number, _)| number)
     }
 
     /// The change is on stable storage when this returns.
     pub(super) fn change<T>(&self, change: impl FnOnce(&mut Ledger) -> T) -> Result<T, Failure> {
-        let path = self.0.with_extension("lock");
+        let path = self.path.with_extension("lock");
         let lock = File::options().create(true).append(true).open(&path).and_then(|file| file.lock().map(|()| file));
         let _lock = lock.map_err(|error| Failure::path("lock", &path, &error))?;
-        let mut ledger = self.load()?;
+        let mut memory = self.memory.as_ref().map(|it| it.lock().unwrap_or_else(PoisonError::into_inner));
+        let is_in_file =
+            |bytes: &Vec<u8>| read_regular(&self.path, bytes.len() as u64).is_ok_and(|it| it.as_ref() == Some(bytes));
+        let known = memory.as_mut().and_then(|it| it.take()).filter(|(bytes, _)| is_in_file(bytes));
+        let mut ledger = known.map_or_else(|| self.load(), |(_, ledger)| Ok(ledger))?;
         let result = change(&mut ledger);
         ledger.tidy();
-        if !ledger.entries.is_empty() || self.0.exists() {
-            self.file().save_if_changed(&ledger)?;
+        if !ledger.entries.is_empty() || self.path.exists() {
+            let bytes = self.file().encode(&ledger)?;
+            if !is_in_file(&bytes) {
+                self.file().write(&bytes)?;
+            }
+            if let Some(memory) = &mut memory {
+                **memory = Some((bytes, ledger));
+            }
         }
         Ok(result)
     }
@@ -99,6 +126,6 @@ impl LedgerFile {
     /// The ledger cannot be changed.
     pub fn forget_service(&self) -> Result<(), Failure> {
         let forget = |graph: &mut GraphRecord| (graph.is_service, graph.shortcut) = (false, None);
-        if self.0.exists() { self.change(|ledger| ledger.graphs.values_mut().for_each(forget)) } else { Ok(()) }
+        if self.path.exists() { self.change(|ledger| ledger.graphs.values_mut().for_each(forget)) } else { Ok(()) }
     }
 }

@@ -1,7 +1,6 @@
 //! Carries the decision out: for a plan on a copy of the ledger, and for a run on the file.
 
 use std::collections::BTreeSet;
-use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -16,7 +15,7 @@ use mgmt_resources::things::{Presence, Sign, ThingRole};
 use mgmt_site::assemble::{AssembleOptions, AssembledGraph, GraphSite};
 
 use super::decide::{Completeness, Described, GraphRun, Remnant, Stay, Verdict, decide, judge};
-use super::described::{PruneInput, PruneOptions, SECOND_SAVE_WAIT, shortcut};
+use super::described::{PruneInput, PruneOptions, SECOND_SAVE_WAIT};
 use super::host_view::LocalView;
 use super::ledger::{Doubt, GraphNumber, Ledger, Origin, Sighting};
 use super::ledger_file::LedgerFile;
@@ -74,7 +73,8 @@ pub fn plan(
     };
     let Some(graph) = graph.as_mut().filter(|_| !ledger.entries.is_empty()) else { return Ok(RemnantList::default()) };
     let mut input = PruneInput { graph, relations, exchange, switch: expansion.prune.as_ref(), site, options, host };
-    let (run, things) = (input.run(given, Duration::ZERO), input.take_things());
+    input.complete_things();
+    let (run, things) = (input.run(given, Duration::ZERO), input.take_things(|_| true));
     let Decision { mut remnants, around, .. } = Decision::make(&mut ledger, &input, &run, &things);
     removals::add(&mut input, &mut remnants, &around);
     // The line of the resource that covers it says more.
@@ -103,8 +103,7 @@ pub(crate) struct Pruner {
 
 impl Pruner {
     /// Has to come before the first graph is assembled, which gets its gate.
-    pub(crate) fn open(host_directory: &Path, host: &Arc<HostServices>, timers: TimerDivisor) -> Self {
-        let file = LedgerFile::in_directory(host_directory);
+    pub(crate) fn open(file: LedgerFile, host: &Arc<HostServices>, timers: TimerDivisor) -> Self {
         let witness = Arc::new(Witness::new(file.clone(), host));
         host.safety.witness.get_or_init(|| Arc::clone(&witness) as _);
         Self {
@@ -127,12 +126,19 @@ impl Pruner {
     /// Records a graph that is about to run, and adds its removals. Blocks.
     pub(crate) fn prepare(&self, mut input: PruneInput<'_>, options: &PruneOptions) {
         let run = input.run(options, self.delay);
-        let things = input.take_things();
-        let hash = shortcut(&run, &things);
+        input.complete_things();
+        let hash = input.shortcut(&run);
+        let known = self.file.graph_with_shortcut(hash).filter(|graph| run.replaces.is_none_or(|it| it == *graph));
+        let things = input.take_things(|thing| known.is_none() || matches!(thing.sign, Sign::Stamp(_)));
         let preview =
             || self.file.load().map(|mut it| Decision::make(&mut it, &input, &run, &things)).map_err(Failure::from);
         let result = match options.stands_in_for {
             Some(graph) => self.file.load().map(|it| Decision::on_request(&it, &input, graph)).map_err(Failure::from),
+            None if known.is_some() => {
+                self.witness.observations().watched =
+                    things_to_watch(&Ledger::default(), &input, &things, &BTreeSet::new());
+                Ok(Decision { graph: known, ..Decision::default() })
+            }
             None if self.host.noop => preview(),
             None => self.record(&input, &run, &things, hash),
         };
@@ -168,11 +174,6 @@ impl Pruner {
         hash: u64,
     ) -> Result<Decision, Failure> {
         let mut seen = self.witness.observations();
-        let known = self.file.graph_with_shortcut(hash).filter(|graph| run.replaces.is_none_or(|it| it == *graph));
-        if known.is_some() {
-            seen.watched = things_to_watch(&Ledger::default(), input, things, &BTreeSet::new());
-            return Ok(Decision { graph: known, ..Decision::default() });
-        }
         seen.note_missing(true, &self.host);
         let before = std::mem::take(&mut seen.watched);
         let begun =

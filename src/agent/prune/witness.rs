@@ -84,6 +84,7 @@ impl Watched {
         let origin = match (self.making, &self.thing.sign) {
             (Making::Decided, _) => return None,
             (_, Sign::Unseen) => Some(if drift.is_of_missing_thing() { Origin::Made } else { Origin::Found }),
+            (_, Sign::Contents(..)) if drift.is_of_missing_thing() => None,
             _ => match presence_before(&self.thing, self.part.as_deref(), host) {
                 Presence::Gone => None,
                 Presence::Intact if self.making == Making::Begun && self.thing.sign != Sign::Entry => {

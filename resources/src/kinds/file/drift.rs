@@ -305,6 +305,10 @@ impl FileDrift {
 }
 
 impl mgmt_engine::resource::Drift for FileDrift {
+    fn is_of_missing_thing(&self) -> bool {
+        self.differences.contains(&FileDifference::Missing)
+    }
+
     fn target(&self) -> RepairTarget {
         match (self.repair, &self.desired.entry_type) {
             (_, DesiredType::File(DesiredContents::Inline(_))) | (FileRepair::Link { .. }, _) => RepairTarget::Fixed,

@@ -9,7 +9,7 @@ use crate::prune::ledger::{Doubt, Entry, GraphInputs, GraphNumber, Usage};
 use crate::service::index::StoredId;
 
 /// A thing of the new graph.
-#[derive(Debug, Clone, Hash)]
+#[derive(Debug, Clone)]
 pub(in crate::prune) struct Described {
     pub(in crate::prune) entry: Entry,
     pub(in crate::prune) is_noop: bool,

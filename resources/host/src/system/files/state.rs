@@ -175,7 +175,11 @@ impl<T> StateFile<T> {
         }
     }
 
-    fn write(&self, bytes: &[u8]) -> Result<(), StateError> {
+    /// Like [`Self::save`], with the result of [`Self::encode`].
+    ///
+    /// # Errors
+    /// As there.
+    pub fn write(&self, bytes: &[u8]) -> Result<(), StateError> {
         self.refuse_newer()?;
         let write = || {
             if let Some(directory) = self.path.parent().filter(|directory| !directory.is_dir()) {

@@ -18,6 +18,8 @@ pub struct RealPaths {
     known: HashMap<PathBuf, PathBuf>,
     /// All symbolic links that were followed.
     followed: BTreeSet<PathBuf>,
+    /// The last directory that had no link in its path.
+    last_real: std::ffi::OsString,
 }
 
 impl RealPaths {
@@ -41,7 +43,16 @@ impl RealPaths {
         }
     }
 
-    /// The same, but the last part is followed as well.
+    /// Whether [`Self::of_entry`] would return the path as it is. Quick for one member of a directory after another.
+    pub fn has_real_parent(&mut self, path: &Path) -> bool {
+        let parent = path.parent().unwrap_or(path);
+        if parent.as_os_str() != self.last_real && self.of_target(parent) == parent {
+            self.last_real = parent.into();
+        }
+        parent.as_os_str() == self.last_real
+    }
+
+    /// Like [`Self::of_entry`], but the last part is followed as well.
     pub fn of_target(&mut self, path: &Path) -> PathBuf {
         if let Some(real) = self.known.get(path) {
             return real.clone();

@@ -183,9 +183,7 @@ fn assemble_plain(
         for (map, first_dialect) in [top.types.zip(Some(true)), top.resources.zip(Some(false))].into_iter().flatten() {
             resources.read_kinds(map, first_dialect, top.applies_here, &mut problems);
         }
-        let listed = edges::read_edges(top.edges, options, &mut problems);
-        listed_edges.edges.extend(listed.edges);
-        listed_edges.rejected_ends.extend(listed.rejected_ends);
+        listed_edges.append(edges::read_edges(top.edges, options, &mut problems));
         // A file that is not for this host collects nothing here.
         let read = collect::read_items(top.collect, kinds, options, &mut problems);
         items.extend(read.iter().filter(|_| top.applies_here).cloned());

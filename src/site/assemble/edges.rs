@@ -217,6 +217,13 @@ pub(super) struct ListedEdges {
     pub(super) rejected_ends: Vec<(Id, String)>,
 }
 
+impl ListedEdges {
+    pub(super) fn append(&mut self, more: Self) {
+        self.edges.extend(more.edges);
+        self.rejected_ends.extend(more.rejected_ends);
+    }
+}
+
 /// Reads `edges`.
 pub(super) fn read_edges(
     list: Option<YamlNode<'_>>,

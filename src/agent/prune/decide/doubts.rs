@@ -78,6 +78,10 @@ impl Edit<'_> {
     }
 }
 
+fn has_credentials(thing: &Thing) -> bool {
+    matches!((&thing.sign, &thing.rule), (Sign::Key { .. } | Sign::Login(_), PruneRule::Always))
+}
+
 /// The access whose end could lock the operator out, or everybody.
 struct GuardedAccess {
     doubt: Doubt,
@@ -114,6 +118,12 @@ impl GuardedAccess {
         if !accounts.is_empty() {
             return Self { doubt: Doubt::OwnAccess, accounts, keys, guards_key_files, guards_all_sudo: false };
         }
+        // An account without a key or password in the graph does not replace one that had them.
+        let loses_login = leaving.clone().any(has_credentials);
+        let logins: BTreeSet<_> =
+            staying.clone().filter(|it| has_credentials(it)).map(|it| it.sign.account()).collect();
+        let staying =
+            staying.filter(|it| !loses_login || it.sign.account().is_none() || logins.contains(&it.sign.account()));
         let applies_to = |rule: &Thing, access: &Thing| match &access.sign {
             Sign::Member { group, .. } => host.gives_sudo(rule, &format!("%{group}")),
             Sign::Login(user) => host.gives_sudo(rule, user),

@@ -230,6 +230,7 @@ fn the_access_of_the_operator_is_doubtful_or_else_the_last_one() {
         (None, None, "anna anna:a anna+sudo", ""),
         (None, None, "ben ben:b", "anna anna:a anna:x anna+sudo"),
         (None, None, "ben ben:b ben+wheel", ""),
+        (None, None, "ben ben:b keyless+sudo", "anna anna:a anna:x anna+sudo"),
         (None, None, "root:r", ""),
         (None, None, "ben ben:b ben+adm /etc/sudoers.d/%adm", ""),
         (None, None, "anna anna:a /etc/sudoers.d/%adm", "anna:x anna+sudo ben ben:b ben+adm"),

@@ -58,7 +58,16 @@ impl PruneAnswer {
         self.remnants.iter().filter(move |it| keep || it.standing == RemnantStanding::Pruning)
     }
 
-    /// The request for exactly those.
+    /// A problem for each exact name of which nothing can be removed.
+    pub fn refusals(&self, patterns: &[String]) -> impl Iterator<Item = String> {
+        let is_refused = |name: &&String| {
+            let is_named = |it: &RemnantRecord| it.resource == **name || it.thing == **name;
+            self.remnants.iter().any(is_named) && !self.meant(false).any(is_named)
+        };
+        patterns.iter().filter(is_refused).map(|name| format!("{name} was not removed: the list has the reason"))
+    }
+
+    /// The request for exactly the remnants that are meant.
     pub fn request(&self, patterns: &[String], keep: bool) -> PruneRequest {
         let step = if keep { PruneStep::Keep } else { PruneStep::Prune };
         let shown = self.meant(keep).map(|it| it.thing.clone()).collect();

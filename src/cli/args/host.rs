@@ -179,7 +179,7 @@ pub struct PruneArgs {
 
 #[derive(Debug, Clone, ArgGroup)]
 pub struct PruneChoice {
-    /// A resource such as 'cron[backup]', a path, or a pattern with * and ? [default: all remnants]
+    /// A resource such as `cron[backup]`, a path, or a pattern with * and ? [default: all remnants]
     #[arg(value_name = "PATTERN")]
     pub patterns: Vec<String>,
     /// Leave them on the host, and forget them

@@ -60,6 +60,13 @@ pub(in crate::cli) fn run(
             answers.entry(host).and_modify(|answer| (answer.done, answer.problems) = (done, problems));
         }
     }
+    if choice.yes && !keep {
+        say(grouped(&answers, |_, it| it.refusals(&choice.patterns).map(|text| format!("! {text}")).collect()))?;
+        for answer in answers.values_mut() {
+            let refusals: Vec<_> = answer.refusals(&choice.patterns).collect();
+            answer.problems.extend(refusals);
+        }
+    }
     let has_failed = (is_unmatched && !answers.is_empty()) || answers.values().any(|it| !it.problems.is_empty());
     Ok((answers, if has_failed { Exit::Failed } else { Exit::Done }))
 }
@@ -92,5 +99,5 @@ fn grouped(answers: &PruneAnswers, lines_of: impl Fn(&str, &PruneAnswer) -> Vec<
         (names, [only]) if !only.starts_with(['-', ' ']) => vec![format!("{names}: {only}")],
         (names, _) => [format!("{names}:")].into_iter().chain(lines.iter().map(|line| format!("  {line}"))).collect(),
     };
-    groups.into_iter().flat_map(with_names).collect()
+    groups.into_iter().filter(|(lines, _)| !lines.is_empty()).flat_map(with_names).collect()
 }

@@ -2,6 +2,7 @@
 //!
 //! Plain values without secrets. The ledger stores them, so their JSON is a stored format. Must not know any kind.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
@@ -37,7 +38,7 @@ pub struct Thing {
     pub removal: Option<Box<Declaration>>,
     /// The given parameters whose values stay in force when they are dropped.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub settings: Vec<String>,
+    pub settings: Vec<Cow<'static, str>>,
 }
 
 /// How the host shows that a thing is there, as mgmt has left it.
@@ -236,7 +237,7 @@ impl Thing {
 
     /// Takes each parameter, and whether it is in force.
     #[must_use]
-    pub fn with_settings<'s>(mut self, settings: impl IntoIterator<Item = (&'s str, bool)>) -> Self {
+    pub fn with_settings(mut self, settings: impl IntoIterator<Item = (impl Into<Cow<'static, str>>, bool)>) -> Self {
         self.settings.reserve_exact(1);
         self.settings.extend(settings.into_iter().filter(|(_, is_set)| *is_set).map(|(it, _)| it.into()));
         self

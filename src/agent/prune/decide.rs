@@ -27,6 +27,7 @@ pub(super) fn decide(
     host: &dyn HostView,
 ) -> (GraphNumber, Vec<Remnant>) {
     let mut described = Descriptions::default();
+    described.reserve(things.len());
     for thing in things {
         let known = described.entry(&thing.entry.thing.name).or_insert(thing);
         if known.entry.thing.role == ThingRole::Implied || matches!(known.entry.thing.sign, Sign::Copy(_)) {
@@ -120,7 +121,8 @@ fn dropped_settings(old: &Entry, new: &Thing) -> Vec<String> {
     }
     let is_given = |name: &String| new.settings.iter().any(|setting| setting.trim_end_matches(Thing::USUAL) == name);
     let in_force = old.thing.settings.iter().filter(|setting| old.has_origin() && !setting.ends_with(Thing::USUAL));
-    let mut dropped: Vec<_> = old.dropped.iter().chain(in_force).filter(|name| !is_given(name)).cloned().collect();
+    let mut dropped: Vec<_> =
+        old.dropped.iter().cloned().chain(in_force.map(ToString::to_string)).filter(|name| !is_given(name)).collect();
     dropped.sort();
     dropped.dedup();
     dropped

@@ -160,6 +160,7 @@ impl PruneInput<'_> {
 
     /// Moves the completed things out of the relations, and returns those that are needed.
     pub(super) fn take_things(&mut self, is_needed: impl Fn(&Thing) -> bool) -> Vec<Described> {
+        let count = self.relations.iter().flat_map(|it| &it.things.0).flatten().filter(|it| is_needed(it)).count();
         let vertices = self.graph.vertices();
         let (mut before, mut notified) = (vec![Vec::new(); vertices.len()], vec![Vec::new(); vertices.len()]);
         for edge in self.graph.edges().iter().filter(|edge| !edge.order_only) {
@@ -169,7 +170,7 @@ impl PruneInput<'_> {
             notified[edge.from].extend(edge.notify.then_some(edge.to));
         }
         let ids = |numbers: &[usize]| numbers.iter().map(|it| StoredId(vertices[*it].id.clone())).collect();
-        let mut described = Vec::with_capacity(vertices.len());
+        let mut described = Vec::with_capacity(count);
         for (number, vertex) in vertices.iter().enumerate() {
             for thing in self.relations[number].things.0.take().into_iter().flatten().filter(&is_needed) {
                 let entry = Entry {

@@ -2,6 +2,7 @@
 
 use std::cell::{OnceCell, RefCell};
 use std::collections::BTreeMap;
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -26,6 +27,8 @@ pub(super) struct LocalView<'a> {
     graph: &'a Graph,
     relations: &'a [ResourceRelations],
     real: RefCell<RealPaths>,
+    /// The directory of the last new path that was missing, and whether it has no entries at all.
+    last_directory: RefCell<Option<(String, bool)>>,
     /// Most graphs have no remnants.
     paths: OnceCell<PathUsers>,
 }
@@ -46,9 +49,20 @@ fn is_trigger(unit: &Path) -> bool {
     unit.extension().is_some_and(|ending| ["timer", "socket", "path"].iter().any(|it| ending == *it))
 }
 
+fn has_no_entries(directory: &str) -> bool {
+    std::fs::read_dir(directory).map_or_else(|error| error.kind() == ErrorKind::NotFound, |mut it| it.next().is_none())
+}
+
 impl<'a> LocalView<'a> {
     pub(super) fn new(host: &'a Arc<HostServices>, graph: &'a Graph, relations: &'a [ResourceRelations]) -> Self {
-        Self { host, graph, relations, real: RefCell::default(), paths: OnceCell::new() }
+        Self {
+            host,
+            graph,
+            relations,
+            real: RefCell::default(),
+            last_directory: RefCell::default(),
+            paths: OnceCell::new(),
+        }
     }
 
     fn resolve(&self, path: &Path) -> PathBuf {
@@ -188,9 +202,20 @@ impl HostView for LocalView<'_> {
     }
 
     fn presence_before(&self, described: &Entry) -> Presence {
+        // The files of a new tree need no lookup each.
+        let directory = described.thing.path().and(described.thing.name.rsplit_once('/')).map(|(it, _)| it);
+        let mut last = self.last_directory.borrow_mut();
+        let is_empty = last.as_ref().filter(|(last, _)| Some(&**last) == directory).map(|(_, is_empty)| *is_empty);
+        if is_empty == Some(true) {
+            return Presence::Gone;
+        }
         let file =
             self.graph.number(&described.resource.0).and_then(|number| self.relations[number].edited_file.as_ref());
-        remnants::presence_before(&described.thing, file.map(|file| &*file.part), self.host)
+        let presence = remnants::presence_before(&described.thing, file.map(|file| &*file.part), self.host);
+        if (presence, is_empty) == (Presence::Gone, None) {
+            *last = directory.map(|it| (it.to_owned(), has_no_entries(&format!("{it}/"))));
+        }
+        presence
     }
 
     fn usage(&self, remnant: &Entry) -> Option<Usage> {

@@ -99,7 +99,7 @@ impl Watched {
 
     /// Returns whether it has to be watched further.
     fn after_success(&mut self, host: &Arc<HostServices>, sightings: &mut Vec<(String, Sighting)>) -> bool {
-        let name = self.thing.name.clone();
+        let name = &self.thing.name;
         let mut note = |sighting| sightings.push((name.clone(), sighting));
         let is_gone = || presence(&self.thing, host) == Presence::Gone;
         if self.thing.role == ThingRole::Unwanted {

@@ -140,7 +140,7 @@ impl Default for KindRules {
 }
 
 /// The rules that an upgrade may have changed.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RuleSet {
     Language,
     Kinds,
@@ -228,8 +228,8 @@ impl HostIndex {
         Self::file(directory).load_or_warn().unwrap_or_default()
     }
 
-    /// When the index in a state directory was written, if that was by the earlier rules.
-    pub(crate) fn written_by_earlier_release(directory: &Path, rules: RuleSet) -> Option<SystemTime> {
+    /// When the index in a state directory was written, for each set of rules of which it has the earlier ones.
+    pub(crate) fn written_by_earlier_release(directory: &Path) -> Option<Vec<(RuleSet, SystemTime)>> {
         #[derive(Serialize, Deserialize)]
         struct OnlyRules {
             #[serde(default)]
@@ -238,11 +238,12 @@ impl HostIndex {
         }
         let file = Self::file::<OnlyRules>(directory);
         let written = file.load_or_warn()?;
-        let is_earlier = match rules {
-            RuleSet::Language => matches!(written.rules, IndexRules::Earlier),
-            RuleSet::Kinds => written.kind_rules < Some(KindRules::default()),
-        };
-        is_earlier.then(|| file.path().metadata().ok()?.modified().ok()).flatten()
+        let time = file.path().metadata().ok()?.modified().ok()?;
+        let earlier = [
+            matches!(written.rules, IndexRules::Earlier).then_some((RuleSet::Language, time)),
+            (written.kind_rules < Some(KindRules::default())).then_some((RuleSet::Kinds, time)),
+        ];
+        Some(earlier.into_iter().flatten().collect())
     }
 
     /// Writes the index into a state directory, unless it is there.

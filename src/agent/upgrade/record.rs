@@ -51,6 +51,23 @@ pub(super) fn is_unedited(known: &FileDigests, files: &FileDigests) -> bool {
     files.iter().all(|(path, digest)| known.get(path).is_none_or(|known| known == digest))
 }
 
+/// A list of resources that was written by the earlier rules of this set.
+struct EarlierList {
+    directory: PathBuf,
+    rules: RuleSet,
+    written_at: SystemTime,
+}
+
+impl EarlierList {
+    fn find(host_directory: &Path) -> Vec<Self> {
+        let find_in = |directory: PathBuf| {
+            let earlier = HostIndex::written_by_earlier_release(&directory).into_iter().flatten();
+            earlier.map(move |(rules, written_at)| Self { directory: directory.clone(), rules, written_at })
+        };
+        [host_directory.to_owned(), host_directory.join("apply")].into_iter().flat_map(find_in).collect()
+    }
+}
+
 impl UpgradeRecord {
     const fn new(listed_at: SystemTime, managed: BTreeSet<String>) -> Self {
         Self {
@@ -78,10 +95,11 @@ impl UpgradeRecord {
             tracing::warn!("{error}; what the upgrade has changed is held again");
             Some(Self::new(Clock::wall(), BTreeSet::new()))
         });
-        let record = Self::from_lists(host_directory, rules, saved.as_ref()).or(saved);
+        let lists = EarlierList::find(host_directory);
+        let record = Self::from_lists(&lists, rules, saved.as_ref()).or(saved);
         // The lists of the third release call its language current. They are known by their rules of kinds.
         let third = match rules {
-            RuleSet::Language => Self::from_lists(host_directory, RuleSet::Kinds, record.as_ref()),
+            RuleSet::Language => Self::from_lists(&lists, RuleSet::Kinds, record.as_ref()),
             RuleSet::Kinds => None,
         };
         match (record, third) {
@@ -103,13 +121,11 @@ impl UpgradeRecord {
     }
 
     /// A new record, if an earlier release has written a list of resources since the known one.
-    fn from_lists(host_directory: &Path, rules: RuleSet, known: Option<&Self>) -> Option<Self> {
-        let lists = [host_directory.to_owned(), host_directory.join("apply")];
-        let earlier: Vec<_> =
-            lists.iter().filter_map(|list| Some((list, HostIndex::written_by_earlier_release(list, rules)?))).collect();
-        let last = earlier.iter().map(|(_, time)| *time).max();
+    fn from_lists(lists: &[EarlierList], rules: RuleSet, known: Option<&Self>) -> Option<Self> {
+        let earlier = lists.iter().filter(|list| list.rules == rules);
+        let last = earlier.clone().map(|list| list.written_at).max();
         let listed_at = last.filter(|last| known.is_none_or(|known| known.listed_at < *last))?;
-        let resources = earlier.iter().flat_map(|(list, _)| HostIndex::load(list).resources);
+        let resources = earlier.flat_map(|list| HostIndex::load(&list.directory).resources);
         let managed = resources.map(|resource| resource.id.0.to_string()).collect();
         Some(Self::new(listed_at, managed))
     }

@@ -51,6 +51,19 @@ $ m prune $PWD/a $PWD/b --yes; test ! -e a; test ! -e b; m prune --keep --yes; t
 =
 !> remnant
 
+# a removal by name that is refused fails
+= {path: d/, state: exists}
+$ touch d/data
+=
+$ m prune $PWD/d --yes && exit 9; test -e d/data
+> was not removed
+
+# a found file among new ones stays
+$ mkdir new old; printf x >old/b
+= new/a, new/b, old/a, {path: old/b, content: x}, old/c
+=
+$ test "$(find new old -type f)" = old/b
+
 # a file that a command of the same run has brought is found
 = {path: a, content: x, after: ['exec[e]']}; exec: [{name: e, cmd: touch HERE/a}]
 =

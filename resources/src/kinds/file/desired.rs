@@ -533,8 +533,8 @@ fn things(spec: &FileSpec) -> DeclaredThings {
     let is_root = |account: &Option<String>| matches!(account.as_deref(), Some("root" | "0"));
     let usual =
         [("mode", spec.mode == Some(usual_mode)), ("owner", is_root(&spec.owner)), ("group", is_root(&spec.group))];
-    for setting in &mut thing.settings {
-        setting.extend(usual.contains(&(setting.as_str(), true)).then_some(Thing::USUAL));
+    for setting in thing.settings.iter_mut().filter(|it| usual.contains(&(it, true))) {
+        setting.to_mut().push(Thing::USUAL);
     }
     // Another type replaces the entry, except that a link serves as a directory.
     let by_type: &[&str] = match &spec.entry_type {
@@ -542,7 +542,7 @@ fn things(spec: &FileSpec) -> DeclaredThings {
         DesiredType::Directory(_) => &["content="],
         _ => &[],
     };
-    thing.settings.extend(by_type.iter().map(|it| (*it).to_owned()));
+    thing.settings.extend(by_type.iter().map(|it| (*it).into()));
     let parents = spec.parent().ancestors().take_while(|_| spec.options.parents);
     [thing].into_iter().chain(parents.map(|parent| Thing::at(parent, Sign::Directory).implied())).into()
 }

@@ -193,7 +193,9 @@ fn thing(name: String, resource: &ScriptResource, removal: Declaration) -> Thing
     };
     let is_compared =
         |it: &Argument| it.value.is_some() && !matches!(it.comparison, Comparison::Key | Comparison::Never);
-    thing.with_settings(arguments.iter().map(|it| (&*it.name, is_compared(it)))).unwanted_if(resource.wants_absence())
+    thing
+        .with_settings(arguments.iter().map(|it| (it.name.to_string(), is_compared(it))))
+        .unwanted_if(resource.wants_absence())
 }
 
 /// Gives each resource of a kind with `sees` the others. `kind_of` takes a position in `all`, and answers `None` for a

@@ -4,7 +4,7 @@
 //! begins with a JSON object whose `format_version` is higher. It is then neither read, replaced nor removed.
 
 use std::fs;
-use std::io::{self, ErrorKind, Write as _};
+use std::io::{self, ErrorKind, Read as _, Write as _};
 use std::path::{Path, PathBuf};
 
 use serde::de::DeserializeOwned;
@@ -15,6 +15,8 @@ use super::{Durability, create_private_directories, ignore_missing, replace_file
 
 /// Far above the largest file, the list of all resources.
 const STATE_BYTES_MAX: u64 = 256 << 20;
+/// Enough for the first line of the ledger of a site with some hundred files.
+const HEAD_BYTES: u64 = 32 << 10;
 
 /// The rule for a file that exists and cannot be decoded.
 #[derive(Debug, Clone, Copy)]
@@ -126,10 +128,21 @@ impl<T> StateFile<T> {
     /// # Errors
     /// The file is too new.
     pub fn refuse_newer(&self) -> Result<(), StateError> {
+        if self.version_in_head().is_some_and(|version| version <= self.version.into()) {
+            return Ok(());
+        }
         match self.read() {
             Err(error @ StateError::TooNew(_)) => Err(error),
             _ => Ok(()),
         }
+    }
+
+    /// Spares each start from reading a long file that begins with a short object.
+    fn version_in_head(&self) -> Option<u64> {
+        let mut head = Vec::new();
+        self.path.metadata().ok().filter(|file| file.len() > HEAD_BYTES)?;
+        fs::File::open(&self.path).ok()?.take(HEAD_BYTES).read_to_end(&mut head).ok()?;
+        stated_version(&head)
     }
 
     /// The bytes that [`Self::save`] writes.

@@ -177,7 +177,13 @@ fn order_beside_new(input: &mut PruneInput<'_>, going: &[(usize, &Remnant)], aro
     let (mut edges, mut by_kind) = (Vec::new(), BTreeMap::<&Kind, (Vec<usize>, Vec<_>)>::new());
     for (number, remnant) in going {
         let Entry { thing, resource, .. } = &remnant.entry;
-        if remnant.entry.departure(remnant.graph).is_some_and(|it| it.consent.is_some()) {
+        if thing.sign == Sign::Unseen {
+            // Only their checks can tell whether one of them wants the same thing in another spelling.
+            let same_kind = input.graph.vertices()[..going[0].0].iter().enumerate();
+            let same_kind = same_kind.filter(|(_, vertex)| vertex.id.kind == resource.0.kind);
+            edges.extend(same_kind.map(|(other, _)| Edge::order(*number, other)));
+            continue;
+        } else if remnant.entry.departure(remnant.graph).is_some_and(|it| it.consent.is_some()) {
             continue;
         } else if thing.sign.account().is_none() && !is_sudo_rule(thing) {
             by_kind.entry(&resource.0.kind).or_default().1.push((*number, is_unit(remnant)));

@@ -2,7 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use super::case::DeclaredState;
+use serde_json::{Value, json};
+
+use super::case::{DeclaredState, merged};
 use super::trial::{Run, Trial};
 
 pub(super) fn check_pruning(trial: &Trial<'_>) {
@@ -18,6 +20,7 @@ pub(super) fn check_pruning(trial: &Trial<'_>) {
     if !state.declare.is_string() {
         set_switch(trial);
         trial.expect_no_change("the run that adds `prune:`");
+        check_new_spellings(trial);
         check_removal(trial, &named);
         trial.declare(&state.declare);
     }
@@ -28,6 +31,24 @@ pub(super) fn check_pruning(trial: &Trial<'_>) {
 
 fn set_switch(trial: &Trial<'_>) {
     trial.host.sh(&format!(r#"sed -i '1s/^{{/{{"prune": "laws", /' {}"#, trial.graph()));
+}
+
+/// The thing is still there when its old spelling has left the graph.
+fn check_new_spellings(trial: &Trial<'_>) {
+    let case = trial.case;
+    // An emptied list takes its items out of the graph.
+    let keeps_lists =
+        |spelling: &&Value| !spelling.as_object().is_some_and(|it| it.values().any(|it| *it == json!([])));
+    for spelling in case.spellings.iter().filter(|_| case.pruned.is_some()).filter(keeps_lists) {
+        for declared in [&merged(&case.declare, spelling), &case.declare] {
+            trial.declare(declared);
+            set_switch(trial);
+            let run = trial.apply();
+            assert!(run.is_green, "the new spelling {declared} fails: {}", run.output);
+            trial.expect_agreement(&case.first_state().probes, &run.output);
+        }
+    }
+    trial.was_notified();
 }
 
 fn check_removal(trial: &Trial<'_>, leaving: &BTreeSet<String>) {

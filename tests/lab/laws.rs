@@ -22,7 +22,7 @@ use self::host::LawHost;
 use self::trial::Trial;
 use crate::debian_releases::RELEASE_NEEDS;
 use crate::tools::requirements::{Requirement, print_result, require};
-use crate::tools::slots::{LIGHT, MEDIUM, TakenSlots};
+use crate::tools::slots::{ALONE, LIGHT, MEDIUM, TakenSlots};
 use crate::tools::systemd_host::SYSTEMD_NEEDS;
 
 /// Each host keeps its disk in memory.
@@ -118,7 +118,12 @@ fn check_files(suite: &str, mut files: Vec<CaseFile>) -> Vec<String> {
     let work = || {
         while let Some(file) = next_file() {
             // Each case takes its own turn, and so has the lab's time limit to itself.
-            let share = if file.root.is_large_download() { MEDIUM } else { LIGHT };
+            let share = match file.root {
+                // An emulated machine needs five minutes of a whole core for a case.
+                roots::Root::Kernel => ALONE,
+                root if root.is_large_download() => MEDIUM,
+                _ => LIGHT,
+            };
             let take_turn = |what: &str| TakenSlots::take(format!("laws: {}/{what}", file.name).leak(), share.long());
             let prepare = || (take_turn("prepare"), LawHost::prepare(file, suite)).1;
             let Some(host) = attempt(&failures, format!("{}: prepare", file.name), prepare) else { continue };

@@ -22,7 +22,7 @@ cases:
   - run: rm /usr/lib/locale/locale-archive
   - run: update-alternatives --auto editor
   - run: ln -sf /bin/nano /etc/alternatives/editor
-  - {run: rm /usr/bin/editor, noticed_by: recheck}
+  - run: rm /usr/bin/editor
   - run: rm /etc/security/limits.d/open-files.conf
 - name: set up by hand
   before: |

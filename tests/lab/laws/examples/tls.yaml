@@ -6,9 +6,12 @@ defaults:
   - run: curl -s --cacert /etc/ssl/shop.crt --connect-to ::127.0.0.1 https://www.shop.example.com/
     prints: shop
   # nginx compares the key with the certificate only if their types are equal.
-  - run: test "$(openssl pkey -pubout -in /etc/ssl/private/shop.key)" = "$(openssl x509 -pubkey -noout -in /etc/ssl/shop.crt)" && echo match
+  # The errors of openssl name its thread, which differs each time.
+  - run: |
+      key=$(openssl pkey -pubout -in /etc/ssl/private/shop.key 2>/dev/null) &&
+        test "$key" = "$(openssl x509 -pubkey -noout -in /etc/ssl/shop.crt 2>/dev/null)" && echo match
     prints: match
-  - run: openssl x509 -noout -checkend 2592000 -in /etc/ssl/shop.crt
+  - run: openssl x509 -noout -checkend 2592000 -in /etc/ssl/shop.crt 2>/dev/null
     prints: Certificate will not expire
   - run: stat -c %a /etc/ssl/private/shop.key /etc/ssl/shop.crt /etc/nginx/conf.d/shop.conf | xargs
     prints: 600 644 644

@@ -6,7 +6,11 @@ prepare: |
   echo '{"storage-driver": "vfs"}' >/etc/docker/daemon.json
   apt-get install -qq --no-install-recommends docker.io $(apt-cache pkgnames docker-cli)
   cp /bin/busybox /tmp/image/bin/sh; ln -s sh /tmp/image/bin/httpd; echo hello >/tmp/image/index.html
-  tar -C /tmp/image -c . | docker import -c 'STOPSIGNAL SIGKILL' -c 'VOLUME /data' - box
+  tar -C /tmp/image -c . | docker import -c 'VOLUME /data' - base
+  # Docker 20.10 cannot set the signal at an import.
+  docker create --name base --stop-signal SIGKILL base sh; docker commit base box; docker rm --volumes base
+  # It also renames this directory at each start, which an overlay refuses.
+  rm -rf /var/lib/docker/runtimes
 shell: |
   page() { curl -sm 5 127.0.0.1:$1 || echo closed; }
   inside() { docker exec it sh -c "$1"; }

@@ -37,7 +37,8 @@ cases:
   prints: 'dummy nls_utf8 # br-netfilter'
   kept: cat /etc/modprobe.d/hardening.conf
   reboot: true
-  pruned: {prints: 'dummy # br-netfilter'}
+  # Only one of them was absent before. The others count as found.
+  pruned: {judge: loaded 'br_netfilter|nls_utf8|dummy'; grep -rh unheard /etc/modprobe.d, prints: dummy nls_utf8}
 - name: the plan names what cannot be done
   before: echo 'blacklist sctp' >/etc/modprobe.d/hardening.conf; modprobe br_netfilter
   declare: [{name: sctp}, {name: brigde}, {name: bridge, state: absent}, {name: ipv6, state: blocked}]

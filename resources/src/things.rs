@@ -264,6 +264,10 @@ impl Thing {
             self.name = format!("{} in {}", self.name, path.display());
         } else if let Some(path) = self.path().filter(|path| !real.has_real_parent(path)) {
             self.name = real.of_entry(path).to_string_lossy().into_owned();
+        } else if let (Sign::Unseen, Some(_), Some(start)) = (&self.sign, &self.removal, self.name.find(" /")) {
+            // The name ends with a key that is a path.
+            let (words, path) = self.name.split_at(start + 1);
+            self.name = format!("{words}{}", real.of_entry(Path::new(path)).display());
         }
     }
 }

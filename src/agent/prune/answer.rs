@@ -2,6 +2,7 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
+use std::path::Path;
 
 use mgmt_base::json::to_json;
 use mgmt_resources::things::is_default;
@@ -61,7 +62,7 @@ impl PruneAnswer {
     /// A problem for each exact name of which nothing can be removed.
     pub fn refusals(&self, patterns: &[String]) -> impl Iterator<Item = String> {
         let is_refused = |name: &&String| {
-            let is_named = |it: &RemnantRecord| it.resource == **name || it.thing == **name;
+            let is_named = |it: &RemnantRecord| it.resource == **name || Path::new(&it.thing) == Path::new(name);
             self.remnants.iter().any(is_named) && !self.meant(false).any(is_named)
         };
         patterns.iter().filter(is_refused).map(|name| format!("{name} was not removed: the list has the reason"))

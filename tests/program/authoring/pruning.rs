@@ -55,7 +55,7 @@ $ m prune $PWD/a $PWD/b --yes; test ! -e a; test ! -e b; m prune --keep --yes; t
 = {path: d/, state: exists}
 $ touch d/data
 =
-$ m prune $PWD/d --yes && exit 9; test -e d/data
+$ m prune $PWD/d --yes && exit 9; m prune $PWD/d/ --yes && exit 9; test -e d/data
 > was not removed
 
 # a found file among new ones stays

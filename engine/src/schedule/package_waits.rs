@@ -175,7 +175,10 @@ impl Schedule {
         for number in 0..self.slots.len() {
             let slot = self.slots[number];
             let vertex = &self.vertices[slot as usize];
-            if vertex.lacks_something && vertex.last_check == LastCheck::Failed {
+            // If an attempt that is under way succeeds, another one would run a command twice.
+            let is_trying = vertex.after_probe.is_none()
+                && matches!(vertex.phase, Phase::Running(..) | Phase::Queued(ActionKind::Apply));
+            if vertex.lacks_something && vertex.last_check == LastCheck::Failed && !is_trying {
                 let revision = self.next_revision();
                 self.vertices[slot as usize].release_throttle();
                 self.vertices[slot as usize].raise(revision, Cause::Drift, now);

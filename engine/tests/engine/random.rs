@@ -20,6 +20,7 @@ use super::schedule::Version;
 /// `command` has no guard. The other names have the meaning that they have in scripts.
 const NAMES: [&str; 6] = ["file", "pkg", "svc", "script", "command", "last"];
 const GATES: [Reason; 4] = [Reason::Window, Reason::Mount, Reason::PackageTool, Reason::Removals];
+const FAILED_SEEDS: [u64; 1] = [4_844_879_295_994];
 
 #[derive(Debug, Default)]
 struct Thing {
@@ -208,7 +209,7 @@ impl World {
 #[test]
 fn nothing_is_lost_or_doubled() {
     let count = if mgmt_testkit::is_slow_run() { 20_000 } else { 500 };
-    for seed in (first_seed()..).take(count) {
+    for seed in (first_seed()..).take(count).chain(FAILED_SEEDS) {
         let mut world = World::new(seed);
         let run = std::panic::AssertUnwindSafe(|| {
             (0..world.random.below(300_u32)).for_each(|_| world.disturb());

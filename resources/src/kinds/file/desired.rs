@@ -254,7 +254,7 @@ fn parse_path(params: &mut Params, context: &BuildContext<'_>, problems: &mut Ve
             }
             format!("{dirname}/{basename}")
         }
-        (None, None, None) if context.name.starts_with('/') => context.name.to_owned(),
+        (None, None, None) if context.original_name.starts_with('/') => context.original_name.to_owned(),
         (None, None, None) => {
             problems.push(ParamProblem::new("path", "is missing"));
             return "/".to_owned();

@@ -201,6 +201,13 @@ fn collected_files_stay_in_the_pattern_directory() {
 }
 
 #[test]
+fn an_export_without_a_path_is_collected_at_its_name() {
+    let export = ("a", "file", "/x/one", r#"{"v":1,"params":{"content":"a","state":"exists"}}"#);
+    let assembled = assemble_with("graph: g\ncollect:\n- {kind: file, hosts: [a]}", &[export]);
+    assert_eq!(assembled.exchange.collected[0].path, Some("/x/one".into()));
+}
+
+#[test]
 fn other_kinds_and_files_without_a_pattern_need_hosts() {
     let command = r#"{"v":1,"params":{"cmd":"rm -rf /"}}"#;
     let nothing = r#"{"v":1,"params":{}}"#;
@@ -565,13 +572,14 @@ resources:
 collect:
 - {kind: file, pattern: /p/}
 - {kind: exec}
-- {kind: file, hosts: [a], allow: [owner, symlink, recurse, purge, setuid]}
+- {kind: file, hosts: [trusted], allow: [owner, symlink, recurse, purge, setuid]}
 ";
-        let assembled = assemble_with(text, &[("a", "file", &name, &record), ("b", "exec", &name, &record)]);
+        let exports = [("a", "file"), ("b", "exec"), ("trusted", "file")];
+        let assembled = assemble_with(text, &exports.map(|(host, kind)| (host, kind, &*name, &*record)));
         let graph = assembled.graph.expect("the file is right");
         prop_assert!(graph.vertices().iter().any(|vertex| &*vertex.id.name == "own"));
         prop_assert!(graph.vertices().iter().all(|vertex| vertex.id.kind.as_str() != "exec"));
-        for collected in assembled.exchange.collected.iter().filter(|collected| !collected.id.name.contains('#')) {
+        for collected in assembled.exchange.collected.iter().filter(|collected| collected.host != "trusted") {
             let path = collected.path.as_ref().unwrap();
             prop_assert_eq!(path.parent(), Some(std::path::Path::new("/p")), "{:?}", path);
         }

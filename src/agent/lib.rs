@@ -4,10 +4,10 @@
 
 pub mod content_hash;
 pub mod deploy;
-mod deploy_tasks;
 pub mod exchange;
 pub mod kinds;
 pub mod obeyed_site;
+pub mod plan;
 pub mod progress;
 pub mod prune;
 pub mod run;

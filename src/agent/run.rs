@@ -3,19 +3,18 @@
 //! Its loop owns the run. Signals, edits of the graph file, convergence and the time limit are all handled there. This
 //! module must not know how a resource, the engine or the socket works.
 
-pub(crate) mod control_handler;
+mod control_handler;
 mod engine_start;
 pub mod event_reporter;
 mod exchange;
 mod file_watches;
-pub(crate) mod loading;
+mod loading;
 mod mesh_convergence;
 mod mesh_start;
 mod operator;
 mod operator_inputs;
 mod pauses;
 pub mod pending_refreshes;
-pub mod plan;
 mod records;
 mod reload;
 mod shutdown;
@@ -24,6 +23,7 @@ mod site_switch;
 mod site_watch;
 mod whole_input;
 
+pub use crate::plan;
 pub use records::state_files;
 
 use std::collections::BTreeSet;
@@ -153,7 +153,7 @@ pub fn run(mut settings: RunSettings, host: &Arc<HostServices>, program_start: I
     );
     let exchange_state = ExchangeState::new(std::mem::take(&mut settings.known_exports));
     let deploys = runtime.block_on(HostDeploys::open(&mut settings, host, exchange_state.clone()))?;
-    let (mut site, upgrade) = (loading::open_site(&settings.source), UpgradeHold::open(&settings.host_directory));
+    let (mut site, upgrade) = (settings.source.open(), UpgradeHold::open(&settings.host_directory));
     // The service stays even if its graph has errors, so it loads the graph as it does after an edit.
     let mut graph = None;
     for _ in (0..START_READS_MAX).filter(|_| !host.is_service) {
@@ -192,7 +192,7 @@ pub fn run(mut settings: RunSettings, host: &Arc<HostServices>, program_start: I
             }
             None => agent.start_service().await?,
         }
-        agent.deploy_tasks = agent.control.start_deploy_tasks();
+        agent.deploy_tasks = agent.control.for_deploys().start_deploy_tasks();
         agent.ask_guards_regularly();
         agent.reboot_on_request();
         agent.run_loop().await;

@@ -9,7 +9,7 @@ use mgmt_base::host_dir::HostDir;
 use mgmt_base::host_dir::LockedHostDir;
 use mgmt_base::timer_divisor::TimerDivisor;
 use mgmt_mesh::MeshSettings;
-use mgmt_site::assemble::{AssembleOptions, KnownExports};
+use mgmt_site::assemble::{AssembleOptions, GraphSite, KnownExports};
 
 use crate::progress::ProgressLine;
 use crate::service::compiler::CodeStart;
@@ -29,6 +29,13 @@ pub enum GraphSource {
 }
 
 impl GraphSource {
+    pub(crate) fn open(&self) -> GraphSite {
+        match self {
+            Self::File(path) => GraphSite::open(path),
+            Self::Empty => GraphSite::from_bytes(b"graph: empty\n"),
+        }
+    }
+
     /// Whether the graph comes from standard input, which can be read only once.
     pub fn is_stdin(&self) -> bool {
         matches!(self, Self::File(path) if path.as_os_str() == "-")

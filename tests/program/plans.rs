@@ -17,7 +17,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use mgmt_agent::kinds::KINDS;
-use mgmt_agent::run::plan::{PlannedResult, plan_graph};
+use mgmt_agent::plan::{PlannedResult, plan_graph};
 use mgmt_engine::report::{Report, ReportKind, VertexDetails, VertexState};
 use mgmt_engine::runner::core::EngineState;
 use mgmt_engine::runner::{Config, Engine, Observer, PendingRefreshStore};

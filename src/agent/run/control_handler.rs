@@ -1,8 +1,9 @@
 //! Answers requests on the control socket of a running agent.
 
+mod deploys;
 pub(super) mod etcd_listener;
 pub(super) mod guards;
-pub(crate) mod host_report;
+mod host_report;
 mod host_requests;
 mod pruning;
 mod remarks;
@@ -101,7 +102,7 @@ impl AgentControlHandler {
             }
             ControlRequest::Host { question } => connection.reply(self.answer_host(question).await).await,
             ControlRequest::Fleet { question } => {
-                connection.reply(Box::pin(self.answer_operator(question)).await).await
+                connection.reply(Box::pin(self.for_deploys().answer_operator(question)).await).await
             }
             ControlRequest::Mesh { question } => self.mesh.answer(question, connection).await,
         }

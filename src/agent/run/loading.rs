@@ -15,7 +15,7 @@ use crate::exchange::state::VersionedExports;
 use crate::kinds::KINDS;
 use crate::service::index::IndexRules;
 use crate::service::trust::untrusted_file;
-use crate::settings::{GraphSource, RunSettings};
+use crate::settings::RunSettings;
 use crate::upgrade::UpgradeHold;
 
 /// Why the engine gets another graph.
@@ -47,14 +47,6 @@ pub(super) struct LoadedGraph {
     pub(super) problems: GraphProblems,
     /// The resources that are held because an upgrade has changed their result.
     pub(super) held: Vec<String>,
-}
-
-/// Opens the files of a source.
-pub(crate) fn open_site(source: &GraphSource) -> GraphSite {
-    match source {
-        GraphSource::File(path) => GraphSite::open(path),
-        GraphSource::Empty => GraphSite::from_bytes(b"graph: empty\n"),
-    }
 }
 
 /// Assembles a site whose files were just read, and logs its problems.

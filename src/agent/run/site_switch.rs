@@ -11,7 +11,7 @@ use crate::deploy::signed::manifest::BundleId;
 use crate::kinds::is_command;
 use crate::prune::Occasion;
 use crate::run::Agent;
-use crate::run::loading::{load_graph, open_site};
+use crate::run::loading::load_graph;
 
 impl Agent {
     /// Returns whether another graph may run now.
@@ -72,11 +72,8 @@ impl Agent {
         choice.unwrap_or_else(|| deploys.own_graph.clone()).apply_to(&mut self.settings);
         locked(&self.control.options).clone_from(&self.settings.options);
         self.save_service_record();
-        let mut site = if self.site.is_at(self.settings.source.file()) {
-            self.site.reopen()
-        } else {
-            open_site(&self.settings.source)
-        };
+        let mut site =
+            if self.site.is_at(self.settings.source.file()) { self.site.reopen() } else { self.settings.source.open() };
         let exports = self.exchange.state.status().exports;
         let result =
             match block_in_place(|| load_graph(&mut site, (&self.settings, &self.upgrade), &exports, &self.host)) {

@@ -11,8 +11,8 @@ use mgmt_resources::remnants::is_removal;
 use serde::Serialize;
 
 use mgmt_agent::kinds::KINDS;
+use mgmt_agent::plan::{EarlierRuns, PlanAnswer, PlannedResult, plan_graph};
 use mgmt_agent::run::pending_refreshes::{PendingRefreshFile, RefreshOwner};
-use mgmt_agent::run::plan::{EarlierRuns, PlanAnswer, PlannedResult, plan_graph};
 use mgmt_agent::service::index::HostIndex;
 use mgmt_agent::service::pauses::{HostPause, PauseFile, paused_vertices};
 use mgmt_agent::upgrade::mended_rules::planned_inheritance;

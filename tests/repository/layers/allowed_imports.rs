@@ -5,7 +5,7 @@ use crate::layers::rules::Row;
 
 /// The modules of each folder, lowest first, with what they may import from each other. The file beside a folder may
 /// import all of its modules. Folders that are not listed have no order; they only must not have circles.
-pub(crate) const TABLE: [(&str, &[Row]); 7] = [
+pub(crate) const TABLE: [(&str, &[Row]); 8] = [
     (
         "src/agent",
         &[
@@ -13,10 +13,23 @@ pub(crate) const TABLE: [(&str, &[Row]); 7] = [
             (&["obeyed_site"], ImportAbove),
             (&["exchange", "kinds", "progress", "service"], ImportAbove),
             (&["prune"], ImportAbove),
-            (&["settings", "upgrade"], ImportAbove),
-            (&["deploy"], ImportOnly(&["content_hash", "exchange", "obeyed_site", "service", "settings"])),
+            (&["plan", "settings", "upgrade"], ImportAbove),
+            (&["deploy"], ImportAbove),
             (&["run"], ImportAbove),
-            (&["deploy_tasks"], ImportAbove),
+        ],
+    ),
+    (
+        "src/agent/deploy",
+        &[
+            (&["signed"], ImportOnly(&[])),
+            (&["files"], ImportAbove),
+            (&["records"], ImportAbove),
+            (&["messages"], ImportAbove),
+            (&["peers"], ImportAbove),
+            (&["leader"], ImportAbove),
+            (&["host"], ImportAbove),
+            (&["agent_state"], ImportAbove),
+            (&["tasks"], ImportAbove),
         ],
     ),
     (

@@ -17,7 +17,7 @@ use mgmt_host::gates::system_work;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until};
 
-use crate::run::plan::{PlannedResult, ask_guard};
+use crate::plan::{PlannedResult, ask_guard};
 
 /// The time between two rounds.
 pub(in crate::run) const GUARD_INTERVAL: Duration = Duration::from_secs(30 * 60);

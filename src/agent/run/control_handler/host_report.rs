@@ -19,7 +19,8 @@ use tokio::task::block_in_place;
 use tokio::time::{Instant, timeout_at};
 
 use super::{AgentControlHandler, REPORTED_RESOURCES_MAX};
-use crate::run::plan::{PlannedResult, plan_vertex};
+use crate::deploy::tasks::agent::DetailsReader;
+use crate::plan::{PlannedResult, plan_vertex};
 use crate::service::history::entry::HistoryEntry;
 use crate::service::pauses::HostPause;
 
@@ -33,17 +34,6 @@ const TEXT_BYTES_MAX: usize = 8 << 10;
 const MESH_DETAILS_BYTES_MAX: usize = 480 << 10;
 /// The room for details on the control socket.
 const LOCAL_DETAILS_BYTES_MAX: usize = 4 << 20;
-
-/// The sender of a request for the details of this host.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum DetailsReader {
-    /// A user of the control socket.
-    Local,
-    /// An admin of the mesh.
-    Admin,
-    /// Any other member.
-    Member,
-}
 
 /// The state of a resource that fails. It counts as retrying during an attempt too.
 fn failing_state(vertex: &VertexDetails) -> Option<VertexState> {

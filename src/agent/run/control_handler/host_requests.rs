@@ -17,7 +17,7 @@ use mgmt_engine::resource::CheckEffect;
 use serde_json::Value;
 
 use crate::deploy::agent_state::graph_choice::SiteSwitch;
-use crate::run::plan::{PlanAnswer, PlannedResult, plan_vertex};
+use crate::plan::{PlanAnswer, PlannedResult, plan_vertex};
 use crate::service::http::{HttpAnswer, HttpRequest, StatusCode};
 use crate::service::metrics::AgentFigures;
 use crate::service::selector::ResourceSelector;

@@ -10,7 +10,7 @@ use mgmt_engine::resource::{
     Cause, CheckContext, CheckEffect, ContentChange, Forecast, PlannedEffect, PlannedPackage, Purpose,
 };
 
-use crate::run::plan::predict::{PlannedResult, Prediction, predict};
+use crate::plan::predict::{PlannedResult, Prediction, predict};
 
 /// The packages of a plan.
 pub(super) struct PlannedPackages {

@@ -8,7 +8,7 @@ use mgmt_engine::{Graph, Id};
 use mgmt_site::assemble::GraphExchange;
 
 use crate::deploy::host::state::TrialBaseline;
-use crate::run::plan::PlannedResult;
+use crate::plan::PlannedResult;
 use crate::service::index::HostIndex;
 
 /// A graph that does not run yet, or the one that does.

@@ -1,5 +1,6 @@
 //! The agent's part in deploys: it follows the site that its host obeys, tries versions, and answers operators.
 
+pub(crate) mod agent;
 mod commands;
 mod follower;
 mod planning;
@@ -20,7 +21,7 @@ use crate::deploy::records::{SiteRecords, all_sites};
 use crate::deploy::signed::manifest::BundleId;
 
 use crate::deploy::agent_state::HostDeploys;
-use crate::run::control_handler::AgentControlHandler;
+use crate::deploy::tasks::agent::RunningAgent;
 
 /// The delay before a member of the Raft group tries again to fetch files that it lacks.
 const FILES_RETRY_DELAY: Duration = Duration::from_secs(30);
@@ -74,13 +75,13 @@ impl HostDeploys {
     }
 }
 
-impl AgentControlHandler {
+impl dyn RunningAgent {
     /// Starts the tasks that follow the site, lead deploys and keep their files.
     pub(crate) fn start_deploy_tasks(self: &Arc<Self>) -> JoinSet<()> {
         let (mut tasks, [follower, member]) = (JoinSet::new(), [self; 2].map(Arc::clone));
         tasks.spawn(async move { Box::pin(trial::run_machine(follower)).await });
         tasks.spawn(async move {
-            let (deploys, mut previous) = (&member.deploys, None);
+            let (deploys, mut previous) = (member.deploys(), None);
             loop {
                 let node = deploys.mesh.wait_for_any_member(previous.take().as_ref()).await;
                 tokio::select! {

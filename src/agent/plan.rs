@@ -238,7 +238,7 @@ fn combine_changes<'a>(
 }
 
 /// Predicts the result for one vertex on the host as it is now. No guard runs.
-pub(super) async fn plan_vertex(graph: &Graph, number: usize) -> PlannedResult {
+pub(crate) async fn plan_vertex(graph: &Graph, number: usize) -> PlannedResult {
     predict(
         graph,
         number,
@@ -249,6 +249,6 @@ pub(super) async fn plan_vertex(graph: &Graph, number: usize) -> PlannedResult {
 }
 
 /// Like [`plan_vertex`], with its guards.
-pub(in crate::run) async fn ask_guard(graph: &Graph, number: usize) -> PlannedResult {
+pub(crate) async fn ask_guard(graph: &Graph, number: usize) -> PlannedResult {
     predict(graph, number, CheckContext { purpose: Purpose::Plan, ..CheckContext::for_cause(Cause::Poll) }).await.result
 }

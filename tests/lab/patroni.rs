@@ -20,6 +20,12 @@ use crate::tools::systemd_host::SYSTEMD_NEEDS;
 const WITH_PACKAGES: &[&str] = &["trixie", "openssh-client", "patroni", "python3-etcd", "postgresql-17"];
 const WITHOUT_PACKAGES: &[&str] = &["trixie", "openssh-client", "--offer", "patroni", "python3-etcd", "postgresql-17"];
 
+/// A killed host keeps the PID file, and the lab does not start this cluster at boot. PIDs repeat in each boot, and
+/// `pg_ctlcluster` takes any `postgres` with that PID for the running cluster, also a process of Patroni's.
+const START_DEBIANS_CLUSTER: &str = "unit=postgresql@17-main
+    systemctl -q is-active $unit || rm -f /var/lib/postgresql/17/main/postmaster.pid
+    systemctl start $unit || { journalctl -qu $unit -n 40; tail -n 40 /var/log/postgresql/postgresql-17-main.log; exit 1; } >&2";
+
 /// Patroni's `ttl` and `loop_wait`. A lock that is no longer renewed has another owner after this time.
 const LOCK_TIME: Duration = Duration::from_secs(35);
 
@@ -120,9 +126,8 @@ fn maintain_mesh(hosts: &DatabaseHosts, primary: usize) {
 fn the_primary_moves_when_its_host_fails_and_stays_when_the_mesh_changes() {
     needs!(MEDIUM.long(), SYSTEMD_NEEDS, NETWORK_NEEDS, RELEASE_NEEDS);
     let hosts = DatabaseHosts::boot(WITH_PACKAGES, "admin");
-    let on_debians_clusters = |query: &str| {
-        ALL.map(|number| hosts.host(number).sh(&format!("systemctl start postgresql@17-main; {PSQL} -c '{query}'")))
-    };
+    let on_debians_clusters =
+        |query: &str| ALL.map(|number| hosts.host(number).sh(&format!("{START_DEBIANS_CLUSTER}; {PSQL} -c '{query}'")));
     on_debians_clusters("CREATE TABLE kept AS SELECT pg_postmaster_start_time() AS started");
     hosts.deploy();
     assert_eq!(on_debians_clusters("SELECT started = pg_postmaster_start_time() FROM kept"), ["t\n"; 3]);

@@ -328,6 +328,11 @@ impl Engine {
         self.shared.lock().schedule.is_behind_failure(id)
     }
 
+    /// See [`Schedule::is_behind_unmet_condition`].
+    pub fn is_behind_unmet_condition(&self, id: &Id) -> bool {
+        self.shared.lock().schedule.is_behind_unmet_condition(id)
+    }
+
     /// How long all vertices have been quiet (`None` while one is busy), and whether that is long enough. Cheaper than
     /// [`Engine::snapshot`].
     pub fn convergence(&self) -> (Option<Duration>, bool) {

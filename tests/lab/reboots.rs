@@ -135,8 +135,14 @@ fn a_host_that_stays_away_stops_the_others_until_its_turn_is_freed() {
     let [(_, master), (name, lost)] = &fleet.hosts[..] else { unreachable!() };
     let boot = master.read(BOOT_ID).unwrap();
     lost.sh("systemctl disable mgmt");
-    lost.write(GRAPH_FILE, UPDATE);
+    let list = "{path: /srv/shared/list, content: '{{ web | length }}'}";
+    master.write(GRAPH_FILE, &format!("collect: [{{map: web}}]\nresources: {{file: [{list}]}}"));
+    let entry = "  kv: [{name: web, mapped: true, value: 80, while_healthy: true}]\n";
+    lost.write(GRAPH_FILE, &format!("resources:\n{entry}"));
+    master.wait_for("cat /srv/shared/list", "1");
+    lost.write(GRAPH_FILE, &format!("{UPDATE}{entry}"));
     wait_until("it shuts down", || !fleet.log().is_empty());
+    assert_eq!(master.sh("cat /srv/shared/list"), "0", "it leaves the list before it goes down");
     master.write(GRAPH_FILE, UPDATE);
     // By then, the lease of a semaphore would have ended.
     master.wait_for(&format!("mgmt members | grep '{name} '"), "down");

@@ -134,6 +134,22 @@ fn an_entry_follows_the_health_of_its_host() {
 }
 
 #[test]
+fn a_hung_service_is_withdrawn_without_the_patience_of_a_start() {
+    let bench = ProgramDirectory::new();
+    let graph = "resources:
+  wait: [{name: web, command: 'test ! -e HANGS || sleep 100', timeout: 1h, interval: 0.1, attempt_timeout: 1}]
+  kv: [{name: backends, mapped: true, value: 80, while_healthy: true, after: ['wait[web]']}]";
+    bench.write("g.yaml", graph.replace("HANGS", bench.path("hangs").to_str().unwrap()));
+    let agent = bench.agent(["run", "g.yaml"]);
+    agent.wait_for_log("written, 2 bytes", 1);
+    bench.write("hangs", "");
+    agent.wait_for_log("kv[backends]: withdrawn, because the condition of a `wait`", 1);
+    fs::remove_file(bench.path("hangs")).unwrap();
+    agent.wait_for_log("written, 2 bytes", 2);
+    assert_eq!(agent.log_count("withdrawn while"), 0, "a slow service is no failure:\n{}", agent.log());
+}
+
+#[test]
 fn a_collected_key_yields_to_a_local_one() {
     let bench = ProgramDirectory::new();
     let graph =

@@ -9,8 +9,8 @@ use crate::id::Kind;
 use crate::reason::Reason;
 use crate::report::{CheckOutcome, KindCounts};
 use crate::report::{VertexDetails, VertexState};
-use crate::resource::Fault;
 use crate::resource::VertexTicket;
+use crate::resource::{CheckEffect, Fault};
 use crate::schedule::Schedule;
 use crate::schedule::vertex::{LastCheck, Phase, ScheduledVertex};
 
@@ -37,12 +37,27 @@ impl Schedule {
 
     /// Whether a vertex that this one depends on, directly or not, has failed or keeps failing.
     pub fn is_behind_failure(&self, id: &Id) -> bool {
-        let is_failing = |slot: &u32| {
-            let vertex = &self.vertices[*slot as usize];
+        self.is_behind(id, |vertex| {
             let has_fault = vertex.fault.is_some() && vertex.last_check != LastCheck::Deferred;
-            !vertex.successors_may_run && (has_fault || matches!(vertex.phase, Phase::Delayed(_)))
+            has_fault || matches!(vertex.phase, Phase::Delayed(_))
+        })
+    }
+
+    /// Whether a vertex that this one depends on observes a condition, and waits for it.
+    pub fn is_behind_unmet_condition(&self, id: &Id) -> bool {
+        self.is_behind(id, |vertex| {
+            vertex.traits.check_effect == CheckEffect::Observes
+                && vertex.pause.is_none()
+                && vertex.deferral_reason() == Some(Reason::NotReady)
+        })
+    }
+
+    fn is_behind(&self, id: &Id, selects: impl Fn(&ScheduledVertex) -> bool) -> bool {
+        let blocks = |slot: &u32| {
+            let vertex = &self.vertices[*slot as usize];
+            !vertex.successors_may_run && selects(vertex)
         };
-        let mut unvisited: Vec<u32> = self.slots.iter().copied().filter(is_failing).collect();
+        let mut unvisited: Vec<u32> = self.slots.iter().copied().filter(blocks).collect();
         let mut visited = HashSet::new();
         while let Some(slot) = unvisited.pop() {
             let successors = self.successors.edges_of(slot).map(|edge| self.successors.edge(edge).0);

@@ -32,6 +32,7 @@ use crate::kinds::kv::follow::KvTarget;
 use drift::{DesiredValue, KvDrift, parse_number};
 use follow::{ObstacleKind, WriteObstacle};
 
+pub(crate) use withheld::Withdrawal;
 pub use withheld::WithheldEntries;
 
 /// Longest wait of a first check for the latest state. After that, this host's replica is used as it is, so that known
@@ -70,7 +71,8 @@ permissions change.
 
 With `while_healthy`, an entry in a map exists only while the mesh hears this host and no resource before it fails.
 The entry is gone within 15 seconds after the host falls silent or such a resource fails, and returns by itself. A
-restart of the agent within 10 seconds, a new leader and a lost quorum withdraw nothing.
+restart of the agent within 10 seconds, a new leader and a lost quorum withdraw nothing. A `wait` counts as soon as
+its condition does not hold, whatever its `timeout`. A host withdraws its entries before the kind `reboot` reboots it.
 
 A graph with such a resource needs a mesh. Until this host is a member, the resource and those after it wait. Without
 a quorum, writes fail; they are repeated as soon as there is a quorum.",
@@ -153,8 +155,17 @@ impl Resource for KvResource {
             Ok(None) => return Ok(CheckResult::not_ready("this host to join the mesh")),
             Err(error) => return Err(no_mesh(&error)),
         };
-        if self.while_healthy && matches!(&self.target, KvTarget::MapEntry(map) if self.store.withheld.contains(map)) {
-            return Err(Fault::new("withdrawn while a resource before it fails"));
+        if self.while_healthy
+            && let KvTarget::MapEntry(map) = &self.target
+            && let Some(withdrawal) = self.store.withheld.get(map)
+        {
+            return match withdrawal {
+                Withdrawal::Failure => Err(Fault::new(format!("withdrawn while {}", withdrawal.reason()))),
+                // A slow start is no failure, which a trial would count.
+                Withdrawal::UnmetCondition => Ok(CheckResult::not_ready("the conditions before it to hold")),
+                // A host that is not right would give up its reboot.
+                Withdrawal::Reboot => Ok(CheckResult::Converged),
+            };
         }
         // Later checks are caused by the watch, which reads this host's replica.
         if !is_plan && matches!(context.cause, Cause::First | Cause::Reload) {

@@ -1,6 +1,6 @@
 //! Starts the mesh of a run, with the exchange of exports: at the start, or at the first reload whose graph needs one.
 
-mod health_entries;
+pub(super) mod health_entries;
 
 use std::sync::Arc;
 

@@ -1,13 +1,38 @@
-//! The maps in which this host must have no entry now, because a resource before a `kv` with `while_healthy` fails.
+//! The maps in which this host must have no entry with `while_healthy` now, and why.
 
-use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use mgmt_host::HostServices;
 
+/// Why an entry is withdrawn.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Withdrawal {
+    Failure,
+    /// A `wait` has not used up its `timeout`, which is the patience for a start. The service does not answer anyway.
+    UnmetCondition,
+    Reboot,
+}
+
+impl Withdrawal {
+    pub(crate) const fn reason(self) -> &'static str {
+        match self {
+            Self::Failure => "a resource before it fails",
+            Self::UnmetCondition => "the condition of a `wait` before it does not hold",
+            Self::Reboot => "this host reboots",
+        }
+    }
+}
+
+#[derive(Debug, Default)]
+struct Withheld {
+    maps: BTreeMap<Box<str>, Withdrawal>,
+    is_rebooting: bool,
+}
+
 /// Clones share their state. The agent decides, and the resources ask.
 #[derive(Debug, Clone, Default)]
-pub struct WithheldEntries(Arc<Mutex<BTreeSet<Box<str>>>>);
+pub struct WithheldEntries(Arc<Mutex<Withheld>>);
 
 impl WithheldEntries {
     /// Those of a host. Without the extension, nothing is withheld.
@@ -16,12 +41,24 @@ impl WithheldEntries {
         host.extensions.get::<Self>().cloned().unwrap_or_default()
     }
 
-    pub(super) fn contains(&self, map: &str) -> bool {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).contains(map)
+    fn state(&self) -> MutexGuard<'_, Withheld> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn get(&self, map: &str) -> Option<Withdrawal> {
+        self.state().maps.get(map).copied()
     }
 
     /// Returns the maps that were withheld before.
-    pub(crate) fn replace(&self, maps: BTreeSet<Box<str>>) -> BTreeSet<Box<str>> {
-        std::mem::replace(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner), maps)
+    pub(crate) fn replace(&self, maps: BTreeMap<Box<str>, Withdrawal>) -> BTreeMap<Box<str>, Withdrawal> {
+        std::mem::replace(&mut self.state().maps, maps)
+    }
+
+    pub(crate) fn is_rebooting(&self) -> bool {
+        self.state().is_rebooting
+    }
+
+    pub(crate) fn set_rebooting(&self, is_rebooting: bool) {
+        self.state().is_rebooting = is_rebooting;
     }
 }

@@ -1,9 +1,9 @@
-//! Keeps the entries of `kv` with `while_healthy` alive, and withdraws them when a resource before them fails.
+//! Keeps the entries of `kv` with `while_healthy` alive, and withdraws them when their service fails or the host reboots.
 //!
 //! Each entry has a lease of its own, which the resource opens and this task renews. The task finds the lease in the
 //! store, so a restarted agent takes over at once, before the resource has had its first check.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,12 +14,17 @@ use mgmt_engine::runner::Engine;
 use mgmt_host::HostServices;
 use mgmt_mesh::control::handle::MeshHandle;
 use mgmt_mesh::node::Node;
+use mgmt_store::model::event::LeaseId;
 
 use crate::exchange::ExchangeReport;
-use crate::kinds::kv::WithheldEntries;
+use crate::kinds::kv::{Withdrawal, WithheldEntries};
 
 /// The time between two renewals, and the limit of each. A failure counts when two rounds in a row see it.
 const ROUND: Duration = Duration::from_millis(1500);
+/// Longer than the lease of an entry, which is no longer renewed.
+const WITHDRAWAL_TIMEOUT: Duration = Duration::from_secs(15);
+/// The time for a load balancer to write its list and reload, before the service goes down.
+const COLLECTOR_TIME: Duration = Duration::from_secs(5);
 
 /// Runs until it is dropped. `graph_changed` ends the sleep of a graph without such entries.
 pub(super) async fn keep_alive(
@@ -29,7 +34,7 @@ pub(super) async fn keep_alive(
     graph_changed: Arc<tokio::sync::Notify>,
 ) {
     let (mesh_handle, withheld) = (MeshHandle::from_host_extensions(&host), WithheldEntries::of(&host));
-    let mut failing_before = BTreeSet::new();
+    let mut unwell_before = BTreeMap::new();
     loop {
         let entries = report.graph_exchange().health_entries.clone();
         if entries.is_empty() {
@@ -38,31 +43,63 @@ pub(super) async fn keep_alive(
         }
         let node = mesh_handle.wait_for_any_member(None).await;
         let next_round = tokio::time::sleep(ROUND);
-        let failing: BTreeSet<Id> =
-            entries.iter().map(|(id, _)| id).filter(|id| engine.is_behind_failure(id)).cloned().collect();
-        let is_healthy = |id| !(failing.contains(id) && failing_before.contains(id));
-        let was_withheld =
-            withheld.replace(entries.iter().filter(|(id, _)| !is_healthy(id)).map(|(_, map)| map.clone()).collect());
-        for (id, _) in entries.iter().filter(|(id, map)| is_healthy(id) && was_withheld.contains(map)) {
+        let unwell: BTreeMap<Id, _> =
+            entries.iter().filter_map(|(id, _)| Some((id.clone(), problem_before(&engine, id)?))).collect();
+        let reboot = withheld.is_rebooting().then_some(Withdrawal::Reboot);
+        let withdrawal = |id| reboot.or(unwell.get(id).copied().filter(|_| unwell_before.contains_key(id)));
+        let before =
+            withheld.replace(entries.iter().filter_map(|(id, map)| Some((map.clone(), withdrawal(id)?))).collect());
+        for (id, _) in entries.iter().filter(|(id, map)| before.get(map).is_some_and(|it| Some(*it) != withdrawal(id)))
+        {
             engine.recheck(|other, _| other == id);
         }
-        join_all(entries.iter().map(|(id, map)| renew_or_withdraw(&node, id, map, is_healthy(id)))).await;
-        failing_before = failing;
+        join_all(entries.iter().map(|(id, map)| renew_or_withdraw(&node, id, map, withdrawal(id)))).await;
+        unwell_before = unwell;
         next_round.await;
     }
 }
 
-async fn renew_or_withdraw(node: &Node, id: &Id, map: &str, is_healthy: bool) {
-    let key = node.client.map_entry(map).ok();
-    let Some(lease) = key.and_then(|key| node.store.read(|keyspace| keyspace.get(key.as_str())?.lease)) else { return };
-    if is_healthy {
+fn problem_before(engine: &Engine, id: &Id) -> Option<Withdrawal> {
+    let failure = engine.is_behind_failure(id).then_some(Withdrawal::Failure);
+    failure.or_else(|| engine.is_behind_unmet_condition(id).then_some(Withdrawal::UnmetCondition))
+}
+
+/// Has all entries withdrawn, and returns when other hosts have had the time to follow.
+pub(in crate::run) async fn withdraw_for_reboot(host: &HostServices, report: &ExchangeReport, node: &Node) {
+    WithheldEntries::of(host).set_rebooting(true);
+    let exchange = report.graph_exchange();
+    if exchange.health_entries.is_empty() {
+        return;
+    }
+    let withdrawn = async {
+        let mut revision = node.store.revision();
+        while exchange.health_entries.iter().any(|(_, map)| lease_of(node, map).is_some()) {
+            revision = node.store.changed_since(revision).await;
+        }
+    };
+    if tokio::time::timeout(WITHDRAWAL_TIMEOUT, withdrawn).await.is_err() {
+        tracing::warn!(
+            "reboot: the mesh has not confirmed that the entries of this host are withdrawn; they will expire"
+        );
+    }
+    tokio::time::sleep(COLLECTOR_TIME).await;
+}
+
+fn lease_of(node: &Node, map: &str) -> Option<LeaseId> {
+    let key = node.client.map_entry(map).ok()?;
+    node.store.read(|keyspace| keyspace.get(key.as_str())?.lease)
+}
+
+async fn renew_or_withdraw(node: &Node, id: &Id, map: &str, withdrawal: Option<Withdrawal>) {
+    let Some(lease) = lease_of(node, map) else { return };
+    let Some(withdrawal) = withdrawal else {
         if let Err(error) = node.client.renew(lease, ROUND).await {
             tracing::debug!("{id}: cannot renew its entry: {error}");
         }
         return;
-    }
+    };
     match node.client.revoke(lease, ROUND).await {
-        Ok(_) => tracing::warn!("{id}: withdrawn, because a resource before it fails; it returns when that is right"),
+        Ok(_) => tracing::warn!("{id}: withdrawn, because {}; it returns by itself", withdrawal.reason()),
         Err(error) => tracing::debug!("{id}: cannot withdraw its entry, which will expire: {error}"),
     }
 }

@@ -28,9 +28,11 @@ use mgmt_mesh::node::Node;
 use mgmt_store::StoreCallError;
 use mgmt_store::client::ReadConsistency;
 
+use crate::kinds::kv::WithheldEntries;
 use crate::kinds::reboot::request::{RebootRequest, uptime_s};
 use crate::kinds::reboot::{CheckedReboot, RebootResource};
 use crate::run::control_handler::AgentControlHandler;
+use crate::run::mesh_start::health_entries::withdraw_for_reboot;
 
 use decide::{LastReboot, RebootFacts, RebootStep, TurnState, next_step};
 
@@ -124,6 +126,7 @@ impl RebootTask {
             }
             (RebootStep::Reboot(reason), _) => self.reboot(&reason).await?,
             (RebootStep::Abandon, _) => {
+                WithheldEntries::of(&self.control.host).set_rebooting(false);
                 self.control.host.saved_state.remove(TOPIC, RECORD_NAME).map_err(record_fault)?
             }
             (RebootStep::RecordReturn, _) => {
@@ -245,8 +248,21 @@ impl RebootTask {
             self.save(&record)?;
             self.announce(&format!("the host reboots: {reason}"));
         }
+        let host = &self.control.host;
+        if let Some(node) = self.mesh.node() {
+            withdraw_for_reboot(host, &self.control.exchange_report, &node).await;
+            // The graph is not asked again: if it collects these entries, each withdrawal would call the reboot off.
+            let is_called_off =
+                RebootRequest::load(&host.machine)?.is_none() || !self.control.pauses.state().in_force.is_empty();
+            if is_called_off || self.other_work().await.is_some() {
+                return Ok(());
+            }
+        }
         // The turn stays after a failure too: the shutdown itself may have ended the command.
         let failure = Tool::new("systemctl").arg("reboot").run_successfully().await.err();
+        if failure.is_some() && host.systemd.system().is_running().await {
+            WithheldEntries::of(host).set_rebooting(false);
+        }
         let remedy = "`systemd-inhibit --list` shows the programs that block a shutdown";
         self.control
             .set_warning(TOPIC, failure.map(|fault| format!("cannot reboot, and will try again: {fault}. {remedy}")));

@@ -45,7 +45,7 @@ message.",
 In an agent, the resource is a health check: the condition is tested again every `interval`, and whenever a resource
 directly before it has changed. If it no longer holds, `mgmt status` shows the resource as waiting, and after
 `timeout` as failed. It recovers by itself. A deploy tests all conditions at the start and the end of its soak, and
-goes back if a condition fails.
+goes back if a condition fails. A later `kv` with `while_healthy` is withdrawn without waiting for `timeout`.
 
 A refresh is passed on over its own notify edges, once the condition holds.",
     undo: "The resource changes nothing, so there is nothing to undo.",

@@ -6,6 +6,8 @@ pub mod event_stream;
 pub mod handle;
 pub mod key_watch;
 pub mod lease;
+pub mod lock_name;
+pub mod locked_commands;
 pub mod one_shot;
 pub mod pipe;
 pub mod turns;

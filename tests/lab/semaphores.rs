@@ -1,13 +1,16 @@
 //! A host that holds a cluster semaphore dies or is suspended. The next host gets it when the lease has expired, not
-//! before.
+//! before. Holders on hosts of the last release exclude those on this one.
 
 use std::fs;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use mgmt_testkit::directory::ProgramDirectory;
+use mgmt_testkit::process::{MGMT, TestProcess, run_to_end};
 use mgmt_testkit::wait::{WAIT_MAX, wait_within};
 use rustix::process::Signal;
 
+use crate::tools::releases::LAST_RELEASE;
 use crate::tools::requirements;
 use crate::tools::slots::IDLE;
 use crate::tools::test_mesh::TestMesh;
@@ -140,4 +143,44 @@ fn a_host_that_missed_its_lease_stops_its_command() {
     fs::write(turns.field.scratch.path("turn-b"), "again").unwrap();
     turns.wait_for("b", "end", ends + 1);
     assert!(turns.fences().is_sorted_by(|one, next| one < next), "{:?}", turns.fences());
+}
+
+#[test]
+fn holders_of_the_last_release_are_excluded_under_each_spelling() {
+    needs!(IDLE);
+    let (bench, last_release) = (ProgramDirectory::new(), LAST_RELEASE.program());
+    // A program, and the host whose agent it asks.
+    let (old, new, mixed) = ((&*last_release, "a"), (&**MGMT, "b"), (&**MGMT, "a"));
+    let command = |(program, host): (&str, &str), line: &str| {
+        bench.command_of(&[program], line.replace("HOST", &format!("--hostname {host}")).split(' '))
+    };
+    let lock = |who, name: &str| run_to_end(command(who, &format!("lock HOST {name} -- true")));
+    let held = bench.path("held");
+    let job = bench.write_script("job", &format!("#!/bin/sh\n: >{held:?}; while [ -e {held:?} ]; do sleep 0.05; done"));
+    let founder = TestProcess::spawn_logged(&mut command(old, "run HOST --new-cluster empty"));
+    founder.wait_until("it grants locks", || lock(old, "ready").code == 0);
+    let token = run_to_end(command(old, "token create HOST")).expect_code(0).out;
+    bench.write("g.yaml", "resources: {}");
+    let member = TestProcess::spawn_logged(&mut command(new, &format!("run HOST --token {} g.yaml", token.trim())));
+    member.wait_until("it grants locks", || lock(new, "ready").code == 0);
+    let while_held = |who, name: &str, check: &dyn Fn()| {
+        let mut holder = TestProcess::spawn_logged(&mut command(who, &format!("lock HOST --ttl 1h {name} -- ./job")));
+        holder.wait_until("it holds the lock", || held.exists());
+        check();
+        fs::remove_file(&held).unwrap();
+        assert_eq!(holder.wait_for_exit(), 0, "{}", holder.log());
+    };
+    for (who, name) in [(new, "x"), (new, "cluster/x"), (mixed, "cluster/x")] {
+        for old_name in ["x", "cluster/x"] {
+            while_held(who, name, &|| _ = lock(old, old_name).expect_code(75));
+            while_held(old, old_name, &|| _ = lock(who, name).expect_code(75));
+        }
+    }
+    while_held(old, "cluster/x:2", &|| _ = lock(new, "cluster/x:2").expect_code(75));
+
+    bench.replace("g.yaml", format!("resources: {{exec: [{{name: job, cmd: {job:?}, meta: {{sema: [cluster/x]}}}}]}}"));
+    member.wait_until("the resource holds the semaphore", || held.exists());
+    for name in ["x", "cluster/x", "cluster/x:1"] {
+        lock(old, name).expect_code(75);
+    }
 }

@@ -193,6 +193,53 @@ fn a_command_under_a_semaphore_ends_also_when_its_keeper_gets_no_time_to_run() {
     wait_until("the command is gone", || !any_process_with(&host.daemon()));
 }
 
+const UNTIL_DONE: &str = "echo $MGMT_FENCE >fence; while [ -e fence ]; do sleep 0.05; done";
+
+#[test]
+fn all_spellings_of_a_semaphore_are_one_lock() {
+    let host =
+        LockHost::new("", "resources: {exec: [{name: job, cmd: ROOT/job, meta: {sema: [cluster/x, 'cluster/y:2']}}]}");
+    host.wait_for_daemons();
+    let lock = |words: &str| host.bench.mgmt(format!("lock {words} -- true").split(' '));
+    for name in ["x", "cluster/x", "cluster/x:1"] {
+        lock(name).shows(75, &["the lock 'x' is in use on a:"]);
+    }
+    for free in ["x:1", "cluster/xx", "cluster/x:5432", "cluster/", "cluster/y:2", "cluster/y --count 2"] {
+        lock(free).expect_code(0);
+    }
+    lock("cluster/y").shows(1, &["held with --count 2"]);
+    lock("cluster/y:2 --count 3").shows(64, &["give only one"]);
+
+    let mut second = host.bench.agent(["lock", "cluster/y:2", "--ttl", "1h", "--", "sh", "-c", UNTIL_DONE]);
+    second.wait_until("it holds the lock", || !host.bench.read("fence").is_empty());
+    lock("y --count 2").expect_code(75);
+    let list = host.bench.mgmt(["locks"]).out;
+    assert!(list.lines().count() == 4 && list.ends_with(&format!(" {}", host.bench.read("fence"))), "{list}");
+    host.bench.mgmt(["locks", "--break", "cluster/y:2"]).shows(0, &["taken from a, a\n"]);
+    assert_eq!(second.wait_for_exit(), 75);
+}
+
+#[test]
+fn a_handover_waits_for_a_command_under_a_lock() {
+    let bench = ProgramDirectory::new();
+    let settings =
+        |label: &str| bench.replace("agent.yaml", format!("mesh: {{new_cluster: true}}\nlabels: {{a: {label}}}"));
+    settings("old");
+    bench.write("graph.d/a.yaml", "resources: {}");
+    let agent = bench.agent(["agent", "--config", "agent.yaml", "--hostname", "a"]);
+    agent.wait_until("the mesh has a leader", || bench.mgmt(["kv", "put", "ready", "1"]).code == 0);
+    let mut holder = bench.agent(["lock", "backup", "--ttl", "1h", "--", "sh", "-c", UNTIL_DONE]);
+    holder.wait_until("it holds the lock", || bench.path("fence").exists());
+    settings("new");
+    agent.wait_for_log("new settings need a restart: waits for the command under the lock 'backup'", 1);
+    bench.mgmt(["status"]).expect_text("mgmt locks --break backup --holder a");
+    bench.mgmt(["lock", "other", "--", "true"]).expect_code(0);
+    std::fs::remove_file(bench.path("fence")).unwrap();
+    assert_eq!(holder.wait_for_exit(), 0, "{}", holder.log());
+    agent.wait_for_log("starting again in this process", 1);
+    agent.wait_until("the lock is free", || bench.mgmt(["lock", "backup", "--", "true"]).code == 0);
+}
+
 /// A lease ends while its host is down, so the next host would reboot too soon.
 #[test]
 fn the_help_does_not_recommend_a_lock_for_reboots() {

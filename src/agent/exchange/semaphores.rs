@@ -3,7 +3,7 @@
 //! A semaphore is a lock of the store, named after the part behind `cluster/`. `mgmt lock` uses the same locks. All
 //! semaphores of a vertex share one lease, which this host renews. If the host crashes, the lease ends after ten
 //! seconds. Without a mesh or a quorum, requests wait. Each use costs one log entry for the lease, one for each
-//! semaphore, and one for the release.
+//! spelling of each semaphore, and one for the release.
 //!
 //! A semaphore is released when its guard is dropped; the end of the program waits for that. A possible loss is
 //! reported while a quarter of the lease is left, as long as the clocks of all hosts run at the same speed.
@@ -24,6 +24,7 @@ use mgmt_engine::{Id, Semaphore};
 use mgmt_mesh::control::api::errors::{self, RequestCaller};
 use mgmt_mesh::control::handle::MeshHandle;
 use mgmt_mesh::control::lease::lease_deadlines;
+use mgmt_mesh::control::lock_name::LockName;
 use mgmt_mesh::node::Node;
 use mgmt_mesh::replica::StoreProposer;
 use mgmt_store::client::{HeldLock, LeaseState, LockError};
@@ -110,7 +111,10 @@ impl MeshSemaphoreTask {
         let locks: Vec<_> = self
             .semaphores
             .iter()
-            .filter_map(|semaphore| Some((semaphore.cluster_name()?, semaphore.count.get())))
+            .filter_map(|semaphore| {
+                Some(LockName::semaphore(semaphore.cluster_name()?).spellings(semaphore.count.get()))
+            })
+            .flatten()
             .collect();
         let mut ended_node: Option<Arc<Node>> = None;
         loop {
@@ -131,6 +135,10 @@ impl MeshSemaphoreTask {
                     continue;
                 }
                 Err(LockError::Name(error)) => return Err(Fault::new(error.to_string())),
+                Err(LockError::Call(StoreCallError::Refused(CommandError::Conflict(Clash::LockCount)))) => {
+                    // Otherwise a command of 0.1.0 has another spelling with another count, and is waited for.
+                    self.count_conflict(&node).map_or(Ok(()), Err)?;
+                }
                 Err(LockError::Call(error)) if !is_temporary(error) => return Err(self.refusal(&node, error)),
                 Err(error) => tracing::debug!("{}: {}: {error}; trying again", self.vertex, self.semaphore_names()),
             }
@@ -180,11 +188,6 @@ impl MeshSemaphoreTask {
     }
 
     fn refusal(&self, node: &Node, error: StoreCallError) -> Fault {
-        if error == StoreCallError::Refused(CommandError::Conflict(Clash::LockCount))
-            && let Some(fault) = self.count_conflict(node)
-        {
-            return fault;
-        }
         let caller = RequestCaller { host: node.host.name.as_str(), role: node.role, key: None };
         Fault::new(format!("{}: {}", self.semaphore_names(), errors::store_failure(error, caller).message))
     }

@@ -113,6 +113,8 @@ pub struct LockLine {
     pub deadlines_ms: Option<(u64, u64)>,
     /// Why the command has to stop now.
     pub lost: Option<String>,
+    /// Whether `cluster/x` is the lock `x` too. For an agent of 0.1.0 it is not.
+    pub has_all_spellings: bool,
 }
 
 /// All locks that are held.

@@ -220,7 +220,7 @@ exits.",
     mgmt lock --count 2 --wait 10m reindex -- rebuild-indexes   # two at a time"
 )]
 pub struct LockArgs {
-    /// Name of the lock
+    /// Name of the lock, or a semaphore of a graph: cluster/NAME or cluster/NAME:COUNT
     pub name: String,
     /// Let up to N holders have it at once
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=256))]

@@ -37,6 +37,7 @@ use mgmt_store::StoreHandle;
 use crate::control::event_stream::stream_all_events;
 use crate::control::handle::MeshHandle;
 use crate::control::key_watch::{KeyWatches, fetch_changes};
+use crate::control::locked_commands::LockedCommands;
 use crate::control::pipe;
 use crate::join::fresh_token::JoinInstruction;
 use crate::members::member_health::QUORUM_LOSS_MS;
@@ -56,6 +57,8 @@ type PipesOfNode = Option<(Weak<Node>, Arc<pipe::PipeStore<StoreProposer>>)>;
 
 /// Answers mesh requests of one run.
 pub struct MeshControl {
+    /// The commands for which it holds a lock.
+    pub locked_commands: LockedCommands,
     mesh_handle: MeshHandle,
     pipes: Mutex<PipesOfNode>,
     start_requests: mpsc::Sender<MeshStartRequest>,
@@ -68,7 +71,7 @@ impl MeshControl {
     /// Creates the handler of a run. Its mesh may start later.
     #[must_use]
     pub fn new(mesh_handle: MeshHandle, start_requests: mpsc::Sender<MeshStartRequest>) -> Self {
-        Self { mesh_handle, pipes: Mutex::default(), start_requests }
+        Self { locked_commands: LockedCommands::default(), mesh_handle, pipes: Mutex::default(), start_requests }
     }
 
     /// Sets the agent that answers queries of other hosts.
@@ -128,7 +131,8 @@ impl MeshControl {
             MeshControlRequest::Lock { name, count, ttl_s, wait_ms } => {
                 return match self.node() {
                     Ok(node) => {
-                        locks::hold(&node, (&name, count), ttl_s, Duration::from_millis(wait_ms), connection).await
+                        let wait = Duration::from_millis(wait_ms);
+                        locks::hold(&node, &self.locked_commands, (&name, count), ttl_s, wait, connection).await
                     }
                     Err(failure) => connection.reply(Err(failure)).await,
                 };

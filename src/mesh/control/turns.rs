@@ -10,6 +10,7 @@ use mgmt_store::command::{Compare, Prefix, Test, Txn, TxnOp};
 use mgmt_store::model::limits::LOCK_HOLDERS_MAX;
 use mgmt_store::{Key, Keyspace, Revision, StoreCallError};
 
+use crate::control::lock_name::LockName;
 use crate::node::Node;
 
 /// Leaves room for the prefix in the name of a map.
@@ -91,8 +92,8 @@ impl TurnSemaphore {
     /// # Errors
     /// The hosts that hold the turns or the lock.
     pub fn free_place(&self, keyspace: &Keyspace) -> Result<u32, Vec<String>> {
-        if let Some(lock) = keyspace.lock(&self.lock()) {
-            return Err(lock.holders.iter().map(|claim| claim.host.to_string()).collect());
+        if let claims @ [_, ..] = &LockName::semaphore(&self.name).holders(keyspace)[..] {
+            return Err(claims.iter().map(|claim| claim.host.to_string()).collect());
         }
         let holders: Vec<_> = RebootTurn::all(keyspace).filter(|it| it.name == self.name).map(|it| it.host).collect();
         let place = (0..self.count).find(|place| keyspace.prefix(&self.map(*place)).next().is_none());

@@ -133,13 +133,13 @@ impl<P: Proposer> ReplicatedStoreClient<P> {
     /// If not all of them were acquired. Then none is held.
     pub async fn lock_all(
         &self,
-        wanted: &[(&str, u32)],
+        wanted: &[(impl AsRef<str>, u32)],
         ttl_s: u32,
         wait: Duration,
         cancelled: impl Future<Output = ()>,
     ) -> Result<HeldLock<P>, LockError> {
         let locks: Result<Vec<_>, InvalidKey> =
-            wanted.iter().map(|(name, count)| Key::lock(name).map(|lock| (lock, *count))).collect();
+            wanted.iter().map(|(name, count)| Key::lock(name.as_ref()).map(|lock| (lock, *count))).collect();
         let locks = locks?;
         let proposer = &self.inner.proposer;
         tokio::pin!(cancelled);

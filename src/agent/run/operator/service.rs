@@ -10,6 +10,7 @@ use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::wording::state_label;
 use mgmt_engine::Graph;
 use mgmt_engine::report::VertexState;
+use mgmt_host::shell::quoted_if_needed;
 use mgmt_host::system::reaper::running::take_over_commands;
 use rustix::fs::Access;
 use rustix::io::Errno;
@@ -230,10 +231,24 @@ impl Agent {
             }
         };
         let index = self.control.records.index();
-        let Some(working) = self.engine.drain_unless_working(|id| index.traits(id).runs_commands) else {
-            tracing::info!("{reason}: starting again in this process");
-            restart.is_certain = true;
-            return ControlFlow::Break(());
+        let drain = || self.engine.drain_unless_working(|id| index.traits(id).runs_commands);
+        let working = match self.control.mesh.locked_commands.close_unless(drain) {
+            Ok(Some(working)) => working,
+            Ok(None) => {
+                tracing::info!("{reason}: starting again in this process");
+                restart.is_certain = true;
+                return ControlFlow::Break(());
+            }
+            // It may run for days, so the graph's commands are not withheld for it.
+            Err(lock) => {
+                let remedy =
+                    format!("mgmt locks --break {} --holder {}", quoted_if_needed(&lock), self.control.hostname);
+                let warning = format!(
+                    "{reason}: waits for the command under the lock '{lock}'. To stop that command: `{remedy}`"
+                );
+                self.control.set_warning("restart", Some(warning));
+                return ControlFlow::Continue(());
+            }
         };
         self.control.set_warning("restart", Some(format!("{reason}: waits for {working}")));
         if restart.waiting_since.get_or_insert_with(Instant::now).elapsed() >= RESTART_PATIENCE {

@@ -1,5 +1,6 @@
 //! Requests that hold, list and break locks.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;
 
@@ -21,10 +22,13 @@ use crate::control::api::errors::{self, ADMIN_TIMEOUT};
 use crate::control::api::keys::request_caller;
 use crate::control::api::members::state_age_ms;
 use crate::control::lease::lease_deadlines;
+use crate::control::lock_name::{LockName, stored_name};
+use crate::control::locked_commands::LockedCommands;
 use crate::control::turns::RebootTurn;
 use crate::node::Node;
 use crate::state::Mesh;
 
+const OTHER_COUNT: LockError = LockError::Call(StoreCallError::Refused(CommandError::Conflict(Clash::LockCount)));
 /// How long a lock is kept after its keeper has died. In this time, `mgmt lock` kills what is left of the command.
 const ORPHAN_DELAY: Duration = Duration::from_secs(1);
 /// How long a holder gets to stop its work when its lock is broken: the grace period, and some time to report.
@@ -33,21 +37,26 @@ const BREAK_TIMEOUT: Duration = Duration::from_secs(15);
 /// Holds a lock until the client has finished, and sends it each new state of the lease.
 pub(super) async fn hold(
     node: &Node,
+    commands: &LockedCommands,
     (name, count): (&str, u32),
     ttl_s: u32,
     wait: Duration,
     mut connection: ControlConnection,
 ) -> io::Result<()> {
-    let mut lock = match node.client.lock_all(&[(name, count)], ttl_s, wait, connection.disconnected()).await {
+    let wanted = LockName::parse(name);
+    let count = wanted.count.unwrap_or(count);
+    let mut lock = match node.client.lock_all(&wanted.spellings(count), ttl_s, wait, connection.disconnected()).await {
         Ok(lock) => lock,
         Err(LockError::Withdrawn) => return Ok(()),
-        Err(error) => return connection.reply(Err(lock_failure(node, name, error))).await,
+        Err(error) => return connection.reply(Err(lock_failure(node, wanted, count, error))).await,
     };
+    // It counts until the release, or the lock would outlast a handover by its lease.
+    let command = commands.admit(wanted.name);
     let fence = lock.fence().0;
     let line = |state: LeaseState| {
         let deadlines = lease_deadlines(state);
         let lost = state.lost.map(|lost| lost.to_string());
-        LockLine { fence, deadlines_ms: Some((deadlines.stop_ms, deadlines.kill_ms)), lost }
+        LockLine { fence, deadlines_ms: Some((deadlines.stop_ms, deadlines.kill_ms)), lost, has_all_spellings: true }
     };
     // A client that is suspended reads nothing. That must not delay the renewals.
     let (sender, mut lines) = latest::channel(line(lock.state()));
@@ -68,25 +77,34 @@ pub(super) async fn hold(
             tokio::time::sleep(ORPHAN_DELAY).await;
         }
     };
-    lock.hold_during(serve, |state| _ = sender.send_replace(line(state))).await;
+    if command.is_some() {
+        lock.hold_during(serve, |state| _ = sender.send_replace(line(state))).await;
+    } else {
+        drop(serve);
+    }
     if let Err(error) = lock.release().await {
         tracing::info!("cannot release the lock {}; its lease will expire: {error}", Escaped(name));
     }
-    // The end of the connection tells the client that the lock is free.
-    Ok(())
+    match command {
+        // The end of the connection tells the client that the lock is free.
+        Some(_) => Ok(()),
+        None => connection.reply(Err(Failure::new(Exit::TryAgain, "the agent is starting again: use --wait"))).await,
+    }
 }
 
-fn lock_failure(node: &Node, name: &str, error: LockError) -> Failure {
-    let record = Key::lock(name).ok().and_then(|key| node.store.read(|keyspace| keyspace.lock(&key)));
-    let name = Escaped(name);
-    match (error, record) {
+fn lock_failure(node: &Node, lock: LockName<'_>, count: u32, error: LockError) -> Failure {
+    let record = Key::lock(lock.name).ok().and_then(|key| node.store.read(|keyspace| keyspace.lock(&key)));
+    let name = Escaped(lock.name);
+    match (error, record.filter(|record| record.count != count)) {
         (LockError::Name(InvalidKey::InvalidForm(_)), _) => Failure::new(Exit::Usage, "a lock needs a name"),
         (LockError::Name(error), _) => Failure::new(Exit::Usage, error),
-        (LockError::Held, record) => {
-            let holders = record.map(|record| format!(" on {}", hosts(&record.holders).join(", "))).unwrap_or_default();
+        // A holder of 0.1.0 may have another spelling with another count.
+        (LockError::Held, _) | (OTHER_COUNT, None) => {
+            let holders = hosts(&node.store.read(|keyspace| lock.holders(keyspace))).join(", ");
+            let holders = if holders.is_empty() { holders } else { format!(" on {holders}") };
             Failure::new(Exit::TryAgain, format!("the lock '{name}' is in use{holders}: see `mgmt locks`"))
         }
-        (LockError::Call(StoreCallError::Refused(CommandError::Conflict(Clash::LockCount))), Some(record)) => {
+        (OTHER_COUNT, Some(record)) => {
             let count = record.count;
             Failure::new(Exit::Failed, format!("the lock '{name}' is held with --count {count}: use the same count"))
         }
@@ -110,10 +128,20 @@ pub(super) fn list(mesh: &Mesh) -> LockList {
             ttl_s: keyspace.lease(claim.lease).map_or(0, |lease| lease.ttl_s),
             fence: Some(claim.fence.0).filter(|fence| *fence > 0),
         };
-        let locks = keyspace.prefix(Space::Locks.prefix()).filter_map(|(key, _)| {
-            let LockRecord { count, holders, waiters } = keyspace.lock(key)?;
+        let mut records = BTreeMap::<_, LockRecord>::new();
+        for (key, _) in keyspace.prefix(Space::Locks.prefix()) {
+            let Some(LockRecord { count, waiters, .. }) = keyspace.lock(key) else { continue };
+            let lock = LockName::parse(stored_name(key));
+            let record = records.entry(lock.name).or_insert_with(|| LockRecord {
+                count,
+                holders: lock.holders(keyspace),
+                waiters: Vec::new(),
+            });
+            record.waiters.extend(waiters);
+        }
+        let locks = records.into_iter().map(|(name, LockRecord { count, holders, waiters })| {
             let [holders, waiters] = [holders, waiters].map(|claims| claims.into_iter().map(listed).collect());
-            Some(ListedLock { name: key.as_str()[Space::Locks.prefix().len()..].to_owned(), count, holders, waiters })
+            ListedLock { name: name.to_owned(), count, holders, waiters }
         });
         let mut locks: Vec<_> = locks.collect();
         for RebootTurn { name, host, count, taken_at, .. } in RebootTurn::all(keyspace) {
@@ -150,13 +178,15 @@ pub(super) async fn break_lock(
     force: bool,
 ) -> Result<LockBroken, Failure> {
     let failure = |error| errors::store_failure(error, request_caller(node, None));
-    let key = Key::lock(name).map_err(|error| Failure::new(Exit::Usage, LockError::Name(error)))?;
-    let record = node.client.read(ReadConsistency::Linearizable(ADMIN_TIMEOUT), |keyspace| keyspace.lock(&key)).await;
-    let mut claims = record.map_err(failure)?.value.map(|record| record.holders).unwrap_or_default();
+    let lock = LockName::parse(name);
+    Key::lock(lock.name).map_err(|error| Failure::new(Exit::Usage, LockError::Name(error)))?;
+    let holders =
+        node.client.read(ReadConsistency::Linearizable(ADMIN_TIMEOUT), |keyspace| lock.holders(keyspace)).await;
+    let mut claims = holders.map_err(failure)?.value;
     let is_meant = |host: &str| holder.is_none_or(|holder| host.eq_ignore_ascii_case(holder));
     claims.retain(|claim| is_meant(claim.host.as_str()));
     let mut turns: Vec<_> = node.store.read(|keyspace| RebootTurn::all(keyspace).collect());
-    turns.retain(|turn| turn.name == name && is_meant(&turn.host));
+    turns.retain(|turn| turn.name == lock.name && is_meant(&turn.host));
     end_turns(node, &turns, force).await?;
     if claims.is_empty() && turns.is_empty() {
         let by = holder.map(|holder| format!(" by {}", Escaped(holder))).unwrap_or_default();

@@ -12,5 +12,6 @@ pub mod progress;
 pub mod prune;
 pub mod run;
 pub mod service;
+pub mod service_view;
 pub mod settings;
 pub mod upgrade;

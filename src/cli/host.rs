@@ -5,5 +5,4 @@ pub mod events;
 pub mod facts;
 pub(super) mod monitoring;
 pub(super) mod page;
-pub(super) mod relay;
 pub mod status;

@@ -7,7 +7,4 @@ pub(super) mod history;
 pub(super) mod local;
 pub(super) mod logs;
 pub(super) mod pause;
-pub(super) mod prune_dialog;
 pub(super) mod undo;
-
-pub(super) use local::operator_name;

@@ -1,117 +1,42 @@
-//! Work on hosts that need nothing but sshd: `plan --ssh`, `apply --ssh`, `prune --ssh`, and the steps of `mgmt enroll`.
-//!
-//! The operator's side logs in, brings this program to the host, and starts it there as a worker of root. Every host is
-//! surveyed before anything is changed.
+//! `plan --ssh`, `apply --ssh` and `prune --ssh`: turns their arguments into those for the hosts.
 
-mod connection;
-mod hosts;
-mod program;
-pub(super) mod protocol;
-pub(super) mod prune;
-mod report;
-pub(super) mod run;
 pub(super) mod worker;
 
-use std::collections::BTreeMap;
-use std::path::PathBuf;
-use std::sync::{Mutex, PoisonError};
-use std::time::Duration;
-
-use mgmt_agent::deploy::signed::selector::{HostLabels, HostSelector};
-use mgmt_base::diagnostic::Escaped;
 use mgmt_base::failure::{Exit, Failure};
-use mgmt_base::host_name;
-use mgmt_site::fleet::Fleet;
+use mgmt_fleet::ssh::run::{self, SentSite};
+use mgmt_host::system::paths::normalize_path;
+use mgmt_site::front_end::SourceCode;
 
-use crate::cli::args::{HostDirArgs, SshArgs, SshChoiceArgs};
-use crate::cli::login::{Sharing, SshTarget};
-use crate::cli::operate::operator_name;
+use crate::cli::args::{ApplyArgs, GraphSourceArgs, HostDirArgs, PlanArgs, PruneArgs, SshRunArgs};
+use crate::cli::console::StandardStreams;
+use crate::cli::graph::source::assemble_options;
+use crate::cli::print::ResultStyle;
 
-use connection::WorkerConnection;
-use hosts::entry::ListedHost;
-use protocol::{Survey, WorkerRequest};
-
-pub(super) use connection::Access;
-pub(super) use report::{Setback, SetbackKind, Setbacks};
-
-const HOSTS_AT_ONCE: usize = 16;
-
-/// A host that has answered.
-pub(super) struct SurveyedHost {
-    pub(super) target: SshTarget,
-    /// Those of the list.
-    pub(super) labels: HostLabels,
-    pub(super) survey: Survey,
-    pub(super) worker: WorkerConnection,
+pub(super) fn plan(args: &PlanArgs, style: ResultStyle) -> Result<Exit, Failure> {
+    let site = read_site(&args.source, &args.host_dir, &args.remote)?;
+    let mut options = [graph_options(&args.source, args.no_autoedges), part_options(&args.source)?].concat();
+    options.extend(args.no_guards.then(|| "--no-guards".to_owned()));
+    let console = StandardStreams { output: args.output, style };
+    Ok(run::plan(&site, &args.remote.choice, &options, args.full_diff, &console)?.exit(args.detailed_exitcode))
 }
 
-impl SurveyedHost {
-    /// Sends a request that answers with a survey. The host keeps the name that was checked at the first one.
-    pub(super) fn update(&mut self, request: &WorkerRequest) -> Result<(), Setback> {
-        let survey = self.worker.ask(request)?;
-        self.survey = Survey { name: std::mem::take(&mut self.survey.name), ..survey };
-        Ok(())
+pub(super) fn apply(args: &ApplyArgs) -> Result<Exit, Failure> {
+    let common = &args.common;
+    if common.noop || common.tmp_prefix || common.graphviz.is_some() {
+        let message = "--ssh cannot be used with --noop, --tmp-prefix or --graphviz. `mgmt plan --ssh` changes nothing";
+        return Err(Failure::new(Exit::Usage, message));
     }
-
-    /// Takes the lock of the host, and surveys it again: another operator may have changed it meanwhile.
-    pub(super) fn lock(&mut self, wait: Duration) -> Result<(), Setback> {
-        self.worker.ask::<()>(&WorkerRequest::Lock { wait })?;
-        self.update(&WorkerRequest::Survey { name: Some(self.survey.name.clone()) })
-    }
+    let site = read_site(&args.source, &args.host_dir, &args.remote)?;
+    let options = [graph_options(&args.source, common.no_autoedges), part_options(&args.source)?].concat();
+    let mut limits = Vec::from_iter(common.sema.and_then(|count| count.0).map(|count| format!("--sema={count}")));
+    limits.extend(common.max_runtime.map(|time| format!("--max-runtime={}", time.as_secs_f64())));
+    let console = StandardStreams::new(args.output);
+    Ok(run::apply(&site, &args.remote.choice, &options, &limits, args.yes, &console)?.exit(common.detailed_exitcode))
 }
 
-/// Calls `work` for all items, for some at the same time. The results have the order of the items.
-pub(super) fn in_parallel<T: Send, R: Send>(
-    items: impl IntoIterator<Item = T>,
-    work: impl Fn(T) -> R + Sync,
-) -> Vec<R> {
-    let items: Vec<_> = items.into_iter().enumerate().collect();
-    let (threads, items, results) =
-        (items.len().min(HOSTS_AT_ONCE), Mutex::new(items.into_iter()), Mutex::new(BTreeMap::new()));
-    let next = || items.lock().unwrap_or_else(PoisonError::into_inner).next();
-    std::thread::scope(|scope| {
-        for _ in 0..threads {
-            scope.spawn(|| {
-                while let Some((number, item)) = next() {
-                    let result = work(item);
-                    results.lock().unwrap_or_else(PoisonError::into_inner).insert(number, result);
-                }
-            });
-        }
-    });
-    results.into_inner().unwrap_or_else(PoisonError::into_inner).into_values().collect()
-}
-
-/// Logs in to the chosen hosts of a list. Returns those that have answered, in its order, and the others.
-pub(super) fn survey(
-    access: &Access,
-    list: &str,
-    choice: Option<&HostSelector>,
-) -> Result<(Vec<SurveyedHost>, Setbacks), Failure> {
-    let is_chosen = |name: &str, labels: &HostLabels| choice.is_none_or(|choice| choice.matches(name, labels));
-    let mut listed = hosts::read(list)?;
-    choice.into_iter().for_each(|choice| warn_of_idle_terms(choice, &listed));
-    // The name of a bare address is known only after the login.
-    listed.retain(|host| host.name.as_ref().is_none_or(|name| is_chosen(name, &host.labels)));
-    let (mut hosts, mut setbacks) = (Vec::new(), Setbacks::default());
-    for (name, result) in in_parallel(listed, |host| (host.shown_name(), survey_one(access, host))) {
-        match result {
-            Ok((host, is_named)) if is_named || is_chosen(&host.survey.name, &host.labels) => hosts.push(host),
-            Ok(_) => {}
-            Err(setback) => setbacks.add(&name, setback),
-        }
-    }
-    if hosts.is_empty() && setbacks.is_empty() {
-        let choice = choice.map(ToString::to_string).unwrap_or_default();
-        return Err(Failure::new(Exit::Usage, format!("no host of the list matches '{choice}'")));
-    }
-    check_distinct(&hosts).map(|()| (hosts, setbacks))
-}
-
-fn survey_choice(args: &SshChoiceArgs) -> Result<(Access, Vec<SurveyedHost>, Setbacks), Failure> {
-    let access = Access::new(&args.hosts.program, args.sudo_password_file.clone())?;
-    let (hosts, setbacks) = survey(&access, args.hosts.ssh.as_deref().unwrap_or_default(), args.on.as_ref())?;
-    Ok((access, hosts, setbacks))
+pub(super) fn prune(args: &PruneArgs) -> Result<Exit, Failure> {
+    refuse_host_dir(&args.host_dir)?;
+    mgmt_fleet::ssh::prune::run(&args.remote, &args.choice, &StandardStreams::new(args.output))
 }
 
 fn refuse_host_dir(args: &HostDirArgs) -> Result<(), Failure> {
@@ -119,64 +44,43 @@ fn refuse_host_dir(args: &HostDirArgs) -> Result<(), Failure> {
     if args.hostname.is_some() || args.prefix.is_some() { Err(Failure::new(Exit::Usage, message)) } else { Ok(()) }
 }
 
-/// What the history of a host calls the operator.
-fn operator_address() -> String {
-    format!("{}@{}", operator_name(), host_name::machine_name())
+fn read_site(source: &GraphSourceArgs, host_dir: &HostDirArgs, remote: &SshRunArgs) -> Result<SentSite, Failure> {
+    let usage = |message: &str| Err(Failure::new(Exit::Usage, message));
+    let graph = source.resolve()?;
+    let Some(path) = graph.file() else { return usage("--ssh needs a site: name its folder or its graph file") };
+    if source.puppet.puppet.is_some() || SourceCode::is_at(path) {
+        return usage("--ssh takes no Puppet code: convert it with `mgmt import`, or run it on the host");
+    }
+    refuse_host_dir(host_dir)?;
+    let given =
+        source.yaml_file.as_ref().or(source.file.as_ref()).or(source.graph.as_ref()).map_or(path, AsRef::as_ref);
+    SentSite::read(given, path, remote.root.as_deref())
 }
 
-/// A misspelled name would leave its host out, and the others would succeed.
-fn warn_of_idle_terms(choice: &HostSelector, listed: &[ListedHost]) {
-    for term in choice.to_string().split(',') {
-        let Ok(selector) = term.parse::<HostSelector>() else { continue };
-        if !listed.iter().any(|host| host.name.as_ref().is_none_or(|name| selector.matches(name, &host.labels))) {
-            let is_group = listed.iter().any(|host| host.labels.contains_key(term));
-            let hint = if is_group { format!("; a group is written {term}=true") } else { String::new() };
-            tracing::warn!("{}", Escaped(&format!("--on: '{term}' matches no host of the list{hint}")));
+/// The options that `plan` and `apply` share, for the hosts.
+fn graph_options(source: &GraphSourceArgs, no_autoedges: bool) -> Vec<String> {
+    let (site, flags) = (&source.site, [(source.strict, "--strict"), (no_autoedges, "--no-autoedges")]);
+    let flags = flags.into_iter().filter(|(is_set, _)| *is_set).map(|(_, flag)| flag.to_owned());
+    flags
+        .chain(site.set.iter().map(|(name, value)| format!("--set={name}={value}")))
+        .chain(site.facts.label.iter().map(|(name, value)| format!("--label={name}={value}")))
+        .chain(site.facts.host_key.iter().map(|path| format!("--host-key={}", path.display())))
+        .collect()
+}
+
+/// `--only` and `--except` for the hosts, which know a file of the site only by its path within the site.
+fn part_options(source: &GraphSourceArgs) -> Result<Vec<String>, Failure> {
+    let site = normalize_path(&assemble_options(&source.resolve()?, "")?.directory);
+    let within_site = |word: &str| {
+        let path = normalize_path(&std::path::absolute(word).ok()?);
+        Some(path.strip_prefix(&site).ok().filter(|_| path.exists())?.display().to_string())
+    };
+    let (words, mut options) = (&source.puppet.catalog, Vec::new());
+    for (option, words) in [("--only", &words.only), ("--except", &words.except)] {
+        for word in words {
+            let file = within_site(word).filter(|_| word.contains('/'));
+            options.push(format!("{option}={}", file.as_ref().unwrap_or(word)));
         }
     }
-}
-
-fn survey_one(access: &Access, listed: ListedHost) -> Result<(SurveyedHost, bool), Setback> {
-    let ListedHost { name, target, labels } = listed;
-    let (is_named, mut worker) = (name.is_some(), WorkerConnection::open(&target, access, Sharing::AsConfigured)?);
-    let survey: Survey = worker.ask(&WorkerRequest::Survey { name: name.clone() })?;
-    // A host must not pass for another one, whose secrets would be encrypted for it.
-    let is_valid = host_name::resolve(Some(&survey.name), None).is_ok_and(|valid| valid == survey.name);
-    if !is_valid || name.is_some_and(|name| name != survey.name) {
-        return Err(SetbackKind::Refused.because(format!("it answers under the name {}", survey.name)));
-    }
-    Ok((SurveyedHost { target, labels, survey, worker }, is_named))
-}
-
-fn check_distinct(hosts: &[SurveyedHost]) -> Result<(), Failure> {
-    let (mut names, mut machines) = (BTreeMap::new(), BTreeMap::new());
-    for SurveyedHost { target, survey, .. } in hosts {
-        let message = if let Some(other) =
-            machines.insert(&survey.machine_id, target).filter(|_| !survey.machine_id.is_empty())
-        {
-            format!(
-                "{other} and {target} have the same machine id. List a host only once. On a clone, run: \
-                 rm /etc/machine-id /var/lib/dbus/machine-id; systemd-machine-id-setup"
-            )
-        } else if let Some(other) = names.insert(&survey.name, target) {
-            format!("{other} and {target} are both called {}: give them names, as NAME=TARGET", survey.name)
-        } else {
-            continue;
-        };
-        return Err(Failure::new(Exit::Usage, Escaped(&message)));
-    }
-    Ok(())
-}
-
-/// The facts of the hosts of `--ssh`, with their names and labels as `apply --ssh` has them.
-pub(super) fn survey_fleet(args: &SshArgs, list: &str, password_file: Option<PathBuf>) -> Result<Fleet, Failure> {
-    let (hosts, setbacks) = survey(&Access::new(&args.program, password_file)?, list, None)?;
-    let mut fleet = Fleet::default();
-    for SurveyedHost { labels, mut survey, .. } in hosts {
-        survey.labels.extend(labels);
-        survey.facts.insert("labels".to_owned(), mgmt_base::json::to_json(survey.labels));
-        fleet.hosts.insert(survey.name, survey.facts.into());
-    }
-    fleet.silent.extend(setbacks.iter().map(|(name, setback)| (name.clone(), setback.why.clone())));
-    Ok(fleet)
+    Ok(options)
 }

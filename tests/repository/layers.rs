@@ -17,12 +17,13 @@ use allowed_imports::TABLE;
 use modules::{Crate, Files, Import};
 use source::Source;
 
-/// The source folders of the program's crates. The first contains the next five.
-const CRATES: [&str; 11] = [
+/// The source folders of the program's crates. The first contains the next six.
+const CRATES: [&str; 12] = [
     "src",
     "src/agent",
     "src/base",
     "src/etcd",
+    "src/fleet",
     "src/mesh",
     "src/site",
     "consensus/src",
@@ -209,13 +210,30 @@ fn no_modules_side_by_side_import_each_other() {
 /// The settings and the command line have options for it. All else goes through `front_end`.
 #[test]
 fn only_its_front_end_knows_puppet() {
-    let may_name =
-        ["src/site/puppet", "src/site/front_end.rs", "src/site/lib.rs", "src/agent/service/settings.rs", "src/cli/"];
+    let may_name = [
+        "src/site/puppet",
+        "src/site/front_end.rs",
+        "src/site/lib.rs",
+        "src/agent/service/settings.rs",
+        "src/agent/service_view.rs",
+        "src/cli/",
+    ];
     let users = FILES.iter().filter(|(_, source)| source.mentions("puppet")).map(|(path, _)| path.clone());
     let (inside, outside): (Vec<_>, Vec<_>) =
         users.partition(|path| may_name.iter().any(|start| path.starts_with(start)));
     assert!(inside.contains(&"src/site/front_end.rs".to_owned()));
     report(&outside);
+}
+
+#[test]
+fn the_fleet_crate_never_prints() {
+    let fleet: Vec<_> = FILES.keys().filter(|path| path.starts_with("src/fleet/")).cloned().collect();
+    let prints = |path: &String| {
+        let text = fs::read_to_string(home().join(path)).unwrap();
+        ["stdout()", "stderr()", "print_message", ".print()"].iter().any(|call| text.contains(call))
+    };
+    assert!(!fleet.is_empty() && prints(&"src/cli/console.rs".to_owned()));
+    report(&fleet.into_iter().filter(prints).collect::<Vec<_>>());
 }
 
 #[test]

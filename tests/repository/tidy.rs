@@ -32,7 +32,7 @@ const LOWER_AFTER_LINES: usize = 30;
 
 /// Files that may sleep, and why they have no condition to wait for.
 const SLEEP_EXCEPTIONS: [(&str, &str); 5] = [
-    ("src/cli/deploy/asking.rs", "a command without a runtime waits between two rounds of questions"),
+    ("src/fleet/deploy/asking.rs", "a command without a runtime waits between two rounds of questions"),
     ("src/base/attempts.rs", "the same, while it waits for another process or host"),
     ("src/cli/mesh/lock.rs", "the same, while a waiter has no agent or no majority"),
     ("resources/host/src/system/watches/reader.rs", "a delay after an internal error"),

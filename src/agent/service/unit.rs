@@ -10,6 +10,10 @@ pub const UNIT_TEXT: &str = include_str!("mgmt.service");
 pub const LOCAL_UNIT: &str = "/etc/systemd/system/mgmt.service";
 /// The places of a package's unit.
 pub const PACKAGED_UNITS: [&str; 2] = ["/usr/lib/systemd/system/mgmt.service", "/lib/systemd/system/mgmt.service"];
+/// SELinux refuses to start a service from a home directory, so the program is copied here.
+pub const SETUP_PROGRAM: &str = "/usr/local/bin/mgmt";
+/// The first line of a unit that this command may replace and remove.
+pub const UNIT_MARK: &str = "# Written by mgmt setup.\n";
 
 /// Whether the service starts at boot.
 pub fn is_enabled() -> bool {

@@ -8,25 +8,11 @@ use mgmt_agent::deploy::signed::keys::KeyRight;
 use mgmt_agent::deploy::signed::selector::HostSelector;
 use mgmt_agent::obeyed_site::ObeyedSite;
 use mgmt_base::host_dir::HostDirArgs;
+use mgmt_fleet::options::{KeyChangeArgs, OperatorArgs, PruneChoice, TrialArgs};
 
-use crate::cli::args::host::{PauseTermsArgs, PruneChoice};
-use crate::cli::args::mesh::{REACH, ViaArgs};
+use crate::cli::args::host::PauseTermsArgs;
 use crate::cli::args::values::{parse_assignment, parse_seconds};
 use crate::cli::print::OutputArgs;
-
-/// The agent, the site and the keys of an operator.
-#[derive(Debug, Clone, Default, Args)]
-pub struct OperatorArgs {
-    /// The way to the agent.
-    #[command(flatten)]
-    pub via: ViaArgs,
-    /// Sign with this SSH key; repeat it if several must sign [default: the last one used, else those of ~/.ssh and ssh-agent]
-    #[arg(short, long, value_name = "FILE", help_heading = REACH)]
-    pub identity: Vec<PathBuf>,
-    /// The agent.
-    #[command(flatten, next_help_heading = REACH)]
-    pub host_dir: HostDirArgs,
-}
 
 /// The arguments of `mgmt deploy`.
 #[derive(Debug, Args)]
@@ -49,54 +35,12 @@ pub struct DeployArgs {
     pub version: VersionArgs,
 }
 
-/// How a new version is tried.
+/// What `deploy` and `deploy rollback` share.
 #[derive(Debug, Clone, Args)]
 pub struct VersionArgs {
-    /// Show what each host would change, and stop there
-    #[arg(long)]
-    pub plan: bool,
-    /// Let the plan run new guards, as root on all hosts
-    #[arg(long)]
-    pub guards: bool,
-    /// Say what the version is for
-    #[arg(short, long, value_name = "TEXT", default_value = "", hide_default_value = true)]
-    pub message: String,
-    /// Do not ask
-    #[arg(short, long)]
-    pub yes: bool,
-    /// Start with one of HOSTS: names, patterns or labels
-    #[arg(long, value_name = "HOSTS")]
-    pub first: Option<HostSelector>,
-    /// A host must be well for TIME [default: 2m]
-    #[arg(long, value_name = "TIME", value_parser = parse_seconds)]
-    pub soak: Option<Duration>,
-    /// A host that is not good after TIME goes back [default: 30m]
-    #[arg(long, value_name = "TIME", value_parser = parse_seconds)]
-    pub limit: Option<Duration>,
-    /// Continue while at most N hosts have failed [default: 0]
-    #[arg(long, value_name = "N")]
-    pub failures: Option<usize>,
-    /// Other hosts must still reach PORT, as they must that of SSH
-    #[arg(long, value_name = "PORT", value_delimiter = ',', value_parser = clap::value_parser!(u16).range(1..))]
-    pub reach: Vec<u16>,
-    /// COMMAND must pass on each host, before and after the change
-    #[arg(long, value_name = "COMMAND")]
-    pub check: Vec<String>,
-    /// Run none of the site's checks
-    #[arg(long, conflicts_with = "check")]
-    pub no_checks: bool,
-    /// Accept the removals that the plan shows as beyond the limit
-    #[arg(long)]
-    pub accept_removals: bool,
-    /// Replace a deploy that is under way
-    #[arg(long)]
-    pub instead: bool,
-    /// Return when the mesh has accepted the version
-    #[arg(long)]
-    pub no_wait: bool,
-    /// Exit with 5 unless all hosts run the version; with --plan, unless all could take it now
-    #[arg(long, conflicts_with = "no_wait")]
-    pub require_all: bool,
+    /// How the version is tried.
+    #[command(flatten)]
+    pub trial: TrialArgs,
     /// The form of the output.
     #[command(flatten)]
     pub output: OutputArgs,
@@ -226,17 +170,6 @@ pub enum DeployKeysCommand {
     },
     /// Sign the keys for another year
     Renew(KeyChangeArgs),
-}
-
-/// What every change of the keys takes.
-#[derive(Debug, Args)]
-pub struct KeyChangeArgs {
-    /// From now on, N keys must sign
-    #[arg(long, value_name = "N")]
-    pub need: Option<usize>,
-    /// The agent, the site and the keys.
-    #[command(flatten)]
-    pub operator: OperatorArgs,
 }
 
 /// The arguments of `mgmt obey`.

@@ -13,11 +13,11 @@ use mgmt_agent::service::settings::SETTINGS_FILE;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::host_dir::HostDirArgs;
 use mgmt_base::time::{parse_past, parse_seconds};
+use mgmt_fleet::options::{PruneChoice, ReachArgs, SshChoiceArgs};
 
 use crate::cli::print::OutputArgs;
 
 use super::mesh::MeshArgs;
-use super::mesh::ReachArgs;
 use super::site::SiteArgs;
 
 /// Where metrics are served.
@@ -172,22 +172,9 @@ pub struct PruneArgs {
     #[command(flatten)]
     pub output: OutputArgs,
     #[command(flatten)]
-    pub remote: super::ssh::SshChoiceArgs,
+    pub remote: SshChoiceArgs,
     #[command(flatten)]
     pub host_dir: HostDirArgs,
-}
-
-#[derive(Debug, Clone, ArgGroup)]
-pub struct PruneChoice {
-    /// A resource such as `cron[backup]`, a path, or a pattern with * and ? [default: all remnants]
-    #[arg(value_name = "PATTERN")]
-    pub patterns: Vec<String>,
-    /// Leave them on the host, and forget them
-    #[arg(long)]
-    pub keep: bool,
-    /// Do not ask. Without this and without a terminal, they are only listed
-    #[arg(short, long)]
-    pub yes: bool,
 }
 
 /// `mgmt edit`
@@ -359,4 +346,12 @@ pub struct RecheckArgs {
     /// The form of the output.
     #[command(flatten)]
     pub output: OutputArgs,
+}
+
+/// `mgmt ssh-worker`
+#[derive(Debug, ArgGroup)]
+pub struct SshWorkerArgs {
+    /// Apply the site that is prepared in DIR, instead of reading requests
+    #[arg(long, value_name = "DIR")]
+    pub job: Option<PathBuf>,
 }

@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use clap::{Args as ArgGroup, Subcommand};
 use mgmt_base::host_dir::HostDirArgs;
+use mgmt_fleet::options::ReachArgs;
 use mgmt_mesh::control::key_watch::CUT_OFF_AFTER;
 use mgmt_mesh::control::pipe::line::ID_BYTES_MAX;
 use mgmt_mesh::control::pipe::{PIPE_REQUEST_TIMEOUT, REQUESTS_MAX, WATCHES_MAX};
 
-use crate::cli::args::mesh::ReachArgs;
 use crate::cli::args::values::parse_seconds;
 use crate::cli::print::OutputArgs;
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use clap::{Args as ArgGroup, Subcommand, ValueEnum};
 use mgmt_base::host_dir::HostDirArgs;
+use mgmt_fleet::options::{ReachArgs, ViaArgs};
 
 use crate::cli::args::values::{parse_assignment, parse_seconds};
 use crate::cli::print::OutputArgs;
@@ -396,36 +397,4 @@ pub struct SnapshotRestoreArgs {
     /// The form of the output.
     #[command(flatten)]
     pub output: OutputArgs,
-}
-
-/// The heading of the options that lead to a site.
-pub(super) const REACH: &str = "Mesh, site and keys";
-
-/// The way to an agent on another machine.
-#[derive(Debug, Clone, Default, ArgGroup)]
-pub struct ViaArgs {
-    /// Reach the mesh through ssh to HOST or USER@HOST. Keys stay here [default: $MGMT_VIA, else the agent of this machine,
-    /// else a host of `mgmt enroll`]
-    #[arg(long, value_name = "HOST", help_heading = REACH)]
-    pub via: Option<String>,
-    /// Run COMMAND there [default: mgmt, through sudo if that is needed]
-    #[arg(long, value_name = "COMMAND", help_heading = REACH)]
-    pub via_command: Option<String>,
-    /// Read the password for sudo from FILE [default: ask]
-    #[arg(long, value_name = "FILE", help_heading = REACH)]
-    pub sudo_password_file: Option<PathBuf>,
-    /// The site: its name, or the first time NAME:SHA256:HASH [default: the only one that is known here]
-    #[arg(long, value_name = "SITE", help_heading = REACH)]
-    pub site: Option<String>,
-}
-
-/// An agent on this machine or on another one.
-#[derive(Debug, Clone, Default, ArgGroup)]
-pub struct ReachArgs {
-    /// Its name and its state directory.
-    #[command(flatten)]
-    pub host_dir: HostDirArgs,
-    /// The way to it.
-    #[command(flatten)]
-    pub via: ViaArgs,
 }

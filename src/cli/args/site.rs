@@ -5,13 +5,12 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 use mgmt_agent::kinds::KINDS;
 use mgmt_base::failure::{Exit, Failure};
+use mgmt_fleet::options::{ReachArgs, SshArgs};
 use mgmt_resources::KindInfo;
 use mgmt_site::assemble::options::SiteOptions;
 use mgmt_site::assemble::{check_kind_name, shipped_kinds, site_kinds};
 use mgmt_site::facts::FactSettings;
 
-use crate::cli::args::mesh::ReachArgs;
-use crate::cli::args::ssh::SshArgs;
 use crate::cli::args::values::parse_assignment;
 use crate::cli::print::OutputArgs;
 

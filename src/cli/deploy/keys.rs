@@ -1,182 +1,30 @@
-//! `mgmt deploy keys`: creates a site, and changes the keys that it obeys.
+//! `mgmt deploy keys`: shows the keys of a site, or has them changed.
 
-use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
-use std::time::Duration;
-
-use mgmt_agent::deploy::messages::Publication;
-use mgmt_agent::deploy::signed::keys::{KEY_LIST_LIFE_S, KeyList, KeyRight, ListedKey};
-use mgmt_agent::deploy::signed::text::{Signed, SignedKind};
+use mgmt_agent::deploy::signed::keys::{KeyList, ListedKey};
+use mgmt_agent::deploy::signed::text::Signed;
 use mgmt_agent::obeyed_site::ObeyedSite;
 use mgmt_base::failure::{Exit, Failure};
-use mgmt_base::plural::{counted, some_of};
-use mgmt_base::time::{rfc3339_of_ms, unix_ms};
+use mgmt_base::plural::counted;
+use mgmt_base::time::rfc3339_of_ms;
+use mgmt_fleet::deploy::keys;
+use mgmt_fleet::deploy::session::SiteSession;
 use serde::Serialize;
 
-use crate::cli::args::{DeployKeysCommand, KeyChangeArgs, OperatorArgs, SiteQueryArgs};
+use crate::cli::args::{DeployKeysCommand, SiteQueryArgs};
+use crate::cli::console::StandardStreams;
 use crate::cli::operate::dialog::print_line;
 use crate::cli::print;
 
-use super::progress::is_off;
-use super::session::{KnownSite, SiteSession};
-use super::signing::{SigningKey, choose_keys, read_public_key, sign_with};
-
-const ALL_RIGHTS: [KeyRight; 3] = [KeyRight::Keys, KeyRight::Deploy, KeyRight::Command];
-/// How long a change waits for the hosts to report the new list.
-const SPREAD_WAIT: Duration = Duration::from_secs(5);
-
 pub(super) fn run(verb: Option<&DeployKeysCommand>, query: &SiteQueryArgs) -> Result<Exit, Failure> {
+    let console = &StandardStreams::default();
     match verb {
         None => show(query),
-        Some(DeployKeysCommand::Init { name, key, need, operator }) => init(name, key, *need, operator),
-        Some(DeployKeysCommand::Add { key, may, change: args }) => {
-            let key = listed_key(key, if may.is_empty() { &ALL_RIGHTS } else { may })?.0;
-            let site = change(args, |list| {
-                list.keys.push(key.clone());
-                Ok(())
-            })?;
-            print_line(format!("{} adds this to the first command: --site {}", key.name, site.label()))
-        }
-        Some(DeployKeysCommand::Remove { name, stolen, change: args }) => {
-            let remove = |list: &mut KeyList| {
-                let unknown = Failure::new(
-                    Exit::Failed,
-                    format!(
-                        "{} has no key {name}: its keys are {}",
-                        list.name,
-                        some_of(list.keys.iter().map(|key| &key.name))
-                    ),
-                );
-                list.keys.remove(list.keys.iter().position(|key| key.name == *name).ok_or(unknown)?);
-                list.confirms = list.confirms.filter(|_| !stolen);
-                Ok(())
-            };
-            change(args, remove).map(drop)
-        }
-        Some(DeployKeysCommand::Renew(args)) => change(args, |_| Ok(())).map(drop),
+        Some(DeployKeysCommand::Init { name, key, need, operator }) => keys::init(name, key, *need, operator, console),
+        Some(DeployKeysCommand::Add { key, may, change }) => keys::add(key, may, change, console),
+        Some(DeployKeysCommand::Remove { name, stolen, change }) => keys::remove(name, *stolen, change, console),
+        Some(DeployKeysCommand::Renew(change)) => keys::renew(change, console),
     }
     .map(|()| Exit::Done)
-}
-
-/// Reads `FILE` or `NAME=FILE`. The name of a file such as `id_ed25519.pub` says nothing, so its comment names the key.
-fn listed_key<'a>(argument: &'a str, may: &[KeyRight]) -> Result<(ListedKey, &'a Path), Failure> {
-    let (name, path) = match argument.split_once('=').filter(|_| !Path::new(argument).exists()) {
-        Some((name, path)) => (Some(name), Path::new(path)),
-        None => (None, Path::new(argument)),
-    };
-    let (key, comment) = read_public_key(path)?;
-    let stem = path.file_stem().unwrap_or_default().to_string_lossy();
-    let user = comment.split(['@', ' ']).next().filter(|user| stem.starts_with("id_") && !user.is_empty());
-    Ok((
-        ListedKey {
-            name: name.or(user).unwrap_or(&stem).to_owned(),
-            key,
-            may: may.iter().copied().collect::<BTreeSet<_>>(),
-        },
-        path,
-    ))
-}
-
-/// A new site whose first list of keys is not signed yet.
-pub(super) struct SiteDraft {
-    pub(super) list: KeyList,
-    signers: Vec<SigningKey>,
-}
-
-impl SiteDraft {
-    /// Without `identities`, the first keys sign.
-    pub(super) fn new(name: &str, keys: &[String], need: usize, identities: &[PathBuf]) -> Result<Self, Failure> {
-        let (keys, files): (Vec<_>, Vec<_>) =
-            keys.iter().map(|key| listed_key(key, &ALL_RIGHTS)).collect::<Result<_, _>>()?;
-        let files = if identities.is_empty() { files } else { identities.iter().map(AsRef::as_ref).collect() };
-        let ends = unix_ms() / 1000 + KEY_LIST_LIFE_S;
-        let list = KeyList { name: name.to_owned(), version: 1, previous: None, ends, keys, need, confirms: None };
-        list.validate().map_err(|why| Failure::new(Exit::Usage, why))?;
-        let available = files.into_iter().take(need.max(identities.len())).map(SigningKey::of_file);
-        let signers = choose_keys(&available.collect::<Result<Vec<_>, _>>()?, &[(&list, need)], KeyRight::Keys)?;
-        Ok(Self { list, signers })
-    }
-
-    /// Signs the list, and remembers the site.
-    pub(super) fn create(&self) -> Result<ObeyedSite, Failure> {
-        let list = sign_with(&self.list, &self.signers)?;
-        let site = ObeyedSite { name: self.list.name.clone(), id: list.hash(), lowest_number: 0, lowest_keys: 1 };
-        let identities = self.signers.iter().filter_map(|key| key.file.clone()).collect();
-        KnownSite { site: site.clone(), keys: vec![list], signed: 0, identities }.save().map(|()| site)
-    }
-}
-
-fn init(name: &str, keys: &[String], need: usize, operator: &OperatorArgs) -> Result<(), Failure> {
-    if let Some(known) = KnownSite::load(name)? {
-        let message = format!(
-            "{} exists already: `mgmt deploy keys add` changes its keys. To start a new site, remove {}",
-            known.site.label(),
-            KnownSite::path(name)?.display()
-        );
-        return Err(Failure::new(Exit::CannotCreate, message));
-    }
-    let draft = SiteDraft::new(name, keys, need, &operator.identity)?;
-    let (site, list) = (draft.create()?, draft.list);
-    print_line(site.label())?;
-    let advice = match list.keys.get(need) {
-        Some(spare) => format!("keep '{}' offline", spare.name),
-        None => "without a spare, a lost key means `mgmt obey` on every host: add one with `mgmt deploy keys add`"
-            .to_owned(),
-    };
-    let members = format!("On each host that is a member already, run: mgmt obey {site}");
-    mgmt_base::failure::print_message(format_args!(
-        "{}; {advice}\n{members}\n",
-        counted(list.keys.len() as u64, "key")
-    ));
-    let mut operator = operator.clone();
-    operator.via.site = Some(name.to_owned());
-    if let Err(failure) = SiteSession::open(&operator, None) {
-        tracing::info!("the mesh gets the keys with the next command that reaches it ({})", failure.message);
-    }
-    Ok(())
-}
-
-fn change(args: &KeyChangeArgs, edit: impl FnOnce(&mut KeyList) -> Result<(), Failure>) -> Result<ObeyedSite, Failure> {
-    let mut session = SiteSession::open(&args.operator, None)?;
-    let (old, done) = (session.trust.list().clone(), session.done());
-    let (version, previous, ends) = (old.version + 1, Some(old.hash()), unix_ms() / 1000 + KEY_LIST_LIFE_S);
-    let mut list = KeyList {
-        version,
-        previous,
-        ends,
-        need: args.need.unwrap_or(old.need),
-        confirms: done.as_ref().map(|done| done.hash()),
-        ..(*old).clone()
-    };
-    edit(&mut list)?;
-    list.validate().map_err(|why| Failure::new(Exit::Usage, why))?;
-    let signed = session.sign(&list, &[(&list, list.need), (&old, old.need)], KeyRight::Keys)?;
-    session.publish(Publication::Keys(signed.clone()))?;
-    let done = done.filter(|_| list.confirms.is_some());
-    session.known.keys.push(signed.clone());
-    (session.known.site.lowest_keys, session.known.site.lowest_number) =
-        (version, done.as_ref().map_or(0, |done| done.number));
-    session.known.remember();
-    let was_under_way = session.snapshot.turn.state.is_under_way();
-    session.refresh_until(SPREAD_WAIT, |site| {
-        site.hosts.values().all(|host| host.report.keys >= version || is_off(host))
-    })?;
-    let behind: Vec<_> =
-        session.snapshot.hosts.iter().filter(|(_, host)| host.report.keys < version).map(|(name, _)| name).collect();
-    let (hosts, by) = (session.snapshot.hosts.len(), list.signers(&signed, KeyRight::Keys).join(" and "));
-    let confirmed = done.map_or_else(|| "no version confirmed".to_owned(), |done| format!("{} confirmed", done.number));
-    print_line(format!(
-        "keys {version} by {by}; {confirmed}; {} of {} know it",
-        hosts - behind.len(),
-        counted(hosts as u64, "host")
-    ))?;
-    if !behind.is_empty() {
-        print_line(format!("the old keys count on {} until the new list arrives there", some_of(behind)))?;
-    }
-    if was_under_way {
-        print_line(format!("{} was under way and has stopped: deploy it again", session.snapshot.turn.number))?;
-    }
-    Ok(session.obeyed())
 }
 
 /// What `--json` prints.

@@ -12,18 +12,19 @@ use mgmt_base::plural::{counted, some_of};
 use mgmt_base::time::time_after;
 use mgmt_base::verdict::{Consumer, Grade, ResourceFacts};
 use mgmt_base::wording::state_label;
+use mgmt_fleet::deploy::asking::{ask_hosts, no_host_matches};
+use mgmt_fleet::deploy::link::AgentLink;
+use mgmt_fleet::deploy::plan::{plan_lines, released_names};
+use mgmt_fleet::deploy::prune;
+use mgmt_fleet::deploy::session::SiteSession;
+use mgmt_fleet::reach::{AgentReach, Subject};
 use serde::{Deserialize as _, Serialize};
 use serde_json::Value;
 
 use crate::cli::args::{OnArgs, OnQuestion, OnQuestionArgs, OperatorArgs};
+use crate::cli::console::StandardStreams;
 use crate::cli::operate::dialog::print_line;
 use crate::cli::print;
-use crate::cli::reach::{AgentReach, Subject};
-
-use super::asking::{ask_hosts, no_host_matches};
-use super::link::AgentLink;
-use super::plan::{plan_lines, released_names};
-use super::session::SiteSession;
 
 pub(in crate::cli) fn run(args: &OnArgs) -> Result<Exit, Failure> {
     let OnQuestionArgs { verb, json } = match OnQuestionArgs::try_parse_from(&args.question) {
@@ -37,7 +38,8 @@ pub(in crate::cli) fn run(args: &OnArgs) -> Result<Exit, Failure> {
     };
     let is_data = json || args.json;
     if let OnQuestion::Prune(choice) = &verb {
-        let (answers, exit) = super::prune::run(args, choice, is_data)?;
+        let console = StandardStreams::new(print::OutputArgs { json: is_data, format: None });
+        let (answers, exit) = prune::run(&args.operator, &args.hosts, args.wait, choice, &console)?;
         return if is_data { print_json(&answers).map(|()| exit) } else { Ok(exit) };
     }
     let (link, question) = prepare(args, &verb)?;

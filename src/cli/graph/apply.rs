@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 use std::io::Write as _;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 use tokio::time::Instant;
 
 use mgmt_agent::progress::ProgressLine;
-use mgmt_agent::prune::{PruneOptions, RemnantList, RemnantRecord};
+use mgmt_agent::prune::{PruneOptions, RemnantRecord};
 use mgmt_agent::run::RunOutcome;
 use mgmt_agent::settings::EventListener;
 use mgmt_agent::settings::RunSettings;
@@ -23,6 +23,8 @@ use mgmt_base::verdict::Grade;
 use mgmt_base::wording::EventKind;
 use mgmt_engine::reason::Reason;
 use mgmt_engine::report::VertexState;
+use mgmt_fleet::caller::local_operator;
+use mgmt_fleet::ssh::protocol::ApplySummary;
 use mgmt_site::assemble::PartSummary;
 
 use crate::cli::args;
@@ -30,7 +32,6 @@ use crate::cli::graph::run as batch;
 use crate::cli::graph::source::{self, ExportsAgeRecord, KnownExportsAge};
 use crate::cli::graph::source_code;
 use crate::cli::operate::accept::consent_prompt;
-use crate::cli::operate::local::local_operator;
 use crate::cli::print::{Colour, ResultStyle, versioned};
 
 /// Runs `mgmt apply`.
@@ -55,20 +56,6 @@ enum Attendance {
     Person(ResultStyle),
     /// Gets all events at the end. The history names this operator.
     Program(Option<String>),
-}
-
-/// The result of an apply, for an operator on another machine.
-#[derive(Serialize, Deserialize)]
-pub(in crate::cli) struct ApplySummary {
-    pub(in crate::cli) changed: usize,
-    /// Each repair, with its resource.
-    pub(in crate::cli) repairs: Vec<(String, String)>,
-    pub(in crate::cli) paused: usize,
-    /// Empty only if the host has converged.
-    pub(in crate::cli) problems: Vec<String>,
-    pub(in crate::cli) remnants: RemnantList,
-    /// What `--json` prints.
-    pub(in crate::cli) record: serde_json::Value,
 }
 
 /// Applies a graph in the name of an operator on another machine.

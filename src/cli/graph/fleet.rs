@@ -11,6 +11,7 @@ use mgmt_base::control::mesh::MeshControlRequest;
 use mgmt_base::diagnostic::suggest_word;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::host_dir::{HostDir, resolve_hostname};
+use mgmt_fleet::login::terminal::ask_secret;
 use mgmt_host::HostServices;
 use mgmt_host::Machine;
 use mgmt_mesh::state_dir::has_certificate;
@@ -23,7 +24,6 @@ use mgmt_site::secrets::OperatorIdentities;
 
 use crate::cli::args::FleetArgs;
 use crate::cli::graph::{source, source_code};
-use crate::cli::terminal::ask_secret;
 
 /// Most rounds in which hosts announce something new.
 const ROUNDS_MAX: usize = 20;

@@ -3,32 +3,32 @@
 use std::collections::BTreeMap;
 use std::io::Write;
 
-use mgmt_agent::kinds::per_boot::BootRecords;
-use mgmt_agent::prune::{self, LedgerFile, PruneOptions, RemnantList, RemnantRecord, Runner};
-use mgmt_agent::service::unfinished::UnfinishedFile;
-use mgmt_agent::settings::GraphSource;
-use mgmt_resources::remnants::is_removal;
-use serde::Serialize;
-
 use mgmt_agent::kinds::KINDS;
+use mgmt_agent::kinds::per_boot::BootRecords;
 use mgmt_agent::plan::{EarlierRuns, PlanAnswer, PlannedResult, plan_graph};
+use mgmt_agent::prune::{self, LedgerFile, PruneOptions, RemnantList, RemnantRecord, Runner};
 use mgmt_agent::run::pending_refreshes::{PendingRefreshFile, RefreshOwner};
 use mgmt_agent::service::index::HostIndex;
 use mgmt_agent::service::pauses::{HostPause, PauseFile, paused_vertices};
+use mgmt_agent::service::unfinished::UnfinishedFile;
+use mgmt_agent::service_view::ServiceView;
+use mgmt_agent::settings::GraphSource;
 use mgmt_agent::upgrade::mended_rules::planned_inheritance;
 use mgmt_base::diagnostic::{Escaped, Printable};
 use mgmt_base::diff::{DIFF_LINES_MAX, format_diff};
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::host_dir::HostDir;
 use mgmt_base::wording::describe_planned;
+use mgmt_fleet::caller::local_operator;
+use mgmt_resources::remnants::is_removal;
+use serde::Serialize;
+
 use mgmt_engine::Graph;
 use mgmt_site::assemble::{self, AssembledGraph, PartSummary};
 
 use crate::cli::args;
-use crate::cli::graph::service_view::ServiceView;
 use crate::cli::graph::source::{self, ExportsAgeRecord, KnownExportsAge};
 use crate::cli::graph::{problems, source_code};
-use crate::cli::operate::local::local_operator;
 use crate::cli::print::{Colour, ResultStyle, versioned};
 
 /// Runs `mgmt plan`.

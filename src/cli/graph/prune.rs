@@ -10,11 +10,13 @@ use mgmt_agent::settings::{GraphSource, RunSettings};
 use mgmt_base::control::host::HostControlRequest;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::host_dir::{HostDir, LockedHostDir};
+use mgmt_fleet::caller::operator_name;
+use mgmt_fleet::prune_dialog::{self, PruneAnswers, PrunedHosts};
 
 use crate::cli::args::{PruneArgs, PruneChoice};
+use crate::cli::console::StandardStreams;
 use crate::cli::graph::source;
-use crate::cli::operate::local::{OperatedHost, operator_name};
-use crate::cli::operate::prune_dialog::{self, PruneAnswers, PrunedHosts};
+use crate::cli::operate::local::OperatedHost;
 use crate::cli::print::versioned;
 
 impl PrunedHosts for OperatedHost {
@@ -34,7 +36,7 @@ impl PrunedHosts for OperatedHost {
 
 pub(in crate::cli) fn run(args: &PruneArgs) -> Result<Exit, Failure> {
     let mut host = OperatedHost::find_for_change(&args.host_dir)?;
-    let (answers, exit) = prune_dialog::run(&mut host, &args.choice, args.output.is_data())?;
+    let (answers, exit) = prune_dialog::run(&mut host, &args.choice, &StandardStreams::new(args.output))?;
     if args.output.is_data() {
         Failure::unless_closed(args.output.write(&versioned(&answers[""]), &mut std::io::stdout()))?;
     }

@@ -152,7 +152,7 @@ fn exit_condition(args: &args::RunArgs, variables: &OriginalVariables) -> (Durat
 
 /// Prepares this process for many open files and for child processes.
 pub(crate) fn prepare_process() -> Result<(), Failure> {
-    source::raise_file_limit();
+    mgmt_host::system::process::raise_file_limit();
     mgmt_host::system::reaper::become_subreaper()
         .map_err(|e| Failure::new(Exit::Unavailable, format!("cannot adopt orphaned child processes: {e}")))
 }

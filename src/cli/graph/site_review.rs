@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
+use mgmt_agent::service_view::ServiceView;
 use mgmt_base::diagnostic::{GraphProblem, Severity};
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_host::system::paths::normalize_path;
@@ -11,7 +12,6 @@ use mgmt_site::document;
 use mgmt_site::site_files::graph_path;
 
 use super::fleet::SiteReader;
-use super::service_view::ServiceView;
 
 #[derive(Default)]
 pub(super) struct SiteReview {

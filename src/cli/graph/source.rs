@@ -7,6 +7,7 @@ use std::time::SystemTime;
 use mgmt_agent::exchange::cache_file::ExportCacheFile;
 use mgmt_agent::kinds::kv::WithheldEntries;
 use mgmt_agent::kinds::reboot::CheckedReboot;
+use mgmt_agent::service_view::ServiceView;
 use mgmt_agent::settings::GraphSource;
 use mgmt_base::control::status::AgentStatus;
 use mgmt_base::diagnostic::Printable;
@@ -26,7 +27,6 @@ use mgmt_site::site_files::graph_path;
 use serde::Serialize;
 
 use crate::cli::args;
-use crate::cli::graph::service_view::ServiceView;
 
 impl args::GraphSourceArgs {
     /// The graph that the arguments name: `FILE`, `yaml FILE`, `empty` or `--file FILE`.
@@ -247,15 +247,5 @@ pub fn local_host(host_dir: &HostDir, source: &GraphSource, noop: bool) -> Resul
 pub fn warn_of_writers(site: &GraphSite) {
     for writer in find_writers(&site.paths()).into_iter().filter(|writer| !writer.process.is_ancestor()) {
         tracing::warn!("{writer}, so this may be only a part of the graph");
-    }
-}
-
-/// Raises the soft limit of open files to the hard limit: a thousand parallel commands need three thousand descriptors.
-pub fn raise_file_limit() {
-    use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-    let limit = getrlimit(Resource::Nofile);
-    let new_limit = Rlimit { current: limit.maximum, maximum: limit.maximum };
-    if let Err(error) = setrlimit(Resource::Nofile, new_limit) {
-        tracing::debug!("cannot raise the limit of open files: {error}");
     }
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::io::Write;
 use std::path::Path;
 
+use mgmt_agent::service_view::ServiceView;
 use mgmt_base::diagnostic::{Escaped, Printable};
 use mgmt_base::diagnostic::{GraphProblem, GraphProblems};
 use mgmt_base::failure::{Exit, Failure, print_message};
@@ -16,7 +17,6 @@ use crate::cli::args;
 use crate::cli::graph::fleet::{OpenedSite, SiteReader, check_member, load_fleet};
 use crate::cli::graph::fleet_review::FleetReview;
 use crate::cli::graph::problems::print_problems;
-use crate::cli::graph::service_view::ServiceView;
 use crate::cli::graph::site_review::review_site;
 use crate::cli::graph::source;
 use crate::cli::print::versioned;

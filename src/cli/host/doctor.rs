@@ -14,6 +14,7 @@ use mgmt_base::diagnostic::Escaped;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::host_dir::{HostDir, HostDirArgs};
 use mgmt_consensus::pki::token::JoinToken;
+use mgmt_fleet::reach::{RelayRequest, Subject};
 use mgmt_mesh::admin::doctor::{self, ConnectionResult, Finding, TrustedCluster};
 use mgmt_mesh::credentials::member_credentials::MemberCredentials;
 use mgmt_mesh::discovery::seeds;
@@ -22,7 +23,6 @@ use mgmt_mesh::state_dir::MeshStateDir;
 
 use crate::cli::args::mesh;
 use crate::cli::print;
-use crate::cli::reach::{RelayRequest, Subject};
 
 /// Number of addresses tried for one host.
 const ADDRESSES_MAX: usize = 4;

@@ -8,9 +8,9 @@ use mgmt_base::diagnostic::{Escaped, Printable};
 use mgmt_base::event_log::EventRecord;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::plural::counted;
+use mgmt_fleet::reach::{AgentReach, Subject};
 use serde::Serialize;
 
-use crate::cli::reach::{AgentReach, Subject};
 use crate::cli::{args, print};
 
 /// Runs `mgmt events`.

@@ -2,6 +2,7 @@
 
 use std::io::Write;
 
+use mgmt_agent::service_view::ServiceView;
 use mgmt_base::control::members::MeshFacts;
 use mgmt_base::control::mesh::MeshControlRequest;
 use mgmt_base::diagnostic::Printable;
@@ -11,7 +12,6 @@ use mgmt_site::assemble::options::SiteOptions;
 use mgmt_site::facts::HostFacts;
 use serde::Serialize;
 
-use crate::cli::graph::service_view::ServiceView;
 use crate::cli::{args, print};
 
 /// What `--json` prints.

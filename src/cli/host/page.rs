@@ -25,6 +25,7 @@ use mgmt_base::control::host_report::HostDetails;
 use mgmt_base::failure::{Exit, Failure, print_message};
 use mgmt_base::hex::hex;
 use mgmt_base::json::to_json;
+use mgmt_fleet::reach::{AgentReach, Subject};
 use serde::de::DeserializeOwned;
 use sha2::{Digest, Sha256};
 
@@ -32,7 +33,6 @@ use self::fleet::{FleetView, HostState};
 use self::waves::{DeployView, VersionNote};
 use crate::cli::args::PageArgs;
 use crate::cli::print;
-use crate::cli::reach::{AgentReach, Subject};
 
 const MARKUP: &str = include_str!("page/page.html");
 const STYLE: &str = include_str!("page/page.css");

@@ -16,10 +16,10 @@ use mgmt_base::plural::counted;
 use mgmt_base::verdict::{Consumer, Grade, HealthFacts, HostCondition, ResourceFacts, verdict};
 use mgmt_base::wording::{describe_drift, state_label};
 use mgmt_engine::reason::Reason;
+use mgmt_fleet::reach::{AgentReach, Subject};
 
 use crate::cli::args;
 use crate::cli::print::{Colour, OutputArgs, ResultStyle, cell};
-use crate::cli::reach::{AgentReach, Subject};
 
 /// Runs `mgmt status`.
 ///

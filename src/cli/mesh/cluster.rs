@@ -12,6 +12,7 @@ use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::host_dir::{HostDir, LockedHostDir};
 use mgmt_base::json::Verbatim;
 use mgmt_base::plural::counted;
+use mgmt_fleet::reach::AgentReach;
 use mgmt_mesh::admin::recovery;
 use mgmt_mesh::control::api::create_token;
 use mgmt_mesh::control::one_shot;
@@ -24,7 +25,6 @@ use crate::cli::args::mesh;
 use crate::cli::mesh::join::block_on;
 use crate::cli::mesh::token::{join_line, warn_if_only_local};
 use crate::cli::print;
-use crate::cli::reach::AgentReach;
 
 /// Longest time that creating a mesh may take.
 const CREATE_TIMEOUT: Duration = Duration::from_secs(30);

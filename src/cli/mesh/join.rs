@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use mgmt_agent::service_view::ServiceView;
 use mgmt_base::control::admin::Joined;
 use mgmt_base::control::connect_to_agent;
 use mgmt_base::control::mesh::MeshControlRequest;
@@ -20,7 +21,6 @@ use mgmt_store::model::record::FeatureLevels;
 
 use crate::cli::args::mesh as args_mesh;
 use crate::cli::args::values::parse_listen_address;
-use crate::cli::graph::service_view::ServiceView;
 use crate::cli::print;
 
 /// Longest token that is read from standard input.
@@ -74,7 +74,7 @@ pub fn run(args: &args_mesh::JoinArgs, out: &mut dyn Write, versions: FeatureLev
     }
     host_dir.remember_name(&args.host_dir);
     let next_step = match &args.obey {
-        Some(site) => crate::cli::deploy::obey::set(&host_dir, Some(site))
+        Some(site) => mgmt_fleet::deploy::obey::set(&host_dir, Some(site))
             .map(|()| format!("it obeys {}; {next_step}", site.name))?,
         None => next_step,
     };

@@ -8,12 +8,12 @@ use mgmt_base::control::mesh::MeshControlRequest;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::host_dir::{HostDir, LockedHostDir};
 use mgmt_base::json::Verbatim;
+use mgmt_fleet::reach::{RelayRequest, RelayedAgent};
 use mgmt_host::system::files::sync_directory;
 use mgmt_mesh::admin::backup::{self, RestoreReport};
 
 use crate::cli::args::mesh;
 use crate::cli::print;
-use crate::cli::reach::{RelayRequest, RelayedAgent};
 
 /// Runs a `mgmt snapshot` command.
 ///

@@ -72,7 +72,7 @@ fn create(args: &mesh::TokenCreateArgs, out: &mut dyn Write) -> Result<Exit, Fai
     if args.label.iter().map(|(name, value)| name.len() + value.len() + 6).sum::<usize>() > LABEL_BYTES_MAX {
         return Err(Failure::new(Exit::Usage, format!("the labels of a token have at most {LABEL_BYTES_MAX} bytes")));
     }
-    let (link, site) = crate::cli::deploy::link_for_token(&args.via, &args.host_dir)?;
+    let (link, site) = mgmt_fleet::deploy::link_for_token(&args.via, &args.host_dir)?;
     let answer = link.request(&ControlRequest::Mesh { question: request })?;
     // The line is pasted into a shell of root, and the member that has answered may be in the wrong hands.
     let is_valid = |token: &Verbatim<NewToken>| {

@@ -15,6 +15,7 @@ use mgmt_base::diff::{DIFF_LINES_MAX, format_diff};
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::time::unix_ms;
 use mgmt_engine::resource::ContentChange;
+use mgmt_fleet::caller::operator_name;
 use mgmt_host::safety::undo::change::UndoChange;
 use mgmt_host::safety::undo::{UndoStore, copy_beside};
 use mgmt_host::system::files::{ignore_missing, sync_directory};
@@ -25,7 +26,7 @@ use crate::cli::editor::editor_command;
 use crate::cli::print::ResultStyle;
 
 use super::dialog::{confirm, print_diff, print_line};
-use super::local::{OperatedHost, no_such_resource, operator_name, print_graph_reminder, refresh_services};
+use super::local::{OperatedHost, no_such_resource, print_graph_reminder, refresh_services};
 use super::pause::end_pauses;
 
 /// A larger file is not compared.

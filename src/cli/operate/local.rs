@@ -6,7 +6,6 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use mgmt_agent::kinds::subject_of;
-use mgmt_agent::prune::Operator;
 use mgmt_agent::service::history::entry::HistoryEntry;
 use mgmt_agent::service::history::files::HistoryFiles;
 use mgmt_agent::service::index::{HostIndex, IndexedResource};
@@ -19,7 +18,7 @@ use mgmt_base::diagnostic::{Printable, closest_word};
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::host_dir::{HostDir, HostDirArgs};
 use mgmt_base::plural::some_of;
-use mgmt_host::system::accounts::Accounts;
+use mgmt_fleet::caller::operator_name;
 use mgmt_host::system::files::{if_present, paths_in};
 use mgmt_resources::traits::Subject;
 use serde::de::DeserializeOwned;
@@ -213,19 +212,6 @@ impl OperatedHost {
         let reason = pause.message.as_ref().map_or(String::new(), |message| format!(": {message}"));
         self.record("paused", &pause.target, pause.paths(), format!("until {until}{reason}"))
     }
-}
-
-/// The account that has called sudo. Root is nobody in particular.
-pub(in crate::cli) fn local_operator() -> Operator {
-    let mut names = ["SUDO_USER", "DOAS_USER"].into_iter().flat_map(std::env::var);
-    Operator { account: names.find(|name| !name.is_empty() && name != "root"), keys: Vec::new() }
-}
-
-/// The person behind this command, as far as sudo tells it.
-pub(in crate::cli) fn operator_name() -> String {
-    let uid = rustix::process::getuid().as_raw();
-    Printable(&local_operator().account.or_else(|| Accounts::new().user_name(uid)).unwrap_or_else(|| uid.to_string()))
-        .to_string()
 }
 
 pub(super) fn no_such_resource(target: &ResourceSelector, index: &HostIndex) -> Failure {

@@ -10,6 +10,7 @@ use mgmt_base::diagnostic::{Escaped, Printable};
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::plural::{counted, some_of};
 use mgmt_base::wording::describe_drift;
+use mgmt_fleet::caller::operator_name;
 use mgmt_host::system::paths::RealPaths;
 use serde::Serialize;
 
@@ -18,7 +19,7 @@ use crate::cli::print::{self, ResultStyle};
 
 use super::accept;
 use super::dialog::{confirm, print_diff, print_line};
-use super::local::{OperatedHost, no_such_resource, operator_name};
+use super::local::{OperatedHost, no_such_resource};
 
 /// What `pause --json` prints.
 #[derive(Serialize)]

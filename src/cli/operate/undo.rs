@@ -14,6 +14,7 @@ use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::plural::{counted, some_of};
 use mgmt_base::time::rfc3339;
 use mgmt_engine::Clock;
+use mgmt_fleet::caller::operator_name;
 use mgmt_host::safety::undo::UndoLimits;
 use mgmt_host::safety::undo::change::UndoChange;
 use mgmt_host::safety::undo::{KeptVersion, UndoStore};
@@ -25,7 +26,7 @@ use crate::cli::print::{self, ResultStyle};
 
 use super::dialog::{confirm, print_diff, print_line};
 use super::edit::ShownFile;
-use super::local::{OperatedHost, operator_name, print_graph_reminder, refresh_services};
+use super::local::{OperatedHost, print_graph_reminder, refresh_services};
 
 const UNDO_PAUSE: Duration = Duration::from_secs(24 * 3600);
 /// With more files, only their names are shown.

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use mgmt_agent::prune::LedgerFile;
 use mgmt_agent::service::program::RUNNING_PROGRAM;
-use mgmt_agent::service::unit::{LOCAL_UNIT, PACKAGED_UNITS, UNIT_TEXT};
+use mgmt_agent::service::unit::{LOCAL_UNIT, PACKAGED_UNITS, SETUP_PROGRAM, UNIT_MARK, UNIT_TEXT};
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_host::Machine;
 use mgmt_host::system::files::{Durability, if_present, ignore_missing, paths_in, replace_file};
@@ -14,11 +14,6 @@ use mgmt_host::system::selinux;
 use rustix::fs::FileType;
 
 use crate::cli::args::SetupArgs;
-
-/// SELinux refuses to start a service from a home directory, so the program is copied here.
-pub(in crate::cli) const SETUP_PROGRAM: &str = "/usr/local/bin/mgmt";
-/// The first line of a unit that this command may replace and remove.
-pub(in crate::cli) const UNIT_MARK: &str = "# Written by mgmt setup.\n";
 
 enum SetupStep {
     CreateDirectory(&'static str),

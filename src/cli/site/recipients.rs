@@ -7,6 +7,7 @@ use std::sync::Arc;
 use mgmt_base::diagnostic::{Printable, Severity};
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::plural::counted;
+use mgmt_fleet::ssh::survey_fleet;
 use mgmt_site::document;
 use mgmt_site::facts::HostFacts;
 use mgmt_site::fleet::Fleet;
@@ -19,7 +20,6 @@ use crate::cli::args::RecipientArgs;
 use crate::cli::graph::fleet::{OpenedSite, SiteReader, load_fleet, single_host};
 use crate::cli::graph::operators::{OPERATORS_FILE, read_operators};
 use crate::cli::graph::problems;
-use crate::cli::ssh::survey_fleet;
 
 /// More hosts than this are only counted.
 const NAMED_HOSTS_MAX: usize = 20;

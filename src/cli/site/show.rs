@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::io::Write;
 
+use mgmt_agent::service_view::ServiceView;
 use mgmt_base::diagnostic::Escaped;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::host_dir::HostDir;
@@ -11,7 +12,6 @@ use serde::Serialize;
 
 use crate::cli::args::ShowSiteArgs;
 use crate::cli::graph::fleet::{SiteReader, check_member, load_fleet};
-use crate::cli::graph::service_view::ServiceView;
 use crate::cli::graph::{problems, source};
 use crate::cli::print;
 

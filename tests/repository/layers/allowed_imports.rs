@@ -5,7 +5,18 @@ use crate::layers::rules::Row;
 
 /// The modules of each folder, lowest first, with what they may import from each other. The file beside a folder may
 /// import all of its modules. Folders that are not listed have no order; they only must not have circles.
-pub(crate) const TABLE: [(&str, &[Row]); 8] = [
+pub(crate) const TABLE: [(&str, &[Row]); 9] = [
+    (
+        "src/fleet",
+        &[
+            (&["caller", "console", "options"], ImportAbove),
+            (&["login", "prune_dialog"], ImportAbove),
+            (&["reach"], ImportAbove),
+            (&["deploy"], ImportAbove),
+            (&["ssh"], ImportAbove),
+            (&["enroll"], ImportAbove),
+        ],
+    ),
     (
         "src/agent",
         &[
@@ -15,7 +26,7 @@ pub(crate) const TABLE: [(&str, &[Row]); 8] = [
             (&["prune"], ImportAbove),
             (&["plan", "settings", "upgrade"], ImportAbove),
             (&["deploy"], ImportAbove),
-            (&["run"], ImportAbove),
+            (&["run", "service_view"], ImportAbove),
         ],
     ),
     (

@@ -11,3 +11,13 @@ mod scope;
 pub use child::{BackgroundProcesses, ChildProcess, OutputStream, ProcessRole, STOP_GRACE};
 pub use limits::{Interruption, RunError, RunLimits, push_tail};
 pub use scope::SystemdScope;
+
+/// Raises the soft limit of open files to the hard limit: a thousand parallel commands need three thousand descriptors.
+pub fn raise_file_limit() {
+    use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+    let limit = getrlimit(Resource::Nofile);
+    let new_limit = Rlimit { current: limit.maximum, maximum: limit.maximum };
+    if let Err(error) = setrlimit(Resource::Nofile, new_limit) {
+        tracing::debug!("cannot raise the limit of open files: {error}");
+    }
+}

@@ -9,10 +9,10 @@ use mgmt_base::control::ControlStream;
 use mgmt_base::control::mesh::MeshControlRequest;
 use mgmt_base::control::pipe_ends::PipeEnds;
 use mgmt_base::failure::{Exit, Failure};
+use mgmt_fleet::reach::AgentReach;
 use serde::de::IgnoredAny;
 
 use crate::cli::args::keys;
-use crate::cli::reach::AgentReach;
 
 /// Bytes copied at a time.
 const BUFFER_BYTES: usize = 64 << 10;

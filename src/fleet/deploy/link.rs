@@ -1,0 +1,42 @@
+//! The requests of deploys to an agent, which may be in the wrong hands.
+
+use mgmt_agent::deploy::messages::OperatorRequest;
+use mgmt_base::control::ControlRequest;
+use mgmt_base::diagnostic::Escaped;
+use mgmt_base::failure::{Exit, Failure};
+use mgmt_base::json::to_json;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+use crate::reach::AgentReach;
+
+/// Sends requests that have a single answer. After a failure, the next request connects again.
+pub struct AgentLink(pub AgentReach);
+
+impl AgentLink {
+    pub fn is_remote(&self) -> bool {
+        self.0.remote().is_some()
+    }
+
+    /// The destination of ssh.
+    pub fn destination(&self) -> Option<String> {
+        self.0.remote()?.destination()
+    }
+
+    pub fn call<T: DeserializeOwned>(&self, request: &OperatorRequest) -> Result<T, Failure> {
+        let answer = self.request(&ControlRequest::Fleet { question: to_json(request) })?;
+        serde_json::from_value(answer).map_err(|_| {
+            Failure::new(Exit::Outdated, "the answer of the agent has an unknown form: compare the versions of mgmt")
+        })
+    }
+
+    pub fn request(&self, request: &ControlRequest) -> Result<Value, Failure> {
+        let answer = self.0.connect()?.request_single(request);
+        // The relay has done the same.
+        answer.map_err(|failure| match failure.exit {
+            _ if self.is_remote() => failure,
+            Exit::Done => Failure::new(Exit::Bug, Escaped(&failure.message)),
+            exit => Failure::new(exit, Escaped(&failure.message)),
+        })
+    }
+}

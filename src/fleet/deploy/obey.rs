@@ -1,0 +1,40 @@
+//! Sets the site whose versions this host takes. Only root on the host can do that.
+
+use mgmt_agent::deploy::host::directory::DeployDirectory;
+use mgmt_agent::deploy::messages::OperatorRequest;
+use mgmt_agent::obeyed_site::ObeyedSite;
+use mgmt_agent::service::record::ServiceRecord;
+use mgmt_base::control::{ControlRequest, connect_to_agent};
+use mgmt_base::failure::{Exit, Failure};
+use mgmt_base::host_dir::{HostDir, HostDirArgs};
+use mgmt_base::json::to_json;
+
+/// Stores the site, and tells the agent if one runs.
+pub fn set(host_dir: &HostDir, site: Option<&ObeyedSite>) -> Result<(), Failure> {
+    let directory = DeployDirectory::new(&host_dir.path());
+    if let Err(failure @ Failure { exit: Exit::Outdated, .. }) = directory.obedience() {
+        return Err(failure);
+    }
+    let settled = ServiceRecord::load(&host_dir.path())?.and_then(|record| record.settings.load().settings().obey);
+    if let Some(settled) = settled.filter(|settled| site.is_none_or(|site| site.id != settled.id)) {
+        let (host, remedy) =
+            (&host_dir.hostname, "change or remove `obey` there first: `mgmt agent --print-config` names the file");
+        return Err(Failure::new(
+            Exit::Failed,
+            format!("the settings of {host} say that it obeys {}: {remedy}", settled.name),
+        ));
+    }
+    directory.obey_file().save(&site.cloned())?;
+    let Ok(agent) = connect_to_agent(&HostDirArgs {
+        hostname: Some(host_dir.hostname.clone()),
+        prefix: Some(host_dir.prefix.clone()),
+    }) else {
+        return Ok(());
+    };
+    let takes_versions: bool =
+        agent.request_single(&ControlRequest::Fleet { question: to_json(OperatorRequest::ReadObedience) })?;
+    if !takes_versions && site.is_some() {
+        tracing::warn!("the agent that runs now takes no versions: restart it, as the service or as `mgmt run empty`");
+    }
+    Ok(())
+}

@@ -1,0 +1,231 @@
+//! The plan of a fleet: asks each host for its own, and shows like ones together.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use serde::Serialize;
+
+use mgmt_agent::deploy::messages::{FleetAnswer, FleetQuestion, HostPlan, PlannedOutcome};
+use mgmt_agent::deploy::signed::command::OperatorCommand;
+use mgmt_agent::deploy::signed::selector::HostSelector;
+use mgmt_agent::deploy::signed::text::Signed;
+use mgmt_base::failure::Failure;
+use mgmt_base::plural::{counted, some_of};
+use mgmt_base::wording::describe_drift;
+
+use super::asking::ask_hosts;
+use super::lockout::{login_lines, port_lines};
+use super::progress::{is_off, untried_line};
+use super::session::SiteSession;
+
+const SILENCE_WAIT: Duration = Duration::from_secs(10);
+/// The groups that are shown with their lines. Further ones are only named.
+const DETAILED_GROUPS_MAX: usize = 10;
+
+/// The answers of all hosts that obey a site.
+#[derive(Debug, Default, Serialize)]
+pub struct FleetPlan {
+    pub hosts: BTreeMap<String, HostPlan>,
+    /// The hosts that have made no plan, with their reasons.
+    pub refused: BTreeMap<String, String>,
+    pub silent: BTreeSet<String>,
+}
+
+/// The lines of the plan of one host.
+pub fn plan_lines(plan: &HostPlan) -> Vec<String> {
+    let lines = plan.lines.iter().map(|line| match line.outcome {
+        PlannedOutcome::Changes if line.is_removal => format!("- {}: {}", line.resource, line.text),
+        PlannedOutcome::Unknown if line.is_removal => {
+            format!("? {}: it has left the graph; its removal is unknown, because {}", line.resource, line.text)
+        }
+        PlannedOutcome::Changes => format!("~ {}: {}", line.resource, describe_drift(&line.text)),
+        PlannedOutcome::Unknown => format!("? {}: unknown, because {}", line.resource, line.text),
+        PlannedOutcome::Fails => format!("! {}: would fail: {}", line.resource, line.text),
+        PlannedOutcome::Held => format!("! {}: needs consent: {}", line.resource, line.text),
+    });
+    let more =
+        plan.changes.checked_sub(plan.lines.len()).filter(|more| *more > 0).map(|more| format!("and {more} more"));
+    let warnings = plan.warnings.iter().map(|text| format!("warning: {text}"));
+    plan.errors.iter().cloned().chain(lines).chain(more).chain(warnings).collect()
+}
+
+/// The resources whose remnants would stay, if there are any.
+pub fn released_names(plan: &HostPlan) -> Option<String> {
+    let more = plan.released_count.saturating_sub(plan.released.len());
+    let names: Vec<_> = plan.released.iter().cloned().chain((more > 0).then(|| format!("and {more} more"))).collect();
+    (!names.is_empty()).then(|| names.join(", "))
+}
+
+/// The plans of hosts, like ones together.
+pub fn grouped_plan_lines(plans: &BTreeMap<String, HostPlan>) -> Vec<String> {
+    let mut groups = BTreeMap::<_, Vec<&String>>::new();
+    plans.iter().for_each(|(host, plan)| {
+        groups.entry((plan.errors.is_empty(), &plan.group, &plan.errors, &plan.warnings)).or_default().push(host)
+    });
+    let mut groups: Vec<_> = groups.into_values().map(|hosts| (&plans[hosts[0]], hosts)).collect();
+    let fails = |plan: &HostPlan| !plan.errors.is_empty() || plan.resources(PlannedOutcome::Fails).next().is_some();
+    groups.sort_by_key(|(plan, hosts)| (!fails(plan), plan.changes == 0, std::cmp::Reverse(hosts.len())));
+    let mut lines = Vec::new();
+    for (number, (plan, hosts)) in groups.iter().enumerate() {
+        let who = if let [host] = hosts[..] {
+            host.clone()
+        } else {
+            format!("{} ({})", counted(hosts.len() as u64, "host"), some_of(hosts))
+        };
+        let each = if hosts.len() > 1 { format!(" each, as {}", hosts[0]) } else { String::new() };
+        lines.push(match plan.changes {
+            _ if !plan.errors.is_empty() => format!("{who}: the graph has errors"),
+            0 => format!("{who}: no changes"),
+            changes => format!(
+                "{who}{}: {}{each}",
+                if fails(plan) { " would fail" } else { "" },
+                counted(changes as u64, "change")
+            ),
+        });
+        lines.extend(
+            plan_lines(plan).into_iter().filter(|_| number < DETAILED_GROUPS_MAX).map(|line| format!("  {line}")),
+        );
+    }
+    lines
+}
+
+impl FleetPlan {
+    pub fn ask(session: &mut SiteSession, command: Signed<OperatorCommand>) -> Result<Self, Failure> {
+        session.refresh()?;
+        let meant = session.snapshot.hosts.iter().filter(|(name, host)| command.hosts.matches(name, &host.labels));
+        let (off, up): (Vec<_>, Vec<_>) = meant.partition(|(_, host)| is_off(host));
+        let mut plan = Self { silent: off.into_iter().map(|(name, _)| name.clone()).collect(), ..Self::default() };
+        let (question, known) =
+            (FleetQuestion::Command(command), up.into_iter().map(|(name, _)| name.clone()).collect::<BTreeSet<_>>());
+        // A host that has just got the keys may not have reported yet, so all are asked once.
+        for (hosts, wait) in [(None, Duration::from_millis(700)), (Some(known), SILENCE_WAIT)] {
+            let is_last = hosts.is_some();
+            let hosts = hosts.map(|known| {
+                known
+                    .into_iter()
+                    .filter(|host| !plan.hosts.contains_key(host) && !plan.refused.contains_key(host))
+                    .collect()
+            });
+            ask_hosts(&session.link, &question, hosts, wait, |answers| {
+                for (host, answer) in answers {
+                    match answer {
+                        FleetAnswer::Answer(value) => match serde_json::from_value(value) {
+                            Ok(own) => _ = (plan.silent.remove(&host), plan.hosts.insert(host, own)),
+                            Err(_) => _ = plan.refused.insert(host, "its answer has an unknown form".to_owned()),
+                        },
+                        FleetAnswer::Refused(why) if is_last || session.snapshot.hosts.contains_key(&host) => {
+                            _ = plan.refused.insert(host, why)
+                        }
+                        _ => plan.silent.extend(is_last.then_some(host)),
+                    }
+                }
+                Ok(())
+            })?;
+        }
+        Ok(plan)
+    }
+
+    /// The resources whose removals need consent.
+    pub fn held(&self) -> BTreeSet<String> {
+        self.hosts.values().flat_map(|plan| plan.resources(PlannedOutcome::Held)).map(str::to_owned).collect()
+    }
+
+    /// The host that proves the most and risks the least: it can begin, has changes and tries them all, is well,
+    /// and is no master.
+    pub fn first_host(&self, session: &SiteSession, wanted: &HostSelector) -> Option<String> {
+        let mut sizes = BTreeMap::<_, usize>::new();
+        self.hosts.values().for_each(|plan| *sizes.entry(&plan.group).or_default() += 1);
+        let known = |name: &str| session.snapshot.hosts.get(name);
+        let is_wanted =
+            |name: &str| wanted.matches(name, &known(name).map(|host| host.labels.clone()).unwrap_or_default());
+        let candidates = self.hosts.iter().filter(|(name, _)| is_wanted(name));
+        let lacking: BTreeSet<_> =
+            self.hosts.values().filter(|it| it.lacks_secret.is_some()).map(|it| &it.group).collect();
+        let has_untried = self.hosts.values().any(|plan| !plan.untried.names.is_empty());
+        let first = candidates.min_by_key(|(name, plan)| {
+            // An older host cannot tell, so it is taken to be like the others.
+            let [may_lack, may_skip] = [lacking.contains(&plan.group), has_untried].map(|it| it && !plan.has_forecast);
+            (
+                plan.waits.is_some() || plan.lacks_secret.is_some() || may_lack,
+                plan.changes == 0,
+                may_lack || may_skip,
+                !plan.untried.names.is_empty(),
+                !plan.is_quiet,
+                std::cmp::Reverse(sizes[&plan.group]),
+                known(name).is_some_and(|host| host.is_master),
+            )
+        });
+        first.map(|(name, _)| name.clone())
+    }
+
+    /// The hosts that could not take the version now, or would not be good with it.
+    pub fn hindered(&self, accepts_removals: bool) -> BTreeSet<&String> {
+        let is_hindered = |plan: &HostPlan| {
+            let has = |outcome| plan.resources(outcome).next().is_some();
+            plan.waits.is_some()
+                || plan.lacks_secret.is_some()
+                || has(PlannedOutcome::Fails)
+                || (has(PlannedOutcome::Held) && !accepts_removals)
+        };
+        let planned = self.hosts.iter().filter(|(_, plan)| is_hindered(plan)).map(|(host, _)| host);
+        planned.chain(self.refused.keys()).chain(&self.silent).collect()
+    }
+
+    /// The number of all hosts that were asked.
+    pub fn size(&self) -> usize {
+        self.hosts.keys().chain(self.refused.keys()).chain(&self.silent).collect::<BTreeSet<_>>().len()
+    }
+
+    pub fn lines(&self, session: &SiteSession) -> Vec<String> {
+        let mut lines = grouped_plan_lines(&self.hosts);
+        lines.extend(self.hosts.iter().filter_map(|(host, plan)| {
+            Some(format!("{host} would wait: {}", plan.waits.as_ref().or(plan.lacks_secret.as_ref())?))
+        }));
+        lines.extend(self.refused.iter().map(|(host, why)| format!("{host} has made no plan: {why}")));
+        lines.extend((!self.silent.is_empty()).then(|| format!("no answer: {}", some_of(&self.silent))));
+        let ssh = [port_lines(&self.hosts), login_lines(&self.hosts, session)].concat();
+        [lines, self.released_lines(), self.consequences(), ssh].concat()
+    }
+
+    /// What an earlier version has made, and this one leaves behind.
+    fn released_lines(&self) -> Vec<String> {
+        let mut groups = BTreeMap::<_, Vec<_>>::new();
+        for (host, plan) in &self.hosts {
+            released_names(plan).into_iter().for_each(|names| groups.entry(names).or_default().push(host));
+        }
+        let remedy = "  afterwards, `mgmt on HOSTS -- prune` lists them, and removes them or says how";
+        let remedy = (!groups.is_empty()).then(|| remedy.to_owned());
+        let lines = groups
+            .into_iter()
+            .map(|(names, hosts)| format!("no longer managed, and left on {}: {names}", some_of(hosts)));
+        lines.take(DETAILED_GROUPS_MAX).chain(remedy).collect()
+    }
+
+    /// What the version does beyond the hosts of a wave, and beyond going back.
+    fn consequences(&self) -> Vec<String> {
+        let all =
+            |part: fn(&HostPlan) -> &BTreeSet<String>| self.hosts.values().flat_map(part).collect::<BTreeSet<_>>();
+        let name = |key: &str| {
+            key.strip_prefix("m/").or_else(|| key.strip_prefix("k/")).unwrap_or(key).trim_end_matches('/').to_owned()
+        };
+        let mut lines = Vec::new();
+        for shared in all(|plan| &plan.shares) {
+            let collects = |plan: &HostPlan| {
+                plan.collects
+                    .iter()
+                    .any(|wanted| wanted == shared || (wanted.contains('/') && shared.starts_with(wanted.as_str())))
+            };
+            let hosts = some_of(self.hosts.iter().filter(|(_, plan)| collects(plan)).map(|(host, _)| host));
+            lines.extend((!hosts.is_empty()).then(|| {
+                format!("then, outside of the waves, '{}' changes on {hosts}, where it is collected", name(shared))
+            }));
+        }
+        let (collected, irreversible) = (all(|plan| &plan.collects), all(|plan| &plan.irreversible));
+        lines.extend((!collected.is_empty()).then(|| {
+            format!("taken from the mesh, and not signed: {}", some_of(collected.into_iter().map(|key| name(key))))
+        }));
+        lines.extend(untried_line(self.hosts.iter().map(|(host, plan)| (host, &plan.untried))));
+        lines.extend((!irreversible.is_empty()).then(|| format!("cannot be undone: {}", some_of(irreversible))));
+        lines
+    }
+}

@@ -1,0 +1,352 @@
+//! Follows a deploy, and carries out the decisions of a person about it: `stop`, `continue` and `back`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use mgmt_agent::deploy::leader::rollout::OFF_AFTER;
+use mgmt_agent::deploy::messages::{Publication, SiteHost, SiteSnapshot};
+use mgmt_agent::deploy::records::{DeployTurn, DeployWave, HostStage, OfferReport, TurnState, Untried};
+use mgmt_agent::deploy::signed::command::{DeployDecision, OperatorAction};
+use mgmt_agent::deploy::signed::manifest::DeployPolicy;
+use mgmt_agent::deploy::signed::selector::{HostLabels, HostSelector};
+use mgmt_agent::obeyed_site::ObeyedSite;
+use mgmt_agent::run::signals::ProcessSignals;
+use mgmt_base::failure::{Exit, Failure};
+use mgmt_base::json::to_json;
+use mgmt_base::plural::{counted, some_of};
+use mgmt_base::time::rough_duration;
+use serde::Serialize;
+use tokio::time::Instant;
+
+use crate::console::Console;
+use crate::options::OperatorArgs;
+
+use super::session::SiteSession;
+
+/// The delay between two questions: the first, and more for each host.
+const POLL_INTERVAL: Duration = Duration::from_millis(150);
+const POLL_INTERVAL_PER_HOST: Duration = Duration::from_millis(2);
+/// How long watching continues without an agent, and how long it waits for hosts that go back.
+const PATIENCE: Duration = Duration::from_secs(60);
+pub const NO_MAJORITY: &str =
+    "no majority of the masters answers: this is the last known state, and no further host begins. See `mgmt doctor`";
+
+pub fn is_off(host: &SiteHost) -> bool {
+    host.silent_ms.is_some_and(|silent_ms| Duration::from_millis(silent_ms) >= OFF_AFTER)
+}
+
+fn offer_of(host: &SiteHost, number: u64) -> Option<&OfferReport> {
+    host.report.offer.as_ref().filter(|offer| offer.number == number)
+}
+
+pub fn runs(host: &SiteHost) -> Option<u64> {
+    host.report.runs.map(|(number, _)| number)
+}
+
+/// A host that waits for a secret has taken the version, and is not right with it.
+pub fn is_good(host: &SiteHost, number: u64) -> bool {
+    runs(host) == Some(number) && offer_of(host, number).is_none_or(|offer| offer.stage != HostStage::Waits)
+}
+
+/// The hosts that run the newest version, and all hosts.
+pub fn good_hosts(snapshot: &SiteSnapshot) -> (usize, usize) {
+    (snapshot.hosts.values().filter(|host| is_good(host, snapshot.turn.number)).count(), snapshot.hosts.len())
+}
+
+/// Names what will run later without a way back.
+pub fn untried_line<'u>(hosts: impl Iterator<Item = (&'u String, &'u Untried)>) -> Option<String> {
+    let hosts: BTreeMap<_, _> = hosts.filter(|(_, untried)| !untried.names.is_empty()).collect();
+    let names = some_of(hosts.values().flat_map(|untried| &untried.names).collect::<BTreeSet<_>>());
+    let more = if hosts.values().any(|untried| untried.more.is_some()) { ", and others" } else { "" };
+    (!hosts.is_empty())
+        .then(|| format!("untried on {}, and applied later without a way back: {names}{more}", some_of(hosts.keys())))
+}
+
+fn untried(snapshot: &SiteSnapshot) -> impl Iterator<Item = (&String, &Untried)> {
+    snapshot.hosts.iter().filter_map(|(name, host)| Some((name, &offer_of(host, snapshot.turn.number)?.untried)))
+}
+
+/// The last line of a deploy or a status: how many hosts do not run the newest version, and what was not tried.
+pub fn show_missing(snapshot: &SiteSnapshot, console: &dyn Console) -> Result<(), Failure> {
+    let ((good, hosts), number) = (good_hosts(snapshot), snapshot.turn.number);
+    let taken = snapshot.hosts.values().filter(|host| runs(host) == Some(number)).count();
+    let (missing, hosts) = (hosts - taken, counted(hosts as u64, "host"));
+    let verb = if missing == 1 { "does" } else { "do" };
+    let missing = (number > 0 && missing > 0).then(|| format!("{missing} of {hosts} {verb} not run {number}"));
+    let waiting = match taken - good {
+        0 => None,
+        1 => Some(format!("1 of {hosts} has taken {number}, and waits")),
+        count => Some(format!("{count} of {hosts} have taken {number}, and wait")),
+    };
+    let parts: Vec<_> = missing.into_iter().chain(waiting).chain(untried_line(untried(snapshot))).collect();
+    if parts.is_empty() { Ok(()) } else { console.line(&parts.join("; ")) }
+}
+
+/// The exit code of `--require-all`.
+pub fn exit_for_all(snapshot: &SiteSnapshot) -> Exit {
+    let ((good, hosts), is_done) = (good_hosts(snapshot), snapshot.turn.state == TurnState::Done);
+    if is_done && good > 0 && good == hosts && !snapshot.is_unconfirmed { Exit::Done } else { Exit::DeployStopped }
+}
+
+/// What a host does with a version, after its name.
+pub fn describe_offer(offer: &OfferReport) -> String {
+    let OfferReport { number, why, .. } = offer;
+    match offer.stage {
+        HostStage::Waits => format!("waits with {number}: {why}"),
+        HostStage::Has => format!("has {number}, and waits for its turn"),
+        HostStage::Takes => format!("takes {number}"),
+        HostStage::Watched => format!("has taken {number}, and is being watched"),
+        HostStage::Good => format!("is good with {number}"),
+        HostStage::Returns => format!("goes back from {number} {why}"),
+        HostStage::Back => format!("went back from {number} {why}"),
+    }
+}
+
+/// Why a host does not run the newest version, if there is more to say than that its turn has not come.
+pub fn remark(host: &SiteHost) -> Option<String> {
+    match &host.report.offer {
+        _ if is_off(host) => Some(format!("has been off for {}", rough_duration(host.silent_ms.unwrap_or(0)))),
+        Some(offer) if ![HostStage::Good, HostStage::Has].contains(&offer.stage) => Some(describe_offer(offer)),
+        _ => None,
+    }
+}
+
+pub fn headline(snapshot: &SiteSnapshot) -> String {
+    let (turn, (good, hosts)) = (&snapshot.turn, good_hosts(snapshot));
+    let (number, why, share) = (turn.number, &turn.why, format!("{good} of {}", counted(hosts as u64, "host")));
+    match turn.state {
+        TurnState::Done if number == 0 => "no version yet".to_owned(),
+        TurnState::Done => format!("{number} is done: {share}"),
+        TurnState::Open => format!("{number} is under way: {share}"),
+        TurnState::Halted => format!("{number} is halted at {share}: {why}"),
+        TurnState::Stopped => format!("{number} stopped at {share}: {why}"),
+    }
+}
+
+/// What `--json` prints: the newest deploy, and each host.
+#[derive(Serialize)]
+struct DeployRecord<'a> {
+    site: ObeyedSite,
+    number: u64,
+    state: TurnState,
+    wave: DeployWave,
+    why: &'a str,
+    done: Option<u64>,
+    /// The number of hosts that do not run it.
+    missing: usize,
+    /// The resources that a host has not tried. Its `offer` has its own.
+    untried: BTreeSet<&'a String>,
+    /// Whether a majority of the masters has confirmed this state.
+    confirmed: bool,
+    hosts: BTreeMap<&'a str, HostRecord<'a>>,
+}
+
+#[derive(Serialize)]
+struct HostRecord<'a> {
+    runs: Option<u64>,
+    offer: Option<&'a OfferReport>,
+    keys: u32,
+    labels: &'a HostLabels,
+    off: bool,
+}
+
+pub fn deploy_record(session: &SiteSession) -> serde_json::Value {
+    let turn = &session.snapshot.turn;
+    let hosts = session.snapshot.hosts.iter().map(|(name, host)| {
+        let (offer, keys) = (host.report.offer.as_ref(), host.report.keys);
+        (name.as_str(), HostRecord { runs: runs(host), offer, keys, labels: &host.labels, off: is_off(host) })
+    });
+    let status = DeployRecord {
+        site: session.obeyed(),
+        number: turn.number,
+        state: turn.state,
+        wave: turn.wave,
+        why: &turn.why,
+        done: turn.done,
+        missing: session.snapshot.hosts.len() - good_hosts(&session.snapshot).0,
+        untried: untried(&session.snapshot).flat_map(|(_, untried)| &untried.names).collect(),
+        confirmed: !session.snapshot.is_unconfirmed,
+        hosts: hosts.collect(),
+    };
+    to_json(status)
+}
+
+/// The last printed state of the deploy and of each host.
+#[derive(Default)]
+struct ShownProgress {
+    turn: Option<(TurnState, DeployWave)>,
+    hosts: BTreeMap<String, HostStage>,
+    is_unconfirmed: bool,
+}
+
+impl ShownProgress {
+    fn update(&mut self, snapshot: &SiteSnapshot, console: &dyn Console) -> Result<(), Failure> {
+        if !std::mem::replace(&mut self.is_unconfirmed, snapshot.is_unconfirmed) && snapshot.is_unconfirmed {
+            console.line(NO_MAJORITY)?;
+        }
+        let (turn, mut changed) = (&snapshot.turn, BTreeMap::<_, Vec<_>>::new());
+        for (name, offer) in snapshot.hosts.iter().filter_map(|(name, host)| Some((name, offer_of(host, turn.number)?)))
+        {
+            let stage = if offer.stage == HostStage::Watched { HostStage::Takes } else { offer.stage };
+            if self.hosts.insert(name.clone(), stage) != Some(stage)
+                && ![HostStage::Has, HostStage::Returns].contains(&stage)
+            {
+                changed
+                    .entry((
+                        stage == HostStage::Takes,
+                        describe_offer(&OfferReport { stage, ..offer.clone() }),
+                        stage == HostStage::Good,
+                    ))
+                    .or_default()
+                    .push(name);
+            }
+        }
+        let ((good, hosts), is_new) =
+            (good_hosts(snapshot), self.turn.replace((turn.state, turn.wave)) != Some((turn.state, turn.wave)));
+        let wave = match (turn.state, turn.wave) {
+            (TurnState::Halted, _) => {
+                Some(format!("{}. `mgmt deploy continue` starts without a first host", headline(snapshot)))
+            }
+            (TurnState::Open, DeployWave::Tenth) => Some("now a tenth, with one host of each group".to_owned()),
+            (TurnState::Open, DeployWave::Rest) => Some("now the rest, a quarter at a time".to_owned()),
+            _ => None,
+        };
+        let (beginning, ended): (Vec<_>, Vec<_>) = changed.into_iter().partition(|((begins, ..), _)| *begins);
+        let ended = ended.into_iter().map(|((_, text, is_good), names)| match is_good {
+            true => format!("  {}: good ({good} of {hosts})", some_of(names)),
+            false => format!("  {}: {text}", some_of(names)),
+        });
+        let beginning = beginning.into_iter().map(|((_, text, _), names)| format!("  {}: {text}", some_of(names)));
+        ended.chain(wave.filter(|_| is_new)).chain(beginning).try_for_each(|line| console.line(&line))
+    }
+}
+
+/// Whether a host is still changing its version, this long after the deploy has ended.
+fn is_moving(host: &SiteHost, turn: &DeployTurn, ended_for: Duration, requires_all: bool) -> bool {
+    let (stage, is_recent) = (host.report.offer.as_ref().map(|offer| offer.stage), ended_for < PATIENCE);
+    let is_on_trial = matches!(stage, Some(HostStage::Takes | HostStage::Watched));
+    let catches_up = match offer_of(host, turn.number).map(|offer| offer.stage) {
+        Some(HostStage::Waits | HostStage::Good | HostStage::Back) => false,
+        _ if is_on_trial => ended_for < DeployPolicy::default().limit(),
+        _ => is_recent && runs(host) != Some(turn.number),
+    };
+    let goes_back =
+        stage == Some(HostStage::Returns) || (turn.back.is_some() && (is_on_trial || runs(host) > turn.done));
+    !is_off(host) && ((goes_back && is_recent) || (requires_all && turn.state == TurnState::Done && catches_up))
+}
+
+/// Shows a deploy until it has ended, and until the hosts that go back are back.
+pub fn follow(
+    session: &mut SiteSession,
+    number: u64,
+    requires_all: bool,
+    console: &dyn Console,
+) -> Result<Exit, Failure> {
+    let runtime = mgmt_agent::run::runtime()?;
+    let mut signals =
+        runtime.block_on(async { ProcessSignals::listen() }).map_err(|error| Failure::new(Exit::Unavailable, error))?;
+    let (mut shown, mut answered_at, mut under_way_at) = (ShownProgress::default(), Instant::now(), Instant::now());
+    let continues = format!(
+        "the deploy of {number} continues: `mgmt deploy status --follow` shows it, `mgmt deploy stop` stops it"
+    );
+    loop {
+        let result = session.refresh();
+        let (snapshot, turn) = (&session.snapshot, &session.snapshot.turn);
+        match result {
+            Err(failure) if answered_at.elapsed() > PATIENCE => {
+                return Err(Failure::new(failure.exit, format!("{}; {continues}", failure.message)));
+            }
+            Err(_) => {}
+            Ok(()) if turn.number > number => {
+                return Err(Failure::new(
+                    Exit::TryAgain,
+                    format!("{number} was replaced by {}: see `mgmt deploy show`", turn.number),
+                ));
+            }
+            // This member may be a moment behind the leader.
+            Ok(()) if turn.number < number && answered_at.elapsed() < PATIENCE => {}
+            Ok(()) => {
+                answered_at = Instant::now();
+                shown.update(snapshot, console)?;
+                under_way_at = if turn.state.is_under_way() { answered_at } else { under_way_at };
+                let waits = |host| number > 0 && is_moving(host, turn, under_way_at.elapsed(), requires_all);
+                if !turn.state.is_under_way() && !snapshot.hosts.values().any(waits) {
+                    return conclude(session, requires_all, console);
+                }
+            }
+        }
+        let delay =
+            POLL_INTERVAL + POLL_INTERVAL_PER_HOST * u32::try_from(snapshot.hosts.len()).unwrap_or(1000).min(1000);
+        if runtime.block_on(async { tokio::time::timeout(delay, signals.next()).await }).is_ok() {
+            return Err(Failure::new(Exit::TryAgain, format!("only the watching has ended; {continues}")));
+        }
+    }
+}
+
+fn conclude(session: &SiteSession, requires_all: bool, console: &dyn Console) -> Result<Exit, Failure> {
+    let (snapshot, turn) = (&session.snapshot, &session.snapshot.turn);
+    let exit = if turn.state == TurnState::Done && !requires_all { Exit::Done } else { exit_for_all(snapshot) };
+    console.record(deploy_record(session))?;
+    console.line(&headline(snapshot))?;
+    let others = || snapshot.hosts.iter().filter(|(_, host)| !is_good(host, turn.number));
+    if turn.state == TurnState::Done {
+        return others()
+            .filter(|_| turn.number > 0)
+            .try_for_each(|(name, host)| {
+                console.line(&format!("late: {name} {}", remark(host).unwrap_or_else(|| "takes it now".to_owned())))
+            })
+            .and_then(|()| show_missing(snapshot, console))
+            .map(|()| exit);
+    }
+    let untouched = others().filter(|(_, host)| {
+        runs(host) != Some(turn.number)
+            && offer_of(host, turn.number).is_none_or(|offer| [HostStage::Has, HostStage::Waits].contains(&offer.stage))
+    });
+    if let count @ 1.. = untouched.count() {
+        console.line(&format!("{} never had it", counted(count as u64, "host")))?;
+    }
+    let rollback = turn.done.map_or(String::new(), |done| format!(", or run `mgmt deploy rollback {done}`"));
+    console.line(&format!("Next: deploy a corrected version{rollback}"))?;
+    if turn.back.is_none() {
+        console.line(
+            "`mgmt deploy back` takes this one from the hosts that have it; `mgmt deploy continue` gives it to the rest anyway",
+        )?;
+    }
+    show_missing(snapshot, console).map(|()| exit)
+}
+
+pub fn decide(operator: &OperatorArgs, decision: DeployDecision, console: &dyn Console) -> Result<Exit, Failure> {
+    let mut session = SiteSession::open(operator, None)?;
+    let (number, decisions) = (session.snapshot.turn.number, session.snapshot.turn.decisions);
+    let command = session.sign_command(
+        HostSelector::default(),
+        OperatorAction::Decide { manifest: session.version(number)?.0.hash(), decisions, decision },
+    )?;
+    session.publish(Publication::Decision(command))?;
+    match decision {
+        DeployDecision::Continue => follow(&mut session, number, false, console),
+        DeployDecision::Back => {
+            follow(&mut session, number, false, console)?;
+            let remaining: Vec<_> = session
+                .snapshot
+                .hosts
+                .iter()
+                .filter(|(_, host)| runs(host) > session.snapshot.turn.done)
+                .map(|(name, _)| name)
+                .collect();
+            let failure = Failure::new(
+                Exit::DeployStopped,
+                format!(
+                    "a version that is not done still runs on {}: a host goes back when the signed command arrives there",
+                    some_of(&remaining)
+                ),
+            );
+            if remaining.is_empty() { Ok(Exit::Done) } else { Err(failure) }
+        }
+        DeployDecision::Stop => {
+            session.refresh()?;
+            console.line(&headline(&session.snapshot))?;
+            console.line("Hosts that have begun finish their trial. Next: `mgmt deploy continue`, `mgmt deploy back`, or a new version").map(|()| Exit::Done)
+        }
+    }
+}

@@ -1,0 +1,407 @@
+//! `mgmt deploy PATH` and `mgmt deploy rollback`: plan a version on all hosts, sign it, and give it to the mesh.
+
+use std::io;
+use std::path::Path;
+use std::time::Duration;
+
+use mgmt_agent::deploy::files::blobs::BlobPart;
+use mgmt_agent::deploy::files::bundle::BundleEntry;
+use mgmt_agent::deploy::files::folder::SiteFolder;
+use mgmt_agent::deploy::messages::{OperatorRequest, Publication};
+use mgmt_agent::deploy::records::TurnState;
+use mgmt_agent::deploy::signed::command::{OperatorAction, OperatorCommand};
+use mgmt_agent::deploy::signed::keys::KeyRight;
+use mgmt_agent::deploy::signed::manifest::{
+    BundleId, DeployManifest, DeployPolicy, LimitedCheck, parse_program_version,
+};
+use mgmt_agent::deploy::signed::selector::HostSelector;
+use mgmt_agent::deploy::signed::text::Signed;
+use mgmt_base::failure::{Exit, Failure};
+use mgmt_base::json::to_json;
+use mgmt_base::plural::{counted, some_of};
+use mgmt_base::time::unix_ms;
+use mgmt_site::deploy_settings::{DeploySettings, SiteCheck};
+use mgmt_site::document::{self, YamlValue};
+use mgmt_site::site_files::is_graph_member;
+use serde::Serialize;
+
+use crate::console::Console;
+use crate::options::{OperatorArgs, TrialArgs};
+
+use super::history::changed_files;
+use super::plan::FleetPlan;
+use super::progress::{follow, good_hosts};
+use super::session::SiteSession;
+
+/// A number above this is not from an honest count, and the next version does not follow it.
+const PLAUSIBLE_NUMBER_MAX: u64 = 1_000_000_000;
+/// More than the largest version takes.
+const UPLOAD_BATCHES_MAX: usize = 400;
+const MESSAGE_BYTES_MAX: usize = 1000;
+
+/// A version before it has a number.
+struct VersionDraft {
+    files: BundleId,
+    source: String,
+    dirty: bool,
+    message: String,
+    agent: [u64; 3],
+    policy: DeployPolicy,
+    first: HostSelector,
+    /// Whether a graph file is sent without its folder.
+    is_alone: bool,
+}
+
+/// Where the files of a new version are.
+#[derive(Clone, Copy)]
+pub struct VersionSource<'a> {
+    /// A folder, or a graph file.
+    pub path: &'a Path,
+    /// The folder that is sent with a graph file.
+    pub root: Option<&'a Path>,
+    pub may_be_empty: bool,
+}
+
+pub fn deploy(
+    source: VersionSource<'_>,
+    operator: &OperatorArgs,
+    args: &TrialArgs,
+    console: &dyn Console,
+) -> Result<Exit, Failure> {
+    let folder = SiteFolder::read(source.path, source.root, source.may_be_empty)?;
+    let settings = read_settings(&folder, source.may_be_empty)?;
+    let invalid = |key: &str, why: &str| Failure::new(Exit::Graph, format!("deploy: {key}: {why}"));
+    let (usual, millis) =
+        (DeployPolicy::default(), |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX));
+    let (checks, limited): (Vec<_>, Vec<_>) =
+        settings.checks.into_iter().flatten().partition(|check| check.before && check.hosts.is_none());
+    let limited_check = |SiteCheck { cmd, hosts, before }| {
+        let hosts = hosts.as_deref().unwrap_or("*").parse().map_err(|why: String| invalid("checks: hosts", &why))?;
+        Ok(LimitedCheck { cmd, hosts, before })
+    };
+    let policy = DeployPolicy {
+        soak_ms: settings.soak.map_or(usual.soak_ms, millis),
+        limit_ms: settings.limit.map_or(usual.limit_ms, millis),
+        failures: settings.failures.unwrap_or_default(),
+        reach: settings.reach.unwrap_or_default(),
+        checks: checks.into_iter().map(|check| check.cmd).collect(),
+        limited_checks: limited.into_iter().map(limited_check).collect::<Result<_, Failure>>()?,
+        undo: settings.undo.unwrap_or_default(),
+    };
+    let draft = VersionDraft {
+        files: folder.id,
+        source: folder.source.clone(),
+        dirty: folder.dirty,
+        message: String::new(),
+        agent: parse_program_version(settings.agent.as_deref().unwrap_or("0.0.0"))
+            .ok_or_else(|| invalid("agent", "expected a version such as 0.1.0"))?,
+        first: settings.first.as_deref().unwrap_or("*").parse().map_err(|why: String| invalid("first", &why))?,
+        policy,
+        is_alone: source.root.is_none() && !source.path.is_dir(),
+    };
+    let draft = draft.with_options(args)?;
+    if !folder.untracked.is_empty() {
+        tracing::warn!(
+            "not sent, because git does not track them: {}",
+            mgmt_base::diagnostic::Escaped(&some_of(&folder.untracked))
+        );
+    }
+    release(SiteSession::open(operator, settings.site.as_deref())?, &draft, Some(&folder), args, console)
+}
+
+pub fn rollback(
+    number: u64,
+    operator: &OperatorArgs,
+    args: &TrialArgs,
+    console: &dyn Console,
+) -> Result<Exit, Failure> {
+    let session = SiteSession::open(operator, None)?;
+    let (old, author) = session.version(number)?;
+    session.link.call::<()>(&OperatorRequest::Obtain(old.files))?;
+    let message = format!("the files of {number}, by {author}");
+    let draft = VersionDraft {
+        files: old.files,
+        source: old.source.clone(),
+        dirty: old.dirty,
+        message,
+        agent: old.agent,
+        policy: old.policy.clone(),
+        first: HostSelector::default(),
+        is_alone: false,
+    };
+    release(session, &draft.with_options(args)?, None, args, console)
+}
+
+/// Reads the key `deploy`, and refuses a graph that cannot be parsed or has no resources.
+fn read_settings(folder: &SiteFolder, may_be_empty: bool) -> Result<DeploySettings, Failure> {
+    let (graph, mut found, mut has_resources) = (&folder.list.graph, None::<(&str, DeploySettings)>, false);
+    let is_root = |path: &str| {
+        path == graph
+            || (path.rsplit_once('/').is_some_and(|(parent, _)| parent == graph) && is_graph_member(path.as_ref()))
+    };
+    for (path, entry) in folder.list.entries.iter().filter(|(path, _)| is_root(path)) {
+        has_resources |= matches!(entry, BundleEntry::Link(_));
+        let BundleEntry::File { hash, .. } = entry else { continue };
+        let (bytes, invalid) = (&folder.contents[hash], |problem: &mgmt_base::diagnostic::GraphProblem| {
+            Failure::new(Exit::Graph, problem.line(path))
+        });
+        if document::decode(bytes).is_ok_and(|text| document::is_blank(&text)) {
+            continue;
+        }
+        let document = document::parse(bytes).map_err(|problem| invalid(&problem))?;
+        let has_items = |node: document::YamlNode<'_>| match node.value() {
+            YamlValue::Map(mut kinds) => kinds.any(|kind| {
+                !kind.value.is_null() && !matches!(kind.value.value(), YamlValue::List(items) if items.count() == 0)
+            }),
+            YamlValue::List(mut items) => items.next().is_some(),
+            YamlValue::Scalar(scalar) => !scalar.is_null(),
+        };
+        has_resources |= ["resources", "types", "use", "collect"]
+            .into_iter()
+            .filter_map(|key| document.root().get(key))
+            .any(has_items);
+        let Some((settings, problems)) = document.root().get("deploy").map(DeploySettings::read) else { continue };
+        if let Some(problem) = problems.first() {
+            return Err(invalid(problem));
+        } else if let Some((other, _)) = found.replace((path, settings)) {
+            return Err(Failure::new(Exit::Graph, format!("both {other} and {path} have the key `deploy`: keep one")));
+        }
+    }
+    if !has_resources && !may_be_empty {
+        return Err(Failure::new(
+            Exit::Graph,
+            format!("cannot deploy {graph}: it has no resources. To let the hosts manage nothing, add --empty"),
+        ));
+    }
+    Ok(found.map(|(_, settings)| settings).unwrap_or_default())
+}
+
+impl VersionDraft {
+    fn with_options(mut self, args: &TrialArgs) -> Result<Self, Failure> {
+        let (policy, millis) = (&mut self.policy, |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX));
+        (policy.soak_ms, policy.limit_ms) =
+            (args.soak.map_or(policy.soak_ms, millis), args.limit.map_or(policy.limit_ms, millis));
+        policy.failures = args.failures.unwrap_or(policy.failures);
+        if !args.reach.is_empty() {
+            policy.reach.clone_from(&args.reach);
+        }
+        if args.no_checks || !args.check.is_empty() {
+            (policy.checks, policy.limited_checks) = (args.check.clone(), Vec::new());
+        }
+        policy.validate().map_err(|why| Failure::new(Exit::Usage, why))?;
+        match args.message.len() {
+            0 => {}
+            1..=MESSAGE_BYTES_MAX => self.message.clone_from(&args.message),
+            _ => return Err(Failure::new(Exit::Usage, format!("a message has at most {MESSAGE_BYTES_MAX} bytes"))),
+        }
+        Ok(Self { first: args.first.clone().unwrap_or(self.first), ..self })
+    }
+}
+
+fn release(
+    mut session: SiteSession,
+    draft: &VersionDraft,
+    folder: Option<&SiteFolder>,
+    args: &TrialArgs,
+    console: &dyn Console,
+) -> Result<Exit, Failure> {
+    let previous = session.snapshot.turn.number;
+    if session.snapshot.turn.state.is_under_way() && !args.instead && !args.plan {
+        return Err(other_deploy(session, "is under way"));
+    }
+    let command = session.sign_command(
+        HostSelector::default(),
+        OperatorAction::Plan { files: Some(draft.files), guards: args.guards },
+    )?;
+    folder.into_iter().try_for_each(|folder| upload(&mut session, &command, folder))?;
+    session.link.call::<()>(&OperatorRequest::Distribute(command.clone()))?;
+    let plan = FleetPlan::ask(&mut session, command.clone())?;
+    show_plan(&session, &plan, args, draft.is_alone, console)?;
+    warn_of_idle_checks(&session, &draft.policy);
+    if args.plan {
+        return conclude_plan(&plan, args, console);
+    }
+    let (first, held) = (plan.first_host(&session, &draft.first), plan.held());
+    if first.is_none() && !(plan.hosts.is_empty() && plan.silent.is_empty() && plan.refused.is_empty()) {
+        return Err(Failure::new(
+            Exit::Failed,
+            format!("no host of '{}' has answered with a plan, so none can go first", draft.first),
+        ));
+    } else if !held.is_empty() && !args.accept_removals && (args.yes || !console.can_ask()) {
+        return Err(Failure::new(
+            Exit::Failed,
+            format!("{} would remove more than the limit: if that is right, add --accept-removals", some_of(&held)),
+        ));
+    }
+    let number = [previous, session.known.signed, session.known.site.lowest_number]
+        .into_iter()
+        .filter(|number| *number < PLAUSIBLE_NUMBER_MAX)
+        .max()
+        .unwrap_or(0)
+        + 1;
+    let removals = if held.is_empty() { "" } else { ", with these removals" };
+    console.confirm(
+        &format!(
+            "Deploy version {number} to {}{removals}, {} first?",
+            session.known.site.name,
+            first.as_deref().unwrap_or("no host")
+        ),
+        args.yes,
+    )?;
+    let (VersionDraft { files, source, dirty, message, agent, policy, .. }, list) =
+        (draft, session.trust.list().clone());
+    let manifest = DeployManifest {
+        site: session.site(),
+        keys: list.version,
+        number,
+        previous,
+        message: message.clone(),
+        time_ms: unix_ms(),
+        source: source.clone(),
+        dirty: *dirty,
+        agent: *agent,
+        files: *files,
+        first,
+        policy: policy.clone(),
+        removals: held.into_iter().collect(),
+    };
+    let manifest = session.sign(&manifest, &[(&list, list.need)], KeyRight::Deploy)?;
+    publish(session, manifest, command, args, console)
+}
+
+fn publish(
+    mut session: SiteSession,
+    manifest: Signed<DeployManifest>,
+    mut command: Signed<OperatorCommand>,
+    args: &TrialArgs,
+    console: &dyn Console,
+) -> Result<Exit, Failure> {
+    // The masters may have changed while the operator read the plan, or have removed the files.
+    if manifest.time_ms.abs_diff(command.time_ms) > mgmt_agent::deploy::signed::command::COMMAND_LIFE_MS / 10 {
+        command = session.sign_command(
+            HostSelector::default(),
+            OperatorAction::Plan { files: Some(manifest.files), guards: false },
+        )?;
+        session.link.call::<()>(&OperatorRequest::Distribute(command))?;
+    }
+    if let Err(failure) =
+        session.publish(Publication::Version { manifest: manifest.clone().into(), instead: args.instead })
+    {
+        session.snapshot = session
+            .link
+            .call(&OperatorRequest::Site { site: session.site(), texts: true })
+            .map_err(|_| failure.clone())?;
+        let is_stored = session.snapshot.manifests.iter().any(|stored| stored.hash() == manifest.hash());
+        match session.snapshot.turn.number == manifest.previous {
+            _ if is_stored => {}
+            true => return Err(failure),
+            false => {
+                return Err(other_deploy(session, &format!("came first; yours was made from {}", manifest.previous)));
+            }
+        }
+    }
+    session.known.signed = manifest.number;
+    session.known.remember();
+    let (number, author) = (manifest.number, session.author(&manifest).unwrap_or_default());
+    console.line(&format!(
+        "{number} by {author}{}",
+        manifest.first.as_ref().map_or(String::new(), |first| format!("; {first} goes first"))
+    ))?;
+    if args.no_wait {
+        console.record(to_json(BegunRecord { number, state: TurnState::Open })).map(|()| Exit::Done)
+    } else {
+        follow(&mut session, number, args.require_all, console)
+    }
+}
+
+/// What `--no-wait --json` prints.
+#[derive(Serialize)]
+struct BegunRecord {
+    number: u64,
+    state: TurnState,
+}
+
+fn upload(session: &mut SiteSession, command: &Signed<OperatorCommand>, folder: &SiteFolder) -> Result<(), Failure> {
+    let read = |hash, offset: u64, length: u64| {
+        let range = usize::try_from(offset).ok().zip(usize::try_from(offset.saturating_add(length)).ok());
+        let part = range.and_then(|(start, end)| folder.contents.get(&hash)?.get(start..end));
+        part.map(<[u8]>::to_vec)
+            .ok_or_else(|| io::Error::other("the agent asks for a file that the site does not have"))
+    };
+    let mut parts = Vec::new();
+    for _ in 0..UPLOAD_BATCHES_MAX {
+        let wanted: Vec<BlobPart> = session.link.call(&OperatorRequest::Upload(command.clone(), parts))?;
+        if wanted.is_empty() {
+            return Ok(());
+        }
+        parts = BlobPart::fill(wanted, read).map_err(|error| Failure::new(Exit::Unavailable, error))?;
+    }
+    Err(Failure::new(Exit::Unavailable, "the agent asks for files without end"))
+}
+
+/// Fails if the graph is wrong on a host.
+fn show_plan(
+    session: &SiteSession,
+    plan: &FleetPlan,
+    args: &TrialArgs,
+    is_single_file: bool,
+    console: &dyn Console,
+) -> Result<(), Failure> {
+    let invalid: Vec<_> = plan.hosts.iter().filter(|(_, plan)| !plan.errors.is_empty()).map(|(host, _)| host).collect();
+
+    console.lines(plan.lines(session))?;
+    if args.plan || !invalid.is_empty() {
+        console.record(to_json(plan))?;
+    }
+    if plan.size() == 0 {
+        tracing::warn!(
+            "no host obeys {} yet. On a member, run: mgmt obey {}",
+            session.known.site.name,
+            session.obeyed()
+        );
+    }
+    let hint = if is_single_file { ". The file was sent alone: --root DIR sends its folder too" } else { "" };
+    let message =
+        format!("nothing was deployed: the graph has errors on {}{hint}", counted(invalid.len() as u64, "host"));
+    if invalid.is_empty() { Ok(()) } else { Err(Failure::new(Exit::Graph, message)) }
+}
+
+fn conclude_plan(plan: &FleetPlan, args: &TrialArgs, console: &dyn Console) -> Result<Exit, Failure> {
+    let hindered = plan.hindered(args.accept_removals);
+    if !hindered.is_empty() {
+        let hosts = counted(plan.size() as u64, "host");
+        console.line(&format!("{} of {hosts} would not run it now: {}", hindered.len(), some_of(&hindered)))?;
+    }
+    Ok(if args.require_all && (plan.size() == 0 || !hindered.is_empty()) { Exit::DeployStopped } else { Exit::Done })
+}
+
+/// A misspelled label would leave a version unchecked.
+fn warn_of_idle_checks(session: &SiteSession, policy: &DeployPolicy) {
+    for LimitedCheck { cmd, hosts, .. } in &policy.limited_checks {
+        if !session.snapshot.hosts.iter().any(|(name, host)| hosts.matches(name, &host.labels)) {
+            let warning = format!("no host runs the check `{cmd}`: none matches '{hosts}'");
+            tracing::warn!("{}", mgmt_base::diagnostic::Escaped(&warning));
+        }
+    }
+}
+
+/// Tells the second of two operators what the first one has changed.
+fn other_deploy(mut session: SiteSession, state: &str) -> Failure {
+    let (number, (good, hosts)) = (session.snapshot.turn.number, good_hosts(&session.snapshot));
+    let (manifest, author) = match session.version(number) {
+        Ok(version) => version,
+        Err(failure) => {
+            return Failure::new(
+                Exit::TryAgain,
+                format!("version {number} {state}, and {}. --instead replaces it", failure.message),
+            );
+        }
+    };
+    let changes = changed_files(&mut session, &manifest)
+        .unwrap_or_else(|failure| format!("files that cannot be listed ({})", failure.message));
+    let message = if manifest.message.is_empty() { String::new() } else { format!(" '{}'", manifest.message) };
+    let text = format!(
+        "{number}{message} by {author} ({good} of {hosts} hosts) {state}. It changes {changes}. See: mgmt deploy diff {number}. To replace it: --instead"
+    );
+    Failure::new(Exit::TryAgain, mgmt_base::diagnostic::Escaped(&text))
+}

@@ -1,0 +1,346 @@
+//! Decides which mesh is meant, and what each host needs. Pure.
+
+use std::collections::BTreeSet;
+use std::net::{IpAddr, SocketAddr};
+
+use mgmt_agent::deploy::signed::command::LabelChanges;
+use mgmt_agent::deploy::signed::selector::{HostLabels, label_list};
+use mgmt_agent::obeyed_site::ObeyedSite;
+use mgmt_base::control::members::{Member, MemberList, MemberState};
+use mgmt_base::failure::{Exit, Failure};
+use mgmt_base::plural::some_of;
+
+use crate::options::EnrollArgs;
+use crate::ssh::protocol::Survey;
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum MeshChoice {
+    Found,
+    /// The cluster with this id.
+    Use(String),
+}
+
+pub(super) struct Situation<'a> {
+    /// `None` before the mesh is founded.
+    pub(super) cluster: Option<&'a str>,
+    /// `None` before the site is created.
+    pub(super) site: Option<&'a ObeyedSite>,
+    pub(super) members: &'a MemberList,
+    pub(super) args: &'a EnrollArgs,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum Entry {
+    /// It is a member, and stays as it is.
+    #[default]
+    None,
+    Found,
+    Join,
+    /// It joins in place of a member with its name.
+    Replace,
+    /// A member becomes an admin.
+    Promote,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum ServiceStep {
+    #[default]
+    None,
+    Install,
+    Start,
+    Upgrade,
+    /// It runs another program, and keeps it.
+    KeepOther,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct HostSteps {
+    pub(super) entry: Entry,
+    pub(super) service: ServiceStep,
+    pub(super) begins_to_obey: bool,
+    pub(super) relabel: LabelChanges,
+    pub(super) is_admin: bool,
+    pub(super) address: Option<IpAddr>,
+}
+
+pub(super) fn member_address(member: &Member) -> Option<SocketAddr> {
+    member.address.as_ref()?.parse().ok()
+}
+
+/// The site that a host obeys, unless it is this one. Only root on the host may end that.
+pub(super) fn other_site<'h>(host: &'h Survey, site: Option<&ObeyedSite>) -> Option<&'h ObeyedSite> {
+    host.obeys.as_ref().filter(|own| site.is_none_or(|site| site.id != own.id))
+}
+
+/// A new mesh only where no host could be in one already. `site` tells whether a mesh has the site somewhere.
+pub(super) fn choose_mesh(
+    hosts: &[&Survey],
+    remembered: Option<&str>,
+    (site, is_in_use): (Option<&ObeyedSite>, bool),
+    have_all_answered: bool,
+) -> Result<MeshChoice, Failure> {
+    let refusal = |why: String| Err(Failure::new(Exit::Unavailable, format!("nothing was changed: {why}")));
+    let obeys = |host: &&&Survey| host.obeys.as_ref().zip(site).is_some_and(|(own, site)| own.id == site.id);
+    let ours: BTreeSet<_> = hosts.iter().filter(obeys).filter_map(|host| host.cluster.as_deref()).collect();
+    let all: BTreeSet<_> = hosts.iter().map(|host| host.cluster.as_deref()).collect();
+    let members = some_of(hosts.iter().filter(|host| host.cluster.is_some()).map(|host| &host.name));
+    let other_site = hosts.iter().find_map(|host| Some((&host.name, host.cluster.as_ref().and(host.obeys.as_ref())?)));
+    match (remembered, &Vec::from_iter(ours)[..], &Vec::from_iter(all)[..]) {
+        (Some(cluster), ..) | (None, &[cluster], _) => Ok(MeshChoice::Use(cluster.to_owned())),
+        (None, [_, _, ..], _) => refusal(format!("{members} are in different meshes: list the hosts of one")),
+        _ if let Some((host, other)) = other_site => refusal(format!(
+            "{host} obeys a site that is not this one. To work on that site, check its id with its operator, and add --site {}",
+            other.label()
+        )),
+        (None, [], &[Some(cluster)]) => Ok(MeshChoice::Use(cluster.to_owned())),
+        _ if !members.is_empty() => refusal(format!(
+            "a mesh without this site exists on {members}. To use it, enroll its members alone first. Otherwise leave them out"
+        )),
+        _ if !have_all_answered => {
+            refusal("a new mesh needs an answer from all hosts, since one may have a mesh already".to_owned())
+        }
+        _ if is_in_use => {
+            refusal("the site is in use, and no listed host is in its mesh: list one of its admins too. If that mesh is gone for good, name a new site with --site".to_owned())
+        }
+        _ => Ok(MeshChoice::Found),
+    }
+}
+
+/// The steps of a host, or why it is refused. Its role and address as a new member are chosen later.
+pub(super) fn steps_for(host: &Survey, labels: &HostLabels, situation: &Situation<'_>) -> Result<HostSteps, String> {
+    if !host.has_systemd {
+        return Err(
+            "systemd does not run there: use `mgmt apply --ssh`, or let its init system start `mgmt agent`".to_owned()
+        );
+    } else if let Some(obstacle) = &host.obstacle {
+        return Err(obstacle.clone());
+    } else if host.cluster.is_some() && host.cluster.as_deref() != situation.cluster {
+        return Err("it is a member of another mesh: run `mgmt cluster leave` there first".to_owned());
+    } else if let Some(other) = other_site(host, situation.site) {
+        return Err(format!("it obeys another site, {}: run `mgmt obey --none` there first", other.name));
+    } else if host.agent.is_some() && host.service.is_none() {
+        return Err("an agent runs there that is not the service: stop it first".to_owned());
+    }
+    let member = situation.members.members.iter().find(|member| member.host == host.name);
+    let address = member.and_then(member_address).map(|address| address.ip());
+    let is_named_admin = situation.args.admins.as_ref().is_some_and(|admins| admins.matches(&host.name, labels));
+    let entry = match (&host.cluster, member) {
+        (Some(_), Some(member)) if is_named_admin && !member.admin => Entry::Promote,
+        (Some(_), Some(_)) => Entry::None,
+        (_, None) => Entry::Join,
+        (None, Some(member))
+            if member.state != MemberState::Up || address.is_some_and(|own| host.addresses.contains(&own)) =>
+        {
+            Entry::Replace
+        }
+        (None, Some(_)) => {
+            return Err("another machine is a member under this name, and runs: give this one another name".to_owned());
+        }
+    };
+    let stays = matches!(entry, Entry::None | Entry::Promote);
+    Ok(HostSteps {
+        entry,
+        service: service_step(host, situation.args.upgrade)?,
+        begins_to_obey: host.obeys.is_none(),
+        relabel: if stays { label_changes(&host.labels, labels, situation.args.relabel)? } else { LabelChanges::new() },
+        is_admin: member.is_some_and(|member| member.admin) && entry == Entry::None,
+        address: address.filter(|_| stays),
+    })
+}
+
+fn service_step(host: &Survey, upgrades: bool) -> Result<ServiceStep, String> {
+    let Some(service) = &host.service else { return Ok(ServiceStep::Install) };
+    match (service.is_current, upgrades) {
+        (false, true) if service.is_packaged => {
+            Err("a package has installed its mgmt: upgrade that with the package manager".to_owned())
+        }
+        (false, true) if host.is_newer => {
+            Err("it runs a newer mgmt, and there is no way back: use that one here".to_owned())
+        }
+        (false, true) if host.agent.is_none() => {
+            Err("its agent does not run, so its mgmt may be newer: enroll it without --upgrade first".to_owned())
+        }
+        (false, true) => Ok(ServiceStep::Upgrade),
+        _ if host.agent.is_none() || !service.is_enabled => Ok(ServiceStep::Start),
+        (false, false) => Ok(ServiceStep::KeepOther),
+        (true, _) => Ok(ServiceStep::None),
+    }
+}
+
+/// Labels decide which resources a host has, so they change only on request.
+fn label_changes(present: &HostLabels, listed: &HostLabels, relabels: bool) -> Result<LabelChanges, String> {
+    let differing = listed.iter().filter(|(name, value)| present.get(*name) != Some(value));
+    let mut changes: LabelChanges = differing.map(|(name, value)| (name.clone(), Some(value.clone()))).collect();
+    if !relabels && !changes.is_empty() {
+        return Err(format!(
+            "it has other labels than the list ({}): to change them, add --relabel",
+            label_list(present)
+        ));
+    } else if relabels && !listed.is_empty() {
+        changes.extend(present.keys().filter(|name| !listed.contains_key(*name)).map(|name| (name.clone(), None)));
+    }
+    Ok(changes)
+}
+
+impl HostSteps {
+    pub(super) fn has_work(&self) -> bool {
+        self.needs_enrollment() || self.service == ServiceStep::Upgrade || !self.relabel.is_empty()
+    }
+
+    pub(super) fn needs_enrollment(&self) -> bool {
+        self.entry != Entry::None
+            || self.begins_to_obey
+            || matches!(self.service, ServiceStep::Install | ServiceStep::Start)
+    }
+
+    /// Whether it does not run the versions of the site yet.
+    pub(super) fn is_new(&self) -> bool {
+        self.begins_to_obey || matches!(self.entry, Entry::Found | Entry::Join | Entry::Replace)
+    }
+
+    /// Its line of the plan.
+    pub(super) fn row(&self, host: &Survey, labels: &HostLabels) -> Vec<String> {
+        let service = match self.service {
+            ServiceStep::None | ServiceStep::KeepOther => None,
+            ServiceStep::Install => Some("install"),
+            ServiceStep::Start => Some("enable"),
+            ServiceStep::Upgrade => Some("upgrade"),
+        };
+        let entry = match self.entry {
+            Entry::None => self.begins_to_obey.then_some("obey"),
+            Entry::Found => Some("found the mesh"),
+            Entry::Join => Some("join"),
+            Entry::Replace => Some("join, in place of the member of its name"),
+            Entry::Promote => Some("become an admin"),
+        };
+        let steps: Vec<_> =
+            [service, entry, (!self.relabel.is_empty()).then_some("relabel")].into_iter().flatten().collect();
+        let mut parts = vec![if steps.is_empty() { "nothing".to_owned() } else { steps.join(", ") }];
+        if self.service == ServiceStep::KeepOther {
+            parts.push("runs another mgmt: see --upgrade".to_owned());
+        }
+        if self.is_new() && !mgmt_base::host_name::is_same_host(&host.name, &host.machine_name) {
+            parts.push(format!("calls itself {}", host.machine_name));
+        }
+        if self.begins_to_obey && !host.graph_files.is_empty() {
+            parts.push(format!("runs its {} until a version replaces that", some_of(&host.graph_files)));
+        }
+        let labels = Some(if labels.is_empty() { &host.labels } else { labels }).filter(|labels| !labels.is_empty());
+        let cells = [
+            host.name.clone(),
+            self.address.map_or("-".to_owned(), |address| address.to_string()),
+            if self.is_admin { "admin" } else { "agent" }.to_owned(),
+            labels.map_or("-".to_owned(), label_list),
+            parts.join("; "),
+        ];
+        cells.into()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::{Args as _, FromArgMatches as _};
+    use mgmt_agent::content_hash::ContentHash;
+
+    use super::*;
+    use crate::ssh::protocol::InstalledService;
+
+    fn site(name: &str) -> ObeyedSite {
+        ObeyedSite { name: name.to_owned(), id: ContentHash::of(name), lowest_number: 0, lowest_keys: 1 }
+    }
+
+    fn host(cluster: Option<&str>, obeys: Option<&str>) -> Survey {
+        let (name, cluster, obeys) = ("a".to_owned(), cluster.map(str::to_owned), obeys.map(site));
+        Survey { machine_name: name.clone(), name, has_systemd: true, cluster, obeys, ..Survey::default() }
+    }
+
+    #[test]
+    fn a_mesh_is_founded_only_if_none_can_exist() {
+        let (prod, used) = (site("prod"), |id: &str| Some(MeshChoice::Use(id.to_owned())));
+        let (bare, ours, foreign) = (host(None, None), host(Some("1"), Some("prod")), host(Some("2"), Some("test")));
+        let (unclaimed, split) = (host(Some("3"), None), host(Some("4"), Some("prod")));
+        let choose = |hosts: &[&Survey], remembered, in_use, all| {
+            choose_mesh(hosts, remembered, (Some(&prod), in_use), all).ok()
+        };
+        assert_eq!(choose(&[&bare], None, false, true), Some(MeshChoice::Found));
+        assert_eq!(choose(&[&bare], None, false, false), None);
+        assert_eq!(choose(&[&bare], None, true, true), None);
+        assert_eq!(choose(&[&bare, &split], Some("1"), false, false), used("1"));
+        assert_eq!(choose(&[&bare, &ours, &foreign], None, false, false), used("1"));
+        assert_eq!(choose(&[&unclaimed, &unclaimed], None, false, true), used("3"));
+        for hosts in [[&ours, &split], [&bare, &foreign], [&foreign, &foreign], [&bare, &unclaimed]] {
+            assert_eq!(choose(&hosts, None, false, true), None);
+        }
+    }
+
+    #[test]
+    fn each_host_gets_the_missing_steps_or_a_refusal() {
+        let decide = |host: &Survey, state: Option<MemberState>, labels: &[(&str, &str)], option: &str| {
+            let command = EnrollArgs::augment_args(clap::Command::new("enroll"));
+            let args = EnrollArgs::from_arg_matches(&command.get_matches_from(["enroll", "a", option])).unwrap();
+            let member = state.map(|state| Member {
+                host: "a".into(),
+                state,
+                address: Some("10.0.0.1:1".into()),
+                ..Member::default()
+            });
+            let members = MemberList { members: member.into_iter().collect(), ..MemberList::default() };
+            let labels = labels.iter().map(|(name, value)| (name.to_string(), value.to_string())).collect();
+            let situation = Situation { cluster: Some("1"), site: Some(&site("prod")), members: &members, args: &args };
+            steps_for(host, &labels, &situation).map_or_else(|why| why, |steps| steps.row(host, &labels).remove(4))
+        };
+        let (bare, up) = (host(None, None), || Some(MemberState::Up));
+        let running = |is_packaged, is_current| Survey {
+            service: Some(InstalledService { is_packaged, is_current, is_enabled: true }),
+            agent: Some(Default::default()),
+            ..host(Some("1"), Some("prod"))
+        };
+        let results = [
+            decide(&bare, None, &[], "-y"),
+            decide(&Survey { has_systemd: false, ..bare.clone() }, None, &[], "-y"),
+            decide(&host(Some("2"), None), None, &[], "-y"),
+            decide(&host(None, Some("test")), None, &[], "-y"),
+            decide(
+                &Survey { graph_files: vec!["a.yaml".into()], machine_name: "debian".into(), ..bare.clone() },
+                None,
+                &[],
+                "-y",
+            ),
+            decide(&bare, up(), &[], "-y"),
+            decide(&bare, Some(MemberState::Down), &[], "-y"),
+            decide(&Survey { addresses: vec![[10, 0, 0, 1].into()], ..bare.clone() }, up(), &[], "-y"),
+            decide(&host(Some("1"), None), up(), &[], "-y"),
+            decide(&running(false, true), up(), &[], "--upgrade"),
+            decide(&running(false, true), None, &[], "-y"),
+            decide(&running(false, true), up(), &[], "--admins=a"),
+            decide(&running(false, true), up(), &[("role", "db")], "-y"),
+            decide(&running(false, true), up(), &[("role", "db")], "--relabel"),
+            decide(&running(false, false), up(), &[], "-y"),
+            decide(&running(false, false), up(), &[], "--upgrade"),
+            decide(&Survey { agent: None, ..running(false, false) }, up(), &[], "--upgrade"),
+            decide(&running(true, false), up(), &[], "--upgrade"),
+            decide(&Survey { is_newer: true, ..running(false, false) }, up(), &[], "--upgrade"),
+        ];
+        expect_test::expect![[r#"
+            install, join
+            systemd does not run there: use `mgmt apply --ssh`, or let its init system start `mgmt agent`
+            it is a member of another mesh: run `mgmt cluster leave` there first
+            it obeys another site, test: run `mgmt obey --none` there first
+            install, join; calls itself debian; runs its a.yaml until a version replaces that
+            another machine is a member under this name, and runs: give this one another name
+            install, join, in place of the member of its name
+            install, join, in place of the member of its name
+            install, obey
+            nothing
+            join
+            become an admin
+            it has other labels than the list (none): to change them, add --relabel
+            relabel
+            nothing; runs another mgmt: see --upgrade
+            upgrade
+            its agent does not run, so its mgmt may be newer: enroll it without --upgrade first
+            a package has installed its mgmt: upgrade that with the package manager
+            it runs a newer mgmt, and there is no way back: use that one here"#]]
+        .assert_eq(&results.join("\n"));
+    }
+}

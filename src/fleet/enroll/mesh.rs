@@ -1,0 +1,111 @@
+//! The mesh that `mgmt enroll` works on, reached through one of its admins.
+
+use std::sync::Arc;
+
+use mgmt_agent::deploy::signed::selector::HostLabels;
+use mgmt_base::control::admin::NewToken;
+use mgmt_base::control::members::MemberList;
+use mgmt_base::control::mesh::MeshControlRequest;
+use mgmt_base::diagnostic::Escaped;
+use mgmt_base::failure::Failure;
+use mgmt_base::plural::some_of;
+
+use crate::login::SudoPassword;
+use crate::reach::memory::KnownMesh;
+use crate::reach::{AgentReach, RelayRoute, RelayedAgent};
+use crate::ssh::protocol::Membership;
+use crate::ssh::{Access, SurveyedHost};
+
+/// A token is used at once.
+const TOKEN_LIFE_S: u64 = 300;
+
+pub(super) struct EnrolledMesh {
+    site: String,
+    known: KnownMesh,
+    /// What the operator's machine has on disk.
+    saved: Option<KnownMesh>,
+    password: SudoPassword,
+    agent: AgentReach,
+}
+
+impl EnrolledMesh {
+    /// It has no way in before [`Self::use_admins`].
+    pub(super) fn new(site: &str, cluster: String, saved: Option<KnownMesh>, access: &Access) -> Self {
+        let known = saved.clone().unwrap_or(KnownMesh { cluster, admins: Vec::new() });
+        let agent = AgentReach::Remote(Arc::new(RelayedAgent::new(Vec::new(), None, access.password.clone())));
+        Self { site: site.to_owned(), known, saved, password: access.password.clone(), agent }
+    }
+
+    pub(super) fn cluster(&self) -> &str {
+        &self.known.cluster
+    }
+
+    pub(super) const fn agent(&self) -> &AgentReach {
+        &self.agent
+    }
+
+    pub(super) fn has_member(&self, host: &SurveyedHost) -> bool {
+        host.survey.cluster.as_ref() == Some(&self.known.cluster)
+    }
+
+    /// The listed admins come first. They relay with the program of this command, since theirs may be older.
+    pub(super) fn use_admins<'h>(&mut self, hosts: impl Iterator<Item = &'h SurveyedHost> + Clone) {
+        let listed = hosts.clone().filter(|host| self.has_member(host) && host.survey.is_admin());
+        let listed = listed.map(|host| RelayRoute::with_program(host.target.clone(), &host.worker.program));
+        let others = self.known.admins.iter().filter(|(name, _)| hosts.clone().all(|host| host.survey.name != *name));
+        let routes = listed.chain(others.map(|(_, target)| RelayRoute::installed(target.clone()))).collect();
+        let agent = RelayedAgent::new(routes, Some(self.known.cluster.clone()), self.password.clone());
+        self.agent = AgentReach::Remote(Arc::new(agent));
+    }
+
+    pub(super) fn members(&self) -> Result<MemberList, Failure> {
+        self.agent.connect()?.request_mesh(MeshControlRequest::Members)
+    }
+
+    /// A token for one use by this host.
+    pub(super) fn invite(
+        &self,
+        host: &str,
+        is_admin: bool,
+        replace: bool,
+        labels: HostLabels,
+    ) -> Result<Membership, Failure> {
+        let (role, host) = (if is_admin { "admin" } else { "agent" }.to_owned(), Some(host.to_owned()));
+        let request = MeshControlRequest::TokenCreate { role, ttl_s: TOKEN_LIFE_S, uses: 1, host, replace, labels };
+        let NewToken { token, seeds, .. } = self.agent.connect()?.request_mesh(request)?;
+        Ok(Membership::Join { seeds, token })
+    }
+
+    /// With fewer ways in than admins, one host that is off can keep the operator out.
+    pub(super) fn warn_of_unknown_admins(&self, members: &MemberList) {
+        let is_known = |host: &str| self.known.admins.iter().any(|(name, _)| name == host);
+        let unknown = members.members.iter().filter(|member| member.admin && !is_known(&member.host));
+        let unknown = some_of(unknown.map(|member| &member.host));
+        if !unknown.is_empty() {
+            tracing::warn!(
+                "no way is remembered to the admins {}: list them too, in case one fails",
+                Escaped(&unknown)
+            );
+        }
+    }
+
+    /// Saves the way to all present admins that this machine knows.
+    pub(super) fn remember<'h>(
+        &mut self,
+        hosts: impl Iterator<Item = &'h SurveyedHost>,
+        members: &MemberList,
+    ) -> Result<(), Failure> {
+        for host in hosts.filter(|host| host.survey.cluster.as_ref() == Some(&self.known.cluster)) {
+            match self.known.admins.iter_mut().find(|(name, _)| *name == host.survey.name) {
+                Some((_, target)) => target.clone_from(&host.target),
+                None => self.known.admins.push((host.survey.name.clone(), host.target.clone())),
+            }
+        }
+        self.known.admins.retain(|(name, _)| members.members.iter().any(|member| member.host == *name && member.admin));
+        if self.saved.as_ref() != Some(&self.known) {
+            self.known.save(&self.site)?;
+            self.saved = Some(self.known.clone());
+        }
+        Ok(())
+    }
+}

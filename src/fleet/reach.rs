@@ -1,0 +1,123 @@
+//! Chooses the agent that a command about the fleet talks to: that of `--via`, of `MGMT_VIA`, of this machine, or of a
+//! host that `mgmt enroll` has remembered. Commands about this host must not use it.
+
+pub(crate) mod memory;
+pub mod relay;
+mod relayed;
+
+use std::sync::Arc;
+
+use mgmt_base::control::{ControlClient, connect_to_agent};
+use mgmt_base::failure::{Exit, Failure};
+use mgmt_base::host_dir::HostDirArgs;
+
+use crate::login::{SshTarget, SudoPassword};
+use crate::options::{ReachArgs, ViaArgs};
+
+use memory::KnownMesh;
+
+pub(crate) use relayed::RelayRoute;
+pub use relayed::{RelayRequest, RelayedAgent};
+
+/// The way to an agent.
+#[derive(Clone)]
+pub enum AgentReach {
+    Local(HostDirArgs),
+    Remote(Arc<RelayedAgent>),
+}
+
+/// What a command is about. The machine of an operator may have an agent that has nothing to do with the fleet.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Subject {
+    /// An agent with a graph or a mesh can answer.
+    HostOrMesh,
+    /// The member of any mesh can answer.
+    Mesh,
+    /// Only a member of the remembered mesh can answer.
+    Site,
+}
+
+impl ReachArgs {
+    pub fn reach(&self) -> Result<AgentReach, Failure> {
+        self.reach_for(Subject::Mesh)
+    }
+
+    pub fn reach_for(&self, subject: Subject) -> Result<AgentReach, Failure> {
+        AgentReach::find(&self.via, &self.host_dir, self.via.site.as_deref(), subject)
+    }
+
+    /// A connection for one request.
+    pub fn connect(&self) -> Result<ControlClient, Failure> {
+        self.reach()?.connect()
+    }
+}
+
+impl AgentReach {
+    /// `site` chooses among the remembered meshes.
+    pub fn find(via: &ViaArgs, host_dir: &HostDirArgs, site: Option<&str>, subject: Subject) -> Result<Self, Failure> {
+        let means_this_machine =
+            host_dir.hostname.is_some() || host_dir.prefix.is_some() || std::env::var_os("MGMT_PREFIX").is_some();
+        if via.destination().is_some() || means_this_machine {
+            return Ok(Self::named(via, host_dir));
+        }
+        let (sites, local) = (KnownMesh::sites()?, Self::Local(host_dir.clone()));
+        if sites.is_empty() {
+            return Ok(local);
+        }
+        let status = local.connect().and_then(ControlClient::local_status).unwrap_or_default();
+        let cluster = status.mesh.and_then(|mesh| mesh.node).map(|node| node.cluster);
+        let has_graph = status.graph.vertices > 0 || status.graph.error.is_some();
+        if site.is_none()
+            && subject != Subject::Site
+            && (cluster.is_some() || (subject == Subject::HostOrMesh && has_graph))
+        {
+            return Ok(local);
+        }
+        let site = match (site.and_then(|site| site.split(':').next()), &sites[..]) {
+            (Some(site), _) => site,
+            (None, [only]) => only,
+            (None, _) => {
+                let message = format!("several sites are known here: name one of {} with --site", sites.join(", "));
+                return Err(Failure::new(Exit::Usage, message));
+            }
+        };
+        let password = SudoPassword::new(via.sudo_password_file.clone());
+        Ok(match KnownMesh::load(site)?.filter(|mesh| Some(&mesh.cluster) != cluster.as_ref()) {
+            Some(mesh) => Self::Remote(Arc::new(RelayedAgent::remembered(site, &mesh, password))),
+            None if status.hostname.is_empty() && subject != Subject::Site => {
+                let message = format!("no mesh of the site {site} is known here, only that of {}", sites.join(", "));
+                return Err(Failure::new(Exit::Usage, message));
+            }
+            None => local,
+        })
+    }
+
+    /// The agent of `--via` or `MGMT_VIA`, or else that of this machine. Never a remembered one.
+    pub fn named(via: &ViaArgs, host_dir: &HostDirArgs) -> Self {
+        let Some(destination) = via.destination() else { return Self::Local(host_dir.clone()) };
+        let route = RelayRoute::new(SshTarget { destination, port: None }, via.via_command.clone(), host_dir);
+        let password = SudoPassword::new(via.sudo_password_file.clone());
+        Self::Remote(Arc::new(RelayedAgent::new(vec![route], None, password)))
+    }
+
+    /// A connection for one request.
+    pub fn connect(&self) -> Result<ControlClient, Failure> {
+        match self {
+            Self::Local(host_dir) => connect_to_agent(host_dir),
+            Self::Remote(agent) => {
+                let agent = Arc::clone(agent);
+                Ok(ControlClient::relayed(move |request| agent.open(request)))
+            }
+        }
+    }
+
+    pub fn remote(&self) -> Option<&RelayedAgent> {
+        if let Self::Remote(agent) = self { Some(agent) } else { None }
+    }
+}
+
+impl ViaArgs {
+    fn destination(&self) -> Option<String> {
+        self.via.clone().or_else(|| std::env::var("MGMT_VIA").ok()).filter(|host| !host.is_empty())
+    }
+}

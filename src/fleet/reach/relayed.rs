@@ -1,0 +1,261 @@
+//! An agent on another machine, reached through `mgmt deploy relay` there. A request that was sent is never repeated.
+//!
+//! A request with a single reply is one line, and its reply another; every release speaks that. A [`RelayRequest`] is
+//! answered by a reply, the lines of the answer, and an empty line. A lasting one takes the connection for itself.
+
+use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
+use std::os::unix::net::UnixStream;
+use std::sync::{Mutex, PoisonError};
+
+use mgmt_base::control::ControlRequest;
+use mgmt_base::control::mesh::MeshControlReply;
+use mgmt_base::control::status::AgentStatus;
+use mgmt_base::diagnostic::Escaped;
+use mgmt_base::failure::{Exit, Failure};
+use mgmt_base::host_dir::HostDirArgs;
+use mgmt_base::json::to_json;
+use mgmt_host::shell::quoted;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use crate::login::{Greeting, Login, MARKER, Sharing, SshTarget, SudoPassword, through_sudo};
+
+use super::memory::KnownMesh;
+
+const REPLY_BYTES_MAX: u64 = 64 << 20;
+/// The largest store, in hexadecimal.
+const ANSWER_BYTES_MAX: u64 = 640 << 20;
+
+/// A request that only the relay understands.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(tag = "relay", content = "with", rename_all = "kebab-case")]
+pub enum RelayRequest {
+    /// Replies with the [`AgentStatus`], or with a failure if the agent hangs.
+    Identify,
+    /// The lines are the agent's answer.
+    Pass(ControlRequest),
+    /// The lines are a new backup, in hexadecimal.
+    Snapshot,
+    /// Replies with the findings of `mgmt doctor` there.
+    Doctor { host: Option<String>, token: Option<String> },
+}
+
+/// A host, and how the relay is started there.
+pub(crate) struct RelayRoute {
+    target: SshTarget,
+    /// A line for the shell of the login.
+    start: String,
+}
+
+impl RelayRoute {
+    /// Without a command, `mgmt` runs as root, unless the user has an agent of its own.
+    pub(super) fn new(target: SshTarget, command: Option<String>, host_dir: &HostDirArgs) -> Self {
+        let prefix = host_dir.prefix.as_ref().map(|path| path.display().to_string());
+        let options = [("--hostname", host_dir.hostname.clone()), ("--prefix", prefix)];
+        let options: String =
+            options.into_iter().filter_map(|(name, value)| Some(format!(" {name} {}", quoted(&value?)))).collect();
+        let relay = |command: &str| format!("echo {MARKER}; {command} deploy relay{options}; exit");
+        let start = command.map_or_else(
+            || {
+                let relay = format!("PATH=$PATH:/usr/local/bin; {}", relay("mgmt"));
+                let has_agent = format!("mgmt status --local{options} </dev/null >/dev/null 2>&1");
+                format!("if [ $(id -u) = 0 ] || {has_agent}; then {relay}; else {}; fi", through_sudo(&relay))
+            },
+            |command| relay(&command),
+        );
+        Self { target, start }
+    }
+
+    /// Runs this program as root.
+    pub(crate) fn with_program(target: SshTarget, program: &str) -> Self {
+        let relay = format!("echo {MARKER}; exec {} deploy relay", quoted(program));
+        Self { target, start: format!("if [ $(id -u) = 0 ]; then {relay}; else {}; fi", through_sudo(&relay)) }
+    }
+
+    pub(crate) fn installed(target: SshTarget) -> Self {
+        Self::new(target, None, &HostDirArgs::default())
+    }
+}
+
+/// One running relay.
+struct Relay {
+    login: Login,
+    target: SshTarget,
+}
+
+/// The relays to one mesh. They are started when they are needed, and used again.
+pub struct RelayedAgent {
+    routes: Vec<RelayRoute>,
+    /// The id that the mesh must have.
+    cluster: Option<String>,
+    /// The site under which the routes are remembered.
+    site: Option<String>,
+    password: SudoPassword,
+    idle: Mutex<Vec<Relay>>,
+    used: Mutex<Option<SshTarget>>,
+}
+
+impl RelayedAgent {
+    pub(crate) fn new(routes: Vec<RelayRoute>, cluster: Option<String>, password: SudoPassword) -> Self {
+        Self { routes, cluster, site: None, password, idle: Mutex::default(), used: Mutex::default() }
+    }
+
+    pub(super) fn remembered(site: &str, mesh: &KnownMesh, password: SudoPassword) -> Self {
+        let routes = mesh.admins.iter().map(|(_, target)| RelayRoute::installed(target.clone())).collect();
+        Self { site: Some(site.to_owned()), ..Self::new(routes, Some(mesh.cluster.clone()), password) }
+    }
+
+    /// The destination of ssh that was used last.
+    pub fn destination(&self) -> Option<String> {
+        self.used.lock().unwrap_or_else(PoisonError::into_inner).as_ref().map(|target| target.destination.clone())
+    }
+
+    /// Sends a request to the agent, and returns the stream of its answer.
+    pub(super) fn open(&self, request: &ControlRequest) -> Result<UnixStream, Failure> {
+        let local = |error: io::Error| Failure::new(Exit::Unavailable, format!("cannot relay the answer: {error}"));
+        let answer = if request.is_lasting() {
+            let mut relay = self.take()?;
+            let sent = relay.login.send(&to_json(RelayRequest::Pass(request.clone())).to_string());
+            let reply = sent.and_then(|()| relay.login.line());
+            decode_reply(reply.map_err(|failure| relay.unreachable(&failure))?.as_bytes())?;
+            let socket = relay.login.socket.try_clone().map_err(local)?;
+            return std::thread::Builder::new().spawn(|| relay.login.wait()).map(|_| socket).map_err(local);
+        } else if request.has_single_reply() {
+            let (value, _) = self.exchange(&to_json(request), false)?;
+            format!("{}\n", to_json(MeshControlReply::Ok(value))).into_bytes()
+        } else {
+            self.exchange(&to_json(RelayRequest::Pass(request.clone())), true)?.1
+        };
+        // The whole answer is here, so a broken connection cannot pass for its end.
+        let (reader, mut writer) = UnixStream::pair().map_err(local)?;
+        std::thread::Builder::new().spawn(move || writer.write_all(&answer).ok()).map(|_| reader).map_err(local)
+    }
+
+    /// The reply to a request for the relay itself, and the lines after it.
+    pub fn ask<T: DeserializeOwned>(&self, request: &RelayRequest) -> Result<(T, Vec<u8>), Failure> {
+        let (value, lines) = self.exchange(&to_json(request), true)?;
+        Ok((serde_json::from_value(value).map_err(|_| unknown_form())?, lines))
+    }
+
+    fn exchange(&self, request: &Value, has_lines: bool) -> Result<(Value, Vec<u8>), Failure> {
+        let mut relay = self.take()?;
+        let result = relay.exchange(request, has_lines);
+        // After a failure of the host or of its agent, the next request chooses a host again.
+        if !result.as_ref().is_err_and(|failure| failure.exit == Exit::Unavailable) {
+            self.idle.lock().unwrap_or_else(PoisonError::into_inner).push(relay);
+        }
+        result
+    }
+
+    fn take(&self) -> Result<Relay, Failure> {
+        let mut idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner);
+        idle.retain_mut(|relay| !relay.login.has_ended());
+        if let Some(relay) = idle.pop() {
+            return Ok(relay);
+        }
+        drop(idle);
+        let relay = self.choose()?;
+        let before = self.used.lock().unwrap_or_else(PoisonError::into_inner).replace(relay.target.clone());
+        if let Some(site) = self.site.as_ref().filter(|_| before.as_ref() != Some(&relay.target)) {
+            tracing::info!("{site}: through {}", Escaped(&relay.target.to_string()));
+            if relay.target != self.routes[0].target
+                && let Err(failure) = KnownMesh::prefer(site, &relay.target)
+            {
+                tracing::debug!("{}", failure.message);
+            }
+        }
+        Ok(relay)
+    }
+
+    /// The first host that is in the mesh and has a majority, or else the first that is in the mesh.
+    fn choose(&self) -> Result<Relay, Failure> {
+        let (mut failures, mut isolated) = (Vec::new(), None);
+        for route in &self.routes {
+            let Some(cluster) = &self.cluster else { return Relay::start(route, &self.password) };
+            match Relay::start(route, &self.password).and_then(|mut relay| Ok((relay.has_quorum(cluster)?, relay))) {
+                Ok((true, relay)) => return Ok(relay),
+                Ok((false, relay)) => isolated = isolated.or(Some(relay)),
+                Err(failure) => failures.push(format!("\n  {}", failure.message)),
+            }
+        }
+        let remedy = self
+            .site
+            .as_ref()
+            .map_or("", |_| "\nName another member with --via, or bring the hosts back with `mgmt enroll`");
+        let message = format!("no admin of the mesh answers{}{remedy}", failures.concat());
+        isolated.ok_or_else(|| Failure::new(Exit::Unavailable, message))
+    }
+}
+
+impl Relay {
+    fn start(route: &RelayRoute, password: &SudoPassword) -> Result<Self, Failure> {
+        let start = || {
+            let (mut login, greeting) = Login::open(&route.target, password, Sharing::AsConfigured)?;
+            if greeting != Greeting::Relay {
+                login.run(&route.start)?;
+            }
+            Ok(Self { login, target: route.target.clone() })
+        };
+        start().map_err(|failure| unreachable(&route.target, &failure))
+    }
+
+    fn unreachable(&self, failure: &Failure) -> Failure {
+        unreachable(&self.target, failure)
+    }
+
+    /// Fails unless the host is a member of this cluster.
+    fn has_quorum(&mut self, cluster: &str) -> Result<bool, Failure> {
+        let host = self.target.to_string();
+        let (status, _) = self
+            .exchange(&to_json(RelayRequest::Identify), true)
+            .map_err(|failure| Failure::new(failure.exit, format!("{}: {}", Escaped(&host), failure.message)))?;
+        let mesh = AgentStatus::deserialize(status).map_err(|_| unknown_form())?.mesh.unwrap_or_default();
+        match mesh.node {
+            Some(node) if node.cluster == cluster && !node.removed => Ok(mesh.quorum),
+            _ => Err(Failure::new(Exit::Unavailable, format!("{} is no member of cluster {cluster}", Escaped(&host)))),
+        }
+    }
+
+    fn exchange(&mut self, request: &Value, has_lines: bool) -> Result<(Value, Vec<u8>), Failure> {
+        let mut socket = &self.login.socket;
+        let mut talk = || {
+            socket.write_all(format!("{request}\n").as_bytes())?;
+            let (mut input, mut reply, mut lines) = (BufReader::new(socket), Vec::new(), Vec::new());
+            let mut read_line = |into: &mut Vec<u8>, limit: u64| {
+                let count = input.by_ref().take(limit - into.len() as u64).read_until(b'\n', into)?;
+                if count > 0 && into.ends_with(b"\n") {
+                    Ok(count)
+                } else {
+                    Err(io::Error::from(io::ErrorKind::UnexpectedEof))
+                }
+            };
+            read_line(&mut reply, REPLY_BYTES_MAX)?;
+            let reply = decode_reply(&reply);
+            while has_lines && reply.is_ok() && read_line(&mut lines, ANSWER_BYTES_MAX)? > 1 {}
+            lines.pop();
+            Ok(reply.map(|value| (value, lines)))
+        };
+        talk().unwrap_or_else(|error| {
+            let failure = self.login.failure(&error);
+            Err(self.unreachable(&failure))
+        })
+    }
+}
+
+fn unreachable(target: &SshTarget, failure: &Failure) -> Failure {
+    let message = format!("cannot reach the agent on {}: {}", Escaped(&target.to_string()), failure.message);
+    Failure::new(Exit::Unavailable, message)
+}
+
+fn unknown_form() -> Failure {
+    Failure::new(Exit::Outdated, "the answer of the agent has an unknown form: compare the versions of mgmt")
+}
+
+/// The host may be in the wrong hands, so its failure is neither a success nor free to steer the terminal.
+fn decode_reply(line: &[u8]) -> Result<Value, Failure> {
+    let not_ours = |_| Failure::new(Exit::Unavailable, "the answer through ssh is not from mgmt");
+    serde_json::from_slice::<MeshControlReply>(line).map_err(not_ours)?.into_result().map_err(|failure| {
+        Failure::new(if failure.exit == Exit::Done { Exit::Bug } else { failure.exit }, Escaped(&failure.message))
+    })
+}

@@ -1,0 +1,177 @@
+//! Work on hosts that need nothing but sshd: `plan --ssh`, `apply --ssh`, `prune --ssh`, and the steps of `mgmt enroll`.
+//!
+//! The operator's side logs in, brings this program to the host, and starts it there as a worker of root. Every host is
+//! surveyed before anything is changed.
+
+mod connection;
+mod hosts;
+mod program;
+pub mod protocol;
+pub mod prune;
+mod report;
+pub mod run;
+pub mod worker;
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use mgmt_agent::deploy::signed::selector::{HostLabels, HostSelector};
+use mgmt_base::diagnostic::Escaped;
+use mgmt_base::failure::{Exit, Failure};
+use mgmt_base::host_name;
+use mgmt_site::fleet::Fleet;
+
+use crate::caller::operator_name;
+use crate::login::{Sharing, SshTarget};
+use crate::options::{SshArgs, SshChoiceArgs};
+
+use connection::WorkerConnection;
+use hosts::entry::ListedHost;
+use protocol::{Survey, WorkerRequest};
+
+pub(crate) use connection::Access;
+pub(crate) use report::{Setback, SetbackKind, Setbacks};
+
+const HOSTS_AT_ONCE: usize = 16;
+
+/// A host that has answered.
+pub(crate) struct SurveyedHost {
+    pub(crate) target: SshTarget,
+    /// Those of the list.
+    pub(crate) labels: HostLabels,
+    pub(crate) survey: Survey,
+    pub(crate) worker: WorkerConnection,
+}
+
+impl SurveyedHost {
+    /// Sends a request that answers with a survey. The host keeps the name that was checked at the first one.
+    pub(crate) fn update(&mut self, request: &WorkerRequest) -> Result<(), Setback> {
+        let survey = self.worker.ask(request)?;
+        self.survey = Survey { name: std::mem::take(&mut self.survey.name), ..survey };
+        Ok(())
+    }
+
+    /// Takes the lock of the host, and surveys it again: another operator may have changed it meanwhile.
+    pub(crate) fn lock(&mut self, wait: Duration) -> Result<(), Setback> {
+        self.worker.ask::<()>(&WorkerRequest::Lock { wait })?;
+        self.update(&WorkerRequest::Survey { name: Some(self.survey.name.clone()) })
+    }
+}
+
+/// Calls `work` for all items, for some at the same time. The results have the order of the items.
+pub(crate) fn in_parallel<T: Send, R: Send>(
+    items: impl IntoIterator<Item = T>,
+    work: impl Fn(T) -> R + Sync,
+) -> Vec<R> {
+    let items: Vec<_> = items.into_iter().enumerate().collect();
+    let (threads, items, results) =
+        (items.len().min(HOSTS_AT_ONCE), Mutex::new(items.into_iter()), Mutex::new(BTreeMap::new()));
+    let next = || items.lock().unwrap_or_else(PoisonError::into_inner).next();
+    std::thread::scope(|scope| {
+        for _ in 0..threads {
+            scope.spawn(|| {
+                while let Some((number, item)) = next() {
+                    let result = work(item);
+                    results.lock().unwrap_or_else(PoisonError::into_inner).insert(number, result);
+                }
+            });
+        }
+    });
+    results.into_inner().unwrap_or_else(PoisonError::into_inner).into_values().collect()
+}
+
+/// Logs in to the chosen hosts of a list. Returns those that have answered, in its order, and the others.
+pub(crate) fn survey(
+    access: &Access,
+    list: &str,
+    choice: Option<&HostSelector>,
+) -> Result<(Vec<SurveyedHost>, Setbacks), Failure> {
+    let is_chosen = |name: &str, labels: &HostLabels| choice.is_none_or(|choice| choice.matches(name, labels));
+    let mut listed = hosts::read(list)?;
+    choice.into_iter().for_each(|choice| warn_of_idle_terms(choice, &listed));
+    // The name of a bare address is known only after the login.
+    listed.retain(|host| host.name.as_ref().is_none_or(|name| is_chosen(name, &host.labels)));
+    let (mut hosts, mut setbacks) = (Vec::new(), Setbacks::default());
+    for (name, result) in in_parallel(listed, |host| (host.shown_name(), survey_one(access, host))) {
+        match result {
+            Ok((host, is_named)) if is_named || is_chosen(&host.survey.name, &host.labels) => hosts.push(host),
+            Ok(_) => {}
+            Err(setback) => setbacks.add(&name, setback),
+        }
+    }
+    if hosts.is_empty() && setbacks.is_empty() {
+        let choice = choice.map(ToString::to_string).unwrap_or_default();
+        return Err(Failure::new(Exit::Usage, format!("no host of the list matches '{choice}'")));
+    }
+    check_distinct(&hosts).map(|()| (hosts, setbacks))
+}
+
+fn survey_choice(args: &SshChoiceArgs) -> Result<(Access, Vec<SurveyedHost>, Setbacks), Failure> {
+    let access = Access::new(&args.hosts.program, args.sudo_password_file.clone())?;
+    let (hosts, setbacks) = survey(&access, args.hosts.ssh.as_deref().unwrap_or_default(), args.on.as_ref())?;
+    Ok((access, hosts, setbacks))
+}
+
+/// What the history of a host calls the operator.
+fn operator_address() -> String {
+    format!("{}@{}", operator_name(), host_name::machine_name())
+}
+
+/// A misspelled name would leave its host out, and the others would succeed.
+fn warn_of_idle_terms(choice: &HostSelector, listed: &[ListedHost]) {
+    for term in choice.to_string().split(',') {
+        let Ok(selector) = term.parse::<HostSelector>() else { continue };
+        if !listed.iter().any(|host| host.name.as_ref().is_none_or(|name| selector.matches(name, &host.labels))) {
+            let is_group = listed.iter().any(|host| host.labels.contains_key(term));
+            let hint = if is_group { format!("; a group is written {term}=true") } else { String::new() };
+            tracing::warn!("{}", Escaped(&format!("--on: '{term}' matches no host of the list{hint}")));
+        }
+    }
+}
+
+fn survey_one(access: &Access, listed: ListedHost) -> Result<(SurveyedHost, bool), Setback> {
+    let ListedHost { name, target, labels } = listed;
+    let (is_named, mut worker) = (name.is_some(), WorkerConnection::open(&target, access, Sharing::AsConfigured)?);
+    let survey: Survey = worker.ask(&WorkerRequest::Survey { name: name.clone() })?;
+    // A host must not pass for another one, whose secrets would be encrypted for it.
+    let is_valid = host_name::resolve(Some(&survey.name), None).is_ok_and(|valid| valid == survey.name);
+    if !is_valid || name.is_some_and(|name| name != survey.name) {
+        return Err(SetbackKind::Refused.because(format!("it answers under the name {}", survey.name)));
+    }
+    Ok((SurveyedHost { target, labels, survey, worker }, is_named))
+}
+
+fn check_distinct(hosts: &[SurveyedHost]) -> Result<(), Failure> {
+    let (mut names, mut machines) = (BTreeMap::new(), BTreeMap::new());
+    for SurveyedHost { target, survey, .. } in hosts {
+        let message = if let Some(other) =
+            machines.insert(&survey.machine_id, target).filter(|_| !survey.machine_id.is_empty())
+        {
+            format!(
+                "{other} and {target} have the same machine id. List a host only once. On a clone, run: \
+                 rm /etc/machine-id /var/lib/dbus/machine-id; systemd-machine-id-setup"
+            )
+        } else if let Some(other) = names.insert(&survey.name, target) {
+            format!("{other} and {target} are both called {}: give them names, as NAME=TARGET", survey.name)
+        } else {
+            continue;
+        };
+        return Err(Failure::new(Exit::Usage, Escaped(&message)));
+    }
+    Ok(())
+}
+
+/// The facts of the hosts of `--ssh`, with their names and labels as `apply --ssh` has them.
+pub fn survey_fleet(args: &SshArgs, list: &str, password_file: Option<PathBuf>) -> Result<Fleet, Failure> {
+    let (hosts, setbacks) = survey(&Access::new(&args.program, password_file)?, list, None)?;
+    let mut fleet = Fleet::default();
+    for SurveyedHost { labels, mut survey, .. } in hosts {
+        survey.labels.extend(labels);
+        survey.facts.insert("labels".to_owned(), mgmt_base::json::to_json(survey.labels));
+        fleet.hosts.insert(survey.name, survey.facts.into());
+    }
+    fleet.silent.extend(setbacks.iter().map(|(name, setback)| (name.clone(), setback.why.clone())));
+    Ok(fleet)
+}

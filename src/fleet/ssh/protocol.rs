@@ -1,0 +1,185 @@
+//! What the operator's machine asks of a worker, and its answers. A request is a line of JSON; an answer is the marker
+//! and a reply of the control socket. Both ends are of the same release.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr};
+use std::path::PathBuf;
+use std::time::Duration;
+
+use mgmt_agent::content_hash::ContentHash;
+use mgmt_agent::deploy::files::bundle::BundleList;
+use mgmt_agent::deploy::messages::HostPlan;
+use mgmt_agent::deploy::signed::selector::HostLabels;
+use mgmt_agent::obeyed_site::ObeyedSite;
+use mgmt_agent::prune::{Operator, PruneOptions, PruneRequest, RemnantList};
+use mgmt_base::control::mesh::JsonBytes;
+use mgmt_base::control::status::{AgentStatus, NodeStatus};
+use mgmt_base::failure::{Exit, Failure};
+use mgmt_site::assemble::PartSummary;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+/// The first line of a worker.
+pub(super) const WORKER_GREETING: &str = concat!("worker of mgmt ", env!("CARGO_PKG_VERSION"));
+/// The operator sends an empty line this often. A worker that hears nothing ends, and so releases its lock: sshd may
+/// take hours to notice that a laptop is gone.
+pub(super) const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
+pub(super) const LINE_BYTES_MAX: u64 = 256 << 20;
+
+pub(super) fn out_of_order() -> Failure {
+    Failure::new(Exit::Bug, "the requests are out of order")
+}
+
+#[derive(Serialize, Deserialize)]
+pub(crate) enum WorkerRequest {
+    /// Answers with a [`Survey`]. Later requests are for the host of that name.
+    Survey { name: Option<String> },
+    /// Keeps other operators out until the worker ends, or has started an apply.
+    Lock { wait: Duration },
+    /// Prepares a copy of a site from these files and those of the last apply. Answers with the hashes that it lacks.
+    Stage { list: BundleList, contents: BTreeMap<ContentHash, JsonBytes> },
+    /// Answers with the [`SitePlan`] of that copy, with these options of `mgmt plan`.
+    Plan { options: Vec<String>, sender: SiteSender },
+    /// Answers as `mgmt prune` does. `operator` is for the history.
+    Prune { request: PruneRequest, operator: String },
+    /// Starts to apply the copy. The run outlives the worker.
+    Start { run: String, job: ApplyJob },
+    /// Answers with a [`JobState`] after a moment. The run gets one TERM for each of `stops`.
+    Await { run: String, stops: usize },
+    /// Answers packets at the port of the mesh of these addresses, until the next such request or a membership.
+    Echo(Vec<IpAddr>),
+    /// Answers with a [`Probe`] for each address.
+    Probe(Vec<SocketAddr>),
+    /// Ends with a service that runs as a member, and answers with a new [`Survey`].
+    Enroll(Enrollment),
+    /// Makes the program of the worker that of the service, and answers when it runs.
+    Upgrade,
+}
+
+/// What a host is before anything is changed.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub(crate) struct Survey {
+    /// The name that it has, or gets.
+    pub(crate) name: String,
+    pub(crate) machine_name: String,
+    pub(crate) machine_id: String,
+    pub(crate) facts: serde_json::Map<String, Value>,
+    /// Those that other hosts might reach, that of the default route first.
+    pub(crate) addresses: Vec<IpAddr>,
+    pub(crate) has_systemd: bool,
+    pub(crate) service: Option<InstalledService>,
+    /// Why the service cannot be installed, with the remedy.
+    pub(crate) obstacle: Option<String>,
+    /// The files of the graph in the settings.
+    pub(crate) graph_files: Vec<String>,
+    pub(crate) cluster: Option<String>,
+    pub(crate) obeys: Option<ObeyedSite>,
+    /// Those that the mesh has given to it.
+    pub(crate) labels: HostLabels,
+    pub(crate) agent: Option<AgentStatus>,
+    /// Whether its agent or its mesh is newer than the program of the worker.
+    pub(crate) is_newer: bool,
+}
+
+impl Survey {
+    /// The member of a mesh that runs there.
+    pub(crate) fn node(&self) -> Option<&NodeStatus> {
+        self.agent.as_ref()?.mesh.as_ref()?.node.as_ref().filter(|node| !node.removed)
+    }
+
+    pub(crate) fn is_admin(&self) -> bool {
+        self.node().is_some_and(|node| node.may == "admin")
+    }
+}
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub(crate) struct InstalledService {
+    pub(crate) is_packaged: bool,
+    pub(crate) is_enabled: bool,
+    /// Whether its program, and the process that runs, equal the program of the worker.
+    pub(crate) is_current: bool,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct SitePlan {
+    pub(super) summary: HostPlan,
+    /// All resources that may change. The summary has only the first ones.
+    pub(super) pending: BTreeSet<String>,
+    pub(super) warnings: Vec<String>,
+    pub(super) remnants: RemnantList,
+    pub(super) part: Option<PartSummary>,
+    /// The differences of contents, each with its resource.
+    pub(super) diffs: Vec<(String, String)>,
+    /// As `mgmt plan --json` prints it.
+    pub(super) record: Value,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct ApplyJob {
+    /// Those of `mgmt apply`.
+    pub(super) options: Vec<String>,
+    /// For the history.
+    pub(super) operator: String,
+    pub(super) sender: SiteSender,
+}
+
+/// Who has sent a site, and from where. Pruning tells accidents by that.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct SiteSender {
+    pub(super) login: Operator,
+    /// The path of the graph on the operator's machine.
+    pub(super) checkout: String,
+}
+
+impl From<SiteSender> for PruneOptions {
+    fn from(sender: SiteSender) -> Self {
+        Self { operator: sender.login, checkout: Some(PathBuf::from(sender.checkout)), ..Self::default() }
+    }
+}
+
+/// The result of an apply, for an operator on another machine.
+#[derive(Serialize, Deserialize)]
+pub struct ApplySummary {
+    pub changed: usize,
+    /// Each repair, with its resource.
+    pub repairs: Vec<(String, String)>,
+    pub paused: usize,
+    /// Empty only if the host has converged.
+    pub problems: Vec<String>,
+    pub remnants: RemnantList,
+    /// What `--json` prints.
+    pub record: serde_json::Value,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) enum JobState {
+    Running,
+    /// The result, or why the graph was not applied.
+    Ended(Result<ApplySummary, String>),
+    /// It does not run, and has left no result.
+    Absent,
+}
+
+/// The way from a host to an address.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct Probe {
+    /// The address that the host sends from.
+    pub(crate) source: Option<IpAddr>,
+    /// Why no answer has arrived, with the remedy.
+    pub(crate) problem: Option<String>,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Enrollment {
+    pub(crate) membership: Membership,
+    /// The address for a new membership. A host behind NAT has none.
+    pub(crate) address: Option<IpAddr>,
+    pub(crate) site: ObeyedSite,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(crate) enum Membership {
+    Keep,
+    Found { labels: HostLabels },
+    Join { seeds: Vec<String>, token: String },
+}

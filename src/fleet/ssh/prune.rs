@@ -1,0 +1,101 @@
+//! `mgmt prune --ssh`: the worker of each host does what `mgmt prune` would do there.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use mgmt_agent::deploy::messages::TOO_OLD_TO_PRUNE;
+use mgmt_agent::prune::{PruneAnswer, PruneRequest};
+use mgmt_base::failure::{Exit, Failure};
+use mgmt_base::json::to_json;
+use serde::Serialize;
+
+use crate::console::Console;
+use crate::options::{PruneChoice, SshChoiceArgs};
+use crate::prune_dialog::{self, PruneAnswers, PrunedHosts};
+
+use super::protocol::WorkerRequest;
+use super::{Setback, SetbackKind, Setbacks, SurveyedHost, in_parallel, operator_address, survey_choice};
+
+/// How the versions begin whose agents keep no ledger.
+const RELEASE_WITHOUT_LEDGER: &str = "0.1.";
+
+struct SshHosts {
+    hosts: Vec<SurveyedHost>,
+    setbacks: Setbacks,
+}
+
+/// One line of `--json`.
+#[derive(Serialize)]
+struct HostRecord<'a> {
+    host: &'a str,
+    result: String,
+    why: Option<&'a str>,
+    prune: Option<&'a PruneAnswer>,
+}
+
+pub fn run(remote: &SshChoiceArgs, choice: &PruneChoice, console: &dyn Console) -> Result<Exit, Failure> {
+    let (_, hosts, setbacks) = survey_choice(remote)?;
+    let mut hosts = SshHosts { hosts, setbacks };
+    let (answers, exit) = prune_dialog::run(&mut hosts, choice, console)?;
+    let mut records = BTreeMap::new();
+    for (host, answer) in &answers {
+        let why = answer.problems.first().map(String::as_str);
+        let result = match why {
+            Some(_) => "failed",
+            None if !answer.done.is_empty() => "changed",
+            None if answer.meant(choice.keep).next().is_some() => "would-change",
+            None => "unchanged",
+        };
+        records.insert(host, HostRecord { host, result: result.to_owned(), why, prune: Some(answer) });
+    }
+    for (host, Setback { kind, why }) in hosts.setbacks.iter() {
+        let result = kind.words().replace(' ', "-");
+        records.insert(host, HostRecord { host, result, why: Some(why), prune: answers.get(host) });
+    }
+    console.host_records(records.into_values().map(to_json).collect())?;
+    Ok(if exit == Exit::Done { hosts.setbacks.exit() } else { exit })
+}
+
+impl SshHosts {
+    fn ask_all(&mut self, ask: impl Fn(&mut SurveyedHost) -> Result<PruneAnswer, Setback> + Sync) -> PruneAnswers {
+        let mut answers = PruneAnswers::new();
+        for (name, result) in in_parallel(&mut self.hosts, |host| (host.survey.name.clone(), ask(host))) {
+            match result {
+                Ok(answer) => _ = answers.insert(name, answer),
+                Err(setback) => self.setbacks.add(&name, setback),
+            }
+        }
+        answers
+    }
+}
+
+impl PrunedHosts for SshHosts {
+    fn list(&mut self, patterns: &[String]) -> Result<PruneAnswers, Failure> {
+        let request = WorkerRequest::Prune { request: PruneRequest::listing(patterns), operator: operator_address() };
+        Ok(self.ask_all(|host| match &host.survey.agent {
+            Some(agent) if agent.version.starts_with(RELEASE_WITHOUT_LEDGER) => {
+                Err(SetbackKind::Refused.because(TOO_OLD_TO_PRUNE))
+            }
+            _ => host.worker.ask(&request),
+        }))
+    }
+
+    fn prune(&mut self, shown: &PruneAnswers, choice: &PruneChoice) -> Result<PruneAnswers, Failure> {
+        self.hosts.retain(|host| shown.contains_key(&host.survey.name));
+        Ok(self.ask_all(|host| {
+            host.lock(Duration::ZERO)?;
+            let request = shown[&host.survey.name].request(&choice.patterns, choice.keep);
+            let result = host.worker.ask(&WorkerRequest::Prune { request, operator: operator_address() });
+            result.map_err(|lost| match lost.kind {
+                SetbackKind::NotReached => {
+                    SetbackKind::Unknown.because(format!("{}. `mgmt prune --ssh` shows what is left", lost.why))
+                }
+                _ => lost,
+            })
+        }))
+    }
+
+    fn take_setbacks(&mut self) -> Vec<String> {
+        self.setbacks.take_lines()
+    }
+}

@@ -1,0 +1,294 @@
+//! `mgmt plan --ssh` and `mgmt apply --ssh`: all hosts plan, the operator agrees, one host goes first, the rest follow.
+
+mod operator;
+mod rollout;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+use std::time::Duration;
+
+use mgmt_agent::content_hash::ContentHash;
+use mgmt_agent::deploy::files::folder::SiteFolder;
+use mgmt_agent::deploy::messages::PlannedOutcome;
+use mgmt_agent::prune::RemnantList;
+use mgmt_base::control::mesh::JsonBytes;
+use mgmt_base::diagnostic::Escaped;
+use mgmt_base::failure::{Exit, Failure};
+use mgmt_base::json::to_json;
+use mgmt_base::plural::some_of;
+use serde::Serialize;
+use serde_json::Value;
+
+use crate::console::Console;
+use crate::deploy::plan::grouped_plan_lines;
+use crate::options::SshChoiceArgs;
+
+use super::protocol::{SitePlan, SiteSender, Survey, WorkerRequest};
+use super::{Access, Setback, SetbackKind, Setbacks, SurveyedHost, in_parallel, survey_choice};
+use rollout::{PlannedHost, host_options};
+
+/// The hosts of one command.
+struct SshRun {
+    access: Access,
+    hosts: Vec<PlannedHost>,
+    setbacks: Setbacks,
+}
+
+pub struct SentSite {
+    folder: SiteFolder,
+    /// See [`SiteSender::checkout`].
+    checkout: String,
+}
+
+/// One line of `--json`.
+#[derive(Serialize)]
+struct HostRecord<'a> {
+    host: &'a str,
+    result: String,
+    why: Option<&'a str>,
+    plan: Option<&'a Value>,
+    apply: Option<&'a Value>,
+}
+
+/// Whether a run holds the lock of its hosts.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Purpose {
+    Plan,
+    Apply,
+}
+
+/// How a run has ended.
+pub struct RunOutcome {
+    of_setbacks: Exit,
+    would_fail: bool,
+    has_changes: bool,
+}
+
+impl RunOutcome {
+    pub fn exit(&self, is_detailed: bool) -> Exit {
+        match self.of_setbacks {
+            Exit::Graph => Exit::Graph,
+            exit if is_detailed => Exit::from_result(self.would_fail || exit != Exit::Done, self.has_changes, true),
+            exit => exit,
+        }
+    }
+}
+
+impl SentSite {
+    /// `given` is what the operator has named, and `path` the graph in it.
+    pub fn read(given: &Path, path: &Path, root: Option<&Path>) -> Result<Self, Failure> {
+        let folder = SiteFolder::read(given, root, false).map_err(|failure| {
+            Failure::new(failure.exit, failure.message.replacen("cannot deploy", "cannot send", 1))
+        })?;
+        if !folder.untracked.is_empty() {
+            tracing::warn!("not sent, because git does not track them: {}", Escaped(&some_of(&folder.untracked)));
+        }
+        let checkout = path.canonicalize().map_err(|error| Failure::path("read", path, &error))?;
+        Ok(Self { folder, checkout: checkout.display().to_string() })
+    }
+}
+
+/// `options` are those of `mgmt plan` on each host.
+pub fn plan(
+    site: &SentSite,
+    hosts: &SshChoiceArgs,
+    options: &[String],
+    with_diffs: bool,
+    console: &dyn Console,
+) -> Result<RunOutcome, Failure> {
+    let mut run = SshRun::plan(site, hosts, options, Purpose::Plan)?;
+    console.lines(run.plan_lines())?;
+    if with_diffs {
+        run.show_diffs(console)?;
+    }
+    console.host_records(run.records())?;
+    let outcomes = || run.hosts.iter().flat_map(|host| &host.plan.summary.lines).map(|line| line.outcome);
+    let fails = |outcome| matches!(outcome, PlannedOutcome::Fails | PlannedOutcome::Held);
+    let (would_fail, has_changes) = (outcomes().any(fails), outcomes().any(|outcome| !fails(outcome)));
+    Ok(RunOutcome { of_setbacks: run.setbacks.exit(), would_fail, has_changes })
+}
+
+/// `options` are those of `mgmt plan` on each host, and `mgmt apply` gets `limits` too.
+pub fn apply(
+    site: &SentSite,
+    hosts: &SshChoiceArgs,
+    options: &[String],
+    limits: &[String],
+    yes: bool,
+    console: &dyn Console,
+) -> Result<RunOutcome, Failure> {
+    let mut run = SshRun::plan(site, hosts, options, Purpose::Apply)?;
+    let lines = run.plan_lines();
+    if console.wants_records() && !yes && console.can_ask() {
+        lines.iter().for_each(|line| console.note(line));
+    }
+    console.lines(lines)?;
+    if let Some(first) = rollout::next_alone(&run.hosts, &BTreeSet::new()) {
+        let first = &run.hosts[first].host.survey.name;
+        console.confirm(&format!("Apply, {first} first? Nothing goes back by itself."), yes)?;
+    }
+    rollout::apply_all(&mut run.hosts, &run.access, &[options, limits].concat(), &mut run.setbacks, console)?;
+    console.host_records(run.records())?;
+    let paused = run.hosts.iter().filter(|host| host.applied.as_ref().is_some_and(|applied| applied.paused > 0));
+    let paused = Some(some_of(paused.map(|host| &host.host.survey.name))).filter(|names| !names.is_empty());
+    let paused = Vec::from_iter(paused.map(|names| format!("paused resources were left alone on {names}")));
+    console.lines([run.unplanned_lines(), paused, run.setbacks.take_lines(), vec![run.totals()]].concat())?;
+    let has_changes = run.hosts.iter().any(|host| host.applied.as_ref().is_some_and(|applied| applied.changed > 0));
+    Ok(RunOutcome { of_setbacks: run.setbacks.exit(), would_fail: false, has_changes })
+}
+
+/// An agent would undo what the run changes, after the run has reported success.
+fn check_unmanaged(survey: &Survey) -> Result<(), Setback> {
+    let runs_graph =
+        survey.agent.as_ref().filter(|agent| agent.graph.vertices > 0).map(|agent| agent.graph.file.clone());
+    let has_graph = Some(some_of(&survey.graph_files)).filter(|files| survey.service.is_some() && !files.is_empty());
+    match (
+        survey.obeys.as_ref().filter(|_| survey.service.is_some() || survey.agent.is_some()),
+        has_graph.or(runs_graph),
+    ) {
+        (Some(site), _) => {
+            Err(format!("its service obeys the site {}: use `mgmt deploy`, or run `mgmt obey --none` there", site.name))
+        }
+        (None, Some(files)) => {
+            Err(format!("its agent runs {files}, and would undo the changes: use `mgmt enroll` and `mgmt deploy`"))
+        }
+        (None, None) => Ok(()),
+    }
+    .map_err(|why| SetbackKind::Refused.because(why))
+}
+
+fn plan_host(
+    host: &mut SurveyedHost,
+    SentSite { folder, checkout }: &SentSite,
+    options: &[String],
+    purpose: Purpose,
+) -> Result<(SitePlan, SiteSender), Setback> {
+    if purpose == Purpose::Apply {
+        host.lock(Duration::ZERO)?;
+    }
+    check_unmanaged(&host.survey)?;
+    let mut stage = |wanted: BTreeSet<ContentHash>| {
+        let encoded = |hash| Some((hash, JsonBytes::encode(folder.contents.get(&hash)?)));
+        let contents = wanted.into_iter().filter_map(encoded).collect();
+        host.worker.ask::<BTreeSet<ContentHash>>(&WorkerRequest::Stage { list: folder.list.clone(), contents })
+    };
+    let lacking = stage(BTreeSet::new())?;
+    if !lacking.is_empty() && !stage(lacking)?.is_empty() {
+        return Err(SetbackKind::Busy.because("its copy of the site has changed meanwhile: try again"));
+    }
+    let options = host_options(host, options);
+    let sender = SiteSender { login: operator::operator_of(&host.target), checkout: checkout.clone() };
+    Ok((host.worker.ask(&WorkerRequest::Plan { options, sender: sender.clone() })?, sender))
+}
+
+/// The warnings and notes about remnants, each with its title.
+fn remarks(list: &RemnantList) -> Vec<(&'static str, String)> {
+    let notes = list.notes_for("mgmt prune --ssh HOSTS").into_iter().map(|text| ("note", text));
+    list.warnings().into_iter().map(|text| ("warning", text)).chain(notes).collect()
+}
+
+impl SshRun {
+    fn plan(site: &SentSite, args: &SshChoiceArgs, options: &[String], purpose: Purpose) -> Result<Self, Failure> {
+        let (access, surveyed, mut setbacks) = survey_choice(args)?;
+        let (mut hosts, mut warnings) = (Vec::new(), BTreeMap::<_, Vec<_>>::new());
+        for (plan, host) in in_parallel(surveyed, |mut host| (plan_host(&mut host, site, options, purpose), host)) {
+            match plan {
+                Ok((plan, sender)) => hosts.push(PlannedHost { host, sender, plan, applied: None }),
+                Err(setback) => setbacks.add(&host.survey.name, setback),
+            }
+        }
+        for PlannedHost { host, plan, .. } in &hosts {
+            plan.warnings.iter().for_each(|warning| warnings.entry(warning).or_default().push(&host.survey.name));
+        }
+        for (warning, names) in warnings {
+            tracing::warn!("{} (on {})", Escaped(warning), some_of(names));
+        }
+        Ok(Self { access, hosts, setbacks })
+    }
+
+    fn plan_lines(&mut self) -> Vec<String> {
+        let plans = self.hosts.iter().map(|host| (host.host.survey.name.clone(), host.plan.summary.clone())).collect();
+        let mut parts = BTreeMap::<_, Vec<_>>::new();
+        for PlannedHost { host, plan, .. } in &self.hosts {
+            plan.part.iter().for_each(|part| parts.entry(part.to_string()).or_default().push(&host.survey.name));
+        }
+        let parts = parts.into_iter().map(|(part, names)| format!("partial on {}: {part}", some_of(names))).collect();
+        [
+            grouped_plan_lines(&plans),
+            parts,
+            self.remnant_lines(|host| remarks(&host.plan.remnants)),
+            self.setbacks.take_lines(),
+        ]
+        .concat()
+    }
+
+    /// Hosts with equal remarks share their lines.
+    fn remnant_lines(&self, remarks_of: impl Fn(&PlannedHost) -> Vec<(&'static str, String)>) -> Vec<String> {
+        let mut groups = BTreeMap::<_, Vec<_>>::new();
+        self.hosts.iter().for_each(|host| groups.entry(remarks_of(host)).or_default().push(&host.host.survey.name));
+        let lines = groups.iter().flat_map(|(remarks, names)| {
+            remarks.iter().map(move |(title, text)| format!("{title} on {}: {text}", some_of(names)))
+        });
+        lines.collect()
+    }
+
+    /// One line for each repair and each remnant that the plan of its host did not show.
+    fn unplanned_lines(&self) -> Vec<String> {
+        let lines = self.hosts.iter().flat_map(|PlannedHost { host, plan, applied, .. }| {
+            let repairs = applied.iter().flat_map(|applied| &applied.repairs);
+            let unplanned = repairs.filter(|(resource, _)| !plan.pending.contains(resource));
+            unplanned.map(|(_, repair)| format!("{}, beyond its plan: {repair}", host.survey.name))
+        });
+        let remnants = self.remnant_lines(|host| {
+            let planned = remarks(&host.plan.remnants);
+            host.applied.iter().flat_map(|it| remarks(&it.remnants)).filter(|it| !planned.contains(it)).collect()
+        });
+        lines.chain(remnants).collect()
+    }
+
+    /// Each difference once, with the hosts that have it.
+    fn show_diffs(&self, console: &dyn Console) -> Result<(), Failure> {
+        let mut groups = BTreeMap::<_, Vec<_>>::new();
+        for PlannedHost { host, plan, .. } in &self.hosts {
+            plan.diffs.iter().for_each(|diff| groups.entry(diff).or_default().push(&host.survey.name));
+        }
+        for ((resource, diff), names) in groups {
+            console.line(&format!("{resource} on {}:", some_of(names)))?;
+            console.diff(diff)?;
+        }
+        Ok(())
+    }
+
+    fn records(&self) -> Vec<Value> {
+        let mut records = BTreeMap::new();
+        for PlannedHost { host, plan, applied, .. } in &self.hosts {
+            let result = match applied {
+                Some(applied) if applied.changed > 0 => "changed",
+                None if plan.summary.resources(PlannedOutcome::Fails).next().is_some() => "would-fail",
+                None if plan.summary.changes > 0 => "would-change",
+                _ => "unchanged",
+            };
+            let (host, apply) = (&host.survey.name, applied.as_ref().map(|applied| &applied.record));
+            records.insert(
+                host,
+                HostRecord { host, result: result.to_owned(), why: None, plan: Some(&plan.record), apply },
+            );
+        }
+        for (host, setback) in self.setbacks.iter() {
+            let empty = HostRecord { host, result: String::new(), why: None, plan: None, apply: None };
+            let record = records.entry(host).or_insert(empty);
+            (record.result, record.why) = (setback.kind.words().replace(' ', "-"), Some(setback.why.as_str()));
+        }
+        records.into_values().map(to_json).collect()
+    }
+
+    fn totals(&self) -> String {
+        let failed: BTreeSet<_> = self.setbacks.iter().map(|(name, _)| name).collect();
+        let converged = self.hosts.iter().filter(|host| !failed.contains(&host.host.survey.name));
+        let converged: Vec<_> = converged.filter_map(|host| host.applied.as_ref()).collect();
+        let changed = converged.iter().filter(|applied| applied.changed > 0).count();
+        let counts = [(changed, "changed"), (converged.len() - changed, "unchanged")].into_iter();
+        let counts = counts.filter(|(count, _)| *count > 0).map(|(count, word)| format!("{count} {word}"));
+        counts.chain(self.setbacks.counts()).collect::<Vec<_>>().join(", ")
+    }
+}

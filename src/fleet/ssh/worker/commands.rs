@@ -1,0 +1,45 @@
+//! The commands for one host, which a worker runs as if the operator had typed them there.
+
+use std::path::Path;
+
+use mgmt_agent::plan::PlannedResult;
+use mgmt_agent::prune::{PruneAnswer, PruneOptions, PruneRequest, RemnantList};
+use mgmt_base::failure::Failure;
+use mgmt_base::host_dir::HostDir;
+use mgmt_engine::Graph;
+use mgmt_site::assemble::{AssembledGraph, PartSummary};
+
+use crate::ssh::protocol::ApplySummary;
+
+/// The arguments of `mgmt plan` or `mgmt apply`.
+pub struct GraphCommand<'a> {
+    pub host_dir: &'a HostDir,
+    pub graph: &'a Path,
+    pub options: &'a [String],
+    pub prune: PruneOptions,
+}
+
+/// A graph, and what would happen to each of its vertices.
+pub struct LocalPlan {
+    pub graph: Graph,
+    pub results: Vec<PlannedResult>,
+    pub warnings: Vec<String>,
+    pub part: Option<PartSummary>,
+    pub remnants: RemnantList,
+    /// As `mgmt plan --json` prints it.
+    pub record: serde_json::Value,
+}
+
+/// The command line has them, since it parses their options. `operator` is for the history.
+pub trait HostCommands {
+    /// `check` may refuse the graph before anything of it runs.
+    fn plan(
+        &self,
+        command: GraphCommand<'_>,
+        check: &mut dyn FnMut(&AssembledGraph) -> Result<(), Failure>,
+    ) -> Result<LocalPlan, Failure>;
+
+    fn apply(&self, command: GraphCommand<'_>, operator: String) -> Result<ApplySummary, Failure>;
+
+    fn prune(&self, host_dir: &HostDir, request: &PruneRequest, operator: &str) -> Result<PruneAnswer, Failure>;
+}

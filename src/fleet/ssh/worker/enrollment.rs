@@ -1,0 +1,137 @@
+//! Makes this host a member with a service, with the commands that an operator would type. Each step can be repeated.
+
+use std::io::Write as _;
+use std::net::SocketAddr;
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use mgmt_agent::deploy::host::directory::DeployDirectory;
+use mgmt_base::attempts::attempts;
+use mgmt_base::control::status::{AgentStatus, MeshStage};
+use mgmt_base::failure::{Exit, Failure};
+use mgmt_base::host_dir::HostDir;
+use mgmt_base::host_name;
+use mgmt_host::system::files::{Durability, ignore_missing, replace_file};
+use mgmt_mesh::discovery::seeds::DEFAULT_PORT;
+
+use crate::ssh::protocol::{Enrollment, Membership, Survey};
+
+use super::survey::{agent_status, installed_program, is_this_program, survey};
+
+/// It names no mesh: a host that has lost its state must not found one.
+const SETTINGS: &str = "/etc/mgmt/agent.d/00-enroll.yaml";
+/// An agent lets running resources finish before another program takes over.
+const START_TIME_MAX: Duration = Duration::from_secs(120);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+fn failed(why: String) -> Failure {
+    Failure::new(Exit::Failed, why)
+}
+
+/// Runs a command. A token is in `input`, where no process list shows it.
+fn run(program: &str, arguments: &[&str], input: &str) -> Result<(), Failure> {
+    let mut command = Command::new(program);
+    command.args(arguments).env_remove("MGMT_PREFIX").env_remove("STATE_DIRECTORY");
+    let output =
+        command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped()).spawn().and_then(|mut child| {
+            // A command that has failed before reading says why.
+            child.stdin.take().map(|mut pipe| pipe.write_all(input.as_bytes()));
+            child.wait_with_output()
+        });
+    let output = output.map_err(|error| failed(format!("cannot run {program}: {error}")))?;
+    let errors = String::from_utf8_lossy(&output.stderr);
+    let last =
+        errors.lines().rfind(|line| !line.trim().is_empty()).map(|line| line.trim_start_matches("error: ").to_owned());
+    match output.status.success() {
+        true => Ok(()),
+        false => Err(failed(format!("{}: {}", arguments[0], last.unwrap_or_else(|| output.status.to_string())))),
+    }
+}
+
+fn own_program() -> Result<String, Failure> {
+    let path = std::env::current_exe().map_err(|error| failed(format!("cannot find the program: {error}")))?;
+    Ok(path.to_string_lossy().into_owned())
+}
+
+pub(super) fn enroll(host_dir: &HostDir, enrollment: &Enrollment) -> Result<Survey, Failure> {
+    let (before, installed) = (survey(host_dir)?, installed_program().map_err(failed)?.map(|(program, _)| program));
+    // The program that is installed has to be able to read the state.
+    let program = installed.map_or_else(own_program, |program| Ok(program.to_owned()))?;
+    host_name::remember(&host_dir.prefix, &host_dir.hostname)
+        .map_err(|error| Failure::path("write to", &host_dir.prefix, &error))?;
+    let obey = || match &before.obeys {
+        Some(site) if site.id == enrollment.site.id => Ok(()),
+        _ => run(&program, &["obey", &enrollment.site.to_string(), "--hostname", &host_dir.hostname], ""),
+    };
+    let changed = match &enrollment.membership {
+        Membership::Keep => obey(),
+        membership => {
+            if installed.is_some() {
+                run("systemctl", &["stop", "mgmt"], "")?;
+            }
+            // A second run knows its own mesh by a member that obeys its site.
+            let founds = matches!(membership, Membership::Found { .. });
+            let first = if founds { obey() } else { Ok(()) };
+            first.and_then(|()| become_member(host_dir, enrollment, &program, &before)).and_then(|()| obey())
+        }
+    };
+    let started = match installed {
+        Some(_) => run("systemctl", &["enable", "--now", "mgmt"], ""),
+        None if changed.is_ok() => run(&program, &["setup"], ""),
+        None => Ok(()),
+    };
+    changed.and(started)?;
+    await_agent(host_dir, "its agent does not run as a member", |agent| {
+        agent.mesh.as_ref().is_some_and(|mesh| mesh.node.is_some())
+    })
+}
+
+fn become_member(host_dir: &HostDir, enrollment: &Enrollment, program: &str, before: &Survey) -> Result<(), Failure> {
+    let is_current = is_this_program(program);
+    let name = (before.name != before.machine_name).then(|| format!("hostname: '{}'\n", before.name));
+    // An older program knows neither this setting, nor `join --listen`.
+    let address = enrollment.address.filter(|address| is_current && Some(address) != before.addresses.first());
+    let settings: String = name.into_iter().chain(address.map(|address| format!("address: '{address}'\n"))).collect();
+    write_settings(&settings).map_err(|error| Failure::path("write", Path::new(SETTINGS), &error))?;
+    let listen = enrollment.address.map(|address| format!("--listen={}", SocketAddr::new(address, DEFAULT_PORT)));
+    let (words, input, listen) = match &enrollment.membership {
+        Membership::Keep => return Ok(()),
+        Membership::Found { labels } => {
+            DeployDirectory::new(&host_dir.path()).give_labels(labels.clone())?;
+            // Its first token is not used.
+            ("cluster init --role=agent --uses=1 --ttl=1".to_owned(), "", listen)
+        }
+        Membership::Join { seeds, token } => {
+            (format!("join - --seeds={}", seeds.join(",")), &**token, listen.filter(|_| is_current))
+        }
+    };
+    let words: Vec<_> = words.split(' ').chain(listen.as_deref()).chain(["--hostname", &host_dir.hostname]).collect();
+    run(program, &words, input)
+}
+
+fn write_settings(settings: &str) -> std::io::Result<()> {
+    if settings.is_empty() {
+        return ignore_missing(std::fs::remove_file(SETTINGS));
+    }
+    let (path, text) = (Path::new(SETTINGS), format!("# Written by mgmt enroll.\n{settings}"));
+    path.parent().into_iter().try_for_each(std::fs::create_dir_all)?;
+    replace_file(path, 0o644, Durability::Durable, |file| file.write_all(text.as_bytes())).map(drop)
+}
+
+/// `setup` returns while the old program still runs.
+pub(super) fn upgrade(host_dir: &HostDir) -> Result<Survey, Failure> {
+    run(&own_program()?, &["setup"], "")?;
+    await_agent(host_dir, "the new program does not run as a member", |agent| {
+        agent.mesh.as_ref().is_some_and(|mesh| mesh.stage == MeshStage::Member && mesh.quorum)
+            && is_this_program(format!("/proc/{}/exe", agent.pid))
+    })
+}
+
+fn await_agent(host_dir: &HostDir, problem: &str, is_ready: impl Fn(&AgentStatus) -> bool) -> Result<Survey, Failure> {
+    if !attempts(START_TIME_MAX, POLL_INTERVAL).any(|()| agent_status(host_dir).is_some_and(|agent| is_ready(&agent))) {
+        let seconds = START_TIME_MAX.as_secs();
+        return Err(failed(format!("{problem} after {seconds} s: see `mgmt doctor` and `mgmt logs` there")));
+    }
+    survey(host_dir)
+}

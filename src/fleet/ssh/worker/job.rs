@@ -1,0 +1,129 @@
+//! An apply that outlives its login. It runs as the unit `mgmt-apply`, and leaves its result in the directory of its run.
+
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use mgmt_base::attempts::attempts;
+use mgmt_base::failure::{Exit, Failure};
+use mgmt_base::host_dir::HostDir;
+use mgmt_base::host_name;
+use mgmt_host::system::files::state::{Damage, StateFile};
+use mgmt_host::system::files::{create_private_directories, ignore_missing};
+use rustix::process::{Signal, kill_process};
+use serde::{Deserialize, Serialize};
+
+use crate::ssh::protocol::{ApplyJob, ApplySummary, JobState, out_of_order};
+
+use super::commands::{GraphCommand, HostCommands};
+use super::lock::HostLock;
+use super::places::{PREFIX, WORK_DIRECTORY};
+use super::site::{StagedSite, applied_site, relative_to};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// One request waits this long, so that the operator can pass on a ^C.
+const AWAIT_TIME: Duration = Duration::from_millis(300);
+const START_TIME_MAX: Duration = Duration::from_secs(30);
+/// That of a service.
+const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+const RUN_FORMAT: u32 = 1;
+const ON_DAMAGE: Damage = Damage::Refuse("Apply again");
+
+/// The file `job` of a run. It may have the values of `--set`, and is removed when the run has read it.
+#[derive(Serialize, Deserialize)]
+struct JobFile {
+    hostname: String,
+    graph: String,
+    job: ApplyJob,
+}
+
+fn run_directory(run: &str) -> Result<PathBuf, Failure> {
+    let is_valid = run.bytes().all(|byte| byte.is_ascii_digit() || byte == b'-');
+    is_valid.then(|| Path::new(WORK_DIRECTORY).join(format!("run-{run}"))).ok_or_else(out_of_order)
+}
+
+/// Returns when the run holds its lock.
+pub(super) fn start(host_dir: &HostDir, site: StagedSite, run: &str, job: ApplyJob) -> Result<(), Failure> {
+    let directory = run_directory(run)?;
+    let file = JobFile { hostname: host_dir.hostname.clone(), graph: site.graph, job };
+    StateFile::new(site.directory.path().join("job"), RUN_FORMAT, ON_DAMAGE).save(&file)?;
+    fs::rename(site.directory.keep(), &directory).map_err(|error| Failure::path("create", &directory, &error))?;
+    let cannot =
+        |why: &dyn std::fmt::Display| Failure::new(Exit::Unavailable, format!("cannot start the apply: {why}"));
+    spawn(&directory).map_err(|error| cannot(&error))?;
+    for () in attempts(START_TIME_MAX, POLL_INTERVAL) {
+        if HostLock::process_of(run)?.is_some() || directory.join("result").exists() {
+            break;
+        }
+    }
+    Ok(())
+}
+
+fn spawn(directory: &Path) -> io::Result<()> {
+    let has_systemd = matches!(sd_notify::booted(), Ok(true));
+    let mut command = Command::new(if has_systemd { "systemd-run" } else { "env" });
+    // SELinux lets systemd start `env`, but no program below /var. Daemons that commands start live on.
+    let unit = ["--quiet", "--collect", "--unit=mgmt-apply", "--property=KillMode=process", "/usr/bin/env"];
+    command.args(unit.into_iter().filter(|_| has_systemd)).arg(std::env::current_exe()?);
+    command.args(["ssh-worker", "--job"]).arg(directory).env_clear().env("PATH", PATH).stdin(Stdio::null());
+    if !has_systemd {
+        return command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().map(drop);
+    }
+    match command.output()? {
+        output if output.status.success() => Ok(()),
+        output => Err(io::Error::other(String::from_utf8_lossy(&output.stderr).trim().to_owned())),
+    }
+}
+
+pub(super) fn await_end(run: &str, stops: usize) -> Result<JobState, Failure> {
+    let (directory, mut process) = (run_directory(run)?, None);
+    for () in attempts(AWAIT_TIME, POLL_INTERVAL) {
+        // In this order: a run writes its result before it releases the lock.
+        process = HostLock::process_of(run)?;
+        let result = StateFile::new(directory.join("result"), RUN_FORMAT, ON_DAMAGE).load()?;
+        // A file for each signal, so that a request which is repeated over a new connection sends none twice.
+        let is_new = |number: &usize| File::create_new(directory.join(format!("stop-{number}"))).is_ok();
+        match (process, result) {
+            (None, Some(result)) => return Ok(JobState::Ended(result)),
+            // It may have ended just now.
+            (Some(process), None) if (0..stops).any(|number| is_new(&number)) => {
+                kill_process(process, Signal::TERM).ok();
+            }
+            _ => {}
+        }
+    }
+    Ok(if process.is_some() { JobState::Running } else { JobState::Absent })
+}
+
+/// The process of a run.
+pub(super) fn run(directory: &Path, commands: &dyn HostCommands) -> Result<Exit, Failure> {
+    // Under systemd, it leads a session already.
+    rustix::process::setsid().ok();
+    let name = directory.file_name().unwrap_or_default().to_string_lossy();
+    let lock = HostLock::for_run(name.trim_start_matches("run-"));
+    let result = lock.as_ref().map_err(Clone::clone).and_then(|_| apply_site(directory, commands));
+    StateFile::new(directory.join("result"), RUN_FORMAT, ON_DAMAGE).save(&result.map_err(|failure| failure.message))?;
+    Ok(Exit::Done)
+}
+
+fn apply_site(directory: &Path, commands: &dyn HostCommands) -> Result<ApplySummary, Failure> {
+    let file: JobFile =
+        StateFile::new(directory.join("job"), RUN_FORMAT, ON_DAMAGE).load()?.ok_or_else(out_of_order)?;
+    let host_dir = HostDir { hostname: file.hostname, prefix: PREFIX.into() };
+    let (site, replaced) = (applied_site(&host_dir), directory.join("replaced"));
+    let install = || {
+        fs::remove_file(directory.join("job"))?;
+        host_name::remember(&host_dir.prefix, &host_dir.hostname)?;
+        create_private_directories(&host_dir.path().join("ssh"))?;
+        ignore_missing(fs::rename(&site, &replaced))?;
+        fs::rename(directory.join("site"), &site)?;
+        ignore_missing(fs::remove_dir_all(&replaced))
+    };
+    install().map_err(|error| Failure::path("replace", &site, &error))?;
+    let ApplyJob { options, operator, sender } = file.job;
+    let command =
+        GraphCommand { host_dir: &host_dir, graph: &site.join(&file.graph), options: &options, prune: sender.into() };
+    relative_to(&site, &commands.apply(command, operator)?)
+}

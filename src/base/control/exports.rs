@@ -1,5 +1,7 @@
 //! The answers about exports. The names of the fields are the keys that `--json` prints.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -12,6 +14,9 @@ pub struct ExportList {
     pub silent: Vec<HostRemark>,
     /// The number of collected or skipped exports that hosts have left out of their reports.
     pub more: u64,
+    /// For each host, the maps in which it announces a value.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub announcements: BTreeMap<String, Vec<String>>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

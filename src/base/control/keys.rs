@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::hex::unhex;
+use crate::hex::{hex, unhex};
 
 /// A key, by the name that people use. A list without values has only this name.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -21,6 +21,15 @@ pub struct KeyRecord {
 }
 
 impl KeyRecord {
+    /// A key with a value, in the form that fits it.
+    pub fn with_value(key: &str, value: &[u8]) -> Self {
+        let name = Self { key: key.to_owned(), ..Self::default() };
+        match str::from_utf8(value) {
+            Ok(text) => Self { value: Some(Some(text.to_owned())), ..name },
+            Err(_) => Self { value_hex: Some(hex(value)), ..name },
+        }
+    }
+
     /// The value, in whichever form it has arrived.
     pub fn bytes(&self) -> Option<Vec<u8>> {
         self.value.clone().flatten().map(String::into_bytes).or_else(|| unhex(self.value_hex.as_ref()?))

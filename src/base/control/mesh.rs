@@ -22,6 +22,8 @@ pub enum MeshControlRequest {
     List { start: String, latest_ms: Option<u64>, values: bool },
     /// Writes a key.
     Put { key: String, value: JsonBytes, lease_s: Option<u32>, limit_ms: u64 },
+    /// Writes all of these keys, or none if one of them has changed since it was read.
+    PutUnchanged { keys: Vec<ConditionalPut>, limit_ms: u64 },
     /// Deletes a key, or all keys that start with it.
     Delete { key: String, all: bool, limit_ms: u64 },
     /// Watches changes after a revision, or new ones only.
@@ -78,6 +80,15 @@ pub enum MeshControlRequest {
     Forget { host: String },
     /// Saves the data of the mesh to a file.
     Save { file: std::path::PathBuf },
+}
+
+/// A write that must not replace what its sender has not seen.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ConditionalPut {
+    pub key: String,
+    pub value: JsonBytes,
+    /// The revision of the key's last write, or 0 if it must not exist.
+    pub modify_revision: u64,
 }
 
 /// A line of an answer.

@@ -1,6 +1,7 @@
 //! Arguments of the commands on shared keys and locks.
 
 use std::ffi::OsString;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args as ArgGroup, Subcommand};
@@ -22,6 +23,8 @@ pub enum KvCommand {
     Put(KvPutArgs),
     /// Delete a key, or all keys that start with a prefix
     Delete(KvDeleteArgs),
+    /// Put keys of a backup back into the running mesh
+    Restore(KvRestoreArgs),
     /// List keys and their values
     List(KvListArgs),
     /// Print changes of keys until ^C
@@ -89,11 +92,44 @@ pub struct KvDeleteArgs {
     /// The key
     #[arg(required_unless_present = "starting_with", conflicts_with = "starting_with")]
     pub key: Option<String>,
-    /// Delete all keys that start with PREFIX
+    /// Delete all keys that start with PREFIX; an empty one needs --yes
     #[arg(long, value_name = "PREFIX")]
     pub starting_with: Option<String>,
+    /// Do not ask
+    #[arg(short, long)]
+    pub yes: bool,
     /// Give up after SECONDS
     #[arg(long, value_name = "SECONDS", value_parser = parse_seconds, default_value = "5")]
+    pub timeout: Duration,
+    /// The agent to ask.
+    #[command(flatten)]
+    pub agent: ReachArgs,
+    /// The form of the output.
+    #[command(flatten)]
+    pub output: OutputArgs,
+}
+
+/// `mgmt kv restore`
+#[derive(Debug, ArgGroup)]
+#[command(
+    after_help = "It writes the keys that the mesh lacks, and deletes none. A key that has another value now is \
+    named, and stays.\n\n\
+    Examples:\n  mgmt snapshot inspect mesh.snapshot --keys\n  mgmt kv restore mesh.snapshot --starting-with app/"
+)]
+pub struct KvRestoreArgs {
+    /// A file of `mgmt snapshot save`, on this machine
+    pub file: PathBuf,
+    /// Restore the keys that start with PREFIX; an empty one needs --yes
+    #[arg(long, value_name = "PREFIX")]
+    pub starting_with: String,
+    /// Also replace the keys that have another value now
+    #[arg(long)]
+    pub overwrite: bool,
+    /// Do not ask
+    #[arg(short, long)]
+    pub yes: bool,
+    /// Give up if one request takes more than SECONDS
+    #[arg(long, value_name = "SECONDS", value_parser = parse_seconds, default_value = "30")]
     pub timeout: Duration,
     /// The agent to ask.
     #[command(flatten)]
@@ -256,6 +292,9 @@ pub struct LocksArgs {
     /// With --break: free the lock at once, although its command may still run
     #[arg(long, requires = "break_lock")]
     pub force: bool,
+    /// Do not ask
+    #[arg(short, long)]
+    pub yes: bool,
     /// The agent to ask.
     #[command(flatten)]
     pub agent: ReachArgs,

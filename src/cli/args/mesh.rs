@@ -100,6 +100,9 @@ pub struct ExportsArgs {
     /// State that no other host exports anything, so that purges stop waiting for that
     #[arg(long, conflicts_with = "forget")]
     pub none: bool,
+    /// Do not ask
+    #[arg(short, long)]
+    pub yes: bool,
     /// The form of the output.
     #[command(flatten)]
     pub output: OutputArgs,
@@ -381,6 +384,12 @@ pub struct SnapshotSaveArgs {
 pub struct SnapshotInspectArgs {
     /// The saved file
     pub file: PathBuf,
+    /// List its keys, which `mgmt kv restore` can put back; --json has their values too
+    #[arg(long)]
+    pub keys: bool,
+    /// The same, for the keys that start with PREFIX
+    #[arg(long, value_name = "PREFIX")]
+    pub starting_with: Option<String>,
     /// The form of the output.
     #[command(flatten)]
     pub output: OutputArgs,

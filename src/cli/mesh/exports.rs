@@ -9,10 +9,11 @@ use mgmt_base::control::mesh::MeshControlRequest;
 use mgmt_base::diagnostic::Escaped;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::json::Verbatim;
-use mgmt_base::plural::counted;
+use mgmt_base::plural::{counted, some_of};
 use serde::Serialize;
 
 use crate::cli::args::mesh;
+use crate::cli::operate::dialog::Loss;
 use crate::cli::print;
 
 /// Runs `mgmt exports`.
@@ -20,18 +21,46 @@ use crate::cli::print;
 /// # Errors
 /// There is no agent or mesh, the request was refused, or output cannot be written.
 pub fn run(args: &mesh::ExportsArgs, out: &mut dyn Write) -> Result<Exit, Failure> {
-    let agent = args.agent.connect()?;
+    let agent = args.agent.reach()?;
     if let Some(host) = &args.forget {
+        forgetting(&agent.connect()?.request_mesh(MeshControlRequest::Exports)?, host).confirm(args.yes)?;
         let answer: Verbatim<ExportsForgotten> =
-            agent.request_mesh(MeshControlRequest::Forget { host: host.clone() })?;
+            agent.connect()?.request_mesh(MeshControlRequest::Forget { host: host.clone() })?;
         show(args, &answer, &format!("{} of {} withdrawn\n", counted(answer.forgotten, "export"), Escaped(host)), out)
     } else if args.none {
-        let answer: Verbatim<StoreChanged> = agent.request_mesh(MeshControlRequest::NoOtherExports)?;
+        let status = agent.connect()?.local_status()?;
+        let waiting =
+            status.exchange.purges_waiting.iter().map(|purge| format!("{purge} waits on {}", status.hostname));
+        let headline =
+            "purges on all hosts stop waiting, and remove the files that no host exports in this mesh".to_owned();
+        Loss { headline, items: waiting.collect(), question: "Let them purge?".to_owned() }.confirm(args.yes)?;
+        let answer: Verbatim<StoreChanged> = agent.connect()?.request_mesh(MeshControlRequest::NoOtherExports)?;
         show(args, &answer, "purges in this mesh no longer wait for exports of other hosts\n", out)
     } else {
-        let answer: Verbatim<ExportList> = agent.request_mesh(MeshControlRequest::Exports)?;
+        let answer: Verbatim<ExportList> = agent.connect()?.request_mesh(MeshControlRequest::Exports)?;
         show(args, &answer, &text(&answer), out)
     }
+}
+
+/// An older agent lists no announcements, so there is a question also without items.
+fn forgetting(list: &ExportList, host: &str) -> Loss {
+    let all = list.exports.iter().map(|stored| &stored.export).chain(&list.not_in_the_store);
+    let exports: Vec<_> = all.filter(|export| export.host.eq_ignore_ascii_case(host)).collect();
+    let item = |ListedExport { kind, name, collected, .. }: &ListedExport| match &collected[..] {
+        [] => format!("{kind}[{name}]"),
+        hosts => {
+            format!("{kind}[{name}], collected by {}", some_of(BTreeSet::from_iter(hosts.iter().map(|it| &it.host))))
+        }
+    };
+    let maps = list.announcements.get(&host.to_ascii_lowercase()).into_iter().flatten();
+    let items: Vec<_> =
+        exports.iter().copied().map(item).chain(maps.map(|map| format!("its value in the map {map}"))).collect();
+    let member = if exports.iter().any(|export| !export.gone) { ", which is still a member," } else { "" };
+    let headline = match items.is_empty() {
+        true => format!("no export of {host} is known"),
+        false => format!("what {host}{member} shares is withdrawn, and purges remove the copies"),
+    };
+    Loss { headline, items, question: format!("Withdraw all that {host} shares?") }
 }
 
 fn show(args: &mesh::ExportsArgs, answer: impl Serialize, text: &str, out: &mut dyn Write) -> Result<Exit, Failure> {

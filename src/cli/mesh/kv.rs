@@ -1,5 +1,6 @@
 //! `mgmt kv`: keys that all hosts share.
 
+mod by_prefix;
 mod pipe;
 
 use std::io::{IsTerminal as _, Read as _, Write};
@@ -30,6 +31,9 @@ pub fn run(verb: &keys::KvCommand, out: &mut dyn Write) -> Result<Exit, Failure>
         keys::KvCommand::Get(args) => get(args, out),
         keys::KvCommand::Put(args) => put(args, out),
         keys::KvCommand::Delete(args) => delete(args, out),
+        keys::KvCommand::Restore(args) => {
+            print_result(args.output, by_prefix::restore(args, millis(args.timeout))?, out)
+        }
         keys::KvCommand::List(args) => list(args, out),
         keys::KvCommand::Watch(args) => watch(args, out),
         keys::KvCommand::Pipe(args) => pipe::run(args),
@@ -124,16 +128,15 @@ fn print_result(output: print::OutputArgs, answer: impl Serialize, out: &mut dyn
 }
 
 fn delete(args: &keys::KvDeleteArgs, out: &mut dyn Write) -> Result<Exit, Failure> {
-    let (key, all) = match (&args.key, &args.starting_with) {
-        (Some(key), _) => (key.clone(), false),
-        (None, start) => (start.clone().unwrap_or_default(), true),
+    let Some(key) = &args.key else {
+        return print_result(args.output, by_prefix::delete(args, millis(args.timeout))?, out);
     };
-    let request = MeshControlRequest::Delete { key: key.clone(), all, limit_ms: millis(args.timeout) };
+    let request = MeshControlRequest::Delete { key: key.clone(), all: false, limit_ms: millis(args.timeout) };
     let answer: Verbatim<KeysDeleted> = args.agent.connect()?.request_mesh(request)?;
-    let is_missing = answer.deleted == 0 && !all;
+    let is_missing = answer.deleted == 0;
     print_result(args.output, answer, out)?;
     if is_missing {
-        return Err(Failure::new(Exit::Failed, format!("there is no key {}", Escaped(&key))));
+        return Err(Failure::new(Exit::Failed, format!("there is no key {}", Escaped(key))));
     }
     Ok(Exit::Done)
 }

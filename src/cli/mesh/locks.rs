@@ -9,6 +9,7 @@ use mgmt_base::failure::{Exit, Failure};
 
 use crate::cli::args::keys::LocksArgs;
 use crate::cli::mesh::kv::print_age;
+use crate::cli::operate::dialog::{Loss, confirm_current};
 use crate::cli::print;
 
 /// Runs `mgmt locks`.
@@ -16,19 +17,39 @@ use crate::cli::print;
 /// # Errors
 /// There is no agent or mesh, the request was refused, or output cannot be written.
 pub fn run(args: &LocksArgs, out: &mut dyn Write) -> Result<Exit, Failure> {
-    let agent = args.agent.connect()?;
+    let agent = args.agent.reach()?;
     let (data, text) = if let Some(name) = &args.break_lock {
+        confirm_current(args.yes, || {
+            Ok(breaking(&agent.connect()?.request_mesh(MeshControlRequest::Locks)?, name, args))
+        })?;
         let request =
             MeshControlRequest::BreakLock { name: name.clone(), holder: args.holder.clone(), force: args.force };
-        let broken: LockBroken = agent.request_mesh(request)?;
+        let broken: LockBroken = agent.connect()?.request_mesh(request)?;
         let text = format!("the lock '{}' was taken from {}\n", Escaped(name), broken.hosts.join(", "));
         (print::versioned(broken), text)
     } else {
-        let list: LockList = agent.request_mesh(MeshControlRequest::Locks)?;
+        let list: LockList = agent.connect()?.request_mesh(MeshControlRequest::Locks)?;
         print_age(&list.position);
         (print::versioned(&list), table(&list))
     };
     if args.output.is_data() { args.output.print(&data, out) } else { print::text(&text, out) }.map(|()| Exit::Done)
+}
+
+/// `None` if the lock is not held, which the agent then reports. The fence tells a later holder on the same host apart.
+fn breaking(list: &LockList, name: &str, args: &LocksArgs) -> Option<Loss> {
+    let bare = |name| str::trim_start_matches(name, "cluster/");
+    let holders = list.locks.iter().filter(|lock| bare(&lock.name) == bare(name)).flat_map(|lock| &lock.holders);
+    let meant = holders.filter(|claim| args.holder.as_ref().is_none_or(|host| host.eq_ignore_ascii_case(&claim.host)));
+    let items: Vec<_> = meant.map(|claim| format!("{}, with fence {}", claim.host, print::cell(claim.fence))).collect();
+    let question = match args.force {
+        true => "Let the next holder begin, although their work may still run?",
+        false => "Stop their commands?",
+    };
+    (!items.is_empty()).then(|| Loss {
+        headline: format!("holders of the lock '{name}'"),
+        items,
+        question: question.to_owned(),
+    })
 }
 
 fn table(list: &LockList) -> String {

@@ -4,7 +4,9 @@ use std::io::Write;
 use std::path::Path;
 
 use mgmt_base::control::admin::BackupSummary;
+use mgmt_base::control::keys::{KeyPage, KeyRecord};
 use mgmt_base::control::mesh::MeshControlRequest;
+use mgmt_base::diagnostic::Escaped;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::host_dir::{HostDir, LockedHostDir};
 use mgmt_base::json::Verbatim;
@@ -32,13 +34,17 @@ pub fn run(verb: &mesh::SnapshotCommand, out: &mut dyn Write) -> Result<Exit, Fa
             };
             print_summary(args.output, answer, "saved", out)
         }
+        mesh::SnapshotCommand::Inspect(args) if args.keys || args.starting_with.is_some() => list_keys(args, out),
         mesh::SnapshotCommand::Inspect(args) => {
             let header = backup::inspect(&args.file).map_err(|e| backup::backup_failure(&e))?;
             print_summary(args.output, backup::header_output(header).into(), "intact", out)
         }
         mesh::SnapshotCommand::Restore(args) => {
             let host_dir = HostDir::from_args(&args.host_dir)?;
-            let state = LockedHostDir::acquire(&host_dir, None)?;
+            let state = LockedHostDir::acquire(&host_dir, None).map_err(|failure| {
+                let hint = "To put keys back into a running mesh, use `mgmt kv restore`";
+                Failure::new(failure.exit, format!("{}. {hint}", failure.message))
+            })?;
             mgmt_mesh::members::versions::check_formats(state.directory())?;
             let result = crate::cli::mesh::join::block_on(backup::restore(state.directory(), &args.file))?;
             let RestoreReport { header, first_revision, old_files } = result.map_err(|e| backup::backup_failure(&e))?;
@@ -47,6 +53,18 @@ pub fn run(verb: &mesh::SnapshotCommand, out: &mut dyn Write) -> Result<Exit, Fa
             print_summary(args.output, summary.into(), "restored", out)
         }
     }
+}
+
+fn list_keys(args: &mesh::SnapshotInspectArgs, out: &mut dyn Write) -> Result<Exit, Failure> {
+    let prefix = args.starting_with.as_deref().unwrap_or_default();
+    let (_, keys) = backup::read_keys(&args.file, prefix).map_err(|e| backup::backup_failure(&e))?;
+    if args.output.is_data() {
+        let keys = keys.iter().map(|(key, value)| KeyRecord::with_value(key, value)).collect();
+        args.output.print(&print::versioned(KeyPage { position: None, keys }), out)?;
+    } else {
+        keys.keys().try_for_each(|key| print::text(&format!("{}\n", Escaped(key)), out))?;
+    }
+    Ok(Exit::Done)
 }
 
 /// Saves a backup from another machine. The file appears only when it is complete.

@@ -7,6 +7,48 @@ use mgmt_base::failure::{Exit, Failure, print_message};
 
 use crate::cli::print::ResultStyle;
 
+/// The items of a loss that are shown. With them, its question still fits on a small screen.
+const SHOWN_ITEMS_MAX: usize = 20;
+
+/// What a command is about to destroy.
+#[derive(Debug, PartialEq, Eq)]
+pub(in crate::cli) struct Loss {
+    pub(in crate::cli) headline: String,
+    pub(in crate::cli) items: Vec<String>,
+    pub(in crate::cli) question: String,
+}
+
+impl Loss {
+    /// Shows it on standard error, because standard output may be data, and asks like [`confirm`].
+    pub(in crate::cli) fn confirm(&self, yes: bool) -> Result<(), Failure> {
+        print_list(&self.headline, &self.items);
+        confirm(&self.question, yes)
+    }
+}
+
+/// Confirms the loss that `find` returns, if any. An answer takes time, so it counts only if the loss is still the same.
+pub(in crate::cli) fn confirm_current(
+    yes: bool,
+    find: impl Fn() -> Result<Option<Loss>, Failure>,
+) -> Result<(), Failure> {
+    let Some(shown) = find()? else { return Ok(()) };
+    shown.confirm(yes)?;
+    if asks(yes) && find()?.is_some_and(|now| now != shown) {
+        let message = "nothing was changed: what was shown is out of date. Run the command again, or add --yes";
+        return Err(Failure::new(Exit::TryAgain, message));
+    }
+    Ok(())
+}
+
+/// Prints a headline and the first items on standard error.
+pub(in crate::cli) fn print_list(headline: &str, items: &[String]) {
+    print_message(format_args!("{}{}\n", Escaped(headline), if items.is_empty() { "" } else { ":" }));
+    items.iter().take(SHOWN_ITEMS_MAX).for_each(|item| print_message(format_args!("  {}\n", Escaped(item))));
+    if items.len() > SHOWN_ITEMS_MAX {
+        print_message(format_args!("  and {} more\n", items.len() - SHOWN_ITEMS_MAX));
+    }
+}
+
 /// Prints one line, with control characters escaped.
 pub(in crate::cli) fn print_line(text: impl AsRef<str>) -> Result<(), Failure> {
     Failure::unless_closed(writeln!(io::stdout(), "{}", Escaped(text.as_ref())))
@@ -16,9 +58,14 @@ pub(in crate::cli) fn print_diff(diff: &str, style: ResultStyle) -> Result<(), F
     Failure::unless_closed(write!(io::stdout(), "{}", style.diff(diff)))
 }
 
+/// Whether [`confirm`] asks.
+pub(in crate::cli) fn asks(yes: bool) -> bool {
+    !yes && io::stdin().is_terminal()
+}
+
 /// Asks on a terminal, unless `yes` is given. Fails if the operator declines.
 pub(in crate::cli) fn confirm(question: &str, yes: bool) -> Result<(), Failure> {
-    if yes || !io::stdin().is_terminal() {
+    if !asks(yes) {
         return Ok(());
     }
     print_message(format_args!("{} [y/N] ", Escaped(question)));

@@ -9,6 +9,7 @@
 //! A backup has no tokens, leases, locks or sessions (see [`mgmt_store::state::portable_state`]), and no keys or
 //! certificates of hosts.
 
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, BufReader, BufWriter, Read, Write};
 use std::path::{Path, PathBuf};
@@ -27,7 +28,7 @@ use mgmt_host::system::files::{Durability, replace_file};
 use mgmt_store::command::DecodeError;
 use mgmt_store::state::portable_state::{PortableState, StateCounts};
 use mgmt_store::state::snapshot::{self, FrozenStore};
-use mgmt_store::{Keyspace, StoreHandle};
+use mgmt_store::{Keyspace, Space, StoreHandle, ValueBytes};
 
 use crate::admin::recovery::{self, RecoveryError};
 use crate::members::versions::SUPPORTED_LEVELS;
@@ -254,6 +255,17 @@ pub fn inspect(path: &Path) -> Result<BackupHeader, BackupError> {
     read_backup(path).map(|(header, _)| header)
 }
 
+/// The same, with the keys that start with a prefix, by the names that people use.
+///
+/// # Errors
+/// [`BackupError`].
+pub fn read_keys(path: &Path, prefix: &str) -> Result<(BackupHeader, BTreeMap<String, ValueBytes>), BackupError> {
+    let (header, keyspace) = read_backup(path)?;
+    let prefix = format!("{}{prefix}", Space::Keys.prefix());
+    let keys = keyspace.prefix(&prefix).filter_map(|(key, entry)| Some((key.name()?.to_owned(), entry.value.clone())));
+    Ok((header, keys.collect()))
+}
+
 fn read_backup(path: &Path) -> Result<(BackupHeader, Keyspace), BackupError> {
     let damaged = |why: String| BackupError::Damaged { path: path.to_owned(), why };
     let read_error = |source: io::Error| match source.kind() {
@@ -352,7 +364,11 @@ pub fn backup_failure(error: &BackupError) -> Failure {
         BackupError::State(RecoveryError::Salvage(_)) => Exit::Unavailable,
         BackupError::State(_) | BackupError::Decode(_) => Exit::Disk,
     };
-    let hint = if exit == Exit::Unavailable { "; found a mesh first with `mgmt cluster init`" } else { "" };
+    let hint = match exit {
+        Exit::Unavailable => "; found a mesh first with `mgmt cluster init`",
+        Exit::CannotCreate => ", or put keys back into this one with `mgmt kv restore`",
+        _ => "",
+    };
     Failure::new(exit, format!("{error}{hint}"))
 }
 

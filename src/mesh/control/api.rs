@@ -154,6 +154,9 @@ impl MeshControl {
             MeshControlRequest::Put { key, value, lease_s, limit_ms } => {
                 keys::put(&*self.node()?, &key, value, lease_s, Duration::from_millis(limit_ms)).await.map(to_json)
             }
+            MeshControlRequest::PutUnchanged { keys, limit_ms } => {
+                keys::put_unchanged(&*self.node()?, keys, Duration::from_millis(limit_ms)).await.map(to_json)
+            }
             MeshControlRequest::Delete { key, all, limit_ms } => {
                 keys::delete(&*self.node()?, &key, all, Duration::from_millis(limit_ms)).await.map(to_json)
             }

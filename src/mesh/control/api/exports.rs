@@ -44,7 +44,13 @@ pub(super) async fn list_exports(mesh: &Mesh) -> ExportList {
     });
     let members: BTreeSet<String> =
         mesh.store().read(|keyspace| keyspace.peers().map(|(host, _)| host.to_string()).collect());
-    exports_output(stored, results, &members)
+    let mut list = exports_output(stored, results, &members);
+    mesh.store().read(|keyspace| {
+        for (host, map) in keyspace.prefix(Space::Maps.prefix()).filter_map(|(key, _)| key.host().zip(key.user_map())) {
+            list.announcements.entry(host.to_owned()).or_default().push(map.to_owned());
+        }
+    });
+    list
 }
 
 /// States for all hosts that the store lacks no exports, so that purges need not wait for any.
@@ -95,7 +101,13 @@ fn exports_output(
         StoredExport { export: listed((export, collected)), bytes, revision, skipped }
     });
     let exports = exports.collect();
-    ExportList { exports, not_in_the_store: collected.into_iter().map(listed).collect(), silent, more }
+    ExportList {
+        exports,
+        not_in_the_store: collected.into_iter().map(listed).collect(),
+        silent,
+        more,
+        ..ExportList::default()
+    }
 }
 
 /// Removes all exports and announcements of a host that will not come back.

@@ -8,13 +8,12 @@ use mgmt_base::control::ControlConnection;
 use mgmt_base::control::keys::{
     KeyHistory, KeyPage, KeyReading, KeyRecord, KeyWritten, KeysDeleted, ReadPosition, WatchLine,
 };
-use mgmt_base::control::mesh::JsonBytes;
+use mgmt_base::control::mesh::{ConditionalPut, JsonBytes};
 use mgmt_base::failure::{Exit, Failure};
-use mgmt_base::hex::hex;
 use mgmt_base::json::to_json;
 use mgmt_store::client::ReadConsistency;
 use mgmt_store::client::watch::WatchError;
-use mgmt_store::command::Prefix;
+use mgmt_store::command::{Compare, Prefix, Relation, Test, Txn, TxnOp};
 use mgmt_store::model::event::{KeyChange, KeyEntry, KeyEvent};
 use mgmt_store::{Key, Revision, StoreCallError};
 
@@ -61,10 +60,7 @@ fn entry_record(key: &Key, entry: Option<&KeyEntry>) -> KeyRecord {
         version: entry.version,
         lease: entry.lease.map(|lease| lease.0),
     });
-    match std::str::from_utf8(&entry.value) {
-        Ok(text) => KeyRecord { history, value: Some(Some(text.to_owned())), ..name_record(key) },
-        Err(_) => KeyRecord { history, value_hex: Some(hex(&entry.value)), ..name_record(key) },
-    }
+    KeyRecord { history, ..KeyRecord::with_value(user_key_name(key), &entry.value) }
 }
 
 /// With `--latest`, waits for a linearizable read.
@@ -144,7 +140,7 @@ pub(super) async fn put(
     limit: Duration,
 ) -> Result<KeyWritten, Failure> {
     let key = parse_user_key(name)?;
-    let value = value.decode().ok_or_else(|| Failure::new(Exit::Usage, "the value has invalid hexadecimal digits"))?;
+    let value = decode_value(value)?;
     let failure = |error| errors::store_failure(error, request_caller(node, Some(name)));
     let lease = match lease_s {
         Some(ttl_s) => Some(node.client.grant(ttl_s, limit).await.map_err(failure)?),
@@ -160,6 +156,24 @@ pub(super) async fn put(
     let revision = result.map_err(failure)?;
     let (lease, ttl_s) = lease.map(|(id, ttl_s)| (id.0, ttl_s)).unzip();
     Ok(KeyWritten { key: name.to_owned(), revision: revision.0, lease, ttl_s })
+}
+
+fn decode_value(value: JsonBytes) -> Result<Vec<u8>, Failure> {
+    value.decode().ok_or_else(|| Failure::new(Exit::Usage, "the value has invalid hexadecimal digits"))
+}
+
+pub(super) async fn put_unchanged(node: &Node, puts: Vec<ConditionalPut>, limit: Duration) -> Result<(), Failure> {
+    let mut txn = Txn::default();
+    for ConditionalPut { key, value, modify_revision } in puts {
+        let key = parse_user_key(&key)?;
+        txn.compare.push(Compare::Key(key.clone(), Test::Modify(Relation::Equal, Revision(modify_revision))));
+        txn.then.push(TxnOp::Put { key, value: decode_value(value)?.into(), lease: None });
+    }
+    match node.client.txn(txn, limit).await {
+        Ok((_, true)) => Ok(()),
+        Ok((_, false)) => Err(Failure::new(Exit::TryAgain, "another writer has changed one of them meanwhile")),
+        Err(error) => Err(errors::store_failure(error, request_caller(node, None))),
+    }
 }
 
 pub(super) async fn delete(node: &Node, name: &str, all: bool, limit: Duration) -> Result<KeysDeleted, Failure> {

@@ -1,11 +1,12 @@
 //! What this host knows of other hosts' exports, as a plain value.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use mgmt_consensus::ClusterId;
 use mgmt_store::client::view::ViewedExport;
 use mgmt_store::{ExportView, Key, ValueBytes};
+use serde::{Deserialize, Serialize};
 
 /// The known exports of all hosts. Empty on a host that has never been in a mesh.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -20,6 +21,16 @@ pub struct KnownExports {
     pub unconfirmed: bool,
     /// They are from an earlier batch run, and may be old. They are applied, but nothing is purged for lack of an export.
     pub may_be_old: bool,
+    /// `None` until the mesh has told, as in the cache of an earlier release.
+    pub gone: Option<Arc<GoneExporters>>,
+}
+
+/// The hosts that have exports, and are no members. In a conflict, their exports yield to those of members.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GoneExporters {
+    pub hosts: BTreeSet<String>,
+    /// Those that were gone when this host first looked. An earlier release may have let them win.
+    pub inherited: BTreeSet<String>,
 }
 
 impl KnownExports {
@@ -32,6 +43,27 @@ impl KnownExports {
     /// All exports. Those of one host are in the order of their kinds and names.
     pub fn exports(&self) -> impl Iterator<Item = ViewedExport<'_>> {
         self.view.entries().chain(&*self.earlier).filter_map(ViewedExport::from_entry)
+    }
+
+    /// Whether this exporter is known to be no member.
+    #[must_use]
+    pub fn is_gone(&self, host: &str) -> bool {
+        self.gone.as_ref().is_some_and(|gone| gone.hosts.contains(host))
+    }
+
+    /// Finds the exporters that are gone.
+    pub fn update_gone(&mut self, is_member: impl Fn(&str) -> bool) {
+        let exporters: BTreeSet<_> = self.exports().map(|export| export.host).collect();
+        let hosts: BTreeSet<_> = exporters.into_iter().filter(|host| !is_member(host)).map(str::to_owned).collect();
+        let inherited = self.gone.as_ref().map_or_else(|| hosts.clone(), |before| &before.inherited & &hosts);
+        self.gone = Some(Arc::new(GoneExporters { hosts, inherited }));
+    }
+
+    /// The same exports, where hosts that were gone before an upgrade rank as members. `None` if there are none.
+    pub(crate) fn before_upgrade(&self) -> Option<Self> {
+        let gone = self.gone.as_ref().filter(|gone| !gone.inherited.is_empty())?;
+        let gone = GoneExporters { hosts: &gone.hosts - &gone.inherited, inherited: BTreeSet::new() };
+        Some(Self { gone: Some(Arc::new(gone)), ..self.clone() })
     }
 
     /// The exports from meshes before this one.

@@ -26,7 +26,7 @@ use mgmt_base::time::unix_ms;
 use mgmt_consensus::ClusterId;
 use mgmt_consensus::mutant::{self, Mutant};
 use mgmt_host::system::files::{Durability, if_present, ignore_missing, replace_file};
-use mgmt_site::assemble::KnownExports;
+use mgmt_site::assemble::{GoneExporters, KnownExports};
 use mgmt_store::{ExportView, Key, Revision, ValueBytes};
 
 /// Name of the file in the state directory.
@@ -50,6 +50,8 @@ struct CacheHeader {
     kinds: Vec<CachedKind>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     unconfirmed: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    gone: Option<GoneExporters>,
 }
 
 /// A kind whose exports the cache contains.
@@ -166,6 +168,7 @@ impl CacheSection {
             revision: known.view.revision().0,
             at_ms: unix_ms(),
             unconfirmed: known.unconfirmed,
+            gone: known.gone.as_deref().cloned(),
             kinds: known.view.kinds().iter().map(|kind| CachedKind { kind: kind.clone() }).collect(),
         };
         for line in std::iter::once(serde_json::to_vec(&header)).chain(lines.map(|line| serde_json::to_vec(&line))) {
@@ -211,6 +214,7 @@ impl CachedExports {
                 view: ExportView::from_entries(Revision(header.revision), kinds, entries),
                 earlier: Arc::new(earlier),
                 unconfirmed: header.unconfirmed,
+                gone: header.gone.map(Arc::new),
                 may_be_old: false,
             },
             written_at: Some(SystemTime::UNIX_EPOCH + Duration::from_millis(header.at_ms)),
@@ -355,6 +359,7 @@ mod tests {
         let entries = [entry("x/a/file/one", b"{}"), entry("x/b/file/two \u{fc}", b"\xff\x00")];
         KnownExports {
             unconfirmed: false,
+            gone: None,
             may_be_old: false,
             mesh: Some(MESH),
             view: ExportView::from_entries(Revision(7), BTreeSet::from(["file".to_owned()]), entries),

@@ -120,7 +120,11 @@ impl<P: Proposer, C: ExportCache> ExchangeSync<P, C> {
                 mesh: Some(self.mesh),
                 earlier: self.exports_before_this_mesh(),
                 view: ExportView::read(&self.store, requests.kinds),
+                gone: before.gone.clone(),
             };
+            // Always read after the exports, so that no new exporter seems to be gone.
+            let mut members = ExportView::read(&self.store, [Key::PEERS.to_owned()].into());
+            known.update_gone(|host| is_member(&members, host));
             loop {
                 let mark_outdated = |version| self.cache.mark_outdated(version);
                 self.state.set_known_exports(requests.version, known.clone(), mark_outdated);
@@ -136,7 +140,14 @@ impl<P: Proposer, C: ExportCache> ExchangeSync<P, C> {
                     // Another host may have published its exports in this mesh for the first time.
                     known.earlier = self.exports_before_this_mesh();
                 }
-                known.view = view;
+                let members_now = members.refreshed(&self.store);
+                // Most changes are exports of members, and must not cost a look at all exports.
+                let may_differ = members_now != members
+                    || view.differing_keys(&known.view).filter_map(Key::host).any(|host| !is_member(&members, host));
+                (known.view, members) = (view, members_now);
+                if may_differ {
+                    known.update_gone(|host| is_member(&members, host));
+                }
             }
         }
     }
@@ -181,4 +192,8 @@ impl<P: Proposer, C: ExportCache> ExchangeSync<P, C> {
         });
         Arc::new(earlier)
     }
+}
+
+fn is_member(members: &ExportView, host: &str) -> bool {
+    HostName::parse(host).is_ok_and(|host| members.get(&Key::peer(&host)).is_some())
 }

@@ -97,8 +97,8 @@ impl<'a> ExportCollector<'a, '_> {
         }
     }
 
-    /// Collects what the items ask for, host by host in alphabetical order. If two exports have the same path, the
-    /// first one gets it.
+    /// Collects what the items ask for, host by host in alphabetical order, and members before hosts that are gone. If
+    /// two exports contradict each other, the first one wins.
     pub(super) fn collect_all(&mut self, own_exports: &[ExportedResource]) {
         if self.items.is_empty() {
             return;
@@ -120,6 +120,8 @@ impl<'a> ExportCollector<'a, '_> {
         let count = hosts.values().map(Vec::len).sum::<usize>().min(COLLECTED_MAX);
         self.resources.reserve(count);
         self.ids.reserve(count);
+        let mut hosts = Vec::from_iter(hosts);
+        hosts.sort_by_key(|(host, _)| *host != own_host && self.builder.known_exports.is_gone(host));
         for (host, candidates) in hosts {
             for (id, source) in candidates {
                 self.collect_for_items(&ExportCandidate { host, id: &id, source });

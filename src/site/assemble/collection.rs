@@ -45,10 +45,10 @@ impl Collection {
         options: &AssembleOptions,
         host: &Arc<HostServices>,
     ) -> Option<(Self, Vec<(usize, AnyResource)>)> {
-        let KnownExports { mesh, view, earlier, unconfirmed, may_be_old } =
+        let KnownExports { mesh, view, earlier, unconfirmed, may_be_old, gone } =
             std::mem::replace(&mut self.known, now.clone());
         if (mesh, view.kinds(), &earlier) != (now.mesh, now.view.kinds(), &now.earlier)
-            || (unconfirmed, may_be_old) != (now.unconfirmed, now.may_be_old)
+            || (unconfirmed, may_be_old, &gone) != (now.unconfirmed, now.may_be_old, &now.gone)
         {
             return None;
         }

@@ -51,7 +51,7 @@ pub enum EarlierRules {
     Compare,
     /// It also holds those resources, and follows the earlier rules for all others.
     Hold,
-    /// The same for the third release, which differs only in the newline after `{% raw %}`.
+    /// The same for the third release, whose language differs only in the newline after `{% raw %}`.
     HoldRawBlocks,
 }
 

@@ -1,5 +1,6 @@
 //! Exported resources. They travel as exports of the kind `puppet`, and only Puppet code collects them.
 
+use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
 use mgmt_resources::KindInfo;
@@ -52,7 +53,14 @@ pub fn collectable(
             json!({"host": host, "type": type_name, "title": title, "parameters": parameters, "tags": params.texts("tags")}),
         )
     };
-    let exports = known.exports().filter(|export| export.kind == EXPORT_KIND && is_trusted(export.host));
+    // Puppet refuses two exports of one resource. No hold covers a compilation, so an upgrade alone ends no such conflict.
+    let earlier = known.before_upgrade();
+    let is_gone = |host: &str| earlier.as_ref().unwrap_or(known).is_gone(host);
+    let all = || known.exports().filter(|export| export.kind == EXPORT_KIND);
+    let of_members = all().filter(|export| !is_gone(export.host) && (export.host == own || is_trusted(export.host)));
+    let taken: BTreeSet<_> = of_members.map(|export| export.name).collect();
+    let exports =
+        all().filter(|export| is_trusted(export.host) && !(is_gone(export.host) && taken.contains(export.name)));
     let read = exports.map(|export| {
         read(export.host, export.name, export.value)
             .unwrap_or_else(|why| json!({"host": export.host, "type": "", "title": export.name, "skipped": why}))

@@ -102,10 +102,11 @@ fn problems_and_waves_are_live(fleet: &PageFleet, browser: &LabBrowser<'_>) {
     browser.wait_for("#problems li", &["paused", "tls.conf by anna", "web4", "until 20"]);
     fleet.begin_deploy();
     browser.wait_for("#deploy-0", &["Version 2 of prod is under way", "Migrate the shop"]);
-    browser.wait_for(".waves > li", &["First host", "1 of 1 good", "web1"]);
+    browser.wait_for(".waves > li", &["First host", "1 of 1 passed", "web1"]);
     browser.wait_for(".waves > li[aria-current]", &["changing"]);
     fleet.sh("systemctl kill -s STOP web6");
-    browser.wait_for(ROWS, &["web6", "no answer"]);
+    browser.wait_for(ROWS, &["web6", "no answer", "role=web"]);
+    browser.wait_for(ROWS, &["lb1", "leader, admin"]);
     browser.wait_for("#totals", &["1 no answer", "3 failed", "1 paused"]);
     browser.wait_for(".waves", &["no answer web6"]);
     browser.save_picture("page");
@@ -137,8 +138,9 @@ fn rows_are_sorted_and_filtered_by_keyboard(browser: &LabBrowser<'_>) {
     assert_eq!(browser.texts(":focus"), ["State"]);
     browser.follow("#totals a", "failed");
     browser.wait_until("the failed hosts", || browser.texts(NAMES) == ["web3", "web2", "db1"]);
-    "/DB".chars().for_each(|key| browser.press(key));
+    "/role=DB".chars().for_each(|key| browser.press(key));
     browser.wait_until("the host that matches", || browser.texts(NAMES) == ["db1"]);
+    browser.wait_for("#problems li", &["1 host: db1"]);
     browser.press(ESCAPE);
 }
 
@@ -167,7 +169,7 @@ fn a_host_shows_its_failures_and_its_graph(browser: &LabBrowser<'_>) {
 fn a_host_shows_differences_but_no_secrets(fleet: &PageFleet, browser: &LabBrowser<'_>, url: &str) {
     fleet.mgmt("web4", "pause /srv/etc/token /srv/etc/password");
     fleet.sh("cd /hosts/web4/etc; echo private-wrong >token; echo private-wrong >password");
-    browser.follow("h1 a", "Fleet");
+    browser.follow("h1 a", "prod");
     browser.follow("#hosts a", "web4");
     browser.wait_for(
         "#differences",
@@ -186,13 +188,15 @@ fn a_host_shows_differences_but_no_secrets(fleet: &PageFleet, browser: &LabBrows
 fn texts_of_hosts_stay_texts_and_fit_a_telephone(fleet: &PageFleet, browser: &LabBrowser<'_>) {
     let markup = format!("</script><img src=x onerror=alert(1)>{}", "w".repeat(60));
     fleet.host.write("/anna/own.yaml", &format!("resources: {{exec: [{{name: '{markup}', cmd: 'false'}}]}}"));
-    fleet.join("mgmt", "", ["own1".to_owned()], "/anna/own.yaml");
+    fleet.join("mgmt", "", ["own1".to_owned()], "/anna/own.yaml --label rack=r7");
+
     browser.resize(360, 740);
-    browser.follow("h1 a", "Fleet");
+    browser.follow("h1 a", "prod");
     let images_and_width = "[document.images.length, document.documentElement.scrollWidth]";
     browser.wait_for("#problems", &[&markup]);
     assert_eq!(browser.evaluate(images_and_width), json!([0, 360]));
     browser.follow("#problems a", "own1");
+    browser.wait_for("#summary", &["rack=r7"]);
     ["#wrong", "#drawing", "#history"].iter().for_each(|part| browser.wait_for(part, &[&markup]));
     fleet.host.write("/anna/own.yaml", "resources: [");
     browser.wait_for("#reported", &["refused", "own.yaml"]);
@@ -209,7 +213,7 @@ fn a_graph_too_large_for_one_answer_shows_its_worst(fleet: &PageFleet, browser: 
     browser.press(ESCAPE);
     browser.wait_for("#view", &["2501 resources", "exec[last]", "The host has left out"]);
     assert_eq!(browser.texts("#drawing a").len(), 120);
-    browser.follow("h1 a", "Fleet");
+    browser.follow("h1 a", "prod");
 }
 
 /// Each further agent has 50 resources, of which one fails.

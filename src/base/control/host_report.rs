@@ -12,6 +12,8 @@ use serde::{Deserialize, Serialize};
 pub struct HostSummary {
     /// The site that the host obeys, as `NAME:SHA256:HASH`.
     pub site: Option<String>,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub labels: BTreeMap<String, String>,
     /// The number of its last good version.
     pub deployed: Option<u64>,
     /// The version that is done, if the host has gone back from it or runs none.

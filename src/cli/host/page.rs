@@ -29,8 +29,8 @@ use mgmt_fleet::reach::{AgentReach, Subject};
 use serde::de::DeserializeOwned;
 use sha2::{Digest, Sha256};
 
-use self::fleet::{FleetView, HostState};
-use self::waves::{DeployView, VersionNote};
+use self::fleet::FleetView;
+use self::waves::VersionNote;
 use crate::cli::args::PageArgs;
 use crate::cli::print;
 
@@ -138,28 +138,21 @@ impl HostPage {
         let own = if is_listed { None } else { self.agent.connect()?.request_host(HostControlRequest::Summary).ok() };
         let own_site = status.deploy.as_ref().and_then(|deploy| deploy.site.clone());
         let mut view = FleetView::new(status, own);
+        let sites = obeyed_sites(&view, own_site.as_ref());
+        view.sites = sites.iter().take(SITES_MAX).map(|site| site.name.clone()).collect();
         if is_listed {
-            self.add_deploys(&mut view, own_site.as_ref());
+            self.add_deploys(&mut view, sites);
         }
         Ok(view)
     }
 
-    fn add_deploys(&self, view: &mut FleetView, own_site: Option<&String>) {
-        let mut sites = Vec::<ObeyedSite>::new();
-        let named = own_site.into_iter().chain(view.hosts.iter().filter_map(|row| row.site.as_ref()));
-        for site in named.flat_map(|site| site.parse::<ObeyedSite>()) {
-            if sites.iter().all(|other| other.id != site.id) {
-                sites.push(site);
-            }
-        }
+    fn add_deploys(&self, view: &mut FleetView, sites: Vec<ObeyedSite>) {
         if sites.len() > SITES_MAX {
             view.notices.push(format!("The deploys of only {SITES_MAX} of {} sites are shown.", sites.len()));
         }
-        let is_silent = |host: &str| view.hosts.iter().any(|row| row.state == HostState::Silent && row.host == host);
         for site in sites.into_iter().take(SITES_MAX) {
             match self.newest_deploy(site.id) {
-                Ok((_, version)) if version.number == 0 => {}
-                Ok((snapshot, version)) => view.deploys.push(DeployView::new(site.name, snapshot, version, is_silent)),
+                Ok((snapshot, version)) => view.add_site(site.name, snapshot, version),
                 Err(failure) => {
                     view.notices.push(format!("The deploy of {} is unknown: {}", site.name, failure.message))
                 }
@@ -194,6 +187,18 @@ impl HostPage {
             Failure::new(failure.exit, format!("The details of {host} are unknown: {reason}"))
         })
     }
+}
+
+/// That of the agent comes first.
+fn obeyed_sites(view: &FleetView, own_site: Option<&String>) -> Vec<ObeyedSite> {
+    let mut sites = Vec::<ObeyedSite>::new();
+    let named = own_site.into_iter().chain(view.hosts.iter().filter_map(|row| row.site.as_ref()));
+    for site in named.flat_map(|site| site.parse::<ObeyedSite>()) {
+        if sites.iter().all(|other| other.id != site.id) {
+            sites.push(site);
+        }
+    }
+    sites
 }
 
 fn json_answer(result: Result<impl serde::Serialize, Failure>) -> HttpAnswer {

@@ -85,6 +85,7 @@ impl AgentControlHandler {
             deployed: site.as_ref().and_then(|_| self.deploys.state().runs.map(|manifest| manifest.number)),
             lacks: self.deploys.condition().and_then(|_| self.deploys.state().lacks()),
             site: site.map(|site| site.label()),
+            labels: self.options().site.facts.labels,
             last_change: self.records.last_change(),
             refusal: host
                 .conditions_with(Grade::Critical)

@@ -3,11 +3,14 @@
 const PROBLEMS_SHOWN = 6, PROBLEMS_MAX = 200;
 const WAVES = [["first", "First host"], ["tenth", "A tenth"], ["rest", "The rest"], [null, "Not yet in a wave"]];
 const DEPLOY_STATES = { open: "is under way", held: "is halted", stopped: "has stopped", done: "is done" };
+const fleetName = fleet => fleet.sites.join(", ") || `Fleet of ${fleet.via}`;
+const labelsOf = row => Object.entries(row.labels).map(([name, value]) => `${name}=${value}`).join(" ");
 // `value` sorts. The first click on a column of counts or times puts the largest first.
 const COLUMNS = [
   { key: "host", label: "Host", value: row => row.host },
   { key: "state", label: "State", value: row => rank(row.state) },
-  { key: "role", label: "Role", value: row => row.role || null },
+  { key: "labels", label: "Labels", value: row => labelsOf(row) || null },
+  { key: "role", label: "Mesh", value: row => row.mesh || null },
   { key: "failed", label: "Failed", value: row => row.failed, tone: "bad", descends: true },
   { key: "paused", label: "Paused", value: row => row.paused, tone: "calm", descends: true },
   { key: "version", label: "Version", value: row => row.deployed },
@@ -27,9 +30,10 @@ function problemEntry(problem, hosts) {
 
 function problemsSection(fleet) {
   const chosen = new Set(fleet.hosts.filter(row => hasChosenState(row.state)).map(row => row.host));
+  const labels = new Map(fleet.hosts.map(row => [row.host, labelsOf(row)]));
   const found = fleet.problems.flatMap(problem => {
     const isMeant = matches(problem.subject, problem.text, problem.at, problem.kind);
-    const hosts = problem.hosts.filter(([host, subject]) => chosen.has(host) && (isMeant || matches(host, subject)));
+    const hosts = problem.hosts.filter(([host, subject]) => chosen.has(host) && (isMeant || matches(host, subject, labels.get(host))));
     return hosts.length ? [[problem, hosts]] : [];
   });
   const entries = found.slice(0, PROBLEMS_MAX).map(([problem, hosts]) => problemEntry(problem, hosts));
@@ -60,7 +64,7 @@ function waveItem(deploy, wave, title) {
     hostNames(group.map(({ host }) => [host])),
     [...new Set(group.map(({ why }) => why))].filter(Boolean).slice(0, 3).map(why => html("small", {}, why))));
   const good = hosts.filter(host => host.progress === "good").length;
-  const share = wave === null ? hosts.length : hosts.length > 0 && `${good} of ${hosts.length} good`;
+  const share = wave === null ? hosts.length : hosts.length > 0 && `${good} of ${hosts.length} passed`;
   return html("li", { "data-key": title, "aria-current": deploy.state !== "done" && deploy.wave === wave && "step" },
     html("h3", {}, title, " ", html("small", {}, share)), svg("svg", { class: "bar", "aria-hidden": true }, parts), lines);
 }
@@ -68,7 +72,7 @@ function waveItem(deploy, wave, title) {
 function deploySection(deploy, number) {
   const good = deploy.hosts.filter(host => host.progress === "good").length;
   const title = `Version ${deploy.number} of ${deploy.site} ${DEPLOY_STATES[deploy.state]}`;
-  const facts = [deploy.message, `${good} of ${counted(deploy.hosts.length, "host")} good`, deploy.signed && ["signed ", time(deploy.signed)]];
+  const facts = [deploy.message, `passed its trial on ${good} of ${counted(deploy.hosts.length, "host")}`, deploy.signed && ["signed ", time(deploy.signed)]];
   const waves = html("ol", { class: "waves" }, WAVES.map(([wave, name]) => waveItem(deploy, wave, name)));
   // A host that is silent is among the problems already.
   const isSettled = deploy.state === "done" && deploy.hosts.every(host => ["good", "no answer"].includes(host.progress));
@@ -108,7 +112,7 @@ function hostsSection(fleet) {
   const troubled = new Set(fleet.problems.filter(problem => matches(problem.subject, problem.text, problem.at))
     .flatMap(problem => problem.hosts.map(([host]) => host)));
   const rows = fleet.hosts
-    .filter(row => hasChosenState(row.state) && (troubled.has(row.host) || matches(row.host, row.state, row.role, row.version)))
+    .filter(row => hasChosenState(row.state) && (troubled.has(row.host) || matches(row.host, row.state, row.mesh, labelsOf(row), row.version)))
     .sort((one, other) => compare(one, other) || compareNames(one.host, other.host));
   const heads = COLUMNS.map(column => {
     const next = (column === sorted ? !descends : column.descends) ? `-${column.key}` : column.key;
@@ -123,8 +127,8 @@ function showFleet(fleet) {
   const sum = key => fleet.hosts.reduce((total, row) => total + (row[key] ?? 0), 0);
   const counts = [...Map.groupBy(fleet.hosts, row => row.state)].map(([word, rows]) => [word, rows.length]);
   const troubled = fleet.hosts.filter(row => tone(row.state) === "bad").length;
-  document.title = `${troubled ? `(${troubled}) ` : ""}Fleet · mgmt`;
-  show("title", "Fleet");
+  document.title = `${troubled ? `(${troubled}) ` : ""}${fleetName(fleet)} · mgmt`;
+  show("title", fleetName(fleet));
   show("summary", `${counted(sum("resources"), "resource")}, ${sum("failed")} failed and ${sum("paused")} paused`,
     fleet.hosts.some(row => row.state === "no answer") && " on the hosts that answer", ` · seen from ${fleet.via}`);
   show("view", fleet.notices.map(text => notice("bad", text)), totals("host", counts), problemsSection(fleet),

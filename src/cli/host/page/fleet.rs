@@ -4,27 +4,30 @@
 
 use std::collections::BTreeMap;
 
+use mgmt_agent::deploy::messages::SiteSnapshot;
 use mgmt_base::control::host_report::{HostSummary, PlacedProblem};
-use mgmt_base::control::members::{Member, MemberState, PeerGraph, PeerStatus, ResourceProblem};
+use mgmt_base::control::members::{Member, MemberRole, MemberState, PeerGraph, PeerStatus, ResourceProblem};
 use mgmt_base::control::status::{AgentStatus, MeshStage};
 use mgmt_base::verdict::{Consumer, Grade, ResourceFacts};
 use mgmt_base::wording::without_word;
 use mgmt_engine::report::VertexState;
 use serde::Serialize;
 
-use super::waves::DeployView;
+use super::waves::{DeployView, VersionNote};
 
 /// The answer to `state`, which the script reads.
 #[derive(Debug, Serialize)]
 pub(super) struct FleetView {
     /// The host whose agent has collected this.
     via: String,
+    /// The names of the sites that the hosts obey.
+    pub(super) sites: Vec<String>,
     /// What is wrong with the mesh, or with this view of it.
     pub(super) notices: Vec<String>,
     pub(super) hosts: Vec<HostRow>,
     /// The worst first.
     problems: Vec<ProblemGroup>,
-    pub(super) deploys: Vec<DeployView>,
+    deploys: Vec<DeployView>,
 }
 
 /// The state of a host, or the kind of a problem. The worst comes first.
@@ -50,7 +53,9 @@ pub(super) enum HostState {
 pub(super) struct HostRow {
     pub(super) host: String,
     pub(super) state: HostState,
-    role: String,
+    /// What it is in the mesh. Not "role", which is a usual name of a label.
+    mesh: String,
+    labels: BTreeMap<String, String>,
     /// Why it has not answered.
     why: Option<String>,
     /// The numbers of resources; `None` if it has not answered.
@@ -106,7 +111,19 @@ impl FleetView {
             hosts: peers.iter().map(|peer| host_row(peer, is_member)).collect(),
             problems: group_problems(peers.iter().flat_map(problems_of).collect()),
             deploys: Vec::new(),
+            sites: Vec::new(),
             via: status.hostname,
+        }
+    }
+
+    /// Adds the newest deploy of a site, and the labels of its hosts that are silent or run an older release.
+    pub(super) fn add_site(&mut self, name: String, snapshot: SiteSnapshot, version: VersionNote) {
+        for row in self.hosts.iter_mut().filter(|row| row.labels.is_empty()) {
+            row.labels = snapshot.hosts.get(&row.host).map(|host| host.labels.clone()).unwrap_or_default();
+        }
+        let is_silent = |host: &str| self.hosts.iter().any(|row| row.state == HostState::Silent && row.host == host);
+        if version.number > 0 {
+            self.deploys.push(DeployView::new(name, snapshot, version, is_silent));
         }
     }
 }
@@ -196,12 +213,14 @@ fn host_row(peer: &PeerStatus, is_member: bool) -> HostRow {
     let role = match peer.leads {
         _ if !is_member => "",
         true => "leader",
+        false if peer.member.role == MemberRole::Learner => "member",
         false => peer.member.role.word(),
     };
     HostRow {
         host: peer.member.host.clone(),
         state: host_state(peer, &summary),
-        role: role.to_owned(),
+        mesh: if peer.member.admin { format!("{role}, admin") } else { role.to_owned() },
+        labels: summary.labels,
         why: peer.why.clone(),
         resources: peer.graph.as_ref().map(|graph| graph.vertices),
         failed: peer.answered.then_some(summary.failing),

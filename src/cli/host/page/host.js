@@ -64,11 +64,11 @@ function showHost(name, fleet, answer) {
       html("p", {}, problem.subject && [html("code", {}, problem.subject), " "], problem.text),
       problem.hosts.length === 1 ? problem : { at: problem.at }));
   const facts = [
-    row?.role, row?.deployed && `version ${row.deployed} of ${row.site?.split(":")[0]}`, row?.version && `mgmt ${row.version}`,
+    row && labelsOf(row), row?.mesh, row?.deployed && `version ${row.deployed} of ${row.site?.split(":")[0]}`, row?.version && `mgmt ${row.version}`,
     row?.last_change && ["last change ", time(row.last_change)],
   ];
-  document.title = `${name} · mgmt`;
-  show("title", html("a", { href: "#" }, "Fleet"), " / ", name);
+  document.title = `${name} · ${fleetName(fleet)} · mgmt`;
+  show("title", html("a", { href: "#" }, fleetName(fleet)), " / ", name);
   show("summary", row && [badge(row.state), " "], facts.filter(Boolean).map((fact, place) => [place > 0 && " · ", fact]));
   show("view", fleet.notices.map(text => notice("bad", text)), answer?.error && notice("bad", answer.error),
     problems.length > 0 && section("reported", "Problems of the host", html("ul", { class: "entries" }, problems)),

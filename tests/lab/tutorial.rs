@@ -213,7 +213,7 @@ fn a_mesh_is_started_deployed_to_upgraded_repaired_and_restored() {
     reinstall(&mut reader, "db1");
     reader.follow(&how_to("replace-a-host"));
 
-    reader.follow_with_event(&how_to("back-up-and-restore"), "Restore it", |reader| {
+    reader.follow_with_event(&how_to("back-up-and-restore"), "Restore a lost mesh", |reader| {
         MEMBERS.into_iter().for_each(|host| reinstall(reader, host));
         allow_login(reader);
     });

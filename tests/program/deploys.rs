@@ -5,7 +5,7 @@ mod bad_input;
 mod forgeries;
 mod keys;
 mod labels;
-mod local_fleet;
+pub(crate) mod local_fleet;
 mod pruning;
 mod questions;
 mod script_kinds;

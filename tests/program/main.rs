@@ -17,6 +17,7 @@ mod bench_verdicts;
 mod cli;
 mod crowded_files;
 mod deploys;
+mod destructive_commands;
 mod etcd;
 mod examples;
 mod exchange;

@@ -125,6 +125,7 @@ fn keys_are_written_read_and_deleted() {
             [1]
             $ kv delete a/b
             $ kv delete --starting-with a/
+            1 key deleted
             $ kv list
             $ kv put k
             error: the following required arguments were not provided:

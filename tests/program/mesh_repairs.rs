@@ -138,6 +138,33 @@ fn a_host_without_its_state_purges_nothing_until_an_admin_allows_it() {
 }
 
 #[test]
+fn the_export_of_a_member_beats_that_of_a_removed_host() {
+    let mut site = RepairSite::empty();
+    site.start_collector("a");
+    for host in ["web1", "web2"] {
+        let graph = site.directory.path().join(format!("{host}.yaml"));
+        fs::write(
+            &graph,
+            "resources: {file: [{name: '@@key', path: /x/shop.pub, state: exists, content: '{{ host }}'}]}",
+        )
+        .unwrap();
+        site.ok(host, &site.join_line("a", ""));
+        site.start(host, &[graph.to_str().unwrap()]);
+    }
+    let copy = site.directory.path().join("a.keys/shop.pub");
+    let is_of = |host: &str| fs::read_to_string(&copy).is_ok_and(|text| text == host);
+    site.wait_for_output("a", "exports", "a skips file[key] of web2");
+    site.wait("the first name wins", |_| is_of("web1"));
+    site.ok("a", "cluster remove web1");
+    site.wait("the member wins", |_| is_of("web2"));
+    // A run without the mesh has only the cache.
+    site.hosts.get("a").stop_with(rustix::process::Signal::TERM);
+    fs::remove_file(&copy).unwrap();
+    site.ok("a", &format!("apply {}/a.yaml", site.directory.path().display()));
+    assert!(is_of("web2"));
+}
+
+#[test]
 fn a_host_moves_to_another_mesh_with_what_it_has_collected() {
     let mut site = RepairSite::empty();
     for host in ["a", "b", "x"] {

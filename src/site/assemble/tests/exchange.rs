@@ -8,7 +8,7 @@ use mgmt_store::{ExportView, Key, Revision, ValueBytes};
 
 use crate::assemble::options::AssembleOptions;
 use crate::assemble::tests::fake::host;
-use crate::assemble::{AssembledGraph, parse_and_assemble};
+use crate::assemble::{AssembledGraph, EarlierRules, GraphSite, parse_and_assemble};
 use crate::known_exports::KnownExports;
 
 /// An export of another host: host, kind, name and record.
@@ -26,12 +26,16 @@ fn assemble(text: &str, known_exports: &KnownExports) -> AssembledGraph {
 
 /// Assembles a graph on a host that knows these exports.
 fn assemble_with(text: &str, exports: &[Export<'_>]) -> AssembledGraph {
+    assemble(text, &known(exports))
+}
+
+fn known(exports: &[Export<'_>]) -> KnownExports {
     let entry = |(host, kind, name, record): &Export<'_>| {
         (Key::parse(&format!("x/{host}/{kind}/{name}")).unwrap(), ValueBytes::from(record.as_bytes()))
     };
     let kinds = ["file", "noop", "msg", "exec"].map(str::to_owned);
     let view = ExportView::from_entries(Revision(1), kinds.into(), exports.iter().map(entry));
-    assemble(text, &KnownExports { view, ..KnownExports::default() })
+    KnownExports { view, ..KnownExports::default() }
 }
 
 fn show(assembled: &AssembledGraph) -> String {
@@ -79,6 +83,32 @@ fn check(text: &str, exports: &[Export<'_>], expected: Expect) {
 }
 
 const PLAIN: &str = r#"{"v":1,"params":{"path":"/tmp/x/one","content":"1\n","state":"exists"}}"#;
+
+#[test]
+fn a_member_wins_unless_an_upgrade_alone_would_change_the_winner() {
+    // Who is gone at the first look and now, the rules, the winner, and what is held.
+    let cases = [
+        (["", ""], EarlierRules::Ignore, "a", ""),
+        (["a", "a"], EarlierRules::Ignore, "b", ""),
+        (["", "a b"], EarlierRules::Ignore, "a", ""),
+        (["a", "a"], EarlierRules::HoldRawBlocks, "a", "file[one@b]"),
+        (["", "a"], EarlierRules::HoldRawBlocks, "b", ""),
+        (["b", "b"], EarlierRules::HoldRawBlocks, "a", ""),
+        (["a", ""], EarlierRules::HoldRawBlocks, "a", ""),
+    ];
+    for (gone, rules, winner, held) in cases {
+        let mut known = known(&[("a", "file", "one", PLAIN), ("b", "file", "one", PLAIN)]);
+        gone.iter().for_each(|gone| known.update_gone(|host| !gone.contains(host)));
+        let mut site = GraphSite::from_bytes(b"collect: [{kind: file, pattern: /p/}]");
+        site.earlier_rules = rules;
+        let options =
+            AssembleOptions { hostname: "lb".into(), directory: "/nowhere".into(), ..AssembleOptions::default() };
+        let assembled = crate::assemble::assemble(&mut site, &options, &known, KINDS, &host());
+        let winners: String = assembled.exchange.collected.iter().map(|it| &*it.host).collect();
+        let changes: String = assembled.expansion.rule_changes.iter().map(|it| &*it.resource).collect();
+        assert_eq!((&*winners, &*changes), (winner, held), "{gone:?} {rules:?}");
+    }
+}
 
 #[test]
 fn exports_of_all_hosts_are_collected_including_this_one() {

@@ -12,7 +12,7 @@ use crate::tools::network::LabNetwork;
 use crate::tools::requirements::Requirement;
 use crate::tools::systemd_host::{SystemdHost, script};
 
-const SSH_NEEDS: &[Requirement] = &[
+pub(crate) const SSH_NEEDS: &[Requirement] = &[
     Requirement::Program("ssh", "openssh-client"),
     Requirement::Program("strip", "binutils"),
     Requirement::Program("python3", "python3"),

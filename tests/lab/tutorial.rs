@@ -8,6 +8,7 @@ use page::{PageStep, steps};
 use reader::PageReader;
 
 use crate::installation::{PACKAGES, PACKAGING_NEEDS};
+use crate::ssh::SSH_NEEDS;
 use crate::tools::network::NETWORK_NEEDS;
 use crate::tools::requirements::Requirement;
 use crate::tools::site_hosts::SITE_NEEDS;
@@ -175,28 +176,51 @@ fn a_service_is_retired() {
     assert_eq!(host.sh("find /etc/systemd/system /etc/default /var/lib -maxdepth 2 -name 'queue*'"), "");
 }
 
-/// Lets the user of `laptop` log in to `web1`.
-fn allow_login(reader: &mut PageReader) {
+const MEMBERS: [&str; 3] = ["web1", "web2", "db1"];
+
+/// The machines of the how-tos about a mesh. The user of `laptop` has a key.
+fn boot_with_laptop(names: &'static [&'static str]) -> PageReader {
+    let mut reader = PageReader::boot(names, &["openssh-server"]);
+    reader.prepare("laptop", "ssh-keygen -q -t ed25519 -N '' -C anna -f ~/.ssh/id_ed25519 && : >.ssh/known_hosts");
+    reader.prepare("laptop", "(echo 192.0.2.2 web2; echo 192.0.2.3 db1) >>/etc/hosts");
+    reader
+}
+
+/// Lets the user of `laptop` log in to a host.
+fn allow_login(reader: &mut PageReader, host: &str) {
     let key = reader.prepare("laptop", "cat .ssh/id_ed25519.pub");
-    reader.prepare("web1", &format!("{INSTALL_SSHD} && mkdir .ssh && echo '{}' >.ssh/authorized_keys", key.trim()));
-    reader.prepare("laptop", "ssh-keyscan -t ed25519 -T 120 web1 >.ssh/known_hosts");
+    reader.prepare(host, &format!("{INSTALL_SSHD} && mkdir .ssh && echo '{}' >.ssh/authorized_keys", key.trim()));
+    reader.prepare("laptop", &format!("ssh-keygen -R {host}; ssh-keyscan -t ed25519 -T 120 {host} >>.ssh/known_hosts"));
+}
+
+#[test]
+#[ignore = "long: .ci/release ssh"]
+fn a_mesh_is_started_by_hand() {
+    needs!(HEAVY.long(), SYSTEMD_NEEDS, NETWORK_NEEDS, SITE_NEEDS, READER_NEEDS);
+    let mut reader = boot_with_laptop(&["web1", "web2", "db1", "laptop"]);
+    for host in MEMBERS {
+        reader.prepare(host, "mgmt setup");
+    }
+    allow_login(&mut reader, "web1");
+    reader.follow(&how_to("start-a-mesh-by-hand"));
+    reader.prepare("laptop", "mgmt enroll root@web1 && mgmt deploy status");
 }
 
 #[test]
 fn a_mesh_is_started_deployed_to_upgraded_repaired_and_restored() {
-    const MEMBERS: [&str; 3] = ["web1", "web2", "db1"];
-    needs!(HEAVY.long(), SYSTEMD_NEEDS, NETWORK_NEEDS, SITE_NEEDS, READER_NEEDS);
-    let mut reader = PageReader::boot(&["web1", "web2", "db1", "laptop", "ci"], &["openssh-server"]);
+    needs!(HEAVY.long(), SYSTEMD_NEEDS, NETWORK_NEEDS, SITE_NEEDS, READER_NEEDS, SSH_NEEDS);
+    let mut reader = boot_with_laptop(&["web1", "web2", "db1", "laptop", "ci"]);
+    let make_bare = |reader: &mut PageReader, host| {
+        reader.prepare(host, "mv /usr/local/bin/mgmt /var/tmp");
+        allow_login(reader, host);
+    };
     let reinstall = |reader: &mut PageReader, host| {
         reader.boot_host(host);
-        reader.prepare(host, "mgmt setup");
+        make_bare(reader, host);
     };
-    for host in MEMBERS {
-        // The copy is the new program of the upgrade. It has one more byte, because an equal one would not take over.
-        reader.prepare(host, "mgmt setup && cp /usr/local/bin/mgmt . && echo >>mgmt");
-    }
-    reader.prepare("laptop", "ssh-keygen -q -t ed25519 -N '' -C anna -f ~/.ssh/id_ed25519");
-    allow_login(&mut reader);
+    MEMBERS.into_iter().for_each(|host| make_bare(&mut reader, host));
+    // The copy is the new program of the upgrade. It has one more byte, because an equal one would not take over.
+    reader.prepare("laptop", "strip /usr/local/bin/mgmt && cp /usr/local/bin/mgmt . && echo >>mgmt");
     reader.follow(&how_to("start-a-mesh"));
 
     reader.follow_with_event(&how_to("deploy-from-ci"), "Write the job", |reader| {
@@ -215,6 +239,6 @@ fn a_mesh_is_started_deployed_to_upgraded_repaired_and_restored() {
 
     reader.follow_with_event(&how_to("back-up-and-restore"), "Restore a lost mesh", |reader| {
         MEMBERS.into_iter().for_each(|host| reinstall(reader, host));
-        allow_login(reader);
+        reader.prepare("web1", "/var/tmp/mgmt setup");
     });
 }

@@ -14,10 +14,11 @@ use crate::tools::systemd_host::{SystemdHost, script};
 
 /// Commands that only show a state. The agent works in the background, so they are repeated until the state is reached.
 /// All other commands run once.
-const OBSERVING_COMMANDS: [&str; 12] = [
+const OBSERVING_COMMANDS: [&str; 13] = [
     "cat ",
     "curl ",
     "grep ",
+    "mgmt -q members",
     "mgmt deploy status",
     "mgmt events",
     "mgmt kv get",

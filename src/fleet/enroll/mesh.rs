@@ -31,7 +31,7 @@ pub(super) struct EnrolledMesh {
 impl EnrolledMesh {
     /// It has no way in before [`Self::use_admins`].
     pub(super) fn new(site: &str, cluster: String, saved: Option<KnownMesh>, access: &Access) -> Self {
-        let known = saved.clone().unwrap_or(KnownMesh { cluster, admins: Vec::new() });
+        let known = saved.clone().unwrap_or(KnownMesh { cluster, ..KnownMesh::default() });
         let agent = AgentReach::Remote(Arc::new(RelayedAgent::new(Vec::new(), None, access.password.clone())));
         Self { site: site.to_owned(), known, saved, password: access.password.clone(), agent }
     }
@@ -78,8 +78,7 @@ impl EnrolledMesh {
 
     /// With fewer ways in than admins, one host that is off can keep the operator out.
     pub(super) fn warn_of_unknown_admins(&self, members: &MemberList) {
-        let is_known = |host: &str| self.known.admins.iter().any(|(name, _)| name == host);
-        let unknown = members.members.iter().filter(|member| member.admin && !is_known(&member.host));
+        let unknown = members.members.iter().filter(|member| member.admin && self.known.login(&member.host).is_none());
         let unknown = some_of(unknown.map(|member| &member.host));
         if !unknown.is_empty() {
             tracing::warn!(
@@ -89,19 +88,23 @@ impl EnrolledMesh {
         }
     }
 
-    /// Saves the way to all present admins that this machine knows.
+    /// Saves the way to all present members that this machine knows.
     pub(super) fn remember<'h>(
         &mut self,
         hosts: impl Iterator<Item = &'h SurveyedHost>,
         members: &MemberList,
     ) -> Result<(), Failure> {
-        for host in hosts.filter(|host| host.survey.cluster.as_ref() == Some(&self.known.cluster)) {
-            match self.known.admins.iter_mut().find(|(name, _)| *name == host.survey.name) {
-                Some((_, target)) => target.clone_from(&host.target),
-                None => self.known.admins.push((host.survey.name.clone(), host.target.clone())),
+        let listed = hosts.filter(|host| self.has_member(host));
+        let listed: Vec<_> = listed.map(|host| (host.survey.name.clone(), host.target.clone())).collect();
+        let KnownMesh { admins, agents, .. } = &mut self.known;
+        for (name, target) in std::mem::take(admins).into_iter().chain(std::mem::take(agents)).chain(listed) {
+            let Some(member) = members.members.iter().find(|member| member.host == name) else { continue };
+            match admins.iter_mut().find(|(other, _)| *other == name) {
+                Some((_, known)) => *known = target,
+                None if member.admin => admins.push((name, target)),
+                None => _ = agents.insert(name, target),
             }
         }
-        self.known.admins.retain(|(name, _)| members.members.iter().any(|member| member.host == *name && member.admin));
         if self.saved.as_ref() != Some(&self.known) {
             self.known.save(&self.site)?;
             self.saved = Some(self.known.clone());

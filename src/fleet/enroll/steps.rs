@@ -113,6 +113,7 @@ pub(super) fn carry_out(
     let results = results.collect();
     drop_failed(hosts, results, setbacks);
     let members = read_back(hosts, &mesh, &mut in_mesh, setbacks)?;
+    mesh.remember(hosts.iter().map(|host| &host.host), &members)?;
     mesh.warn_of_unknown_admins(&members);
     let masters = match members.may_fail {
         Some(count) => format!("{} may fail", counted(count, "master")),

@@ -1,5 +1,6 @@
 //! What the operator's machine remembers below `$XDG_CONFIG_HOME/mgmt`: in `meshes/SITE`, the way into a mesh.
 
+use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::path::PathBuf;
 
@@ -49,15 +50,23 @@ impl SiteMemory {
 const MESHES: SiteMemory = SiteMemory("meshes");
 
 /// The mesh of a site.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct KnownMesh {
     /// A host that answers with another id is not used: it may have lost its state, and founded a mesh of its own.
     pub(crate) cluster: String,
     /// The admins with their names, the one that has answered last first.
     pub(crate) admins: Vec<(String, SshTarget)>,
+    /// The other members. 0.1.0 ignores them, and drops them when it writes the file.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) agents: BTreeMap<String, SshTarget>,
 }
 
 impl KnownMesh {
+    /// The login with which a host was enrolled from this machine.
+    pub(crate) fn login(&self, host: &str) -> Option<&SshTarget> {
+        self.admins.iter().find(|(name, _)| name == host).map(|(_, target)| target).or_else(|| self.agents.get(host))
+    }
+
     pub(super) fn sites() -> Result<Vec<String>, Failure> {
         MESHES.sites()
     }

@@ -49,6 +49,7 @@ mod calls;
 mod configs;
 mod dial;
 mod endpoint;
+mod foreign_calls;
 mod frame;
 mod inbox;
 mod peer;

@@ -268,7 +268,8 @@ impl Agent {
         refresh_file.is_for_part = settings.options.site.front_end.chooses_once;
         let exchange_report = Arc::new(ExchangeReport::new(exchange_state.clone()));
         let (start_requests, mesh_requests) = mpsc::channel(1);
-        let mesh_control = MeshControl::new(MeshHandle::from_host_extensions(&host), start_requests);
+        let mark = settings.mesh.as_ref().and_then(|mesh| mesh.mark.clone());
+        let mesh_control = MeshControl::new(MeshHandle::from_host_extensions(&host), mark, start_requests);
         let control = start_engine(
             &mut settings,
             &host,

@@ -110,6 +110,11 @@ impl ServiceView {
         self.service.as_ref().map(|(_, settings)| settings)
     }
 
+    /// The main file of these settings, which need not exist.
+    pub fn settings_file(&self) -> Option<&Path> {
+        self.service.as_ref().map(|(record, _)| &*record.settings.file)
+    }
+
     /// The name that the settings give to this host.
     pub fn hostname(&self) -> Option<String> {
         self.settings()?.hostname.clone()

@@ -93,6 +93,7 @@ const fn grade_condition(condition: &HostCondition, consumer: Consumer) -> Grade
         HostCondition::NoVersion { .. } => (Unmet, Critical, Ok, Ok),
         HostCondition::OlderVersion { .. } => (Unmet, Warning, Ok, Ok),
         HostCondition::NoQuorum => (Ok, Critical, Ok, Ok),
+        HostCondition::OutsideItsMesh(_) => (Unmet, Critical, Ok, Ok),
         HostCondition::Warning(_) => (Ok, Warning, Ok, Ok),
     };
     match consumer {

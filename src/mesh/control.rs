@@ -4,6 +4,7 @@ pub mod api;
 pub mod convergence;
 pub mod event_stream;
 pub mod handle;
+pub mod join_loss;
 pub mod key_watch;
 pub mod lease;
 pub mod lock_name;

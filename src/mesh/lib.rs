@@ -10,6 +10,7 @@ pub mod credentials;
 pub mod discovery;
 pub mod join;
 pub mod members;
+pub mod membership_mark;
 pub mod messages;
 pub mod node;
 pub mod queries;
@@ -34,6 +35,7 @@ use tokio::task::JoinHandle;
 
 use join::fresh_token::JoinInstruction;
 use members::versions;
+use membership_mark::MembershipMark;
 use node::NodeEnd;
 use node::local_token::LocalTokenKeeper;
 use queries::server::PeerQueryServer;
@@ -50,6 +52,8 @@ const DELAY_MIN: Duration = Duration::from_millis(200);
 const DELAY_MAX: Duration = Duration::from_secs(10);
 /// Delay before a host that the mesh has rejected asks again.
 const REJECTED_DELAY: Duration = Duration::from_secs(30);
+/// Delay before a host asks again for a name that is taken. A master allows five failed attempts a minute.
+const NAME_TAKEN_DELAY: Duration = Duration::from_secs(15);
 /// How long a member waits for the check of a new token before it resumes.
 const TOKEN_CHECK_WAIT: Duration = Duration::from_secs(2);
 
@@ -139,6 +143,11 @@ impl Mesh {
                 MembershipAttempt::Retry(why) => (MeshState::Joining(why), Some(backoff)),
                 MembershipAttempt::Restart(why) => (MeshState::Joining(why), Some(DELAY_MIN)),
                 MembershipAttempt::Rejected(why) => (MeshState::Stopped(why), Some(REJECTED_DELAY)),
+                MembershipAttempt::NameTaken(why) => {
+                    // A command has reported its failure, and has not set its site: it must not succeed later.
+                    let asks_again = instruction.is_none() && !self.0.settings.flags.is_of_command;
+                    (MeshState::Stopped(why), asks_again.then_some(NAME_TAKEN_DELAY))
+                }
                 MembershipAttempt::Left => (MeshState::Left, None),
                 MembershipAttempt::Failed(why) => (MeshState::Stopped(why), None),
                 MembershipAttempt::Outdated(why) => (MeshState::Outdated(why), None),
@@ -184,7 +193,11 @@ impl Mesh {
 
     /// Runs one node, from its start to its end.
     async fn run_node(&self, decision: Option<StartDecision>, backoff: &mut Duration) -> MembershipAttempt {
-        let StartedMember { node, announcement } = match start_member(self, decision).await {
+        // Also before the start, which may take long: a member of an earlier release has no mark yet.
+        self.0.settings.mark.iter().for_each(MembershipMark::set_if_member);
+        let started = start_member(self, decision).await;
+        self.0.settings.mark.iter().for_each(MembershipMark::set_if_member);
+        let StartedMember { node, announcement } = match started {
             Ok(started) => started,
             Err(attempt) => return self.unsupported_level_attempt().unwrap_or(attempt),
         };

@@ -131,7 +131,15 @@ impl Mesh {
     /// # Errors
     /// The token is not confirmed, or the state directory cannot be changed.
     pub async fn use_token(&self, instruction: JoinInstruction, timeout: Duration) -> Result<(), Failure> {
-        let effect = instruction.confirm(self.settings(), timeout).await?;
+        let (effect, labels) = instruction.confirm(self.settings(), timeout).await?;
+        if !labels.is_empty() {
+            tracing::warn!("mesh: a member does not take the labels of a token, {labels:?}: use `mgmt label`");
+        }
+        self.apply_token(instruction, effect).await
+    }
+
+    /// Carries out what a master has confirmed.
+    pub(crate) async fn apply_token(&self, instruction: JoinInstruction, effect: TokenEffect) -> Result<(), Failure> {
         if matches!(effect, TokenEffect::Nothing) {
             return instruction.carry_out(&effect, &self.settings().state);
         }
@@ -239,6 +247,8 @@ pub(crate) enum MembershipAttempt {
     Restart(String),
     /// A member says that the mesh no longer accepts this host. That proves nothing, so attempts continue.
     Rejected(String),
+    /// Another member has the name of this host, until it is removed.
+    NameTaken(String),
     /// The host has left for good.
     Left,
     /// The attempt failed, and so would any other.

@@ -49,6 +49,8 @@ pub enum StateFile {
     FeatureLevel,
     /// The mesh that the etcd API of this host has served last. It outlives a membership.
     EtcdMesh,
+    /// The cluster that went on when this host left it.
+    LeftMesh,
 }
 
 impl StateFile {
@@ -69,6 +71,7 @@ impl StateFile {
             Self::BootstrapVote => "promise.json",
             Self::FeatureLevel => "level",
             Self::EtcdMesh => "etcd.json",
+            Self::LeftMesh => "left",
         }
     }
 }
@@ -169,12 +172,17 @@ impl MeshStateDir {
         sync_directory(&self.0)
     }
 
+    /// The operator has chosen the next mesh of this host.
+    pub(crate) fn forget_left_mesh(&self) -> io::Result<()> {
+        ignore_missing(std::fs::remove_file(self.path(StateFile::LeftMesh)))
+    }
+
     /// Removes all files that belong to a membership.
     ///
     /// # Errors
     /// A file cannot be removed; the remaining ones then stay.
     pub fn clear(&self) -> io::Result<()> {
-        const FILES: [StateFile; 11] = [
+        const FILES: [StateFile; 12] = [
             StateFile::Certificate,
             StateFile::CaKey,
             StateFile::Key,
@@ -186,6 +194,7 @@ impl MeshStateDir {
             StateFile::RemovedPeers,
             StateFile::BootstrapVote,
             StateFile::FeatureLevel,
+            StateFile::LeftMesh,
         ];
         FILES.into_iter().try_for_each(|state_file| self.remove(state_file))
     }

@@ -4,6 +4,7 @@ mod crashes;
 mod failed_repairs;
 mod helpers;
 mod in_force;
+mod membership;
 mod monitoring;
 mod own_graph;
 mod pauses;

@@ -1,6 +1,6 @@
 //! One UDP socket: it accepts connections, and passes each to the transport or to the pre-auth requests.
 
-use std::net::{SocketAddr, UdpSocket};
+use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 use std::{fmt, io};
@@ -11,7 +11,9 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
 use crate::limits::{HANDSHAKE_DEADLINE, HANDSHAKES_MAX, HANDSHAKES_WITHOUT_RETRY_MAX, SOCKET_BUFFER_BYTES};
+use crate::pki::server_name;
 use crate::quic::configs::{self, TlsIdentity};
+use crate::quic::foreign_calls::ForeignCalls;
 use crate::quic::handshake_limit::{HandshakeLimiter, HandshakeOverLimit, HandshakeSlot};
 use crate::quic::members;
 use crate::quic::preauth::{self, PreauthError, PreauthRequests, PreauthResponse, PreauthServer};
@@ -39,12 +41,23 @@ pub(crate) struct EndpointInner {
     pub(crate) throttled_log: Arc<ThrottledLog>,
     handshakes: Arc<Semaphore>,
     sources: Arc<HandshakeLimiter>,
+    foreign_calls: Mutex<ForeignCalls>,
 }
 
 impl EndpointInner {
     /// The transport that this endpoint serves. The credentials change only while this is locked.
     pub(crate) fn transport(&self) -> MutexGuard<'_, Weak<members::QuicTransportInner>> {
         self.transport.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Whether a handshake has failed because the caller wants another member, and does not know the CA of this one.
+    /// Either alone happens within a mesh: after a change of addresses, and after a change of the CA.
+    fn is_foreign_call(&self, hello: &HandshakeData, error: &quinn::ConnectionError) -> bool {
+        let unknown_ca = quinn::TransportErrorCode::crypto(rustls::AlertDescription::UnknownCA.into());
+        let transport = self.transport().upgrade();
+        matches!(error, quinn::ConnectionError::ConnectionClosed(close) if close.error_code == unknown_ca)
+            && hello.protocol.as_deref() == Some(MEMBER_ALPN)
+            && transport.is_some_and(|transport| hello.server_name != Some(server_name(transport.me)))
     }
 
     /// Shows this certificate to members and pre-auth clients from now on, unless TLS cannot use it.
@@ -101,6 +114,7 @@ impl Endpoint {
             throttled_log,
             handshakes: Arc::new(Semaphore::new(HANDSHAKES_MAX)),
             sources: Arc::default(),
+            foreign_calls: Mutex::default(),
         });
         tokio::spawn(accept_connections(shared.quinn.clone(), Arc::downgrade(&shared)));
         Ok(Self(shared))
@@ -110,6 +124,12 @@ impl Endpoint {
     #[must_use]
     pub fn local_address(&self) -> SocketAddr {
         self.0.address
+    }
+
+    /// A member of another mesh that keeps calling one of its own at this address. It has proved nothing.
+    #[must_use]
+    pub fn foreign_caller(&self) -> Option<IpAddr> {
+        self.0.foreign_calls.lock().unwrap_or_else(PoisonError::into_inner).steady_caller(Instant::now())
     }
 
     /// Takes the stream of pre-auth requests.
@@ -209,11 +229,13 @@ type HandshakePermit = (OwnedSemaphorePermit, HandshakeSlot);
 /// a member or as a pre-auth client.
 async fn complete_handshake(shared: Arc<EndpointInner>, incoming: quinn::Incoming, permit: HandshakePermit) {
     let from = incoming.remote_address();
-    let connection = match incoming.accept() {
-        Ok(connecting) => tokio::time::timeout(HANDSHAKE_DEADLINE, connecting).await,
-        Err(error) => Ok(Err(error)),
+    let mut hello = None;
+    let handshake = async {
+        let mut connecting = incoming.accept()?;
+        hello = connecting.handshake_data().await?.downcast::<HandshakeData>().ok();
+        connecting.await
     };
-    let connection = match connection {
+    let connection = match tokio::time::timeout(HANDSHAKE_DEADLINE, handshake).await {
         Ok(Ok(connection)) => connection,
         // One of the two hosts is stopping, or no longer needs the connection.
         Ok(Err(quinn::ConnectionError::LocallyClosed | quinn::ConnectionError::ApplicationClosed(_))) => return,
@@ -222,11 +244,16 @@ async fn complete_handshake(shared: Arc<EndpointInner>, incoming: quinn::Incomin
         {
             return;
         }
-        Ok(Err(error)) => return shared.throttled_log.report(ThrottledKind::Handshake, from, &error),
+        Ok(Err(error)) => {
+            if hello.is_some_and(|hello| shared.is_foreign_call(&hello, &error)) {
+                let mut calls = shared.foreign_calls.lock().unwrap_or_else(PoisonError::into_inner);
+                calls.record(from.ip().to_canonical(), Instant::now());
+            }
+            return shared.throttled_log.report(ThrottledKind::Handshake, from, &error);
+        }
         Err(_elapsed) => return shared.throttled_log.report(ThrottledKind::Handshake, from, &"timed out"),
     };
-    let data = connection.handshake_data().and_then(|data| data.downcast::<HandshakeData>().ok());
-    let protocol = data.and_then(|data| data.protocol).unwrap_or_default();
+    let protocol = hello.and_then(|hello| hello.protocol).unwrap_or_default();
     let preauth =
         [PreauthProtocol::Join, PreauthProtocol::Bootstrap].into_iter().find(|preauth| preauth.alpn() == protocol);
     if let Some(preauth) = preauth {

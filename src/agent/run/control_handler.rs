@@ -132,7 +132,8 @@ impl AgentControlHandler {
     pub(crate) fn conditions(&self) -> Vec<HostCondition> {
         let unreadable = self.pauses.state().problem().map(HostCondition::Unreadable);
         let refused = locked(&self.graph_error).clone().map(HostCondition::GraphRefused);
-        [unreadable, refused, self.deploys.condition()].into_iter().flatten().collect()
+        let outside = self.mesh.problem().map(HostCondition::OutsideItsMesh);
+        [unreadable, refused, outside, self.deploys.condition()].into_iter().flatten().collect()
     }
 
     pub(crate) fn health(&self) -> HealthFacts {
@@ -175,6 +176,7 @@ impl AgentControlHandler {
             started: rfc3339(self.started),
             graph: GraphStatus { name: graph, file, vertices: vertices as u64, edges: edges as u64, error },
             mesh: self.mesh.status(),
+            mesh_problem: self.mesh.problem(),
             exchange: self.exchange_report.status(),
             deploy: self.deploys.status(),
             converged: snapshot.converged && !self.is_compiling.load(Ordering::Relaxed),

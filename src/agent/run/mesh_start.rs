@@ -46,6 +46,11 @@ impl Agent {
                 mesh_handle.set(None);
                 Ok(())
             }
+            // The handle stays undecided, so resources wait for the mesh.
+            StartDecision::AwaitJoin { why } => {
+                tracing::error!("mesh: {why}");
+                Ok(())
+            }
             StartDecision::Refuse(failure) => Err(failure),
             decision => self.start_mesh(settings, decision, mesh_handle),
         }
@@ -60,6 +65,7 @@ impl Agent {
         }
         let JoinInstruction { seeds, token } = instruction;
         (settings.flags.seeds, settings.flags.token) = (seeds.clone(), Some(Ok(token.to_string())));
+        settings.flags.is_of_command = true;
         self.start_mesh(
             settings,
             StartDecision::JoinSeeds { seeds, token },

@@ -18,6 +18,35 @@ pub struct StoreChanged {
 #[serde(default)]
 pub struct Joined {
     pub role: String,
+    /// The labels of the token, if they have had no effect because the host was a member already.
+    pub unused_labels: BTreeMap<String, String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum JoinAttempt {
+    Joined(Joined),
+    /// The token is valid and unused, and nothing has changed.
+    WouldLose(JoinLoss),
+}
+
+/// The membership that a host gives up when it joins as a new peer.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct JoinLoss {
+    pub cluster: String,
+    /// `None` if its copy of the store cannot be read.
+    pub share: Option<MemberShare>,
+}
+
+/// What a member is to its mesh.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct MemberShare {
+    pub is_master: bool,
+    pub is_only_admin: bool,
+    pub other_hosts: u64,
+    pub keys: u64,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

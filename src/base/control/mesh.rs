@@ -42,6 +42,8 @@ pub enum MeshControlRequest {
     Leave { yes: bool },
     /// Makes this host join with a token.
     Join { seeds: Vec<String>, token: String, limit_ms: u64 },
+    /// The same, unless the host would give up a membership.
+    TryJoin { seeds: Vec<String>, token: String, limit_ms: u64 },
     /// Approves a host as an admin.
     GrantAdmin { host: String },
     /// States that no exports of other hosts are missing.

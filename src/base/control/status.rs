@@ -23,6 +23,9 @@ pub struct AgentStatus {
     pub started: String,
     pub graph: GraphStatus,
     pub mesh: Option<MeshStatus>,
+    /// Why the host is not in the mesh that it belongs to, with the way back.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub mesh_problem: Option<String>,
     pub exchange: ExchangeStatus,
     /// `None` on a host that obeys no site.
     pub deploy: Option<DeployStatus>,

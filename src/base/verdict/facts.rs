@@ -23,6 +23,7 @@ impl HealthFacts {
         let conditions = [
             status.checks_only.clone().map(HostCondition::Unreadable),
             status.graph.error.clone().map(HostCondition::GraphRefused),
+            status.mesh_problem.clone().map(HostCondition::OutsideItsMesh),
             status.deploy.as_ref().and_then(|deploy| Some(HostCondition::lacks_version(deploy.lacks?, deploy.runs))),
         ];
         let warnings = status.warnings.iter().cloned().map(HostCondition::Warning);
@@ -56,6 +57,8 @@ pub enum HostCondition {
         runs: u64,
     },
     NoQuorum,
+    /// It has lost its membership, or has founded a second mesh.
+    OutsideItsMesh(String),
     /// Something is not in force.
     Warning(String),
 }
@@ -69,7 +72,9 @@ impl HostCondition {
 impl fmt::Display for HostCondition {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Unreadable(text) | Self::GraphRefused(text) | Self::Warning(text) => f.write_str(text),
+            Self::Unreadable(text) | Self::GraphRefused(text) | Self::OutsideItsMesh(text) | Self::Warning(text) => {
+                f.write_str(text)
+            }
             Self::NoVersion { done } => write!(
                 f,
                 "version {done} is done, and this host runs no version: it tries again by itself, or at `mgmt recheck`"

@@ -26,7 +26,7 @@ pub struct MeshArgs {
     /// Read the token from FILE; with --expect: the secret that all founding hosts share
     #[arg(long, value_name = "FILE")]
     pub token_file: Option<PathBuf>,
-    /// Found a mesh of N hosts, this one included, as soon as a majority of them agrees
+    /// Found a mesh of N hosts, this one included, as soon as all N run and have found each other
     #[arg(long, value_name = "N")]
     pub expect: Option<u16>,
     /// Location of this host, widest area first, such as eu/dc1/rack7: masters are spread over zones
@@ -138,8 +138,8 @@ pub struct DoctorArgs {
 #[command(after_help = "Create the token with `mgmt token create` on a member. A running agent joins at once. \
     If no agent runs, the state directory is prepared, and the next `mgmt run` continues as a member.\n\n\
         A member gets the role of the token if that is higher. Any other earlier membership is moved aside once the token \
-        is confirmed; what the host has collected stays in force. The keys of another mesh are not carried over, and \
-        that mesh is not told: take a master out of a working one with `mgmt cluster leave` first.\n\n\
+        is confirmed; what the host has collected stays in force. The keys of another mesh are not carried over. \
+        The command shows first what is lost, and asks on a terminal. A master hands over its vote.\n\n\
     Example:\n  mgmt join --seeds 10.0.0.1 mgmt1_...")]
 pub struct JoinArgs {
     /// The token (`-`: read it from standard input)
@@ -156,6 +156,9 @@ pub struct JoinArgs {
     /// Take the versions of SITE, as `mgmt obey` does
     #[arg(long, value_name = "SITE")]
     pub obey: Option<mgmt_agent::obeyed_site::ObeyedSite>,
+    /// Give up an earlier membership without asking
+    #[arg(long, short)]
+    pub yes: bool,
     /// The host that joins.
     #[command(flatten)]
     pub host_dir: HostDirArgs,

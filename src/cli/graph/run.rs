@@ -116,6 +116,7 @@ pub(crate) fn mesh_settings(
         prefix: host_dir.prefix.clone(),
         default_prefix: host_dir::default_prefix(),
         state: host_dir.path(),
+        mark: None,
         host: mgmt_store::HostName::parse(&host_dir.hostname).map_err(|e| usage_failure(&e))?,
         flags: mesh_flags(args, no_network)?,
         graph: GraphMeshUse::NoMeshUse,
@@ -205,6 +206,7 @@ fn mesh_flags(args: &args_mesh::MeshArgs, no_network: bool) -> Result<MeshFlags,
         expect: args.expect,
         new_cluster: args.new_cluster,
         no_network,
+        is_of_command: false,
         given_flag: args.given(),
     })
 }

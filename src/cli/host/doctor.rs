@@ -97,7 +97,10 @@ fn diagnose_own_host(args: &HostDirArgs, host_dir: &HostDir) -> Result<Vec<Findi
     let mut findings = doctor::check_own_host(&host_dir.path(), &status);
     findings.extend(service::check_service(args, status.as_ref().ok()));
     if status.ok().and_then(|status| status.mesh?.node).is_some_and(|node| !node.removed) {
-        findings.extend(doctor::check_members(&connect_to_agent(args)?.request_mesh(MeshControlRequest::Members)?));
+        match connect_to_agent(args)?.request_mesh(MeshControlRequest::Members) {
+            Ok(members) => findings.extend(doctor::check_members(&members)),
+            Err(failure) => findings.push(Finding::bad("hosts", failure.message, "see mgmt status")),
+        }
     }
     Ok(findings)
 }

@@ -6,10 +6,11 @@ use std::time::Duration;
 use serde::Serialize;
 
 use mgmt_agent::deploy::host::directory::DeployDirectory;
+use mgmt_agent::service_view::ServiceView;
 use mgmt_base::control::admin::{AdminApproval, MasterTarget, NewToken, RuleList, StoreChanged};
 use mgmt_base::control::mesh::MeshControlRequest;
 use mgmt_base::failure::{Exit, Failure};
-use mgmt_base::host_dir::{HostDir, LockedHostDir};
+use mgmt_base::host_dir::{HostDir, HostDirArgs, LockedHostDir};
 use mgmt_base::json::Verbatim;
 use mgmt_base::plural::counted;
 use mgmt_fleet::reach::AgentReach;
@@ -18,6 +19,7 @@ use mgmt_mesh::control::api::create_token;
 use mgmt_mesh::control::one_shot;
 use mgmt_mesh::members::address_book::reachable_addresses;
 use mgmt_mesh::members::versions::check_formats;
+use mgmt_mesh::membership_mark::MembershipMark;
 use mgmt_mesh::messages::printable;
 use mgmt_store::model::record::FeatureLevels;
 
@@ -117,6 +119,7 @@ fn init(args: &mesh::ClusterInitArgs, out: &mut dyn Write, versions: FeatureLeve
             addresses: addresses.iter().map(ToString::to_string).collect(),
         })
     })?;
+    clear_membership_mark(&args.host_dir);
     if args.output.is_data() {
         args.output.print(&print::versioned(record), out)?;
         return Ok(Exit::Done);
@@ -133,6 +136,17 @@ fn init(args: &mesh::ClusterInitArgs, out: &mut dyn Write, versions: FeatureLeve
     print::text(&message, out)?;
     warn_if_only_local(&token.seeds);
     Ok(Exit::Done)
+}
+
+/// Lets the service forget its former mesh, also while it is stopped. The change of the mesh has succeeded anyway.
+fn clear_membership_mark(args: &HostDirArgs) {
+    let clear = || match ServiceView::find(args)?.settings_file() {
+        Some(settings) => MembershipMark::new(settings, &HostDir::from_args(args)?).clear(),
+        None => Ok(()),
+    };
+    if let Err(failure) = clear() {
+        tracing::warn!("the service still knows of its former mesh: {}", failure.message);
+    }
 }
 
 fn grant_admin(args: &mesh::ClusterHostArgs, out: &mut dyn Write) -> Result<Exit, Failure> {

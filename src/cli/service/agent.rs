@@ -14,6 +14,8 @@ use mgmt_base::diagnostic::Escaped;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::host_dir::{HostDir, HostDirArgs, LockedHostDir};
 use mgmt_host::system::files::ignore_missing;
+use mgmt_mesh::MeshSettings;
+use mgmt_mesh::membership_mark::MembershipMark;
 use mgmt_site::front_end::SourceCode;
 use mgmt_site::site_files::graph_path;
 use mgmt_store::model::record::FeatureLevels;
@@ -66,7 +68,10 @@ pub(in crate::cli) fn run(
     }
     let run_settings = RunSettings {
         source_code: compiler.map(|compiler| CodeStart { compiler, compiled_files: None, failure: None }),
-        mesh: Some(run::mesh_settings(&mesh, settings.mesh.no_network, &host_dir, versions)?),
+        mesh: Some(MeshSettings {
+            mark: (!settings.mesh.no_network).then(|| MembershipMark::new(&settings_source.file, &host_dir)),
+            ..run::mesh_settings(&mesh, settings.mesh.no_network, &host_dir, versions)?
+        }),
         mesh_converged: mesh.mesh_converged,
         known_exports: Arc::new(ExportCacheFile::in_directory(state.directory()).load()?.known),
         service: Some(ServiceStart {

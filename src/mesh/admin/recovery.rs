@@ -150,7 +150,7 @@ fn offline_log_options(state_dir: &Path) -> LogStoreOptions {
 ///
 /// # Errors
 /// [`RecoveryError`].
-pub(super) async fn read_existing_state(state_dir: &Path) -> Result<SalvagedState<StoreMachine>, RecoveryError> {
+pub(crate) async fn read_existing_state(state_dir: &Path) -> Result<SalvagedState<StoreMachine>, RecoveryError> {
     finish_recovery(state_dir).map_err(disk_error(state_dir))?;
     let disk = FsDisk::open(state_dir).map_err(disk_error(state_dir))?;
     Ok(recover::salvage_state::<NativePlatform, _>(disk, offline_log_options(state_dir), StoreMachine::new()).await?)

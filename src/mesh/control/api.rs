@@ -11,7 +11,9 @@ mod keys;
 mod locks;
 mod members;
 mod peers;
+mod second_mesh;
 mod status;
+mod store_copy;
 mod tokens;
 
 use std::io;
@@ -24,7 +26,7 @@ use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
 
-use mgmt_base::control::admin::{Joined, MasterTarget};
+use mgmt_base::control::admin::{JoinAttempt, Joined, MasterTarget};
 use mgmt_base::control::members::{MemberRole, MemberState, PeerStatus};
 use mgmt_base::control::mesh::MeshControlRequest;
 use mgmt_base::control::status::{MeshStage, MeshStatus};
@@ -38,9 +40,11 @@ use crate::control::event_stream::stream_all_events;
 use crate::control::handle::MeshHandle;
 use crate::control::key_watch::{KeyWatches, fetch_changes};
 use crate::control::locked_commands::LockedCommands;
-use crate::control::pipe;
-use crate::join::fresh_token::JoinInstruction;
+use crate::control::{join_loss, pipe};
+use crate::join::fresh_token::{JoinInstruction, TokenEffect};
+use crate::join::server::token_labels;
 use crate::members::member_health::QUORUM_LOSS_MS;
+use crate::membership_mark::MembershipMark;
 use crate::node::Node;
 use crate::queries::server::StatusProvider;
 use crate::replica::StoreProposer;
@@ -60,6 +64,7 @@ pub struct MeshControl {
     /// The commands for which it holds a lock.
     pub locked_commands: LockedCommands,
     mesh_handle: MeshHandle,
+    mark: Option<MembershipMark>,
     pipes: Mutex<PipesOfNode>,
     start_requests: mpsc::Sender<MeshStartRequest>,
 }
@@ -70,8 +75,12 @@ pub type MeshStartRequest = (JoinInstruction, oneshot::Sender<Result<(), Failure
 impl MeshControl {
     /// Creates the handler of a run. Its mesh may start later.
     #[must_use]
-    pub fn new(mesh_handle: MeshHandle, start_requests: mpsc::Sender<MeshStartRequest>) -> Self {
-        Self { locked_commands: LockedCommands::default(), mesh_handle, pipes: Mutex::default(), start_requests }
+    pub fn new(
+        mesh_handle: MeshHandle,
+        mark: Option<MembershipMark>,
+        start_requests: mpsc::Sender<MeshStartRequest>,
+    ) -> Self {
+        Self { locked_commands: LockedCommands::default(), mesh_handle, mark, pipes: Mutex::default(), start_requests }
     }
 
     /// Sets the agent that answers queries of other hosts.
@@ -91,6 +100,25 @@ impl MeshControl {
     #[must_use]
     pub fn status(&self) -> Option<MeshStatus> {
         self.mesh_handle.mesh().as_ref().map(mesh_status)
+    }
+
+    /// Why this host is not in the mesh that it belongs to, with the way back.
+    #[must_use]
+    pub fn problem(&self) -> Option<String> {
+        match self.mesh_handle.node() {
+            Some(node) => second_mesh::called_by_former_members(&node),
+            None => self.lost_membership(),
+        }
+    }
+
+    /// Why the mesh of this host may not be intended.
+    #[must_use]
+    pub fn warning(&self) -> Option<String> {
+        second_mesh::founded_after_leaving(&self.mesh_handle.mesh()?)
+    }
+
+    fn lost_membership(&self) -> Option<String> {
+        self.mark.as_ref()?.lost_membership()
     }
 
     /// The status of all members, as each reports it; an empty list without a mesh.
@@ -118,7 +146,13 @@ impl MeshControl {
     /// # Errors
     /// The client has disconnected.
     pub async fn answer(&self, request: MeshControlRequest, mut connection: ControlConnection) -> io::Result<()> {
+        if let Some(mesh) = self.mesh_handle.mesh() {
+            store_copy::wait_for_copy(&mesh).await;
+        }
         let answer = match request {
+            MeshControlRequest::Leave { .. } if self.lost_membership().is_some() => {
+                self.mark.iter().try_for_each(MembershipMark::clear).map(to_json)
+            }
             MeshControlRequest::Watch { start, after } => {
                 return match self.pipe_store() {
                     Ok(store) => keys::watch(&store.watches, &start, after, connection).await,
@@ -168,6 +202,10 @@ impl MeshControl {
             MeshControlRequest::Join { seeds, token, limit_ms } => {
                 self.join(JoinInstruction::parse(&seeds, &token)?, Duration::from_millis(limit_ms)).await.map(to_json)
             }
+            MeshControlRequest::TryJoin { seeds, token, limit_ms } => {
+                let instruction = JoinInstruction::parse(&seeds, &token)?;
+                self.try_join(instruction, Duration::from_millis(limit_ms)).await.map(to_json)
+            }
             MeshControlRequest::GrantAdmin { host } => tokens::grant_admin(&*self.node()?, &host).await.map(to_json),
             MeshControlRequest::NoOtherExports => exports::confirm_none(&*self.node()?).await.map(to_json),
             MeshControlRequest::Remove { host } => cluster::remove(&*self.node()?, &host).await.map(to_json),
@@ -216,13 +254,36 @@ impl MeshControl {
             drop(self.start_requests.send((instruction, reply)).await);
             result.await.unwrap_or_else(|_| Err(Failure::new(Exit::Unavailable, "the agent is stopping")))?;
         }
-        let node = self.mesh()?.wait_until_member(timeout).await?;
-        Ok(Joined { role: node.role.name().to_owned() })
+        let node = self.started_mesh()?.wait_until_member(timeout).await?;
+        Ok(Joined { role: node.role.name().to_owned(), ..Joined::default() })
     }
 
-    fn mesh(&self) -> Result<Mesh, Failure> {
+    async fn try_join(&self, instruction: JoinInstruction, timeout: Duration) -> Result<JoinAttempt, Failure> {
+        let Some(mesh) = self.mesh_handle.mesh() else {
+            return self.join(instruction, timeout).await.map(JoinAttempt::Joined);
+        };
+        let (effect, mut unused_labels) = instruction.confirm(mesh.settings(), timeout).await?;
+        if !matches!(effect, TokenEffect::NewPeer) {
+            // A master of an earlier release does not name them.
+            unused_labels.extend(mesh.store().read(|keyspace| token_labels(keyspace, &instruction.token.id)));
+        } else if let Some(loss) = join_loss::of_running(&mesh) {
+            return Ok(JoinAttempt::WouldLose(loss));
+        }
+        mesh.apply_token(instruction, effect).await?;
+        let node = mesh.wait_until_member(timeout).await?;
+        Ok(JoinAttempt::Joined(Joined { role: node.role.name().to_owned(), unused_labels }))
+    }
+
+    fn started_mesh(&self) -> Result<Mesh, Failure> {
         let none = "this host is in no mesh: start it with `mgmt run empty` or with --seeds, or see `mgmt join --help`";
-        self.mesh_handle.mesh().ok_or_else(|| Failure::new(Exit::Unavailable, none))
+        let failure = || Failure::new(Exit::Unavailable, self.lost_membership().as_deref().unwrap_or(none));
+        self.mesh_handle.mesh().ok_or_else(failure)
+    }
+
+    /// The mesh, if it has a copy of the store to answer from.
+    fn mesh(&self) -> Result<Mesh, Failure> {
+        let mesh = self.started_mesh()?;
+        if store_copy::has_last_copy(&mesh) { Ok(mesh) } else { self.node().map(|_| mesh) }
     }
 
     fn store(&self) -> Result<Arc<StoreHandle>, Failure> {
@@ -231,14 +292,15 @@ impl MeshControl {
 
     /// The running node, or the reason why this host is no member now.
     pub fn node(&self) -> Result<Arc<Node>, Failure> {
-        let mesh = self.mesh()?;
-        mesh.node().ok_or_else(|| match mesh.state() {
+        let mesh = self.started_mesh()?;
+        mesh.node().filter(|node| store_copy::has_copy(node)).ok_or_else(|| match mesh.state() {
             MeshState::Joining(why) => Failure::new(Exit::TryAgain, format!("this host is joining the mesh: {why}")),
             MeshState::Left => Failure::new(Exit::Unavailable, "this host has left the mesh"),
             MeshState::Stopped(why) => Failure::new(Exit::Unavailable, format!("this host is in no mesh: {why}")),
             MeshState::Outdated(why) => Failure::new(Exit::Outdated, why),
-            // Between two nodes.
-            MeshState::Member => Failure::new(Exit::TryAgain, "this host is joining the mesh"),
+            MeshState::Member => {
+                Failure::new(Exit::TryAgain, "this host has no copy of the store yet: try again, or see `mgmt status`")
+            }
         })
     }
 

@@ -49,7 +49,8 @@ pub fn check_no_identity(settings: &MeshSettings) -> Result<(), Failure> {
         IdentityFile::Valid(identity) => Err(Failure::new(
             Exit::CannotCreate,
             format!(
-                "{host} is already a member of cluster {}: start it with `mgmt run`, or run `mgmt cluster leave`",
+                "{host} is already a member of cluster {}: start it with `mgmt run`, or run `mgmt cluster leave`. If its \
+                 settings have just founded that mesh, `mgmt snapshot restore` can fill it as it is",
                 identity.cluster
             ),
         )),
@@ -65,5 +66,13 @@ pub fn one_shot_flags(
     new_cluster: bool,
 ) -> MeshFlags {
     let given_flag = Some(if new_cluster { "--new-cluster" } else { "--seeds" });
-    MeshFlags { seeds, token: token.map(Ok), expect: None, new_cluster, no_network: false, given_flag }
+    MeshFlags {
+        seeds,
+        token: token.map(Ok),
+        expect: None,
+        new_cluster,
+        no_network: false,
+        is_of_command: true,
+        given_flag,
+    }
 }

@@ -308,6 +308,7 @@ impl CaKeyManager {
             authorities: encode_certificates(&self.keyring.credentials().ca_certificates),
             members: Vec::new(),
             level: None,
+            labels: BTreeMap::new(),
         })
     }
 

@@ -43,6 +43,8 @@ pub struct JoinResult {
     pub credentials: MemberCredentials,
     /// Some of the members, masters first.
     pub members: Vec<MemberAddresses>,
+    /// The labels of the token, if this host was a member already.
+    pub labels: BTreeMap<String, String>,
 }
 
 /// Why this host could not join.
@@ -335,5 +337,5 @@ pub(super) fn check_credentials(
         return Err("no CA that this host trusts has signed the certificate".to_owned());
     }
     let credentials = MemberCredentials { key: key.clone(), certificate, ca_certificates: authorities };
-    Ok(JoinResult { credentials, members: issued.members.clone(), level: issued.level })
+    Ok(JoinResult { credentials, members: issued.members.clone(), level: issued.level, labels: issued.labels.clone() })
 }

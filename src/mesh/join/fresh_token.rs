@@ -1,6 +1,7 @@
 //! Uses a token on a host that may have an earlier membership on its disk. Nothing there changes before a master has
 //! confirmed the token.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{fs, io};
@@ -90,11 +91,16 @@ impl JoinInstruction {
         mesh_dir.save(StateFile::Seeds, &self.seeds.iter().map(Seed::to_string).collect::<Vec<_>>().join(","))
     }
 
-    /// Asks the mesh what the token does for this host.
+    /// Asks the mesh what the token does for this host. Also returns its labels if they have no effect, because the host
+    /// stays the same member.
     ///
     /// # Errors
     /// The token is refused, or no master answers in time.
-    pub async fn confirm(&self, settings: &MeshSettings, timeout: Duration) -> Result<TokenEffect, Failure> {
+    pub async fn confirm(
+        &self,
+        settings: &MeshSettings,
+        timeout: Duration,
+    ) -> Result<(TokenEffect, BTreeMap<String, String>), Failure> {
         let failure =
             |exit, why: &dyn std::fmt::Display| Failure::new(exit, format!("{} cannot join: {why}", settings.host));
         let resolved = resolve_seeds(&self.seeds).await;
@@ -111,16 +117,16 @@ impl JoinInstruction {
         let answer = client::try_token(&endpoint, &resolved.addresses, &self.token, (&host, &key), timeout).await;
         endpoint.close().await;
         let (Some(issued), Some((_, old))) = (answer.map_err(|e| failure(e.exit(), &e))?, member) else {
-            return Ok(TokenEffect::NewPeer);
+            return Ok((TokenEffect::NewPeer, BTreeMap::new()));
         };
         let new = issued.credentials;
         if new.claims().ok() != old.claims().ok()
             || new.ca_certificates != old.ca_certificates
             || !old.certificate.is_valid_at(unix_ms() / 1000)
         {
-            return Ok(TokenEffect::NewCertificate(Box::new(new)));
+            return Ok((TokenEffect::NewCertificate(Box::new(new)), issued.labels));
         }
-        Ok(TokenEffect::Nothing)
+        Ok((TokenEffect::Nothing, issued.labels))
     }
 
     /// Whether the token is of the mesh of the host with this state.
@@ -167,7 +173,7 @@ impl JoinInstruction {
     }
 }
 
-fn stored_identity(state_dir: &Path) -> Option<PeerIdentity> {
+pub(crate) fn stored_identity(state_dir: &Path) -> Option<PeerIdentity> {
     // Opening the disk would create its directory.
     let disk = FsDisk::open(Some(state_dir).filter(|path| path.exists())?).ok()?;
     if let IdentityFile::Valid(identity) = identity::load(&disk).ok()? { Some(identity) } else { None }

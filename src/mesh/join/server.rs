@@ -211,7 +211,11 @@ impl<P: Proposer> JoinServer<P> {
                 host: host.to_string(),
                 role,
             };
-            return self.issue_credentials(facts, &authority, &claims, &request.public_key.0, request.unix_ms);
+            let mut reply = self.issue_credentials(facts, &authority, &claims, &request.public_key.0, request.unix_ms);
+            if let (JoinServerReply::Joined(issued), Some(_)) = (&mut reply, request.probe_level) {
+                issued.labels = self.store.read(|keyspace| token_labels(keyspace, &request.token));
+            }
+            return reply;
         }
         JoinServerReply::refused(RejectionKind::TryAgain, "other hosts used the token at the same time: try again")
     }
@@ -317,6 +321,7 @@ impl<P: Proposer> JoinServer<P> {
             authorities: authorities.iter().map(|authority| HexBlob(authority.der().to_vec())).collect(),
             members: self.members_for_answer(facts),
             level: Some(self.store.read(mgmt_store::Keyspace::feature_level)),
+            labels: BTreeMap::new(),
         };
         JoinServerReply::Joined(issued)
     }
@@ -362,6 +367,12 @@ impl<P: Proposer> JoinServer<P> {
             peers.map(member).take(MEMBERS_MAX).collect()
         })
     }
+}
+
+/// Labels that cannot be decoded count as none, as they do for a new member.
+pub(crate) fn token_labels(keyspace: &mgmt_store::Keyspace, id: &str) -> BTreeMap<String, String> {
+    let entry = keyspace.get(&format!("{}{id}", mgmt_store::Key::TOKEN_LABELS));
+    entry.and_then(|entry| serde_json::from_slice(&entry.value).ok()).unwrap_or_default()
 }
 
 fn token_use(request: &JoinRequest) -> TokenUse {

@@ -1,5 +1,6 @@
 //! Join requests and their answers, between a host that is not a member and a member.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use bytes::Bytes;
@@ -178,6 +179,9 @@ pub struct IssuedCredentials {
     /// The feature level of the mesh, in the answer to a join request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub level: Option<u32>,
+    /// The labels of the token, in the answer to a probe of a member, which does not take them.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub labels: BTreeMap<String, String>,
 }
 
 /// A member with its addresses.

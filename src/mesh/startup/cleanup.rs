@@ -1,16 +1,21 @@
 //! Cleans up after a membership has ended: archives its log, or removes it together with the identity.
 
-use std::fs::{remove_dir_all, remove_file};
+use std::fs::{remove_dir_all, remove_file, rename};
 use std::sync::PoisonError;
 
 use mgmt_consensus::platform::NativePlatform;
 use mgmt_consensus::replica::startup::archive_old_state;
 use mgmt_consensus::snapshots::ATTACHED_FOLDER;
 use mgmt_consensus::{disk, identity};
+use mgmt_host::system::files::ignore_missing;
 
+use crate::membership_mark::MembershipMark;
 use crate::node::Node;
 use crate::state::{MembershipAttempt, Mesh};
-use crate::state_dir::MeshStateDir;
+use crate::state_dir::{MeshStateDir, StateFile};
+
+/// The folder with the log of the membership that this host has left last.
+const LEFT_FOLDER: &str = "before-leave";
 
 impl Mesh {
     /// Stops the node of this attempt, if it has started one, and removes what the next start must not find.
@@ -52,6 +57,14 @@ impl Mesh {
             Ok(disk) => archive_old_state::<NativePlatform>(&disk, keep_archive).await,
             Err(error) => Err(error),
         };
+        let archived = archived.and_then(|archive| {
+            if !(keep_archive && node.has_left()) {
+                return Ok(archive);
+            }
+            ignore_missing(remove_dir_all(state_dir.join(LEFT_FOLDER)))?;
+            ignore_missing(rename(state_dir.join(archive), state_dir.join(LEFT_FOLDER)))?;
+            Ok(LEFT_FOLDER.to_owned())
+        });
         match archived {
             Ok(archive) if keep_archive => {
                 tracing::info!("mesh: archived the log of the former membership in {archive}")
@@ -88,5 +101,20 @@ impl Mesh {
             Ok(()) => tracing::info!("mesh: this host has left; its credentials are removed"),
             Err(error) => tracing::warn!("mesh: this host has left, but its credentials cannot be removed: {error}"),
         }
+        if let Some(mark) = &self.0.settings.mark {
+            record_departure(mark, node);
+        }
+    }
+}
+
+/// Lets the service found a mesh again, and lets it tell then whether that is a second one.
+fn record_departure(mark: &MembershipMark, node: &Node) {
+    if let Err(failure) = mark.clear() {
+        tracing::warn!("mesh: {}. Remove it, or the service waits for its former mesh", failure.message);
+    }
+    if node.store.read(|keyspace| keyspace.hosts().any(|(_, peer, _)| peer != node.host.peer))
+        && let Err(error) = node.setup.mesh_dir.save(StateFile::LeftMesh, &node.host.cluster.to_string())
+    {
+        tracing::warn!("mesh: cannot record which mesh this host has left: {error}");
     }
 }

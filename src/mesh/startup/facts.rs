@@ -34,10 +34,15 @@ impl MeshSettings {
             flags: self.flags.clone(),
             graph: self.graph,
             prior_identity: self.prior_identity(&mesh_dir)?,
+            lost_membership: self.lost_membership(),
             local_hosts: self.local_hosts()?,
             default_prefix_hosts: self.default_prefix_hosts()?,
             bootstrap_vote: bootstrap::saved_vote(&mesh_dir)?,
         }))
+    }
+
+    pub(super) fn lost_membership(&self) -> Option<String> {
+        self.mark.as_ref()?.lost_membership()
     }
 
     /// The identity in the state directory.

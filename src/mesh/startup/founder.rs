@@ -2,6 +2,7 @@
 
 use mgmt_base::time::unix_ms;
 use mgmt_consensus::pki::token::JoinToken;
+use mgmt_consensus::replica::startup::FOUNDER_ID;
 use mgmt_store::model::record::{PeerRecord, TokenRecord};
 use mgmt_store::{CommandBody, PeerRole, Revision, StoreCallError};
 
@@ -39,8 +40,9 @@ pub(super) async fn register_founder(node: &Node) -> Result<(), RegisterFounderE
     // No other member could lack this level.
     node.client.call(CommandBody::FeatureLevel { level: node.host.versions.max }, FOUNDER_COMMAND_TIMEOUT).await?;
     if let Some(config) = &node.setup.bootstrap_config {
-        create_first_token(node, StateFile::BootstrapToken, PeerRole::Admin, Some(u32::from(config.expect) - 1))
-            .await?;
+        // A recovered or restored mesh begins with another id. Its secret was used up by the first hosts.
+        let uses = if node.replica.id() == FOUNDER_ID { u32::from(config.expect) - 1 } else { 0 };
+        create_first_token(node, StateFile::BootstrapToken, PeerRole::Admin, Some(uses)).await?;
     }
     create_first_token(node, StateFile::LocalToken, PeerRole::Master, None).await
 }

@@ -25,6 +25,7 @@ use crate::join::fresh_token::JoinInstruction;
 use crate::members::address_book::{self, PeerAddresses};
 use crate::members::own_host::OwnHost;
 use crate::members::versions;
+use crate::messages::join::RejectionKind;
 use crate::node::{Node, NodeError, NodeSetup};
 use crate::settings::JOIN_TIMEOUT;
 use crate::startup::founder::register_founder;
@@ -97,6 +98,7 @@ impl MemberStart<'_> {
                 Err(MembershipAttempt::Outdated(failure.message))
             }
             StartDecision::Refuse(failure) => Err(MembershipAttempt::Failed(failure.message)),
+            StartDecision::AwaitJoin { why } => Err(MembershipAttempt::Failed(why)),
             StartDecision::Resume { .. } => self.resume().await,
             StartDecision::FoundMesh | StartDecision::Wait { .. } if self.mesh.settings().isolated => {
                 self.found_mesh().await
@@ -175,6 +177,10 @@ impl MemberStart<'_> {
         let report = |why: &str| self.mesh.set_state(MeshState::Joining(why.to_owned()));
         let result = local.discover(settings.host.as_str(), settings.flags.new_cluster, report).await;
         match result.map_err(discovery_error)? {
+            // The hosts that this one has waited for are gone.
+            DiscoveryResult::FoundMesh(_) if let Some(why) = settings.lost_membership() => {
+                Err(MembershipAttempt::Failed(why))
+            }
             DiscoveryResult::FoundMesh(founding_lock) => {
                 let started = self.found_mesh().await;
                 // Held until this host is announced, so that no other one founds a mesh.
@@ -216,6 +222,9 @@ impl MemberStart<'_> {
     /// Founds a mesh.
     async fn found_mesh(self) -> Result<StartedMember, MembershipAttempt> {
         let founding_error = |e: &dyn std::fmt::Display| MembershipAttempt::cannot("found a mesh", e);
+        if self.mesh.settings().flags.is_of_command {
+            self.setup.mesh_dir.forget_left_mesh().map_err(state_dir_error)?;
+        }
         // The founder's id is made from its key, like that of a joining host: it gets the same id after a lost log.
         let key = load_or_create_key(&self.setup.mesh_dir).map_err(state_dir_error)?;
         let host = self.mesh.settings().own_host(ClusterId::draw(random_u64), peer_id_of_key(&key));
@@ -259,9 +268,10 @@ impl MemberStart<'_> {
     ) -> Result<StartedMember, MembershipAttempt> {
         let key = load_or_create_key(&self.setup.mesh_dir).map_err(state_dir_error)?;
         let host = self.mesh.settings().own_host(token.cluster, peer_id_of_key(&key));
-        let JoinResult { credentials, members, level } =
+        let JoinResult { credentials, members, level, .. } =
             self.request_credentials(addresses, token, &host, &key).await?;
         remember(&self.setup.mesh_dir).map_err(state_dir_error)?;
+        self.setup.mesh_dir.forget_left_mesh().map_err(state_dir_error)?;
         credentials.save(&self.setup.mesh_dir).map_err(state_dir_error)?;
         if let Some(level) = level {
             versions::save_level(&self.setup.mesh_dir, level);
@@ -307,6 +317,9 @@ impl MemberStart<'_> {
         joined.map_err(|error| {
             let why = format!("{} cannot join: {error}", host.name);
             match error.exit() {
+                _ if matches!(error, JoinError::Refused { kind: RejectionKind::HostTaken, .. }) => {
+                    MembershipAttempt::NameTaken(why)
+                }
                 Exit::Outdated => MembershipAttempt::Outdated(why),
                 Exit::TryAgain => MembershipAttempt::Retry(why),
                 _ => MembershipAttempt::Failed(why),

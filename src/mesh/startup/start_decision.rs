@@ -2,8 +2,8 @@
 //! machine. No clock, disk or network.
 //!
 //! A run decides once, before its mesh starts. Only another attempt after a failure decides again, because the facts
-//! may have changed. A host founds nothing if earlier data, or its vote in an earlier bootstrap, suggests that a mesh
-//! exists. Every refusal says what to do instead.
+//! may have changed. A host founds nothing if earlier data, the mark of its service, or its vote in an earlier
+//! bootstrap suggests that a mesh exists. Every refusal says what to do instead.
 
 use std::net::IpAddr;
 
@@ -42,6 +42,8 @@ pub struct StartFacts {
     pub graph: GraphMeshUse,
     /// The earlier identity of this host.
     pub prior_identity: PriorIdentity,
+    /// The service has been a member, and has no identity now; with the message.
+    pub lost_membership: Option<String>,
     /// The vote of this host in an unfinished bootstrap: the vote file and the host that it elects.
     pub bootstrap_vote: Option<(String, String)>,
     /// Running and stopped hosts under this prefix.
@@ -85,6 +87,11 @@ pub enum StartDecision {
         /// The hosts; any of them is enough.
         hosts: Vec<String>,
         /// The reason, as a sentence.
+        why: String,
+    },
+    /// Take part in no mesh until `mgmt join`, and let all that needs one wait.
+    AwaitJoin {
+        /// The reason, with the way back.
         why: String,
     },
     /// Exit with this error.
@@ -132,11 +139,16 @@ pub fn decide_start(facts: &StartFacts) -> StartDecision {
                 && flags.given_flag.is_none()
                 && *prior_identity == PriorIdentity::NoIdentity =>
         {
-            return StartDecision::NoMesh { why: "the graph does not use one" };
+            StartDecision::NoMesh { why: "the graph does not use one" }
         }
         (true, None) => decide_local(facts),
     };
     match decision {
+        StartDecision::FoundMesh | StartDecision::Bootstrap(_) | StartDecision::NoMesh { .. }
+            if let Some(why) = &facts.lost_membership =>
+        {
+            StartDecision::AwaitJoin { why: why.clone() }
+        }
         StartDecision::FoundMesh | StartDecision::Bootstrap(_) | StartDecision::Wait { .. }
             if let PriorIdentity::Damaged(why) = prior_identity =>
         {

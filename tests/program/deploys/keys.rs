@@ -74,6 +74,7 @@ fn as_member(fleet: &LocalFleet, role: &str, work: impl AsyncFnOnce(&Node)) {
         prefix: fleet.scratch.path().to_owned(),
         default_prefix: None,
         state,
+        mark: None,
         host: name.parse().unwrap(),
         flags: one_shot_flags(seeds, token["token"].as_str().map(str::to_owned), false),
         graph: GraphMeshUse::NoGraph,

@@ -46,7 +46,7 @@ pub(crate) const TABLE: [(&str, &[Row]); 9] = [
     (
         "src/mesh",
         &[
-            (&["messages", "discovery", "state_dir"], ImportAbove),
+            (&["messages", "discovery", "membership_mark", "state_dir"], ImportAbove),
             (&["replica"], ImportAbove),
             (&["bootstrap", "members", "queries"], ImportAbove),
             (&["credentials", "settings"], ImportAbove),

@@ -72,6 +72,7 @@ impl AgentControlHandler {
         let mut warnings = self.records.hooks.warnings(&self.host);
         warnings.extend(locked(&self.warnings).values().cloned());
         warnings.extend(objections.warnings);
+        warnings.extend(self.mesh.warning());
         let etcd = locked(&self.etcd_listener).clone();
         warnings.extend(etcd.as_ref().and_then(|listener| listener.warning(&self.host)));
         if self.host.noop {

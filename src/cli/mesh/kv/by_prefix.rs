@@ -16,7 +16,7 @@ use serde::Serialize;
 
 use crate::cli::args::keys::{KvDeleteArgs, KvRestoreArgs};
 use crate::cli::operate::dialog::{Loss, asks, confirm_current, print_list};
-use crate::cli::reach::AgentReach;
+use mgmt_fleet::reach::AgentReach;
 
 /// Each key is a comparison and a write of one transaction.
 const BATCH_KEYS_MAX: usize = TXN_OPS_MAX / 2;

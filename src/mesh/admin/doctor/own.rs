@@ -140,10 +140,10 @@ fn agent_findings(status: &Result<AgentStatus, String>) -> Vec<Finding> {
             return vec![Finding::bad("agent", what.to_owned(), remedy.to_owned())];
         }
     };
-    vec![
-        Finding::good("agent", format!("process {} runs mgmt {}", status.pid, status.version)),
-        status.mesh.as_ref().map_or_else(|| Finding::good("mesh", "this host takes part in none"), mesh_finding),
-    ]
+    let agent = Finding::good("agent", format!("process {} runs mgmt {}", status.pid, status.version));
+    let mesh = status.mesh.as_ref().map_or_else(|| Finding::good("mesh", "this host takes part in none"), mesh_finding);
+    // The problem itself is reported with the other conditions of the host.
+    if mesh.ok && status.mesh_problem.is_some() { vec![agent] } else { vec![agent, mesh] }
 }
 
 fn mesh_finding(mesh: &MeshStatus) -> Finding {

@@ -522,6 +522,7 @@ impl PreauthClient for UntrustedMember {
         let certificate = self.0.issue(&claims, &request.public_key.0, NOW_S).unwrap();
         let credentials = IssuedCredentials {
             level: None,
+            labels: Default::default(),
             certificate: HexBlob(certificate.der().to_vec()),
             authorities: vec![HexBlob(self.0.certificate().der().to_vec())],
             members: Vec::new(),

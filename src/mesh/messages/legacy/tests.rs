@@ -63,6 +63,7 @@ fn responses() -> Vec<(MemberRequest, MemberResponse)> {
         authorities: authorities(),
         members: Vec::new(),
         level: None,
+        labels: Default::default(),
     };
     let ca = [
         CaResponse::Kept,

@@ -38,6 +38,7 @@ fn new_host() -> StartFacts {
         flags: MeshFlags::default(),
         graph: GraphMeshUse::UsesMesh,
         prior_identity: PriorIdentity::NoIdentity,
+        lost_membership: None,
         bootstrap_vote: None,
         local_hosts: LocalHosts {
             own_name: "me".to_owned(),
@@ -75,6 +76,7 @@ fn describe(start: StartDecision) -> String {
         StartDecision::JoinSeeds { seeds, token } => format!("join cluster {} at {}", token.cluster.0, seeds[0]),
         StartDecision::Bootstrap(all) => format!("found together: {}, at {}", all.expect, all.seeds[0]),
         StartDecision::Wait { why, .. } => format!("wait: {why}"),
+        StartDecision::AwaitJoin { why } => format!("await a join: {why}"),
         StartDecision::Refuse(failure) => format!("exit {}: {}", failure.exit as u8, failure.message),
     }
 }
@@ -115,6 +117,28 @@ fn decisions_without_seeds() {
         an earlier vote: exit 77: this host has voted for web1 to found a mesh: start it with --seeds and --expect as before. If that mesh was never founded, remove mesh/promise.json
         two clusters: exit 77: hosts of different clusters run under this prefix: a of cluster 00000000000000000000000000000001; b of cluster 00000000000000000000000000000002. Stop those of one cluster, use another --prefix, or choose a cluster with --seeds and --token
     "#]].assert_eq(&table);
+}
+
+#[test]
+fn a_former_member_may_join_but_founds_nothing() {
+    let lost = |facts| StartFacts { lost_membership: Some("lost".to_owned()), ..facts };
+    let table = table([
+        ("a graph that needs it", lost(new_host())),
+        ("a graph that does not need it", lost(changed(|f| f.graph = GraphMeshUse::NoMeshUse))),
+        ("new cluster", lost(changed(|f| (f.flags.new_cluster, f.local_hosts.new_cluster) = (true, true)))),
+        ("a secret", lost(with_flags("a", Some(SECRET), Some(3)))),
+        ("a token", lost(with_flags("a:1", Some(&token(1)), None))),
+        ("no network", lost(changed(|f| f.flags.no_network = true))),
+    ]);
+    expect![[r#"
+        a graph that needs it: await a join: lost
+        a graph that does not need it: await a join: lost
+        new cluster: await a join: lost
+        a secret: await a join: lost
+        a token: join cluster 1 at a:1
+        no network: no mesh: --no-network is given
+    "#]]
+    .assert_eq(&table);
 }
 
 #[test]

@@ -1,0 +1,89 @@
+//! The mark that the service has been a member of a mesh. It is a file beside the settings, so that it outlives the
+//! state directory.
+//!
+//! Only its existence counts, so it has no format and cannot be damaged. Its name has the prefix of the state: an agent
+//! with another prefix is another host.
+
+use std::io::{self, Write as _};
+use std::path::{Path, PathBuf};
+
+use mgmt_base::failure::Failure;
+use mgmt_base::host_dir::HostDir;
+use mgmt_consensus::identity;
+use mgmt_host::system::files::{Durability, ignore_missing, replace_file};
+
+const MARK_TEXT: &str = "This host has been a member of a mesh. While this file exists, the mgmt service founds no other one.\n\
+                         `mgmt cluster leave` removes it.\n";
+
+/// The mark of one service, whether it is set or not.
+#[derive(Debug, Clone)]
+pub struct MembershipMark {
+    file: PathBuf,
+    host_dir: HostDir,
+}
+
+impl MembershipMark {
+    #[must_use]
+    pub fn new(settings_file: &Path, host_dir: &HostDir) -> Self {
+        let prefix: PathBuf = host_dir.prefix.components().collect();
+        let name = format!("membership{}", prefix.to_string_lossy().replace('/', "-"));
+        Self { file: settings_file.with_file_name(name), host_dir: host_dir.clone() }
+    }
+
+    pub(crate) fn is_set(&self) -> bool {
+        self.file.symlink_metadata().is_ok()
+    }
+
+    fn has_identity(&self) -> bool {
+        self.host_dir.path().join(identity::FILE).exists()
+    }
+
+    /// A failure is only logged: a member with read-only settings has to run.
+    pub(crate) fn set_if_member(&self) {
+        if self.has_identity()
+            && !self.is_set()
+            && let Err(error) = self.write()
+        {
+            tracing::warn!(
+                "mesh: cannot write {}: {error}. Create that file, or this host may found another mesh if it loses its \
+                 state",
+                self.file.display()
+            );
+        }
+    }
+
+    fn write(&self) -> io::Result<()> {
+        replace_file(&self.file, 0o644, Durability::Durable, |file| file.write_all(MARK_TEXT.as_bytes())).map(drop)
+    }
+
+    /// # Errors
+    /// The file cannot be removed.
+    pub fn clear(&self) -> Result<(), Failure> {
+        // A read-only file system refuses to remove even a missing file.
+        if !self.is_set() {
+            return Ok(());
+        }
+        ignore_missing(std::fs::remove_file(&self.file)).map_err(|error| Failure::path("remove", &self.file, &error))
+    }
+
+    /// The problem with the way back, if the host has lost its membership.
+    #[must_use]
+    pub fn lost_membership(&self) -> Option<String> {
+        (self.is_set() && !self.has_identity()).then(|| {
+            format!(
+                "this host has been a member of a mesh, but {} has no membership, so it waits. {}. If that mesh is \
+                 gone, run `mgmt cluster leave` and restart the service, or stop it and run `mgmt cluster init`",
+                self.host_dir.path().display(),
+                way_back(&self.host_dir.hostname)
+            )
+        })
+    }
+}
+
+/// How a host without its state gets its place in the mesh again.
+pub(crate) fn way_back(host: &str) -> String {
+    format!(
+        "To return, run `mgmt token create --replace {host} --role ROLE` on an admin of that mesh and its `mgmt join` \
+         line here, or `mgmt enroll` again"
+    )
+}

@@ -14,9 +14,11 @@ pub mod health;
 pub mod leave;
 pub mod plan;
 pub mod policy;
+pub mod release;
 pub mod safe;
 pub mod spares;
 pub mod spread;
+pub mod votes;
 
 pub use change::{ChangeKind, MembershipChange};
 pub use cluster_view::{ClusterView, MasterProfile, MemberHealth};
@@ -25,4 +27,6 @@ pub use health::{HealthTracker, LeaderObservation, ReplicationProgress};
 pub use leave::{LeaveRefusal, check_leave};
 pub use plan::{WaitReason, check_ready, next_change, target_masters_now};
 pub use policy::MastersPolicy;
+pub use release::ReleaseProgress;
 pub use safe::{UnsafeChange, check_safe};
+pub use votes::{CountedVoter, VoteCount};

@@ -139,6 +139,18 @@ pub enum Mutant {
     OpenWriterIgnored,
     /// A purge removes any number of files.
     RemovalLimitIgnored,
+    /// `cluster remove` cuts off a master that still votes.
+    RemovedWhileVoting,
+    /// A master leaves while it still votes.
+    LeftWhileVoting,
+    /// A master joins another mesh, or loses its service, while it still votes.
+    StoppedWhileVoting,
+    /// A token replaces a running master that still votes.
+    ReplacedWhileVoting,
+    /// A master reboots although another one is down.
+    RebootIgnoresVotes,
+    /// A new leader counts on a voter that it has never heard.
+    UnheardVoterCounted,
 }
 
 impl Mutant {

@@ -12,6 +12,7 @@ mod inbox;
 pub(crate) mod network;
 mod pacing;
 pub mod recover;
+mod release;
 pub mod request_handler;
 mod rollback_detector;
 pub mod sender_check;
@@ -34,6 +35,7 @@ use openraft::errors::{ClientWriteError, ForwardReason, ForwardToLeader, Lineari
 use openraft::{AsyncRuntime, Instant as _, Raft, ReadPolicy, ServerState};
 use tokio::sync::Notify;
 
+use crate::autopilot::release::ReleaseRequests;
 use crate::feeder::locked;
 use crate::identity::{PeerId, PeerIdentity, RaftId};
 use crate::log_store::{DiskSpace, LogStore};
@@ -91,6 +93,8 @@ struct ReplicaInner<G: Platform, M: StateMachine> {
     change_lock: tokio::sync::Mutex<()>,
     /// The newcomer that has a reserved id now, and when its turn ends, by [`Replica::now_ms`].
     current_reservation: Mutex<Option<(crate::identity::Incarnation, u64)>>,
+    /// The hosts that this leader is asked to release.
+    releases: Mutex<ReleaseRequests>,
     shares: shares::MemberShares,
     /// A leader that this replica follows although it is not in the known membership.
     confirmed_leader: Mutex<Option<(RaftId, crate::identity::PeerId)>>,

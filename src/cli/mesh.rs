@@ -6,6 +6,8 @@ pub mod join;
 pub mod kv;
 pub mod lock;
 pub mod locks;
+pub(super) mod losses;
 pub mod members;
+mod remove;
 pub mod snapshot;
 pub mod token;

@@ -3,5 +3,6 @@
 pub mod address_book;
 pub mod member_health;
 pub mod own_host;
+pub mod release;
 pub mod removed_peers;
 pub mod versions;

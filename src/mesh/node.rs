@@ -125,6 +125,7 @@ impl NodeSetup {
             address_book: address_book.clone(),
             store: self.store.clone(),
             query_server: self.query_server.clone(),
+            group: Mutex::default(),
         })
     }
 
@@ -187,7 +188,8 @@ pub struct Node {
     no_quorum_since_ms: AtomicU64,
     /// Why the mesh no longer accepts this host, according to another member.
     rejection: Mutex<Option<String>>,
-    draining: AtomicBool,
+    /// Until when this host tells each leader that it wants no vote, in clock milliseconds; 0 if it does not.
+    draining_until_ms: AtomicU64,
     left: AtomicBool,
     joined_by_this_run: AtomicBool,
     founded_by_this_run: AtomicBool,
@@ -258,7 +260,7 @@ impl Node {
             keyring,
             no_quorum_since_ms: AtomicU64::new(u64::MAX),
             rejection: Mutex::new(None),
-            draining: AtomicBool::new(false),
+            draining_until_ms: AtomicU64::new(0),
             left: AtomicBool::new(false),
             joined_by_this_run: AtomicBool::new(false),
             founded_by_this_run: AtomicBool::new(false),

@@ -7,15 +7,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use mgmt_consensus::PeerId;
 use mgmt_consensus::wire::feed::PeerMessage;
+use mgmt_consensus::{Participant, PeerId, StateMachine};
 use mgmt_store::model::limits::LEVEL_ATTACHED;
 use mgmt_store::model::record::PeerAbsence;
 use mgmt_store::{HostName, StoreHandle};
-use tokio::time::Instant;
 
 use mgmt_consensus::identity::RaftId;
-use mgmt_consensus::platform::NativePlatform;
+use mgmt_consensus::platform::{NativePlatform, Platform};
 use mgmt_consensus::replica::ProposeError;
 use mgmt_store::client::replica_proposer::RenewalFuture;
 use mgmt_store::{AttemptError, LeaseId, ReplicaProposer, StoreMachine};
@@ -26,7 +25,7 @@ use crate::messages::member_request::{MemberRequest, MemberResponse};
 use crate::messages::peer_query::PeerQuery;
 
 /// This host's replica of the store, in the Raft group or attached to it.
-pub type StoreReplica = mgmt_consensus::Participant<NativePlatform, StoreMachine>;
+pub type StoreReplica = Participant<NativePlatform, StoreMachine>;
 /// Its part in the Raft group.
 pub type StoreGroupReplica = mgmt_consensus::participant::GroupReplica<NativePlatform, StoreMachine>;
 
@@ -106,27 +105,30 @@ pub enum Recipient {
 ///
 /// # Errors
 /// There is no answer.
-pub async fn send_request(
-    replica: &StoreReplica,
+pub async fn send_request<G: Platform, M: StateMachine>(
+    replica: &Participant<G, M>,
     recipient: Recipient,
     request: &MemberRequest,
     timeout: Duration,
 ) -> Result<MemberResponse, ProposeError> {
-    let start = Instant::now();
+    let start_ms = replica.now_ms();
     let answer = send(replica, recipient, request.encode(), timeout).await?;
     let response = if LegacyForm::of(&answer).is_none() {
         MemberResponse::decode(&answer)
     } else {
         // The host has rejected the new form without any effect. This is not remembered: the host may be upgraded at
         // any moment, and one more round trip is cheap.
-        let remaining = timeout.saturating_sub(start.elapsed());
-        legacy::decode_response(request, &send(replica, recipient, legacy::encode_request(request), remaining).await?)
+        let remaining = timeout.saturating_sub(Duration::from_millis(replica.now_ms().saturating_sub(start_ms)));
+        match legacy::encode_request(request) {
+            Ok(message) => legacy::decode_response(request, &send(replica, recipient, Ok(message), remaining).await?),
+            Err(error) => Err(error),
+        }
     };
     Ok(response.unwrap_or_else(|error| MemberResponse::unsupported(&error)))
 }
 
-async fn send(
-    replica: &StoreReplica,
+async fn send<G: Platform, M: StateMachine>(
+    replica: &Participant<G, M>,
     recipient: Recipient,
     message: Result<Bytes, MessageError>,
     timeout: Duration,

@@ -15,6 +15,10 @@ use crate::join::fresh_token::{JoinInstruction, TokenEffect};
 use crate::node::Node;
 use crate::queries::server::PeerQueryServer;
 use crate::settings::{GraphMeshUse, MeshSettings};
+use crate::state_dir::was_master;
+
+/// How long a master may take to resume, before it is taken for one that cannot.
+const RESUME_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// The state of this host's membership.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -143,10 +147,31 @@ impl Mesh {
         if matches!(effect, TokenEffect::Nothing) {
             return instruction.carry_out(&effect, &self.settings().state);
         }
+        // A copy of a master must not resume beside its original. The member that admits it has that one released.
+        let may_be_copy = self.node().is_none() && instruction.is_of_mesh_in(&self.settings().state);
+        if matches!(effect, TokenEffect::NewPeer) && !may_be_copy {
+            self.hand_over_vote().await?;
+        }
         let (reply, result) = oneshot::channel();
         // A closed queue drops the reply, which ends the wait.
         drop(self.0.confirmed_tokens.send(ConfirmedToken { instruction, effect, reply }).await);
         result.await.unwrap_or_else(|_| Err(Failure::new(Exit::Unavailable, "the agent is stopping")))
+    }
+
+    /// As [`Node::hand_over_vote`], also while the member starts. One that cannot start has no vote to lose.
+    ///
+    /// # Errors
+    /// The mesh cannot do without this host.
+    pub async fn hand_over_vote(&self) -> Result<(), Failure> {
+        if was_master(&self.settings().state)
+            && let Err(failure) = self.wait_until_member(RESUME_TIMEOUT).await
+        {
+            tracing::warn!("mesh: this former master cannot hand over its vote: {}", failure.message);
+        }
+        match self.node() {
+            Some(node) => Box::pin(node.hand_over_vote()).await,
+            None => Ok(()),
+        }
     }
 
     /// A receiver of the current state and its changes.

@@ -84,6 +84,13 @@ pub fn has_certificate(state_dir: &Path) -> io::Result<bool> {
     state_dir.join("mesh").join(StateFile::Certificate.file_name()).try_exists()
 }
 
+/// Whether this host was a master when it last ran: only masters keep the CA key.
+#[must_use]
+pub fn was_master(state_dir: &Path) -> bool {
+    state_dir.join("mesh").join(StateFile::CaKey.file_name()).exists()
+        && state_dir.join(mgmt_consensus::identity::FILE).exists()
+}
+
 /// The message about a file that a newer version has written, if there is one.
 ///
 /// # Errors

@@ -54,6 +54,8 @@ pub fn next_change(view: &ClusterView, policy: &MastersPolicy) -> Option<Members
     }
     choice
         .replace_unfit_leader()
+        // It has voted itself out.
+        .or_else(|| choice.replace_leaving_leader().filter(|_| !view.is_voter(view.leader)))
         .or_else(|| choice.shrink_to_ideal())
         .or_else(|| choice.replace())
         .or_else(|| choice.grow())

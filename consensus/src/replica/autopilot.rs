@@ -13,6 +13,7 @@ use futures_util::future::select;
 use openraft::AsyncRuntime;
 use tokio::sync::Notify;
 
+use crate::autopilot::release::ReleaseRequests;
 use crate::autopilot::{
     ChangeKind, ClusterView, HealthTracker, MasterProfile, MastersPolicy, MembershipChange, next_change,
 };
@@ -83,6 +84,7 @@ fn run_once<G: Platform, M: StateMachine>(
     let Some(seen) = replica.leader_observation() else {
         health_tracker.reset();
         preparation.clear();
+        *locked(&replica.0.releases) = ReleaseRequests::default();
         *locked(&replica.0.feeder.census) = HostCensus::default();
         return;
     };
@@ -94,7 +96,8 @@ fn run_once<G: Platform, M: StateMachine>(
     if replica.is_full() {
         profiles.entry(replica.id()).or_default().disk_low = true;
     }
-    let view = health_tracker.observe(&seen, &profiles, hooks.target_masters());
+    let mut view = health_tracker.observe(&seen, &profiles, hooks.target_masters());
+    locked(&replica.0.releases).mark_draining(&mut view, health_tracker.policy(), seen.now_ms);
     let release = replica.review_attached_hosts(&view, health_tracker.policy());
     let step = next_change(&view, health_tracker.policy()).or(release);
     hooks.on_observation(&view, step.as_ref());

@@ -483,6 +483,7 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
             incoming_snapshot: tokio::sync::Mutex::new(None),
             change_lock: tokio::sync::Mutex::new(()),
             current_reservation: Mutex::new(None),
+            releases: Mutex::default(),
             shares: MemberShares::default(),
             confirmed_leader: Mutex::new(None),
             confirmation_lock: tokio::sync::Mutex::new(()),

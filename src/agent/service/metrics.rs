@@ -167,6 +167,9 @@ fn add_mesh(mesh: &MeshFigures, series: &mut SeriesSet) {
     series.gauge("mgmt_mesh_quorum", "1 if this host sees a leader with a quorum", mesh.has_quorum.into());
     let members = series.gauges("mgmt_mesh_members", "Members of the mesh", ["role", "state"]);
     mesh.members.iter().for_each(|(role, state, count)| members([role.word(), state.word()], *count));
+    if let Some(count) = mesh.may_fail {
+        series.gauge("mgmt_mesh_masters_may_fail", "Masters that may fail before writes stop", count);
+    }
     if let Some(end) = mesh.certificate_end_s {
         series.gauge("mgmt_certificate_expiry_timestamp_seconds", "When the certificate of this host ends", end);
     }

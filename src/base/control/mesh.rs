@@ -50,6 +50,10 @@ pub enum MeshControlRequest {
     NoOtherExports,
     /// Removes a host.
     Remove { host: String },
+    /// Removes a host, and withdraws its exports if it has any.
+    RemoveWithExports { host: String },
+    /// Makes this host give up its vote, because its service is about to be removed.
+    HandOverVote,
     /// Transfers leadership.
     Transfer { host: Option<String> },
     /// Returns the target number of masters, or sets it.

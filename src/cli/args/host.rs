@@ -92,6 +92,9 @@ pub struct SetupArgs {
     /// Stop the service, and remove the unit and the program; graphs and state stay
     #[arg(long)]
     pub remove: bool,
+    /// Do not ask before the service of a master is removed
+    #[arg(long, short)]
+    pub yes: bool,
     /// Only tell the ledger that the service has gone; for the scripts of packages
     #[arg(long, hide = true, conflicts_with_all = ["remove", "dry_run"])]
     pub forget_service: bool,

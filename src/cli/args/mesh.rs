@@ -171,8 +171,9 @@ pub enum ClusterCommand {
     Init(ClusterInitArgs),
     /// Leave the mesh, after handing over what other hosts need
     Leave(ClusterLeaveArgs),
-    /// Remove a host from the mesh: its connections are closed, its exports stay
-    Remove(ClusterHostArgs),
+    /// Remove hosts from the mesh; a master hands over its vote first
+    #[command(after_help = "Example:\n  mgmt cluster remove db1 'ci-*' --forget-exports")]
+    Remove(ClusterRemoveArgs),
     /// Make a host an admin when all admins are lost: run it on most masters within ten minutes
     GrantAdmin(ClusterHostArgs),
     /// Transfer leadership to the given master, or to the most suitable one
@@ -224,17 +225,37 @@ pub struct ClusterInitArgs {
 /// `mgmt cluster leave`
 #[derive(Debug, ArgGroup)]
 pub struct ClusterLeaveArgs {
-    /// Leave even as the last host: the mesh and all its data are gone then
-    #[arg(long)]
+    /// Do not ask, and leave even as the last host: the mesh and all its data are gone then
+    #[arg(long, short)]
     pub yes: bool,
     /// The agent to ask.
     #[command(flatten)]
     pub host_dir: HostDirArgs,
 }
 
-/// A command without arguments of its own.
+/// `mgmt cluster remove`
+#[derive(Debug, ArgGroup)]
+pub struct ClusterRemoveArgs {
+    /// Names of hosts in the mesh, or patterns such as 'web*'
+    #[arg(value_name = "HOST", required = true)]
+    pub hosts: Vec<String>,
+    /// Also withdraw what they have exported
+    #[arg(long)]
+    pub forget_exports: bool,
+    /// Do not ask
+    #[arg(long, short)]
+    pub yes: bool,
+    /// The agent to ask.
+    #[command(flatten)]
+    pub agent: ReachArgs,
+}
+
+/// `mgmt cluster rotate-ca`
 #[derive(Debug, ArgGroup)]
 pub struct ClusterRotateCaArgs {
+    /// Do not ask
+    #[arg(long, short)]
+    pub yes: bool,
     /// The agent to ask.
     #[command(flatten)]
     pub agent: ReachArgs,
@@ -266,6 +287,9 @@ pub struct ClusterSizeArgs {
     /// Target number of masters [default: print the current target]
     #[arg(value_parser = clap::builder::PossibleValuesParser::new(["1", "3", "5", "7"]))]
     pub masters: Option<String>,
+    /// Do not ask
+    #[arg(long, short)]
+    pub yes: bool,
     /// The agent to ask.
     #[command(flatten)]
     pub agent: ReachArgs,

@@ -8,12 +8,13 @@ use serde::Serialize;
 use mgmt_agent::deploy::host::directory::DeployDirectory;
 use mgmt_agent::service_view::ServiceView;
 use mgmt_base::control::admin::{AdminApproval, MasterTarget, NewToken, RuleList, StoreChanged};
+use mgmt_base::control::members::{MemberList, MemberState};
 use mgmt_base::control::mesh::MeshControlRequest;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::host_dir::{HostDir, HostDirArgs, LockedHostDir};
 use mgmt_base::json::Verbatim;
-use mgmt_base::plural::counted;
 use mgmt_fleet::reach::AgentReach;
+use mgmt_base::plural::{counted, some_of};
 use mgmt_mesh::admin::recovery;
 use mgmt_mesh::control::api::create_token;
 use mgmt_mesh::control::one_shot;
@@ -26,6 +27,8 @@ use mgmt_store::model::record::FeatureLevels;
 use crate::cli::args::mesh;
 use crate::cli::mesh::join::block_on;
 use crate::cli::mesh::token::{join_line, warn_if_only_local};
+use crate::cli::mesh::{losses, remove};
+use crate::cli::operate::dialog::Loss;
 use crate::cli::print;
 
 /// Longest time that creating a mesh may take.
@@ -63,16 +66,20 @@ pub fn run(verb: &mesh::ClusterCommand, out: &mut dyn Write, versions: FeatureLe
         mesh::ClusterCommand::GrantAdmin(args) => return grant_admin(args, out),
         mesh::ClusterCommand::Size(args) => return size(args, out),
         mesh::ClusterCommand::Rules(args) => return rules(args, out),
+        mesh::ClusterCommand::Remove(args) => return remove::run(args, out),
         mesh::ClusterCommand::Leave(args) => {
-            (AgentReach::Local(args.host_dir.clone()), MeshControlRequest::Leave { yes: args.yes })
-        }
-        mesh::ClusterCommand::Remove(args) => {
-            (args.agent.reach()?, MeshControlRequest::Remove { host: args.host.clone() })
+            let agent = AgentReach::Local(args.host_dir.clone());
+            confirm_leaving(&agent, args.yes)?;
+            (agent, MeshControlRequest::Leave { yes: args.yes })
         }
         mesh::ClusterCommand::Transfer(args) => {
             (args.agent.reach()?, MeshControlRequest::Transfer { host: args.host.clone() })
         }
-        mesh::ClusterCommand::RotateCa(args) => (args.agent.reach()?, MeshControlRequest::RotateCa),
+        mesh::ClusterCommand::RotateCa(args) => {
+            let agent = args.agent.reach()?;
+            confirm_rotation(&agent, args.yes)?;
+            (agent, MeshControlRequest::RotateCa)
+        }
         mesh::ClusterCommand::Allow(args) => (
             args.agent.reach()?,
             MeshControlRequest::Allow { pattern: args.pattern.clone(), prefix: args.prefix.clone() },
@@ -88,6 +95,35 @@ pub fn run(verb: &mesh::ClusterCommand, out: &mut dyn Write, versions: FeatureLe
         print::text(&format!("{advice}\n"), out)?;
     }
     Ok(Exit::Done)
+}
+
+fn members(agent: &AgentReach) -> Result<MemberList, Failure> {
+    agent.connect()?.request_mesh(MeshControlRequest::Members)
+}
+
+fn confirm_leaving(agent: &AgentReach, yes: bool) -> Result<(), Failure> {
+    let list = members(agent)?;
+    // The last host needs --yes, also on a terminal. Its agent says so.
+    if list.members.len() < 2 {
+        return Ok(());
+    }
+    let host = agent.connect()?.local_status()?.hostname;
+    let mut items =
+        vec![format!("the membership of {host}: it goes on repairing its last graph, and needs a token to return")];
+    items.extend(losses::of_departure(&list, &[&host]));
+    Loss { headline: "Leaving gives up".to_owned(), items, question: "Leave the mesh?".to_owned() }.confirm(yes)
+}
+
+fn confirm_rotation(agent: &AgentReach, yes: bool) -> Result<(), Failure> {
+    let list = members(agent)?;
+    let down = some_of(list.members.iter().filter(|it| it.state != MemberState::Up).map(|it| &it.host));
+    let mut items = vec![
+        format!("the certificates of {}, which get new ones", counted(list.members.len() as u64, "host")),
+        "the tokens that were created until now".to_owned(),
+    ];
+    items.extend((!down.is_empty()).then(|| format!("not up, and in need of a token if they return too late: {down}")));
+    let headline = "The present certificate authority ends, and with it".to_owned();
+    Loss { headline, items, question: "Replace it?".to_owned() }.confirm(yes)
 }
 
 /// Creates a mesh with this host as its only member. No agent may be running.
@@ -203,8 +239,14 @@ fn recover(args: &mesh::ClusterRecoverArgs, out: &mut dyn Write) -> Result<Exit,
 }
 
 fn size(args: &mesh::ClusterSizeArgs, out: &mut dyn Write) -> Result<Exit, Failure> {
-    let masters = args.masters.as_ref().and_then(|masters| masters.parse().ok());
-    let answer: Verbatim<MasterTarget> = args.agent.connect()?.request_mesh(MeshControlRequest::Size { masters })?;
+    let masters = args.masters.as_ref().and_then(|masters| masters.parse::<u8>().ok());
+    let agent = args.agent.reach()?;
+    if let Some(target) = masters
+        && let Some(headline) = losses::of_size(&members(&agent)?, usize::from(target))
+    {
+        Loss { headline, items: Vec::new(), question: "Lower the number of masters?".to_owned() }.confirm(args.yes)?;
+    }
+    let answer: Verbatim<MasterTarget> = agent.connect()?.request_mesh(MeshControlRequest::Size { masters })?;
     if args.output.is_data() {
         args.output.print(&print::versioned(answer), out)?;
     } else if masters.is_none() {

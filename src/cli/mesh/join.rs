@@ -204,6 +204,9 @@ fn join_without_agent(
                 // The token may have expired, or been used by another host, during the question.
                 (effect, unused_labels) = block_on(instruction.confirm(&settings, timeout))??;
             }
+            if !instruction.is_of_mesh_in(state.directory()) {
+                one_shot::hand_over_vote(settings.clone())?;
+            }
             instruction.carry_out(&effect, state.directory())?;
             if !matches!(effect, TokenEffect::NewPeer) {
                 return Ok(unused_labels);

@@ -14,6 +14,7 @@ use mgmt_host::system::selinux;
 use rustix::fs::FileType;
 
 use crate::cli::args::SetupArgs;
+use crate::cli::service::votes;
 
 enum SetupStep {
     CreateDirectory(&'static str),
@@ -31,6 +32,9 @@ pub(in crate::cli) fn run(args: &SetupArgs) -> Result<Exit, Failure> {
     let (steps, ending) = plan_steps(args.remove)?;
     if !args.dry_run && !steps.is_empty() && !rustix::process::geteuid().is_root() {
         return Err(Failure::new(Exit::NotAllowed, "only root can change services: use sudo"));
+    }
+    if args.remove && !steps.is_empty() {
+        votes::hand_over(args)?;
     }
     rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));
     for step in steps {

@@ -209,6 +209,10 @@ impl MeshControl {
             MeshControlRequest::GrantAdmin { host } => tokens::grant_admin(&*self.node()?, &host).await.map(to_json),
             MeshControlRequest::NoOtherExports => exports::confirm_none(&*self.node()?).await.map(to_json),
             MeshControlRequest::Remove { host } => cluster::remove(&*self.node()?, &host).await.map(to_json),
+            MeshControlRequest::RemoveWithExports { host } => {
+                exports::remove_with_exports(&self.mesh()?, &*self.node()?, &host).await.map(to_json)
+            }
+            MeshControlRequest::HandOverVote => self.mesh()?.hand_over_vote().await.map(to_json),
             MeshControlRequest::Transfer { host } => cluster::transfer(&*self.node()?, host).await.map(to_json),
             MeshControlRequest::Size { masters: Some(masters) } => {
                 cluster::set_master_count(&*self.node()?, masters).await.map(to_json)
@@ -367,6 +371,8 @@ pub struct MeshFigures {
     pub has_quorum: bool,
     /// The number of members with each role and state; empty on an attached host.
     pub members: Vec<(MemberRole, MemberState, u64)>,
+    /// How many masters may fail; 0 also without a majority, and `None` on an attached host.
+    pub may_fail: Option<u64>,
     /// When this host's certificate ends, in Unix seconds.
     pub certificate_end_s: Option<u64>,
 }
@@ -378,11 +384,14 @@ impl MeshControl {
         let status = Some(mesh_status(&mesh)).filter(|status| status.stage != MeshStage::Left)?;
         // Every host is scraped, and the leader cannot send each of thousands the list of all.
         let mut counts = Vec::new();
+        let mut may_fail = None;
         if status.feed().is_none() {
-            let members = members::list_members(&mesh, mesh.node()).await.members;
+            let list = members::list_members(&mesh, mesh.node()).await;
+            may_fail = Some(list.may_fail.unwrap_or(0));
             for role in [MemberRole::Master, MemberRole::Learner] {
                 for state in [MemberState::Up, MemberState::Suspect, MemberState::Down] {
-                    let count = members.iter().filter(|member| member.role == role && member.state == state).count();
+                    let count =
+                        list.members.iter().filter(|member| member.role == role && member.state == state).count();
                     counts.push((role.clone(), state, count as u64));
                 }
             }
@@ -390,6 +399,7 @@ impl MeshControl {
         Some(MeshFigures {
             has_quorum: status.quorum,
             members: counts,
+            may_fail,
             certificate_end_s: mesh.node().map(|node| node.keyring.credentials().certificate.not_after_s()),
         })
     }

@@ -10,6 +10,7 @@ use mgmt_consensus::identity::{self, IdentityFile};
 use crate::node::Node;
 use crate::settings::{MeshFlags, MeshSettings};
 use crate::state::Mesh;
+use crate::state_dir::was_master;
 
 /// Starts a mesh with these settings, does the work as a member, and stops it.
 ///
@@ -20,14 +21,27 @@ pub fn run_as_member<T>(
     timeout: Duration,
     work: impl AsyncFnOnce(&Node) -> Result<T, Failure>,
 ) -> Result<T, Failure> {
+    run_mesh(settings, async |mesh| work(&*mesh.wait_until_member(timeout).await?).await)
+}
+
+/// Resumes a stopped master for as long as it needs to hand over its vote. Does nothing for other hosts.
+///
+/// # Errors
+/// Its mesh cannot do without it.
+pub fn hand_over_vote(settings: MeshSettings) -> Result<(), Failure> {
+    let settings = MeshSettings { flags: MeshFlags::default(), listen: None, ..settings };
+    if !was_master(&settings.state) {
+        return Ok(());
+    }
+    run_mesh(settings, async |mesh| mesh.hand_over_vote().await)
+}
+
+fn run_mesh<T>(settings: MeshSettings, work: impl AsyncFnOnce(&Mesh) -> Result<T, Failure>) -> Result<T, Failure> {
     let cannot = |e: std::io::Error| Failure::new(Exit::Unavailable, format!("cannot start threads: {e}"));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(cannot)?;
     runtime.block_on(async {
         let mesh = Mesh::start(settings, None).map_err(cannot)?;
-        let result = match mesh.wait_until_member(timeout).await {
-            Ok(node) => work(&node).await,
-            Err(failure) => Err(failure),
-        };
+        let result = work(&mesh).await;
         mesh.stop().await;
         result
     })

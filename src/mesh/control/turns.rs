@@ -2,7 +2,7 @@
 //!
 //! A turn is the entry `m/mgmt-turn-PLACE-NAME/HOST`, with the value `BOOT_ID COUNT`. Every host may write its own entry,
 //! and a transaction does so only while the map is empty and the lock `NAME` has no holder. A turn does not block that
-//! lock, because the host that returns may need it to become ready.
+//! lock, because the host that returns may need it to become ready. That host adds the word `back` to the value.
 
 use std::time::Duration;
 
@@ -27,6 +27,8 @@ pub struct RebootTurn {
     pub host: String,
     /// The boot in which the holder took it.
     pub boot: String,
+    /// Whether the holder runs again after its reboot.
+    pub is_back: bool,
     pub(super) count: u32,
     pub(super) taken_at: Revision,
 }
@@ -44,9 +46,31 @@ impl RebootTurn {
                 host: host.to_owned(),
                 boot: words.next()?.to_owned(),
                 count: words.next().and_then(|count| count.parse().ok()).unwrap_or(1),
+                is_back: words.next() == Some("back"),
                 taken_at: entry.create_revision,
             })
         })
+    }
+
+    /// The hosts that have taken a turn before this host, and are not back. They may go down at any moment.
+    pub fn ahead_of(keyspace: &Keyspace, host: &str) -> Vec<String> {
+        let mut turns: Vec<_> = Self::all(keyspace).filter(|turn| !turn.is_back).collect();
+        turns.sort_by_key(|turn| turn.taken_at);
+        turns.into_iter().map(|turn| turn.host).take_while(|holder| holder != host).collect()
+    }
+
+    /// Tells the other masters that they can count on the holder again, unless the turn was freed.
+    ///
+    /// # Errors
+    /// The store has refused, or has not answered.
+    pub async fn mark_back(self, node: &Node, limit: Duration) -> Result<(), StoreCallError> {
+        let value = format!("{} {} back", self.boot, self.count).into_bytes().into();
+        let txn = Txn {
+            compare: vec![Compare::Key(self.key.clone(), Test::Present(true))],
+            then: vec![TxnOp::Put { key: self.key, value, lease: None }],
+            otherwise: Vec::new(),
+        };
+        node.client.txn(txn, limit).await.map(drop)
     }
 }
 

@@ -33,11 +33,13 @@ use mgmt_store::{
 use crate::credentials::claims::signing_time_s;
 use crate::credentials::keyring::Keyring;
 use crate::members::own_host::OwnHost;
+use crate::members::release::{ReleaseClient, ReleaseError};
 use crate::messages::join::{
     ADDRESSES_MAX, IssuedCredentials, JoinRequest, JoinServerReply, JoinServerRequest, MEMBERS_MAX, MemberAddresses,
     MemberInfo, RejectionKind, SignedRequest,
 };
 use crate::messages::{HexBlob, MESSAGE_BYTES_MAX};
+use crate::replica::StoreReplica;
 
 use attempts::FailedAttempts;
 
@@ -57,6 +59,8 @@ pub struct JoinServer<P> {
     client: ReplicatedStoreClient<P>,
     store: Arc<StoreHandle>,
     keyring: Arc<Keyring>,
+    /// `None` if the store has no Raft group, and so no votes.
+    replica: Option<StoreReplica>,
     attempts: Mutex<FailedAttempts>,
     rejection_log: Mutex<BTreeMap<RejectionKind, LogThrottle>>,
     /// Serializes admissions at feature levels that count the uses of a token in a command of its own: concurrent ones
@@ -92,7 +96,13 @@ impl<P: Proposer> JoinServer<P> {
         keyring: Arc<Keyring>,
     ) -> Self {
         let (attempts, rejection_log, admission_lock, used_tokens) = Default::default();
-        Self { host, client, store, keyring, attempts, rejection_log, admission_lock, used_tokens }
+        Self { host, client, store, keyring, replica: None, attempts, rejection_log, admission_lock, used_tokens }
+    }
+
+    /// Sets the replica through which a master is released before another machine takes its name.
+    #[must_use]
+    pub fn with_replica(self, replica: StoreReplica) -> Self {
+        Self { replica: Some(replica), ..self }
     }
 
     /// Answers a request. `keying_material` belongs to its connection.
@@ -196,6 +206,14 @@ impl<P: Proposer> JoinServer<P> {
                 Ok(Err((kind, why))) => return JoinServerReply::refused(kind, why),
                 Ok(Ok(AdmissionDecision::AlreadyMember { host, role })) => (host, role),
                 Ok(Ok(AdmissionDecision::Admit { host, role, replace, used })) => {
+                    if let Err(why) = self.release_former(&host, request.peer.into()).await {
+                        let kind = if matches!(why, ReleaseError::Refused(_)) {
+                            RejectionKind::HostTaken
+                        } else {
+                            RejectionKind::TryAgain
+                        };
+                        return JoinServerReply::refused(kind, format!("cannot replace {host}: {why}"));
+                    }
                     match self.admit(from, &request, &host, (role, replace, used)).await {
                         Ok(()) => tracing::info!(%host, %role, %from, token = request.token, "mesh: admitted a host"),
                         Err(StoreCallError::Refused(CommandError::Conflict(Clash::TokenUsed))) => continue,
@@ -218,6 +236,19 @@ impl<P: Proposer> JoinServer<P> {
             return reply;
         }
         JoinServerReply::refused(RejectionKind::TryAgain, "other hosts used the token at the same time: try again")
+    }
+
+    /// Releases the member that has this name now, because the admission of the newcomer cuts it off.
+    async fn release_former(&self, host: &HostName, newcomer: PeerId) -> Result<(), ReleaseError> {
+        let former = self.store.read(|keyspace| keyspace.peer(host));
+        match &self.replica {
+            Some(replica)
+                if former.is_some_and(|former| former.peer != newcomer && former.role >= PeerRole::Master) =>
+            {
+                ReleaseClient(replica).before_replacement(host.as_str()).await
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Uses the token and adds the host to the registry.

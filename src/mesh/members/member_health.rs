@@ -29,6 +29,9 @@ pub(crate) const CLOCK_SKEW_MS_MAX: u64 = 30_000;
 
 /// A leader without a quorum for longer reports that. Longer than an election.
 pub const QUORUM_LOSS_MS: u64 = 2_000;
+/// Why a host is not removed while the leader, or the agent that asks, cannot release it.
+pub(crate) const OLDER_VERSION: &str = "it is a running master, and an older mgmt in this mesh cannot demote it. Run \
+    `mgmt cluster leave` on it, or finish the upgrade";
 /// Limit for the membership changes that are remembered for status output.
 const CHANGES_REMEMBERED_MAX: usize = 32;
 /// Limit for remembered roles. Without it, they would grow with every peer that ever connected.
@@ -211,6 +214,10 @@ impl MemberHealthTable {
                     (health.member.host == host).then_some(*id)
                 };
                 match view.members.iter().find_map(id_of_host) {
+                    // The sender would cut it off at once.
+                    Some(id) if host != from.host && view.is_voter(id) && view.members[&id].silent_ms <= UP_MS => {
+                        LeaderResponse::No(OLDER_VERSION.to_owned())
+                    }
                     Some(id) => check_leave(&view, &self.policy, id)
                         .map_or_else(|why| LeaderResponse::No(why.to_string()), |()| LeaderResponse::Yes),
                     None => LeaderResponse::Yes,

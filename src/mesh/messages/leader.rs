@@ -1,5 +1,6 @@
 //! Requests to the leader about the members, and its answers.
 
+use mgmt_consensus::autopilot::{ReleaseProgress, VoteCount};
 use serde::{Deserialize, Serialize};
 
 /// A request to the leader.
@@ -8,7 +9,7 @@ use serde::{Deserialize, Serialize};
 pub enum LeaderRequest {
     /// The health report that each member sends every second.
     Health(HealthReport),
-    /// Asks whether a host may leave now.
+    /// Asks whether a host may leave now, if the sender or the leader does not know [`VotesRequest`].
     MayLeave {
         /// The name of the host.
         host: String,
@@ -74,4 +75,27 @@ pub enum LeaderResponse {
     No(String),
     /// The state of all members.
     Seen(Vec<LeaderMemberView>),
+}
+
+/// A request to the leader about the votes.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum VotesRequest {
+    /// Asks which voters answer now.
+    Count {},
+    /// Asks that a host has no vote. It is repeated until that is so.
+    Release {
+        /// The name of the host.
+        host: String,
+    },
+}
+
+/// The answer to a [`VotesRequest`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum VotesResponse {
+    /// `None` if the member no longer leads.
+    Count(Option<VoteCount>),
+    /// How far the release is.
+    Release(ReleaseProgress),
 }

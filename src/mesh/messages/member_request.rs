@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::messages::ca::{CaRequest, CaResponse};
 use crate::messages::join::RejectionKind;
-use crate::messages::leader::{LeaderRequest, LeaderResponse};
+use crate::messages::leader::{LeaderRequest, LeaderResponse, VotesRequest, VotesResponse};
 use crate::messages::peer_query::{PeerQuery, PeerQueryAnswer};
 use crate::messages::{MESSAGE_BYTES_MAX, MessageError, Version, read_message_within, write_message_within};
 
@@ -49,6 +49,8 @@ pub enum MemberRequest {
         /// The id of the lease.
         lease: u64,
     },
+    /// To the leader → [`MemberResponse::Votes`]
+    Votes(VotesRequest),
 }
 
 /// The answer to a [`MemberRequest`].
@@ -71,6 +73,8 @@ pub enum MemberResponse {
     Ca(CaResponse),
     /// The answer to a query.
     Query(PeerQueryAnswer),
+    /// The answer about the votes.
+    Votes(VotesResponse),
     /// The request cannot be answered, whatever its kind is.
     Refused {
         /// The reason, in words.

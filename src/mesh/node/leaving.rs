@@ -3,13 +3,15 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::time::unix_ms;
 use mgmt_consensus::autopilot::MastersPolicy;
 use mgmt_consensus::pki::token::JoinToken;
 use mgmt_store::model::record::PeerAbsence;
 use mgmt_store::{CommandBody, PeerRole, Space};
 
-use crate::messages::leader::{LeaderRequest, LeaderResponse};
+use crate::members::release::{ReleaseClient, ReleaseError};
+use crate::messages::leader::LeaderRequest;
 use crate::messages::peer_query::PeerQuery;
 use crate::node::{LEADER_TRANSFER_TIMEOUT, LEAVE_TIMEOUT, Node, TRANSFER_POLL};
 use crate::queries::server::{MemberQueryResult, query_all_members};
@@ -21,6 +23,11 @@ const ANNOUNCE_END_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// Time limit for the promotion of the hosts that have bootstrapped a mesh in batch runs. It takes about 3 s.
 const FIRST_MASTERS_TIMEOUT: Duration = Duration::from_secs(8);
+
+/// Time limit for the answers that show which other hosts run.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a released host declines a vote: longer than the stop of its service takes.
+const DRAINING_MS: u64 = 120_000;
 
 /// Why a host has not left the mesh.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -67,31 +74,62 @@ impl Node {
         if self.is_only_admin() {
             return Err(LeaveError::OnlyAdmin(host));
         }
-        let response = self.request_leader(LeaderRequest::MayLeave { host }).await;
-        if let LeaderResponse::No(why) = response {
-            return Err(LeaveError::Refused(why));
+        self.give_up_vote(ReleaseClient(&self.replica).before_leaving())
+            .await
+            .map_err(|error| LeaveError::Refused(error.to_string()))?;
+        self.unregister(LEAVE_TIMEOUT).await.map_err(LeaveError::Refused).inspect_err(|_| self.end_draining())?;
+        self.set_left();
+        Ok(())
+    }
+
+    /// Gives up the vote of a host that joins anew or loses its service. It stays in the registry.
+    ///
+    /// # Errors
+    /// Other hosts run, and could not write without this one.
+    pub async fn hand_over_vote(&self) -> Result<(), Failure> {
+        if !self.is_master() || self.is_last_host() {
+            return Ok(());
         }
-        self.set_draining(true);
-        let result = tokio::time::timeout(LEAVE_TIMEOUT, async {
-            while self.is_master() {
+        match self.give_up_vote(ReleaseClient(&self.replica).before_stopping()).await {
+            Err(ReleaseError::Refused(_)) if !self.is_another_host_running().await => Ok(()),
+            result => result.map_err(|why| {
+                Failure::new(Exit::TryAgain, format!("cannot take the master {} from its mesh: {why}", self.host.name))
+            }),
+        }
+    }
+
+    async fn is_another_host_running(&self) -> bool {
+        let runtime = tokio::runtime::Handle::current();
+        let results = query_all_members(&runtime, self.members(), &PeerQuery::Status {}, STATUS_TIMEOUT).await;
+        results.iter().any(|result| result.member.peer != self.host.peer && result.answer.is_ok())
+    }
+
+    /// Waits for the release, while the hosts that this one feeds move to others.
+    async fn give_up_vote(&self, release: impl Future<Output = Result<(), ReleaseError>>) -> Result<(), ReleaseError> {
+        if let Some(group) = self.replica.group() {
+            group.set_draining(true);
+        }
+        let result = match release.await {
+            Err(ReleaseError::OlderVersion) => self.drain_with_older_leader().await,
+            result => result,
+        };
+        result.map(|()| self.begin_draining()).inspect_err(|_| self.end_draining())
+    }
+
+    /// Such a leader demotes a host only for its own health report.
+    async fn drain_with_older_leader(&self) -> Result<(), ReleaseError> {
+        let host = self.host.name.to_string();
+        self.ask_leader(LeaderRequest::MayLeave { host }).await.map_err(ReleaseError::Refused)?;
+        self.begin_draining();
+        let has_committed_vote =
+            || self.replica.status().committed_membership.voter_ids().any(|id| id == self.replica.id());
+        let demoted = async {
+            while self.is_master() || has_committed_vote() {
                 self.report_health(false).await;
                 tokio::time::sleep(TRANSFER_POLL * 10).await;
             }
-            self.unregister(LEAVE_TIMEOUT).await
-        });
-        match result.await {
-            Ok(Ok(())) => {
-                self.set_left();
-                Ok(())
-            }
-            Ok(Err(why)) => Err(LeaveError::Refused(why)),
-            Err(_) => {
-                let seconds = LEAVE_TIMEOUT.as_secs();
-                let why = format!("the host is still a master after {seconds} seconds; see `mgmt status`");
-                Err(LeaveError::Refused(why))
-            }
-        }
-        .inspect_err(|_| self.set_draining(false))
+        };
+        tokio::time::timeout(LEAVE_TIMEOUT, demoted).await.map_err(|_| ReleaseError::Unfinished)
     }
 
     fn set_left(&self) {
@@ -99,11 +137,24 @@ impl Node {
         self.has_left.notify_one();
     }
 
-    fn set_draining(&self, is_draining: bool) {
-        self.draining.store(is_draining, Ordering::Relaxed);
+    fn begin_draining(&self) {
+        self.draining_until_ms.store(self.replica.now_ms() + DRAINING_MS, Ordering::Relaxed);
+    }
+
+    fn end_draining(&self) {
+        self.draining_until_ms.store(0, Ordering::Relaxed);
         if let Some(group) = self.replica.group() {
-            group.set_draining(is_draining);
+            group.set_draining(false);
         }
+    }
+
+    /// Whether this host wants no vote. That ends if the command that has asked for it did not stop the host.
+    pub(super) fn review_draining(&self) -> bool {
+        let (until_ms, now_ms) = (self.draining_until_ms.load(Ordering::Relaxed), self.replica.now_ms());
+        if (1..=now_ms).contains(&until_ms) {
+            self.end_draining();
+        }
+        now_ms < until_ms
     }
 
     async fn unregister(&self, limit: Duration) -> Result<(), String> {

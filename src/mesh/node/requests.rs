@@ -1,7 +1,7 @@
 //! Hands each request to the part of this member that answers it.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use bytes::Bytes;
 use mgmt_consensus::PeerId;
@@ -21,10 +21,12 @@ use mgmt_store::leader::LeaderService;
 use crate::credentials::ca_keys::CaKeySender;
 use crate::members::address_book::AddressBook;
 use crate::members::member_health::MemberHealthTable;
+use crate::members::release::answer_votes_request;
 use crate::messages::join::RejectionKind;
 use crate::messages::legacy::LegacyForm;
 use crate::messages::member_request::{MemberRequest, MemberResponse};
 use crate::queries::server::PeerQueryServer;
+use crate::replica::StoreGroupReplica;
 
 /// The parts of this member that answer requests: those of other members, and those of its own autopilot.
 pub struct MemberRequestRouter {
@@ -40,12 +42,24 @@ pub struct MemberRequestRouter {
     pub store: Arc<StoreHandle>,
     /// Answers queries.
     pub query_server: Arc<PeerQueryServer>,
+    /// Answers requests about the votes. Weak, because the replica holds this router.
+    pub group: Mutex<Weak<StoreGroupReplica>>,
 }
 
 impl MemberRequestRouter {
     async fn answer_request(&self, from: &RaftMember, request: MemberRequest, time: LeaderTime) -> MemberResponse {
         match request {
             MemberRequest::Leader(request) => MemberResponse::Leader(self.member_health.answer_request(from, request)),
+            MemberRequest::Votes(request) => {
+                let Some(group) = self.group.lock().unwrap_or_else(PoisonError::into_inner).upgrade() else {
+                    return MemberResponse::Refused {
+                        why: "this member is starting".to_owned(),
+                        kind: RejectionKind::TryAgain,
+                    };
+                };
+                let sender = (from, self.member_health.role(from.peer));
+                MemberResponse::Votes(Box::pin(answer_votes_request(&group, &self.store, sender, request)).await)
+            }
             MemberRequest::RenewLease { lease } => {
                 let renewed = self.leader_service.renew(from, LeaseId(lease), time);
                 renewed.map_or_else(leases_unknown, |renewed| MemberResponse::Lease { renewed })
@@ -178,6 +192,7 @@ mod tests {
             store: Arc::default(),
             member_health,
             ca_keys,
+            group: Mutex::default(),
             query_server: Arc::new(PeerQueryServer::new(Arc::default())),
         };
         (router, receiver)
@@ -230,7 +245,7 @@ mod tests {
             {"v":2,"response":{"refused":{"why":"this leader does not know the leases yet","kind":"try-again"}}}
             {"v":2,"response":{"query":{"noted":{}}}}
             {"v":2,"response":{"refused":{"why":"a message that this version of mgmt does not support: unknown variant `horoscope`, expected one of `status`, `standing`, `events`, `collected`, `farewell`, `digests`, `facts`, `fleet`, `changes` at line 1 column 38","kind":"malformed"}}}
-            {"v":2,"response":{"refused":{"why":"a message that this version of mgmt does not support: unknown variant `horoscope`, expected one of `leader`, `renew-lease`, `ca`, `query`, `lease-time-left` at line 1 column 29","kind":"malformed"}}}
+            {"v":2,"response":{"refused":{"why":"a message that this version of mgmt does not support: unknown variant `horoscope`, expected one of `leader`, `renew-lease`, `ca`, `query`, `lease-time-left`, `votes` at line 1 column 29","kind":"malformed"}}}
             {"v":2,"response":{"refused":{"why":"a message that this version of mgmt does not support: its version is 3, not 2 at line 1 column 6","kind":"malformed"}}}
             {"no":"the members are not checked yet"}
             {"no":"a message that this version of mgmt does not support: unknown variant `horoscope`, expected one of `health`, `may-leave`, `transfer`, `look` at line 1 column 12"}

@@ -1,6 +1,6 @@
 //! Starts the background tasks of a node.
 
-use std::sync::Arc;
+use std::sync::{Arc, PoisonError};
 
 use mgmt_consensus::replica::autopilot::run_autopilot;
 use tokio::sync::mpsc;
@@ -25,6 +25,8 @@ impl Node {
     ) {
         loop {
             let group = self.replica.wait_for_group().await;
+            let answering = Arc::new(group.clone());
+            *router.group.lock().unwrap_or_else(PoisonError::into_inner) = Arc::downgrade(&answering);
             let mut tasks = JoinSet::new();
             tasks.spawn(router.leader_service.clone().run(group.clone()));
             tasks.spawn(run_autopilot(group.clone(), router.clone(), self.setup.masters_policy()));
@@ -91,7 +93,8 @@ impl Node {
         let NodeSetup { mesh_dir, endpoint, bootstrap_config, .. } = self.setup.clone();
         let (host, listen) = (self.host.clone(), endpoint.local_address());
         let cluster = host.cluster;
-        let join_server = JoinServer::new(host, self.client.clone(), self.store.clone(), self.keyring.clone());
+        let join_server = JoinServer::new(host, self.client.clone(), self.store.clone(), self.keyring.clone())
+            .with_replica(self.replica.clone());
         let responder = bootstrap_config
             .map(|config| Arc::new(preauth_server::BootstrapResponder { config, cluster, mesh_dir, listen }));
         self.spawn(preauth_server::serve_preauth(

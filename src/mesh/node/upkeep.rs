@@ -71,7 +71,7 @@ impl Node {
             uptime_ms: self.replica.now_ms(),
             transient: self.setup.transient,
             batch_founder: self.setup.is_batch_founder(),
-            draining: self.draining.load(Ordering::Relaxed),
+            draining: self.review_draining(),
             gone: releases_id,
             signer: self.keyring.issuer_hash().map(|hash| hex(&hash)).unwrap_or_default(),
             unix_ms: Some(mgmt_base::time::unix_ms()),

@@ -24,6 +24,7 @@ use mgmt_host::system::system_info::boot_id;
 use mgmt_host::system::tools::Tool;
 use mgmt_mesh::control::handle::MeshHandle;
 use mgmt_mesh::control::turns::RebootTurn;
+use mgmt_mesh::members::release::ReleaseClient;
 use mgmt_mesh::node::Node;
 use mgmt_store::StoreCallError;
 use mgmt_store::client::ReadConsistency;
@@ -107,6 +108,9 @@ impl RebootTask {
         if let Some(node) = node.as_ref().filter(|node| own_turn(node).is_some()) {
             // An operator may have freed the turn.
             node.client.read(ReadConsistency::Linearizable(CALL_TIMEOUT), |_| ()).await.map_err(store_fault)?;
+            if let Some(turn) = own_turn(node).filter(|turn| turn.boot != boot_id() && !turn.is_back) {
+                turn.mark_back(node, CALL_TIMEOUT).await.map_err(store_fault)?;
+            }
         }
         let step = next_step(&self.gather(resource.as_ref(), node.as_deref()).await?);
         // A shutdown makes the host unready, which must not end its turn.
@@ -153,15 +157,26 @@ impl RebootTask {
         let (windows, now) = (resource.map_or(&[][..], |resource| &resource.windows), local_second_of_week());
         let stands = |request: &RebootRequest| resource.is_some() && request.marker.as_deref().is_none_or(Path::exists);
         let is_paused = !self.control.pauses.state().in_force.is_empty();
+        let request = request.filter(stands);
+        // Before the votes are counted: a turn that appears later may have others ahead of it.
+        let turn = self.turn_state(resource, node);
+        let vote_needed_until = match node.filter(|_| request.is_some()) {
+            Some(node) => {
+                let ahead = node.store.read(|keyspace| RebootTurn::ahead_of(keyspace, node.host.name.as_str()));
+                ReleaseClient(&node.replica).before_reboot(&ahead).await
+            }
+            None => None,
+        };
         Ok(RebootFacts {
             boot: boot_id(),
             last: self.last_reboot()?,
-            request: request.filter(stands),
+            request,
             cooldown_s: resource.map_or(0, |resource| resource.cooldown.as_secs()),
             is_in_window: windows.is_empty() || windows.iter().any(|window| window.contains(now)),
             is_paused,
             unready,
-            turn: self.turn_state(resource, node),
+            vote_needed_until,
+            turn,
         })
     }
 

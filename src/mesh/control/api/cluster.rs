@@ -14,6 +14,7 @@ use mgmt_store::{CommandBody, HostName, Key, Keyspace, PeerRole, StoreHandle};
 use crate::admin::backup;
 use crate::control::api::errors::{self, ADMIN_TIMEOUT};
 use crate::control::api::keys::request_caller;
+use crate::members::release::ReleaseClient;
 use crate::messages::leader::LeaderRequest;
 use crate::node::{LeaveError, Node};
 
@@ -53,6 +54,17 @@ pub(super) fn check_admin(node: &Node) -> Result<(), Failure> {
 
 pub(super) async fn remove(node: &Node, name: &str) -> Result<StoreChanged, Failure> {
     let host = parse_host(name)?;
+    let (revision, mut advice) = remove_member(node, host.clone()).await?;
+    let exports = node.store.read(|keyspace| keyspace.prefix(&format!("{}/", Key::manifest_of(&host))).count());
+    if exports > 0 {
+        let exports = counted(exports as u64, "export");
+        advice.insert(0, format!("still in force: {exports}; withdraw with `mgmt exports --forget {host}`"));
+    }
+    Ok(StoreChanged { revision, advice: (!advice.is_empty()).then(|| advice.join("\n")) })
+}
+
+/// Releases a host, and takes it out of the registry. Returns the revision, and what the operator has left to do.
+pub(super) async fn remove_member(node: &Node, host: HostName) -> Result<(u64, Vec<String>), Failure> {
     let registered = node.store.read(|keyspace| keyspace.peer(&host));
     if registered.is_none() {
         return Err(Failure::new(Exit::Failed, format!("there is no host '{host}' in the mesh: see `mgmt members`")));
@@ -61,28 +73,24 @@ pub(super) async fn remove(node: &Node, name: &str) -> Result<StoreChanged, Fail
         return Err(Failure::new(Exit::Usage, "cannot remove this host itself: use `mgmt cluster leave`"));
     }
     check_admin(node)?;
-    let permission = node.ask_leader(LeaderRequest::MayLeave { host: host.as_str().to_owned() }).await;
-    permission.map_err(|why| Failure::new(Exit::TryAgain, format!("cannot remove '{host}': {why}")))?;
+    let cannot = |why: &dyn std::fmt::Display| Failure::new(Exit::TryAgain, format!("cannot remove '{host}': {why}"));
+    ReleaseClient(&node.replica).before_removal(host.as_str()).await.map_err(|why| cannot(&why))?;
+    let peer_now = node.store.read(|keyspace| keyspace.peer(&host)).map(|record| record.peer);
+    if peer_now != registered.as_ref().map(|record| record.peer) {
+        return Err(cannot(&"it was removed or replaced meanwhile. See `mgmt members`"));
+    }
     let mut advice = node.store.read(|keyspace| remains_of(keyspace, &host));
     if registered.is_some_and(|peer| peer.role >= PeerRole::Master) {
         advice.push(format!(
             "{host} may have the CA key: if another person can read its disk, run `mgmt cluster rotate-ca`"
         ));
     }
-    let revision = submit(node, CommandBody::PeerRemove { host }).await?.revision;
-    Ok(StoreChanged { revision, advice: (!advice.is_empty()).then(|| advice.join("\n")) })
+    Ok((submit(node, CommandBody::PeerRemove { host }).await?.revision, advice))
 }
 
-/// What stays in the store after the removal of a host, each with the command that removes it.
+/// What stays in the store after the removal of a host besides its exports, each with the command that removes it.
 fn remains_of(keyspace: &Keyspace, host: &HostName) -> Vec<String> {
     let mut remains = Vec::new();
-    let exports = keyspace.prefix(&format!("{}/", Key::manifest_of(host))).count() as u64;
-    if exports > 0 {
-        remains.push(format!(
-            "still in force: {}; withdraw with `mgmt exports --forget {host}`",
-            counted(exports, "export")
-        ));
-    }
     for (_, prefix) in keyspace.rules().filter(|(hosts, _)| *hosts == host.as_str()) {
         remains.push(format!(
             "still in force: a rule; withdraw with `mgmt cluster disallow {host} {}`",

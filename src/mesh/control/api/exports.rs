@@ -7,6 +7,7 @@ use std::time::Duration;
 use mgmt_base::control::admin::StoreChanged;
 use mgmt_base::control::exports::{ExportList, ExportsForgotten, HostRemark, ListedExport, StoredExport};
 use mgmt_base::failure::{Exit, Failure};
+use mgmt_base::plural::counted;
 use mgmt_consensus::RaftMember;
 use mgmt_store::{CommandBody, Space};
 
@@ -137,6 +138,26 @@ pub(super) async fn forget_exports(mesh: &Mesh, node: &Node, name: &str) -> Resu
     let (revision, effect) = result.map_err(|error| errors::store_failure(error, request_caller(node, None)))?;
     let count = if let mgmt_store::CommandEffect::Deleted { count } = effect { count } else { 0 };
     Ok(ExportsForgotten { forgotten: u64::from(count) + announced, revision: Some(revision.0), here: false })
+}
+
+/// Removes the host first, because a member would publish its exports again.
+pub(super) async fn remove_with_exports(mesh: &Mesh, node: &Node, name: &str) -> Result<StoreChanged, Failure> {
+    let host = cluster::parse_host(name)?;
+    let (revision, mut advice) = cluster::remove_member(node, host.clone()).await?;
+    let has_exports = node.store.read(|keyspace| {
+        let mut maps = keyspace.prefix(Space::Maps.prefix()).filter(|(key, _)| key.user_map().is_some());
+        keyspace.manifest(&host).is_some() || maps.any(|(key, _)| key.host() == Some(host.as_str()))
+    });
+    if has_exports {
+        let answer = forget_exports(mesh, node, name).await.map_err(|Failure { exit, message: why, .. }| {
+            Failure::new(
+                exit,
+                format!("{host} is removed, but its exports stay: {why}. Run `mgmt exports --forget {host}`"),
+            )
+        })?;
+        advice.insert(0, format!("{} of {host} withdrawn", counted(answer.forgotten, "export")));
+    }
+    Ok(StoreChanged { revision, advice: (!advice.is_empty()).then(|| advice.join("\n")) })
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use mgmt_base::control::members::{Member, MemberList, MemberRole, MemberState};
 use mgmt_base::time::{rfc3339_of_ms, unix_ms};
 use mgmt_consensus::PeerId;
+use mgmt_consensus::autopilot::VoteCount;
 use mgmt_consensus::identity::RaftId;
 use mgmt_consensus::replica::ReplicaStatus;
 use mgmt_store::HostName;
@@ -14,6 +15,7 @@ use mgmt_store::StoreHandle;
 
 use crate::members::member_health::{DOWN_MS, QUORUM_LOSS_MS, UP_MS};
 use crate::members::own_host::OwnHost;
+use crate::members::release::ReleaseClient;
 use crate::messages::leader::LeaderMemberView;
 use crate::messages::peer_query::{PeerQuery, PeerQueryAnswer};
 use crate::node::Node;
@@ -89,10 +91,11 @@ pub(super) async fn list_members(mesh: &Mesh, node: Option<Arc<Node>>) -> Member
     let Some(node) = node else {
         // This host is not a member now, so the last known members are shown.
         let members = registered_rows(mesh, &BTreeSet::new());
-        return members_output(&members, None, &BTreeMap::new(), None);
+        return members_output(&members, None, (&BTreeMap::new(), None), None);
     };
-    let status = node.replica.status();
     let is_current = state_age_ms(&node).is_some_and(|ms| ms <= UP_MS);
+    let votes = if is_current { ReleaseClient(&node.replica).count_votes().await } else { None };
+    let status = node.replica.status();
     let leader = leader(&status).filter(|_| is_current);
     let views = match leader {
         Some(_) => node.member_views().await.unwrap_or_default(),
@@ -111,7 +114,7 @@ pub(super) async fn list_members(mesh: &Mesh, node: Option<Arc<Node>>) -> Member
         members = status.members().map(|(_, member)| unregistered_row(&node, member, &masters)).collect();
         members.sort_by(|a, b| a.host.cmp(&b.host));
     }
-    members_output(&members, leader.as_deref(), &views, Some((&node.host, node.store.revision().0)))
+    members_output(&members, leader.as_deref(), (&views, votes.as_ref()), Some((&node.host, node.store.revision().0)))
 }
 
 /// The members that answer this host.
@@ -161,16 +164,20 @@ fn registered_rows(mesh: &Mesh, masters: &BTreeSet<PeerId>) -> Vec<MemberRow> {
 fn members_output(
     members: &[MemberRow],
     leader: Option<&str>,
-    views: &BTreeMap<String, LeaderMemberView>,
+    (views, votes): (&BTreeMap<String, LeaderMemberView>, Option<&VoteCount>),
     own: Option<(&OwnHost, u64)>,
 ) -> MemberList {
     let member = |member: &MemberRow| {
         let own_revision = own.filter(|(host, _)| host.name.as_str() == member.host).map(|(_, revision)| revision);
         let view = views.get(&member.host);
         let leads = leader == Some(member.host.as_str());
+        let is_heard = match votes {
+            Some(votes) if member.is_master => votes.hears(&member.host),
+            // A new leader counts silence from its election, but has a revision only from those that have answered.
+            _ => view.is_some_and(|view| view.silent_ms <= UP_MS && (member.is_attached || view.revision.is_some())),
+        };
         let state = match view.map(|view| view.silent_ms) {
-            _ if own_revision.is_some() || leads => MemberState::Up,
-            Some(0..=UP_MS) => MemberState::Up,
+            _ if own_revision.is_some() || leads || is_heard => MemberState::Up,
             Some(..=DOWN_MS) => MemberState::Suspect,
             Some(_) => MemberState::Down,
             // The leader has not checked yet, there is no leader, or the member is not in the Raft group yet.
@@ -194,15 +201,14 @@ fn members_output(
         }
     };
     let members: Vec<_> = members.iter().map(member).collect();
-    let masters = || members.iter().filter(|member| member.role == MemberRole::Master);
-    let up = masters().filter(|master| master.state == MemberState::Up).count();
-    let may_fail = up.checked_sub(masters().count() / 2 + 1).map(|count| count as u64);
+    let may_fail = votes.and_then(VoteCount::may_fail).map(|count| count as u64);
     MemberList { leader: leader.map(str::to_owned), may_fail, members }
 }
 
 #[cfg(test)]
 mod tests {
     use mgmt_consensus::ClusterId;
+    use mgmt_consensus::autopilot::CountedVoter;
 
     use super::*;
 
@@ -229,14 +235,16 @@ mod tests {
         let view = |host: &str, silent_ms| {
             (host.to_owned(), LeaderMemberView { host: host.to_owned(), silent_ms, revision: Some(7) })
         };
-        let views = BTreeMap::from([view("b", 100), view("c", 5_000), view("d", 40_000)]);
+        let views = BTreeMap::from([view("b", 100), view("c", 0), view("d", 40_000)]);
         let own = OwnHost::in_test(ClusterId(1), PeerId(1), "a");
-        let with_leader = members_output(&members, Some("a"), &views, Some((&own, 9)));
+        let voters = ["a", "b", "c"].map(|host| CountedVoter { host: host.to_owned(), is_heard: host != "c" });
+        let votes = VoteCount { sets: vec![voters.to_vec()] };
+        let with_leader = members_output(&members, Some("a"), (&views, Some(&votes)), Some((&own, 9)));
         assert_eq!(states(&with_leader), [("a", "up"), ("b", "up"), ("c", "suspect"), ("d", "down")]);
         assert_eq!((with_leader.members[0].revision, with_leader.members[1].revision), (Some(9), Some(7)));
         assert_eq!((with_leader.leader.as_deref(), &with_leader.members[3].role), (Some("a"), &MemberRole::Learner));
         assert_eq!(with_leader.may_fail, Some(0));
-        let without_leader = members_output(&members, None, &BTreeMap::from([view("d", 0)]), Some((&own, 9)));
+        let without_leader = members_output(&members, None, (&BTreeMap::from([view("d", 0)]), None), Some((&own, 9)));
         assert_eq!(states(&without_leader), [("a", "up"), ("b", "suspect"), ("c", "suspect"), ("d", "up")]);
         assert_eq!((without_leader.may_fail, without_leader.leader), (None, None));
     }

@@ -39,6 +39,8 @@ pub(super) struct RebootFacts {
     pub(super) is_paused: bool,
     /// What the host waits for until it is ready.
     pub(super) unready: Option<String>,
+    /// What the host waits for until the mesh can do without its vote.
+    pub(super) vote_needed_until: Option<String>,
     pub(super) turn: TurnState,
 }
 
@@ -90,7 +92,7 @@ fn step_for_request(facts: &RebootFacts) -> RebootStep {
         ));
     }
     let waits_for = |what: &str| format!("a reboot is needed ({request}), and waits for {what}");
-    match (&facts.turn, &facts.unready) {
+    match (&facts.turn, facts.unready.as_ref().or(facts.vote_needed_until.as_ref())) {
         _ if !facts.is_in_window => RebootStep::AwaitWindow(waits_for("its window")),
         _ if facts.is_paused => RebootStep::Wait(waits_for("the end of all pauses")),
         (TurnState::Unavailable(what), _) | (_, Some(what)) => RebootStep::Wait(waits_for(what)),
@@ -113,6 +115,7 @@ mod tests {
             is_in_window: true,
             is_paused: false,
             unready: None,
+            vote_needed_until: None,
             turn: TurnState::Own { boot: "now".into() },
         }
     }
@@ -124,6 +127,7 @@ mod tests {
             RebootFacts { request: None, ..due() },
             RebootFacts { is_in_window: false, ..due() },
             RebootFacts { is_paused: true, ..due() },
+            RebootFacts { vote_needed_until: Some("the return of b".into()), ..due() },
             RebootFacts { unready: Some("pkg[a]".into()), ..due() },
         ] {
             assert_eq!(next_step(&facts), RebootStep::ReleaseTurn);

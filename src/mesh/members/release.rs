@@ -1,0 +1,210 @@
+//! What each command asks of the leader before it takes a host away, so that none of them costs the majority.
+//!
+//! It is generic over the platform, because the simulation runs it. It must not use the timers of tokio.
+
+use std::time::Duration;
+
+use mgmt_base::plural::some_of;
+use mgmt_consensus::autopilot::{CountedVoter, ReleaseProgress, VoteCount};
+use mgmt_consensus::identity::RaftId;
+use mgmt_consensus::mutant::{self, Mutant};
+use mgmt_consensus::participant::GroupReplica;
+use mgmt_consensus::platform::Platform;
+use mgmt_consensus::{Participant, RaftMember, StateMachine};
+use mgmt_store::{HostName, PeerRole, StoreHandle};
+
+use crate::members::member_health::{OLDER_VERSION, UP_MS};
+use crate::messages::join::RejectionKind;
+use crate::messages::leader::{LeaderRequest, LeaderResponse, VotesRequest, VotesResponse};
+use crate::messages::member_request::{MemberRequest, MemberResponse};
+use crate::messages::printable;
+use crate::replica::{Recipient, send_request};
+
+/// The leader waits up to a second for the voters before it answers.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// Enough for a transfer of leadership, the wait of the new leader, and the release of another host before this one.
+const RELEASE_TIMEOUT_MS: u64 = 60_000;
+/// Enough for several elections.
+const LEADER_TIMEOUT_MS: u64 = 6_000;
+
+/// Why a host still has its vote, or may have it.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum ReleaseError {
+    /// No leader with a majority has answered at all.
+    #[error("there is no leader with a quorum. Start the masters that `mgmt members` does not show as up")]
+    NoMajority,
+    /// The reason of the leader.
+    #[error(
+        "{0}. See `mgmt members`: start the masters that are down, add a host with the role master, \
+         or take the other hosts out first"
+    )]
+    Refused(String),
+    /// The leader has begun, and not finished.
+    #[error("the host has not handed over its vote yet. See `mgmt members`, and try again")]
+    Unfinished,
+    /// The leader or the agent that asks does not know the operation.
+    #[error("{OLDER_VERSION}")]
+    OlderVersion,
+}
+
+/// Answers a member whose certificate has this role. `group` is the replica of the leader.
+pub async fn answer_votes_request<G: Platform, M: StateMachine>(
+    group: &GroupReplica<G, M>,
+    store: &StoreHandle,
+    (from, role): (&RaftMember, PeerRole),
+    request: VotesRequest,
+) -> VotesResponse {
+    let VotesRequest::Release { host } = request else { return VotesResponse::Count(group.count_votes().await) };
+    let status = group.status();
+    // Masters admit the hosts that replace others.
+    let votes =
+        status.members().any(|(id, member)| member == from && status.voters().iter().any(|set| set.contains(&id)));
+    let registered_role = store.read(|keyspace| keyspace.host_of(from.peer).map(|(_, role)| role));
+    let is_admin = !from.is_relayed() && registered_role.min(Some(role)) >= Some(PeerRole::Admin);
+    let registered = HostName::parse(&host).ok().and_then(|host| store.read(|keyspace| keyspace.peer(&host)));
+    // A new leader may not have applied the registry yet.
+    let in_group = status.members().filter(|(_, member)| member.host == host).last().map(|(_, member)| member.peer);
+    VotesResponse::Release(match registered.map(|record| record.peer).or(in_group) {
+        Some(peer) if peer == from.peer || votes || is_admin => group.release(peer).await,
+        Some(_) => ReleaseProgress::Refused("only an admin or a master may release another host".to_owned()),
+        None => ReleaseProgress::Released,
+    })
+}
+
+/// Asks the leader through the replica of this host.
+pub struct ReleaseClient<'a, G: Platform, M: StateMachine>(pub &'a Participant<G, M>);
+
+impl<G: Platform, M: StateMachine> ReleaseClient<'_, G, M> {
+    /// Releases another host, which the caller then removes.
+    ///
+    /// # Errors
+    /// It must not be removed.
+    pub async fn before_removal(&self, host: &str) -> Result<(), ReleaseError> {
+        if mutant::is(Mutant::RemovedWhileVoting) {
+            return Ok(());
+        }
+        match self.release(host).await {
+            Err(ReleaseError::OlderVersion) if !self.is_counted_on(host).await? => Ok(()),
+            result => result,
+        }
+    }
+
+    /// Releases this host, which then leaves the registry.
+    ///
+    /// # Errors
+    /// It must not leave.
+    pub async fn before_leaving(&self) -> Result<(), ReleaseError> {
+        if mutant::is(Mutant::LeftWhileVoting) {
+            return Ok(());
+        }
+        self.release(&self.0.identity().host).await
+    }
+
+    /// Releases this host, which then joins anew or loses its service. A mesh without a majority has none to lose, and
+    /// must not keep its hosts from joining the one that was recovered from it.
+    ///
+    /// # Errors
+    /// It must stay.
+    pub async fn before_stopping(&self) -> Result<(), ReleaseError> {
+        if mutant::is(Mutant::StoppedWhileVoting) {
+            return Ok(());
+        }
+        match self.release(&self.0.identity().host).await {
+            Err(ReleaseError::NoMajority) => Ok(()),
+            result => result,
+        }
+    }
+
+    /// Makes one attempt to release a host whose name another machine takes; that machine asks again. A dead master
+    /// keeps its place until its successor can have it, so that the number of masters stays.
+    ///
+    /// # Errors
+    /// It must not be replaced now.
+    pub async fn before_replacement(&self, host: &str) -> Result<(), ReleaseError> {
+        if mutant::is(Mutant::ReplacedWhileVoting) || !self.is_counted_on(host).await? {
+            return Ok(());
+        }
+        self.request_release(host).await
+    }
+
+    /// What the reboot of this host has to wait for, in words. The hosts in `rebooting` go first.
+    pub async fn before_reboot(&self, rebooting: &[String]) -> Option<String> {
+        let shares_vote = self.0.status().voters().iter().any(|set| set.len() > 1 && set.contains(&self.0.id()));
+        if !shares_vote || mutant::is(Mutant::RebootIgnoresVotes) {
+            return None;
+        }
+        let Some(count) = self.count_votes().await else { return Some("a leader of the mesh".to_owned()) };
+        let awaited = count.awaited_by(&self.0.identity().host, rebooting);
+        let names = some_of(awaited.iter().copied().map(printable));
+        (!awaited.is_empty()).then(|| {
+            format!(
+                "the return of {names}: the mesh needs the vote of this master. If a host is gone for good: \
+                 `mgmt cluster remove HOST`"
+            )
+        })
+    }
+
+    /// The count of the leader; `None` if none answers.
+    pub async fn count_votes(&self) -> Option<VoteCount> {
+        match self.ask(VotesRequest::Count {}).await {
+            Ok(VotesResponse::Count(count)) => count,
+            Err(ReleaseError::OlderVersion) => self.count_with_older_leader().await,
+            Ok(VotesResponse::Release(_)) | Err(_) => None,
+        }
+    }
+
+    /// Such a leader reports its last periodic check, without a revision for the members that it has never heard.
+    async fn count_with_older_leader(&self) -> Option<VoteCount> {
+        let request = MemberRequest::Leader(LeaderRequest::Look {});
+        let answer = send_request(self.0, Recipient::Leader, &request, ANSWER_TIMEOUT).await;
+        let Ok(MemberResponse::Leader(LeaderResponse::Seen(views))) = answer else { return None };
+        let membership = self.0.status().membership;
+        let voter = |id: &RaftId| {
+            let host = membership.membership().get_node(id).map(|member| member.host.clone()).unwrap_or_default();
+            let view = views.iter().find(|view| view.host == host);
+            CountedVoter { host, is_heard: view.is_some_and(|view| view.revision.is_some() && view.silent_ms <= UP_MS) }
+        };
+        let sets = membership.membership().get_joint_config().iter();
+        Some(VoteCount { sets: sets.map(|set| set.iter().map(voter).collect()).collect() })
+    }
+
+    /// Whether the present majority has the vote of this host.
+    async fn is_counted_on(&self, host: &str) -> Result<bool, ReleaseError> {
+        let count = self.count_votes().await.filter(|count| count.may_fail().is_some());
+        count.map(|count| count.hears(host)).ok_or(ReleaseError::NoMajority)
+    }
+
+    async fn release(&self, host: &str) -> Result<(), ReleaseError> {
+        let start_ms = self.0.now_ms();
+        let (mut timeout_ms, mut error) = (LEADER_TIMEOUT_MS, ReleaseError::NoMajority);
+        while self.0.now_ms().saturating_sub(start_ms) < timeout_ms {
+            match self.request_release(host).await {
+                Err(ReleaseError::Unfinished) => (timeout_ms, error) = (RELEASE_TIMEOUT_MS, ReleaseError::Unfinished),
+                Err(ReleaseError::NoMajority) => {}
+                result => return result,
+            }
+            self.0.sleep(POLL_INTERVAL).await;
+        }
+        Err(error)
+    }
+
+    async fn request_release(&self, host: &str) -> Result<(), ReleaseError> {
+        match self.ask(VotesRequest::Release { host: host.to_owned() }).await? {
+            VotesResponse::Release(ReleaseProgress::Released) => Ok(()),
+            VotesResponse::Release(ReleaseProgress::Demoting) => Err(ReleaseError::Unfinished),
+            VotesResponse::Release(ReleaseProgress::Refused(why)) => Err(ReleaseError::Refused(printable(&why))),
+            VotesResponse::Release(ReleaseProgress::NoMajority) | VotesResponse::Count(_) => {
+                Err(ReleaseError::NoMajority)
+            }
+        }
+    }
+
+    async fn ask(&self, request: VotesRequest) -> Result<VotesResponse, ReleaseError> {
+        match send_request(self.0, Recipient::Leader, &MemberRequest::Votes(request), ANSWER_TIMEOUT).await {
+            Ok(MemberResponse::Votes(response)) => Ok(response),
+            Ok(MemberResponse::Refused { kind: RejectionKind::Malformed, .. }) => Err(ReleaseError::OlderVersion),
+            Ok(_) | Err(_) => Err(ReleaseError::NoMajority),
+        }
+    }
+}

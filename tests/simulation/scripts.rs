@@ -1,4 +1,4 @@
-//! Attached hosts in situations that random faults seldom give. Each script must pass as it is, and must break one of
+//! Hosts and operators in situations that random faults seldom give. Each script must pass as it is, and must break one of
 //! its own rules with each of its deliberate defects.
 
 use std::pin::Pin;
@@ -16,6 +16,7 @@ use openraft_rt_sim::SimRuntime;
 
 use crate::checks::{RuleResult, violated};
 use crate::host_runtime::last_panic;
+use crate::scripts::commands::{a_mesh_shrinks_to_one_host, no_command_costs_the_majority};
 use crate::scripts::etcd::{
     an_etcd_lease_has_ended_only_if_the_leader_says_so, an_etcd_lease_is_renewed_at_once_and_by_other_hosts,
     an_etcd_watch_resumes_on_any_host, an_etcd_watch_starts_after_the_writes_of_its_host,
@@ -27,6 +28,7 @@ use crate::scripts::watches::{
     a_watch_says_when_it_is_cut_off,
 };
 
+mod commands;
 mod etcd;
 mod mesh;
 mod watches;
@@ -82,6 +84,10 @@ pub(crate) const SCRIPTS: &[Script] = scripts! {
     an_etcd_lease_has_ended_only_if_the_leader_says_so: [SilenceEndsLease],
     an_etcd_lease_is_renewed_at_once_and_by_other_hosts: [],
     the_etcd_api_shows_no_old_state_after_a_crash: [],
+    no_command_costs_the_majority: [
+        RemovedWhileVoting, LeftWhileVoting, StoppedWhileVoting, ReplacedWhileVoting, RebootIgnoresVotes, UnheardVoterCounted
+    ],
+    a_mesh_shrinks_to_one_host: [],
 };
 
 fn require<T: PartialEq + std::fmt::Debug>(rule: &'static str, is: T, wanted: T) -> RuleResult {

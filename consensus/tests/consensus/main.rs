@@ -17,3 +17,4 @@ mod log_support;
 mod quic;
 mod raft_group;
 mod real_platform;
+mod vote_counts;

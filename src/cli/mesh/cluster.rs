@@ -117,12 +117,10 @@ fn confirm_leaving(agent: &AgentReach, yes: bool) -> Result<(), Failure> {
 fn confirm_rotation(agent: &AgentReach, yes: bool) -> Result<(), Failure> {
     let list = members(agent)?;
     let down = some_of(list.members.iter().filter(|it| it.state != MemberState::Up).map(|it| &it.host));
-    let mut items = vec![
-        format!("the certificates of {}, which get new ones", counted(list.members.len() as u64, "host")),
-        "the tokens that were created until now".to_owned(),
-    ];
-    items.extend((!down.is_empty()).then(|| format!("not up, and in need of a token if they return too late: {down}")));
-    let headline = "The present certificate authority ends, and with it".to_owned();
+    let hosts = counted(list.members.len() as u64, "host");
+    let headline = format!("This ends the present certificate authority, and replaces the certificates of {hosts}");
+    let waits = format!("it stays trusted until these hosts return or are removed: {down}");
+    let items = Vec::from_iter((!down.is_empty()).then_some(waits));
     Loss { headline, items, question: "Replace it?".to_owned() }.confirm(yes)
 }
 

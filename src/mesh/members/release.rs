@@ -85,7 +85,7 @@ impl<G: Platform, M: StateMachine> ReleaseClient<'_, G, M> {
             return Ok(());
         }
         match self.release(host).await {
-            Err(ReleaseError::OlderVersion) if !self.is_counted_on(host).await? => Ok(()),
+            Err(ReleaseError::OlderVersion) if !self.count_majority().await?.hears(host) => Ok(()),
             result => result,
         }
     }
@@ -122,10 +122,15 @@ impl<G: Platform, M: StateMachine> ReleaseClient<'_, G, M> {
     /// # Errors
     /// It must not be replaced now.
     pub async fn before_replacement(&self, host: &str) -> Result<(), ReleaseError> {
-        if mutant::is(Mutant::ReplacedWhileVoting) || !self.is_counted_on(host).await? {
+        let count = self.count_majority().await?;
+        let votes = count.sets.iter().flatten().any(|voter| voter.host == host);
+        if (votes && !count.hears(host)) || mutant::is(Mutant::ReplacedWhileVoting) {
             return Ok(());
         }
-        self.request_release(host).await
+        match self.request_release(host).await {
+            Err(ReleaseError::OlderVersion) if !votes => Ok(()),
+            result => result,
+        }
     }
 
     /// What the reboot of this host has to wait for, in words. The hosts in `rebooting` go first.
@@ -169,10 +174,8 @@ impl<G: Platform, M: StateMachine> ReleaseClient<'_, G, M> {
         Some(VoteCount { sets: sets.map(|set| set.iter().map(voter).collect()).collect() })
     }
 
-    /// Whether the present majority has the vote of this host.
-    async fn is_counted_on(&self, host: &str) -> Result<bool, ReleaseError> {
-        let count = self.count_votes().await.filter(|count| count.may_fail().is_some());
-        count.map(|count| count.hears(host)).ok_or(ReleaseError::NoMajority)
+    async fn count_majority(&self) -> Result<VoteCount, ReleaseError> {
+        self.count_votes().await.filter(|count| count.may_fail().is_some()).ok_or(ReleaseError::NoMajority)
     }
 
     async fn release(&self, host: &str) -> Result<(), ReleaseError> {

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -11,12 +11,14 @@ use mgmt_consensus::autopilot::MasterProfile;
 use mgmt_consensus::log_store::LogStoreOptions;
 use mgmt_consensus::log_store::index::unreliable::UnreliableIndexOpener;
 use mgmt_consensus::machine::ApplyError;
-use mgmt_consensus::participant::{AttachOptions, FeedStatus};
+use mgmt_consensus::participant::{AttachOptions, FeedStatus, GroupReplica};
 use mgmt_consensus::replica::autopilot::{AutopilotHooks, run_autopilot};
 use mgmt_consensus::replica::request_handler::{AnswerFuture, HostRegistration, LeaderTime, Rejected, RequestHandler};
 use mgmt_consensus::replica::startup::{NewMemberMode, ReplicaStartup};
 use mgmt_consensus::transport::memory::{MemoryNetwork, PathProperties};
 use mgmt_consensus::{Participant, PeerId, RaftId, RaftMember, RaftSettings, StateMachine};
+use mgmt_mesh::members::release::answer_votes_request;
+use mgmt_mesh::messages::member_request::{MemberRequest, MemberResponse};
 use mgmt_store::client::replica_proposer::{RenewalFuture, ReplicaProposer};
 use mgmt_store::client::session::AttemptError;
 use mgmt_store::client::watch::StoreWatches;
@@ -108,6 +110,7 @@ impl StateMachine for CorruptibleStore {
 /// The application of one host.
 struct ScriptHandler {
     leader: Arc<LeaderService>,
+    group: Mutex<Weak<GroupReplica<SimHostPlatform, CorruptibleStore>>>,
     store: Arc<StoreHandle>,
     feeders: Arc<Mutex<BTreeSet<usize>>>,
     draining: Arc<Mutex<Option<PeerId>>>,
@@ -135,8 +138,16 @@ impl RequestHandler for ScriptHandler {
         self.feeders.lock().expect("held for a moment only").iter().copied().map(peer).collect()
     }
 
-    /// The id of a lease renews it, and is returned if that worked. Any other message is answered with a hundred copies.
+    /// The id of a lease renews it, and is returned if that worked. An unknown message is answered with a hundred copies.
     fn answer<'a>(&'a self, from: &'a RaftMember, message: &'a [u8], time: LeaderTime) -> AnswerFuture<'a> {
+        if let Ok(MemberRequest::Votes(request)) = MemberRequest::decode(message)
+            && let Some(group) = self.group.lock().expect("held for a moment only").upgrade()
+        {
+            return Box::pin(async move {
+                MemberResponse::Votes(answer_votes_request(&group, &self.store, (from, role(from.peer)), request).await)
+                    .encode()
+            });
+        }
         let answer = match message.try_into().map(|id| self.leader.renew(from, LeaseId(u64::from_le_bytes(id)), time)) {
             Ok(Some(true)) => message.to_vec(),
             Ok(Some(false)) => b"ended".to_vec(),
@@ -160,7 +171,9 @@ impl AutopilotHooks for ScriptHandler {
         let draining = *self.draining.lock().expect("held for a moment only");
         let profile =
             |peer| MasterProfile { eligible: Some(true), draining: draining == Some(peer), ..MasterProfile::default() };
-        members.iter().map(|(id, member)| (*id, profile(member.peer))).collect()
+        // A host that was removed is never promoted.
+        let registered = members.iter().filter(|(_, member)| self.registration(member.peer).is_some());
+        registered.map(|(id, member)| (*id, profile(member.peer))).collect()
     }
 
     fn target_masters(&self) -> usize {
@@ -298,6 +311,7 @@ impl ScriptMesh {
         let leader = Arc::new(LeaderService::new(Box::new(|member| role(member.peer)), store.clone()));
         let handler = Arc::new(ScriptHandler {
             leader,
+            group: Mutex::default(),
             store: store.clone(),
             feeders: self.feeders.clone(),
             draining: self.draining.clone(),
@@ -335,6 +349,8 @@ impl ScriptMesh {
         drop(life.run(async move {
             loop {
                 let group = replica.wait_for_group().await;
+                let answering = Arc::new(group.clone());
+                *handler.group.lock().expect("held for a moment only") = Arc::downgrade(&answering);
                 drop(SimHostRuntime::spawn(handler.leader.clone().run(group.clone())));
                 run_autopilot(group, handler.clone(), crate::phases::policy()).await;
             }

@@ -1,10 +1,13 @@
-//! Hosts leave a mesh for good, in any role, and the others continue.
+//! Hosts leave a mesh, are removed or are replaced, in any role, and the others continue.
 
-use mgmt_testkit::wait::WAIT_MAX;
+use mgmt_testkit::host_process::HostRecipe;
+use mgmt_testkit::wait::{WAIT_MAX, wait_until};
+use rustix::process::Signal;
 
+use crate::tools::releases::LAST_RELEASE;
 use crate::tools::requirements;
 use crate::tools::slots::LIGHT;
-use crate::tools::test_mesh::{TestMesh, expect_success};
+use crate::tools::test_mesh::{TestMesh, expect_success, lab_recipe};
 
 /// Lets `host` leave. Its process ends, logs this, and deletes its membership files. The hosts in `stay` no longer list
 /// it, and can write.
@@ -74,4 +77,121 @@ fn hosts_in_every_role_can_leave_and_the_last_needs_yes() {
     field.peers.get("a").restart();
     field.peers.wait_for_members(WAIT_MAX, "a alone", |members| members.is_healthy() && members.hosts() == ["a"]);
     assert_ne!(founder.run_command(["kv", "get", "left/a"]).code, 0);
+}
+
+fn recipe_of(field: &mut TestMesh, host: &str) -> HostRecipe {
+    field.peers.get(host).recipe.clone()
+}
+
+fn may_fail(host: &HostRecipe) -> Option<u64> {
+    host.query_json(&["members"])?["may_fail"].as_u64()
+}
+
+#[track_caller]
+fn expect_writes(host: &HostRecipe) {
+    wait_until("a write succeeds", || host.run_command(["kv", "put", "lab/k", "1"]).code == 0);
+}
+
+/// The seed and the token for a new admin.
+fn invitation(admin: &HostRecipe, options: &[&str]) -> [String; 2] {
+    expect_writes(admin);
+    let token = admin.query_json(&[&["token", "create", "--role", "admin"], options].concat()).unwrap();
+    [&token["seeds"][0], &token["token"]].map(|word| word.as_str().unwrap().to_owned())
+}
+
+#[test]
+fn a_mesh_shrinks_by_removals_to_one_host() {
+    needs!(LIGHT);
+    let mut field = TestMesh::admins(5);
+    let last = recipe_of(&mut field, "p5");
+    for (hosts, code) in [("p*", 64), ("p1,!p2*", 64), ("", 64), ("p1,p9", 1), ("q*", 1)] {
+        let refused = last.run_command(["cluster", "remove", hosts]);
+        assert!([code, 75].contains(&refused.code) && refused.out.is_empty(), "{hosts}: {refused:?}");
+    }
+    field.peers.get("p4").kill();
+    // Two operators at once. One of them removes the founder, which leads.
+    let remove = |hosts: [&str; 2]| last.run_command(["cluster", "remove", hosts[0], hosts[1], "--forget-exports"]);
+    std::thread::scope(|scope| {
+        for operator in [["p1", "?2"], ["p3,p4", "q*"]].map(|hosts| scope.spawn(move || remove(hosts))) {
+            let removed = operator.join().unwrap();
+            expect_success(&removed);
+            assert_eq!(removed.out.matches("goes on repairing").count(), 2, "{removed:?}");
+        }
+    });
+    expect_writes(&last);
+    assert_eq!(last.members().unwrap().hosts(), ["p5"]);
+}
+
+#[test]
+#[ignore = "long: .ci/release setups"]
+fn all_masters_are_replaced_in_turn_whenever_one_may_fail() {
+    needs!(LIGHT);
+    let mut field = TestMesh::admins(3);
+    let mut admin = recipe_of(&mut field, "p3");
+    for (old, new) in [("p1", "n1"), ("p2", "n2"), ("p3", "n3")] {
+        let [seed, token] = invitation(&admin, &[]);
+        admin = field.local(new).with_args(&["--seeds", &seed, "--token", &token]);
+        field.peers.start(admin.clone());
+        wait_until("a master may fail", || may_fail(&admin) >= Some(1));
+        field.peers.get(old).kill();
+    }
+    expect_writes(&admin);
+    expect_success(&admin.run_command(["cluster", "remove", "p*"]));
+    field.peers.wait_until_formed(3, 0);
+}
+
+#[test]
+#[ignore = "long: .ci/release setups"]
+fn no_join_takes_a_vote_that_is_needed() {
+    needs!(LIGHT);
+    for way in ["to another mesh", "without its agent", "with a new key", "on another machine"] {
+        let mut field = TestMesh::admins(3);
+        field.peers.wait_until_settled(3, 0);
+        let (staying, mut joining) = (recipe_of(&mut field, "p1"), recipe_of(&mut field, "p2"));
+        field.peers.get("p3").kill();
+        assert!(may_fail(&staying) < Some(1));
+        let elsewhere = field.scratch.path("elsewhere");
+        let [seed, token] = match way {
+            "with a new key" | "on another machine" => invitation(&staying, &["--replace", "p2"]),
+            _ => invitation(&field.peers.start(lab_recipe(&elsewhere, "other")).recipe, &[]),
+        };
+        match way {
+            "without its agent" => assert_eq!(field.peers.get("p2").stop_with(Signal::TERM), 0),
+            "on another machine" => joining = lab_recipe(&elsewhere, "p2"),
+            _ => {}
+        }
+        let joined = joining.run_command(["join", "--seeds", &seed, &token]);
+        assert_eq!(joined.code, 0, "{way}: {joined:?}");
+        expect_writes(&staying);
+    }
+}
+
+#[test]
+#[ignore = "long: .ci/release earlier-releases"]
+fn a_leader_of_the_last_release_keeps_its_majority() {
+    needs!(LIGHT);
+    let mut field = TestMesh::machine();
+    let old = HostRecipe { program: LAST_RELEASE.program().into(), ..field.local("old") };
+    field.peers.start(old.clone());
+    for host in ["a", "b", "c", "d"] {
+        let [seed, token] = invitation(&old, &[]);
+        field.peers.start(field.local(host).with_args(&["--seeds", &seed, "--token", &token]));
+    }
+    let new = recipe_of(&mut field, "a");
+    wait_until("two masters may fail", || may_fail(&new) == Some(2));
+    for (leader, admin) in [("a", &old), ("old", &new)] {
+        wait_until("the other version leads", || {
+            new.run_command(["cluster", "transfer", leader]).code == 0 && field.leader() == leader
+        });
+        field.peers.wait_until_formed(5, 0);
+        wait_until("the removal of a running master is refused", || {
+            let refused = admin.run_command(["cluster", "remove", "b"]);
+            assert_eq!(refused.code, 75, "{refused:?}");
+            refused.err.contains("an older mgmt")
+        });
+    }
+    expect_success(&recipe_of(&mut field, "b").run_command(["cluster", "leave"]));
+    field.peers.get("c").kill();
+    wait_until("a dead host is removed", || new.run_command(["cluster", "remove", "c"]).code == 0);
+    expect_writes(&new);
 }

@@ -129,6 +129,28 @@ fn a_count_of_two_lets_two_hosts_go() {
 }
 
 #[test]
+#[ignore = "long: .ci/release setups"]
+fn a_needed_master_waits_with_its_reboot_and_hands_over_before_its_service_goes() {
+    needs!(MEDIUM, SYSTEMD_NEEDS, NETWORK_NEEDS, REPOSITORY_NEEDS);
+    let fleet = Fleet::boot(3);
+    let [(_, staying), (_, needed), (name, down)] = &fleet.hosts[..] else { unreachable!() };
+    let boot = needed.read(BOOT_ID).unwrap();
+    staying.wait_for("mgmt members", "1 master may fail");
+    down.sh("systemctl stop mgmt");
+    needed.write(GRAPH_FILE, UPDATE);
+    needed.wait_for("mgmt status", &format!("waits for the return of {name}"));
+    assert_eq!(fleet.log(), "");
+    down.sh("systemctl start mgmt");
+    wait_for_boot_after(needed, &boot);
+    needed.wait_for("mgmt members", "1 master may fail");
+
+    down.sh("systemctl stop mgmt");
+    assert!(needed.sh("mgmt setup --remove 2>&1").contains("1 of 3 votes"));
+    needed.sh("! systemctl is-active mgmt");
+    staying.wait_for("mgmt kv put k 1 && echo written", "written");
+}
+
+#[test]
 fn a_host_that_stays_away_stops_the_others_until_its_turn_is_freed() {
     needs!(LIGHT, SYSTEMD_NEEDS, NETWORK_NEEDS, REPOSITORY_NEEDS);
     let fleet = Fleet::boot(2);

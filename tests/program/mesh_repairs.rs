@@ -176,11 +176,16 @@ fn a_host_moves_to_another_mesh_with_what_it_has_collected() {
     site.ok("x", &format!("token revoke {}", revoked.rsplit(' ').next().unwrap()));
     assert_eq!(site.run("b", &revoked).code, 77);
     assert_eq!(site.mesh("b")["cluster"], site.mesh("a")["cluster"], "a bad token changes nothing");
+    let refused = site.run("a", &site.join_line("x", ""));
+    assert!(refused.code == 75 && refused.err.contains("a is the only master"), "{refused:?}");
     site.ok("b", &site.join_line("x", ""));
     site.wait("b exchanges keys with x", |site| site.has_key("b", "x") && site.has_key("x", "b"));
     assert!(site.has_key("b", "a") && site.host("b").state_dir().join("before-join-1/peer.toml").exists());
     assert!(site.ok("a", "cluster remove b").contains("1 export; withdraw with `mgmt exports --forget b`"));
     site.wait_for_output("a", "exports", "b (gone)");
+    let removed = site.ok("x", "cluster remove b* --forget-exports");
+    assert!(removed.contains("the export file[key] of b") && removed.contains("1 export of b withdrawn"), "{removed}");
+    site.wait("x drops the key of b", |site| !site.has_key("x", "b"));
 }
 
 #[test]

@@ -58,7 +58,7 @@ fn alerts_dashboard_and_manual_use_only_series_that_exist() {
     let agent = host.service();
     host.wait_for_output("metrics", "\nmgmt_mesh_quorum 1");
     let scrape = http(&metrics_address(&agent), "GET /metrics", "");
-    assert_has(&scrape, &["mgmt_mesh_members{role=\"master\",state=\"up\"} 1"]);
+    assert_has(&scrape, &["mgmt_mesh_members{role=\"master\",state=\"up\"} 1", "mgmt_mesh_masters_may_fail 0"]);
     let manual = include_str!("../../../docs/reference/monitoring.md");
     for text in [
         include_str!("../../../examples/monitoring/alerts.yml"),

@@ -28,7 +28,7 @@ use crate::cli::args::mesh;
 use crate::cli::mesh::join::block_on;
 use crate::cli::mesh::token::{join_line, warn_if_only_local};
 use crate::cli::mesh::{losses, remove};
-use crate::cli::operate::dialog::Loss;
+use crate::cli::operate::dialog::{Loss, confirm};
 use crate::cli::print;
 
 /// Longest time that creating a mesh may take.
@@ -102,7 +102,10 @@ fn members(agent: &AgentReach) -> Result<MemberList, Failure> {
 }
 
 fn confirm_leaving(agent: &AgentReach, yes: bool) -> Result<(), Failure> {
-    let list = members(agent)?;
+    // A host that has lost its state knows no members. Any other failure is that of the next request too.
+    let Ok(list) = agent.connect()?.request_mesh::<MemberList>(MeshControlRequest::Members) else {
+        return confirm("Leave the mesh?", yes);
+    };
     // The last host needs --yes, also on a terminal. Its agent says so.
     if list.members.len() < 2 {
         return Ok(());

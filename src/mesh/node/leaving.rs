@@ -87,7 +87,9 @@ impl Node {
     /// # Errors
     /// Other hosts run, and could not write without this one.
     pub async fn hand_over_vote(&self) -> Result<(), Failure> {
-        if !self.is_master() || self.is_last_host() {
+        // A host that has just started has not applied the registry yet, and would take itself for the last one.
+        let is_current = self.replica.group().is_some() && self.replica.read_barrier(STATUS_TIMEOUT).await.is_ok();
+        if !self.is_master() || (is_current && self.is_last_host()) {
             return Ok(());
         }
         match self.give_up_vote(ReleaseClient(&self.replica).before_stopping()).await {

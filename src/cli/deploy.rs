@@ -24,7 +24,9 @@ pub(super) fn run(args: &DeployArgs, style: ResultStyle) -> Result<Exit, Failure
         let source = release::VersionSource { path, root: args.root.as_deref(), may_be_empty: args.empty };
         return release::deploy(source, operator, trial, &StandardStreams::new(*output));
     };
-    let decide = |operator: &OperatorArgs, decision| progress::decide(operator, decision, &StandardStreams::default());
+    let decide = |operator: &OperatorArgs, decision| {
+        progress::decide(SiteSession::open(operator, None)?, decision, &StandardStreams::default())
+    };
     match verb {
         DeployCommand::Keys { verb, query } => keys::run(verb.as_deref(), query),
         DeployCommand::Status { follow, require_all, query } => status::run(query, *follow, *require_all),
@@ -33,7 +35,7 @@ pub(super) fn run(args: &DeployArgs, style: ResultStyle) -> Result<Exit, Failure
         DeployCommand::Diff { number, from, operator } => history::diff(*number, *from, operator, style),
         DeployCommand::Stop(operator) => decide(operator, DeployDecision::Stop),
         DeployCommand::Continue(operator) => decide(operator, DeployDecision::Continue),
-        DeployCommand::Back(operator) => decide(operator, DeployDecision::Back),
+        DeployCommand::Back { yes, operator } => progress::back(operator, *yes, &StandardStreams::default()),
         DeployCommand::Rollback { number, version } => {
             release::rollback(*number, &version.operator, &version.trial, &StandardStreams::new(version.output))
         }

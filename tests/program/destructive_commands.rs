@@ -94,7 +94,9 @@ fn each_shows_its_loss_stops_at_no_and_does_not_ask_a_script() {
         (lb1, "deploy back", "web1", &|| probe(lb1, "deploy status", "/hosts/web1/runs")),
         (lb1, "deploy keys remove spare", "SHA256:", &|| probe(lb1, "deploy keys", "/list")),
         (web1, "obey --none", "version 1 of prod", &|| web1.run("obey").out.into()),
-        (lone, "cluster rotate-ca", "token", &|| fs::read(lone.via.state_dir().join("CAFILE")).unwrap().into()),
+        (lone, "cluster rotate-ca", "token", &|| {
+            fs::read(lone.via.state_dir().join("mesh/authorities.pem")).unwrap().into()
+        }),
         (lone, &join, "1 key", &|| probe(lone, "status --local", "/mesh/cluster")),
         (web1, &replace, "master", &|| probe(web1, "status --local", "/mesh/peer")),
         (lb1, "cluster remove web2", "web2", &|| lb1.run("members").out.contains("web2").into()),

@@ -106,7 +106,13 @@ pub enum DeployCommand {
     /// Continue a deploy that has stopped, without the hosts that have failed
     Continue(OperatorArgs),
     /// Stop the newest deploy, and let hosts go back from all versions that are not done
-    Back(OperatorArgs),
+    Back {
+        /// Do not ask
+        #[arg(short, long)]
+        yes: bool,
+        #[command(flatten)]
+        operator: OperatorArgs,
+    },
     /// Deploy the files of an earlier version again, under a new number
     Rollback {
         /// The version
@@ -165,6 +171,9 @@ pub enum DeployKeysCommand {
         /// Do not confirm the version that is done: a thief may have signed it
         #[arg(long)]
         stolen: bool,
+        /// Do not ask
+        #[arg(short, long)]
+        yes: bool,
         #[command(flatten)]
         change: KeyChangeArgs,
     },
@@ -180,6 +189,9 @@ pub struct ObeyArgs {
     /// Obey no site, and run the host's own graph again
     #[arg(long, conflicts_with = "site")]
     pub none: bool,
+    /// Do not ask
+    #[arg(short, long)]
+    pub yes: bool,
     /// Host name and state directory.
     #[command(flatten)]
     pub host_dir: HostDirArgs,

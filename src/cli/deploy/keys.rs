@@ -21,7 +21,9 @@ pub(super) fn run(verb: Option<&DeployKeysCommand>, query: &SiteQueryArgs) -> Re
         None => show(query),
         Some(DeployKeysCommand::Init { name, key, need, operator }) => keys::init(name, key, *need, operator, console),
         Some(DeployKeysCommand::Add { key, may, change }) => keys::add(key, may, change, console),
-        Some(DeployKeysCommand::Remove { name, stolen, change }) => keys::remove(name, *stolen, change, console),
+        Some(DeployKeysCommand::Remove { name, stolen, yes, change }) => {
+            keys::remove(name, *stolen, change, *yes, console)
+        }
         Some(DeployKeysCommand::Renew(change)) => keys::renew(change, console),
     }
     .map(|()| Exit::Done)

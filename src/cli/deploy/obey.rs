@@ -12,12 +12,25 @@ use mgmt_fleet::deploy::progress::describe_offer;
 use serde::Deserialize as _;
 
 use crate::cli::args::{HostDirArgs, ObeyArgs};
-use crate::cli::operate::dialog::print_line;
+use crate::cli::operate::dialog::{Loss, print_line};
 
 pub(in crate::cli) fn run(args: &ObeyArgs) -> Result<Exit, Failure> {
     let running = connect_to_agent(&args.host_dir).and_then(|agent| agent.local_status()).ok();
+    let version = running.as_ref().and_then(|status| status.deploy.as_ref()?.runs);
     let hostname = running.map(|status| status.hostname).or_else(|| args.host_dir.hostname.clone());
     let host_dir = HostDir::from_args(&HostDirArgs { hostname, ..args.host_dir.clone() })?;
+    // A file that cannot be read is replaced, or reported, by `set`.
+    if args.none
+        && let Ok(Some(site)) = DeployDirectory::new(&host_dir.path()).obedience()
+    {
+        let (host, version) =
+            (&host_dir.hostname, version.map_or_else(|| "any version".to_owned(), |it| format!("version {it}")));
+        let headline = format!(
+            "{host} no longer enforces {version} of {}, and runs only its own graph. To return: mgmt obey {site}",
+            site.name
+        );
+        Loss { headline, items: Vec::new(), question: format!("Stop obeying {}?", site.name) }.confirm(args.yes)?;
+    }
     let site = if args.site.is_some() || args.none {
         set(&host_dir, args.site.as_ref())?;
         args.site.clone()

@@ -6,6 +6,7 @@ use mgmt_base::control::keys::{LockBroken, LockList};
 use mgmt_base::control::mesh::MeshControlRequest;
 use mgmt_base::diagnostic::Escaped;
 use mgmt_base::failure::{Exit, Failure};
+use mgmt_mesh::control::lock_name::LockName;
 
 use crate::cli::args::keys::LocksArgs;
 use crate::cli::mesh::kv::print_age;
@@ -37,7 +38,7 @@ pub fn run(args: &LocksArgs, out: &mut dyn Write) -> Result<Exit, Failure> {
 
 /// `None` if the lock is not held, which the agent then reports. The fence tells a later holder on the same host apart.
 fn breaking(list: &LockList, name: &str, args: &LocksArgs) -> Option<Loss> {
-    let bare = |name| str::trim_start_matches(name, "cluster/");
+    let bare = |name| LockName::parse(name).name;
     let holders = list.locks.iter().filter(|lock| bare(&lock.name) == bare(name)).flat_map(|lock| &lock.holders);
     let meant = holders.filter(|claim| args.holder.as_ref().is_none_or(|host| host.eq_ignore_ascii_case(&claim.host)));
     let items: Vec<_> = meant.map(|claim| format!("{}, with fence {}", claim.host, print::cell(claim.fence))).collect();

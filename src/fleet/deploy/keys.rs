@@ -106,36 +106,42 @@ pub fn init(
 
 pub fn add(key: &str, may: &[KeyRight], args: &KeyChangeArgs, console: &dyn Console) -> Result<(), Failure> {
     let key = listed_key(key, if may.is_empty() { &ALL_RIGHTS } else { may })?.0;
-    let site = change(args, console, |list| {
-        list.keys.push(key.clone());
-        Ok(())
-    })?;
+    let site = change(SiteSession::open(&args.operator, None)?, args, console, |list| list.keys.push(key.clone()))?;
     console.line(&format!("{} adds this to the first command: --site {}", key.name, site.label()))
 }
 
-pub fn remove(name: &str, stolen: bool, args: &KeyChangeArgs, console: &dyn Console) -> Result<(), Failure> {
+pub fn remove(name: &str, stolen: bool, args: &KeyChangeArgs, yes: bool, console: &dyn Console) -> Result<(), Failure> {
+    let mut session = SiteSession::open(&args.operator, None)?;
+    let list = session.trust.list().clone();
+    let others = some_of(list.keys.iter().map(|key| &key.name).filter(|other| *other != name));
+    let unknown = || Failure::new(Exit::Failed, format!("{} has no key {name}: its keys are {others}", list.name));
+    let ListedKey { key, may, .. } = list.keys.iter().find(|key| key.name == name).ok_or_else(unknown)?;
+    let rights = some_of(may.iter().map(|right| right.word()));
+    console.note(&format!("{name} ({}) loses its rights: {rights}", key.fingerprint()));
+    console.note(&format!("keys that remain: {}", if others.is_empty() { "none" } else { &others }));
+    if session.snapshot.turn.state.is_under_way() {
+        console.note(&format!("version {} is under way, and stops", session.snapshot.turn.number));
+    }
+    console.confirm(&format!("Remove the key {name} from {}?", list.name), yes)?;
+    // The new list confirms the version that is done, which may be another one by now.
+    session.refresh()?;
     let remove = |list: &mut KeyList| {
-        let unknown = Failure::new(
-            Exit::Failed,
-            format!("{} has no key {name}: its keys are {}", list.name, some_of(list.keys.iter().map(|key| &key.name))),
-        );
-        list.keys.remove(list.keys.iter().position(|key| key.name == *name).ok_or(unknown)?);
+        list.keys.retain(|listed| listed.key != *key);
         list.confirms = list.confirms.filter(|_| !stolen);
-        Ok(())
     };
-    change(args, console, remove).map(drop)
+    change(session, args, console, remove).map(drop)
 }
 
 pub fn renew(args: &KeyChangeArgs, console: &dyn Console) -> Result<(), Failure> {
-    change(args, console, |_| Ok(())).map(drop)
+    change(SiteSession::open(&args.operator, None)?, args, console, |_| ()).map(drop)
 }
 
 fn change(
+    mut session: SiteSession,
     args: &KeyChangeArgs,
     console: &dyn Console,
-    edit: impl FnOnce(&mut KeyList) -> Result<(), Failure>,
+    edit: impl FnOnce(&mut KeyList),
 ) -> Result<ObeyedSite, Failure> {
-    let mut session = SiteSession::open(&args.operator, None)?;
     let (old, done) = (session.trust.list().clone(), session.done());
     let (version, previous, ends) = (old.version + 1, Some(old.hash()), unix_ms() / 1000 + KEY_LIST_LIFE_S);
     let mut list = KeyList {
@@ -146,7 +152,7 @@ fn change(
         confirms: done.as_ref().map(|done| done.hash()),
         ..(*old).clone()
     };
-    edit(&mut list)?;
+    edit(&mut list);
     list.validate().map_err(|why| Failure::new(Exit::Usage, why))?;
     let signed = session.sign(&list, &[(&list, list.need), (&old, old.need)], KeyRight::Keys)?;
     session.publish(Publication::Keys(signed.clone()))?;

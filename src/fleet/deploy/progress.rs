@@ -315,8 +315,26 @@ fn conclude(session: &SiteSession, requires_all: bool, console: &dyn Console) ->
     show_missing(snapshot, console).map(|()| exit)
 }
 
-pub fn decide(operator: &OperatorArgs, decision: DeployDecision, console: &dyn Console) -> Result<Exit, Failure> {
-    let mut session = SiteSession::open(operator, None)?;
+/// The leader refuses the decision if another deploy has begun while the operator was asked.
+pub fn back(operator: &OperatorArgs, yes: bool, console: &dyn Console) -> Result<Exit, Failure> {
+    let session = SiteSession::open(operator, None)?;
+    let SiteSnapshot { turn, hosts, .. } = &session.snapshot;
+    // Otherwise there is nothing to take back, and the refusal says why.
+    if turn.number > 0 && turn.state != TurnState::Done && turn.back.is_none() {
+        let is_on_trial = |offer: &OfferReport| matches!(offer.stage, HostStage::Takes | HostStage::Watched);
+        let ahead =
+            hosts.iter().filter(|(_, host)| runs(host) > turn.done || host.report.offer.iter().any(is_on_trial));
+        let target = turn.done.map_or_else(|| "no version".to_owned(), |done| format!("version {done}"));
+        console.note(&match &*some_of(ahead.map(|(name, _)| name)) {
+            "" => format!("no host runs version {} now, and none will take it", turn.number),
+            names => format!("back to {target}, without the files that later ones have added: {names}"),
+        });
+        console.confirm(&format!("Take version {} of {} back?", turn.number, session.known.site.name), yes)?;
+    }
+    decide(session, DeployDecision::Back, console)
+}
+
+pub fn decide(mut session: SiteSession, decision: DeployDecision, console: &dyn Console) -> Result<Exit, Failure> {
     let (number, decisions) = (session.snapshot.turn.number, session.snapshot.turn.decisions);
     let command = session.sign_command(
         HostSelector::default(),

@@ -6,6 +6,7 @@ use mgmt_base::diagnostic::{GraphProblem, suggest_word};
 use mgmt_base::time::parse_seconds;
 
 use crate::document::{YamlNode, YamlValue};
+use crate::host_choice::difference_from_list;
 
 /// The keys below `deploy`.
 pub const DEPLOY_KEYS: [&str; 9] = ["site", "first", "soak", "limit", "failures", "reach", "checks", "undo", "agent"];
@@ -83,6 +84,7 @@ impl DeploySettings {
                 problems.push(GraphProblem::error(pair.value.place(), "deploy", format!("{}: {why}", pair.key)));
             }
         }
+        problems.extend(ambiguous_lists(node));
         (settings, problems)
     }
 
@@ -104,8 +106,18 @@ impl DeploySettings {
     }
 }
 
+/// Warns of each choice of hosts that would mean something else on a resource.
+fn ambiguous_lists(deploy: YamlNode<'_>) -> impl Iterator<Item = GraphProblem> {
+    let checks = deploy.get("checks").into_iter().flat_map(|checks| each(checks, Ok)).flatten();
+    let lists = checks.map(|check| ("checks: hosts", check.get("hosts"))).chain([("first", deploy.get("first"))]);
+    lists.filter_map(|(key, list)| {
+        let (difference, remedy) = difference_from_list(&each(list?, text).ok()?)?;
+        Some(GraphProblem::warning(list?.place(), "deploy", format!("{key}: {difference}")).hint(remedy))
+    })
+}
+
 /// Reads a list, or one item alone.
-fn each<T>(node: YamlNode<'_>, read: fn(YamlNode<'_>) -> Result<T, String>) -> Result<Vec<T>, String> {
+fn each<'d, T>(node: YamlNode<'d>, read: fn(YamlNode<'d>) -> Result<T, String>) -> Result<Vec<T>, String> {
     match node.value() {
         YamlValue::List(items) => items.map(read).collect(),
         _ => read(node).map(|one| vec![one]),

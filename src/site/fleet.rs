@@ -11,7 +11,7 @@ use serde_json::{Value as Json, json};
 
 use crate::document::{self, YamlNode, YamlValue};
 use crate::facts::{FactSettings, HostFacts, major_version, os_family};
-use crate::host_choice::HostPattern;
+use crate::host_choice::review::KnownHosts;
 use crate::mesh_values::{MeshHostValues, MeshValues};
 
 /// The assumed facts, files and mesh values of another host.
@@ -101,10 +101,13 @@ impl Fleet {
         mesh
     }
 
-    /// Whether a name or label of `hosts` fits any of its hosts.
-    pub fn has_host_for(&self, pattern: &HostPattern) -> bool {
-        self.silent.keys().any(|host| pattern.is_label() || pattern.matches(host, |_| None))
-            || self.hosts.iter().any(|(host, facts)| pattern.matches(host, |label| facts["labels"][label].as_str()))
+    /// The names and labels of the hosts that have reported their facts.
+    pub fn known_hosts(&self) -> KnownHosts {
+        let host = |(name, facts): (&String, &Json)| {
+            let labels = facts["labels"].as_object().into_iter().flatten();
+            (name.clone(), labels.filter_map(|(label, value)| Some((label.clone(), value.as_str()?.into()))).collect())
+        };
+        KnownHosts { hosts: self.hosts.iter().map(host).collect(), ..KnownHosts::default() }
     }
 
     /// One of its hosts in this mesh.

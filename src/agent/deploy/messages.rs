@@ -7,6 +7,7 @@ use serde_json::Value;
 
 use mgmt_base::control::members::ResourceProblem;
 use mgmt_base::plural::{counted, some_of};
+use mgmt_site::host_choice::review::SitePatterns;
 
 use super::files::blobs::BlobPart;
 use super::records::{DeployTurn, HostPermit, HostReport, Untried};
@@ -282,6 +283,9 @@ pub struct HostPlan {
     /// About resources that would not change.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
+    /// The entries of `hosts` in the planned files. `None` from an older host.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub patterns: Option<SitePatterns>,
     /// The first resources that would no longer be managed, and stay as they are.
     #[serde(default)]
     pub released: BTreeSet<String>,

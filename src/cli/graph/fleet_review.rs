@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use mgmt_base::plural::{counted, some_of};
-use mgmt_site::assemble::Expansion;
+use mgmt_site::assemble::AssembledGraph;
 use mgmt_site::document;
 use mgmt_site::fleet::Fleet;
-use mgmt_site::host_choice::HostPattern;
+use mgmt_site::host_choice::review::SitePatterns;
 use mgmt_site::secrets::{SecretHeader, SecretRecipient};
 use mgmt_site::site_files::list_directory;
 
@@ -17,15 +17,15 @@ use super::operators::{OPERATORS_FILE, read_operators};
 /// What the expansions for all hosts have used.
 #[derive(Default)]
 pub(super) struct FleetReview {
-    patterns: BTreeMap<HostPattern, String>,
+    patterns: SitePatterns,
     value_files: BTreeSet<PathBuf>,
     /// The hosts of each secret file.
     secrets: BTreeMap<PathBuf, Vec<String>>,
 }
 
 impl FleetReview {
-    pub(super) fn add(&mut self, host: &str, expansion: &Expansion) {
-        self.patterns.extend(expansion.host_patterns.clone());
+    pub(super) fn add(&mut self, host: &str, AssembledGraph { expansion, problems, .. }: &AssembledGraph) {
+        self.patterns.merge(expansion.host_patterns(problems));
         self.value_files.extend(expansion.host_value_files.iter().cloned());
         expansion
             .secret_files
@@ -38,8 +38,7 @@ impl FleetReview {
         let shown = |path: &Path| path.strip_prefix(&site.options.directory).unwrap_or(path).display().to_string();
         let (mut warnings, has_all_hosts) = (Vec::new(), has_all_hosts && fleet.silent.is_empty());
         if has_all_hosts {
-            let unmatched = self.patterns.iter().filter(|(pattern, _)| !fleet.has_host_for(pattern));
-            warnings.extend(unmatched.map(|(pattern, place)| format!("{place}: '{}' fits no host", pattern.0)));
+            warnings.extend(fleet.known_hosts().review_site(&self.patterns).into_iter().map(|it| it.message));
             for file in self.unread_value_files(site) {
                 warnings
                     .push(format!("{} is read for no host: check its name, its ending and its capitals", shown(&file)));

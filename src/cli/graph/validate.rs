@@ -101,7 +101,7 @@ fn validate_fleet<'a>(
     let mut review = FleetReview::default();
     for host in fleet.hosts.keys().filter(|host| only.is_none_or(|only| only == *host)) {
         let assembled = site.assemble_for(host, fleet, &mesh);
-        review.add(host, &assembled.expansion);
+        review.add(host, &assembled);
         reports.push(ValidationReport::new(file, Some(host), assembled));
     }
     Ok(review.warnings(site, fleet, only.is_none()))

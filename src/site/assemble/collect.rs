@@ -17,6 +17,7 @@ use crate::assemble::kinds::folder::has_folder;
 use crate::assemble::options::AssembleOptions;
 use crate::assemble::unknown_keys::{self, KeyOwner};
 use crate::document::{YamlNode, YamlPair, YamlValue};
+use crate::host_choice::name_matches;
 
 /// The `allow` value for set-uid, set-gid and sticky bits.
 pub(super) const SETUID: &str = "setuid";
@@ -50,7 +51,7 @@ impl CollectItem {
     pub(super) fn matches(&self, name: &str, host: &str) -> bool {
         self.rejections.is_empty()
             && self.matches_name(name)
-            && (self.hosts.is_empty() || self.hosts.iter().any(|pattern| convert::glob_matches_host(pattern, host)))
+            && (self.hosts.is_empty() || self.hosts.iter().any(|pattern| name_matches(pattern, host)))
     }
 
     /// Whether the item would collect an export of this name from some host.

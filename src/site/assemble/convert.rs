@@ -8,16 +8,15 @@ use std::path::Path;
 use std::time::Duration;
 
 use mgmt_base::diagnostic::{GraphProblem, GraphProblems, Printable, SourceLocation, closest_word};
-use mgmt_base::host_name::normalize_hostname;
 use mgmt_base::time::parse_time_span;
 use mgmt_engine::id::Id;
-use mgmt_host::system::paths::glob;
 use mgmt_resources::kind::{ParamType, ParamValue};
 use mgmt_resources::vocabulary::{TimeUnit, own_word};
 
 use crate::assemble::foreign_words;
 use crate::assemble::kinds::KindTable;
 use crate::document::{YamlNode, YamlScalar, YamlValue};
+use crate::host_choice::name_matches;
 
 /// Why a value does not fit: its position, a message and a hint.
 pub struct ValueError {
@@ -256,17 +255,12 @@ fn home_prefix(path: &str) -> Option<&str> {
     (["$HOME", "${HOME}"].contains(&first) || first.strip_prefix('~').is_some_and(is_name)).then_some(first)
 }
 
-/// Whether a host name matches `pattern`.
-pub(super) fn glob_matches_host(pattern: &str, host: &str) -> bool {
-    glob::matches(&normalize_hostname(pattern), &normalize_hostname(host))
-}
-
 /// Whether a list of globs matches this host. A value of another type is reported, and matches every host.
 pub(super) fn matches_host(node: YamlNode<'_>, hostname: &str, subject: &str, problems: &mut GraphProblems) -> bool {
     match texts(node) {
         Ok(globs) => {
             // An empty list counts as missing, as everywhere in a file with `graph:`.
-            let matches = globs.is_empty() || globs.iter().any(|(glob, _)| glob_matches_host(glob, hostname));
+            let matches = globs.is_empty() || globs.iter().any(|(glob, _)| name_matches(glob, hostname));
             if matches && (globs.is_empty() || globs.iter().any(|(glob, _)| glob.starts_with(['!', '&']))) {
                 let message = "hosts: in a file with `graph:`, an empty list means all hosts, and ! and & mean nothing";
                 let hint = "list the hosts, or convert the file with `mgmt import`";
@@ -288,7 +282,7 @@ pub(super) fn misleading_host(node: YamlNode<'_>, hostname: &str) -> Option<Valu
 
 /// The same for patterns with their positions.
 pub(super) fn misleading_pattern(globs: &[(&str, SourceLocation)], hostname: &str) -> Option<ValueError> {
-    if globs.iter().any(|(glob, _)| glob_matches_host(glob, hostname)) {
+    if globs.iter().any(|(glob, _)| name_matches(glob, hostname)) {
         return None;
     }
     globs.iter().find_map(|(glob, location)| {

@@ -39,6 +39,7 @@ use forecast::PlannedGraph;
 /// The items of each list in a plan. With them an answer stays within its limit.
 const LINES_MAX: usize = 60;
 const NAMES_MAX: usize = 10;
+const PATTERNS_BYTES_MAX: usize = 16 << 10;
 /// The room that the disk needs besides that for copies, and for the copy of the program.
 const ROOM_BYTES_MIN: u64 = 16 << 20;
 
@@ -203,6 +204,8 @@ impl dyn RunningAgent {
             }
         };
         let prefix = format!("{}/", absolute(&top));
+        plan.patterns =
+            Some(assembled.expansion.host_patterns(&assembled.problems).within(&prefix, PATTERNS_BYTES_MAX));
         plan.errors
             .iter_mut()
             .chain(plan.lines.iter_mut().map(|line| &mut line.text))

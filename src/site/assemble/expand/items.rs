@@ -92,7 +92,7 @@ impl Expander<'_> {
             // Here `hosts` names other hosts.
             ItemSection::Collect => once(
                 self.round(node, &file.scope, false)?.applies
-                    && self.host_names(node, &file.scope)?.is_none_or(|hosts| !hosts.0.is_empty()),
+                    && self.host_names(node, &file.scope)?.is_none_or(|hosts| hosts.patterns().next().is_some()),
             ),
             _ => self.rounds(node, &file.scope).inspect_err(|_| self.check_syntax(node))?,
         };

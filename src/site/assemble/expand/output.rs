@@ -12,12 +12,13 @@ use mgmt_resources::traits::{KindTraits, Subject};
 use serde::Serialize;
 
 use super::shapes::Assignment;
+use crate::assemble::convert;
 use crate::assemble::model::{ExpansionGaps, ResourceNote};
 use crate::assemble::options::AssembleOptions;
-use crate::document::Document;
+use crate::document::{Document, YamlNode, YamlValue};
 use crate::facts::{self, HostFacts};
 use crate::front_end::Translation;
-use crate::host_choice::HostPattern;
+use crate::host_choice::review::SitePatterns;
 use crate::host_files::HostFiles;
 use crate::jinja::{Binding, DataEntry, Datum, LazyFacts, Marks, MissingValue, RenderedTemplate, Unavailable};
 
@@ -239,8 +240,8 @@ pub struct Expansion {
     pub whole_files: BTreeSet<PathBuf>,
     /// The value files that layers have chosen by the name or the facts of this host. They may be missing.
     pub host_value_files: BTreeSet<PathBuf>,
-    /// In a review: the names and labels in `hosts`, each with its first place.
-    pub host_patterns: BTreeMap<HostPattern, String>,
+    /// The entries of `hosts` in files without `graph:`, each with its first place.
+    pub(super) host_entries: BTreeMap<String, SourceLocation>,
     /// What earlier releases made differently, if the site was asked to compare.
     pub rule_changes: Vec<RuleChange>,
     /// Whether a graph file or a layer has an error, so that there may be more of them.
@@ -249,7 +250,32 @@ pub struct Expansion {
     pub rendered_templates: usize,
 }
 
+/// The items of a list, or the values of a map.
+fn children(node: YamlNode<'_>) -> Vec<YamlNode<'_>> {
+    match node.value() {
+        YamlValue::List(items) => items.collect(),
+        YamlValue::Map(pairs) => pairs.map(|pair| pair.value).collect(),
+        YamlValue::Scalar(_) => Vec::new(),
+    }
+}
+
 impl Expansion {
+    /// The names and labels in all `hosts` that this host has read.
+    pub fn host_patterns(&self, problems: &GraphProblems) -> SitePatterns {
+        let entries = self.host_entries.iter().map(|(text, place)| (text.clone(), problems.file_and_line(*place)));
+        let mut patterns = SitePatterns { entries: entries.collect(), ..SitePatterns::default() };
+        for root in self.documents.iter().map(|document| document.root()).filter(|root| root.get("graph").is_some()) {
+            let below = |key| root.get(key).into_iter().flat_map(children);
+            let items = below("resources").chain(below("types")).flat_map(children).chain(below("collect"));
+            let lists = items.chain([root]).filter_map(|item| item.get("hosts")).filter(|hosts| !hosts.is_null());
+            // The assembly reports a value of another type.
+            for (name, place) in lists.flat_map(convert::texts).flatten() {
+                patterns.names.entry(name.to_owned()).or_insert_with(|| problems.file_and_line(place));
+            }
+        }
+        patterns
+    }
+
     /// All values of the site and its modules.
     pub fn values(&self, problems: &GraphProblems) -> Vec<ShownValue> {
         let show = |ResolvedValue { name, binding, places }: &ResolvedValue| {

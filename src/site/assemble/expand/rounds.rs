@@ -8,7 +8,7 @@ use super::evaluate::{PlacedExpression, all_of, has_expressions};
 use super::expander::Expander;
 use crate::assemble::convert;
 use crate::document::{YamlNode, YamlValue};
-use crate::host_choice::{HostChoice, HostEffect, HostPattern, parse_entry};
+use crate::host_choice::{HostEffect, HostPattern, HostSelector, parse_entry};
 use crate::jinja::{DataEntry, DataType, Datum, Marks, TextPiece, Unavailable, ValueScope, has_earlier_rules};
 
 /// What a round of a loop counts against the limit of nodes.
@@ -182,7 +182,11 @@ impl Expander<'_> {
     }
 
     /// The entries of `hosts`; `None` if the item is for all hosts.
-    fn host_choice(&mut self, item: YamlNode<'_>, scope: &Arc<ValueScope>) -> Result<Option<HostChoice>, Unavailable> {
+    fn host_choice(
+        &mut self,
+        item: YamlNode<'_>,
+        scope: &Arc<ValueScope>,
+    ) -> Result<Option<HostSelector>, Unavailable> {
         let YamlValue::Map(mut pairs) = item.value() else { return Ok(None) };
         let Some(pair) = pairs.find(|pair| pair.key == "hosts") else { return Ok(None) };
         let hosts = self.setting(item, "hosts", scope)?.unwrap_or_else(|| Datum::new((), pair.location));
@@ -194,20 +198,21 @@ impl Expander<'_> {
                 self.problem(pair.location, "`hosts` is empty, so this is for no host", "for all hosts, leave it out");
             self.report(GraphProblem { severity: Severity::Warning, ..problem });
         }
-        let (mut choice, mut names) = (HostChoice::default(), Vec::new());
+        let (mut entries, mut names) = (Vec::new(), Vec::new());
         for entry in hosts.as_list() {
             let text = self.single_text(entry, "hosts")?;
             let (effect, pattern) =
-                if has_earlier_rules() { (HostEffect::Adds, HostPattern(text)) } else { parse_entry(&text) };
-            names.extend((!pattern.is_label()).then(|| (pattern.0.clone(), entry.place)));
-            if self.input.options.site.is_review && !self.pass.is_dry_run {
-                self.pass
-                    .result
-                    .host_patterns
-                    .entry(pattern.clone())
-                    .or_insert_with(|| self.problems.file_and_line(entry.place));
+                if has_earlier_rules() { (HostEffect::Adds, HostPattern::parse(&text)) } else { parse_entry(&text) };
+            names.extend(pattern.label.is_none().then(|| (pattern.glob.clone(), entry.place)));
+            if pattern.has_several_terms() {
+                let message = "hosts: this is one label here, but several terms in a command";
+                let problem = self.problem(entry.place, message, "write a list, such as [role=web, '&env=prod']");
+                self.report(GraphProblem { severity: Severity::Warning, ..problem });
             }
-            choice.0.push((effect, pattern));
+            if !self.pass.is_dry_run && !hosts.marks.has(Marks::SENSITIVE) && !entry.marks.has(Marks::SENSITIVE) {
+                self.pass.result.host_entries.entry(text).or_insert(entry.place);
+            }
+            entries.push((effect, pattern));
         }
         let names: Vec<_> = names.iter().map(|(name, place)| (name.as_str(), *place)).collect();
         if let Some(error) = convert::misleading_pattern(&names, &self.input.options.hostname) {
@@ -215,7 +220,7 @@ impl Expander<'_> {
             return Err(Unavailable::Reported);
         }
         self.check_host_names(&names);
-        Ok(Some(choice))
+        Ok(Some(HostSelector::of_list(entries)))
     }
 
     /// The same where `hosts` gives other hosts a right. A host chooses its own labels, so they do not count.
@@ -223,9 +228,9 @@ impl Expander<'_> {
         &mut self,
         item: YamlNode<'_>,
         scope: &Arc<ValueScope>,
-    ) -> Result<Option<HostChoice>, Unavailable> {
+    ) -> Result<Option<HostSelector>, Unavailable> {
         let choice = self.host_choice(item, scope)?;
-        if choice.iter().flat_map(|choice| &choice.0).any(|(_, pattern)| pattern.is_label())
+        if choice.iter().flat_map(HostSelector::patterns).any(|pattern| pattern.label.is_some())
             && let Some(hosts) = self.setting(item, "hosts", scope)?
         {
             let label = hosts.as_list().iter().find(|entry| entry.text().is_some_and(|text| text.contains('=')));
@@ -244,8 +249,9 @@ impl Expander<'_> {
         scope: &Arc<ValueScope>,
     ) -> Result<bool, Unavailable> {
         let options = self.input.options;
-        let label = |name: &str| options.site.facts.labels.get(name).map(String::as_str);
-        Ok(self.host_choice(item, scope)?.is_none_or(|choice| choice.contains(&options.hostname, label)))
+        Ok(self
+            .host_choice(item, scope)?
+            .is_none_or(|choice| choice.matches(&options.hostname, &options.site.facts.labels)))
     }
 }
 

@@ -19,6 +19,7 @@ use mgmt_base::failure::Failure;
 use mgmt_base::host_dir::HostDirArgs;
 
 use crate::options::ViaArgs;
+use crate::reach::memory::SITES;
 use crate::reach::{AgentReach, Subject};
 
 use link::AgentLink;
@@ -27,8 +28,9 @@ use session::SiteSession;
 /// The way to the agent that creates a token, and the site that its hosts are to obey. That is known only where an
 /// operator has the keys: a member could name any site.
 pub fn link_for_token(via: &ViaArgs, host_dir: &HostDirArgs) -> Result<(AgentLink, Option<ObeyedSite>), Failure> {
-    let agent = AgentReach::find(via, host_dir, via.site.as_deref(), Subject::Mesh)?;
-    if via.site.is_none() && (agent.remote().is_none() || session::SITES.sites()?.is_empty()) {
+    let subject = if via.site.is_some() { Subject::SignedTexts } else { Subject::Mesh };
+    let agent = AgentReach::find(via, host_dir, via.site.as_deref(), subject)?;
+    if via.site.is_none() && (agent.remote().is_none() || SITES.sites()?.is_empty()) {
         return Ok((AgentLink(agent), None));
     }
     let session = SiteSession::through(agent, via.site.as_deref(), &[])?;

@@ -18,8 +18,9 @@ use mgmt_base::plural::{counted, some_of};
 
 use crate::console::Console;
 use crate::options::EnrollArgs;
+use crate::patterns;
 use crate::reach::memory::KnownMesh;
-use crate::ssh::{Access, Setback, SetbackKind, Setbacks, SurveyedHost, in_parallel, survey};
+use crate::ssh::{Access, ListSurvey, Setback, SetbackKind, Setbacks, SurveyedHost, in_parallel, survey};
 
 use candidate::Candidate;
 use decide::{MeshChoice, Situation};
@@ -32,7 +33,8 @@ const LOCK_WAIT: Duration = Duration::from_secs(20);
 pub fn run(args: &EnrollArgs, console: &dyn Console) -> Result<Exit, Failure> {
     let (mut site, access) =
         (EnrolledSite::choose(args)?, Access::new(&args.program, args.sudo_password_file.clone())?);
-    let (hosts, mut setbacks) = survey(&access, &args.hosts, args.on.as_ref())?;
+    let ListSurvey { hosts, mut setbacks, known } = survey(&access, &args.hosts, args.on.as_ref())?;
+    args.admins.iter().try_for_each(|admins| patterns::check_selector(&known, "--admins", admins, Exit::Usage))?;
     let mut hosts = if args.plan { hosts } else { lock(hosts, &mut setbacks)? };
     let (remembered, surveys) = (KnownMesh::load(&site.name)?, Vec::from_iter(hosts.iter().map(|host| &host.survey)));
     let cluster = remembered.as_ref().map(|mesh| &*mesh.cluster);

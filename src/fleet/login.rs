@@ -4,12 +4,14 @@
 //! so no secret is in a process list. Host keys are checked as the operator's ssh does it.
 
 mod password;
+pub mod questions;
 pub mod terminal;
 
 use std::io::{self, Read as _, Write as _};
 use std::net::IpAddr;
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
+use std::path::PathBuf;
 use std::process::{Child, ChildStderr, Command, Stdio};
 use std::sync::{Arc, Mutex, PoisonError, mpsc};
 use std::time::Duration;
@@ -20,6 +22,8 @@ use mgmt_base::diagnostic::Escaped;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_host::shell::quoted;
 use serde::{Deserialize, Serialize};
+
+use questions::QuestionTrap;
 
 pub(crate) use password::SudoPassword;
 
@@ -33,13 +37,17 @@ const SHELL_LOOP: &str = r#"while read -r l; do eval "$l"; done"#;
 const HELLO: &str = r#"{"ask":"hello"}"#;
 /// For a login script that hangs. The limits of ssh only notice a host that is gone.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
-const SSH_OPTIONS: [&str; 5] = [
+const SSH_OPTIONS: [&str; 6] = [
     "ConnectTimeout=15",
     "ServerAliveInterval=5",
     "ServerAliveCountMax=3",
     "RemoteCommand=none",
     "ClearAllForwardings=yes",
+    // With a quieter level, ssh would not say why it has failed.
+    "LogLevel=INFO",
 ];
+/// The time runs while a person answers the questions of a jump host.
+const PATIENT_TIMEOUT: &str = "ConnectTimeout=120";
 /// What ssh says where a question to the operator could have helped.
 const ANSWERABLE: [&str; 2] = ["Host key verification failed", "Permission denied"];
 /// What ssh says when sshd drops it at once, as a jump host does with more than ten logins at the same time.
@@ -57,6 +65,32 @@ pub(crate) struct SshTarget {
     /// `[USER@]HOST`
     pub(crate) destination: String,
     pub(crate) port: Option<u16>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) options: Option<SshOptions>,
+}
+
+/// What an inventory adds to a login, such as a key or a jump host.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct SshOptions {
+    pub(crate) arguments: Vec<String>,
+    /// Where their relative paths start, also those inside of a `ProxyCommand`.
+    pub(crate) directory: PathBuf,
+}
+
+impl SshTarget {
+    fn add_options(&self, ssh: &mut Command) {
+        ssh.args(self.port.map(|port| format!("-p{port}")));
+        let Some(SshOptions { arguments, directory }) = &self.options else { return };
+        // A remembered directory may be gone, and most options do not need it.
+        ssh.args(arguments).current_dir(if directory.join(".").is_dir() { directory.as_path() } else { "/".as_ref() });
+    }
+}
+
+/// Whether ssh may ask the operator.
+#[derive(Clone, Copy)]
+enum Questions<'a> {
+    Allowed,
+    Forbidden(Option<&'a QuestionTrap>),
 }
 
 /// What ssh would use for a login, as `ssh -G` prints it. Empty if ssh does not run, which the login itself reports.
@@ -65,7 +99,8 @@ pub(crate) struct SshSettings(String);
 impl SshSettings {
     pub(crate) fn of(target: &SshTarget) -> Self {
         let mut ssh = Command::new("ssh");
-        ssh.arg("-G").args(target.port.map(|port| format!("-p{port}"))).args(["--", &target.destination]);
+        target.add_options(&mut ssh);
+        ssh.args(["-G", "--", &target.destination]);
         let output = ssh.stdin(Stdio::null()).output().map(|output| output.stdout).unwrap_or_default();
         Self(String::from_utf8_lossy(&output).into_owned())
     }
@@ -134,16 +169,22 @@ impl Login {
         password: &SudoPassword,
         sharing: Sharing,
     ) -> Result<(Self, Greeting), Failure> {
-        static ASKING: Mutex<()> = Mutex::new(());
-        let can_ask = || terminal::open().is_ok() || std::env::var_os("SSH_ASKPASS").is_some();
-        let is_final = |result: &Result<_, Failure>| {
-            !result.as_ref().is_err_and(|failure| CROWDED.iter().any(|words| failure.message.contains(words)))
+        let can_ask = terminal::open().is_ok() || std::env::var_os("SSH_ASKPASS").is_some();
+        let trap = can_ask.then(QuestionTrap::new).transpose().unwrap_or_else(|error| {
+            tracing::debug!("a jump host may ask for several hosts at once: {error}");
+            None
+        });
+        let says = |failure: &Failure, texts: [&str; 2]| texts.iter().any(|words| failure.message.contains(words));
+        let has_question =
+            |failure: &Failure| says(failure, ANSWERABLE) || trap.as_ref().is_some_and(QuestionTrap::was_asked);
+        let is_final = |result: &Result<_, _>| {
+            !result.as_ref().is_err_and(|failure| says(failure, CROWDED) && !has_question(failure))
         };
-        let quietly = || Self::attempt(target, password, sharing, false);
+        let quietly = || Self::attempt(target, password, sharing, Questions::Forbidden(trap.as_ref()));
         match attempts(CROWDED_TIME, CROWDED_INTERVAL).map(|()| quietly()).find(is_final).unwrap_or_else(quietly) {
-            Err(failure) if ANSWERABLE.iter().any(|words| failure.message.contains(words)) && can_ask() => {
-                let _turn = ASKING.lock().unwrap_or_else(PoisonError::into_inner);
-                Self::attempt(target, password, sharing, true)
+            Err(failure) if can_ask && has_question(&failure) => {
+                let _turn = questions::wait_for_turn();
+                Self::attempt(target, password, sharing, Questions::Allowed)
             }
             result => result,
         }
@@ -153,14 +194,21 @@ impl Login {
         target: &SshTarget,
         password: &SudoPassword,
         sharing: Sharing,
-        may_ask: bool,
+        questions: Questions<'_>,
     ) -> Result<(Self, Greeting), Failure> {
         // Without forwarding, root on that host cannot use the keys of the operator.
         let mut ssh = Command::new("ssh");
-        ssh.args(["-T", "-a", "-x"]).args(target.port.map(|port| format!("-p{port}")));
-        let options = [(!may_ask, "BatchMode=yes"), (sharing == Sharing::NewConnection, "ControlPath=none")];
-        let options = options.into_iter().filter_map(|(is_set, option)| is_set.then_some(option));
-        ssh.args(SSH_OPTIONS.into_iter().chain(options).flat_map(|option| ["-o", option]));
+        let may_ask = matches!(questions, Questions::Allowed);
+        ssh.args(["-T", "-a", "-x", "-o", if may_ask { PATIENT_TIMEOUT } else { "BatchMode=yes" }]);
+        if let Questions::Forbidden(Some(trap)) = questions {
+            trap.install(&mut ssh);
+        }
+        if sharing == Sharing::NewConnection {
+            ssh.args(["-o", "ControlPath=none"]);
+        }
+        // The first value of an option counts.
+        target.add_options(&mut ssh);
+        ssh.args(SSH_OPTIONS.into_iter().flat_map(|option| ["-o", option]));
         let command = format!("sh -c 'read -r l; echo {MARKER}$(id -u) $SSH_CONNECTION; {SHELL_LOOP}'");
         ssh.args(["--", &target.destination, &command]);
         let mut login = Self::spawn(ssh, password.clone())

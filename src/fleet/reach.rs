@@ -4,6 +4,7 @@
 pub(crate) mod memory;
 pub mod relay;
 mod relayed;
+mod site_check;
 
 use std::sync::Arc;
 
@@ -35,6 +36,8 @@ pub enum Subject {
     Mesh,
     /// Only a member of the remembered mesh can answer.
     Site,
+    /// The same, for a command that works on the signed texts of the site, and on nothing else of the mesh.
+    SignedTexts,
 }
 
 impl ReachArgs {
@@ -46,6 +49,16 @@ impl ReachArgs {
         AgentReach::find(&self.via, &self.host_dir, self.via.site.as_deref(), subject)
     }
 
+    /// The agent of `--via` or `MGMT_VIA`, or else that of this machine. Never a remembered one.
+    pub fn reach_named(&self) -> Result<AgentReach, Failure> {
+        AgentReach::named(&self.via, &self.host_dir).of_site(self.via.site.as_deref(), Subject::Mesh)
+    }
+
+    /// For a command that reads this machine: fails if `--site` names a site to which it does not belong.
+    pub fn check_local_site(&self) -> Result<(), Failure> {
+        AgentReach::Local(self.host_dir.clone()).of_site(self.via.site.as_deref(), Subject::Mesh).map(drop)
+    }
+
     /// A connection for one request.
     pub fn connect(&self) -> Result<ControlClient, Failure> {
         self.reach()?.connect()
@@ -53,8 +66,22 @@ impl ReachArgs {
 }
 
 impl AgentReach {
-    /// `site` chooses among the remembered meshes.
+    /// `site` chooses among the remembered meshes. Whatever the way, an agent of another site is refused.
     pub fn find(via: &ViaArgs, host_dir: &HostDirArgs, site: Option<&str>, subject: Subject) -> Result<Self, Failure> {
+        Self::choose(via, host_dir, site, subject)?.of_site(site, subject)
+    }
+
+    /// The agent whose mesh gets the keys of a site that was just created. It may serve other sites too.
+    pub(crate) fn for_new_site(via: &ViaArgs, host_dir: &HostDirArgs, site: &str) -> Result<Self, Failure> {
+        Self::choose(via, host_dir, Some(site), Subject::SignedTexts)
+    }
+
+    fn of_site(self, site: Option<&str>, subject: Subject) -> Result<Self, Failure> {
+        site.map_or(Ok(()), |site| site_check::check(&self, site, subject)).map(|()| self)
+    }
+
+    fn choose(via: &ViaArgs, host_dir: &HostDirArgs, site: Option<&str>, subject: Subject) -> Result<Self, Failure> {
+        let needs_site = matches!(subject, Subject::Site | Subject::SignedTexts);
         let means_this_machine =
             host_dir.hostname.is_some() || host_dir.prefix.is_some() || std::env::var_os("MGMT_PREFIX").is_some();
         if via.destination().is_some() || means_this_machine {
@@ -67,10 +94,7 @@ impl AgentReach {
         let status = local.connect().and_then(ControlClient::local_status).unwrap_or_default();
         let cluster = status.mesh.and_then(|mesh| mesh.node).map(|node| node.cluster);
         let has_graph = status.graph.vertices > 0 || status.graph.error.is_some();
-        if site.is_none()
-            && subject != Subject::Site
-            && (cluster.is_some() || (subject == Subject::HostOrMesh && has_graph))
-        {
+        if site.is_none() && !needs_site && (cluster.is_some() || (subject == Subject::HostOrMesh && has_graph)) {
             return Ok(local);
         }
         let site = match (site.and_then(|site| site.split(':').next()), &sites[..]) {
@@ -84,7 +108,7 @@ impl AgentReach {
         let password = SudoPassword::new(via.sudo_password_file.clone());
         Ok(match KnownMesh::load(site)?.filter(|mesh| Some(&mesh.cluster) != cluster.as_ref()) {
             Some(mesh) => Self::Remote(Arc::new(RelayedAgent::remembered(site, &mesh, password))),
-            None if status.hostname.is_empty() && subject != Subject::Site => {
+            None if status.hostname.is_empty() && !needs_site => {
                 let message = format!("no mesh of the site {site} is known here, only that of {}", sites.join(", "));
                 return Err(Failure::new(Exit::Usage, message));
             }
@@ -92,10 +116,10 @@ impl AgentReach {
         })
     }
 
-    /// The agent of `--via` or `MGMT_VIA`, or else that of this machine. Never a remembered one.
-    pub fn named(via: &ViaArgs, host_dir: &HostDirArgs) -> Self {
+    fn named(via: &ViaArgs, host_dir: &HostDirArgs) -> Self {
         let Some(destination) = via.destination() else { return Self::Local(host_dir.clone()) };
-        let route = RelayRoute::new(SshTarget { destination, port: None }, via.via_command.clone(), host_dir);
+        let route =
+            RelayRoute::new(SshTarget { destination, port: None, options: None }, via.via_command.clone(), host_dir);
         let password = SudoPassword::new(via.sudo_password_file.clone());
         Self::Remote(Arc::new(RelayedAgent::new(vec![route], None, password)))
     }

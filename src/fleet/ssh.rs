@@ -22,13 +22,15 @@ use mgmt_base::diagnostic::Escaped;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::host_name;
 use mgmt_site::fleet::Fleet;
+use mgmt_site::host_choice::review::KnownHosts;
 
 use crate::caller::operator_name;
 use crate::login::{Sharing, SshTarget};
 use crate::options::{SshArgs, SshChoiceArgs};
+use crate::patterns;
 
 use connection::WorkerConnection;
-use hosts::entry::ListedHost;
+use hosts::entry::{HostList, ListedHost};
 use protocol::{Survey, WorkerRequest};
 
 pub(crate) use connection::Access;
@@ -82,53 +84,51 @@ pub(crate) fn in_parallel<T: Send, R: Send>(
     results.into_inner().unwrap_or_else(PoisonError::into_inner).into_values().collect()
 }
 
-/// Logs in to the chosen hosts of a list. Returns those that have answered, in its order, and the others.
-pub(crate) fn survey(
-    access: &Access,
-    list: &str,
-    choice: Option<&HostSelector>,
-) -> Result<(Vec<SurveyedHost>, Setbacks), Failure> {
+pub(crate) struct ListSurvey {
+    /// The chosen hosts that have answered, in the order of the list.
+    pub(crate) hosts: Vec<SurveyedHost>,
+    pub(crate) setbacks: Setbacks,
+    /// The whole list.
+    pub(crate) known: KnownHosts,
+}
+
+/// Logs in to the chosen hosts of a list.
+pub(crate) fn survey(access: &Access, list: &str, choice: Option<&HostSelector>) -> Result<ListSurvey, Failure> {
     let is_chosen = |name: &str, labels: &HostLabels| choice.is_none_or(|choice| choice.matches(name, labels));
-    let mut listed = hosts::read(list)?;
-    choice.into_iter().for_each(|choice| warn_of_idle_terms(choice, &listed));
+    let HostList { hosts: mut listed, groups } = hosts::read(list)?;
+    let mut known =
+        KnownHosts { hosts: listed.iter().map(|it| (it.shown_name(), it.labels.clone())).collect(), groups };
     // The name of a bare address is known only after the login.
     listed.retain(|host| host.name.as_ref().is_none_or(|name| is_chosen(name, &host.labels)));
     let (mut hosts, mut setbacks) = (Vec::new(), Setbacks::default());
     for (name, result) in in_parallel(listed, |host| (host.shown_name(), survey_one(access, host))) {
+        if let Ok((host, false)) = &result {
+            known.hosts.remove(&name);
+            known.hosts.insert(host.survey.name.clone(), host.labels.clone());
+        }
         match result {
             Ok((host, is_named)) if is_named || is_chosen(&host.survey.name, &host.labels) => hosts.push(host),
             Ok(_) => {}
             Err(setback) => setbacks.add(&name, setback),
         }
     }
+    choice.into_iter().try_for_each(|choice| patterns::check_selector(&known, "--on", choice, Exit::Usage))?;
     if hosts.is_empty() && setbacks.is_empty() {
         let choice = choice.map(ToString::to_string).unwrap_or_default();
         return Err(Failure::new(Exit::Usage, format!("no host of the list matches '{choice}'")));
     }
-    check_distinct(&hosts).map(|()| (hosts, setbacks))
+    check_distinct(&hosts).map(|()| ListSurvey { hosts, setbacks, known })
 }
 
-fn survey_choice(args: &SshChoiceArgs) -> Result<(Access, Vec<SurveyedHost>, Setbacks), Failure> {
+fn survey_choice(args: &SshChoiceArgs) -> Result<(Access, ListSurvey), Failure> {
     let access = Access::new(&args.hosts.program, args.sudo_password_file.clone())?;
-    let (hosts, setbacks) = survey(&access, args.hosts.ssh.as_deref().unwrap_or_default(), args.on.as_ref())?;
-    Ok((access, hosts, setbacks))
+    let list = survey(&access, args.hosts.ssh.as_deref().unwrap_or_default(), args.on.as_ref())?;
+    Ok((access, list))
 }
 
 /// What the history of a host calls the operator.
 fn operator_address() -> String {
     format!("{}@{}", operator_name(), host_name::machine_name())
-}
-
-/// A misspelled name would leave its host out, and the others would succeed.
-fn warn_of_idle_terms(choice: &HostSelector, listed: &[ListedHost]) {
-    for term in choice.to_string().split(',') {
-        let Ok(selector) = term.parse::<HostSelector>() else { continue };
-        if !listed.iter().any(|host| host.name.as_ref().is_none_or(|name| selector.matches(name, &host.labels))) {
-            let is_group = listed.iter().any(|host| host.labels.contains_key(term));
-            let hint = if is_group { format!("; a group is written {term}=true") } else { String::new() };
-            tracing::warn!("{}", Escaped(&format!("--on: '{term}' matches no host of the list{hint}")));
-        }
-    }
 }
 
 fn survey_one(access: &Access, listed: ListedHost) -> Result<(SurveyedHost, bool), Setback> {
@@ -165,7 +165,7 @@ fn check_distinct(hosts: &[SurveyedHost]) -> Result<(), Failure> {
 
 /// The facts of the hosts of `--ssh`, with their names and labels as `apply --ssh` has them.
 pub fn survey_fleet(args: &SshArgs, list: &str, password_file: Option<PathBuf>) -> Result<Fleet, Failure> {
-    let (hosts, setbacks) = survey(&Access::new(&args.program, password_file)?, list, None)?;
+    let ListSurvey { hosts, setbacks, .. } = survey(&Access::new(&args.program, password_file)?, list, None)?;
     let mut fleet = Fleet::default();
     for SurveyedHost { labels, mut survey, .. } in hosts {
         survey.labels.extend(labels);

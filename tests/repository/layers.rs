@@ -40,7 +40,10 @@ const DOORS: &[(&str, &[&str])] = &[
     ("notify", &["src/agent/run/site_watch"]),
     ("petgraph", &["engine/src/graph"]),
     ("inotify", &["resources/host/src/system/watches"]),
-    ("shlex", &["resources/src/kinds/common/check_command", "resources/src/kinds/exec"]),
+    (
+        "shlex",
+        &["resources/src/kinds/common/check_command", "resources/src/kinds/exec", "src/fleet/ssh/hosts/ansible_login"],
+    ),
     ("libc", &["resources/host/src/system/process", "resources/src/kinds/exec"]),
     (
         "zbus",

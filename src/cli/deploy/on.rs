@@ -91,6 +91,7 @@ fn prepare(args: &OnArgs, verb: &OnQuestion) -> Result<(AgentLink, FleetQuestion
         OnQuestion::Resume { targets } => OperatorAction::Resume { targets: checked(targets)? },
     };
     let mut session = SiteSession::open(&args.operator, None)?;
+    session.check_selector(&args.hosts)?;
     let command = session.sign_command(args.hosts.clone(), action)?;
     Ok((session.link, FleetQuestion::Command(command)))
 }

@@ -27,11 +27,7 @@ pub fn run(args: &args::EventsArgs) -> Result<Exit, Failure> {
         }
         _ => failure,
     };
-    let agent = if args.local {
-        AgentReach::named(&args.agent.via, &args.agent.host_dir)
-    } else {
-        args.agent.reach_for(Subject::HostOrMesh)?
-    };
+    let agent = if args.local { args.agent.reach_named()? } else { args.agent.reach_for(Subject::HostOrMesh)? };
     agent.connect().map_err(with_hint)?.request(&request, |line: EventLine| {
         let line = if args.json { print::versioned(record(&line)).to_string() } else { text(&line) };
         writeln!(out, "{line}").and_then(|()| out.flush()).map_err(|e| Failure::output(&e))?;

@@ -37,6 +37,7 @@ pub fn run(args: &args::FactsArgs, out: &mut dyn Write) -> Result<Exit, Failure>
     if args.agent.via.via.is_some() {
         return Err(Failure::new(Exit::Usage, "--via needs --all-hosts; for one host, run `mgmt on HOST -- facts`"));
     }
+    args.agent.check_local_site()?;
     let mut options = SiteOptions { facts: args.facts.settings(), ..SiteOptions::default() };
     ServiceView::find(&args.agent.host_dir)?.complete(None, &mut options);
     let facts = HostFacts::collect(&options.facts);

@@ -15,6 +15,7 @@ use mgmt_base::host_dir::HostDirArgs;
 use mgmt_base::plural::some_of;
 use mgmt_base::verdict::{Consumer, Grade, HealthFacts, HostCondition, Verdict, verdict};
 use mgmt_engine::report::VertexState;
+use mgmt_fleet::options::ReachArgs;
 
 use crate::cli::print;
 
@@ -68,8 +69,10 @@ pub(super) fn notes(args: &HostDirArgs, status: &AgentStatus) -> Vec<String> {
     waits.chain(status.notes.iter().cloned()).chain((!hosts.is_empty()).then(|| some_of(hosts))).collect()
 }
 
-pub(in crate::cli) fn check(args: &HostDirArgs, out: &mut dyn Write) -> ExitCode {
-    let (result, text, figures) = match connect_to_agent(args).and_then(ControlClient::local_status) {
+pub(in crate::cli) fn check(reach: &ReachArgs, out: &mut dyn Write) -> ExitCode {
+    let args = &reach.host_dir;
+    let agent = reach.check_local_site().and_then(|()| connect_to_agent(args));
+    let (result, text, figures) = match agent.and_then(ControlClient::local_status) {
         Err(failure) if !rustix::process::geteuid().is_root() && find_agent_of_other_user().is_some() => {
             let program = std::env::current_exe().unwrap_or_else(|_| "/usr/bin/mgmt".into());
             let rule = format!("USER ALL=(root) NOPASSWD: {} status --check", program.display());

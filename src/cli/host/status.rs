@@ -26,11 +26,7 @@ use crate::cli::print::{Colour, OutputArgs, ResultStyle, cell};
 /// # Errors
 /// There is no agent, or output cannot be written.
 pub fn run(args: &args::StatusArgs, style: ResultStyle) -> Result<Exit, Failure> {
-    let agent = if args.local {
-        AgentReach::named(&args.agent.via, &args.agent.host_dir)
-    } else {
-        args.agent.reach_for(Subject::HostOrMesh)?
-    };
+    let agent = if args.local { args.agent.reach_named()? } else { args.agent.reach_for(Subject::HostOrMesh)? };
     let status: Verbatim<AgentStatus> = agent.connect()?.status(args.all, args.local)?;
     print_status(&status, &args.output, style).map(|()| Exit::Done)
 }

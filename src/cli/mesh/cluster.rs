@@ -188,7 +188,7 @@ fn clear_membership_mark(args: &HostDirArgs) {
 
 fn grant_admin(args: &mesh::ClusterHostArgs, out: &mut dyn Write) -> Result<Exit, Failure> {
     // Each master approves for itself, so it matters which one is asked.
-    let master = AgentReach::named(&args.agent.via, &args.agent.host_dir).connect()?;
+    let master = args.agent.reach_named()?.connect()?;
     let answer = master.request_mesh(MeshControlRequest::GrantAdmin { host: args.host.clone() })?;
     let message = match answer {
         AdminApproval::Partial { missing, others } => {

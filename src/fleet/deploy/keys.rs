@@ -14,6 +14,7 @@ use mgmt_base::time::unix_ms;
 
 use crate::console::Console;
 use crate::options::{KeyChangeArgs, OperatorArgs};
+use crate::reach::AgentReach;
 
 use super::progress::is_off;
 use super::session::{KnownSite, SiteSession};
@@ -96,9 +97,8 @@ pub fn init(
     };
     console.note(&format!("{}; {advice}", counted(list.keys.len() as u64, "key")));
     console.note(&format!("On each host that is a member already, run: mgmt obey {site}"));
-    let mut operator = operator.clone();
-    operator.via.site = Some(name.to_owned());
-    if let Err(failure) = SiteSession::open(&operator, None) {
+    let agent = AgentReach::for_new_site(&operator.via, &operator.host_dir, name);
+    if let Err(failure) = agent.and_then(|agent| SiteSession::through(agent, Some(name), &operator.identity)) {
         tracing::info!("the mesh gets the keys with the next command that reaches it ({})", failure.message);
     }
     Ok(())

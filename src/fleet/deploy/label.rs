@@ -11,6 +11,7 @@ use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::plural::{counted, some_of};
 
 use crate::console::Console;
+use crate::patterns;
 
 use super::plan::FleetPlan;
 use super::progress::is_off;
@@ -42,6 +43,7 @@ pub fn checked_changes(given: &[(String, Option<String>)]) -> Result<LabelChange
 }
 
 pub fn change(session: &mut SiteSession, args: &Relabelling, console: &dyn Console) -> Result<Exit, Failure> {
+    session.check_selector(&args.hosts)?;
     let (mut hosts, changes) = (session.snapshot.hosts.clone(), &args.changes);
     hosts.retain(|name, host| args.hosts.matches(name, &host.labels));
     if hosts.is_empty() {
@@ -99,7 +101,10 @@ fn show_plan(
 ) -> Result<(), Failure> {
     let command =
         session.sign_command(hosts.clone(), OperatorAction::Label { changes: changes.clone(), plan: true })?;
-    let plan = FleetPlan::ask(session, command)?;
+    let (mut plan, mut afterwards) = (FleetPlan::ask(session, command)?, session.known_hosts());
+    let changed = afterwards.hosts.iter_mut().filter(|(name, labels)| hosts.matches(name, labels));
+    changed.for_each(|(_, labels)| change_labels(labels, changes));
+    patterns::check_site(&afterwards, plan.hosts.values_mut().map(|plan| plan.patterns.take()))?;
     console.lines(plan.lines(session))?;
     let invalid = some_of(plan.hosts.iter().filter(|(_, plan)| !plan.errors.is_empty()).map(|(host, _)| host));
     if !invalid.is_empty() {

@@ -30,7 +30,11 @@ pub(super) fn port_lines(plans: &BTreeMap<String, HostPlan>) -> Vec<String> {
 pub(super) fn login_lines(plans: &BTreeMap<String, HostPlan>, session: &SiteSession) -> Vec<String> {
     let Some((first, _)) = plans.iter().find(|(_, plan)| !plan.closed_logins.is_empty()) else { return Vec::new() };
     let keys: BTreeSet<_> = session.own_keys().iter().map(|key| key.key.fingerprint()).collect();
-    let target = SshTarget { destination: session.link.destination().unwrap_or_else(|| first.clone()), port: None };
+    let target = SshTarget {
+        destination: session.link.destination().unwrap_or_else(|| first.clone()),
+        port: None,
+        options: None,
+    };
     let user = SshSettings::of(&target).user().unwrap_or_else(|| "root".to_owned());
     let is_named = |patterns: &[String]| patterns.iter().any(|pattern| glob::matches(pattern, &user));
     let mut groups = BTreeMap::<_, Vec<_>>::new();

@@ -43,6 +43,7 @@ pub fn run(
         return Err(Failure::new(Exit::Usage, message));
     }
     let session = SiteSession::open(operator, None)?;
+    session.check_selector(selector)?;
     let mut hosts = MeshHosts { selector, wait, session, setbacks: BTreeMap::new(), unprinted: BTreeMap::new() };
     let (answers, exit) = prune_dialog::run(&mut hosts, choice, console)?;
     let exit = if hosts.setbacks.is_empty() { exit } else { Exit::Failed };

@@ -16,6 +16,7 @@ use mgmt_agent::deploy::signed::manifest::{
 };
 use mgmt_agent::deploy::signed::selector::HostSelector;
 use mgmt_agent::deploy::signed::text::Signed;
+use mgmt_base::diagnostic::Severity;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::json::to_json;
 use mgmt_base::plural::{counted, some_of};
@@ -27,6 +28,7 @@ use serde::Serialize;
 
 use crate::console::Console;
 use crate::options::{OperatorArgs, TrialArgs};
+use crate::patterns;
 
 use super::history::changed_files;
 use super::plan::FleetPlan;
@@ -161,7 +163,9 @@ fn read_settings(folder: &SiteFolder, may_be_empty: bool) -> Result<DeploySettin
             .filter_map(|key| document.root().get(key))
             .any(has_items);
         let Some((settings, problems)) = document.root().get("deploy").map(DeploySettings::read) else { continue };
-        if let Some(problem) = problems.first() {
+        let (errors, warnings): (Vec<_>, _) = problems.iter().partition(|problem| problem.severity == Severity::Error);
+        warnings.iter().for_each(|problem| tracing::warn!("{}", problem.line(path)));
+        if let Some(problem) = errors.first() {
             return Err(invalid(problem));
         } else if let Some((other, _)) = found.replace((path, settings)) {
             return Err(Failure::new(Exit::Graph, format!("both {other} and {path} have the key `deploy`: keep one")));
@@ -215,9 +219,9 @@ fn release(
     )?;
     folder.into_iter().try_for_each(|folder| upload(&mut session, &command, folder))?;
     session.link.call::<()>(&OperatorRequest::Distribute(command.clone()))?;
-    let plan = FleetPlan::ask(&mut session, command.clone())?;
+    let mut plan = FleetPlan::ask(&mut session, command.clone())?;
+    check_patterns(&session, draft, &mut plan)?;
     show_plan(&session, &plan, args, draft.is_alone, console)?;
-    warn_of_idle_checks(&session, &draft.policy);
     if args.plan {
         return conclude_plan(&plan, args, console);
     }
@@ -375,14 +379,14 @@ fn conclude_plan(plan: &FleetPlan, args: &TrialArgs, console: &dyn Console) -> R
     Ok(if args.require_all && (plan.size() == 0 || !hindered.is_empty()) { Exit::DeployStopped } else { Exit::Done })
 }
 
-/// A misspelled label would leave a version unchecked.
-fn warn_of_idle_checks(session: &SiteSession, policy: &DeployPolicy) {
-    for LimitedCheck { cmd, hosts, .. } in &policy.limited_checks {
-        if !session.snapshot.hosts.iter().any(|(name, host)| hosts.matches(name, &host.labels)) {
-            let warning = format!("no host runs the check `{cmd}`: none matches '{hosts}'");
-            tracing::warn!("{}", mgmt_base::diagnostic::Escaped(&warning));
-        }
+/// Takes the patterns out of the plan, which `--json` prints.
+fn check_patterns(session: &SiteSession, draft: &VersionDraft, plan: &mut FleetPlan) -> Result<(), Failure> {
+    let known = session.known_hosts();
+    patterns::check_site(&known, plan.hosts.values_mut().map(|plan| plan.patterns.take()))?;
+    for LimitedCheck { cmd, hosts, .. } in &draft.policy.limited_checks {
+        patterns::check_selector(&known, &format!("the check `{cmd}`"), hosts, Exit::Graph)?;
     }
+    patterns::check_selector(&known, "first", &draft.first, Exit::Failed)
 }
 
 /// Tells the second of two operators what the first one has changed.

@@ -18,17 +18,17 @@ use mgmt_base::attempts::attempts;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::plural::some_of;
 use mgmt_base::time::unix_ms;
-use mgmt_host::system::files::state::{Damage, StateFile};
+use mgmt_site::host_choice::review::KnownHosts;
 use serde::{Deserialize, Serialize};
 
 use crate::options::OperatorArgs;
-use crate::reach::memory::SiteMemory;
+use crate::patterns;
+use crate::reach::memory::{SITES, site_file};
 use crate::reach::{AgentReach, Subject};
 
 use super::link::AgentLink;
 use super::signing::{SigningKey, choose_keys, sign_with};
 
-pub(crate) const SITES: SiteMemory = SiteMemory("sites");
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Commands warn this long before the keys end.
 const END_WARNING_S: u64 = 30 * 86_400;
@@ -68,19 +68,11 @@ impl KnownSite {
         if SITES.directory().is_none() {
             return Ok(None);
         }
-        Ok(Self::file(name)?.load()?)
-    }
-
-    fn file(name: &str) -> Result<StateFile<Self>, Failure> {
-        Ok(StateFile::new(
-            Self::path(name)?,
-            1,
-            Damage::Refuse("Remove it, and give the site once as --site NAME:SHA256:HASH"),
-        ))
+        Ok(site_file(name)?.load()?)
     }
 
     pub fn save(&self) -> Result<(), Failure> {
-        Ok(Self::file(&self.site.name)?.save(self)?)
+        Ok(site_file(&self.site.name)?.save(self)?)
     }
 
     /// Saves it if that is possible. The mesh has all that a command needs.
@@ -146,7 +138,11 @@ impl SiteSession {
     /// Connects, and brings the lists of keys on both sides up to date. `named` is the site that a folder names.
     pub fn open(args: &OperatorArgs, named: Option<&str>) -> Result<Self, Failure> {
         let wanted = wanted_site(args.via.site.as_deref(), named)?;
-        Self::through(AgentReach::find(&args.via, &args.host_dir, wanted, Subject::Site)?, wanted, &args.identity)
+        Self::through(
+            AgentReach::find(&args.via, &args.host_dir, wanted, Subject::SignedTexts)?,
+            wanted,
+            &args.identity,
+        )
     }
 
     /// The same through a given agent.
@@ -205,6 +201,17 @@ impl SiteSession {
 
     pub const fn site(&self) -> ContentHash {
         self.known.site.id
+    }
+
+    /// The hosts that obey the site.
+    pub(crate) fn known_hosts(&self) -> KnownHosts {
+        let hosts = self.snapshot.hosts.iter().map(|(name, host)| (name.clone(), host.labels.clone()));
+        KnownHosts { hosts: hosts.collect(), ..KnownHosts::default() }
+    }
+
+    /// Warns of each term that fits no host of the site, and refuses the name of a group.
+    pub fn check_selector(&self, selector: &HostSelector) -> Result<(), Failure> {
+        patterns::check_selector(&self.known_hosts(), &self.known.site.name, selector, Exit::Failed)
     }
 
     /// The line for hosts that join.

@@ -13,10 +13,11 @@ use crate::console::Console;
 use crate::deploy::history::read_list;
 use crate::deploy::keys::SiteDraft;
 use crate::deploy::label::{self, Relabelling};
-use crate::deploy::session::{KnownSite, SITES, SiteSession};
+use crate::deploy::session::{KnownSite, SiteSession};
 use crate::deploy::signing::SigningKey;
 use crate::options::EnrollArgs;
 use crate::reach::AgentReach;
+use crate::reach::memory::SITES;
 use crate::reach::memory::home_directory;
 
 const USUAL_NAME: &str = "prod";

@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 
 use mgmt_site::document;
 
-use super::terminal;
+use super::{questions, terminal};
 
 #[derive(Clone)]
 pub(crate) struct SudoPassword {
@@ -24,8 +24,11 @@ impl SudoPassword {
             Some(file) => document::read_text(file)
                 .map(|text| text.lines().next().unwrap_or_default().to_owned())
                 .map_err(|problem| format!("sudo needs a password: {}: {}", file.display(), problem.message)),
-            None => terminal::ask_secret("Password for sudo on the hosts")
-                .map_err(|_| "sudo needs a password, and there is no terminal: use --sudo-password-file".to_owned()),
+            None => {
+                let _turn = questions::wait_for_turn();
+                terminal::ask_secret("Password for sudo on the hosts")
+                    .map_err(|_| "sudo needs a password, and there is no terminal: use --sudo-password-file".to_owned())
+            }
         };
         self.known.get_or_init(read).clone()
     }

@@ -9,6 +9,7 @@ use mgmt_base::failure::{Exit, Failure};
 use mgmt_host::system::accounts::Accounts;
 use mgmt_host::system::files::paths_in;
 use mgmt_host::system::files::state::{Damage, StateFile};
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::login::SshTarget;
@@ -48,6 +49,13 @@ impl SiteMemory {
 }
 
 const MESHES: SiteMemory = SiteMemory("meshes");
+pub(crate) const SITES: SiteMemory = SiteMemory("sites");
+
+/// The file with the id and the keys of a site.
+pub(crate) fn site_file<T: Serialize + DeserializeOwned>(name: &str) -> Result<StateFile<T>, Failure> {
+    let remedy = "Remove it, and give the site once as --site NAME:SHA256:HASH";
+    Ok(StateFile::new(SITES.path(name)?, 1, Damage::Refuse(remedy)))
+}
 
 /// The mesh of a site.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -106,6 +106,11 @@ impl RelayedAgent {
         Self { site: Some(site.to_owned()), ..Self::new(routes, Some(mesh.cluster.clone()), password) }
     }
 
+    /// Whether it uses only members of this cluster.
+    pub(super) fn requires_cluster(&self, cluster: &str) -> bool {
+        self.cluster.as_deref() == Some(cluster)
+    }
+
     /// The destination of ssh that was used last.
     pub fn destination(&self) -> Option<String> {
         self.used.lock().unwrap_or_else(PoisonError::into_inner).as_ref().map(|target| target.destination.clone())
@@ -248,7 +253,7 @@ fn unreachable(target: &SshTarget, failure: &Failure) -> Failure {
     Failure::new(Exit::Unavailable, message)
 }
 
-fn unknown_form() -> Failure {
+pub(super) fn unknown_form() -> Failure {
     Failure::new(Exit::Outdated, "the answer of the agent has an unknown form: compare the versions of mgmt")
 }
 

@@ -1,5 +1,7 @@
 //! Reads a list of hosts: from the command line, a `fleet.yaml`, a file with one on each line, or an inventory of Ansible.
 
+mod ansible_config;
+mod ansible_login;
 pub(super) mod entry;
 mod inventory;
 
@@ -14,29 +16,29 @@ use mgmt_site::document;
 use mgmt_site::fleet::Fleet;
 use serde::Deserialize as _;
 
-use entry::ListedHost;
+use entry::{HostList, ListedHost};
 
 const FILE_ENDINGS: [&str; 5] = [".yaml", ".yml", ".ini", ".txt", ".json"];
 
 /// The hosts of a list, in its order.
-pub(super) fn read(list: &str) -> Result<Vec<ListedHost>, Failure> {
+pub(super) fn read(list: &str) -> Result<HostList, Failure> {
     let usage = |why: String| Failure::new(Exit::Usage, Escaped(&why));
     let is_name_of_file = list.contains('/') || FILE_ENDINGS.iter().any(|ending| list.to_lowercase().ends_with(ending));
     let hosts = if is_name_of_file || Path::new(list).exists() { of_file(list) } else { of_entries(list.split(',')) };
-    let (hosts, mut names) = (hosts.map_err(usage)?, BTreeMap::new());
-    for host in &hosts {
+    let (read, mut names) = (hosts.map_err(usage)?, BTreeMap::new());
+    for host in &read.hosts {
         if let Some(other) = names.insert(host.shown_name(), &host.target) {
             return Err(usage(format!("{} is in the list twice, for {other} and {}", host.shown_name(), host.target)));
         }
     }
-    if hosts.is_empty() { Err(usage(format!("the list '{list}' has no hosts"))) } else { Ok(hosts) }
+    if read.hosts.is_empty() { Err(usage(format!("the list '{list}' has no hosts"))) } else { Ok(read) }
 }
 
-fn of_entries<'a>(entries: impl Iterator<Item = &'a str>) -> Result<Vec<ListedHost>, String> {
+fn of_entries<'a>(entries: impl Iterator<Item = &'a str>) -> Result<HostList, String> {
     entries.map(str::trim).filter(|entry| !entry.is_empty()).map(ListedHost::parse).collect()
 }
 
-fn of_file(name: &str) -> Result<Vec<ListedHost>, String> {
+fn of_file(name: &str) -> Result<HostList, String> {
     let (path, describe) = (Path::new(name), |problem: GraphProblem| problem.line(name).to_string());
     if path.is_dir() {
         return inventory::read(path)
@@ -59,7 +61,7 @@ fn of_file(name: &str) -> Result<Vec<ListedHost>, String> {
 }
 
 /// `address` is no target: a host behind NAT reports one that leads elsewhere.
-fn of_fleet(bytes: &[u8]) -> Result<Result<Vec<ListedHost>, String>, GraphProblem> {
+fn of_fleet(bytes: &[u8]) -> Result<Result<HostList, String>, GraphProblem> {
     let fleet = Fleet::parse(bytes)?;
     let host = |(name, login): &(String, Option<String>)| {
         let host = ListedHost::parse(&format!("{name}={}", login.as_ref().unwrap_or(name)))?;
@@ -76,7 +78,8 @@ mod tests {
     fn shown(list: &str) -> String {
         let show =
             |host: &ListedHost| format!("{:?} {} {:?}", host.name.as_deref().unwrap_or("-"), host.target, host.labels);
-        read(list).map_or_else(|failure| failure.message, |hosts| hosts.iter().map(show).collect::<Vec<_>>().join("; "))
+        read(list)
+            .map_or_else(|failure| failure.message, |read| read.hosts.iter().map(show).collect::<Vec<_>>().join("; "))
     }
 
     #[test]

@@ -14,7 +14,7 @@ use crate::options::{PruneChoice, SshChoiceArgs};
 use crate::prune_dialog::{self, PruneAnswers, PrunedHosts};
 
 use super::protocol::WorkerRequest;
-use super::{Setback, SetbackKind, Setbacks, SurveyedHost, in_parallel, operator_address, survey_choice};
+use super::{ListSurvey, Setback, SetbackKind, Setbacks, SurveyedHost, in_parallel, operator_address, survey_choice};
 
 /// How the versions begin whose agents keep no ledger.
 const RELEASE_WITHOUT_LEDGER: &str = "0.1.";
@@ -34,7 +34,7 @@ struct HostRecord<'a> {
 }
 
 pub fn run(remote: &SshChoiceArgs, choice: &PruneChoice, console: &dyn Console) -> Result<Exit, Failure> {
-    let (_, hosts, setbacks) = survey_choice(remote)?;
+    let (_, ListSurvey { hosts, setbacks, .. }) = survey_choice(remote)?;
     let mut hosts = SshHosts { hosts, setbacks };
     let (answers, exit) = prune_dialog::run(&mut hosts, choice, console)?;
     let mut records = BTreeMap::new();

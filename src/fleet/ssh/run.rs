@@ -16,15 +16,17 @@ use mgmt_base::diagnostic::Escaped;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::json::to_json;
 use mgmt_base::plural::some_of;
+use mgmt_site::host_choice::HostLabels;
 use serde::Serialize;
 use serde_json::Value;
 
 use crate::console::Console;
 use crate::deploy::plan::grouped_plan_lines;
 use crate::options::SshChoiceArgs;
+use crate::patterns;
 
 use super::protocol::{SitePlan, SiteSender, Survey, WorkerRequest};
-use super::{Access, Setback, SetbackKind, Setbacks, SurveyedHost, in_parallel, survey_choice};
+use super::{Access, ListSurvey, Setback, SetbackKind, Setbacks, SurveyedHost, in_parallel, survey_choice};
 use rollout::{PlannedHost, host_options};
 
 /// The hosts of one command.
@@ -157,6 +159,13 @@ fn check_unmanaged(survey: &Survey) -> Result<(), Setback> {
     .map_err(|why| SetbackKind::Refused.because(why))
 }
 
+/// The labels that the graph sees on a host.
+fn labels_in_run(host: &SurveyedHost, options: &[String]) -> HostLabels {
+    let options = host_options(host, options);
+    let given = options.iter().filter_map(|option| option.strip_prefix("--label=")?.split_once('='));
+    host.survey.labels.clone().into_iter().chain(given.map(|(name, value)| (name.into(), value.into()))).collect()
+}
+
 fn plan_host(
     host: &mut SurveyedHost,
     SentSite { folder, checkout }: &SentSite,
@@ -189,7 +198,8 @@ fn remarks(list: &RemnantList) -> Vec<(&'static str, String)> {
 
 impl SshRun {
     fn plan(site: &SentSite, args: &SshChoiceArgs, options: &[String], purpose: Purpose) -> Result<Self, Failure> {
-        let (access, surveyed, mut setbacks) = survey_choice(args)?;
+        let (access, ListSurvey { hosts: surveyed, mut setbacks, mut known }) = survey_choice(args)?;
+        known.hosts.extend(surveyed.iter().map(|host| (host.survey.name.clone(), labels_in_run(host, options))));
         let (mut hosts, mut warnings) = (Vec::new(), BTreeMap::<_, Vec<_>>::new());
         for (plan, host) in in_parallel(surveyed, |mut host| (plan_host(&mut host, site, options, purpose), host)) {
             match plan {
@@ -203,6 +213,7 @@ impl SshRun {
         for (warning, names) in warnings {
             tracing::warn!("{} (on {})", Escaped(warning), some_of(names));
         }
+        patterns::check_site(&known, hosts.iter_mut().map(|host| host.plan.summary.patterns.take()))?;
         Ok(Self { access, hosts, setbacks })
     }
 

@@ -62,7 +62,13 @@ pub struct KnownHosts {
 impl KnownHosts {
     /// Reviews the terms of an option or a setting, which `place` names.
     pub fn review_selector(&self, place: &str, selector: &HostSelector) -> Vec<UnmatchedPattern> {
-        selector.patterns().filter_map(|pattern| self.review(place, "", pattern, "")).collect()
+        let mut unmatched: Vec<_> = selector.patterns().filter_map(|it| self.review(place, "", it, "")).collect();
+        let fits_none = !self.hosts.iter().any(|(host, labels)| selector.matches(host, labels));
+        if unmatched.is_empty() && fits_none && !self.hosts.is_empty() {
+            let message = format!("{place}: '{selector}' fits no host, because its terms must hold together");
+            unmatched.push(UnmatchedPattern { severity: Severity::Warning, message });
+        }
+        unmatched
     }
 
     /// Reviews the entries of a site.

@@ -9,7 +9,7 @@ pub(crate) const TABLE: [(&str, &[Row]); 9] = [
     (
         "src/fleet",
         &[
-            (&["caller", "console", "options"], ImportAbove),
+            (&["caller", "console", "options", "patterns"], ImportAbove),
             (&["login", "prune_dialog"], ImportAbove),
             (&["reach"], ImportAbove),
             (&["deploy"], ImportAbove),

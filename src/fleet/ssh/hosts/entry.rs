@@ -1,5 +1,6 @@
-//! One host of a list.
+//! A list of hosts, and each of its entries.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use mgmt_agent::deploy::signed::selector::HostLabels;
@@ -13,6 +14,18 @@ pub(in crate::ssh) struct ListedHost {
     pub(in crate::ssh) name: Option<String>,
     pub(in crate::ssh) target: SshTarget,
     pub(in crate::ssh) labels: HostLabels,
+}
+
+pub(in crate::ssh) struct HostList {
+    pub(in crate::ssh) hosts: Vec<ListedHost>,
+    /// Those of an inventory, also the empty ones.
+    pub(in crate::ssh) groups: BTreeSet<String>,
+}
+
+impl FromIterator<ListedHost> for HostList {
+    fn from_iter<T: IntoIterator<Item = ListedHost>>(hosts: T) -> Self {
+        Self { hosts: hosts.into_iter().collect(), groups: BTreeSet::new() }
+    }
 }
 
 impl ListedHost {
@@ -44,7 +57,7 @@ impl ListedHost {
         if name.as_deref().is_some_and(|name| host_name::is_same_host(name, "localhost")) {
             return Err("localhost is no name for a host of a fleet: write NAME=localhost".to_owned());
         }
-        Ok(Self { name, target: SshTarget { destination, port }, labels: HostLabels::new() })
+        Ok(Self { name, target: SshTarget { destination, port, options: None }, labels: HostLabels::new() })
     }
 
     pub(in crate::ssh) fn shown_name(&self) -> String {

@@ -9,12 +9,11 @@ use mgmt_base::plural::some_of;
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::entry::ListedHost;
+use crate::login::SshOptions;
 
-/// Each variable that counts, with its older spelling.
-const HOST: [&str; 2] = ["ansible_host", "ansible_ssh_host"];
-const USER: [&str; 2] = ["ansible_user", "ansible_ssh_user"];
-const PORT: [&str; 2] = ["ansible_port", "ansible_ssh_port"];
+use super::ansible_config;
+use super::ansible_login::{AnsibleLogin, Unused};
+use super::entry::{HostList, ListedHost};
 
 #[derive(Deserialize)]
 struct Inventory {
@@ -36,7 +35,7 @@ struct Group {
     children: Vec<String>,
 }
 
-pub(super) fn read(path: &Path) -> Result<Vec<ListedHost>, String> {
+pub(super) fn read(path: &Path) -> Result<HostList, String> {
     let mut command = Command::new("ansible-inventory");
     // Otherwise a file that it cannot parse is only a warning.
     command.env("ANSIBLE_INVENTORY_ANY_UNPARSED_IS_FAILED", "true").env("ANSIBLE_INVENTORY_UNPARSED_FAILED", "true");
@@ -49,12 +48,41 @@ pub(super) fn read(path: &Path) -> Result<Vec<ListedHost>, String> {
         return Err(failed(&String::from_utf8_lossy(&output.stderr).split_whitespace().collect::<Vec<_>>().join(" ")));
     }
     let inventory: Inventory = serde_json::from_slice(&output.stdout).map_err(|error| failed(&error))?;
-    let names = inventory.meta.hostvars.values().flat_map(BTreeMap::keys);
-    let ignored: BTreeSet<_> = names.filter(|name| ![HOST, USER, PORT].concat().contains(&name.as_str())).collect();
-    if !ignored.is_empty() {
-        tracing::warn!("these variables of the inventory are ignored: {}", Escaped(&some_of(ignored)));
+    let config = ansible_config::read().unwrap_or_else(|why| {
+        let remedy = "Set remote_user, private_key_file and the like in the inventory or in ~/.ssh/config";
+        tracing::warn!("ansible.cfg is not used, because ansible-config has failed: {}. {remedy}", Escaped(&why));
+        BTreeMap::new()
+    });
+    let mut unused = BTreeSet::new();
+    let hosts = inventory.hosts(&config, &mut unused);
+    warn_of_unused(&Vec::from_iter(unused));
+    // An empty group is only listed as a child.
+    let groups = inventory.groups.iter().flat_map(|(name, group)| group.children.iter().chain([name]));
+    Ok(HostList {
+        hosts: hosts.map_err(|why| format!("{}: {why}", path.display()))?,
+        groups: groups.cloned().collect(),
+    })
+}
+
+fn warn_of_unused(sorted: &[(Unused, String)]) {
+    for alike in sorted.chunk_by(|one, other| one.0 == other.0) {
+        let (why, names) = (alike[0].0, Vec::from_iter(alike.iter().map(|(_, name)| name.as_str())));
+        let (what, names) = match why {
+            Unused::Variable => ("variables of the inventory", some_of(names)),
+            _ => ("settings of Ansible", names.join(", ")),
+        };
+        tracing::warn!("these {what} are ignored: {}. {}", Escaped(&names), why.remedy());
     }
-    inventory.hosts().map_err(|why| format!("{}: {why}", path.display()))
+}
+
+fn listed_host(name: &str, login: AnsibleLogin) -> Result<ListedHost, String> {
+    let port = login.port.map(|port| port.parse().map_err(|_| format!("'{port}' is no port"))).transpose()?;
+    let mut host = ListedHost::new(Some(name), login.user.as_deref(), login.host.as_deref().unwrap_or(name), port)?;
+    if !login.arguments.is_empty() {
+        let directory = std::env::current_dir().map_err(|error| format!("there is no current directory: {error}"))?;
+        host.target.options = Some(SshOptions { arguments: login.arguments, directory });
+    }
+    Ok(host)
 }
 
 impl Inventory {
@@ -70,12 +98,21 @@ impl Inventory {
         hosts
     }
 
-    fn hosts(&self) -> Result<Vec<ListedHost>, String> {
+    fn hosts(
+        &self,
+        config: &BTreeMap<String, Value>,
+        unused: &mut BTreeSet<(Unused, String)>,
+    ) -> Result<Vec<ListedHost>, String> {
         let (mut hosts, mut places) = (Vec::new(), BTreeMap::new());
         for name in self.members("all") {
             if !places.contains_key(name) {
                 places.insert(name, hosts.len());
-                hosts.push(self.host(name).map_err(|why| format!("{name}: {why}"))?);
+                let variables = self.meta.hostvars.get(name).cloned().unwrap_or_default();
+                let host = AnsibleLogin::new(variables, config.clone()).and_then(|mut login| {
+                    unused.append(&mut login.unused);
+                    listed_host(name, login)
+                });
+                hosts.push(host.map_err(|why| format!("{name}: {why}"))?);
             }
         }
         for group in self.groups.keys().filter(|group| !["all", "ungrouped"].contains(&group.as_str())) {
@@ -84,16 +121,5 @@ impl Inventory {
             }
         }
         Ok(hosts)
-    }
-
-    fn host(&self, name: &str) -> Result<ListedHost, String> {
-        let variable = |spellings: [&str; 2]| {
-            let value = spellings.into_iter().find_map(|key| self.meta.hostvars.get(name)?.get(key))?;
-            // Ansible wraps what a script or a plug-in has supplied.
-            let value = value.get("__ansible_unsafe").unwrap_or(value);
-            Some(value.as_str().map_or_else(|| value.to_string(), str::to_owned))
-        };
-        let port = variable(PORT).map(|port| port.parse().map_err(|_| format!("'{port}' is no port"))).transpose()?;
-        ListedHost::new(Some(name), variable(USER).as_deref(), variable(HOST).as_deref().unwrap_or(name), port)
     }
 }

@@ -73,15 +73,20 @@ impl StagedSite {
         commands: &dyn HostCommands,
     ) -> Result<SitePlan, Failure> {
         let site = self.directory.path().join("site");
-        let mut warnings = Vec::new();
+        let (mut warnings, mut patterns) = (Vec::new(), None);
         let prune = PruneOptions { applied_as: Some(applied_site(host_dir).join(&self.graph)), ..sender.into() };
         let command = GraphCommand { host_dir, graph: &site.join(&self.graph), options, prune };
         let planned = commands.plan(command, &mut |assembled| {
             warnings = problems(assembled, Severity::Warning);
+            patterns = Some(assembled.expansion.host_patterns(&assembled.problems));
             check_graph(assembled, &site)
         });
         match planned {
-            Ok(planned) => relative_to(&site, &describe(planned, &host_dir.hostname, warnings)),
+            Ok(planned) => {
+                let mut plan = describe(planned, &host_dir.hostname, warnings);
+                plan.summary.patterns = patterns;
+                relative_to(&site, &plan)
+            }
             Err(failure) => Err(Failure::new(failure.exit, relative_to(&site, &failure.message)?)),
         }
     }

@@ -11,6 +11,7 @@ use super::expander::Expander;
 use super::rounds::is_value_name;
 use super::shapes;
 use crate::document::{NESTING_MAX, YamlNode};
+use crate::host_choice::HostLabels;
 use crate::jinja::{Binding, DataEntry, DataType, Datum, Marks, Unavailable, ValueScope};
 
 /// The keys of such an item.
@@ -135,7 +136,7 @@ impl Expander<'_> {
         }
         let mut entries = Vec::new();
         for (host, member) in &self.mesh().hosts {
-            if hosts.as_ref().is_some_and(|choice| !choice.contains(host, |_| None)) {
+            if hosts.as_ref().is_some_and(|choice| !choice.matches(host, &HostLabels::new())) {
                 continue;
             }
             let (Some(pattern), Some(start)) = (&map, fixed_part) else {

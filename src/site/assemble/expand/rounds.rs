@@ -209,7 +209,7 @@ impl Expander<'_> {
                 let problem = self.problem(entry.place, message, "write a list, such as [role=web, '&env=prod']");
                 self.report(GraphProblem { severity: Severity::Warning, ..problem });
             }
-            if !self.pass.is_dry_run && !hosts.marks.has(Marks::SENSITIVE) && !entry.marks.has(Marks::SENSITIVE) {
+            if !self.pass.is_dry_run {
                 self.pass.result.host_entries.entry(text).or_insert(entry.place);
             }
             entries.push((effect, pattern));

@@ -1,0 +1,39 @@
+//! What every command that changes a fleet does about patterns that fit no host: it warns, or stops before any change.
+
+use mgmt_base::diagnostic::{Escaped, Severity};
+use mgmt_base::failure::{Exit, Failure};
+use mgmt_site::host_choice::HostSelector;
+use mgmt_site::host_choice::review::{KnownHosts, SitePatterns, UnmatchedPattern};
+
+/// Checks the terms of the option or setting that `place` names. The name of a group fails with `exit`.
+pub(crate) fn check_selector(
+    known: &KnownHosts,
+    place: &str,
+    selector: &HostSelector,
+    exit: Exit,
+) -> Result<(), Failure> {
+    report(known.review_selector(place, selector), exit)
+}
+
+/// Checks the patterns that hosts have found while they planned a site. An older host gives `None`.
+pub(crate) fn check_site(known: &KnownHosts, found: impl Iterator<Item = Option<SitePatterns>>) -> Result<(), Failure> {
+    let mut all = SitePatterns::default();
+    for patterns in found {
+        all.is_partial |= patterns.is_none();
+        all.merge(patterns.unwrap_or_default());
+    }
+    if all.is_partial {
+        tracing::warn!(
+            "not every entry of `hosts` is checked: a host runs an older mgmt, or there are too many. \
+             Run `mgmt validate FOLDER --all-hosts`"
+        );
+    }
+    report(known.review_site(&all), Exit::Graph)
+}
+
+fn report(unmatched: Vec<UnmatchedPattern>, exit: Exit) -> Result<(), Failure> {
+    let (errors, warnings): (Vec<_>, _) = unmatched.into_iter().partition(|it| it.severity == Severity::Error);
+    warnings.iter().for_each(|warning| tracing::warn!("{}", Escaped(&warning.message)));
+    let lines: Vec<_> = errors.iter().map(|error| Escaped(&error.message).to_string()).collect();
+    if lines.is_empty() { Ok(()) } else { Err(Failure::new(exit, lines.join("\n"))) }
+}

@@ -8,7 +8,7 @@ use mgmt_base::diagnostic::{Escaped, Printable};
 use mgmt_base::event_log::EventRecord;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::plural::counted;
-use mgmt_fleet::reach::{AgentReach, Subject};
+use mgmt_fleet::reach::Subject;
 use serde::Serialize;
 
 use crate::cli::{args, print};

@@ -16,7 +16,7 @@ use mgmt_base::plural::counted;
 use mgmt_base::verdict::{Consumer, Grade, HealthFacts, HostCondition, ResourceFacts, verdict};
 use mgmt_base::wording::{describe_drift, state_label};
 use mgmt_engine::reason::Reason;
-use mgmt_fleet::reach::{AgentReach, Subject};
+use mgmt_fleet::reach::Subject;
 
 use crate::cli::args;
 use crate::cli::print::{Colour, OutputArgs, ResultStyle, cell};

@@ -13,10 +13,21 @@ use super::{SSH_NEEDS, SshHosts};
 const INVENTORY: &str = "[web]
 web[1:2]
 [db]
-hidden ansible_host=10.77.0.3 ansible_port=2222 ansible_user=root ntp=pool
+hidden ansible_host=10.77.0.3 ansible_port=1 ansible_ssh_port=2222 ntp=pool
+[db:vars]
+ansible_ssh_common_args=-J bastion -o HostKeyAlias=db
+[spare]
 [prod:children]
 web
 ";
+
+/// Only `ansible.cfg` has the right user and the key.
+const LOGINS: &str = r"mv .ssh/id_ed25519 cloud.pem; mv .ssh/id_ed25519.pub cloud.pem.pub; cp cloud.pem jump
+printf '[defaults]\nremote_user=root\nprivate_key_file=cloud.pem\nhost_key_checking=no\n' >ansible.cfg
+printf 'Host bastion\nHostName web1\nUser root\nIdentityFile ~/jump\nHost *\nUser nobody\nLogLevel QUIET\n' >.ssh/config";
+
+/// A person who needs a moment for each passphrase.
+const ASKPASS: &str = "#!/bin/sh\nprintf '(' >>/srv/asked; sleep 0.3; printf ')' >>/srv/asked; echo phrase\n";
 
 #[test]
 fn an_inventory_of_ansible_names_hosts_also_behind_a_jump_host() {
@@ -28,11 +39,34 @@ fn an_inventory_of_ansible_names_hosts_also_behind_a_jump_host() {
     hosts.laptop.sh("apt-get install -qy --no-install-recommends ansible-core");
     hosts["db"].sh("echo Port 2222 >/etc/ssh/sshd_config.d/port.conf; systemctl restart ssh");
     hosts.network.cut(&[4], &[3]);
-    hosts.expect(r"printf 'Host 10.77.0.3\nProxyJump web1\nHostKeyAlias db\n' >.ssh/config", 0, &[]);
-    hosts.expect("LANG=C.UTF-8 mgmt apply /srv/site --ssh /srv/inventory", 0, &["are ignored: ntp", "3 changed"]);
+    hosts.expect(LOGINS, 0, &[]);
+    let ignored = ["are ignored: ntp", "are ignored: host_key_checking.", "3 changed"];
+    hosts.expect("LANG=C.UTF-8 mgmt apply /srv/site --ssh /srv/inventory", 0, &ignored);
     assert_eq!(["web2", "db"].map(|name| hosts[name].read("/etc/who").unwrap()), ["web2 prod+web", "hidden db"]);
     hosts.expect("LANG=C.UTF-8 mgmt plan /srv/site --ssh /srv/inventory --on db=true", 0, &["hidden: no changes"]);
     hosts.expect("echo '[web' >bad; LANG=C.UTF-8 mgmt plan /srv/site --ssh bad", 64, &["cannot read it"]);
+
+    hosts
+        .write_site("resources: {file: [{path: /etc/who, state: absent, hosts: ['!db', '!spare', '!web1', '!wbe2']}]}");
+    let spellings = ["write '!db=true'", "write '!spare=true'", "graph.yaml:1: 'wbe2' fits no host"];
+    let said = hosts.expect("LANG=C.UTF-8 mgmt apply /srv/site --ssh /srv/inventory --on hidden", 65, &spellings);
+    assert!(hosts["db"].read("/etc/who").is_some() && !said.contains("'web1'"), "{said}");
+
+    hosts.expect("LANG=C.UTF-8 mgmt enroll /srv/inventory --on hidden -i cloud.pem", 0, &[]);
+    hosts.expect("cd /; mgmt members --site prod", 0, &["hidden"]);
+    questions_come_one_at_a_time(&hosts);
+}
+
+/// The jump host asks for two of the logins, and ssh itself for the third.
+fn questions_come_one_at_a_time(hosts: &SshHosts) {
+    hosts.laptop.write("/srv/askpass", ASKPASS);
+    let prepare = r"chmod +x /srv/askpass; ssh-keygen -qp -a 1 -N phrase -f jump
+        printf 'Host web2 db\nProxyJump bastion\nIdentityFile ~/cloud.pem\nHost web2\nHostName 10.77.0.2\n' >>.ssh/config
+        printf 'Host db\nHostName 10.77.0.3\nHostKeyAlias db\n' >>.ssh/config";
+    hosts.expect(prepare, 0, &[]);
+    let list = "web1=bastion,root@web2,hidden=root@db:2222";
+    hosts.expect(&format!("SSH_ASKPASS=/srv/askpass SSH_ASKPASS_REQUIRE=force mgmt prune --ssh {list}"), 0, &[]);
+    assert_eq!(hosts.laptop.read("/srv/asked").unwrap(), "()()()");
 }
 
 /// The same 50 resources as a graph and as a playbook: 30 files, 10 directories, 4 lines, 2 users, 3 packages, a service.

@@ -101,7 +101,7 @@ fn an_apply_respects_the_host_and_each_refusal_changes_nothing() {
     hosts.expect(APPLY, 0, &["paused resources were left alone on a", "1 changed, 1 unchanged"]);
     assert_eq!(a.sh("cat /etc/motd") + &b.sh("cat /etc/motd"), "old\ntwo\n");
     hosts.expect(&format!("{APPLY} --on b --json"), 0, &[r#""host":"b""#, r#""result":"unchanged""#]);
-    hosts.expect(&format!("{APPLY} --on b,bb"), 0, &["'bb' matches no host"]);
+    hosts.expect(&format!("{APPLY} --on b,bb"), 0, &["'bb' fits no host"]);
     hosts.expect("mgmt apply /srv/site --ssh a.example.com=a", 69, &["it has state under the name a"]);
     hosts.expect("mgmt apply /srv/site --ssh a,c=10.77.0.1", 69, &["it has state under the name a"]);
     hosts.expect("mgmt apply /srv/site --ssh b,10.77.0.2", 64, &["the same machine id"]);

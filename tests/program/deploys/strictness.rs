@@ -44,7 +44,7 @@ fn a_check_can_be_for_some_hosts_and_for_afterwards() {
     anna.run("deploy site --first lb1 --require-all").shows(0, &["2 is done: 2 of 2 hosts"]);
     assert!(ran.exists());
     with_check("hosts: role=wbe");
-    anna.run("deploy site").shows(0, &["none matches 'role=wbe'"]);
+    anna.run("deploy site").shows(0, &["'role=wbe' fits no host"]);
     let states: Vec<_> = (0..3).map(|index| anna.json("deploy list")["versions"][index]["state"].clone()).collect();
     assert_eq!(states, ["stopped", "was done", "done"]);
 }

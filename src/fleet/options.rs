@@ -62,7 +62,7 @@ pub struct EnrollArgs {
     /// The site that the hosts obey; NAME:SHA256:HASH for that of another operator [default: the only known one, or prod]
     #[arg(long, value_name = "SITE")]
     pub site: Option<String>,
-    /// Sign with this SSH key [default: ~/.ssh/id_ed25519, or another key there]
+    /// Sign with this SSH key [default: ~/.ssh/id_ed25519, or another key there or in ssh-agent]
     #[arg(short, long, value_name = "FILE")]
     pub identity: Vec<PathBuf>,
     /// A further public key for a new site, as FILE or NAME=FILE. Add a spare, and keep it offline
@@ -77,6 +77,9 @@ pub struct EnrollArgs {
     /// Bring this program to members that run another one, one host at a time
     #[arg(long)]
     pub upgrade: bool,
+    /// Take the hosts out of the mesh, with their exports and their service. What the site has made on them stays
+    #[arg(long, conflicts_with_all = ["key", "admins", "relabel", "upgrade"])]
+    pub remove: bool,
     /// Show what would be done, and stop there
     #[arg(long)]
     pub plan: bool,

@@ -12,12 +12,15 @@ mod report;
 pub mod run;
 pub mod worker;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use mgmt_agent::content_hash::ContentHash;
+use mgmt_agent::deploy::files::bundle::BundleList;
 use mgmt_agent::deploy::signed::selector::{HostLabels, HostSelector};
+use mgmt_base::control::mesh::JsonBytes;
 use mgmt_base::diagnostic::Escaped;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::host_name;
@@ -43,6 +46,8 @@ pub(crate) struct SurveyedHost {
     pub(crate) target: SshTarget,
     /// Those of the list.
     pub(crate) labels: HostLabels,
+    /// Whether the list is of a kind that can have labels.
+    pub(crate) states_labels: bool,
     pub(crate) survey: Survey,
     pub(crate) worker: WorkerConnection,
 }
@@ -52,6 +57,24 @@ impl SurveyedHost {
     pub(crate) fn update(&mut self, request: &WorkerRequest) -> Result<(), Setback> {
         let survey = self.worker.ask(request)?;
         self.survey = Survey { name: std::mem::take(&mut self.survey.name), ..survey };
+        Ok(())
+    }
+
+    /// Prepares a copy of a site on the host. Only the files that it lacks are sent.
+    pub(crate) fn stage(
+        &mut self,
+        list: &BundleList,
+        contents: &BTreeMap<ContentHash, Vec<u8>>,
+    ) -> Result<(), Setback> {
+        let mut send = |wanted: BTreeSet<ContentHash>| {
+            let encoded = |hash| Some((hash, JsonBytes::encode(contents.get(&hash)?)));
+            let contents = wanted.into_iter().filter_map(encoded).collect();
+            self.worker.ask::<BTreeSet<ContentHash>>(&WorkerRequest::Stage { list: list.clone(), contents })
+        };
+        let lacking = send(BTreeSet::new())?;
+        if !lacking.is_empty() && !send(lacking)?.is_empty() {
+            return Err(SetbackKind::Busy.because("its copy of the site has changed meanwhile: try again"));
+        }
         Ok(())
     }
 
@@ -132,7 +155,10 @@ fn operator_address() -> String {
 }
 
 fn survey_one(access: &Access, listed: ListedHost) -> Result<(SurveyedHost, bool), Setback> {
-    let ListedHost { name, target, labels } = listed;
+    let ListedHost { name, target, labels, states_labels } = listed;
+    let is_bare = |name: &&String| ListedHost::parse(name).is_ok_and(|bare| bare.target == target);
+    let remembered = name.as_ref().filter(is_bare).and_then(|name| access.remembered.as_ref()?.login(name));
+    let target = remembered.cloned().unwrap_or(target);
     let (is_named, mut worker) = (name.is_some(), WorkerConnection::open(&target, access, Sharing::AsConfigured)?);
     let survey: Survey = worker.ask(&WorkerRequest::Survey { name: name.clone() })?;
     // A host must not pass for another one, whose secrets would be encrypted for it.
@@ -140,7 +166,7 @@ fn survey_one(access: &Access, listed: ListedHost) -> Result<(SurveyedHost, bool
     if !is_valid || name.is_some_and(|name| name != survey.name) {
         return Err(SetbackKind::Refused.because(format!("it answers under the name {}", survey.name)));
     }
-    Ok((SurveyedHost { target, labels, survey, worker }, is_named))
+    Ok((SurveyedHost { target, labels, states_labels, survey, worker }, is_named))
 }
 
 fn check_distinct(hosts: &[SurveyedHost]) -> Result<(), Failure> {

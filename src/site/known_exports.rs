@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use mgmt_consensus::ClusterId;
 use mgmt_store::client::view::ViewedExport;
-use mgmt_store::{ExportView, Key, ValueBytes};
+use mgmt_store::{ExportView, Key, Revision, ValueBytes};
 use serde::{Deserialize, Serialize};
 
 /// The known exports of all hosts. Empty on a host that has never been in a mesh.
@@ -34,6 +34,12 @@ pub struct GoneExporters {
 }
 
 impl KnownExports {
+    /// From all entries of these kinds, as a member has read them. What is no key is left out.
+    pub fn of_entries<'k>(kinds: BTreeSet<String>, entries: impl Iterator<Item = (&'k str, Vec<u8>)>) -> Self {
+        let entries = entries.filter_map(|(key, value)| Some((Key::parse(key).ok()?, value.into())));
+        Self { view: ExportView::from_entries(Revision::ZERO, kinds, entries), ..Self::default() }
+    }
+
     /// Whether all exports of this kind are known.
     #[must_use]
     pub fn covers(&self, kind: &str) -> bool {

@@ -189,6 +189,8 @@ pub enum OperatorRequest {
     Ask { question: FleetQuestion, hosts: Option<BTreeSet<String>>, wait_ms: u64 },
     /// As [`FleetRequest::Details`], of this host or another one.
     Details { host: String },
+    /// → the keys and values that a member reads which collects these kinds. A kind with a slash is a prefix of keys.
+    Shared(BTreeSet<String>),
 }
 
 /// A site as the mesh has it. Nothing in it is verified.

@@ -196,6 +196,13 @@ pub struct HostReport {
     pub member: Option<(String, HostLabels)>,
 }
 
+impl HostReport {
+    /// The labels of a successor that has the same name and an empty disk.
+    pub fn inherited_labels(self) -> HostLabels {
+        self.member.map_or(self.labels, |(_, labels)| labels)
+    }
+}
+
 /// The records of one site.
 #[derive(Clone, Copy)]
 pub struct SiteRecords<'k> {

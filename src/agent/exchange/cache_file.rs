@@ -230,6 +230,14 @@ impl ExportCacheFile {
         Self { path: directory.join(CACHE_FILE_NAME), marked_version: Arc::default(), written: Arc::default() }
     }
 
+    /// For a host that has left its mesh for good, and whose agent does not run.
+    ///
+    /// # Errors
+    /// The disk fails.
+    pub fn remove(&self) -> io::Result<()> {
+        ignore_missing(std::fs::remove_file(&self.path))
+    }
+
     fn marker_path(&self) -> PathBuf {
         self.path.with_extension(OUTDATED_EXTENSION)
     }

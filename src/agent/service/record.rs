@@ -4,6 +4,7 @@
 use std::path::{Path, PathBuf};
 
 use mgmt_base::failure::Failure;
+use mgmt_host::system::files::ignore_missing;
 use mgmt_host::system::files::state::{Damage, StateFile};
 use serde::{Deserialize, Serialize};
 
@@ -40,6 +41,14 @@ impl ServiceRecord {
     /// It cannot be read, is damaged, or is too new.
     pub fn load(directory: &Path) -> Result<Option<Self>, Failure> {
         Ok(Self::file(directory).load()?)
+    }
+
+    /// For a service that has gone.
+    ///
+    /// # Errors
+    /// The disk fails.
+    pub fn remove(directory: &Path) -> std::io::Result<()> {
+        ignore_missing(std::fs::remove_file(directory.join("service")))
     }
 
     pub(crate) fn save(mut self, directory: &Path) -> Result<(), Failure> {

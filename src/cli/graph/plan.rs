@@ -24,6 +24,7 @@ use mgmt_resources::remnants::is_removal;
 use serde::Serialize;
 
 use mgmt_engine::Graph;
+use mgmt_fleet::ssh::protocol::FutureMember;
 use mgmt_site::assemble::{self, AssembledGraph, PartSummary};
 
 use crate::cli::args;
@@ -41,7 +42,7 @@ pub fn run(args: &args::PlanArgs, style: ResultStyle) -> Result<Exit, Failure> {
         Ok(())
     };
     let given = PruneOptions { operator: local_operator(), ..PruneOptions::default() };
-    let Some(plan) = make(args, given, print_problems)? else { return Ok(Exit::Graph) };
+    let Some(plan) = make(args, given, None, print_problems)? else { return Ok(Exit::Graph) };
     let mut out = std::io::BufWriter::new(std::io::stdout().lock());
     let result = if args.output.is_data() {
         args.output.write(&plan.to_json(), &mut out)
@@ -80,13 +81,15 @@ impl GraphPlan {
 pub(in crate::cli) fn make(
     args: &args::PlanArgs,
     given: PruneOptions,
+    member: Option<&FutureMember>,
     inspect: impl FnOnce(&AssembledGraph) -> Result<(), Failure>,
 ) -> Result<Option<GraphPlan>, Failure> {
     let service = ServiceView::find(&args.host_dir)?;
     let mut source = args.source.resolve_or_service(&service)?;
     let host_dir = HostDir::from_args(&args.host_dir)?;
-    let mut options = read_options(args, &source, &host_dir, &service)?;
+    let mut options = read_options(args, &source, &host_dir, &service, member)?;
     let (known_exports, age) = source::load_known_exports(&host_dir, &args.host_dir)?;
+    let known_exports = member.map_or(known_exports, FutureMember::known_exports);
     let host = planned_host(&source, &host_dir, &service)?;
     let code = (args.source.puppet.puppet.is_some(), args.host_dir.hostname.as_deref());
     let _catalog = source_code::compile_for_now(&mut source, &mut options, code, &known_exports, &host)?;
@@ -98,7 +101,7 @@ pub(in crate::cli) fn make(
     if let Some(graph) = &assembled.graph {
         host.safety.inherited.add(planned_inheritance(&host_dir.path(), &site, graph));
     }
-    let given = PruneOptions { runner: Runner::Preview, ..given };
+    let given = PruneOptions { runner: member.map_or(Runner::Preview, |_| Runner::Service), ..given };
     let remnants =
         prune::plan(&LedgerFile::in_directory(&host_dir.path()), &mut assembled, (&site, &options), &host, &given)?;
     drop(site);
@@ -144,13 +147,18 @@ fn read_options(
     source: &GraphSource,
     host_dir: &HostDir,
     service: &ServiceView,
+    member: Option<&FutureMember>,
 ) -> Result<assemble::AssembleOptions, Failure> {
     let mut options = source::assemble_options(source, &host_dir.hostname)?;
     options.strict = args.source.strict;
     options.site = args.source.site.options();
     options.site.front_end = args.source.puppet.options();
     options.site.front_end.chooses_once = args.source.puppet.chooses();
-    service.complete(source.file(), &mut options.site);
+    service.complete(source.file().filter(|_| member.is_none()), &mut options.site);
+    if let Some(member) = member {
+        options.site.facts.labels.clone_from(&member.labels);
+        options.site.facts.address = options.site.facts.address.or(member.address);
+    }
     options.no_autoedge = args.no_autoedges;
     Ok(options)
 }

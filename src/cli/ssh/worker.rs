@@ -5,7 +5,7 @@ use mgmt_agent::progress::ProgressLine;
 use mgmt_agent::prune::{PruneAnswer, PruneRequest};
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::host_dir::HostDir;
-use mgmt_fleet::ssh::protocol::ApplySummary;
+use mgmt_fleet::ssh::protocol::{ApplySummary, FutureMember};
 use mgmt_fleet::ssh::worker::commands::{GraphCommand, HostCommands, LocalPlan};
 use mgmt_site::assemble::AssembledGraph;
 use tokio::time::Instant;
@@ -35,10 +35,11 @@ impl HostCommands for OwnCommands {
     fn plan(
         &self,
         command: GraphCommand<'_>,
+        member: Option<&FutureMember>,
         check: &mut dyn FnMut(&AssembledGraph) -> Result<(), Failure>,
     ) -> Result<LocalPlan, Failure> {
         let CliCommand::Plan(args) = parse("plan", &command)? else { unreachable!("the verb is plan") };
-        let planned = plan::make(&args, command.prune, check)?;
+        let planned = plan::make(&args, command.prune, member, check)?;
         let planned = planned.ok_or_else(|| Failure::new(Exit::Graph, "the graph has errors"))?;
         let record = planned.to_json();
         let GraphPlan { graph, results, warnings, part, remnants, .. } = planned;

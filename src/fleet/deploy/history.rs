@@ -1,7 +1,9 @@
 //! Reads the files of the versions that the mesh has, and checks them against what was signed.
 
+use std::collections::BTreeMap;
+
 use mgmt_agent::content_hash::ContentHash;
-use mgmt_agent::deploy::files::blobs::BlobPart;
+use mgmt_agent::deploy::files::blobs::{BATCH_PARTS_MAX, BlobPart};
 use mgmt_agent::deploy::files::bundle::{BUNDLE_BYTES_MAX, BundleList};
 use mgmt_agent::deploy::messages::OperatorRequest;
 use mgmt_agent::deploy::signed::manifest::DeployManifest;
@@ -11,13 +13,28 @@ use mgmt_base::plural::some_of;
 use super::session::SiteSession;
 
 pub fn read_content(session: &mut SiteSession, hash: ContentHash, size: u64) -> Result<Vec<u8>, Failure> {
-    let mut bytes = Vec::new();
-    for part in BlobPart::all_of(hash, size.min(BUNDLE_BYTES_MAX)) {
-        let parts: Vec<BlobPart> = session.link.call(&OperatorRequest::Fetch(vec![part]))?;
-        bytes.extend(parts.first().and_then(BlobPart::bytes).unwrap_or_default());
+    Ok(read_contents(session, [(hash, size)].into())?.remove(&hash).unwrap_or_default())
+}
+
+/// Fetches the files with these hashes and sizes, small ones together.
+pub(crate) fn read_contents(
+    session: &SiteSession,
+    sizes: BTreeMap<ContentHash, u64>,
+) -> Result<BTreeMap<ContentHash, Vec<u8>>, Failure> {
+    let mut contents: BTreeMap<_, _> = sizes.keys().map(|hash| (*hash, Vec::new())).collect();
+    let parts = |(hash, size)| BlobPart::all_of(hash, BUNDLE_BYTES_MAX.min(size)).map(move |part| (hash, part));
+    let wanted: Vec<_> = sizes.into_iter().flat_map(parts).collect();
+    let mut done = 0;
+    while done < wanted.len() {
+        let asked = wanted[done..].iter().take(BATCH_PARTS_MAX).map(|(_, part)| part.clone()).collect();
+        let sent: Vec<BlobPart> = session.link.call(&OperatorRequest::Fetch(asked))?;
+        for ((hash, _), part) in wanted[done..].iter().zip(&sent) {
+            contents.entry(*hash).or_default().extend(part.bytes().unwrap_or_default());
+        }
+        done += sent.len().max(1);
     }
-    if ContentHash::of(&bytes) == hash {
-        Ok(bytes)
+    if contents.iter().all(|(hash, bytes)| ContentHash::of(bytes) == *hash) {
+        Ok(contents)
     } else {
         Err(Failure::new(Exit::NotAllowed, "the agent has sent another file than was signed"))
     }

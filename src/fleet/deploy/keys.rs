@@ -7,35 +7,44 @@ use std::time::Duration;
 use mgmt_agent::deploy::messages::Publication;
 use mgmt_agent::deploy::signed::keys::{KEY_LIST_LIFE_S, KeyList, KeyRight, ListedKey};
 use mgmt_agent::deploy::signed::text::SignedKind;
-use mgmt_agent::obeyed_site::ObeyedSite;
+use mgmt_agent::obeyed_site::{ObeyedSite, check_name};
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::plural::{counted, some_of};
 use mgmt_base::time::unix_ms;
 
+use crate::caller::operator_name;
 use crate::console::Console;
 use crate::options::{KeyChangeArgs, OperatorArgs};
 use crate::reach::AgentReach;
 
 use super::progress::is_off;
 use super::session::{KnownSite, SiteSession};
-use super::signing::{SigningKey, choose_keys, read_public_key, sign_with};
+use super::signing::{SigningKey, choose_keys, public_file, read_public_key, sign_with};
 
 const ALL_RIGHTS: [KeyRight; 3] = [KeyRight::Keys, KeyRight::Deploy, KeyRight::Command];
 /// How long a change waits for the hosts to report the new list.
 const SPREAD_WAIT: Duration = Duration::from_secs(5);
 
-/// Reads `FILE` or `NAME=FILE`. The name of a file such as `id_ed25519.pub` says nothing, so its comment names the key.
+fn user_in(comment: &str) -> &str {
+    comment.split(['@', ' ']).next().unwrap_or_default()
+}
+
+/// The name of a file such as `id_ed25519.pub` says nothing, so its comment names the key.
+fn key_name(public: &Path, comment: &str) -> String {
+    let (stem, user) = (public.file_stem().unwrap_or_default().to_string_lossy(), user_in(comment));
+    if stem.starts_with("id_") && !user.is_empty() { user } else { &stem }.to_owned()
+}
+
+/// Reads `FILE` or `NAME=FILE`.
 fn listed_key<'a>(argument: &'a str, may: &[KeyRight]) -> Result<(ListedKey, &'a Path), Failure> {
     let (name, path) = match argument.split_once('=').filter(|_| !Path::new(argument).exists()) {
         Some((name, path)) => (Some(name), Path::new(path)),
         None => (None, Path::new(argument)),
     };
     let (key, comment) = read_public_key(path)?;
-    let stem = path.file_stem().unwrap_or_default().to_string_lossy();
-    let user = comment.split(['@', ' ']).next().filter(|user| stem.starts_with("id_") && !user.is_empty());
     Ok((
         ListedKey {
-            name: name.or(user).unwrap_or(&stem).to_owned(),
+            name: name.map_or_else(|| key_name(path, &comment), str::to_owned),
             key,
             may: may.iter().copied().collect::<BTreeSet<_>>(),
         },
@@ -55,19 +64,38 @@ impl SiteDraft {
         let (keys, files): (Vec<_>, Vec<_>) =
             keys.iter().map(|key| listed_key(key, &ALL_RIGHTS)).collect::<Result<_, _>>()?;
         let files = if identities.is_empty() { files } else { identities.iter().map(AsRef::as_ref).collect() };
-        let ends = unix_ms() / 1000 + KEY_LIST_LIFE_S;
-        let list = KeyList { name: name.to_owned(), version: 1, previous: None, ends, keys, need, confirms: None };
-        list.validate().map_err(|why| Failure::new(Exit::Usage, why))?;
+        let list = Self::first_list(name, keys, need)?;
         let available = files.into_iter().take(need.max(identities.len())).map(SigningKey::of_file);
         let signers = choose_keys(&available.collect::<Result<Vec<_>, _>>()?, &[(&list, need)], KeyRight::Keys)?;
         Ok(Self { list, signers })
+    }
+
+    /// A site with the operator's own key, and further ones as `FILE` or `NAME=FILE`.
+    pub(crate) fn signed_by(own: SigningKey, name: &str, further: &[String]) -> Result<Self, Failure> {
+        let file = own.file.as_deref().filter(|file| file.is_file());
+        // The comment of a key in ssh-agent may be a path, or the number of a card.
+        let own_name =
+            file.map_or_else(|| user_in(&own.comment).to_owned(), |file| key_name(&public_file(file), &own.comment));
+        let own_name = [own_name, operator_name()].into_iter().find(|name| check_name(name).is_ok());
+        let own_name = own_name.unwrap_or_else(|| "operator".to_owned());
+        let mut keys = vec![ListedKey { name: own_name, key: own.key.clone(), may: ALL_RIGHTS.into() }];
+        for key in further {
+            keys.push(listed_key(key, &ALL_RIGHTS)?.0);
+        }
+        Ok(Self { list: Self::first_list(name, keys, 1)?, signers: vec![own] })
+    }
+
+    fn first_list(name: &str, keys: Vec<ListedKey>, need: usize) -> Result<KeyList, Failure> {
+        let ends = unix_ms() / 1000 + KEY_LIST_LIFE_S;
+        let list = KeyList { name: name.to_owned(), version: 1, previous: None, ends, keys, need, confirms: None };
+        list.validate().map_err(|why| Failure::new(Exit::Usage, why)).map(|()| list)
     }
 
     /// Signs the list, and remembers the site.
     pub fn create(&self) -> Result<ObeyedSite, Failure> {
         let list = sign_with(&self.list, &self.signers)?;
         let site = ObeyedSite { name: self.list.name.clone(), id: list.hash(), lowest_number: 0, lowest_keys: 1 };
-        let identities = self.signers.iter().filter_map(|key| key.file.clone()).collect();
+        let identities = self.signers.iter().filter_map(|key| key.file.clone()).filter(|file| file.is_file()).collect();
         KnownSite { site: site.clone(), keys: vec![list], signed: 0, identities }.save().map(|()| site)
     }
 }

@@ -20,10 +20,20 @@ const KEY_BYTES_MAX: u64 = 64 << 10;
 #[derive(Debug, Clone)]
 pub(crate) struct SigningKey {
     pub(crate) key: OperatorKey,
+    pub(crate) comment: String,
     /// Its private file if that is there, or else its public one. `None` if only `ssh-agent` knows it.
     pub(crate) file: Option<PathBuf>,
     /// That file, if it has no `.pub` file beside it.
     private: Option<Rc<PrivateKeyFile>>,
+}
+
+/// The `.pub` file of a key, from the name of either file.
+pub(super) fn public_file(path: &Path) -> PathBuf {
+    if path.extension().is_some_and(|ending| ending == "pub") {
+        path.to_owned()
+    } else {
+        path.with_added_extension("pub")
+    }
 }
 
 fn read_private_key(path: &Path) -> std::io::Result<Option<PrivateKeyFile>> {
@@ -48,10 +58,10 @@ impl SigningKey {
     /// The key of a private file or of its `.pub` file.
     pub(crate) fn of_file(path: &Path) -> Result<Self, Failure> {
         let path = std::path::absolute(path).map_err(|error| Failure::new(Exit::Usage, error))?;
-        let is_public = path.extension().is_some_and(|ending| ending == "pub");
-        let public = if is_public { path.clone() } else { path.with_added_extension("pub") };
-        if is_public || public.exists() {
-            return Ok(Self { key: read_public_key(&public)?.0, file: Some(path), private: None });
+        let public = public_file(&path);
+        if public == path || public.exists() {
+            let (key, comment) = read_public_key(&public)?;
+            return Ok(Self { key, comment, file: Some(path), private: None });
         }
         let refusal = |why: &dyn std::fmt::Display| {
             Failure::new(Exit::Usage, format!("cannot use the key {}: {why}", Printable(&path.to_string_lossy())))
@@ -64,8 +74,8 @@ impl SigningKey {
             Err(Ok(output)) if output.status.success() => String::from_utf8_lossy(&output.stdout).into_owned(),
             Err(_) => return Err(refusal(&"it is no private SSH key, and has no .pub file beside it")),
         };
-        let key = OperatorKey::parse(line.trim()).map_err(|why| refusal(&why))?.0;
-        Ok(Self { key, file: Some(path), private: private.map(Rc::new) })
+        let (key, comment) = OperatorKey::parse(line.trim()).map_err(|why| refusal(&why))?;
+        Ok(Self { key, comment, file: Some(path), private: private.map(Rc::new) })
     }
 
     /// The keys in `~/.ssh` and in `ssh-agent`.
@@ -73,9 +83,12 @@ impl SigningKey {
         let files = home_directory()
             .and_then(|home| mgmt_host::system::files::paths_in(&home.join(".ssh")).ok())
             .unwrap_or_default();
-        let files = files
-            .into_iter()
-            .filter(|path| path.extension().is_some_and(|ending| ending == "pub") && path.with_extension("").exists());
+        let is_key = |path: &PathBuf| match public_file(path) {
+            public if public == *path => path.with_extension("").exists(),
+            // A key in the older PEM format is left out, since reading it may ask for a passphrase.
+            public => !public.exists() && path.is_file() && matches!(read_private_key(path), Ok(Some(_))),
+        };
+        let files = files.into_iter().filter(is_key);
         let listed = Command::new("ssh-add")
             .arg("-L")
             .stdin(Stdio::null())
@@ -84,9 +97,21 @@ impl SigningKey {
             .unwrap_or_default();
         let of_agent = String::from_utf8_lossy(&listed)
             .lines()
-            .filter_map(|line| Some(Self { key: OperatorKey::parse(line).ok()?.0, file: None, private: None }))
+            .filter_map(|line| OperatorKey::parse(line).ok())
+            .map(|(key, comment)| Self { key, comment, file: None, private: None })
             .collect::<Vec<_>>();
         of_agent.into_iter().chain(files.filter_map(|path| Self::of_file(&path).ok())).collect()
+    }
+
+    /// The key for a new site: `id_ed25519`, another pair of files, one in `ssh-agent`, or a private file alone.
+    pub(crate) fn preferred() -> Result<Self, Failure> {
+        let of_home = |name: &str| Self::of_file(&home_directory()?.join(".ssh").join(name)).ok();
+        let (usual, first) = (Self::usual(), of_home("id_ed25519").map(|own| own.key));
+        let rank = |own: &Self| (Some(&own.key) != first.as_ref(), own.private.is_some(), own.file.is_none());
+        let remedy = "there is no SSH key to sign versions with: create one with `ssh-keygen -t ed25519`, \
+            load one with ssh-add, or name one with -i";
+        let key = usual.into_iter().min_by_key(rank).or_else(|| of_home("id_ecdsa")).or_else(|| of_home("id_rsa"));
+        key.ok_or_else(|| Failure::new(Exit::Usage, remedy))
     }
 
     fn sign(&self, namespace: &str, text: &str) -> Result<String, String> {

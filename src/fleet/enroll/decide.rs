@@ -1,8 +1,9 @@
 //! Decides which mesh is meant, and what each host needs. Pure.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
+use mgmt_agent::deploy::host::labels::change_labels;
 use mgmt_agent::deploy::signed::command::LabelChanges;
 use mgmt_agent::deploy::signed::selector::{HostLabels, label_list};
 use mgmt_agent::obeyed_site::ObeyedSite;
@@ -26,6 +27,8 @@ pub(super) struct Situation<'a> {
     /// `None` before the site is created.
     pub(super) site: Option<&'a ObeyedSite>,
     pub(super) members: &'a MemberList,
+    /// The labels that a host with an empty disk gets from the last one of its name.
+    pub(super) inherited: &'a BTreeMap<String, HostLabels>,
     pub(super) args: &'a EnrollArgs,
 }
 
@@ -59,12 +62,21 @@ pub(super) struct HostSteps {
     pub(super) service: ServiceStep,
     pub(super) begins_to_obey: bool,
     pub(super) relabel: LabelChanges,
+    /// All that it has afterwards.
+    pub(super) labels: HostLabels,
+    /// Those of them that the list lacks.
+    pub(super) unlisted: HostLabels,
     pub(super) is_admin: bool,
     pub(super) address: Option<IpAddr>,
 }
 
 pub(super) fn member_address(member: &Member) -> Option<SocketAddr> {
     member.address.as_ref()?.parse().ok()
+}
+
+/// Whether a host that is no member may be the machine of this member, or its successor.
+pub(super) fn may_replace(host: &Survey, member: &Member) -> bool {
+    member.state != MemberState::Up || member_address(member).is_some_and(|own| host.addresses.contains(&own.ip()))
 }
 
 /// The site that a host obeys, unless it is this one. Only root on the host may end that.
@@ -107,7 +119,12 @@ pub(super) fn choose_mesh(
 }
 
 /// The steps of a host, or why it is refused. Its role and address as a new member are chosen later.
-pub(super) fn steps_for(host: &Survey, labels: &HostLabels, situation: &Situation<'_>) -> Result<HostSteps, String> {
+/// `listed` is `None` for a list that cannot have labels.
+pub(super) fn steps_for(
+    host: &Survey,
+    listed: Option<&HostLabels>,
+    situation: &Situation<'_>,
+) -> Result<HostSteps, String> {
     if !host.has_systemd {
         return Err(
             "systemd does not run there: use `mgmt apply --ssh`, or let its init system start `mgmt agent`".to_owned()
@@ -123,26 +140,37 @@ pub(super) fn steps_for(host: &Survey, labels: &HostLabels, situation: &Situatio
     }
     let member = situation.members.members.iter().find(|member| member.host == host.name);
     let address = member.and_then(member_address).map(|address| address.ip());
+    let labels = &listed.cloned().unwrap_or_default();
     let is_named_admin = situation.args.admins.as_ref().is_some_and(|admins| admins.matches(&host.name, labels));
     let entry = match (&host.cluster, member) {
         (Some(_), Some(member)) if is_named_admin && !member.admin => Entry::Promote,
         (Some(_), Some(_)) => Entry::None,
         (_, None) => Entry::Join,
-        (None, Some(member))
-            if member.state != MemberState::Up || address.is_some_and(|own| host.addresses.contains(&own)) =>
-        {
-            Entry::Replace
-        }
+        (None, Some(member)) if may_replace(host, member) => Entry::Replace,
         (None, Some(_)) => {
             return Err("another machine is a member under this name, and runs: give this one another name".to_owned());
         }
     };
     let stays = matches!(entry, Entry::None | Entry::Promote);
+    let mut given = match situation.inherited.get(&host.name) {
+        _ if !stays && !labels.is_empty() => labels,
+        Some(inherited) if !stays && !host.has_joined_before => inherited,
+        _ => &host.labels,
+    }
+    .clone();
+    let relabel = listed.filter(|_| stays).map(|listed| label_changes(&given, listed, situation.args.relabel));
+    let relabel = relabel.transpose()?.unwrap_or_default();
+    change_labels(&mut given, &relabel);
+    let labels: HostLabels = host.own_labels.clone().into_iter().chain(given).collect();
+    let mut unlisted = labels.clone();
+    unlisted.retain(|name, _| listed.is_some_and(|listed| !listed.contains_key(name)));
     Ok(HostSteps {
         entry,
         service: service_step(host, situation.args.upgrade)?,
         begins_to_obey: host.obeys.is_none(),
-        relabel: if stays { label_changes(&host.labels, labels, situation.args.relabel)? } else { LabelChanges::new() },
+        relabel,
+        labels,
+        unlisted,
         is_admin: member.is_some_and(|member| member.admin) && entry == Entry::None,
         address: address.filter(|_| stays),
     })
@@ -171,15 +199,15 @@ fn service_step(host: &Survey, upgrades: bool) -> Result<ServiceStep, String> {
 fn label_changes(present: &HostLabels, listed: &HostLabels, relabels: bool) -> Result<LabelChanges, String> {
     let differing = listed.iter().filter(|(name, value)| present.get(*name) != Some(value));
     let mut changes: LabelChanges = differing.map(|(name, value)| (name.clone(), Some(value.clone()))).collect();
-    if !relabels && !changes.is_empty() {
-        return Err(format!(
-            "it has other labels than the list ({}): to change them, add --relabel",
-            label_list(present)
-        ));
-    } else if relabels && !listed.is_empty() {
-        changes.extend(present.keys().filter(|name| !listed.contains_key(*name)).map(|name| (name.clone(), None)));
+    changes.extend(present.keys().filter(|name| !listed.contains_key(*name)).map(|name| (name.clone(), None)));
+    if relabels || changes.is_empty() {
+        Ok(changes)
+    } else if listed.is_empty() {
+        // The operator may keep labels with `mgmt label` alone.
+        Ok(LabelChanges::new())
+    } else {
+        Err(format!("it has other labels than the list ({}): to change them, add --relabel", label_list(present)))
     }
-    Ok(changes)
 }
 
 impl HostSteps {
@@ -199,7 +227,7 @@ impl HostSteps {
     }
 
     /// Its line of the plan.
-    pub(super) fn row(&self, host: &Survey, labels: &HostLabels) -> Vec<String> {
+    pub(super) fn row(&self, host: &Survey) -> Vec<String> {
         let service = match self.service {
             ServiceStep::None | ServiceStep::KeepOther => None,
             ServiceStep::Install => Some("install"),
@@ -225,7 +253,12 @@ impl HostSteps {
         if self.begins_to_obey && !host.graph_files.is_empty() {
             parts.push(format!("runs its {} until a version replaces that", some_of(&host.graph_files)));
         }
-        let labels = Some(if labels.is_empty() { &host.labels } else { labels }).filter(|labels| !labels.is_empty());
+        let (own, given): (HostLabels, HostLabels) =
+            self.unlisted.clone().into_iter().partition(|(name, value)| host.own_labels.get(name) == Some(value));
+        for (labels, remedy) in [(given, "see --relabel"), (own, "see its settings")] {
+            parts.extend((!labels.is_empty()).then(|| format!("the list lacks {}: {remedy}", label_list(&labels))));
+        }
+        let labels = Some(&self.labels).filter(|labels| !labels.is_empty());
         let cells = [
             host.name.clone(),
             self.address.map_or("-".to_owned(), |address| address.to_string()),
@@ -286,8 +319,14 @@ mod tests {
             });
             let members = MemberList { members: member.into_iter().collect(), ..MemberList::default() };
             let labels = labels.iter().map(|(name, value)| (name.to_string(), value.to_string())).collect();
-            let situation = Situation { cluster: Some("1"), site: Some(&site("prod")), members: &members, args: &args };
-            steps_for(host, &labels, &situation).map_or_else(|why| why, |steps| steps.row(host, &labels).remove(4))
+            let situation = Situation {
+                cluster: Some("1"),
+                site: Some(&site("prod")),
+                members: &members,
+                inherited: &BTreeMap::new(),
+                args: &args,
+            };
+            steps_for(host, Some(&labels), &situation).map_or_else(|why| why, |steps| steps.row(host).remove(4))
         };
         let (bare, up) = (host(None, None), || Some(MemberState::Up));
         let running = |is_packaged, is_current| Survey {
@@ -295,6 +334,8 @@ mod tests {
             agent: Some(Default::default()),
             ..host(Some("1"), Some("prod"))
         };
+        let labels: HostLabels = [("canary".into(), "true".into()), ("role".into(), "db".into())].into();
+        let labelled = Survey { labels: labels.clone(), ..running(false, true) };
         let results = [
             decide(&bare, None, &[], "-y"),
             decide(&Survey { has_systemd: false, ..bare.clone() }, None, &[], "-y"),
@@ -315,6 +356,10 @@ mod tests {
             decide(&running(false, true), up(), &[], "--admins=a"),
             decide(&running(false, true), up(), &[("role", "db")], "-y"),
             decide(&running(false, true), up(), &[("role", "db")], "--relabel"),
+            decide(&labelled, up(), &[("role", "db")], "-y"),
+            decide(&labelled, up(), &[], "-y"),
+            decide(&labelled, up(), &[], "--relabel"),
+            decide(&Survey { own_labels: labels, ..running(false, true) }, up(), &[], "--relabel"),
             decide(&running(false, false), up(), &[], "-y"),
             decide(&running(false, false), up(), &[], "--upgrade"),
             decide(&Survey { agent: None, ..running(false, false) }, up(), &[], "--upgrade"),
@@ -336,6 +381,10 @@ mod tests {
             become an admin
             it has other labels than the list (none): to change them, add --relabel
             relabel
+            it has other labels than the list (canary=true, role=db): to change them, add --relabel
+            nothing; the list lacks canary=true, role=db: see --relabel
+            relabel
+            nothing; the list lacks canary=true, role=db: see its settings
             nothing; runs another mgmt: see --upgrade
             upgrade
             its agent does not run, so its mgmt may be newer: enroll it without --upgrade first

@@ -1,15 +1,19 @@
 //! The mesh that `mgmt enroll` works on, reached through one of its admins.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use mgmt_agent::deploy::messages::OperatorRequest;
 use mgmt_agent::deploy::signed::selector::HostLabels;
-use mgmt_base::control::admin::NewToken;
-use mgmt_base::control::members::MemberList;
-use mgmt_base::control::mesh::MeshControlRequest;
+use mgmt_base::control::admin::{NewToken, StoreChanged};
+use mgmt_base::control::exports::{ExportList, ExportsForgotten, StoredExport};
+use mgmt_base::control::members::{Member, MemberList, MemberRole};
+use mgmt_base::control::mesh::{JsonBytes, MeshControlRequest};
 use mgmt_base::diagnostic::Escaped;
-use mgmt_base::failure::Failure;
+use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::plural::some_of;
 
+use crate::deploy::link::AgentLink;
 use crate::login::SudoPassword;
 use crate::reach::memory::KnownMesh;
 use crate::reach::{AgentReach, RelayRoute, RelayedAgent};
@@ -40,6 +44,10 @@ impl EnrolledMesh {
         &self.known.cluster
     }
 
+    pub(super) const fn known(&self) -> &KnownMesh {
+        &self.known
+    }
+
     pub(super) const fn agent(&self) -> &AgentReach {
         &self.agent
     }
@@ -54,12 +62,61 @@ impl EnrolledMesh {
         let listed = listed.map(|host| RelayRoute::with_program(host.target.clone(), &host.worker.program));
         let others = self.known.admins.iter().filter(|(name, _)| hosts.clone().all(|host| host.survey.name != *name));
         let routes = listed.chain(others.map(|(_, target)| RelayRoute::installed(target.clone()))).collect();
+        self.use_routes(routes);
+    }
+
+    /// Goes through those of these hosts whose login is known.
+    pub(super) fn use_only(&mut self, hosts: &[&str]) {
+        let targets = hosts.iter().filter_map(|host| self.known.login(host).cloned());
+        self.use_routes(targets.map(RelayRoute::installed).collect());
+    }
+
+    fn use_routes(&mut self, routes: Vec<RelayRoute>) {
         let agent = RelayedAgent::new(routes, Some(self.known.cluster.clone()), self.password.clone());
         self.agent = AgentReach::Remote(Arc::new(agent));
     }
 
     pub(super) fn members(&self) -> Result<MemberList, Failure> {
         self.agent.connect()?.request_mesh(MeshControlRequest::Members)
+    }
+
+    /// See [`OperatorRequest::Shared`].
+    pub(super) fn shared(&self, kinds: BTreeSet<String>) -> Result<Vec<(String, JsonBytes)>, Failure> {
+        AgentLink(self.agent.clone()).call(&OperatorRequest::Shared(kinds))
+    }
+
+    /// The names of the exported resources, by host.
+    pub(super) fn exports(&self) -> Result<BTreeMap<String, Vec<String>>, Failure> {
+        let list: ExportList = self.agent.connect()?.request_mesh(MeshControlRequest::Exports)?;
+        let mut exports = BTreeMap::<_, Vec<_>>::new();
+        for StoredExport { export, .. } in list.exports {
+            exports.entry(export.host).or_default().push(format!("{}[{}]", export.kind, export.name));
+        }
+        Ok(exports)
+    }
+
+    pub(super) fn forget_exports(&self, host: &str) -> Result<(), Failure> {
+        let request = MeshControlRequest::Forget { host: host.to_owned() };
+        self.agent.connect()?.request_mesh::<ExportsForgotten>(request).map(drop)
+    }
+
+    /// Removes a member with its exports. Returns what is left for the operator to do.
+    pub(super) fn remove(&self, member: &Member, has_exports: bool) -> Result<String, Failure> {
+        let ask = |request| self.agent.connect()?.request_mesh::<StoreChanged>(request);
+        match ask(MeshControlRequest::RemoveWithExports { host: member.host.clone() }) {
+            // An agent of 0.1.0 answers before the vote has ended, so the host could not be stopped safely.
+            Err(Failure { exit: Exit::Outdated, .. }) if member.role == MemberRole::Master => {
+                Err(Failure::new(Exit::Outdated, "the admins are too old to release a master: use --upgrade first"))
+            }
+            Err(Failure { exit: Exit::Outdated, .. }) => {
+                ask(MeshControlRequest::Remove { host: member.host.clone() })?;
+                if has_exports {
+                    self.forget_exports(&member.host)?;
+                }
+                Ok(String::new())
+            }
+            answer => Ok(answer?.advice.unwrap_or_default()),
+        }
     }
 
     /// A token for one use by this host.

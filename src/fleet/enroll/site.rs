@@ -1,24 +1,30 @@
 //! The site that `mgmt enroll` lets its hosts obey: a known one, that of another operator, or a new one.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+use mgmt_agent::content_hash::ContentHash;
+use mgmt_agent::deploy::files::bundle::BundleList;
+use mgmt_agent::deploy::records::{HostReport, site_key};
 use mgmt_agent::deploy::signed::command::LabelChanges;
+use mgmt_agent::deploy::signed::manifest::DeployManifest;
 use mgmt_agent::deploy::signed::selector::HostLabels;
+use mgmt_agent::deploy::signed::text::Signed;
 use mgmt_agent::obeyed_site::ObeyedSite;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::plural::some_of;
-use mgmt_site::secrets::is_secret_file;
 
 use crate::console::Console;
-use crate::deploy::history::read_list;
+use crate::deploy::history::{read_contents, read_list};
 use crate::deploy::keys::SiteDraft;
 use crate::deploy::label::{self, Relabelling};
 use crate::deploy::session::{KnownSite, SiteSession};
 use crate::deploy::signing::SigningKey;
 use crate::options::EnrollArgs;
 use crate::reach::AgentReach;
-use crate::reach::memory::SITES;
-use crate::reach::memory::home_directory;
+use crate::reach::memory::{KnownMesh, SITES};
+
+use super::mesh::EnrolledMesh;
 
 const USUAL_NAME: &str = "prod";
 
@@ -40,32 +46,31 @@ pub(super) struct EnrolledSite {
 /// The site as its mesh has it.
 pub(super) struct SiteInMesh(SiteSession);
 
-/// The public file of the key that signs a new site.
-fn own_key(identities: &[PathBuf]) -> Result<PathBuf, Failure> {
-    let usual = || {
-        let preferred = home_directory().map(|home| home.join(".ssh/id_ed25519.pub")).filter(|path| path.exists());
-        preferred.or_else(|| SigningKey::usual().into_iter().find_map(|key| key.file))
-    };
-    let remedy =
-        "there is no SSH key to sign versions with: create one with `ssh-keygen -t ed25519`, or name one with -i";
-    let file = identities.first().cloned().or_else(usual).ok_or_else(|| Failure::new(Exit::Usage, remedy))?;
-    Ok(if file.extension().is_some_and(|ending| ending == "pub") { file } else { file.with_added_extension("pub") })
+pub(super) struct VersionFiles {
+    pub(super) list: BundleList,
+    pub(super) contents: BTreeMap<ContentHash, Vec<u8>>,
 }
 
 impl EnrolledSite {
+    pub(super) fn name(args: &EnrollArgs) -> Result<String, Failure> {
+        match (args.site.as_deref().and_then(|site| site.split(':').next()), &SITES.sites()?[..]) {
+            (Some(name), _) => Ok(name.to_owned()),
+            (None, [only]) => Ok(only.clone()),
+            (None, []) => Ok(USUAL_NAME.to_owned()),
+            (None, names) => {
+                let message = format!("several sites are known here: name one of {} with --site", some_of(names));
+                Err(Failure::new(Exit::Usage, message))
+            }
+        }
+    }
+
     pub(super) fn choose(args: &EnrollArgs) -> Result<Self, Failure> {
         let usage = |message: String| Failure::new(Exit::Usage, message);
         let given: Option<ObeyedSite> = match args.site.as_deref().filter(|site| site.contains(':')) {
             Some(text) => Some(text.parse().map_err(|why| usage(format!("--site: {why}")))?),
             None => None,
         };
-        let name = match (given.as_ref().map(|site| &site.name).or(args.site.as_ref()), &SITES.sites()?[..]) {
-            (Some(name), _) | (None, [name]) => name.clone(),
-            (None, []) => USUAL_NAME.to_owned(),
-            (None, names) => {
-                return Err(usage(format!("several sites are known here: name one of {} with --site", some_of(names))));
-            }
-        };
+        let name = Self::name(args)?;
         let path = KnownSite::path(&name)?;
         let (state, is_in_use) = match (KnownSite::load(&name)?, given) {
             (Some(known), Some(given)) if known.site.id != given.id => {
@@ -83,9 +88,8 @@ impl EnrolledSite {
                 if let others @ [_, ..] = &SITES.sites()?[..] {
                     tracing::warn!("{name} is a new site, beside {}", some_of(others));
                 }
-                let keys: Vec<_> =
-                    [own_key(&args.identity)?.display().to_string()].into_iter().chain(args.key.clone()).collect();
-                (SiteState::New(SiteDraft::new(&name, &keys, 1, &args.identity)?), false)
+                let own = args.identity.first().map_or_else(SigningKey::preferred, |path| SigningKey::of_file(path))?;
+                (SiteState::New(SiteDraft::signed_by(own, &name, &args.key)?), false)
             }
         };
         if matches!(state, SiteState::Known(_)) && !args.key.is_empty() {
@@ -109,6 +113,16 @@ impl EnrolledSite {
             if names.len() > 1 { "s" } else { "" },
             names.join(" and ")
         )
+    }
+
+    /// What is left to do for a mesh that `--remove` has ended.
+    pub(super) fn describe_end(&self, mesh: &KnownMesh) -> Result<String, Failure> {
+        Ok(format!(
+            "the mesh has ended, and `mgmt enroll --remove` is still due for {}. If they are gone for good, remove {} and {}",
+            some_of(mesh.admins.iter().map(|(name, _)| name).chain(mesh.agents.keys())),
+            KnownMesh::path(&self.name)?.display(),
+            self.path.display()
+        ))
     }
 
     /// Creates the site if it is new.
@@ -141,11 +155,33 @@ impl SiteInMesh {
         Ok(given.iter().chain(&self.0.own_keys()).any(is_listed))
     }
 
-    /// The number of the version that new hosts take, and its secret files.
-    pub(super) fn version(&mut self) -> Result<Option<(u64, Vec<String>)>, Failure> {
-        let Some(done) = self.0.done() else { return Ok(None) };
-        let paths = read_list(&mut self.0, &done)?.entries.into_keys();
-        Ok(Some((done.number, paths.filter(|path| is_secret_file(path.as_ref())).collect())))
+    /// The version that new hosts take.
+    pub(super) fn version(&self) -> Option<Signed<DeployManifest>> {
+        self.0.done()
+    }
+
+    pub(super) fn files(&mut self, version: &DeployManifest) -> Result<VersionFiles, Failure> {
+        let list = read_list(&mut self.0, version)?;
+        Ok(VersionFiles { contents: read_contents(&self.0, list.contents().collect())?, list })
+    }
+
+    /// Fails if new hosts would take another version than the one that was planned.
+    pub(super) fn check_same_version(&mut self) -> Result<(), Failure> {
+        let planned = self.0.snapshot.turn.done;
+        self.refresh()?;
+        let message = "nothing was changed: a deploy has finished since the plan. Run the command again";
+        if self.0.snapshot.turn.done == planned { Ok(()) } else { Err(Failure::new(Exit::TryAgain, message)) }
+    }
+
+    /// By the names of present and former members. An agent of 0.1.0 tells only the present ones.
+    pub(super) fn inherited_labels(&self, mesh: &EnrolledMesh) -> BTreeMap<String, HostLabels> {
+        let prefix = format!("{}/", site_key(self.0.site(), "h"));
+        let stored = mesh.shared([prefix.clone()].into()).inspect_err(|failure| tracing::debug!("{}", failure.message));
+        let stored = stored.into_iter().flatten().filter_map(|(key, value)| {
+            Some((key.strip_prefix(&prefix)?.to_owned(), serde_json::from_slice::<HostReport>(&value.decode()?).ok()?))
+        });
+        let present = self.0.snapshot.hosts.iter().map(|(name, host)| (name.clone(), host.report.clone()));
+        present.chain(stored).map(|(name, report)| (name, report.inherited_labels())).collect()
     }
 
     pub(super) fn refresh(&mut self) -> Result<(), Failure> {

@@ -27,7 +27,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 type HostResults = Vec<(String, Result<(), Setback>)>;
 
-fn failed(failure: Failure) -> Setback {
+pub(super) fn failed(failure: Failure) -> Setback {
     SetbackKind::Failed.because(failure.message)
 }
 
@@ -36,7 +36,7 @@ fn fatal(host: &SurveyedHost, setback: &Setback) -> Failure {
 }
 
 /// A request that changes the host. After a lost connection, it may have been carried out.
-fn change(host: &mut SurveyedHost, request: &WorkerRequest) -> Result<(), Setback> {
+pub(super) fn change(host: &mut SurveyedHost, request: &WorkerRequest) -> Result<(), Setback> {
     host.update(request).map_err(|setback| match setback.kind {
         SetbackKind::NotReached => SetbackKind::Unknown.because(format!("{}. Run the same command again", setback.why)),
         _ => setback,
@@ -115,10 +115,7 @@ pub(super) fn carry_out(
     let members = read_back(hosts, &mesh, &mut in_mesh, setbacks)?;
     mesh.remember(hosts.iter().map(|host| &host.host), &members)?;
     mesh.warn_of_unknown_admins(&members);
-    let masters = match members.may_fail {
-        Some(count) => format!("{} may fail", counted(count, "master")),
-        None => "too few masters are up".to_owned(),
-    };
+    let masters = describe_reserve(&members);
     let next = if in_mesh.obeyed().lowest_number == 0 { ". Next: mgmt deploy FOLDER" } else { "" };
     let (total, others) = (hosts.len() + setbacks.iter().count(), setbacks.counts().collect::<Vec<_>>().join(", "));
     let (total, site) = (counted(total as u64, "host"), obeyed.label());
@@ -129,6 +126,13 @@ pub(super) fn carry_out(
             hosts.len()
         ),
     })
+}
+
+pub(super) fn describe_reserve(members: &MemberList) -> String {
+    match members.may_fail {
+        Some(count) => format!("{} may fail", counted(count, "master")),
+        None => "too few masters are up".to_owned(),
+    }
 }
 
 fn drop_failed(hosts: &mut Vec<Candidate>, results: HostResults, setbacks: &mut Setbacks) {

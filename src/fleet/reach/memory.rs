@@ -67,6 +67,9 @@ pub(crate) struct KnownMesh {
     /// The other members. 0.1.0 ignores them, and drops them when it writes the file.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) agents: BTreeMap<String, SshTarget>,
+    /// `enroll --remove` has begun to stop all members, so no admin can be asked. The hosts above are left.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) has_ended: bool,
 }
 
 impl KnownMesh {

@@ -13,6 +13,7 @@ use mgmt_base::json::to_json;
 use serde::de::DeserializeOwned;
 
 use crate::login::{Greeting, Login, MARKER, Sharing, SshTarget, SudoPassword};
+use crate::reach::memory::KnownMesh;
 
 use super::program::Programs;
 use super::protocol::{HEARTBEAT_INTERVAL, LINE_BYTES_MAX, WORKER_GREETING, WorkerRequest};
@@ -22,12 +23,14 @@ use super::report::{Setback, SetbackKind};
 pub(crate) struct Access {
     programs: Programs,
     pub(crate) password: SudoPassword,
+    /// Its logins are used for hosts of which the list has only the name.
+    pub(crate) remembered: Option<KnownMesh>,
 }
 
 impl Access {
     pub(crate) fn new(programs: &[PathBuf], password_file: Option<PathBuf>) -> Result<Self, Failure> {
         mgmt_host::system::process::raise_file_limit();
-        Ok(Self { programs: Programs::read(programs)?, password: SudoPassword::new(password_file) })
+        Ok(Self { programs: Programs::read(programs)?, password: SudoPassword::new(password_file), remembered: None })
     }
 }
 

@@ -66,7 +66,7 @@ fn of_fleet(bytes: &[u8]) -> Result<Result<HostList, String>, GraphProblem> {
     let host = |(name, login): &(String, Option<String>)| {
         let host = ListedHost::parse(&format!("{name}={}", login.as_ref().unwrap_or(name)))?;
         let labels = HostLabels::deserialize(&fleet.hosts[name]["labels"]).map_err(|error| error.to_string())?;
-        Ok(ListedHost { labels, ..host })
+        Ok(ListedHost { states_labels: true, labels, ..host })
     };
     Ok(fleet.logins.iter().map(host).collect())
 }

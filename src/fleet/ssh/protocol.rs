@@ -15,7 +15,7 @@ use mgmt_agent::prune::{Operator, PruneOptions, PruneRequest, RemnantList};
 use mgmt_base::control::mesh::JsonBytes;
 use mgmt_base::control::status::{AgentStatus, NodeStatus};
 use mgmt_base::failure::{Exit, Failure};
-use mgmt_site::assemble::PartSummary;
+use mgmt_site::assemble::{KnownExports, PartSummary};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -40,6 +40,8 @@ pub(crate) enum WorkerRequest {
     Stage { list: BundleList, contents: BTreeMap<ContentHash, JsonBytes> },
     /// Answers with the [`SitePlan`] of that copy, with these options of `mgmt plan`.
     Plan { options: Vec<String>, sender: SiteSender },
+    /// Answers with the [`HostPlan`] of that copy as a deployed version. Its `collects` are complete.
+    PlanAsMember(FutureMember),
     /// Answers as `mgmt prune` does. `operator` is for the history.
     Prune { request: PruneRequest, operator: String },
     /// Starts to apply the copy. The run outlives the worker.
@@ -54,6 +56,27 @@ pub(crate) enum WorkerRequest {
     Enroll(Enrollment),
     /// Makes the program of the worker that of the service, and answers when it runs.
     Upgrade,
+    /// Fails if `Withdraw` would be refused now.
+    CheckWithdrawal,
+    /// Ends the service, the membership and the obedience without asking the mesh, and answers with a new [`Survey`].
+    Withdraw,
+}
+
+/// What a host will have as a member.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct FutureMember {
+    pub labels: HostLabels,
+    pub address: Option<IpAddr>,
+    /// The kinds of exports, and the prefixes of keys, of which `shared` has all entries.
+    pub(crate) kinds: BTreeSet<String>,
+    pub(crate) shared: Vec<(String, JsonBytes)>,
+}
+
+impl FutureMember {
+    pub fn known_exports(&self) -> KnownExports {
+        let entries = self.shared.iter().filter_map(|(key, value)| Some((&**key, value.clone().decode()?)));
+        KnownExports::of_entries(self.kinds.clone(), entries)
+    }
 }
 
 /// What a host is before anything is changed.
@@ -73,9 +96,15 @@ pub(crate) struct Survey {
     /// The files of the graph in the settings.
     pub(crate) graph_files: Vec<String>,
     pub(crate) cluster: Option<String>,
+    /// Its identity in that cluster.
+    pub(crate) peer: Option<String>,
+    /// If so, it inherits no labels.
+    pub(crate) has_joined_before: bool,
     pub(crate) obeys: Option<ObeyedSite>,
     /// Those that the mesh has given to it.
     pub(crate) labels: HostLabels,
+    /// Those of its settings.
+    pub(crate) own_labels: HostLabels,
     pub(crate) agent: Option<AgentStatus>,
     /// Whether its agent or its mesh is newer than the program of the worker.
     pub(crate) is_newer: bool,

@@ -7,11 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::Duration;
 
-use mgmt_agent::content_hash::ContentHash;
 use mgmt_agent::deploy::files::folder::SiteFolder;
 use mgmt_agent::deploy::messages::PlannedOutcome;
 use mgmt_agent::prune::RemnantList;
-use mgmt_base::control::mesh::JsonBytes;
 use mgmt_base::diagnostic::Escaped;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::json::to_json;
@@ -176,15 +174,7 @@ fn plan_host(
         host.lock(Duration::ZERO)?;
     }
     check_unmanaged(&host.survey)?;
-    let mut stage = |wanted: BTreeSet<ContentHash>| {
-        let encoded = |hash| Some((hash, JsonBytes::encode(folder.contents.get(&hash)?)));
-        let contents = wanted.into_iter().filter_map(encoded).collect();
-        host.worker.ask::<BTreeSet<ContentHash>>(&WorkerRequest::Stage { list: folder.list.clone(), contents })
-    };
-    let lacking = stage(BTreeSet::new())?;
-    if !lacking.is_empty() && !stage(lacking)?.is_empty() {
-        return Err(SetbackKind::Busy.because("its copy of the site has changed meanwhile: try again"));
-    }
+    host.stage(&folder.list, &folder.contents)?;
     let options = host_options(host, options);
     let sender = SiteSender { login: operator::operator_of(&host.target), checkout: checkout.clone() };
     Ok((host.worker.ask(&WorkerRequest::Plan { options, sender: sender.clone() })?, sender))

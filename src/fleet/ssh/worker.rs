@@ -116,6 +116,9 @@ impl Worker {
                 sender,
                 commands,
             )?),
+            WorkerRequest::PlanAsMember(member) => to_json(
+                self.site.as_ref().ok_or_else(out_of_order)?.plan_as_member(&self.host_dir()?, &member, commands)?,
+            ),
             WorkerRequest::Prune { request, operator } => {
                 let host_dir = if request.step == PruneStep::List { self.host_dir() } else { self.locked_host_dir() }?;
                 to_json(commands.prune(&host_dir, &request, &operator)?)
@@ -133,6 +136,8 @@ impl Worker {
                 self.echoes.listen_at(&[])?;
                 to_json(enrollment::enroll(&self.locked_host_dir()?, &enrollment)?)
             }
+            WorkerRequest::CheckWithdrawal => to_json(enrollment::check_withdrawal(&self.host_dir()?)?),
+            WorkerRequest::Withdraw => to_json(enrollment::withdraw(&self.locked_host_dir()?)?),
             WorkerRequest::Upgrade => to_json(enrollment::upgrade(&self.locked_host_dir()?)?),
         })
     }

@@ -25,6 +25,16 @@ const FLEET: &str = "hosts:
   db1: {ssh: ops@db1}
   db2: {ssh: 10.77.0.4}
 ";
+const SHARING_SITE: &str = "resources:
+  file:
+  - {path: /etc/role, content: web, hosts: [role=web]}
+  - {path: /srv/shared/, state: exists, recurse: true, purge: true}
+  - {name: '@@of-{{ host }}', path: '/srv/shared/{{ host }}', content: here, state: exists}
+collect: [{kind: file, pattern: /srv/shared/}]
+";
+/// Succeeds on a host without a service, a membership and a site.
+const UNMANAGED: &str = "! systemctl -q is-active mgmt && ! systemctl -q is-enabled mgmt && test -z \"$(find /etc/mgmt \
+    /var/lib/mgmt -name 'membership*' -o -name '*.pem' -o -name obey -o -name site)\"";
 /// The files whose change would mean that a host was touched, and the start of its agent.
 const TOUCHED: &str = "stat -c '%n %i %z' /usr/local/bin/mgmt /etc/systemd/system/mgmt.service /var/lib/mgmt/.name \
     /var/lib/mgmt/*/peer.toml /var/lib/mgmt/*/deploy/obey; mgmt status --local --json | grep -m 1 started";
@@ -189,10 +199,73 @@ fn enroll_resumes_after_a_kill_and_the_mesh_outlives_its_founder() {
     through_another("mgmt deploy status", "done");
     hosts.expect("mgmt enroll a,b,c,d", 69, &["refused: a: it is a member of another mesh"]);
     hosts["a"].sh("systemctl stop mgmt; rm -r /var/lib/mgmt; systemctl start mgmt");
-    hosts.expect("mgmt enroll a,b,c,d", 0, &["in place of the member", "version 1 is applied at once", "4 of 4"]);
+    hosts.expect(
+        "mgmt enroll a,b,c,d",
+        0,
+        &["in place of the member", "version 1 is applied at once on a:\na: no changes", "4 of 4"],
+    );
     hosts["a"].wait_for("cat /etc/one", "one");
     assert_members(&hosts, &all);
     upgrade(&hosts);
+
+    hosts.expect("./new enroll --remove d", 0, &["1 of 1 host no longer managed"]);
+    hosts["d"].sh(&format!("{UNMANAGED} && echo mine >/etc/one"));
+    hosts.expect("./new enroll d --plan", 0, &["~ file[/etc/one]: content differs"]);
+}
+
+#[test]
+#[ignore = "long: .ci/release ssh"]
+fn hosts_come_with_a_plan_and_go_with_their_service_and_exports() {
+    needs!(HEAVY.long(), SYSTEMD_NEEDS, NETWORK_NEEDS, SITE_NEEDS, SSH_NEEDS);
+    let hosts = SshHosts::boot(&["a", "b", "c", "d"], &[]);
+    hosts.write_site(SHARING_SITE);
+    hosts.expect("rm .ssh/id_ed25519.pub; mgmt enroll a,b,c && mgmt deploy /srv/site --soak 1s", 0, &["1 is done"]);
+
+    hosts["d"].sh("echo mine >/etc/role");
+    hosts.laptop.write("/srv/fleet.yaml", "hosts: {late: {ssh: d, labels: {role: web}}}");
+    let plan = ["role=web", "~ file[/etc/role]: content differs", "~ file[of-a"];
+    hosts.expect("mgmt enroll /srv/fleet.yaml --plan", 0, &plan);
+    hosts["d"].sh("grep mine /etc/role && ! test -e /srv/shared");
+    hosts.expect("mgmt enroll /srv/fleet.yaml", 0, &plan);
+    hosts["c"].wait_for("ls /srv/shared", "late");
+
+    hosts.expect("mgmt enroll --remove a,b,c", 69, &["late would stay without an admin"]);
+    hosts.expect("mgmt enroll --remove late --plan", 0, &["other hosts lose from late: file[of-late]"]);
+    hosts["d"].sh("systemctl stop ssh");
+    hosts.expect("mgmt enroll --remove late", 69, &["not reached"]);
+    assert_members(&hosts, &["a", "b", "c", "late"]);
+    hosts["d"].sh("systemctl stop mgmt");
+    hosts.wait_for("mgmt members", "down");
+    hosts.expect("mgmt enroll --remove late", 69, &["its service stays", "late has left the mesh"]);
+    hosts["d"].sh("systemctl start ssh mgmt");
+    hosts.expect("mgmt enroll --remove late=d", 0, &["1 of 1 host no longer managed"]);
+    hosts["d"].sh(&format!("{UNMANAGED} && rm -r /var/lib/mgmt /etc/role"));
+    hosts.expect("mgmt enroll late=d --plan", 0, &["role=web", "~ file[/etc/role]"]);
+
+    // Two of three masters, of which one is the way in, and one has the files of a package.
+    hosts["b"].sh("cp /usr/local/bin/mgmt /usr/bin; systemctl disable mgmt; u=systemd/system/mgmt.service
+        sed '1d; s,/local,,' /etc/$u >/lib/$u; rm /etc/$u; systemctl enable mgmt");
+    hosts.expect("mgmt enroll --remove a,b", 0, &["loses 2 of 3 masters", "its package stays", "2 of 2 hosts no"]);
+    hosts.expect("mgmt kv put still works", 0, &[]);
+    hosts["c"].wait_for("echo only $(ls /srv/shared).", "only c.");
+    hosts["a"].sh(&format!("{UNMANAGED} && ! test -e /usr/local/bin/mgmt"));
+    hosts["b"].sh(&format!("{UNMANAGED} && test -e /usr/bin/mgmt"));
+    assert_eq!(hosts.expect("mgmt enroll --remove a,b", 0, &[]).matches("nothing").count(), 2);
+    hosts.expect("mgmt enroll a,b", 0, &["2 of 2 hosts obey"]);
+    assert_members(&hosts, &["a", "b", "c"]);
+    hosts["c"].wait_for("echo $(ls /srv/shared)", "a b c");
+
+    hosts.expect("mgmt enroll --remove a,b,c", 64, &["The mesh ends", "add --yes"]);
+    hosts["a"].sh("mount --bind -o ro /usr/local/bin /usr/local/bin");
+    hosts.expect("mgmt enroll --remove a,b,c --yes", 1, &["failed: a: ", "still due for a."]);
+    hosts["a"].sh("umount /usr/local/bin");
+    hosts.expect("mgmt enroll c", 69, &["still due for a."]);
+    hosts.expect("mgmt enroll --remove a,b,c --yes", 0, &["1 of 1 host no longer managed; the mesh has ended"]);
+    hosts.expect("mgmt enroll --remove a,b,c", 0, &["c is not enrolled"]);
+    assert_eq!(hosts["c"].sh(&format!("{UNMANAGED} && ls /srv/shared")), "a\nb\nc\n");
+
+    let in_agent = "ssh-add -q; mv .ssh/id_ed25519 away; mgmt enroll c,a && mgmt deploy /srv/site --soak 1s";
+    hosts.expect(&format!("ssh-agent sh -c '{in_agent}'"), 0, &["found the mesh", "1 by anna", "1 is done: 2 of 2"]);
 }
 
 fn upgrade(hosts: &SshHosts) {

@@ -24,7 +24,7 @@ use super::bundle::{BUNDLE_LIST_BYTES_MAX, BundleEntry, BundleList};
 
 /// The bytes in one message, and the number of their parts.
 const BATCH_BYTES_MAX: u64 = 128 << 10;
-const BATCH_PARTS_MAX: usize = 512;
+pub const BATCH_PARTS_MAX: usize = 512;
 /// Files that no version names stay this long, because a plan or a deploy may be about to use them.
 const UNUSED_AFTER: Duration = Duration::from_secs(1800);
 /// Above this number of files, one sync of the file system is quicker than one for each.

@@ -127,6 +127,15 @@ impl DeployDirectory {
         sync_directory(&self.0).and_then(|()| scratch.close())
     }
 
+    /// Removes all versions, and then the obedience. Labels stay, and files that may be the only copies. No agent may run.
+    ///
+    /// # Errors
+    /// The disk fails.
+    pub fn forget_site(&self) -> io::Result<()> {
+        self.discard("state").and_then(|()| self.discard_restore_points())?;
+        ["site", "files", "obey"].into_iter().try_for_each(|name| self.discard(name))
+    }
+
     /// Removes what a killed agent has left.
     ///
     /// # Errors

@@ -38,7 +38,7 @@ impl PinnedLabels {
         } else if !of_token.is_empty() || mutant::is(Mutant::LabelsEndWithIdentity) {
             self.labels = of_token;
         } else if let Some(report) = predecessor.filter(|_| self.peer.is_empty()) {
-            self.labels = report.member.map_or(report.labels, |(_, labels)| labels);
+            self.labels = report.inherited_labels();
         }
         self.peer = peer;
     }

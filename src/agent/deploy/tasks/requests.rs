@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mgmt_base::control::host_report::HostDetails;
-use mgmt_base::control::mesh::MeshControlReply;
+use mgmt_base::control::mesh::{JsonBytes, MeshControlReply};
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::json::to_json;
 use mgmt_base::time::unix_ms;
@@ -13,8 +13,8 @@ use mgmt_consensus::RaftMember;
 use mgmt_mesh::messages::printable;
 use mgmt_mesh::node::Node;
 use mgmt_mesh::queries::server::FleetResponder;
-use mgmt_store::PeerRole;
 use mgmt_store::client::ReadConsistency;
+use mgmt_store::{ExportView, Key, PeerRole, Space};
 use serde_json::Value;
 use tokio::runtime::Handle;
 
@@ -132,6 +132,7 @@ impl dyn RunningAgent {
             OperatorRequest::Distribute(command) => {
                 distribute_bundle(&*node?, &deploys.blobs, &command).await.map(to_json)?
             }
+            OperatorRequest::Shared(kinds) => to_json(shared(&*node?, kinds)),
             OperatorRequest::Obtain(bundle) => fetch_bundle(&*node?, &deploys.blobs, bundle).await.map(to_json)?,
             OperatorRequest::Fetch(parts) => to_json(with_blobs(&deploys.blobs, |blobs| blobs.serve(parts)).await?),
             OperatorRequest::Publish(site, publication) => {
@@ -146,6 +147,13 @@ impl dyn RunningAgent {
             OperatorRequest::Details { host } => details_of(&*node?, &host).await.map(to_json)?,
         })
     }
+}
+
+/// Of the mesh's own keys, only the list of hosts is passed on: the others include tokens.
+fn shared(node: &Node, kinds: BTreeSet<String>) -> Vec<(String, JsonBytes)> {
+    let view = ExportView::read(&node.store, kinds);
+    let entries = view.entries().filter(|(key, _)| key.space() != Space::Mesh || key.as_str().starts_with(Key::PEERS));
+    entries.map(|(key, value)| (key.as_str().to_owned(), JsonBytes::encode(value))).collect()
 }
 
 async fn details_of(node: &Node, host: &str) -> Result<HostDetails, Failure> {

@@ -14,6 +14,8 @@ pub(in crate::ssh) struct ListedHost {
     pub(in crate::ssh) name: Option<String>,
     pub(in crate::ssh) target: SshTarget,
     pub(in crate::ssh) labels: HostLabels,
+    /// Whether the list is of a kind that can have labels.
+    pub(in crate::ssh) states_labels: bool,
 }
 
 pub(in crate::ssh) struct HostList {
@@ -30,7 +32,7 @@ impl FromIterator<ListedHost> for HostList {
 
 impl ListedHost {
     /// `[NAME=][USER@]TARGET[:PORT]`
-    pub(super) fn parse(entry: &str) -> Result<Self, String> {
+    pub(in crate::ssh) fn parse(entry: &str) -> Result<Self, String> {
         let (name, login) =
             entry.split_once('=').map_or((None, entry), |(name, login)| (Some(name.trim()), login.trim()));
         let (user, place) = login.rsplit_once('@').map_or((None, login), |(user, place)| (Some(user), place));
@@ -57,7 +59,12 @@ impl ListedHost {
         if name.as_deref().is_some_and(|name| host_name::is_same_host(name, "localhost")) {
             return Err("localhost is no name for a host of a fleet: write NAME=localhost".to_owned());
         }
-        Ok(Self { name, target: SshTarget { destination, port, options: None }, labels: HostLabels::new() })
+        Ok(Self {
+            name,
+            target: SshTarget { destination, port, options: None },
+            labels: HostLabels::new(),
+            states_labels: false,
+        })
     }
 
     pub(in crate::ssh) fn shown_name(&self) -> String {

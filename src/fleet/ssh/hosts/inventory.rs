@@ -120,6 +120,6 @@ impl Inventory {
                 hosts[*place].labels.insert(group.clone(), "true".to_owned());
             }
         }
-        Ok(hosts)
+        Ok(hosts.into_iter().map(|host| ListedHost { states_labels: true, ..host }).collect())
     }
 }

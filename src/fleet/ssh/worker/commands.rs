@@ -9,7 +9,7 @@ use mgmt_base::host_dir::HostDir;
 use mgmt_engine::Graph;
 use mgmt_site::assemble::{AssembledGraph, PartSummary};
 
-use crate::ssh::protocol::ApplySummary;
+use crate::ssh::protocol::{ApplySummary, FutureMember};
 
 /// The arguments of `mgmt plan` or `mgmt apply`.
 pub struct GraphCommand<'a> {
@@ -32,10 +32,11 @@ pub struct LocalPlan {
 
 /// The command line has them, since it parses their options. `operator` is for the history.
 pub trait HostCommands {
-    /// `check` may refuse the graph before anything of it runs.
+    /// `check` may refuse the graph before anything of it runs. With `member`, it is read as by the service.
     fn plan(
         &self,
         command: GraphCommand<'_>,
+        member: Option<&FutureMember>,
         check: &mut dyn FnMut(&AssembledGraph) -> Result<(), Failure>,
     ) -> Result<LocalPlan, Failure>;
 

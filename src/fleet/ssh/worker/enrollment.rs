@@ -1,4 +1,5 @@
-//! Makes this host a member with a service, with the commands that an operator would type. Each step can be repeated.
+//! Makes this host a member with a service, and ends that, with the commands that an operator would type.
+//! Each step can be repeated.
 
 use std::io::Write as _;
 use std::net::SocketAddr;
@@ -7,13 +8,19 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use mgmt_agent::deploy::host::directory::DeployDirectory;
+use mgmt_agent::exchange::cache_file::ExportCacheFile;
+use mgmt_agent::service::record::ServiceRecord;
+use mgmt_agent::service::settings::SETTINGS_FILE;
 use mgmt_base::attempts::attempts;
 use mgmt_base::control::status::{AgentStatus, MeshStage};
 use mgmt_base::failure::{Exit, Failure};
-use mgmt_base::host_dir::HostDir;
+use mgmt_base::host_dir::{HostDir, LockedHostDir};
 use mgmt_base::host_name;
+use mgmt_consensus::identity;
 use mgmt_host::system::files::{Durability, ignore_missing, replace_file};
 use mgmt_mesh::discovery::seeds::DEFAULT_PORT;
+use mgmt_mesh::membership_mark::MembershipMark;
+use mgmt_mesh::state_dir::MeshStateDir;
 
 use crate::ssh::protocol::{Enrollment, Membership, Survey};
 
@@ -126,6 +133,37 @@ pub(super) fn upgrade(host_dir: &HostDir) -> Result<Survey, Failure> {
         agent.mesh.as_ref().is_some_and(|mesh| mesh.stage == MeshStage::Member && mesh.quorum)
             && is_this_program(format!("/proc/{}/exe", agent.pid))
     })
+}
+
+/// The timer that guards a trial would take the end of the service for a fault of the version.
+pub(super) fn check_withdrawal(host_dir: &HostDir) -> Result<(), Failure> {
+    let Some(trial) = DeployDirectory::new(&host_dir.path()).state()?.trial else { return Ok(()) };
+    let why = format!("version {} is on trial there: try again when that has ended", trial.manifest.number);
+    Err(Failure::new(Exit::TryAgain, why))
+}
+
+/// The obedience ends last: by it, a second run knows that something is left to do.
+pub(super) fn withdraw(host_dir: &HostDir) -> Result<Survey, Failure> {
+    check_withdrawal(host_dir)?;
+    let (installed, directory) = (installed_program().map_err(failed)?, host_dir.path());
+    if installed.is_some() {
+        run("systemctl", &["disable", "--now", "mgmt"], "")?;
+    }
+    // This fails while any agent runs.
+    let state = LockedHostDir::acquire(host_dir, None)?;
+    ignore_missing(std::fs::remove_file(directory.join(identity::FILE)))
+        .and_then(|()| MeshStateDir::open(&directory)?.clear())
+        .map_err(|error| Failure::path("remove the membership from", &directory, &error))?;
+    drop(state);
+    MembershipMark::new(Path::new(SETTINGS_FILE), host_dir).clear()?;
+    write_settings("").map_err(|error| Failure::path("remove", Path::new(SETTINGS), &error))?;
+    let is_own = installed.is_some_and(|(_, is_packaged)| !is_packaged);
+    run(&own_program()?, &["setup", if is_own { "--remove" } else { "--forget-service" }], "")?;
+    ServiceRecord::remove(&directory)
+        .and_then(|()| ExportCacheFile::in_directory(&directory).remove())
+        .and_then(|()| DeployDirectory::new(&directory).forget_site())
+        .map_err(|error| Failure::path("remove the site from", &directory, &error))?;
+    survey(host_dir)
 }
 
 fn await_agent(host_dir: &HostDir, problem: &str, is_ready: impl Fn(&AgentStatus) -> bool) -> Result<Survey, Failure> {

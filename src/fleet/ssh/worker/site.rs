@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 
 use mgmt_agent::content_hash::ContentHash;
 use mgmt_agent::deploy::files::bundle::{BundleEntry, BundleList};
+use mgmt_agent::deploy::host::directory::DeployDirectory;
 use mgmt_agent::deploy::messages::{HostPlan, PlannedLine, PlannedOutcome};
 use mgmt_agent::plan::PlannedResult;
 use mgmt_agent::prune::PruneOptions;
@@ -22,7 +23,7 @@ use mgmt_site::assemble::AssembledGraph;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::ssh::protocol::{SitePlan, SiteSender};
+use crate::ssh::protocol::{FutureMember, SitePlan, SiteSender};
 
 use super::commands::{GraphCommand, HostCommands, LocalPlan};
 use super::places::{WORK_DIRECTORY, remove_old_directories};
@@ -76,7 +77,7 @@ impl StagedSite {
         let (mut warnings, mut patterns) = (Vec::new(), None);
         let prune = PruneOptions { applied_as: Some(applied_site(host_dir).join(&self.graph)), ..sender.into() };
         let command = GraphCommand { host_dir, graph: &site.join(&self.graph), options, prune };
-        let planned = commands.plan(command, &mut |assembled| {
+        let planned = commands.plan(command, None, &mut |assembled| {
             warnings = problems(assembled, Severity::Warning);
             patterns = Some(assembled.expansion.host_patterns(&assembled.problems));
             check_graph(assembled, &site)
@@ -89,6 +90,28 @@ impl StagedSite {
             }
             Err(failure) => Err(Failure::new(failure.exit, relative_to(&site, &failure.message)?)),
         }
+    }
+
+    pub(super) fn plan_as_member(
+        &self,
+        host_dir: &HostDir,
+        member: &FutureMember,
+        commands: &dyn HostCommands,
+    ) -> Result<HostPlan, Failure> {
+        let (site, deployed) =
+            (self.directory.path().join("site"), DeployDirectory::new(&host_dir.path()).path("site"));
+        let prune = PruneOptions { applied_as: Some(deployed.join(&self.graph)), ..PruneOptions::default() };
+        let command = GraphCommand { host_dir, graph: &site.join(&self.graph), options: &[], prune };
+        let (mut errors, mut collects) = (Vec::new(), BTreeSet::new());
+        let planned = commands.plan(command, Some(member), &mut |assembled| {
+            (errors, collects) = (problems(assembled, Severity::Error), assembled.exchange.collected_kinds.clone());
+            Ok(())
+        });
+        if !errors.is_empty() {
+            return relative_to(&site, &HostPlan { errors, ..HostPlan::default() });
+        }
+        let SitePlan { summary, remnants, .. } = describe(planned?, &host_dir.hostname, Vec::new());
+        relative_to(&site, &HostPlan { collects, ..summary.with_remnants(&remnants) })
     }
 }
 

@@ -14,7 +14,7 @@ use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::host_dir::{HostDir, HostDirArgs};
 use mgmt_base::host_name;
 use mgmt_consensus::disk::files::FsDisk;
-use mgmt_consensus::identity::{self, IdentityFile};
+use mgmt_consensus::identity::{self, IdentityFile, PeerIdentity};
 use mgmt_host::system::files::paths_in;
 use mgmt_mesh::members::versions::SUPPORTED_LEVELS;
 use mgmt_site::facts::{FactSettings, HostFacts};
@@ -95,6 +95,7 @@ pub(super) fn survey(host_dir: &HostDir) -> Result<Survey, Failure> {
         parse_program_version(&agent.version) > parse_program_version(env!("CARGO_PKG_VERSION"))
             || agent.mesh.as_ref().is_some_and(|mesh| mesh.level > SUPPORTED_LEVELS.max)
     };
+    let (identity, given) = (load_identity(host_dir)?, deploys.labels()?.unwrap_or_default());
     Ok(Survey {
         name: host_dir.hostname.clone(),
         machine_name: host_name::machine_name(),
@@ -105,9 +106,12 @@ pub(super) fn survey(host_dir: &HostDir) -> Result<Survey, Failure> {
         service,
         obstacle: installed.err(),
         graph_files: view.settings().map(|settings| graph_files(&settings.graph)).transpose()?.unwrap_or_default(),
-        cluster: cluster(host_dir)?,
+        cluster: identity.as_ref().map(|own| own.cluster.to_string()),
+        peer: identity.map(|own| own.peer.to_string()),
+        has_joined_before: !given.peer.is_empty(),
         obeys: view.settings().and_then(|settings| settings.obey.clone()).or(deploys.obedience()?),
-        labels: deploys.labels()?.unwrap_or_default().labels,
+        labels: given.labels,
+        own_labels: view.settings().map(|settings| settings.labels.clone()).unwrap_or_default(),
         is_newer: agent.as_ref().is_some_and(is_newer),
         agent,
     })
@@ -123,7 +127,7 @@ fn graph_files(graph: &Path) -> Result<Vec<String>, Failure> {
     Ok(files.iter().map(|path| path.strip_prefix("/etc/mgmt").unwrap_or(path).display().to_string()).collect())
 }
 
-fn cluster(host_dir: &HostDir) -> Result<Option<String>, Failure> {
+fn load_identity(host_dir: &HostDir) -> Result<Option<PeerIdentity>, Failure> {
     let path = host_dir.path().join(identity::FILE);
     let unreadable = |why: &dyn std::fmt::Display| {
         Failure::new(Exit::Disk, format!("cannot read {}: {why}. Run `mgmt doctor` there", path.display()))
@@ -134,7 +138,7 @@ fn cluster(host_dir: &HostDir) -> Result<Option<String>, Failure> {
     let disk = FsDisk::open(&host_dir.path()).map_err(|error| unreadable(&error))?;
     match identity::load(&disk).map_err(|error| unreadable(&error))? {
         IdentityFile::Missing => Ok(None),
-        IdentityFile::Valid(identity) => Ok(Some(identity.cluster.to_string())),
+        IdentityFile::Valid(identity) => Ok(Some(identity)),
         IdentityFile::Damaged(why) => Err(unreadable(&why)),
     }
 }

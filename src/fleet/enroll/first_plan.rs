@@ -1,0 +1,81 @@
+//! What the present version of a site would change on hosts that do not obey it yet. Their workers make the plans.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use mgmt_agent::deploy::messages::HostPlan;
+use mgmt_base::failure::Failure;
+use mgmt_base::plural::some_of;
+use mgmt_site::secrets::is_secret_file;
+
+use crate::console::Console;
+use crate::deploy::plan::grouped_plan_lines;
+use crate::ssh::protocol::{FutureMember, WorkerRequest};
+use crate::ssh::{Setback, in_parallel};
+
+use super::candidate::Candidate;
+use super::mesh::EnrolledMesh;
+use super::site::{SiteInMesh, VersionFiles};
+
+/// What a graph collects may depend on what it has collected.
+const ROUNDS_MAX: usize = 3;
+
+/// A missing plan is named, and refuses no host: a restored mesh has no files until its hosts are back for a deploy.
+pub(super) fn show(
+    candidates: &mut [Candidate],
+    mesh: &EnrolledMesh,
+    site: &mut SiteInMesh,
+    console: &dyn Console,
+) -> Result<(), Failure> {
+    let new: Vec<_> = candidates.iter_mut().filter(|candidate| candidate.steps.is_new()).collect();
+    let Some(version) = site.version().filter(|_| !new.is_empty()) else { return Ok(()) };
+    let (number, names) = (version.number, some_of(new.iter().map(|candidate| candidate.name())));
+    let files = match site.files(&version) {
+        Ok(files) => files,
+        Err(Failure { message, .. }) => {
+            return console.line(&format!("version {number} may be applied without a plan on {names}: {message}"));
+        }
+    };
+    console.line(&format!("version {number} is applied at once on {names}:"))?;
+    let (mut plans, mut remarks) = (BTreeMap::new(), Vec::new());
+    for (name, result) in in_parallel(new, |candidate| (candidate.name().to_owned(), plan(candidate, &files, mesh))) {
+        match result {
+            Ok(plan) => _ = plans.insert(name, plan),
+            Err(setback) => remarks.extend(setback.why.lines().map(|why| format!("{name} has made no plan: {why}"))),
+        }
+    }
+    let secrets = some_of(files.list.entries.keys().filter(|path| is_secret_file(path.as_ref())));
+    if !secrets.is_empty() {
+        remarks.push(format!("what needs {secrets} waits there for `mgmt secret rekey` and a deploy"));
+    }
+    console.lines([grouped_plan_lines(&plans), remarks].concat())
+}
+
+fn plan(
+    Candidate { host, steps }: &mut Candidate,
+    files: &VersionFiles,
+    mesh: &EnrolledMesh,
+) -> Result<HostPlan, Setback> {
+    host.stage(&files.list, &files.contents)?;
+    let mut member = FutureMember {
+        labels: steps.labels.clone(),
+        address: steps.address,
+        kinds: BTreeSet::new(),
+        shared: Vec::new(),
+    };
+    let mut round = 1;
+    loop {
+        let mut plan: HostPlan = host.worker.ask(&WorkerRequest::PlanAsMember(member.clone()))?;
+        if plan.collects.is_subset(&member.kinds) {
+            return Ok(plan);
+        }
+        member.kinds.extend(plan.collects.iter().cloned());
+        match mesh.shared(member.kinds.clone()) {
+            Ok(shared) if round < ROUNDS_MAX => (member.shared, round) = (shared, round + 1),
+            result => {
+                let why = result.map_or_else(|failure| failure.message, |_| "it depends on itself".to_owned());
+                plan.warnings.push(format!("this plan lacks what the host collects from others: {why}"));
+                return Ok(plan);
+            }
+        }
+    }
+}

@@ -1,12 +1,14 @@
 //! Signed versions, keys, labels and commands. This runs where the keys of an operator are, and trusts no answer of the mesh.
 
 pub mod asking;
+pub mod findings;
 pub mod history;
 pub mod keys;
 pub mod label;
 pub mod link;
-mod lockout;
+mod logins;
 pub mod obey;
+mod outlook;
 pub mod plan;
 pub mod progress;
 pub mod prune;

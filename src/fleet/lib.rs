@@ -8,6 +8,7 @@ pub mod deploy;
 pub mod enroll;
 pub mod login;
 pub mod options;
+mod parallel;
 mod patterns;
 pub mod prune_dialog;
 pub mod reach;

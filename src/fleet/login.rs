@@ -3,6 +3,7 @@
 //! The login shell of the host gets one fixed command, which every shell reads alike. All else goes over standard input,
 //! so no secret is in a process list. Host keys are checked as the operator's ssh does it.
 
+pub(crate) mod check;
 mod password;
 pub mod questions;
 pub mod terminal;
@@ -157,9 +158,21 @@ pub(crate) struct Login {
     skipped: String,
 }
 
+/// Whether sudo may go by a password that it has got earlier.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum SudoCache {
+    Used,
+    Ignored,
+}
+
 /// The command that runs a script as root. The script has to print the marker before anything is sent to it.
 pub(crate) fn through_sudo(script: &str) -> String {
-    format!("exec sudo -S -p {PASSWORD_PROMPT} /bin/sh -c {}", quoted(script))
+    sudo_command(script, SudoCache::Used)
+}
+
+fn sudo_command(script: &str, cache: SudoCache) -> String {
+    let option = if cache == SudoCache::Ignored { " -k" } else { "" };
+    format!("exec sudo{option} -S -p {PASSWORD_PROMPT} /bin/sh -c {}", quoted(script))
 }
 
 impl Login {
@@ -239,8 +252,8 @@ impl Login {
     }
 
     /// Turns the shell of another user into one of root.
-    pub(crate) fn become_root(&mut self) -> Result<(), Failure> {
-        self.run(&through_sudo(&format!("echo {MARKER}; {SHELL_LOOP}"))).map(drop).map_err(|failure| {
+    pub(crate) fn become_root(&mut self, cache: SudoCache) -> Result<(), Failure> {
+        self.run(&sudo_command(&format!("echo {MARKER}; {SHELL_LOOP}"), cache)).map(drop).map_err(|failure| {
             let remedy = "Log in as root, or as a user who may run /bin/sh with sudo, and without `requiretty`";
             match self.messages.lock().unwrap_or_else(PoisonError::into_inner).refusal {
                 Some(_) => failure,

@@ -179,6 +179,9 @@ pub struct TrialArgs {
     /// Accept the removals that the plan shows as beyond the limit
     #[arg(long)]
     pub accept_removals: bool,
+    /// Keep the version also if it ends your login or closes the port of SSH
+    #[arg(long)]
+    pub accept_lockout: bool,
     /// Replace a deploy that is under way
     #[arg(long)]
     pub instead: bool,

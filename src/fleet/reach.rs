@@ -18,6 +18,7 @@ use crate::options::{ReachArgs, ViaArgs};
 use memory::KnownMesh;
 
 pub(crate) use relayed::RelayRoute;
+pub(crate) use relayed::decode_reply;
 pub use relayed::{RelayRequest, RelayedAgent};
 
 /// The way to an agent.

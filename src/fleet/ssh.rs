@@ -14,7 +14,6 @@ pub mod worker;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use mgmt_agent::content_hash::ContentHash;
@@ -36,10 +35,9 @@ use connection::WorkerConnection;
 use hosts::entry::{HostList, ListedHost};
 use protocol::{Survey, WorkerRequest};
 
+pub(crate) use crate::parallel::in_parallel;
 pub(crate) use connection::Access;
 pub(crate) use report::{Setback, SetbackKind, Setbacks};
-
-const HOSTS_AT_ONCE: usize = 16;
 
 /// A host that has answered.
 pub(crate) struct SurveyedHost {
@@ -83,28 +81,6 @@ impl SurveyedHost {
         self.worker.ask::<()>(&WorkerRequest::Lock { wait })?;
         self.update(&WorkerRequest::Survey { name: Some(self.survey.name.clone()) })
     }
-}
-
-/// Calls `work` for all items, for some at the same time. The results have the order of the items.
-pub(crate) fn in_parallel<T: Send, R: Send>(
-    items: impl IntoIterator<Item = T>,
-    work: impl Fn(T) -> R + Sync,
-) -> Vec<R> {
-    let items: Vec<_> = items.into_iter().enumerate().collect();
-    let (threads, items, results) =
-        (items.len().min(HOSTS_AT_ONCE), Mutex::new(items.into_iter()), Mutex::new(BTreeMap::new()));
-    let next = || items.lock().unwrap_or_else(PoisonError::into_inner).next();
-    std::thread::scope(|scope| {
-        for _ in 0..threads {
-            scope.spawn(|| {
-                while let Some((number, item)) = next() {
-                    let result = work(item);
-                    results.lock().unwrap_or_else(PoisonError::into_inner).insert(number, result);
-                }
-            });
-        }
-    });
-    results.into_inner().unwrap_or_else(PoisonError::into_inner).into_values().collect()
 }
 
 pub(crate) struct ListSurvey {

@@ -3,6 +3,7 @@
 mod ansible;
 mod apply;
 mod enroll;
+mod lockouts;
 
 use std::ops::Index;
 

@@ -2,6 +2,7 @@
 
 pub(crate) mod command_results;
 pub(crate) mod graph_choice;
+pub(crate) mod login_sessions;
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -36,6 +37,7 @@ use crate::settings::{GraphSource, RunSettings};
 
 use command_results::CommandResults;
 use graph_choice::{GraphChoice, SiteSwitch, SiteSwitchRequest};
+use login_sessions::LoginSessions;
 
 const RETRY_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -72,6 +74,7 @@ pub(crate) struct HostDeploys {
     /// Held while a plan is made.
     pub(crate) planning: tokio::sync::Mutex<()>,
     pub(crate) commands: CommandResults,
+    pub(crate) logins: LoginSessions,
 }
 
 pub(crate) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -112,6 +115,7 @@ impl HostDeploys {
             damage: Mutex::default(),
             planning: tokio::sync::Mutex::default(),
             commands: CommandResults::default(),
+            logins: LoginSessions::new(),
         };
         match deploys.resume(settings, host).await {
             // The service stays in its mesh. Its own graph must not take the place of a deployed one.

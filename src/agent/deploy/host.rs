@@ -3,7 +3,7 @@
 pub mod choice;
 pub mod directory;
 pub mod labels;
-pub mod logins;
+pub mod login;
 pub mod machine;
 pub mod probation;
 pub mod reach;

@@ -10,7 +10,7 @@ use mgmt_base::plural::{counted, some_of};
 use mgmt_site::host_choice::review::SitePatterns;
 
 use super::files::blobs::BlobPart;
-use super::records::{DeployTurn, HostPermit, HostReport, Untried};
+use super::records::{DeployTurn, HostPermit, HostReport, LoginState, LoginTerms, Untried};
 use super::signed::command::{OperatorAction, OperatorCommand};
 use super::signed::keys::KeyList;
 use super::signed::manifest::{BundleId, DeployManifest};
@@ -30,7 +30,12 @@ pub enum Publication {
     /// The next list of keys.
     Keys(Signed<KeyList>),
     /// A new version.
-    Version { manifest: Box<Signed<DeployManifest>>, instead: bool },
+    Version {
+        manifest: Box<Signed<DeployManifest>>,
+        instead: bool,
+        #[serde(default, skip_serializing_if = "LoginTerms::is_empty")]
+        logins: LoginTerms,
+    },
     /// A decision about the newest deploy.
     Decision(Signed<OperatorCommand>),
     /// A change of the labels of the hosts that it names.
@@ -150,6 +155,8 @@ pub enum FleetRequest {
     Publish(ContentHash, Publication),
     /// Open connections to these ports of the sender → [`ReachResult`]
     Reach(BTreeSet<u16>),
+    /// Send packets from a new socket to the sender's port of the mesh → that port, if it answers.
+    ReachMesh,
     /// → [`FleetAnswer`]
     Question(FleetQuestion),
     /// → [`mgmt_base::control::host_report::HostDetails`], restricted unless the sender is an admin.
@@ -161,7 +168,7 @@ pub enum FleetRequest {
 pub struct ReachResult {
     /// The ports of the host that has asked.
     pub ports: BTreeSet<u16>,
-    /// Whether a third host has answered an attempt, if only with a refusal.
+    /// Not used. Older hosts require it.
     pub reaches_others: bool,
 }
 
@@ -191,6 +198,36 @@ pub enum OperatorRequest {
     Details { host: String },
     /// → the keys and values that a member reads which collects these kinds. A kind with a slash is a prefix of keys.
     Shared(BTreeSet<String>),
+    /// From the session of the command that deploys this version, which believes to be on `host` → [`TrialPhase`]
+    Login { host: String, version: (u64, ContentHash), signal: LoginSignal },
+}
+
+/// What the command of a deploy says to a host at which it logs in. It repeats its last signal all the time.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum LoginSignal {
+    /// It has made no login since the change.
+    Waits,
+    /// The result of its last login, and whether no other one follows.
+    Tried { result: Result<(), String>, is_final: bool },
+    /// It ends.
+    Leaves,
+    /// From its shell on the host: the session has ended.
+    Closed,
+}
+
+/// How far a trial is, for the command that logs in.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum TrialPhase {
+    /// The changes are not made yet.
+    Unsettled,
+    /// They are made.
+    Soaking,
+    /// Only the login is missing.
+    Soaked,
+    /// No login is awaited. The host has got this far with it.
+    Ended(Option<LoginState>),
 }
 
 /// A site as the mesh has it. Nothing in it is verified.
@@ -294,35 +331,15 @@ pub struct HostPlan {
     /// The number of all of them.
     #[serde(default)]
     pub released_count: usize,
-    /// `None` if the host has no changes, or does not say.
+    /// False for an older host, whose trial does not wait for the operator's login.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub awaits_login: bool,
+    /// Only older hosts fill it. It stays for the readers of `--json`.
     #[serde(default)]
-    pub ssh: Option<SshPorts>,
-    /// The logins that would end, each with its resource.
+    pub ssh: Value,
+    /// As `ssh`.
     #[serde(default)]
-    pub closed_logins: Vec<(String, ClosedLogin)>,
-}
-
-/// The ports of the SSH server of a host.
-#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct SshPorts {
-    /// Those on which it listens.
-    pub listening: BTreeSet<u16>,
-    /// Those that other members reach. The host goes back if a version closes one.
-    pub guarded: BTreeSet<u16>,
-}
-
-/// Who could log in before a change, and cannot afterwards.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum ClosedLogin {
-    /// The key with this fingerprint.
-    Key(String),
-    /// All keys.
-    AllKeys,
-    /// The users that match one of these patterns.
-    Users(Vec<String>),
-    /// The users that match none of them.
-    UsersExcept(Vec<String>),
+    pub closed_logins: Vec<Value>,
 }
 
 impl HostPlan {

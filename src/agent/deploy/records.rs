@@ -86,6 +86,59 @@ pub struct DeployTurn {
     /// How the deploys of earlier versions have ended. One that was under way was replaced.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub earlier: BTreeMap<u64, TurnState>,
+    /// Empty if an older program has passed the version on, or has led since.
+    #[serde(default, skip_serializing_if = "LoginTerms::is_empty")]
+    pub logins: LoginTerms,
+}
+
+/// What the command of a deploy says about the operator's login. It is not in the manifest, where older hosts would
+/// refuse it. Unsigned, it lets a master do no more than with permits and as a witness.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct LoginTerms {
+    /// By group, the host at which the command logs in. The rest of the group waits for it.
+    pub hosts: BTreeMap<String, String>,
+    /// Whether the version may close the port of SSH.
+    pub accepts_lockout: bool,
+}
+
+impl LoginTerms {
+    /// Whether they change nothing.
+    pub fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
+/// How far the test of the operator's login on a host is.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum LoginState {
+    /// The trial will not end without it.
+    Expected,
+    /// The trial waits for nothing else.
+    Due,
+    /// A new login has become root after the change.
+    Works,
+    /// It did so only before the change.
+    Lost,
+    /// The command has gone.
+    #[serde(other)]
+    Untested,
+}
+
+/// What a trial waits for, and what it has found besides its verdict. Older hosts say nothing.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct TrialNotes {
+    /// A text that follows "waits for".
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub awaits: Option<String>,
+    /// `None` if no command was logged in when the trial began.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub login: Option<LoginState>,
+    /// The UDP port of the mesh, if new connections reached it only before the change.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub closed_mesh_port: Option<u16>,
 }
 
 /// The permit of a host to take a version.
@@ -137,6 +190,9 @@ pub struct OfferReport {
     /// What the host is good without.
     #[serde(flatten)]
     pub untried: Untried,
+    /// About its trial.
+    #[serde(flatten)]
+    pub notes: TrialNotes,
 }
 
 /// The resources of a version that run after its trial, when there is no way back. Older hosts name none.
@@ -176,6 +232,7 @@ impl OfferReport {
             group: String::new(),
             why: mgmt_mesh::messages::printable(why),
             untried: Untried::default(),
+            notes: TrialNotes::default(),
         }
     }
 }

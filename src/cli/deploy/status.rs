@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::plural::{counted, some_of};
 use mgmt_fleet::console::Console as _;
+use mgmt_fleet::deploy::findings::AccessFindings;
 use mgmt_fleet::deploy::progress::{
     NO_MAJORITY, deploy_record, exit_for_all, follow, headline, remark, runs, show_missing,
 };
@@ -47,5 +48,6 @@ pub(super) fn run(query: &SiteQueryArgs, follows: bool, requires_all: bool) -> R
             .then(|| format!("still obeys list {} of the keys", host.report.keys));
         [remark(host), twin, keys].into_iter().flatten().try_for_each(|text| print_line(format!("{name} {text}")))?;
     }
+    console.lines(AccessFindings::of(snapshot).lines())?;
     show_missing(snapshot, console).map(|()| exit)
 }

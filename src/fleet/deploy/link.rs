@@ -18,11 +18,6 @@ impl AgentLink {
         self.0.remote().is_some()
     }
 
-    /// The destination of ssh.
-    pub fn destination(&self) -> Option<String> {
-        self.0.remote()?.destination()
-    }
-
     pub fn call<T: DeserializeOwned>(&self, request: &OperatorRequest) -> Result<T, Failure> {
         let answer = self.request(&ControlRequest::Fleet { question: to_json(request) })?;
         serde_json::from_value(answer).map_err(|_| {

@@ -14,7 +14,6 @@ use mgmt_base::plural::{counted, some_of};
 use mgmt_base::wording::describe_drift;
 
 use super::asking::ask_hosts;
-use super::lockout::{login_lines, port_lines};
 use super::progress::{is_off, untried_line};
 use super::session::SiteSession;
 
@@ -131,8 +130,13 @@ impl FleetPlan {
     }
 
     /// The host that proves the most and risks the least: it can begin, has changes and tries them all, is well,
-    /// and is no master.
-    pub fn first_host(&self, session: &SiteSession, wanted: &HostSelector) -> Option<String> {
+    /// can have its login tested, and is no master.
+    pub fn first_host(
+        &self,
+        session: &SiteSession,
+        wanted: &HostSelector,
+        has_login: impl Fn(&str) -> bool,
+    ) -> Option<String> {
         let mut sizes = BTreeMap::<_, usize>::new();
         self.hosts.values().for_each(|plan| *sizes.entry(&plan.group).or_default() += 1);
         let known = |name: &str| session.snapshot.hosts.get(name);
@@ -151,6 +155,7 @@ impl FleetPlan {
                 may_lack || may_skip,
                 !plan.untried.names.is_empty(),
                 !plan.is_quiet,
+                (!has_login(name), has_login(name) && !plan.awaits_login),
                 std::cmp::Reverse(sizes[&plan.group]),
                 known(name).is_some_and(|host| host.is_master),
             )
@@ -176,15 +181,14 @@ impl FleetPlan {
         self.hosts.keys().chain(self.refused.keys()).chain(&self.silent).collect::<BTreeSet<_>>().len()
     }
 
-    pub fn lines(&self, session: &SiteSession) -> Vec<String> {
+    pub fn lines(&self) -> Vec<String> {
         let mut lines = grouped_plan_lines(&self.hosts);
         lines.extend(self.hosts.iter().filter_map(|(host, plan)| {
             Some(format!("{host} would wait: {}", plan.waits.as_ref().or(plan.lacks_secret.as_ref())?))
         }));
         lines.extend(self.refused.iter().map(|(host, why)| format!("{host} has made no plan: {why}")));
         lines.extend((!self.silent.is_empty()).then(|| format!("no answer: {}", some_of(&self.silent))));
-        let ssh = [port_lines(&self.hosts), login_lines(&self.hosts, session)].concat();
-        [lines, self.released_lines(), self.consequences(), ssh].concat()
+        [lines, self.released_lines(), self.consequences()].concat()
     }
 
     /// What an earlier version has made, and this one leaves behind.

@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use mgmt_agent::deploy::leader::rollout::OFF_AFTER;
-use mgmt_agent::deploy::messages::{Publication, SiteHost, SiteSnapshot};
-use mgmt_agent::deploy::records::{DeployTurn, DeployWave, HostStage, OfferReport, TurnState, Untried};
-use mgmt_agent::deploy::signed::command::{DeployDecision, OperatorAction};
+use mgmt_agent::deploy::messages::{SiteHost, SiteSnapshot};
+use mgmt_agent::deploy::records::{DeployTurn, DeployWave, HostStage, OfferReport, TrialNotes, TurnState, Untried};
+use mgmt_agent::deploy::signed::command::DeployDecision;
 use mgmt_agent::deploy::signed::manifest::DeployPolicy;
-use mgmt_agent::deploy::signed::selector::{HostLabels, HostSelector};
+use mgmt_agent::deploy::signed::selector::HostLabels;
 use mgmt_agent::obeyed_site::ObeyedSite;
 use mgmt_agent::run::signals::ProcessSignals;
 use mgmt_base::failure::{Exit, Failure};
@@ -21,12 +21,19 @@ use tokio::time::Instant;
 use crate::console::Console;
 use crate::options::OperatorArgs;
 
+use super::findings::{AccessFindings, closed_port_text};
+use super::logins::LoginTests;
+use super::logins::choice::KnownLogins;
 use super::session::SiteSession;
 
 /// The delay between two questions: the first, and more for each host.
 const POLL_INTERVAL: Duration = Duration::from_millis(150);
 const POLL_INTERVAL_PER_HOST: Duration = Duration::from_millis(2);
-/// How long watching continues without an agent, and how long it waits for hosts that go back.
+/// After a failure, each question is a new login. Quicker ones would keep a limit on their rate in force.
+const RECONNECT_DELAYS: [Duration; 3] = [Duration::from_secs(1), Duration::from_secs(8), Duration::from_secs(16)];
+/// How long watching continues without an agent. A host that has cut the command off is back by then.
+const SILENCE_MAX: Duration = Duration::from_secs(90);
+/// How long it waits for hosts that go back.
 const PATIENCE: Duration = Duration::from_secs(60);
 pub const NO_MAJORITY: &str =
     "no majority of the masters answers: this is the last known state, and no further host begins. See `mgmt doctor`";
@@ -91,11 +98,12 @@ pub fn exit_for_all(snapshot: &SiteSnapshot) -> Exit {
 /// What a host does with a version, after its name.
 pub fn describe_offer(offer: &OfferReport) -> String {
     let OfferReport { number, why, .. } = offer;
+    let awaits = offer.notes.awaits.as_ref().map(|it| format!("; it waits for {it}")).unwrap_or_default();
     match offer.stage {
         HostStage::Waits => format!("waits with {number}: {why}"),
         HostStage::Has => format!("has {number}, and waits for its turn"),
-        HostStage::Takes => format!("takes {number}"),
-        HostStage::Watched => format!("has taken {number}, and is being watched"),
+        HostStage::Takes => format!("takes {number}{awaits}"),
+        HostStage::Watched => format!("has taken {number}, and is being watched{awaits}"),
         HostStage::Good => format!("is good with {number}"),
         HostStage::Returns => format!("goes back from {number} {why}"),
         HostStage::Back => format!("went back from {number} {why}"),
@@ -138,6 +146,8 @@ struct DeployRecord<'a> {
     untried: BTreeSet<&'a String>,
     /// Whether a majority of the masters has confirmed this state.
     confirmed: bool,
+    #[serde(flatten)]
+    findings: AccessFindings<'a>,
     hosts: BTreeMap<&'a str, HostRecord<'a>>,
 }
 
@@ -166,6 +176,7 @@ pub fn deploy_record(session: &SiteSession) -> serde_json::Value {
         missing: session.snapshot.hosts.len() - good_hosts(&session.snapshot).0,
         untried: untried(&session.snapshot).flat_map(|(_, untried)| &untried.names).collect(),
         confirmed: !session.snapshot.is_unconfirmed,
+        findings: AccessFindings::of(&session.snapshot),
         hosts: hosts.collect(),
     };
     to_json(status)
@@ -177,6 +188,8 @@ struct ShownProgress {
     turn: Option<(TurnState, DeployWave)>,
     hosts: BTreeMap<String, HostStage>,
     is_unconfirmed: bool,
+    /// The notes on each host, and since when. `None` once a note is printed.
+    notes: BTreeMap<(String, String), Option<Instant>>,
 }
 
 impl ShownProgress {
@@ -194,7 +207,7 @@ impl ShownProgress {
                 changed
                     .entry((
                         stage == HostStage::Takes,
-                        describe_offer(&OfferReport { stage, ..offer.clone() }),
+                        describe_offer(&OfferReport { stage, notes: TrialNotes::default(), ..offer.clone() }),
                         stage == HostStage::Good,
                     ))
                     .or_default()
@@ -217,8 +230,50 @@ impl ShownProgress {
             false => format!("  {}: {text}", some_of(names)),
         });
         let beginning = beginning.into_iter().map(|((_, text, _), names)| format!("  {}: {text}", some_of(names)));
-        ended.chain(wave.filter(|_| is_new)).chain(beginning).try_for_each(|line| console.line(&line))
+        ended.chain(wave.filter(|_| is_new)).chain(beginning).try_for_each(|line| console.line(&line))?;
+        console.lines(self.new_notes(snapshot))
     }
+
+    /// What hosts wait for, and what they have found.
+    fn new_notes(&mut self, snapshot: &SiteSnapshot) -> Vec<String> {
+        let (turn, mut before, mut new) =
+            (&snapshot.turn, std::mem::take(&mut self.notes), BTreeMap::<_, Vec<_>>::new());
+        for (name, host) in &snapshot.hosts {
+            let closed = offer_of(host, turn.number).and_then(|offer| offer.notes.closed_mesh_port);
+            for (text, delay) in
+                awaited(host, turn).into_iter().chain(closed.map(|port| (closed_port_text(port), Duration::ZERO)))
+            {
+                let key = (name.clone(), text.clone());
+                let mut since = before.remove(&key).unwrap_or_else(|| Some(Instant::now()));
+                if since.take_if(|since| since.elapsed() >= delay).is_some() {
+                    new.entry(text).or_default().push(name);
+                }
+                self.notes.insert(key, since);
+            }
+        }
+        new.into_iter().map(|(text, names)| format!("  {}: {text}", some_of(names))).collect()
+    }
+}
+
+/// Why a deploy waits for a host, and after what time that is worth a line. Older hosts do not say it themselves.
+fn awaited(host: &SiteHost, turn: &DeployTurn) -> Option<(String, Duration)> {
+    const USUAL_STEP: Duration = Duration::from_secs(5);
+    let offer = offer_of(host, turn.number);
+    let has_permit = host.permit.as_ref().is_some_and(|permit| permit.number == turn.number && permit.is_open);
+    let text = match offer.map(|offer| offer.stage) {
+        Some(HostStage::Takes | HostStage::Watched) if is_off(host) => "does not answer; it goes back if it is cut off",
+        _ if let Some(own) = offer.and_then(|offer| offer.notes.awaits.as_ref()) => {
+            return Some((format!("waits for {own}"), Duration::ZERO));
+        }
+        Some(HostStage::Takes) => "waits for its resources",
+        Some(HostStage::Watched) => "waits for the end of its soak",
+        Some(HostStage::Returns) => "goes back",
+        _ if is_off(host) || turn.state != TurnState::Open => return None,
+        Some(HostStage::Has) if has_permit => "begins when its checks pass, and the version is as old as one soak",
+        None => "has not fetched and planned the version yet",
+        Some(_) => return None,
+    };
+    Some((text.to_owned(), USUAL_STEP))
 }
 
 /// Whether a host is still changing its version, this long after the deploy has ended.
@@ -242,20 +297,33 @@ pub fn follow(
     requires_all: bool,
     console: &dyn Console,
 ) -> Result<Exit, Failure> {
+    follow_with_logins(session, number, LoginTests::default(), requires_all, console)
+}
+
+/// The same, and until the hosts that have the version have had their logins.
+pub(super) fn follow_with_logins(
+    session: &mut SiteSession,
+    number: u64,
+    mut tests: LoginTests,
+    requires_all: bool,
+    console: &dyn Console,
+) -> Result<Exit, Failure> {
     let runtime = mgmt_agent::run::runtime()?;
     let mut signals =
         runtime.block_on(async { ProcessSignals::listen() }).map_err(|error| Failure::new(Exit::Unavailable, error))?;
     let (mut shown, mut answered_at, mut under_way_at) = (ShownProgress::default(), Instant::now(), Instant::now());
-    let continues = format!(
-        "the deploy of {number} continues: `mgmt deploy status --follow` shows it, `mgmt deploy stop` stops it"
-    );
+    let mut failures = 0_usize;
     loop {
         let result = session.refresh();
+        let is_current = result.is_ok() && session.snapshot.turn.number == number;
+        let testing = if is_current { tests.review(session) } else { BTreeSet::new() };
+        failures = if result.is_err() && session.link.is_remote() { failures + 1 } else { 0 };
         let (snapshot, turn) = (&session.snapshot, &session.snapshot.turn);
         match result {
-            Err(failure) if answered_at.elapsed() > PATIENCE => {
-                return Err(Failure::new(failure.exit, format!("{}; {continues}", failure.message)));
+            Err(failure) if answered_at.elapsed() > SILENCE_MAX => {
+                return Err(Failure::new(failure.exit, format!("{}; {}", failure.message, continues(number, &tests))));
             }
+            Err(failure) if failures == 1 => tracing::warn!("{}; trying again", failure.message),
             Err(_) => {}
             Ok(()) if turn.number > number => {
                 return Err(Failure::new(
@@ -270,23 +338,39 @@ pub fn follow(
                 shown.update(snapshot, console)?;
                 under_way_at = if turn.state.is_under_way() { answered_at } else { under_way_at };
                 let waits = |host| number > 0 && is_moving(host, turn, under_way_at.elapsed(), requires_all);
-                if !turn.state.is_under_way() && !snapshot.hosts.values().any(waits) {
+                let is_testing = testing.iter().any(|name| !is_off(&snapshot.hosts[name]));
+                if !turn.state.is_under_way() && !is_testing && !snapshot.hosts.values().any(waits) {
                     return conclude(session, requires_all, console);
                 }
             }
         }
         let delay =
             POLL_INTERVAL + POLL_INTERVAL_PER_HOST * u32::try_from(snapshot.hosts.len()).unwrap_or(1000).min(1000);
+        let delay = RECONNECT_DELAYS.into_iter().take(failures).next_back().unwrap_or(delay);
         if runtime.block_on(async { tokio::time::timeout(delay, signals.next()).await }).is_ok() {
-            return Err(Failure::new(Exit::TryAgain, format!("only the watching has ended; {continues}")));
+            return Err(Failure::new(
+                Exit::TryAgain,
+                format!("only the watching has ended; {}", continues(number, &tests)),
+            ));
         }
     }
+}
+
+fn continues(number: u64, tests: &LoginTests) -> String {
+    let open = Some(some_of(tests.unfinished())).filter(|hosts| !hosts.is_empty());
+    let open = open.map(|hosts| format!(". From now on, the login is not tested on {hosts}")).unwrap_or_default();
+    format!(
+        "the deploy of {number} continues: `mgmt deploy status --follow` shows it, `mgmt deploy stop` stops it{open}"
+    )
 }
 
 fn conclude(session: &SiteSession, requires_all: bool, console: &dyn Console) -> Result<Exit, Failure> {
     let (snapshot, turn) = (&session.snapshot, &session.snapshot.turn);
     let exit = if turn.state == TurnState::Done && !requires_all { Exit::Done } else { exit_for_all(snapshot) };
+    let findings = AccessFindings::of(snapshot);
+    let exit = if findings.has_lockout() { Exit::DeployStopped } else { exit };
     console.record(deploy_record(session))?;
+    console.lines(findings.lines())?;
     console.line(&headline(snapshot))?;
     let others = || snapshot.hosts.iter().filter(|(_, host)| !is_good(host, turn.number));
     if turn.state == TurnState::Done {
@@ -335,14 +419,12 @@ pub fn back(operator: &OperatorArgs, yes: bool, console: &dyn Console) -> Result
 }
 
 pub fn decide(mut session: SiteSession, decision: DeployDecision, console: &dyn Console) -> Result<Exit, Failure> {
-    let (number, decisions) = (session.snapshot.turn.number, session.snapshot.turn.decisions);
-    let command = session.sign_command(
-        HostSelector::default(),
-        OperatorAction::Decide { manifest: session.version(number)?.0.hash(), decisions, decision },
-    )?;
-    session.publish(Publication::Decision(command))?;
+    let (number, resumes) = (session.snapshot.turn.number, decision == DeployDecision::Continue);
+    let tests =
+        if resumes { LoginTests::resume(&session, &KnownLogins::find(&session)?)? } else { LoginTests::default() };
+    session.decide(decision)?;
     match decision {
-        DeployDecision::Continue => follow(&mut session, number, false, console),
+        DeployDecision::Continue => follow_with_logins(&mut session, number, tests, false, console),
         DeployDecision::Back => {
             follow(&mut session, number, false, console)?;
             let remaining: Vec<_> = session

@@ -8,7 +8,7 @@ use mgmt_agent::deploy::files::blobs::BlobPart;
 use mgmt_agent::deploy::files::bundle::BundleEntry;
 use mgmt_agent::deploy::files::folder::SiteFolder;
 use mgmt_agent::deploy::messages::{OperatorRequest, Publication};
-use mgmt_agent::deploy::records::TurnState;
+use mgmt_agent::deploy::records::{LoginTerms, TurnState};
 use mgmt_agent::deploy::signed::command::{OperatorAction, OperatorCommand};
 use mgmt_agent::deploy::signed::keys::KeyRight;
 use mgmt_agent::deploy::signed::manifest::{
@@ -31,8 +31,11 @@ use crate::options::{OperatorArgs, TrialArgs};
 use crate::patterns;
 
 use super::history::changed_files;
+use super::logins::LoginTests;
+use super::logins::choice::{KnownLogins, LoginPlan};
+use super::outlook::DeployOutlook;
 use super::plan::FleetPlan;
-use super::progress::{follow, good_hosts};
+use super::progress::{follow_with_logins, good_hosts};
 use super::session::SiteSession;
 
 /// A number above this is not from an honest count, and the next version does not follow it.
@@ -181,6 +184,31 @@ fn read_settings(folder: &SiteFolder, may_be_empty: bool) -> Result<DeploySettin
 }
 
 impl VersionDraft {
+    fn manifest(
+        &self,
+        session: &SiteSession,
+        previous: u64,
+        first: Option<String>,
+        plan: &FleetPlan,
+    ) -> DeployManifest {
+        let known = [previous, session.known.signed, session.known.site.lowest_number];
+        DeployManifest {
+            site: session.site(),
+            keys: session.trust.list().version,
+            number: known.into_iter().filter(|number| *number < PLAUSIBLE_NUMBER_MAX).max().unwrap_or(0) + 1,
+            previous,
+            message: self.message.clone(),
+            time_ms: unix_ms(),
+            source: self.source.clone(),
+            dirty: self.dirty,
+            agent: self.agent,
+            files: self.files,
+            first,
+            policy: self.policy.clone(),
+            removals: plan.held().into_iter().collect(),
+        }
+    }
+
     fn with_options(mut self, args: &TrialArgs) -> Result<Self, Failure> {
         let (policy, millis) = (&mut self.policy, |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX));
         (policy.soak_ms, policy.limit_ms) =
@@ -221,11 +249,18 @@ fn release(
     session.link.call::<()>(&OperatorRequest::Distribute(command.clone()))?;
     let mut plan = FleetPlan::ask(&mut session, command.clone())?;
     check_patterns(&session, draft, &mut plan)?;
-    show_plan(&session, &plan, args, draft.is_alone, console)?;
+    let logins = KnownLogins::find(&session)?;
+    let first = plan.first_host(&session, &draft.first, |host| {
+        !args.accept_lockout && !args.no_wait && logins.check(host).is_some()
+    });
+    let login_plan = LoginPlan::choose(&session, &plan, first.as_ref(), &logins, args);
+    let manifest = draft.manifest(&session, previous, first, &plan);
+    let DeployManifest { number, first, removals: held, .. } = &manifest;
+    let outlook = DeployOutlook::new(&session, &plan, login_plan, &manifest);
+    show_plan(&session, &outlook, args, draft.is_alone, console)?;
     if args.plan {
         return conclude_plan(&plan, args, console);
     }
-    let (first, held) = (plan.first_host(&session, &draft.first), plan.held());
     if first.is_none() && !(plan.hosts.is_empty() && plan.silent.is_empty() && plan.refused.is_empty()) {
         return Err(Failure::new(
             Exit::Failed,
@@ -234,15 +269,9 @@ fn release(
     } else if !held.is_empty() && !args.accept_removals && (args.yes || !console.can_ask()) {
         return Err(Failure::new(
             Exit::Failed,
-            format!("{} would remove more than the limit: if that is right, add --accept-removals", some_of(&held)),
+            format!("{} would remove more than the limit: if that is right, add --accept-removals", some_of(held)),
         ));
     }
-    let number = [previous, session.known.signed, session.known.site.lowest_number]
-        .into_iter()
-        .filter(|number| *number < PLAUSIBLE_NUMBER_MAX)
-        .max()
-        .unwrap_or(0)
-        + 1;
     let removals = if held.is_empty() { "" } else { ", with these removals" };
     console.confirm(
         &format!(
@@ -252,44 +281,32 @@ fn release(
         ),
         args.yes,
     )?;
-    let (VersionDraft { files, source, dirty, message, agent, policy, .. }, list) =
-        (draft, session.trust.list().clone());
-    let manifest = DeployManifest {
-        site: session.site(),
-        keys: list.version,
-        number,
-        previous,
-        message: message.clone(),
-        time_ms: unix_ms(),
-        source: source.clone(),
-        dirty: *dirty,
-        agent: *agent,
-        files: *files,
-        first,
-        policy: policy.clone(),
-        removals: held.into_iter().collect(),
-    };
-    let manifest = session.sign(&manifest, &[(&list, list.need)], KeyRight::Deploy)?;
-    publish(session, manifest, command, args, console)
+    let list = session.trust.list().clone();
+    let manifest =
+        session.sign(&DeployManifest { time_ms: unix_ms(), ..manifest }, &[(&list, list.need)], KeyRight::Deploy)?;
+    let tests = LoginTests::begin(&outlook.login.candidates, &logins, &manifest);
+    publish(session, manifest, command, tests, args, console)
 }
 
 fn publish(
     mut session: SiteSession,
     manifest: Signed<DeployManifest>,
     mut command: Signed<OperatorCommand>,
+    tests: LoginTests,
     args: &TrialArgs,
     console: &dyn Console,
 ) -> Result<Exit, Failure> {
     // The masters may have changed while the operator read the plan, or have removed the files.
-    if manifest.time_ms.abs_diff(command.time_ms) > mgmt_agent::deploy::signed::command::COMMAND_LIFE_MS / 10 {
+    if unix_ms().abs_diff(command.time_ms) > mgmt_agent::deploy::signed::command::COMMAND_LIFE_MS / 10 {
         command = session.sign_command(
             HostSelector::default(),
             OperatorAction::Plan { files: Some(manifest.files), guards: false },
         )?;
         session.link.call::<()>(&OperatorRequest::Distribute(command))?;
     }
+    let logins = LoginTerms { hosts: tests.hosts(), accepts_lockout: args.accept_lockout };
     if let Err(failure) =
-        session.publish(Publication::Version { manifest: manifest.clone().into(), instead: args.instead })
+        session.publish(Publication::Version { manifest: manifest.clone().into(), instead: args.instead, logins })
     {
         session.snapshot = session
             .link
@@ -312,9 +329,13 @@ fn publish(
         manifest.first.as_ref().map_or(String::new(), |first| format!("; {first} goes first"))
     ))?;
     if args.no_wait {
-        console.record(to_json(BegunRecord { number, state: TurnState::Open })).map(|()| Exit::Done)
+        console.line("the login is not tested, because of --no-wait")?;
+        console
+            .record(to_json(BegunRecord { number, state: TurnState::Open, login_tested: false }))
+            .map(|()| Exit::Done)
     } else {
-        follow(&mut session, number, args.require_all, console)
+        session.snapshot.manifests.push(manifest);
+        follow_with_logins(&mut session, number, tests, args.require_all, console)
     }
 }
 
@@ -323,6 +344,7 @@ fn publish(
 struct BegunRecord {
     number: u64,
     state: TurnState,
+    login_tested: bool,
 }
 
 fn upload(session: &mut SiteSession, command: &Signed<OperatorCommand>, folder: &SiteFolder) -> Result<(), Failure> {
@@ -346,16 +368,19 @@ fn upload(session: &mut SiteSession, command: &Signed<OperatorCommand>, folder: 
 /// Fails if the graph is wrong on a host.
 fn show_plan(
     session: &SiteSession,
-    plan: &FleetPlan,
+    outlook: &DeployOutlook<'_>,
     args: &TrialArgs,
     is_single_file: bool,
     console: &dyn Console,
 ) -> Result<(), Failure> {
+    let plan = outlook.plan;
     let invalid: Vec<_> = plan.hosts.iter().filter(|(_, plan)| !plan.errors.is_empty()).map(|(host, _)| host).collect();
-
-    console.lines(plan.lines(session))?;
+    console.lines(plan.lines())?;
+    if invalid.is_empty() {
+        console.lines(outlook.lines())?;
+    }
     if args.plan || !invalid.is_empty() {
-        console.record(to_json(plan))?;
+        console.record(to_json(outlook))?;
     }
     if plan.size() == 0 {
         tracing::warn!(

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use mgmt_agent::content_hash::ContentHash;
 use mgmt_agent::deploy::messages::{OperatorRequest, Publication, SiteSnapshot};
-use mgmt_agent::deploy::signed::command::{OperatorAction, OperatorCommand};
+use mgmt_agent::deploy::signed::command::{DeployDecision, OperatorAction, OperatorCommand};
 use mgmt_agent::deploy::signed::keys::{KeyList, KeyRight};
 use mgmt_agent::deploy::signed::manifest::DeployManifest;
 use mgmt_agent::deploy::signed::selector::HostSelector;
@@ -129,6 +129,8 @@ pub struct SiteSession {
     pub known: KnownSite,
     pub trust: SiteTrust,
     pub snapshot: SiteSnapshot,
+    /// The options by which the agent was found.
+    pub(super) operator: OperatorArgs,
     identities: Vec<PathBuf>,
     /// Their keys, from the first signature on. A pipe can be read only once.
     given_keys: Vec<SigningKey>,
@@ -143,6 +145,7 @@ impl SiteSession {
             wanted,
             &args.identity,
         )
+        .map(|session| Self { operator: args.clone(), ..session })
     }
 
     /// The same through a given agent.
@@ -179,8 +182,15 @@ impl SiteSession {
                 mgmt_base::time::rfc3339_of_ms(trust.list().ends * 1000)
             );
         }
-        let mut session =
-            Self { link, known, trust, snapshot, identities: identities.to_vec(), given_keys: Vec::new() };
+        let mut session = Self {
+            link,
+            known,
+            trust,
+            snapshot,
+            operator: OperatorArgs::default(),
+            identities: identities.to_vec(),
+            given_keys: Vec::new(),
+        };
         session.known.site.lowest_keys = session.trust.list().version;
         // A key that was removed may have signed any number.
         let lowest =
@@ -312,5 +322,13 @@ impl SiteSession {
 
     pub fn publish(&mut self, publication: Publication) -> Result<(), Failure> {
         self.link.call(&OperatorRequest::Publish(self.site(), publication))
+    }
+
+    /// Signs and publishes a decision about the newest deploy.
+    pub(super) fn decide(&mut self, decision: DeployDecision) -> Result<(), Failure> {
+        let (manifest, decisions) = (self.version(self.snapshot.turn.number)?.0.hash(), self.snapshot.turn.decisions);
+        let command =
+            self.sign_command(HostSelector::default(), OperatorAction::Decide { manifest, decisions, decision })?;
+        self.publish(Publication::Decision(command))
     }
 }

@@ -19,6 +19,10 @@ impl SudoPassword {
         Self { file, known: Arc::default() }
     }
 
+    pub(super) fn is_at_hand(&self) -> bool {
+        self.file.is_some() || terminal::open().is_ok()
+    }
+
     pub(super) fn get(&self) -> Result<String, String> {
         let read = || match &self.file {
             Some(file) => document::read_text(file)

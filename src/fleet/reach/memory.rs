@@ -78,7 +78,7 @@ impl KnownMesh {
         self.admins.iter().find(|(name, _)| name == host).map(|(_, target)| target).or_else(|| self.agents.get(host))
     }
 
-    pub(super) fn sites() -> Result<Vec<String>, Failure> {
+    pub(crate) fn sites() -> Result<Vec<String>, Failure> {
         MESHES.sites()
     }
 

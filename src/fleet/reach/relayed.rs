@@ -81,6 +81,7 @@ impl RelayRoute {
 /// One running relay.
 struct Relay {
     login: Login,
+    has_shell: bool,
     target: SshTarget,
 }
 
@@ -114,6 +115,22 @@ impl RelayedAgent {
     /// The destination of ssh that was used last.
     pub fn destination(&self) -> Option<String> {
         self.used.lock().unwrap_or_else(PoisonError::into_inner).as_ref().map(|target| target.destination.clone())
+    }
+
+    /// The host that answers and the login there, unless the key may only run the relay, or the host is too old to say.
+    pub(crate) fn shell_login(&self) -> Result<Option<(String, SshTarget)>, Failure> {
+        let mut relay = self.take()?;
+        let status = match relay.has_shell.then(|| relay.exchange(&to_json(RelayRequest::Identify), true)) {
+            None | Some(Err(Failure { exit: Exit::Outdated, .. })) => None,
+            Some(answer) => Some(AgentStatus::deserialize(answer?.0).map_err(|_| unknown_form())?),
+        };
+        let login = status.map(|status| (status.hostname, relay.target.clone()));
+        self.idle.lock().unwrap_or_else(PoisonError::into_inner).push(relay);
+        Ok(login)
+    }
+
+    pub(crate) fn password(&self) -> SudoPassword {
+        self.password.clone()
     }
 
     /// Sends a request to the agent, and returns the stream of its answer.
@@ -200,7 +217,7 @@ impl Relay {
             if greeting != Greeting::Relay {
                 login.run(&route.start)?;
             }
-            Ok(Self { login, target: route.target.clone() })
+            Ok(Self { login, has_shell: greeting != Greeting::Relay, target: route.target.clone() })
         };
         start().map_err(|failure| unreachable(&route.target, &failure))
     }
@@ -258,7 +275,7 @@ pub(super) fn unknown_form() -> Failure {
 }
 
 /// The host may be in the wrong hands, so its failure is neither a success nor free to steer the terminal.
-fn decode_reply(line: &[u8]) -> Result<Value, Failure> {
+pub(crate) fn decode_reply(line: &[u8]) -> Result<Value, Failure> {
     let not_ours = |_| Failure::new(Exit::Unavailable, "the answer through ssh is not from mgmt");
     serde_json::from_slice::<MeshControlReply>(line).map_err(not_ours)?.into_result().map_err(|failure| {
         Failure::new(if failure.exit == Exit::Done { Exit::Bug } else { failure.exit }, Escaped(&failure.message))

@@ -12,7 +12,7 @@ use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::json::to_json;
 use serde::de::DeserializeOwned;
 
-use crate::login::{Greeting, Login, MARKER, Sharing, SshTarget, SudoPassword};
+use crate::login::{Greeting, Login, MARKER, Sharing, SshTarget, SudoCache, SudoPassword};
 use crate::reach::memory::KnownMesh;
 
 use super::program::Programs;
@@ -57,7 +57,7 @@ impl WorkerConnection {
             );
         };
         if !is_root {
-            login.become_root().map_err(refused)?;
+            login.become_root(SudoCache::Used).map_err(refused)?;
         }
         let program = access.programs.provide(&mut login).map_err(refused)?;
         match login.run(&format!("{program} ssh-worker; exit")) {

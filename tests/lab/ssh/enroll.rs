@@ -104,6 +104,9 @@ fn unlike_bare_hosts_run_a_site_after_two_commands_and_are_operated_from_the_lap
             format!("{name} 10.77.0.{number}{}", name.trim_end_matches(['1', '2']))
         );
     }
+    hosts.write_site(&format!("{SITE}  - {{path: /etc/sudoers.d/ops, content: '', hosts: [db1]}}\n"));
+    hosts.expect("mgmt deploy /srv/site --soak 0.1s", 5, &["db1 went back to 1", "--accept-lockout"]);
+    hosts.write_site(SITE);
     let touched = || Vec::from_iter(hosts.hosts.iter().map(|(_, host)| host.sh(TOUCHED)));
     let before = touched();
     assert_eq!(hosts.expect(enroll, 0, &["4 of 4 hosts"]).matches("nothing").count(), 4);

@@ -209,8 +209,9 @@ impl SimulatedHost {
             DeployAction::LoadTrial => return DeployEvent::Loaded { changed: Default::default(), problem: None },
             DeployAction::Sample(_) => return DeployEvent::Sampled(Box::new(self.sample(world))),
             DeployAction::RunChecks => return DeployEvent::Checked(Ok(())),
-            DeployAction::ProbeReach if is_cut_off => return DeployEvent::Probed(ReachOutcome::Silent),
-            DeployAction::ProbeReach => return DeployEvent::Probed(ReachOutcome::Reached),
+            DeployAction::CallMembers => return DeployEvent::Called(!is_cut_off),
+            DeployAction::ProbeReach if is_cut_off => return DeployEvent::Probed(ReachOutcome::Silent, None),
+            DeployAction::ProbeReach => return DeployEvent::Probed(ReachOutcome::Reached, None),
             DeployAction::CheckProgram => return DeployEvent::ProgramChecked(Ok(false)),
             _ => {}
         }

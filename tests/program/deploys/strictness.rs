@@ -85,12 +85,18 @@ fn a_job_deploys_with_a_private_key_alone_and_without_a_home() {
 
 #[mgmt_testkit::needs("ssh-keygen")]
 #[test]
-fn the_plan_names_a_change_that_locks_the_operator_out() {
-    let fleet = LocalFleet::start(&[]);
-    fs::copy(fleet.anna.public_key(), fleet.path("lb1", "authorized_keys")).unwrap();
-    fleet.write_site("  file:\n  - {name: keys, path: 'HERE/authorized_keys', content: ''}\n");
-    let warning = ["may lock you out of lb1", "file[keys] removes your key SHA256:", "guarded on lb1"];
-    fleet.anna.run("deploy site --plan").shows(0, &warning);
+fn a_deploy_names_its_time_its_waits_and_the_login_that_it_cannot_test() {
+    let fleet = LocalFleet::start(&[("web1", ""), ("web2", "")]);
+    fleet.write_site("  file:\n  - {name: motd, path: 'HERE/motd', content: a, hosts: ['web*']}\n");
+    let plan = ["the login is not tested on web1, web2: none is known", "about 244 s", "2 soaks of 120 s; --soak"];
+    fleet.anna.run("deploy site --plan --soak 2m").shows(0, &plan);
+    fleet.anna.run("deploy site").shows(0, &["the login was not tested on web1, web2"]);
+    assert_eq!(fleet.anna.json("deploy status")["login"]["untested"], serde_json::json!(["web1", "web2"]));
+    fleet.write_motd(&fleet.anna, "b");
+    fleet.anna.run("deploy site --soak 20m --no-wait").shows(0, &["not tested, because of --no-wait"]);
+    fleet.wait_until("the wait is named", || {
+        fleet.anna.run("deploy status").out.contains("waits for the end of its soak of 1200 s")
+    });
 }
 
 #[mgmt_testkit::needs("ssh-keygen")]

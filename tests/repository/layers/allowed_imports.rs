@@ -9,7 +9,7 @@ pub(crate) const TABLE: [(&str, &[Row]); 9] = [
     (
         "src/fleet",
         &[
-            (&["caller", "console", "options", "patterns"], ImportAbove),
+            (&["caller", "console", "options", "parallel", "patterns"], ImportAbove),
             (&["login", "prune_dialog"], ImportAbove),
             (&["reach"], ImportAbove),
             (&["deploy"], ImportAbove),

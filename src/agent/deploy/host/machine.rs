@@ -157,7 +157,7 @@ impl DeployMachine {
         let Some(trial) = &state.trial else { return vec![DeployAction::AwaitOffer(Some(Duration::ZERO))] };
         (self.reported, self.retry_at) = (None, None);
         if !trial.returns {
-            self.phase = Phase::Watching(Box::new(TrialWatch::new(&trial.manifest.policy, now.elapsed)));
+            self.phase = Phase::Watching(Box::new(TrialWatch::new(trial, now.elapsed)));
             return vec![DeployAction::Sample(Duration::ZERO)];
         }
         let stop_repairs = (!mutant::is(Mutant::RestoredWhileRepairing)).then_some(DeployAction::StopRepairs);

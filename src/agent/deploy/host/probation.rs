@@ -1,5 +1,6 @@
 //! Decides whether a version on trial is good, or the host goes back. Pure: times count from the start of the trial.
 
+mod ports;
 #[cfg(test)]
 mod tests;
 
@@ -12,11 +13,15 @@ use mgmt_base::verdict::{Consumer, Grade, HealthFacts, ResourceFacts, verdict};
 use crate::deploy::records::Untried;
 use crate::deploy::signed::manifest::DeployPolicy;
 
-/// The same failure, or loss of a port, this many times ends the trial.
+use ports::PortProbes;
+
+/// `ufw limit` refuses the sixth connection from one address in 30 s. After this pause, it has forgotten all of them.
+pub const RATE_LIMIT_WINDOW: Duration = Duration::from_secs(31);
+/// The same failure this many times ends the trial.
 const FAILURES_MAX: u32 = 3;
 /// The delay before a failed resource or test is tried again.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
-/// The delay between two tests that pass. Each one is a line in the log of the SSH server.
+/// The delay between two tests that pass.
 const TEST_INTERVAL: Duration = Duration::from_secs(15);
 const CHECKS_FAIL_MAX: Duration = Duration::from_secs(30);
 const SILENCE_MAX: Duration = Duration::from_secs(60);
@@ -85,6 +90,8 @@ pub enum ProbationStep {
     Retry,
     /// Run the checks.
     RunChecks,
+    /// Find out whether a member answers.
+    CallMembers,
     /// Ask other hosts to connect.
     ProbeReach,
     /// The version is good.
@@ -125,14 +132,15 @@ pub struct Probation {
     retried_at: Option<Duration>,
     verdict: Option<String>,
     checks: RepeatedTest,
-    reach: RepeatedTest,
+    ports: PortProbes,
     silence: RepeatedTest,
+    mesh_port: Option<u16>,
 }
 
 impl Probation {
-    /// A trial that begins.
-    pub fn new(policy: &DeployPolicy) -> Self {
-        let [checks, reach, silence] = Default::default();
+    /// A trial during which the agent has started this often.
+    pub fn new(policy: &DeployPolicy, starts: u32, mesh_port: Option<u16>) -> Self {
+        let [checks, silence] = Default::default();
         Self {
             soak: policy.soak(),
             limit: policy.limit(),
@@ -141,8 +149,9 @@ impl Probation {
             retried_at: None,
             verdict: None,
             checks,
-            reach,
+            ports: if starts == 0 { PortProbes::default() } else { PortProbes::after_restart() },
             silence,
+            mesh_port,
         }
     }
 
@@ -158,12 +167,13 @@ impl Probation {
 
     /// Records whether other hosts could connect.
     pub fn record_reach(&mut self, start: Duration, outcome: ReachOutcome) {
-        self.silence.record(start, (outcome == ReachOutcome::Silent).then(String::new));
-        match outcome {
-            ReachOutcome::Reached => self.reach.record(start, None),
-            ReachOutcome::Lost(why) => self.reach.record(start, Some(why)),
-            ReachOutcome::Silent => {}
-        }
+        self.record_members(start, outcome != ReachOutcome::Silent);
+        self.ports.record(start, outcome);
+    }
+
+    /// Records whether a member has answered.
+    pub fn record_members(&mut self, start: Duration, has_answer: bool) {
+        self.silence.record(start, (!has_answer).then(|| "no member answers".to_owned()));
     }
 
     /// Records a failure of a resource, or that a service had stopped by itself. The soak begins again.
@@ -190,12 +200,12 @@ impl Probation {
         let soak_end = self.settled_since.map(|since| if health.has_changed { since + self.soak } else { since });
         let has_soaked = soak_end.is_some_and(|end| now >= end);
         let milestone = if has_soaked { soak_end } else { self.settled_since };
-        let problem = [&self.checks, &self.reach, &self.silence].into_iter().find_map(|test| test.failing.as_ref());
+        let (problem, has_ports) = (self.problem(), soak_end.is_some_and(|end| self.ports.pass(end)));
         match self.verdict.clone().or_else(|| self.failed_test(now)) {
             Some(why) => ProbationStep::GoBack(why),
             None if retries => ProbationStep::Retry,
             None if now > self.limit => {
-                let cause = problem.map(|(.., why)| why).filter(|why| !why.is_empty()).or(health.unsettled.as_ref());
+                let cause = problem.or(health.unsettled.as_ref());
                 let limit = rough_duration(self.limit.as_secs() * 1000);
                 ProbationStep::GoBack(format!(
                     "it was not good within {limit}{}",
@@ -206,25 +216,38 @@ impl Probation {
             None if self.silence.is_due(milestone, now)
                 && (self.silence.last_start <= self.checks.last_start || !self.checks.is_due(milestone, now)) =>
             {
-                ProbationStep::ProbeReach
+                ProbationStep::CallMembers
             }
             None if self.checks.is_due(milestone, now) => ProbationStep::RunChecks,
-            None if self.reach.failing.is_some() && self.reach.is_due(None, now) && self.silence.failing.is_none() => {
-                ProbationStep::ProbeReach
-            }
-            None if has_soaked && is_right && problem.is_none() => ProbationStep::Good,
+            None if self.ports.is_due(soak_end, now) && self.silence.failing.is_none() => ProbationStep::ProbeReach,
+            None if has_soaked && is_right && has_ports && problem.is_none() => ProbationStep::Good,
             None => ProbationStep::Wait,
+        }
+    }
+
+    fn problem(&self) -> Option<&String> {
+        let [checks, silence] = [&self.checks, &self.silence].map(|test| test.failing.as_ref().map(|(.., why)| why));
+        checks.or(self.ports.loss()).or(silence)
+    }
+
+    /// What keeps the version from being good, as a text that follows "waits for".
+    pub fn awaited(&self, health: &ResourceHealth) -> String {
+        match (health.failed.first(), self.problem(), &health.unsettled) {
+            (Some((resource, _)), ..) => format!("another attempt: {resource} has failed"),
+            (_, Some(problem), _) => format!("another attempt: {problem}"),
+            (.., Some(resource)) => format!("its resources: {resource}"),
+            _ => format!("the end of its soak of {}", rough_duration(self.soak.as_secs() * 1000)),
         }
     }
 
     fn failed_test(&self, now: Duration) -> Option<String> {
         let checks =
             self.checks.failing.as_ref().filter(|(since, ..)| self.checks.last_start >= Some(*since + CHECKS_FAIL_MAX));
-        let reach = self.reach.failing.as_ref().filter(|(_, count, _)| *count >= FAILURES_MAX);
         let is_cut_off = self.silence.failing.as_ref().is_some_and(|(since, ..)| now >= *since + SILENCE_MAX);
-        reach
-            .or(checks)
-            .map(|(.., why)| why.clone())
-            .or_else(|| is_cut_off.then(|| format!("no member answered for {} s", SILENCE_MAX.as_secs())))
+        let silence = || {
+            let hint = self.mesh_port.map(|port| format!(": the version may close UDP port {port} of the mesh"));
+            format!("no member answered for {} s{}", SILENCE_MAX.as_secs(), hint.unwrap_or_default())
+        };
+        self.ports.final_loss().or(checks.map(|(.., why)| why)).cloned().or_else(|| is_cut_off.then(silence))
     }
 }

@@ -1,31 +1,33 @@
 //! Finds out whether other hosts can open new connections to this one.
 //!
 //! The mesh alone does not show that: a host dials out, so it stays a member behind a firewall that locks its operator
-//! out. A witness connects only to registered addresses of members, and sends nothing.
+//! out. A witness connects only to registered addresses of members, and only when one has a version on trial.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::future::{join_all, select_ok};
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::plural::some_of;
 use mgmt_consensus::PeerId;
 use mgmt_host::Machine;
 use mgmt_host::system::files::paths_in;
 use mgmt_host::system::tools::Tool;
+use mgmt_mesh::admin::doctor::{ProbeResult, probe_network};
 use mgmt_mesh::node::Node;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep};
 
 use crate::deploy::leader::task::HostPresence;
-use crate::deploy::messages::{FleetRequest, ReachResult, SshPorts};
+use crate::deploy::messages::{FleetRequest, ReachResult};
 use crate::deploy::peers::call_hosts;
 use crate::deploy::signed::manifest::POLICY_ITEMS_MAX;
 
+use super::login::lockout_reason;
 use super::probation::ReachOutcome;
+use super::state::{TrialBaseline, VersionTrial};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(1500);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
@@ -33,8 +35,9 @@ const WITNESSES_MAX: usize = 3;
 /// How long witnesses are sought. A member may be busy, or may not know the address of a new host yet.
 const SEARCH_TIME: Duration = Duration::from_secs(8);
 const SEARCH_DELAY: Duration = Duration::from_millis(500);
-/// The addresses of a host that are tried, and the third hosts.
+/// The addresses of a host that are tried, each this much later, so that one connection is the rule.
 const TRIED_MAX: usize = 3;
+const ADDRESS_DELAY: Duration = Duration::from_millis(400);
 const SSH_PORTS_MAX: usize = 8;
 const SSH_SERVERS: [&str; 2] = ["sshd", "dropbear"];
 const SSH_PORT: u16 = 22;
@@ -93,17 +96,22 @@ async fn listening_ports() -> BTreeSet<u16> {
     ports.into_iter().take(SSH_PORTS_MAX - 1).collect()
 }
 
-/// The ports that a trial would guard now.
-pub async fn ssh_ports(node: &Node) -> SshPorts {
-    let listening = listening_ports().await;
-    let witnesses = if listening.is_empty() { BTreeMap::new() } else { find_witnesses(node, &[]).await };
-    SshPorts { listening, guarded: witnesses.into_values().flat_map(|result| result.ports).collect() }
+/// The ports of SSH. The usual one is among them in any case: another program may serve it.
+pub async fn ssh_ports() -> BTreeSet<u16> {
+    listening_ports().await.into_iter().chain([SSH_PORT]).collect()
 }
 
-/// Chooses witnesses, and records what they reach before a change. Members of the Raft group come first.
-pub async fn find_witnesses(node: &Node, ports: &[u16]) -> BTreeMap<String, ReachResult> {
-    // The usual port is tried in any case: another program may serve it.
-    let ports: BTreeSet<_> = listening_ports().await.into_iter().chain([SSH_PORT]).chain(ports.to_vec()).collect();
+/// Chooses witnesses, and records which of these ports they reach before a change, and whether that of the mesh.
+pub async fn reach_before(node: &Node, ports: BTreeSet<u16>) -> TrialBaseline {
+    let mut witnesses = find_witnesses(node).await;
+    let (reached, mesh) =
+        tokio::join!(ask(node, |host| witnesses.contains_key(host), ports), ask_mesh_port(node, &witnesses));
+    witnesses.extend(reached);
+    TrialBaseline { witnesses, mesh_port: mesh.into_iter().flatten().next(), ..TrialBaseline::default() }
+}
+
+/// Masters come first. They are asked for no port yet, because the search repeats its question.
+async fn find_witnesses(node: &Node) -> BTreeMap<String, ReachResult> {
     let deadline = Instant::now() + SEARCH_TIME;
     loop {
         let presence = HostPresence::ask(node).await.unwrap_or_default();
@@ -112,7 +120,7 @@ pub async fn find_witnesses(node: &Node, ports: &[u16]) -> BTreeMap<String, Reac
         let mut hosts: Vec<_> = presence.silent.iter().filter(is_candidate).map(|(host, _)| host.as_str()).collect();
         hosts.sort_by_key(|host| !presence.masters.contains(*host));
         hosts.truncate(WITNESSES_MAX);
-        let results = ask(node, |host| hosts.contains(&host), ports.clone()).await;
+        let results = ask(node, |host| hosts.contains(&host), BTreeSet::new()).await;
         if hosts.is_empty() || !results.is_empty() || Instant::now() > deadline {
             return results;
         }
@@ -125,35 +133,82 @@ async fn ask(node: &Node, is_witness: impl Fn(&str) -> bool, ports: BTreeSet<u16
     answers.into_iter().filter_map(|(host, answer)| Some((host, answer.ok()?))).collect()
 }
 
-/// Asks the witnesses again. Without a node, this host is in no mesh now.
-pub async fn probe(node: Option<&Node>, before: &BTreeMap<String, ReachResult>) -> ReachOutcome {
-    let Some(node) = node.filter(|_| !before.is_empty()) else {
-        return if before.is_empty() { ReachOutcome::Reached } else { ReachOutcome::Silent };
-    };
-    let ports = before.values().flat_map(|result| &result.ports).copied().collect();
-    let now = ask(node, |host| before.contains_key(host), ports).await;
-    // The witnesses may be off, while another host leads.
-    if now.is_empty() && (node.replica.leading_term().is_some() || node.member_views().await.is_none()) {
-        return ReachOutcome::Silent;
-    }
-    compare(before, &now)
+/// The answers of the witnesses. Older ones give none.
+async fn ask_mesh_port(node: &Node, witnesses: &BTreeMap<String, ReachResult>) -> Vec<Option<u16>> {
+    let answers = call_hosts(node, |host| witnesses.contains_key(host), &FleetRequest::ReachMesh, ANSWER_TIMEOUT).await;
+    answers.into_values().flatten().collect()
 }
 
-/// A port is lost if no witness reaches it that did before. A witness that has lost all hosts does not count.
-fn compare(before: &BTreeMap<String, ReachResult>, now: &BTreeMap<String, ReachResult>) -> ReachOutcome {
-    let pairs = || {
-        now.iter()
-            .filter_map(|(host, now)| Some((host, before.get(host)?, now)))
-            .filter(|(_, before, now)| now.reaches_others || !before.reaches_others)
-    };
-    let is_lost = |port: &&u16| pairs().all(|(.., now)| !now.ports.contains(port));
-    match pairs().flat_map(|(_, before, _)| &before.ports).find(is_lost) {
-        Some(port) => {
-            let hosts = some_of(pairs().filter(|(_, before, _)| before.ports.contains(port)).map(|(host, ..)| host));
-            ReachOutcome::Lost(format!("{hosts} no longer reached its port {port}"))
-        }
-        None => ReachOutcome::Reached,
+/// Asks the witnesses again. `None` if no member answers. Without a node, this host is in no mesh now.
+async fn ask_again(
+    node: Option<&Node>,
+    before: &TrialBaseline,
+    ports: BTreeSet<u16>,
+) -> Option<BTreeMap<String, ReachResult>> {
+    if before.witnesses.is_empty() {
+        return Some(BTreeMap::new());
     }
+    let node = node?;
+    let now = ask(node, |host| before.witnesses.contains_key(host), ports).await;
+    // The witnesses may be off, while another host leads.
+    (!now.is_empty() || (node.replica.leading_term().is_none() && node.member_views().await.is_some())).then_some(now)
+}
+
+/// Whether a member answers, if one did before the change.
+pub async fn call_members(node: Option<&Node>, before: &TrialBaseline) -> bool {
+    ask_again(node, before, BTreeSet::new()).await.is_some()
+}
+
+/// Has the witnesses connect again.
+pub async fn probe(node: Option<&Node>, trial: &VersionTrial) -> ReachOutcome {
+    let before = &trial.baseline.witnesses;
+    let ports = before.values().flat_map(|result| &result.ports).copied().collect();
+    let Some(now) = ask_again(node, &trial.baseline, ports).await else { return ReachOutcome::Silent };
+    lost_port(before, &now).map_or(ReachOutcome::Reached, |(port, hosts)| {
+        let why = format!("{hosts} no longer reached its port {port}");
+        ReachOutcome::Lost(if trial.manifest.policy.reach.contains(&port) { why } else { lockout_reason(&why) })
+    })
+}
+
+/// The port of the mesh, if the change has closed it. Connections that were open pass most firewalls.
+pub async fn closed_mesh_port(node: Option<&Node>, before: &TrialBaseline) -> Option<u16> {
+    let (node, port) = node.zip(before.mesh_port)?;
+    let answers = ask_mesh_port(node, &before.witnesses).await;
+    (!answers.is_empty() && answers.iter().all(Option::is_none)).then_some(port)
+}
+
+/// A port that no witness reaches any more, with those that did before.
+fn lost_port(before: &BTreeMap<String, ReachResult>, now: &BTreeMap<String, ReachResult>) -> Option<(u16, String)> {
+    let answering = || before.iter().filter(|(host, _)| now.contains_key(*host));
+    let is_lost = |port: &&u16| now.values().all(|now| !now.ports.contains(port));
+    let port = answering().flat_map(|(_, before)| &before.ports).find(is_lost)?;
+    Some((*port, some_of(answering().filter(|(_, before)| before.ports.contains(port)).map(|(host, _)| host))))
+}
+
+fn addresses_of(node: &Node, asker: PeerId) -> Result<Vec<SocketAddr>, Failure> {
+    let addresses = node.member_health.addresses(asker);
+    if addresses.is_empty() {
+        return Err(Failure::new(Exit::Unavailable, "the address of the host is not known yet"));
+    }
+    let addresses = addresses.into_iter().map(|address| SocketAddr::new(address.ip().to_canonical(), address.port()));
+    // A loopback address passes no firewall, and is not that of the other host.
+    Ok(addresses.filter(|it| !it.ip().is_loopback() && !it.ip().is_unspecified()).take(TRIED_MAX).collect())
+}
+
+/// The port of the first address at which the attempt succeeds.
+async fn first_reached<F: Future<Output = Option<u16>>>(
+    addresses: &[SocketAddr],
+    attempt: impl Fn(SocketAddr) -> F,
+) -> Option<u16> {
+    let mut attempts = Vec::new();
+    for (address, place) in addresses.iter().zip(0_u32..) {
+        let attempt = attempt(*address);
+        attempts.push(Box::pin(async move {
+            sleep(ADDRESS_DELAY * place).await;
+            attempt.await.ok_or(())
+        }));
+    }
+    if attempts.is_empty() { None } else { select_ok(attempts).await.ok().map(|(port, _)| port) }
 }
 
 /// Connects to ports of the member that has asked.
@@ -161,39 +216,29 @@ fn compare(before: &BTreeMap<String, ReachResult>, now: &BTreeMap<String, ReachR
 /// # Errors
 /// That member has not published an address yet.
 pub async fn witness(node: &Node, asker: PeerId, ports: BTreeSet<u16>) -> Result<ReachResult, Failure> {
-    if node.member_health.addresses(asker).is_empty() {
-        return Err(Failure::new(Exit::Unavailable, "the address of the host is not known yet"));
-    }
-    let addresses = |peer| {
-        let addresses = node.member_health.addresses(peer).into_iter().map(|address| address.ip().to_canonical());
-        // A loopback address passes no firewall, and is not that of the other host.
-        addresses
-            .filter(|address| !address.is_loopback() && !address.is_unspecified())
-            .take(TRIED_MAX)
-            .collect::<Vec<IpAddr>>()
+    let addresses = addresses_of(node, asker)?;
+    let reach = |port: u16| {
+        first_reached(&addresses, move |address| async move {
+            tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect((address.ip(), port)))
+                .await
+                .ok()?
+                .ok()
+                .map(|_| port)
+        })
     };
-    let connect =
-        async |address: IpAddr, port| match tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect((address, port)))
-            .await
-        {
-            Ok(result) => result.map(|_| port).map_err(|error| error.kind()),
-            Err(_) => Err(ErrorKind::TimedOut),
-        };
-    let ports = || ports.iter().copied().take(POLICY_ITEMS_MAX + SSH_PORTS_MAX);
-    let own = addresses(asker).into_iter().flat_map(|address| ports().map(move |port| (address, port)));
-    let status = node.replica.status();
-    let third_hosts =
-        status.members().map(|(_, member)| member.peer).filter(|peer| ![asker, node.host.peer].contains(peer));
-    let others =
-        third_hosts.filter_map(|peer| addresses(peer).first().copied()).take(TRIED_MAX).zip(ports().take(1).cycle());
-    let (own, others) = tokio::join!(
-        join_all(own.map(|(address, port)| connect(address, port))),
-        join_all(others.map(|(address, port)| connect(address, port)))
-    );
-    Ok(ReachResult {
-        ports: own.into_iter().flatten().collect(),
-        reaches_others: others.iter().any(|result| matches!(result, Ok(_) | Err(ErrorKind::ConnectionRefused))),
-    })
+    let reached = join_all(ports.into_iter().take(POLICY_ITEMS_MAX + SSH_PORTS_MAX).map(reach)).await;
+    Ok(ReachResult { ports: reached.into_iter().flatten().collect(), reaches_others: false })
+}
+
+/// The port of the mesh of the member that has asked, if it answers a new socket.
+///
+/// # Errors
+/// As [`witness`].
+pub async fn witness_mesh_port(node: &Node, asker: PeerId) -> Result<Option<u16>, Failure> {
+    let attempt = |address: SocketAddr| async move {
+        (probe_network(address).await == ProbeResult::Answered).then_some(address.port())
+    };
+    Ok(first_reached(&addresses_of(node, asker)?, attempt).await)
 }
 
 #[cfg(test)]
@@ -201,24 +246,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_witnesses_that_still_reach_others_can_lose_a_port() {
-        let results = |results: &[(&str, &[u16], bool)]| {
-            let result = |(host, ports, reaches_others): &(&str, &[u16], bool)| {
-                (
-                    (*host).to_owned(),
-                    ReachResult { ports: ports.iter().copied().collect(), reaches_others: *reaches_others },
-                )
+    fn a_port_is_lost_when_no_witness_reaches_it() {
+        let results = |results: &[(&str, &[u16])]| {
+            let result = |(host, ports): &(&str, &[u16])| {
+                ((*host).to_owned(), ReachResult { ports: ports.iter().copied().collect(), reaches_others: false })
             };
             results.iter().map(result).collect::<BTreeMap<_, _>>()
         };
-        let before = results(&[("a", &[22, 443], true), ("b", &[22], true)]);
-        let outcome = |now| compare(&before, &results(now));
-        assert_eq!(outcome(&[("a", &[443], true), ("b", &[22], true)]), ReachOutcome::Reached);
-        assert_eq!(outcome(&[("a", &[], false), ("b", &[22], true)]), ReachOutcome::Reached);
-        assert_eq!(
-            outcome(&[("a", &[443], true), ("b", &[], true)]),
-            ReachOutcome::Lost("a, b no longer reached its port 22".to_owned())
-        );
-        assert_eq!(outcome(&[("a", &[22], true)]), ReachOutcome::Lost("a no longer reached its port 443".to_owned()));
+        let before = results(&[("a", &[22, 443]), ("b", &[22])]);
+        let lost = |now| lost_port(&before, &results(now));
+        assert_eq!(lost(&[("a", &[443]), ("b", &[22])]), None);
+        assert_eq!(lost(&[("b", &[22])]), None);
+        assert_eq!(lost(&[("a", &[443]), ("b", &[])]), Some((22, "a, b".to_owned())));
+        assert_eq!(lost(&[("a", &[22])]), Some((443, "a".to_owned())));
     }
 }

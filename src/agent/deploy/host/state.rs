@@ -11,8 +11,8 @@ use serde::{Deserialize, Serialize};
 use super::labels::PinnedLabels;
 use super::probation::TrialRemainder;
 use crate::content_hash::ContentHash;
-use crate::deploy::messages::ReachResult;
-use crate::deploy::records::{HostReport, HostStage, OfferReport, Untried};
+use crate::deploy::messages::{ReachResult, TrialPhase};
+use crate::deploy::records::{HostReport, HostStage, LoginState, OfferReport, TrialNotes, Untried};
 use crate::deploy::signed::manifest::{BundleId, DeployManifest, VersionRank};
 use crate::deploy::signed::selector::HostLabels;
 use crate::deploy::signed::text::Signed;
@@ -41,6 +41,12 @@ pub struct TrialBaseline {
     pub has_arrival: bool,
     /// The hosts that answered, with what they reached.
     pub witnesses: BTreeMap<String, ReachResult>,
+    /// The UDP port of the mesh, if one of them reached it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub mesh_port: Option<u16>,
+    /// Whether the command of the deploy was logged in.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_login: bool,
 }
 
 impl TrialBaseline {
@@ -87,6 +93,8 @@ pub enum StateChange {
     Count(BTreeSet<String>),
     /// The changes are made, and the soak runs.
     Settle,
+    /// The trial has these notes now.
+    Note(TrialNotes),
     /// The version on trial is good.
     Confirm(TrialRemainder),
     /// What the host lacked has come and works. These resources are still untried.
@@ -219,6 +227,20 @@ impl HostDeployState {
         self.trial.as_ref().filter(|trial| !trial.returns).map(|trial| &trial.manifest).or(self.runs.as_ref())
     }
 
+    /// How far the host is with the version that has this number and hash.
+    pub fn phase(&self, (number, hash): (u64, ContentHash)) -> TrialPhase {
+        let Some(tried) = self.tried.as_ref().filter(|tried| tried.number == number) else {
+            return TrialPhase::Unsettled;
+        };
+        let is_on_trial = self.trial.as_ref().is_some_and(|trial| trial.manifest.hash() == hash);
+        match (tried.stage, tried.notes.login.filter(|_| is_on_trial)) {
+            (HostStage::Takes, Some(LoginState::Expected)) => TrialPhase::Unsettled,
+            (HostStage::Watched, Some(LoginState::Expected)) => TrialPhase::Soaking,
+            (HostStage::Watched, Some(LoginState::Due)) => TrialPhase::Soaked,
+            _ => TrialPhase::Ended(tried.notes.login),
+        }
+    }
+
     /// The files that must stay on disk.
     pub fn bundles(&self) -> impl Iterator<Item = BundleId> {
         let earlier = self.way_back.iter().flat_map(|way| way.earlier.iter().chain([&way.runs]).flatten());
@@ -247,8 +269,10 @@ impl HostDeployState {
             }
             StateChange::Begin(begun) => {
                 let (manifest, offer, baseline) = (**begun).clone();
+                let notes =
+                    TrialNotes { login: baseline.has_login.then_some(LoginState::Expected), ..TrialNotes::default() };
                 self.trial = Some(VersionTrial { manifest, began_ms: now_ms, baseline, starts: 0, returns: false });
-                self.tried = Some(OfferReport { stage: HostStage::Takes, ..offer });
+                self.tried = Some(OfferReport { stage: HostStage::Takes, notes, ..offer });
             }
             StateChange::Count(changed) => {
                 if let Some(VersionTrial { baseline, .. }) = &mut self.trial {
@@ -258,6 +282,7 @@ impl HostDeployState {
                 }
             }
             StateChange::Settle => self.set_stage(HostStage::Watched, ""),
+            StateChange::Note(notes) => self.tried.iter_mut().for_each(|offer| offer.notes.clone_from(notes)),
             StateChange::Confirm(remainder) => self.confirm(remainder),
             StateChange::EndLack(untried) => {
                 self.lacking.clear();
@@ -331,7 +356,9 @@ impl HostDeployState {
 
     /// Sets the stage of the version that was tried last.
     fn set_stage(&mut self, stage: HostStage, why: &str) {
-        self.tried.iter_mut().for_each(|offer| (offer.stage, offer.why) = (stage, printable(why)));
+        self.tried
+            .iter_mut()
+            .for_each(|offer| (offer.stage, offer.why, offer.notes.awaits) = (stage, printable(why), None));
     }
 
     /// The report for a site, with what the host says about a version that it has not tried.

@@ -16,7 +16,9 @@ use mgmt_store::{Keyspace, PeerRole, StoreCallError};
 use crate::content_hash::ContentHash;
 use crate::deploy::messages::Publication;
 use crate::deploy::peers::STORE_TIMEOUT;
-use crate::deploy::records::{DeployTurn, SiteRecords, TurnState, all_sites, follow_key_lists, put_record, site_key};
+use crate::deploy::records::{
+    DeployTurn, LoginTerms, SiteRecords, TurnState, all_sites, follow_key_lists, put_record, site_key,
+};
 use crate::deploy::signed::command::{DeployDecision, OperatorAction, OperatorCommand};
 use crate::deploy::signed::keys::KeyList;
 use crate::deploy::signed::manifest::DeployManifest;
@@ -69,7 +71,9 @@ pub async fn publish(node: &Node, site: ContentHash, publication: &Publication, 
             let records = SiteRecords { keyspace, site };
             match publication {
                 Publication::Keys(list) => keys_transaction(records, trust.ok(), list, role),
-                Publication::Version { manifest, instead } => version_transaction(records, &trust?, manifest, *instead),
+                Publication::Version { manifest, instead, logins } => {
+                    version_transaction(records, &trust?, manifest, *instead, logins.clone())
+                }
                 Publication::Decision(command) => decision_transaction(records, &trust?, command, &presence),
                 Publication::Labels(command) => labels_transaction(records, &trust?, command),
             }
@@ -122,6 +126,7 @@ fn version_transaction(
     trust: &SiteTrust,
     manifest: &Signed<DeployManifest>,
     instead: bool,
+    logins: LoginTerms,
 ) -> Result<Option<Txn>, Failure> {
     let (turn, manifests) = (records.turn(), records.manifests());
     if manifests.get(&manifest.number).is_some_and(|stored| stored.hash() == manifest.hash()) {
@@ -148,7 +153,7 @@ fn version_transaction(
     then.push(put_record(
         records.site,
         "turn",
-        &DeployTurn { number: manifest.number, state: TurnState::Open, done, earlier, ..DeployTurn::default() },
+        &DeployTurn { number: manifest.number, state: TurnState::Open, done, earlier, logins, ..DeployTurn::default() },
     ));
     Ok(Some(Txn {
         compare: vec![records.unchanged("turn"), records.unchanged(&format!("keys/{}", manifest.keys + 1))],

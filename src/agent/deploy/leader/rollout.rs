@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use mgmt_base::time::rough_duration;
 
-use crate::deploy::records::{DeployTurn, DeployWave, HostPermit, HostReport, HostStage, OfferReport, TurnState};
+use crate::deploy::records::{
+    DeployTurn, DeployWave, HostPermit, HostReport, HostStage, LoginState, OfferReport, TurnState,
+};
 use crate::deploy::signed::command::DeployDecision;
 use crate::deploy::signed::manifest::DeployManifest;
 
@@ -204,6 +206,13 @@ impl<'r> Rollout<'r> {
             let more = (failures.len() > 1).then(|| format!(" ({} hosts have failed)", failures.len()));
             return (TurnState::Stopped, format!("{}{}", failures[0], more.unwrap_or_default()));
         }
+        // No login is tested on the rest of its group, which would keep the version.
+        for (host, progress) in &self.hosts {
+            let login = host.offer(self.manifest.number).and_then(|offer| offer.notes.login);
+            if let (HostProgress::Failed(why), Some(LoginState::Lost)) = (progress, login) {
+                return (TurnState::Stopped, why.clone());
+            }
+        }
         // A host that could not begin must not begin later, when its place is given to another one.
         self.close_permits(|progress| matches!(progress, HostProgress::Late(_)));
         if !self.step.permits.is_empty() {
@@ -265,6 +274,22 @@ impl<'r> Rollout<'r> {
         self.step.permits.insert(host.name.clone(), HostPermit { number, wave, group, is_open: true });
     }
 
+    /// The hosts that are ready, and do not wait for the operator's login on another host of their group.
+    fn ready_hosts(&self) -> Vec<&'r RolloutHost> {
+        let logins = &self.step.turn.logins.hosts;
+        let unfinished = self.hosts.iter().filter(|(_, progress)| {
+            matches!(progress, HostProgress::Pending | HostProgress::Ready | HostProgress::Active)
+        });
+        let unfinished: BTreeSet<_> = unfinished.map(|(host, _)| &host.name).collect();
+        // Groups may have changed since the plan, and two hosts with logins must not wait for each other.
+        let may_go = |host: &&RolloutHost| {
+            let first = host.group(self.manifest.number).and_then(|group| logins.get(group));
+            first.is_none_or(|first| !unfinished.contains(first)) || logins.values().any(|name| *name == host.name)
+        };
+        let ready = self.hosts.iter().filter(|(_, progress)| *progress == HostProgress::Ready);
+        ready.map(|(host, _)| *host).filter(may_go).collect()
+    }
+
     /// Never more than a quarter of a group at once, nor of all hosts, nor two masters.
     fn grant_wave(&mut self) {
         let (number, is_tenth) = (self.manifest.number, self.step.turn.wave == DeployWave::Tenth);
@@ -284,8 +309,7 @@ impl<'r> Rollout<'r> {
         }
         let at_once = if self.count(&HostProgress::Good) == 0 { 1 } else { (self.hosts.len() / 4).max(1) };
         let mut room = at_once.saturating_sub(self.count(&HostProgress::Active)).min(PERMITS_MAX);
-        let mut ready: Vec<_> =
-            self.hosts.iter().filter(|(_, progress)| *progress == HostProgress::Ready).map(|(host, _)| *host).collect();
+        let mut ready = self.ready_hosts();
         // Masters go early in the last wave: they go one at a time, beside the others.
         ready.sort_by_key(|host| {
             (host.offer(number).is_none_or(|offer| offer.changes == 0), host.is_master == is_tenth, &host.name)

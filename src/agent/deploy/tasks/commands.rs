@@ -15,9 +15,8 @@ use tokio::task::block_in_place;
 
 use crate::deploy::agent_state::command_results::CommandResult;
 use crate::deploy::agent_state::locked;
-use crate::deploy::host::reach::ssh_ports;
 use crate::deploy::messages::{
-    BriefPause, BriefStatus, FleetAnswer, FleetQuestion, HOST_ANSWER_BYTES_MAX, HostPlan, PausesBegun, PausesEnded,
+    BriefPause, BriefStatus, FleetAnswer, FleetQuestion, HOST_ANSWER_BYTES_MAX, PausesBegun, PausesEnded,
 };
 use crate::deploy::peers::fetch_bundle;
 use crate::deploy::signed::command::{COMMAND_LIFE_MS, OperatorAction, OperatorCommand};
@@ -145,9 +144,7 @@ impl dyn RunningAgent {
                     .await
                     .map_err(|failure| failure.message);
                 self.deploys().tidy(node).await;
-                let plan = plan?;
-                let ssh = if plan.changes > 0 { Some(ssh_ports(node).await) } else { None };
-                Ok(to_json(HostPlan { ssh, ..plan }))
+                plan.map(to_json)
             }
             OperatorAction::Label { changes, plan: true } => {
                 self.plan_labels(changes).await.map(to_json).map_err(|failure| failure.message)

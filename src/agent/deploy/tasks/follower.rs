@@ -21,8 +21,8 @@ use crate::deploy::host::machine::{DeployEvent, WAIT_DELAY};
 use crate::deploy::host::state::{HostDeployState, HostStanding};
 use crate::deploy::peers::{changed_below, fetch_bundle};
 use crate::deploy::records::{
-    HostReport, HostStage, OfferReport, SiteRecords, Untried, all_sites, follow_key_lists, put_record, site_key,
-    token_labels,
+    HostReport, HostStage, OfferReport, SiteRecords, TrialNotes, Untried, all_sites, follow_key_lists, put_record,
+    site_key, token_labels,
 };
 use crate::deploy::signed::manifest::DeployManifest;
 use crate::deploy::signed::selector::label_list;
@@ -280,6 +280,7 @@ impl SiteFollower {
                 group: plan.group,
                 why: String::new(),
                 untried: Untried::default(),
+                notes: TrialNotes::default(),
             },
             Err(why) => OfferReport::waiting(manifest.number, &why),
         }

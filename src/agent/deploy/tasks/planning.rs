@@ -15,19 +15,17 @@ use mgmt_engine::reason::Reason;
 use mgmt_engine::{Graph, Id, Vertex};
 use mgmt_mesh::messages::printable;
 use mgmt_resources::remnants::is_removal;
-use mgmt_resources::traits::Subject;
 use mgmt_site::assemble::{self, AssembleOptions, GraphExchange};
 use tokio::task::block_in_place;
 
 use crate::content_hash::ContentHash;
 use crate::deploy::agent_state::graph_choice::GraphChoice;
 use crate::deploy::host::labels::change_labels;
-use crate::deploy::host::logins::{closed_logins, removed_keys};
-use crate::deploy::messages::{ClosedLogin, HostPlan, PlannedLine, PlannedOutcome};
+use crate::deploy::messages::{HostPlan, PlannedLine, PlannedOutcome};
 use crate::deploy::signed::command::LabelChanges;
 use crate::deploy::signed::manifest::BundleId;
 use crate::deploy::tasks::agent::RunningAgent;
-use crate::kinds::{KINDS, is_command, subject_of};
+use crate::kinds::{KINDS, is_command};
 use crate::plan::{EarlierRuns, PlanAnswer, PlannedResult, plan_graph};
 use crate::prune::{self, Occasion, Operator, PruneOptions, RemnantList};
 use crate::service::index::HostIndex;
@@ -50,24 +48,6 @@ fn first_names(names: impl IntoIterator<Item = String>) -> BTreeSet<String> {
 fn share_line(name: &str) -> PlannedLine {
     let text = "other hosts get other values".to_owned();
     PlannedLine { resource: format!("export[{name}]"), outcome: PlannedOutcome::Changes, text, is_removal: false }
-}
-
-fn closed_logins_of(graph: &Graph, index: &HostIndex, results: &[PlannedResult]) -> Vec<(String, ClosedLogin)> {
-    let mut closed = Vec::new();
-    for (vertex, result) in graph.vertices().iter().zip(results) {
-        let PlannedResult::WouldChange { change: Some(change), noop: false, .. } = result else { continue };
-        let [before, after] =
-            [&change.before, &change.after].map(|bytes| String::from_utf8_lossy(bytes.as_deref().unwrap_or_default()));
-        let logins = match index.get(&vertex.id).and_then(|resource| resource.paths.first()) {
-            // The only file that an account shows is that of its keys.
-            _ if subject_of(&vertex.id) == Subject::Account => removed_keys(&before, &after),
-            Some(path) => closed_logins(path, &before, &after),
-            None => continue,
-        };
-        closed.extend(logins.into_iter().map(|login| (printable(&vertex.id.to_string()), login)));
-    }
-    closed.truncate(LINES_MAX);
-    closed
 }
 
 impl PlannedOutcome {
@@ -279,7 +259,7 @@ impl dyn RunningAgent {
             irreversible,
             shares,
             collects: first_names(exchange.collected_kinds.iter().cloned()),
-            closed_logins: closed_logins_of(graph, index, &results),
+            awaits_login: true,
             lacks_secret: exchange.lack(&lacking).as_deref().map(printable),
             untried: untried.iter().collect(),
             has_forecast: true,

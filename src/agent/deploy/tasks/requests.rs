@@ -20,7 +20,7 @@ use tokio::runtime::Handle;
 
 use crate::content_hash::ContentHash;
 use crate::deploy::files::blobs::BlobPart;
-use crate::deploy::host::reach::witness;
+use crate::deploy::host::reach::{witness, witness_mesh_port};
 use crate::deploy::leader::publish::{publish, stored_trust};
 use crate::deploy::leader::task::HostPresence;
 use crate::deploy::messages::{FleetAnswer, FleetQuestion, FleetRequest, OperatorRequest, SiteHost, SiteSnapshot};
@@ -82,6 +82,7 @@ impl dyn RunningAgent {
                 publish(node, site, &publication, role).await.map(to_json)?
             }
             FleetRequest::Reach(ports) => to_json(witness(node, from.peer, ports).await?),
+            FleetRequest::ReachMesh => to_json(witness_mesh_port(node, from.peer).await?),
             FleetRequest::Question(question) => to_json(self.answer_question(node, from, question).await),
             FleetRequest::Details => {
                 let is_admin = node.setup.query_server.is_admin(from);
@@ -140,6 +141,14 @@ impl dyn RunningAgent {
             }
             OperatorRequest::Ask { question, hosts, wait_ms } => {
                 to_json(ask(&*node?, question, hosts, Duration::from_millis(wait_ms).min(ASK_WAIT_MAX)).await)
+            }
+            OperatorRequest::Login { host, .. } if host != self.hostname() => {
+                return Err(Failure::new(Exit::Failed, format!("the login leads to {}", self.hostname())));
+            }
+            OperatorRequest::Login { version, signal, .. } => {
+                let state = deploys.state();
+                deploys.logins.record(version.1, signal, state.trial.as_ref().map(|trial| trial.manifest.hash()));
+                to_json(state.phase(version))
             }
             OperatorRequest::Details { host } if host == self.hostname() => {
                 to_json(self.details(DetailsReader::Local).await)

@@ -21,13 +21,14 @@ use mgmt_resources::traits::Subject;
 use tokio::task::block_in_place;
 use tokio::time::{Instant, sleep};
 
+use crate::content_hash::ContentHash;
 use crate::deploy::agent_state::graph_choice::SiteSwitch;
 use crate::deploy::agent_state::{RetryRequest, locked};
 use crate::deploy::host::choice::SiteOffer;
 use crate::deploy::host::directory::RESTORE_POINT;
 use crate::deploy::host::machine::{DeployAction, DeployEvent, DeployMachine, DeployMoment, TrialSample};
 use crate::deploy::host::probation::ResourceHealth;
-use crate::deploy::host::reach::{find_witnesses, probe};
+use crate::deploy::host::reach::{call_members, closed_mesh_port, probe, reach_before, ssh_ports};
 use crate::deploy::host::state::{HostDeployState, StateChange, TrialBaseline, VersionTrial};
 use crate::deploy::records::{HostStage, OfferReport, SiteRecords};
 use crate::deploy::signed::keys::KeyRight;
@@ -62,6 +63,8 @@ struct TrialHost {
     events: Option<tokio::sync::broadcast::Receiver<mgmt_base::event_log::EventRecord>>,
     report_at: Instant,
     sample_cost: Duration,
+    /// What witnesses have reached before this version. A claim that is repeated makes no new connections.
+    reached: Option<(ContentHash, TrialBaseline)>,
 }
 
 /// Runs until it is dropped.
@@ -75,6 +78,7 @@ pub(super) async fn run_machine(control: Arc<dyn RunningAgent>) {
         events: None,
         report_at: start,
         sample_cost: Duration::ZERO,
+        reached: None,
     };
     loop {
         let state =
@@ -150,11 +154,10 @@ impl TrialHost {
                 self.repeat_health_checks();
                 return Ok(DeployEvent::Checked(self.run_checks(&trial().manifest, CheckTime::AfterChange).await));
             }
-            DeployAction::ProbeReach => {
-                return Ok(DeployEvent::Probed(
-                    probe(deploys.mesh.node().as_deref(), &trial().baseline.witnesses).await,
-                ));
+            DeployAction::CallMembers => {
+                return Ok(DeployEvent::Called(call_members(deploys.mesh.node().as_deref(), &trial().baseline).await));
             }
+            DeployAction::ProbeReach => return Ok(self.probe(&trial()).await),
             DeployAction::CheckProgram => {
                 let restarts = self.check_program().await;
                 let refusal = control.refusal().filter(|_| restarts == Ok(false));
@@ -212,10 +215,17 @@ impl TrialHost {
         run_checks(&manifest.policy.checks_for(self.control.hostname(), &labels, time)).await
     }
 
+    async fn probe(&self, trial: &VersionTrial) -> DeployEvent {
+        let node = self.control.deploys().mesh.node();
+        let (ports, mesh) =
+            tokio::join!(probe(node.as_deref(), trial), closed_mesh_port(node.as_deref(), &trial.baseline));
+        DeployEvent::Probed(ports, mesh)
+    }
+
     /// `None` if the permit has changed.
     async fn claim(
-        &self,
-        manifest: &DeployManifest,
+        &mut self,
+        manifest: &Signed<DeployManifest>,
         report: &OfferReport,
         offer: &SiteOffer,
     ) -> Result<Option<TrialBaseline>, Failure> {
@@ -225,7 +235,12 @@ impl TrialHost {
             Failure::new(Exit::Failed, format!("{why} already: {remedy}"))
         })?;
         let Some(node) = deploys.mesh.node() else { return Ok(None) };
-        let witnesses = find_witnesses(&node, &manifest.policy.reach).await;
+        if self.reached.as_ref().is_none_or(|(hash, _)| *hash != manifest.hash()) {
+            let accepts_lockout = offer.turn.number == manifest.number && offer.turn.logins.accepts_lockout;
+            let mut ports = if accepts_lockout { BTreeSet::new() } else { ssh_ports().await };
+            ports.extend(&manifest.policy.reach);
+            self.reached = Some((manifest.hash(), reach_before(&node, ports).await));
+        }
         let conditions = node.store.read(|keyspace| {
             let records = SiteRecords { keyspace, site: manifest.site };
             (SiteOffer::read(records, host) == *offer)
@@ -236,7 +251,14 @@ impl TrialHost {
         let is_claimed = self.follower.report(&node, manifest.site, conditions).await;
         *locked(&deploys.offer) = None;
         let baseline = deploys.state().baseline(control.health().resources.iter());
-        Ok(is_claimed.then_some(TrialBaseline { witnesses, ..baseline }))
+        let has_login = deploys.logins.is_present(manifest.hash());
+        let reached = self.reached.take_if(|_| is_claimed);
+        Ok(reached.map(|(_, TrialBaseline { witnesses, mesh_port, .. })| TrialBaseline {
+            witnesses,
+            mesh_port,
+            has_login,
+            ..baseline
+        }))
     }
 
     /// Ends the wait for secrets and files when they have come, and the host would pass its trial with them.
@@ -283,7 +305,7 @@ impl TrialHost {
             sleep(delay.max((self.sample_cost * SAMPLE_REST.0).min(SAMPLE_REST.1))).await;
         }
         let (control, deploys, start) = (&self.control, self.control.deploys(), Instant::now());
-        let mut sample = TrialSample::default();
+        let mut sample = TrialSample { login: deploys.logins.verdict(trial.manifest.hash()), ..TrialSample::default() };
         if let Some((node, site)) = deploys.mesh.node().zip(deploys.obedience()).filter(|_| start >= self.report_at) {
             sample.offer = deploys.read_offer(&node, &site).ok();
             if !self.follower.report(&node, site.id, Vec::new()).await {

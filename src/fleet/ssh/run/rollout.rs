@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use mgmt_agent::deploy::host::probation::RATE_LIMIT_WINDOW;
 use mgmt_agent::deploy::messages::PlannedOutcome;
 use mgmt_agent::run::signals::ProcessSignals;
 use mgmt_base::attempts::attempts;
@@ -13,14 +14,13 @@ use tokio::time::Instant;
 
 use crate::console::Console;
 use crate::login::Sharing;
+use crate::login::check::LoginCheck;
 use crate::ssh::connection::WorkerConnection;
 use crate::ssh::protocol::{ApplyJob, ApplySummary, JobState, SitePlan, SiteSender, WorkerRequest};
 use crate::ssh::{Access, Setback, SetbackKind, Setbacks, SurveyedHost, in_parallel, operator_address};
 
 /// How long a host that was lost during its apply is tried again.
 const RECONNECT_TIME: Duration = Duration::from_secs(60);
-/// sshd may be restarting when the first host has converged.
-const RESTART_TIME: Duration = Duration::from_secs(3);
 const RECONNECT_INTERVAL: Duration = Duration::from_secs(1);
 /// A run that a lost worker was just starting appears within this time.
 const START_TIME: Duration = Duration::from_secs(5);
@@ -127,10 +127,10 @@ fn connect_again(host: &SurveyedHost, access: &Access, time: Duration) -> Result
     result
 }
 
-/// A login that was open before the change would outlast a firewall or a setting of sshd that locks everyone out.
 fn check_login(host: &SurveyedHost, access: &Access) -> Result<(), Setback> {
-    connect_again(host, access, RESTART_TIME).map(drop).map_err(|setback| {
-        SetbackKind::Failed.because(format!("it has converged, but a new login does not work: {}", setback.why))
+    let check = LoginCheck { target: host.target.clone(), password: access.password.clone() };
+    check.run(Some(RATE_LIMIT_WINDOW), |_| ()).map(drop).map_err(|failure| {
+        SetbackKind::Failed.because(format!("it has converged, but a new login does not work: {}", failure.message))
     })
 }
 

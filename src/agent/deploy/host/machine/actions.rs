@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use crate::content_hash::ContentHash;
 use crate::deploy::host::choice::SiteOffer;
+use crate::deploy::host::login::LoginVerdict;
 use crate::deploy::host::probation::{ReachOutcome, ResourceHealth};
 use crate::deploy::host::state::{StateChange, TrialBaseline};
 use crate::deploy::records::OfferReport;
@@ -59,6 +60,8 @@ pub enum DeployAction {
     RetryFailed,
     /// Yields [`DeployEvent::Checked`].
     RunChecks,
+    /// Find out whether a member answers, without a new connection. Yields [`DeployEvent::Called`].
+    CallMembers,
     /// Ask other hosts to connect. Yields [`DeployEvent::Probed`].
     ProbeReach,
     /// Read the program and the settings again. Yields [`DeployEvent::ProgramChecked`].
@@ -84,6 +87,8 @@ pub struct TrialSample {
     pub health: Option<ResourceHealth>,
     /// The services that have stopped by themselves since the last sample, each with its state.
     pub stopped: Vec<(String, String)>,
+    /// What follows from the operator's login, if one is awaited.
+    pub login: LoginVerdict,
 }
 
 /// The result of a list of actions.
@@ -114,8 +119,10 @@ pub enum DeployEvent {
     Sampled(Box<TrialSample>),
     /// The first check that fails.
     Checked(Result<(), String>),
-    /// What other hosts have reached.
-    Probed(ReachOutcome),
+    /// Whether a member has answered.
+    Called(bool),
+    /// What other hosts have reached, and the port of the mesh if that is closed now.
+    Probed(ReachOutcome, Option<u16>),
     /// Whether the service is about to start again, or why the program or the settings cannot be used.
     ProgramChecked(Result<bool, String>),
 }

@@ -2,14 +2,18 @@
 
 use std::time::Duration;
 
+use mgmt_mesh::messages::printable;
+
+use crate::deploy::host::login::LoginVerdict;
 use crate::deploy::host::probation::{Probation, ProbationStep, TrialRemainder};
-use crate::deploy::host::state::{HostDeployState, StateChange};
-use crate::deploy::records::HostStage;
-use crate::deploy::signed::manifest::DeployPolicy;
+use crate::deploy::host::state::{HostDeployState, StateChange, VersionTrial};
+use crate::deploy::records::{HostStage, LoginState, TrialNotes};
 
 use super::actions::{DeployAction, DeployEvent, TrialSample};
 
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
+/// A shorter wait is not reported: each report is a write to the disk and to the store.
+const REPORTED_AFTER: Duration = Duration::from_secs(2);
 
 #[derive(Debug)]
 pub(super) struct TrialWatch {
@@ -20,16 +24,32 @@ pub(super) struct TrialWatch {
     has_ended: bool,
     /// That of the last sample.
     remainder: TrialRemainder,
+    /// What the trial waits for, and since when.
+    awaited: (String, Duration),
+}
+
+fn notes_of(state: &HostDeployState) -> TrialNotes {
+    state.tried.as_ref().map(|offer| offer.notes.clone()).unwrap_or_default()
+}
+
+/// Saves the notes first, if they are new.
+fn with_notes(notes: TrialNotes, state: &HostDeployState, actions: Vec<DeployAction>) -> Vec<DeployAction> {
+    (notes != notes_of(state))
+        .then_some(DeployAction::Save(StateChange::Note(notes)))
+        .into_iter()
+        .chain(actions)
+        .collect()
 }
 
 impl TrialWatch {
-    pub(super) fn new(policy: &DeployPolicy, now: Duration) -> Self {
+    pub(super) fn new(trial: &VersionTrial, now: Duration) -> Self {
         Self {
-            probation: Probation::new(policy),
+            probation: Probation::new(&trial.manifest.policy, trial.starts, trial.baseline.mesh_port),
             counted: Duration::ZERO,
             sampled_at: now,
             has_ended: false,
             remainder: TrialRemainder::default(),
+            awaited: (String::new(), now),
         }
     }
 
@@ -41,7 +61,12 @@ impl TrialWatch {
         match event {
             DeployEvent::Sampled(sample) => return self.judge(*sample, state, now),
             DeployEvent::Checked(result) => self.probation.record_checks(self.counted, result),
-            DeployEvent::Probed(outcome) => self.probation.record_reach(self.counted, outcome),
+            DeployEvent::Called(has_answer) => self.probation.record_members(self.counted, has_answer),
+            DeployEvent::Probed(outcome, closed_mesh_port) => {
+                self.probation.record_reach(self.counted, outcome);
+                let notes = TrialNotes { closed_mesh_port, ..notes_of(state) };
+                return with_notes(notes, state, vec![DeployAction::Sample(Duration::ZERO)]);
+            }
             // With a new program or new settings, the trial continues after the restart.
             DeployEvent::ProgramChecked(Ok(true)) => return vec![DeployAction::Sample(10 * SAMPLE_INTERVAL)],
             DeployEvent::ProgramChecked(Ok(false)) => {
@@ -68,8 +93,21 @@ impl TrialWatch {
         } else if let Some(why) = sample.refusal {
             return self.turn_back(why);
         }
-        let Some(health) = sample.health else { return vec![DeployAction::Sample(5 * SAMPLE_INTERVAL)] };
-        self.counted += passed;
+        let mut notes = notes_of(state);
+        let Some(health) = sample.health else {
+            self.note_wait("the end of a pause", &mut notes);
+            return with_notes(notes, state, vec![DeployAction::Sample(5 * SAMPLE_INTERVAL)]);
+        };
+        let login = matches!(notes.login, Some(LoginState::Expected | LoginState::Due)).then_some(sample.login);
+        if let Some(LoginVerdict::Lost(why)) = login.as_ref().filter(|_| self.probation.is_settled()) {
+            return with_notes(
+                TrialNotes { login: Some(LoginState::Lost), ..notes },
+                state,
+                self.turn_back(why.clone()),
+            );
+        } else if (notes.login, &login) != (Some(LoginState::Due), &Some(LoginVerdict::Absent)) {
+            self.counted += passed;
+        }
         self.remainder.clone_from(&health.remainder);
         for (service, drift) in &sample.stopped {
             self.probation.record_failure(service, &format!("it had to be repaired again and again: {drift}"));
@@ -78,12 +116,29 @@ impl TrialWatch {
             ProbationStep::Wait => DeployAction::Sample(SAMPLE_INTERVAL),
             ProbationStep::Retry => DeployAction::RetryFailed,
             ProbationStep::RunChecks => DeployAction::RunChecks,
+            ProbationStep::CallMembers => DeployAction::CallMembers,
             ProbationStep::ProbeReach => DeployAction::ProbeReach,
+            ProbationStep::Good if let Some(login) = login => {
+                notes.login = Some(if let LoginVerdict::Released(result) = login { result } else { LoginState::Due });
+                DeployAction::Sample(SAMPLE_INTERVAL)
+            }
             ProbationStep::Good => DeployAction::CheckProgram,
             ProbationStep::GoBack(why) => return self.turn_back(why),
         };
         let takes = state.tried.as_ref().is_some_and(|offer| offer.stage == HostStage::Takes);
         let settle = (takes && self.probation.is_settled()).then_some(DeployAction::Save(StateChange::Settle));
-        settle.into_iter().chain([action]).collect()
+        match notes.login {
+            Some(LoginState::Due) => self.note_wait("a new login of the operator", &mut notes),
+            _ => self.note_wait(&self.probation.awaited(&health), &mut notes),
+        }
+        with_notes(notes, state, settle.into_iter().chain([action]).collect())
+    }
+
+    fn note_wait(&mut self, awaited: &str, notes: &mut TrialNotes) {
+        if self.awaited.0 != awaited {
+            self.awaited = (awaited.to_owned(), self.sampled_at);
+        } else if self.sampled_at >= self.awaited.1 + REPORTED_AFTER {
+            notes.awaits = Some(printable(awaited));
+        }
     }
 }

@@ -13,7 +13,13 @@ struct SampledHost {
 
 /// The verdict of a trial with a soak of 20 s and a limit of 300 s, and its second.
 fn verdict(host_at: impl Fn(u64) -> SampledHost) -> (u64, ProbationStep) {
-    let mut probation = Probation::new(&DeployPolicy { soak_ms: 20_000, limit_ms: 300_000, ..DeployPolicy::default() });
+    trial(20_000, &mut Vec::new(), host_at)
+}
+
+/// Adds the seconds at which other hosts connect to `probes`.
+fn trial(soak_ms: u64, probes: &mut Vec<u64>, host_at: impl Fn(u64) -> SampledHost) -> (u64, ProbationStep) {
+    let mut probation =
+        Probation::new(&DeployPolicy { soak_ms, limit_ms: 300_000, ..DeployPolicy::default() }, 0, None);
     for now in (0..).map(|tenths| Duration::from_millis(100 * tenths)) {
         let host = host_at(now.as_secs());
         let failed = Vec::from_iter(host.failed.then(|| ("svc[a]".to_owned(), "broken".to_owned())));
@@ -28,7 +34,11 @@ fn verdict(host_at: impl Fn(u64) -> SampledHost) -> (u64, ProbationStep) {
             ProbationStep::RunChecks => {
                 probation.record_checks(now, if host.check_fails { Err("a check fails".to_owned()) } else { Ok(()) })
             }
-            ProbationStep::ProbeReach => probation.record_reach(now, host.reach.unwrap_or(ReachOutcome::Reached)),
+            ProbationStep::CallMembers => probation.record_members(now, host.reach != Some(ReachOutcome::Silent)),
+            ProbationStep::ProbeReach => {
+                probes.push(now.as_secs());
+                probation.record_reach(now, host.reach.unwrap_or(ReachOutcome::Reached));
+            }
             end => return (now.as_secs(), end),
         }
     }
@@ -69,10 +79,29 @@ fn each_way_to_end_a_trial() {
         hangs: 300 s GoBack("it was not good within 300 s: exec[b] is busy")
         check recovers: 26 s Good
         check fails late: 50 s GoBack("a check fails")
-        port closed: 4 s GoBack("port 22")
+        port closed: 53 s GoBack("port 22")
         port closed briefly: 20 s Good
         cut off: 60 s GoBack("no member answered for 60 s")
         cut off briefly: 46 s Good
     "#]]
     .assert_eq(&lines);
+}
+
+#[test]
+fn other_hosts_connect_three_times_at_most_and_a_rate_limit_is_no_loss() {
+    for (soak, closed, expected, is_good) in [
+        (1, 0..0, vec![1], true),
+        (120, 0..0, vec![0, 120], true),
+        (1, 0..33, vec![1, 3, 34], true),
+        (120, 0..1, vec![0, 2, 120], true),
+        (120, 0..999, vec![0, 2, 33], false),
+        (120, 60..999, vec![0, 120, 151], false),
+    ] {
+        let mut probes = Vec::new();
+        let (_, end) = trial(1000 * soak, &mut probes, |second| SampledHost {
+            reach: closed.contains(&second).then(|| ReachOutcome::Lost(String::new())),
+            ..SampledHost::default()
+        });
+        assert_eq!((probes, end == ProbationStep::Good), (expected, is_good), "{soak} s, closed in {closed:?}");
+    }
 }

@@ -1,0 +1,71 @@
+//! What the trials of the newest version have found about the ways into the hosts. Pure.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use mgmt_agent::deploy::messages::SiteSnapshot;
+use mgmt_agent::deploy::records::LoginState;
+use mgmt_base::plural::some_of;
+use serde::Serialize;
+
+/// Only hosts that run the version count.
+#[derive(Default, Serialize)]
+pub struct AccessFindings<'s> {
+    login: LoginFindings<'s>,
+    /// The hosts by port.
+    closed_mesh_ports: BTreeMap<u16, Vec<&'s String>>,
+}
+
+#[derive(Default, Serialize)]
+struct LoginFindings<'s> {
+    tested: Vec<&'s String>,
+    /// They have changed, and no host of their group was tested.
+    untested: Vec<&'s String>,
+    lost: Vec<&'s String>,
+}
+
+pub(super) fn closed_port_text(port: u16) -> String {
+    format!("the version closes UDP port {port} of the mesh")
+}
+
+impl<'s> AccessFindings<'s> {
+    pub fn of(snapshot: &'s SiteSnapshot) -> Self {
+        let (number, mut found) = (snapshot.turn.number, Self::default());
+        let running =
+            snapshot.hosts.iter().filter(|(_, host)| host.report.runs.is_some_and(|(runs, _)| runs == number));
+        let offers = running
+            .filter_map(|(name, host)| Some((name, host.report.offer.as_ref().filter(|it| it.number == number)?)));
+        let tested = offers.clone().filter(|(_, offer)| offer.notes.login == Some(LoginState::Works));
+        let tested_groups: BTreeSet<_> = tested.map(|(_, offer)| &offer.group).collect();
+        for (name, offer) in offers {
+            match offer.notes.login {
+                Some(LoginState::Works) => found.login.tested.push(name),
+                Some(LoginState::Lost) => found.login.lost.push(name),
+                _ if offer.changes > 0 && !tested_groups.contains(&offer.group) => found.login.untested.push(name),
+                _ => {}
+            }
+            if let Some(port) = offer.notes.closed_mesh_port {
+                found.closed_mesh_ports.entry(port).or_default().push(name);
+            }
+        }
+        found
+    }
+
+    pub(super) const fn has_lockout(&self) -> bool {
+        !self.login.lost.is_empty()
+    }
+
+    pub fn lines(&self) -> Vec<String> {
+        let LoginFindings { tested, untested, lost } = &self.login;
+        let logins = [
+            ("a new login has worked on", tested),
+            ("the login was not tested on", untested),
+            ("! the version has locked you out, and still runs on", lost),
+        ];
+        let logins = logins.into_iter().filter(|(_, hosts)| !hosts.is_empty());
+        let ports = self.closed_mesh_ports.iter().map(|(port, hosts)| {
+            let remedy = "no host can join or connect anew there. Allow that port, and deploy again";
+            format!("! {} on {}: {remedy}", closed_port_text(*port), some_of(hosts))
+        });
+        logins.map(|(text, hosts)| format!("{text} {}", some_of(hosts))).chain(ports).collect()
+    }
+}

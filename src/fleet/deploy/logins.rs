@@ -1,0 +1,144 @@
+//! Confirms a deploy by a new login on the first host of each group.
+
+pub(super) mod choice;
+mod tester;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, mpsc};
+use std::time::Duration;
+
+use mgmt_agent::deploy::host::login::lockout_reason;
+use mgmt_agent::deploy::host::probation::RATE_LIMIT_WINDOW;
+use mgmt_agent::deploy::records::{HostStage, LoginState, TurnState};
+use mgmt_agent::deploy::signed::command::DeployDecision;
+use mgmt_agent::deploy::signed::manifest::DeployManifest;
+use mgmt_agent::deploy::signed::text::Signed;
+use mgmt_base::diagnostic::Escaped;
+use mgmt_base::failure::{Exit, Failure};
+use tokio::time::Instant;
+
+use crate::parallel::in_parallel;
+
+use super::session::SiteSession;
+
+use choice::KnownLogins;
+use tester::{LoginOutcome, LoginTester, TesterFlags};
+
+/// How long a command that ends waits until the hosts know that.
+const LEAVE_WAIT: Duration = Duration::from_secs(1);
+
+struct RunningTest {
+    host: String,
+    flags: Arc<TesterFlags>,
+    /// Whether the trial waits for the login.
+    is_awaited: bool,
+    ending: mpsc::Receiver<LoginOutcome>,
+    outcome: Option<LoginOutcome>,
+}
+
+/// The tests of one deploy, by group. When this is dropped, the hosts continue without them.
+#[derive(Default)]
+pub(super) struct LoginTests(BTreeMap<String, RunningTest>);
+
+impl LoginTests {
+    /// Logs in before the change, on the first candidate of each group where that works.
+    pub(super) fn begin(
+        candidates: &BTreeMap<String, Vec<String>>,
+        logins: &KnownLogins,
+        manifest: &Signed<DeployManifest>,
+    ) -> Self {
+        let begin = |host: &String, check, pause| {
+            let (tester, (sender, ending)) = (LoginTester::begin(host, check, manifest, pause)?, mpsc::channel());
+            let (flags, is_awaited) = (tester.flags(), tester.is_awaited());
+            // It is not joined: the command must be able to end while ssh waits.
+            let thread = std::thread::Builder::new().spawn(move || sender.send(tester.run()));
+            thread.map_err(|error| Failure::new(Exit::Unavailable, error))?;
+            Ok(RunningTest { host: host.clone(), flags, is_awaited, ending, outcome: None })
+        };
+        let tests = in_parallel(candidates, |(group, hosts)| {
+            let mut pause = Some(RATE_LIMIT_WINDOW);
+            let test = hosts.iter().find_map(|host| {
+                let warn = |Failure { message, .. }| {
+                    tracing::warn!(
+                        "the login is not tested on {}: it fails before the change: {message}",
+                        Escaped(host)
+                    );
+                };
+                begin(host, logins.check(host)?, pause.take()).map_err(warn).ok()
+            });
+            Some((group.clone(), test?))
+        });
+        Self(tests.into_iter().flatten().collect())
+    }
+
+    /// For a deploy that continues: the tests of the hosts that have not had their turn.
+    pub(super) fn resume(session: &SiteSession, logins: &KnownLogins) -> Result<Self, Failure> {
+        let (turn, hosts) = (&session.snapshot.turn, &session.snapshot.hosts);
+        let has_begun = |name: &String| {
+            hosts.get(name).is_none_or(|host| host.permit.as_ref().is_some_and(|it| it.number == turn.number))
+        };
+        let open = turn.logins.hosts.iter().filter(|(_, host)| !has_begun(host));
+        let candidates = open.map(|(group, host)| (group.clone(), vec![host.clone()])).collect();
+        Ok(Self::begin(&candidates, logins, &session.version(turn.number)?.0))
+    }
+
+    pub(super) fn hosts(&self) -> BTreeMap<String, String> {
+        self.0.iter().map(|(group, test)| (group.clone(), test.host.clone())).collect()
+    }
+
+    pub(super) fn unfinished(&self) -> impl Iterator<Item = &String> {
+        self.0.values().filter(|test| test.outcome.is_none()).map(|test| &test.host)
+    }
+
+    /// Enters the results into a new snapshot, since older programs drop them. Takes the version back if a host cannot be
+    /// told of a loss. Returns the hosts that have the version, and whose result is missing.
+    pub(super) fn review(&mut self, session: &mut SiteSession) -> BTreeSet<String> {
+        let (mut open, mut takes_back, number) = (BTreeSet::new(), false, session.snapshot.turn.number);
+        for test in self.0.values_mut() {
+            let is_new = test.outcome.is_none();
+            test.outcome = test.outcome.take().or_else(|| test.ending.try_recv().ok());
+            let offer = session.snapshot.hosts.get_mut(&test.host).and_then(|host| host.report.offer.as_mut());
+            let Some(offer) = offer.filter(|offer| offer.number == number) else { continue };
+            let has_settled = matches!(offer.stage, HostStage::Watched | HostStage::Good);
+            let has_version = has_settled || offer.stage == HostStage::Takes;
+            test.flags.has_settled.fetch_or(has_settled, Ordering::Relaxed);
+            match &test.outcome {
+                None => open.extend(has_version.then(|| test.host.clone())),
+                Some(LoginOutcome::Ended(state)) => offer.notes.login = state.or(offer.notes.login),
+                // A session that was lost before the trial says nothing about the version.
+                Some(LoginOutcome::Untold(_)) if !has_version || (test.is_awaited && offer.notes.login.is_none()) => {
+                    test.outcome = Some(LoginOutcome::Ended(None));
+                }
+                Some(LoginOutcome::Untold(why)) => {
+                    if is_new {
+                        tracing::error!(
+                            "a new login to {} does not work: {}",
+                            Escaped(&test.host),
+                            lockout_reason(why)
+                        );
+                    }
+                    (offer.notes.login, takes_back) = (Some(LoginState::Lost), takes_back || is_new);
+                }
+            }
+        }
+        if takes_back
+            && session.snapshot.turn.state != TurnState::Done
+            && let Err(failure) = session.decide(DeployDecision::Back)
+        {
+            tracing::error!("cannot take the version back: {}", failure.message);
+        }
+        open
+    }
+}
+
+impl Drop for LoginTests {
+    fn drop(&mut self) {
+        self.0.values().for_each(|test| test.flags.leaves.store(true, Ordering::Relaxed));
+        let deadline = Instant::now() + LEAVE_WAIT;
+        for test in self.0.values() {
+            // A host that is not told notices the end of the session.
+            test.ending.recv_timeout(deadline.saturating_duration_since(Instant::now())).ok();
+        }
+    }
+}

@@ -1,0 +1,120 @@
+//! Chooses the hosts at which a deploy logs in, and says so in its plan. Makes no connection for that.
+
+use std::collections::BTreeMap;
+
+use mgmt_base::failure::Failure;
+use mgmt_base::plural::some_of;
+use serde::Serialize;
+
+use crate::deploy::plan::FleetPlan;
+use crate::deploy::session::SiteSession;
+use crate::login::check::LoginCheck;
+use crate::login::{SshTarget, SudoPassword};
+use crate::options::{OperatorArgs, TrialArgs};
+use crate::reach::RelayedAgent;
+use crate::reach::memory::KnownMesh;
+
+/// Each holds a session of ssh open, and is named in the record of the deploy.
+const GROUPS_MAX: usize = 100;
+/// The hosts of a group that are tried, until a login works before the change.
+const CANDIDATES_MAX: usize = 3;
+
+/// The logins that `mgmt enroll` has remembered, and that of `--via`.
+pub(in crate::deploy) struct KnownLogins {
+    mesh: Option<KnownMesh>,
+    relay: Option<(String, SshTarget)>,
+    password: SudoPassword,
+}
+
+impl KnownLogins {
+    pub(in crate::deploy) fn find(session: &SiteSession) -> Result<Self, Failure> {
+        let (remote, site, OperatorArgs { via, host_dir, .. }) =
+            (session.link.0.remote(), &session.known.site.name, &session.operator);
+        // With these options, the way to the agent need not lead through root.
+        let is_service = via.via_command.is_none() && host_dir.prefix.is_none() && host_dir.hostname.is_none();
+        Ok(Self {
+            mesh: if KnownMesh::sites()?.contains(site) { KnownMesh::load(site)? } else { None },
+            relay: remote.filter(|_| is_service).map(RelayedAgent::shell_login).transpose()?.flatten(),
+            password: remote.map_or_else(|| SudoPassword::new(via.sudo_password_file.clone()), RelayedAgent::password),
+        })
+    }
+
+    pub(in crate::deploy) fn check(&self, host: &str) -> Option<LoginCheck> {
+        let relay = self.relay.as_ref().filter(|(name, _)| name == host).map(|(_, target)| target);
+        let target = relay.or_else(|| self.mesh.as_ref()?.login(host))?;
+        Some(LoginCheck { target: target.clone(), password: self.password.clone() })
+    }
+}
+
+/// Where the login would be tested.
+#[derive(Default, Serialize)]
+pub(in crate::deploy) struct LoginPlan {
+    /// By group, the best first.
+    #[serde(skip)]
+    pub(in crate::deploy) candidates: BTreeMap<String, Vec<String>>,
+    tested: Vec<String>,
+    /// The hosts that would change before any test of their group, with the reasons.
+    untested: BTreeMap<String, &'static str>,
+}
+
+impl LoginPlan {
+    pub(in crate::deploy) fn choose(
+        session: &SiteSession,
+        plan: &FleetPlan,
+        first: Option<&String>,
+        logins: &KnownLogins,
+        args: &TrialArgs,
+    ) -> Self {
+        let mut hosts: Vec<_> = plan.hosts.iter().filter(|(_, plan)| plan.changes > 0).collect();
+        // The last two are the order of the leader, so that an older one mostly begins with the same host.
+        hosts.sort_by_key(|(name, plan)| {
+            let is_master = session.snapshot.hosts.get(*name).is_some_and(|host| host.is_master);
+            (Some(*name) != first, !plan.awaits_login, plan.lacks_secret.is_some(), is_master, *name)
+        });
+        let mut chosen = Self::default();
+        for (name, own) in hosts {
+            let obstacles = [
+                (args.accept_lockout, "--accept-lockout is given"),
+                (args.no_wait, "--no-wait ends the command before"),
+                (logins.check(name).is_none(), "none is known here. `mgmt enroll HOSTS` remembers logins"),
+                (own.waits.is_some() && Some(name) != first, "it would take the version later"),
+                (chosen.candidates.len() >= GROUPS_MAX, "there are too many groups"),
+            ];
+            match obstacles.into_iter().find(|(applies, _)| *applies) {
+                Some((_, why)) => _ = chosen.untested.insert(name.clone(), why),
+                None => chosen.candidates.entry(own.group.clone()).or_default().push(name.clone()),
+            }
+        }
+        chosen.candidates.values_mut().for_each(|hosts| hosts.truncate(CANDIDATES_MAX));
+        chosen
+            .untested
+            .retain(|name, _| Some(name) == first || !chosen.candidates.contains_key(&plan.hosts[name].group));
+        chosen.tested = chosen.hosts().into_values().collect();
+        chosen.tested.sort();
+        chosen
+    }
+
+    /// The best host of each group.
+    pub(in crate::deploy) fn hosts(&self) -> BTreeMap<String, String> {
+        self.candidates.iter().filter_map(|(group, hosts)| Some((group.clone(), hosts.first()?.clone()))).collect()
+    }
+
+    pub(in crate::deploy) fn lines(&self, plan: &FleetPlan) -> Vec<String> {
+        let (awaiting, older): (Vec<_>, Vec<_>) = self.tested.iter().partition(|host| plan.hosts[*host].awaits_login);
+        let tested = [
+            (awaiting, "if it fails, the host goes back"),
+            (older, "an older mgmt does not wait for it, and goes back only if the soak is long enough"),
+        ];
+        let mut untested = BTreeMap::<_, Vec<_>>::new();
+        self.untested.iter().for_each(|(host, why)| untested.entry(why).or_default().push(host));
+        let tested = tested.into_iter().filter(|(hosts, _)| !hosts.is_empty());
+        tested
+            .map(|(hosts, then)| format!("a new login will be tested on {}: {then}", some_of(hosts)))
+            .chain(
+                untested
+                    .into_iter()
+                    .map(|(why, hosts)| format!("the login is not tested on {}: {why}", some_of(hosts))),
+            )
+            .collect()
+    }
+}

@@ -1,0 +1,217 @@
+//! The test of the login on one host. The session from before the change stays open, and carries the result to the agent.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, mpsc};
+use std::time::Duration;
+
+use mgmt_agent::content_hash::ContentHash;
+use mgmt_agent::deploy::host::probation::RATE_LIMIT_WINDOW;
+use mgmt_agent::deploy::messages::{LoginSignal, OperatorRequest, TrialPhase};
+use mgmt_agent::deploy::records::LoginState;
+use mgmt_agent::deploy::signed::manifest::DeployManifest;
+use mgmt_agent::deploy::signed::text::Signed;
+use mgmt_base::control::ControlRequest;
+use mgmt_base::diagnostic::Escaped;
+use mgmt_base::failure::{Exit, Failure};
+use mgmt_base::json::to_json;
+use mgmt_host::shell::quoted;
+use tokio::time::Instant;
+
+use crate::login::check::LoginCheck;
+use crate::login::{Login, MARKER};
+use crate::reach::decode_reply;
+
+const SIGNAL_INTERVAL: Duration = Duration::from_millis(200);
+/// ssh asks for a password when the key is refused. So a login that takes this long has failed if the operator gives up.
+const DOUBTFUL_AFTER: Duration = Duration::from_secs(2);
+/// It has failed in any case after this time, which covers both attempts.
+const LOGIN_TIME_MAX: Duration = Duration::from_secs(180);
+/// The logins after the first one. Two are the rule; the others replace lost sessions.
+const LOGINS_MAX: u32 = 5;
+
+/// What the command tells a running tester.
+#[derive(Default)]
+pub(super) struct TesterFlags {
+    pub(super) leaves: AtomicBool,
+    /// By the report of the host.
+    pub(super) has_settled: AtomicBool,
+}
+
+pub(super) enum LoginOutcome {
+    /// Nothing is left to do.
+    Ended(Option<LoginState>),
+    /// The login fails for this reason, and the host does not know that.
+    Untold(String),
+}
+
+enum AttemptNews {
+    Pauses(String),
+    Ended(Result<Login, Failure>),
+}
+
+/// A login on a thread of its own, so that the signals continue.
+struct Attempt {
+    start: Instant,
+    phase: TrialPhase,
+    news: mpsc::Receiver<AttemptNews>,
+}
+
+pub(super) struct LoginTester {
+    host: String,
+    version: (u64, ContentHash),
+    soak: Duration,
+    check: LoginCheck,
+    flags: Arc<TesterFlags>,
+    session: Option<Login>,
+    signal: LoginSignal,
+    /// Whether a login has worked after the change.
+    has_worked: bool,
+}
+
+impl LoginTester {
+    /// Logs in, and announces the test to the agent.
+    pub(super) fn begin(
+        host: &str,
+        check: LoginCheck,
+        manifest: &Signed<DeployManifest>,
+        pause: Option<Duration>,
+    ) -> Result<Self, Failure> {
+        let login = check.run(pause, |_| ())?;
+        let mut tester = Self {
+            host: host.to_owned(),
+            version: (manifest.number, manifest.hash()),
+            soak: manifest.policy.soak(),
+            check,
+            flags: Arc::default(),
+            session: None,
+            signal: LoginSignal::Waits,
+            has_worked: false,
+        };
+        match tester.open_session(login).and_then(|()| tester.send(LoginSignal::Waits)) {
+            Ok(_) => Ok(tester),
+            Err(Failure { exit: Exit::Outdated, .. }) => Ok(Self { session: None, ..tester }),
+            Err(failure) => Err(failure),
+        }
+    }
+
+    pub(super) fn flags(&self) -> Arc<TesterFlags> {
+        Arc::clone(&self.flags)
+    }
+
+    /// False for an older host.
+    pub(super) const fn is_awaited(&self) -> bool {
+        self.session.is_some()
+    }
+
+    fn request(&self, signal: LoginSignal) -> String {
+        let question = to_json(OperatorRequest::Login { host: self.host.clone(), version: self.version, signal });
+        to_json(ControlRequest::Fleet { question }).to_string()
+    }
+
+    /// The shell outlives the connection, so the agent also learns of a command that was killed.
+    fn open_session(&mut self, mut login: Login) -> Result<(), Failure> {
+        let (relay, closed) = ("mgmt deploy relay", self.request(LoginSignal::Closed));
+        let closing = format!("echo {} | {relay} >/dev/null 2>&1", quoted(&closed));
+        login.run(&format!("PATH=$PATH:/usr/local/bin; echo {MARKER}; {relay}; {closing}; exit"))?;
+        self.session = Some(login);
+        Ok(())
+    }
+
+    /// A session that is broken is dropped. One whose agent does not answer stays.
+    fn send(&mut self, signal: LoginSignal) -> Result<TrialPhase, Failure> {
+        let mut session = self.session.take().ok_or_else(|| Failure::new(Exit::Unavailable, "the session is lost"))?;
+        let reply = session.send(&self.request(signal)).and_then(|()| session.line())?;
+        self.session = Some(session);
+        serde_json::from_value(decode_reply(reply.as_bytes())?).map_err(|error| Failure::new(Exit::Outdated, error))
+    }
+
+    /// Returns false if the command ends.
+    fn rest(&self) -> bool {
+        std::thread::sleep(SIGNAL_INTERVAL);
+        !self.flags.leaves.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn run(mut self) -> LoginOutcome {
+        if !self.is_awaited() {
+            return self.run_unawaited();
+        }
+        let (mut phase, mut attempt, mut logins) = (TrialPhase::Unsettled, None, 0);
+        while self.rest() {
+            attempt = attempt.filter(|attempt| self.follow(attempt));
+            let is_wanted = match (&self.signal, &self.session) {
+                (LoginSignal::Tried { result: Err(why), is_final: true }, None) => {
+                    // After a login that has worked, the laptop has more likely lost its network.
+                    return if self.has_worked { LoginOutcome::Ended(None) } else { LoginOutcome::Untold(why.clone()) };
+                }
+                (_, None) => true,
+                (LoginSignal::Tried { is_final: true, .. }, _) => false,
+                // A lock-out must not last for a long soak.
+                _ if phase == TrialPhase::Soaking => !self.has_worked && self.soak >= RATE_LIMIT_WINDOW,
+                _ => phase == TrialPhase::Soaked,
+            };
+            if is_wanted && attempt.is_none() {
+                if logins == LOGINS_MAX {
+                    break;
+                }
+                (attempt, logins) = (Some(self.log_in(phase)), logins + 1);
+            }
+            match self.send(self.signal.clone()) {
+                Ok(TrialPhase::Ended(state)) => return LoginOutcome::Ended(state),
+                Ok(now) => phase = now,
+                Err(failure) => tracing::debug!("{}: {}", Escaped(&self.host), failure.message),
+            }
+        }
+        // Without this signal, the host notices the end of the session.
+        self.send(LoginSignal::Leaves).ok();
+        LoginOutcome::Ended(None)
+    }
+
+    /// The result has to come while the version can still be taken back.
+    fn run_unawaited(&self) -> LoginOutcome {
+        while !self.flags.has_settled.load(Ordering::Relaxed) {
+            if !self.rest() {
+                return LoginOutcome::Ended(None);
+            }
+        }
+        match self.check.run(Some(RATE_LIMIT_WINDOW.min(self.soak / 2)), |_| ()) {
+            Ok(_) => LoginOutcome::Ended(Some(LoginState::Works)),
+            Err(failure) => LoginOutcome::Untold(failure.message),
+        }
+    }
+
+    fn log_in(&self, phase: TrialPhase) -> Attempt {
+        let (check, (sender, news)) = (self.check.clone(), mpsc::channel());
+        std::thread::spawn(move || {
+            // The trial may have ended meanwhile.
+            let report = |news| drop(sender.send(news));
+            report(AttemptNews::Ended(
+                check.run(Some(RATE_LIMIT_WINDOW), |why| report(AttemptNews::Pauses(why.to_owned()))),
+            ));
+        });
+        Attempt { start: Instant::now(), phase, news }
+    }
+
+    /// Brings the signal up to date. Returns whether the attempt continues.
+    fn follow(&mut self, attempt: &Attempt) -> bool {
+        let (age, is_failing) =
+            (attempt.start.elapsed(), matches!(self.signal, LoginSignal::Tried { result: Err(_), .. }));
+        let (why, is_final) = match attempt.news.try_recv() {
+            Ok(AttemptNews::Ended(Ok(login))) => {
+                self.has_worked = attempt.phase != TrialPhase::Unsettled;
+                let works = LoginSignal::Tried { result: Ok(()), is_final: attempt.phase == TrialPhase::Soaked };
+                self.signal = if self.has_worked { works } else { LoginSignal::Waits };
+                match self.session.is_none().then(|| self.open_session(login)) {
+                    Some(Err(failure)) => (failure.message, true),
+                    _ => return false,
+                }
+            }
+            Ok(AttemptNews::Ended(Err(failure))) => (failure.message, true),
+            Ok(AttemptNews::Pauses(why)) => (why, false),
+            Err(_) if age > LOGIN_TIME_MAX => (format!("it was not completed in {} s", LOGIN_TIME_MAX.as_secs()), true),
+            Err(_) if age > DOUBTFUL_AFTER && !is_failing => ("it was not completed".to_owned(), false),
+            Err(_) => return true,
+        };
+        self.signal = LoginSignal::Tried { result: Err(why), is_final };
+        !is_final
+    }
+}

@@ -1,0 +1,88 @@
+//! Versions that close the operator's way in, and harmless ones behind a limit on the rate of connections.
+
+use crate::tools::network::NETWORK_NEEDS;
+use crate::tools::requirements::print_result;
+use crate::tools::site_hosts::SITE_NEEDS;
+use crate::tools::slots::MEDIUM;
+use crate::tools::systemd_host::SYSTEMD_NEEDS;
+
+use super::{PASSWORD, SSH_NEEDS, SshHosts};
+
+const DEPLOY: &str = "mgmt deploy /srv/site --soak 0.1s --sudo-password-file /srv/password";
+const WRONG_MODE: &str = "file: [{path: /home/ops/.ssh/authorized_keys, mode: '0666'}]";
+
+/// ssh shares its connections, and sudo remembers the password for all sessions.
+fn enrolled(names: &[&'static str]) -> SshHosts {
+    let hosts = SshHosts::boot(names, &["sudo", "dash"]);
+    for name in names {
+        hosts.add_user(name, "dash", "ALL");
+        hosts[name].sh("echo Defaults timestamp_type=global >/etc/sudoers.d/cache");
+    }
+    hosts.laptop.write("/srv/password", PASSWORD);
+    let config = r"printf 'User ops\nControlMaster auto\nControlPath /run/%%h\nControlPersist 60\n' >.ssh/config";
+    hosts.expect(&format!("{config}; mgmt enroll {} --sudo-password-file /srv/password", names.join(",")), 0, &[]);
+    hosts
+}
+
+#[track_caller]
+fn deploy(hosts: &SshHosts, resources: &str, options: &str, code: i32, texts: &[&str]) {
+    hosts.write_site(&format!("deploy: {{undo: [nft flush ruleset]}}\nresources: {{{resources}}}"));
+    print_result(&hosts.expect(&format!("{DEPLOY} {options}"), code, texts));
+}
+
+fn firewall(rules: &str) -> String {
+    format!("nft 'add table inet t; add chain inet t c {{ type filter hook input priority 0; {rules}; }}'")
+}
+
+fn command(line: &str) -> String {
+    format!(r#"exec: [{{name: e, shell: /bin/sh, cmd: "{line}"}}]"#)
+}
+
+#[test]
+#[ignore = "long: .ci/release lab"]
+fn a_lost_login_goes_back_on_the_first_host_of_its_group() {
+    needs!(MEDIUM.long(), SYSTEMD_NEEDS, NETWORK_NEEDS, SITE_NEEDS, SSH_NEEDS);
+    let (hosts, motd) = (enrolled(&["a", "b", "c"]), "file: [{path: /etc/motd, content: one}]");
+    let counted = "tcp dport 22 tcp flags syn counter";
+    hosts["a"].sh(&firewall(&format!("ip saddr 10.77.0.2 {counted}; ip saddr 10.77.0.4 {counted}")));
+    deploy(&hosts, motd, "--plan", 0, &["a new login will be tested on a:", "3 soaks"]);
+    deploy(&hosts, motd, "", 0, &["a new login has worked on a\n"]);
+    assert_eq!(hosts["a"].sh("nft list ruleset | grep -o 'packets [0-9]*'"), "packets 2\npackets 2\n");
+
+    let later =
+        "file: [{path: /etc/motd, content: two}, {path: /home/ops/.ssh/authorized_keys, mode: '0666', hosts: [b, c]}]";
+    let texts =
+        ["b went back to 1", "Permission denied", "--accept-lockout", "waits for a new login", "1 host never had it"];
+    deploy(&hosts, later, "--first a --failures 2", 5, &texts);
+    // No session is left to tell the host.
+    let kills = "exec: [{name: kill, cmd: pkill -9 -u ops}], file: [{path: /etc/sudoers.d/ops, content: '', before: ['exec[kill]']}]";
+    deploy(&hosts, kills, "--first c", 5, &["--accept-lockout", "c: went back"]);
+    let usual = command(&firewall("ct state established accept; udp dport 6468 drop"));
+    deploy(&hosts, &usual, "", 0, &["closes UDP port 6468 of the mesh on a, b, c"]);
+    let closed = command(&firewall("tcp dport 22 drop"));
+    deploy(&hosts, &closed, "--accept-lockout", 0, &["the login was not tested on a, b, c"]);
+}
+
+#[test]
+#[ignore = "long: .ci/release lab"]
+fn the_only_host_tells_a_lockout_from_a_rate_limit_and_from_a_killed_command() {
+    needs!(MEDIUM.long(), SYSTEMD_NEEDS, NETWORK_NEEDS, SITE_NEEDS, SSH_NEEDS);
+    let hosts = enrolled(&["a"]);
+    let first_is_refused =
+        command(&firewall("tcp dport 22 tcp flags syn numgen inc mod 99 == 0 reject with tcp reset"));
+    deploy(&hosts, &first_is_refused, "", 0, &["Trying once more", "a new login has worked on a"]);
+    deploy(&hosts, WRONG_MODE, "", 5, &["a went back to 1", "Permission denied"]);
+    deploy(&hosts, &command(&firewall("tcp dport 22 drop")), "", 5, &["a went back to 1", "was cut off"]);
+    for signal in ["INT", "KILL"] {
+        let waits = format!("touch /run/{signal}; while [ -e /run/{signal} ]; do sleep 0.1; done");
+        hosts.write_site(&format!("resources: {{{}}}", command(&waits)));
+        hosts.start("deploy", DEPLOY);
+        hosts.wait_for("cat deploy.log", "a: waits for its resources: exec[e]");
+        hosts.expect(&format!("kill -{signal} $(cat deploy.pid)"), 0, &[]);
+        hosts.wait_for("cat deploy.log", "ended with");
+        hosts["a"].sh(&format!("rm /run/{signal}"));
+        let follow = "mgmt deploy status --follow --sudo-password-file /srv/password";
+        hosts.expect(follow, 0, &["the login was not tested on a"]);
+    }
+    deploy(&hosts, &command("echo ops:other | chpasswd"), "", 5, &["sudo has refused the password"]);
+}

@@ -215,8 +215,8 @@ impl Agent {
 
     pub(super) fn warn_of_upgrade(&self, loaded: &LoadedGraph) {
         let warning = format!(
-            "held, because this release of mgmt reads the graph differently: {}. `mgmt validate` names the places, \
-             `mgmt plan` shows the changes, and `mgmt resume --accept` makes them",
+            "held, because this release of mgmt reads the graph differently: {}. `mgmt validate` names the places \
+             in its files, `mgmt plan` shows the changes, and `mgmt resume --accept` makes them",
             some_of(&loaded.held)
         );
         self.control.set_warning("upgrade", (!loaded.held.is_empty()).then_some(warning));

@@ -130,7 +130,7 @@ impl MeshControlReply {
     }
 }
 
-/// Bytes in JSON: as text if they are valid UTF-8, otherwise in hexadecimal.
+/// Bytes in JSON: as text if they are plain UTF-8, otherwise in hexadecimal.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum JsonBytes {
@@ -141,9 +141,13 @@ pub enum JsonBytes {
 }
 
 impl JsonBytes {
-    /// Encodes bytes.
+    /// Encodes bytes, in at most twice their size. As text, most control characters would take six bytes.
     pub fn encode(bytes: &[u8]) -> Self {
-        std::str::from_utf8(bytes).map_or_else(|_| Self::Hex(hex(bytes)), |text| Self::Text(text.to_owned()))
+        let is_plain = |text: &&str| text.bytes().all(|byte| byte >= b' ' || byte.is_ascii_whitespace());
+        str::from_utf8(bytes)
+            .ok()
+            .filter(is_plain)
+            .map_or_else(|| Self::Hex(hex(bytes)), |text| Self::Text(text.to_owned()))
     }
 
     /// Decodes the bytes. Returns `None` for invalid digits.

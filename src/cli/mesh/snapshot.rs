@@ -17,6 +17,9 @@ use mgmt_mesh::admin::backup::{self, RestoreReport};
 use crate::cli::args::mesh;
 use crate::cli::print;
 
+const AGENT_RUNS: &str = "cannot restore: an agent already runs. Stop it to fill a new, empty mesh. To put keys back \
+    into the running one: `mgmt kv restore FILE --starting-with PREFIX`";
+
 /// Runs a `mgmt snapshot` command.
 ///
 /// # Errors
@@ -41,9 +44,9 @@ pub fn run(verb: &mesh::SnapshotCommand, out: &mut dyn Write) -> Result<Exit, Fa
         }
         mesh::SnapshotCommand::Restore(args) => {
             let host_dir = HostDir::from_args(&args.host_dir)?;
-            let state = LockedHostDir::acquire(&host_dir, None).map_err(|failure| {
-                let hint = "To put keys back into a running mesh, use `mgmt kv restore`";
-                Failure::new(failure.exit, format!("{}. {hint}", failure.message))
+            let state = LockedHostDir::acquire(&host_dir, None).map_err(|failure| match failure.exit {
+                Exit::TryAgain => Failure::new(failure.exit, AGENT_RUNS),
+                _ => failure,
             })?;
             mgmt_mesh::members::versions::check_formats(state.directory())?;
             let result = crate::cli::mesh::join::block_on(backup::restore(state.directory(), &args.file))?;

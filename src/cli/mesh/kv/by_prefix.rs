@@ -6,7 +6,6 @@ use mgmt_base::control::keys::{KeyPage, KeyRecord, KeysDeleted};
 use mgmt_base::control::mesh::{ConditionalPut, JsonBytes, MeshControlRequest};
 use mgmt_base::diagnostic::Escaped;
 use mgmt_base::failure::{Exit, Failure, print_message};
-use mgmt_base::hex::hex;
 use mgmt_base::json::Verbatim;
 use mgmt_base::plural::counted;
 use mgmt_mesh::admin::backup;
@@ -93,8 +92,7 @@ impl KeyRestore {
                 record => {
                     let modify_revision = record.and_then(|it| it.history).map_or(0, |it| it.modify_revision);
                     let bytes = key.len() + value.len();
-                    // As text, a control character would take six bytes.
-                    let put = ConditionalPut { key, value: JsonBytes::Hex(hex(&value)), modify_revision };
+                    let put = ConditionalPut { key, value: JsonBytes::encode(&value), modify_revision };
                     plan.restored += 1;
                     batch_bytes += bytes;
                     match plan.batches.last_mut() {

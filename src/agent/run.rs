@@ -23,7 +23,6 @@ mod site_switch;
 mod site_watch;
 mod whole_input;
 
-pub use crate::plan;
 pub use records::state_files;
 
 use std::collections::BTreeSet;

@@ -128,7 +128,7 @@ impl RebootTask {
             (RebootStep::AwaitWindow(warning) | RebootStep::RefuseLoop(warning), _) => {
                 return rest(Some(warning), Some(WINDOW_INTERVAL));
             }
-            (RebootStep::Reboot(reason), _) => self.reboot(&reason).await?,
+            (RebootStep::Reboot(reason), _) => self.reboot(resource.as_ref(), &reason).await?,
             (RebootStep::Abandon, _) => {
                 WithheldEntries::of(&self.control.host).set_rebooting(false);
                 self.control.host.saved_state.remove(TOPIC, RECORD_NAME).map_err(record_fault)?
@@ -257,7 +257,7 @@ impl RebootTask {
         }
     }
 
-    async fn reboot(&self, reason: &str) -> Result<(), Fault> {
+    async fn reboot(&self, resource: Option<&RebootResource>, reason: &str) -> Result<(), Fault> {
         let record = LastReboot::Begun { boot: boot_id().to_owned() };
         if self.last_reboot()?.as_ref() != Some(&record) {
             self.save(&record)?;
@@ -266,10 +266,10 @@ impl RebootTask {
         let host = &self.control.host;
         if let Some(node) = self.mesh.node() {
             withdraw_for_reboot(host, &self.control.exchange_report, &node).await;
-            // The graph is not asked again: if it collects these entries, each withdrawal would call the reboot off.
-            let is_called_off =
-                RebootRequest::load(&host.machine)?.is_none() || !self.control.pauses.state().in_force.is_empty();
-            if is_called_off || self.other_work().await.is_some() {
+            // That took seconds. The graph is not asked again: if it collects these entries, each withdrawal would call
+            // the reboot off.
+            let facts = RebootFacts { unready: self.other_work().await, ..self.gather(resource, Some(&node)).await? };
+            if !matches!(next_step(&facts), RebootStep::Reboot(_)) {
                 return Ok(());
             }
         }

@@ -70,7 +70,9 @@ pub fn run(verb: &mesh::ClusterCommand, out: &mut dyn Write, versions: FeatureLe
         mesh::ClusterCommand::Leave(args) => {
             let agent = AgentReach::Local(args.host_dir.clone());
             confirm_leaving(&agent, args.yes)?;
-            (agent, MeshControlRequest::Leave { yes: args.yes })
+            agent.connect()?.request_mesh::<()>(MeshControlRequest::Leave { yes: args.yes })?;
+            clear_membership_mark(&args.host_dir);
+            return Ok(Exit::Done);
         }
         mesh::ClusterCommand::Transfer(args) => {
             (args.agent.reach()?, MeshControlRequest::Transfer { host: args.host.clone() })

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use mgmt_agent::deploy::host::directory::DeployDirectory;
 use mgmt_agent::deploy::signed::selector::{HostLabels, label_list};
 use mgmt_agent::service_view::ServiceView;
-use mgmt_base::control::admin::{JoinAttempt, JoinLoss, Joined};
+use mgmt_base::control::admin::{JoinAttempt, JoinLoss, Joined, TokenList};
 use mgmt_base::control::mesh::MeshControlRequest;
 use mgmt_base::control::{ControlClient, connect_to_agent};
 use mgmt_base::diagnostic::Escaped;
@@ -153,7 +153,11 @@ fn join_through_agent(
         None => {
             tracing::warn!("an earlier mgmt runs here: it hands over no vote, and a member takes no labels of a token");
             let node = agent()?.local_status()?.mesh.and_then(|mesh| mesh.node);
-            node.map(|node| JoinLoss { cluster: node.cluster, share: None })
+            let stays = node.is_some() && instruction.is_of_mesh_in(&own.path()) && {
+                let list: TokenList = agent()?.request_mesh(MeshControlRequest::TokenList)?;
+                list.tokens.iter().any(|token| token.id == instruction.token.id && !token.replace)
+            };
+            node.filter(|_| !stays).map(|node| JoinLoss { cluster: node.cluster, share: None })
         }
     };
     if let Some(loss) = loss {

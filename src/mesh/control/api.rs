@@ -149,6 +149,13 @@ impl MeshControl {
         if let Some(mesh) = self.mesh_handle.mesh() {
             store_copy::wait_for_copy(&mesh).await;
         }
+        if let MeshControlRequest::Get { latest_ms: None, .. }
+        | MeshControlRequest::List { latest_ms: None, .. }
+        | MeshControlRequest::Save { .. } = request
+            && let Ok(node) = self.node()
+        {
+            store_copy::wait_for_last_writes(&node).await;
+        }
         let answer = match request {
             MeshControlRequest::Leave { .. } if self.lost_membership().is_some() => {
                 self.mark.iter().try_for_each(MembershipMark::clear).map(to_json)

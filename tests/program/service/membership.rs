@@ -80,7 +80,10 @@ fn the_mark_binds_only_the_service_and_ends_with_leave() {
     assert_has(&host.ends(2, "status --check").out, &[LOST]);
     // First while it waits, then as the last host.
     for _ in 0..2 {
-        host.ok("cluster leave --yes");
+        let mark = format!("membership{}", host.path("state").to_str().unwrap().replace('/', "-"));
+        assert!(host.path(&mark).exists());
+        host.ok("cluster leave --yes --hostname h");
+        assert!(!host.path(&mark).exists());
         assert_eq!(agent.stop(), 0);
         agent = start_service(&host, options);
         host.wait_for_output("members", "leads");

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use mgmt_consensus::identity;
+use mgmt_store::client::ReadConsistency;
 
 use crate::node::Node;
 use crate::state::{Mesh, MeshState};
@@ -32,5 +33,15 @@ pub(super) async fn wait_for_copy(mesh: &Mesh) {
     let deadline = tokio::time::Instant::now() + COPY_WAIT;
     while is_loading() && tokio::time::Instant::now() < deadline {
         tokio::time::sleep(COPY_POLL).await;
+    }
+}
+
+/// After a crash, the copy lacks the last writes until a leader has confirmed them. So a read in the first seconds of a
+/// member waits for one. Cancel safe.
+pub(super) async fn wait_for_last_writes(node: &Node) {
+    if let Some(left) = COPY_WAIT.checked_sub(Duration::from_millis(node.replica.now_ms()))
+        && let Err(error) = node.client.read(ReadConsistency::Linearizable(left), |_| ()).await
+    {
+        tracing::debug!(%error, "answering from a copy that no leader has confirmed");
     }
 }

@@ -4,7 +4,6 @@
 use std::path::{Path, PathBuf};
 
 use crate::deploy::host::directory::DeployDirectory;
-use crate::deploy::signed::selector::{HostLabels, label_list};
 use crate::service::record::ServiceRecord;
 use crate::service::settings::{AgentSettings, SETTINGS_FILE, SettingsSource};
 use mgmt_base::diagnostic::Escaped;
@@ -13,6 +12,7 @@ use mgmt_base::host_dir::{HostDir, HostDirArgs, default_prefix};
 use mgmt_host::Machine;
 use mgmt_site::assemble::options::SiteOptions;
 use mgmt_site::document;
+use mgmt_site::host_choice::{HostLabels, label_list};
 use mgmt_site::site_files::graph_path;
 
 /// The service and the token of one host. The default has neither.

@@ -72,7 +72,7 @@ pub fn run(args: &EnrollArgs, console: &dyn Console) -> Result<Exit, Failure> {
         .or_else(|failure| setbacks.show(console).and(Err(failure)))?;
     show_steps(&candidates, console)?;
     if let Some((mesh, in_mesh)) = mesh.as_ref().zip(in_mesh.as_mut()) {
-        first_plan::show(&mut candidates, mesh, in_mesh, console)?;
+        first_plan::show(&mut candidates, known, mesh, in_mesh, console)?;
     }
     setbacks.show(console)?;
     if args.plan || candidates.is_empty() {

@@ -4,9 +4,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
-use mgmt_agent::deploy::signed::selector::HostSelector;
 use mgmt_base::host_dir::HostDirArgs;
 use mgmt_base::time::parse_seconds;
+use mgmt_site::host_choice::HostSelector;
 
 const HEADING: &str = "Other hosts";
 

@@ -18,13 +18,13 @@ use std::time::Duration;
 
 use mgmt_agent::content_hash::ContentHash;
 use mgmt_agent::deploy::files::bundle::BundleList;
-use mgmt_agent::deploy::signed::selector::{HostLabels, HostSelector};
 use mgmt_base::control::mesh::JsonBytes;
 use mgmt_base::diagnostic::Escaped;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::host_name;
 use mgmt_site::fleet::Fleet;
 use mgmt_site::host_choice::review::KnownHosts;
+use mgmt_site::host_choice::{HostLabels, HostSelector};
 
 use crate::caller::operator_name;
 use crate::login::{Sharing, SshTarget};

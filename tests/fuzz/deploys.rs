@@ -4,9 +4,9 @@ use std::path::{Component, Path};
 
 use mgmt_agent::deploy::files::bundle::BundleList;
 use mgmt_agent::deploy::signed::manifest::DeployManifest;
-use mgmt_agent::deploy::signed::selector::HostSelector;
 use mgmt_agent::deploy::signed::text::{OperatorKey, Signed};
 use mgmt_agent::obeyed_site::ObeyedSite;
+use mgmt_site::host_choice::HostSelector;
 
 /// A text that is accepted can be written and read again, and no path of a list leaves its directory.
 pub fn deploy(bytes: &[u8]) {

@@ -19,6 +19,7 @@ use mgmt_base::verdict::HostCondition;
 use mgmt_host::HostServices;
 use mgmt_mesh::control::handle::MeshHandle;
 use mgmt_site::assemble::GraphSite;
+use mgmt_site::host_choice::HostLabels;
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::task::block_in_place;
 
@@ -29,7 +30,6 @@ use crate::deploy::host::rescue::RescuedService;
 use crate::deploy::host::state::{HostDeployState, StateChange};
 use crate::deploy::records::OfferReport;
 use crate::deploy::signed::manifest::BundleId;
-use crate::deploy::signed::selector::HostLabels;
 use crate::exchange::ExchangeState;
 use crate::obeyed_site::ObeyedSite;
 use crate::service::pauses::{HostPause, PauseFile};

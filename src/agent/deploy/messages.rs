@@ -8,13 +8,13 @@ use serde_json::Value;
 use mgmt_base::control::members::ResourceProblem;
 use mgmt_base::plural::{counted, some_of};
 use mgmt_site::host_choice::review::SitePatterns;
+use mgmt_site::host_choice::{HostLabels, HostSelector};
 
 use super::files::blobs::BlobPart;
 use super::records::{DeployTurn, HostPermit, HostReport, LoginState, LoginTerms, Untried};
 use super::signed::command::{OperatorAction, OperatorCommand};
 use super::signed::keys::KeyList;
 use super::signed::manifest::{BundleId, DeployManifest};
-use super::signed::selector::{HostLabels, HostSelector};
 use super::signed::text::Signed;
 use crate::content_hash::ContentHash;
 

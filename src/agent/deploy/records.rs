@@ -13,6 +13,7 @@ use super::signed::command::{OperatorAction, OperatorCommand};
 use std::collections::{BTreeMap, BTreeSet};
 
 use mgmt_consensus::PeerId;
+use mgmt_site::host_choice::HostLabels;
 use mgmt_store::command::{Compare, Relation, Test, TxnOp};
 use mgmt_store::{HostName, Key, Keyspace, Revision, Space};
 use serde::de::DeserializeOwned;
@@ -20,7 +21,6 @@ use serde::{Deserialize, Serialize};
 
 use super::signed::keys::KeyList;
 use super::signed::manifest::DeployManifest;
-use super::signed::selector::HostLabels;
 use super::signed::text::{Signed, SignedText};
 use super::signed::trust::SiteTrust;
 use crate::content_hash::ContentHash;

@@ -4,6 +4,5 @@
 pub mod command;
 pub mod keys;
 pub mod manifest;
-pub mod selector;
 pub mod text;
 pub mod trust;

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use mgmt_agent::deploy::signed::keys::KeyRight;
-use mgmt_agent::deploy::signed::selector::HostSelector;
 use mgmt_agent::obeyed_site::ObeyedSite;
 use mgmt_base::host_dir::HostDirArgs;
 use mgmt_fleet::options::{KeyChangeArgs, OperatorArgs, PruneChoice, TrialArgs};
+use mgmt_site::host_choice::HostSelector;
 
 use crate::cli::args::host::PauseTermsArgs;
 use crate::cli::args::values::{parse_assignment, parse_seconds};

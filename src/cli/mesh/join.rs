@@ -8,7 +8,6 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use mgmt_agent::deploy::host::directory::DeployDirectory;
-use mgmt_agent::deploy::signed::selector::{HostLabels, label_list};
 use mgmt_agent::service_view::ServiceView;
 use mgmt_base::control::admin::{JoinAttempt, JoinLoss, Joined, TokenList};
 use mgmt_base::control::mesh::MeshControlRequest;
@@ -22,6 +21,7 @@ use mgmt_mesh::control::{join_loss, one_shot};
 use mgmt_mesh::join::fresh_token::{JoinInstruction, TokenEffect};
 use mgmt_mesh::settings::{GraphMeshUse, MeshFlags};
 use mgmt_mesh::startup::start_decision::StartDecision;
+use mgmt_site::host_choice::{HostLabels, label_list};
 use mgmt_store::model::record::FeatureLevels;
 
 use crate::cli::args::mesh as args_mesh;

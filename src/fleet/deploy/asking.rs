@@ -6,8 +6,8 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use mgmt_agent::deploy::messages::{FleetAnswer, FleetQuestion, OperatorRequest};
-use mgmt_agent::deploy::signed::selector::HostSelector;
 use mgmt_base::failure::{Exit, Failure};
+use mgmt_site::host_choice::HostSelector;
 
 use super::link::AgentLink;
 

@@ -6,9 +6,9 @@ use std::time::Duration;
 use mgmt_agent::deploy::host::labels::change_labels;
 use mgmt_agent::deploy::messages::{Publication, SiteHost, SiteSnapshot};
 use mgmt_agent::deploy::signed::command::{LabelChanges, OperatorAction};
-use mgmt_agent::deploy::signed::selector::{HostSelector, label_list};
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::plural::{counted, some_of};
+use mgmt_site::host_choice::{HostSelector, label_list};
 
 use crate::console::Console;
 use crate::patterns;

@@ -7,11 +7,11 @@ use serde::Serialize;
 
 use mgmt_agent::deploy::messages::{FleetAnswer, FleetQuestion, HostPlan, PlannedOutcome};
 use mgmt_agent::deploy::signed::command::OperatorCommand;
-use mgmt_agent::deploy::signed::selector::HostSelector;
 use mgmt_agent::deploy::signed::text::Signed;
 use mgmt_base::failure::Failure;
 use mgmt_base::plural::{counted, some_of};
 use mgmt_base::wording::describe_drift;
+use mgmt_site::host_choice::HostSelector;
 
 use super::asking::ask_hosts;
 use super::progress::{is_off, untried_line};

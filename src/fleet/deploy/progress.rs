@@ -8,13 +8,13 @@ use mgmt_agent::deploy::messages::{SiteHost, SiteSnapshot};
 use mgmt_agent::deploy::records::{DeployTurn, DeployWave, HostStage, OfferReport, TrialNotes, TurnState, Untried};
 use mgmt_agent::deploy::signed::command::DeployDecision;
 use mgmt_agent::deploy::signed::manifest::DeployPolicy;
-use mgmt_agent::deploy::signed::selector::HostLabels;
 use mgmt_agent::obeyed_site::ObeyedSite;
 use mgmt_agent::run::signals::ProcessSignals;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::json::to_json;
 use mgmt_base::plural::{counted, some_of};
 use mgmt_base::time::rough_duration;
+use mgmt_site::host_choice::HostLabels;
 use serde::Serialize;
 use tokio::time::Instant;
 

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use mgmt_agent::deploy::messages::{FleetAnswer, FleetQuestion};
 use mgmt_agent::deploy::signed::command::OperatorAction;
-use mgmt_agent::deploy::signed::selector::HostSelector;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::json::to_json;
 use mgmt_base::plural::some_of;
+use mgmt_site::host_choice::HostSelector;
 
 use crate::console::Console;
 use crate::options::{OperatorArgs, PruneChoice};

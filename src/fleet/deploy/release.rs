@@ -14,7 +14,6 @@ use mgmt_agent::deploy::signed::keys::KeyRight;
 use mgmt_agent::deploy::signed::manifest::{
     BundleId, DeployManifest, DeployPolicy, LimitedCheck, parse_program_version,
 };
-use mgmt_agent::deploy::signed::selector::HostSelector;
 use mgmt_agent::deploy::signed::text::Signed;
 use mgmt_base::diagnostic::Severity;
 use mgmt_base::failure::{Exit, Failure};
@@ -23,6 +22,7 @@ use mgmt_base::plural::{counted, some_of};
 use mgmt_base::time::unix_ms;
 use mgmt_site::deploy_settings::{DeploySettings, SiteCheck};
 use mgmt_site::document::{self, YamlValue};
+use mgmt_site::host_choice::HostSelector;
 use mgmt_site::site_files::is_graph_member;
 use serde::Serialize;
 

@@ -10,7 +10,6 @@ use mgmt_agent::deploy::messages::{OperatorRequest, Publication, SiteSnapshot};
 use mgmt_agent::deploy::signed::command::{DeployDecision, OperatorAction, OperatorCommand};
 use mgmt_agent::deploy::signed::keys::{KeyList, KeyRight};
 use mgmt_agent::deploy::signed::manifest::DeployManifest;
-use mgmt_agent::deploy::signed::selector::HostSelector;
 use mgmt_agent::deploy::signed::text::{Signed, SignedKind};
 use mgmt_agent::deploy::signed::trust::SiteTrust;
 use mgmt_agent::obeyed_site::ObeyedSite;
@@ -18,6 +17,7 @@ use mgmt_base::attempts::attempts;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::plural::some_of;
 use mgmt_base::time::unix_ms;
+use mgmt_site::host_choice::HostSelector;
 use mgmt_site::host_choice::review::KnownHosts;
 use serde::{Deserialize, Serialize};
 

@@ -5,11 +5,11 @@ use std::net::{IpAddr, SocketAddr};
 
 use mgmt_agent::deploy::host::labels::change_labels;
 use mgmt_agent::deploy::signed::command::LabelChanges;
-use mgmt_agent::deploy::signed::selector::{HostLabels, label_list};
 use mgmt_agent::obeyed_site::ObeyedSite;
 use mgmt_base::control::members::{Member, MemberList, MemberState};
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::plural::some_of;
+use mgmt_site::host_choice::{HostLabels, label_list};
 
 use crate::options::EnrollArgs;
 use crate::ssh::protocol::Survey;

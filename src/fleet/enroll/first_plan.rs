@@ -5,10 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use mgmt_agent::deploy::messages::HostPlan;
 use mgmt_base::failure::Failure;
 use mgmt_base::plural::some_of;
+use mgmt_site::host_choice::review::KnownHosts;
 use mgmt_site::secrets::is_secret_file;
 
 use crate::console::Console;
 use crate::deploy::plan::grouped_plan_lines;
+use crate::patterns;
 use crate::ssh::protocol::{FutureMember, WorkerRequest};
 use crate::ssh::{Setback, in_parallel};
 
@@ -22,10 +24,13 @@ const ROUNDS_MAX: usize = 3;
 /// A missing plan is named, and refuses no host: a restored mesh has no files until its hosts are back for a deploy.
 pub(super) fn show(
     candidates: &mut [Candidate],
+    mut known: KnownHosts,
     mesh: &EnrolledMesh,
     site: &mut SiteInMesh,
     console: &dyn Console,
 ) -> Result<(), Failure> {
+    known.hosts.extend(site.known_hosts().hosts);
+    known.hosts.extend(candidates.iter().map(|it| (it.name().to_owned(), it.steps.labels.clone())));
     let new: Vec<_> = candidates.iter_mut().filter(|candidate| candidate.steps.is_new()).collect();
     let Some(version) = site.version().filter(|_| !new.is_empty()) else { return Ok(()) };
     let (number, names) = (version.number, some_of(new.iter().map(|candidate| candidate.name())));
@@ -47,7 +52,10 @@ pub(super) fn show(
     if !secrets.is_empty() {
         remarks.push(format!("what needs {secrets} waits there for `mgmt secret rekey` and a deploy"));
     }
-    console.lines([grouped_plan_lines(&plans), remarks].concat())
+    console.lines([grouped_plan_lines(&plans), remarks].concat())?;
+    patterns::check_site(&known, plans.into_values().map(|plan| plan.patterns)).map_err(|Failure { exit, message }| {
+        Failure::new(exit, format!("no host was enrolled: deploy a correction of version {number} first\n{message}"))
+    })
 }
 
 fn plan(

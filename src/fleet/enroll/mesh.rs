@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use mgmt_agent::deploy::messages::OperatorRequest;
-use mgmt_agent::deploy::signed::selector::HostLabels;
 use mgmt_base::control::admin::{NewToken, StoreChanged};
 use mgmt_base::control::exports::{ExportList, ExportsForgotten, StoredExport};
 use mgmt_base::control::members::{Member, MemberList, MemberRole};
@@ -12,6 +11,7 @@ use mgmt_base::control::mesh::{JsonBytes, MeshControlRequest};
 use mgmt_base::diagnostic::Escaped;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::plural::some_of;
+use mgmt_site::host_choice::HostLabels;
 
 use crate::deploy::link::AgentLink;
 use crate::login::SudoPassword;

@@ -8,11 +8,12 @@ use mgmt_agent::deploy::files::bundle::BundleList;
 use mgmt_agent::deploy::records::{HostReport, site_key};
 use mgmt_agent::deploy::signed::command::LabelChanges;
 use mgmt_agent::deploy::signed::manifest::DeployManifest;
-use mgmt_agent::deploy::signed::selector::HostLabels;
 use mgmt_agent::deploy::signed::text::Signed;
 use mgmt_agent::obeyed_site::ObeyedSite;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::plural::some_of;
+use mgmt_site::host_choice::HostLabels;
+use mgmt_site::host_choice::review::KnownHosts;
 
 use crate::console::Console;
 use crate::deploy::history::{read_contents, read_list};
@@ -143,6 +144,10 @@ impl EnrolledSite {
 }
 
 impl SiteInMesh {
+    pub(super) fn known_hosts(&self) -> KnownHosts {
+        self.0.known_hosts()
+    }
+
     /// The line for new hosts.
     pub(super) fn obeyed(&self) -> ObeyedSite {
         self.0.obeyed()

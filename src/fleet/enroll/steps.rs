@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use mgmt_agent::deploy::signed::selector::label_list;
 use mgmt_agent::obeyed_site::ObeyedSite;
 use mgmt_base::attempts::attempts;
 use mgmt_base::control::members::{MemberList, MemberState};
 use mgmt_base::diagnostic::Escaped;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::plural::{counted, some_of};
+use mgmt_site::host_choice::label_list;
 
 use crate::console::Console;
 use crate::options::EnrollArgs;

@@ -9,11 +9,11 @@ use std::collections::BTreeMap;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
-use mgmt_agent::deploy::signed::selector::HostLabels;
 use mgmt_base::diagnostic::{Escaped, GraphProblem};
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_site::document;
 use mgmt_site::fleet::Fleet;
+use mgmt_site::host_choice::HostLabels;
 use serde::Deserialize as _;
 
 use entry::{HostList, ListedHost};

@@ -9,13 +9,13 @@ use std::time::Duration;
 use mgmt_agent::content_hash::ContentHash;
 use mgmt_agent::deploy::files::bundle::BundleList;
 use mgmt_agent::deploy::messages::HostPlan;
-use mgmt_agent::deploy::signed::selector::HostLabels;
 use mgmt_agent::obeyed_site::ObeyedSite;
 use mgmt_agent::prune::{Operator, PruneOptions, PruneRequest, RemnantList};
 use mgmt_base::control::mesh::JsonBytes;
 use mgmt_base::control::status::{AgentStatus, NodeStatus};
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_site::assemble::{KnownExports, PartSummary};
+use mgmt_site::host_choice::HostLabels;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 

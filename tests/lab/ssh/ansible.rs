@@ -54,6 +54,9 @@ fn an_inventory_of_ansible_names_hosts_also_behind_a_jump_host() {
 
     hosts.expect("LANG=C.UTF-8 mgmt enroll /srv/inventory --on hidden -i cloud.pem", 0, &[]);
     hosts.expect("cd /; mgmt members --site prod", 0, &["hidden"]);
+    hosts.write_site("resources: {noop: [{name: a, hosts: '!web'}]}");
+    hosts.expect("mgmt deploy /srv/site --soak 0.1 -i cloud.pem", 0, &["'web' fits no host"]);
+    hosts.expect("LANG=C.UTF-8 mgmt enroll /srv/inventory --on web1 -i cloud.pem", 65, &["write '!web=true'"]);
     questions_come_one_at_a_time(&hosts);
 }
 

@@ -11,10 +11,10 @@ use mgmt_agent::deploy::records::{DeployTurn, DeployWave, HostPermit, TurnState,
 use mgmt_agent::deploy::signed::command::{DeployDecision, OperatorAction, OperatorCommand};
 use mgmt_agent::deploy::signed::keys::{KeyList, KeyRight};
 use mgmt_agent::deploy::signed::manifest::{BundleId, DeployManifest};
-use mgmt_agent::deploy::signed::selector::HostSelector;
 use mgmt_agent::deploy::signed::text::{Signed, SignedText};
 use mgmt_agent::deploy::signed::trust::SiteTrust;
 use mgmt_agent::obeyed_site::ObeyedSite;
+use mgmt_site::host_choice::HostSelector;
 use mgmt_testkit::is_slow_run;
 use mgmt_testkit::random::Random;
 

@@ -11,11 +11,11 @@ use mgmt_agent::deploy::host::state::{HostDeployState, HostStanding, StateChange
 use mgmt_agent::deploy::records::{HostPermit, HostReport, HostStage, OfferReport};
 use mgmt_agent::deploy::signed::command::OperatorCommand;
 use mgmt_agent::deploy::signed::manifest::DeployManifest;
-use mgmt_agent::deploy::signed::selector::HostLabels;
 use mgmt_agent::deploy::signed::text::Signed;
 use mgmt_agent::obeyed_site::ObeyedSite;
 use mgmt_base::verdict::{HealthFacts, ResourceFacts};
 use mgmt_engine::reason::Reason;
+use mgmt_site::host_choice::HostLabels;
 
 use super::signers::START_MS;
 use super::simulated_disk::SimulatedDisk;

@@ -16,12 +16,12 @@ use mgmt_agent::deploy::leader::rollout::{RolloutHost, apply_decision, decide_ro
 use mgmt_agent::deploy::records::{DeployTurn, HostReport, HostStage, TurnState};
 use mgmt_agent::deploy::signed::command::{DeployDecision, LabelChanges, OperatorAction, OperatorCommand};
 use mgmt_agent::deploy::signed::manifest::DeployManifest;
-use mgmt_agent::deploy::signed::selector::HostLabels;
 use mgmt_agent::deploy::signed::text::{Signed, SignedText};
 use mgmt_agent::deploy::signed::trust::SiteTrust;
 use mgmt_agent::obeyed_site::ObeyedSite;
 use mgmt_consensus::mutant::{self, Mutant};
 use mgmt_engine::reason::Reason;
+use mgmt_site::host_choice::HostLabels;
 use mgmt_testkit::is_slow_run;
 use mgmt_testkit::random::Random;
 

@@ -3,11 +3,11 @@
 use std::path::PathBuf;
 
 use mgmt_site::assemble::AssembleOptions;
+use mgmt_site::host_choice::HostLabels;
 use mgmt_site::site_files::is_graph_directory;
 use tokio::sync::oneshot;
 
 use crate::deploy::signed::manifest::BundleId;
-use crate::deploy::signed::selector::HostLabels;
 use crate::settings::{GraphSource, RunSettings};
 
 /// Where a graph comes from.

@@ -26,12 +26,12 @@ use mgmt_host::system::files::{create_private_directories, ignore_missing, paths
 use mgmt_host::system::paths::RealPaths;
 use mgmt_host::system::tools::Tool;
 use mgmt_resources::kinds::script::undo::restore;
+use mgmt_site::host_choice::HostLabels;
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 
 use crate::content_hash::ContentHash;
 use crate::deploy::files::blobs::BlobStore;
 use crate::deploy::signed::manifest::BundleId;
-use crate::deploy::signed::selector::HostLabels;
 use crate::obeyed_site::ObeyedSite;
 use crate::service::pauses::HostPause;
 use crate::service::selector::ResourceSelector;

@@ -3,11 +3,11 @@
 //! They are on its disk, so that a master cannot change them after the host has joined.
 
 use mgmt_consensus::mutant::{self, Mutant};
+use mgmt_site::host_choice::HostLabels;
 use serde::{Deserialize, Serialize};
 
 use crate::deploy::records::HostReport;
 use crate::deploy::signed::command::{LabelChanges, OperatorAction, OperatorCommand};
-use crate::deploy::signed::selector::HostLabels;
 use crate::deploy::signed::text::Signed;
 use crate::deploy::signed::trust::SiteTrust;
 

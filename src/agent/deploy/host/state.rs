@@ -6,6 +6,7 @@ use mgmt_base::verdict::ResourceFacts;
 use mgmt_consensus::mutant::{self, Mutant};
 use mgmt_engine::reason::Reason;
 use mgmt_mesh::messages::printable;
+use mgmt_site::host_choice::HostLabels;
 use serde::{Deserialize, Serialize};
 
 use super::labels::PinnedLabels;
@@ -14,7 +15,6 @@ use crate::content_hash::ContentHash;
 use crate::deploy::messages::{ReachResult, TrialPhase};
 use crate::deploy::records::{HostReport, HostStage, LoginState, OfferReport, TrialNotes, Untried};
 use crate::deploy::signed::manifest::{BundleId, DeployManifest, VersionRank};
-use crate::deploy::signed::selector::HostLabels;
 use crate::deploy::signed::text::Signed;
 use crate::deploy::signed::trust::SiteTrust;
 

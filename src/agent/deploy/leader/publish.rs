@@ -8,6 +8,7 @@ use std::time::Duration;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::time::unix_ms;
 use mgmt_mesh::node::Node;
+use mgmt_site::host_choice::HostLabels;
 use mgmt_store::client::ReadConsistency;
 use mgmt_store::command::{Txn, TxnOp};
 use mgmt_store::model::limits::LEVEL_DEPLOYS;
@@ -22,7 +23,6 @@ use crate::deploy::records::{
 use crate::deploy::signed::command::{DeployDecision, OperatorAction, OperatorCommand};
 use crate::deploy::signed::keys::KeyList;
 use crate::deploy::signed::manifest::DeployManifest;
-use crate::deploy::signed::selector::HostLabels;
 use crate::deploy::signed::text::Signed;
 use crate::deploy::signed::trust::SiteTrust;
 

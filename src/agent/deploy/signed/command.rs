@@ -1,10 +1,10 @@
 //! Signed commands: what an operator asks of hosts or of the leader, besides a new version.
 
+use mgmt_site::host_choice::HostSelector;
 use serde::{Deserialize, Serialize};
 
 use super::keys::KeyRight;
 use super::manifest::BundleId;
-use super::selector::HostSelector;
 use super::text::SignedKind;
 use crate::content_hash::ContentHash;
 

@@ -1,8 +1,8 @@
 //! The manifest: one version of a site, with the rules of its deploy.
 
-use super::selector::{HostLabels, HostSelector};
 use std::time::Duration;
 
+use mgmt_site::host_choice::{HostLabels, HostSelector};
 use serde::{Deserialize, Serialize};
 
 use super::text::SignedKind;

@@ -7,6 +7,7 @@ use mgmt_base::diagnostic::Escaped;
 use mgmt_base::failure::Failure;
 use mgmt_base::time::unix_ms;
 use mgmt_mesh::node::Node;
+use mgmt_site::host_choice::label_list;
 use mgmt_store::Revision;
 use mgmt_store::command::{Compare, Txn};
 use tokio::task::block_in_place;
@@ -25,7 +26,6 @@ use crate::deploy::records::{
     site_key, token_labels,
 };
 use crate::deploy::signed::manifest::DeployManifest;
-use crate::deploy::signed::selector::label_list;
 use crate::deploy::signed::text::Signed;
 use crate::deploy::tasks::agent::RunningAgent;
 use crate::obeyed_site::ObeyedSite;

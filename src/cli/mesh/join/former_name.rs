@@ -3,13 +3,13 @@
 //! A renamed machine and a clone look the same. The state is therefore never moved: the operator has to choose.
 
 use mgmt_agent::deploy::host::directory::DeployDirectory;
-use mgmt_agent::deploy::signed::selector::label_list;
 use mgmt_agent::service::record::ServiceRecord;
 use mgmt_base::diagnostic::Escaped;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::host_dir::HostDir;
 use mgmt_host::system::files::paths_in;
 use mgmt_mesh::state_dir::has_certificate;
+use mgmt_site::host_choice::label_list;
 
 /// The state of this machine under other names: the remembered one, and those that the service has had. A host that is
 /// a member under its own name has made the change already.

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use mgmt_agent::deploy::signed::selector::HostLabels;
 use mgmt_base::host_name;
+use mgmt_site::host_choice::HostLabels;
 
 use crate::login::SshTarget;
 

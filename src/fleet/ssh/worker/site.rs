@@ -102,16 +102,17 @@ impl StagedSite {
             (self.directory.path().join("site"), DeployDirectory::new(&host_dir.path()).path("site"));
         let prune = PruneOptions { applied_as: Some(deployed.join(&self.graph)), ..PruneOptions::default() };
         let command = GraphCommand { host_dir, graph: &site.join(&self.graph), options: &[], prune };
-        let (mut errors, mut collects) = (Vec::new(), BTreeSet::new());
+        let (mut errors, mut collects, mut patterns) = (Vec::new(), BTreeSet::new(), None);
         let planned = commands.plan(command, Some(member), &mut |assembled| {
             (errors, collects) = (problems(assembled, Severity::Error), assembled.exchange.collected_kinds.clone());
+            patterns = Some(assembled.expansion.host_patterns(&assembled.problems));
             Ok(())
         });
         if !errors.is_empty() {
-            return relative_to(&site, &HostPlan { errors, ..HostPlan::default() });
+            return relative_to(&site, &HostPlan { errors, patterns, ..HostPlan::default() });
         }
         let SitePlan { summary, remnants, .. } = describe(planned?, &host_dir.hostname, Vec::new());
-        relative_to(&site, &HostPlan { collects, ..summary.with_remnants(&remnants) })
+        relative_to(&site, &HostPlan { collects, patterns, ..summary.with_remnants(&remnants) })
     }
 }
 

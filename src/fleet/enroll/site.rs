@@ -178,7 +178,7 @@ impl SiteInMesh {
         if self.0.snapshot.turn.done == planned { Ok(()) } else { Err(Failure::new(Exit::TryAgain, message)) }
     }
 
-    /// By the names of present and former members. An agent of 0.1.0 tells only the present ones.
+    /// By host. A restored mesh has them also for hosts that are no members, which an agent of 0.1.0 does not tell.
     pub(super) fn inherited_labels(&self, mesh: &EnrolledMesh) -> BTreeMap<String, HostLabels> {
         let prefix = format!("{}/", site_key(self.0.site(), "h"));
         let stored = mesh.shared([prefix.clone()].into()).inspect_err(|failure| tracing::debug!("{}", failure.message));

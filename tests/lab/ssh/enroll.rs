@@ -237,13 +237,15 @@ fn hosts_come_with_a_plan_and_go_with_their_service_and_exports() {
     hosts["d"].sh("systemctl stop ssh");
     hosts.expect("mgmt enroll --remove late", 69, &["not reached"]);
     assert_members(&hosts, &["a", "b", "c", "late"]);
-    hosts["d"].sh("systemctl stop mgmt");
+    // A successor plans with the labels that it would inherit.
+    hosts["d"].sh("systemctl stop mgmt; systemctl start ssh; mv /var/lib/mgmt /var/lib/away; rm /etc/role");
+    hosts.expect("mgmt enroll late=d --plan", 0, &["role=web", "~ file[/etc/role]"]);
+    hosts["d"].sh("systemctl stop ssh; rm -rf /var/lib/mgmt; mv /var/lib/away /var/lib/mgmt");
     hosts.wait_for("mgmt members", "down");
     hosts.expect("mgmt enroll --remove late", 69, &["its service stays", "late has left the mesh"]);
     hosts["d"].sh("systemctl start ssh mgmt");
     hosts.expect("mgmt enroll --remove late=d", 0, &["1 of 1 host no longer managed"]);
-    hosts["d"].sh(&format!("{UNMANAGED} && rm -r /var/lib/mgmt /etc/role"));
-    hosts.expect("mgmt enroll late=d --plan", 0, &["role=web", "~ file[/etc/role]"]);
+    hosts["d"].sh(UNMANAGED);
 
     // Two of three masters, of which one is the way in, and one has the files of a package.
     hosts["b"].sh("cp /usr/local/bin/mgmt /usr/bin; systemctl disable mgmt; u=systemd/system/mgmt.service

@@ -146,6 +146,7 @@ fn a_host_that_missed_its_lease_stops_its_command() {
 }
 
 #[test]
+#[ignore = "long: .ci/release lab"]
 fn holders_of_the_last_release_are_excluded_under_each_spelling() {
     needs!(IDLE);
     let (bench, last_release) = (ProgramDirectory::new(), LAST_RELEASE.program());

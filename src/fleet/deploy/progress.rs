@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use mgmt_agent::deploy::leader::rollout::OFF_AFTER;
 use mgmt_agent::deploy::messages::{SiteHost, SiteSnapshot};
-use mgmt_agent::deploy::records::{DeployTurn, DeployWave, HostStage, OfferReport, TrialNotes, TurnState, Untried};
+use mgmt_agent::deploy::records::{
+    DeployTurn, DeployWave, HostStage, LoginState, OfferReport, TrialNotes, TurnState, Untried,
+};
 use mgmt_agent::deploy::signed::command::DeployDecision;
 use mgmt_agent::deploy::signed::manifest::DeployPolicy;
 use mgmt_agent::obeyed_site::ObeyedSite;
@@ -392,9 +394,12 @@ fn conclude(session: &SiteSession, requires_all: bool, console: &dyn Console) ->
     let rollback = turn.done.map_or(String::new(), |done| format!(", or run `mgmt deploy rollback {done}`"));
     console.line(&format!("Next: deploy a corrected version{rollback}"))?;
     if turn.back.is_none() {
-        console.line(
-            "`mgmt deploy back` takes this one from the hosts that have it; `mgmt deploy continue` gives it to the rest anyway",
-        )?;
+        let mut offers = snapshot.hosts.values().filter_map(|host| offer_of(host, turn.number));
+        let risk =
+            if offers.any(|it| it.notes.login == Some(LoginState::Lost)) { ", and may lock you out there" } else { "" };
+        console.line(&format!(
+            "`mgmt deploy back` takes this one from the hosts that have it; `mgmt deploy continue` gives it to the rest anyway{risk}",
+        ))?;
     }
     show_missing(snapshot, console).map(|()| exit)
 }

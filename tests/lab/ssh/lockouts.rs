@@ -54,9 +54,9 @@ fn a_lost_login_goes_back_on_the_first_host_of_its_group() {
     let texts =
         ["b went back to 1", "Permission denied", "--accept-lockout", "waits for a new login", "1 host never had it"];
     deploy(&hosts, later, "--first a --failures 2", 5, &texts);
-    // No session is left to tell the host.
-    let kills = "exec: [{name: kill, cmd: pkill -9 -u ops}], file: [{path: /etc/sudoers.d/ops, content: '', before: ['exec[kill]']}]";
-    deploy(&hosts, kills, "--first c", 5, &["--accept-lockout", "c: went back"]);
+    // The other members still reach the port, and no session is left to tell the host.
+    let resets = command(&firewall("ip saddr 10.77.0.4 tcp dport 22 reject with tcp reset"));
+    deploy(&hosts, &resets, "--first c", 5, &["--accept-lockout", "c: went back"]);
     let usual = command(&firewall("ct state established accept; udp dport 6468 drop"));
     deploy(&hosts, &usual, "", 0, &["closes UDP port 6468 of the mesh on a, b, c"]);
     let closed = command(&firewall("tcp dport 22 drop"));

@@ -83,7 +83,7 @@ fn each_shows_its_loss_stops_at_no_and_does_not_ask_a_script() {
     let _holder = TestProcess::spawn_logged(&mut web1.command("lock backup --ttl 600 -- sleep 600"));
     wait_until("the lock is held", || lb1.run("locks").out.contains("holds"));
     lone.run("kv put only/here 1").expect_code(0);
-    let [join, replace] = ["--role master", "--role master --replace web1"].map(|it| lb1.join_line(it).join(" "));
+    let [join, replace] = ["--role master", "--role master --replace lone"].map(|it| lb1.join_line(it).join(" "));
     // Who runs what, a text that it must show, and the state that it changes.
     let rows: [(_, &str, _, &dyn Fn() -> Value); _] = [
         (lb1, "kv delete --starting-with app/", "app/version", &|| probe(lb1, "kv list --latest", "/keys")),
@@ -98,7 +98,7 @@ fn each_shows_its_loss_stops_at_no_and_does_not_ask_a_script() {
             fs::read(lone.via.state_dir().join("mesh/authorities.pem")).unwrap().into()
         }),
         (lone, &join, "1 key", &|| probe(lone, "status --local", "/mesh/cluster")),
-        (web1, &replace, "its key", &|| probe(web1, "status --local", "/mesh/peer")),
+        (lone, &replace, "its key", &|| probe(lone, "status --local", "/mesh/peer")),
         (lb1, "cluster remove web2", "web2", &|| lb1.run("members").out.contains("web2").into()),
         (web1, "cluster leave", "web1", &|| lb1.run("members").out.contains("web1").into()),
     ];

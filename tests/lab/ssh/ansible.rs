@@ -29,9 +29,7 @@ printf 'Host bastion\nHostName web1\nUser root\nIdentityFile ~/jump\nHost *\nUse
 /// A person who needs a moment for each passphrase.
 const ASKPASS: &str = "#!/bin/sh\nprintf '(' >>/srv/asked; sleep 0.3; printf ')' >>/srv/asked; echo phrase\n";
 
-#[test]
-fn an_inventory_of_ansible_names_hosts_also_behind_a_jump_host() {
-    needs!(MEDIUM, SYSTEMD_NEEDS, NETWORK_NEEDS, SITE_NEEDS, SSH_NEEDS);
+fn hosts_of_inventory() -> SshHosts {
     let hosts = SshHosts::boot(&["web1", "web2", "db"], &["ansible-core"]);
     hosts.laptop.write("/srv/inventory", INVENTORY);
     hosts.write_site("resources: {file: [{path: /etc/who, content: '{{ host }} {{ facts.labels | join(\"+\") }}'}]}");
@@ -40,6 +38,13 @@ fn an_inventory_of_ansible_names_hosts_also_behind_a_jump_host() {
     hosts["db"].sh("echo Port 2222 >/etc/ssh/sshd_config.d/port.conf; systemctl restart ssh");
     hosts.network.cut(&[4], &[3]);
     hosts.expect(LOGINS, 0, &[]);
+    hosts
+}
+
+#[test]
+fn an_inventory_of_ansible_names_hosts_also_behind_a_jump_host() {
+    needs!(MEDIUM, SYSTEMD_NEEDS, NETWORK_NEEDS, SITE_NEEDS, SSH_NEEDS);
+    let hosts = hosts_of_inventory();
     let ignored = ["are ignored: ntp", "are ignored: host_key_checking.", "3 changed"];
     hosts.expect("LANG=C.UTF-8 mgmt apply /srv/site --ssh /srv/inventory", 0, &ignored);
     assert_eq!(["web2", "db"].map(|name| hosts[name].read("/etc/who").unwrap()), ["web2 prod+web", "hidden db"]);
@@ -51,13 +56,23 @@ fn an_inventory_of_ansible_names_hosts_also_behind_a_jump_host() {
     let spellings = ["write '!db=true'", "write '!spare=true'", "graph.yaml:1: 'wbe2' fits no host"];
     let said = hosts.expect("LANG=C.UTF-8 mgmt apply /srv/site --ssh /srv/inventory --on hidden", 65, &spellings);
     assert!(hosts["db"].read("/etc/who").is_some() && !said.contains("'web1'"), "{said}");
+    questions_come_one_at_a_time(&hosts);
+}
 
-    hosts.expect("LANG=C.UTF-8 mgmt enroll /srv/inventory --on hidden -i cloud.pem", 0, &[]);
+#[test]
+#[ignore = "long: .ci/release ssh"]
+fn enroll_remembers_the_logins_of_an_inventory_and_knows_its_groups() {
+    needs!(MEDIUM, SYSTEMD_NEEDS, NETWORK_NEEDS, SITE_NEEDS, SSH_NEEDS);
+    let hosts = hosts_of_inventory();
+    hosts.expect(
+        "cd /srv; ANSIBLE_CONFIG=~/ansible.cfg LANG=C.UTF-8 mgmt enroll inventory --on hidden -i ~/cloud.pem",
+        0,
+        &[],
+    );
     hosts.expect("cd /; mgmt members --site prod", 0, &["hidden"]);
     hosts.write_site("resources: {noop: [{name: a, hosts: '!web'}]}");
     hosts.expect("mgmt deploy /srv/site --soak 0.1 -i cloud.pem", 0, &["'web' fits no host"]);
     hosts.expect("LANG=C.UTF-8 mgmt enroll /srv/inventory --on web1 -i cloud.pem", 65, &["write '!web=true'"]);
-    questions_come_one_at_a_time(&hosts);
 }
 
 /// The jump host asks for two of the logins, and ssh itself for the third.

@@ -8,8 +8,10 @@ use serde_json::Value;
 
 /// The plug-ins whose settings count, each with its section.
 const PLUGINS: [(&str, &str); 2] = [("CONNECTION_PLUGINS", "ssh"), ("BECOME_PLUGINS", "sudo")];
-/// The settings that belong to no plug-in, each with its key in the file.
-const GENERAL: [(&str, &str); 8] = [
+/// The general settings, which beat those of a plug-in, each with its key in the file.
+const GENERAL: [(&str, &str); 9] = [
+    // Unlike the value of the plug-in, this path starts at the directory of the file.
+    ("DEFAULT_PRIVATE_KEY_FILE", "private_key_file"),
     ("DEFAULT_TRANSPORT", "transport"),
     ("DEFAULT_ASK_PASS", "ask_pass"),
     ("DEFAULT_BECOME", "become"),
@@ -45,6 +47,6 @@ pub(super) fn read() -> Result<BTreeMap<String, Value>, String> {
         Some(DumpedSetting { name: (*key).to_owned(), ..setting })
     });
     let of_plugins = PLUGINS.iter().flat_map(|(section, plugin)| below(&below(&dump, section), plugin));
-    let all = general.chain(of_plugins.flat_map(DumpedSetting::deserialize));
+    let all = of_plugins.flat_map(DumpedSetting::deserialize).chain(general);
     Ok(all.filter(|it| it.origin != "default" && !it.value.is_null()).map(|it| (it.name, it.value)).collect())
 }

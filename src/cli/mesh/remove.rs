@@ -56,7 +56,7 @@ pub(super) fn run(args: &ClusterRemoveArgs, out: &mut dyn Write) -> Result<Exit,
         })?;
         let advice = answer.advice.map(|advice| advice + "\n").unwrap_or_default();
         let host = Escaped(host);
-        let remedy = "stop that there with `mgmt obey --none`, or by removing the service";
+        let remedy = format!("end that with `mgmt enroll --remove {host}`, or there with `mgmt obey --none`");
         print::text(
             &format!("{host} is removed. If it still runs, it goes on repairing its last graph: {remedy}\n{advice}"),
             out,

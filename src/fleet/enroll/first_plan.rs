@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use mgmt_agent::deploy::messages::HostPlan;
-use mgmt_base::failure::Failure;
+use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::plural::some_of;
 use mgmt_site::host_choice::review::KnownHosts;
 use mgmt_site::secrets::is_secret_file;
@@ -77,13 +77,16 @@ fn plan(
             return Ok(plan);
         }
         member.kinds.extend(plan.collects.iter().cloned());
-        match mesh.shared(member.kinds.clone()) {
-            Ok(shared) if round < ROUNDS_MAX => (member.shared, round) = (shared, round + 1),
-            result => {
-                let why = result.map_or_else(|failure| failure.message, |_| "it depends on itself".to_owned());
-                plan.warnings.push(format!("this plan lacks what the host collects from others: {why}"));
-                return Ok(plan);
+        let why = match mesh.shared(member.kinds.clone()) {
+            Ok(shared) if round < ROUNDS_MAX => {
+                (member.shared, round) = (shared, round + 1);
+                continue;
             }
-        }
+            Ok(_) => "it depends on itself".to_owned(),
+            Err(Failure { exit: Exit::Outdated, .. }) => "the admin runs an older mgmt. See --upgrade".to_owned(),
+            Err(failure) => failure.message,
+        };
+        plan.warnings.push(format!("this plan lacks what the host collects from others: {why}"));
+        return Ok(plan);
     }
 }

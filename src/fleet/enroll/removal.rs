@@ -53,7 +53,11 @@ pub(super) fn run(args: &EnrollArgs, console: &dyn Console) -> Result<Exit, Fail
     let (has_ended, mut mesh) =
         (known.has_ended, EnrolledMesh::new(&name, known.cluster.clone(), Some(known), &access));
     mesh.use_admins(hosts.iter());
-    let members = if has_ended { MemberList::default() } else { mesh.members().map_err(unchanged)? };
+    let members = if has_ended { Ok(MemberList::default()) } else { mesh.members() };
+    let members = members.map_err(|Failure { exit, message }| {
+        let remedy = "Start the admins with `mgmt enroll`. If they are gone, run `mgmt setup --remove` on each host";
+        unchanged(Failure::new(exit, format!("{message}\n{remedy}")))
+    })?;
     let mut removal = Removal { site, mesh, members, hosts: Vec::new(), setbacks, console };
     removal.decide(hosts);
     let future = removal.show_plan();

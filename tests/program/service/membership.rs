@@ -138,9 +138,7 @@ fn a_starting_agent_does_not_answer_from_an_empty_store() {
 #[test]
 fn a_renamed_host_keeps_its_site_and_hears_of_unused_labels() {
     let ((admin, _admin), host) = (start_admin(), site(PLAIN));
-    admin.generate_key("key");
-    let created = admin.ok("deploy keys init prod --key key.pub -i key");
-    let obey = format!("--obey {}", created.lines().next().unwrap());
+    let obey = format!("--obey prod:SHA256:{}@0", "ab".repeat(32));
     let first = format!("{} --hostname former-name", join_line(&admin, "--label role=web"));
     host.ok(&format!("{first} {obey}"));
     host_name::remember(&host.path("state"), "former-name").unwrap();

@@ -1,11 +1,26 @@
-//! What the trials of the newest version have found about the ways into the hosts. Pure.
+//! What the reports of hosts say besides their stage: who is off, what is untried, and which ways in are closed. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
-use mgmt_agent::deploy::messages::SiteSnapshot;
-use mgmt_agent::deploy::records::LoginState;
+use mgmt_agent::deploy::leader::rollout::OFF_AFTER;
+use mgmt_agent::deploy::messages::{SiteHost, SiteSnapshot};
+use mgmt_agent::deploy::records::{LoginState, Untried};
 use mgmt_base::plural::some_of;
 use serde::Serialize;
+
+pub fn is_off(host: &SiteHost) -> bool {
+    host.silent_ms.is_some_and(|silent_ms| Duration::from_millis(silent_ms) >= OFF_AFTER)
+}
+
+/// Names what will run later without a way back.
+pub fn untried_line<'u>(hosts: impl Iterator<Item = (&'u String, &'u Untried)>) -> Option<String> {
+    let hosts: BTreeMap<_, _> = hosts.filter(|(_, untried)| !untried.names.is_empty()).collect();
+    let names = some_of(hosts.values().flat_map(|untried| &untried.names).collect::<BTreeSet<_>>());
+    let more = if hosts.values().any(|untried| untried.more.is_some()) { ", and others" } else { "" };
+    (!hosts.is_empty())
+        .then(|| format!("untried on {}, and applied later without a way back: {names}{more}", some_of(hosts.keys())))
+}
 
 /// Only hosts that run the version count.
 #[derive(Default, Serialize)]

@@ -17,7 +17,7 @@ use crate::console::Console;
 use crate::options::{KeyChangeArgs, OperatorArgs};
 use crate::reach::AgentReach;
 
-use super::progress::is_off;
+use super::findings::is_off;
 use super::session::{KnownSite, SiteSession};
 use super::signing::{SigningKey, choose_keys, public_file, read_public_key, sign_with};
 

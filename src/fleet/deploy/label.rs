@@ -13,8 +13,8 @@ use mgmt_site::host_choice::{HostSelector, label_list};
 use crate::console::Console;
 use crate::patterns;
 
+use super::findings::is_off;
 use super::plan::FleetPlan;
-use super::progress::is_off;
 use super::session::SiteSession;
 
 const CHANGES_BYTES_MAX: usize = 2048;

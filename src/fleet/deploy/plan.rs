@@ -14,7 +14,7 @@ use mgmt_base::wording::describe_drift;
 use mgmt_site::host_choice::HostSelector;
 
 use super::asking::ask_hosts;
-use super::progress::{is_off, untried_line};
+use super::findings::{is_off, untried_line};
 use super::session::SiteSession;
 
 const SILENCE_WAIT: Duration = Duration::from_secs(10);

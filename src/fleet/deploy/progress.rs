@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use mgmt_agent::deploy::leader::rollout::OFF_AFTER;
 use mgmt_agent::deploy::messages::{SiteHost, SiteSnapshot};
 use mgmt_agent::deploy::records::{
     DeployTurn, DeployWave, HostStage, LoginState, OfferReport, TrialNotes, TurnState, Untried,
@@ -23,7 +22,7 @@ use tokio::time::Instant;
 use crate::console::Console;
 use crate::options::OperatorArgs;
 
-use super::findings::{AccessFindings, closed_port_text};
+use super::findings::{AccessFindings, closed_port_text, is_off, untried_line};
 use super::logins::LoginTests;
 use super::logins::choice::KnownLogins;
 use super::session::SiteSession;
@@ -39,10 +38,6 @@ const SILENCE_MAX: Duration = Duration::from_secs(90);
 const PATIENCE: Duration = Duration::from_secs(60);
 pub const NO_MAJORITY: &str =
     "no majority of the masters answers: this is the last known state, and no further host begins. See `mgmt doctor`";
-
-pub fn is_off(host: &SiteHost) -> bool {
-    host.silent_ms.is_some_and(|silent_ms| Duration::from_millis(silent_ms) >= OFF_AFTER)
-}
 
 fn offer_of(host: &SiteHost, number: u64) -> Option<&OfferReport> {
     host.report.offer.as_ref().filter(|offer| offer.number == number)
@@ -60,15 +55,6 @@ pub fn is_good(host: &SiteHost, number: u64) -> bool {
 /// The hosts that run the newest version, and all hosts.
 pub fn good_hosts(snapshot: &SiteSnapshot) -> (usize, usize) {
     (snapshot.hosts.values().filter(|host| is_good(host, snapshot.turn.number)).count(), snapshot.hosts.len())
-}
-
-/// Names what will run later without a way back.
-pub fn untried_line<'u>(hosts: impl Iterator<Item = (&'u String, &'u Untried)>) -> Option<String> {
-    let hosts: BTreeMap<_, _> = hosts.filter(|(_, untried)| !untried.names.is_empty()).collect();
-    let names = some_of(hosts.values().flat_map(|untried| &untried.names).collect::<BTreeSet<_>>());
-    let more = if hosts.values().any(|untried| untried.more.is_some()) { ", and others" } else { "" };
-    (!hosts.is_empty())
-        .then(|| format!("untried on {}, and applied later without a way back: {names}{more}", some_of(hosts.keys())))
 }
 
 fn untried(snapshot: &SiteSnapshot) -> impl Iterator<Item = (&String, &Untried)> {

@@ -9,14 +9,14 @@ use crate::tools::systemd_host::SYSTEMD_NEEDS;
 use super::{PASSWORD, SSH_NEEDS, SshHosts};
 
 const DEPLOY: &str = "mgmt deploy /srv/site --soak 0.1s --sudo-password-file /srv/password";
-const WRONG_MODE: &str = "file: [{path: /home/ops/.ssh/authorized_keys, mode: '0666'}]";
+const WRONG_MODE: &str = "file: [{path: /srv/ops/.ssh/authorized_keys, mode: '0666'}]";
 
 /// ssh shares its connections, and sudo remembers the password for all sessions.
 fn enrolled(names: &[&'static str]) -> SshHosts {
     let hosts = SshHosts::boot(names, &["sudo", "dash"]);
     for name in names {
         hosts.add_user(name, "dash", "ALL");
-        hosts[name].sh("echo Defaults timestamp_type=global >/etc/sudoers.d/cache");
+        hosts[name].sh("usermod -md /srv/ops ops; echo Defaults timestamp_type=global >/etc/sudoers.d/cache");
     }
     hosts.laptop.write("/srv/password", PASSWORD);
     let config = r"printf 'User ops\nControlMaster auto\nControlPath /run/%%h\nControlPersist 60\n' >.ssh/config";
@@ -50,7 +50,7 @@ fn a_lost_login_goes_back_on_the_first_host_of_its_group() {
     assert_eq!(hosts["a"].sh("nft list ruleset | grep -o 'packets [0-9]*'"), "packets 2\npackets 2\n");
 
     let later =
-        "file: [{path: /etc/motd, content: two}, {path: /home/ops/.ssh/authorized_keys, mode: '0666', hosts: [b, c]}]";
+        "file: [{path: /etc/motd, content: two}, {path: /srv/ops/.ssh/authorized_keys, mode: '0666', hosts: [b, c]}]";
     let texts =
         ["b went back to 1", "Permission denied", "--accept-lockout", "waits for a new login", "1 host never had it"];
     deploy(&hosts, later, "--first a --failures 2", 5, &texts);

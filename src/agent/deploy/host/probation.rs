@@ -14,9 +14,8 @@ use crate::deploy::records::Untried;
 use crate::deploy::signed::manifest::DeployPolicy;
 
 use ports::PortProbes;
+pub use ports::{RATE_LIMIT_WINDOW, ReachOutcome};
 
-/// `ufw limit` refuses the sixth connection from one address in 30 s. After this pause, it has forgotten all of them.
-pub const RATE_LIMIT_WINDOW: Duration = Duration::from_secs(31);
 /// The same failure this many times ends the trial.
 const FAILURES_MAX: u32 = 3;
 /// The delay before a failed resource or test is tried again.
@@ -68,17 +67,6 @@ impl ResourceHealth {
             },
         })
     }
-}
-
-/// The result of asking other hosts to connect.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum ReachOutcome {
-    /// They reach what they reached before.
-    Reached,
-    /// They answer, and no longer reach a port.
-    Lost(String),
-    /// No member answers.
-    Silent,
 }
 
 /// What to do next.

@@ -2,11 +2,24 @@
 
 use std::time::Duration;
 
-use super::{RATE_LIMIT_WINDOW, RETRY_DELAY, ReachOutcome};
-
+/// `ufw limit` refuses the sixth connection from one address in 30 s. After this pause, it has forgotten all of them.
+pub const RATE_LIMIT_WINDOW: Duration = Duration::from_secs(31);
+/// The least time before the second probe. A service may be about to listen.
+const RETRY_DELAY: Duration = Duration::from_secs(2);
 const PROBES_MAX: u32 = 3;
 /// The first probe does not wait longer for resources that hang.
 const FIRST_PROBE_BY: Duration = Duration::from_secs(60);
+
+/// The result of asking other hosts to connect.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum ReachOutcome {
+    /// They reach what they reached before.
+    Reached,
+    /// They answer, and no longer reach a port.
+    Lost(String),
+    /// No member answers.
+    Silent,
+}
 
 #[derive(Debug, Default)]
 pub(super) struct PortProbes {

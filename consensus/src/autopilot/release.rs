@@ -81,7 +81,12 @@ impl ReleaseRequests {
 impl ReleaseRequest {
     /// Returns whether the demotion may go on.
     fn record_check(&mut self, check: Result<(), LeaveRefusal>, now_ms: u64) -> bool {
-        let refusal = check.err().filter(|refusal| !matches!(refusal, LeaveRefusal::Busy(_)));
+        let refusal = match check {
+            Ok(()) | Err(LeaveRefusal::Busy(_)) => None,
+            // The other hosts are attached: the last host of all does not ask.
+            Err(LeaveRefusal::LastMember(host)) => Some(LeaveRefusal::OnlyMaster(host)),
+            Err(refusal) => Some(refusal),
+        };
         self.refused_since_ms = refusal.is_some().then(|| self.refused_since_ms.unwrap_or(now_ms));
         self.refusal = refusal.filter(|_| self.refused_since_ms.is_some_and(|since| now_ms >= since + REFUSAL_MS));
         self.refused_since_ms.is_none()

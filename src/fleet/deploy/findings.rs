@@ -33,7 +33,7 @@ pub struct AccessFindings<'s> {
 #[derive(Default, Serialize)]
 struct LoginFindings<'s> {
     tested: Vec<&'s String>,
-    /// They have changed, and no host of their group was tested.
+    /// They have changed, and no host with their group and labels was tested.
     untested: Vec<&'s String>,
     lost: Vec<&'s String>,
 }
@@ -50,12 +50,15 @@ impl<'s> AccessFindings<'s> {
         let offers = running
             .filter_map(|(name, host)| Some((name, host.report.offer.as_ref().filter(|it| it.number == number)?)));
         let tested = offers.clone().filter(|(_, offer)| offer.notes.login == Some(LoginState::Works));
-        let tested_groups: BTreeSet<_> = tested.map(|(_, offer)| &offer.group).collect();
+        let labels = |name: &String| &snapshot.hosts[name].report.labels;
+        let tested_groups: BTreeSet<_> = tested.map(|(name, offer)| (&offer.group, labels(name))).collect();
         for (name, offer) in offers {
             match offer.notes.login {
                 Some(LoginState::Works) => found.login.tested.push(name),
                 Some(LoginState::Lost) => found.login.lost.push(name),
-                _ if offer.changes > 0 && !tested_groups.contains(&offer.group) => found.login.untested.push(name),
+                _ if offer.changes > 0 && !tested_groups.contains(&(&offer.group, labels(name))) => {
+                    found.login.untested.push(name)
+                }
                 _ => {}
             }
             if let Some(port) = offer.notes.closed_mesh_port {

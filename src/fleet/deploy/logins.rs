@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use mgmt_agent::deploy::host::login::lockout_reason;
 use mgmt_agent::deploy::host::probation::RATE_LIMIT_WINDOW;
+use mgmt_agent::deploy::messages::SiteSnapshot;
 use mgmt_agent::deploy::records::{HostStage, LoginState, TurnState};
 use mgmt_agent::deploy::signed::command::DeployDecision;
 use mgmt_agent::deploy::signed::manifest::DeployManifest;
@@ -18,11 +19,12 @@ use mgmt_base::diagnostic::Escaped;
 use mgmt_base::failure::{Exit, Failure};
 use tokio::time::Instant;
 
+use crate::login::check::LoginCheck;
 use crate::parallel::in_parallel;
 
 use super::session::SiteSession;
 
-use choice::KnownLogins;
+use choice::{GROUPS_MAX, KnownLogins};
 use tester::{LoginOutcome, LoginTester, TesterFlags};
 
 /// How long a command that ends waits until the hosts know that.
@@ -30,6 +32,7 @@ const LEAVE_WAIT: Duration = Duration::from_secs(1);
 
 struct RunningTest {
     host: String,
+    check: LoginCheck,
     flags: Arc<TesterFlags>,
     /// Whether the trial waits for the login.
     is_awaited: bool,
@@ -48,13 +51,14 @@ impl LoginTests {
         logins: &KnownLogins,
         manifest: &Signed<DeployManifest>,
     ) -> Self {
-        let begin = |host: &String, check, pause| {
-            let (tester, (sender, ending)) = (LoginTester::begin(host, check, manifest, pause)?, mpsc::channel());
+        let begin = |host: &String, check: LoginCheck, pause| {
+            let (tester, (sender, ending)) =
+                (LoginTester::begin(host, check.clone(), manifest, pause)?, mpsc::channel());
             let (flags, is_awaited) = (tester.flags(), tester.is_awaited());
             // It is not joined: the command must be able to end while ssh waits.
             let thread = std::thread::Builder::new().spawn(move || sender.send(tester.run()));
             thread.map_err(|error| Failure::new(Exit::Unavailable, error))?;
-            Ok(RunningTest { host: host.clone(), flags, is_awaited, ending, outcome: None })
+            Ok(RunningTest { host: host.clone(), check, flags, is_awaited, ending, outcome: None })
         };
         let tests = in_parallel(candidates, |(group, hosts)| {
             let mut pause = Some(RATE_LIMIT_WINDOW);
@@ -72,14 +76,28 @@ impl LoginTests {
         Self(tests.into_iter().flatten().collect())
     }
 
-    /// For a deploy that continues: the tests of the hosts that have not had their turn.
+    /// For a deploy that continues: the tests of the hosts that have not had their turn. Where the chosen host has had its
+    /// turn without a login, the leader knows no other one to wait for, so all the rest of that group are tested.
     pub(super) fn resume(session: &SiteSession, logins: &KnownLogins) -> Result<Self, Failure> {
         let (turn, hosts) = (&session.snapshot.turn, &session.snapshot.hosts);
-        let has_begun = |name: &String| {
-            hosts.get(name).is_none_or(|host| host.permit.as_ref().is_some_and(|it| it.number == turn.number))
+        let offer = |name: &String| hosts.get(name)?.report.offer.as_ref().filter(|it| it.number == turn.number);
+        if let Some(host) =
+            hosts.keys().find(|name| offer(name).is_some_and(|it| it.notes.login == Some(LoginState::Lost)))
+        {
+            let why = format!("cannot continue: version {} has ended the login on {}", turn.number, Escaped(host));
+            return Err(Failure::new(Exit::DeployStopped, lockout_reason(&why)));
+        }
+        let has_begun = |name: &&String| {
+            hosts.get(*name).is_none_or(|host| host.permit.as_ref().is_some_and(|it| it.number == turn.number))
         };
-        let open = turn.logins.hosts.iter().filter(|(_, host)| !has_begun(host));
-        let candidates = open.map(|(group, host)| (group.clone(), vec![host.clone()])).collect();
+        let (begun, open): (Vec<_>, Vec<_>) = turn.logins.hosts.values().partition(has_begun);
+        let unproven = begun.into_iter().filter_map(offer).filter(|it| it.notes.login != Some(LoginState::Works));
+        let unproven: BTreeSet<_> = unproven.map(|it| &it.group).collect();
+        let rest = hosts
+            .keys()
+            .filter(|name| offer(name).is_some_and(|it| it.stage == HostStage::Has && unproven.contains(&it.group)));
+        let candidates =
+            open.into_iter().chain(rest.take(GROUPS_MAX)).map(|host| (host.clone(), vec![host.clone()])).collect();
         Ok(Self::begin(&candidates, logins, &session.version(turn.number)?.0))
     }
 
@@ -89,6 +107,21 @@ impl LoginTests {
 
     pub(super) fn unfinished(&self) -> impl Iterator<Item = &String> {
         self.0.values().filter(|test| test.outcome.is_none()).map(|test| &test.host)
+    }
+
+    /// Logs in to the hosts that have gone back. That restores files and services, but not, say, the shell of an account.
+    pub(super) fn check_returns(&self, SiteSnapshot { turn, hosts, .. }: &SiteSnapshot) {
+        let is_back = |test: &&RunningTest| {
+            let offer = hosts.get(&test.host).and_then(|host| host.report.offer.as_ref());
+            offer.is_some_and(|offer| offer.number == turn.number && offer.stage == HostStage::Back)
+        };
+        in_parallel(self.0.values().filter(is_back).map(|test| (&test.host, &test.check)), |(host, check)| {
+            if let Err(Failure { message, .. }) = check.run(None, |_| ()) {
+                let remedy =
+                    "Through another host, deploy a version that reverses what the plan listed as `cannot be undone`";
+                tracing::error!("{} has gone back, but you are still locked out: {message}. {remedy}", Escaped(host));
+            }
+        });
     }
 
     /// Enters the results into a new snapshot, since older programs drop them. Takes the version back if a host cannot be

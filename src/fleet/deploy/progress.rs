@@ -311,7 +311,8 @@ pub(super) fn follow_with_logins(
             Err(failure) if answered_at.elapsed() > SILENCE_MAX => {
                 return Err(Failure::new(failure.exit, format!("{}; {}", failure.message, continues(number, &tests))));
             }
-            Err(failure) if failures == 1 => tracing::warn!("{}; trying again", failure.message),
+            // The first one may be from a ^C, which ends ssh too.
+            Err(failure) if failures == 2 => tracing::warn!("{}; trying again", failure.message),
             Err(_) => {}
             Ok(()) if turn.number > number => {
                 return Err(Failure::new(
@@ -328,7 +329,7 @@ pub(super) fn follow_with_logins(
                 let waits = |host| number > 0 && is_moving(host, turn, under_way_at.elapsed(), requires_all);
                 let is_testing = testing.iter().any(|name| !is_off(&snapshot.hosts[name]));
                 if !turn.state.is_under_way() && !is_testing && !snapshot.hosts.values().any(waits) {
-                    return conclude(session, requires_all, console);
+                    return conclude(session, requires_all, console).inspect(|_| tests.check_returns(snapshot));
                 }
             }
         }
@@ -381,11 +382,9 @@ fn conclude(session: &SiteSession, requires_all: bool, console: &dyn Console) ->
     console.line(&format!("Next: deploy a corrected version{rollback}"))?;
     if turn.back.is_none() {
         let mut offers = snapshot.hosts.values().filter_map(|host| offer_of(host, turn.number));
-        let risk =
-            if offers.any(|it| it.notes.login == Some(LoginState::Lost)) { ", and may lock you out there" } else { "" };
-        console.line(&format!(
-            "`mgmt deploy back` takes this one from the hosts that have it; `mgmt deploy continue` gives it to the rest anyway{risk}",
-        ))?;
+        let has_lockout = offers.any(|it| it.notes.login == Some(LoginState::Lost));
+        let onward = if has_lockout { "" } else { "; `mgmt deploy continue` gives it to the rest anyway" };
+        console.line(&format!("`mgmt deploy back` takes this one from the hosts that have it{onward}"))?;
     }
     show_missing(snapshot, console).map(|()| exit)
 }

@@ -54,6 +54,14 @@ fn a_lost_login_goes_back_on_the_first_host_of_its_group() {
     let texts =
         ["b went back to 1", "Permission denied", "--accept-lockout", "waits for a new login", "1 host never had it"];
     deploy(&hosts, later, "--first a --failures 2", 5, &texts);
+    hosts.expect(
+        "mgmt deploy continue --sudo-password-file /srv/password",
+        5,
+        &["cannot continue", "--accept-lockout"],
+    );
+    hosts.expect("mgmt label c role=db --sudo-password-file /srv/password", 0, &[]);
+    let rule = r#"file: [{path: /etc/sudoers.d/z, content: "{{ 'ops' if host == 'c' else 'bin' }} ALL=(ALL) !ALL\n"}]"#;
+    deploy(&hosts, rule, "--first a", 5, &["c went back", "--accept-lockout"]);
     // The other members still reach the port, and no session is left to tell the host.
     let resets = command(&firewall("ip saddr 10.77.0.4 tcp dport 22 reject with tcp reset"));
     deploy(&hosts, &resets, "--first c", 5, &["--accept-lockout", "c: went back"]);
@@ -84,5 +92,5 @@ fn the_only_host_tells_a_lockout_from_a_rate_limit_and_from_a_killed_command() {
         let follow = "mgmt deploy status --follow --sudo-password-file /srv/password";
         hosts.expect(follow, 0, &["the login was not tested on a"]);
     }
-    deploy(&hosts, &command("echo ops:other | chpasswd"), "", 5, &["sudo has refused the password"]);
+    deploy(&hosts, &command("echo ops:other | chpasswd"), "", 5, &["still locked out: sudo has refused the password"]);
 }

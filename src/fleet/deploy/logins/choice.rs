@@ -1,7 +1,8 @@
 //! Chooses the hosts at which a deploy logs in, and says so in its plan. Makes no connection for that.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
+use mgmt_agent::deploy::records::LoginTerms;
 use mgmt_base::failure::Failure;
 use mgmt_base::plural::some_of;
 use serde::Serialize;
@@ -15,7 +16,9 @@ use crate::reach::RelayedAgent;
 use crate::reach::memory::KnownMesh;
 
 /// Each holds a session of ssh open, and is named in the record of the deploy.
-const GROUPS_MAX: usize = 100;
+pub(super) const GROUPS_MAX: usize = 100;
+/// The further logins, on hosts with other labels than the first of their group.
+const VARIANTS_MAX: usize = 20;
 /// The hosts of a group that are tried, until a login works before the change.
 const CANDIDATES_MAX: usize = 3;
 
@@ -71,24 +74,39 @@ impl LoginPlan {
             let is_master = session.snapshot.hosts.get(*name).is_some_and(|host| host.is_master);
             (Some(*name) != first, !plan.awaits_login, plan.lacks_secret.is_some(), is_master, *name)
         });
-        let mut chosen = Self::default();
+        let (mut chosen, mut first_variants, mut tested) = (Self::default(), BTreeMap::new(), BTreeSet::new());
+        let variant = |name: &String| {
+            session.snapshot.hosts.get(name).map(|host| LoginTerms::variant(&plan.hosts[name].group, &host.report))
+        };
         for (name, own) in hosts {
+            let further =
+                variant(name).filter(|_| first_variants.get(&own.group).is_some_and(|first| *first != variant(name)));
+            let is_full = match further {
+                Some(_) => chosen.candidates.len() - first_variants.len() >= VARIANTS_MAX,
+                None => first_variants.len() >= GROUPS_MAX,
+            };
             let obstacles = [
                 (args.accept_lockout, "--accept-lockout is given"),
                 (args.no_wait, "--no-wait ends the command before"),
                 (logins.check(name).is_none(), "none is known here. `mgmt enroll HOSTS` remembers logins"),
                 (own.waits.is_some() && Some(name) != first, "it would take the version later"),
-                (chosen.candidates.len() >= GROUPS_MAX, "there are too many groups"),
+                (is_full, "there are too many groups, or sets of labels"),
             ];
             match obstacles.into_iter().find(|(applies, _)| *applies) {
                 Some((_, why)) => _ = chosen.untested.insert(name.clone(), why),
-                None => chosen.candidates.entry(own.group.clone()).or_default().push(name.clone()),
+                None => {
+                    first_variants.entry(&own.group).or_insert_with(|| variant(name));
+                    tested.insert(variant(name));
+                    chosen
+                        .candidates
+                        .entry(further.unwrap_or_else(|| own.group.clone()))
+                        .or_default()
+                        .push(name.clone());
+                }
             }
         }
         chosen.candidates.values_mut().for_each(|hosts| hosts.truncate(CANDIDATES_MAX));
-        chosen
-            .untested
-            .retain(|name, _| Some(name) == first || !chosen.candidates.contains_key(&plan.hosts[name].group));
+        chosen.untested.retain(|name, _| Some(name) == first || !tested.contains(&variant(name)));
         chosen.tested = chosen.hosts().into_values().collect();
         chosen.tested.sort();
         chosen

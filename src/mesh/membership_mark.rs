@@ -1,19 +1,22 @@
 //! The mark that the service has been a member of a mesh. It is a file beside the settings, so that it outlives the
 //! state directory.
 //!
-//! Only its existence counts, so it has no format and cannot be damaged. Its name has the prefix of the state: an agent
-//! with another prefix is another host.
+//! Its existence counts, so it cannot be damaged. Its name has the prefix of the state: an agent with another prefix is
+//! another host. Its last line names the cluster, by which the service notices a mesh that `mgmt run` has founded since.
 
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
 use mgmt_base::failure::Failure;
 use mgmt_base::host_dir::HostDir;
-use mgmt_consensus::identity;
+use mgmt_consensus::disk::files::FsDisk;
+use mgmt_consensus::identity::{self, IdentityFile, PeerIdentity};
+use mgmt_consensus::replica::startup::FOUNDER_ID;
 use mgmt_host::system::files::{Durability, ignore_missing, replace_file};
 
 const MARK_TEXT: &str = "This host has been a member of a mesh. While this file exists, the mgmt service founds no other one.\n\
                          `mgmt cluster leave` removes it.\n";
+const CLUSTER_LINE: &str = "cluster: ";
 
 /// The mark of one service, whether it is set or not.
 #[derive(Debug, Clone)]
@@ -40,9 +43,11 @@ impl MembershipMark {
 
     /// A failure is only logged: a member with read-only settings has to run.
     pub(crate) fn set_if_member(&self) {
+        let cluster = stored_identity(&self.host_dir.path()).map(|own| own.cluster.to_string());
+        let has_moved = || cluster.is_some() && cluster != self.cluster() && self.accidental_mesh().is_none();
         if self.has_identity()
-            && !self.is_set()
-            && let Err(error) = self.write()
+            && (!self.is_set() || has_moved())
+            && let Err(error) = self.write(cluster)
         {
             tracing::warn!(
                 "mesh: cannot write {}: {error}. Create that file, or this host may found another mesh if it loses its \
@@ -52,8 +57,37 @@ impl MembershipMark {
         }
     }
 
-    fn write(&self) -> io::Result<()> {
-        replace_file(&self.file, 0o644, Durability::Durable, |file| file.write_all(MARK_TEXT.as_bytes())).map(drop)
+    fn write(&self, cluster: Option<String>) -> io::Result<()> {
+        let text = cluster.map_or_else(
+            || MARK_TEXT.to_owned(),
+            |id| {
+                format!(
+                    "{MARK_TEXT}{CLUSTER_LINE}{id}
+"
+                )
+            },
+        );
+        replace_file(&self.file, 0o644, Durability::Durable, |file| file.write_all(text.as_bytes())).map(drop)
+    }
+
+    /// `None` for a mark that a person has written.
+    fn cluster(&self) -> Option<String> {
+        let text = std::fs::read_to_string(&self.file).ok()?;
+        text.lines().find_map(|line| line.strip_prefix(CLUSTER_LINE)).map(|id| id.trim().to_owned())
+    }
+
+    /// The problem with the way back, if a run has founded a mesh in the state that the service had lost. A host that has
+    /// joined, or has recovered or restored a mesh, has another id than a founder.
+    pub(crate) fn accidental_mesh(&self) -> Option<String> {
+        let (former, own) = (self.cluster()?, stored_identity(&self.host_dir.path())?);
+        (own.raft == Some(FOUNDER_ID) && own.cluster.to_string() != former).then(|| {
+            format!(
+                "this host has been a member of cluster {former}, but `mgmt run` has founded another one here. {}. \
+                 To keep the new one, remove {}",
+                way_back(&self.host_dir.hostname),
+                self.file.display()
+            )
+        })
     }
 
     /// # Errors
@@ -86,4 +120,10 @@ pub(crate) fn way_back(host: &str) -> String {
         "To return, run `mgmt token create --replace {host} --role ROLE` on an admin of that mesh and its `mgmt join` \
          line here, or `mgmt enroll` again"
     )
+}
+
+pub(crate) fn stored_identity(state_dir: &Path) -> Option<PeerIdentity> {
+    // Opening the disk would create its directory.
+    let disk = FsDisk::open(Some(state_dir).filter(|path| path.exists())?).ok()?;
+    if let IdentityFile::Valid(identity) = identity::load(&disk).ok()? { Some(identity) } else { None }
 }

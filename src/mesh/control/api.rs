@@ -106,7 +106,11 @@ impl MeshControl {
     #[must_use]
     pub fn problem(&self) -> Option<String> {
         match self.mesh_handle.node() {
-            Some(node) => second_mesh::called_by_former_members(&node),
+            Some(node) => self
+                .mark
+                .as_ref()
+                .and_then(MembershipMark::accidental_mesh)
+                .or_else(|| second_mesh::called_by_former_members(&node)),
             None => self.lost_membership(),
         }
     }

@@ -7,7 +7,7 @@ use mgmt_consensus::PeerId;
 use mgmt_store::{Keyspace, PeerRole, Space};
 
 use crate::admin::recovery::read_existing_state;
-use crate::join::fresh_token::stored_identity;
+use crate::membership_mark::stored_identity;
 use crate::node::Node;
 use crate::state::Mesh;
 

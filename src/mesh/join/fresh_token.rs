@@ -8,8 +8,7 @@ use std::{fs, io};
 
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::time::unix_ms;
-use mgmt_consensus::disk::files::FsDisk;
-use mgmt_consensus::identity::{self, IdentityFile, PeerIdentity};
+use mgmt_consensus::identity::{self};
 use mgmt_consensus::pki::KeyPair;
 use mgmt_consensus::pki::token::JoinToken;
 use mgmt_consensus::quic::{Endpoint, QuicOptions};
@@ -22,6 +21,7 @@ use crate::discovery::seeds::{Seed, parse_seeds, resolve_seeds};
 use crate::join::client;
 use crate::members::address_book::any_address_towards;
 use crate::members::versions::load_saved_level;
+use crate::membership_mark::stored_identity;
 use crate::settings::MeshSettings;
 use crate::state_dir::{MeshStateDir, StateFile};
 
@@ -171,12 +171,6 @@ impl JoinInstruction {
         });
         changed.map_err(|e| Failure::new(Exit::Disk, format!("cannot change {}: {e}", state_dir.display())))
     }
-}
-
-pub(crate) fn stored_identity(state_dir: &Path) -> Option<PeerIdentity> {
-    // Opening the disk would create its directory.
-    let disk = FsDisk::open(Some(state_dir).filter(|path| path.exists())?).ok()?;
-    if let IdentityFile::Valid(identity) = identity::load(&disk).ok()? { Some(identity) } else { None }
 }
 
 fn former_membership(state_dir: &Path, number: u32) -> PathBuf {

@@ -72,7 +72,10 @@ fn the_mark_binds_only_the_service_and_ends_with_leave() {
     lose_state(&host, agent);
     let run = host.start("empty --hostname h");
     host.wait_for_output("members", "leads");
-    lose_state(&host, run);
+    assert_eq!(run.stop(), 0);
+    let agent = start_service(&host, "--hostname h");
+    host.wait_for_output("status --check", "CRITICAL: this host has been a member of cluster");
+    lose_state(&host, agent);
     let _other = host.agent(format!("agent --config . --prefix other {options}").split(' '));
     host.wait_for_output("members --prefix other", "leads");
 

@@ -107,8 +107,9 @@ impl KnownHosts {
             "ungrouped" if self.groups.contains(group) => "write the names of its hosts".to_owned(),
             _ => format!("{first_step}write '{sign}{group}=true'"),
         };
-        // A wildcard may be meant for hosts that are still to come.
-        let severity = if pattern.glob.contains(['*', '?']) { Severity::Warning } else { Severity::Error };
+        // A wildcard may be meant for hosts that are still to come. As an exclusion, it would leave the group unprotected.
+        let severity =
+            if pattern.glob.contains(['*', '?']) && sign != "!" { Severity::Warning } else { Severity::Error };
         Some(UnmatchedPattern { severity, message: format!("{message}. For the group {group}, {remedy}") })
     }
 }
@@ -128,12 +129,13 @@ mod tests {
             hosts: [("pg1".into(), labels.map(|(name, value)| (name.into(), value.into())).into())].into(),
             groups: ["all", "ungrouped", "spare"].map(String::from).into(),
         };
-        let entries = placed("!DB_servers &spare DB_servers=true pg1 !pg? db* canary role=web ungrouped");
+        let entries = placed("!DB_servers &spare DB_servers=true pg1 !pg? !sp* db* canary role=web ungrouped");
         let site = SitePatterns { entries, names: placed("pg1 pg1=true spare"), is_partial: false };
         let mut found = known.review_site(&site.within("/site/", 1000));
         found.extend(known.review_selector("--on", &"pg1,all,DB_servers".parse().unwrap()));
         expect_test::expect![[r"
             Error g:1: 'DB_servers' fits no host. For the group DB_servers, write '!DB_servers=true'
+            Error g:1: 'sp*' fits no host. For the group spare, write '!spare=true'
             Error g:1: 'spare' fits no host. For the group spare, write '&spare=true'
             Warning g:1: 'canary' fits no host
             Warning g:1: 'db*' fits no host. For the group DB_servers, write 'DB_servers=true'

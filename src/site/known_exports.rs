@@ -1,5 +1,6 @@
 //! What this host knows of other hosts' exports, as a plain value.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -28,7 +29,8 @@ pub struct KnownExports {
 /// The hosts that have exports, and are no members. In a conflict, their exports yield to those of members.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GoneExporters {
-    pub hosts: BTreeSet<String>,
+    /// With a number that is higher for those that this host saw go later.
+    pub hosts: BTreeMap<String, u64>,
     /// Those that were gone when this host first looked. An earlier release may have let them win.
     pub inherited: BTreeSet<String>,
 }
@@ -54,7 +56,12 @@ impl KnownExports {
     /// Whether this exporter is known to be no member.
     #[must_use]
     pub fn is_gone(&self, host: &str) -> bool {
-        self.gone.as_ref().is_some_and(|gone| gone.hosts.contains(host))
+        self.departure(host).is_some()
+    }
+
+    /// Sorts members first, and then the hosts that have gone last: a removal must not bring back an older export.
+    pub(crate) fn departure(&self, host: &str) -> Option<Reverse<u64>> {
+        self.gone.as_ref()?.hosts.get(host).copied().map(Reverse)
     }
 
     /// Finds the exporters that are gone.
@@ -62,13 +69,20 @@ impl KnownExports {
         let exporters: BTreeSet<_> = self.exports().map(|export| export.host).collect();
         let hosts: BTreeSet<_> = exporters.into_iter().filter(|host| !is_member(host)).map(str::to_owned).collect();
         let inherited = self.gone.as_ref().map_or_else(|| hosts.clone(), |before| &before.inherited & &hosts);
-        self.gone = Some(Arc::new(GoneExporters { hosts, inherited }));
+        let next = self.gone.iter().flat_map(|gone| gone.hosts.values()).max().map_or(0, |last| last.saturating_add(1));
+        let numbered = |host: String| {
+            let number = self.departure(&host).map_or(next, |known| known.0);
+            (host, number)
+        };
+        self.gone = Some(Arc::new(GoneExporters { hosts: hosts.into_iter().map(numbered).collect(), inherited }));
     }
 
     /// The same exports, where hosts that were gone before an upgrade rank as members. `None` if there are none.
     pub(crate) fn before_upgrade(&self) -> Option<Self> {
         let gone = self.gone.as_ref().filter(|gone| !gone.inherited.is_empty())?;
-        let gone = GoneExporters { hosts: &gone.hosts - &gone.inherited, inherited: BTreeSet::new() };
+        let mut hosts = gone.hosts.clone();
+        hosts.retain(|host, _| !gone.inherited.contains(host));
+        let gone = GoneExporters { hosts, inherited: BTreeSet::new() };
         Some(Self { gone: Some(Arc::new(gone)), ..self.clone() })
     }
 

@@ -121,7 +121,7 @@ impl<'a> ExportCollector<'a, '_> {
         self.resources.reserve(count);
         self.ids.reserve(count);
         let mut hosts = Vec::from_iter(hosts);
-        hosts.sort_by_key(|(host, _)| *host != own_host && self.builder.known_exports.is_gone(host));
+        hosts.sort_by_key(|(host, _)| self.builder.known_exports.departure(host).filter(|_| *host != own_host));
         for (host, candidates) in hosts {
             for (id, source) in candidates {
                 self.collect_for_items(&ExportCandidate { host, id: &id, source });

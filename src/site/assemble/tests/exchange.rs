@@ -90,6 +90,7 @@ fn a_member_wins_unless_an_upgrade_alone_would_change_the_winner() {
     let cases = [
         (["", ""], EarlierRules::Ignore, "a", ""),
         (["a", "a"], EarlierRules::Ignore, "b", ""),
+        (["a", "a b"], EarlierRules::Ignore, "b", ""),
         (["", "a b"], EarlierRules::Ignore, "a", ""),
         (["a", "a"], EarlierRules::HoldRawBlocks, "a", "file[one@b]"),
         (["", "a"], EarlierRules::HoldRawBlocks, "b", ""),

@@ -212,7 +212,7 @@ fn members_status_tokens_and_rules() {
             $ cluster rules
             There are no rules: only admins write keys.
             $ cluster remove nobody
-            mgmt: there is no host 'nobody' in the mesh: see `mgmt members`
+            mgmt: there is no host 'nobody' in the mesh: see `mgmt members`. For a former member, use `mgmt exports --forget HOST`
             [1]
             $ cluster remove a
             mgmt: cannot remove this host itself: use `mgmt cluster leave`

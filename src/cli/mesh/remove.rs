@@ -15,7 +15,7 @@ use mgmt_store::HostName;
 
 use crate::cli::args::mesh::ClusterRemoveArgs;
 use crate::cli::mesh::losses;
-use crate::cli::operate::dialog::{confirm, print_list};
+use crate::cli::operate::dialog::{asks, confirm, print_list};
 use crate::cli::print;
 
 pub(super) fn run(args: &ClusterRemoveArgs, out: &mut dyn Write) -> Result<Exit, Failure> {
@@ -44,6 +44,13 @@ pub(super) fn run(args: &ClusterRemoveArgs, out: &mut dyn Write) -> Result<Exit,
         print_list("The mesh loses", &lost);
     }
     confirm(&format!("Remove {count}?"), args.yes)?;
+    if asks(args.yes) {
+        let now: MemberList = agent.connect()?.request_mesh(MeshControlRequest::Members)?;
+        if let Some(gone) = members.iter().find(|shown| now.members.iter().all(|it| it.peer != shown.peer)) {
+            let why = format!("nothing was changed: {} was removed or replaced meanwhile", Escaped(&gone.host));
+            return Err(Failure::new(Exit::TryAgain, why));
+        }
+    }
     for (done, host) in hosts.iter().enumerate() {
         let request = match args.forget_exports {
             true => MeshControlRequest::RemoveWithExports { host: (*host).to_owned() },
@@ -71,7 +78,7 @@ fn choose<'a>(list: &'a MemberList, words: &[String]) -> Result<Vec<&'a Member>,
     // Without a leader the list may be old.
     let missing = |why: &str| {
         let exit = if list.leader.is_some() { Exit::Failed } else { Exit::TryAgain };
-        Failure::new(exit, format!("{why}: see `mgmt members`"))
+        Failure::new(exit, format!("{why}: see `mgmt members`. For a former member, use `mgmt exports --forget HOST`"))
     };
     let terms: Vec<_> =
         words.iter().flat_map(|word| word.split(',')).map(|term| normalize_hostname(term.trim())).collect();

@@ -202,11 +202,7 @@ fn enroll_resumes_after_a_kill_and_the_mesh_outlives_its_founder() {
     through_another("mgmt deploy status", "done");
     hosts.expect("mgmt enroll a,b,c,d", 69, &["refused: a: it is a member of another mesh"]);
     hosts["a"].sh("systemctl stop mgmt; rm -r /var/lib/mgmt; systemctl start mgmt");
-    hosts.expect(
-        "mgmt enroll a,b,c,d",
-        0,
-        &["in place of the member", "version 1 is applied at once on a:\na: no changes", "4 of 4"],
-    );
+    hosts.expect("mgmt enroll a,b,c,d", 0, &["in place of the member", "~ file[/etc/one]: missing", "4 of 4"]);
     hosts["a"].wait_for("cat /etc/one", "one");
     assert_members(&hosts, &all);
     upgrade(&hosts);

@@ -52,6 +52,7 @@ pub(super) fn show(
     if !secrets.is_empty() {
         remarks.push(format!("what needs {secrets} waits there for `mgmt secret rekey` and a deploy"));
     }
+    remarks.push("no login is tested after it, and only `mgmt deploy status` shows whether it is good".to_owned());
     console.lines([grouped_plan_lines(&plans), remarks].concat())?;
     patterns::check_site(&known, plans.into_values().map(|plan| plan.patterns)).map_err(|Failure { exit, message }| {
         Failure::new(exit, format!("no host was enrolled: deploy a correction of version {number} first\n{message}"))

@@ -153,6 +153,11 @@ impl EnrolledMesh {
     ) -> Result<(), Failure> {
         let listed = hosts.filter(|host| self.has_member(host));
         let listed: Vec<_> = listed.map(|host| (host.survey.name.clone(), host.target.clone())).collect();
+        for (name, target) in &listed {
+            if let Some(before) = self.known.login(name).filter(|before| before.to_string() != target.to_string()) {
+                tracing::warn!("{}", Escaped(&format!("the login of {name} is now {target}, instead of {before}")));
+            }
+        }
         let KnownMesh { admins, agents, .. } = &mut self.known;
         for (name, target) in std::mem::take(admins).into_iter().chain(std::mem::take(agents)).chain(listed) {
             let Some(member) = members.members.iter().find(|member| member.host == name) else { continue };

@@ -122,6 +122,8 @@ impl Removal<'_> {
             if member.is_none_or(|member| member.state != MemberState::Up) {
                 let steps = RemovalSteps { leaves: member.is_some(), service: ServiceEnd::NotReached };
                 self.hosts.push(LeavingHost { name: name.clone(), host: None, steps, exports: Vec::new() });
+            } else {
+                tracing::warn!("{} stays a member: it is up in the mesh, and would go on repairing", Escaped(name));
             }
         }
         for mut host in hosts {

@@ -118,7 +118,7 @@ impl MembershipMark {
 pub(crate) fn way_back(host: &str) -> String {
     format!(
         "To return, run `mgmt token create --replace {host} --role ROLE` on an admin of that mesh and its `mgmt join` \
-         line here, or `mgmt enroll` again"
+         line here, with --obey if it had a site. `mgmt enroll` does both"
     )
 }
 

@@ -30,4 +30,19 @@ fn a_label_changes_after_its_plan_and_outlives_the_machine() {
     fleet.join("web1", "--replace web1");
     fleet.wait_until("the new web1 is a database", || fleet.read("web1", "db").is_some());
     anna.run("label web1").shows(0, &["web1: name=web1, role=db\n"]);
+
+    // One that is not told its site must not pass for healthy.
+    let recipe = fleet.recipe("web1").clone();
+    fleet.hosts.get("web1").kill();
+    fleet.hosts.0.remove("web1");
+    std::fs::remove_dir_all(fleet.scratch.path().join("state-web1")).unwrap();
+    let mut line = anna.join_line("--replace web1");
+    let obey = line.iter().position(|word| word == "--obey").unwrap();
+    line.drain(obey..obey + 2);
+    recipe.run_command(line).shows(0, &[]);
+    fleet.hosts.start(recipe.clone());
+    let check_says = |text| recipe.run_command(["status", "--check"]).out.contains(text);
+    fleet.wait_until("the check warns", || check_says("WARNING: this host obeys no site"));
+    recipe.run_command(["obey", "--none"]).shows(0, &[]);
+    fleet.wait_until("the check passes", || check_says("MGMT OK"));
 }

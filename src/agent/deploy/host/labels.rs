@@ -21,6 +21,9 @@ pub struct PinnedLabels {
     /// The time of the last signed command that has changed them. No older one counts.
     #[serde(default)]
     pub changed_ms: u64,
+    /// The host that had this name before obeyed a site, and this one has not been told whether to.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub misses_site: bool,
 }
 
 /// Sets and removes labels.

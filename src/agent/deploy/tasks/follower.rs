@@ -37,6 +37,8 @@ const ROUND_INTERVAL: Duration = Duration::from_millis(20);
 const LEFTOVER_INTERVAL: Duration = Duration::from_secs(10);
 /// The same for a secret or file that it lacks.
 const LACK_INTERVAL: Duration = Duration::from_secs(1);
+const MISSED_SITE: &str = "this host obeys no site, but the one that it replaces did. Run `mgmt obey SITE` with the line \
+                           that `mgmt deploy keys` prints, or `mgmt obey --none`";
 
 /// The host's side of the store.
 pub(super) struct SiteFollower {
@@ -202,6 +204,7 @@ impl SiteFollower {
             if keyspace.host_of(node.host.peer).is_some() {
                 let mut sites = all_sites(keyspace).into_iter().map(|site| SiteRecords { keyspace, site });
                 let predecessor = sites.find_map(|records| records.get(&format!("h/{host}")));
+                pinned.misses_site |= pinned.peer.is_empty() && predecessor.is_some();
                 pinned.join(peer.clone(), token_labels(keyspace, host), predecessor);
             }
             site.map(|site| SiteRecords { keyspace, site: site.id }.label_commands(host))
@@ -211,6 +214,8 @@ impl SiteFollower {
         } else if let Some((trust, commands)) = deploys.state().trust.zip(commands) {
             pinned.obey(host, &trust, &commands);
         }
+        pinned.misses_site &= deploys.obedience().is_none() && !deploys.directory.path("obey").exists();
+        self.control.set_warning("site", pinned.misses_site.then(|| MISSED_SITE.to_owned()));
         // A run that ends by itself takes no versions, and leaves no file without need.
         if pinned != known && (!node.setup.transient || pinned.labels != known.labels) {
             block_in_place(|| deploys.directory.labels_file().save(&pinned))?;

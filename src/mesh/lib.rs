@@ -76,6 +76,7 @@ impl Mesh {
             stop: watch::Sender::new(false),
             confirmed_tokens,
             runtime: runtime.clone(),
+            clones: Arc::new(join::clones::CloneWatch::new()),
             admitted: AtomicBool::new(false),
             pending_work: Arc::default(),
             task: Mutex::new(None),

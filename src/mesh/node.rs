@@ -36,8 +36,9 @@ use crate::credentials::ca_keys::{self, CaKeySender};
 use crate::credentials::keyring::Keyring;
 use crate::credentials::member_credentials::CredentialsError;
 use crate::discovery::seeds::Seed;
+use crate::join::clones::CloneWatch;
 use crate::join::member_search::MemberSearch;
-use crate::members::address_book::{AddressBook, PeerAddresses};
+use crate::members::address_book::{AddressBook, PeerAddresses, reachable_addresses};
 use crate::members::member_health::MemberHealthTable;
 use crate::members::own_host::OwnHost;
 use crate::members::removed_peers::RemovedPeers;
@@ -94,6 +95,8 @@ pub struct NodeSetup {
     pub store: Arc<StoreHandle>,
     /// The server for queries from other members.
     pub query_server: Arc<PeerQueryServer>,
+    /// Other processes with the identity of this host.
+    pub clones: Arc<CloneWatch>,
 }
 
 impl NodeSetup {
@@ -101,6 +104,18 @@ impl NodeSetup {
     /// their runs, because the secret admits each of them only once.
     pub(crate) fn is_batch_founder(&self) -> bool {
         self.transient && self.bootstrap_config.is_some()
+    }
+
+    /// Starts the search for clones, at the saved addresses of this host that it does not have now.
+    fn watch_clones(&self, own_peer: PeerId, keyring: &Arc<Keyring>, address_book: &AddressBook) -> JoinSet<()> {
+        let mut tasks = JoinSet::new();
+        if !self.transient {
+            let saved = address_book.peers().remove(&own_peer).unwrap_or_default().addresses;
+            let own = reachable_addresses(self.endpoint.local_address(), &saved);
+            saved.into_iter().filter(|address| !own.contains(address)).for_each(|address| self.clones.suspect(address));
+            tasks.spawn(self.clones.clone().run(own_peer, self.endpoint.clone(), keyring.clone()));
+        }
+        tasks
     }
 
     fn masters_policy(&self) -> MastersPolicy {
@@ -244,6 +259,8 @@ impl Node {
             address_book.clone(),
         )?;
         let search = setup.member_search(host.peer, &keyring, &address_book);
+        // Before the replica, whose start a clone can hold up.
+        let tasks = setup.watch_clones(host.peer, &keyring, &address_book);
         let replica = start_replica((&host, role), &setup, (quic.clone(), router.clone()), mode, &search).await?;
         let (client, watches) = open_store_client(&host, &setup, &replica);
         let node = Arc::new(Self {
@@ -266,7 +283,7 @@ impl Node {
             founded_by_this_run: AtomicBool::new(false),
             has_left: Notify::new(),
             renewed: Arc::default(),
-            tasks: Mutex::new(JoinSet::new()),
+            tasks: Mutex::new(tasks),
             setup,
         });
         node.spawn(node.clone().run_group_tasks(router, requested_transfers));
@@ -315,7 +332,7 @@ impl Node {
     pub fn rejection(&self) -> Option<String> {
         let host = &self.host.name;
         match self.replica.feed().and_then(|feed| feed.refusal) {
-            Some(FeedRefusal::Removed) => Some(format!("{host} was removed from the mesh: join again with a token")),
+            Some(FeedRefusal::Removed) => Some(self.removal_message()),
             Some(FeedRefusal::Duplicate) => Some(format!(
                 "another machine runs as {host}, and this one is a copy: give it a name of its own, and join with a token"
             )),

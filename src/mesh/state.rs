@@ -11,6 +11,7 @@ use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::wait_group::WaitGroup;
 use mgmt_store::StoreHandle;
 
+use crate::join::clones::CloneWatch;
 use crate::join::fresh_token::{JoinInstruction, TokenEffect};
 use crate::node::Node;
 use crate::queries::server::PeerQueryServer;
@@ -54,6 +55,7 @@ pub(crate) struct Inner {
     pub(crate) node: Mutex<Option<Arc<Node>>>,
     pub(crate) store: Arc<StoreHandle>,
     pub(crate) query_server: Arc<PeerQueryServer>,
+    pub(crate) clones: Arc<CloneWatch>,
     pub(crate) stop: watch::Sender<bool>,
     /// Tokens that need another node.
     pub(crate) confirmed_tokens: mpsc::Sender<ConfirmedToken>,

@@ -1,6 +1,7 @@
 //! What an operator does after a loss, with real processes on loopback. Each host has a prefix of its own.
 
 use std::fs;
+use std::process::Command;
 
 use mgmt_base::time::unix_ms;
 use mgmt_mesh::credentials::member_credentials::{MemberCredentials, load_ca};
@@ -190,14 +191,43 @@ fn a_host_moves_to_another_mesh_with_what_it_has_collected() {
 
 #[test]
 #[ignore = "slow: .ci/run"]
+fn a_master_and_its_clone_are_critical_until_one_is_off() {
+    const CLONE: &str = "one is a clone of the other";
+    let mut site = RepairSite::formed(&["b", "c"]);
+    let (original, prefix) = (site.host("c"), site.directory.path().join("clone"));
+    let address = site.mesh("c")["address"].as_str().unwrap().to_owned();
+    let listen = format!("127.0.0.2:{}", address.rsplit(':').next().unwrap());
+    site.hosts.get("c").signal(Signal::STOP);
+    assert!(Command::new("cp").arg("-aT").args([&original.prefix, &prefix]).status().unwrap().success());
+    site.hosts.get("c").signal(Signal::CONT);
+    let clone = HostRecipe { args: Vec::new(), prefix, ..site.host("c") }.with_args(&["empty", "--listen", &listen]);
+    let _running = clone.clone().start();
+    for host in [&original, &clone] {
+        site.wait("the check names the clone", |_| {
+            let check = host.run_command(["status", "--check"]);
+            check.code == 2 && check.out.contains(CLONE)
+        });
+        site.wait("the doctor names the clone", |_| host.run_command(["doctor"]).out.contains(CLONE));
+    }
+    // What remains is a host with an older disk and a new address.
+    site.hosts.get("c").kill();
+    site.wait("the alarm ends", |_| clone.run_command(["status", "--check"]).code == 0);
+}
+
+#[test]
+#[ignore = "slow: .ci/run"]
 fn a_removed_host_learns_it_and_needs_a_fresh_token() {
     let mut site = RepairSite::formed(&["b"]);
     site.wait_for_output("a", "events --local", "host[b]: joined");
     site.ok("a", "cluster remove b");
     site.wait_for_output("a", "events --local", "host[b]: removed");
+    site.wait_for_output("b", "members", "b was removed from the mesh");
     for _ in 0..2 {
         site.wait_for_output("b", "doctor", "b was removed from the mesh");
         assert!(!site.run("b", "doctor").out.contains("recover"));
+        site.wait_for_output("b", "status --check", "CRITICAL: b was removed from the mesh");
+        let put = site.run("b", "kv put k v");
+        assert!(put.code == 69 && put.err.contains("b was removed from the mesh"), "{put:?}");
         // The token in its flags has a use left.
         for host in ["a", "b"] {
             site.hosts.get(host).stop_with(Signal::TERM);

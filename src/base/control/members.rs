@@ -14,6 +14,9 @@ pub struct MemberList {
     /// How many more masters may fail before writes stop; `None` if too few are up already.
     pub may_fail: Option<u64>,
     pub members: Vec<Member>,
+    /// Why the host that answers is no member any more.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub removed: Option<String>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -57,7 +57,7 @@ pub enum HostCondition {
         runs: u64,
     },
     NoQuorum,
-    /// It has lost its membership, or has founded a second mesh.
+    /// It has lost its membership, shares it with a clone, or has founded a second mesh.
     OutsideItsMesh(String),
     /// Something is not in force.
     Warning(String),

@@ -87,8 +87,9 @@ pub(in crate::cli) fn check(reach: &ReachArgs, out: &mut dyn Write) -> ExitCode 
             let right = status.count(VertexState::Clean) + status.count(VertexState::Changed);
             let all = status.graph.vertices;
             let mut facts = HealthFacts::of_status(&status);
-            if status.mesh.as_ref().is_some_and(|mesh| !mesh.quorum && mesh.stage != MeshStage::Left) {
-                facts.conditions.push(HostCondition::NoQuorum);
+            if let Some(mesh) = status.mesh.as_ref().filter(|mesh| !mesh.quorum && mesh.stage != MeshStage::Left) {
+                let why = mesh.why.clone().filter(|_| mesh.is_removed() || mesh.stage == MeshStage::Stopped);
+                facts.conditions.push(why.map_or(HostCondition::NoQuorum, HostCondition::OutsideItsMesh));
             }
             let verdict = verdict(&facts, Consumer::Check);
             let result = match verdict.grade() {

@@ -4,6 +4,7 @@ use std::io::Write;
 
 use mgmt_base::control::members::{MemberList, MemberState};
 use mgmt_base::control::mesh::MeshControlRequest;
+use mgmt_base::diagnostic::Escaped;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::json::Verbatim;
 
@@ -42,7 +43,9 @@ fn text(list: &MemberList) -> String {
         ]);
     }
     let mut text = print::table(&rows);
-    if list.leader.is_none() {
+    if let Some(why) = &list.removed {
+        text += &format!("This list is out of date, because {}.\n", Escaped(why));
+    } else if list.leader.is_none() {
         text += "No leader is known: the hosts that are up have answered this one.\n";
     } else if let Some(count) = list.may_fail {
         text += &format!("{} may fail before writes stop.\n", mgmt_base::plural::counted(count, "master"));

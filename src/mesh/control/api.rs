@@ -102,9 +102,12 @@ impl MeshControl {
         self.mesh_handle.mesh().as_ref().map(mesh_status)
     }
 
-    /// Why this host is not in the mesh that it belongs to, with the way back.
+    /// Why this host is not in the mesh that it belongs to, or shares its place there with a clone; with the remedy.
     #[must_use]
     pub fn problem(&self) -> Option<String> {
+        if let Some(clone) = self.mesh_handle.mesh().and_then(|mesh| mesh.0.clones.problem()) {
+            return Some(clone);
+        }
         match self.mesh_handle.node() {
             Some(node) => self
                 .mark
@@ -152,6 +155,11 @@ impl MeshControl {
     pub async fn answer(&self, request: MeshControlRequest, mut connection: ControlConnection) -> io::Result<()> {
         if let Some(mesh) = self.mesh_handle.mesh() {
             store_copy::wait_for_copy(&mesh).await;
+        }
+        if needs_quorum(&request)
+            && let Some(why) = self.mesh_handle.node().and_then(|node| node.removal())
+        {
+            return connection.reply(Err(Failure::new(Exit::Unavailable, why))).await;
         }
         if let MeshControlRequest::Get { latest_ms: None, .. }
         | MeshControlRequest::List { latest_ms: None, .. }
@@ -373,6 +381,33 @@ impl MeshControl {
         *pipes = Some((Arc::downgrade(node), store.clone()));
         Ok(store)
     }
+}
+
+/// Whether the request can only time out on a host that the mesh has removed.
+const fn needs_quorum(request: &MeshControlRequest) -> bool {
+    use MeshControlRequest as Request;
+    matches!(
+        request,
+        Request::Get { latest_ms: Some(_), .. }
+            | Request::List { latest_ms: Some(_), .. }
+            | Request::Size { masters: Some(_) }
+            | Request::Put { .. }
+            | Request::PutUnchanged { .. }
+            | Request::Delete { .. }
+            | Request::Lock { .. }
+            | Request::BreakLock { .. }
+            | Request::GrantAdmin { .. }
+            | Request::Remove { .. }
+            | Request::RemoveWithExports { .. }
+            | Request::Transfer { .. }
+            | Request::Allow { .. }
+            | Request::Disallow { .. }
+            | Request::TokenCreate { .. }
+            | Request::TokenRevoke { .. }
+            | Request::Forget { .. }
+            | Request::NoOtherExports
+            | Request::RotateCa
+    )
 }
 
 /// The state of the mesh, for metrics.

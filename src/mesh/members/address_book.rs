@@ -140,6 +140,11 @@ impl AddressBook {
             .collect()
     }
 
+    /// Whether this host has seen the removal of a peer.
+    pub(crate) fn is_removed(&self, peer: PeerId) -> bool {
+        self.state().removed.contains(peer)
+    }
+
     /// Applies the registry. Returns whether addresses have changed, and whether removals have.
     fn apply_registry(&self, registry: RegistryExtract) -> (bool, bool) {
         let mut state = self.state();
@@ -169,7 +174,7 @@ impl PeerAuthorizer for AddressBook {
         }
         // A peer that is missing in the local registry may have been admitted while this host was away. It must be able
         // to connect, because it may even be the leader. Only peers whose removal was seen are rejected.
-        if self.state().removed.contains(peer) {
+        if self.is_removed(peer) {
             return Err(format!("{host} was removed from the mesh"));
         }
         if self.member_health.has_other_key(&host, peer, certificate.key_hash()) {
@@ -275,13 +280,14 @@ pub async fn run_registry_follower(
 }
 
 /// Keeps this host's registry entry current until dropped. `listen` is the address of its socket, `key_hash` belongs to
-/// its certificate.
+/// its certificate. Calls `on_foreign` with each address in the entry that this host does not have.
 pub async fn run_entry_publisher(
     host: OwnHost,
     (listen, key_hash): (SocketAddr, [u8; 32]),
     address_book: Arc<AddressBook>,
     (replica, store): (StoreReplica, Arc<StoreHandle>),
     client: StoreClient,
+    on_foreign: impl Fn(SocketAddr),
 ) {
     loop {
         let others: Vec<SocketAddr> = address_book.peers().into_values().flat_map(|entry| entry.addresses).collect();
@@ -293,6 +299,9 @@ pub async fn run_entry_publisher(
                 == (&addresses, &host.zone, host.versions, key_hash)
         });
         if !is_current {
+            let foreign =
+                entry.iter().flat_map(|entry| &entry.addresses).filter(|address| !addresses.contains(address));
+            foreign.filter_map(|address| address.parse().ok()).for_each(&on_foreign);
             let OwnHost { name, zone, versions, .. } = host.clone();
             let update = CommandBody::PeerUpdate { host: name, addresses, zone, versions, key_hash };
             if let Err(error) = client.call(update, UPDATE_TIMEOUT).await {

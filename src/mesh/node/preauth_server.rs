@@ -7,11 +7,12 @@ use std::sync::Arc;
 use tokio::task::JoinSet;
 
 use mgmt_base::time::unix_ms;
-use mgmt_consensus::ClusterId;
 use mgmt_consensus::quic::{PreauthProtocol, PreauthRequest, PreauthRequests};
+use mgmt_consensus::{ClusterId, PeerId};
 use mgmt_store::{PeerRole, StoreHandle};
 
 use crate::bootstrap::{self, BootstrapConfig};
+use crate::join::clones::CloneWatch;
 use crate::join::server::{JoinServer, JoinServerFacts};
 use crate::members::address_book;
 use crate::messages::bootstrap::MeshInvitation;
@@ -95,6 +96,7 @@ pub async fn serve_preauth(
     sources: JoinFactSources,
     join_server: Arc<JoinServer<StoreProposer>>,
     responder: Option<Arc<BootstrapResponder>>,
+    (own_peer, clones): (PeerId, Arc<CloneWatch>),
 ) {
     let mut tasks = JoinSet::new();
     loop {
@@ -104,6 +106,10 @@ pub async fn serve_preauth(
             request = PreauthRequests::next(&mut requests), if tasks.len() < PREAUTH_REQUESTS_MAX => request,
         };
         let Some(request) = request else { return };
+        if let Some(answer) = clones.answer(own_peer, request.from, &request.message) {
+            request.answer(answer);
+            continue;
+        }
         let (sources, join_server, responder) = (sources.clone(), join_server.clone(), responder.clone());
         tasks.spawn(async move { answer_preauth(request, &sources, &join_server, responder.as_deref()).await });
     }

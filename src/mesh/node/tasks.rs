@@ -67,7 +67,7 @@ impl Node {
 
     /// Starts the tasks that follow the registry, and that keep the entry of this host current.
     pub(super) fn spawn_registry_tasks(&self) {
-        let NodeSetup { mesh_dir, endpoint, .. } = self.setup.clone();
+        let NodeSetup { mesh_dir, endpoint, clones, .. } = self.setup.clone();
         let own_entry = (endpoint.local_address(), self.keyring.credentials().certificate.key_hash());
         let (address_book, store, quic) = (self.address_book.clone(), self.store.clone(), self.quic.clone());
         self.spawn(versions::run_level_saver(store.clone(), mesh_dir.clone()));
@@ -85,6 +85,7 @@ impl Node {
             address_book,
             (self.replica.clone(), store),
             self.client.clone(),
+            move |address| clones.suspect(address),
         ));
     }
 
@@ -106,6 +107,7 @@ impl Node {
             },
             Arc::new(join_server),
             responder.clone(),
+            (self.host.peer, self.setup.clones.clone()),
         ));
         if let Some(responder) = responder {
             let own_host = BootstrapHost::new(self.host.peer, self.host.name.as_str());

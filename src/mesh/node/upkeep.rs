@@ -7,6 +7,7 @@ use std::time::Duration;
 use mgmt_base::hex::hex;
 use mgmt_consensus::PeerId;
 use mgmt_consensus::log_store::DiskSpace;
+use mgmt_consensus::participant::FeedRefusal;
 use mgmt_store::PeerRole;
 
 use crate::join::member_search::{MemberSearch, SEARCH_DELAY};
@@ -26,6 +27,18 @@ impl Node {
     /// Whether this host has been without a leader, or as the leader without a quorum, for longer than an election.
     fn is_cut_off(&self) -> bool {
         self.no_quorum_ms().is_some() || self.replica.time_without_leader() > SEARCH_DELAY / 2
+    }
+
+    /// Why this host is no member any more, according to another member or to its own copy of the registry.
+    #[must_use]
+    pub fn removal(&self) -> Option<String> {
+        let is_copy = self.replica.feed().is_some_and(|feed| matches!(feed.refusal, Some(FeedRefusal::Duplicate)));
+        let has_seen_it = self.address_book.is_removed(self.host.peer) && self.is_cut_off() && !self.has_left();
+        self.rejection().filter(|_| !is_copy).or_else(|| has_seen_it.then(|| self.removal_message()))
+    }
+
+    pub(super) fn removal_message(&self) -> String {
+        format!("{} was removed from the mesh: join again with a token", self.host.name)
     }
 
     pub(super) async fn watch_replica(&self) -> NodeEnd {

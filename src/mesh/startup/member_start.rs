@@ -61,6 +61,7 @@ pub(crate) async fn start_member(
         _ => parse_seeds(&[mesh_dir.load_or_empty(StateFile::Seeds)]).unwrap_or_default(),
     };
     let setup = NodeSetup {
+        clones: mesh.0.clones.clone(),
         state_dir: settings.state.clone(),
         mesh_dir: mesh_dir.clone(),
         endpoint: endpoint.clone(),

@@ -114,7 +114,13 @@ pub(super) async fn list_members(mesh: &Mesh, node: Option<Arc<Node>>) -> Member
         members = status.members().map(|(_, member)| unregistered_row(&node, member, &masters)).collect();
         members.sort_by(|a, b| a.host.cmp(&b.host));
     }
-    members_output(&members, leader.as_deref(), (&views, votes.as_ref()), Some((&node.host, node.store.revision().0)))
+    let list = members_output(
+        &members,
+        leader.as_deref(),
+        (&views, votes.as_ref()),
+        Some((&node.host, node.store.revision().0)),
+    );
+    MemberList { removed: node.removal(), ..list }
 }
 
 /// The members that answer this host.
@@ -202,7 +208,7 @@ fn members_output(
     };
     let members: Vec<_> = members.iter().map(member).collect();
     let may_fail = votes.and_then(VoteCount::may_fail).map(|count| count as u64);
-    MemberList { leader: leader.map(str::to_owned), may_fail, members }
+    MemberList { leader: leader.map(str::to_owned), may_fail, members, removed: None }
 }
 
 #[cfg(test)]

@@ -80,8 +80,7 @@ fn with_node(status: MeshStatus, node: &Node) -> MeshStatus {
             moves: feed.moves,
             snapshots: feed.snapshots_fetched,
         }),
-        removed: replica_status.removed
-            || (node.rejection().is_some() && feed.is_none_or(|feed| feed.refusal.is_none())),
+        removed: replica_status.removed || node.removal().is_some(),
         usage: node.store.read(store_usage),
         steps: steps.collect(),
     };
@@ -98,7 +97,7 @@ fn with_node(status: MeshStatus, node: &Node) -> MeshStatus {
         learners: replica_status.members().count().saturating_sub(masters.len()) + attached,
         masters,
         changing: replica_status.voters().len() > 1,
-        why: replica_status.fault.or_else(|| node.rejection()),
+        why: replica_status.fault.or_else(|| node.rejection()).or_else(|| node.removal()),
         node: Some(node_status),
         ..status
     }

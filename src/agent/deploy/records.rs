@@ -96,19 +96,14 @@ pub struct DeployTurn {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct LoginTerms {
-    /// By group, the host at which the command logs in. The rest of the group waits for it. The same by
-    /// [`Self::variant`].
+    /// By group, the host at which the command logs in. The rest of the group waits for it. Further hosts of a
+    /// group have a space and a number after it.
     pub hosts: BTreeMap<String, String>,
     /// Whether the version may close the port of SSH.
     pub accepts_lockout: bool,
 }
 
 impl LoginTerms {
-    /// Names the hosts of a group that have equal labels. Others change the same files, but may get other contents.
-    pub fn variant(group: &str, report: &HostReport) -> String {
-        format!("{group} {}", ContentHash::of(mgmt_site::host_choice::label_list(&report.labels)))
-    }
-
     /// Whether they change nothing.
     pub fn is_empty(&self) -> bool {
         *self == Self::default()

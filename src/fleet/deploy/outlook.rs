@@ -39,12 +39,11 @@ impl<'p> DeployOutlook<'p> {
                 group: own.group.clone(),
                 ..OfferReport::waiting(manifest.number, "")
             };
-            let labels = session.snapshot.hosts.get(name).map(|host| host.report.labels.clone()).unwrap_or_default();
             RolloutHost {
                 name: name.clone(),
                 is_master: session.snapshot.hosts.get(name).is_some_and(|host| host.is_master),
                 silent: Duration::ZERO,
-                report: HostReport { offer: Some(offer), labels, ..HostReport::default() },
+                report: HostReport { offer: Some(offer), ..HostReport::default() },
                 permit: None,
             }
         });

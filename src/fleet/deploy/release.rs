@@ -253,8 +253,8 @@ fn release(
     let first = plan.first_host(&session, &draft.first, |host| {
         !args.accept_lockout && !args.no_wait && logins.check(host).is_some()
     });
-    let login_plan = LoginPlan::choose(&session, &plan, first.as_ref(), &logins, args);
     let manifest = draft.manifest(&session, previous, first, &plan);
+    let login_plan = LoginPlan::choose(&session, &plan, &manifest, &logins, args);
     let DeployManifest { number, first, removals: held, .. } = &manifest;
     let outlook = DeployOutlook::new(&session, &plan, login_plan, &manifest);
     show_plan(&session, &outlook, args, draft.is_alone, console)?;

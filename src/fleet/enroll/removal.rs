@@ -157,7 +157,7 @@ impl Removal<'_> {
             }
             rows.push(vec![host.name.clone(), host.steps.describe(!host.exports.is_empty())]);
             if !host.exports.is_empty() {
-                lines.push(format!("other hosts lose from {}: {}", host.name, some_of(&host.exports)));
+                lines.push(format!("other hosts no longer collect from {}: {}", host.name, some_of(&host.exports)));
             }
         }
         let leaving = self.leaving();

@@ -229,7 +229,7 @@ fn hosts_come_with_a_plan_and_go_with_their_service_and_exports() {
     hosts["c"].wait_for("ls /srv/shared", "late");
 
     hosts.expect("mgmt enroll --remove a,b,c", 69, &["late would stay without an admin"]);
-    hosts.expect("mgmt enroll --remove late --plan", 0, &["other hosts lose from late: file[of-late]"]);
+    hosts.expect("mgmt enroll --remove late --plan", 0, &["other hosts no longer collect from late: file[of-late]"]);
     hosts["d"].sh("systemctl stop ssh");
     hosts.expect("mgmt enroll --remove late", 69, &["not reached"]);
     assert_members(&hosts, &["a", "b", "c", "late"]);

@@ -46,6 +46,7 @@ fn a_lost_login_goes_back_on_the_first_host_of_its_group() {
     let counted = "tcp dport 22 tcp flags syn counter";
     hosts["a"].sh(&firewall(&format!("ip saddr 10.77.0.2 {counted}; ip saddr 10.77.0.4 {counted}")));
     deploy(&hosts, motd, "--plan", 0, &["a new login will be tested on a:", "3 soaks"]);
+    deploy(&hosts, motd, "--plan --failures 1", 0, &["a new login will be tested on a, b:"]);
     deploy(&hosts, motd, "", 0, &["a new login has worked on a\n"]);
     assert_eq!(hosts["a"].sh("nft list ruleset | grep -o 'packets [0-9]*'"), "packets 2\npackets 2\n");
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 use mgmt_base::time::rough_duration;
 
 use crate::deploy::records::{
-    DeployTurn, DeployWave, HostPermit, HostReport, HostStage, LoginState, LoginTerms, OfferReport, TurnState,
+    DeployTurn, DeployWave, HostPermit, HostReport, HostStage, LoginState, OfferReport, TurnState,
 };
 use crate::deploy::signed::command::DeployDecision;
 use crate::deploy::signed::manifest::DeployManifest;
@@ -281,11 +281,11 @@ impl<'r> Rollout<'r> {
             matches!(progress, HostProgress::Pending | HostProgress::Ready | HostProgress::Active)
         });
         let unfinished: BTreeSet<_> = unfinished.map(|(host, _)| &host.name).collect();
+        let open = logins.iter().filter(|(_, host)| unfinished.contains(host));
+        let waiting: BTreeSet<_> = open.filter_map(|(key, _)| key.split(' ').next()).collect();
         // Groups may have changed since the plan, and two hosts with logins must not wait for each other.
         let may_go = |host: &&RolloutHost| {
-            let group = host.group(self.manifest.number).filter(|_| !logins.is_empty());
-            let keys = group.into_iter().flat_map(|group| [group.to_owned(), LoginTerms::variant(group, &host.report)]);
-            keys.filter_map(|key| logins.get(&key)).all(|first| !unfinished.contains(first))
+            host.group(self.manifest.number).is_none_or(|group| !waiting.contains(group))
                 || logins.values().any(|name| *name == host.name)
         };
         let ready = self.hosts.iter().filter(|(_, progress)| *progress == HostProgress::Ready);

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use mgmt_agent::deploy::records::LoginTerms;
+use mgmt_agent::deploy::signed::manifest::DeployManifest;
 use mgmt_base::failure::Failure;
 use mgmt_base::plural::some_of;
 use serde::Serialize;
@@ -17,8 +17,8 @@ use crate::reach::memory::KnownMesh;
 
 /// Each holds a session of ssh open, and is named in the record of the deploy.
 pub(super) const GROUPS_MAX: usize = 100;
-/// The further logins, on hosts with other labels than the first of their group.
-const VARIANTS_MAX: usize = 20;
+/// The logins beyond the first of each group.
+const FURTHER_MAX: usize = 20;
 /// The hosts of a group that are tried, until a login works before the change.
 const CANDIDATES_MAX: usize = 3;
 
@@ -64,49 +64,55 @@ impl LoginPlan {
     pub(in crate::deploy) fn choose(
         session: &SiteSession,
         plan: &FleetPlan,
-        first: Option<&String>,
+        manifest: &DeployManifest,
         logins: &KnownLogins,
         args: &TrialArgs,
     ) -> Self {
+        let first = manifest.first.as_ref();
         let mut hosts: Vec<_> = plan.hosts.iter().filter(|(_, plan)| plan.changes > 0).collect();
         // The last two are the order of the leader, so that an older one mostly begins with the same host.
         hosts.sort_by_key(|(name, plan)| {
             let is_master = session.snapshot.hosts.get(*name).is_some_and(|host| host.is_master);
             (Some(*name) != first, !plan.awaits_login, plan.lacks_secret.is_some(), is_master, *name)
         });
-        let (mut chosen, mut first_variants, mut tested) = (Self::default(), BTreeMap::new(), BTreeSet::new());
-        let variant = |name: &String| {
-            session.snapshot.hosts.get(name).map(|host| LoginTerms::variant(&plan.hosts[name].group, &host.report))
-        };
+        let (mut chosen, mut groups, mut keys) = (Self::default(), BTreeSet::new(), BTreeMap::<_, Vec<String>>::new());
+        // Hosts with other labels change the same files, but may get other contents.
+        let variant =
+            |name: &String| (&plan.hosts[name].group, session.snapshot.hosts.get(name).map(|it| &it.report.labels));
         for (name, own) in hosts {
-            let further =
-                variant(name).filter(|_| first_variants.get(&own.group).is_some_and(|first| *first != variant(name)));
-            let is_full = match further {
-                Some(_) => chosen.candidates.len() - first_variants.len() >= VARIANTS_MAX,
-                None => first_variants.len() >= GROUPS_MAX,
+            let (is_further, keys) = (groups.contains(&own.group), keys.entry(variant(name)).or_default());
+            let is_full = if is_further {
+                chosen.candidates.len() - groups.len() >= FURTHER_MAX
+            } else {
+                groups.len() >= GROUPS_MAX
             };
             let obstacles = [
                 (args.accept_lockout, "--accept-lockout is given"),
                 (args.no_wait, "--no-wait ends the command before"),
                 (logins.check(name).is_none(), "none is known here. `mgmt enroll HOSTS` remembers logins"),
                 (own.waits.is_some() && Some(name) != first, "it would take the version later"),
-                (is_full, "there are too many groups, or sets of labels"),
+                (is_full && keys.is_empty(), "there are too many groups, or sets of labels"),
             ];
             match obstacles.into_iter().find(|(applies, _)| *applies) {
                 Some((_, why)) => _ = chosen.untested.insert(name.clone(), why),
                 None => {
-                    first_variants.entry(&own.group).or_insert_with(|| variant(name));
-                    tested.insert(variant(name));
-                    chosen
-                        .candidates
-                        .entry(further.unwrap_or_else(|| own.group.clone()))
-                        .or_default()
-                        .push(name.clone());
+                    // One test must be left when as many hosts have failed as may.
+                    if keys.len() <= manifest.policy.failures && !is_full {
+                        groups.insert(&own.group);
+                        keys.push(if is_further {
+                            format!("{} {}", own.group, chosen.candidates.len())
+                        } else {
+                            own.group.clone()
+                        });
+                    }
+                    keys.last()
+                        .into_iter()
+                        .for_each(|key| chosen.candidates.entry(key.clone()).or_default().push(name.clone()));
                 }
             }
         }
         chosen.candidates.values_mut().for_each(|hosts| hosts.truncate(CANDIDATES_MAX));
-        chosen.untested.retain(|name, _| Some(name) == first || !tested.contains(&variant(name)));
+        chosen.untested.retain(|name, _| Some(name) == first || keys[&variant(name)].is_empty());
         chosen.tested = chosen.hosts().into_values().collect();
         chosen.tested.sort();
         chosen

@@ -39,7 +39,15 @@ fn a_full_disk_stops_no_mesh() {
     fs::create_dir_all(field.scratch.prefix()).unwrap();
     std::os::unix::fs::symlink(disk.path().join("p1"), field.scratch.path("state").join("p1")).unwrap();
     fs::create_dir(disk.path().join("p1")).unwrap();
-    for host in ["p1", "p2", "p3"] {
+    let first = field.local("p1");
+    field.peers.start(first.clone());
+    field.peers.wait_until_formed(1, 0);
+    // While no other master can take over, writes stop.
+    disk.fill();
+    first.run_command(["status", "--check"]).shows(2, &["the disk of this master is full"]);
+    assert!(!first.run_command(["members"]).out.contains("may fail"));
+    disk.free_space();
+    for host in ["p2", "p3"] {
         let recipe = field.local(host);
         field.peers.start(recipe);
     }

@@ -8,6 +8,7 @@ use std::time::Duration;
 use crate::autopilot::{CountedVoter, LeaderObservation, ReleaseProgress, VoteCount};
 use crate::feeder::locked;
 use crate::identity::{PeerId, RaftId};
+use crate::log_store::DiskSpace;
 use crate::machine::StateMachine;
 use crate::mutant::{self, Mutant};
 use crate::platform::Platform;
@@ -39,8 +40,12 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
         }
     }
 
-    /// On the leader: the voters, and which of them answer a message that is sent after this call has begun.
+    /// On the leader: the voters, and which of them answer a message that is sent after this call has begun. A leader
+    /// with a full disk has no count, because writes have stopped already.
     pub async fn count_votes(&self) -> Option<VoteCount> {
+        if matches!(self.0.log.disk_space(), Ok(DiskSpace::None)) {
+            return None;
+        }
         let start_ms = self.now_ms();
         self.0.raft.trigger().heartbeat().await.ok()?;
         loop {

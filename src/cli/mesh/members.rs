@@ -49,6 +49,8 @@ fn text(list: &MemberList) -> String {
         text += "No leader is known: the hosts that are up have answered this one.\n";
     } else if let Some(count) = list.may_fail {
         text += &format!("{} may fail before writes stop.\n", mgmt_base::plural::counted(count, "master"));
+    } else {
+        text += "The leader has not confirmed that it can write: run `mgmt status --check` on the masters.\n";
     }
     let admins = list.members.iter().filter(|member| member.admin);
     if admins.count() == 1 && rows.len() > 2 {

@@ -102,7 +102,7 @@ impl MeshControl {
         self.mesh_handle.mesh().as_ref().map(mesh_status)
     }
 
-    /// Why this host is not in the mesh that it belongs to, or shares its place there with a clone; with the remedy.
+    /// Why this host is not in the mesh that it belongs to, or cannot do its part there; with the remedy.
     #[must_use]
     pub fn problem(&self) -> Option<String> {
         if let Some(clone) = self.mesh_handle.mesh().and_then(|mesh| mesh.0.clones.problem()) {
@@ -113,7 +113,8 @@ impl MeshControl {
                 .mark
                 .as_ref()
                 .and_then(MembershipMark::accidental_mesh)
-                .or_else(|| second_mesh::called_by_former_members(&node)),
+                .or_else(|| second_mesh::called_by_former_members(&node))
+                .or_else(|| status::full_disk(&node)),
             None => self.lost_membership(),
         }
     }

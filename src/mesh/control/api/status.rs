@@ -5,6 +5,7 @@ use mgmt_base::control::status::{
     FeederStatus, HostUsage, MembershipStep, MeshStage, MeshStatus, NodeStatus, StoreUsage,
 };
 use mgmt_base::time::rfc3339_of_ms;
+use mgmt_consensus::log_store::DiskSpace;
 use mgmt_store::Keyspace;
 use mgmt_store::model::limits::{HOST_BYTES_MAX, STORE_BYTES_MAX};
 
@@ -101,4 +102,12 @@ fn with_node(status: MeshStatus, node: &Node) -> MeshStatus {
         node: Some(node_status),
         ..status
     }
+}
+
+/// Such a master still answers, so the mesh seems to have its quorum.
+pub(super) fn full_disk(node: &Node) -> Option<String> {
+    let space = node.replica.group().filter(|_| node.is_master() && !node.setup.transient)?.disk_health().disk_space;
+    (space == Some(DiskSpace::None)).then(|| {
+        "the disk of this master is full, so it accepts no writes of the mesh: free some space for its state".to_owned()
+    })
 }

@@ -231,9 +231,9 @@ impl SiteSession {
 
     /// Reads the state of the deploy and of the hosts again.
     pub fn refresh(&mut self) -> Result<(), Failure> {
-        let SiteSnapshot { turn, hosts, .. } =
+        let SiteSnapshot { turn, hosts, is_unconfirmed, .. } =
             self.link.call(&OperatorRequest::Site { site: self.site(), texts: false })?;
-        (self.snapshot.turn, self.snapshot.hosts) = (turn, hosts);
+        (self.snapshot.turn, self.snapshot.hosts, self.snapshot.is_unconfirmed) = (turn, hosts, is_unconfirmed);
         Ok(())
     }
 

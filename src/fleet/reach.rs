@@ -1,6 +1,7 @@
 //! Chooses the agent that a command about the fleet talks to: that of `--via`, of `MGMT_VIA`, of this machine, or of a
 //! host that `mgmt enroll` has remembered. Commands about this host must not use it.
 
+mod agent;
 pub(crate) mod memory;
 pub mod relay;
 mod relayed;
@@ -8,7 +9,7 @@ mod site_check;
 
 use std::sync::Arc;
 
-use mgmt_base::control::{ControlClient, connect_to_agent};
+use mgmt_base::control::ControlClient;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::host_dir::HostDirArgs;
 
@@ -17,29 +18,9 @@ use crate::options::{ReachArgs, ViaArgs};
 
 use memory::KnownMesh;
 
-pub(crate) use relayed::RelayRoute;
-pub(crate) use relayed::decode_reply;
+pub use agent::{AgentReach, Subject};
 pub use relayed::{RelayRequest, RelayedAgent};
-
-/// The way to an agent.
-#[derive(Clone)]
-pub enum AgentReach {
-    Local(HostDirArgs),
-    Remote(Arc<RelayedAgent>),
-}
-
-/// What a command is about. The machine of an operator may have an agent that has nothing to do with the fleet.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Subject {
-    /// An agent with a graph or a mesh can answer.
-    HostOrMesh,
-    /// The member of any mesh can answer.
-    Mesh,
-    /// Only a member of the remembered mesh can answer.
-    Site,
-    /// The same, for a command that works on the signed texts of the site, and on nothing else of the mesh.
-    SignedTexts,
-}
+pub(crate) use relayed::{RelayRoute, decode_reply};
 
 impl ReachArgs {
     pub fn reach(&self) -> Result<AgentReach, Failure> {
@@ -123,21 +104,6 @@ impl AgentReach {
             RelayRoute::new(SshTarget { destination, port: None, options: None }, via.via_command.clone(), host_dir);
         let password = SudoPassword::new(via.sudo_password_file.clone());
         Self::Remote(Arc::new(RelayedAgent::new(vec![route], None, password)))
-    }
-
-    /// A connection for one request.
-    pub fn connect(&self) -> Result<ControlClient, Failure> {
-        match self {
-            Self::Local(host_dir) => connect_to_agent(host_dir),
-            Self::Remote(agent) => {
-                let agent = Arc::clone(agent);
-                Ok(ControlClient::relayed(move |request| agent.open(request)))
-            }
-        }
-    }
-
-    pub fn remote(&self) -> Option<&RelayedAgent> {
-        if let Self::Remote(agent) = self { Some(agent) } else { None }
     }
 }
 

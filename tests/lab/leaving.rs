@@ -171,7 +171,7 @@ fn no_join_takes_a_vote_that_is_needed() {
 fn a_leader_of_the_last_release_keeps_its_majority() {
     needs!(LIGHT);
     let mut field = TestMesh::machine();
-    let old = HostRecipe { program: LAST_RELEASE.program().into(), ..field.local("old") };
+    let old = HostRecipe { program: LAST_RELEASE.program(), ..field.local("old") };
     field.peers.start(old.clone());
     for host in ["a", "b", "c", "d"] {
         let [seed, token] = invitation(&old, &[]);

@@ -11,9 +11,9 @@ use mgmt_base::json::to_json;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use super::agent::{AgentReach, Subject};
 use super::memory::{KnownMesh, SITES, site_file};
 use super::relayed::unknown_form;
-use super::{AgentReach, Subject};
 
 /// What a mesh has of a site. One mesh may serve several sites.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

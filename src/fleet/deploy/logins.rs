@@ -76,8 +76,8 @@ impl LoginTests {
         Self(tests.into_iter().flatten().collect())
     }
 
-    /// For a deploy that continues: the tests of the hosts that have not had their turn. Where the chosen host has had its
-    /// turn without a login, the leader knows no other one to wait for, so all the rest of that group are tested.
+    /// For a deploy that continues: the tests of the hosts that have not had their turn. Where a chosen host has had its
+    /// turn without a login, the leader knows no other one to wait for, so all the rest are tested.
     pub(super) fn resume(session: &SiteSession, logins: &KnownLogins) -> Result<Self, Failure> {
         let (turn, hosts) = (&session.snapshot.turn, &session.snapshot.hosts);
         let offer = |name: &String| hosts.get(name)?.report.offer.as_ref().filter(|it| it.number == turn.number);
@@ -87,15 +87,12 @@ impl LoginTests {
             let why = format!("cannot continue: version {} has ended the login on {}", turn.number, Escaped(host));
             return Err(Failure::new(Exit::DeployStopped, lockout_reason(&why)));
         }
-        let has_begun = |name: &&String| {
-            hosts.get(*name).is_none_or(|host| host.permit.as_ref().is_some_and(|it| it.number == turn.number))
-        };
+        let has_begun =
+            |name: &&String| offer(name).is_some_and(|it| !matches!(it.stage, HostStage::Has | HostStage::Waits));
         let (begun, open): (Vec<_>, Vec<_>) = turn.logins.hosts.values().partition(has_begun);
-        let unproven = begun.into_iter().filter_map(offer).filter(|it| it.notes.login != Some(LoginState::Works));
-        let unproven: BTreeSet<_> = unproven.map(|it| &it.group).collect();
-        let rest = hosts
-            .keys()
-            .filter(|name| offer(name).is_some_and(|it| it.stage == HostStage::Has && unproven.contains(&it.group)));
+        let is_unproven = begun.into_iter().filter_map(offer).any(|it| it.notes.login != Some(LoginState::Works));
+        // While a deploy is stopped, the hosts that lack its version do not report their group.
+        let rest = hosts.keys().filter(|name| is_unproven && !has_begun(name));
         let candidates =
             open.into_iter().chain(rest.take(GROUPS_MAX)).map(|host| (host.clone(), vec![host.clone()])).collect();
         Ok(Self::begin(&candidates, logins, &session.version(turn.number)?.0))

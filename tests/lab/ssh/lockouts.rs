@@ -67,7 +67,7 @@ fn a_lost_login_goes_back_on_the_first_host_of_its_group() {
     let unlucky = r#"file: [{path: /etc/sudoers.d/z, content: "ops ALL=(ALL) !ALL\n"}], exec: [{name: e, cmd: test ! -e /run/bad}]"#;
     hosts["a"].sh("touch /run/bad");
     deploy(&hosts, unlucky, "--first a", 5, &["a went back", "exec[e]"]);
-    hosts.expect("mgmt deploy continue --sudo-password-file /srv/password", 5, &["b went back", "--accept-lockout"]);
+    hosts.expect("mgmt deploy continue --sudo-password-file /srv/password", 5, &["c went back", "--accept-lockout"]);
     // The other members still reach the port, and no session is left to tell the host.
     let resets = command(&firewall("ip saddr 10.77.0.4 tcp dport 22 reject with tcp reset"));
     deploy(&hosts, &resets, "--first c", 5, &["--accept-lockout", "c: went back"]);

@@ -18,6 +18,8 @@
 
 #[path = "host/agent.rs"]
 mod agent;
+#[path = "host/changed_inputs.rs"]
+mod changed_inputs;
 #[path = "host/cluster.rs"]
 mod cluster;
 #[path = "host/commands.rs"]
@@ -92,6 +94,8 @@ const ROWS: &[Row] = &[
     ("one-export", fleet::one_changed_export),
     ("lines", fleet::lines),
     ("more-reloads", process_costs::growth_with_reloads),
+    ("announced", changed_inputs::announced),
+    ("edited-value", changed_inputs::edited_value),
     ("export", exchange::change),
     ("events", exchange::followed_event),
     ("invalid", process_costs::invalid_graphs),

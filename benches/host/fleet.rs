@@ -10,7 +10,7 @@ use std::time::{Duration, Instant, SystemTime};
 use tempfile::TempDir;
 
 use crate::figure::{Figure, FigureTarget, FigureUnit, GROWTH_TARGET};
-use crate::process::{ThreadCounters, memory_mib, start_floor, written_bytes};
+use crate::process::{cpu_millis, memory_mib, start_floor, written_bytes};
 use crate::supervisor::BenchProcess;
 use crate::tools::{
     BenchRun, Contender, MgmtBinary, floor_command, free_addresses, has_contents, in_turn, json_output, medians,
@@ -19,8 +19,8 @@ use crate::tools::{
 
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// Delayed work for a change, such as saving the known exports, is done after this time.
-const SETTLE_TIME: Duration = Duration::from_secs(4);
-const MASTERS: usize = 3;
+pub(crate) const SETTLE_TIME: Duration = Duration::from_secs(4);
+pub(crate) const MASTERS: usize = 3;
 const EXPORTERS: usize = 3;
 /// In `crowd`, this many hosts collect the exports of each other.
 const ROLE_HOSTS: usize = 10;
@@ -28,9 +28,9 @@ const ROLE_HOSTS: usize = 10;
 const THOUSAND_TIME_MAX: Duration = Duration::from_secs(1800);
 
 /// The hosts are killed when it is dropped.
-struct BenchFleet<'a> {
+pub(crate) struct BenchFleet<'a> {
     /// The masters come first.
-    hosts: Vec<BenchProcess>,
+    pub(crate) hosts: Vec<BenchProcess>,
     binary: &'a MgmtBinary,
     seed: String,
     token: String,
@@ -38,7 +38,7 @@ struct BenchFleet<'a> {
 }
 
 impl<'a> BenchFleet<'a> {
-    fn new(bench: &BenchRun, binary: &'a MgmtBinary) -> Self {
+    pub(crate) fn new(bench: &BenchRun, binary: &'a MgmtBinary) -> Self {
         let (seed, root) = (free_addresses(1).remove(0), bench.short_lived_directory());
         let mut fleet = Self { hosts: Vec::new(), binary, seed, token: String::new(), root };
         let idle = "collect: [{kind: noop}]\n";
@@ -66,12 +66,12 @@ impl<'a> BenchFleet<'a> {
         });
     }
 
-    fn path(&self, host: usize, name: &str) -> PathBuf {
+    pub(crate) fn path(&self, host: usize, name: &str) -> PathBuf {
         self.root.path().join(format!("h{host}/{name}"))
     }
 
     /// Writes a file for a host that has not started yet.
-    fn write_site_file(&self, host: usize, name: &str, text: &str) {
+    pub(crate) fn write_site_file(&self, host: usize, name: &str, text: &str) {
         let path = self.path(host, "graph").join(name);
         fs::create_dir_all(self.path(host, "graph")).and_then(|()| fs::write(&path, text)).expect("space");
         // An agent looks for the writer of a new graph file among all processes, which here include all other hosts.
@@ -80,7 +80,7 @@ impl<'a> BenchFleet<'a> {
     }
 
     /// Starts the next host.
-    fn start(&mut self, graph: &str) {
+    pub(crate) fn start(&mut self, graph: &str) {
         let host = self.hosts.len();
         fs::create_dir_all(self.path(host, "files")).expect("space");
         self.write_site_file(host, "g.yaml", graph);
@@ -93,32 +93,32 @@ impl<'a> BenchFleet<'a> {
         self.hosts.push(BenchProcess::spawn(&mut command));
     }
 
-    fn edit(&self, host: usize, graph: &str) {
+    pub(crate) fn edit(&self, host: usize, graph: &str) {
         replace(&self.path(host, "graph/g.yaml"), graph);
     }
 
     /// The CPU time in milliseconds and the written bytes of the last host, from now until a step has settled.
     fn cost_of(&mut self, step: impl FnOnce(&mut Self)) -> [f64; 2] {
         let host = self.hosts.len() - 1;
-        let (before, written) = (ThreadCounters::read([&self.hosts[host]]), written_bytes(&self.hosts[host]));
+        let (before, written) = (cpu_millis(&self.hosts[host]), written_bytes(&self.hosts[host]));
         step(self);
         sleep(SETTLE_TIME);
         let host = &self.hosts[host];
-        [ThreadCounters::read([host]).since(&before).cpu_millis, written_bytes(host) - written]
+        [cpu_millis(host) - before, written_bytes(host) - written]
     }
 }
 
-fn replace(path: &Path, text: &str) {
+pub(crate) fn replace(path: &Path, text: &str) {
     let new = path.with_extension("new");
     fs::write(&new, text).and_then(|()| fs::rename(&new, path)).expect("space");
 }
 
-fn wait_for_text(path: &Path, is_ready: impl Fn(&str) -> bool) {
+pub(crate) fn wait_for_text(path: &Path, is_ready: impl Fn(&str) -> bool) {
     wait_until(text_of(path), POLL_INTERVAL, || fs::read_to_string(path).is_ok_and(|text| is_ready(&text)));
 }
 
 /// A text of the length of an SSH key.
-fn key(number: usize, version: usize) -> String {
+pub(crate) fn key(number: usize, version: usize) -> String {
     format!("ssh-ed25519 {version:04}{number:064}")
 }
 

@@ -5,10 +5,15 @@ use std::fs;
 use std::io::{BufRead as _, BufReader};
 use std::path::PathBuf;
 use std::process::{ChildStdout, Command, Stdio};
+use std::time::Duration;
 
 use mgmt_testkit::proc_folder::number_after;
+use nix::sys::resource::{UsageWho, getrusage};
+use nix::sys::time::TimeValLike as _;
+use nix::time::{clock_getcpuclockid, clock_gettime};
+use nix::unistd::Pid;
 
-use crate::supervisor::BenchProcess;
+use crate::supervisor::{BenchProcess, run_to_exit};
 
 /// The CPU time in nanoseconds and the number of wake-ups of each thread so far.
 pub(crate) struct ThreadCounters(BTreeMap<PathBuf, [u64; 2]>);
@@ -27,6 +32,23 @@ pub(crate) fn start_floor(mut command: Command) -> (BenchProcess, BufReader<Chil
     output.read_line(&mut line).expect("a line");
     assert_eq!(line, "ready\n");
     (process, output)
+}
+
+/// Its CPU time so far, also that of threads that have ended.
+pub(crate) fn cpu_millis(process: &BenchProcess) -> f64 {
+    let time = clock_getcpuclockid(Pid::from_raw(process.pid().cast_signed())).and_then(clock_gettime);
+    Duration::from(time.expect("it runs")).as_secs_f64() * 1e3
+}
+
+/// Runs a command, which must succeed, and returns its CPU time. No other child may end meanwhile.
+pub(crate) fn command_cpu_millis(command: Command) -> f64 {
+    let of_children = || {
+        let usage = getrusage(UsageWho::RUSAGE_CHILDREN).expect("the kernel counts it");
+        (usage.user_time() + usage.system_time()).num_microseconds()
+    };
+    let before = of_children();
+    run_to_exit(command, 0);
+    (of_children() - before) as f64 / 1e3
 }
 
 /// The private memory in MiB: without the pages of the program, which the kernel can drop.

@@ -18,6 +18,8 @@
 
 #[path = "host/agent.rs"]
 mod agent;
+#[path = "host/busy_server.rs"]
+mod busy_server;
 #[path = "host/changed_inputs.rs"]
 mod changed_inputs;
 #[path = "host/cluster.rs"]
@@ -88,6 +90,7 @@ const ROWS: &[Row] = &[
     ("mesh-memory", mesh::memory),
     ("join", exchange::join),
     ("start", process_costs::start),
+    ("busy-server", busy_server::costs),
     ("more-files", files::growth),
     ("more-hosts", exchange::growth_with_hosts),
     ("more-exports", exchange::growth_with_exports),

@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::thread::sleep;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
 
 use tempfile::TempDir;
 
@@ -74,9 +74,6 @@ impl<'a> BenchFleet<'a> {
     pub(crate) fn write_site_file(&self, host: usize, name: &str, text: &str) {
         let path = self.path(host, "graph").join(name);
         fs::create_dir_all(self.path(host, "graph")).and_then(|()| fs::write(&path, text)).expect("space");
-        // An agent looks for the writer of a new graph file among all processes, which here include all other hosts.
-        let written = SystemTime::now() - Duration::from_secs(2 * 86_400);
-        fs::File::open(path).and_then(|file| file.set_modified(written)).expect("it exists");
     }
 
     /// Starts the next host.

@@ -23,6 +23,7 @@ pub(crate) fn run(words: &[String]) {
         ["durable", directory, count] => converge(Path::new(directory), number(count), true),
         ["check", directory, count] => check(Path::new(directory), number(count)),
         ["guard", directory, how] => guard(Path::new(directory), how),
+        ["hold", count] => hold_descriptors(number(count)),
         ["relay", directory] => relay(Path::new(directory)),
         ["copy", source, target] => copy(Path::new(source), Path::new(target)),
         ["spawn", count, at_once] => spawn(number(count), number(at_once), Command::status),
@@ -31,6 +32,13 @@ pub(crate) fn run(words: &[String]) {
         }),
         _ => panic!("no such floor: {words:?}"),
     }
+}
+
+/// No floor, but a bystander. It ends with its input.
+fn hold_descriptors(count: usize) {
+    let _files: Vec<_> = (0..count).map(|_| File::open("/dev/null").expect("a free descriptor")).collect();
+    println!("ready");
+    std::io::stdin().read_to_end(&mut Vec::new()).expect("a pipe");
 }
 
 fn temporary(directory: &Path, number: usize) -> PathBuf {

@@ -21,7 +21,7 @@ pub(crate) fn start(bench: &BenchRun) -> Vec<Figure> {
     });
     sites.iter().for_each(FileSite::verify);
     let figure = Figure::new("start to exit, one clean file", FigureUnit::Millis, &ours);
-    vec![figure.beside(name, floor).target(FigureTarget::AtMost(3.0))]
+    vec![figure.beside(name, floor).target(FigureTarget::RatioAtMost(6.0))]
 }
 
 /// Small files that would take very long without the limits of the reader.

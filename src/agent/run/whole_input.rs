@@ -7,8 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use mgmt_base::failure::{Exit, Failure};
-use mgmt_engine::Clock;
-use mgmt_host::system::files::writers::{FileWriter, find_writers};
+use mgmt_host::system::files::writers::{FileWriter, IgnoredWriters, find_writers, writers_at_start};
 use mgmt_site::assemble::GraphSite;
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -22,8 +21,6 @@ const NAMED_AFTER: Duration = Duration::from_secs(1);
 const CHANGED_READS_MAX: u32 = 10;
 /// How long a run waits for a writer at its start.
 const START_PATIENCE: Duration = Duration::from_secs(30);
-/// At a start, older files are not searched for writers. That would delay each run from cron on a busy server.
-const SEARCHED_AGE_MAX: Duration = Duration::from_secs(86_400);
 
 /// Tracks the writers and the missing files of a graph or of the settings, from one read to the next.
 #[derive(Default)]
@@ -68,9 +65,7 @@ impl InputGate {
         if self.writer.as_ref().is_some_and(|(writer, _)| !writer.is_open()) {
             self.gone_since.clear();
         }
-        let since = self.writer.take().map_or(now, |(_, since)| since);
-        self.writer = find_writers(paths).into_iter().next().map(|writer| (writer, since));
-        self.is_named = self.writer.is_some() && now >= since + NAMED_AFTER;
+        self.update_writer(paths, now);
         let gone = self.filled.keys().filter(|path| written_at(path).is_none());
         self.gone_since = gone.map(|path| (path.clone(), self.gone_since.get(path).copied().unwrap_or(now))).collect();
         let gone_until = self.gone_since.values().max().map(|since| *since + GONE_TIME).filter(|until| *until > now);
@@ -87,6 +82,19 @@ impl InputGate {
             None
         };
         self.retry_at.is_none()
+    }
+
+    fn update_writer(&mut self, paths: &BTreeSet<PathBuf>, now: Instant) {
+        let (known, since) = self.writer.take().unzip();
+        let since = since.unwrap_or(now);
+        let known = known.filter(|writer| paths.contains(&writer.path) && writer.is_open());
+        let mut writer = known.or_else(|| find_writers(paths, IgnoredWriters::ThisProcess).into_iter().next());
+        self.is_named = writer.is_some() && now >= since + NAMED_AFTER;
+        // There is no warning about a file that a daemon may keep open.
+        if let Some(writer) = writer.as_mut().filter(|_| self.is_named && self.patience.is_none()) {
+            writer.find_name();
+        }
+        self.writer = writer.map(|writer| (writer, since));
     }
 
     /// For files whose watch tells of a writer only when it closes them: lets one that never does be found.
@@ -132,19 +140,14 @@ impl InputGate {
 /// The writer does not end.
 pub(super) async fn wait_for_writer(site: &GraphSite) -> Result<bool, Failure> {
     let paths = site.paths();
-    let age =
-        |path: &PathBuf| Some(Clock::wall().duration_since(path.metadata().ok()?.modified().ok()?).unwrap_or_default());
-    let recent: Vec<_> = paths.iter().filter(|path| age(path).is_some_and(|age| age < SEARCHED_AGE_MAX)).collect();
-    // A program that passes its own temporary file has finished it, although it is still open.
-    let Some(writer) = find_writers(recent.iter().copied()).into_iter().find(|writer| !writer.process.is_ancestor())
-    else {
+    let Some(writer) = writers_at_start(&paths).into_iter().next() else {
         // A pipe cannot be read twice.
         let is_pipe = |path: &PathBuf| path.exists() && !path.is_file();
-        return Ok(!recent.is_empty() && !paths.iter().any(is_pipe) && site.is_outdated());
+        return Ok(!paths.is_empty() && !paths.iter().any(is_pipe) && site.is_outdated());
     };
     tracing::warn!("{writer}; waiting for its end");
     let deadline = Instant::now() + START_PATIENCE;
-    while writer.is_open() {
+    while writer.delays_start() {
         if Instant::now() >= deadline {
             return Err(Failure::new(Exit::TryAgain, format!("{writer}: try again when it has ended")));
         }

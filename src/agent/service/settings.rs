@@ -11,7 +11,7 @@ use mgmt_base::diagnostic::{GraphProblem, Printable, suggest_word};
 use mgmt_etcd::access::EtcdSettings;
 use mgmt_host::safety::removals::DEFAULT_REMOVALS_MAX;
 use mgmt_host::safety::undo::UndoLimits;
-use mgmt_host::system::files::writers::find_writers;
+use mgmt_host::system::files::writers::writers_at_start;
 use mgmt_host::system::files::{if_present, paths_in};
 use mgmt_site::assemble::convert;
 use mgmt_site::document::{self, YamlNode, YamlValue};
@@ -143,8 +143,7 @@ impl SettingsSource {
     /// Like [`SettingsSource::load`], for a start. A file that is being written is a problem: it may lack its `noop`.
     pub fn load_whole(&self) -> LoadedSettings {
         let mut loaded = self.load();
-        let writer = find_writers(&loaded.files).into_iter().find(|writer| !writer.process.is_ancestor());
-        let problem = writer.map(|writer| writer.to_string());
+        let problem = writers_at_start(&loaded.files).first().map(ToString::to_string);
         let problem = problem.or_else(|| (loaded != self.load()).then(|| "the settings are being changed".to_owned()));
         loaded.problems.extend(problem);
         loaded

@@ -16,7 +16,7 @@ use mgmt_base::host_dir::{HostDir, LockedHostDir};
 use mgmt_base::time::rfc3339;
 use mgmt_engine::Clock;
 use mgmt_host::Machine;
-use mgmt_host::system::files::writers::find_writers;
+use mgmt_host::system::files::writers::writers_at_start;
 use mgmt_host::system::watches::FileWatches;
 use mgmt_host::{Extensions, HostServices};
 use mgmt_mesh::control::handle::MeshHandle;
@@ -245,7 +245,7 @@ pub fn local_host(host_dir: &HostDir, source: &GraphSource, noop: bool) -> Resul
 
 /// Warns if a graph that was just read may be only a part.
 pub fn warn_of_writers(site: &GraphSite) {
-    for writer in find_writers(&site.paths()).into_iter().filter(|writer| !writer.process.is_ancestor()) {
+    for writer in writers_at_start(&site.paths()) {
         tracing::warn!("{writer}, so this may be only a part of the graph");
     }
 }

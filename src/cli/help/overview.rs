@@ -4,9 +4,9 @@
 
 use std::ffi::OsString;
 
-use clap::{Command, CommandFactory as _, FromArgMatches as _};
+use clap::{Args as _, Command, CommandFactory as _, FromArgMatches as _};
 
-use crate::cli::args::CliArgs;
+use crate::cli::args::{ApplyArgs, CliArgs, LogArgs, PlanArgs, RunArgs, StatusArgs};
 use crate::cli::print;
 
 /// Each heading with its commands, those of every day first.
@@ -48,7 +48,23 @@ const COMMAND_COLUMN: usize = 15;
 
 /// Parses a command line, the program name first. A request for help is an error that has this page.
 pub(in crate::cli) fn parse(arguments: &[OsString]) -> Result<CliArgs, clap::Error> {
-    CliArgs::from_arg_matches_mut(&mut program().try_get_matches_from(arguments)?)
+    let mut matches =
+        match_frequent_command(arguments).map_or_else(|| program().try_get_matches_from(arguments), Ok)?;
+    CliArgs::from_arg_matches_mut(&mut matches)
+}
+
+/// Parses a valid call of a command that timers run. To define all other commands takes a fifth of a small run's CPU time.
+///
+/// clap's `defer` would save that too, but lets the comments of argument groups replace the help of their commands.
+fn match_frequent_command(arguments: &[OsString]) -> Option<clap::ArgMatches> {
+    let command = match arguments.get(1)?.to_str()? {
+        "run" => RunArgs::augment_args(Command::new("run")),
+        "apply" => ApplyArgs::augment_args(Command::new("apply")),
+        "plan" => PlanArgs::augment_args(Command::new("plan")),
+        "status" => StatusArgs::augment_args(Command::new("status")),
+        _ => return None,
+    };
+    LogArgs::augment_args(Command::new("mgmt").subcommand(command)).try_get_matches_from(arguments).ok()
 }
 
 /// The definition of the command line, with this page as its help.
@@ -74,6 +90,18 @@ fn program() -> Command {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_frequent_command_is_parsed_as_among_all_commands() {
+        let parsed = |matches: Option<_>| format!("{:?}", matches.as_ref().map(CliArgs::from_arg_matches));
+        for verb in ["run", "apply", "plan", "status"] {
+            for rest in ["", "g -vv", "--prefix p --color never -q", "--json", "g -t 0", "--yes", "--help", "--version"]
+            {
+                let words: Vec<_> = format!("mgmt {verb} {rest}").split_whitespace().map(OsString::from).collect();
+                assert_eq!(parsed(match_frequent_command(&words)), parsed(program().try_get_matches_from(&words).ok()));
+            }
+        }
+    }
 
     #[test]
     fn every_command_is_under_exactly_one_heading() {

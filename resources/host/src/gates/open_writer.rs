@@ -1,20 +1,17 @@
 //! Delays the edit of a file while another program writes it.
 
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use mgmt_engine::gate::{Gate, GateAnswer, GateQuestion, Stage};
 use mgmt_engine::reason::{Deferral, Reason};
 use mgmt_engine::resource::Signal;
 
-use crate::safety::open_writers::OpenWriter;
+use crate::safety::open_writers::{NAMED_AFTER, OpenWriter};
 use crate::services::HostRef;
 use crate::system::blocking::run_blocking;
 
 const WAIT_TIME_MAX: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// Most writers are done sooner, and are not worth a line in the log.
-const NAMED_AFTER: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
 pub struct OpenWriterGate(pub HostRef);
@@ -25,7 +22,7 @@ impl Gate for OpenWriterGate {
         let Some((path, signal)) = drift.edited_file().zip(question.signal) else { return GateAnswer::Open };
         let (host, path, signal) = (self.0.clone(), path.to_owned(), signal.clone());
         GateAnswer::Slow(Box::pin(async move {
-            match host.safety.open_writers.find(&path).await {
+            match host.safety.open_writers.find_at_gate(&path).await {
                 Ok(None) => GateAnswer::Open,
                 Ok(Some(open)) if open.since.elapsed() >= WAIT_TIME_MAX => GateAnswer::Failed(open.fault()),
                 Ok(Some(open)) => GateAnswer::Closed(wait_for(open, &host, &signal)),
@@ -36,14 +33,11 @@ impl Gate for OpenWriterGate {
 }
 
 fn wait_for(open: OpenWriter, host: &HostRef, signal: &Signal) -> Deferral {
-    let text = format!("{}, which writes {}", open.writer.process, open.writer.path.display());
-    let is_named = AtomicBool::new(false);
+    let text = format!("{}, which writes {}", open.writer.program(), open.writer.path.display());
+    let asks_again_after = if open.is_named { WAIT_TIME_MAX } else { NAMED_AFTER };
     host.safety.waiters.add((Reason::OpenWriter, text.clone()), signal, POLL_INTERVAL, move || {
         let open = open.clone();
-        if open.since.elapsed() >= NAMED_AFTER && !is_named.swap(true, Ordering::Relaxed) {
-            tracing::warn!("{}; the edit waits for its end", open.writer);
-        }
-        async { open.since.elapsed() < WAIT_TIME_MAX && run_blocking(move || open.is_at_work()).await == Ok(true) }
+        async move { open.since.elapsed() < asks_again_after && run_blocking(move || open.is_at_work()).await == Ok(true) }
     });
     Deferral::new(Reason::OpenWriter, text)
 }

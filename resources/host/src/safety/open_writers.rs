@@ -5,16 +5,17 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, SystemTime};
 
-use mgmt_engine::Clock;
 use mgmt_engine::resource::Fault;
 use tokio::time::Instant;
 
 use crate::system::blocking::run_blocking;
-use crate::system::files::writers::{FileWriter, find_writers};
+use crate::system::files::writers::{
+    FileWriter, IgnoredWriters, find_writers, has_no_writer, is_written_by_this_process, recent_write,
+};
 
-/// A program that has written nothing for this long only keeps the file open, as some daemons do for good.
-const SILENCE_TIME: Duration = Duration::from_secs(30);
-/// A search reads all descriptors of the machine. The edits of an unchanged file share its result for this long.
+/// Most writers are done sooner, and are worth neither the search for their name nor a line in the log.
+pub const NAMED_AFTER: Duration = Duration::from_secs(1);
+/// Where the kernel's answer does not help, the edits of an unchanged file share a search of `/proc` for this long.
 const SEARCH_REUSE_TIME: Duration = Duration::from_millis(50);
 
 #[derive(Debug, Clone)]
@@ -22,6 +23,8 @@ pub struct OpenWriter {
     pub writer: FileWriter,
     /// When it was first found.
     pub since: Instant,
+    /// Whether it had stayed for [`NAMED_AFTER`] when it was last found.
+    pub is_named: bool,
 }
 
 impl OpenWriter {
@@ -46,28 +49,50 @@ struct Search {
 #[derive(Debug, Default)]
 pub struct OpenWriters(Mutex<BTreeMap<PathBuf, Arc<tokio::sync::Mutex<Option<Search>>>>>);
 
-fn recent_write(path: &Path) -> Option<SystemTime> {
-    let age = |time| Clock::wall().duration_since(time).unwrap_or_else(|ahead| ahead.duration());
-    path.metadata().and_then(|file| file.modified()).ok().filter(|time| age(*time) < SILENCE_TIME)
+/// When an edit asks for a writer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum EditStep {
+    /// An earlier edit may still be syncing the file. A writer beside that one is left to the next step.
+    Gate,
+    Replacement,
 }
 
 impl OpenWriters {
+    /// For an edit that is about to replace the file.
     pub async fn find(&self, path: &Path) -> Result<Option<OpenWriter>, Fault> {
+        self.find_at(EditStep::Replacement, path).await
+    }
+
+    pub(crate) async fn find_at_gate(&self, path: &Path) -> Result<Option<OpenWriter>, Fault> {
+        self.find_at(EditStep::Gate, path).await
+    }
+
+    async fn find_at(&self, step: EditStep, path: &Path) -> Result<Option<OpenWriter>, Fault> {
         let path = path.to_owned();
         let last = Arc::clone(self.0.lock().unwrap_or_else(PoisonError::into_inner).entry(path.clone()).or_default());
         let mut last = last.lock_owned().await;
         let is_remote = crate::system::paths::remote_mounts::any_remote(std::iter::once(&*path));
-        if !is_remote && is_known_free(last.as_ref(), &path) {
+        if !is_remote && (recent_write(&path).is_none() || has_no_writer(&path)) {
+            *last = None;
+            return Ok(None);
+        } else if !is_remote && is_known_free(last.as_ref(), &path) {
             return Ok(None);
         }
         run_blocking(move || {
-            let known = last.take().and_then(|search| search.found);
+            let known = last.take().and_then(|search| search.found).filter(OpenWriter::is_at_work);
             let written_at = recent_write(&path)?;
-            let found = known.filter(OpenWriter::is_at_work).or_else(|| {
-                // A program that has started mgmt waits for it.
-                let writer = find_writers([&path]).into_iter().find(|writer| !writer.process.is_ancestor())?;
-                Some(OpenWriter { writer, since: Instant::now() })
+            if known.is_none() && step == EditStep::Gate && is_written_by_this_process(&path) {
+                return None;
+            }
+            let mut found = known.or_else(|| {
+                let writer = find_writers([&path], IgnoredWriters::AncestorsToo).pop()?;
+                Some(OpenWriter { writer, since: Instant::now(), is_named: false })
             });
+            if let Some(open) = found.as_mut().filter(|open| !open.is_named && open.since.elapsed() >= NAMED_AFTER) {
+                open.writer.find_name();
+                open.is_named = true;
+                tracing::warn!("{}; the edit waits for its end", open.writer);
+            }
             *last = Some(Search { written_at, ended_at: Instant::now(), found: found.clone() });
             found
         })
@@ -76,8 +101,9 @@ impl OpenWriters {
 }
 
 fn is_known_free(last: Option<&Search>, path: &Path) -> bool {
-    let Some(written_at) = recent_write(path) else { return last.is_none_or(|search| search.found.is_none()) };
     last.is_some_and(|search| {
-        search.found.is_none() && search.written_at == written_at && search.ended_at.elapsed() < SEARCH_REUSE_TIME
+        search.found.is_none()
+            && Some(search.written_at) == recent_write(path)
+            && search.ended_at.elapsed() < SEARCH_REUSE_TIME
     })
 }

@@ -24,7 +24,7 @@ use crate::safety::undo::change::UndoChange;
 use crate::safety::undo::copy::copy_entry;
 use crate::safety::undo::{KeptVersion, UndoStore, open_parent};
 use crate::system::files::FileStamp;
-use crate::system::files::writers::find_writers;
+use crate::system::files::writers::{IgnoredWriters, find_writers};
 use crate::system::files::{if_present, ignore_missing, paths_in, sync_directory};
 
 /// One pass over the paths of a restore point.
@@ -52,7 +52,7 @@ impl PathRestorer {
         };
         let (left, paths) =
             (read_stamps(directory)?, entries.iter().map(|entry| entry.subject().1).collect::<Vec<_>>());
-        let writers = find_writers(left.keys().chain(&paths)).into_iter();
+        let writers = find_writers(left.keys().chain(&paths), IgnoredWriters::ThisProcess).into_iter();
         Ok(Self {
             directory: directory.to_owned(),
             copies: entries.iter().filter_map(copy).collect(),
@@ -187,7 +187,8 @@ impl PathRestorer {
     fn keep_copy(&self, directory: BorrowedFd<'_>, name: &Path, path: &Path, place: &Path) -> io::Result<()> {
         let file = descriptor_path(directory).join(name);
         let stamp = FileStamp::of(&file);
-        if let Some(writer) = find_writers([&path.to_owned()]).first() {
+        if let Some(mut writer) = find_writers([&path.to_owned()], IgnoredWriters::ThisProcess).pop() {
+            writer.find_name();
             return Err(io::Error::other(writer.to_string()));
         }
         copy_entry((directory, name), (CWD, place), u64::MAX)?.map_or(Ok(()), |copy| copy.sync_all())?;

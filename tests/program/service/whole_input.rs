@@ -110,6 +110,7 @@ fn a_single_run_waits_for_the_writer_of_its_graph() {
     let host = site("== data/kept\nof the users");
     let mut writer = File::create(host.path("graph.yaml")).unwrap();
     writer.write_all(b"resources:\n  file:\n  - {path: data/, recurse: true, purge: true}\n").unwrap();
+    writer.set_modified(std::time::UNIX_EPOCH).unwrap();
     // A program's own ancestors do not count as writers.
     let mut holder =
         host.command_of(&["cat"], [""; 0]).stdin(std::process::Stdio::piped()).stdout(writer).spawn().unwrap();
@@ -121,4 +122,19 @@ fn a_single_run_waits_for_the_writer_of_its_graph() {
     holder.stdin.take().unwrap().write_all(b"  - {path: data/kept}\n").unwrap();
     assert!(holder.wait().unwrap().success());
     assert_eq!((run.wait_for_exit(), host.read("data/kept")), (0, "of the users\n".to_owned()));
+}
+
+#[test]
+fn an_edit_names_a_slow_writer_and_keeps_its_output() {
+    let host = site("resources: {line: [{name: l, path: edited, line: ours}]}");
+    let output = File::create(host.path("edited")).unwrap();
+    let mut holder =
+        host.command_of(&["cat"], [""; 0]).stdin(std::process::Stdio::piped()).stdout(output).spawn().unwrap();
+    // A descriptor of the caller does not make the run wait for its graph.
+    let _graph = File::options().append(true).open(host.path("graph.yaml")).unwrap();
+    let mut run = host.agent(["apply", "graph.yaml"]);
+    run.wait_for_log(&format!("cat (process {}); the edit waits", holder.id()), 1);
+    holder.stdin.take().unwrap().write_all(b"theirs\n").unwrap();
+    assert!(holder.wait().unwrap().success());
+    assert_eq!((run.wait_for_exit(), host.read("edited")), (0, "theirs\nours\n".to_owned()));
 }

@@ -106,6 +106,6 @@ impl<R: Resource> DynResource for R {
     }
 
     fn equals(&self, other: &dyn DynResource) -> bool {
-        (other as &dyn Any).downcast_ref::<R>().is_some_and(|other| self == other)
+        (other as &dyn Any).downcast_ref::<R>().is_some_and(|other| std::ptr::eq(self, other) || self == other)
     }
 }

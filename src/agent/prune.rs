@@ -13,6 +13,7 @@ mod pruner;
 mod removals;
 mod report;
 mod requests;
+mod update;
 mod witness;
 
 pub use answer::PruneAnswer;

@@ -144,12 +144,7 @@ pub fn runtime() -> Result<Runtime, Failure> {
 pub fn run(mut settings: RunSettings, host: &Arc<HostServices>, program_start: Instant) -> Result<RunOutcome, Failure> {
     state_files::refuse_newer(&settings.host_directory)?;
     let runtime = runtime()?;
-    let ledger = LedgerFile::in_directory(&settings.host_directory);
-    let pruner = Pruner::open(
-        if settings.exit_when_converged { ledger.with_memory() } else { ledger },
-        host,
-        settings.timer_divisor,
-    );
+    let pruner = Pruner::open(LedgerFile::in_directory(&settings.host_directory), host, settings.timer_divisor);
     let exchange_state = ExchangeState::new(std::mem::take(&mut settings.known_exports));
     let deploys = runtime.block_on(HostDeploys::open(&mut settings, host, exchange_state.clone()))?;
     let (mut site, upgrade) = (settings.source.open(), UpgradeHold::open(&settings.host_directory));

@@ -13,6 +13,7 @@ use mgmt_resources::things::{Presence, PruneRule, Sign, Thing, ThingRole};
 
 use super::ledger::{Departure, Doubt, Entry, GraphNumber, Ledger, Origin, Usage};
 
+pub(super) use graphs::continued_graph;
 pub(super) use model::{Completeness, Described, GraphRun, HostView, Remnant, Stay, Verdict};
 pub use model::{Occasion, Operator, Runner};
 pub(super) use model::{is_key, is_sudo_rule};
@@ -20,25 +21,45 @@ pub(super) use verdicts::judge;
 
 use model::Descriptions;
 
-pub(super) fn decide(
-    ledger: &mut Ledger,
-    run: &GraphRun,
-    things: &[Described],
-    host: &dyn HostView,
-) -> (GraphNumber, Vec<Remnant>) {
-    let mut described = Descriptions::default();
-    described.reserve(things.len());
-    for thing in things {
+/// Whether an entry matters to [`decide`] only as a number, as long as its description stays the same.
+///
+/// Access and units matter to the remnants beside them.
+pub(super) fn is_dormant(entry: &Entry) -> bool {
+    let thing = &entry.thing;
+    entry.is_final()
+        && entry.claims.iter().all(|claim| claim.left.is_none())
+        && !(thing.sign.account().is_some() || is_key(thing) || is_sudo_rule(thing))
+        && !matches!(thing.sign, Sign::Unit(_))
+}
+
+/// The description that counts for each name: in order, and by name.
+pub(super) fn choose<'d>(
+    things: impl IntoIterator<Item = &'d Described, IntoIter: Clone>,
+) -> (Vec<&'d Described>, Descriptions<'d>) {
+    let (things, mut described) = (things.into_iter(), Descriptions::default());
+    described.reserve(things.size_hint().0);
+    for thing in things.clone() {
         let known = described.entry(&thing.entry.thing.name).or_insert(thing);
         if known.entry.thing.role == ThingRole::Implied || matches!(known.entry.thing.sign, Sign::Copy(_)) {
             *known = thing;
         }
     }
+    (things.filter(|thing| std::ptr::eq(*thing, described[&*thing.entry.thing.name])).collect(), described)
+}
+
+/// For a [`continued_graph`], the unchanged things with dormant entries may be missing from both ledger and things.
+pub(super) fn decide<'d>(
+    ledger: &mut Ledger,
+    run: &GraphRun,
+    things: impl IntoIterator<Item = &'d Described, IntoIter: Clone>,
+    host: &dyn HostView,
+) -> (GraphNumber, Vec<Remnant>) {
+    let (chosen, described) = choose(things);
     let goes_back = graphs::follow_version(ledger, run, &described);
     let graph = graphs::identify(ledger, run, &described);
-    let size_before = ledger.entries.values().filter(|entry| entry.is_described_by(graph)).count();
-    let chosen = things.iter().filter(|thing| std::ptr::eq(*thing, described[&*thing.entry.thing.name]));
-    let news = chosen.filter(|thing| record(ledger, graph, thing, host)).count();
+    let size_before =
+        ledger.entries.values().filter(|it| it.is_described_by(graph)).count() + ledger.unloaded_of(graph);
+    let news = chosen.into_iter().filter(|thing| record(ledger, graph, thing, host)).count();
     if run.completeness != Completeness::Partial {
         let leaving = mark_departures(ledger, graph, run, &described, host);
         let edit = doubts::Edit { run, graph, leaving: &leaving, size_before, adds_something: news > 0, goes_back };
@@ -52,6 +73,18 @@ pub(super) fn decide(
         }
     }
     (graph, remnants)
+}
+
+/// What [`decide`] does for a continued graph in which only these things differ, and no remnant is affected.
+pub(super) fn record_changes(
+    ledger: &mut Ledger,
+    graph: GraphNumber,
+    run: &GraphRun,
+    things: &[Described],
+    host: &dyn HostView,
+) {
+    choose(things).0.into_iter().for_each(|thing| _ = record(ledger, graph, thing, host));
+    graphs::finish(ledger, graph, run);
 }
 
 fn origin_of(described: &Entry, host: &dyn HostView) -> Origin {

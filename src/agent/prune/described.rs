@@ -78,9 +78,9 @@ impl PruneInput<'_> {
         let limit = self.host.safety.removals.as_ref().and_then(|guard| guard.limit_for(&owner));
         GraphRun {
             name: self.switch.map(|switch| switch.name.clone()),
-            inputs: self
-                .switch
-                .map_or_else(GraphInputs::default, |_| self.inputs(given.checkout.as_ref().unwrap_or(&path))),
+            inputs: self.switch.map_or_else(GraphInputs::default, |_| {
+                inputs_of(self.site, options, given.checkout.as_ref().unwrap_or(&path))
+            }),
             path,
             directory: options.directory.clone(),
             runner: given.runner,
@@ -100,21 +100,6 @@ impl PruneInput<'_> {
         }
     }
 
-    fn inputs(&self, checkout: &Path) -> GraphInputs {
-        let (options, mut digests) = (self.options, self.site.digests());
-        let directory = normalize_path(&options.directory);
-        let file = |path: PathBuf| {
-            let digest = digests.remove(&path).unwrap_or_else(String::new);
-            let path = normalize_path(&path);
-            (path.strip_prefix(&directory).map_or_else(|_| path.clone(), Path::to_owned), digest)
-        };
-        let files =
-            self.site.paths().into_iter().map(file).chain(self.site.text_digest().map(|it| ("-".into(), it))).collect();
-        let set: BTreeSet<_> = options.site.set.iter().collect();
-        let options = short_digest(serde_json::json!([set, options.site.facts.labels]).to_string());
-        GraphInputs { checkout: checkout.to_owned(), files, options }
-    }
-
     pub(super) fn real_paths(&self) -> RealPaths {
         RealPaths::with_planned_links(
             self.relations
@@ -129,8 +114,7 @@ impl PruneInput<'_> {
         let mut real = self.real_paths();
         let collected: foldhash::HashSet<&Id> = self.exchange.collected.iter().map(|it| &it.id).collect();
         for (vertex, relations) in self.graph.vertices().iter().zip(self.relations.iter_mut()) {
-            let mut things =
-                relations.things.0.take().unwrap_or_else(|| Vec::from_iter(default_thing(vertex, relations)));
+            let mut things = own_things(vertex, relations);
             if let (Some(directory), Some(source), None) = (&relations.owns, &relations.copies_from, &relations.purges)
             {
                 things.extend(copied_members(directory, source, COPIED_MEMBERS_MAX));
@@ -184,6 +168,25 @@ impl PruneInput<'_> {
         }
         described
     }
+}
+
+pub(super) fn inputs_of(site: &GraphSite, options: &AssembleOptions, checkout: &Path) -> GraphInputs {
+    let mut digests = site.digests();
+    let directory = normalize_path(&options.directory);
+    let file = |path: PathBuf| {
+        let digest = digests.remove(&path).unwrap_or_else(String::new);
+        let path = normalize_path(&path);
+        (path.strip_prefix(&directory).map_or_else(|_| path.clone(), Path::to_owned), digest)
+    };
+    let files = site.paths().into_iter().map(file).chain(site.text_digest().map(|it| ("-".into(), it))).collect();
+    let set: BTreeSet<_> = options.site.set.iter().collect();
+    let options = short_digest(serde_json::json!([set, options.site.facts.labels]).to_string());
+    GraphInputs { checkout: checkout.to_owned(), files, options }
+}
+
+/// Takes them out of the relations.
+pub(super) fn own_things(vertex: &Vertex, relations: &mut ResourceRelations) -> Vec<Thing> {
+    relations.things.0.take().unwrap_or_else(|| Vec::from_iter(default_thing(vertex, relations)))
 }
 
 /// For a kind that declares none.

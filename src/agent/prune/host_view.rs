@@ -15,7 +15,7 @@ use mgmt_resources::things::{Presence, Sign, Thing, line_digest};
 use mgmt_resources::traits::Subject;
 
 use super::decide::HostView;
-use super::described::is_stand_in;
+use super::described::{PruneInput, is_stand_in};
 use super::ledger::{Entry, Usage};
 use crate::service::index::StoredId;
 
@@ -23,9 +23,9 @@ use crate::service::index::StoredId;
 const RELATIVE: &str = "/\0";
 
 pub(super) struct LocalView<'a> {
-    host: &'a Arc<HostServices>,
-    graph: &'a Graph,
-    relations: &'a [ResourceRelations],
+    pub(super) host: &'a Arc<HostServices>,
+    pub(super) graph: &'a Graph,
+    pub(super) relations: &'a [ResourceRelations],
     real: RefCell<RealPaths>,
     /// The directory of the last new path that was missing, and whether it has no entries at all.
     last_directory: RefCell<Option<(String, bool)>>,
@@ -63,6 +63,10 @@ impl<'a> LocalView<'a> {
             last_directory: RefCell::default(),
             paths: OnceCell::new(),
         }
+    }
+
+    pub(super) fn of(input: &'a PruneInput<'_>) -> Self {
+        Self::new(input.host, input.graph, input.relations)
     }
 
     fn resolve(&self, path: &Path) -> PathBuf {

@@ -1,6 +1,7 @@
 //! The things that graphs have described on this host, as plain values. Their JSON is a stored format.
 
 use std::collections::BTreeMap;
+use std::hash::Hash;
 use std::path::PathBuf;
 
 use mgmt_host::system::files::FileStamp;
@@ -17,6 +18,8 @@ pub(crate) struct Ledger {
     pub(super) graphs: BTreeMap<GraphNumber, GraphRecord>,
     /// By the name of the thing.
     pub(super) entries: BTreeMap<String, Entry>,
+    /// The number of further entries that each graph describes. They are dormant, and only on disk.
+    pub(super) unloaded: BTreeMap<GraphNumber, usize>,
     /// The deployed version that ran last; 0 for none.
     pub(super) version: u64,
     /// The entries that it has taken out of the graph or back into it, as they were before.
@@ -174,6 +177,30 @@ impl Entry {
         }
     }
 
+    /// All that a graph says. The other fields, and a stamp, are what runs have seen.
+    pub(super) fn description(&self) -> impl Hash {
+        let Self {
+            thing,
+            resource,
+            after,
+            notifies,
+            is_sensitive,
+            origin: _,
+            claims: _,
+            is_new: _,
+            earlier: _,
+            dropped: _,
+        } = self;
+        let Thing { name, sign, rule, role, removal, settings } = thing;
+        let sign = Some(sign).filter(|sign| !matches!(sign, Sign::Stamp(_)));
+        (name, sign, rule, role, removal, settings, resource, after, notifies, is_sensitive)
+    }
+
+    /// Whether no run has anything to add or to report.
+    pub(super) const fn is_final(&self) -> bool {
+        self.has_origin() && !self.is_new && self.dropped.is_empty()
+    }
+
     pub(super) fn claim(&self, graph: GraphNumber) -> Option<&Claim> {
         self.claims.iter().find(|claim| claim.graph == graph)
     }
@@ -223,6 +250,10 @@ impl GraphRecord {
 }
 
 impl Ledger {
+    pub(super) fn unloaded_of(&self, graph: GraphNumber) -> usize {
+        self.unloaded.get(&graph).copied().unwrap_or_default()
+    }
+
     pub(super) fn note(&mut self, name: &str, sighting: Sighting) {
         let Some(entry) = self.entries.get_mut(name) else { return };
         match sighting {
@@ -244,9 +275,9 @@ impl Ledger {
         });
         for (number, graph) in &mut self.graphs {
             let own = || self.entries.values().filter(|entry| entry.claim(*number).is_some());
-            let is_final =
-                |it: &Entry| it.is_described_by(*number) && it.has_origin() && !it.is_new && it.dropped.is_empty();
-            graph.shortcut = graph.shortcut.filter(|_| own().count() == graph.size && own().all(is_final));
+            let is_final = |it: &Entry| it.is_described_by(*number) && it.is_final();
+            let unloaded = self.unloaded.get(number).unwrap_or(&0);
+            graph.shortcut = graph.shortcut.filter(|_| own().count() + unloaded == graph.size && own().all(is_final));
         }
     }
 }

@@ -7,20 +7,25 @@ use std::time::Duration;
 use mgmt_base::failure::Failure;
 use mgmt_base::time::unix_ms;
 use mgmt_base::timer_divisor::TimerDivisor;
+use mgmt_engine::Vertex;
 use mgmt_engine::runner::EngineSnapshot;
 use mgmt_host::HostServices;
 use mgmt_host::system::files::state::StateError;
+use mgmt_resources::kind::ResourceRelations;
 use mgmt_resources::remnants::presence;
 use mgmt_resources::things::{Presence, Sign, ThingRole};
 use mgmt_site::assemble::{AssembleOptions, AssembledGraph, GraphSite};
 
-use super::decide::{Completeness, Described, GraphRun, Remnant, Stay, Verdict, decide, judge};
-use super::described::{PruneInput, PruneOptions, SECOND_SAVE_WAIT};
+use super::decide::{
+    Completeness, Described, GraphRun, Remnant, Stay, Verdict, continued_graph, decide, judge, record_changes,
+};
+use super::described::{PruneInput, PruneOptions, SECOND_SAVE_WAIT, inputs_of};
 use super::host_view::LocalView;
 use super::ledger::{Doubt, GraphNumber, Ledger, Origin, Sighting};
-use super::ledger_file::LedgerFile;
+use super::ledger_file::{LedgerFile, OpenLedger};
 use super::removals::{self, AddedRemoval, Surroundings};
 use super::report::RemnantList;
+use super::update::GraphUpdate;
 use super::witness::{Making, Watched, WatchedThings, Witness};
 
 /// The result of the decision on one graph.
@@ -34,9 +39,13 @@ struct Decision {
 }
 
 impl Decision {
-    fn make(ledger: &mut Ledger, input: &PruneInput<'_>, run: &GraphRun, things: &[Described]) -> Self {
-        let (graph, mut remnants) =
-            decide(ledger, run, things, &LocalView::new(input.host, input.graph, input.relations));
+    fn make<'d>(
+        ledger: &mut Ledger,
+        input: &PruneInput<'_>,
+        run: &GraphRun,
+        things: impl IntoIterator<Item = &'d Described, IntoIter: Clone>,
+    ) -> Self {
+        let (graph, mut remnants) = decide(ledger, run, things, &LocalView::of(input));
         for remnant in remnants.iter_mut().filter(|_| run.completeness == Completeness::Partial) {
             if remnant.verdict == Verdict::Prune {
                 remnant.verdict = Verdict::Doubtful(Doubt::Incomplete);
@@ -48,7 +57,7 @@ impl Decision {
 
     /// Only the removals that an operator has asked for.
     fn on_request(ledger: &Ledger, input: &PruneInput<'_>, graph: GraphNumber) -> Self {
-        let mut remnants = judge(ledger, graph, unix_ms(), &LocalView::new(input.host, input.graph, input.relations));
+        let mut remnants = judge(ledger, graph, unix_ms(), &LocalView::of(input));
         remnants.retain(|it| it.entry.departure(graph).is_some_and(|it| it.consent.is_some()));
         Self { graph: Some(graph), around: Surroundings::new(ledger, graph, &remnants), remnants, is_name_taken: false }
     }
@@ -84,6 +93,7 @@ pub fn plan(
 
 #[derive(Default)]
 struct RunningGraph {
+    run: GraphRun,
     decision: Decision,
     removals: Vec<AddedRemoval>,
     shortcut: Option<u64>,
@@ -136,7 +146,7 @@ impl Pruner {
             Some(graph) => self.file.load().map(|it| Decision::on_request(&it, &input, graph)).map_err(Failure::from),
             None if known.is_some() => {
                 self.witness.observations().watched =
-                    things_to_watch(&Ledger::default(), &input, &things, &BTreeSet::new());
+                    things_to_watch(&Ledger::default(), &LocalView::of(&input), &things, &BTreeSet::new());
                 Ok(Decision { graph: known, ..Decision::default() })
             }
             None if self.host.noop => preview(),
@@ -158,7 +168,67 @@ impl Pruner {
             (problem.is_none() && options.stands_in_for.is_none() && !decision.is_name_taken).then_some(hash);
         let due = |remnant: &Remnant| if let Verdict::Wait(due_ms) = remnant.verdict { Some(due_ms) } else { None };
         let due_ms = decision.remnants.iter().filter_map(due).chain(problem.is_some().then(|| self.retry_time())).min();
-        *self.running() = RunningGraph { due_ms, decision, removals, shortcut, problem };
+        *self.running() = RunningGraph { run, due_ms, decision, removals, shortcut, problem };
+    }
+
+    /// Like [`Self::prepare`], for a graph that differs from the running one only in the contents of these own
+    /// resources. `edited` is the site, if it was read again. Returns false if it needs the whole graph. Blocks.
+    pub(crate) fn update(
+        &self,
+        changed: Vec<(Vertex, ResourceRelations)>,
+        edited: Option<(&GraphSite, &AssembleOptions)>,
+        given: &PruneOptions,
+    ) -> bool {
+        if changed.is_empty() && edited.is_none() {
+            return true;
+        }
+        let (mut update, mut running) = (GraphUpdate::new(changed), self.running());
+        let mut run = GraphRun { replaces: running.decision.graph, now_ms: unix_ms(), ..running.run.clone() };
+        if running.problem.is_some()
+            || !running.removals.is_empty()
+            || given.version != run.version
+            || update.may_affect(&running.decision.remnants, &self.host)
+        {
+            return false;
+        } else if self.host.noop {
+            return true;
+        }
+        if let Some((site, options)) = edited.filter(|_| run.name.is_some()) {
+            run.inputs = inputs_of(site, options, given.checkout.as_ref().unwrap_or(&run.path));
+        }
+        // The whole graph meets the same error, and reports it.
+        let is_recorded = self.record_update(&mut update, &run).unwrap_or(false);
+        if is_recorded {
+            (running.run, running.shortcut) = (run, None);
+        }
+        is_recorded
+    }
+
+    fn record_update(&self, update: &mut GraphUpdate, run: &GraphRun) -> Result<bool, Failure> {
+        let mut seen = self.witness.observations();
+        let mut watched = update.graph.vertices().iter().filter_map(|vertex| seen.watched.get(&vertex.id)).flatten();
+        if watched.any(|it| it.making != Making::Decided) {
+            return Ok(false);
+        }
+        let watched = self.file.change_part(|open| {
+            open.note(&seen.sightings)?;
+            let graph = continued_graph(&open.ledger, run);
+            let Some(graph) = graph.filter(|_| graph == run.replaces) else { return Ok(None) };
+            let Some(things) = update.take_things(open, graph)? else { return Ok(None) };
+            let view = update.view(&self.host);
+            record_changes(&mut open.ledger, graph, run, &things, &view);
+            set_shortcut(&mut open.ledger, Some(graph), None);
+            Ok(Some((things_to_watch(&open.ledger, &view, &things, &BTreeSet::new()), things)))
+        })?;
+        seen.sightings.clear();
+        let Some((watched, things)) = watched else { return Ok(false) };
+        for Described { entry, .. } in &things {
+            let of_resource = seen.watched.remove(&entry.resource.0).into_iter().flatten();
+            let others = Vec::from_iter(of_resource.filter(|it| it.thing.name != entry.thing.name));
+            seen.watched.extend((!others.is_empty()).then(|| (entry.resource.0.clone(), others)));
+        }
+        watched.into_iter().for_each(|(id, things)| seen.watched.entry(id).or_default().extend(things));
+        Ok(true)
     }
 
     /// A full disk may have room again by then.
@@ -178,11 +248,12 @@ impl Pruner {
         let before = std::mem::take(&mut seen.watched);
         let begun =
             before.values().flatten().filter(|it| it.making == Making::Begun).map(|it| &*it.thing.name).collect();
-        let (decision, watched) = self.file.change(|ledger| {
-            seen.sightings.iter().for_each(|(name, sighting)| ledger.note(name, *sighting));
-            let decision = Decision::make(ledger, input, run, things);
+        let (decision, watched) = self.file.change_part(|open| {
+            open.note(&seen.sightings)?;
+            let (changed, ledger) = (open.load_for(run, things)?, &mut open.ledger);
+            let decision = Decision::make(ledger, input, run, changed);
             set_shortcut(ledger, decision.graph, Some(hash).filter(|_| !decision.is_name_taken));
-            (decision, things_to_watch(ledger, input, things, &begun))
+            Ok((decision, things_to_watch(ledger, &LocalView::of(input), things, &begun)))
         })?;
         (seen.watched, seen.sightings) = (watched, Vec::new());
         Ok(decision)
@@ -243,12 +314,12 @@ impl Pruner {
             };
         }
         let has_removed = sightings.len() > known;
-        let note_all = |ledger: &mut Ledger| {
-            sightings.iter().for_each(|(name, sighting)| ledger.note(name, *sighting));
-            set_shortcut(ledger, running.decision.graph, running.shortcut);
+        let note_all = |open: &mut OpenLedger| {
+            set_shortcut(&mut open.ledger, running.decision.graph, running.shortcut);
+            open.note(&sightings)
         };
         if !sightings.is_empty()
-            && let Err(failure) = self.file.change(note_all)
+            && let Err(failure) = self.file.change_part(note_all)
         {
             running.problem = Some(format!("the ledger is behind: {}", failure.message));
             running.due_ms = running.due_ms.or(Some(self.retry_time()));
@@ -294,7 +365,7 @@ fn set_shortcut(ledger: &mut Ledger, graph: Option<GraphNumber>, hash: Option<u6
 /// `begun` are the things whose repair the graph before this one may be making.
 fn things_to_watch(
     ledger: &Ledger,
-    input: &PruneInput<'_>,
+    input: &LocalView<'_>,
     things: &[Described],
     begun: &BTreeSet<&str>,
 ) -> WatchedThings {

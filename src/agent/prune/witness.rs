@@ -140,7 +140,7 @@ impl Gate for Witness {
             sightings.push((name.clone(), sighting));
             // After a crash, the result of this repair would tell another origin.
             if (*sign != Sign::Unseen || removal.is_some())
-                && let Err(failure) = self.file.change(|ledger| ledger.note(name, sighting))
+                && let Err(failure) = self.file.change_part(|open| open.note(&[(name.clone(), sighting)]))
             {
                 tracing::warn!("{}", failure.message);
             }

@@ -149,15 +149,15 @@ pub(crate) enum RuleSet {
 /// All resources of a graph.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct HostIndex {
-    /// The resources of this host.
-    pub resources: Vec<IndexedResource>,
-    /// The resources that it exports.
-    pub exports: Vec<StoredId>,
-    /// The rules by which it was read.
+    /// The rules by which it was read. They come first in the file, because each start looks at them.
     #[serde(default)]
     pub rules: IndexRules,
     #[serde(default)]
     pub kind_rules: KindRules,
+    /// The resources of this host.
+    pub resources: Vec<IndexedResource>,
+    /// The resources that it exports.
+    pub exports: Vec<StoredId>,
     /// Only the process that has loaded the graph knows them.
     #[serde(skip)]
     pub inputs: inputs::LateInputs,
@@ -237,6 +237,10 @@ impl HostIndex {
             kind_rules: Option<KindRules>,
         }
         let file = Self::file::<OnlyRules>(directory);
+        let current = file.encode(&OnlyRules { rules: IndexRules::Current, kind_rules: Some(KindRules::default()) });
+        if current.is_ok_and(|object| file.starts_with(&[&object[..object.len() - 1], b","].concat())) {
+            return None;
+        }
         let written = file.load_or_warn()?;
         let time = file.path().metadata().ok()?.modified().ok()?;
         let earlier = [

@@ -38,7 +38,8 @@ fn is_replaced(number: GraphNumber, graph: &GraphRecord, run: &GraphRun) -> bool
     run.replaces == Some(number) || (graph.is_service && run.runner == Runner::Service)
 }
 
-pub(super) fn identify(ledger: &mut Ledger, run: &GraphRun, described: &Descriptions<'_>) -> GraphNumber {
+/// The graph that has the name or path of a run, and whether the run prunes.
+fn find(ledger: &Ledger, run: &GraphRun) -> (Option<GraphNumber>, bool) {
     let has_name = |graph: &GraphRecord| graph.prunes && graph.name == run.name;
     // The plan of one file says nothing about the other files of `graph.d`.
     let is_fragment = |of: &GraphRecord| {
@@ -55,7 +56,17 @@ pub(super) fn identify(ledger: &mut Ledger, run: &GraphRun, described: &Descript
         .any(|it| it.is_service && has_name(it) && (run.runner == Runner::Command || is_fragment(it)));
     let prunes = run.name.is_some() && !is_taken;
     let is_same = |graph: &GraphRecord| if prunes { has_name(graph) } else { !graph.prunes && graph.path == run.path };
-    let known = ledger.graphs.iter().find(|(_, graph)| is_same(graph)).map(|(number, _)| *number);
+    (ledger.graphs.iter().find(|(_, graph)| is_same(graph)).map(|(number, _)| *number), prunes)
+}
+
+/// The graph of a run, unless that is new, takes over from another one, or brings another version.
+pub(in crate::prune) fn continued_graph(ledger: &Ledger, run: &GraphRun) -> Option<GraphNumber> {
+    let own = find(ledger, run).0.filter(|_| run.version.is_none_or(|version| version == ledger.version))?;
+    ledger.graphs.iter().all(|(number, graph)| *number == own || !is_replaced(*number, graph, run)).then_some(own)
+}
+
+pub(super) fn identify(ledger: &mut Ledger, run: &GraphRun, described: &Descriptions<'_>) -> GraphNumber {
+    let (known, prunes) = find(ledger, run);
     let own = known.unwrap_or_else(|| GraphNumber(ledger.graphs.keys().last().map_or(0, |last| last.0 + 1)));
     let is_described = |entry: &Entry| described.contains_key(&*entry.thing.name);
     for (number, other) in ledger.graphs.clone().into_iter().filter(|(number, _)| *number != own) {
@@ -104,7 +115,7 @@ pub(super) fn identify(ledger: &mut Ledger, run: &GraphRun, described: &Descript
 
 /// Makes this run the last one of its graph.
 pub(super) fn finish(ledger: &mut Ledger, own: GraphNumber, run: &GraphRun) {
-    let size = ledger.entries.values().filter(|entry| entry.claim(own).is_some()).count();
+    let size = ledger.entries.values().filter(|entry| entry.claim(own).is_some()).count() + ledger.unloaded_of(own);
     let record = ledger.graphs.entry(own).or_default();
     if std::mem::replace(&mut record.size, size) != size {
         record.recorded_ms = run.now_ms;

@@ -1,5 +1,7 @@
 //! The decision against a model of a host, on which people, crashes and several graphs act at random.
 
+mod on_disk;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 

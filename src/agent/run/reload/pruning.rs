@@ -2,6 +2,9 @@
 
 use std::time::Duration;
 
+use mgmt_engine::Vertex;
+use mgmt_resources::kind::ResourceRelations;
+use mgmt_site::assemble::GraphSite;
 use tokio::task::block_in_place;
 use tokio::time::Instant;
 
@@ -21,6 +24,16 @@ impl Agent {
         let may_wait = self.has_graph && !self.settings.exit_when_converged;
         let given = self.settings.prune.occasion;
         self.prepare_pruning(loaded, if may_wait && given == Occasion::Other { Occasion::Save } else { given });
+    }
+
+    /// See [`crate::prune::Pruner::update`].
+    pub(in crate::run) fn update_ledger(
+        &self,
+        changed: Vec<(Vertex, ResourceRelations)>,
+        edited: Option<&GraphSite>,
+    ) -> bool {
+        let given = self.control.prune_options(self.settings.prune.clone());
+        block_in_place(|| self.control.pruner.update(changed, edited.zip(Some(&self.settings.options)), &given))
     }
 
     fn prepare_pruning(&self, loaded: &mut LoadedGraph, occasion: Occasion) {

@@ -145,6 +145,14 @@ impl<T> StateFile<T> {
         stated_version(&head)
     }
 
+    /// Reads no more than it compares. False after any error.
+    pub fn starts_with(&self, bytes: &[u8]) -> bool {
+        let mut head = vec![0; bytes.len()];
+        self.path.is_file()
+            && fs::File::open(&self.path).and_then(|mut file| file.read_exact(&mut head)).is_ok()
+            && head == bytes
+    }
+
     /// The bytes that [`Self::save`] writes.
     ///
     /// # Errors

@@ -44,6 +44,8 @@ mod fleet;
 mod floor;
 #[path = "host/kv_pipe.rs"]
 mod kv_pipe;
+#[path = "host/lines.rs"]
+mod lines;
 #[path = "host/lost_events.rs"]
 mod lost_events;
 #[path = "host/mesh.rs"]
@@ -95,7 +97,7 @@ const ROWS: &[Row] = &[
     ("more-hosts", exchange::growth_with_hosts),
     ("more-exports", exchange::growth_with_exports),
     ("one-export", fleet::one_changed_export),
-    ("lines", fleet::lines),
+    ("lines", lines::one_of_many),
     ("more-reloads", process_costs::growth_with_reloads),
     ("announced", changed_inputs::announced),
     ("edited-value", changed_inputs::edited_value),

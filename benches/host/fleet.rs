@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use tempfile::TempDir;
 
-use crate::figure::{Figure, FigureTarget, FigureUnit, GROWTH_TARGET};
+use crate::figure::{Figure, FigureUnit, GROWTH_TARGET};
 use crate::process::{cpu_millis, memory_mib, start_floor, written_bytes};
 use crate::supervisor::BenchProcess;
 use crate::tools::{
@@ -21,7 +21,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// Delayed work for a change, such as saving the known exports, is done after this time.
 pub(crate) const SETTLE_TIME: Duration = Duration::from_secs(4);
 pub(crate) const MASTERS: usize = 3;
-const EXPORTERS: usize = 3;
+pub(crate) const EXPORTERS: usize = 3;
 /// In `crowd`, this many hosts collect the exports of each other.
 const ROLE_HOSTS: usize = 10;
 /// Longest time for a thousand hosts to get all keys.
@@ -123,13 +123,8 @@ fn file_export(name: &str, content: &str) -> String {
     format!("  - {{name: '@@{name}', path: /exported/{name}, content: '{content}'}}\n")
 }
 
-fn line_export(path: &Path, number: usize, version: usize) -> String {
-    let (path, key) = (path.display(), key(number, version));
-    format!("  - {{name: '@@k{number}', path: {path}, create: true, starts: 'k{number} ', line: 'k{number} {key}'}}\n")
-}
-
 /// The graph of an exporter with its share of these exports. The first export is at `version`.
-fn exporter_graph(
+pub(crate) fn exporter_graph(
     kind: &str,
     (exporter, count): (usize, usize),
     export: impl Fn(usize, usize) -> String,
@@ -169,36 +164,6 @@ pub(crate) fn one_changed_export(bench: &BenchRun) -> Vec<Figure> {
                 .beside_each(&format!("one of {}", counts[0]), &values(&few))
                 .target(GROWTH_TARGET)
         });
-    figures.into()
-}
-
-/// Three hosts export lines of one file, and a fourth one collects them.
-pub(crate) fn lines(bench: &BenchRun) -> Vec<Figure> {
-    let (count, collector) = (bench.size_for(1_000, 100), MASTERS + EXPORTERS);
-    let costs = bench.for_each_binary(|binary| {
-        let mut fleet = BenchFleet::new(bench, binary);
-        let path = fleet.path(collector, "files/known_hosts");
-        let export = |number, version| line_export(&path, number, version);
-        (0..EXPORTERS).for_each(|exporter| fleet.start(&exporter_graph("line", (exporter, count), export, 0)));
-        fleet.start("collect: [{kind: noop}]\n");
-        sleep(SETTLE_TIME);
-        let [first, _] = fleet.cost_of(|fleet| {
-            fleet.edit(collector, "collect: [{kind: line, hosts: ['*']}]\n");
-            wait_for_text(&path, |text| text.lines().count() == count);
-        });
-        let change = |version| {
-            fleet.cost_of(|fleet| {
-                fleet.edit(MASTERS, &exporter_graph("line", (0, count), export, version));
-                wait_for_text(&path, |text| text.contains(&key(0, version)));
-            })[0]
-        };
-        [first, medians(&[(1..=bench.size_for(5, 1)).map(change).collect()])[0]]
-    });
-    let figures = [(0, "the first time", 300.0), (1, "one changed", 15.0)].map(|(part, what, limit)| {
-        let values = Vec::from_iter(costs.iter().map(|cost| cost[part]));
-        Figure::new(format!("CPU for {count} collected lines of one file, {what}"), FigureUnit::Millis, &values)
-            .target(FigureTarget::AtMost(limit))
-    });
     figures.into()
 }
 

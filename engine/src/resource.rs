@@ -672,6 +672,11 @@ pub trait SignalReceiver: Send + Sync {
     fn raised_by_helper(self: Arc<Self>, tickets: &[VertexTicket]) {
         self.raised(tickets);
     }
+    /// For a receiver that only passes events on: the signals that [`Signal::raise_all`] raises in its place. They reach
+    /// the engine together with the others, so that no vertex is checked before its predecessor has got the same event.
+    fn relay(&self) -> Option<Vec<Signal>> {
+        None
+    }
 }
 
 /// Tells the engine to check a vertex. It is cheap to clone and never blocks for long. Several signals may lead to one
@@ -723,7 +728,19 @@ impl Signal {
     /// The engine may use the calling thread for about a millisecond, or for as long as one check or repair blocks. The
     /// thread must hold no lock.
     pub fn raise_all(signals: &[Self]) {
-        let mut rest = signals;
+        let (mut direct, mut relayed) = (Vec::new(), Vec::new());
+        for signal in signals {
+            match signal.receiver.relay() {
+                Some(others) => relayed.extend(others),
+                None => direct.push(signal),
+            }
+        }
+        // Next to those of the same receiver, so that they share its call.
+        let shares_call =
+            |signal: &&Self| relayed.first().is_some_and(|it| Arc::ptr_eq(&it.receiver, &signal.receiver));
+        let place = direct.iter().rposition(shares_call).map_or(direct.len(), |last| last + 1);
+        direct.splice(place..place, &relayed);
+        let mut rest = &direct[..];
         while let Some(first) = rest.first() {
             let count = rest.iter().take_while(|signal| Arc::ptr_eq(&signal.receiver, &first.receiver)).count();
             let tickets: Vec<VertexTicket> = rest[..count].iter().map(|signal| signal.ticket).collect();

@@ -14,7 +14,7 @@ use mgmt_host::system::paths::mount_table::MountTable;
 use mgmt_host::system::paths::{RealPaths, remote_mounts};
 
 use crate::kind::{BuildContext, BuiltResource, FilePart, KindInfo, ParamType, ParamValue, Params};
-use crate::kinds::file::edited::EDITED_BYTES_MAX;
+use crate::kinds::file::edited::read::EDITED_BYTES_MAX;
 use crate::kinds::{file, ini, line, svc, user};
 use crate::things::{Declaration, Presence, Sign, Thing, line_digest};
 

@@ -15,7 +15,6 @@ mod batch_mesh;
 mod bench_processes;
 mod bench_verdicts;
 mod cli;
-mod crowded_files;
 mod deploys;
 mod destructive_commands;
 mod etcd;

@@ -1,6 +1,7 @@
 //! The service and the commands of its operator, with the real program and without root.
 mod agent;
 mod crashes;
+mod edited_files;
 mod failed_repairs;
 mod helpers;
 mod in_force;

@@ -91,6 +91,7 @@ const DOORS: &[(&str, &[&str])] = &[
             "resources/host/src/system/selinux/file_contexts",
         ],
     ),
+    ("regex_syntax", &["resources/host/src/system/lines/pattern/syntax"]),
     ("ureq", &["resources/src/kinds/download"]),
     (
         "sha2",

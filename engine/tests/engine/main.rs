@@ -3,3 +3,4 @@
 mod random;
 mod runner;
 mod schedule;
+mod signals;

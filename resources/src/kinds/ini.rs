@@ -4,8 +4,10 @@
 //! settings mean.
 
 mod setting;
+mod syntax;
 #[cfg(test)]
 mod tests;
+mod touched;
 
 use crate::kind::{BuildContext, BuiltResource, KindInfo, ParamInfo, ParamProblem, ParamType, Params, field};
 use crate::kinds::common::check_command::FILE_CHECK;
@@ -15,7 +17,8 @@ use crate::things::{Declaration, PruneRule, Sign, Thing};
 use crate::traits::{Identity, KindTraits, MadePaths, Subject};
 use std::path::Path;
 
-use setting::{FileSyntax, IniSetting, comment_sign, section_name};
+use setting::{FileSyntax, IniSetting, comment_sign};
+use syntax::section_name;
 
 /// The kind's table entry.
 pub static INFO: KindInfo = KindInfo {
@@ -59,7 +62,8 @@ the result with `sshd -T`.
 
 The file is written as by `line`: it keeps its encoding, line ends, mode and owner, and a symbolic link is not followed.
 Several resources can manage settings of the same file. `mgmt validate` refuses two resources for the same key.",
-    watches: "Watches the file. A refresh does nothing.",
+    watches: "Watches the file. While the part is right, only a change of the lines that it depends on leads to a check. \
+              A refresh does nothing.",
     undo: "\
 `mgmt undo PATH` brings back an earlier version of the whole file, unless a part of it is `sensitive` or the file
 exceeds the limits of undo, by default 1 MiB. A deploy that goes back restores the whole file too.",

@@ -81,7 +81,8 @@ in the last 30 seconds, the edit waits, and fails after a minute.
 Several resources can manage parts of the same file, unless they contradict each other: `mgmt validate` refuses two
 resources of which one removes or replaces a line that the other one wants. Do not combine them with a `file` resource
 that manages the contents of that file: the two would undo each other's changes.",
-    watches: "Watches the file. A refresh does nothing.",
+    watches: "Watches the file. While the part is right, only a change of the lines that it depends on leads to a check. \
+              A refresh does nothing.",
     undo: "\
 `mgmt undo PATH` brings back an earlier version of the whole file, unless a part of it is `sensitive` or the file
 exceeds the limits of undo, by default 1 MiB. A deploy that goes back restores the whole file too.",

@@ -129,6 +129,8 @@ impl Resource for Mount {
     }
 
     async fn check(&self, context: &CheckContext) -> Result<CheckResult<Drift>, Fault> {
+        let keep_awake = || self.fstab_entry.iter().for_each(|file| file.keep_awake(context));
+        keep_awake();
         let mount = match self.compare().await? {
             Some(MountProblem::Missing) => match self.check_mount_point(context)? {
                 Some(why) => return Ok(CheckResult::Unknown(why)),
@@ -151,6 +153,7 @@ impl Resource for Mount {
         if mount.is_none() && file.is_none() {
             return Ok(CheckResult::Converged);
         }
+        keep_awake();
         let loss = self.loss(mount.as_ref())?;
         Ok(CheckResult::Drifted(Drift { path: self.path.clone(), mount, file, loss }))
     }

@@ -178,7 +178,7 @@ impl Resource for Sysctl {
         let task = raise_periodically(signal.clone());
         Ok(match &self.boot_file {
             None => ResourceWatch::Task(Box::pin(task)),
-            Some(file) => ResourceWatch::Both(Box::new(file.watch(signal)?), Box::pin(task)),
+            Some(file) => ResourceWatch::Both(Box::new(file.watch_whole(signal)?), Box::pin(task)),
         })
     }
 

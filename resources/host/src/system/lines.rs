@@ -1,6 +1,7 @@
 //! Edits single lines of a text. All other lines stay the same, byte for byte. This module must not know what a line
 //! means.
 
+pub mod change;
 pub mod pattern;
 
 use std::borrow::Cow;

@@ -4,6 +4,7 @@
 
 use std::fmt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use tokio::sync::Mutex;
 
@@ -18,12 +19,11 @@ use mgmt_host::system::blocking::run_blocking;
 use mgmt_host::system::tools::{Tool, format_status};
 
 use crate::kind::BuildContext;
-use crate::kinds::cron::crontab_entry::{CrontabEntry, EditedCrontab};
+use crate::kinds::cron::crontab_entry::{CRONTAB_BYTES_MAX, CrontabEntry, EditedCrontab};
+use crate::kinds::file::edited::part_watch::PartWatch;
 
 /// The directories with the crontabs of users: on Debian, on Red Hat, and on SUSE.
 const SPOOL_DIRS: [&str; 3] = ["/var/spool/cron/crontabs", "/var/spool/cron", "/var/spool/cron/tabs"];
-/// A crontab of this size or more is refused, because only the end of it has been read.
-const CRONTAB_BYTES_MAX: usize = 4 << 20;
 
 /// Held from reading a crontab to writing it. Edits are rare and short, so all users share it.
 static EDIT_LOCK: Mutex<()> = Mutex::const_new(());
@@ -33,6 +33,8 @@ static EDIT_LOCK: Mutex<()> = Mutex::const_new(());
 pub(super) struct Crontab {
     user: String,
     entry: CrontabEntry,
+    /// One for each of its possible files.
+    watches: [PartWatch; 3],
     /// `crontab`, except in tests.
     program: String,
     sensitive: bool,
@@ -71,12 +73,16 @@ impl Resource for Crontab {
 
     fn watch(&self, signal: &Signal) -> Result<ResourceWatch, Fault> {
         let watches = &self.host.watches;
-        let files = self.spool_files().map(|path| watches.watch_path(&path, signal));
-        let files = files.into_iter().collect::<Result<Vec<_>, Fault>>()?;
+        let files = self.watches.iter().zip(self.spool_files()).map(|(watch, path)| {
+            let subscribe = |relay: &Signal| Ok(ResourceWatch::Guard(Box::new(watches.watch_path(&path, relay)?)));
+            watch.arm(Arc::new(self.entry.clone()), signal, subscribe)
+        });
+        let files = files.collect::<Result<Vec<_>, Fault>>()?;
         Ok(ResourceWatch::Guard(Box::new((files, self.host.accounts.watch(watches, signal)?))))
     }
 
     async fn check(&self, context: &CheckContext) -> Result<CheckResult<CrontabDrift>, Fault> {
+        self.watches.iter().for_each(|watch| watch.keep_awake(context));
         let (host, user) = (self.host.clone(), self.user.clone());
         match run_blocking(move || host.accounts.uid(&user)).await? {
             Ok(_) => {}
@@ -84,7 +90,11 @@ impl Resource for Crontab {
             Err(fault) => return editing::fail_or_unknown(context, fault),
         }
         Ok(match self.new_version(context.cause).await? {
-            None => CheckResult::Converged,
+            None => {
+                let is_right = |text: &[u8]| self.entry.edit(&String::from_utf8_lossy(text), Cause::Drift).is_none();
+                self.watches.iter().for_each(|watch| watch.sleep_if(context, is_right));
+                CheckResult::Converged
+            }
             Some(EditedCrontab { difference, lost_jobs, .. }) => {
                 let difference = self.with_lost_jobs(difference, &lost_jobs);
                 CheckResult::Drifted(CrontabDrift { difference, spool_files: self.spool_files() })
@@ -125,7 +135,8 @@ impl Resource for Crontab {
 impl Crontab {
     pub(super) fn new(user: String, entry: CrontabEntry, context: &BuildContext<'_>) -> Self {
         let host = HostRef(context.host.clone());
-        Self { user, entry, program: "crontab".to_owned(), sensitive: context.sensitive, host }
+        let watches = SPOOL_DIRS.map(|directory| PartWatch::new(&Path::new(directory).join(&user)));
+        Self { user, entry, watches, program: "crontab".to_owned(), sensitive: context.sensitive, host }
     }
 
     /// The possible files of the crontab.
@@ -174,8 +185,6 @@ impl Crontab {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use mgmt_engine::dyn_resource::AnyResource;
 
     use super::*;

@@ -4,8 +4,13 @@
 use std::ops::Range;
 
 use mgmt_engine::resource::Cause;
+use mgmt_host::system::lines::change::TextChange;
 
 use crate::kind::{ParamProblem, Params};
+use crate::kinds::file::edited::sleep::PartScope;
+
+/// A crontab of this size or more is refused, because only the end of it has been read.
+pub(super) const CRONTAB_BYTES_MAX: usize = 4 << 20;
 
 /// The wanted entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -126,6 +131,14 @@ impl CrontabEntry {
     }
 }
 
+impl PartScope for CrontabEntry {
+    fn is_concerned_by(&self, change: &TextChange<'_>) -> bool {
+        let is_marker = |line: &[u8]| line.trim_ascii() == self.marker.as_bytes();
+        change.touches_block(is_marker, self.lines.as_ref().map_or(0, Vec::len))
+            || change.texts().iter().any(|text| text.len() >= CRONTAB_BYTES_MAX)
+    }
+}
+
 /// A job, without the blanks that mean nothing.
 #[derive(PartialEq, Eq)]
 struct JobLine<'l> {
@@ -183,6 +196,9 @@ fn is_one_line(text: &str) -> bool {
 mod tests {
     use super::*;
     use crate::kind::ParamValue;
+    use crate::kinds::file::edited::sleep::tests::{
+        TestPart, assert_narrow_scope_is_caught, assert_no_change_is_missed,
+    };
 
     const ENTRY: &str = "# mgmt a b\nA=1\n0,30  2 * * mon date +%F\n";
 
@@ -258,5 +274,23 @@ mod tests {
         }
         assert_eq!((parsed(&[], "a\nb"), parsed(&[], "")), (Err(vec!["cmd"]), Err(vec!["cmd"])));
         assert_eq!(parsed(&[("marker", "#x"), ("schedule", "@often")], "x").unwrap().marker, "#x");
+    }
+
+    #[test]
+    fn a_sleeping_part_misses_no_change() {
+        let lines = ["# m", " # m ", "# mgmt other", "A=1", "B=2", "@daily a", "@daily b", "* * * * * c", ""];
+        let part = |wanted: Option<&str>| {
+            let entry =
+                CrontabEntry { marker: "# m".into(), lines: wanted.map(|it| it.lines().map(Into::into).collect()) };
+            let scope = std::sync::Arc::new(entry.clone());
+            let judge = move |text: Option<&[u8]>| {
+                Ok(entry
+                    .edit(&String::from_utf8_lossy(text.unwrap_or_default()), Cause::Drift)
+                    .map(|it| it.after.into()))
+            };
+            TestPart { scope, judge: Box::new(judge) }
+        };
+        assert_no_change_is_missed(&[None, Some("@daily a"), Some("A=1\n@daily a")].map(part), &lines);
+        assert_narrow_scope_is_caught(part(Some("@daily a")), "#@", &lines);
     }
 }

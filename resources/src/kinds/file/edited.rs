@@ -4,14 +4,16 @@
 //! If another program changes the file before the new version is in place, the edit starts again from that change. Two
 //! parts of one file are never changed at the same time by this process. This module must not know what the part is.
 
+mod by_path;
 mod crowded;
+pub(crate) mod part_watch;
+pub(crate) mod read;
+pub(crate) mod sleep;
 
 use std::collections::BTreeSet;
 use std::collections::hash_map::DefaultHasher;
 use std::fmt;
-use std::fs::File as Open;
 use std::hash::{Hash as _, Hasher as _};
-use std::io::Read as _;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
@@ -20,8 +22,6 @@ use mgmt_engine::resource::BoxedFuture;
 use mgmt_host::system::blocking::run_blocking;
 use mgmt_host::system::paths::normalize_path;
 use mgmt_host::system::paths::remote_mounts;
-use rustix::fs::{FileType, OFlags, fstat};
-use rustix::io::Errno;
 use tokio::sync::{Mutex, MutexGuard};
 
 use mgmt_engine::resource::{
@@ -32,19 +32,18 @@ use mgmt_engine::resource::{
 use crate::kind::BuildContext;
 use crate::kind::{EditedFile, FilePart};
 use crate::kinds::common::check_command::CheckCommand;
-use crate::kinds::file::attributes::file_type;
 use crate::kinds::file::check::PathForecast;
 use crate::kinds::file::contents::{DesiredContents, INLINE_BYTES_MAX};
 use crate::kinds::file::desired::options::FileOptions;
 use crate::kinds::file::desired::{DesiredType, FileSpec};
 use crate::kinds::file::drift::FileDrift;
-use crate::kinds::file::entry_ref::EntryRef;
 use crate::kinds::file::{FileResource, protected};
 
 use crowded::FileShare;
+use part_watch::PartWatch;
+use read::{EDITED_BYTES_MAX, read_bounded};
+use sleep::PartScope;
 
-/// The largest file to edit. Larger files are not edited by lines.
-pub(crate) const EDITED_BYTES_MAX: u64 = 16 << 20;
 /// How often one repair starts again because another program has changed the file.
 pub(crate) const EDIT_ATTEMPTS_MAX: usize = 20;
 /// The number of locks. Two files that share a lock only wait for each other.
@@ -80,11 +79,6 @@ pub(crate) trait FileEdit: PartialEq + fmt::Debug + Send + Sync + 'static {
     /// # Errors
     /// The place of the part cannot be determined.
     fn new_version(&self, before: Option<&[u8]>) -> Result<Option<EditedVersion>, Fault>;
-
-    /// Whether a part that is right may become wrong when this line, without its ending, is added, moved or removed.
-    fn is_concerned_by(&self, _line: &[u8]) -> bool {
-        true
-    }
 }
 
 /// A new version of a file.
@@ -103,6 +97,7 @@ pub(crate) struct PartlyManagedFile<E> {
     file: FileResource,
     edit: Arc<E>,
     share: Arc<FileShare>,
+    watch: PartWatch,
     /// See [`EditedFile::has_secrets`].
     has_secrets: Arc<OnceLock<()>>,
 }
@@ -161,7 +156,7 @@ enum PresentText {
 impl<E: FileEdit> PartlyManagedFile<E> {
     pub(crate) fn new(path: &Path, edit: E, context: &BuildContext<'_>) -> Self {
         let path = normalize_path(path);
-        let share = Arc::new(FileShare::new(&path));
+        let (share, watch) = (Arc::new(FileShare::new(&path)), PartWatch::new(&path));
         let desired = FileSpec {
             slow: remote_mounts::any_remote(std::iter::once(path.as_path())),
             path,
@@ -183,7 +178,7 @@ impl<E: FileEdit> PartlyManagedFile<E> {
             graph_paths: Arc::default(),
         };
         let file = FileResource::new(desired, context);
-        Self { file, edit: Arc::new(edit), share, has_secrets: Arc::default() }
+        Self { file, edit: Arc::new(edit), share, watch, has_secrets: Arc::default() }
     }
 
     /// Lets a command accept or refuse each new version.
@@ -205,31 +200,41 @@ impl<E: FileEdit> PartlyManagedFile<E> {
         self.file.validate_draft(draft)
     }
 
-    pub(crate) fn watch(&self, signal: &Signal) -> Result<ResourceWatch, Fault> {
+    /// Raises the signal for the events that concern the part.
+    pub(crate) fn watch(&self, signal: &Signal) -> Result<ResourceWatch, Fault>
+    where
+        E: PartScope,
+    {
+        self.watch.arm(Arc::<E>::clone(&self.edit), signal, |relay| self.watch_whole(relay))
+    }
+
+    /// For a resource that is wrong although its part is right: each event raises it, until its next check.
+    pub(crate) fn keep_awake(&self, context: &CheckContext) {
+        self.watch.keep_awake(context);
+    }
+
+    /// Raises the signal for each event.
+    pub(crate) fn watch_whole(&self, signal: &Signal) -> Result<ResourceWatch, Fault> {
         self.file.watch(signal)
     }
 
     pub(crate) async fn check(&self, context: &CheckContext) -> Result<CheckResult<PartDrift>, Fault> {
         let is_shared = self.share.is_crowded() && context.purpose == Purpose::Converge && !self.file.desired.slow;
-        let (file_exists, version) = if is_shared {
-            let present = self.share.present_version(context.event_age, self.read_file()).await?;
-            let version = match self.share.is_still_right(&present, |line| self.edit.is_concerned_by(line)) {
-                true => None,
-                false => self.edit.new_version(present.contents.as_deref())?,
-            };
-            if version.is_none() {
-                self.share.set_right_in(&present);
-            }
-            (present.contents.is_some(), version)
+        self.keep_awake(context);
+        let before = if is_shared {
+            self.share.present_text(context.event_age, self.watch.events(), self.read_file()).await?
         } else {
             match self.read_present(context).await? {
                 PresentText::Unknown(why) => return Ok(CheckResult::Unknown(why)),
-                PresentText::Known(before) => (before.is_some(), self.edit.new_version(before.as_deref())?),
+                PresentText::Known(before) => before.map(Arc::new),
             }
         };
-        let Some(version) = version else {
+        let Some(version) = self.edit.new_version(before.as_deref().map(Vec::as_slice))? else {
             let unsynced =
                 context.purpose == Purpose::Converge && self.file.flags.0.sync_pending.load(Ordering::Relaxed);
+            if let Some(text) = before.filter(|_| !unsynced) {
+                self.watch.sleep(context, text);
+            }
             let sync_drift = || PartDrift {
                 file_drift: FileDrift::sync_pending(&self.file.desired),
                 difference: None,
@@ -240,7 +245,7 @@ impl<E: FileEdit> PartlyManagedFile<E> {
         Ok(self.with_contents(version.after).check(context).await?.map(|file_drift| PartDrift {
             file_drift,
             difference: Some(version.difference),
-            overlap: match file_exists {
+            overlap: match before.is_some() {
                 false => PackageOverlap::Creates,
                 true if self.edit.new_version(None) == Ok(None) => PackageOverlap::ChangesOptional,
                 true => PackageOverlap::ChangesRequired,
@@ -334,6 +339,8 @@ impl<E: FileEdit> PartlyManagedFile<E> {
                 && self.read_file().await.map_err(Fault::untouched)? == before
                 && let Applied::Changed { .. } = file.apply(drift, context).await?
             {
+                // Otherwise a run could end while the watch still looks for the parts that this write has undone.
+                self.watch.report_write();
                 return Ok(Applied::changed(change));
             }
         }
@@ -372,25 +379,4 @@ impl<E: FileEdit> PartlyManagedFile<E> {
             }
         }
     }
-}
-
-/// Reads the file at a path: `Some(None)` if there is no file, `None` if it is larger than `bytes_max` bytes.
-fn read_bounded(path: &Path, bytes_max: u64) -> Result<Option<Option<Vec<u8>>>, Fault> {
-    let fault = |error: Errno| Fault::path("read", path, error);
-    let file = match EntryRef::absolute(path).open(OFlags::empty()) {
-        Ok(file) => file,
-        Err(Errno::NOENT | Errno::NOTDIR) => return Ok(Some(None)),
-        Err(Errno::LOOP) => {
-            let why = "it is a symbolic link, which is never followed; manage what it points to";
-            return Err(Fault::path("edit", path, why));
-        }
-        Err(error) => return Err(fault(error)),
-    };
-    let stat = fstat(&file).map_err(fault)?;
-    if file_type(&stat) != FileType::RegularFile {
-        return Err(Fault::path("edit", path, "it is not a regular file"));
-    }
-    let mut bytes = Vec::new();
-    Open::from(file).take(bytes_max + 1).read_to_end(&mut bytes).map_err(|error| Fault::path("read", path, error))?;
-    Ok((bytes.len() as u64 <= bytes_max).then_some(Some(bytes)))
 }

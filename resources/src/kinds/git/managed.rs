@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{Mode, OFlags};
 
 use crate::kind::{EditedFile, GraphPaths};
-use crate::kinds::file::edited::EDITED_BYTES_MAX;
+use crate::kinds::file::edited::read::EDITED_BYTES_MAX;
 use crate::kinds::file::visit_files;
 
 /// The temporary files of all kinds start with this.

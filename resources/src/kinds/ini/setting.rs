@@ -2,9 +2,13 @@
 
 use mgmt_engine::resource::Fault;
 use mgmt_host::system::lines::TextLines;
+use mgmt_host::system::lines::change::TextChange;
 use std::path::Path;
 
+use crate::kinds::file::edited::sleep::PartScope;
 use crate::kinds::file::edited::{EditedVersion, FileEdit};
+use crate::kinds::ini::syntax::{comment_text, depth, ends_with_backslash, is_blank, section_name};
+use crate::kinds::ini::touched::TouchedLines;
 use crate::kinds::line::text_file::{PartChange, edit_text};
 
 /// The wanted setting. Section, key and value have no blanks around them.
@@ -116,6 +120,19 @@ impl FileEdit for IniSetting {
     }
 }
 
+impl PartScope for IniSetting {
+    fn is_concerned_by(&self, change: &TextChange<'_>) -> bool {
+        let own_section = self.section.as_deref().map(str::as_bytes);
+        let is_own = |line: &[u8]| self.parse(line).is_some() || self.check_spelling(0, line).is_err();
+        change.changed_lines().iter().any(|line| self.starts_block(line))
+            || change
+                .summary(TouchedLines::of)
+                .0
+                .iter()
+                .any(|(section, line)| section.as_deref() == own_section && is_own(line))
+    }
+}
+
 impl IniSetting {
     fn edit(&self, lines: &mut TextLines<'_>) -> Result<PartChange, Fault> {
         let section = self.section_lines(lines);
@@ -163,6 +180,10 @@ impl IniSetting {
     /// Fails for a line of the section that its program may read differently than [`IniSetting::parse`] does.
     fn check_spelling(&self, number: usize, line: &[u8]) -> Result<(), Fault> {
         let (text, key) = (line.trim_ascii(), self.key.as_bytes());
+        // Most lines are those of other keys.
+        if !text.starts_with(b"[") && !text.get(..key.len()).is_some_and(|start| start.eq_ignore_ascii_case(key)) {
+            return Ok(());
+        }
         let has_other_case = |(name, _): (&[u8], &[u8])| name != key && name.eq_ignore_ascii_case(key);
         let has_only_blanks = text.strip_prefix(key).and_then(<[u8]>::first).is_some_and(u8::is_ascii_whitespace)
             && !text.contains(&b'=');
@@ -245,6 +266,9 @@ impl IniSetting {
 
     /// Whether the settings from this line on hold only for some users or hosts.
     fn starts_block(&self, line: &[u8]) -> bool {
+        if self.syntax != FileSyntax::Ssh && !line.trim_ascii_start().starts_with(b"Match") {
+            return false;
+        }
         let word = line
             .trim_ascii_start()
             .split(|byte| byte.is_ascii_whitespace() || *byte == b'=')
@@ -353,13 +377,6 @@ impl IniSetting {
     }
 }
 
-/// The name in a line that starts a section. A comment may follow the closing bracket.
-pub(super) fn section_name(line: &[u8]) -> Option<&[u8]> {
-    let rest = line.trim_ascii().strip_prefix(b"[")?;
-    let is_end = |at: &usize| rest[*at] == b']' && matches!(rest[at + 1..].trim_ascii_start(), [] | [b'#' | b';', ..]);
-    (0..rest.len()).find(is_end).map(|at| rest[..at].trim_ascii())
-}
-
 /// The key of a line that looks like a setting, and its separator with the blanks around it.
 fn split_setting(line: &[u8]) -> Option<(&[u8], &[u8])> {
     let line = line.trim_ascii_start();
@@ -380,10 +397,6 @@ fn split_setting(line: &[u8]) -> Option<(&[u8], &[u8])> {
     is_name.then(|| (key, &line[key.len()..line.len() - line[at + 1..].trim_ascii_start().len()]))
 }
 
-fn depth(line: &[u8]) -> usize {
-    line.len() - line.trim_ascii_start().len()
-}
-
 /// Whether a shell reads this value on into the next line.
 fn has_open_quote(value: &[u8]) -> bool {
     let (mut quote, mut bytes) = (None, value.iter());
@@ -397,19 +410,4 @@ fn has_open_quote(value: &[u8]) -> bool {
         }
     }
     quote.is_some()
-}
-
-fn ends_with_backslash(line: &[u8]) -> bool {
-    comment_text(line).is_none() && line.trim_ascii_end().ends_with(b"\\")
-}
-
-/// The text of a comment line after its comment signs.
-fn comment_text(line: &[u8]) -> Option<&[u8]> {
-    let line = line.trim_ascii_start();
-    let signs = line.iter().take_while(|byte| matches!(byte, b'#' | b';')).count();
-    (signs > 0).then(|| &line[signs..])
-}
-
-fn is_blank(line: &[u8]) -> bool {
-    line.trim_ascii().is_empty()
 }

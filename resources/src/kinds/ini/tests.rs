@@ -6,6 +6,7 @@ use proptest::test_runner::RngSeed;
 
 use super::*;
 use crate::bed::{self, TestBed};
+use crate::kinds::file::edited::sleep::tests::{TestPart, assert_narrow_scope_is_caught, assert_no_change_is_missed};
 
 /// `k = v` in the section `s`.
 fn setting() -> IniSetting {
@@ -224,4 +225,33 @@ proptest! {
         drop(examine(&[text.as_bytes(), &bytes].concat()));
         drop(examine(&format!("\u{feff}{text}").encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<u8>>()));
     }
+}
+
+#[test]
+fn a_sleeping_part_misses_no_change() {
+    let sections =
+        ["[s]", "[t]", "[s] x", "k = v", "k = w", "K = v", "k v", "export k=v", "k=\"", "Match x", "host y", "o = 1"];
+    let joined = [
+        " [s]", "k = v", "  k = v", "k =", "k = v \\", "o =", " o =", "o = \\", "  o = 1", "   more", "o = 1", "; c",
+        "",
+    ];
+    let mut parts = Vec::new();
+    for syntax in [FileSyntax::Ini, FileSyntax::Ini, FileSyntax::Shell, FileSyntax::Ssh] {
+        for section in [None, setting().section] {
+            let plain = || IniSetting { syntax, section: section.clone(), ..setting() };
+            let settings = [
+                IniSetting { follows_file: true, ..plain() },
+                IniSetting { sets_all: true, ..plain() },
+                IniSetting { separator: " ".into(), ..plain() },
+                IniSetting { value: Some(String::new()), ..plain() },
+                IniSetting { value: None, ..plain() },
+                IniSetting { value: None, absent: true, ..plain() },
+            ];
+            parts.extend(settings.map(TestPart::of));
+        }
+    }
+    assert_no_change_is_missed(&parts, &sections);
+    assert_no_change_is_missed(&parts, &joined);
+    assert_narrow_scope_is_caught(TestPart::of(setting()), "kKs", &sections);
+    assert_narrow_scope_is_caught(TestPart::of(setting()), "k[\\m", &joined);
 }

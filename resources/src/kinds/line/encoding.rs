@@ -69,11 +69,11 @@ impl TextEncoding {
 
     /// The bytes of the file for a text.
     pub(super) fn encode(self, text: Vec<u8>) -> Vec<u8> {
-        let body = match (self.utf16, String::from_utf8(text)) {
-            (None, Ok(text)) => text.into_bytes(),
-            (None, Err(error)) => error.into_bytes(),
-            (Some(order), text) => {
-                let text = text.expect("decoded text and the lines of a graph file are valid");
+        let body = match self.utf16 {
+            None if self.mark.is_empty() => return text,
+            None => text,
+            Some(order) => {
+                let text = String::from_utf8(text).expect("decoded text and the lines of a graph file are valid");
                 let bytes = text.encode_utf16().flat_map(|unit| match order {
                     ByteOrder::Little => unit.to_le_bytes(),
                     ByteOrder::Big => unit.to_be_bytes(),

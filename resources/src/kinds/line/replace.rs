@@ -7,9 +7,12 @@ use std::ops::Range;
 
 use mgmt_engine::resource::Fault;
 use mgmt_host::system::lines::TextLines;
+use mgmt_host::system::lines::change::TextChange;
 use mgmt_host::system::lines::pattern::substitution::Substitution;
 
-use crate::kinds::file::edited::{EDITED_BYTES_MAX, EditedVersion, FileEdit};
+use crate::kinds::file::edited::read::EDITED_BYTES_MAX;
+use crate::kinds::file::edited::sleep::PartScope;
+use crate::kinds::file::edited::{EditedVersion, FileEdit};
 use crate::kinds::line::encoding::TextEncoding;
 use crate::kinds::line::text_file::MISSING_FILE;
 
@@ -39,6 +42,18 @@ impl FileEdit for ReplaceEdit {
             return Err(Fault::new("the replacement would split a character: a dot in `match` is one byte"));
         }
         Ok(Some(EditedVersion { after: encoding.encode(after), difference: "text differs", change: "text replaced" }))
+    }
+}
+
+/// Whether an expression sees a carriage return depends on the ends of all lines.
+struct HasCarriageReturn(bool);
+
+impl PartScope for ReplaceEdit {
+    fn is_concerned_by(&self, change: &TextChange<'_>) -> bool {
+        let is_limit =
+            |line: &[u8]| self.below.iter().chain(&self.above).any(|limit| line.starts_with(limit.as_bytes()));
+        change.changed_lines().iter().any(|line| is_limit(line) || self.substitution.depends_on(line))
+            || change.summary(|change| HasCarriageReturn(change.texts().iter().any(|text| text.contains(&b'\r')))).0
     }
 }
 
@@ -86,4 +101,26 @@ fn with_line_ends(text: &[u8], ending: &[u8]) -> Vec<u8> {
         _ => [line, &[]],
     });
     parts.flatten().copied().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::kinds::file::edited::sleep::tests::{
+        TestPart, assert_narrow_scope_is_caught, assert_no_change_is_missed,
+    };
+
+    #[test]
+    fn a_sleeping_part_misses_no_change() {
+        let lines = ["a", "b", "a b", "a\r", "[s]", "[s] x", "[t]", "", "z"];
+        let part = |expression, below: Option<&str>, above: Option<&str>| {
+            let substitution = Substitution::new(expression, "b").ok().unwrap();
+            TestPart::of(ReplaceEdit { substitution, below: below.map(Into::into), above: above.map(Into::into) })
+        };
+        let parts = ["a", "^a$", "^[ab].*", "a.$", r"\ba\b", r"a\s+b", r"\Aa", r"a\z", "^$"].map(|expression| {
+            [part(expression, None, None), part(expression, Some("[s]"), Some("[")), part(expression, None, Some("z"))]
+        });
+        assert_no_change_is_missed(parts.as_flattened(), &lines);
+        assert_narrow_scope_is_caught(part(r"a\nb", None, None), "ab", &lines);
+    }
 }

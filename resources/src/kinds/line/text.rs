@@ -4,9 +4,11 @@ use std::path::Path;
 
 use mgmt_engine::resource::Fault;
 use mgmt_host::system::lines::TextLines;
+use mgmt_host::system::lines::change::TextChange;
 use mgmt_host::system::lines::pattern::{EditedLines, LinePattern};
 
 use crate::kind::ParamProblem;
+use crate::kinds::file::edited::sleep::PartScope;
 use crate::kinds::file::edited::{EditedVersion, FileEdit};
 use crate::kinds::line::text_file::{PartChange, edit_text};
 
@@ -91,13 +93,29 @@ impl FileEdit for PartEdit {
             ManagedPart::Block { lines: wanted, begin, end } => self.edit_block(lines, wanted, begin, end),
         })
     }
+}
 
-    fn is_concerned_by(&self, changed: &[u8]) -> bool {
-        let (ManagedPart::Line { line, versions }, InsertPosition::End) = (&self.part, &self.position) else {
-            return true;
-        };
-        line.as_ref().is_some_and(|line| changed == line.as_bytes())
-            || versions.as_ref().is_some_and(|it| it.matches(changed))
+impl PartScope for PartEdit {
+    fn is_concerned_by(&self, change: &TextChange<'_>) -> bool {
+        let mut changed = change.changed_lines().iter();
+        match &self.part {
+            ManagedPart::Line { line, versions } => {
+                // The other positions only tell where a missing line goes.
+                let limit = match &self.position {
+                    InsertPosition::Below(text) | InsertPosition::Above(text) => Some(text.as_bytes()),
+                    _ => None,
+                };
+                changed.any(|changed| {
+                    line.as_ref().is_some_and(|line| changed == line.as_bytes())
+                        || versions.as_ref().is_some_and(|versions| versions.matches(changed))
+                        || limit.is_some_and(|limit| changed.starts_with(limit))
+                })
+            }
+            ManagedPart::Block { lines, begin, end } => {
+                change.touches_block(|line| line == begin.as_bytes(), lines.len() + 1)
+                    || changed.any(|line| line == end.as_bytes())
+            }
+        }
     }
 }
 
@@ -139,7 +157,7 @@ impl PartEdit {
             lines.insert(index, &[line]);
             return Ok(Some(("line is missing", "line added")));
         };
-        if matches!(versions, Some(LinePattern::ExactMatch(_))) {
+        if matches!(versions, Some(LinePattern::ExactMatch(..))) {
             if find(&is_wanted).is_some() {
                 return Ok(None);
             }
@@ -235,6 +253,9 @@ fn damaged_markers(begins: &[usize], ends: &[usize]) -> Fault {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::kinds::file::edited::sleep::tests::{
+        TestPart, assert_narrow_scope_is_caught, assert_no_change_is_missed,
+    };
 
     fn text(part: ManagedPart) -> PartEdit {
         PartEdit { part, absent: false, position: InsertPosition::End, append: true, create: true, sensitive: false }
@@ -426,5 +447,32 @@ mod tests {
         assert_eq!((edited(&line, "a\n"), edited(&block, "a\n")), ("=".into(), "=".into()));
         assert_eq!(edited(&line, "k=0\n"), "k=1\n");
         assert_eq!(edited(&block, "# BEGIN x\n# END x\n"), "# BEGIN x\n1\n# END x\n");
+    }
+
+    #[test]
+    fn a_sleeping_part_misses_no_change() {
+        use InsertPosition::{Above, After, Before, Below, BelowMatch, End};
+        let lines = ["k=1", "k=2", "#k=1", "[s]", "[s] x", "# BEGIN x", "# END x", "1", "2", "", "z"];
+        let versions = Some(LinePattern::expression("k=").unwrap().exact());
+        let exact = text(ManagedPart::Line { line: Some("k=1".to_owned()), versions });
+        let mut parts = Vec::new();
+        for edit in
+            [line("k=1"), line("[s] x"), version("k=1", "k="), matched("k=2", "^#?k"), exact, block("1\n2"), block("")]
+        {
+            let named = [Above, After, Before, Below].map(|position| position("[s]".to_owned()));
+            for position in named.into_iter().chain([End, BelowMatch(LinePattern::expression("s").unwrap())]) {
+                for (absent, append) in [(false, true), (false, false), (true, true)] {
+                    parts.push(TestPart::of(PartEdit { absent, append, position: position.clone(), ..edit.clone() }));
+                }
+            }
+        }
+        assert_no_change_is_missed(&parts, &lines);
+        assert_narrow_scope_is_caught(TestPart::of(version("k=1", "k=")), "1", &lines);
+        assert_narrow_scope_is_caught(
+            TestPart::of(PartEdit { position: Above("[s]".into()), ..line("k=1") }),
+            "k",
+            &lines,
+        );
+        assert_narrow_scope_is_caught(TestPart::of(block("1\n2")), "#12", &lines);
     }
 }

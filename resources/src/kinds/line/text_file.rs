@@ -15,6 +15,7 @@ use crate::kind::{
     BuildContext, BuiltResource, DependencyKey, ParamInfo, ParamProblem, ParamType, Params, ResourceRelations, field,
 };
 use crate::kinds::common::check_command::CheckCommand;
+use crate::kinds::file::edited::sleep::PartScope;
 use crate::kinds::file::edited::{EditedVersion, FileEdit, PartDrift, PartlyManagedFile};
 use crate::kinds::line::encoding::TextEncoding;
 use crate::things::{DeclaredThings, Sign, Thing, WRITE_ABSENT};
@@ -32,7 +33,7 @@ pub(crate) type PartChange = Option<(&'static str, &'static str)>;
 #[derive(Debug, PartialEq)]
 struct TextPartResource<E>(PartlyManagedFile<E>);
 
-impl<E: FileEdit> Resource for TextPartResource<E> {
+impl<E: FileEdit + PartScope> Resource for TextPartResource<E> {
     type Drift = PartDrift;
 
     fn traits(&self) -> ResourceTraits {
@@ -70,7 +71,7 @@ impl<E: FileEdit> Resource for TextPartResource<E> {
 /// Builds the resource for an edit. Takes the parameter `check`.
 pub(crate) fn build_resource(
     path: &Path,
-    edit: impl FileEdit,
+    edit: impl FileEdit + PartScope,
     params: &mut Params,
     context: &BuildContext<'_>,
 ) -> Result<BuiltResource, Vec<ParamProblem>> {

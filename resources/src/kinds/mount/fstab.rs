@@ -1,15 +1,18 @@
 //! Edits the entry of one mount point in `/etc/fstab`. All other lines stay as they are.
 
+use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt as _;
 use std::path::PathBuf;
 
 use mgmt_engine::resource::Fault;
 use mgmt_host::system::lines::TextLines;
+use mgmt_host::system::lines::change::TextChange;
 use mgmt_host::system::paths::mount_table::MountTable;
 use mgmt_host::system::paths::normalize_path;
 use mgmt_host::system::paths::unescape;
 
+use crate::kinds::file::edited::sleep::PartScope;
 use crate::kinds::file::edited::{EditedVersion, FileEdit};
 
 /// What to mount, and how.
@@ -68,6 +71,22 @@ impl FileEdit for FstabEntry {
             }
         };
         Ok(Some(EditedVersion { after: lines.to_bytes(), difference, change }))
+    }
+}
+
+/// The mount points in the new text.
+struct MountPoints(BTreeSet<PathBuf>);
+
+impl PartScope for FstabEntry {
+    fn is_concerned_by(&self, change: &TextChange<'_>) -> bool {
+        let listed = change.summary(|change| MountPoints(change.new_lines().filter_map(mount_point).collect()));
+        // Without a line that spells it, any other one may reach the mount point through symbolic links.
+        let is_spelled = listed.0.contains(&self.path);
+        change
+            .changed_lines()
+            .iter()
+            .filter_map(|line| mount_point(line))
+            .any(|point| !is_spelled || point == self.path)
     }
 }
 
@@ -175,6 +194,9 @@ fn escape(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::kinds::file::edited::sleep::tests::{
+        TestPart, assert_narrow_scope_is_caught, assert_no_change_is_missed,
+    };
     use crate::kinds::mount::fstab::MountSpec;
 
     fn entry(exists: bool) -> FstabEntry {
@@ -250,5 +272,19 @@ mod tests {
         assert_eq!(edited(&with([Some(0), None]), &line(" 1 2")), line(" 0 2"));
         assert_eq!(edited(&with([None, Some(2)]), &line(" 1 2")), "=");
         assert_eq!(edited(&with([Some(0), Some(0)]), &line("")), "=");
+    }
+
+    #[test]
+    fn a_sleeping_part_misses_no_change() {
+        let bed = crate::bed::TestBed::new();
+        std::fs::create_dir(bed.path("@")).unwrap();
+        std::os::unix::fs::symlink("@", bed.path("link")).unwrap();
+        let lines = [("a", "@"), ("b", "@/"), ("#a", "@"), ("a", "link"), ("a", "other"), ("#", "other")]
+            .map(|(device, point)| format!("{device} {} ext4 defaults", bed.path(point).display()));
+        let lines = lines.each_ref().map(String::as_str);
+        let part = |spec| TestPart::of(FstabEntry { path: bed.path("@"), spec, numbers: [None; 2] });
+        let spec = MountSpec { device: "a".into(), fstype: "ext4".into(), options: Vec::new() };
+        assert_no_change_is_missed(&[part(Some(spec)), part(None)], &lines);
+        assert_narrow_scope_is_caught(part(None), "@", &lines);
     }
 }

@@ -12,17 +12,9 @@ pub(super) struct LineIndex {
     /// The edits with their owners.
     edits: Vec<(EditedLines, usize)>,
     wanted: BTreeMap<String, Vec<usize>>,
-    /// By the text with which each unwanted line starts. It is empty for an expression.
+    /// By the texts with which unwanted lines start.
     unwanted: BTreeMap<Vec<u8>, Vec<usize>>,
     unwanted_lengths: BTreeSet<usize>,
-}
-
-/// The text with which all lines of a pattern start.
-fn start_of(pattern: &LinePattern) -> &str {
-    match pattern {
-        LinePattern::Equal(text) | LinePattern::Starts(text) => text,
-        LinePattern::Match(_) | LinePattern::ExactMatch(_) => "",
-    }
 }
 
 impl LineIndex {
@@ -31,7 +23,7 @@ impl LineIndex {
         for line in &edits.wanted {
             self.wanted.entry(line.clone()).or_default().push(number);
         }
-        for start in edits.unwanted.iter().map(start_of) {
+        for start in edits.unwanted.iter().flat_map(LinePattern::starts) {
             self.unwanted.entry(start.as_bytes().to_vec()).or_default().push(number);
             self.unwanted_lengths.insert(start.len());
         }
@@ -60,7 +52,11 @@ impl LineIndex {
         }
         let (edits, _) = &self.edits[number];
         edits.wanted.iter().for_each(|line| change(&mut self.wanted, line.clone(), number, new));
-        edits.unwanted.iter().for_each(|it| change(&mut self.unwanted, start_of(it).into(), number, new));
+        edits
+            .unwanted
+            .iter()
+            .flat_map(LinePattern::starts)
+            .for_each(|it| change(&mut self.unwanted, it.into(), number, new));
     }
 
     /// An owner that would undo these edits, or whose edits they would undo.
@@ -71,10 +67,13 @@ impl LineIndex {
                 .filter_map(|length| self.unwanted.get(&line.as_bytes()[..*length]))
         });
         // A block keeps its marker as a line.
-        let keepers = edits.unwanted.iter().map(start_of).chain(edits.block_marker.as_deref()).flat_map(|start| {
-            let from_start = self.wanted.range::<str, _>((Bound::Included(start), Bound::Unbounded));
-            from_start.take_while(move |(line, _)| line.starts_with(start)).map(|(_, numbers)| numbers)
-        });
+        let keepers =
+            edits.unwanted.iter().flat_map(LinePattern::starts).chain(edits.block_marker.as_deref()).flat_map(
+                |start| {
+                    let from_start = self.wanted.range::<str, _>((Bound::Included(start), Bound::Unbounded));
+                    from_start.take_while(move |(line, _)| line.starts_with(start)).map(|(_, numbers)| numbers)
+                },
+            );
         removers.chain(keepers).flatten().find_map(|number| {
             let (other, owner) = &self.edits[*number];
             other.contradicted_line(edits).or_else(|| edits.contradicted_line(other)).map(|_| *owner)

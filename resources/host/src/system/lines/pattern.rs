@@ -2,10 +2,13 @@
 //! resources contradict each other. Must not know what a line means.
 
 pub mod substitution;
+mod syntax;
 
 use std::path::PathBuf;
 
 use regex::bytes::{Regex, RegexBuilder};
+
+use syntax::RequiredText;
 
 /// Stands for some lines of a file.
 #[derive(Debug, Clone)]
@@ -15,16 +18,18 @@ pub enum LinePattern {
     /// Lines that start with this text.
     Starts(String),
     /// Lines in which this expression matches. Its search takes linear time.
-    Match(Regex),
+    Match(Regex, RequiredText),
     /// Like `Match`, but comments count like all other lines.
-    ExactMatch(Regex),
+    ExactMatch(Regex, RequiredText),
 }
 
 impl PartialEq for LinePattern {
     fn eq(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::Equal(a), Self::Equal(b)) | (Self::Starts(a), Self::Starts(b)) => a == b,
-            (Self::Match(a), Self::Match(b)) | (Self::ExactMatch(a), Self::ExactMatch(b)) => a.as_str() == b.as_str(),
+            (Self::Match(a, _), Self::Match(b, _)) | (Self::ExactMatch(a, _), Self::ExactMatch(b, _)) => {
+                a.as_str() == b.as_str()
+            }
             _ => false,
         }
     }
@@ -40,16 +45,25 @@ impl LinePattern {
     pub fn expression(text: &str) -> Result<Self, String> {
         // Files may have any encoding, so that an expression matches bytes.
         let expression = RegexBuilder::new(text).unicode(false).build();
-        expression.map(Self::Match).map_err(|error| error_line(&error))
+        expression.map(|expression| Self::Match(expression, RequiredText::of(text))).map_err(|error| error_line(&error))
     }
 
     /// The same pattern without the special rule for comments.
     #[must_use]
     pub fn exact(self) -> Self {
         match self {
-            Self::Match(expression) => Self::ExactMatch(expression),
+            Self::Match(expression, required) => Self::ExactMatch(expression, required),
             other => other,
         }
+    }
+
+    /// Each of its lines starts with one of these texts, which may be empty.
+    pub fn starts(&self) -> impl Iterator<Item = &str> {
+        let starts = match self {
+            Self::Equal(text) | Self::Starts(text) => std::slice::from_ref(text),
+            Self::Match(_, required) | Self::ExactMatch(_, required) => &required.starts,
+        };
+        starts.iter().map(String::as_str)
     }
 
     /// Whether this line, without its line ending, is one of them.
@@ -58,7 +72,9 @@ impl LinePattern {
         match self {
             Self::Equal(text) => line == text.as_bytes(),
             Self::Starts(text) => line.starts_with(text.as_bytes()),
-            Self::Match(expression) | Self::ExactMatch(expression) => expression.is_match(line),
+            Self::Match(expression, required) | Self::ExactMatch(expression, required) => {
+                required.is_in(line) && expression.is_match(line)
+            }
         }
     }
 
@@ -67,7 +83,7 @@ impl LinePattern {
     #[must_use]
     pub fn matches_active(&self, line: &[u8]) -> bool {
         let is_comment = || matches!(line.trim_ascii_start(), [b'#' | b';', ..]);
-        self.matches(line) && !(matches!(self, Self::Match(_)) && is_comment())
+        self.matches(line) && !(matches!(self, Self::Match(..)) && is_comment())
     }
 }
 

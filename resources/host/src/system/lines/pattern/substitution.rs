@@ -3,12 +3,15 @@
 use regex::bytes::{Regex, RegexBuilder};
 
 use super::error_line;
+use super::syntax::{RequiredText, matches_within_lines};
 
 /// An expression and its replacement.
 #[derive(Debug)]
 pub struct Substitution {
     expression: Regex,
     pieces: Vec<ReplacementPiece>,
+    required: RequiredText,
+    is_within_lines: bool,
 }
 
 #[derive(Debug, PartialEq)]
@@ -40,7 +43,14 @@ impl Substitution {
             rest = &escaped[length..];
         }
         pieces.push(ReplacementPiece::Text(rest.to_owned()));
-        Ok(Self { expression, pieces })
+        let (required, is_within_lines) =
+            (RequiredText::of(expression.as_str()), matches_within_lines(expression.as_str()));
+        Ok(Self { expression, pieces, required, is_within_lines })
+    }
+
+    /// Whether a text may have other matches with this line than without it.
+    pub fn depends_on(&self, line: &[u8]) -> bool {
+        !self.is_within_lines || (self.required.is_in(line) && self.expression.is_match(line))
     }
 
     /// A group that the replacement names as `$1` or `${NAME}`, as other tools do, while it uses no group.

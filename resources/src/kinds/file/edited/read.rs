@@ -1,0 +1,39 @@
+//! Reads an edited file. It follows no symbolic link, and does not wait for a pipe.
+
+use std::fs::File as Open;
+use std::io::Read as _;
+use std::path::Path;
+
+use mgmt_engine::resource::Fault;
+use rustix::fs::{FileType, OFlags, fstat};
+use rustix::io::Errno;
+
+use crate::kinds::file::attributes::file_type;
+use crate::kinds::file::entry_ref::EntryRef;
+
+/// The largest file to edit. Larger files are not edited by lines.
+pub(crate) const EDITED_BYTES_MAX: u64 = 16 << 20;
+
+/// Reads the file at a path: `Some(None)` if there is no file, `None` if it is larger than `bytes_max` bytes.
+pub(super) fn read_bounded(path: &Path, bytes_max: u64) -> Result<Option<Option<Vec<u8>>>, Fault> {
+    let fault = |error: Errno| Fault::path("read", path, error);
+    let file = match EntryRef::absolute(path).open(OFlags::empty()) {
+        Ok(file) => file,
+        Err(Errno::NOENT | Errno::NOTDIR) => return Ok(Some(None)),
+        Err(Errno::LOOP) => {
+            let why = "it is a symbolic link, which is never followed; manage what it points to";
+            return Err(Fault::path("edit", path, why));
+        }
+        Err(error) => return Err(fault(error)),
+    };
+    let stat = fstat(&file).map_err(fault)?;
+    if file_type(&stat) != FileType::RegularFile {
+        return Err(Fault::path("edit", path, "it is not a regular file"));
+    }
+    let Some(size) = usize::try_from(stat.st_size).ok().filter(|size| *size as u64 <= bytes_max) else {
+        return Ok(None);
+    };
+    let mut bytes = Vec::with_capacity(size);
+    Open::from(file).take(bytes_max + 1).read_to_end(&mut bytes).map_err(|error| Fault::path("read", path, error))?;
+    Ok((bytes.len() as u64 <= bytes_max).then_some(Some(bytes)))
+}

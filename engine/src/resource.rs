@@ -420,6 +420,9 @@ pub struct CheckContext {
     /// If the watch was armed before: the least time since anything last asked for this check. What was read in that
     /// time may be used, because the watch reports each later change.
     pub event_age: Option<Duration>,
+    /// Stays the same while only the watch asks for checks, so that a check may skip what the watch has not reported
+    /// since an earlier one. A poll, a refresh or `recheck` changes it. `None`: nothing may be skipped.
+    pub watch_epoch: Option<u64>,
 }
 
 impl CheckContext {
@@ -434,6 +437,7 @@ impl CheckContext {
             purpose: Purpose::Converge,
             planned_effects: PlannedEffects::none(),
             event_age: None,
+            watch_epoch: None,
         }
     }
 }

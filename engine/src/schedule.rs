@@ -126,6 +126,8 @@ pub struct ScheduledAction {
     pub arm_watch: bool,
     /// For a check: see [`CheckContext::event_age`](crate::resource::CheckContext::event_age).
     pub event_age: Option<Duration>,
+    /// For a check: see [`CheckContext::watch_epoch`](crate::resource::CheckContext::watch_epoch).
+    pub watch_epoch: Option<u64>,
     /// For a check: a refresh is pending.
     pub refresh_pending: bool,
     /// See [`CheckContext::is_unfinished`](crate::resource::CheckContext::is_unfinished).
@@ -343,6 +345,7 @@ impl Schedule {
             cause: vertex.cause,
             arm_watch: false,
             event_age: None,
+            watch_epoch: vertex.watch_epoch(),
             refresh_pending: false,
             is_unfinished,
             has_failed,

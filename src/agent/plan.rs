@@ -200,6 +200,7 @@ fn check_context(
         purpose: if guards { Purpose::Plan } else { Purpose::PlanWithoutGuards },
         planned_effects: earlier.map_or_else(PlannedEffects::none, |changes| PlannedEffects::new((*changes).clone())),
         event_age: None,
+        watch_epoch: None,
         is_unfinished: false,
         has_failed: false,
         has_restore_point: false,

@@ -35,6 +35,7 @@ pub(super) fn action_future(job: ActionJob, signal: Signal) -> BoxedFuture<Actio
                 purpose: Purpose::Converge,
                 planned_effects: PlannedEffects::none(),
                 event_age: action.event_age,
+                watch_epoch: action.watch_epoch,
             };
             Box::pin(async move {
                 let check = pin!(resource.check(context, action.usage, Some(&signal)));

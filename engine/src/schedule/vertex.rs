@@ -136,6 +136,8 @@ pub(crate) struct ScheduledVertex {
     raised_at: Option<Moment>,
     /// When the last event came, until a check begins.
     last_raised_at: Option<Moment>,
+    /// How often something other than its watch has asked for a check.
+    full_checks: u32,
     /// What the last check found, until it is repaired.
     drift: String,
     /// Number of failures in a row.
@@ -204,6 +206,7 @@ impl ScheduledVertex {
             refresh_done: 0,
             raised_at: None,
             last_raised_at: None,
+            full_checks: 0,
             drift: String::new(),
             attempts: 0,
             recheck: ExponentialBackoff::new(RECHECK_DELAY_MIN, RECHECK_DELAY_MAX),
@@ -294,6 +297,7 @@ impl ScheduledVertex {
             self.reported_fault = None;
         }
         self.raised_revision = revision;
+        self.full_checks = self.full_checks.wrapping_add(u32::from(cause != Cause::Drift));
         self.raised_at.get_or_insert(now);
         self.last_raised_at = self.last_raised_at.max(Some(now));
         if let Some(detector) = self.flap_detector.as_mut().filter(|detector| detector.is_contested()) {
@@ -312,9 +316,15 @@ impl ScheduledVertex {
         self.last_raised_at.take().filter(|_| is_watched).map(|event_at| now.since(event_at))
     }
 
+    /// It contains the generation, because a new vertex may get the resource of an earlier one.
+    pub(crate) fn watch_epoch(&self) -> Option<u64> {
+        self.meta.poll.is_none().then_some(u64::from(self.generation) << u32::BITS | u64::from(self.full_checks))
+    }
+
     /// Records that a predecessor changed, over a notify edge.
     pub(crate) fn request_refresh(&mut self, revision: u64) {
         self.set_cause(Cause::Refresh);
+        self.full_checks = self.full_checks.wrapping_add(1);
         self.only_polled = false;
         self.reported_fault = None;
         self.release_throttle();

@@ -403,3 +403,25 @@ fn scripts_catch_each_defect_of_the_rule_for_failed_repairs() {
         assert_ne!(run(script, options("agent"), false, Some(mutant)), script, "{mutant:?}");
     }
 }
+
+#[test]
+fn only_events_of_the_watch_keep_the_epoch() {
+    for (lines, is_kept) in [
+        ("raised a", true),
+        ("raised a; recheck; raised a", false),
+        ("raised a; ticked t", false),
+        ("raised t; checked t wrong; applied t", false),
+        ("meta a noop; graph t => a", false),
+    ] {
+        let mut run = ScriptRun::new(options("agent"), false);
+        let mut epoch_after = |lines: &str| {
+            for line in lines.split("; ") {
+                run.apply_line(line);
+                run.trace();
+            }
+            run.actions["a"].watch_epoch.expect("it is not polled")
+        };
+        let first = epoch_after("graph t => a; checked t clean; checked a clean");
+        assert_eq!(epoch_after(&format!("{lines}; checked t clean; checked a clean")) == first, is_kept, "{lines}");
+    }
+}

@@ -7,7 +7,7 @@
 //!
 //! Some changes raise no event: a write through another hard link or a bind mount of the file itself, a write to a
 //! memory mapping before the file is closed, and `truncate(2)` by path. This module must not know what a resource is,
-//! nor the schedule. It only stores signals and raises them.
+//! nor the schedule. It only stores signals and raises them, and records the paths of events for those who ask.
 
 mod kernel;
 mod mounts;
@@ -15,17 +15,18 @@ pub mod polls;
 pub mod procfs;
 mod reader;
 mod registry;
+pub mod touched;
 mod trie;
 
 #[cfg(test)]
 mod tests;
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::{io, thread};
 
 use inotify::Inotify;
-use mgmt_engine::resource::{Fault, Signal};
+use mgmt_engine::resource::{Fault, Signal, SignalReceiver, VertexTicket};
 use rustix::event::EventfdFlags;
 
 use crate::system::paths::{is_normalized, normalize_path, split_path};
@@ -33,6 +34,7 @@ use crate::system::watches::kernel::KernelWatches;
 use crate::system::watches::mounts::MountWatch;
 use crate::system::watches::reader::{EventReader, WatchShared};
 use crate::system::watches::registry::{FollowedId, WatchRegistry};
+use crate::system::watches::touched::TouchedPaths;
 use crate::system::watches::trie::SubscriptionId;
 
 pub use registry::WatchCounts;
@@ -86,6 +88,45 @@ impl Drop for FileWatchGuard {
             shared.wake();
         }
     }
+}
+
+/// Subscriptions that also record the paths of their events. Dropping it ends them.
+#[derive(Debug)]
+pub struct PathRecorder {
+    handle: Arc<Handle>,
+    guards: Vec<FileWatchGuard>,
+}
+
+impl PathRecorder {
+    /// What was touched between the last call and this one, relative to whichever watched path it is below. That is
+    /// everything if events may be missing.
+    ///
+    /// Waits for the reader thread, which also runs receivers of signals and short checks. Those must not call this.
+    pub fn take(&self) -> TouchedPaths {
+        let mut is_complete = self.handle.0.catch_up();
+        let (mut registry, mut touched) = (self.handle.0.registry(), TouchedPaths::default());
+        for id in self.subscriptions() {
+            touched.merge(&registry.trie.take_touched(id));
+            is_complete &= !registry.is_polled(id);
+        }
+        if is_complete { touched } else { TouchedPaths::everything() }
+    }
+
+    fn subscriptions(&self) -> impl Iterator<Item = SubscriptionId> {
+        self.guards.iter().map(|guard| match guard.watched {
+            Watched::Entry(id) | Watched::Tree(id, _) => id,
+            Watched::Followed(_) => unreachable!("only entries and trees are recorded"),
+        })
+    }
+}
+
+/// Receives the signals of subscriptions that only record.
+struct NoReceiver;
+
+impl SignalReceiver for NoReceiver {
+    fn raised(&self, _: &[VertexTicket]) {}
+
+    fn ticked(&self, _: VertexTicket) {}
 }
 
 impl FileWatches {
@@ -161,6 +202,36 @@ impl FileWatches {
     pub fn watch_parts(&self, path: &Path, signal: &Signal) -> Result<FileWatchGuard, Fault> {
         let path = normalize_watched(path)?;
         Ok(self.subscribe(|registry| Watched::Followed(registry.follow(&path, true, signal))))
+    }
+
+    /// Like [`watch_tree`](Self::watch_tree) for each of `roots`, and records which members are touched.
+    ///
+    /// # Errors
+    /// A path is not absolute, or contains a zero byte.
+    pub fn record_trees<'a>(
+        &self,
+        roots: impl IntoIterator<Item = &'a Path>,
+        signal: &Signal,
+    ) -> Result<PathRecorder, Fault> {
+        Ok(self.record(roots.into_iter().map(|root| self.watch_tree(root, signal)).collect::<Result<_, _>>()?))
+    }
+
+    /// Records whether one of these files is written or replaced from now on: then everything counts as touched. Waits
+    /// as [`PathRecorder::take`] does.
+    ///
+    /// # Errors
+    /// A path is not absolute, or contains a zero byte.
+    pub fn record_writes(&self, files: &[PathBuf]) -> Result<PathRecorder, Fault> {
+        // Keeps earlier writes out of the record. If it fails, there are only too many.
+        self.0.0.catch_up();
+        let signal = Signal::without_vertex(Arc::new(NoReceiver), 0);
+        Ok(self.record(files.iter().map(|file| self.watch_path(file, &signal)).collect::<Result<_, _>>()?))
+    }
+
+    fn record(&self, guards: Vec<FileWatchGuard>) -> PathRecorder {
+        let recorder = PathRecorder { handle: Arc::clone(&self.0), guards };
+        recorder.subscriptions().for_each(|id| self.0.0.registry().trie.start_recording(id));
+        recorder
     }
 
     /// Ends all watches, for a process that is about to end. Closing an instance that has watches makes the kernel wait

@@ -63,6 +63,12 @@ impl RealPaths {
         real
     }
 
+    /// Whether all answers so far would be the same now.
+    pub fn is_current(&self) -> bool {
+        let mut now = Self::with_planned_links(self.planned_links.clone());
+        self.known.iter().all(|(path, real)| now.of_target(path) == *real) && now.followed == self.followed
+    }
+
     /// Follows `entry`, whose directories contain no links, if it is a link itself.
     fn follow(&mut self, entry: PathBuf, links_left: &mut u32) -> PathBuf {
         if *links_left == 0 || remote_mounts::any_remote(std::iter::once(entry.as_path())) {

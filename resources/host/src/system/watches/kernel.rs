@@ -69,6 +69,8 @@ pub(super) enum AddWatchResult {
 pub(super) struct NameEvent {
     /// The name may refer to another inode now, or to none.
     pub(super) replaced: bool,
+    /// A writer has closed the file.
+    pub(super) written: bool,
     /// The name may refer to a new directory.
     pub(super) directory: bool,
     /// The kernel has removed the watch, so there will be no more events from it.
@@ -89,6 +91,7 @@ impl NameEvent {
             | EventMask::IGNORED;
         Self {
             replaced: mask.intersects(replacements),
+            written: mask.contains(EventMask::CLOSE_WRITE),
             directory: mask.contains(EventMask::ISDIR) && mask.intersects(EventMask::CREATE | EventMask::MOVED_TO),
             watch_ended: mask.contains(EventMask::IGNORED),
             overflow: mask.contains(EventMask::Q_OVERFLOW),
@@ -210,6 +213,13 @@ fn look_at(path: &Path, follow: bool) -> AddWatchResult {
 /// The target of the symbolic link at `path`; `None` if there is no link.
 pub(super) fn read_link(path: &Path) -> Option<PathBuf> {
     std::fs::read_link(path).ok()
+}
+
+/// How many reads into a buffer of this size get all events that are pending now.
+pub(super) fn reads_needed(inotify: &Inotify, buffer_bytes: usize) -> io::Result<u64> {
+    /// An event with the longest name. A read may leave that much of the buffer unused.
+    const EVENT_BYTES_MAX: usize = 16 + 4096;
+    Ok(rustix::io::ioctl_fionread(inotify)?.div_ceil((buffer_bytes - EVENT_BYTES_MAX) as u64))
 }
 
 /// Reads pending events once and passes each on: the watch's number, what has happened, and the name.

@@ -5,7 +5,7 @@ use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
 use std::time::Duration;
 
 use inotify::Inotify;
@@ -38,6 +38,9 @@ const RECOVERY_DELAY_SECONDS: u64 = 1;
 /// How often the kernel is asked for an inotify instance while there is none.
 const INSTANCE_RETRY_SECONDS: u64 = 2;
 
+/// How long a subscriber waits for the thread to read the pending events. A dead file server may hold it up.
+const CATCH_UP_TIME_MAX: Duration = Duration::from_secs(5);
+
 /// The data that the reader thread shares with the subscribers.
 #[derive(Debug)]
 pub(super) struct WatchShared {
@@ -45,6 +48,8 @@ pub(super) struct WatchShared {
     registry: Mutex<WatchRegistry>,
     /// Wakes the reader.
     wake_event: OwnedFd,
+    /// One for each call of [`Self::catch_up`] since the last turn.
+    waiters: Mutex<Vec<mpsc::SyncSender<()>>>,
     stop: AtomicBool,
     /// The interval at which polled subscriptions are raised.
     pub(super) poll_seconds: u64,
@@ -52,7 +57,13 @@ pub(super) struct WatchShared {
 
 impl WatchShared {
     pub(super) fn new(registry: WatchRegistry, wake_event: OwnedFd, poll_seconds: u64) -> Self {
-        Self { registry: Mutex::new(registry), wake_event, stop: AtomicBool::new(false), poll_seconds }
+        Self {
+            registry: Mutex::new(registry),
+            wake_event,
+            waiters: Mutex::default(),
+            stop: AtomicBool::new(false),
+            poll_seconds,
+        }
     }
 
     /// Locks the registry. A panic elsewhere does not matter, because each change leaves the registry usable.
@@ -66,9 +77,22 @@ impl WatchShared {
         let _full = rustix::io::write(&self.wake_event, &1_u64.to_ne_bytes());
     }
 
+    /// Waits until the registry has all events from before this call. Returns false if that is not certain.
+    pub(super) fn catch_up(&self) -> bool {
+        let (sender, receiver) = mpsc::sync_channel(1);
+        self.waiters().push(sender);
+        self.wake();
+        !self.stop.load(Ordering::Acquire) && receiver.recv_timeout(CATCH_UP_TIME_MAX).is_ok()
+    }
+
+    fn waiters(&self) -> MutexGuard<'_, Vec<mpsc::SyncSender<()>>> {
+        self.waiters.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// Tells the reader thread to end.
     pub(super) fn stop(&self) {
         self.stop.store(true, Ordering::Release);
+        self.waiters().clear();
         self.wake();
     }
 }
@@ -140,9 +164,17 @@ impl EventReader {
             tracing::info!("the kernel reports changes of files again");
         }
         let (mut turn, overflows) = (WatchTurn::default(), registry.overflows());
-        if let Some(inotify) = self.inotify.as_mut().filter(|_| reasons.events) {
-            let handle = |number, event, name: &_| registry.handle_event(number, event, name, &mut turn);
-            if let Err(error) = kernel::read_events(inotify, buffer, handle) {
+        let mut waiters = std::mem::take(&mut *self.shared.waiters());
+        if let Some(inotify) = &mut self.inotify {
+            let reads = if waiters.is_empty() {
+                Ok(reasons.events.into())
+            } else {
+                kernel::reads_needed(inotify, buffer.len())
+            };
+            let mut handle = |number, event, name: &_| registry.handle_event(number, event, name, &mut turn);
+            let read = |_| kernel::read_events(inotify, buffer, &mut handle);
+            if let Err(error) = reads.and_then(|reads| (0..reads).try_for_each(read)) {
+                waiters.clear();
                 tracing::error!("cannot read inotify events: {error}");
             }
         }
@@ -157,6 +189,9 @@ impl EventReader {
         let polling = registry.has_polled();
         let overflowed = registry.overflows() > overflows;
         drop(registry);
+        for waiter in waiters {
+            let _has_given_up = waiter.send(());
+        }
         *poll_at = self.next_poll(polling, poll_at.filter(|_| !poll_due));
         if overflowed {
             *overflow_logged_at = Some(self.log_overflow(*overflow_logged_at));

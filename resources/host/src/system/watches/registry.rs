@@ -116,7 +116,7 @@ impl WatchRegistry {
             self.arm(node);
         }
         // The signals of this turn are not raised: any change that it finds is also an event for the reader.
-        self.arm_pending(&mut turn);
+        self.arm_pending(&mut turn, |_, _| {});
         id
     }
 
@@ -169,8 +169,8 @@ impl WatchRegistry {
         if std::mem::take(&mut self.needs_full_check) {
             turn.nodes.push(ROOT);
         }
-        self.arm_pending(&mut turn);
-        let changed_ways = self.followed.changed_in(&turn);
+        self.arm_pending(&mut turn, Trie::record_directory);
+        let changed_ways = self.followed.changed_in(&turn, &mut self.trie);
         let signals = self.trie.signals(&mut turn);
         changed_ways.into_iter().for_each(|id| self.look_up_way(id));
         signals
@@ -178,7 +178,7 @@ impl WatchRegistry {
 
     /// Arms the nodes in `turn.nodes` and everything below them, also through symbolic links, and collects their
     /// subscriptions. Parents come before children, because the lookup of a child relies on the watch of its parent.
-    fn arm_pending(&mut self, turn: &mut WatchTurn) {
+    fn arm_pending(&mut self, turn: &mut WatchTurn, on_armed: fn(&mut Trie, NodeId)) {
         turn.nodes.append(&mut self.new_nodes);
         if turn.nodes.is_empty() {
             return self.remove_unlinked();
@@ -192,6 +192,7 @@ impl WatchRegistry {
             }
             *arm_count += 1;
             self.arm(id);
+            on_armed(&mut self.trie, id);
             self.trie.collect_entries(id, turn);
             turn.nodes.extend(&self.trie.node(id).aliases);
             turn.nodes.extend(self.trie.children(id));
@@ -505,6 +506,11 @@ impl WatchRegistry {
         self.problem_nodes.iter().any(|id| self.needs_poll(*id))
     }
 
+    /// Whether something that this subscription covers can change without an event.
+    pub(super) fn is_polled(&self, subscription: SubscriptionId) -> bool {
+        self.problem_nodes.iter().any(|id| self.trie.depends_on(subscription, *id) && self.needs_poll(*id))
+    }
+
     /// Schedules a check of all polled directories.
     pub(super) fn add_polled(&self, turn: &mut WatchTurn) {
         turn.nodes.extend(self.problem_nodes.iter().filter(|id| self.needs_poll(**id)));
@@ -582,8 +588,18 @@ pub(super) struct FollowedPaths {
 
 impl FollowedPaths {
     /// The paths on whose way something has happened in this turn.
-    fn changed_in(&self, turn: &WatchTurn) -> BTreeSet<FollowedId> {
-        turn.subscriptions.iter().filter_map(|subscription| self.owners.get(subscription)).copied().collect()
+    fn changed_in(&self, turn: &WatchTurn, trie: &mut Trie) -> BTreeSet<FollowedId> {
+        let changed_owner = |subscription: &SubscriptionId| {
+            let owner = self.owners.get(subscription)?;
+            let touched = trie.take_touched(*subscription);
+            // Among the members of the directory only a new link counts. Known ones have subscriptions of their own.
+            let is_changed = match (touched.names_in(Path::new("")), &self.paths.get(owner)?.directory) {
+                (Some(names), Some((directory, _))) => names.iter().any(|name| directory.join(name).is_symlink()),
+                _ => true,
+            };
+            is_changed.then_some(*owner)
+        };
+        turn.subscriptions.iter().filter_map(changed_owner).collect()
     }
 }
 
@@ -631,6 +647,7 @@ impl WatchRegistry {
                 Some((path, subscription)) if *path == end => Some((end.clone(), *subscription)),
                 _ => {
                     let subscription = self.subscribe(&end, None, &followed.signal);
+                    self.trie.start_recording(subscription);
                     self.followed.owners.insert(subscription, id);
                     Some((end.clone(), subscription))
                 }

@@ -388,6 +388,8 @@ fn an_overflow_raises_all_signals_and_loses_no_change() {
     s.mkdir("d");
     s.mkdir("t");
     let (f, t, m) = (s.path("d/f"), s.tree("t"), s.path("missing/f"));
+    let signal = s.signal();
+    let recorder = s.watches.record_trees([&*s.at("t")], &signal).expect("a good path");
     let queue_limit: usize = fs::read_to_string("/proc/sys/fs/inotify/max_queued_events")
         .map_or(16_384, |t| t.trim().parse().expect("a number"));
     {
@@ -411,6 +413,7 @@ fn an_overflow_raises_all_signals_and_loses_no_change() {
     s.wait_for(t);
     s.wait_for(m);
     assert!(s.watches.counts().overflows >= 1);
+    assert!(recorder.take().is_everything());
     s.wait_for_earlier_events();
     s.reset();
     s.write("t/new/f");

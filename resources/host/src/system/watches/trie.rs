@@ -13,6 +13,7 @@ use mgmt_engine::resource::Signal;
 use slab::Slab;
 
 use crate::system::watches::kernel::NameEvent;
+use crate::system::watches::touched::{Touch, TouchedPaths};
 
 pub(super) type Name = Arc<OsStr>;
 pub(super) type NodeId = usize;
@@ -109,13 +110,15 @@ pub(super) struct Trie {
     nodes: Slab<DirectoryNode>,
     subscriptions: Slab<PathSubscription>,
     trees: usize,
+    /// What was touched, for the subscriptions that want to know.
+    records: HashMap<SubscriptionId, TouchedPaths>,
 }
 
 impl Trie {
     pub(super) fn new() -> Self {
         let mut nodes = Slab::new();
         nodes.insert(DirectoryNode::new(NO_INDEX, OsStr::new("").into()));
-        Self { nodes, subscriptions: Slab::new(), trees: 0 }
+        Self { nodes, subscriptions: Slab::new(), trees: 0, records: HashMap::new() }
     }
 
     pub(super) fn subs_count(&self) -> usize {
@@ -264,6 +267,7 @@ impl Trie {
     /// Ends a subscription. The node stays until [`Self::is_unneeded`] reports that it is not needed.
     pub(super) fn unsubscribe(&mut self, id: SubscriptionId) -> EndedSubscription {
         let subscription = self.subscriptions.remove(id);
+        self.records.remove(&id);
         let node = &mut self.nodes[subscription.node];
         if let Some(name) = &subscription.name {
             let entry = node.entries.get_mut(name).expect("an entry stays while it has a subscription");
@@ -329,6 +333,10 @@ impl Trie {
             if node.subs_below > 0 {
                 return Vec::new();
             }
+            // No link leads here or below, where a tree may have any number of directories.
+            if node.use_count == 0 {
+                continue;
+            }
             stack.extend(self.children(current));
             for alias in &node.aliases {
                 if !links.contains(alias) {
@@ -361,6 +369,9 @@ impl Trie {
             .copied()
             .unwrap_or(NodeEntry { first_subscription: NO_INDEX, child: NO_INDEX });
         self.collect_list(entry.first_subscription, turn);
+        let touch = if event.replaced || event.written { Touch::Whole } else { Touch::Attributes };
+        self.record_in_list(entry.first_subscription, touch);
+        self.record_in_trees(directory, name, touch);
         if name.is_empty() {
             turn.nodes.extend(event.replaced.then_some(directory));
         } else if entry.child != NO_INDEX {
@@ -451,6 +462,58 @@ impl Trie {
                 }
             }
             index += 1;
+        }
+    }
+}
+
+/// Records the paths of events, relative to the subscribed path.
+impl Trie {
+    pub(super) fn start_recording(&mut self, id: SubscriptionId) {
+        self.records.insert(id, TouchedPaths::default());
+    }
+
+    /// What was touched since the last call. That is everything for a subscription that does not record.
+    pub(super) fn take_touched(&mut self, id: SubscriptionId) -> TouchedPaths {
+        self.records.get_mut(&id).map_or_else(TouchedPaths::everything, std::mem::take)
+    }
+
+    /// Whether a subscription needs the events of this directory.
+    pub(super) fn depends_on(&self, id: SubscriptionId, directory: NodeId) -> bool {
+        let PathSubscription { node, name, .. } = &self.subscriptions[id];
+        self.is_at_or_below(*node, directory) || (name.is_none() && self.is_at_or_below(directory, *node))
+    }
+
+    /// Records that anything in a directory may have changed while it was not watched.
+    pub(super) fn record_directory(&mut self, id: NodeId) {
+        let lists: Vec<_> = self.nodes[id].entries.values().map(|entry| entry.first_subscription).collect();
+        lists.into_iter().for_each(|first| self.record_in_list(first, Touch::Whole));
+        self.record_in_trees(id, OsStr::new(""), Touch::Whole);
+    }
+
+    fn record_in_list(&mut self, first: SubscriptionId, touch: Touch) {
+        let mut current = if self.records.is_empty() { NO_INDEX } else { first };
+        while current != NO_INDEX {
+            if let Some(record) = self.records.get_mut(&current) {
+                record.add(Path::new(""), touch);
+            }
+            current = self.subscriptions[current].next;
+        }
+    }
+
+    fn record_in_trees(&mut self, directory: NodeId, name: &OsStr, touch: Touch) {
+        if self.records.is_empty() {
+            return;
+        }
+        let (mut current, mut names) = (directory, vec![name]);
+        while current != NO_INDEX {
+            let node = &self.nodes[current];
+            for id in &node.tree_subscriptions {
+                if let Some(record) = self.records.get_mut(id) {
+                    record.add(&names.iter().rev().collect::<PathBuf>(), touch);
+                }
+            }
+            names.push(&node.name);
+            current = if node.links.is_empty() { node.parent } else { NO_INDEX };
         }
     }
 }

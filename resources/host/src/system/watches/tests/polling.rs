@@ -114,3 +114,16 @@ fn without_an_inotify_instance_paths_are_polled_until_there_is_one() {
     s.write("a/b/f");
     s.wait_for(f);
 }
+
+#[test]
+fn everything_counts_as_touched_while_a_directory_has_no_watch() {
+    let mut s = TestWatches::new();
+    s.mkdir("t");
+    let signal = s.signal();
+    let recorder = s.watches.record_trees([&*s.at("t")], &signal).expect("a good path");
+    s.write("t/f");
+    assert_eq!(recorder.take().names_in(Path::new("")).expect("it is watched"), ["f"]);
+    s.watches.0.0.registry().kernel_mut().fake.limit = 0;
+    s.mkdir("t/d");
+    (0..2).for_each(|_| assert!(recorder.take().is_everything()));
+}

@@ -62,6 +62,8 @@ mod service;
 mod supervisor;
 #[path = "host/tools.rs"]
 mod tools;
+#[path = "host/trees.rs"]
+mod trees;
 #[path = "host/writers.rs"]
 mod writers;
 
@@ -94,6 +96,7 @@ const ROWS: &[Row] = &[
     ("start", process_costs::start),
     ("busy-server", busy_server::costs),
     ("more-files", files::growth),
+    ("tree", trees::one_member),
     ("more-hosts", exchange::growth_with_hosts),
     ("more-exports", exchange::growth_with_exports),
     ("one-export", fleet::one_changed_export),

@@ -31,7 +31,7 @@ const LENGTH_EXCEPTIONS: [(&str, usize); 0] = [];
 const LOWER_AFTER_LINES: usize = 30;
 
 /// Files that may sleep, and why they have no condition to wait for.
-const SLEEP_EXCEPTIONS: [(&str, &str); 8] = [
+const SLEEP_EXCEPTIONS: [(&str, &str); 9] = [
     ("src/fleet/deploy/asking.rs", "a command without a runtime waits between two rounds of questions"),
     ("src/base/attempts.rs", "the same, while it waits for another process or host"),
     ("src/fleet/deploy/logins/tester.rs", "the same, between two signals to a host"),
@@ -39,6 +39,7 @@ const SLEEP_EXCEPTIONS: [(&str, &str); 8] = [
     ("src/cli/mesh/lock.rs", "the same, while a waiter has no agent or no majority"),
     ("resources/host/src/system/watches/reader.rs", "a delay after an internal error"),
     ("resources/host/src/system/files/writers.rs", "no event tells that the close of a file is complete"),
+    ("resources/src/kinds/file/compared.rs", "a second event may follow the first, or not"),
     ("tests/kit/wait.rs", "the polling loop, and periods in which nothing may happen"),
 ];
 

@@ -5,6 +5,7 @@
 //! except for the paths that a purge has to leave alone.
 
 mod attributes;
+mod compared;
 pub(crate) mod contents;
 mod desired;
 mod drift;
@@ -31,8 +32,8 @@ mod write;
 use std::cell::LazyCell;
 use std::ops::ControlFlow;
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 use std::time::Duration;
 
 use mgmt_engine::resource::{
@@ -51,7 +52,8 @@ use crate::kind::{
     WrittenContents,
 };
 use crate::kinds::file::attributes::OwnerIds;
-use crate::kinds::file::check::{FileCheck, FileCheckError, PathForecast};
+use crate::kinds::file::check::{CheckMemory, FileCheck, FileCheckError, PathForecast};
+use crate::kinds::file::compared::ComparedContents;
 use crate::kinds::file::contents::DesiredContents;
 use crate::kinds::file::desired::{DesiredType, FileSpec};
 use crate::kinds::file::drift::FileRepair;
@@ -61,6 +63,7 @@ use crate::kinds::file::protected::ProtectedPaths;
 use crate::kinds::file::security::WantedSecurity;
 use crate::kinds::file::tree::TreeAction;
 use crate::kinds::file::tree::removals::PlannedPurge;
+use crate::kinds::file::tree::watched::WatchedTree;
 use crate::traits::{Identity, KindTraits, MadePaths, Subject};
 
 pub(crate) use contents::{ContentProducer, ProducedContents};
@@ -144,7 +147,9 @@ and `mode`. A symbolic link gets the owner and group itself, and has no mode.
 
 A file that was collected from another host below a `pattern` is confined to that directory. No symbolic link on the way
 is followed, and a missing directory is a failure that ends when the directory appears.",
-    watches: "Watches `path`, `source` and `fragments`. A refresh does nothing.",
+    watches: "\
+Watches `path`, `source` and `fragments`. After an event in a directory with `recurse`, only the touched members are
+compared. A refresh, a poll and `mgmt recheck` compare all of them; a refresh does nothing else.",
     undo: "\
 `mgmt undo PATH` brings back a file that a repair has replaced or removed, unless the resource is `sensitive` or the
 file exceeds the limits of undo, by default 1 MiB. A deploy that goes back restores entries of all types with
@@ -208,6 +213,9 @@ struct FileFlags {
     sync_pending: AtomicBool,
     /// Set once the log has a warning about a directory that stays in spite of `state: absent`.
     kept_directory_logged: AtomicBool,
+    /// It belongs to the armed watch, and ends with it.
+    tree: Mutex<Weak<WatchedTree>>,
+    compared: OnceLock<Arc<ComparedContents>>,
 }
 
 /// Always equal, because the flags are not part of the desired state.
@@ -302,10 +310,15 @@ impl Resource for FileResource {
         // elsewhere, but an event only triggers a check, and the check follows no link. A missed event does no harm
         // either: every directory on the way is watched, so the change that caused it raises an event itself.
         let watches = &self.host.watches;
-        let own_guard = match (desired.is_tree(), &desired.behind_link) {
-            (true, _) => watches.watch_tree(&desired.path, signal)?,
-            (false, Some(_)) => watches.watch_target(&desired.path, signal)?,
-            (false, None) => watches.watch_path(&desired.path, signal)?,
+        if desired.is_tree() {
+            let roots = std::iter::once(&*desired.path).chain(desired.entry_type.sources());
+            let tree = Arc::new(WatchedTree::new(watches.record_trees(roots, signal)?));
+            *self.flags.0.tree.lock().unwrap_or_else(PoisonError::into_inner) = Arc::downgrade(&tree);
+            return Ok(ResourceWatch::Guard(Box::new(tree)));
+        }
+        let own_guard = match &desired.behind_link {
+            Some(_) => watches.watch_target(&desired.path, signal)?,
+            None => watches.watch_path(&desired.path, signal)?,
         };
         if desired.entry_type.sources().next().is_none() {
             return Ok(ResourceWatch::Guard(Box::new(own_guard)));
@@ -346,6 +359,7 @@ impl Resource for FileResource {
         // sync.
         let was_pending = self.flags.0.sync_pending.swap(self.desired.durable, Ordering::Relaxed);
         let has_empty_source = drift.removals.as_ref().is_some_and(|removals| removals.suspicion.is_some());
+        let drift = FileDrift { compared: self.flags.0.compared.get().cloned(), ..drift };
         let applied = self.repair(drift, context).await.inspect_err(|fault| {
             if fault.effect() == FaultEffect::Untouched {
                 self.flags.0.sync_pending.store(was_pending, Ordering::Relaxed);
@@ -378,15 +392,18 @@ impl FileResource {
             Err(fault) => return editing::fail_or_unknown(context, fault),
         };
         let warn = matches!(context.cause, Cause::First | Cause::Reload);
+        // A remote file changes without events, and each edit wants other contents.
+        let may_remember = context.purpose == Purpose::Converge && !self.desired.slow && !self.desired.is_edit;
+        let epoch = context.watch_epoch.filter(|_| may_remember);
         if !self.desired.slow {
-            match self.file_check(ids, security.clone(), forecast, warn, false)?.run() {
+            match self.file_check(ids, security.clone(), forecast, epoch, warn, false)?.run() {
                 Ok(result) => return Ok(result),
                 Err(FileCheckError::Fault(fault)) => return Err(fault),
                 Err(FileCheckError::TooSlow) => {}
             }
         }
         let this = self.clone();
-        let result = run_blocking(move || this.file_check(ids, security, forecast, warn, true)?.run()).await?;
+        let result = run_blocking(move || this.file_check(ids, security, forecast, epoch, warn, true)?.run()).await?;
         result.map_err(|error| match error {
             FileCheckError::Fault(fault) => fault,
             FileCheckError::TooSlow => unreachable!("a check that may block is never too slow"),
@@ -432,6 +449,7 @@ impl FileResource {
         ids: OwnerIds,
         security: Option<Arc<WantedSecurity>>,
         forecast: PathForecast,
+        epoch: Option<u64>,
         warn: bool,
         may_block: bool,
     ) -> Result<FileCheck<'_>, Fault> {
@@ -450,7 +468,18 @@ impl FileResource {
             may_block,
             warn,
             kept_directory_logged,
+            memory: match epoch {
+                Some(epoch) if may_block => self.check_memory(epoch),
+                _ => CheckMemory { epoch, ..CheckMemory::default() },
+            },
         })
+    }
+
+    fn check_memory(&self, epoch: u64) -> CheckMemory<'_> {
+        let FileFlags { tree, compared, .. } = &*self.flags.0;
+        let tree = tree.lock().unwrap_or_else(PoisonError::into_inner).upgrade();
+        let contents = compared.get_or_init(Arc::default).begin_check(epoch, &self.host.watches);
+        CheckMemory { epoch: Some(epoch), tree, contents: Some(contents) }
     }
 
     async fn wanted_security(&self) -> Result<Option<Arc<WantedSecurity>>, Fault> {

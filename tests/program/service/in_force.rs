@@ -69,6 +69,17 @@ fn recheck_looks_at_what_is_polled_or_has_failed_and_repeats_no_command() {
 }
 
 #[test]
+fn recheck_compares_the_members_of_a_tree_that_had_no_event() {
+    let host = site("resources: {file: [{path: to/, source: from/, recurse: true}]}");
+    ["from/a", "to/a"].into_iter().for_each(|name| host.write(name, "right"));
+    let _agent = host.service();
+    fs::hard_link(host.path("to/a"), host.path("link")).unwrap();
+    fs::write(host.path("link"), "wrong").unwrap();
+    host.ok("recheck");
+    assert_eq!(host.read("to/a"), "right");
+}
+
+#[test]
 fn the_check_is_not_ok_while_a_failed_resource_is_tried_again() {
     let host = site(
         "resources: {exec: [{name: a, cmd: 'test -e slow && touch begun && sleep 100', shell: /bin/sh, cwd: ., watchfiles: [slow]}]}",

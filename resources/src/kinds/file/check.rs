@@ -12,12 +12,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use mgmt_engine::resource::{CheckResult, Fault};
 use mgmt_host::HostServices;
 use mgmt_host::gates::rights;
+use mgmt_host::system::watches::touched::TouchedPaths;
 use rustix::fs::{FileType, OFlags, Stat, fstat, readlinkat};
 use rustix::io::Errno;
 use rustix::process::geteuid;
 use rustix::thread::CapabilitySet;
 
 use crate::kinds::file::attributes::{self, OwnerIds, file_type};
+use crate::kinds::file::compared::{ContentsMemory, is_worth_remembering};
 use crate::kinds::file::contents::{ContentStream, DesiredContents, INLINE_BYTES_MAX};
 use crate::kinds::file::desired::{DesiredType, FileSpec};
 use crate::kinds::file::drift::{self, FileDifference, FileDrift, FileRepair};
@@ -27,6 +29,7 @@ use crate::kinds::file::parent_dir::{self, ParentDir};
 use crate::kinds::file::protected::{self, PathRelation, ProtectedPaths};
 use crate::kinds::file::remove::{self, contains_mount};
 use crate::kinds::file::security::{SecuredEntry, WantedSecurity};
+use crate::kinds::file::tree::watched::{DueMembers, TreePremises, WatchedTree};
 use crate::kinds::file::tree::{TreeAction, TreeComparison, TreeScope, TreeStep};
 
 /// Why a check did not finish.
@@ -69,6 +72,16 @@ pub(super) struct FileCheck<'a> {
     pub(super) warn: bool,
     /// Whether the warning about a directory that `keep_directories` keeps is in the log.
     pub(super) kept_directory_logged: &'a AtomicBool,
+    pub(super) memory: CheckMemory<'a>,
+}
+
+/// What earlier checks have left for this one. A check that may not block gets only the epoch.
+#[derive(Default)]
+pub(super) struct CheckMemory<'a> {
+    /// `None` if nothing is remembered.
+    pub(super) epoch: Option<u64>,
+    pub(super) tree: Option<Arc<WatchedTree>>,
+    pub(super) contents: Option<ContentsMemory<'a>>,
 }
 
 type FileCheckResult = Result<CheckResult<FileDrift>, FileCheckError>;
@@ -231,11 +244,21 @@ impl FileCheck<'_> {
     }
 
     fn has_contents(&self, file: &File, stat: &Stat, stream: &ContentStream<'_>) -> Result<bool, FileCheckError> {
+        let has_length =
+            matches!(stream, ContentStream::Produced(_)) || u64::try_from(stat.st_size) == Ok(stream.length());
+        if has_length && is_worth_remembering(stat) {
+            match self.memory.contents {
+                Some(memory) => return Ok(memory.equals(stream, &stream.source_paths(), file, self.path())?),
+                // A first check seldom has a second one after it, and is not worth another thread.
+                None if self.memory.epoch.is_some() && !self.warn => return Err(FileCheckError::TooSlow),
+                None => {}
+            }
+        }
         if let ContentStream::Produced(producer) = stream {
             return producer.matches(file, self.path(), self.may_block)?.ok_or(FileCheckError::TooSlow);
         }
         self.check_length(stream.length())?;
-        Ok(u64::try_from(stat.st_size) == Ok(stream.length()) && stream.equals(file, self.path())?)
+        Ok(has_length && stream.equals(file, self.path())?)
     }
 
     fn check_missing_file(&self) -> FileCheckResult {
@@ -352,24 +375,40 @@ impl FileCheck<'_> {
         source: Option<&Path>,
         purge: bool,
     ) -> Result<Vec<TreeStep>, Fault> {
-        let protected_paths = ProtectedPaths::new(&self.host.protected_paths);
-        let mut comparison = TreeComparison {
-            root: self.path(),
-            resolved: ParentDir::resolved_path(self.desired),
-            confined: self.desired.confined_to.is_some(),
-            source,
+        let premises = TreePremises {
+            epoch: self.memory.epoch,
             ids: self.ids,
-            mode: self.desired.mode.as_ref(),
-            options: &self.desired.options,
-            force: self.desired.force,
-            scope: TreeScope { purge, attributes: self.desired.has_attributes() },
-            others: &MembersOfOthers::find(self.path(), &self.desired.graph_paths, self.host),
-            protected: &protected_paths,
-            warn: self.warn,
-            steps: Vec::new(),
+            resolved: ParentDir::resolved_path(self.desired),
+            protected: ProtectedPaths::new(&self.host.protected_paths),
         };
-        comparison.compare(directory)?;
-        Ok(comparison.steps)
+        let compare = |premises: &TreePremises, others: &MembersOfOthers, touched: &TouchedPaths| {
+            let mut comparison = TreeComparison {
+                root: self.path(),
+                resolved: &premises.resolved,
+                confined: self.desired.confined_to.is_some(),
+                source,
+                ids: self.ids,
+                mode: self.desired.mode.as_ref(),
+                options: &self.desired.options,
+                force: self.desired.force,
+                scope: TreeScope { purge, attributes: self.desired.has_attributes() },
+                others,
+                protected: &premises.protected,
+                warn: self.warn,
+                touched,
+                contents: self.memory.contents,
+                steps: Vec::new(),
+                still_due: DueMembers::default(),
+            };
+            comparison.compare(directory)?;
+            Ok((comparison.steps, comparison.still_due))
+        };
+        // What is known of the tree does not hold for the preview of a purge that waits.
+        if let Some(tree) = self.memory.tree.as_ref().filter(|_| purge == self.desired.purge) {
+            return tree.compare_due(self.desired, self.host, premises, compare);
+        }
+        let others = MembersOfOthers::find(self.path(), &self.desired.graph_paths, self.host);
+        Ok(compare(&premises, &others, &TouchedPaths::everything())?.0)
     }
 
     /// Logs what a purge would remove if it did not have to wait. A directory that cannot be read is reported by the check.

@@ -35,7 +35,7 @@ pub(super) const INLINE_BYTES_MAX: u64 = 1 << 20;
 /// The byte-order mark that some editors write at the start of a text.
 const UTF8_MARK: &[u8] = b"\xef\xbb\xbf";
 /// How much is read and compared at once.
-const CHUNK_BYTES: usize = 64 << 10;
+pub(super) const CHUNK_BYTES: usize = 64 << 10;
 /// The most files that `fragments` may name. More than that is probably the wrong directory.
 const FRAGMENTS_MAX: usize = 65_536;
 
@@ -245,6 +245,14 @@ impl ContentStream<'_> {
             Self::Open(file) => file.metadata().map_or(0, |metadata| metadata.len()),
             // The length is unknown. This value keeps the work off the worker threads.
             Self::Produced(_) => INLINE_BYTES_MAX + 1,
+        }
+    }
+
+    /// The files that it opens.
+    pub(super) fn source_paths(&self) -> Vec<&Path> {
+        match self {
+            Self::Files { parts, .. } => parts.iter().map(|part| &*part.path).collect(),
+            Self::Bytes(_) | Self::Open(_) | Self::Produced(_) => Vec::new(),
         }
     }
 

@@ -18,6 +18,7 @@ use mgmt_host::system::accounts::Accounts;
 use mgmt_host::system::files::security::SecurityAttribute;
 
 use crate::kinds::file::attributes::{OwnerIds, executable_as, file_type, kept_bits, permission_bits};
+use crate::kinds::file::compared::ComparedContents;
 use crate::kinds::file::contents::{DesiredContents, INLINE_BYTES_MAX};
 use crate::kinds::file::desired::{DesiredType, FileSpec};
 use crate::kinds::file::parent_dir::ParentDir;
@@ -90,6 +91,7 @@ pub(crate) struct FileDrift {
     pub(super) present: Option<Stat>,
     /// What has to be done below a directory.
     pub(super) steps: Vec<TreeStep>,
+    pub(super) compared: Option<Arc<ComparedContents>>,
     /// In a plan: an addition to the text, if the repair cannot be undone or lays something open.
     pub(super) remark: String,
     pub(super) removals: Option<Box<Removals>>,
@@ -196,6 +198,7 @@ impl FileDrift {
             repair,
             present,
             steps: Vec::new(),
+            compared: None,
             remark: String::new(),
             removals: None,
             undo_refusal: None,

@@ -38,6 +38,17 @@ pub(super) struct MembersOfOthers {
     homes: BTreeSet<PathBuf>,
     /// The systemd units that resources use. Links with these names enable them.
     units: BTreeSet<OsString>,
+    lookups: HostLookups,
+}
+
+/// What the members depend on, besides the graph.
+#[derive(Debug, Default)]
+struct HostLookups {
+    real: RealPaths,
+    paused: Vec<PathBuf>,
+    present_homes: Vec<PathBuf>,
+    /// The path of each unit, and where it leads.
+    unit_files: Vec<(PathBuf, PathBuf)>,
 }
 
 impl MembersOfOthers {
@@ -49,10 +60,16 @@ impl MembersOfOthers {
             let relative = real.strip_prefix(&real_root).ok()?;
             (!relative.as_os_str().is_empty()).then(|| relative.to_path_buf())
         };
-        let mut members = Self::default();
+        let (mut members, mut unit_files) = (Self::default(), Vec::new());
+        let (paused, present_homes) = (host.safety.paused_paths(), present_homes(graph, host));
+        let mut add_unit = |path: &Path, target: &Path| {
+            if path.parent().is_some_and(is_unit_directory) {
+                unit_files.push((path.to_owned(), target.to_owned()));
+            }
+        };
         for path in &graph.owned {
             members.owned.extend(below(real.of_entry(path)));
-            members.add_unit(path, path);
+            add_unit(path, path);
         }
         members.filled = graph.filled.keys().filter_map(|path| below(real.of_target(path))).collect();
         // A directory with a source of its own gets nothing from the one above it.
@@ -66,38 +83,31 @@ impl MembersOfOthers {
         members.attributed = graph.attributed.iter().filter_map(|path| below(real.of_target(path))).collect();
         for path in &graph.used {
             let target = real.of_target(path);
-            members.add_unit(path, &target);
+            add_unit(path, &target);
             members.kept_trees.extend([real.of_entry(path), target].into_iter().filter_map(below));
         }
-        for member in host.safety.paused_paths().iter().filter_map(|path| below(real.of_entry(path))) {
+        for member in paused.iter().filter_map(|path| below(real.of_entry(path))) {
             members.owned.insert(member.clone());
             members.attributed.insert(member.clone());
             members.filled.insert(member);
         }
-        let present_homes = graph.users.iter().filter_map(|user| Some(host.accounts.local_user(user).ok()??.home));
-        let homes = graph.homes.iter().cloned().chain(present_homes);
-        members.homes = homes.filter_map(|path| below(real.of_target(&path))).collect();
+        let homes = graph.homes.iter().chain(&present_homes);
+        members.homes = homes.filter_map(|path| below(real.of_target(path))).collect();
         members.attributed.extend(members.homes.iter().cloned());
         members.kept_trees.extend(members.homes.iter().chain(&members.filled).cloned());
         members.kept.extend(members.owned.iter().chain(&members.kept_trees).cloned());
         members.kept.extend(real.followed().iter().cloned().filter_map(below));
-        Self { real_root, ..members }
+        let units = unit_names(&unit_files);
+        Self { real_root, units, lookups: HostLookups { real, paused, present_homes, unit_files }, ..members }
     }
 
-    /// Notes the unit at `path`, its name at `target`, and the units that are enabled together with it.
-    fn add_unit(&mut self, path: &Path, target: &Path) {
-        if !path.parent().is_some_and(is_unit_directory) {
-            return;
-        }
-        self.units.extend([path, target].into_iter().filter_map(Path::file_name).map(OsStr::to_os_string));
-        let mut text = Vec::new();
-        let file = std::fs::File::open(target).ok().filter(|file| file.metadata().is_ok_and(|file| file.is_file()));
-        if file.is_some_and(|file| file.take(UNIT_FILE_BYTES_MAX).read_to_end(&mut text).is_ok()) {
-            let text = String::from_utf8_lossy(&text);
-            let together =
-                text.lines().filter_map(|line| line.trim().strip_prefix("Also=")).flat_map(str::split_whitespace);
-            self.units.extend(together.map(OsString::from));
-        }
+    /// Whether [`Self::find`] would find the same now. It looks at directories and used paths, not at each owned one.
+    pub(super) fn is_current(&self, graph: &GraphPaths, host: &HostServices) -> bool {
+        let HostLookups { real, paused, present_homes: homes, unit_files } = &self.lookups;
+        real.is_current()
+            && *paused == host.safety.paused_paths()
+            && *homes == present_homes(graph, host)
+            && self.units == unit_names(unit_files)
     }
 
     /// Whether another resource decides the type, contents and attributes of a member.
@@ -123,7 +133,12 @@ impl MembersOfOthers {
     /// Whether a purge keeps a member, or anything below it.
     pub(super) fn need(&self, member: &Path) -> bool {
         self.kept.range(member.to_path_buf()..).next().is_some_and(|kept| kept.starts_with(member))
-            || self.outer_sources.iter().any(|source| source.join(member).symlink_metadata().is_ok())
+            || self.copy_from_above(member)
+    }
+
+    /// Whether a member is in the source of a resource further up.
+    pub(super) fn copy_from_above(&self, member: &Path) -> bool {
+        self.outer_sources.iter().any(|source| source.join(member).symlink_metadata().is_ok())
     }
 
     /// Whether a purge keeps everything below a member.
@@ -166,6 +181,27 @@ impl MembersOfOthers {
         path.parent().is_some_and(is_unit_directory)
             && unit.is_some_and(|unit| self.units.contains(OsStr::from_bytes(unit)))
     }
+}
+
+fn present_homes(graph: &GraphPaths, host: &HostServices) -> Vec<PathBuf> {
+    graph.users.iter().filter_map(|user| Some(host.accounts.local_user(user).ok()??.home)).collect()
+}
+
+/// The names of these units, at both paths, and of the units that are enabled together with them.
+fn unit_names(unit_files: &[(PathBuf, PathBuf)]) -> BTreeSet<OsString> {
+    let mut units = BTreeSet::new();
+    for (path, target) in unit_files {
+        units.extend([path, target].into_iter().filter_map(|path| path.file_name()).map(OsStr::to_os_string));
+        let mut text = Vec::new();
+        let file = std::fs::File::open(target).ok().filter(|file| file.metadata().is_ok_and(|file| file.is_file()));
+        if file.is_some_and(|file| file.take(UNIT_FILE_BYTES_MAX).read_to_end(&mut text).is_ok()) {
+            let text = String::from_utf8_lossy(&text);
+            let together =
+                text.lines().filter_map(|line| line.trim().strip_prefix("Also=")).flat_map(str::split_whitespace);
+            units.extend(together.map(OsString::from));
+        }
+    }
+    units
 }
 
 /// Whether systemd reads units from this directory.

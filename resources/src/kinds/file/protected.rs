@@ -13,7 +13,7 @@ use mgmt_engine::resource::Fault;
 use crate::kinds::file::entry_ref::EntryRef;
 
 /// The protected paths, both as written and with symbolic links resolved.
-#[derive(Debug)]
+#[derive(Debug, PartialEq, Eq)]
 pub(super) struct ProtectedPaths(Vec<PathBuf>);
 
 /// The relation of a path to the protected paths.

@@ -31,16 +31,15 @@ pub(crate) fn open_subdirectory(parent: impl AsFd, name: &Path) -> Result<OwnedF
 
 /// The names in a directory, sorted.
 pub(super) fn entry_names(directory: &OwnedFd) -> Result<Vec<OsString>, Errno> {
-    let mut names = Vec::new();
-    for entry in Dir::read_from(directory)? {
-        let entry = entry?;
-        let name = OsStr::from_bytes(entry.file_name().to_bytes());
-        if name != "." && name != ".." {
-            names.push(name.to_os_string());
-        }
-    }
+    let mut names = unsorted_names(directory)?.collect::<Result<Vec<_>, _>>()?;
     names.sort_unstable();
     Ok(names)
+}
+
+/// The names in a directory, which is read only as far as they are asked for.
+pub(super) fn unsorted_names(directory: impl AsFd) -> Result<impl Iterator<Item = Result<OsString, Errno>>, Errno> {
+    let names = Dir::read_from(directory)?.map(|entry| Ok(OsStr::from_bytes(entry?.file_name().to_bytes()).to_owned()));
+    Ok(names.filter(|name| !name.as_ref().is_ok_and(|name| name == "." || name == "..")))
 }
 
 /// Whether an entry that is to be removed is a mount point or contains one. Fails if an entry inside could not be

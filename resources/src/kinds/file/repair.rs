@@ -18,6 +18,7 @@ use mgmt_host::safety::change::{Change, Keep, PathChange};
 use mgmt_host::system::files::fsync::SyncDirectory;
 
 use crate::kinds::file::attributes::{self, OwnerIds};
+use crate::kinds::file::compared::ComparedContents;
 use crate::kinds::file::contents::{ContentStream, DesiredContents, INLINE_BYTES_MAX};
 use crate::kinds::file::desired::{DIRECTORY_MODE, DesiredType, FileSpec};
 use crate::kinds::file::drift::{FileDifference, FileDrift, FileRepair, wanted_bits};
@@ -322,8 +323,9 @@ async fn repair_attributes(
     context: &ApplyContext,
 ) -> Result<Applied, Fault> {
     let desired = &*drift.desired;
-    let file = attributes::repair(parent_dir.entry_or_fault(desired)?, drift.ids, drift.security.as_deref(), |stat| {
-        wanted_bits(desired, drift.ids, stat)
+    let entry = parent_dir.entry_or_fault(desired)?;
+    let file = ComparedContents::keep_across(drift.compared.as_deref(), entry, || {
+        attributes::repair(entry, drift.ids, drift.security.as_deref(), |stat| wanted_bits(desired, drift.ids, stat))
     })?;
     if !drift.steps.is_empty() {
         let members = repair_members(host, drift, &parent_dir, change, context)?;

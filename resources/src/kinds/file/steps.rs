@@ -14,6 +14,7 @@ use mgmt_engine::resource::{Fault, StopSignal, Urgency};
 use mgmt_host::safety::change::Change;
 
 use crate::kinds::file::attributes::{self, file_type};
+use crate::kinds::file::compared::ComparedContents;
 use crate::kinds::file::contents::ContentStream;
 use crate::kinds::file::desired::DesiredType;
 use crate::kinds::file::drift::FileDrift;
@@ -22,7 +23,7 @@ use crate::kinds::file::parent_dir::ParentDir;
 use crate::kinds::file::protected::{PathRelation, ProtectedPaths};
 use crate::kinds::file::remove::{open_subdirectory, remove, unlink};
 use crate::kinds::file::stale_temp;
-use crate::kinds::file::tree::{TreeAction, TreeStep};
+use crate::kinds::file::tree::{TreeAction, TreeStep, unless_gone};
 use crate::kinds::file::write::{NewFileVersion, TempFile};
 
 /// The directory in which the present step works. All steps of one directory follow each other.
@@ -43,6 +44,8 @@ pub(super) fn apply_steps(
     let root = &drift.desired.path;
     let root_fd = entry.open_directory().map_err(|error| Fault::path("open", root, error))?;
     let resolved = ParentDir::resolved_path(&drift.desired);
+    // Cleaning reads the whole directory. A tree that only gets owners and modes has no temporary files.
+    let cleans = !drift.desired.slow && (drift.desired.purge || drift.desired.entry_type.sources().next().is_some());
     let mut current: Option<StepDirectory> = None;
     for step in &drift.steps {
         if stop.urgency() != Urgency::None {
@@ -54,7 +57,7 @@ pub(super) fn apply_steps(
             let relative = if parent.as_os_str().is_empty() { Path::new(".") } else { parent };
             let directory = open_subdirectory(&root_fd, relative)
                 .map_err(|error| Fault::path("open", &root.join(parent), error))?;
-            if !drift.desired.slow {
+            if cleans {
                 stale_temp::clean_directory(&root.join(parent), || Ok(&directory));
             }
             current = Some(StepDirectory { path: parent.to_path_buf(), directory });
@@ -93,7 +96,10 @@ fn apply_step(
             Err(error) => Err(Fault::path("remove", path, error)),
         },
         TreeAction::Remove => remove(directory, name, path, change, stop),
-        TreeAction::SetAttributes(mode) => attributes::repair(entry, drift.ids, None, |_| *mode).map(drop),
+        TreeAction::SetAttributes(mode) => {
+            let repair = || attributes::repair(entry, drift.ids, None, |_| *mode).map(drop);
+            unless_gone(ComparedContents::keep_across(drift.compared.as_deref(), entry, repair), directory, name)
+        }
         TreeAction::Directory(mode) => {
             remove_old()?;
             match entry.create_directory(Mode::RWXU)? {

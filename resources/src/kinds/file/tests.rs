@@ -29,6 +29,7 @@ mod confined;
 mod directories;
 mod durability;
 mod encodings;
+mod events;
 mod files;
 mod kept_entries;
 mod leftovers;

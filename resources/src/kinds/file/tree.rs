@@ -3,7 +3,9 @@
 //! The comparison writes nothing, follows no symbolic link below the two roots, and leaves other file systems below the
 //! managed directory alone. This module must not know about the managed directory itself; the check handles it.
 
+mod names;
 pub(super) mod removals;
+pub(super) mod watched;
 
 use std::ffi::{OsStr, OsString};
 use std::fmt;
@@ -12,12 +14,14 @@ use std::os::fd::{AsFd as _, OwnedFd};
 use std::path::{Path, PathBuf};
 
 use mgmt_engine::resource::Fault;
+use mgmt_host::system::watches::touched::{Touch, TouchedPaths};
 use rustix::fs::{Access, AtFlags, FileType, Mode, OFlags, Stat, accessat, openat, readlinkat, statat};
 use rustix::io::Errno;
 
 use crate::kinds::file::attributes::{
     OwnerIds, check_chown, check_repairable, executable_as, file_type, kept_bits, permission_bits,
 };
+use crate::kinds::file::compared::{ContentsMemory, is_worth_remembering};
 use crate::kinds::file::contents::ContentStream;
 use crate::kinds::file::desired::options::FileOptions;
 use crate::kinds::file::desired::{DIRECTORY_MODE, FILE_MODE};
@@ -25,8 +29,10 @@ use crate::kinds::file::entry_ref::EntryRef;
 use crate::kinds::file::modes::FileMode;
 use crate::kinds::file::other_resources::MembersOfOthers;
 use crate::kinds::file::protected::{PathRelation, ProtectedPaths, is_mount_point};
-use crate::kinds::file::remove::{DEPTH_MAX, contains_mount, entry_names, open_subdirectory};
+use crate::kinds::file::remove::{DEPTH_MAX, contains_mount, open_subdirectory, unsorted_names};
 use crate::kinds::file::stale_temp::{is_in_use, is_temporary};
+use crate::kinds::file::tree::names::{ignores_case, present_names};
+use crate::kinds::file::tree::watched::DueMembers;
 
 /// One change below the managed directory. Steps are sorted so that they can be carried out in order.
 #[derive(Debug)]
@@ -87,7 +93,7 @@ pub(super) struct TreeComparison<'a> {
     /// The managed directory.
     pub(super) root: &'a Path,
     /// The managed directory with symbolic links resolved, for comparison with protected paths.
-    pub(super) resolved: PathBuf,
+    pub(super) resolved: &'a Path,
     /// Whether the directory is confined, and so are its members.
     pub(super) confined: bool,
     pub(super) source: Option<&'a Path>,
@@ -100,7 +106,11 @@ pub(super) struct TreeComparison<'a> {
     pub(super) protected: &'a ProtectedPaths,
     /// Whether to log which members of the source cannot be copied.
     pub(super) warn: bool,
+    /// The members to compare. All others are known to be right.
+    pub(super) touched: &'a TouchedPaths,
+    pub(super) contents: Option<ContentsMemory<'a>>,
     pub(super) steps: Vec<TreeStep>,
+    pub(super) still_due: DueMembers,
 }
 
 impl TreeComparison<'_> {
@@ -135,20 +145,38 @@ impl TreeComparison<'_> {
             ));
         }
         let steps_before = self.steps.len();
+        let touched = self.touched.names_in(relative);
+        let touched =
+            touched.filter(|_| target_dir.is_some() && !source.into_iter().chain(target_dir).any(ignores_case));
         let mut wanted: Vec<OsString> = Vec::new();
         if let Some(source) = source {
-            wanted = entry_names(source).map_err(|error| self.source_fault(relative, error))?;
+            wanted = present_names(source, touched.as_deref()).map_err(|error| self.source_fault(relative, error))?;
             wanted.retain(|name| !is_temporary(name) && !self.is_skipped(relative, name));
             for name in &wanted {
                 self.compare_member(&relative.join(name), name, source, target_dir, depth)?;
             }
         }
         if let (true, Some(target_dir)) = (self.scope.purge || self.scope.attributes, target_dir) {
-            for name in
-                entry_names(target_dir).map_err(|error| Fault::path("read", &self.root.join(relative), error))?
-            {
-                if wanted.binary_search(&name).is_err() && !is_in_use(&name) && !self.is_skipped(relative, &name) {
-                    self.check_other_member(&relative.join(&name), &name, target_dir, depth)?;
+            let present = present_names(target_dir, touched.as_deref());
+            for name in present.map_err(|error| Fault::path("read", &self.root.join(relative), error))? {
+                if wanted.binary_search(&name).is_ok() || self.is_skipped(relative, &name) {
+                    continue;
+                }
+                if is_in_use(&name) {
+                    // No event tells that the program has ended.
+                    self.still_due.add(&relative.join(&name), Touch::Whole);
+                } else {
+                    let result = self.check_other_member(&relative.join(&name), &name, target_dir, depth);
+                    unless_gone(result, target_dir, &name)?;
+                }
+            }
+        } else if let Some((names, target_dir)) = touched.zip(target_dir) {
+            // An entry that is left alone may be another name of a copy.
+            for name in names {
+                if let (false, Ok(stat)) =
+                    (self.is_skipped(relative, name), statat(target_dir, name, AtFlags::SYMLINK_NOFOLLOW))
+                {
+                    self.still_due.add_if_linked(&relative.join(name), &stat);
                 }
             }
         }
@@ -202,6 +230,7 @@ impl TreeComparison<'_> {
             Some(Ok(stat)) => Some(stat),
             Some(Err(error)) => return Err(Fault::path("look at", &path, error)),
         };
+        present.iter().chain([&wanted]).for_each(|stat| self.still_due.add_if_linked(relative, stat));
         if let (false, Some(present), Some(target_dir)) = (self.options.replace, &present, target_dir)
             && (file_type(&wanted), file_type(present)) != (FileType::Directory, FileType::Directory)
         {
@@ -293,9 +322,7 @@ impl TreeComparison<'_> {
             let path = self.root.join(relative);
             let present_file =
                 openat(directory, name, flags, Mode::empty()).map_err(|error| Fault::path("read", &path, error))?;
-            if stat.st_size == wanted.st_size
-                && ContentStream::Open(&source_file).equals(&present_file.into(), &path)?
-            {
+            if self.has_contents(relative, &path, (&source_file, wanted), (&present_file.into(), stat))? {
                 return Ok(());
             }
             check_chown(&path, self.ids.or_present(stat), None)?;
@@ -308,6 +335,28 @@ impl TreeComparison<'_> {
         let mode = self.new_bits(bits, FileType::RegularFile);
         self.add_step(relative, TreeAction::Copy { mode, replaces: None }, remove_first);
         Ok(())
+    }
+
+    fn has_contents(
+        &self,
+        relative: &Path,
+        path: &Path,
+        (source_file, wanted): (&File, &Stat),
+        (file, present): (&File, &Stat),
+    ) -> Result<bool, Fault> {
+        let may_be_checked_again = || {
+            self.touched.names_in(relative.parent().unwrap_or(relative)).is_some()
+                || permission_bits(present) != self.wanted_bits(present, Some(wanted))
+                || !self.ids.differing_from(present).is_empty()
+        };
+        let stream = ContentStream::Open(source_file);
+        match self.contents.zip(self.source) {
+            _ if present.st_size != wanted.st_size => Ok(false),
+            Some((memory, source)) if is_worth_remembering(present) && may_be_checked_again() => {
+                memory.equals(&stream, &[&source.join(relative)], file, path)
+            }
+            _ => stream.equals(file, path),
+        }
     }
 
     fn compare_link(
@@ -391,11 +440,16 @@ impl TreeComparison<'_> {
             Err(Errno::NOENT) => return Ok(()),
             other => other.map_err(fault)?,
         };
+        self.still_due.add_if_linked(relative, &stat);
         if is_mount_point(target_dir, name).map_err(fault)? {
             return Ok(());
         }
         let is_directory = file_type(&stat) == FileType::Directory;
         if self.scope.purge && !(is_directory && self.options.keep_directories) {
+            if self.others.copy_from_above(relative) {
+                // That source is not watched here.
+                self.still_due.add(relative, Touch::Attributes);
+            }
             let must_stay = contains_protected || self.others.need(relative) || self.others.need_for_unit(relative);
             if !must_stay
                 && !self.contains_spared(relative, name, target_dir)?
@@ -466,11 +520,21 @@ impl TreeComparison<'_> {
     }
 
     fn add_step(&mut self, relative: &Path, action: TreeAction, remove_first: bool) {
+        let touch = if matches!(action, TreeAction::SetAttributes(_)) { Touch::Attributes } else { Touch::Whole };
+        self.still_due.add(relative, touch);
         self.steps.push(TreeStep { path: relative.to_path_buf(), action, remove_first });
     }
 
     fn source_fault(&self, relative: &Path, error: Errno) -> Fault {
         Fault::path("read source", &self.source.unwrap_or(self.root).join(relative), error)
+    }
+}
+
+/// It is no failure if a member has gone during the work on it, as an upload does that gets its final name.
+pub(super) fn unless_gone(result: Result<(), Fault>, directory: &OwnedFd, name: &OsStr) -> Result<(), Fault> {
+    match result {
+        Err(_) if matches!(statat(directory, name, AtFlags::SYMLINK_NOFOLLOW), Err(Errno::NOENT)) => Ok(()),
+        result => result,
     }
 }
 
@@ -498,7 +562,8 @@ fn contains_spared(options: &FileOptions, parent: &OwnedFd, name: &OsStr, level:
         Err(Errno::XDEV) => return Ok(true),
         other => other?,
     };
-    for member in entry_names(&directory)? {
+    for member in unsorted_names(&directory)? {
+        let member = member?;
         if !options.enters_level(level)
             || options.ignore.matches_name(&member)
             || contains_spared(options, &directory, &member, level + 1)?

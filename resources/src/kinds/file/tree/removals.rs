@@ -9,8 +9,10 @@ use std::path::Path;
 use mgmt_engine::resource::{Fault, Removals};
 use mgmt_host::safety::Safeguards;
 use mgmt_host::system::files::{if_present, paths_in};
+use rustix::fs::{Mode, OFlags};
+use rustix::io::Errno;
 
-use crate::kinds::file::remove::DEPTH_MAX;
+use crate::kinds::file::remove::{DEPTH_MAX, unsorted_names};
 
 use super::{TreeAction, TreeStep};
 
@@ -33,9 +35,7 @@ impl PlannedPurge<'_> {
         let (items, unkept) =
             self.removed_files(safety).map_err(|error| Fault::path("look below", self.root, error))?;
         let has_files = match self.source {
-            Some(source) => visit_files(source, 0, &mut |_, _| ControlFlow::Break(()))
-                .map_err(|error| Fault::path("read source", source, error))?
-                .is_break(),
+            Some(source) => has_files(source, 0).map_err(|error| Fault::path("read source", source, error))?,
             None => false,
         };
         let is_new = |step: &&TreeStep| {
@@ -67,6 +67,26 @@ impl PlannedPurge<'_> {
         }
         Ok((items, unkept))
     }
+}
+
+/// Whether [`visit_files`] would visit anything. Each check asks, so no directory is read beyond the first file.
+fn has_files(path: &Path, depth: usize) -> Result<bool, Errno> {
+    let follow = if depth == 0 { OFlags::empty() } else { OFlags::NOFOLLOW };
+    let directory = match rustix::fs::open(path, OFlags::DIRECTORY | OFlags::CLOEXEC | follow, Mode::empty()) {
+        Err(Errno::NOENT) => return Ok(false),
+        Err(Errno::NOTDIR) => return Ok(true),
+        _ if depth > DEPTH_MAX => return Ok(true),
+        other => other?,
+    };
+    // A directory that cannot be read matters only if no other has a file.
+    let mut answer = Ok(false);
+    for name in unsorted_names(directory)? {
+        match has_files(&path.join(name?), depth + 1) {
+            Ok(true) => return Ok(true),
+            other => answer = answer.and(other),
+        }
+    }
+    answer
 }
 
 /// Visits all but directories at and below a path. A symbolic link is followed only at depth 0.

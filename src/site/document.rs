@@ -12,6 +12,7 @@ mod text;
 mod write;
 
 use std::iter::FusedIterator;
+use std::sync::Arc;
 
 pub use mgmt_base::diagnostic::SourceLocation;
 pub use read::{is_graph_file, read};
@@ -37,11 +38,18 @@ pub const TEXT_TAG: &str = "!text";
 /// A parsed document. Its nodes are accessed through [`YamlNode`].
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Document {
+    tree: Arc<FlatTree>,
+    /// Replaces the number of the file in all positions of the tree.
+    source: Option<u32>,
+    /// Tags that have no meaning here, as written, with the positions of their values.
+    unknown_tags: Vec<(SourceLocation, String)>,
+}
+
+#[derive(Debug, Default, PartialEq, Eq)]
+struct FlatTree {
     /// All scalars, concatenated.
     text: String,
     entries: Vec<YamlEntry>,
-    /// Tags that have no meaning here, as written, with the positions of their values.
-    unknown_tags: Vec<(SourceLocation, String)>,
 }
 
 /// A node, in the order of the file. A list or map is followed by its contents.
@@ -53,7 +61,7 @@ struct YamlEntry {
     is_literal: bool,
     /// Number of the entry after this one and its contents.
     end: u32,
-    /// Start of the text in [`Document::text`]. For an alias: the number of its target, which is never an alias.
+    /// Start of the text in [`FlatTree::text`]. For an alias: the number of its target, which is never an alias.
     start: u32,
     /// Length of the text.
     length: u32,
@@ -113,7 +121,7 @@ impl Document {
     /// All scalars, keys included, with their positions.
     pub fn texts(&self) -> impl Iterator<Item = (SourceLocation, &str)> {
         let is_text = |entry: &&YamlEntry| matches!(entry.node_kind, NodeKind::Plain | NodeKind::Quoted);
-        self.entries.iter().filter(is_text).map(|entry| (entry.location, self.text(entry)))
+        self.tree.entries.iter().filter(is_text).map(|entry| (self.location(entry), self.tree.text(entry)))
     }
 
     /// Tags that have no meaning here, such as `!vault`, with the positions of their values.
@@ -121,11 +129,10 @@ impl Document {
         &self.unknown_tags
     }
 
-    /// A copy whose positions refer to the file with this number.
+    /// A copy whose positions refer to the file with this number. It shares the tree.
     #[must_use]
     pub fn in_source(&self, source: u32) -> Self {
-        let mut copy = self.clone();
-        copy.entries.iter_mut().for_each(|entry| entry.location.source = source);
+        let mut copy = Self { source: Some(source), ..self.clone() };
         copy.unknown_tags.iter_mut().for_each(|(location, _)| location.source = source);
         copy
     }
@@ -133,7 +140,17 @@ impl Document {
     /// The node with this [number](YamlNode::number).
     pub(crate) fn node(&self, number: u32) -> YamlNode<'_> {
         // An alias has the value of its target, but its own position.
-        YamlNode { document: self, number: self.target(number), location: self.entry(number).location }
+        YamlNode { document: self, number: self.tree.target(number), location: self.location(self.tree.entry(number)) }
+    }
+
+    fn location(&self, entry: &YamlEntry) -> SourceLocation {
+        self.source.map_or(entry.location, |source| entry.location.in_source(source))
+    }
+}
+
+impl FlatTree {
+    fn into_document(self, unknown_tags: Vec<(SourceLocation, String)>) -> Document {
+        Document { tree: Arc::new(self), source: None, unknown_tags }
     }
 
     fn entry(&self, number: u32) -> &YamlEntry {
@@ -159,12 +176,12 @@ impl<'d> YamlNode<'d> {
     /// The value.
     pub fn value(self) -> YamlValue<'d> {
         let Self { document, number, .. } = self;
-        let entry = document.entry(number);
+        let entry = document.tree.entry(number);
         // The contents of a list or map are the entries up to its end.
         match entry.node_kind {
             NodeKind::List => YamlValue::List(YamlItems { document, position: number + 1, end: entry.end }),
             NodeKind::Map => YamlValue::Map(YamlPairs { document, position: number + 1, end: entry.end }),
-            kind => YamlValue::Scalar(YamlScalar { text: document.text(entry), plain: kind == NodeKind::Plain }),
+            kind => YamlValue::Scalar(YamlScalar { text: document.tree.text(entry), plain: kind == NodeKind::Plain }),
         }
     }
 
@@ -189,20 +206,20 @@ impl<'d> YamlNode<'d> {
 
     /// Whether it has the tag [`TEXT_TAG`].
     pub fn is_literal(self) -> bool {
-        self.document.entry(self.number).is_literal
+        self.document.tree.entry(self.number).is_literal
     }
 
     /// The last line that may belong to it.
     pub fn last_line(self) -> u32 {
-        let next = self.document.entries.get(self.document.entry(self.number).end as usize);
+        let next = self.document.tree.entries.get(self.document.tree.entry(self.number).end as usize);
         next.map_or(u32::MAX, |next| next.location.line.saturating_sub(1).max(self.location.line))
     }
 
     /// Whether an alias refers to this node or to a part of it.
     pub fn is_used_by_alias(self) -> bool {
-        let contents = self.number..self.document.entry(self.number).end;
+        let contents = self.number..self.document.tree.entry(self.number).end;
         let refers_here = |entry: &YamlEntry| entry.node_kind == NodeKind::Alias && contents.contains(&entry.start);
-        self.document.entries.iter().any(refers_here)
+        self.document.tree.entries.iter().any(refers_here)
     }
 
     /// Whether the value is null: empty, `~` or `null`.
@@ -247,7 +264,7 @@ impl<'d> Iterator for YamlItems<'d> {
             return None;
         }
         let item = self.position;
-        self.position = self.document.entry(item).end;
+        self.position = self.document.tree.entry(item).end;
         Some(self.document.node(item))
     }
 }
@@ -281,12 +298,12 @@ impl<'d> Iterator for YamlPairs<'d> {
     fn next(&mut self) -> Option<YamlPair<'d>> {
         while self.position < self.end {
             let key = self.position;
-            let value = self.document.entry(key).end;
-            self.position = self.document.entry(value).end;
-            if self.document.entry(key).node_kind != NodeKind::Merged {
-                let entry = self.document.entry(self.document.target(key));
-                let (text, is_plain) = (self.document.text(entry), entry.node_kind == NodeKind::Plain);
-                let location = self.document.entry(key).location;
+            let value = self.document.tree.entry(key).end;
+            self.position = self.document.tree.entry(value).end;
+            if self.document.tree.entry(key).node_kind != NodeKind::Merged {
+                let entry = self.document.tree.entry(self.document.tree.target(key));
+                let (text, is_plain) = (self.document.tree.text(entry), entry.node_kind == NodeKind::Plain);
+                let location = self.document.location(self.document.tree.entry(key));
                 return Some(YamlPair { key: text, is_plain, location, value: self.document.node(value) });
             }
         }

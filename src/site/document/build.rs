@@ -6,7 +6,7 @@ use mgmt_base::diagnostic::{GraphProblem, SourceLocation};
 use saphyr_parser::{Event, ScalarStyle, Tag};
 
 use crate::document::{
-    ALIAS_NODES_MAX, Document, GRAPH_FILE_BYTES_MAX, NESTING_MAX, NODES_MAX, NodeKind, YamlEntry, syntax_help,
+    ALIAS_NODES_MAX, FlatTree, GRAPH_FILE_BYTES_MAX, NESTING_MAX, NODES_MAX, NodeKind, YamlEntry, syntax_help,
 };
 
 pub(super) fn too_deep(location: SourceLocation) -> GraphProblem {
@@ -46,7 +46,8 @@ struct OpenNode {
 
 #[derive(Default)]
 pub(super) struct DocumentBuilder {
-    pub(super) document: Document,
+    pub(super) tree: FlatTree,
+    pub(super) unknown_tags: Vec<(SourceLocation, String)>,
     open: Vec<OpenNode>,
     /// Finished nodes with an anchor: number and size.
     anchors: HashMap<usize, (u32, TreeSize)>,
@@ -61,8 +62,8 @@ impl DocumentBuilder {
     pub(super) fn for_text(text: &str) -> Self {
         let mut builder = Self::default();
         // Most scalars are about as long in the file as in the tree, and a node takes about sixteen bytes of the file.
-        builder.document.text.reserve(text.len());
-        builder.document.entries.reserve(text.len() / 16);
+        builder.tree.text.reserve(text.len());
+        builder.tree.entries.reserve(text.len() / 16);
         builder
     }
 
@@ -99,8 +100,8 @@ impl DocumentBuilder {
         let is_quoted = style != ScalarStyle::Plain || tag.is_some_and(is_text);
         let node_kind = if is_quoted { NodeKind::Quoted } else { NodeKind::Plain };
         let before = self.size;
-        let start = self.document.text.len() as u32;
-        self.document.text.push_str(text);
+        let start = self.tree.text.len() as u32;
+        self.tree.text.push_str(text);
         let number = self.push(YamlEntry {
             location,
             node_kind,
@@ -136,7 +137,7 @@ impl DocumentBuilder {
             return Err(too_deep(location));
         }
         if let Some(open) = self.open.last().filter(|open| open.is_map && open.children % 2 == 0) {
-            let before = self.document.entry(open.number).location;
+            let before = self.tree.entry(open.number).location;
             let is_expression = before.line == location.line && before.column + 1 == location.column;
             return Err(if is_expression { syntax_help::unquoted_expression(before) } else { not_a_key(location) });
         }
@@ -162,7 +163,7 @@ impl DocumentBuilder {
                 self.merge(&open, key)?;
             }
         }
-        self.document.entries[open.number as usize].end = self.document.entries.len() as u32;
+        self.tree.entries[open.number as usize].end = self.tree.entries.len() as u32;
         if open.anchor != 0 {
             self.anchors.insert(open.anchor, (open.number, self.size.since(open.before)));
         }
@@ -174,7 +175,7 @@ impl DocumentBuilder {
             return Err(GraphProblem::error(location, "", "an alias refers to a node that contains it"));
         };
         let is_key = self.open.last().is_some_and(|open| open.is_map && open.children % 2 == 0);
-        if is_key && matches!(self.document.entry(target).node_kind, NodeKind::List | NodeKind::Map) {
+        if is_key && matches!(self.tree.entry(target).node_kind, NodeKind::List | NodeKind::Map) {
             return Err(not_a_key(location));
         }
         self.size.add(size);
@@ -220,18 +221,18 @@ impl DocumentBuilder {
             (false, "!") => "!".to_owned(),
             (false, name) => format!("!{name}"),
         };
-        self.document.unknown_tags.push((location, written));
+        self.unknown_tags.push((location, written));
         Ok(())
     }
 
     /// Adds an entry without contents.
     fn push(&mut self, mut entry: YamlEntry) -> Result<u32, GraphProblem> {
-        let number = self.document.entries.len();
+        let number = self.tree.entries.len();
         if number >= NODES_MAX {
             return Err(GraphProblem::error(entry.location, "", format!("more than {NODES_MAX} nodes")));
         }
         entry.end = number as u32 + 1;
-        self.document.entries.push(entry);
+        self.tree.entries.push(entry);
         self.size.nodes = self.size.nodes.saturating_add(1);
         if let Some(open) = self.open.last_mut() {
             open.children += 1;
@@ -245,19 +246,19 @@ impl DocumentBuilder {
         std::iter::from_fn(move || {
             let key = next_key;
             (key < end).then(|| {
-                next_key = self.document.entry(self.document.entry(key).end).end;
+                next_key = self.tree.entry(self.tree.entry(key).end).end;
                 key
             })
         })
     }
 
     fn key(&self, number: u32) -> &str {
-        self.document.text(self.document.entry(self.document.target(number)))
+        self.tree.text(self.tree.entry(self.tree.target(number)))
     }
 
     /// Rejects duplicate keys.
     fn check_keys(&self, open: &OpenNode) -> Result<(), GraphProblem> {
-        let end = self.document.entries.len() as u32;
+        let end = self.tree.entries.len() as u32;
         // Most maps have few keys, and comparing those is cheaper than a set.
         let repeated = if open.children <= 32 {
             self.keys(open.number, end).find_map(|key| {
@@ -273,15 +274,15 @@ impl DocumentBuilder {
             None => Ok(()),
             Some((first, key)) => {
                 let message = format!("duplicate key '{}'", mgmt_base::diagnostic::Printable(self.key(key)));
-                let remedy = match self.document.entry(self.document.entry(key).end).node_kind {
+                let remedy = match self.tree.entry(self.tree.entry(key).end).node_kind {
                     NodeKind::List | NodeKind::Map => "write the key once, with all its items below it",
                     _ if self.open.last().is_some_and(|outer| !outer.is_map) => {
                         "if a new item begins here, put a dash before it"
                     }
                     _ => "remove one of them",
                 };
-                let first = self.document.entry(first).location;
-                Err(GraphProblem::error(self.document.entry(key).location, "", message)
+                let first = self.tree.entry(first).location;
+                Err(GraphProblem::error(self.tree.entry(key).location, "", message)
                     .hint(format!("also at {first}; {remedy}")))
             }
         }
@@ -289,35 +290,35 @@ impl DocumentBuilder {
 
     /// Adds the pairs of the merge key `<<` to the end of a map, except for keys that it has. Earlier sources win.
     fn merge(&mut self, open: &OpenNode, key: u32) -> Result<(), GraphProblem> {
-        let value = self.document.entry(key).end;
-        let location = self.document.entry(value).location;
+        let value = self.tree.entry(key).end;
+        let location = self.tree.entry(value).location;
         let mut sources = Vec::new();
-        let target = self.document.target(value);
-        match self.document.entry(target).node_kind {
+        let target = self.tree.target(value);
+        match self.tree.entry(target).node_kind {
             NodeKind::Map => sources.push(target),
             NodeKind::List => {
-                let (mut item, end) = (target + 1, self.document.entry(target).end);
+                let (mut item, end) = (target + 1, self.tree.entry(target).end);
                 while item < end {
-                    sources.push(self.document.target(item));
-                    item = self.document.entry(item).end;
+                    sources.push(self.tree.target(item));
+                    item = self.tree.entry(item).end;
                 }
             }
             _ => {}
         }
-        if sources.is_empty() || sources.iter().any(|source| self.document.entry(*source).node_kind != NodeKind::Map) {
+        if sources.is_empty() || sources.iter().any(|source| self.tree.entry(*source).node_kind != NodeKind::Map) {
             return Err(GraphProblem::error(location, "", "`<<` needs a map or a list of maps"));
         }
-        self.document.entries[key as usize].node_kind = NodeKind::Merged;
-        let end = self.document.entries.len() as u32;
+        self.tree.entries[key as usize].node_kind = NodeKind::Merged;
+        let end = self.tree.entries.len() as u32;
         let mut seen: HashSet<String> = self.keys(open.number, end).map(|key| self.key(key).to_owned()).collect();
         for source in sources {
-            let pairs: Vec<u32> = self.keys(source, self.document.entry(source).end).collect();
+            let pairs: Vec<u32> = self.keys(source, self.tree.entry(source).end).collect();
             for key in pairs {
-                if self.document.entry(key).node_kind == NodeKind::Merged || !seen.insert(self.key(key).to_owned()) {
+                if self.tree.entry(key).node_kind == NodeKind::Merged || !seen.insert(self.key(key).to_owned()) {
                     continue;
                 }
-                for number in [key, self.document.entry(key).end] {
-                    let (start, location) = (self.document.target(number), self.document.entry(number).location);
+                for number in [key, self.tree.entry(key).end] {
+                    let (start, location) = (self.tree.target(number), self.tree.entry(number).location);
                     self.push(YamlEntry {
                         location,
                         node_kind: NodeKind::Alias,

@@ -33,12 +33,12 @@ pub fn parse(bytes: &[u8]) -> Result<Document, GraphProblem> {
         let (event, span) = event.map_err(|error| syntax_problem(text, &error))?;
         builder.handle_event(event, location_of(&span.start))?;
     }
-    if builder.document.entries.is_empty() {
+    if builder.tree.entries.is_empty() {
         return Err(
             GraphProblem::error(None, "", "is empty").hint("a graph file needs at least `resources:`".to_owned())
         );
     }
-    Ok(builder.document)
+    Ok(builder.tree.into_document(builder.unknown_tags))
 }
 
 /// The text of a file in UTF-8, or in UTF-16 with a byte-order mark, as some editors on Windows save it.

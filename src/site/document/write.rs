@@ -1,10 +1,10 @@
 //! Builds a document node by node, without any YAML text.
 
-use super::{Document, NodeKind, SourceLocation, YamlEntry};
+use super::{Document, FlatTree, NodeKind, SourceLocation, YamlEntry};
 
 /// Appends nodes in the order in which a file would have them. The caller limits their number and size.
 #[derive(Default)]
-pub(crate) struct DocumentWriter(Document);
+pub(crate) struct DocumentWriter(FlatTree);
 
 impl DocumentWriter {
     /// Appends a scalar or a key.
@@ -23,7 +23,7 @@ impl DocumentWriter {
     }
 
     pub(crate) fn finish(self) -> Document {
-        self.0
+        self.0.into_document(Vec::new())
     }
 
     fn collection(&mut self, node_kind: NodeKind, location: SourceLocation, fill: impl FnOnce(&mut Self)) -> u32 {

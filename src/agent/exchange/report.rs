@@ -1,8 +1,9 @@
 //! Reports on the exchange: which hosts the collected vertices are from, and what was published, collected and skipped.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use foldhash::{HashMap, HashSet};
 use mgmt_base::control::status::{ExchangeStatus, PublishStage};
 use mgmt_engine::Id;
 use mgmt_mesh::messages::peer_query::{CollectedExport, CollectedExports};
@@ -25,8 +26,14 @@ pub struct ExchangeReport {
 #[derive(Debug, Default)]
 struct GraphReport {
     exchange: Arc<GraphExchange>,
-    /// The exporting hosts of collected vertices.
-    exporting_hosts: HashMap<Id, String>,
+    /// The position of each collected vertex in its list.
+    positions: HashMap<Id, usize>,
+}
+
+impl GraphReport {
+    fn collected(&self, id: &Id) -> Option<&CollectedResource> {
+        self.positions.get(id).map(|position| &self.exchange.collected[*position])
+    }
 }
 
 /// What a new graph changes for collected resources.
@@ -53,27 +60,25 @@ impl ExchangeReport {
 
     /// Stores what the new graph exports and collects, and returns the changes.
     pub fn set_graph(&self, exchange: GraphExchange) -> CollectionChanges {
-        let hosts = exchange.collected.iter().map(|collected| (collected.id.clone(), collected.host.clone()));
-        let report = GraphReport { exporting_hosts: hosts.collect(), exchange: Arc::new(exchange) };
+        let positions = exchange.collected.iter().map(|collected| collected.id.clone()).zip(0..).collect();
+        let report = GraphReport { positions, exchange: Arc::new(exchange) };
         let mut graph = self.graph();
         let before = std::mem::replace(&mut *graph, report);
         let now = &*graph;
-        let removed = before.exporting_hosts.into_iter().filter(|(id, _)| !now.exporting_hosts.contains_key(id));
-        let mut removed: Vec<_> = removed.collect();
+        let removed = before.exchange.collected.iter().filter(|it| !now.positions.contains_key(&it.id));
+        let mut removed: Vec<_> = removed.map(|it| (it.id.clone(), it.host.clone())).collect();
         removed.sort();
         let known: HashSet<_> = before.exchange.skipped.iter().collect();
         let skipped = now.exchange.skipped.iter().filter(|skipped| !known.contains(skipped));
-        let known: HashMap<_, _> =
-            before.exchange.collected.iter().map(|collected| (&collected.id, collected)).collect();
         let partial = now.exchange.collected.iter().filter(|collected| {
-            !collected.dropped_parameters.is_empty() && known.get(&collected.id) != Some(collected)
+            !collected.dropped_parameters.is_empty() && before.collected(&collected.id) != Some(*collected)
         });
         CollectionChanges { removed, skipped: skipped.cloned().collect(), partial: partial.cloned().collect() }
     }
 
     /// The exporting host of a collected vertex.
     pub fn exporting_host(&self, id: &Id) -> Option<String> {
-        self.graph().exporting_hosts.get(id).cloned()
+        self.graph().collected(id).map(|collected| collected.host.clone())
     }
 
     /// What the graph exports and collects.

@@ -3,6 +3,7 @@
 //! Such a difference shows only in a check, and maybe much later. So a graph stays covered until it is edited or replaced.
 
 use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
 
 use mgmt_engine::Graph;
 use mgmt_engine::failed_repairs::DeclarationDigest;
@@ -29,13 +30,18 @@ pub(crate) struct DeployedVersions {
 pub(crate) struct MendedRuleHold {
     /// The state directory, if an earlier release has used it.
     directory: Option<PathBuf>,
+    /// The path of the graph and what it has inherited, once the record says that it is not held. That is final.
+    ended: Mutex<Option<(String, Inheritance)>>,
 }
 
 impl MendedRuleHold {
     pub(crate) fn open(host_directory: &Path) -> Self {
         let record = UpgradeRecord::load(host_directory, RuleSet::Kinds);
         // A run without a valid graph may replace the list that tells of the earlier release.
-        Self { directory: record.inspect(|record| _ = save(record, host_directory)).map(|_| host_directory.to_owned()) }
+        Self {
+            directory: record.inspect(|record| _ = save(record, host_directory)).map(|_| host_directory.to_owned()),
+            ..Self::default()
+        }
     }
 
     /// Notes that this graph is about to run.
@@ -47,8 +53,13 @@ impl MendedRuleHold {
         index: &mut HostIndex,
     ) -> Inheritance {
         let Some(directory) = &self.directory else { return Inheritance::default() };
+        let (mut ended, path) = (self.ended.lock().unwrap_or_else(PoisonError::into_inner), path_of(site));
+        if let Some((_, inheritance)) = ended.as_ref().filter(|(known, _)| *known == path) {
+            return inheritance.clone();
+        }
+        *ended = None;
         let Some(mut record) = UpgradeRecord::load(directory, RuleSet::Kinds) else { return Inheritance::default() };
-        let was_held = matches!(record.get(&path_of(site)), Some(GraphUpgrade::Held(_)));
+        let was_held = matches!(record.get(&path), Some(GraphUpgrade::Held(_)));
         let inheritance = decide(&mut record, site, graph, versions);
         if was_held && inheritance.held.is_empty() {
             withdraw_all(&RemovalGuard::in_directory(directory));
@@ -56,6 +67,8 @@ impl MendedRuleHold {
         if !save(&record, directory) {
             // The list of resources then tells the next run of the upgrade.
             index.kind_rules = KindRules::EARLIEST;
+        } else if record.get(&path) == Some(&GraphUpgrade::Ended) {
+            *ended = Some((path, inheritance.clone()));
         }
         inheritance
     }
@@ -117,7 +130,7 @@ fn decide(
         // A trial ends nothing, because the host may go back to the version that is held.
         record.set(&path, GraphUpgrade::Ended, graph);
     }
-    inheritance.declarations.clone_from(&record.declarations);
+    inheritance.declarations = record.declarations.clone().into();
     inheritance
 }
 

@@ -1,7 +1,7 @@
 //! What an earlier release has run on this host. The agent finds that out; gates and kinds only ask.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// The released format of `held/` has no field for what is held. This beginning of the name tells, so it is part of that
 /// format. A graph or a resource follows it.
@@ -15,7 +15,7 @@ pub struct Inheritance {
     /// The resources whose graph is still the one that the earlier release ran.
     pub held: BTreeSet<String>,
     /// The digest of each declaration at the upgrade. It outlasts edits of the graph.
-    pub declarations: BTreeMap<String, u64>,
+    pub declarations: Arc<BTreeMap<String, u64>>,
 }
 
 #[derive(Debug, Default)]

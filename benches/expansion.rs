@@ -26,14 +26,13 @@ fn contents(name: &str, port: &str, root: &str) -> String {
     format!("server {{\n  listen {port};\n  server_name {name};\n  root {root}/{name};\n}}\n")
 }
 
-/// Assembles a site. Returns the milliseconds, and the number of templates that were rendered.
-fn measure(site: &mut GraphSite, path: &Path, count: usize, host: &Arc<HostServices>) -> (f64, usize) {
+/// Assembles a site. Returns the milliseconds.
+fn measure(site: &mut GraphSite, path: &Path, count: usize, host: &Arc<HostServices>) -> f64 {
     let (options, start) = (AssembleOptions::for_file(path).unwrap(), Instant::now());
     let assembled = assemble::assemble(site, &options, &KnownExports::default(), KINDS, host);
-    let result = (start.elapsed().as_secs_f64() * 1e3, assembled.expansion.rendered_templates);
+    let millis = start.elapsed().as_secs_f64() * 1e3;
     assert_eq!(assembled.graph.map(|graph| graph.vertices().len()), Some(count), "{}", assembled.problems);
-    site.remember(assembled.expansion);
-    result
+    millis
 }
 
 fn main() {
@@ -63,7 +62,7 @@ fn main() {
             write("first.yaml", &format!("graph: g\n{plain}")),
         ];
         let mut runs: Vec<_> = (0..RUNS)
-            .map(|_| paths.each_ref().map(|path| measure(&mut GraphSite::open(path), path, count, &host).0))
+            .map(|_| paths.each_ref().map(|path| measure(&mut GraphSite::open(path), path, count, &host)))
             .collect();
         let [templates, second, first] =
             [0, 1, 2].map(|which| runs.select_nth_unstable_by(RUNS / 2, |a, b| a[which].total_cmp(&b[which])).1[which]);
@@ -73,10 +72,5 @@ fn main() {
             templates / second,
             templates / first
         );
-        let mut site = GraphSite::open(&paths[0]);
-        measure(&mut site, &paths[0], count, &host);
-        write("sites.yaml", &sites.replace("port: 7}", "port: 8}"));
-        let (millis, rendered) = measure(&mut site.reopen(), &paths[0], count, &host);
-        println!("  after an edit of one value: {rendered} rendered, {millis:.1} ms");
     }
 }

@@ -137,9 +137,13 @@ impl Graph {
         }
     }
 
-    /// Gives a vertex another desired state, and returns the earlier one.
-    pub fn set_resource(&mut self, number: usize, resource: AnyResource) -> AnyResource {
-        std::mem::replace(&mut self.vertices[number].resource, resource)
+    /// Puts another version of a vertex in its place, and returns the earlier one.
+    ///
+    /// # Panics
+    /// If it has another id.
+    pub fn set_vertex(&mut self, number: usize, vertex: Vertex) -> Vertex {
+        assert_eq!(self.vertices[number].id, vertex.id, "a vertex keeps its id");
+        std::mem::replace(&mut self.vertices[number], vertex)
     }
 
     pub fn set_gates(&mut self, number: usize, gates: Gates) {

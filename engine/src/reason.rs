@@ -135,7 +135,7 @@ impl Reason {
 }
 
 /// A reason, with the words for this resource.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Deferral {
     pub reason: Reason,
     /// A fragment that follows "waits for". For a resource that is held or left alone: what is wrong, and the remedy.

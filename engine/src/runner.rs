@@ -28,10 +28,9 @@ use tokio::task::AbortHandle;
 
 use crate::clock::{Clock, Moment};
 use crate::cluster_semaphores::ClusterSemaphores;
-use crate::dyn_resource::AnyResource;
 use crate::failed_repairs::{FailedRepairStore, FailedRepairs};
-use crate::graph::Graph;
 use crate::graph::diff::{GraphDiff, diff_graphs};
+use crate::graph::{Graph, Vertex};
 use crate::id::{Id, Kind};
 use crate::report::{KindCounts, Report, VertexDetails, VertexState};
 use crate::resource::Urgency;
@@ -226,16 +225,16 @@ impl Engine {
     }
 
     /// Like [`update`](Self::update), for a graph in which only these vertices, by number, have other resources.
-    pub fn update_resources(&self, resources: Vec<(usize, AnyResource)>) {
+    pub fn update_resources(&self, vertices: Vec<(usize, Vertex)>) {
         let now = self.shared.clock.now();
         let mut guard = self.shared.lock();
         let core = &mut *guard;
         let graph = Arc::make_mut(&mut core.graph);
-        let exchange = |(number, resource)| (number, graph.set_resource(number, resource));
-        let (numbers, before): (Vec<_>, Vec<_>) = resources.into_iter().map(exchange).unzip();
+        let exchange = |(number, vertex)| (number, graph.set_vertex(number, vertex));
+        let (numbers, before): (Vec<_>, Vec<_>) = vertices.into_iter().map(exchange).unzip();
         let Some(slots) = core.schedule.replace_in_place(graph, &numbers, now) else {
             let new = graph.clone();
-            numbers.into_iter().zip(before).for_each(|(number, resource)| drop(graph.set_resource(number, resource)));
+            numbers.into_iter().zip(before).for_each(|(number, vertex)| drop(graph.set_vertex(number, vertex)));
             drop(guard);
             return drop(self.update(new));
         };

@@ -4,6 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::hash::{Hash as _, Hasher};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
@@ -95,7 +96,7 @@ pub struct ResourceRelations {
 }
 
 /// What orders a resource that removes or stops something. It comes before the removal of all that it wants or releases.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub struct Teardown {
     /// The account that it removes.
     pub removes: Option<DependencyKey>,
@@ -161,6 +162,26 @@ impl ResourceRelations {
         self.owns.iter().chain(edited).chain(&self.also_writes).map(PathBuf::as_path)
     }
 
+    /// Hashes all that stays the same when a resource only wants other contents.
+    pub fn hash_without_contents(&self, state: &mut impl Hasher) {
+        #[rustfmt::skip]
+        let Self {
+            traits: _, things: _, has_unknown_things, only_polled, owns, also_owns, owned_state, writes, edited_file,
+            also_writes, writes_into, mount_exemption, has_check, edits, exclusive_name, closed_to_exports, keeps,
+            purges, copies_from, manages_members, replaces_directory, shares_directory, decides_member_attributes,
+            links_to, uses, home, only_members, provides, wants, teardown, package, unread_environment, ticks,
+            needs_refresh, acts_later, needs_mesh, health_map,
+        } = self;
+        (has_unknown_things, only_polled, owns, also_owns, also_writes).hash(state);
+        (writes_into, mount_exemption, has_check, exclusive_name, closed_to_exports).hash(state);
+        (keeps, purges, copies_from, manages_members, replaces_directory).hash(state);
+        (shares_directory, decides_member_attributes, links_to, uses, home).hash(state);
+        (only_members, provides, wants, teardown, unread_environment).hash(state);
+        (ticks, needs_refresh, acts_later, needs_mesh, health_map).hash(state);
+        (owned_state.as_ref().map(|it| it.entry_type), writes.is_some(), edits.is_some()).hash(state);
+        (edited_file.as_ref().map(|it| &it.path), package.as_ref().map(|it| (&it.name, it.paths.len()))).hash(state);
+    }
+
     /// Whether it is built a second time, with [`GraphPaths`].
     pub const fn needs_graph_paths(&self) -> bool {
         self.manages_members || self.shares_directory
@@ -185,9 +206,9 @@ impl ResourceRelations {
         self.teardown.is_some() || self.removes_path()
     }
 
-    /// Whether both cannot own the same entry, reached by different paths.
-    pub fn contradicts_owner(&self, other: &Self) -> bool {
-        let (Some(own), Some(other)) = (&self.owned_state, &other.owned_state) else { return true };
+    /// Whether it cannot own an entry that another resource reaches by another path, and wants in that state.
+    pub fn contradicts_owner(&self, other: Option<&OwnedState>) -> bool {
+        let (Some(own), Some(other)) = (&self.owned_state, other) else { return true };
         let others = other.details.decisions();
         let differs = |(part, wanted): (&&str, &String)| others.get(*part).is_some_and(|other| other != wanted);
         own.entry_type != other.entry_type || own.details.decisions().iter().any(differs)
@@ -196,7 +217,7 @@ impl ResourceRelations {
 
 /// A state in which a resource keeps something. Other resources may keep the same thing in the same state, but not in
 /// another one.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct KeptState {
     /// The thing and its property, such as `the state of the unit ssh.service`.
     pub property: String,

@@ -175,7 +175,7 @@ pub fn run(mut settings: RunSettings, host: &Arc<HostServices>, program_start: I
         agent.follow_source_code();
         match graph {
             Some(mut graph) => {
-                agent.exchange.collection = graph.collection.take();
+                agent.exchange.follow(&mut graph);
                 agent.start_mesh_if_needed(graph.needs_mesh)?;
                 agent.site_watch.edits.accept(&agent.site.paths());
                 agent.yield_like_the_service();
@@ -328,24 +328,7 @@ impl Agent {
         self.exchange.set_problems(&problems);
         self.control.set_graph_warnings(&problems);
         self.share(exchange, cause);
-        let pending_refreshes =
-            match self.settings.options.noop || self.settings.source == crate::settings::GraphSource::Empty {
-                true => BTreeSet::new(),
-                false => {
-                    let name = declares_name.then(|| graph.name());
-                    let owner = RefreshOwner::new(name, self.settings.source.file());
-                    self.refresh_file.switch_to(owner, |id| part.as_ref().unwrap_or(&graph).number(id).is_some())
-                }
-            };
-        self.note_graph_start(cause);
-        self.control.load_failed_repairs();
-        if cause == GraphCause::FileRead {
-            crate::service::unfinished::warn_of_edits(&self.engine.failed_repairs(), &graph);
-        }
-        if cause == GraphCause::FileRead && !self.settings.exit_when_converged {
-            let size = counted(graph.vertices().len() as u64, "resource");
-            self.control.records.note("graph", format!("{} with {size}", self.settings.options.file));
-        }
+        let pending_refreshes = self.announce_graph(cause, declares_name.then(|| graph.name()), &graph, part.as_ref());
         let inheritance = self.mended_rules.note_graph(&self.site, &graph, self.deployed_versions(), &mut index);
         // The resources of both graphs are held during the switch.
         self.host.safety.inherited.add(inheritance.clone());
@@ -357,9 +340,41 @@ impl Agent {
         if self.host.safety.inherited.hold_only(inheritance.held) {
             self.control.pauses.recheck_held();
         }
-        self.control.guards.graph_changed.notify_one();
         self.exchange.log_withdrawn();
         self.exchange.state.set_applied(exports_version);
+        self.note_new_graph(cause, &difference);
+    }
+
+    /// Notes that the engine is about to get a graph, or a part of it. Returns the refreshes that are pending for it.
+    fn announce_graph(
+        &mut self,
+        cause: GraphCause,
+        name: Option<&str>,
+        graph: &Graph,
+        part: Option<&Graph>,
+    ) -> BTreeSet<mgmt_engine::Id> {
+        let pending_refreshes =
+            match self.settings.options.noop || self.settings.source == crate::settings::GraphSource::Empty {
+                true => BTreeSet::new(),
+                false => {
+                    let owner = RefreshOwner::new(name, self.settings.source.file());
+                    self.refresh_file.switch_to(owner, |id| part.unwrap_or(graph).number(id).is_some())
+                }
+            };
+        self.note_graph_start(cause);
+        self.control.load_failed_repairs();
+        if cause == GraphCause::FileRead {
+            crate::service::unfinished::warn_of_edits(&self.engine.failed_repairs(), graph);
+        }
+        if cause == GraphCause::FileRead && !self.settings.exit_when_converged {
+            let size = counted(graph.vertices().len() as u64, "resource");
+            self.control.records.note("graph", format!("{} with {size}", self.settings.options.file));
+        }
+        pending_refreshes
+    }
+
+    fn note_new_graph(&self, cause: GraphCause, difference: &mgmt_engine::graph::diff::GraphDiff) {
+        self.control.guards.graph_changed.notify_one();
         let (kept, replaced) = (difference.kept(), difference.replaced());
         let (added, removed) = (difference.added(), difference.removed());
         if cause == GraphCause::InputsChanged {

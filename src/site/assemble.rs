@@ -9,11 +9,11 @@ pub mod builder;
 mod claims;
 mod collect;
 mod collect_exports;
-mod collection;
 pub mod convert;
 mod edges;
 pub mod expand;
 mod foreign_words;
+mod kept_exports;
 mod kinds;
 mod meta;
 pub mod model;
@@ -23,6 +23,7 @@ mod part;
 mod resources;
 mod top_level;
 mod unknown_keys;
+mod update;
 mod vertices;
 
 use std::borrow::Cow;
@@ -40,6 +41,7 @@ pub use crate::assemble::options::AssembleOptions;
 use mgmt_base::diagnostic::{GraphProblem, GraphProblems, Severity, SourceLocation};
 
 use builder::VertexBuilder;
+use kept_exports::KeptExports;
 use kinds::{FoundKinds, KindTable};
 use model::{GraphFormat, VertexTable};
 use resources::ResourceReader;
@@ -48,7 +50,6 @@ use top_level::TopLevelKeys;
 pub use crate::exports::{CollectedResource, ExportedResource, GraphExchange, SkippedExport};
 pub use crate::known_exports::{GoneExporters, KnownExports};
 
-pub use collection::Collection;
 pub use expand::{EarlierRules, Expansion, GraphSite, HostInputs, RuleChange, ShownValue};
 pub use kinds::folder::{check_kind_name, shipped_kinds, site_kinds};
 pub use kinds::manifest::read_manifest;
@@ -56,6 +57,7 @@ pub use model::PruneSwitch;
 pub use part::{GraphPart, PartSummary};
 pub use top_level::declares_name;
 pub use unknown_keys::META_KEYS_UNSUPPORTED as META_UNSUPPORTED;
+pub use update::{ChangedVertex, GraphUpdate, GraphUpdater, UpdateTarget};
 pub use vertices::gates::gates_of;
 
 pub use collect::ITEM_KEYS as COLLECT_KEYS;
@@ -82,8 +84,8 @@ pub struct AssembledGraph {
     pub rejected: usize,
     /// What the graph exports and collects.
     pub exchange: GraphExchange,
-    /// Follows the exports of other hosts from here on.
-    pub collection: Collection,
+    /// Follows changes from here on.
+    pub updater: GraphUpdater,
     /// Whether the graph needs a mesh: for exports, collected resources, keys or semaphores.
     pub needs_mesh: bool,
     /// Whether the file names its graph with `graph: NAME`.
@@ -134,6 +136,7 @@ pub fn assemble(
         return current;
     }
     earlier.expansion.rule_changes.extend(changes);
+    earlier.updater.trail = None;
     earlier
 }
 
@@ -175,7 +178,7 @@ fn assemble_with_fallbacks(
     let hint = "values of other hosts cause this, so all that they share is set aside until they change".to_owned();
     alone.problems.push(GraphProblem { severity: Severity::Warning, ..error.clone() }.hint(hint));
     alone.exchange.collected_kinds.extend(assembled.exchange.collected_kinds);
-    alone.collection = Collection { claims: None, ..assembled.collection };
+    alone.updater = GraphUpdater { outlines: Vec::new(), trail: None, ..assembled.updater };
     alone
 }
 
@@ -187,10 +190,14 @@ fn assemble_once(
     host: &Arc<HostServices>,
 ) -> AssembledGraph {
     let mut problems = GraphProblems::for_file(&options.file);
-    let kinds = KindTable { built_in: kinds, found: &FoundKinds::default() };
+    let found = FoundKinds::default();
+    let kinds = KindTable { built_in: kinds, found: &found };
     let expansion = site.expand((options, host), known_exports, kinds, &mut problems);
     let expanded = problems.iter_mut().count();
-    let mut assembled = assemble_plain(&expansion, &VertexBuilder { options, known_exports, host }, kinds, problems);
+    let (builder, kept) =
+        (VertexBuilder { options, known_exports, host }, site.keeps_results.then_some(&mut site.kept_exports));
+    let mut assembled = assemble_plain((&expansion, kept), &builder, kinds, problems);
+    (assembled.updater.trail, assembled.updater.kinds) = (site.trail.take(), found);
     expansion.hide_secrets(&mut assembled.problems, expanded);
     assembled.problems.sort();
     assembled.needs_mesh |= !expansion.key_prefixes.is_empty();
@@ -199,7 +206,7 @@ fn assemble_once(
 }
 
 fn assemble_plain(
-    expansion: &Expansion,
+    (expansion, kept): (&Expansion, Option<&mut KeptExports>),
     builder: &VertexBuilder<'_>,
     kinds: KindTable<'_>,
     mut problems: GraphProblems,
@@ -224,18 +231,18 @@ fn assemble_plain(
     resources.reject_ends(listed_edges.rejected_ends);
     let (mut graph, declares_name) = (Graph::new(name), resources.format == GraphFormat::First);
     let strict = options.strict || (!declares_name && expansion.documents.len() == 1);
-    let mut vertices = builder.build(resources, items, expansion, &mut graph, &mut problems);
+    let mut vertices = builder.build(resources, items, (expansion, kept), &mut graph, &mut problems);
     vertices.exchange.is_partial = vertices.gaps.may_share_more;
     if !declares_name {
         vertices.exchange.announcements.get_or_insert_default();
     }
     owners::check_owners(&graph, &vertices, &mut problems);
-    owners::edited_lines::check_edited_lines(&graph, &vertices, strict, &mut problems);
+    owners::edited_lines::check_edited_lines(&graph, &mut vertices, strict, &mut problems);
     let mut edges = edges::add_edges(&mut graph, listed_edges.edges, &vertices, &mut problems);
     // Puppet code notifies whole classes, most of whose resources have no refresh.
     if expansion.translation.is_none() {
         edges.report_idle_notifications(&mut problems);
-        edges::environments::report_unread(&graph, &vertices, &mut problems);
+        edges::environments::report_unread(&graph, &mut vertices, &mut problems);
     }
     // What is wrong for another host rejects the file only where that was asked for.
     if strict && !options.site.is_for_no_host {
@@ -250,10 +257,11 @@ fn assemble_plain(
         },
     }
     vertices::gates::add_gates(&mut graph, &mut vertices, builder.host);
-    let claims = vertices.claims.take().filter(|_| expansion.translation.is_none());
+    vertices::outline::forget_warned(&graph, &mut vertices, &problems);
     AssembledGraph {
         part: GraphPart::choose(&graph, &vertices, expansion, options, &mut problems),
         needs_mesh: needs_mesh(&graph, &vertices),
+        updater: GraphUpdater::new(&mut vertices, builder),
         declares_name,
         expansion: Expansion::default(),
         own_kinds: kinds.found.own(),
@@ -264,7 +272,6 @@ fn assemble_plain(
         for_other_hosts: vertices.for_other_hosts,
         rejected: vertices.rejected,
         exchange: vertices.exchange,
-        collection: Collection { known: builder.known_exports.clone(), items: vertices.items, claims },
     }
 }
 

@@ -58,6 +58,10 @@ impl HostFiles {
         }
     }
 
+    pub(super) fn count(&self) -> usize {
+        self.files().len() + self.asked().len()
+    }
+
     pub(super) fn paths(&self) -> BTreeSet<PathBuf> {
         self.files().keys().cloned().collect()
     }

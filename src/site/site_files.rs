@@ -137,6 +137,10 @@ impl SiteFiles {
         self.kind_folders().entry(folder.to_owned()).or_insert_with(|| list_kind(folder)).clone()
     }
 
+    pub(super) fn count(&self) -> usize {
+        self.files().len()
+    }
+
     pub(super) fn paths(&self) -> BTreeSet<PathBuf> {
         self.files().keys().cloned().collect()
     }

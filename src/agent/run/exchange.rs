@@ -8,20 +8,22 @@ use mgmt_base::diagnostic::Escaped;
 use mgmt_base::diagnostic::GraphProblems;
 use mgmt_base::plural::counted;
 use mgmt_host::HostServices;
-use mgmt_site::assemble::{Collection, ExportedResource, GraphExchange};
+use mgmt_site::assemble::{ExportedResource, GraphExchange, GraphUpdater};
 use mgmt_store::{HostExports, HostName};
 
 use crate::exchange::Announcements;
 use crate::exchange::{Exchange, ExchangeReport, ExchangeState, embed_sources};
 use crate::run::file_watches::FileSetWatch;
-use crate::run::loading::GraphCause;
+use crate::run::loading::{GraphCause, LoadedGraph};
 use crate::settings::{GraphSource, RunSettings};
 
 /// Number of invalid exports that are logged individually.
 const LOGGED_ERRORS_MAX: usize = 20;
-/// After a graph was assembled for other hosts, their changes are gathered this many times as long as that took. So a
+/// After a graph was assembled or updated for other hosts, their changes are gathered this many times as long as that took. So a
 /// mass start takes a fifth of a core at most, however large the graph is.
 const GATHER_FACTOR: u32 = 4;
+/// After less work, the timer would cost more than it saves.
+const GATHERED_WORK_MIN: Duration = Duration::from_millis(1);
 /// With the 12 s of its lease, this removes the entry of a dead host within 15 s.
 const GATHER_TIME_MAX: Duration = Duration::from_secs(2);
 
@@ -34,8 +36,9 @@ pub(super) struct AgentExchange {
     pub(super) mesh_exchange: Option<Exchange>,
     /// The last version of the state's status that the agent has handled.
     pub(super) handled_status: u64,
-    /// What the graph collects; `None` after an error.
-    pub(super) collection: Option<Collection>,
+    /// That of the running graph; `None` after an error.
+    pub(super) updater: Option<GraphUpdater>,
+    pub(super) needs_mesh: bool,
     /// Changes of other hosts are gathered until then.
     gathers_until: Option<tokio::time::Instant>,
     /// While everything is paused, the published exports stay as they are.
@@ -62,7 +65,8 @@ impl AgentExchange {
             report,
             mesh_exchange: None,
             handled_status: 0,
-            collection: None,
+            updater: None,
+            needs_mesh: false,
             gathers_until: None,
             is_paused: false,
             has_health_entries: Arc::default(),
@@ -71,6 +75,11 @@ impl AgentExchange {
             log_limit: ExchangeLogLimit::default(),
             problems: BTreeSet::new(),
         }
+    }
+
+    /// Takes what the updates of this graph need.
+    pub(super) fn follow(&mut self, graph: &mut LoadedGraph) {
+        (self.updater, self.needs_mesh) = (graph.updater.take(), graph.needs_mesh);
     }
 
     /// Passes what the current graph exports and collects to the exchange. Returns whether it has changed.
@@ -167,7 +176,8 @@ impl AgentExchange {
     /// Delays the next changes in proportion to the work that began at this moment.
     pub(super) fn gather_after(&mut self, start: tokio::time::Instant) {
         let took = start.elapsed();
-        self.gathers_until = Some(start + took + (took * GATHER_FACTOR).min(GATHER_TIME_MAX));
+        self.gathers_until =
+            (took > GATHERED_WORK_MIN).then(|| start + took + (took * GATHER_FACTOR).min(GATHER_TIME_MAX));
     }
 
     /// Waits until a changed source file is complete.

@@ -9,7 +9,7 @@ use mgmt_base::plural::counted;
 use mgmt_engine::Graph;
 use mgmt_host::HostServices;
 use mgmt_site::assemble::GraphSite;
-use mgmt_site::assemble::{self, AssembledGraph, Collection, GraphExchange, GraphPart};
+use mgmt_site::assemble::{self, AssembledGraph, GraphExchange, GraphPart, GraphUpdater};
 
 use crate::exchange::state::VersionedExports;
 use crate::kinds::KINDS;
@@ -41,7 +41,7 @@ pub(super) struct LoadedGraph {
     /// The version of the known exports that the graph was assembled with.
     pub(super) exports_version: u64,
     /// Until the agent takes it.
-    pub(super) collection: Option<Collection>,
+    pub(super) updater: Option<GraphUpdater>,
     pub(super) needs_mesh: bool,
     pub(super) declares_name: bool,
     pub(super) problems: GraphProblems,
@@ -72,6 +72,8 @@ pub(super) fn load_quietly(
     exports: &VersionedExports,
     host: &Arc<HostServices>,
 ) -> Result<LoadedGraph, GraphProblems> {
+    // Most runs that end by themselves have only one graph.
+    site.keeps_results = !settings.exit_when_converged || cause == GraphCause::InputsChanged;
     let assemble = |site: &mut GraphSite| assemble::assemble(site, &settings.options, &exports.known, KINDS, host);
     let (assembled, rules) = upgrade.assemble(site, &settings.options.file, assemble);
     let AssembledGraph {
@@ -79,7 +81,7 @@ pub(super) fn load_quietly(
         part,
         mut problems,
         mut exchange,
-        collection,
+        updater,
         needs_mesh,
         declares_name,
         expansion,
@@ -93,9 +95,7 @@ pub(super) fn load_quietly(
         problems.push(GraphProblem::error(None, "", why));
     }
     let Some(graph) = graph.filter(|_| problems.errors() == 0) else { return Err(problems) };
-    if expansion.rendered_templates > 0 {
-        tracing::debug!("rendered {}", counted(expansion.rendered_templates as u64, "template"));
-    }
+    log_rendered(expansion.rendered_templates);
     let held = expansion.rule_changes.iter().map(|change| change.resource.clone()).collect();
     let switch = expansion.prune.clone();
     site.remember(expansion);
@@ -115,12 +115,18 @@ pub(super) fn load_quietly(
         switch,
         exchange,
         exports_version: exports.version,
-        collection: Some(collection),
+        updater: Some(updater),
         needs_mesh,
         declares_name,
         problems,
         held,
     })
+}
+
+pub(super) fn log_rendered(templates: usize) {
+    if templates > 0 {
+        tracing::debug!("rendered {}", counted(templates as u64, "template"));
+    }
 }
 
 /// Why another user could change the graph, with the remedy.

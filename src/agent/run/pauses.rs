@@ -111,6 +111,13 @@ impl AgentPauses {
         paused.ids.extend(state.paused.ids.iter().cloned());
         self.engine.set_paused(paused);
         self.records.set_index(Arc::new(index));
+        let result = self.with_replaced(replace);
+        self.enforce(&mut state);
+        result
+    }
+
+    /// Gives the engine another graph, and forgets the problems of the vertices that it replaces.
+    pub(super) fn with_replaced<T>(&self, replace: impl FnOnce() -> T) -> T {
         let (old, time) = (self.engine.graph(), mgmt_base::time::rfc3339(mgmt_engine::Clock::wall()));
         let result = replace();
         let new = self.engine.graph();
@@ -118,7 +125,6 @@ impl AgentPauses {
             let numbers = old.number(id).zip(new.number(id));
             numbers.is_some_and(|(before, after)| old.vertices()[before].equals(&new.vertices()[after]))
         });
-        self.enforce(&mut state);
         result
     }
 

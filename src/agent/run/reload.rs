@@ -1,5 +1,6 @@
 //! Makes a new graph when its files, the facts of the host, or what other hosts share have changed.
 
+mod in_place;
 mod pruning;
 mod source_code;
 
@@ -14,7 +15,7 @@ use mgmt_base::diagnostic::Severity;
 use mgmt_base::failure::Failure;
 use mgmt_engine::graph::diff::diff_graphs;
 use mgmt_site::assemble::expand::UnreadFiles;
-use mgmt_site::assemble::{Collection, GraphExchange, GraphSite};
+use mgmt_site::assemble::{GraphExchange, GraphSite};
 
 use crate::deploy::agent_state::locked;
 use crate::exchange::state::VersionedExports;
@@ -36,23 +37,9 @@ impl Agent {
         }
         let Some(exports) = self.exchange.state.unapplied_exports() else { return false };
         self.source_code.iter_mut().for_each(|code| code.check_exports(&exports.known));
-        let (start, collection) = (Instant::now(), self.exchange.collection.take());
-        let follow = |collection: Collection| {
-            collection.follow(&self.engine.graph(), &exports.known, &self.settings.options, &self.host)
-        };
-        let Some((collection, resources)) = collection.and_then(follow) else {
-            let is_new = self.assemble_again(&exports);
-            self.exchange.gather_after(start);
-            return is_new;
-        };
-        self.exchange.collection = Some(collection);
-        let is_new = !resources.is_empty();
-        if is_new {
-            tracing::debug!("graph updated: {} new or changed, 0 removed", resources.len());
-            self.note_graph_start(GraphCause::InputsChanged);
-            self.engine.update_resources(resources);
-            self.control.guards.graph_changed.notify_one();
-        }
+        let start = Instant::now();
+        let is_new = self.update_for_mesh(&exports.known).unwrap_or_else(|| self.assemble_again(&exports));
+        self.exchange.gather_after(start);
         self.exchange.state.set_applied(exports.version);
         is_new
     }
@@ -61,7 +48,8 @@ impl Agent {
     pub(super) async fn apply_change(&mut self, change: SiteChange) -> bool {
         self.site_watch.settled(change).await;
         if change == SiteChange::Edit {
-            return self.reload();
+            let mut site = self.site.reopen();
+            return self.update_for_edit(&mut site).unwrap_or_else(|| self.load_site(site));
         }
         // A directory on the way to a file may have appeared.
         self.follow_site(false);
@@ -71,7 +59,7 @@ impl Agent {
                 inputs.are_outdated(options) && gate.is_whole(&inputs.read_paths(options), || false)
             })
         });
-        is_due && self.assemble_again(&self.exchange.state.status().exports)
+        is_due && self.update_for_host().unwrap_or_else(|| self.assemble_again(&self.exchange.state.status().exports))
     }
 
     /// Assembles the graph again if a fact or file that it uses has changed. Returns whether the graph has changed.
@@ -93,6 +81,18 @@ impl Agent {
 
     /// Reads the files of the graph again. Returns whether a new graph runs now.
     pub(super) fn reload(&mut self) -> bool {
+        self.load_site(self.site.reopen())
+    }
+
+    /// Whether the files that a site has read were complete.
+    fn is_whole(&mut self, site: &GraphSite) -> bool {
+        let edits = &mut self.site_watch.edits;
+        let is_whole = tokio::task::block_in_place(|| edits.is_whole(&site.paths(), || site.is_outdated()));
+        self.control.set_warning("graph writer", edits.warning("the graph"));
+        is_whole
+    }
+
+    fn load_site(&mut self, mut site: GraphSite) -> bool {
         if self.settings.source.is_stdin() {
             tracing::warn!("cannot reload a graph that came from standard input");
             return false;
@@ -100,14 +100,13 @@ impl Agent {
         if self.awaits_first_catalog() {
             return false;
         }
-        let (mut site, exports) = (self.site.reopen(), self.exchange.state.status().exports);
+        // The options may have changed.
+        self.exchange.updater = None;
+        let exports = self.exchange.state.status().exports;
         let result = tokio::task::block_in_place(|| {
-            let result =
-                load_quietly(&mut site, GraphCause::FileRead, (&self.settings, &self.upgrade), &exports, &self.host);
-            self.site_watch.edits.is_whole(&site.paths(), || site.is_outdated()).then_some(result)
+            load_quietly(&mut site, GraphCause::FileRead, (&self.settings, &self.upgrade), &exports, &self.host)
         });
-        self.control.set_warning("graph writer", self.site_watch.edits.warning("the graph"));
-        let Some(result) = result.map(with_logged_problems) else { return false };
+        let Some(result) = self.is_whole(&site).then(|| with_logged_problems(result)) else { return false };
         let is_empty = self.host.is_service && site.directory().is_some() && site.paths().is_empty();
         let renamed = site.ignored_files().into_iter().find(|file| {
             let old_name = file.with_extension("yaml");
@@ -193,7 +192,7 @@ impl Agent {
                 if is_new { self.apply_graph(loaded) } else { self.share(loaded.exchange, loaded.cause) }
             }
             Err(problems) => {
-                self.exchange.collection = None;
+                self.exchange.updater = None;
                 self.exchange.log_new_problems(&problems);
                 self.set_graph_error(Some(self.describe(&problems)));
             }
@@ -205,7 +204,7 @@ impl Agent {
 
     /// Prepares the run for a valid graph.
     pub(super) fn accept(&mut self, loaded: &mut LoadedGraph) {
-        self.exchange.collection = loaded.collection.take();
+        self.exchange.follow(loaded);
         if self.site_watch.rejected_site.is_none() {
             self.set_graph_error(None);
         }

@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use foldhash::{HashMap, HashSet};
 use mgmt_engine::id::Id;
 use mgmt_host::system::paths::{RealPaths, is_within};
-use mgmt_resources::kind::{DependencyKey, EditedFile, KeptState, ResourceRelations};
+use mgmt_resources::kind::{DependencyKey, EditedFile, KeptState, OwnedState, ResourceRelations, WrittenContents};
 
 use lines::LineIndex;
 
@@ -29,15 +29,14 @@ pub(super) fn real_paths_of<'a>(relations: impl IntoIterator<Item = &'a Resource
 pub(super) struct Claims {
     real_paths: RealPaths,
     owners: Vec<Id>,
-    /// With the relations that say what is wanted there.
-    paths: BTreeMap<OsString, (usize, ResourceRelations)>,
+    paths: BTreeMap<OsString, (usize, PathClaim)>,
     edited_files: HashMap<OsString, FileEditors>,
     also_written: HashMap<OsString, usize>,
     homes: BTreeMap<OsString, usize>,
     exclusive_names: HashMap<String, usize>,
     closed_to_exports: HashMap<Box<str>, usize>,
     kept_states: HashMap<String, (&'static str, usize)>,
-    /// Paths at which the contents that one resource wants may decide whether another one is collected.
+    /// Paths at which the contents that one resource wants may decide whether another one fits.
     disputed_paths: HashSet<OsString>,
 }
 
@@ -49,9 +48,37 @@ struct FileEditors {
     other_parts: Vec<(usize, EditedFile)>,
 }
 
-/// Whether a resource decides the whole contents of its path.
-fn decides_contents(relations: &ResourceRelations) -> bool {
-    relations.writes.is_some() || relations.removes_path()
+/// What a resource wants at the path that it owns.
+struct PathClaim {
+    as_written: Option<PathBuf>,
+    state: Option<OwnedState>,
+    contents: Option<WrittenContents>,
+    /// The paths that it needs. Its contents may come from them.
+    sources: Vec<PathBuf>,
+    removes: bool,
+    replaces_directory: bool,
+}
+
+impl PathClaim {
+    fn of(relations: &ResourceRelations) -> Self {
+        let path = |key: &DependencyKey| if let DependencyKey::Path(path) = key { Some(path.clone()) } else { None };
+        Self {
+            as_written: relations.owns.clone(),
+            state: relations.owned_state.clone(),
+            contents: relations.writes.clone(),
+            sources: relations.wants.iter().filter_map(path).collect(),
+            removes: relations.removes_path(),
+            replaces_directory: relations.replaces_directory,
+        }
+    }
+
+    const fn decides_contents(&self) -> bool {
+        self.contents.is_some() || self.removes
+    }
+
+    const fn empties(&self) -> bool {
+        self.removes || self.replaces_directory
+    }
 }
 
 /// The first entry below a directory.
@@ -76,7 +103,7 @@ impl Claims {
         if let Some(path) = self.real_path_of(relations) {
             match self.paths.entry(path.into()) {
                 Entry::Occupied(entry) => _ = self.disputed_paths.insert(entry.key().clone()),
-                Entry::Vacant(entry) => _ = entry.insert((owner, relations.clone())),
+                Entry::Vacant(entry) => _ = entry.insert((owner, PathClaim::of(relations))),
             }
         }
         self.add_part(owner, relations);
@@ -122,7 +149,7 @@ impl Claims {
     /// Keeps only what [`Claims::change_contents`] needs.
     pub(super) fn shrink(self) -> Self {
         let Self { real_paths, mut owners, paths, edited_files, mut disputed_paths, .. } = self;
-        let is_decided = |path: &&OsString| paths.get(*path).is_some_and(|(_, owner)| decides_contents(owner));
+        let is_decided = |path: &&OsString| paths.get(*path).is_some_and(|(_, owner)| owner.decides_contents());
         disputed_paths.extend(edited_files.keys().filter(is_decided).cloned());
         if edited_files.is_empty() {
             owners = Vec::new();
@@ -131,7 +158,7 @@ impl Claims {
     }
 
     /// Lets a resource want other contents, while its other relations stay. Returns false if that may change which
-    /// resources are collected; the claims are then of no further use.
+    /// resources fit; the claims are then of no further use.
     pub(super) fn change_contents(&mut self, id: &Id, relations: &ResourceRelations) -> bool {
         if self.written_paths(relations).any(|path| self.disputed_paths.contains(&path)) {
             return false;
@@ -181,13 +208,15 @@ impl Claims {
             if let Some((_, (owner, _))) = first_below(&self.paths, path).filter(|_| !relations.owns_directory()) {
                 return Some(format!("its path {} has to be a directory for {}", path.display(), self.owners[*owner]));
             }
-            if let Some(owner) = self.also_written.get(path.as_os_str()).filter(|_| decides_contents(relations)) {
+            if let Some(owner) =
+                self.also_written.get(path.as_os_str()).filter(|_| PathClaim::of(relations).decides_contents())
+            {
                 return Some(format!("its path {} is written by {}", path.display(), self.owners[*owner]));
             }
         }
         for path in &relations.also_writes {
             let claim = self.paths.get(self.real_paths.of_entry(path).as_os_str());
-            if let Some((owner, _)) = claim.filter(|(_, other)| decides_contents(other)) {
+            if let Some((owner, _)) = claim.filter(|(_, other)| other.decides_contents()) {
                 return Some(format!("{} decides all of {}", self.owners[*owner], path.display()));
             }
         }
@@ -195,7 +224,7 @@ impl Claims {
         let path = owned.or(edited).filter(|_| !relations.removes_path())?;
         path.ancestors().skip(1).find_map(|directory| {
             let (owner, other) = self.paths.get(directory.as_os_str())?;
-            let leaves_no_room = decides_contents(other) || other.replaces_directory;
+            let leaves_no_room = other.decides_contents() || other.replaces_directory;
             leaves_no_room.then(|| format!("{} decides all of {}", self.owners[*owner], directory.display()))
         })
     }
@@ -203,12 +232,12 @@ impl Claims {
     fn owner_contradiction(&mut self, relations: &ResourceRelations) -> Option<String> {
         let (real, path) = (self.real_path_of(relations)?, relations.owns.as_ref()?);
         if let Some((owner, other)) = self.paths.get(real.as_os_str())
-            && (other.owns == relations.owns || relations.contradicts_owner(other))
+            && (other.as_written == relations.owns || relations.contradicts_owner(other.state.as_ref()))
         {
             return Some(format!("its path {} already belongs to {}", path.display(), self.owners[*owner]));
         }
         let editors = self.edited_files.get(real.as_os_str())?;
-        let contents = self.written_contents(relations)?;
+        let contents = self.written_contents(&PathClaim::of(relations))?;
         let mut parts = editors.line_parts.iter().chain(&editors.other_parts);
         let (owner, _) = parts.find(|(_, file)| file.part.edit(&contents).is_some())?;
         Some(format!("it would undo the change of {} in {}", self.owners[*owner], path.display()))
@@ -236,27 +265,26 @@ impl Claims {
     }
 
     fn home_contradiction(&self, relations: &ResourceRelations) -> Option<String> {
-        let empties = |relations: &ResourceRelations| relations.removes_path() || relations.replaces_directory;
-        if let Some(path) = relations.owns.as_ref().filter(|_| empties(relations))
+        if let Some(path) =
+            relations.owns.as_ref().filter(|_| !self.homes.is_empty() && PathClaim::of(relations).empties())
             && let Some((_, user)) = first_below(&self.homes, path)
         {
             return Some(format!("it would remove the home of {}", self.owners[*user]));
         }
         let mut above_home = relations.home.as_ref()?.ancestors().skip(1);
-        let (owner, _) = above_home.find_map(|path| self.paths.get(path.as_os_str()).filter(|(_, it)| empties(it)))?;
+        let (owner, _) = above_home.find_map(|path| self.paths.get(path.as_os_str()).filter(|(_, it)| it.empties()))?;
         Some(format!("{} would remove its home", self.owners[*owner]))
     }
 
     /// The whole contents that a resource gives to its path; empty if it removes the path. `None` if they are not known,
     /// or if another resource changes their source first.
-    fn written_contents(&self, relations: &ResourceRelations) -> Option<Vec<u8>> {
-        if relations.removes_path() {
+    fn written_contents(&self, claim: &PathClaim) -> Option<Vec<u8>> {
+        if claim.removes {
             return Some(Vec::new());
         }
-        let is_changed = |key: &DependencyKey| {
-            matches!(key, DependencyKey::Path(path)
-                if self.paths.contains_key(path.as_os_str()) || self.edited_files.contains_key(path.as_os_str()))
+        let is_changed = |path: &PathBuf| {
+            self.paths.contains_key(path.as_os_str()) || self.edited_files.contains_key(path.as_os_str())
         };
-        relations.writes.as_ref().filter(|_| !relations.wants.iter().any(is_changed))?.0.read()
+        claim.contents.as_ref().filter(|_| !claim.sources.iter().any(is_changed))?.0.read()
     }
 }

@@ -1,10 +1,11 @@
 //! The `collect` items of a graph file: which exports this host collects, from which hosts, and with which parameters.
 
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use mgmt_base::diagnostic::{GraphProblem, GraphProblems, SourceLocation, closest_word};
-use mgmt_engine::id::Kind;
+use mgmt_engine::id::{Id, Kind};
 use mgmt_host::system::paths::glob;
 use mgmt_host::system::paths::normalize_path;
 use mgmt_resources::KindInfo;
@@ -46,7 +47,30 @@ pub(super) struct CollectItem {
     pub(super) rejections: Vec<String>,
 }
 
+impl PartialEq for CollectItem {
+    fn eq(&self, other: &Self) -> bool {
+        let Self { kind, info, location, pattern, name, hosts, allow, rejections } = self;
+        std::ptr::eq(*info, other.info)
+            && (kind, location, pattern, name) == (&other.kind, &other.location, &other.pattern, &other.name)
+            && (hosts, allow, rejections) == (&other.hosts, &other.allow, &other.rejections)
+    }
+}
+
 impl CollectItem {
+    /// The items that collect an export. Those that would put it into the same directory are merged, and their rights are added
+    /// up.
+    pub(super) fn all_for<'i>(items: &'i [Self], id: &Id, host: &str) -> Vec<Cow<'i, Self>> {
+        let mut matching: Vec<Cow<'_, Self>> = Vec::new();
+        for item in items.iter().filter(|item| item.kind == id.kind && item.matches(&id.name, host)) {
+            match matching.iter_mut().find(|existing| existing.pattern == item.pattern) {
+                Some(existing) if existing.grants_as_much_as(item) => {}
+                Some(existing) => existing.to_mut().add_rights_of(item),
+                None => matching.push(Cow::Borrowed(item)),
+            }
+        }
+        matching
+    }
+
     /// Whether the item collects this export, if the kind matches.
     pub(super) fn matches(&self, name: &str, host: &str) -> bool {
         self.rejections.is_empty()

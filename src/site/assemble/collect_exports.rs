@@ -5,7 +5,6 @@
 
 mod trust;
 
-use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
@@ -17,12 +16,14 @@ use mgmt_host::system::paths::{normalize_path, overlap};
 use mgmt_resources::KindInfo;
 use mgmt_resources::kind::{BuiltResource, ParamValue, Params};
 use mgmt_resources::traits::Subject;
+use mgmt_store::ValueBytes;
 
 use crate::assemble::builder::VertexBuilder;
 use crate::assemble::claims::Claims;
 use crate::assemble::collect::CollectItem;
+use crate::assemble::kept_exports::{KeptExport, KeptExports};
 use crate::assemble::meta;
-use crate::assemble::model::{BuiltDeclaration, BuiltDeclarations, DeclaredResource, ParameterOrigin, VertexTable};
+use crate::assemble::model::{BuiltDeclaration, BuiltDeclarations, DeclaredResource, ParameterOrigin};
 use crate::export_record;
 use crate::exports::{CollectedResource, ExportedResource, SkippedExport};
 
@@ -40,8 +41,9 @@ pub(super) struct ExportCollector<'a, 'd> {
     builder: &'a VertexBuilder<'a>,
     items: &'a [CollectItem],
     pub(super) claims: Claims,
-    /// Whether an export was skipped because its id was taken.
-    pub(super) has_taken_id: bool,
+    /// What the last assembly has kept, and what this one keeps.
+    earlier: KeptExports,
+    kept: Option<&'a mut KeptExports>,
     ids: HashSet<Id>,
     pub(super) resources: Vec<BuiltDeclaration<'d>>,
     pub(super) collected: Vec<CollectedResource>,
@@ -68,7 +70,7 @@ pub(super) enum ExportSource<'o> {
     /// An export of this host, from its own graph file.
     OwnFile(&'o ExportedResource),
     /// The stored record of another host's export.
-    StoredRecord(&'o [u8]),
+    StoredRecord(&'o ValueBytes),
 }
 
 /// Why an export is not collected, and the path it would have had.
@@ -78,23 +80,16 @@ impl<'a> ExportCollector<'a, '_> {
     pub(super) fn new(
         own_declarations: &BuiltDeclarations<'_>,
         builder: &'a VertexBuilder<'a>,
-        vertices: &'a VertexTable,
+        items: &'a [CollectItem],
         claims: Claims,
+        mut kept: Option<&'a mut KeptExports>,
     ) -> Self {
         let own_ids = own_declarations.iter().map(|(declared, _)| declared.id.clone());
-        let ids = if vertices.items.is_empty() { HashSet::new() } else { own_ids.collect() };
+        let ids = if items.is_empty() { HashSet::new() } else { own_ids.collect() };
         let (resources, collected, skipped, unpurged_paths) = Default::default();
-        Self {
-            builder,
-            items: &vertices.items,
-            claims,
-            has_taken_id: false,
-            ids,
-            resources,
-            collected,
-            skipped,
-            unpurged_paths,
-        }
+        let begin = |kept| std::mem::replace(kept, KeptExports { items: items.to_vec(), ..KeptExports::default() });
+        let earlier = kept.as_deref_mut().map(begin).filter(|earlier| earlier.items == items).unwrap_or_default();
+        Self { builder, items, claims, earlier, kept, ids, resources, collected, skipped, unpurged_paths }
     }
 
     /// Collects what the items ask for, host by host in alphabetical order, and members before hosts that are gone. If
@@ -131,7 +126,7 @@ impl<'a> ExportCollector<'a, '_> {
 
     /// Lets every matching item collect the export.
     fn collect_for_items(&mut self, candidate: &ExportCandidate<'_>) {
-        for (index, item) in candidate.matching_items(self.items).iter().enumerate() {
+        for (index, item) in CollectItem::all_for(self.items, candidate.id, candidate.host).iter().enumerate() {
             if let Err(SkipReason(why, path)) = self.collect(candidate, item, index > 0) {
                 self.unpurged_paths.extend(path);
                 if self.skipped.len() < SKIPPED_MAX {
@@ -142,19 +137,55 @@ impl<'a> ExportCollector<'a, '_> {
         }
     }
 
+    /// Builds an export unless the last assembly has. Also returns what the next one can use.
+    fn build(
+        &mut self,
+        candidate: &ExportCandidate<'_>,
+        item: &CollectItem,
+        add_directory: bool,
+    ) -> Result<(BuiltExport, Option<Box<KeptExport>>), SkipReason> {
+        let may_keep = self.kept.is_some() && item.info.traits.writes_contents();
+        let (&ExportSource::StoredRecord(record), true) = (&candidate.source, may_keep) else {
+            return Ok((candidate.build(self.builder, item, add_directory)?, None));
+        };
+        let earlier = self.earlier.by_vertex.remove_entry(&candidate.vertex_id(item, add_directory));
+        if let Some((id, kept)) = earlier.filter(|(_, kept)| kept.is_for(candidate.id, record)) {
+            let meta = Meta { sensitive: kept.is_sensitive, ..meta::default_meta(self.builder.options) };
+            let declared = candidate.declare(id, item, Params::default(), meta);
+            let built = BuiltResource {
+                resource: kept.resource.clone(),
+                relations: kept.relations.clone(),
+                warnings: Vec::new(),
+            };
+            return Ok((
+                BuiltExport { declared, built, dropped_parameters: kept.dropped_parameters.clone() },
+                Some(kept),
+            ));
+        }
+        let export = candidate.build(self.builder, item, add_directory)?;
+        let kept = (!export.built.relations.needs_graph_paths()).then(|| KeptExport {
+            exported: candidate.id.clone(),
+            record: record.clone(),
+            resource: export.built.resource.clone(),
+            relations: export.built.relations.clone(),
+            is_sensitive: export.declared.meta.sensitive,
+            dropped_parameters: export.dropped_parameters.clone(),
+        });
+        Ok((export, kept.map(Box::new)))
+    }
+
     fn collect(
         &mut self,
         candidate: &ExportCandidate<'_>,
         item: &CollectItem,
         add_directory: bool,
     ) -> Result<(), SkipReason> {
-        let BuiltExport { declared, built, dropped_parameters } = candidate.build(self.builder, item, add_directory)?;
+        let (BuiltExport { declared, built, dropped_parameters }, kept) = self.build(candidate, item, add_directory)?;
         let (id, path) = (declared.id.clone(), built.relations.owns.clone());
         if self.collected.len() == COLLECTED_MAX {
             return Err(SkipReason(format!("this host collects at most {COLLECTED_MAX} resources"), path));
         }
         if self.ids.contains(&id) {
-            self.has_taken_id = true;
             return Err(SkipReason(format!("this host has its own {id}"), path));
         }
         if let Some(why) = self.claims.export_contradiction(&built.relations) {
@@ -168,7 +199,9 @@ impl<'a> ExportCollector<'a, '_> {
         self.claims.add(&id, &built.relations);
         self.ids.insert(id.clone());
         let (host, name) = (candidate.host.to_owned(), candidate.id.name.to_string());
-        let dropped_parameters = dropped_parameters.into_iter().map(shorten).collect();
+        if let Some((all, kept)) = self.kept.as_deref_mut().zip(kept) {
+            all.by_vertex.insert(id.clone(), kept);
+        }
         self.collected.push(CollectedResource { id, host, name, path, dropped_parameters });
         self.resources.push((declared, built));
         Ok(())
@@ -176,21 +209,27 @@ impl<'a> ExportCollector<'a, '_> {
 }
 
 impl ExportCandidate<'_> {
-    /// The items that collect it. Those that would put it into the same directory are merged, and their rights are added
-    /// up.
-    pub(super) fn matching_items<'i>(&self, items: &'i [CollectItem]) -> Vec<Cow<'i, CollectItem>> {
-        let mut matching: Vec<Cow<'_, CollectItem>> = Vec::new();
-        for item in items.iter().filter(|item| item.kind == self.id.kind && item.matches(&self.id.name, self.host)) {
-            match matching.iter_mut().find(|existing| existing.pattern == item.pattern) {
-                Some(existing) if existing.grants_as_much_as(item) => {}
-                Some(existing) => existing.to_mut().add_rights_of(item),
-                None => matching.push(Cow::Borrowed(item)),
-            }
+    /// With `add_directory`, its name also has the directory of the item.
+    fn vertex_id(&self, item: &CollectItem, add_directory: bool) -> Id {
+        let mut name = [&self.id.name, "@", self.host].concat();
+        if let Some(directory) = item.pattern.as_ref().filter(|_| add_directory) {
+            name = format!("{name}#{}", directory.display());
         }
-        matching
+        Id { kind: item.kind.clone(), name: name.into() }
     }
 
-    /// Builds it for one item. With `add_directory`, its name also has the directory of that item.
+    fn declare(&self, id: Id, item: &CollectItem, params: Params, meta: Meta) -> DeclaredResource<'static> {
+        let declared =
+            DeclaredResource::new(id, item.info, ParameterOrigin::Export(params.clone()), item.location, meta);
+        DeclaredResource {
+            params,
+            exported_name: Some(self.id.name.to_string()),
+            confined_to: item.pattern.clone(),
+            ..declared
+        }
+    }
+
+    /// Builds it for one item.
     pub(super) fn build(
         &self,
         builder: &VertexBuilder<'_>,
@@ -206,26 +245,18 @@ impl ExportCandidate<'_> {
                     export_record::decode_export(bytes, item.info).map_err(|why| SkipReason(why, probable_path()))?;
                 let (params, dropped_parameters) =
                     trust::filter_parameters(item, &record.params).map_err(|why| SkipReason(why, probable_path()))?;
-                (params, dropped_parameters, record.sensitive)
+                (params, dropped_parameters.into_iter().map(shorten).collect(), record.sensitive)
             }
         };
         let params =
             with_local_path(item.info, params, &self.id.name, directory).map_err(|why| SkipReason(why, None))?;
-        let mut name = format!("{}@{}", self.id.name, self.host);
-        if let Some(directory) = directory.filter(|_| add_directory) {
-            name = format!("{name}#{}", directory.display());
-        }
-        if name.len() > NAME_MAX || name.chars().any(char::is_control) {
+        let id = self.vertex_id(item, add_directory);
+        if id.name.len() > NAME_MAX || id.name.chars().any(char::is_control) {
             let why = "its name is too long, or has control characters".to_owned();
             return Err(SkipReason(why, path_parameter(&params)));
         }
-        let id = Id { kind: item.kind.clone(), name: name.into() };
         let meta = Meta { sensitive, ..meta::default_meta(builder.options) };
-        let mut declared =
-            DeclaredResource::new(id, item.info, ParameterOrigin::Export(params.clone()), item.location, meta);
-        declared.params = params;
-        declared.exported_name = Some(self.id.name.to_string());
-        declared.confined_to.clone_from(&item.pattern);
+        let mut declared = self.declare(id, item, params, meta);
         match builder.build_one(&mut declared, &mgmt_resources::kind::NO_PATHS) {
             (Some(built), _) => Ok(BuiltExport { declared, built, dropped_parameters }),
             (None, problems) => {

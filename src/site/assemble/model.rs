@@ -28,7 +28,7 @@ pub(super) enum GraphFormat {
 }
 
 /// What the expansion knows about a resource besides its parameters.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub(super) struct ResourceNote {
     /// It is not made on this host, or it has an error that was reported.
     pub(super) is_elsewhere: bool,
@@ -40,6 +40,8 @@ pub(super) struct ResourceNote {
     pub(super) is_from_outside: bool,
     /// It is sensitive only because of secrets, whose texts can be blanked.
     pub(super) has_only_known_secrets: bool,
+    /// Another resource has its name, or describes the same thing.
+    pub(super) has_duplicate: bool,
     /// A value, or consent to an upgrade. Unless it is incomplete, its parameters are those of its last version.
     pub(super) waits_for: Option<Deferral>,
 }
@@ -233,11 +235,17 @@ pub(super) struct VertexTable {
     pub(super) gaps: ExpansionGaps,
     /// The vertices that stand for unknown items.
     pub(super) placeholders: Vec<usize>,
-    /// What decides whether a collected resource can get other contents without a new graph. `None` if none can.
-    pub(super) claims: Option<Claims>,
+    pub(super) claims: Claims,
+    /// By vertex number. One without an outline cannot change alone.
+    pub(super) outlines: Vec<Option<u64>>,
 }
 
 impl VertexTable {
+    /// For vertices whose contents matter to another vertex, or to a warning.
+    pub(super) fn forget_outlines(&mut self, numbers: Vec<usize>) {
+        numbers.into_iter().for_each(|number| _ = self.outlines.get_mut(number).map(Option::take));
+    }
+
     /// The relations of the vertices that are not collected.
     pub(super) fn own_relations(&self) -> &[ResourceRelations] {
         &self.relations[..self.relations.len() - self.exchange.collected.len()]

@@ -134,7 +134,7 @@ impl<'a> OwnerCheck<'a> {
             let first = *owners.entry(real).or_insert(number);
             let first_relations = &self.vertices.relations[first];
             if let Some(first_path) = first_relations.owns.as_ref().filter(|first_path| *first_path != path)
-                && relations.contradicts_owner(first_relations)
+                && relations.contradicts_owner(first_relations.owned_state.as_ref())
             {
                 let (id, first_path) = (&self.graph.vertices()[first].id, first_path.display());
                 let message =

@@ -4,6 +4,7 @@ mod contradictions;
 mod edges;
 mod exchange;
 pub(super) mod fake;
+mod follower;
 mod formats;
 mod hostile;
 mod language;
@@ -12,6 +13,7 @@ mod options;
 mod owners;
 mod steps;
 mod teardown;
+mod updates;
 
 use std::num::NonZeroU32;
 

@@ -2,9 +2,10 @@
 
 mod announcements;
 pub(super) mod gates;
+pub(super) mod outline;
 mod rejected;
 mod sensitive_files;
-mod timetable;
+pub(super) mod timetable;
 mod waiting;
 
 use std::collections::BTreeSet;
@@ -31,6 +32,7 @@ use crate::assemble::claims::Claims;
 use crate::assemble::collect::{CollectItem, not_shared};
 use crate::assemble::collect_exports::ExportCollector;
 use crate::assemble::convert;
+use crate::assemble::kept_exports::KeptExports;
 use crate::assemble::meta::{AllowedTimes, SemaphoreCounts};
 use crate::assemble::model::{
     BuiltDeclaration, BuiltDeclarations, DeclaredResource, GraphFormat, MissingVertex, ParameterOrigin, VertexTable,
@@ -41,12 +43,12 @@ use crate::exports::ExportedResource;
 use crate::front_end::{self, FOREIGN_KIND};
 
 impl VertexBuilder<'_> {
-    /// Builds all resources, and adds those for this host to the graph.
+    /// Builds all resources, and adds those for this host to the graph. With `kept`, the graph will be updated.
     pub(super) fn build(
         &self,
         resources: ResourceReader<'_, '_>,
         items: Vec<CollectItem>,
-        expansion: &Expansion,
+        (expansion, kept): (&Expansion, Option<&mut KeptExports>),
         graph: &mut Graph,
         problems: &mut GraphProblems,
     ) -> VertexTable {
@@ -63,27 +65,19 @@ impl VertexBuilder<'_> {
         let mut declarations = self.build_declared(resources.declared, &mut vertices, problems);
         declarations.extend(self.check_exports(resources.exported, &mut vertices, problems));
         declarations.extend(vertices.items.iter().filter_map(rejected_item));
-        let claims = settle_claims(&mut declarations, !vertices.items.is_empty(), problems);
-        let mut collector = ExportCollector::new(&declarations, self, &vertices, claims);
-        collector.collect_all(&vertices.exchange.exports);
-        let ExportCollector { resources: collected_resources, collected, skipped, unpurged_paths, .. } = collector;
-        vertices.claims = (!collector.has_taken_id && !collected.is_empty()).then(|| collector.claims.shrink());
-        vertices.exchange.skipped = skipped;
         let own_count = declarations.built.len();
-        declarations.extend(collected_resources);
-        for collected in &mut declarations.declared[own_count..] {
-            collected.meta.noop |= vertices.gaps.noop_sources.contains(&collected.location.source);
-        }
+        let unpurged_paths = self.add_collected(&mut declarations, kept, &mut vertices, problems);
         self.rebuild_directories(&mut declarations, unpurged_paths, &mut vertices, problems);
-        sensitive_files::mark_editors(&mut declarations, own_count, &mut vertices);
-        show_graph(&mut declarations.built, |number| known_kind(&declarations.declared[number]));
+        sensitive_files::mark_editors(&mut declarations);
+        vertices
+            .forget_outlines(show_graph(&mut declarations.built, |number| known_kind(&declarations.declared[number])));
         let translation = expansion.translation.as_ref();
         if translation.is_some() || declarations.declared.iter().any(|declared| declared.info.name == FOREIGN_KIND.name)
         {
             let ids = declarations.declared.iter().map(|declared| &declared.id);
             front_end::complete_graph(ids.zip(&mut declarations.built), translation, self.host);
             // They know the whole graph, so no part of it can change alone.
-            vertices.claims = None;
+            vertices.outlines.clear();
         }
         vertices.rejected = declarations.iter().filter(|(declared, _)| !declared.rejections.is_empty()).count();
         graph.reserve(declarations.built.len());
@@ -104,13 +98,37 @@ impl VertexBuilder<'_> {
         // This reuses the memory of the first list.
         let relations = declarations.built.into_iter().zip(declarations.declared).map(add_vertex).collect();
         vertices.relations = relations;
-        for (number, collected) in (own_count..).zip(&collected) {
+        for (number, collected) in (own_count..).zip(&vertices.exchange.collected) {
             let exported_id = Id { kind: collected.id.kind.clone(), name: collected.name.as_str().into() };
             vertices.collected.entry(exported_id).or_default().push(number);
         }
-        vertices.exchange.collected = collected;
         vertices.exchange.collected_kinds = vertices.items.iter().map(|item| item.kind.as_str().to_owned()).collect();
         vertices
+    }
+
+    /// Settles contradictions, adds the exports that fit, and takes the outlines. Returns the paths of the other exports.
+    fn add_collected(
+        &self,
+        declarations: &mut BuiltDeclarations<'_>,
+        kept: Option<&mut KeptExports>,
+        vertices: &mut VertexTable,
+        problems: &mut GraphProblems,
+    ) -> BTreeSet<PathBuf> {
+        let is_updated = kept.is_some() && declarations.declared.iter().any(|it| it.format == GraphFormat::Second);
+        let claims = settle_claims(declarations, is_updated || !vertices.items.is_empty(), problems);
+        let own_outline = |(declared, built)| if is_updated { outline::of(declared, built, &[]) } else { None };
+        vertices.outlines = declarations.iter().map(own_outline).collect();
+        let mut collector = ExportCollector::new(declarations, self, &vertices.items, claims, kept);
+        collector.collect_all(&vertices.exchange.exports);
+        let ExportCollector { mut resources, collected, skipped, unpurged_paths, claims, .. } = collector;
+        for ((declared, built), collected) in resources.iter_mut().zip(&collected) {
+            declared.meta.noop |= vertices.gaps.noop_sources.contains(&declared.location.source);
+            vertices.outlines.push(outline::of(declared, built, &collected.dropped_parameters));
+        }
+        declarations.extend(resources);
+        (vertices.claims, vertices.exchange.collected, vertices.exchange.skipped) =
+            (claims.shrink(), collected, skipped);
+        unpurged_paths
     }
 
     /// Builds the resources that the file declares.
@@ -150,8 +168,12 @@ impl VertexBuilder<'_> {
             for (semaphore, location) in &declared.semaphores {
                 semaphores.check(semaphore, *location, &declared.id, problems);
             }
+            let (namesake, owner) = (numbers.get(&declared.id).copied(), same_owner(declared, &built, &owners));
+            if let Some(number) = namesake.or(owner) {
+                (earlier[number].note.has_duplicate, declared.note.has_duplicate) = (true, true);
+            }
             let kept_at = |number: usize| (&earlier[number], &kept[number]);
-            if let Some(&number) = numbers.get(&declared.id) {
+            if let Some(number) = namesake {
                 if !may_be_equal(kept_at(number), (declared, &built)) {
                     // A local resource wins over one that uses values of other hosts. Otherwise the first one wins.
                     if earlier[number].note.is_from_outside && !declared.note.is_from_outside {
@@ -161,7 +183,7 @@ impl VertexBuilder<'_> {
                     let problem = duplicate_problem(declared, &problems.place(earlier[number].location));
                     problems.push(declared.excuse(problem));
                 }
-            } else if let Some(number) = same_owner(declared, &built, &owners).filter(|number| {
+            } else if let Some(number) = owner.filter(|number| {
                 earlier[*number].id.kind == declared.id.kind && may_be_equal(kept_at(*number), (declared, &built))
             }) {
                 vertices.other_names.insert(declared.id.clone(), number);
@@ -332,7 +354,7 @@ impl VertexBuilder<'_> {
     }
 
     /// Builds a resource of the file, and reports its problems.
-    fn build_and_report(
+    pub(super) fn build_and_report(
         &self,
         declared: &mut DeclaredResource<'_>,
         problems: &mut GraphProblems,
@@ -401,9 +423,9 @@ impl VertexBuilder<'_> {
 
 /// Gathers the claims of the resources of the file. One that is made from values of other hosts, and contradicts
 /// another one, waits for a value that fits.
-fn settle_claims(declarations: &mut BuiltDeclarations<'_>, collects: bool, problems: &mut GraphProblems) -> Claims {
+fn settle_claims(declarations: &mut BuiltDeclarations<'_>, are_needed: bool, problems: &mut GraphProblems) -> Claims {
     let is_local = |declared: &DeclaredResource<'_>| !declared.note.is_from_outside;
-    if !collects && declarations.declared.iter().all(is_local) {
+    if !are_needed && declarations.declared.iter().all(is_local) {
         return Claims::default();
     }
     let mut claims = Claims::with_links_of(declarations.built.iter().map(|built| &built.relations));
@@ -416,6 +438,7 @@ fn settle_claims(declarations: &mut BuiltDeclarations<'_>, collects: bool, probl
             claims.add(&declared.id, &built.relations);
             continue;
         };
+        claims.note_refused(&built.relations);
         let problem = GraphProblem::error(declared.location, declared.id.to_string(), why);
         problems.push(declared.excuse(problem));
         let reason = declared.note.waits_for.clone().expect("an excused resource waits");

@@ -336,7 +336,7 @@ impl Datum {
     }
 
     /// A number that differs if the contents or marks differ.
-    pub(super) fn fingerprint(&self) -> u64 {
+    pub(crate) fn fingerprint(&self) -> u64 {
         let contents = if let Some(list) = self.value.downcast_object_ref::<DataList>() {
             *list.fingerprint.get_or_init(|| fingerprint(list.items.iter().map(Self::fingerprint).collect::<Vec<_>>()))
         } else if let Some(map) = self.value.downcast_object_ref::<DataMap>() {
@@ -345,7 +345,7 @@ impl Datum {
         } else {
             fingerprint((self.text(), self.value.is_safe()))
         };
-        fingerprint((contents, self.data_type(), self.marks))
+        fingerprint((contents, self.data_type(), self.marks, self.is_quoted, self.is_omitted))
     }
 
     /// Hands the value to the running evaluation.
@@ -366,7 +366,7 @@ impl Serialize for Datum {
 }
 
 /// A hash with a key of this process, so that other hosts cannot choose values that collide.
-pub(super) fn fingerprint(contents: impl Hash) -> u64 {
+pub(crate) fn fingerprint(contents: impl Hash) -> u64 {
     static HASHER: LazyLock<RandomState> = LazyLock::new(RandomState::new);
     HASHER.hash_one(contents)
 }

@@ -21,6 +21,9 @@ use crate::host_files::HostFiles;
 /// What a name stands for.
 pub(crate) type Binding = Result<Datum, Unavailable>;
 
+/// Names in the order in which they were first read.
+pub(crate) type ReadNames = indexmap::IndexSet<Box<str>, foldhash::fast::RandomState>;
+
 /// The facts of a host. They are collected when the first one is used.
 pub(crate) struct LazyFacts {
     facts: LazyLock<Datum, Box<dyn FnOnce() -> Datum + Send>>,
@@ -91,6 +94,8 @@ fn set_unavailable(reason: Unavailable) {
 #[derive(Debug)]
 struct FileNames {
     values: Mutex<BTreeMap<Box<str>, Binding>>,
+    /// While they are recorded.
+    read: Mutex<Option<ReadNames>>,
     facts: Arc<LazyFacts>,
     file_function: Value,
     exists_function: Value,
@@ -124,7 +129,7 @@ impl ValueScope {
         let (file_function, exists_function) = (function(read_file), function(path_exists));
         let values = Mutex::new(BTreeMap::from([("host".into(), Ok(Datum::new(host, SourceLocation::START)))]));
         Arc::new(Self {
-            file: Arc::new(FileNames { values, facts, file_function, exists_function }),
+            file: Arc::new(FileNames { values, read: Mutex::default(), facts, file_function, exists_function }),
             variables: Vec::new(),
             marks,
         })
@@ -147,7 +152,27 @@ impl ValueScope {
 
     pub(crate) fn get(&self, name: &str) -> Option<Binding> {
         let variable = self.variables.iter().find(|(variable, _)| **variable == *name);
-        variable.map(|(_, datum)| Ok(datum.clone())).or_else(|| self.values().get(name).cloned())
+        variable.map(|(_, datum)| Ok(datum.clone())).or_else(|| {
+            if let Some(read) = self.read_names().as_mut().filter(|read| !read.contains(name)) {
+                read.insert(name.into());
+            }
+            self.peek(name)
+        })
+    }
+
+    /// A value of the graph file. This does not count as reading it.
+    pub(crate) fn peek(&self, name: &str) -> Option<Binding> {
+        self.values().get(name).cloned()
+    }
+
+    fn read_names(&self) -> MutexGuard<'_, Option<ReadNames>> {
+        self.file.read.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Also returns the names of the graph file that the work has asked for, except within another recording.
+    pub(crate) fn recording<T>(&self, work: impl FnOnce() -> T) -> (T, ReadNames) {
+        let outer = self.read_names().replace(ReadNames::default());
+        (work(), std::mem::replace(&mut *self.read_names(), outer).unwrap_or_default())
     }
 
     pub(super) fn facts(&self) -> &LazyFacts {
@@ -203,6 +228,11 @@ fn read_value(name: &str, datum: &Datum) -> Value {
             copy
         }
     }
+}
+
+/// Whether a name leads to the facts or files of the host.
+pub(crate) fn is_host_name(name: &str) -> bool {
+    name == "facts" || matches!(name.strip_prefix(HOST_FUNCTION_PREFIX), Some("file" | "exists"))
 }
 
 /// Whether a name belongs to the language.

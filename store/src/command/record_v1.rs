@@ -30,6 +30,12 @@ impl PeerRecord {
     pub fn from_stored(bytes: &[u8]) -> Option<Self> {
         Self::decode(bytes).ok()
     }
+
+    /// The value of its key in the registry.
+    #[must_use]
+    pub fn to_stored(&self) -> ValueBytes {
+        self.encode()
+    }
 }
 
 /// A value that has a stored format.

@@ -13,8 +13,7 @@ use mgmt_engine::resource::{
 };
 use mgmt_engine::schedule::{ActionKind, CheckSummary, Schedule, ScheduleEvent, ScheduleOptions, ScheduledAction};
 use mgmt_engine::{Graph, Moment};
-use mgmt_site::assemble::Collection;
-use mgmt_site::assemble::{self, AssembledGraph, KnownExports};
+use mgmt_site::assemble::{self, AssembledGraph, GraphSite, GraphUpdate, GraphUpdater, KnownExports, UpdateTarget};
 use mgmt_store::HostName;
 use mgmt_testkit::random::Random;
 use openraft::AsyncRuntime as _;
@@ -58,7 +57,7 @@ pub(super) struct SimAgent {
     host: Arc<mgmt_host::HostServices>,
     schedule: Schedule,
     graph: Graph,
-    collection: Option<Collection>,
+    updater: Option<GraphUpdater>,
     /// The edition of its graph file that it uses, and the last status of the exchange that it has read.
     edition: u64,
     heard: u64,
@@ -86,7 +85,7 @@ impl SimAgent {
             options,
             schedule: Schedule::new(ScheduleOptions { noop: false, recheck: true, converged: Duration::ZERO }),
             graph: Graph::default(),
-            collection: None,
+            updater: None,
             edition: 0,
             heard: 0,
             floors: UsedSets::new(),
@@ -156,12 +155,14 @@ impl SimAgent {
         self.estate.publishes(&status.publish_state);
         let Some(exports) = self.board.unapplied_exports() else { return };
         self.check_used(&exports.known);
-        let follow = |collection: Collection| collection.follow(&self.graph, &exports.known, &self.options, &self.host);
-        if let Some((collection, resources)) = self.collection.take().and_then(follow) {
-            self.collection = Some(collection);
+        let mut site = GraphSite::from_bytes(self.estate.document(self.edition).as_bytes());
+        let target = UpdateTarget { graph: &self.graph, options: &self.options, kinds: KINDS, host: &self.host };
+        let follow = |updater: GraphUpdater| updater.follow_mesh(&mut site, &exports.known, target);
+        if let Some(GraphUpdate { updater, changed, .. }) = self.updater.take().and_then(follow) {
+            self.updater = Some(updater);
             let mut graph = self.graph.clone();
-            let numbers = Vec::from_iter(resources.iter().map(|(number, _)| *number));
-            resources.into_iter().for_each(|(number, resource)| drop(graph.set_resource(number, resource)));
+            let numbers = Vec::from_iter(changed.iter().map(|it| it.number));
+            changed.into_iter().for_each(|it| drop(graph.set_vertex(it.number, it.vertex)));
             let now = self.now();
             match self.schedule.replace_in_place(&graph, &numbers, now) {
                 Some(_) => self.set_graph(graph),
@@ -212,7 +213,7 @@ impl SimAgent {
 
     fn adopt(&mut self, assembled: AssembledGraph, again: bool) {
         let Some(graph) = assembled.graph else { return };
-        self.collection = Some(assembled.collection);
+        self.updater = Some(assembled.updater);
         self.replace(graph, again);
     }
 

@@ -39,6 +39,10 @@ impl SharedInheritance {
         std::mem::replace(&mut present.held, held) != present.held
     }
 
+    pub fn holds_any(&self) -> bool {
+        !self.lock().held.is_empty()
+    }
+
     pub(crate) fn is_held(&self, resource: &impl ToString) -> bool {
         let present = self.lock();
         !present.held.is_empty() && present.held.contains(&resource.to_string())

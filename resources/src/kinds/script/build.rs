@@ -200,16 +200,20 @@ fn thing(name: String, resource: &ScriptResource, removal: Declaration) -> Thing
 
 /// Gives each resource of a kind with `sees` the others. `kind_of` takes a position in `all`, and answers `None` for a
 /// placeholder whose resources may have any kind.
-pub fn show_graph<'k>(all: &mut [BuiltResource], kind_of: impl Fn(usize) -> Option<&'k str>) {
+/// Returns the numbers of those that see or are seen.
+pub fn show_graph<'k>(all: &mut [BuiltResource], kind_of: impl Fn(usize) -> Option<&'k str>) -> Vec<usize> {
     fn script_of(built: &BuiltResource) -> Option<&ScriptResource> {
         (&*built.resource as &dyn Any).downcast_ref()
     }
+    let mut involved = std::collections::BTreeSet::new();
     for position in 0..all.len() {
         let Some(resource) = script_of(&all[position]).filter(|it| !it.kind.manifest.sees.is_empty()) else { continue };
         let is_seen =
             |other: &usize| kind_of(*other).is_none_or(|kind| resource.kind.manifest.sees.iter().any(|it| it == kind));
+        involved.insert(position);
         let mut seen = SeenResources::default();
         for (number, other) in (1..).zip((0..all.len()).filter(is_seen)) {
+            involved.insert(other);
             match script_of(&all[other]) {
                 Some(ScriptResource { kind, member, .. }) => {
                     seen.list += &list_entry(&kind.folder.name, number, &public_variables(&member.arguments));
@@ -220,6 +224,7 @@ pub fn show_graph<'k>(all: &mut [BuiltResource], kind_of: impl Fn(usize) -> Opti
         let member = Member::new(resource.member.arguments.clone(), seen, resource.member.is_sensitive);
         all[position].resource = Arc::new(ScriptResource { member, ..resource.clone() });
     }
+    involved.into_iter().collect()
 }
 
 /// The exclusive name of the thing that `KIND[KEYS]` stands for.

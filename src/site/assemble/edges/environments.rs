@@ -9,7 +9,8 @@ use mgmt_resources::kinds::svc::environment_files_in;
 
 use crate::assemble::model::VertexTable;
 
-pub(in crate::assemble) fn report_unread(graph: &Graph, vertices: &VertexTable, problems: &mut GraphProblems) {
+pub(in crate::assemble) fn report_unread(graph: &Graph, vertices: &mut VertexTable, problems: &mut GraphProblems) {
+    let mut unit_files = Vec::new();
     for (number, unit) in vertices.relations.iter().enumerate() {
         let Some(on_host) = &unit.unread_environment else { continue };
         let is_unit_file = |path: &Path| {
@@ -19,8 +20,10 @@ pub(in crate::assemble) fn report_unread(graph: &Graph, vertices: &VertexTable, 
                 _ => false,
             })
         };
-        let managed = vertices.relations.iter().filter(|it| it.owns.as_deref().is_some_and(is_unit_file));
-        let texts = managed.filter_map(|file| file.writes.as_ref()?.0.read());
+        let managed =
+            vertices.relations.iter().enumerate().filter(|(_, it)| it.owns.as_deref().is_some_and(is_unit_file));
+        let managed = managed.inspect(|(number, _)| unit_files.push(*number));
+        let texts = managed.filter_map(|(_, file)| file.writes.as_ref()?.0.read());
         let files: Vec<_> = texts.flat_map(|text| environment_files_in(&text)).chain(on_host.iter().cloned()).collect();
         let senders = graph.edges().iter().filter(|edge| edge.notify && edge.to == number);
         let mut written = senders.flat_map(|edge| vertices.relations[edge.from].written_paths());
@@ -31,4 +34,5 @@ pub(in crate::assemble) fn report_unread(graph: &Graph, vertices: &VertexTable, 
             problems.push(warning.hint("leave out `refresh` and `refreshcmd`".to_owned()));
         }
     }
+    vertices.forget_outlines(unit_files);
 }

@@ -60,6 +60,8 @@ impl Expander<'_> {
     /// Asks the agent to follow the keys with this prefix. Returns whether all of them are known.
     fn follow(&mut self, prefix: String) -> bool {
         let is_known = self.mesh().covers(&prefix);
+        self.walk.note(&prefix);
+        self.walk.step.reads_mesh = true;
         self.pass.result.key_prefixes.insert(prefix);
         is_known
     }

@@ -12,6 +12,7 @@ use mgmt_engine::reason::{Deferral, Reason};
 use mgmt_host::system::paths::normalize_path;
 
 use super::output::{ExpandedItem, Expansion, ExpansionMemory, HostInputs, ModuleEdge};
+use super::trail::TrailWalk;
 use crate::assemble::kinds::KindTable;
 use crate::assemble::options::AssembleOptions;
 use crate::assemble::top_level::declares_name;
@@ -82,6 +83,7 @@ pub(super) struct Expander<'a> {
     pub(super) input: ExpansionInput<'a>,
     pub(super) problems: &'a mut GraphProblems,
     pub(super) pass: ExpansionPass,
+    pub(super) walk: TrailWalk,
     pub(super) expressions: ExpressionCache,
     /// The current item, for messages: a section or kind, and a name.
     pub(super) subject: (&'static str, Option<Datum>),
@@ -97,6 +99,7 @@ pub(super) struct Expander<'a> {
     reported: HashSet<(Option<String>, String)>,
     /// Failures with values from outside. They are warnings, unless the dry run shows a mistake at their position.
     outside_failures: BTreeMap<Option<SourceLocation>, GraphProblem>,
+    /// Whether a limit was reached, or an update has given up.
     pub(super) is_stopped: bool,
 }
 
@@ -106,6 +109,7 @@ impl<'a> Expander<'a> {
             input,
             problems,
             pass: ExpansionPass::default(),
+            walk: TrailWalk::default(),
             expressions: ExpressionCache::default(),
             subject: ("", None),
             error_handling: ErrorHandling::Report,
@@ -195,7 +199,11 @@ impl<'a> Expander<'a> {
     /// Reports a problem, unless it has been reported.
     pub(super) fn report(&mut self, problem: GraphProblem) {
         let place = problem.location.map(|location| self.problems.place(location));
-        if self.error_handling != ErrorHandling::Ignore && self.reported.insert((place, problem.message.clone())) {
+        if self.error_handling == ErrorHandling::Ignore {
+            return;
+        }
+        self.walk.note((&place, &problem.subject, &problem.message, &problem.hint));
+        if self.reported.insert((place, problem.message.clone())) {
             self.outside_failures.remove(&problem.location);
             self.problems.push(problem);
         }
@@ -245,6 +253,7 @@ impl<'a> Expander<'a> {
         if may_wait && self.error_handling != ErrorHandling::Ignore {
             let reason = self.problems.headline(&GraphProblem { subject: String::new(), ..problem.clone() });
             self.pass.needs_dry_run = true;
+            self.walk.note((&problem.subject, &reason));
             self.outside_failures
                 .entry(problem.location)
                 .or_insert(GraphProblem { severity: Severity::Warning, ..problem });

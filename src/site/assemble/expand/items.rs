@@ -41,14 +41,19 @@ impl Expander<'_> {
             has_expressions(node) || ["for", "when", "template"].iter().any(|key| node.get(key).is_some());
         let key = is_computed.then(|| self.memory_key(section, node, module));
         let last = key.as_ref().and_then(|key| self.input.memory.get(key)).map_or(&[][..], Vec::as_slice);
+        let is_use = matches!(section, ItemSection::Use);
         let earlier: HashMap<Cow<'_, str>, _> = last
             .iter()
+            .take_while(|_| !is_use)
             .filter(|item| !item.note.is_elsewhere)
             .filter_map(|item| Some((item.get("name")?.text()?, &**item)))
             .collect();
         let start = self.pass.items.len();
         let errors = self.problems.errors();
         let result = self.expand_rounds(section, node, module, file, &earlier);
+        self.walk.note((&key, result.is_ok()));
+        // The trail does not know the items of a module that waits.
+        self.require(result.is_ok() || !is_use);
         if let Err(Unavailable::Waiting(_)) = result {
             self.pass.items.truncate(start);
             self.pass.items.extend(
@@ -57,15 +62,15 @@ impl Expander<'_> {
             );
         }
         if let Some(key) = key {
-            self.pass.result.memory.insert(key, self.pass.items[start..].to_vec());
+            let items = self.items_to_remember(section, start, last);
+            self.pass.result.memory.insert(key, items);
         }
         match result {
             Ok(()) => {}
             Err(Unavailable::Waiting(reason)) => self.add_placeholder(section, node, module, &file.scope, reason),
             Err(_) => {
                 self.pass.result.gaps.has_errors = true;
-                self.pass.result.may_lack_secrets |=
-                    matches!(section, ItemSection::Use) && self.problems.errors() > errors;
+                self.pass.result.may_lack_secrets |= is_use && self.problems.errors() > errors;
             }
         }
     }
@@ -73,9 +78,12 @@ impl Expander<'_> {
     fn memory_key(&mut self, section: ItemSection, node: YamlNode<'_>, module: &ModuleUse) -> String {
         let texts = IDENTITY_KEYS.map(|key| node.get(key).and_then(YamlNode::as_text).unwrap_or_default());
         let key = format!("{}\n{}\n{}", module.identity, section.name(), texts.join("\n"));
-        let occurrences = self.pass.declarations.entry(key.clone()).or_default();
-        *occurrences += 1;
-        format!("{key}\n{occurrences}")
+        if !self.walk.kind.is_update() {
+            let occurrences = self.pass.declarations.entry(key.clone()).or_default();
+            *occurrences += 1;
+            self.walk.step.occurrence = *occurrences;
+        }
+        format!("{key}\n{}", self.walk.step.occurrence)
     }
 
     fn expand_rounds(
@@ -98,6 +106,7 @@ impl Expander<'_> {
         };
         // On another host, the loop may have other rounds.
         self.pass.result.gaps.has_unnamed_modules |= matches!(section, ItemSection::Use) && node.get("for").is_some();
+        self.walk.note(node.get("for").is_some());
         if rounds.iter().all(|round| !round.applies) {
             self.check_syntax(node);
         }
@@ -198,6 +207,7 @@ impl Expander<'_> {
         }
         let directory =
             known.rfind('/').map_or(Path::new("/").to_owned(), |slash| module.directory.join(&known[..=slash]));
+        self.walk.note(&directory);
         self.pass.result.gaps.unknown_directories.push(mgmt_host::system::paths::normalize_path(&directory));
     }
 }

@@ -45,6 +45,7 @@ pub(super) fn complete_duplicates(items: &mut Vec<Arc<ExpandedItem>>) {
         groups = duplicates(items);
     }
     for numbers in groups {
+        numbers.iter().for_each(|number| Arc::make_mut(&mut items[*number]).note.has_duplicate = true);
         let group: Vec<&ExpandedItem> = numbers.iter().map(|number| &*items[*number]).collect();
         let Some(fields) = merged_fields(&group) else { continue };
         let is_from_outside = group.iter().any(|item| item.note.is_from_outside);

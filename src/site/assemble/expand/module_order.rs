@@ -38,11 +38,14 @@ fn end_name(prefix: &str) -> String {
     format!("module {}", prefix.trim_end_matches('/'))
 }
 
+/// Whether an item comes after a `module[NAME]`.
+pub(super) fn has_reference(item: &ExpandedItem) -> bool {
+    let names_module = |reference: &Datum| reference.text().is_some_and(|text| module_name(&text).is_some());
+    item.get("after").is_some_and(|after| after.as_list().iter().any(names_module))
+}
+
 /// Adds the edges, and returns the references that are wrong.
 pub(super) fn order_modules(pass: &mut ExpansionPass) -> Vec<GraphProblem> {
-    let names_module = |reference: &Datum| reference.text().is_some_and(|text| module_name(&text).is_some());
-    let has_reference =
-        |item: &ExpandedItem| item.get("after").is_some_and(|after| after.as_list().iter().any(names_module));
     let noop = ItemSection::Resources(JUNCTION);
     let root = ModuleUse {
         prefix: String::new(),

@@ -10,6 +10,7 @@ use super::expander::{ErrorHandling, Expander};
 use super::output::{ItemSection, ModuleEdge, ModuleUse};
 use super::rounds::ItemRound;
 use super::shapes::{AssignedValue, Assignment};
+use super::trail::PassKind;
 use crate::assemble::collect::makes_value;
 use crate::assemble::model::PruneSwitch;
 use crate::assemble::resources;
@@ -38,19 +39,30 @@ impl Expander<'_> {
         marks: Marks,
         inherited_meta: &[DataEntry],
     ) {
-        let (input, root) = (self.input, document.root());
-        self.checked(|problems| TopLevelKeys::read(document, input.kinds, input.options, problems));
-        let directory = path.parent().unwrap_or(path).to_owned();
-        let files = (!self.pass.is_dry_run).then(|| Arc::clone(&input.host.files));
-        let scope =
-            ValueScope::new(&input.options.hostname, Arc::clone(&input.host.facts), files, directory.clone(), marks);
-        let mut module = ModuleUse {
+        let module = ModuleUse {
             identity: format!("{prefix} {}", path.display()),
             prefix,
-            directory,
+            directory: path.parent().unwrap_or(path).to_owned(),
             meta: Vec::new(),
             for_modules: Vec::new(),
         };
+        self.visit_file(module, |this, module| this.expand_use(path, document, module, given, marks, inherited_meta));
+    }
+
+    fn expand_use(
+        &mut self,
+        path: &Path,
+        document: &Arc<Document>,
+        mut module: ModuleUse,
+        given: Vec<Assignment>,
+        marks: Marks,
+        inherited_meta: &[DataEntry],
+    ) {
+        let (input, root) = (self.input, document.root());
+        self.checked(|problems| TopLevelKeys::read(document, input.kinds, input.options, problems));
+        let (facts, files) =
+            (Arc::clone(&input.host.facts), (!self.pass.is_dry_run).then(|| Arc::clone(&input.host.files)));
+        let scope = ValueScope::new(&input.options.hostname, facts, files, module.directory.clone(), marks);
 
         let (value_items, export_items): (Vec<_>, _) = self
             .maps(root.get("collect"), "collect", "{map: backends, hosts: ['web*']}")
@@ -79,8 +91,12 @@ impl Expander<'_> {
             module.meta = self.file_meta(root, &file.scope, inherited_meta);
         }
         self.read_prune_switch(root, &module.prefix);
+        self.finish_head(&table, &module, &file);
         let module = Arc::new(module);
 
+        if self.walk.kind == PassKind::Mesh {
+            return self.visit_readers(document, &module, &file);
+        }
         self.expand_sections(root, export_items, &module, &file);
         // A value of `--set` may belong to another file of the directory.
         let is_own = |assignment: &&Assignment| !module.prefix.is_empty() || !self.is_argument(assignment);
@@ -93,6 +109,7 @@ impl Expander<'_> {
         let crate::document::YamlValue::Map(mut pairs) = root.value() else { return };
         // An empty one must not pass for a missing one.
         let Some(node) = pairs.find(|pair| pair.key == "prune").map(|pair| pair.value) else { return };
+        self.walk.note(node.as_text());
         let is_flag =
             |text: &str| ["true", "false", "yes", "no", "on", "off", "y", "n"].contains(&&*text.to_lowercase());
         let is_name = |text: &&str| {
@@ -144,9 +161,8 @@ impl Expander<'_> {
         }
         sections.push((ItemSection::Edges, self.maps(root.get("edges"), "edges", "{from: …, to: …}")));
         sections.push((ItemSection::Collect, export_items));
-        for (section, items) in sections {
-            items.into_iter().for_each(|item| self.expand_declaration(section, item, module, file));
-        }
+        let all = sections.into_iter().flat_map(|(section, items)| items.into_iter().map(move |item| (section, item)));
+        self.visit_declarations(all.collect(), module, file);
     }
 
     /// Reports an assignment such as `app/port` if the file with this prefix has no `use` of that name.
@@ -203,6 +219,7 @@ impl Expander<'_> {
     ) -> Result<(), Unavailable> {
         for key in ["after", "notify"] {
             for reference in self.setting(item, key, scope)?.iter().flat_map(Datum::as_list) {
+                self.walk.note((key, reference.fingerprint(), reference.place.line, reference.place.column));
                 let (prefix, user, reference) = (prefix.to_owned(), Arc::clone(user), reference.clone());
                 self.pass.module_edges.push(ModuleEdge { prefix, user, reference, notifies: key == "notify" });
             }
@@ -276,6 +293,7 @@ impl Expander<'_> {
         self.check_keys(item, &USE_KEYS)?;
         if !round.applies {
             let names = self.with_errors(ErrorHandling::Ignore, |this| this.module_names(item, &round.scope));
+            self.walk.note(names.as_ref().ok().map(|(_, _, name)| name));
             let gaps = &mut self.pass.result.gaps;
             gaps.has_unnamed_modules |= names.is_err();
             gaps.unused_modules.extend(names.ok().map(|(_, _, name)| format!("{}{name}/", user.prefix)));

@@ -76,6 +76,16 @@ pub(super) enum ItemSection {
     Use,
 }
 
+/// A script kind has another table entry after each edit of its folder.
+impl std::hash::Hash for ItemSection {
+    fn hash<H: std::hash::Hasher>(&self, state: &mut H) {
+        match self {
+            Self::Resources(info) => std::ptr::hash(*info, state),
+            other => other.name().hash(state),
+        }
+    }
+}
+
 impl ItemSection {
     /// Items that are no resources get the cautious ones.
     pub(super) fn traits(self) -> &'static KindTraits {

@@ -73,6 +73,8 @@ impl Expander<'_> {
             let message = format!("{} is used in place of the kind that mgmt ships", self.shown_path(path));
             self.report(GraphProblem::warning(used_at, name, message));
         }
-        Ok(Some(register(manifest, folder)))
+        let info = register(manifest, folder);
+        self.walk.note(std::ptr::from_ref(info));
+        Ok(Some(info))
     }
 }

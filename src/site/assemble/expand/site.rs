@@ -1,5 +1,6 @@
 //! A graph file or directory, with all files that it has used and what it has made last.
 
+pub(super) mod changes;
 pub(super) mod named_files;
 pub(super) mod unread_files;
 
@@ -19,8 +20,10 @@ use super::merge::complete_duplicates;
 use super::module_order::{item_origin, order_modules};
 use super::output::{Expansion, ExpansionMemory, HostInputs};
 use super::rule_changes::{find_changes, hold};
+use super::trail::{ExpansionTrail, NodeText, PassKind, TrailWalk};
 use super::typos::find_typos;
 use super::write::write_document;
+use crate::assemble::kept_exports::KeptExports;
 use crate::assemble::kinds::KindTable;
 use crate::assemble::options::AssembleOptions;
 use crate::assemble::top_level::declares_name;
@@ -64,6 +67,11 @@ pub struct GraphSite {
     earlier_templates: TemplateSet,
     /// What the next expansions do about them.
     pub earlier_rules: EarlierRules,
+    /// Whether the next assemblies keep what later ones and updates can use. Their options have to stay the same then.
+    pub keeps_results: bool,
+    /// That of the last expansion, until the assembly takes it.
+    pub(in crate::assemble) trail: Option<ExpansionTrail>,
+    pub(in crate::assemble) kept_exports: KeptExports,
     secrets: Arc<OpenedSecrets>,
     memory: Arc<ExpansionMemory>,
     host_inputs: Option<HostInputs>,
@@ -74,8 +82,9 @@ pub struct GraphSite {
 /// The items of all files, by one set of rules.
 struct ExpandedFiles {
     pass: ExpansionPass,
+    walk: TrailWalk,
     has_second_format: bool,
-    /// Whether a limit was reached.
+    /// Whether a limit was reached, or an update has given up.
     is_stopped: bool,
 }
 
@@ -105,6 +114,9 @@ impl GraphSite {
             templates: TemplateSet::new(Arc::clone(&files)),
             earlier_templates: TemplateSet::new(Arc::clone(&files)),
             earlier_rules: EarlierRules::Ignore,
+            keeps_results: false,
+            trail: None,
+            kept_exports: KeptExports::default(),
             secrets: Arc::default(),
             files,
             memory: Arc::default(),
@@ -266,6 +278,16 @@ impl GraphSite {
         (!expansion.secret_places.is_empty() && is_public()).then(|| warning().hint("chmod 600 it".to_owned()))
     }
 
+    fn input<'a>(
+        &'a self,
+        (options, host): (&'a AssembleOptions, &'a HostInputs),
+        known_exports: &'a KnownExports,
+        kinds: KindTable<'a>,
+    ) -> ExpansionInput<'a> {
+        let Self { files, templates, memory, secrets, .. } = self;
+        ExpansionInput { options, kinds, known_exports, files, templates, host, memory, secrets }
+    }
+
     fn expand_files(
         &mut self,
         (options, machine): (&AssembleOptions, &Machine),
@@ -274,17 +296,10 @@ impl GraphSite {
         problems: &mut GraphProblems,
     ) -> Expansion {
         let (host, unused) = (HostInputs::new(options), problems.clone());
-        let input = ExpansionInput {
-            options,
-            kinds,
-            known_exports,
-            files: &self.files,
-            templates: &self.templates,
-            host: &host,
-            memory: &self.memory,
-            secrets: &self.secrets,
-        };
-        let mut files = self.expand_roots(input, LanguageRules::Current, problems);
+        let input = self.input((options, &host), known_exports, kinds);
+        let kind = if self.keeps_results { PassKind::Record } else { PassKind::Plain };
+        let mut files =
+            self.expand_roots(input, LanguageRules::Current, TrailWalk { kind, ..TrailWalk::default() }, problems);
         let compared = match self.earlier_rules {
             EarlierRules::Ignore => None,
             EarlierRules::Compare | EarlierRules::Hold => Some(LanguageRules::Earlier),
@@ -293,7 +308,7 @@ impl GraphSite {
         if let Some(rules) = compared.filter(|_| files.has_second_format) {
             let (input, mut earlier_problems) =
                 (ExpansionInput { templates: &self.earlier_templates, ..input }, unused);
-            let mut earlier = self.expand_roots(input, rules, &mut earlier_problems);
+            let mut earlier = self.expand_roots(input, rules, TrailWalk::default(), &mut earlier_problems);
             // No earlier release has run a graph that had errors for it.
             if earlier_problems.errors() == 0 {
                 let changes = find_changes((&earlier.pass, &earlier_problems), (&files.pass, problems));
@@ -304,7 +319,8 @@ impl GraphSite {
                 files.pass.result.rule_changes = changes;
             }
         }
-        let ExpandedFiles { mut pass, has_second_format, is_stopped } = files;
+        let ExpandedFiles { mut pass, walk, has_second_format, is_stopped } = files;
+        self.trail = (self.keeps_results && has_second_format && compared.is_none()).then_some(walk.trail);
         pass.result.gaps.unused_modules.retain(|prefix| !pass.used_modules.contains_key(prefix));
         if !is_stopped && (has_second_format || self.directory().is_some()) {
             let wrong_references = order_modules(&mut pass);
@@ -327,12 +343,18 @@ impl GraphSite {
         &self,
         input: ExpansionInput<'_>,
         rules: LanguageRules,
+        walk: TrailWalk,
         problems: &mut GraphProblems,
     ) -> ExpandedFiles {
         let mut expander = Expander::new(input, problems);
+        let kind = walk.kind;
+        (expander.pass.nodes, expander.pass.bytes, expander.walk) = (walk.trail.nodes, walk.trail.bytes, walk);
         let (first_format, second_format): (Vec<_>, Vec<_>) =
             self.open_roots(&mut expander).into_iter().partition(|(_, document)| declares_name(document));
-        for (path, document) in &first_format {
+        for (path, document) in first_format.iter().filter(|_| kind != PassKind::Mesh) {
+            if !second_format.is_empty() {
+                expander.walk.note((path, NodeText(document.root()), document.unknown_tags().len()));
+            }
             let maps = ["resources", "types"].into_iter().filter_map(|key| document.root().get(key));
             maps.for_each(|map| expander.find_kinds(map, path.parent().unwrap_or(path)));
         }
@@ -347,12 +369,18 @@ impl GraphSite {
             rules == LanguageRules::Current && (self.host_inputs.is_none() || input.options.site.is_review);
         let mut expand = || {
             expand_all(&mut expander);
-            expander.check_command_line_values();
+            if kind != PassKind::Mesh {
+                expander.check_command_line_values();
+                expander.walk.trail.effects = expander.settle_effects(expander.walk.trail.effects);
+            }
             let pass =
                 std::mem::replace(&mut expander.pass, ExpansionPass { is_dry_run: true, ..ExpansionPass::default() });
+            let trail = &mut expander.walk.trail;
+            (trail.nodes, trail.bytes) = (pass.nodes, pass.bytes);
+            trail.needs_dry_run |= pass.needs_dry_run;
             // The dry run finds the mistakes that would show only when other hosts have announced something.
-            if pass.needs_dry_run && wants_dry_run {
-                expand_all(&mut expander);
+            if trail.needs_dry_run && wants_dry_run {
+                expander.dry_run(expand_all);
             }
             pass
         };
@@ -363,7 +391,12 @@ impl GraphSite {
         });
         expander.report_outside_failures();
         pass.result.documents = first_format.into_iter().map(|(_, document)| document).collect();
-        ExpandedFiles { pass, has_second_format: !second_format.is_empty(), is_stopped: expander.is_stopped }
+        ExpandedFiles {
+            pass,
+            walk: expander.walk,
+            has_second_format: !second_format.is_empty(),
+            is_stopped: expander.is_stopped,
+        }
     }
 
     fn open_roots(&self, expander: &mut Expander<'_>) -> Vec<(PathBuf, Arc<Document>)> {

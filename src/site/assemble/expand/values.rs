@@ -32,7 +32,7 @@ pub(super) struct DeclaredValue<'d> {
 
 impl DeclaredValue<'_> {
     /// The assignments that count, and whether the default does.
-    fn in_force(&self) -> (Vec<Assignment>, bool) {
+    pub(super) fn in_force(&self) -> (Vec<Assignment>, bool) {
         let mut all = [&self.layers[..], &self.given].concat();
         match all.iter().rposition(Assignment::replaces) {
             Some(start) => (all.split_off(start), false),
@@ -218,7 +218,7 @@ impl Expander<'_> {
             ))
         } else {
             table.in_progress.push(number);
-            let binding = self.with_errors(ErrorHandling::InValues, |this| this.work_out(table, number));
+            let binding = self.with_errors(ErrorHandling::InValues, |this| this.visit_value(table, number));
             table.in_progress.pop();
             binding
         };
@@ -234,7 +234,7 @@ impl Expander<'_> {
         self.evaluate(node, &table.scope)
     }
 
-    fn work_out(&mut self, table: &mut ValueTable<'_>, number: usize) -> Binding {
+    pub(super) fn work_out(&mut self, table: &mut ValueTable<'_>, number: usize) -> Binding {
         let DeclaredValue { place, node, is_collected, shape, .. } = table.declared[number];
         let (name, (assignments, has_default)) =
             (table.declared[number].name.clone(), table.declared[number].in_force());

@@ -15,7 +15,7 @@ const COMPARED_MAX: usize = 500;
 /// Reports each resource that contradicts an earlier one: as an error if `strict`, otherwise as a warning.
 pub(in crate::assemble) fn check_edited_lines(
     graph: &Graph,
-    vertices: &VertexTable,
+    vertices: &mut VertexTable,
     strict: bool,
     problems: &mut GraphProblems,
 ) {
@@ -25,6 +25,7 @@ pub(in crate::assemble) fn check_edited_lines(
             files.entry(&edits.path).or_default().push((number, edits));
         }
     }
+    let mut contradicted = Vec::new();
     for (path, edits) in files {
         let edits = &edits[..edits.len().min(COMPARED_MAX)];
         for (count, (number, later)) in edits.iter().enumerate() {
@@ -32,6 +33,7 @@ pub(in crate::assemble) fn check_edited_lines(
                 first.contradicted_line(later).or_else(|| later.contradicted_line(first)).is_some()
             };
             let Some((first, _)) = edits[..count].iter().find(contradicts) else { continue };
+            contradicted.push(*first);
             let message = format!(
                 "contradicts {}: each would undo the change of the other in {}",
                 graph.vertices()[*first].id,
@@ -46,4 +48,5 @@ pub(in crate::assemble) fn check_edited_lines(
             problems.push(problem);
         }
     }
+    vertices.forget_outlines(contradicted);
 }

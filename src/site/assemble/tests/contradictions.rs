@@ -26,7 +26,7 @@ resources:
 
 pub(super) fn known(entries: &[(String, String)]) -> KnownExports {
     let entries = entries.iter().map(|(key, value)| (Key::parse(key).unwrap(), ValueBytes::from(value.as_bytes())));
-    let kinds = KINDS.iter().map(|info| info.name).chain(["k/"]).map(str::to_owned).collect();
+    let kinds = KINDS.iter().map(|info| info.name).chain(["k/", "m/", Key::PEERS]).map(str::to_owned).collect();
     KnownExports { view: ExportView::from_entries(Revision(1), kinds, entries), ..KnownExports::default() }
 }
 

@@ -4,10 +4,10 @@
 use std::collections::BTreeMap;
 
 use crate::assemble::claims::real_paths_of;
-use crate::assemble::model::{BuiltDeclarations, VertexTable};
+use crate::assemble::model::BuiltDeclarations;
 
-/// Makes all resources sensitive that edit such a file. Those after the first `own_count` are collected.
-pub(super) fn mark_editors(declarations: &mut BuiltDeclarations<'_>, own_count: usize, vertices: &mut VertexTable) {
+/// Makes all resources sensitive that edit such a file.
+pub(super) fn mark_editors(declarations: &mut BuiltDeclarations<'_>) {
     if !declarations.declared.iter().any(|declared| declared.meta.sensitive) {
         return;
     }
@@ -24,15 +24,13 @@ pub(super) fn mark_editors(declarations: &mut BuiltDeclarations<'_>, own_count: 
                 declared.note.has_only_known_secrets && declared.note.waits_for.is_none();
         }
     }
-    for (number, (declared, built)) in declarations.declared.iter_mut().zip(&declarations.built).enumerate() {
+    for (declared, built) in declarations.declared.iter_mut().zip(&declarations.built) {
         if let Some(file) = built.relations.edited_file.as_ref().filter(|_| !declared.meta.sensitive)
             && let Some(is_blanked) = files.get(&real.of_target(&file.path))
         {
             file.has_secrets.get_or_init(|| ());
             declared.meta.sensitive = true;
             declared.meta.shows_faults = *is_blanked || !built.relations.has_check;
-            // An export that is built again alone would lose its mark.
-            vertices.claims.take_if(|_| number >= own_count);
         }
     }
 }

@@ -75,7 +75,7 @@ pub(super) fn check_meta_applies(declared: &DeclaredResource<'_>, built: &BuiltR
 }
 
 /// The gate that confines a resource to these times. It takes over `meta.poll`.
-pub(super) fn gate(
+pub(in crate::assemble) fn gate(
     mut times: AllowedTimes,
     id: &Id,
     meta: &mut Meta,

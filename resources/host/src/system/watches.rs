@@ -127,6 +127,11 @@ impl SignalReceiver for NoReceiver {
     fn raised(&self, _: &[VertexTicket]) {}
 
     fn ticked(&self, _: VertexTicket) {}
+
+    /// Otherwise its signal would split those of one turn, which have to reach the engine at once.
+    fn relay(&self) -> Option<Vec<Signal>> {
+        Some(Vec::new())
+    }
 }
 
 impl FileWatches {

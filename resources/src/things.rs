@@ -4,7 +4,9 @@
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher, Hash, Hasher};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use mgmt_host::system::checksum::short_digest;
 use mgmt_host::system::files::FileStamp;
@@ -35,7 +37,7 @@ pub struct Thing {
     pub role: ThingRole,
     /// The resource that removes it. Paths and access need none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub removal: Option<Box<Declaration>>,
+    pub removal: Option<SharedDeclaration>,
     /// The given parameters whose values stay in force when they are dropped.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub settings: Vec<Cow<'static, str>>,
@@ -132,6 +134,41 @@ pub struct Declaration {
     pub ending: BTreeMap<String, String>,
 }
 
+/// Cheap to clone and to hash. Each new graph does both for all collected lines.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+#[serde(from = "Declaration")]
+pub struct SharedDeclaration {
+    hash: u64,
+    declaration: Arc<Declaration>,
+}
+
+impl From<Declaration> for SharedDeclaration {
+    fn from(declaration: Declaration) -> Self {
+        let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(&declaration);
+        Self { hash, declaration: Arc::new(declaration) }
+    }
+}
+
+impl std::ops::Deref for SharedDeclaration {
+    type Target = Declaration;
+
+    fn deref(&self) -> &Declaration {
+        &self.declaration
+    }
+}
+
+impl Hash for SharedDeclaration {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        state.write_u64(self.hash);
+    }
+}
+
+impl Serialize for SharedDeclaration {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        Declaration::serialize(self, serializer)
+    }
+}
+
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(untagged)]
 pub enum StoredValue {
@@ -222,7 +259,7 @@ impl Thing {
 
     #[must_use]
     pub fn removed_by(self, removal: Declaration) -> Self {
-        Self { removal: Some(Box::new(removal)), ..self }
+        Self { removal: Some(removal.into()), ..self }
     }
 
     #[must_use]
@@ -260,8 +297,10 @@ impl Thing {
     /// Gives it the name that all spellings of its path share. A part gets its file into the name.
     pub fn resolve(&mut self, real: &mut RealPaths) {
         if let Sign::Line(path) | Sign::Block(path) = &mut self.sign {
-            *path = real.of_entry(path);
-            self.name = format!("{} in {}", self.name, path.display());
+            if !real.has_real_parent(path) {
+                *path = real.of_entry(path);
+            }
+            self.name = [&self.name, " in ", &path.to_string_lossy()].concat();
         } else if let Some(path) = self.path().filter(|path| !real.has_real_parent(path)) {
             self.name = real.of_entry(path).to_string_lossy().into_owned();
         } else if let (Sign::Unseen, Some(_), Some(start)) = (&self.sign, &self.removal, self.name.find(" /")) {

@@ -44,7 +44,8 @@ pub(super) fn choose<'d>(
             *known = thing;
         }
     }
-    (things.filter(|thing| std::ptr::eq(*thing, described[&*thing.entry.thing.name])).collect(), described)
+    let is_unique = described.len() == things.clone().count();
+    (things.filter(|thing| is_unique || std::ptr::eq(*thing, described[&*thing.entry.thing.name])).collect(), described)
 }
 
 /// For a [`continued_graph`], the unchanged things with dormant entries may be missing from both ledger and things.

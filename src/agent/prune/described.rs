@@ -113,20 +113,29 @@ impl PruneInput<'_> {
     pub(super) fn complete_things(&mut self) {
         let mut real = self.real_paths();
         let collected: foldhash::HashSet<&Id> = self.exchange.collected.iter().map(|it| &it.id).collect();
-        for (vertex, relations) in self.graph.vertices().iter().zip(self.relations.iter_mut()) {
-            let mut things = own_things(vertex, relations);
+        let mut implied_later = None;
+        for (vertex, relations) in self.graph.vertices().iter().zip(self.relations.iter_mut()).rev() {
+            let (mut things, is_collected) = (own_things(vertex, relations), collected.contains(&vertex.id));
+            // The parameters of a resource that waits are not all known.
+            if is_stand_in(vertex) {
+                continue;
+            }
+            // All parts of a file imply it, and only the last of these descriptions counts.
+            things.retain(|thing| implied_later.as_ref() != Some(thing));
+            if let Some(thing) = things.last().filter(|thing| thing.role == ThingRole::Implied) {
+                implied_later = Some(thing.clone());
+            }
             if let (Some(directory), Some(source), None) = (&relations.owns, &relations.copies_from, &relations.purges)
             {
                 things.extend(copied_members(directory, source, COPIED_MEMBERS_MAX));
             }
             for thing in &mut things {
-                if collected.contains(&vertex.id) && thing.role != ThingRole::Unwanted {
+                if is_collected && thing.role != ThingRole::Unwanted {
                     only_name(thing);
                 }
                 thing.resolve(&mut real);
             }
-            // The parameters of a resource that waits are not all known.
-            relations.things.0 = (!is_stand_in(vertex)).then_some(things);
+            relations.things.0 = Some(things);
         }
     }
 

@@ -5,8 +5,9 @@ use std::io::Read as _;
 use std::path::Path;
 
 use mgmt_engine::resource::Fault;
+use rustix::buffer::spare_capacity;
 use rustix::fs::{FileType, OFlags, fstat};
-use rustix::io::Errno;
+use rustix::io::{Errno, retry_on_intr};
 
 use crate::kinds::file::attributes::file_type;
 use crate::kinds::file::entry_ref::EntryRef;
@@ -33,7 +34,12 @@ pub(super) fn read_bounded(path: &Path, bytes_max: u64) -> Result<Option<Option<
     let Some(size) = usize::try_from(stat.st_size).ok().filter(|size| *size as u64 <= bytes_max) else {
         return Ok(None);
     };
-    let mut bytes = Vec::with_capacity(size);
-    Open::from(file).take(bytes_max + 1).read_to_end(&mut bytes).map_err(|error| Fault::path("read", path, error))?;
+    let mut bytes = Vec::with_capacity(size + 1);
+    // One call usually gets all of it, while `read_to_end` begins with small pieces.
+    let count = retry_on_intr(|| rustix::io::read(&file, spare_capacity(&mut bytes))).map_err(fault)?;
+    Open::from(file)
+        .take((bytes_max + 1).saturating_sub(count as u64))
+        .read_to_end(&mut bytes)
+        .map_err(|error| Fault::path("read", path, error))?;
     Ok((bytes.len() as u64 <= bytes_max).then_some(Some(bytes)))
 }

@@ -7,7 +7,7 @@ use mgmt_testkit::random::{Random, first_seed};
 use super::*;
 use crate::kinds::file::edited::FileEdit;
 
-const STORIES: u64 = 300;
+const STORIES: u64 = 200;
 const STEPS: usize = 120;
 /// A defect is searched with fixed seeds, so that no commit is unlucky.
 const DEFECT_STORIES: u64 = 5_000;

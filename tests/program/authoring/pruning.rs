@@ -311,6 +311,29 @@ fn an_agent_prunes_a_rename_at_once_and_a_mere_removal_on_request() {
 }
 
 #[test]
+fn an_edit_of_contents_alone_reaches_the_ledger() {
+    let site = site("");
+    let write = |files: &str| {
+        let optional = "{path: c, content: x, when: \"'1' in file('HERE/value')\"}";
+        write_graph(&site, "prune: site", &format!("{optional}, {files}"));
+    };
+    site.replace("value", "1");
+    write("{path: a, content: one}");
+    let _agent = site.start("graph.yaml");
+    write("{path: a, content: two}");
+    site.wait_for_file("a", "two");
+    // That edit is no reason for what leaves later.
+    site.replace("value", "0");
+    site.wait_for_output("status", "it has left without an edit");
+    write("{path: a, content: three}");
+    site.wait_for_file("a", "three");
+    write("b");
+    wait_until("a is pruned", || !site.path("a").exists());
+    write("{path: b, content: include HERE/c}");
+    site.wait_for_output("status", "uses it");
+}
+
+#[test]
 fn the_switch_takes_one_name() {
     for (files, message) in [
         ("prune: true\nresources: {}", "has to be a name"),

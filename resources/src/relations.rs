@@ -45,7 +45,7 @@ pub struct ResourceRelations {
     /// Whether a command has to accept each new version of its file.
     pub has_check: bool,
     /// The lines that it edits in a file. Resources that edit the same file must not contradict each other.
-    pub edits: Option<EditedLines>,
+    pub edits: Option<Arc<EditedLines>>,
     /// Something other than a path that only one resource may own, such as `the unit nginx.service`.
     pub exclusive_name: Option<String>,
     /// Like `exclusive_name`, but only against exports: old graphs may have two resources for it.

@@ -201,7 +201,7 @@ fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResourc
         problems.extend(part.as_ref().and_then(|part| problem_without_append(part, create)));
     }
     let (Some(path), Some(part), true) = (path, part, problems.is_empty()) else { return Err(problems) };
-    let edits = Some(part.edited_lines(&path, absent));
+    let edits = Some(part.edited_lines(&path, absent).into());
     let thing = match &part {
         // No other value of it replaces this one.
         ManagedPart::Line { line: Some(line), versions: None } if context.sensitive => {

@@ -13,9 +13,10 @@ use std::path::{Path, PathBuf};
 
 use foldhash::{HashMap, HashSet};
 use mgmt_engine::id::Id;
-use mgmt_host::system::paths::{RealPaths, is_within};
+use mgmt_host::system::paths::{RealPaths, is_within, split_path};
 use mgmt_resources::kind::{DependencyKey, EditedFile, KeptState, OwnedState, ResourceRelations, WrittenContents};
 
+pub(super) use lines::Claimant;
 use lines::LineIndex;
 
 /// Resolves paths with the symbolic links of this host and those that the graph creates.
@@ -97,7 +98,7 @@ impl Claims {
         Some(if relations.owns_directory() { self.real_paths.of_target(path) } else { self.real_paths.of_entry(path) })
     }
 
-    pub(super) fn add(&mut self, id: &Id, relations: &ResourceRelations) {
+    pub(super) fn add(&mut self, id: &Id, relations: &ResourceRelations, claimant: Claimant) {
         let owner = self.owners.len();
         self.owners.push(id.clone());
         if let Some(path) = self.real_path_of(relations) {
@@ -106,7 +107,7 @@ impl Claims {
                 Entry::Vacant(entry) => _ = entry.insert((owner, PathClaim::of(relations))),
             }
         }
-        self.add_part(owner, relations);
+        self.add_part(owner, relations, claimant);
         for path in &relations.also_writes {
             self.also_written.entry(self.real_paths.of_entry(path).into()).or_insert(owner);
         }
@@ -122,12 +123,12 @@ impl Claims {
         }
     }
 
-    fn add_part(&mut self, owner: usize, relations: &ResourceRelations) {
+    fn add_part(&mut self, owner: usize, relations: &ResourceRelations, claimant: Claimant) {
         let Some(file) = &relations.edited_file else { return };
         let editors = self.edited_files.entry(self.real_paths.of_entry(&file.path).into()).or_default();
         match &relations.edits {
             Some(edits) => {
-                editors.lines.add(edits, owner);
+                editors.lines.add(edits, owner, claimant);
                 editors.line_parts.push((owner, file.clone()));
             }
             None => editors.other_parts.push((owner, file.clone())),
@@ -171,13 +172,13 @@ impl Claims {
         let Some(position) = parts.iter().position(|(owner, _)| self.owners[*owner] == *id) else { return false };
         let (owner, _) = parts.swap_remove(position);
         editors.lines.remove(owner);
-        let fits = self.editor_contradiction(relations).is_none();
-        self.add_part(owner, relations);
+        let fits = self.editor_contradiction(relations, Claimant::New).is_none();
+        self.add_part(owner, relations, Claimant::New);
         fits
     }
 
     /// Why a resource cannot be beside the others, if it would be an error among local ones too.
-    pub(super) fn contradiction(&mut self, relations: &ResourceRelations) -> Option<String> {
+    pub(super) fn contradiction(&mut self, relations: &ResourceRelations, claimant: Claimant) -> Option<String> {
         if let Some((name, owner)) =
             relations.exclusive_name.as_ref().and_then(|it| self.exclusive_names.get_key_value(it))
         {
@@ -189,13 +190,13 @@ impl Claims {
             }
         }
         self.owner_contradiction(relations)
-            .or_else(|| self.editor_contradiction(relations))
+            .or_else(|| self.editor_contradiction(relations, claimant))
             .or_else(|| self.home_contradiction(relations))
     }
 
     /// The same for an export. Its author has not seen this graph, so it also yields where a local resource might mean it.
-    pub(super) fn export_contradiction(&mut self, relations: &ResourceRelations) -> Option<String> {
-        if let Some(why) = self.contradiction(relations) {
+    pub(super) fn export_contradiction(&mut self, relations: &ResourceRelations, claimant: Claimant) -> Option<String> {
+        if let Some(why) = self.contradiction(relations, claimant) {
             return Some(why);
         }
         if let Some((name, owner)) =
@@ -222,11 +223,13 @@ impl Claims {
         }
         let edited = relations.edited_file.as_ref().map(|file| self.real_paths.of_entry(&file.path));
         let path = owned.or(edited).filter(|_| !relations.removes_path())?;
-        path.ancestors().skip(1).find_map(|directory| {
-            let (owner, other) = self.paths.get(directory.as_os_str())?;
-            let leaves_no_room = other.decides_contents() || other.replaces_directory;
-            leaves_no_room.then(|| format!("{} decides all of {}", self.owners[*owner], directory.display()))
-        })
+        std::iter::successors(Some(&*path), |it| Some(split_path(it).0).filter(|_| it.as_os_str().len() > 1))
+            .skip(1)
+            .find_map(|directory| {
+                let (owner, other) = self.paths.get(directory.as_os_str())?;
+                let leaves_no_room = other.decides_contents() || other.replaces_directory;
+                leaves_no_room.then(|| format!("{} decides all of {}", self.owners[*owner], directory.display()))
+            })
     }
 
     fn owner_contradiction(&mut self, relations: &ResourceRelations) -> Option<String> {
@@ -243,7 +246,7 @@ impl Claims {
         Some(format!("it would undo the change of {} in {}", self.owners[*owner], path.display()))
     }
 
-    fn editor_contradiction(&mut self, relations: &ResourceRelations) -> Option<String> {
+    fn editor_contradiction(&mut self, relations: &ResourceRelations, claimant: Claimant) -> Option<String> {
         let file = relations.edited_file.as_ref()?;
         let (real, path) = (self.real_paths.of_entry(&file.path), file.path.display());
         if let Some((owner, other)) = self.paths.get(real.as_os_str())
@@ -251,16 +254,20 @@ impl Claims {
         {
             return Some(format!("{} decides all of {path}", self.owners[*owner]));
         }
-        let editors = self.edited_files.get(real.as_os_str())?;
+        let editors = self.edited_files.get_mut(real.as_os_str())?;
         // Parts of different kinds have no common description, so they are tried on an empty file.
         let undoes = |first: &EditedFile, second: &EditedFile| {
             let both = first.part.edit(b"").and_then(|contents| second.part.edit(&contents));
             both.is_some_and(|contents| first.part.edit(&contents).is_some())
         };
         let other_kinds = if relations.edits.is_some() { &editors.other_parts } else { &editors.line_parts };
-        let owner = relations.edits.as_ref().and_then(|edits| editors.lines.opponent(edits)).or_else(|| {
-            other_kinds.iter().find(|(_, other)| undoes(file, other) || undoes(other, file)).map(|(owner, _)| *owner)
-        })?;
+        let owner =
+            relations.edits.as_ref().and_then(|edits| editors.lines.opponent(edits, claimant)).or_else(|| {
+                other_kinds
+                    .iter()
+                    .find(|(_, other)| undoes(file, other) || undoes(other, file))
+                    .map(|(owner, _)| *owner)
+            })?;
         Some(format!("it contradicts {}: each would undo the change of the other in {path}", self.owners[owner]))
     }
 

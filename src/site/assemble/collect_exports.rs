@@ -19,11 +19,11 @@ use mgmt_resources::traits::Subject;
 use mgmt_store::ValueBytes;
 
 use crate::assemble::builder::VertexBuilder;
-use crate::assemble::claims::Claims;
+use crate::assemble::claims::{Claimant, Claims};
 use crate::assemble::collect::CollectItem;
 use crate::assemble::kept_exports::{KeptExport, KeptExports};
 use crate::assemble::meta;
-use crate::assemble::model::{BuiltDeclaration, BuiltDeclarations, DeclaredResource, ParameterOrigin};
+use crate::assemble::model::{BuiltDeclarations, DeclaredResource, ParameterOrigin};
 use crate::export_record;
 use crate::exports::{CollectedResource, ExportedResource, SkippedExport};
 
@@ -45,7 +45,8 @@ pub(super) struct ExportCollector<'a, 'd> {
     earlier: KeptExports,
     kept: Option<&'a mut KeptExports>,
     ids: HashSet<Id>,
-    pub(super) resources: Vec<BuiltDeclaration<'d>>,
+    /// The own ones, to which it adds.
+    declarations: &'a mut BuiltDeclarations<'d>,
     pub(super) collected: Vec<CollectedResource>,
     pub(super) skipped: Vec<SkippedExport>,
     /// Paths of exports that cannot be collected now. Files that exist there are not purged.
@@ -76,20 +77,20 @@ pub(super) enum ExportSource<'o> {
 /// Why an export is not collected, and the path it would have had.
 pub(super) struct SkipReason(String, Option<PathBuf>);
 
-impl<'a> ExportCollector<'a, '_> {
+impl<'a, 'd> ExportCollector<'a, 'd> {
     pub(super) fn new(
-        own_declarations: &BuiltDeclarations<'_>,
+        declarations: &'a mut BuiltDeclarations<'d>,
         builder: &'a VertexBuilder<'a>,
         items: &'a [CollectItem],
         claims: Claims,
         mut kept: Option<&'a mut KeptExports>,
     ) -> Self {
-        let own_ids = own_declarations.iter().map(|(declared, _)| declared.id.clone());
+        let own_ids = declarations.declared.iter().map(|declared| declared.id.clone());
         let ids = if items.is_empty() { HashSet::new() } else { own_ids.collect() };
-        let (resources, collected, skipped, unpurged_paths) = Default::default();
+        let (collected, skipped, unpurged_paths) = Default::default();
         let begin = |kept| std::mem::replace(kept, KeptExports { items: items.to_vec(), ..KeptExports::default() });
         let earlier = kept.as_deref_mut().map(begin).filter(|earlier| earlier.items == items).unwrap_or_default();
-        Self { builder, items, claims, earlier, kept, ids, resources, collected, skipped, unpurged_paths }
+        Self { builder, items, claims, earlier, kept, ids, declarations, collected, skipped, unpurged_paths }
     }
 
     /// Collects what the items ask for, host by host in alphabetical order, and members before hosts that are gone. If
@@ -113,7 +114,8 @@ impl<'a> ExportCollector<'a, '_> {
         hosts.insert(own_host, own_exports);
         // Most exports are collected once.
         let count = hosts.values().map(Vec::len).sum::<usize>().min(COLLECTED_MAX);
-        self.resources.reserve(count);
+        self.declarations.reserve(count);
+        self.kept.iter_mut().for_each(|kept| kept.by_vertex.reserve(count));
         self.ids.reserve(count);
         let mut hosts = Vec::from_iter(hosts);
         hosts.sort_by_key(|(host, _)| self.builder.known_exports.departure(host).filter(|_| *host != own_host));
@@ -143,10 +145,10 @@ impl<'a> ExportCollector<'a, '_> {
         candidate: &ExportCandidate<'_>,
         item: &CollectItem,
         add_directory: bool,
-    ) -> Result<(BuiltExport, Option<Box<KeptExport>>), SkipReason> {
+    ) -> Result<(BuiltExport, Claimant, Option<Box<KeptExport>>), SkipReason> {
         let may_keep = self.kept.is_some() && item.info.traits.writes_contents();
         let (&ExportSource::StoredRecord(record), true) = (&candidate.source, may_keep) else {
-            return Ok((candidate.build(self.builder, item, add_directory)?, None));
+            return Ok((candidate.build(self.builder, item, add_directory)?, Claimant::New, None));
         };
         let earlier = self.earlier.by_vertex.remove_entry(&candidate.vertex_id(item, add_directory));
         if let Some((id, kept)) = earlier.filter(|(_, kept)| kept.is_for(candidate.id, record)) {
@@ -159,6 +161,7 @@ impl<'a> ExportCollector<'a, '_> {
             };
             return Ok((
                 BuiltExport { declared, built, dropped_parameters: kept.dropped_parameters.clone() },
+                Claimant::Kept,
                 Some(kept),
             ));
         }
@@ -171,7 +174,7 @@ impl<'a> ExportCollector<'a, '_> {
             is_sensitive: export.declared.meta.sensitive,
             dropped_parameters: export.dropped_parameters.clone(),
         });
-        Ok((export, kept.map(Box::new)))
+        Ok((export, Claimant::New, kept.map(Box::new)))
     }
 
     fn collect(
@@ -180,7 +183,8 @@ impl<'a> ExportCollector<'a, '_> {
         item: &CollectItem,
         add_directory: bool,
     ) -> Result<(), SkipReason> {
-        let (BuiltExport { declared, built, dropped_parameters }, kept) = self.build(candidate, item, add_directory)?;
+        let (BuiltExport { declared, built, dropped_parameters }, claimant, kept) =
+            self.build(candidate, item, add_directory)?;
         let (id, path) = (declared.id.clone(), built.relations.owns.clone());
         if self.collected.len() == COLLECTED_MAX {
             return Err(SkipReason(format!("this host collects at most {COLLECTED_MAX} resources"), path));
@@ -188,7 +192,7 @@ impl<'a> ExportCollector<'a, '_> {
         if self.ids.contains(&id) {
             return Err(SkipReason(format!("this host has its own {id}"), path));
         }
-        if let Some(why) = self.claims.export_contradiction(&built.relations) {
+        if let Some(why) = self.claims.export_contradiction(&built.relations, claimant) {
             self.claims.note_refused(&built.relations);
             return Err(SkipReason(why, path));
         }
@@ -196,14 +200,14 @@ impl<'a> ExportCollector<'a, '_> {
         if let Some(path) = path.as_ref().filter(|path| protected.iter().any(|protected| overlap(path, protected))) {
             return Err(SkipReason(format!("its path {} is used by mgmt itself", path.display()), None));
         }
-        self.claims.add(&id, &built.relations);
+        self.claims.add(&id, &built.relations, claimant);
         self.ids.insert(id.clone());
         let (host, name) = (candidate.host.to_owned(), candidate.id.name.to_string());
         if let Some((all, kept)) = self.kept.as_deref_mut().zip(kept) {
             all.by_vertex.insert(id.clone(), kept);
         }
         self.collected.push(CollectedResource { id, host, name, path, dropped_parameters });
-        self.resources.push((declared, built));
+        self.declarations.extend([(declared, built)]);
         Ok(())
     }
 }

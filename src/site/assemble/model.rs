@@ -267,10 +267,12 @@ impl<'d> BuiltDeclarations<'d> {
         self.declared.iter().zip(&self.built)
     }
 
+    pub(super) fn reserve(&mut self, count: usize) {
+        self.declared.reserve(count);
+        self.built.reserve(count);
+    }
+
     pub(super) fn extend(&mut self, more: impl IntoIterator<Item = BuiltDeclaration<'d>>) {
-        let more = more.into_iter();
-        self.declared.reserve(more.size_hint().0);
-        self.built.reserve(more.size_hint().0);
         for (declared, built) in more {
             self.declared.push(declared);
             self.built.push(built);

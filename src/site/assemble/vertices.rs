@@ -28,7 +28,7 @@ use mgmt_resources::traits::{Sharing, Subject};
 
 use super::expand::Expansion;
 use crate::assemble::builder::VertexBuilder;
-use crate::assemble::claims::Claims;
+use crate::assemble::claims::{Claimant, Claims};
 use crate::assemble::collect::{CollectItem, not_shared};
 use crate::assemble::collect_exports::ExportCollector;
 use crate::assemble::convert;
@@ -120,12 +120,12 @@ impl VertexBuilder<'_> {
         vertices.outlines = declarations.iter().map(own_outline).collect();
         let mut collector = ExportCollector::new(declarations, self, &vertices.items, claims, kept);
         collector.collect_all(&vertices.exchange.exports);
-        let ExportCollector { mut resources, collected, skipped, unpurged_paths, claims, .. } = collector;
-        for ((declared, built), collected) in resources.iter_mut().zip(&collected) {
+        let ExportCollector { collected, skipped, unpurged_paths, claims, .. } = collector;
+        let added = declarations.declared.iter_mut().zip(&declarations.built).skip(vertices.outlines.len());
+        for ((declared, built), collected) in added.zip(&collected) {
             declared.meta.noop |= vertices.gaps.noop_sources.contains(&declared.location.source);
             vertices.outlines.push(outline::of(declared, built, &collected.dropped_parameters));
         }
-        declarations.extend(resources);
         (vertices.claims, vertices.exchange.collected, vertices.exchange.skipped) =
             (claims.shrink(), collected, skipped);
         unpurged_paths
@@ -430,12 +430,12 @@ fn settle_claims(declarations: &mut BuiltDeclarations<'_>, are_needed: bool, pro
     }
     let mut claims = Claims::with_links_of(declarations.built.iter().map(|built| &built.relations));
     for (declared, built) in declarations.iter().filter(|(declared, _)| is_local(declared)) {
-        claims.add(&declared.id, &built.relations);
+        claims.add(&declared.id, &built.relations, Claimant::New);
     }
     let all = declarations.declared.iter_mut().zip(&mut declarations.built);
     for (declared, built) in all.filter(|(declared, _)| !is_local(declared)) {
-        let Some(why) = claims.contradiction(&built.relations) else {
-            claims.add(&declared.id, &built.relations);
+        let Some(why) = claims.contradiction(&built.relations, Claimant::New) else {
+            claims.add(&declared.id, &built.relations, Claimant::New);
             continue;
         };
         claims.note_refused(&built.relations);

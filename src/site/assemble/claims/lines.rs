@@ -3,14 +3,29 @@
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
+use std::sync::Arc;
 
 use mgmt_host::system::lines::pattern::{EditedLines, LinePattern};
+
+/// Indexing the kept edits costs about as much as this many searches through them.
+const SEARCHES_MAX: usize = 16;
+
+/// What is known of a resource that makes a claim.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(in crate::assemble) enum Claimant {
+    New,
+    /// It was in the last graph as it is, so it contradicts no other such resource.
+    Kept,
+}
 
 /// Each table leads to numbers in `edits`.
 #[derive(Default)]
 pub(super) struct LineIndex {
     /// The edits with their owners.
-    edits: Vec<(EditedLines, usize)>,
+    edits: Vec<(Arc<EditedLines>, usize)>,
+    /// Those of kept resources. They are in no table while only a few new ones have to be compared with them.
+    kept: Vec<(Arc<EditedLines>, usize)>,
+    searches: usize,
     wanted: BTreeMap<String, Vec<usize>>,
     /// By the texts with which unwanted lines start.
     unwanted: BTreeMap<Vec<u8>, Vec<usize>>,
@@ -18,7 +33,16 @@ pub(super) struct LineIndex {
 }
 
 impl LineIndex {
-    pub(super) fn add(&mut self, edits: &EditedLines, owner: usize) {
+    /// Paths that lead to one file now may have led to two in the last graph.
+    fn belongs_to_kept(&self, edits: &EditedLines, claimant: Claimant) -> bool {
+        claimant == Claimant::Kept
+            && self.kept.first().is_none_or(|(it, _)| it.path.as_os_str() == edits.path.as_os_str())
+    }
+
+    pub(super) fn add(&mut self, edits: &Arc<EditedLines>, owner: usize, claimant: Claimant) {
+        if self.belongs_to_kept(edits, claimant) {
+            return self.kept.push((Arc::clone(edits), owner));
+        }
         let number = self.edits.len();
         for line in &edits.wanted {
             self.wanted.entry(line.clone()).or_default().push(number);
@@ -31,6 +55,7 @@ impl LineIndex {
     }
 
     pub(super) fn remove(&mut self, owner: usize) {
+        self.kept.retain(|(_, other)| *other != owner);
         let Some(number) = self.edits.iter().position(|(_, other)| *other == owner) else { return };
         let last = self.edits.len() - 1;
         self.renumber(number, None);
@@ -59,8 +84,13 @@ impl LineIndex {
             .for_each(|it| change(&mut self.unwanted, it.into(), number, new));
     }
 
-    /// An owner that would undo these edits, or whose edits they would undo.
-    pub(super) fn opponent(&self, edits: &EditedLines) -> Option<usize> {
+    /// The first owner that would undo these edits, or whose edits they would undo.
+    pub(super) fn opponent(&mut self, edits: &EditedLines, claimant: Claimant) -> Option<usize> {
+        let searches_kept = !self.belongs_to_kept(edits, claimant) && !self.kept.is_empty();
+        self.searches += usize::from(searches_kept);
+        if self.searches > SEARCHES_MAX {
+            std::mem::take(&mut self.kept).iter().for_each(|(edits, owner)| self.add(edits, *owner, Claimant::New));
+        }
         let removers = edits.wanted.iter().flat_map(|line| {
             self.unwanted_lengths
                 .range(..=line.len())
@@ -74,9 +104,10 @@ impl LineIndex {
                     from_start.take_while(move |(line, _)| line.starts_with(start)).map(|(_, numbers)| numbers)
                 },
             );
-        removers.chain(keepers).flatten().find_map(|number| {
-            let (other, owner) = &self.edits[*number];
-            other.contradicted_line(edits).or_else(|| edits.contradicted_line(other)).map(|_| *owner)
-        })
+        let indexed = removers.chain(keepers).flatten().map(|number| &self.edits[*number]);
+        let contradicts =
+            |other: &EditedLines| other.contradicted_line(edits).or_else(|| edits.contradicted_line(other)).is_some();
+        let others = indexed.chain(self.kept.iter().take_while(|_| searches_kept));
+        others.filter(|(other, _)| contradicts(other)).map(|(_, owner)| *owner).min()
     }
 }

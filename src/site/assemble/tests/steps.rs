@@ -50,6 +50,19 @@ fn new_contents_replace_one_resource_unless_they_contradict_another() {
     assert_eq!(follower.assembled.exchange.skipped, []);
 }
 
+#[test]
+fn few_or_many_new_lines_are_compared_with_the_kept_ones() {
+    for count in [1, 40] {
+        let lines =
+            |group: &'static str| (0..count).map(move |n| line(&format!("{group}{n}"), &format!("{n} "), group));
+        let mut follower = Follower::new("collect: [{kind: line, hosts: ['*']}]", lines("m"));
+        for (group, skipped) in [("z", count), ("a", 2 * count)] {
+            follower.step(lines(group));
+            assert_eq!(follower.assembled.exchange.skipped.len(), skipped);
+        }
+    }
+}
+
 /// Few keys with few values, so that most steps change an export, and many of them contradict another one.
 pub(super) fn any_change() -> impl Strategy<Value = (String, String)> {
     let pick = |words: &'static [&'static str]| prop::sample::select(words);

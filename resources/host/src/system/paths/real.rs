@@ -37,19 +37,30 @@ impl RealPaths {
     /// The path with the symbolic links of its directories resolved, as far as these exist. Its last part is kept, also
     /// if it is a link. `path` has to be normalised.
     pub fn of_entry(&mut self, path: &Path) -> PathBuf {
+        if self.is_in_last_real(path) {
+            return path.to_path_buf();
+        }
         match (path.parent(), path.file_name()) {
-            (Some(parent), Some(name)) => self.of_target(parent).join(name),
+            (Some(parent), Some(name)) => {
+                let real = self.of_target(parent);
+                if real.as_os_str() == parent.as_os_str() {
+                    real.as_os_str().clone_into(&mut self.last_real);
+                }
+                real.join(name)
+            }
             _ => path.to_path_buf(),
         }
     }
 
-    /// Whether [`Self::of_entry`] would return the path as it is. Quick for one member of a directory after another.
+    /// Whether [`Self::of_entry`] would return the path as it is.
     pub fn has_real_parent(&mut self, path: &Path) -> bool {
-        let parent = path.parent().unwrap_or(path);
-        if parent.as_os_str() != self.last_real && self.of_target(parent) == parent {
-            self.last_real = parent.into();
-        }
-        parent.as_os_str() == self.last_real
+        self.is_in_last_real(path) || self.of_entry(path) == path
+    }
+
+    /// Most paths follow another member of their directory. Bytes are compared, because splitting dominates the cost.
+    fn is_in_last_real(&self, path: &Path) -> bool {
+        let rest = path.as_os_str().as_encoded_bytes().strip_prefix(self.last_real.as_encoded_bytes());
+        matches!(rest, Some([b'/', name @ ..]) if !matches!(name, b"" | b"." | b"..") && !name.contains(&b'/'))
     }
 
     /// Like [`Self::of_entry`], but the last part is followed as well.

@@ -61,6 +61,7 @@ impl Expander<'_> {
         }
         let (walk, identity) = (&mut self.walk, module.identity.clone());
         walk.note(&identity);
+        walk.trail.files.reserve(1);
         let outer_file = std::mem::replace(&mut walk.file, walk.trail.files.remove(&identity).unwrap_or_default());
         let outer = (std::mem::take(&mut walk.step), std::mem::take(&mut walk.changed_inputs));
         expand(self, module);
@@ -163,6 +164,7 @@ impl Expander<'_> {
         if kind == PassKind::Record {
             let unvisited = |(section, _): &(ItemSection, _)| DeclarationTrail::new(*section);
             self.walk.file.declarations = all.iter().map(unvisited).collect();
+            self.walk.file.contents.reserve(all.len());
         } else if self.is_stopped {
             return;
         }
@@ -192,7 +194,7 @@ impl Expander<'_> {
             (this.walk.step.first_item, this.walk.step.occurrence) = (first_item, kept.occurrence);
             this.expand_declaration(section, node, module, file);
             let own = if is_use { &[] } else { &this.pass.items[start..] };
-            own.iter().map(|item| this.walk.note_item(item)).collect::<Box<[_]>>()
+            own.iter().map(|item| this.walk.note_item(item)).collect::<Vec<_>>()
         });
         self.require(step.effects == kept.effects);
         let trail = &mut self.walk.file;
@@ -206,10 +208,16 @@ impl Expander<'_> {
             trail.readers.entry(input).or_default().insert(number);
         }
         let kept = &mut trail.declarations[number];
-        for (index, _) in kept.contents.iter().zip(&contents).enumerate().filter(|(_, (then, now))| then != now) {
-            self.walk.changed_items.push((first_item + index, Arc::clone(&self.pass.items[start + index])));
+        kept.step = step;
+        if !is_update {
+            kept.contents_start = trail.contents.len();
+            return trail.contents.extend(contents);
         }
-        (kept.step, kept.contents) = (step, contents);
+        for (index, (then, now)) in trail.contents[kept.contents_start..].iter_mut().zip(contents).enumerate() {
+            if std::mem::replace(then, now) != now {
+                self.walk.changed_items.push((first_item + index, Arc::clone(&self.pass.items[start + index])));
+            }
+        }
     }
 
     /// All items of the present declaration. An update makes only some of those of a module, and the others are the `last`.

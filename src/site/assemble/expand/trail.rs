@@ -76,6 +76,8 @@ pub(super) struct FileTrail {
     pub(super) module_values: u64,
     pub(super) values: HashMap<Box<str>, Arc<ValueTrail>>,
     pub(super) declarations: Vec<DeclarationTrail>,
+    /// The fingerprints of their items. Many small lists would keep the freed memory around them from the kernel.
+    pub(super) contents: Vec<u64>,
     /// Numbers in `declarations`. One that has stopped reading something may still be listed.
     pub(super) readers: HashMap<ReadInput, BTreeSet<usize>>,
 }
@@ -95,13 +97,13 @@ pub(super) struct DeclarationTrail {
     pub(super) node: u32,
     pub(super) text: Option<u64>,
     pub(super) step: StepResult,
-    /// The contents of each of its items. Those of a module are in the trail of its file.
-    pub(super) contents: Box<[u64]>,
+    /// Where its items begin in [`FileTrail::contents`]. Those of a module are in the trail of its file.
+    pub(super) contents_start: usize,
 }
 
 impl DeclarationTrail {
     pub(super) fn new(section: ItemSection) -> Self {
-        Self { section, node: 0, text: None, step: StepResult::default(), contents: Box::default() }
+        Self { section, node: 0, text: None, step: StepResult::default(), contents_start: 0 }
     }
 }
 

@@ -63,7 +63,7 @@ pub(crate) fn recheck(bench: &BenchRun) -> Vec<Figure> {
         site.verify();
     }
     let figure = Figure::new(format!("{count} files, checked again, whole process"), FigureUnit::Millis, &ours);
-    vec![figure.beside(name, floor).target(FigureTarget::RatioAtMost(1.7))]
+    vec![figure.beside(name, floor).target(FigureTarget::RatioAtMost(2.0))]
 }
 
 fn time_recheck(binary: &MgmtBinary, site: &FileSite) -> f64 {

@@ -312,7 +312,7 @@ async fn repair_members_only(
 ) -> Result<Applied, Fault> {
     let members = repair_members(host, drift, &parent_dir, change, context)?;
     sync_members(host, &drift.desired, parent_dir).await?;
-    Ok(Applied::changed(members_change_text("", members)))
+    Ok(if members == 0 { Applied::Unchanged } else { Applied::changed(members_change_text("", members)) })
 }
 
 async fn repair_attributes(
@@ -444,8 +444,7 @@ fn repair_members(
         keep_good,
         change,
         &context.stop,
-    )?;
-    Ok(drift.steps.len())
+    )
 }
 
 async fn sync_members(host: &HostServices, desired: &FileSpec, parent_dir: ParentDir) -> Result<(), Fault> {

@@ -12,6 +12,7 @@ use rustix::io::Errno;
 
 use mgmt_engine::resource::{Fault, StopSignal, Urgency};
 use mgmt_host::safety::change::Change;
+use mgmt_host::system::files::if_present;
 
 use crate::kinds::file::attributes::{self, file_type};
 use crate::kinds::file::compared::ComparedContents;
@@ -23,7 +24,7 @@ use crate::kinds::file::parent_dir::ParentDir;
 use crate::kinds::file::protected::{PathRelation, ProtectedPaths};
 use crate::kinds::file::remove::{open_subdirectory, remove, unlink};
 use crate::kinds::file::stale_temp;
-use crate::kinds::file::tree::{TreeAction, TreeStep, unless_gone};
+use crate::kinds::file::tree::{TreeAction, TreeStep};
 use crate::kinds::file::write::{NewFileVersion, TempFile};
 
 /// The directory in which the present step works. All steps of one directory follow each other.
@@ -33,6 +34,7 @@ struct StepDirectory {
 }
 
 /// Carries out all steps. With `keep_good`, a new version is synced before it replaces a version that may be good.
+/// Returns how many were still needed.
 pub(super) fn apply_steps(
     drift: &FileDrift,
     entry: EntryRef<'_>,
@@ -40,13 +42,14 @@ pub(super) fn apply_steps(
     keep_good: bool,
     change: &Change<'_>,
     stop: &StopSignal,
-) -> Result<(), Fault> {
+) -> Result<usize, Fault> {
     let root = &drift.desired.path;
     let root_fd = entry.open_directory().map_err(|error| Fault::path("open", root, error))?;
     let resolved = ParentDir::resolved_path(&drift.desired);
     // Cleaning reads the whole directory. A tree that only gets owners and modes has no temporary files.
     let cleans = !drift.desired.slow && (drift.desired.purge || drift.desired.entry_type.sources().next().is_some());
     let mut current: Option<StepDirectory> = None;
+    let mut done = 0;
     for step in &drift.steps {
         if stop.urgency() != Urgency::None {
             return Err(Fault::path("repair", root, "cancelled; the remaining members follow after the next start"));
@@ -67,9 +70,22 @@ pub(super) fn apply_steps(
         if removes && protected.relation(&resolved.join(&step.path)) != PathRelation::Unrelated {
             return Err(Fault::path("remove", &path, "mgmt needs it"));
         }
-        apply_step(drift, step, directory, &path, keep_good, change, stop)?;
+        match apply_step(drift, step, directory, &path, keep_good, change, stop) {
+            Ok(()) => done += 1,
+            Err(_) if is_obsolete(drift, step) => {}
+            Err(fault) => return Err(fault),
+        }
     }
-    Ok(())
+    Ok(done)
+}
+
+/// Whether the member has gone since the check, as an upload does that gets its final name.
+fn is_obsolete(drift: &FileDrift, step: &TreeStep) -> bool {
+    let lacks_member = |top: &Path| {
+        let path = top.join(&step.path);
+        matches!(if_present(path.symlink_metadata()), Ok(None)) && path.parent().is_some_and(Path::is_dir)
+    };
+    lacks_member(&drift.desired.path) && drift.desired.entry_type.sources().all(lacks_member)
 }
 
 fn apply_step(
@@ -98,7 +114,7 @@ fn apply_step(
         TreeAction::Remove => remove(directory, name, path, change, stop),
         TreeAction::SetAttributes(mode) => {
             let repair = || attributes::repair(entry, drift.ids, None, |_| *mode).map(drop);
-            unless_gone(ComparedContents::keep_across(drift.compared.as_deref(), entry, repair), directory, name)
+            ComparedContents::keep_across(drift.compared.as_deref(), entry, repair)
         }
         TreeAction::Directory(mode) => {
             remove_old()?;

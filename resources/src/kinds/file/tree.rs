@@ -153,7 +153,7 @@ impl TreeComparison<'_> {
             wanted = present_names(source, touched.as_deref()).map_err(|error| self.source_fault(relative, error))?;
             wanted.retain(|name| !is_temporary(name) && !self.is_skipped(relative, name));
             for name in &wanted {
-                self.compare_member(&relative.join(name), name, source, target_dir, depth)?;
+                unless_gone(self.compare_member(&relative.join(name), name, source, target_dir, depth), source, name)?;
             }
         }
         if let (true, Some(target_dir)) = (self.scope.purge || self.scope.attributes, target_dir) {
@@ -530,8 +530,8 @@ impl TreeComparison<'_> {
     }
 }
 
-/// It is no failure if a member has gone during the work on it, as an upload does that gets its final name.
-pub(super) fn unless_gone(result: Result<(), Fault>, directory: &OwnedFd, name: &OsStr) -> Result<(), Fault> {
+/// It is no failure if a member has gone during its comparison, as an upload does that gets its final name.
+fn unless_gone(result: Result<(), Fault>, directory: &OwnedFd, name: &OsStr) -> Result<(), Fault> {
     match result {
         Err(_) if matches!(statat(directory, name, AtFlags::SYMLINK_NOFOLLOW), Err(Errno::NOENT)) => Ok(()),
         result => result,

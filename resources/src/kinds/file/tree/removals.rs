@@ -71,6 +71,8 @@ impl PlannedPurge<'_> {
 
 /// Whether [`visit_files`] would visit anything. Each check asks, so no directory is read beyond the first file.
 fn has_files(path: &Path, depth: usize) -> Result<bool, Errno> {
+    /// A file among these spares the descent into directories, of which thousands may be empty.
+    const FIRST_NAMES: usize = 32;
     let follow = if depth == 0 { OFlags::empty() } else { OFlags::NOFOLLOW };
     let directory = match rustix::fs::open(path, OFlags::DIRECTORY | OFlags::CLOEXEC | follow, Mode::empty()) {
         Err(Errno::NOENT) => return Ok(false),
@@ -78,6 +80,10 @@ fn has_files(path: &Path, depth: usize) -> Result<bool, Errno> {
         _ if depth > DEPTH_MAX => return Ok(true),
         other => other?,
     };
+    let is_file = |name| path.join(name).symlink_metadata().is_ok_and(|entry| !entry.is_dir());
+    if unsorted_names(&directory)?.take(FIRST_NAMES).any(|name| name.is_ok_and(is_file)) {
+        return Ok(true);
+    }
     // A directory that cannot be read matters only if no other has a file.
     let mut answer = Ok(false);
     for name in unsorted_names(directory)? {

@@ -13,7 +13,7 @@ use mgmt_host::HostServices;
 use mgmt_host::system::files::state::StateError;
 use mgmt_resources::kind::ResourceRelations;
 use mgmt_resources::remnants::presence;
-use mgmt_resources::things::{Presence, Sign, ThingRole};
+use mgmt_resources::things::{Presence, PruneRule, Sign, ThingRole};
 use mgmt_site::assemble::{AssembleOptions, AssembledGraph, GraphSite};
 
 use super::decide::{
@@ -25,7 +25,7 @@ use super::ledger::{Doubt, GraphNumber, Ledger, Origin, Sighting};
 use super::ledger_file::{LedgerFile, OpenLedger};
 use super::removals::{self, AddedRemoval, Surroundings};
 use super::report::RemnantList;
-use super::update::GraphUpdate;
+use super::update::ChangedResources;
 use super::witness::{Making, Watched, WatchedThings, Witness};
 
 /// The result of the decision on one graph.
@@ -182,9 +182,13 @@ impl Pruner {
         if changed.is_empty() && edited.is_none() {
             return true;
         }
-        let (mut update, mut running) = (GraphUpdate::new(changed), self.running());
+        let (mut update, mut running) = (ChangedResources::new(changed), self.running());
         let mut run = GraphRun { replaces: running.decision.graph, now_ms: unix_ms(), ..running.run.clone() };
+        // A save judges the remnants again, because what has kept one may have gone from the host.
+        let may_go =
+            |it: &Remnant| it.verdict != Verdict::Silent && !matches!(it.entry.thing.rule, PruneRule::Never(_));
         if running.problem.is_some()
+            || (edited.is_some() && run.name.is_some() && running.decision.remnants.iter().any(may_go))
             || !running.removals.is_empty()
             || given.version != run.version
             || update.may_affect(&running.decision.remnants, &self.host)
@@ -204,7 +208,7 @@ impl Pruner {
         is_recorded
     }
 
-    fn record_update(&self, update: &mut GraphUpdate, run: &GraphRun) -> Result<bool, Failure> {
+    fn record_update(&self, update: &mut ChangedResources, run: &GraphRun) -> Result<bool, Failure> {
         let mut seen = self.witness.observations();
         let mut watched = update.graph.vertices().iter().filter_map(|vertex| seen.watched.get(&vertex.id)).flatten();
         if watched.any(|it| it.making != Making::Decided) {

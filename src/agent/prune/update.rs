@@ -17,12 +17,12 @@ use super::ledger_file::OpenLedger;
 
 /// Only the changed resources.
 #[derive(Default)]
-pub(super) struct GraphUpdate {
+pub(super) struct ChangedResources {
     pub(super) graph: Graph,
     pub(super) relations: Vec<ResourceRelations>,
 }
 
-impl GraphUpdate {
+impl ChangedResources {
     pub(super) fn new(changed: Vec<(Vertex, ResourceRelations)>) -> Self {
         let mut update = Self::default();
         for (vertex, relations) in changed.into_iter().filter(|(vertex, _)| !is_stand_in(vertex)) {

@@ -29,6 +29,8 @@ pub(super) fn real_paths_of<'a>(relations: impl IntoIterator<Item = &'a Resource
 #[derive(Default)]
 pub(super) struct Claims {
     real_paths: RealPaths,
+    /// After [`Claims::shrink`]: the links that these paths lead through, with their targets on the host.
+    links: Vec<(PathBuf, Option<PathBuf>)>,
     owners: Vec<Id>,
     paths: BTreeMap<OsString, (usize, PathClaim)>,
     edited_files: HashMap<OsString, FileEditors>,
@@ -155,7 +157,18 @@ impl Claims {
         if edited_files.is_empty() {
             owners = Vec::new();
         }
-        Self { real_paths, owners, edited_files, disputed_paths, ..Self::default() }
+        let links = real_paths.followed().iter().map(|link| (link.clone(), link.read_link().ok())).collect();
+        Self { real_paths, links, owners, edited_files, disputed_paths, ..Self::default() }
+    }
+
+    /// Whether the known links are unchanged. There are few, however many directories the graph has.
+    pub(super) fn has_same_links(&self) -> bool {
+        self.links.iter().all(|(link, target)| link.read_link().ok() == *target)
+    }
+
+    /// Whether all paths lead where they did. It looks at each directory.
+    pub(super) fn has_same_paths(&self) -> bool {
+        self.real_paths.is_current()
     }
 
     /// Lets a resource want other contents, while its other relations stay. Returns false if that may change which

@@ -2,7 +2,7 @@
 //!
 //! The readers of a changed value, edited declarations and changed exports are built again, each alone. If all keep their
 //! [outlines](outline), and their new contents contradict nothing, they take the places of their earlier versions. The
-//! result then equals a new assembly, as far as the links and packages of the host are still the same.
+//! result then equals a new assembly, as far as the host is still the same: of that, only links are looked at.
 
 use std::fmt;
 use std::sync::Arc;
@@ -117,6 +117,7 @@ impl GraphUpdater {
     /// the graph has to be assembled again.
     #[must_use]
     pub fn follow_files(self, site: &mut GraphSite, to: UpdateTarget<'_>) -> Option<GraphUpdate> {
+        self.claims.has_same_paths().then_some(())?;
         let mut update = GraphUpdate::new(Self { kinds: FoundKinds::default(), ..self });
         update.build_readers(site, ChangedInputs::Files, to)?;
         Some(update)
@@ -184,6 +185,7 @@ impl GraphUpdate {
         let gate = timetable::gate(times, &id, &mut meta, to.host);
         self.built += 1;
         let fits = self.built <= CHANGED_MAX
+            && (self.built > 1 || self.updater.claims.has_same_links())
             && self.updater.outlines.get(number) == Some(&Some(outline))
             && (&meta, built.resource.traits()) == (&old.meta, old.resource.traits())
             && old.gates.declared().eq(gate.as_ref().and_then(|gate| gate.declared()))

@@ -45,6 +45,20 @@ pub(crate) struct RenderedTemplate {
     inputs: Vec<(TemplateInput, Option<u64>)>,
 }
 
+/// A template as a result has read it.
+#[derive(Debug, PartialEq, Eq, Hash)]
+pub(crate) struct TemplateVersion(Arc<str>, Option<u64>);
+
+impl RenderedTemplate {
+    /// Its own template, and those that this has included or looked for.
+    pub(crate) fn templates(&self) -> impl Iterator<Item = TemplateVersion> {
+        self.inputs.iter().filter_map(|(input, then)| match input {
+            TemplateInput::Template(path) => Some(TemplateVersion(Arc::clone(path), *then)),
+            _ => None,
+        })
+    }
+}
+
 impl TemplateSources {
     fn get(&self, path: &str) -> Option<Arc<TemplateFile>> {
         let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
@@ -170,6 +184,14 @@ impl TemplateSet {
             && rendered.inputs.iter().all(|(input, then)| then.is_some() && self.fingerprint(input, scope) == *then)
     }
 
+    pub(crate) fn has_version(&self, TemplateVersion(path, then): &TemplateVersion) -> bool {
+        Some(self.file_fingerprint(path)) == *then
+    }
+
+    fn file_fingerprint(&self, path: &str) -> u64 {
+        self.sources.get(path).map_or(0, |file| file.fingerprint)
+    }
+
     /// `None` if the input has to be read again in any case.
     fn fingerprint(&self, input: &TemplateInput, scope: &ValueScope) -> Option<u64> {
         match input {
@@ -177,7 +199,7 @@ impl TemplateSet {
                 scope.get(name.as_str()?).map_or(Some(0), |binding| binding.ok().map(|datum| datum.fingerprint()))
             }
             TemplateInput::Fact(name) => Some(scope.facts().get(name.as_str()?).map_or(0, Datum::fingerprint)),
-            TemplateInput::Template(path) => Some(self.sources.get(path).map_or(0, |file| file.fingerprint)),
+            TemplateInput::Template(path) => Some(self.file_fingerprint(path)),
             TemplateInput::HostFile => None,
         }
     }

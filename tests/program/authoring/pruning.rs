@@ -334,6 +334,20 @@ fn an_edit_of_contents_alone_reaches_the_ledger() {
 }
 
 #[test]
+fn an_edit_of_contents_prunes_a_remnant_that_nothing_keeps_any_longer() {
+    let site = site("");
+    let write = |files: &str| write_graph(&site, "prune: site", files);
+    write("{path: d/, state: exists}, {path: a, content: one}");
+    let _agent = site.start("graph.yaml");
+    site.replace("d/foreign", "");
+    write("{path: a, content: two}");
+    site.wait_for_file("a", "two");
+    std::fs::remove_file(site.path("d/foreign")).unwrap();
+    write("{path: a, content: three}");
+    wait_until("d is pruned", || !site.path("d").exists());
+}
+
+#[test]
 fn the_switch_takes_one_name() {
     for (files, message) in [
         ("prune: true\nresources: {}", "has to be a name"),

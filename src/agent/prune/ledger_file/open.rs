@@ -17,7 +17,7 @@ use super::layout::{DecodedLedger, FirstLine, LineRange, encode};
 use crate::prune::decide::{Described, GraphRun, choose, continued_graph, is_dormant};
 use crate::prune::ledger::{Entry, GraphNumber, Ledger, Sighting};
 
-/// The file is written anew when its changes exceed both this part of the rest, and this size. Each start reads them.
+/// The file is rewritten when its changes exceed both this part of the rest, and this size. Each start reads them.
 const CHANGES_DIVISOR: usize = 8;
 const CHANGES_BYTES_MIN: usize = 16 << 10;
 
@@ -192,7 +192,7 @@ impl OpenLedger {
         Ok(())
     }
 
-    /// Returns false if the file has to be written anew.
+    /// Returns false if the file has to be rewritten.
     fn append(&mut self, path: &Path) -> io::Result<bool> {
         let (Some(whole), entries) = (&self.file, &self.ledger.entries) else { return Ok(false) };
         let saved = |entry: &Entry| self.saved.get(&entry.thing.name);

@@ -3,6 +3,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use indexmap::IndexSet;
+
 use super::expander::Expander;
 use super::output::{ExpandedItem, ItemSection, ModuleUse};
 use super::rounds::ItemRound;
@@ -165,10 +167,11 @@ impl Expander<'_> {
             let unvisited = |(section, _): &(ItemSection, _)| DeclarationTrail::new(*section);
             self.walk.file.declarations = all.iter().map(unvisited).collect();
             self.walk.file.contents.reserve(all.len());
-        } else if self.is_stopped {
-            return;
         }
         for (number, (section, node)) in all.into_iter().enumerate() {
+            if self.is_stopped && kind != PassKind::Record {
+                return;
+            }
             if kind == PassKind::Samples {
                 readers.contains(&number).then(|| self.expand_declaration(section, node, module, file));
                 continue;
@@ -176,7 +179,10 @@ impl Expander<'_> {
             let (kept, text) =
                 (&mut self.walk.file.declarations[number], fingerprint((NodeText(node), node.last_line())));
             kept.node = node.number();
-            if kept.text.replace(text) != Some(text) || readers.contains(&number) {
+            if kept.text.replace(text) != Some(text)
+                || readers.contains(&number)
+                || !kept.templates.iter().all(|it| self.input.templates.has_version(it))
+            {
                 self.visit_declaration(number, node, module, file);
             }
         }
@@ -198,7 +204,11 @@ impl Expander<'_> {
         });
         self.require(step.effects == kept.effects);
         let trail = &mut self.walk.file;
-        let reads_surroundings = is_use || node.get("template").is_some() || names.iter().any(|it| is_host_name(it));
+        let with_template = if node.get("template").is_some() { &self.pass.items[start..] } else { &[] };
+        let templates = with_template.iter().flat_map(|item| &item.rendered).flat_map(|it| it.templates());
+        trail.declarations[number].templates = IndexSet::<_>::from_iter(templates).into_iter().collect();
+        let is_rendered = with_template.iter().all(|item| item.rendered.is_some() && !item.is_kept);
+        let reads_surroundings = is_use || !is_rendered || names.iter().any(|it| is_host_name(it));
         let others = [
             step.reads_mesh.then_some(ReadInput::Mesh),
             is_use.then_some(ReadInput::ModuleValues),

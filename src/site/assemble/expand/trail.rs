@@ -11,7 +11,7 @@ use foldhash::HashMap;
 
 use super::output::{ExpandedItem, ItemSection};
 use crate::document::{YamlNode, YamlValue};
-use crate::jinja::{Binding, DataEntry, Unavailable, fingerprint};
+use crate::jinja::{Binding, DataEntry, Marks, TemplateVersion, Unavailable, fingerprint};
 
 /// The keys of a resource that the expansion compares with those of other resources.
 const LINKING_KEYS: [&str; 11] =
@@ -47,7 +47,7 @@ pub(super) enum ReadInput {
     ModuleValues,
     /// Through the `collect` of a module.
     Mesh,
-    /// A template, a module, a fact, or a file of the host.
+    /// A module, a fact, a file of the host, or a template that has given no result.
     Surroundings,
 }
 
@@ -97,13 +97,14 @@ pub(super) struct DeclarationTrail {
     pub(super) node: u32,
     pub(super) text: Option<u64>,
     pub(super) step: StepResult,
+    pub(super) templates: Box<[TemplateVersion]>,
     /// Where its items begin in [`FileTrail::contents`]. Those of a module are in the trail of its file.
     pub(super) contents_start: usize,
 }
 
 impl DeclarationTrail {
     pub(super) fn new(section: ItemSection) -> Self {
-        Self { section, node: 0, text: None, step: StepResult::default(), contents_start: 0 }
+        Self { section, node: 0, text: None, step: StepResult::default(), templates: Box::default(), contents_start: 0 }
     }
 }
 
@@ -145,7 +146,12 @@ impl TrailWalk {
         self.note((item.section, item.place.line, item.place.column, &item.note, item.is_kept));
         for field @ DataEntry { datum, .. } in &item.fields {
             let (value, links) = (datum.fingerprint(), !has_contents || LINKING_KEYS.contains(&field.name()));
-            self.note((field.name(), datum.totals().marks, datum.is_nothing(), links.then_some(value)));
+            self.note((
+                field.name(),
+                datum.totals().marks.only(Marks::SENSITIVE),
+                datum.is_nothing(),
+                links.then_some(value),
+            ));
             contents = fingerprint((contents, value, datum.place.line, datum.place.column));
         }
         contents

@@ -139,6 +139,30 @@ fn only_the_readers_of_a_change_are_built_again() {
     }
 }
 
+#[test]
+fn a_key_takes_the_place_of_its_default_without_an_assembly() {
+    let text = "collect: [{key: a, default: x}]\nresources: {file: [{path: /q/a, content: '{{ a }}'}]}";
+    assert_eq!(Follower::new(text, []).step([key("a", "y")]), Some(1));
+}
+
+#[test]
+fn a_link_that_has_moved_leads_to_an_assembly() {
+    let directory = tempfile::tempdir().unwrap();
+    let (top, link) = (directory.path().display(), directory.path().join("current"));
+    let graph = |text: &str| {
+        let files =
+            format!("[{{path: {top}/one/f, content: {text}}}, {{path: {top}/current/f, content: '{{{{ a }}}}'}}]");
+        format!("collect: [{{key: a}}]\nresources: {{file: {files}}}")
+    };
+    let mut follower = Follower::new(&graph("x"), [key("a", "x")]);
+    std::os::unix::fs::symlink("two", &link).unwrap();
+    assert_eq!(follower.edit(&[("graph.yaml", graph("y"))]), None);
+    assert_eq!(follower.step([key("a", "y")]), Some(1));
+    std::fs::remove_file(&link).and_then(|()| std::os::unix::fs::symlink("one", &link)).unwrap();
+    assert_eq!(follower.step([key("a", "z")]), None);
+    assert_eq!(follower.assembled.exchange.waiting.len(), 1);
+}
+
 #[derive(Debug, Clone)]
 enum Step {
     Mesh(Vec<(String, String)>),

@@ -116,7 +116,7 @@ fn a_ledger_that_is_loaded_in_part_equals_a_whole_one_after_each_step() {
 }
 
 #[test]
-fn changes_are_appended_until_the_file_is_written_anew() {
+fn changes_are_appended_until_the_file_is_rewritten() {
     let mut both = TwoLedgers::new(0);
     let files = Vec::from_iter((1..60).map(|edit| both.edit(edit)));
     let rewrites = files.windows(2).filter(|pair| !pair[1].starts_with(&pair[0])).count();

@@ -26,6 +26,7 @@ use crate::kinds::file::entry_ref::EntryRef;
 use crate::kinds::file::parent_dir::{self, ParentDir, attributes_path};
 use crate::kinds::file::protected::ProtectedPaths;
 use crate::kinds::file::tree::TreeAction;
+use crate::kinds::file::write::edit_basis::EditBasis;
 use crate::kinds::file::write::{NewFileVersion, TempFile, unnamed};
 use crate::kinds::file::{remove, stale_temp, steps};
 
@@ -183,13 +184,20 @@ async fn write_file(
             host.fsync.sync_file(file).await.map_err(|error| Fault::path("sync", &desired.path, error))?;
         }
     }
+    let basis = replaces.filter(|_| desired.is_edit).map(|checked| EditBasis::open(entry, *checked));
     if desired.is_edit && !is_same_version(entry.stat().ok().as_ref(), drift.present.as_ref()) {
         return Ok(Applied::Unchanged);
     }
     if remove_first {
         remove_present(host, desired, &parent_dir, change, &context.stop)?;
     }
-    if !temporary.persist(entry, drift.only_creates(), change)? {
+    let is_in_place = match basis {
+        Some(basis) => basis.map_or(Ok(false), |basis| temporary.persist_edit(entry, basis, change))?,
+        None => {
+            temporary.persist(entry, drift.only_creates() || (desired.is_edit && drift.present.is_none()), change)?
+        }
+    };
+    if !is_in_place {
         return Ok(Applied::Unchanged);
     }
     let (length, file) = (temporary.length, temporary.into_file());

@@ -4,6 +4,7 @@
 //! At any moment, either the old or the new version is there, complete and with its final owner and mode. A temporary
 //! file that is not renamed is removed. This module must not know why a file is written.
 
+pub(super) mod edit_basis;
 pub(super) mod unnamed;
 
 use std::fs::File;
@@ -25,6 +26,7 @@ use crate::kinds::file::contents::ContentStream;
 use crate::kinds::file::entry_ref::EntryRef;
 use crate::kinds::file::security::{SecuredEntry, WantedSecurity};
 use crate::kinds::file::stale_temp;
+use edit_basis::EditBasis;
 
 /// A new version of a file.
 pub(super) struct NewFileVersion<'a> {
@@ -144,6 +146,36 @@ impl<'a> TempFile<'a> {
             Err(Errno::EXIST) if only_create => return Ok(false),
             result => result.map_err(|error| rename_fault(entry.path, error))?,
         }
+        self.note_renamed(entry);
+        Ok(true)
+    }
+
+    /// Renames it over the version from which it was made. If that has changed, it stays, and the result is false.
+    pub(super) fn persist_edit(
+        &mut self,
+        entry: EntryRef<'_>,
+        basis: EditBasis,
+        change: &Change<'_>,
+    ) -> Result<bool, Fault> {
+        let mut passed_on = Ok(());
+        // Keeping the version for undo takes long enough for another program to write.
+        let replace = || {
+            basis.is_still_at(entry).then_some(()).ok_or(None)?;
+            self.rename(entry, false).map_err(Some)?;
+            passed_on = self.file.as_ref().map_or(Ok(()), |file| basis.pass_on_appended(file));
+            Ok(())
+        };
+        match change.replacing(entry.dir, entry.name, entry.path, replace) {
+            Err(None) => return Ok(false),
+            Err(Some(error)) => return Err(rename_fault(entry.path, error)),
+            Ok(()) => self.note_renamed(entry),
+        }
+        passed_on
+            .map(|()| true)
+            .map_err(|error| Fault::path("keep what another program has appended to", entry.path, error))
+    }
+
+    fn note_renamed(&mut self, entry: EntryRef<'_>) {
         self.renamed = true;
         if let Some(file) = &self.file {
             // Programs that open the file from now on must not find it locked.
@@ -151,7 +183,6 @@ impl<'a> TempFile<'a> {
                 tracing::debug!("cannot unlock {}: {error}", entry.path.display());
             }
         }
-        Ok(true)
     }
 
     fn rename(&self, entry: EntryRef<'_>, only_create: bool) -> Result<(), Errno> {

@@ -18,7 +18,7 @@ fn left_by_earlier_release(command: &str, list: &str) -> SiteDirectory {
     site.ok(command);
     site.shell(&format!(
         r#"rm out/new; printf on > out/ssl; printf data > out/everywhere; rm plain
-        list=$(find . -path '{list}'); grep -q ',"rules":"current"' "$list"; sed -i 's/,"rules":"current"//' "$list""#
+        list=$(find . -path '{list}'); grep -q '"rules":"current",' "$list"; sed -i 's/"rules":"current",//' "$list""#
     ));
     site
 }

@@ -127,8 +127,10 @@ impl LockedHostDir {
             Err(Errno::WOULDBLOCK) => return Err(already_running(&host_dir.hostname, subdirectory, &mut lock)),
             Err(error) => return Err(cannot_create(&path, &error.into())),
         }
-        lock.set_len(0)
-            .and_then(|()| writeln!(lock, "{}", std::process::id()))
+        // Not emptied first: that waits for the disk, and makes ext4 write the file out when it is closed.
+        let line = format!("{}\n", std::process::id());
+        lock.write_all(line.as_bytes())
+            .and_then(|()| lock.set_len(line.len() as u64))
             .map_err(|e| cannot_create(&path, &e))?;
         Ok(Self { path: directory, _lock: lock, temporary: None })
     }

@@ -13,7 +13,7 @@ struct Receiver {
 
 impl SignalReceiver for Receiver {
     fn raised(&self, tickets: &[VertexTicket]) {
-        self.calls.lock().unwrap().push(tickets.len());
+        self.calls.lock().expect("no call panics").push(tickets.len());
     }
 
     fn ticked(&self, _: VertexTicket) {}

@@ -183,7 +183,7 @@ pub(super) fn inputs_of(site: &GraphSite, options: &AssembleOptions, checkout: &
     let mut digests = site.digests();
     let directory = normalize_path(&options.directory);
     let file = |path: PathBuf| {
-        let digest = digests.remove(&path).unwrap_or_else(String::new);
+        let digest = digests.remove(&path).unwrap_or_default();
         let path = normalize_path(&path);
         (path.strip_prefix(&directory).map_or_else(|_| path.clone(), Path::to_owned), digest)
     };

@@ -13,7 +13,6 @@ pub mod convert;
 mod edges;
 pub mod expand;
 mod foreign_words;
-mod kept_exports;
 mod kinds;
 mod meta;
 pub mod model;
@@ -41,7 +40,7 @@ pub use crate::assemble::options::AssembleOptions;
 use mgmt_base::diagnostic::{GraphProblem, GraphProblems, Severity, SourceLocation};
 
 use builder::VertexBuilder;
-use kept_exports::KeptExports;
+use collect_exports::kept::KeptExports;
 use kinds::{FoundKinds, KindTable};
 use model::{GraphFormat, VertexTable};
 use resources::ResourceReader;

@@ -18,7 +18,6 @@ mod other_resources;
 mod remove;
 mod repair;
 mod security;
-mod steps;
 
 mod check;
 pub mod parent_dir;

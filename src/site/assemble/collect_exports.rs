@@ -3,6 +3,7 @@
 //! Exports of other hosts never change this host's own resources and never prevent a graph. An export that cannot be
 //! collected is skipped, with the reason. The same exports give the same vertices in the same order.
 
+pub(super) mod kept;
 mod trust;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,11 +22,11 @@ use mgmt_store::ValueBytes;
 use crate::assemble::builder::VertexBuilder;
 use crate::assemble::claims::{Claimant, Claims};
 use crate::assemble::collect::CollectItem;
-use crate::assemble::kept_exports::{KeptExport, KeptExports};
 use crate::assemble::meta;
 use crate::assemble::model::{BuiltDeclarations, DeclaredResource, ParameterOrigin};
 use crate::export_record;
 use crate::exports::{CollectedResource, ExportedResource, SkippedExport};
+use kept::{KeptExport, KeptExports};
 
 /// Longest name of a collected vertex: the exported name and its host.
 const NAME_MAX: usize = 1024;

@@ -7,7 +7,6 @@
 mod collect;
 mod evaluate;
 mod expander;
-mod exposure;
 mod fields;
 mod items;
 mod layers;
@@ -18,7 +17,6 @@ mod output;
 mod plain_yaml;
 mod revisit;
 mod rounds;
-mod rule_changes;
 mod script_kinds;
 mod shapes;
 mod site;

@@ -31,8 +31,8 @@ use crate::assemble::builder::VertexBuilder;
 use crate::assemble::claims::{Claimant, Claims};
 use crate::assemble::collect::{CollectItem, not_shared};
 use crate::assemble::collect_exports::ExportCollector;
+use crate::assemble::collect_exports::kept::KeptExports;
 use crate::assemble::convert;
-use crate::assemble::kept_exports::KeptExports;
 use crate::assemble::meta::{AllowedTimes, SemaphoreCounts};
 use crate::assemble::model::{
     BuiltDeclaration, BuiltDeclarations, DeclaredResource, GraphFormat, MissingVertex, ParameterOrigin, VertexTable,

@@ -5,6 +5,8 @@
 //! see the repaired file at once. The sync follows before the repair returns. This module must not know how the
 //! differences were found.
 
+mod steps;
+
 use std::borrow::Cow;
 use std::fs::File;
 use std::path::PathBuf;
@@ -28,7 +30,7 @@ use crate::kinds::file::protected::ProtectedPaths;
 use crate::kinds::file::tree::TreeAction;
 use crate::kinds::file::write::edit_basis::EditBasis;
 use crate::kinds::file::write::{NewFileVersion, TempFile, unnamed};
-use crate::kinds::file::{remove, stale_temp, steps};
+use crate::kinds::file::{remove, stale_temp};
 
 /// Whether a repair may block a worker thread for too long.
 pub(super) fn may_block(drift: &FileDrift) -> bool {

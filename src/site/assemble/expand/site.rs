@@ -1,7 +1,9 @@
 //! A graph file or directory, with all files that it has used and what it has made last.
 
 pub(super) mod changes;
+mod exposure;
 pub(super) mod named_files;
+mod rule_changes;
 pub(super) mod unread_files;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,15 +17,13 @@ use mgmt_host::system::paths::normalize_path;
 use mgmt_host::{HostServices, Machine};
 
 use super::expander::{Expander, ExpansionInput, ExpansionPass};
-use super::exposure::exposed_secrets;
 use super::merge::complete_duplicates;
 use super::module_order::{item_origin, order_modules};
 use super::output::{Expansion, ExpansionMemory, HostInputs};
-use super::rule_changes::{find_changes, hold};
 use super::trail::{ExpansionTrail, NodeText, PassKind, TrailWalk};
 use super::typos::find_typos;
 use super::write::write_document;
-use crate::assemble::kept_exports::KeptExports;
+use crate::assemble::collect_exports::kept::KeptExports;
 use crate::assemble::kinds::KindTable;
 use crate::assemble::options::AssembleOptions;
 use crate::assemble::top_level::declares_name;
@@ -35,6 +35,8 @@ use crate::secrets::OpenedSecrets;
 use crate::site_files::{
     SiteFile, SiteFiles, graph_path, is_graph_directory, is_graph_member, is_misnamed_member, list_directory,
 };
+use exposure::exposed_secrets;
+use rule_changes::{find_changes, hold};
 
 /// Where a graph starts.
 enum SiteRoot {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use mgmt_base::diagnostic::GraphProblem;
 use mgmt_resources::traits::Subject;
 
-use super::output::ExpandedItem;
+use crate::assemble::expand::output::ExpandedItem;
 use crate::jinja::{Datum, Marks};
 
 /// The parameters that are written into the file of their resource.

@@ -11,23 +11,23 @@ use crate::assemble::collect::CollectItem;
 
 /// They stay valid while the `collect` items are the same.
 #[derive(Default)]
-pub(super) struct KeptExports {
-    pub(super) items: Vec<CollectItem>,
-    pub(super) by_vertex: HashMap<Id, Box<KeptExport>>,
+pub(in crate::assemble) struct KeptExports {
+    pub(in crate::assemble) items: Vec<CollectItem>,
+    pub(in crate::assemble) by_vertex: HashMap<Id, Box<KeptExport>>,
 }
 
-pub(super) struct KeptExport {
-    pub(super) exported: Id,
-    pub(super) record: ValueBytes,
-    pub(super) resource: AnyResource,
-    pub(super) relations: ResourceRelations,
-    pub(super) is_sensitive: bool,
-    pub(super) dropped_parameters: Vec<String>,
+pub(in crate::assemble) struct KeptExport {
+    pub(in crate::assemble) exported: Id,
+    pub(in crate::assemble) record: ValueBytes,
+    pub(in crate::assemble) resource: AnyResource,
+    pub(in crate::assemble) relations: ResourceRelations,
+    pub(in crate::assemble) is_sensitive: bool,
+    pub(in crate::assemble) dropped_parameters: Vec<String>,
 }
 
 impl KeptExport {
     /// Whether building this export would give the same. A part that was told of secrets in its file cannot forget them.
-    pub(super) fn is_for(&self, exported: &Id, record: &ValueBytes) -> bool {
+    pub(in crate::assemble) fn is_for(&self, exported: &Id, record: &ValueBytes) -> bool {
         let was_marked = self.relations.edited_file.as_ref().is_some_and(|file| file.has_secrets.get().is_some());
         (&self.exported, &self.record) == (exported, record) && (self.is_sensitive || !was_marked)
     }

@@ -7,8 +7,8 @@ use mgmt_base::diagnostic::{GraphProblems, Severity, SourceLocation};
 use mgmt_engine::reason::{Deferral, Reason};
 use mgmt_resources::traits::Subject;
 
-use super::expander::ExpansionPass;
-use super::output::{ExpandedItem, ItemSection, RuleChange};
+use crate::assemble::expand::expander::ExpansionPass;
+use crate::assemble::expand::output::{ExpandedItem, ItemSection, RuleChange};
 use crate::jinja::Datum;
 
 /// An expansion with the places of its files.

@@ -73,7 +73,9 @@ impl LinePattern {
             Self::Equal(text) => line == text.as_bytes(),
             Self::Starts(text) => line.starts_with(text.as_bytes()),
             Self::Match(expression, required) | Self::ExactMatch(expression, required) => {
-                required.is_in(line) && expression.is_match(line)
+                self.starts().any(|start| line.starts_with(start.as_bytes()))
+                    && required.is_in(line)
+                    && expression.is_match(line)
             }
         }
     }

@@ -49,17 +49,23 @@ pub(super) fn apply_steps(
     // Cleaning reads the whole directory. A tree that only gets owners and modes has no temporary files.
     let cleans = !drift.desired.slow && (drift.desired.purge || drift.desired.entry_type.sources().next().is_some());
     let mut current: Option<StepDirectory> = None;
-    let mut done = 0;
+    let (mut done, mut lacks_copy) = (0, false);
     for step in &drift.steps {
         if stop.urgency() != Urgency::None {
             return Err(Fault::path("repair", root, "cancelled; the remaining members follow after the next start"));
+        }
+        // New files have counted against the limit on removals. The event of the missing one causes a new count.
+        if lacks_copy && matches!(step.action, TreeAction::Remove) {
+            continue;
         }
         let path = root.join(&step.path);
         let parent = step.path.parent().unwrap_or(Path::new(""));
         if current.as_ref().is_none_or(|current| current.path != parent) {
             let relative = if parent.as_os_str().is_empty() { Path::new(".") } else { parent };
-            let directory = open_subdirectory(&root_fd, relative)
-                .map_err(|error| Fault::path("open", &root.join(parent), error))?;
+            let directory = match open_subdirectory(&root_fd, relative) {
+                Err(_) if is_obsolete(drift, step) => continue,
+                opened => opened.map_err(|error| Fault::path("open", &root.join(parent), error))?,
+            };
             if cleans {
                 stale_temp::clean_directory(&root.join(parent), || Ok(&directory));
             }
@@ -72,19 +78,17 @@ pub(super) fn apply_steps(
         }
         match apply_step(drift, step, directory, &path, keep_good, change, stop) {
             Ok(()) => done += 1,
-            Err(_) if is_obsolete(drift, step) => {}
+            Err(_) if is_obsolete(drift, step) => lacks_copy |= matches!(step.action, TreeAction::Copy { .. }),
             Err(fault) => return Err(fault),
         }
     }
     Ok(done)
 }
 
-/// Whether the member has gone since the check, as an upload does that gets its final name.
+/// Whether the member has gone since the check, alone or with its directory, as an upload does that gets its final name.
 fn is_obsolete(drift: &FileDrift, step: &TreeStep) -> bool {
-    let lacks_member = |top: &Path| {
-        let path = top.join(&step.path);
-        matches!(if_present(path.symlink_metadata()), Ok(None)) && path.parent().is_some_and(Path::is_dir)
-    };
+    let lacks_member =
+        |top: &Path| matches!(if_present(top.join(&step.path).symlink_metadata()), Ok(None)) && top.is_dir();
     lacks_member(&drift.desired.path) && drift.desired.entry_type.sources().all(lacks_member)
 }
 

@@ -281,5 +281,23 @@ fn an_upload_that_is_renamed_before_its_repair_is_no_failure() {
     assert!(repair_after_move("from/draft", "from/draft", "from/b"));
     assert!(repair_after_move("to/draft", "to/draft", "to/c"));
     assert_eq!(tree.converge().0, "c has another owner, group or mode");
+    assert!(repair_after_move("from/drafts/deep/a", "from/drafts", "from/d"));
+    assert!(repair_after_move("to/uploads/deep/a", "to/uploads", "to/e"));
+    tree.converge();
+    assert_eq!(fs::read_to_string(bench.path("to/d/deep/a")).unwrap(), "x");
     assert!(!repair_after_move("from/draft", "from", "away"), "a missing source is one");
+}
+
+#[test]
+fn a_purge_waits_for_a_new_check_if_the_files_that_replace_the_old_ones_have_gone() {
+    let bench = Bench::new();
+    bench.write("from/old/a", "a");
+    let tree = WatchedFile::new(&bench, &[&TREE[..], &[("purge", "true")]].concat());
+    tree.converge();
+    fs::rename(bench.path("from/old"), bench.path("from/new")).unwrap();
+    let drift = tree.check(Purpose::Converge).unwrap().unwrap();
+    fs::rename(bench.path("from/new"), bench.path("away")).unwrap();
+    assert!(tree.repair(drift) && bench.path("to/old/a").exists());
+    tree.converge();
+    assert!(!bench.path("to/old").exists());
 }

@@ -194,7 +194,12 @@ async fn write_file(
         remove_present(host, desired, &parent_dir, change, &context.stop)?;
     }
     let is_in_place = match basis {
-        Some(basis) => basis.map_or(Ok(false), |basis| temporary.persist_edit(entry, basis, change))?,
+        Some(None) => false,
+        // A program may have opened the file during the check command or the sync.
+        Some(Some(basis)) => {
+            (basis.was_free || host.safety.open_writers.find(&desired.path).await?.is_none())
+                && temporary.persist_edit(entry, basis, change).await?
+        }
         None => {
             temporary.persist(entry, drift.only_creates() || (desired.is_edit && drift.present.is_none()), change)?
         }

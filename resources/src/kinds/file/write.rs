@@ -151,10 +151,10 @@ impl<'a> TempFile<'a> {
     }
 
     /// Renames it over the version from which it was made. If that has changed, it stays, and the result is false.
-    pub(super) fn persist_edit(
+    pub(super) async fn persist_edit(
         &mut self,
         entry: EntryRef<'_>,
-        basis: EditBasis,
+        mut basis: EditBasis,
         change: &Change<'_>,
     ) -> Result<bool, Fault> {
         let mut passed_on = Ok(());
@@ -169,6 +169,9 @@ impl<'a> TempFile<'a> {
             Err(None) => return Ok(false),
             Err(Some(error)) => return Err(rename_fault(entry.path, error)),
             Ok(()) => self.note_renamed(entry),
+        }
+        if let (Ok(()), Some(file)) = (&passed_on, &self.file) {
+            passed_on = basis.follow_last_writer(file, entry.path).await;
         }
         passed_on
             .map(|()| true)

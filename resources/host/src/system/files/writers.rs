@@ -9,6 +9,7 @@ mod tests;
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
@@ -136,6 +137,12 @@ pub(crate) fn lock_holder(path: &Path) -> Option<OtherProcess> {
 /// Whether the kernel rules out a writer. Never waits or searches.
 pub(crate) fn has_no_writer(path: &Path) -> bool {
     ask_kernel(path) == KernelAnswer::NoWriter
+}
+
+/// The kernel's answer for an open file, which may have lost its name. `None` if there is none.
+pub fn has_writer(file: &File) -> Option<bool> {
+    let answer = ask_kernel(Path::new(&kernel::link_to(file)));
+    (answer != KernelAnswer::Unknown).then_some(answer == KernelAnswer::Written)
 }
 
 pub(crate) fn is_written_by_this_process(path: &PathBuf) -> bool {

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::os::fd::{AsRawFd as _, OwnedFd};
+use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::Path;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
@@ -42,7 +42,7 @@ struct WriterProbe {
     turns: Mutex<BTreeMap<Device, Arc<Mutex<()>>>>,
 }
 
-fn link_to(file: &OwnedFd) -> String {
+pub(super) fn link_to(file: &impl AsRawFd) -> String {
     format!("/proc/self/fd/{}", file.as_raw_fd())
 }
 

@@ -4,6 +4,7 @@
 //! atomically. This module must not know how the steps were found.
 
 use std::fs::File;
+use std::io::{self, ErrorKind};
 use std::os::fd::{AsFd as _, OwnedFd};
 use std::path::{Path, PathBuf};
 
@@ -12,7 +13,6 @@ use rustix::io::Errno;
 
 use mgmt_engine::resource::{Fault, StopSignal, Urgency};
 use mgmt_host::safety::change::Change;
-use mgmt_host::system::files::if_present;
 
 use crate::kinds::file::attributes::{self, file_type};
 use crate::kinds::file::compared::ComparedContents;
@@ -87,8 +87,8 @@ pub(super) fn apply_steps(
 
 /// Whether the member has gone since the check, alone or with its directory, as an upload does that gets its final name.
 fn is_obsolete(drift: &FileDrift, step: &TreeStep) -> bool {
-    let lacks_member =
-        |top: &Path| matches!(if_present(top.join(&step.path).symlink_metadata()), Ok(None)) && top.is_dir();
+    let is_gone = |error: io::Error| matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory);
+    let lacks_member = |top: &Path| top.join(&step.path).symlink_metadata().is_err_and(is_gone) && top.is_dir();
     lacks_member(&drift.desired.path) && drift.desired.entry_type.sources().all(lacks_member)
 }
 

@@ -285,6 +285,10 @@ fn an_upload_that_is_renamed_before_its_repair_is_no_failure() {
     assert!(repair_after_move("to/uploads/deep/a", "to/uploads", "to/e"));
     tree.converge();
     assert_eq!(fs::read_to_string(bench.path("to/d/deep/a")).unwrap(), "x");
+    bench.set_mode("to/e/deep/a", 0o600);
+    let drift = tree.check(Purpose::Converge).unwrap().unwrap();
+    fs::remove_dir_all(bench.path("to/e")).and_then(|()| fs::write(bench.path("to/e"), "")).unwrap();
+    assert!(tree.repair(drift), "a file has taken the place of its directory");
     assert!(!repair_after_move("from/draft", "from", "away"), "a missing source is one");
 }
 

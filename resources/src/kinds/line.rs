@@ -75,10 +75,12 @@ If the file has CR LF line ends, new lines get them too. Byte-order marks and UT
 
 A new version of the file is written to a temporary file, which is then renamed. It keeps the mode, owner, access
 control list and extended attributes. If the path is a symbolic link, the resource fails. If another program changes the
-file before the rename, the edit starts again from its version; if it opens the file during the rename, what it appends
-within 5 seconds is added to the new file. While a program has the file open for writing, the edit waits, and fails after
-a minute. It does not wait if the file has been unchanged for 30 seconds, or for the program that has started mgmt. Such
-a program goes on writing to the old version, and the log warns of that.
+file before the rename, the edit starts again from its version.
+
+While a program has the file open for writing, the edit waits, and fails after a minute. It does not wait if the file has
+been unchanged for 30 seconds, or for the program that has started mgmt. What such a program appends within 5 seconds
+after the rename is added to the new file. Later output is lost, and the log warns of that. The 5 seconds and the
+warning need fanotify, which most containers lack.
 
 Several resources can manage parts of the same file, unless they contradict each other: `mgmt validate` refuses two
 resources of which one removes or replaces a line that the other one wants. Do not combine them with a `file` resource

@@ -15,7 +15,7 @@ use crate::kinds::file::entry_ref::EntryRef;
 
 /// What a program can add in such a moment is far less.
 const APPENDED_BYTES_MAX: u64 = 1 << 20;
-/// How long a program that has opened the file during the rename is followed. Other edits of the file wait meanwhile.
+/// How long a program that still has the old version open is followed. Other edits of the file wait meanwhile.
 const FOLLOW_TIME_MAX: Duration = Duration::from_secs(5);
 const FOLLOW_INTERVAL: Duration = Duration::from_millis(2);
 
@@ -75,7 +75,7 @@ impl EditBasis {
         path: &Path,
     ) -> io::Result<()> {
         let deadline = Instant::now() + FOLLOW_TIME_MAX;
-        while self.has_new_writer() && Instant::now() < deadline {
+        while has_writer(&self.file) == Some(true) && Instant::now() < deadline {
             sleep(FOLLOW_INTERVAL).await;
             self.pass_on_appended(replacement)?;
         }
@@ -127,6 +127,8 @@ mod tests {
                 writer.write_all(line.as_bytes()).unwrap();
             }
         };
+        // An edit does not wait for a writer that was there first, but has been silent.
+        let basis = EditBasis { was_free: false, ..basis };
         tokio::join!(basis.follow_last_writer(&replacement, &old), write).0.unwrap();
         assert_eq!(fs::read_to_string(&old).unwrap(), "one\ntwo\n");
     }

@@ -157,6 +157,7 @@ fn assemble_with_fallbacks(
     kinds: &[&'static KindInfo],
     host: &Arc<HostServices>,
 ) -> AssembledGraph {
+    let is_new = site.host_inputs().is_none();
     let assembled = assemble_once(site, options, known_exports, kinds, host);
     // A front end may have another way to apply a resource that our kinds refuse.
     if site.report_refused(&assembled.expansion, &assembled.problems) {
@@ -169,6 +170,9 @@ fn assemble_with_fallbacks(
     else {
         return assembled;
     };
+    if is_new {
+        site.repeat_dry_run();
+    }
     // Values of other hosts may cause errors that no single resource is to blame for, such as a cycle.
     let mut alone = assemble_once(site, options, &KnownExports::default(), kinds, host);
     if alone.graph.is_none() {

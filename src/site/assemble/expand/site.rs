@@ -280,6 +280,11 @@ impl GraphSite {
         (!expansion.secret_places.is_empty() && is_public()).then(|| warning().hint("chmod 600 it".to_owned()))
     }
 
+    /// Only the first expansion of these files has a dry run. This makes the next one find the same mistakes.
+    pub(in crate::assemble) fn repeat_dry_run(&mut self) {
+        self.host_inputs = None;
+    }
+
     fn input<'a>(
         &'a self,
         (options, host): (&'a AssembleOptions, &'a HostInputs),

@@ -146,6 +146,14 @@ fn a_key_takes_the_place_of_its_default_without_an_assembly() {
 }
 
 #[test]
+fn a_mistake_in_an_unused_branch_is_not_blamed_on_other_hosts() {
+    let text = "collect: [{key: a}]\nresources: {file: [{when: a == '1', path: /q/a, content: '{{ a }}'}]}";
+    let mut follower = Follower::new(text, [key("a", "x")]);
+    follower.edit(&[("graph.yaml", text.replace("{{ a }}", "{{ mistake }}"))]);
+    assert_eq!(follower.assembled.problems.errors(), 1, "{}", follower.assembled.problems);
+}
+
+#[test]
 fn a_link_that_has_moved_leads_to_an_assembly() {
     let directory = tempfile::tempdir().unwrap();
     let (top, link) = (directory.path().display(), directory.path().join("current"));

@@ -2,7 +2,7 @@
 //!
 //! | `cargo bench --bench host -- …` | effect |
 //! | --- | --- |
-//! | nothing | all rows but `crowd` and `thousand`, at full size, in about 15 minutes |
+//! | nothing | all rows but `crowd` and `thousand`, at full size, in about 20 minutes |
 //! | `quick` | every row at a small size, in a few minutes; the targets are meant for the full sizes |
 //! | `drift files` | only these rows |
 //! | `against=OLD_BINARY` | measures both binaries, and exits with 1 if a figure is worse by more than a fifth |

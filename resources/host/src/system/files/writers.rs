@@ -139,7 +139,7 @@ pub(crate) fn has_no_writer(path: &Path) -> bool {
     ask_kernel(path) == KernelAnswer::NoWriter
 }
 
-/// The kernel's answer for an open file, which may have lost its name. `None` if there is none.
+/// Works also for a file that has been replaced or deleted. `None` if the kernel cannot tell.
 pub fn has_writer(file: &File) -> Option<bool> {
     let answer = ask_kernel(Path::new(&kernel::link_to(file)));
     (answer != KernelAnswer::Unknown).then_some(answer == KernelAnswer::Written)

@@ -54,7 +54,7 @@ pub(super) fn apply_steps(
         if stop.urgency() != Urgency::None {
             return Err(Fault::path("repair", root, "cancelled; the remaining members follow after the next start"));
         }
-        // New files have counted against the limit on removals. The event of the missing one causes a new count.
+        // The limit on removals has assumed that all copies are made. The next check counts again.
         if lacks_copy && matches!(step.action, TreeAction::Remove) {
             continue;
         }

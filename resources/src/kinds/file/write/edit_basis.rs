@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::kinds::file::entry_ref::EntryRef;
 
-/// What a program can add in such a moment is far less.
+/// The most that is copied from the old version to the new one. More fails the edit.
 const APPENDED_BYTES_MAX: u64 = 1 << 20;
 /// How long a program that still has the old version open is followed. Other edits of the file wait meanwhile.
 const FOLLOW_TIME_MAX: Duration = Duration::from_secs(5);
@@ -22,7 +22,7 @@ const FOLLOW_INTERVAL: Duration = Duration::from_millis(2);
 pub(in crate::kinds::file) struct EditBasis {
     file: File,
     checked: Stat,
-    /// With what was passed on.
+    /// The text from which the edit was made, and the appended bytes that have been copied since.
     contents: Vec<u8>,
     /// Whether the kernel has ruled out a writer when it was opened.
     pub(in crate::kinds::file) was_free: bool,
@@ -37,7 +37,7 @@ impl EditBasis {
         file.read_exact(&mut contents).ok().map(|()| Self { file, checked, contents, was_free })
     }
 
-    /// As `command >>FILE` has, long before its output comes.
+    /// `command >>FILE` opens the file long before it writes, so size and time do not show such a writer.
     fn has_new_writer(&self) -> bool {
         self.was_free && has_writer(&self.file) == Some(true)
     }
@@ -68,7 +68,7 @@ impl EditBasis {
         }
     }
 
-    /// Goes on with that until the program has closed it.
+    /// Copies appended bytes until the old version is closed, for [`FOLLOW_TIME_MAX`] at most.
     pub(in crate::kinds::file) async fn follow_last_writer(
         mut self,
         replacement: &File,

@@ -14,7 +14,7 @@ use mgmt_store::{Keyspace, Revision, StoreHandle};
 use crate::state_dir::{MeshStateDir, StateFile, describe_newer_file};
 
 /// The feature levels that this program supports.
-pub const SUPPORTED_LEVELS: FeatureLevels = FeatureLevels { min: 0, max: mgmt_store::model::limits::LEVEL_RANGES };
+pub const SUPPORTED_LEVELS: FeatureLevels = FeatureLevels { min: 0, max: mgmt_store::model::limits::LEVEL_SCALE };
 
 /// The message on a host whose program does not support the feature level of its mesh.
 #[must_use]

@@ -48,6 +48,8 @@ pub const LEVEL_ATTACHED: u32 = 4;
 pub const LEVEL_DEPLOYS: u32 = LEVEL_ATTACHED;
 /// The feature level that brings transactions on ranges, and shared leases.
 pub const LEVEL_RANGES: u32 = 5;
+/// The feature level that brings the sizes and keys of etcd, and what meshes of thousands of hosts need.
+pub const LEVEL_SCALE: u32 = 6;
 
 /// Maximum nesting of transactions on ranges, the outermost included.
 pub const TXN_DEPTH_MAX: usize = 4;

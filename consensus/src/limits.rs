@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-/// Bytes of a command in the log. Transactions of the store have at most 1 MiB; the rest is for their envelope.
-pub const COMMAND_BYTES_MAX: usize = (1 << 20) + (64 << 10);
+/// Bytes of a command in the log. Transactions of the store have at most 2 MiB; the rest is for their envelope.
+pub const COMMAND_BYTES_MAX: usize = (2 << 20) + (64 << 10);
 /// Bytes of a message between two members: a batch of commands, or one of the largest.
 pub const FRAME_BYTES_MAX: usize = 4 << 20;
 /// Entries in one append message, if [`APPEND_BYTES_MAX`] allows this many.
@@ -78,6 +78,11 @@ pub const TAIL_BYTES_MAX: usize = 32 << 20;
 /// An update wakes seven threads and writes to the disk twice, which delays the journal. A batch of this many entries
 /// costs little more than a single entry does. Entries that the index lacks are read from the journal.
 pub const INDEX_LAG_ENTRIES: u64 = 512;
+/// The index has at most this many entries, the newest ones …
+pub const INDEX_ENTRIES_MAX: u64 = 16_384;
+/// … and none of more bytes than this. sled rewrites and caches whole pages, so large entries cost it many times their
+/// size in memory and on disk. They take one read of the journal anyway.
+pub const INDEX_ENTRY_BYTES_MAX: u32 = 1 << 10;
 /// The index is not updated while that many entries come in less than this time. Most of them would be purged within
 /// seconds, and the update would take a fifth of the CPU time of a write.
 pub const INDEX_BURST_TIME: Duration = Duration::from_millis(500);

@@ -29,6 +29,11 @@ pub trait StateMachine: Send + Sync + 'static {
     /// without a command. Readers must see the changes no later than now.
     fn batch_applied(&mut self, applied: u64);
 
+    /// About the size of a snapshot of the current state. Snapshots are due in proportion to it. Must be fast.
+    fn bytes(&self) -> u64 {
+        0
+    }
+
     /// Returns an immutable view of the current state. Must be fast, because no command is applied meanwhile.
     fn freeze(&self) -> Self::Frozen;
 

@@ -7,6 +7,7 @@
 pub mod applier;
 pub mod autopilot;
 mod change;
+mod compaction;
 mod feeding;
 mod inbox;
 pub(crate) mod network;
@@ -101,7 +102,6 @@ struct ReplicaInner<G: Platform, M: StateMachine> {
     /// Held while the voters are asked about such a leader.
     confirmation_lock: tokio::sync::Mutex<()>,
     started: <Runtime<G> as AsyncRuntime>::Instant,
-    commands: Arc<AtomicU64>,
     applied: Arc<applier::AppliedLog<G>>,
     feeder: crate::feeder::FeederState<G>,
     /// Notified when the replica stops.
@@ -575,13 +575,6 @@ async fn housekeep<G: Platform, M: StateMachine>(replica: Replica<G, M>) {
             replica.0.failed.notify_waiters();
             return;
         }
-        if replica.0.commands.load(Ordering::Relaxed) >= replica.0.settings.snapshot_bytes
-            && replica.snapshot().await.is_err()
-        {
-            return;
-        }
-        let snapshot = replica.0.raft.data_metrics().borrow_watched().snapshot.map_or(0, |id| id.index);
-        replica.0.shared.oldest_sent.store(snapshot.saturating_sub(replica.0.settings.lag_max()), Ordering::Relaxed);
         let full = matches!(replica.0.log.disk_space(), Ok(DiskSpace::None));
         if full != replica.0.disk_full.swap(full, Ordering::Relaxed) {
             if full {
@@ -604,7 +597,7 @@ async fn housekeep<G: Platform, M: StateMachine>(replica: Replica<G, M>) {
     }
 }
 
-/// Periodic checks of a replica: whether its log has failed or needs a snapshot, whether the disk is full, and whether
+/// Periodic checks of a replica: whether its log has failed, whether the disk is full, and whether
 /// the host is still a member.
 impl<G: Platform, M: StateMachine> Replica<G, M> {
     /// Stops the replica. After this has returned it receives, sends and writes nothing.

@@ -10,6 +10,7 @@
 
 mod file;
 pub(crate) mod incoming;
+pub(crate) mod schedule;
 #[cfg(test)]
 mod tests;
 

@@ -46,7 +46,7 @@ pub use event_lines::EventLines;
 /// Name of the socket in the state directory.
 const SOCKET_NAME: &str = "control.sock";
 /// Longest request, in bytes: the largest value of the store, in hexadecimal, and its key.
-const CONTROL_REQUEST_BYTES_MAX: u64 = 1 << 20;
+const CONTROL_REQUEST_BYTES_MAX: u64 = 4 << 20;
 /// Longest line of an answer, in bytes.
 const ANSWER_LINE_BYTES_MAX: u64 = 64 << 20;
 /// Short requests that are answered at the same time. Further ones wait.

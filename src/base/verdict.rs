@@ -92,7 +92,7 @@ const fn grade_condition(condition: &HostCondition, consumer: Consumer) -> Grade
         // A deploy may be the remedy for the rest.
         HostCondition::NoVersion { .. } => (Unmet, Critical, Ok, Ok),
         HostCondition::OlderVersion { .. } => (Unmet, Warning, Ok, Ok),
-        HostCondition::NoQuorum => (Ok, Critical, Ok, Ok),
+        HostCondition::NoQuorum | HostCondition::StoreFull(_) => (Ok, Critical, Ok, Ok),
         HostCondition::OutsideItsMesh(_) => (Unmet, Critical, Ok, Ok),
         HostCondition::Warning(_) => (Ok, Warning, Ok, Ok),
     };

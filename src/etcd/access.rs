@@ -1,12 +1,13 @@
 //! Who may use the API: its settings, and the rights and the allowance of one user of this host.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use mgmt_mesh::messages::printable;
 use mgmt_store::model::range::KeyRange;
+use mgmt_store::{Key, LeaseId};
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
@@ -89,6 +90,8 @@ pub struct Caller {
     pub(crate) rights: Rights,
     pub(crate) watches: Arc<Semaphore>,
     pub(crate) writes: Semaphore,
+    /// The leases that it has got while few were left.
+    pub(crate) scarce_leases: tokio::sync::Mutex<Vec<LeaseId>>,
     /// The reasons that were logged lately, each with its moment.
     logged: Mutex<Vec<(String, Instant)>>,
 }
@@ -102,6 +105,7 @@ impl Caller {
             rights,
             watches: Arc::new(Semaphore::new(USER_WATCHES_MAX)),
             writes: Semaphore::new(USER_WRITES_MAX),
+            scarce_leases: tokio::sync::Mutex::default(),
             logged: Mutex::default(),
         }
     }
@@ -124,8 +128,8 @@ impl Caller {
         self.rights.write.iter().chain(read).map(String::as_str)
     }
 
-    pub(crate) fn may(&self, access: Access, name: &str) -> bool {
-        self.prefixes(access).any(|prefix| name.starts_with(prefix))
+    pub(crate) fn may(&self, access: Access, name: &[u8]) -> bool {
+        self.prefixes(access).any(|prefix| name.starts_with(prefix.as_bytes()))
     }
 
     pub(crate) fn check(&self, access: Access, range: &KeyRange) -> Result<(), Status> {
@@ -134,6 +138,20 @@ impl Caller {
         }
         let verb = if access == Access::Read { "read" } else { "write" };
         Err(self.refusal(verb, &enclosing_prefix(range)))
+    }
+
+    /// The prefixes below which its data lies. A user that may write everything, such as root, runs many programs, and
+    /// each of them has the first directory of its keys.
+    pub(crate) fn own_prefixes<'a>(&self, written: impl Iterator<Item = &'a Key>) -> BTreeSet<Arc<str>> {
+        if !self.may(Access::Write, b"") {
+            return self.prefixes(Access::Write).map(Arc::from).collect();
+        }
+        let directory = |key: &Key| {
+            let name = key.name_bytes().unwrap_or_default();
+            let end = name.iter().skip(1).position(|byte| *byte == b'/').map_or(0, |at| at + 2);
+            Arc::from(str::from_utf8(&name[..end]).unwrap_or_default())
+        };
+        written.map(directory).collect()
     }
 
     /// Checks that it may write anything at all.
@@ -179,6 +197,16 @@ mod tests {
         {
             assert!(parse_listen_address(text).is_err(), "{text}");
         }
+    }
+
+    #[test]
+    fn the_data_of_root_is_counted_by_first_directories() {
+        let keys = ["k//service/db/leader", "k/vault/core", "k/plain"].map(|key| key.parse::<Key>().unwrap());
+        let own =
+            |rights, count| Vec::from_iter(Caller::new(String::new(), rights).own_prefixes(keys.iter().take(count)));
+        assert_eq!(own(Rights::all(), 2), ["/service/".into(), "vault/".into()]);
+        assert_eq!(own(Rights::all(), 3)[0], "".into());
+        assert_eq!(own(Rights { read: vec!["a".to_owned()], write: vec!["/se".to_owned()] }, 1), ["/se".into()]);
     }
 
     #[test]

@@ -13,8 +13,8 @@ use crate::status::{Code, Status};
 
 /// The size of a request in protobuf, as in etcd.
 pub(crate) const REQUEST_BYTES_MAX: usize = 3 << 19;
-/// The same in JSON, where bytes take a third more.
-pub(crate) const JSON_BYTES_MAX: usize = 2 << 20;
+/// The same in JSON, where bytes take a third more, and the fields have names.
+pub(crate) const JSON_BYTES_MAX: usize = (2 << 20) + (64 << 10);
 /// Values in one request in JSON: enough for each field of the largest transaction.
 const JSON_VALUES_MAX: usize = 16 * TXN_OPS_MAX;
 /// In gRPC, a flag for compression and the length precede each message.

@@ -79,6 +79,16 @@ macro_rules! long_numbers {
 
 long_numbers!(i64: as_i64, u64: as_u64);
 
+impl Json for u32 {
+    fn read(value: &Value, names: EnumNames) -> Result<Self, String> {
+        u64::read(value, names)?.try_into().map_err(|_| "expected a number of 32 bits".to_owned())
+    }
+
+    fn write(&self, out: &mut String, _: EnumNames) {
+        out.push_str(&self.to_string());
+    }
+}
+
 /// An enumeration.
 impl Json for i32 {
     fn read(value: &Value, names: EnumNames) -> Result<Self, String> {

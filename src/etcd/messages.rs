@@ -38,11 +38,18 @@ const COMPARE_TARGETS: EnumNames = &["VERSION", "CREATE", "MOD", "VALUE", "LEASE
 const WATCH_FILTERS: EnumNames = &["NOPUT", "NODELETE"];
 const EVENT_KINDS: EnumNames = &["PUT", "DELETE"];
 const ALARM_ACTIONS: EnumNames = &["GET", "ACTIVATE", "DEACTIVATE"];
+const ALARM_KINDS: EnumNames = &["NONE", "NOSPACE", "CORRUPT"];
 
 /// The kind of an event that writes, and the filter that hides it.
 pub const PUT: i32 = 0;
 /// The kind of an event that deletes, and the filter that hides it.
 pub const DELETE: i32 = 1;
+/// The action that lists alarms.
+pub const LIST_ALARMS: i32 = 0;
+/// The action that raises one.
+pub const RAISE_ALARM: i32 = 1;
+/// The alarm of a full store.
+pub const NO_SPACE_ALARM: i32 = 1;
 
 messages! {
     /// A request whose fields do not matter here.
@@ -253,5 +260,24 @@ messages! {
     /// Lists, sets or clears alarms.
     AlarmRequest {
         1 action: i32 [int32] ALARM_ACTIONS,
+    }
+    /// The alarms that are raised.
+    AlarmResponse {
+        1 header: Option<ResponseHeader> [message, optional],
+        2 alarms: Vec<Alarm> [message, repeated],
+    }
+    /// One of them.
+    Alarm {
+        1 member_id as "memberID": u64 [uint64],
+        2 alarm: i32 [int32] ALARM_KINDS,
+    }
+    /// Asks for a hash of all keys at a revision, or at the present one.
+    HashRequest {
+        1 revision: i64 [int64],
+    }
+    /// The hash.
+    HashResponse {
+        1 header: Option<ResponseHeader> [message, optional],
+        2 hash: u32 [uint32],
     }
 }

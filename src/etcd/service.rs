@@ -5,6 +5,7 @@
 
 mod keys;
 mod leases;
+mod maintenance;
 mod requests;
 mod responses;
 mod shown;
@@ -16,22 +17,28 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use mgmt_consensus::mutant::{self, Mutant};
+use mgmt_mesh::control::key_watch::OlderChanges;
 use mgmt_store::client::ReadConsistency;
-use mgmt_store::client::watch::{WatchBatch, WatchPosition};
+use mgmt_store::client::watch::WatchPosition;
 use mgmt_store::model::limits::LEVEL_RANGES;
 use mgmt_store::state::machine::StoreView;
 use mgmt_store::{
     CommandBody, CommandEffect, LeaseId, PeerRole, Proposer, ReplicatedStoreClient, Revision, StoreCallError,
 };
+use tokio::sync::SemaphorePermit;
 
 use crate::access::Caller;
-use crate::messages::{HeaderOnly, Member, MemberListResponse, ResponseHeader, StatusResponse};
+use crate::messages::{HeaderOnly, ResponseHeader};
 use crate::status::{Code, Status};
 
 use shown::{LeaseIds, signed};
 
-/// The version of etcd that this API reports. Clients choose their paths and features by it.
-pub(crate) const ETCD_VERSION: &str = "3.5.0";
+/// The version of etcd that this API reports. Clients choose their paths and features by it: Kubernetes asks watches for
+/// their progress from this one on.
+pub(crate) const ETCD_VERSION: &str = "3.5.13";
+/// Why a mesh refuses a request that it will accept at the latest feature level.
+const NEEDS_UPGRADE: &str = "binary keys, values above 256 KiB and leases above a day need feature level 6: upgrade mgmt \
+    on all hosts";
 /// The time limit of a call: several elections.
 pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// A call that requires a leader fails after this time without one.
@@ -60,9 +67,9 @@ pub trait RaftFacts: Send + Sync {
     fn leader(&self) -> Option<u64>;
     /// Asks the leader once how long a lease lasts. `None` without an answer.
     fn lease_time_left(&self, lease: LeaseId, limit: Duration) -> BoxFuture<'_, Option<Duration>>;
-    /// Asks the masters for the next changes of keys with a prefix. `None` if none of them has these.
-    fn older_changes(&self, _prefix: String, _after: WatchPosition) -> BoxFuture<'_, Option<WatchBatch>> {
-        Box::pin(async { None })
+    /// Asks the masters for the next changes of keys with a prefix.
+    fn older_changes(&self, _prefix: String, _after: WatchPosition) -> BoxFuture<'_, OlderChanges> {
+        Box::pin(async { OlderChanges::Compacted })
     }
 }
 
@@ -125,28 +132,6 @@ impl<P: Proposer> Service<P> {
         }
     }
 
-    /// Lists this member alone: clients replace their endpoints by the list, and cannot reach other hosts.
-    pub(crate) fn member_list(&self, url: String) -> Result<MemberListResponse, Status> {
-        let member = Member { id: self.member.id, name: self.member.host.clone(), client_urls: vec![url] };
-        Ok(MemberListResponse { header: self.header_only()?.header, members: vec![member] })
-    }
-
-    pub(crate) fn status(&self) -> Result<StatusResponse, Status> {
-        let (revision, bytes) = self.view(|view| (view.revision, signed(view.keyspace.bytes())))?;
-        let leader = self.raft.leader();
-        Ok(StatusResponse {
-            header: self.header(revision),
-            version: ETCD_VERSION.to_owned(),
-            db_size: bytes,
-            leader: leader.unwrap_or(0),
-            errors: leader.is_none().then(|| Status::NO_LEADER.message.into_owned()).into_iter().collect(),
-            raft_index: revision.0,
-            raft_term: self.raft.applied_term(),
-            raft_applied_index: revision.0,
-            db_size_in_use: bytes,
-        })
-    }
-
     pub(crate) fn header_only(&self) -> Result<HeaderOnly, Status> {
         Ok(HeaderOnly { header: self.header(self.view(|view| view.revision)?) })
     }
@@ -176,13 +161,17 @@ impl<P: Proposer> Service<P> {
         Ok(self.checked(|| Ok(self.client.local_state().view(|view| (view.revision, reader(view)))))?.1)
     }
 
+    async fn wait_for_turn<'a>(&self, caller: &'a Caller) -> Result<SemaphorePermit<'a>, StoreCallError> {
+        tokio::select! {
+            biased;
+            turn = caller.writes.acquire() => Ok(turn.expect("the semaphore is never closed")),
+            () = self.client.sleep(CALL_TIMEOUT) => Err(StoreCallError::Unavailable),
+        }
+    }
+
     /// Has a command applied once, also to the local state.
     async fn write(&self, caller: &Caller, body: CommandBody) -> Result<(Revision, CommandEffect), StoreCallError> {
-        let _turn = tokio::select! {
-            biased;
-            turn = caller.writes.acquire() => turn,
-            () = self.client.sleep(CALL_TIMEOUT) => return Err(StoreCallError::Unavailable),
-        };
+        let _turn = self.wait_for_turn(caller).await?;
         if mutant::is(Mutant::WriteAnsweredBeforeApply) {
             return self.client.call(body, CALL_TIMEOUT).await;
         }

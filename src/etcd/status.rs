@@ -3,7 +3,7 @@
 
 use std::borrow::Cow;
 
-use mgmt_store::model::limits::{CHANGES_MAX, READ_ANSWER_BYTES_MAX, TXN_ANSWER_BYTES_MAX, TXN_READS_MAX};
+use mgmt_store::model::limits::{CHANGES_MAX, LevelLimits, READ_ANSWER_BYTES_MAX, TXN_READS_MAX};
 use mgmt_store::model::outcome::{Large, Missing, Quota};
 use mgmt_store::state::range_reads::RangeReadError;
 use mgmt_store::{CommandError, StoreCallError};
@@ -51,6 +51,7 @@ impl Status {
         Self::fixed(Code::OutOfRange, "etcdserver: mvcc: required revision is a future revision");
     pub(crate) const TTL_TOO_LARGE: Self = Self::fixed(Code::OutOfRange, "etcdserver: too large lease TTL");
     pub(crate) const NO_SPACE: Self = Self::fixed(Code::ResourceExhausted, "etcdserver: mvcc: database space exceeded");
+    pub(crate) const NO_SPACE_ALARM: Self = Self::fixed(Code::ResourceExhausted, "ALARM NOSPACE");
     pub(crate) const TOO_MANY_REQUESTS: Self = Self::fixed(Code::ResourceExhausted, "etcdserver: too many requests");
     pub(crate) const LEASE_NOT_FOUND: Self = Self::fixed(Code::NotFound, "etcdserver: requested lease not found");
     pub(crate) const PERMISSION_DENIED: Self = Self::fixed(Code::PermissionDenied, "etcdserver: permission denied");
@@ -87,14 +88,14 @@ impl From<CommandError> for Status {
             CommandError::TooLarge(Large::Answer) => Self::TOO_LARGE.because(format_args!(
                 "an answer has at most {} MiB, or {} MiB if the request can write: ask for fewer keys",
                 READ_ANSWER_BYTES_MAX >> 20,
-                TXN_ANSWER_BYTES_MAX >> 20
+                LevelLimits::LATEST.answer_bytes >> 20
             )),
             CommandError::TooLarge(Large::Changes) => Self::TOO_LARGE.because(format_args!(
-                "a request changes at most {CHANGES_MAX} keys and reads at most {TXN_READS_MAX} for that, where each KiB of \
+                "a transaction changes at most {CHANGES_MAX} keys and reads at most {TXN_READS_MAX} for that, where each KiB of \
                  compared or sorted values counts as a key: use smaller ranges"
             )),
             CommandError::TooLarge(_) => Self::TOO_LARGE.because(error),
-            CommandError::NoSpace | CommandError::QuotaExceeded(Quota::HostBytes) => Self::NO_SPACE.because(error),
+            CommandError::NoSpace | CommandError::QuotaExceeded(Quota::HostBytes) => Self::NO_SPACE.because(format_args!("{error}: see `mgmt status`")),
             CommandError::QuotaExceeded(_) | CommandError::Busy { .. } => Self::TOO_MANY_REQUESTS.because(error),
             CommandError::NotAllowed(_) => Self::PERMISSION_DENIED.because(error),
             CommandError::Malformed | CommandError::NotFound(_) | CommandError::Conflict(_) => Self::new(Code::Internal, error),

@@ -4,6 +4,7 @@
 //! Writes are linearizable and applied once. A read returns a consistent state with its revision, either the present
 //! one of this replica or a linearizable one. A watch delivers every change once.
 
+mod deletion;
 pub mod host_exports;
 mod lock;
 mod publish;
@@ -25,11 +26,13 @@ use crate::model::event::{KeyEntry, LeaseId, ValueBytes};
 use crate::model::host::HostName;
 use crate::model::key::{InvalidKey, Key, Space};
 use crate::model::limits::{CLIENT_SESSIONS_MAX, SHARED_CLIENT_SESSIONS_MAX};
-use crate::model::outcome::CommandEffect;
+use crate::model::outcome::{CommandEffect, CommandError, Large};
+use crate::model::range::KeyRange;
 use crate::model::revision::Revision;
 use crate::state::keyspace::Keyspace;
 use crate::state::machine::StoreHandle;
 
+pub use deletion::DeletedRange;
 pub use lock::{HeldLock, LeaseState, LockError, LockLost};
 
 /// How recent a read must be.
@@ -189,12 +192,20 @@ impl<P: Proposer> ReplicatedStoreClient<P> {
         Ok((revision, matches!(effect, CommandEffect::Deleted { count: 1.. })))
     }
 
-    /// Deletes all keys with this prefix, in `k/` or `m/`, and returns their number.
+    /// Deletes all keys with this prefix, in `k/` or `m/`, and returns their number. Many keys of `k/` go
+    /// [in steps](ReplicatedStoreClient::delete_in_steps).
     ///
     /// # Errors
     /// As [`ReplicatedStoreClient::call`].
     pub async fn delete_prefix(&self, prefix: Prefix, limit: Duration) -> Result<(Revision, u32), StoreCallError> {
-        let (revision, effect) = self.call(CommandBody::DeletePrefix { prefix }, limit).await?;
+        let names = prefix.as_str().strip_prefix(Space::Keys.prefix()).map(KeyRange::with_prefix);
+        let (revision, effect) = match (self.call(CommandBody::DeletePrefix { prefix }, limit).await, names) {
+            (Err(StoreCallError::Refused(CommandError::TooLarge(Large::Changes))), Some(names)) => {
+                let deleted = self.delete_in_steps(names, false, limit).await?;
+                return Ok((deleted.revision, u32::try_from(deleted.count).unwrap_or(u32::MAX)));
+            }
+            (result, _) => result?,
+        };
         let count = if let CommandEffect::Deleted { count } = effect { count } else { 0 };
         Ok((revision, count))
     }
@@ -268,7 +279,7 @@ impl<P: Proposer> ReplicatedStoreClient<P> {
         key: &Key,
         consistency: ReadConsistency,
     ) -> Result<ReadResult<Option<KeyEntry>>, StoreCallError> {
-        self.read(consistency, |keyspace| keyspace.get(key.as_str()).cloned()).await
+        self.read(consistency, |keyspace| keyspace.get(key).cloned()).await
     }
 
     /// Reads up to `count` keys with this prefix, in their order, from `start` on. For the first page, pass the prefix.
@@ -283,8 +294,7 @@ impl<P: Proposer> ReplicatedStoreClient<P> {
         consistency: ReadConsistency,
     ) -> Result<ReadResult<Vec<(Key, KeyEntry)>>, StoreCallError> {
         self.read(consistency, |keyspace| {
-            let entries =
-                keyspace.range(start.max(prefix), KEYS_END).take_while(|(key, _)| key.as_str().starts_with(prefix));
+            let entries = keyspace.range(start.max(prefix), KEYS_END).take_while(|(key, _)| key.starts_with(prefix));
             entries.take(count).map(|(key, entry)| (key.clone(), entry.clone())).collect()
         })
         .await

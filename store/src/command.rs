@@ -25,7 +25,7 @@ use mgmt_consensus::PeerId;
 use crate::model::event::{LeaseId, ValueBytes};
 use crate::model::host::HostName;
 use crate::model::key::{Key, Space};
-use crate::model::limits::{LEVEL_ATTACHED, LEVEL_DEPLOYS, LEVEL_RANGES, LEVEL_SHARES};
+use crate::model::limits::{LEVEL_ATTACHED, LEVEL_DEPLOYS, LEVEL_RANGES, LEVEL_SCALE, LEVEL_SHARES};
 use crate::model::outcome::{CommandOutcome, PeerRole};
 use crate::model::record::{FeatureLevels, PeerAbsence, PeerRecord, TokenRecord};
 use crate::model::revision::Revision;
@@ -152,6 +152,9 @@ pub enum CommandBody {
     RangeTxn(range_txn::RangeTxn),
     /// Opens a lease for such transactions. Every host that may write all its keys can use, renew and end it.
     SharedLeaseGrant { ttl_s: u32 },
+    /// A [`CommandBody::RangeTxn`] of the user who writes below these prefixes of names. If there is little data below
+    /// them, it may use the room that is kept for such users.
+    SmallUserTxn { prefixes: Vec<Arc<str>>, txn: range_txn::RangeTxn },
 }
 
 impl CommandBody {
@@ -159,7 +162,14 @@ impl CommandBody {
     #[must_use]
     pub fn level(&self) -> u32 {
         match self {
-            _ if self.names_deploys() => LEVEL_DEPLOYS,
+            // Older programs cannot decode such keys.
+            Self::SmallUserTxn { .. } => LEVEL_SCALE,
+            _ if self.names(Key::is_binary, |_| false) => LEVEL_SCALE,
+            _ if self
+                .names(|key| key.space() == Space::Deploys, |prefix| Space::of(prefix) == Some(Space::Deploys)) =>
+            {
+                LEVEL_DEPLOYS
+            }
             Self::Put { .. }
             | Self::Delete { .. }
             | Self::DeletePrefix { .. }
@@ -190,26 +200,26 @@ impl CommandBody {
         }
     }
 
-    /// Whether it has a key or prefix of the space of deploys, which older programs cannot decode.
-    fn names_deploys(&self) -> bool {
-        let is_deploy = |text: &str| Space::of(text) == Some(Space::Deploys);
+    /// Whether it has such a key or such a prefix.
+    fn names(&self, is_key: fn(&Key) -> bool, is_prefix: fn(&str) -> bool) -> bool {
         let in_comparison = |compare: &Compare| match compare {
-            Compare::Key(key, _) => is_deploy(key.as_str()),
-            Compare::Empty(prefix) => is_deploy(prefix.as_str()),
+            Compare::Key(key, _) => is_key(key),
+            Compare::Empty(prefix) => is_prefix(prefix.as_str()),
         };
         let in_change = |change: &TxnOp| match change {
-            TxnOp::Put { key, .. } | TxnOp::Delete { key } => is_deploy(key.as_str()),
-            TxnOp::DeletePrefix { prefix } => is_deploy(prefix.as_str()),
+            TxnOp::Put { key, .. } | TxnOp::Delete { key } => is_key(key),
+            TxnOp::DeletePrefix { prefix } => is_prefix(prefix.as_str()),
         };
         match self {
             Self::Put { key, .. }
             | Self::Delete { key }
             | Self::Acquire { lock: key, .. }
-            | Self::Release { lock: key, .. } => is_deploy(key.as_str()),
-            Self::DeletePrefix { prefix } => is_deploy(prefix.as_str()),
+            | Self::Release { lock: key, .. } => is_key(key),
+            Self::DeletePrefix { prefix } => is_prefix(prefix.as_str()),
             Self::Txn(txn) => {
                 txn.compare.iter().any(in_comparison) || txn.then.iter().chain(&txn.otherwise).any(in_change)
             }
+            Self::RangeTxn(txn) => txn.written_keys().any(|key| key.name().is_some() && is_key(key)),
             _ => false,
         }
     }

@@ -15,7 +15,7 @@ use crate::command::{Command, CommandBody, Origin, StoreRequest};
 use crate::leader::lease_tracker::LeaseTracker;
 use crate::model::event::LeaseId;
 use crate::model::host::HostName;
-use crate::model::outcome::{Clash, CommandError, CommandOutcome, Denied, PeerRole};
+use crate::model::outcome::{Clash, CommandError, CommandOutcome, Denied, Large, PeerRole};
 use crate::state::feature_level::{FeatureLevelTracker, LEVEL_STABLE_MS};
 use crate::state::keyspace::Keyspace;
 use crate::state::machine::StoreHandle;
@@ -190,6 +190,10 @@ impl LeaderService {
         let host = HostName::parse(&from.host).map_err(|error| Rejected::Refused(error.to_string()))?;
         let origin = Origin { host, peer: from.peer, role: self.role_of(from) };
         let at_ms = self.at_ms(time);
+        // Members of an older version could not store a larger one.
+        if request.len() > self.shared.read(Keyspace::limits).request_bytes {
+            return Err(Rejected::Refused(CommandError::TooLarge(Large::Command).to_string()));
+        }
         let attested = Command::attest_and_decode(request, &origin, at_ms);
         let (command, request) = attested.map_err(|refusal| Rejected::Refused(refusal.to_string()))?;
         self.early_refusal(&origin, at_ms, &request).map_or(Ok(command), Err)

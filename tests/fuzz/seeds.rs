@@ -21,7 +21,7 @@ use mgmt_store::command::Relation;
 use mgmt_store::command::range_txn::{
     EntryNumber, Operand, PutLease, RangeCompare, RangeOp, RangePut, RangeRead, RangeTxn,
 };
-use mgmt_store::model::limits::LEVEL_RANGES;
+use mgmt_store::model::limits::LEVEL_SCALE;
 use mgmt_store::model::outcome::{CommandEffect, CommandError};
 use mgmt_store::model::range::KeyRange;
 use mgmt_store::{
@@ -195,7 +195,7 @@ fn commands() -> Vec<Command> {
         CommandBody::IdealSize { masters: 3 },
         CommandBody::LeaseExpire { leases: vec![LeaseId(9), LeaseId(10)] },
         CommandBody::Delete { key: key("k/b") },
-        CommandBody::FeatureLevel { level: LEVEL_RANGES },
+        CommandBody::FeatureLevel { level: LEVEL_SCALE },
         CommandBody::SharedLeaseGrant { ttl_s: 60 },
         range_txn(PutLease::Kept),
         range_txn(PutLease::Shared(LeaseId(12))),

@@ -7,7 +7,7 @@ use mgmt_consensus::wire::envelope::{checksum, continue_checksum};
 use mgmt_consensus::{PeerId, StateMachine};
 use mgmt_store::command::{DecodeError, Prefix};
 use mgmt_store::model::host::pattern_matches;
-use mgmt_store::model::limits::{KEY_BYTES_MAX, LEVEL_RANGES};
+use mgmt_store::model::limits::{KEY_BYTES_MAX, LEVEL_SCALE};
 use mgmt_store::{
     Command, CommandBody, CommandOutcome, HostName, IdempotencyKey, Key, Keyspace, Origin, PeerRole, Space,
     StoreMachine, StoreRequest,
@@ -66,7 +66,7 @@ pub fn request(bytes: &[u8]) {
 /// Applies a command at the feature level of ranges. A snapshot must be able to hold its outcome.
 fn apply_in_session(body: CommandBody) {
     let put = CommandBody::Put { key: Key::parse("k/a").expect("a key"), value: b"one".as_slice().into(), lease: None };
-    let bodies = [CommandBody::SessionOpen, CommandBody::FeatureLevel { level: LEVEL_RANGES }, put, body];
+    let bodies = [CommandBody::SessionOpen, CommandBody::FeatureLevel { level: LEVEL_SCALE }, put, body];
     let mut machine = StoreMachine::new();
     for (index, body) in (1_u64..).zip(bodies) {
         let idempotency_key = (index > 1).then_some(IdempotencyKey { session: 1, sequence: index });

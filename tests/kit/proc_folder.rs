@@ -54,6 +54,11 @@ impl ProcFolder {
         self.memory_peak_kib().saturating_sub(self.number(&self.0, "RssFile:"))
     }
 
+    /// The bytes that it has passed to the kernel to be written, to files or pipes.
+    pub fn written_bytes(&self) -> u64 {
+        number_after(&fs::read_to_string(self.0.join("io")).unwrap(), "wchar:").unwrap()
+    }
+
     /// The processor time of all threads, also of those that have ended, in steps of 10 ms.
     pub fn cpu_time(&self) -> std::time::Duration {
         let stat = fs::read_to_string(self.0.join("stat")).unwrap();

@@ -1,10 +1,12 @@
 //! etcd's v3 API on the agents.
 
 mod access;
+mod capacity;
 mod etcdctl;
 mod judge;
 mod limits;
 mod memberships;
+mod resumed_watches;
 
 use mgmt_testkit::process::TestProcess;
 

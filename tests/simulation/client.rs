@@ -10,7 +10,7 @@ use mgmt_consensus::replica::ProposeError;
 use mgmt_store::command::{
     Command, CommandBody, Compare, ExportChange, IdempotencyKey, Origin, Relation, StoreRequest, Test, Txn, TxnOp,
 };
-use mgmt_store::model::limits::LEVEL_RANGES;
+use mgmt_store::model::limits::LEVEL_SCALE;
 use mgmt_store::{HostName, Key, LeaseId, PeerRole, Revision};
 use mgmt_testkit::random::Random;
 use openraft::AsyncRuntime as _;
@@ -181,7 +181,7 @@ impl SimClient {
 
     async fn write_txn(&mut self, txn: Txn) {
         if self.stage.plan().has_ranges() && !self.has_ranges {
-            let end = self.attempts(None, CommandBody::FeatureLevel { level: LEVEL_RANGES }).await;
+            let end = self.attempts(None, CommandBody::FeatureLevel { level: LEVEL_SCALE }).await;
             self.has_ranges = matches!(end, SimOperationEnd::Known { reply: SimReply::Done, .. });
         }
         let body =

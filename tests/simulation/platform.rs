@@ -113,6 +113,10 @@ impl StateMachine for ReportingStateMachine {
         self.store.batch_applied(applied);
     }
 
+    fn bytes(&self) -> u64 {
+        self.store.bytes()
+    }
+
     fn freeze(&self) -> Self::Frozen {
         self.compare();
         self.store.freeze()

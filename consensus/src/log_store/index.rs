@@ -1,4 +1,4 @@
-//! The index behind the journal: a cache of entries by index. Acknowledgement does not wait for it, and each entry it
+//! The index behind the journal: a cache of small entries by index. Acknowledgement does not wait for it, and each entry it
 //! returns is checked against the checksum from the journal. It is rebuilt when it is missing, outdated, ahead or
 //! wrong, and when it panics or hangs.
 

@@ -11,6 +11,7 @@ use std::time::Duration;
 use openraft::AsyncRuntime;
 use tokio::sync::{Mutex, mpsc};
 
+use crate::limits::{INDEX_ENTRIES_MAX, INDEX_ENTRY_BYTES_MAX};
 use crate::log_store::entry_locations::EntryLocation;
 use crate::log_store::index::{EntryIndex, EntryIndexOpener};
 use crate::log_store::shared::SharedLog;
@@ -21,8 +22,6 @@ use crate::platform::Platform;
 const OPEN_DEADLINE: Duration = Duration::from_secs(20);
 /// The most entries written to the index at once.
 const INDEX_STEP_ENTRIES_MAX: u64 = 1024;
-/// The most bytes written to the index at once, unless a single entry is larger.
-const INDEX_STEP_BYTES_MAX: usize = 4 << 20;
 /// Entries that are closer together than this are fetched with one read, including the bytes between them.
 const GAP_BYTES_MAX: u32 = 4096;
 /// How often an index is opened before the log continues without one. The journal holds every entry.
@@ -101,7 +100,7 @@ fn open_checked_index<G: Platform>(
         }
         // Looked up for each entry, because entries may be purged meanwhile. A purged entry is never read.
         let right = shared.state().locations.get(number).is_none_or(|place| place.crc == crc32c::crc32c(&bytes));
-        if number != next || !(right || mutant::is(Mutant::SledTrusted)) {
+        if !(right || mutant::is(Mutant::SledTrusted)) {
             wrong = Some(number);
             return ControlFlow::Break(());
         }
@@ -146,26 +145,20 @@ async fn follow_journal<G: Platform>(
 
 /// Copies some more entries into the index. Returns whether there is more to do.
 fn index_next_entries<G: Platform>(shared: &SharedLog<G>, index: &dyn EntryIndex) -> io::Result<bool> {
-    let (first, end, places, more, changes) = {
+    let (first, end, last, places, more, changes) = {
         let mut state = shared.state();
         if let Some(cut) = state.index_progress.truncated_at.take() {
             state.index_progress.end = state.index_progress.end.min(cut);
         }
-        let first = state.locations.first();
+        let first = state.locations.first().max(state.locations.end().saturating_sub(INDEX_ENTRIES_MAX));
         state.index_progress.end = state.index_progress.end.max(first);
         let end = state.index_progress.end;
         let last = state.locations.end().min(end.saturating_add(INDEX_STEP_ENTRIES_MAX));
-        let (mut places, mut bytes) = (Vec::new(), 0);
-        for place in (end..last).filter_map(|number| state.locations.get(number)) {
-            bytes += usize::try_from(place.bytes).unwrap_or(usize::MAX);
-            if bytes > INDEX_STEP_BYTES_MAX && !places.is_empty() {
-                break;
-            }
-            places.push(place);
-        }
-        let more = end + (places.len() as u64) < state.locations.end();
-        (first, end, places, more, state.changes)
+        let places = (end..last).filter_map(|number| Some((number, state.locations.get(number)?)));
+        let places: Vec<_> = places.filter(|(_, place)| place.bytes <= INDEX_ENTRY_BYTES_MAX).collect();
+        (first, end, last, places, last < state.locations.end(), state.changes)
     };
+    let (numbers, places): (Vec<_>, Vec<_>) = places.into_iter().unzip();
     index.retain_range(first, end)?;
     let mut entries = Vec::with_capacity(places.len());
     // Entries of one batch are adjacent, and most frames are too.
@@ -174,7 +167,7 @@ fn index_next_entries<G: Platform>(shared: &SharedLog<G>, index: &dyn EntryIndex
     };
     for run in places.chunk_by(together) {
         match shared.read_adjacent_entries(run) {
-            Ok(found) => entries.extend((end + entries.len() as u64..).zip(found)),
+            Ok(found) => entries.extend(numbers[entries.len()..].iter().copied().zip(found)),
             // Entries were purged or truncated meanwhile: start again.
             Err(_) if shared.state().changes != changes => return Ok(true),
             Err(error) => return Err(error),
@@ -182,6 +175,6 @@ fn index_next_entries<G: Platform>(shared: &SharedLog<G>, index: &dyn EntryIndex
     }
     index.put(&entries)?;
     let mut state = shared.state();
-    state.index_progress.end = end + entries.len() as u64;
+    state.index_progress.end = end.max(last);
     Ok(more || state.index_progress.truncated_at.is_some())
 }

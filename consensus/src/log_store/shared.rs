@@ -44,7 +44,7 @@ pub(super) struct SharedLogState {
 /// How far the index is.
 #[derive(Debug, Default)]
 pub(super) struct IndexProgress {
-    /// The index has every entry before this one.
+    /// The index task has handled every entry before this one.
     pub(super) end: u64,
     /// The log was truncated at this index, and the index task has not handled it yet.
     pub(super) truncated_at: Option<u64>,
@@ -226,7 +226,7 @@ impl<G: Platform> SharedLog<G> {
         let found = found.unwrap_or_else(|_| Err(io::Error::other("the index panicked")));
         match found {
             Ok(Some(bytes)) if mutant::is(Mutant::SledTrusted) || crc32c::crc32c(&bytes) == place.crc => Some(bytes),
-            Ok(None) if self.state().index_progress.end <= number => None,
+            Ok(None) => None,
             wrong => {
                 // The index task may not know of a truncation yet. Such an entry is no reason to rebuild.
                 let mut state = self.state();

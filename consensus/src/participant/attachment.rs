@@ -28,6 +28,7 @@ use crate::replica::settings::RaftSettings;
 use crate::replica::startup::ReplicaStartup;
 use crate::replica::{Deadline, ProposalResult, ProposeError, ReplicaStatus, Runtime, ms};
 use crate::snapshots::SnapshotStore;
+use crate::snapshots::schedule::UnsavedLog;
 use crate::transport::{Lane, Transport as _};
 use crate::types::{LogEntry, LogId, Payload, RaftMember, SnapshotMeta, StoredMembership};
 use crate::wire::envelope::Envelope;
@@ -93,8 +94,8 @@ pub(crate) struct AttachmentState<G: Platform, M> {
     pub(crate) snapshots_fetched: u64,
     /// The index of the newest snapshot on disk.
     saved: Option<u64>,
-    /// Bytes of commands since then.
-    unsaved_bytes: u64,
+    /// The commands since then.
+    unsaved: UnsavedLog,
     /// When an idle host saves its state next.
     next_save: Deadline<G>,
 }
@@ -149,7 +150,7 @@ impl<G: Platform, M: StateMachine> Attachment<G, M> {
             moves: 0,
             snapshots_fetched: 0,
             saved: None,
-            unsaved_bytes: 0,
+            unsaved: UnsavedLog::default(),
             next_save: Deadline::of(Duration::ZERO),
         };
         Arc::new(Self {
@@ -421,7 +422,7 @@ impl<G: Platform, M: StateMachine> Attachment<G, M> {
         for LogEntry { log_id, payload } in entries {
             match payload {
                 Payload::Normal(command) if log_id.index > known => {
-                    state.unsaved_bytes += command.0.len() as u64;
+                    state.unsaved.add(command.0.len());
                     for command in with_defects(log_id.index, command.0) {
                         state.machine.apply(log_id.index, &command).map_err(|error| error.to_string())?;
                     }

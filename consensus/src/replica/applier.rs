@@ -1,7 +1,6 @@
 //! Connects the log with the state machine: applies committed entries in order, and writes and restores snapshots.
 
 use std::io;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
@@ -13,6 +12,8 @@ use openraft::{EntryPayload, RaftSnapshotBuilder};
 use crate::limits::APPLY_ENTRIES_MAX;
 use crate::machine::StateMachine;
 use crate::platform::Platform;
+use crate::replica::compaction::Compaction;
+use crate::replica::settings::RaftSettings;
 use crate::snapshots::{SnapshotFile, SnapshotStore, UnusableSnapshot};
 use crate::types::{LogId, OpaqueBytes, RaftTypes, SnapshotMeta, StoredMembership};
 
@@ -23,7 +24,6 @@ pub struct Applier<G: Platform, M: StateMachine> {
     applied: Option<LogId>,
     membership: StoredMembership,
     current: NewestSnapshot<G>,
-    commands: Arc<AtomicU64>,
     progress: Arc<AppliedLog<G>>,
 }
 
@@ -33,6 +33,7 @@ pub(crate) struct AppliedLog<G: Platform> {
     snapshot: NewestSnapshot<G>,
     /// Notified after each batch.
     pub(crate) changed: tokio::sync::Notify,
+    pub(super) compaction: Compaction,
 }
 
 impl<G: Platform> AppliedLog<G> {
@@ -100,7 +101,12 @@ impl<G: Platform, M: StateMachine> Applier<G, M> {
     ///
     /// # Errors
     /// [`RestoreError`]: this replica cannot continue under its id.
-    pub fn open(snapshots: SnapshotStore<G>, mut machine: M, purged: Option<&LogId>) -> Result<Self, RestoreError> {
+    pub fn open(
+        snapshots: SnapshotStore<G>,
+        mut machine: M,
+        purged: Option<&LogId>,
+        settings: &RaftSettings,
+    ) -> Result<Self, RestoreError> {
         let newest = snapshots.newest(purged)?;
         let (mut applied, mut membership) = (None, StoredMembership::default());
         if let Some(snapshot) = &newest {
@@ -113,8 +119,9 @@ impl<G: Platform, M: StateMachine> Applier<G, M> {
         }
         let current = NewestSnapshot(Arc::new(Mutex::new(newest)));
         let meta = Mutex::new(SnapshotMeta { last_log_id: applied, last_membership: membership.clone() });
-        let progress = Arc::new(AppliedLog { meta, snapshot: current.clone(), changed: tokio::sync::Notify::new() });
-        Ok(Self { machine, snapshots, applied, membership, current, commands: Arc::default(), progress })
+        let (changed, compaction) = (tokio::sync::Notify::new(), Compaction::new(settings.clone()));
+        let progress = Arc::new(AppliedLog { meta, snapshot: current.clone(), changed, compaction });
+        Ok(Self { machine, snapshots, applied, membership, current, progress })
     }
 
     pub(crate) fn progress(&self) -> Arc<AppliedLog<G>> {
@@ -126,16 +133,12 @@ impl<G: Platform, M: StateMachine> Applier<G, M> {
         self.applied
     }
 
-    /// Size of the commands that were applied since the last snapshot was started.
-    pub(crate) fn commands(&self) -> Arc<AtomicU64> {
-        self.commands.clone()
-    }
-
     fn apply_one(&mut self, entry: crate::types::LogEntry) -> io::Result<OpaqueBytes> {
+        let bytes = if let EntryPayload::Normal(command) = &entry.payload { command.0.len() } else { 0 };
+        self.progress.compaction.record_entry(bytes);
         let outcome = match entry.payload {
             EntryPayload::Blank => Bytes::new(),
             EntryPayload::Normal(command) => {
-                self.commands.fetch_add(command.0.len() as u64, Ordering::Relaxed);
                 self.machine.apply(entry.log_id.index, &command.0).map_err(io::Error::other)?
             }
             EntryPayload::Membership(membership) => {
@@ -155,6 +158,7 @@ impl<G: Platform, M: StateMachine> Applier<G, M> {
             meta.last_membership = self.membership.clone();
         }
         drop(meta);
+        self.progress.compaction.record_state(self.machine.bytes());
         self.progress.changed.notify_waiters();
     }
 }
@@ -191,7 +195,7 @@ impl<G: Platform, M: StateMachine> RaftStateMachine<RaftTypes<G>> for Applier<G,
 
     async fn get_snapshot_builder(&mut self) -> Self::SnapshotBuilder {
         let meta = SnapshotMeta { last_log_id: self.applied, last_membership: self.membership.clone() };
-        self.commands.store(0, Ordering::Relaxed);
+        self.progress.compaction.record_snapshot();
         let frozen = Some(self.machine.freeze());
         SnapshotFileBuilder { meta, frozen, snapshots: self.snapshots.clone(), current: self.current.clone() }
     }

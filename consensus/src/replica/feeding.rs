@@ -223,6 +223,9 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
     }
 
     async fn wait_for_news(&self, start: HostStart, poll: FeedPoll) -> io::Result<FedLog> {
+        if poll.position.is_none() {
+            Box::pin(self.prepare_for_new_host()).await;
+        }
         let (wake, until) = {
             let mut hosts = locked(&self.0.feeder.hosts);
             if !hosts.contains(start) {
@@ -280,6 +283,13 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
                 Some(own) if own == position || mutant::is(Mutant::PlaceByIndexOnly) => {}
                 Some(_) => return Ok(FedLog::Other),
                 None => return Ok(self.offer_snapshot(start, poll)),
+            }
+        }
+        // A new host fetches the state, not the history, unless too many others do that now.
+        if poll.position.is_none() && self.0.applied.snapshot().is_some() {
+            let offer = self.offer_snapshot(start, poll);
+            if poll.purpose != PollPurpose::Follow || offer != FedLog::Nothing {
+                return Ok(offer);
             }
         }
         let first = poll.position.map_or(0, |id| id.index + 1);

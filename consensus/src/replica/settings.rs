@@ -6,9 +6,6 @@ use openraft::{Config, SnapshotPolicy};
 
 use crate::limits::{APPEND_ENTRIES_MAX, RAFT_MEMBERS_MAX};
 
-/// The log is purged in steps of at least this many entries.
-const PURGE_BATCH: u64 = 256;
-
 /// Timing and size settings.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RaftSettings {
@@ -22,13 +19,13 @@ pub struct RaftSettings {
     /// How long a leader without a quorum continues before it lets others stand for election. At least twice
     /// `election_max`.
     pub quorum_probe: Duration,
-    /// Number of entries after which a snapshot is taken.
+    /// The fewest entries between two snapshots …
     pub snapshot_entries: u64,
-    /// Bytes of commands after which a snapshot is taken.
+    /// … unless their commands have this many bytes. A large state needs more of both.
     pub snapshot_bytes: u64,
     /// Most members, voters and learners, that a leader admits.
     pub members_max: usize,
-    /// Entries that stay in the log after a snapshot, for members that lag a little.
+    /// The most entries that stay in the log before a snapshot. Those since the snapshot before are enough.
     pub entries_kept: u64,
 }
 
@@ -40,9 +37,9 @@ impl RaftSettings {
         election_max: Duration::from_millis(500),
         quorum_probe: Duration::from_secs(1),
         snapshot_entries: 5_000,
-        snapshot_bytes: 8 << 20,
+        snapshot_bytes: 16 << 20,
         members_max: RAFT_MEMBERS_MAX,
-        entries_kept: 5_000,
+        entries_kept: u64::MAX,
     };
 
     /// Interval between heartbeats while the group is idle. A leader refuses writes `election_max` after its last
@@ -61,11 +58,6 @@ impl RaftSettings {
         self.election_max.max(self.heartbeat)
     }
 
-    /// How far a member may be behind the newest snapshot and still get entries.
-    pub(crate) fn lag_max(&self) -> u64 {
-        self.entries_kept + self.snapshot_entries + PURGE_BATCH
-    }
-
     /// These settings as openraft's configuration.
     pub(crate) fn to_openraft(&self) -> Config {
         let ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
@@ -79,9 +71,9 @@ impl RaftSettings {
             // A leader that resumed after a restart without an election would not notice that its log was rolled back.
             enable_leader_restore: Some(false),
             allow_log_reversion: None,
-            snapshot_policy: SnapshotPolicy::LogsSinceLast(self.snapshot_entries),
-            max_in_snapshot_log_to_keep: self.entries_kept,
-            purge_batch_size: PURGE_BATCH,
+            // Its rules count only entries. `compaction` has ours.
+            snapshot_policy: SnapshotPolicy::Never,
+            max_in_snapshot_log_to_keep: u64::MAX,
             max_payload_entries: APPEND_ENTRIES_MAX,
             install_snapshot_timeout: 60_000,
             ..Config::default()

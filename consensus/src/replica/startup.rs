@@ -458,9 +458,9 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
         let id = identity.raft.ok_or(ReplicaStartError::NoId)?;
         let snapshots = SnapshotStore::<G>::new(disk);
         let purged = openraft::storage::RaftLogStorage::get_log_state(&mut log).await?.last_purged_log_id;
-        let applier = Applier::open(snapshots.clone(), machine, purged.as_ref())?;
+        let applier = Applier::open(snapshots.clone(), machine, purged.as_ref(), &settings)?;
         cut_conflicting_tail(&mut log, applier.applied()).await?;
-        let (commands, applied) = (applier.commands(), applier.progress());
+        let applied = applier.progress();
         let me = Envelope { cluster: identity.cluster, from: id, incarnation: identity.incarnation, to: NO_RAFT_ID };
         let shared = Arc::new(ReplicaNetwork::new(transport, me, settings.append_deadline()));
         let config = settings.to_openraft().validate().map_err(|error| ReplicaStartError::Raft(error.to_string()))?;
@@ -488,7 +488,6 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
             confirmed_leader: Mutex::new(None),
             confirmation_lock: tokio::sync::Mutex::new(()),
             started: <Runtime<G> as AsyncRuntime>::Instant::now(),
-            commands,
             applied,
             feeder: crate::feeder::FeederState::new(),
             stopped: Notify::new(),
@@ -508,6 +507,7 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
         drop(Runtime::<G>::spawn(pacing::run_startup_election(replica.clone())));
         drop(Runtime::<G>::spawn(replica.clone().run_timers()));
         drop(Runtime::<G>::spawn(replica.clone().run_feeder()));
+        drop(Runtime::<G>::spawn(replica.clone().run_compaction()));
         Ok(replica)
     }
 }

@@ -12,6 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use mgmt_consensus::Platform;
 use mgmt_consensus::disk::files::FsDisk;
+use mgmt_consensus::limits::INDEX_ENTRIES_MAX;
 use mgmt_consensus::log_store::LogStore;
 use mgmt_consensus::log_store::index::memory::{MemoryIndex, MemoryIndexOpener};
 use mgmt_consensus::log_store::index::sled_index::SledIndexOpener;
@@ -147,7 +148,7 @@ fn an_outdated_index_is_corrected() {
 fn the_index_returns_what_was_stored() {
     let scratch = tempfile::tempdir().unwrap();
     let tree = SledIndexOpener::new(scratch.path().join("log.sled"));
-    let bytes = |n: u64| Bytes::from(vec![u8::try_from(n % 251).unwrap(); usize::try_from(n * 700).unwrap() + 1]);
+    let bytes = |n: u64| Bytes::from(vec![u8::try_from(n % 251).unwrap(); usize::try_from(n * 7).unwrap() + 1]);
     let seen = |index: &dyn EntryIndex| {
         let mut seen = Vec::new();
         index
@@ -172,7 +173,6 @@ fn the_index_returns_what_was_stored() {
     mgmt_testkit::wait::wait_until("sled has released its lock", is_unlocked);
     assert_eq!(seen(&*tree.open(false).unwrap()), (10..90).collect::<Vec<_>>());
     assert_eq!(seen(&*tree.open(true).unwrap()), Vec::<u64>::new());
-    assert!(scratch.path().join("log.aside").is_dir(), "the old index is kept for analysis");
 }
 
 /// How an index fails, and how often it was opened.
@@ -283,6 +283,24 @@ fn the_index_waits_for_the_end_of_a_burst() {
         write(2048).await.unwrap();
         idle().await;
         assert!((0..2560).all(|number| index.get(number).unwrap().is_some()));
+    });
+}
+
+#[test]
+fn the_index_has_only_the_newest_small_entries() {
+    run(1, async {
+        let index = Arc::new(MemoryIndex::default());
+        let options = small(Arc::new(VisibleIndex(index.clone())));
+        let log = LogStore::<SimulatedPlatform>::create(disk(1), ME, options).await.unwrap();
+        let (end, is_large) = (INDEX_ENTRIES_MAX + 1024, |number| number % 100 == 7);
+        for first in (0..end).step_by(512) {
+            idle().await;
+            let one = |number| entry(1, number, vec![b'x'; if is_large(number) { 2_000 } else { 1 }]);
+            append(&log, (first..first + 512).map(one).collect()).await.unwrap();
+        }
+        idle().await;
+        assert!((0..end).all(|number| index.get(number).unwrap().is_some() == (number >= 1024 && !is_large(number))));
+        assert_eq!(commands(&log).await.len() as u64, end);
     });
 }
 

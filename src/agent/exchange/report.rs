@@ -90,8 +90,13 @@ impl ExchangeReport {
     /// of this host.
     pub fn forget_host(&self, host: &str) -> bool {
         let is_collected = self.graph_exchange().collected.iter().any(|collected| collected.host == host);
-        let is_earlier =
-            self.state.status().exports.known.earlier.contains_key(&*format!("{}{host}", mgmt_store::Key::PEERS));
+        let is_earlier = self
+            .state
+            .status()
+            .exports
+            .known
+            .earlier
+            .contains_key(format!("{}{host}", mgmt_store::Key::PEERS).as_bytes());
         self.state.forget_host(host);
         is_collected || is_earlier
     }

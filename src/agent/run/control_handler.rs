@@ -133,7 +133,8 @@ impl AgentControlHandler {
         let unreadable = self.pauses.state().problem().map(HostCondition::Unreadable);
         let refused = locked(&self.graph_error).clone().map(HostCondition::GraphRefused);
         let outside = self.mesh.problem().map(HostCondition::OutsideItsMesh);
-        [unreadable, refused, outside, self.deploys.condition()].into_iter().flatten().collect()
+        let full = self.mesh.full_store().map(HostCondition::StoreFull);
+        [unreadable, refused, outside, full, self.deploys.condition()].into_iter().flatten().collect()
     }
 
     pub(crate) fn health(&self) -> HealthFacts {
@@ -177,6 +178,7 @@ impl AgentControlHandler {
             graph: GraphStatus { name: graph, file, vertices: vertices as u64, edges: edges as u64, error },
             mesh: self.mesh.status(),
             mesh_problem: self.mesh.problem(),
+            store_problem: self.mesh.full_store(),
             exchange: self.exchange_report.status(),
             deploy: self.deploys.status(),
             converged: snapshot.converged && !self.is_compiling.load(Ordering::Relaxed),

@@ -93,7 +93,6 @@ impl Agent {
         self.settings.mesh = None;
         let mesh = Mesh::start(settings, Some(decision))
             .map_err(|error| Failure::new(Exit::Unavailable, format!("cannot start threads: {error}")))?;
-        mesh.store().keep_previous_entries(self.settings.etcd.listen.is_some());
         mesh_handle.set(Some(&mesh));
         let status_provider = Arc::downgrade(&self.control);
         self.control.mesh.set_status_provider(status_provider);

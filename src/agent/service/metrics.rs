@@ -170,6 +170,11 @@ fn add_mesh(mesh: &MeshFigures, series: &mut SeriesSet) {
     if let Some(count) = mesh.may_fail {
         series.gauge("mgmt_mesh_masters_may_fail", "Masters that may fail before writes stop", count);
     }
+    let scope = |is_share| [if is_share { "share" } else { "mesh" }];
+    let used = series.gauges("mgmt_store_bytes", "Used bytes of the store, and of this host's share", ["scope"]);
+    mesh.fills.iter().for_each(|fill| used(scope(fill.is_share), fill.bytes));
+    let room = series.gauges("mgmt_store_limit_bytes", "Bytes that programs can use there", ["scope"]);
+    mesh.fills.iter().for_each(|fill| room(scope(fill.is_share), fill.bytes_max));
     if let Some(end) = mesh.certificate_end_s {
         series.gauge("mgmt_certificate_expiry_timestamp_seconds", "When the certificate of this host ends", end);
     }

@@ -9,6 +9,9 @@ use crate::hex::{hex, unhex};
 #[serde(default)]
 pub struct KeyRecord {
     pub key: String,
+    /// The key is no text, or has control characters. `key` has `\xNN` for each such byte, and for each backslash.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub binary: bool,
     /// Absent for a key that does not exist.
     #[serde(flatten)]
     pub history: Option<KeyHistory>,

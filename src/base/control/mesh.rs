@@ -92,6 +92,9 @@ pub enum MeshControlRequest {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ConditionalPut {
     pub key: String,
+    /// See [`super::keys::KeyRecord::binary`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub binary: bool,
     pub value: JsonBytes,
     /// The revision of the key's last write, or 0 if it must not exist.
     pub modify_revision: u64,

@@ -26,6 +26,9 @@ pub struct AgentStatus {
     /// Why the host is not in the mesh that it belongs to, with the way back.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub mesh_problem: Option<String>,
+    /// That the store of the mesh, or this host's share of it, is full.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub store_problem: Option<String>,
     pub exchange: ExchangeStatus,
     /// `None` on a host that obeys no site.
     pub deploy: Option<DeployStatus>,

@@ -24,6 +24,7 @@ impl HealthFacts {
             status.checks_only.clone().map(HostCondition::Unreadable),
             status.graph.error.clone().map(HostCondition::GraphRefused),
             status.mesh_problem.clone().map(HostCondition::OutsideItsMesh),
+            status.store_problem.clone().map(HostCondition::StoreFull),
             status.deploy.as_ref().and_then(|deploy| Some(HostCondition::lacks_version(deploy.lacks?, deploy.runs))),
         ];
         let warnings = status.warnings.iter().cloned().map(HostCondition::Warning);
@@ -59,6 +60,8 @@ pub enum HostCondition {
     NoQuorum,
     /// It has lost its membership, shares it with a clone, or has founded a second mesh.
     OutsideItsMesh(String),
+    /// The store refuses the writes of its programs. Its resources do not depend on that.
+    StoreFull(String),
     /// Something is not in force.
     Warning(String),
 }
@@ -72,9 +75,11 @@ impl HostCondition {
 impl fmt::Display for HostCondition {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Unreadable(text) | Self::GraphRefused(text) | Self::OutsideItsMesh(text) | Self::Warning(text) => {
-                f.write_str(text)
-            }
+            Self::Unreadable(text)
+            | Self::GraphRefused(text)
+            | Self::OutsideItsMesh(text)
+            | Self::StoreFull(text)
+            | Self::Warning(text) => f.write_str(text),
             Self::NoVersion { done } => write!(
                 f,
                 "version {done} is done, and this host runs no version: it tries again by itself, or at `mgmt recheck`"

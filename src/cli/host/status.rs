@@ -105,12 +105,13 @@ fn text(status: &AgentStatus, style: ResultStyle) -> String {
 fn pause_lines(status: &AgentStatus, style: ResultStyle) -> Vec<String> {
     let line = |colour, mark: &str, text: &str| style.line(colour, mark, &Escaped(text).to_string());
     let refusal = status.checks_only.iter().map(|why| line(Colour::Red, "checking only, changing nothing: ", why));
+    let full_store = status.store_problem.iter().map(|problem| line(Colour::Red, "critical: ", problem));
     let warnings = status.warnings.iter().map(|warning| line(Colour::Yellow, "warning: ", warning));
     let pauses =
         status.pauses.iter().map(|pause| line(Colour::Yellow, &format!("{}: ", Printable(&pause.target)), &pause.text));
     let notes = status.notes.iter().map(|note| line(Colour::Cyan, "note: ", note));
     let etcd_api = status.etcd_api.iter().map(|url| line(Colour::Cyan, "etcd API: ", url));
-    refusal.chain(warnings).chain(notes).chain(etcd_api).chain(pauses).collect()
+    refusal.chain(full_store).chain(warnings).chain(notes).chain(etcd_api).chain(pauses).collect()
 }
 
 fn resource_line(resource: &ResourceStatus, style: ResultStyle) -> String {

@@ -14,7 +14,7 @@ use mgmt_base::control::mesh::{JsonBytes, MeshControlRequest};
 use mgmt_base::diagnostic::Escaped;
 use mgmt_base::failure::{Exit, Failure, print_message};
 use mgmt_base::json::Verbatim;
-use mgmt_store::model::limits::VALUE_BYTES_MAX;
+use mgmt_store::model::limits::LevelLimits;
 
 use crate::cli::args::keys;
 use crate::cli::print;
@@ -113,7 +113,7 @@ pub(super) fn whole_seconds(time: Duration) -> Result<u32, Failure> {
 
 fn read_value() -> Result<Vec<u8>, Failure> {
     let mut bytes = Vec::new();
-    let limit = VALUE_BYTES_MAX as u64 + 1;
+    let limit = LevelLimits::LATEST.value_bytes as u64 + 1;
     let result = std::io::stdin().take(limit).read_to_end(&mut bytes);
     result.map_err(|e| Failure::new(Exit::Disk, format!("cannot read standard input: {e}")))?;
     Ok(bytes)

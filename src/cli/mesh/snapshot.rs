@@ -13,6 +13,7 @@ use mgmt_base::json::Verbatim;
 use mgmt_fleet::reach::{RelayRequest, RelayedAgent};
 use mgmt_host::system::files::sync_directory;
 use mgmt_mesh::admin::backup::{self, RestoreReport};
+use mgmt_store::{Key, ValueBytes};
 
 use crate::cli::args::mesh;
 use crate::cli::print;
@@ -62,10 +63,14 @@ fn list_keys(args: &mesh::SnapshotInspectArgs, out: &mut dyn Write) -> Result<Ex
     let prefix = args.starting_with.as_deref().unwrap_or_default();
     let (_, keys) = backup::read_keys(&args.file, prefix).map_err(|e| backup::backup_failure(&e))?;
     if args.output.is_data() {
-        let keys = keys.iter().map(|(key, value)| KeyRecord::with_value(key, value)).collect();
+        let record = |(key, value): (&Key, &ValueBytes)| KeyRecord {
+            binary: key.is_binary(),
+            ..KeyRecord::with_value(key.name().unwrap_or_default(), value)
+        };
+        let keys = keys.iter().map(record).collect();
         args.output.print(&print::versioned(KeyPage { position: None, keys }), out)?;
     } else {
-        keys.keys().try_for_each(|key| print::text(&format!("{}\n", Escaped(key)), out))?;
+        keys.keys().filter_map(Key::name).try_for_each(|key| print::text(&format!("{}\n", Escaped(key)), out))?;
     }
     Ok(Exit::Done)
 }

@@ -21,6 +21,10 @@ use crate::status::{Code, Status};
 const CALL_BYTES: usize = 16 << 10;
 /// The memory that an unsent answer counts as, besides its bytes.
 const UNSENT_BYTES: usize = 1 << 10;
+/// A user gets one larger answer at a time. Another one waits, and counts as this size meanwhile.
+const LARGE_ANSWER_BYTES: usize = 8 << 20;
+/// The time limit of that wait.
+const LARGE_ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 /// The time limit for the arrival of the request of a call that has only one.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -59,7 +63,11 @@ impl Requests {
         let request =
             request.map_err(|_| Status::new(Code::DeadlineExceeded, "the request has not arrived in time"))??;
         let message = answer(request.unwrap_or_default()).await?;
-        self.answers.single(self.answers.codec.encode(&message))
+        let bytes = match message.encoded_len() {
+            ..=LARGE_ANSWER_BYTES => self.answers.charged(self.answers.codec.encode(&message))?,
+            _ => self.answers.large(message).await?,
+        };
+        Ok(self.answers.single(bytes))
     }
 
     pub(super) fn into_stream<Q: Message>(self) -> BoxStream<'static, Result<Q, Status>> {
@@ -107,9 +115,9 @@ impl Drop for Requests {
 }
 
 /// An answer that counts against its user until it is sent.
-struct ChargedBytes(Vec<u8>, #[expect(dead_code, reason = "it is held, not read")] Charge);
+struct ChargedBytes<C>(Vec<u8>, C);
 
-impl AsRef<[u8]> for ChargedBytes {
+impl<C> AsRef<[u8]> for ChargedBytes<C> {
     fn as_ref(&self) -> &[u8] {
         &self.0
     }
@@ -117,12 +125,24 @@ impl AsRef<[u8]> for ChargedBytes {
 
 impl Answers {
     /// The answer of a call that has one.
-    pub(super) fn single(&self, message: Vec<u8>) -> Result<Response, Status> {
-        let bytes = self.charged(message)?;
-        Ok(self.response(match self.codec {
+    fn single(&self, bytes: Bytes) -> Response {
+        self.response(match self.codec {
             Codec::Grpc => body_of(stream::iter([Frame::data(bytes), Frame::trailers(grpc_status(None))])),
             Codec::Json => Full::new(bytes).boxed_unsync(),
-        }))
+        })
+    }
+
+    /// Encodes a large answer when the user has read the one before. Until then, it shares its values with the store.
+    async fn large(&self, message: impl Message) -> Result<Bytes, Status> {
+        self.user.check_room().map_err(|full| Status { reason: full.reason, ..Status::TIMED_OUT })?;
+        let _waiting = self.user.charge(LARGE_ANSWER_BYTES);
+        let place =
+            tokio::time::timeout(LARGE_ANSWER_TIMEOUT, Arc::clone(&self.user.large_answer).acquire_owned()).await;
+        let place = place.map_err(|_| Status::TIMED_OUT.because("it has not read an earlier large answer"))?;
+        // The calls of all users share this thread.
+        let codec = self.codec;
+        let bytes = tokio::task::spawn_blocking(move || codec.encode(&message)).await.map_err(|_| Status::STOPPED)?;
+        Ok(Bytes::from_owner(ChargedBytes(bytes, place)))
     }
 
     /// The answers of a call that has several, up to the first error.

@@ -11,7 +11,7 @@ use mgmt_mesh::messages::member_request::{MemberRequest, MemberResponse};
 use mgmt_mesh::node::Node;
 use mgmt_mesh::replica::{Recipient, StoreProposer, check_delay, send_request};
 use mgmt_mesh::state::MeshState;
-use mgmt_store::client::watch::{WatchBatch, WatchPosition};
+use mgmt_store::client::watch::WatchPosition;
 use mgmt_store::{LeaseId, Revision};
 use tokio::sync::OnceCell;
 
@@ -154,13 +154,8 @@ impl RaftFacts for Arc<Node> {
         status.members().find(|(id, _)| Some(*id) == status.leader).map(|(_, member)| short_id(member.peer.0))
     }
 
-    fn older_changes(&self, prefix: String, after: WatchPosition) -> BoxFuture<'_, Option<WatchBatch>> {
-        Box::pin(async move {
-            match fetch_changes(Some(Arc::clone(self)), prefix, after).await {
-                OlderChanges::Found(batch) => Some(batch),
-                OlderChanges::Compacted | OlderChanges::Unreachable => None,
-            }
-        })
+    fn older_changes(&self, prefix: String, after: WatchPosition) -> BoxFuture<'_, OlderChanges> {
+        Box::pin(fetch_changes(Some(Arc::clone(self)), prefix, after))
     }
 
     fn lease_time_left(&self, lease: LeaseId, limit: Duration) -> BoxFuture<'_, Option<Duration>> {

@@ -19,10 +19,13 @@ pub(super) enum ApiMethod {
     MemberList,
     Status,
     Alarm,
+    Hash,
+    /// A call that has nothing to do or to report here.
+    Harmless,
 }
 
 /// The beginnings of paths in gRPC and in JSON, with the remedy.
-const REMEDIES: [(&str, &str, &str); 13] = [
+const REMEDIES: [(&str, &str, &str); 11] = [
     ("Auth/", "auth/", "name the users of this host in the setting etcd.users, and use `mgmt cluster allow`"),
     ("Cluster/MemberAdd", "cluster/member/add", "use `mgmt token create`, and `mgmt join` on the new host"),
     ("Cluster/MemberRemove", "cluster/member/remove", "use `mgmt cluster remove HOST`"),
@@ -30,8 +33,6 @@ const REMEDIES: [(&str, &str, &str); 13] = [
     ("Cluster/MemberPromote", "cluster/member/promote", "the leader chooses the masters; see `mgmt cluster size`"),
     ("Maintenance/MoveLeader", "maintenance/transfer-leadership", "use `mgmt cluster transfer`"),
     ("Maintenance/Snapshot", "maintenance/snapshot", "use `mgmt snapshot save`"),
-    ("Maintenance/Defragment", "maintenance/defragment", "the store frees its space itself; see `mgmt status`"),
-    ("Maintenance/Hash", "maintenance/hash", "the members compare their states themselves; see `mgmt doctor`"),
     ("Maintenance/Downgrade", "maintenance/downgrade", "the feature level in `mgmt status` never falls"),
     ("KV/RangeStream", "kv/rangestream", "use Range with a limit, or `mgmt kv list`"),
     ("Lock/", "lock/", "use `mgmt lock`, or a lock that the client makes of keys, as `etcdctl lock` does"),
@@ -64,6 +65,9 @@ impl ApiMethod {
             "Cluster/MemberList" | "cluster/member/list" => Self::MemberList,
             "Maintenance/Status" | "maintenance/status" => Self::Status,
             "Maintenance/Alarm" | "maintenance/alarm" => Self::Alarm,
+            "Maintenance/Hash" | "Maintenance/HashKV" | "maintenance/hash" | "maintenance/hashkv" => Self::Hash,
+            // The store frees its space itself, and logins are never enabled.
+            "Maintenance/Defragment" | "maintenance/defragment" | "Auth/AuthStatus" | "auth/status" => Self::Harmless,
             // Clients with a password continue without it after this error.
             "Auth/Authenticate" | "auth/authenticate" => return Err(Status::AUTH_NOT_ENABLED),
             _ => return Err(refusal(codec, name)),
@@ -82,6 +86,6 @@ fn refusal(codec: Codec, name: &str) -> Status {
     }
 }
 
-pub(super) fn not_offered(name: &str, remedy: &str) -> Status {
+fn not_offered(name: &str, remedy: &str) -> Status {
     Status::new(Code::Unimplemented, format_args!("{name:.100} is not offered: {remedy}"))
 }

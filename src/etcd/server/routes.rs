@@ -16,10 +16,10 @@ use serde_json::json;
 use tokio::sync::watch;
 
 use crate::codec::Codec;
-use crate::messages::{AlarmRequest, Empty};
+use crate::messages::Empty;
 use crate::server::call::{Answers, Requests, Response, json_response};
 use crate::server::member::{CurrentMember, ServingMember};
-use crate::server::methods::{ApiMethod, not_offered};
+use crate::server::methods::ApiMethod;
 use crate::server::users::User;
 use crate::service::ETCD_VERSION;
 use crate::service::watches::WatchStream;
@@ -62,7 +62,7 @@ impl Router {
                         &json!({"etcdserver": ETCD_VERSION, "etcdcluster": ETCD_VERSION}),
                     ));
                 }
-                "/health" => return Ok(self.health().await),
+                "/health" => return Ok(self.health(head.uri.query().unwrap_or_default()).await),
                 _ => {}
             }
         }
@@ -91,14 +91,9 @@ impl Router {
                 requests.answer(|Empty {}| ready(service.member_list(format!("http://{}", self.address)))).await
             }
             ApiMethod::Status => requests.answer(|Empty {}| ready(service.status())).await,
-            ApiMethod::Alarm => {
-                let refusal = || Err(not_offered("changing alarms", "`mgmt doctor` shows the problems of a host"));
-                requests
-                    .answer(|AlarmRequest { action }| {
-                        ready(if action == 0 { service.header_only() } else { refusal() })
-                    })
-                    .await
-            }
+            ApiMethod::Alarm => requests.answer(|request| ready(service.alarm(request))).await,
+            ApiMethod::Hash => requests.answer(|request| service.hash(caller, request)).await,
+            ApiMethod::Harmless => requests.answer(|Empty {}| ready(service.header_only())).await,
             ApiMethod::Watch => {
                 let watches = WatchStream::new(Arc::clone(service), Arc::clone(caller), requests.into_stream())
                     .after_change_of_mesh(member.mesh_changed_at());
@@ -120,8 +115,15 @@ impl Router {
         }
     }
 
-    async fn health(&self) -> Response {
-        match async { self.member.ready().await?.service.require_leader().await }.await {
+    /// As in etcd, a full store counts unless the query excludes its alarm.
+    async fn health(&self, query: &str) -> Response {
+        let check = async {
+            let service = self.member.ready().await?.service;
+            service.require_leader().await?;
+            let counts_alarm = !query.split('&').any(|pair| pair == "exclude=NOSPACE");
+            if counts_alarm && service.is_full()? { Err(Status::NO_SPACE_ALARM) } else { Ok(()) }
+        };
+        match check.await {
             Ok(()) => json_response(StatusCode::OK, &json!({"health": "true"})),
             Err(status) => {
                 json_response(StatusCode::SERVICE_UNAVAILABLE, &json!({"health": "false", "reason": status.message}))

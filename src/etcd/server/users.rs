@@ -26,6 +26,8 @@ pub(super) struct User {
     pub(super) caller: Arc<Caller>,
     connections: Arc<Semaphore>,
     bytes: AtomicUsize,
+    /// The place for one large answer, which does not count in `bytes`: the user's other calls go on beside it.
+    pub(super) large_answer: Arc<Semaphore>,
     has_other_rights: SetOnce<()>,
 }
 
@@ -111,7 +113,9 @@ impl Users {
         };
         let caller =
             Arc::new(Caller::new(self.host.accounts.user_name(uid).unwrap_or_else(|| uid.to_string()), rights));
-        let user = User { caller, connections, bytes: AtomicUsize::new(0), has_other_rights: SetOnce::new() };
+        let large_answer = Arc::new(Semaphore::new(1));
+        let user =
+            User { caller, connections, bytes: AtomicUsize::new(0), large_answer, has_other_rights: SetOnce::new() };
         Some(Arc::clone(self.known.entry(uid).or_insert(Arc::new(user))))
     }
 

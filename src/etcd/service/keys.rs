@@ -5,11 +5,13 @@ use std::sync::Arc;
 
 use mgmt_consensus::mutant::{self, Mutant};
 use mgmt_host::shell::quoted;
+use mgmt_store::client::DeletedRange;
 use mgmt_store::command::range_txn::{PutLease, RangeOp, RangePut, RangeRead, RangeTxn};
-use mgmt_store::model::outcome::Denied;
-use mgmt_store::model::range::{KeyRange, TxnAnswer};
+use mgmt_store::model::limits::{LEVEL_SCALE, LevelLimits, USER_PREFIXES_MAX};
+use mgmt_store::model::outcome::{Denied, Large, Quota};
+use mgmt_store::model::range::{KeyRange, OpAnswer, TxnAnswer};
 use mgmt_store::state::range_reads::read_ranges;
-use mgmt_store::{CommandBody, CommandEffect, CommandError, Proposer, Revision, StoreCallError};
+use mgmt_store::{CommandBody, CommandEffect, CommandError, Keyspace, Proposer, Revision, StoreCallError};
 
 use crate::access::{Access, Caller, enclosing_prefix};
 use crate::messages::{
@@ -18,7 +20,7 @@ use crate::messages::{
 };
 use crate::service::responses::txn_response;
 use crate::service::shown::{name_of, unsigned};
-use crate::service::{CALL_TIMEOUT, Service, requests};
+use crate::service::{CALL_TIMEOUT, NEEDS_UPGRADE, Service, requests};
 use crate::status::{Code, Status};
 
 impl<P: Proposer> Service<P> {
@@ -87,7 +89,11 @@ impl<P: Proposer> Service<P> {
     }
 
     async fn run_in_log(&self, caller: &Caller, txn: &RangeTxn) -> Result<(Revision, TxnAnswer), Status> {
-        txn.check_size()?;
+        txn.check_size(LevelLimits::LATEST)?;
+        let (level, body) = (self.view(|view| view.keyspace.feature_level())?, CommandBody::RangeTxn(txn.clone()));
+        if level < LEVEL_SCALE && (body.level() > level || txn.check_size(LevelLimits::at(level)).is_err()) {
+            return Err(Status::TOO_LARGE.because(NEEDS_UPGRADE));
+        }
         let mut leases = BTreeSet::new();
         for op in txn.all_ops() {
             match op {
@@ -101,7 +107,11 @@ impl<P: Proposer> Service<P> {
                 _ => {}
             }
         }
-        match self.write(caller, CommandBody::RangeTxn(txn.clone())).await {
+        let result = match self.write(caller, body).await {
+            Err(StoreCallError::Refused(refusal)) => Box::pin(self.write_otherwise(caller, txn, refusal)).await,
+            result => result,
+        };
+        match result {
             Ok((revision, CommandEffect::RangeTxn(answer))) => {
                 let is_mutant = mutant::is(Mutant::WriteHeaderIsLater);
                 Ok((if is_mutant { self.view(|view| view.revision)? } else { revision }, Arc::unwrap_or_clone(answer)))
@@ -109,6 +119,37 @@ impl<P: Proposer> Service<P> {
             Ok(_) => Err(StoreCallError::UnknownAnswer.into()),
             Err(StoreCallError::Refused(CommandError::NotAllowed(Denied::Prefix))) => Err(self.missing_rule(txn)),
             Err(error) => Err(error.into()),
+        }
+    }
+
+    /// The second way for a transaction that has met a limit, if there is one. Few need it, so it costs the others nothing.
+    async fn write_otherwise(
+        &self,
+        caller: &Caller,
+        txn: &RangeTxn,
+        refusal: CommandError,
+    ) -> Result<(Revision, CommandEffect), StoreCallError> {
+        match (refusal, &txn.compare[..], &txn.then[..]) {
+            (
+                CommandError::TooLarge(Large::Changes | Large::Answer),
+                [],
+                [RangeOp::Delete { range, wants_previous }],
+            ) => {
+                let _turn = self.wait_for_turn(caller).await?;
+                let DeletedRange { revision, count, previous } =
+                    self.client.delete_in_steps(range.clone(), *wants_previous, CALL_TIMEOUT).await?;
+                let answer = TxnAnswer { held: true, answers: vec![OpAnswer::Deleted { previous, count }] };
+                Ok((revision, CommandEffect::RangeTxn(answer.into())))
+            }
+            (CommandError::NoSpace | CommandError::QuotaExceeded(Quota::HostBytes), ..) => {
+                let prefixes = Vec::from_iter(caller.own_prefixes(txn.written_keys()));
+                let level = self.client.local_state().read(Keyspace::feature_level);
+                if level < LEVEL_SCALE || !(1..=USER_PREFIXES_MAX).contains(&prefixes.len()) {
+                    return Err(refusal.into());
+                }
+                self.write(caller, CommandBody::SmallUserTxn { prefixes, txn: txn.clone() }).await
+            }
+            _ => Err(refusal.into()),
         }
     }
 
@@ -127,7 +168,7 @@ impl<P: Proposer> Service<P> {
 fn access_of(op: &RangeOp) -> Option<(Access, KeyRange)> {
     match op {
         RangeOp::Read(read) => Some((Access::Read, read.range.clone())),
-        RangeOp::Put(put) => Some((Access::Write, KeyRange::single(name_of(&put.key).as_bytes()))),
+        RangeOp::Put(put) => Some((Access::Write, KeyRange::single(name_of(&put.key)))),
         RangeOp::Delete { range, .. } => Some((Access::Write, range.clone())),
         RangeOp::Txn(_) => None,
     }

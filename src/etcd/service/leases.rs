@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use mgmt_consensus::mutant::{self, Mutant};
-use mgmt_store::model::limits::LEASE_TTL_S_MAX;
+use mgmt_store::model::limits::{LevelLimits, RESERVED_LEASES};
 use mgmt_store::model::range::KeyRange;
 use mgmt_store::{CommandBody, CommandEffect, LeaseId, Proposer, StoreCallError};
 
@@ -13,9 +13,15 @@ use crate::messages::{
     LeaseTimeToLiveResponse,
 };
 use crate::service::shown::{name_bytes, name_of, signed};
-use crate::service::{CALL_TIMEOUT, Service};
+use crate::service::{CALL_TIMEOUT, NEEDS_UPGRADE, Service};
 use crate::status::{Code, Status};
 
+/// The longest lease that etcd grants. The store shortens it to 136 years.
+const TTL_S_MAX: i64 = 9_000_000_000;
+/// Of the last leases that the mesh or this host can give to clients …
+const SCARCE_LEASES: usize = 1_000;
+/// … each user gets this many, so that others get some too.
+const USER_SCARCE_LEASES_MAX: usize = 100;
 /// The time limit of one question to the leader, so that the next leader is asked within the shortest lease.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The delay before the next one.
@@ -31,10 +37,26 @@ impl<P: Proposer> Service<P> {
                 "a chosen lease id is not offered: send 0, and use the id of the answer",
             ));
         }
-        let ttl_s = u32::try_from(request.ttl.max(0)).ok().filter(|ttl_s| *ttl_s <= LEASE_TTL_S_MAX);
-        let ttl_s = ttl_s.ok_or_else(|| Status::TTL_TOO_LARGE.because(format_args!("at most {LEASE_TTL_S_MAX} s")))?;
+        if request.ttl > TTL_S_MAX {
+            return Err(Status::TTL_TOO_LARGE);
+        }
+        let ttl_s = u32::try_from(request.ttl.max(0)).unwrap_or(LevelLimits::LATEST.lease_ttl_s);
+        let (limits, left) =
+            self.view(|view| (view.keyspace.limits(), view.keyspace.leases_left(&self.member.host)))?;
+        if ttl_s > limits.lease_ttl_s {
+            return Err(Status::TTL_TOO_LARGE.because(NEEDS_UPGRADE));
+        }
+        let mut scarce = None;
+        if left <= RESERVED_LEASES as usize + SCARCE_LEASES {
+            let own = scarce.insert(caller.scarce_leases.lock().await);
+            self.view(|view| own.retain(|lease| view.keyspace.lease(*lease).is_some()))?;
+            if own.len() >= USER_SCARCE_LEASES_MAX {
+                return Err(Status::TOO_MANY_REQUESTS.because("the last leases are kept for other users"));
+            }
+        }
         match self.write(caller, CommandBody::SharedLeaseGrant { ttl_s }).await? {
             (revision, CommandEffect::Leased { lease, ttl_s }) => {
+                scarce.iter_mut().for_each(|own| own.push(lease));
                 Ok(LeaseResponse { header: self.header(revision), id: self.lease_ids.shown(lease), ttl: ttl_s.into() })
             }
             _ => Err(StoreCallError::UnknownAnswer.into()),
@@ -131,12 +153,12 @@ impl<P: Proposer> Service<P> {
 
     /// Checks that the caller may write all keys of a lease.
     pub(super) fn check_lease_keys(&self, caller: &Caller, lease: LeaseId) -> Result<(), Status> {
-        if caller.may(Access::Write, "") || self.lease_ttl(lease)?.is_none() {
+        if caller.may(Access::Write, b"") || self.lease_ttl(lease)?.is_none() {
             return Ok(());
         }
         let foreign = self.view(|view| {
             view.keyspace.lease_keys(lease).find(|key| !caller.may(Access::Write, name_of(key))).cloned()
         })?;
-        foreign.map_or(Ok(()), |key| caller.check(Access::Write, &KeyRange::single(name_of(&key).as_bytes())))
+        foreign.map_or(Ok(()), |key| caller.check(Access::Write, &KeyRange::single(name_of(&key))))
     }
 }

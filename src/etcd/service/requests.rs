@@ -7,7 +7,7 @@ use mgmt_store::command::Relation;
 use mgmt_store::command::range_txn::{
     EntryNumber, Operand, PutLease, RangeCompare, RangeOp, RangePut, RangeRead, RangeTxn, ReadDetail, SortBy,
 };
-use mgmt_store::model::key::InvalidKey;
+use mgmt_store::model::limits::LevelLimits;
 use mgmt_store::model::range::KeyRange;
 use mgmt_store::{Key, Revision, Space};
 
@@ -55,11 +55,8 @@ pub(super) fn put(request: &PutRequest, lease_ids: LeaseIds) -> Result<RangeOp, 
         _ if request.ignore_lease => return Err(Status::LEASE_PROVIDED),
         lease => PutLease::Shared(lease_ids.stored(lease)),
     };
-    let name = str::from_utf8(&request.key).map_err(|_| Status::invalid("a key must be text in UTF-8"))?;
-    let key = Key::parse(&[Space::Keys.prefix(), name].concat()).map_err(|error| match error {
-        InvalidKey::TooLong(_) => Status::TOO_LARGE.because(error),
-        _ => Status::invalid(error),
-    })?;
+    let key = Key::from_bytes(&[Space::Keys.prefix().as_bytes(), &request.key].concat());
+    let key = key.map_err(|too_long| Status::TOO_LARGE.because(too_long))?;
     let value = (!request.ignore_value).then(|| request.value[..].into());
     Ok(RangeOp::Put(RangePut { key, value, lease, wants_previous: request.prev_kv }))
 }
@@ -70,7 +67,7 @@ pub(super) fn delete(request: &DeleteRangeRequest) -> Result<RangeOp, Status> {
 
 pub(super) fn txn(request: &TxnRequest, lease_ids: LeaseIds) -> Result<RangeTxn, Status> {
     let txn = txn_within(request, lease_ids, LIST_LENGTH_MAX)?;
-    txn.check_size()?;
+    txn.check_size(LevelLimits::LATEST)?;
     ListWrites::of(&request.success)?;
     ListWrites::of(&request.failure)?;
     Ok(txn)

@@ -50,12 +50,12 @@ impl LeaseIds {
     }
 }
 
-pub(super) fn name_of(key: &Key) -> &str {
-    key.name().expect("ranges and shared leases have only keys of k/")
+pub(super) fn name_of(key: &Key) -> &[u8] {
+    key.name_bytes().expect("ranges and shared leases have only keys of k/")
 }
 
 pub(super) fn name_bytes(key: &Key) -> Bytes {
-    Bytes::copy_from_slice(name_of(key).as_bytes())
+    Bytes::copy_from_slice(name_of(key))
 }
 
 /// Without an end, the key alone; with a zero byte as the end, all from the key on.

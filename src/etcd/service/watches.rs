@@ -10,17 +10,19 @@ use std::time::Duration;
 
 use futures_util::stream::{BoxStream, Fuse, StreamExt as _};
 use mgmt_consensus::mutant::{self, Mutant};
+use mgmt_mesh::control::key_watch::OlderChanges;
 use mgmt_store::client::watch::WatchPosition;
 use mgmt_store::model::limits::WATCH_SCAN_EVENTS_MAX;
 use mgmt_store::model::range::KeyRange;
 use mgmt_store::state::history::History;
+use mgmt_store::state::range_reads::unchanged_until;
 use mgmt_store::{HistoryCompacted, KeyChange, KeyEvent, Proposer, Revision, Space};
 use tokio::sync::OwnedSemaphorePermit;
 
 use crate::access::{Access, Caller, USER_WATCHES_MAX, enclosing_prefix};
 use crate::messages::{DELETE, Event, KeyValue, PUT, WatchCreateRequest, WatchRequest, WatchResponse};
 use crate::service::shown::{LeaseIds, key_range, name_bytes, signed, unsigned};
-use crate::service::{RaftFacts, Service};
+use crate::service::{CALL_TIMEOUT, RaftFacts, Service};
 use crate::status::Status;
 
 /// An answer ends with the revision that takes it above this size.
@@ -57,8 +59,8 @@ struct Watch {
     wants_progress: bool,
     /// It answers in this round even without events.
     owes_progress: bool,
-    /// Its start may be a revision of another mesh, so it ends in its first turn.
-    has_foreign_start: bool,
+    /// Its start has to be checked in its first turn.
+    has_doubtful_start: bool,
     _permit: OwnedSemaphorePermit,
 }
 
@@ -83,8 +85,8 @@ impl<P: Proposer> WatchStream<P> {
         }
     }
 
-    /// For a host whose clients have used another mesh up to this revision. A watch that starts earlier, or in the
-    /// future, ends as compacted: its client would otherwise keep what it has read there.
+    /// For a host whose clients have used another mesh up to this revision. A watch that starts earlier ends
+    /// as compacted: its client would otherwise keep what it has read there.
     #[must_use]
     pub fn after_change_of_mesh(self, mesh_changed_at: Option<Revision>) -> Self {
         Self { mesh_changed_at, ..self }
@@ -137,11 +139,13 @@ impl<P: Proposer> WatchStream<P> {
     /// Gives the first watch that is due its turn.
     async fn advance(&mut self, id: i64) -> Result<Option<WatchResponse>, Status> {
         let watch = self.watches.get_mut(&id).expect("a watch ends in its own turn, or between rounds");
-        let events = match self.service.view(|view| watch.read(view.history, self.target))? {
-            _ if watch.has_foreign_start => Err(HistoryCompacted { oldest: self.target }),
-            Err(compacted) => watch.fetch(&*self.service.raft, self.target).await.ok_or(compacted),
-            found => found,
-        };
+        let events =
+            if watch.has_doubtful_start && !watch.starts_in_this_mesh(&self.service, self.mesh_changed_at).await? {
+                Err(HistoryCompacted { oldest: self.target })
+            } else {
+                watch.has_doubtful_start = false;
+                watch.next_events(&self.service, self.target).await?
+            };
         self.due.pop_front();
         let events = match events {
             Ok(events) => events,
@@ -208,9 +212,8 @@ impl<P: Proposer> WatchStream<P> {
             start => Revision(unsigned(start).saturating_sub(1)),
         };
         // No client resumes at revision 1: that asks for the whole history.
-        let is_known =
-            |changed_at| request.start_revision <= 1 || (changed_at..=self.target.next()).contains(&sent.next());
-        let has_foreign_start = !self.mesh_changed_at.is_none_or(is_known);
+        let is_known = (self.mesh_changed_at.unwrap_or_default()..=self.target.next()).contains(&sent.next());
+        let has_doubtful_start = request.start_revision > 1 && !is_known;
         let watch = Watch {
             range,
             sent,
@@ -218,14 +221,14 @@ impl<P: Proposer> WatchStream<P> {
             wants_previous: request.prev_kv,
             wants_progress: request.progress_notify,
             owes_progress: false,
-            has_foreign_start,
+            has_doubtful_start,
             _permit: permit,
         };
         if watch.wants_progress {
             self.progress_at_ms.get_or_insert(self.service.client.now_ms() + PROGRESS_INTERVAL_MS);
         }
         self.watches.insert(id, watch);
-        self.due.extend((sent < self.target || has_foreign_start).then_some(id));
+        self.due.extend((sent < self.target || has_doubtful_start).then_some(id));
         Ok((id, sent))
     }
 
@@ -235,6 +238,42 @@ impl<P: Proposer> WatchStream<P> {
 }
 
 impl Watch {
+    /// A start that no host of the mesh has reached is a revision of another store: of an etcd that had this port, or from
+    /// before a restore. Its client would wait for it without a word.
+    async fn starts_in_this_mesh<P: Proposer>(
+        &self,
+        service: &Service<P>,
+        mesh_changed_at: Option<Revision>,
+    ) -> Result<bool, Status> {
+        service.catch_up(CALL_TIMEOUT).await?;
+        let is_reached = self.sent <= service.view(|view| view.revision)?;
+        Ok(is_reached && mesh_changed_at.is_none_or(|changed_at| self.sent.next() >= changed_at))
+    }
+
+    /// The next events from the first source that can tell. The inner error ends this watch, the outer one its stream.
+    async fn next_events<P: Proposer>(
+        &mut self,
+        service: &Service<P>,
+        target: Revision,
+    ) -> Result<Result<Vec<KeyEvent>, HistoryCompacted>, Status> {
+        if self.sent > target {
+            return Ok(Ok(Vec::new()));
+        }
+        let events = match service.view(|view| self.read(view.history, target))? {
+            Err(_) if let Some(until) = unchanged_until(service.client.local_state(), &self.range, self.sent) => {
+                self.sent = until;
+                Ok(Vec::new())
+            }
+            Err(compacted) => self.fetch(&*service.raft, target).await?.ok_or(compacted),
+            found => found,
+        };
+        // A client that gets a deletion without its value would not know what has gone.
+        Ok(events.and_then(|events| match events.iter().rfind(|event| self.wants_previous && event.lacks_previous()) {
+            Some(event) => Err(HistoryCompacted { oldest: event.revision.next() }),
+            None => Ok(events),
+        }))
+    }
+
     /// Reads the next whole revisions. Clients resume after the last revision that they have seen, so they would lose the
     /// rest of a split one.
     fn read(&mut self, history: &History, target: Revision) -> Result<Vec<KeyEvent>, HistoryCompacted> {
@@ -255,17 +294,22 @@ impl Watch {
     }
 
     /// The same from the history of a master. That of an attached host begins at its last start.
-    async fn fetch(&mut self, raft: &dyn RaftFacts, target: Revision) -> Option<Vec<KeyEvent>> {
+    async fn fetch(&mut self, raft: &dyn RaftFacts, target: Revision) -> Result<Option<Vec<KeyEvent>>, Status> {
         let prefix = [Space::Keys.prefix(), &enclosing_prefix(&self.range)].concat();
         let (mut events, mut position) = (Vec::new(), WatchPosition::from(self.sent));
         while position.revision <= self.sent {
-            let batch = raft.older_changes(prefix.clone(), position).await?;
+            let batch = match raft.older_changes(prefix.clone(), position).await {
+                OlderChanges::Found(batch) => batch,
+                OlderChanges::Compacted => return Ok(None),
+                // The client resumes the stream.
+                OlderChanges::Unreachable => return Err(Status::TIMED_OUT),
+            };
             events.extend(batch.events.into_iter().filter(|event| self.selects(event)));
             position = batch.position;
         }
         self.sent = position.revision.min(target);
         events.retain(|event| event.revision <= self.sent);
-        Some(events)
+        Ok(Some(events))
     }
 
     fn selects(&self, event: &KeyEvent) -> bool {

@@ -28,7 +28,7 @@ use mgmt_host::system::files::{Durability, replace_file};
 use mgmt_store::command::DecodeError;
 use mgmt_store::state::portable_state::{PortableState, StateCounts};
 use mgmt_store::state::snapshot::{self, FrozenStore};
-use mgmt_store::{Keyspace, Space, StoreHandle, ValueBytes};
+use mgmt_store::{Key, Keyspace, Space, StoreHandle, ValueBytes};
 
 use crate::admin::recovery::{self, RecoveryError};
 use crate::members::versions::SUPPORTED_LEVELS;
@@ -255,14 +255,14 @@ pub fn inspect(path: &Path) -> Result<BackupHeader, BackupError> {
     read_backup(path).map(|(header, _)| header)
 }
 
-/// The same, with the keys that start with a prefix, by the names that people use.
+/// The same, with the keys that start with a prefix.
 ///
 /// # Errors
 /// [`BackupError`].
-pub fn read_keys(path: &Path, prefix: &str) -> Result<(BackupHeader, BTreeMap<String, ValueBytes>), BackupError> {
+pub fn read_keys(path: &Path, prefix: &str) -> Result<(BackupHeader, BTreeMap<Key, ValueBytes>), BackupError> {
     let (header, keyspace) = read_backup(path)?;
     let prefix = format!("{}{prefix}", Space::Keys.prefix());
-    let keys = keyspace.prefix(&prefix).filter_map(|(key, entry)| Some((key.name()?.to_owned(), entry.value.clone())));
+    let keys = keyspace.prefix(&prefix).map(|(key, entry)| (key.clone(), entry.value.clone()));
     Ok((header, keys.collect()))
 }
 

@@ -279,7 +279,10 @@ pub(super) async fn replace_log(
     revision_min: u64,
     next: NextMesh,
 ) -> Result<(u64, PathBuf), RecoveryError> {
-    let first_revision = recover::new_group_index(existing, revision_min.max(portable.revision().0));
+    // No mesh has a revision in each microsecond. So the clients of one that was restored from the same backup before
+    // know only lower ones, and their watches end as compacted.
+    let seen = revision_min.max(portable.revision().0).max(unix_ms().saturating_mul(1_000));
+    let first_revision = recover::new_group_index(existing, seen);
     let keyspace = portable.restore_at(Revision(first_revision))?;
     let preparing = state_dir.join(PREPARING_DIR);
     ignore_missing(fs::remove_dir_all(&preparing)).map_err(disk_error(&preparing))?;

@@ -35,6 +35,7 @@ use mgmt_base::event_log::EventHistory;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::json::to_json;
 use mgmt_store::StoreHandle;
+use mgmt_store::state::keyspace::StoreFill;
 
 use crate::control::event_stream::stream_all_events;
 use crate::control::handle::MeshHandle;
@@ -123,6 +124,24 @@ impl MeshControl {
     #[must_use]
     pub fn warning(&self) -> Option<String> {
         second_mesh::founded_after_leaving(&self.mesh_handle.mesh()?)
+    }
+
+    /// The fill of the store, and of this host's share if it has one.
+    fn fills(&self) -> Vec<StoreFill> {
+        let fills = |node: Arc<Node>| node.store.read(|keyspace| keyspace.fills(node.host.name.as_str())).collect();
+        self.mesh_handle.node().map(fills).unwrap_or_default()
+    }
+
+    /// That the store refuses the writes of this host's programs, with the remedy.
+    #[must_use]
+    pub fn full_store(&self) -> Option<String> {
+        self.fills().into_iter().find(|fill| fill.is_full).map(status::describe_fill)
+    }
+
+    /// That it will do so soon.
+    #[must_use]
+    pub fn filling_store(&self) -> Option<String> {
+        self.fills().into_iter().find(|fill| fill.is_filling() && !fill.is_full).map(status::describe_fill)
     }
 
     fn lost_membership(&self) -> Option<String> {
@@ -422,6 +441,8 @@ pub struct MeshFigures {
     pub may_fail: Option<u64>,
     /// When this host's certificate ends, in Unix seconds.
     pub certificate_end_s: Option<u64>,
+    /// The fill of the store, and of this host's share if it has one.
+    pub fills: Vec<StoreFill>,
 }
 
 impl MeshControl {
@@ -446,6 +467,7 @@ impl MeshControl {
         Some(MeshFigures {
             has_quorum: status.quorum,
             members: counts,
+            fills: self.fills(),
             may_fail,
             certificate_end_s: mesh.node().map(|node| node.keyring.credentials().certificate.not_after_s()),
         })

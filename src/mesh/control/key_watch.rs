@@ -7,11 +7,14 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 
+use mgmt_consensus::identity::RaftId;
 use mgmt_consensus::mutant::{self, Mutant};
 use mgmt_store::client::ReadConsistency;
 use mgmt_store::client::watch::{Filter, WatchBatch, WatchError, WatchPosition};
+use mgmt_store::model::limits::LevelLimits;
 use mgmt_store::{Proposer, ReplicatedStoreClient, Revision, StoreCallError, StoreHandle, StoreWatch};
 
+use crate::messages::changes::{ChangePage, PIECE_BYTES};
 use crate::messages::peer_query::{PeerQuery, PeerQueryAnswer};
 use crate::node::Node;
 use crate::queries::server::{QueryError, query_member};
@@ -175,25 +178,46 @@ impl<P: Proposer> KeyWatch<'_, P> {
 /// Asks one master after the other for the changes after a position.
 pub async fn fetch_changes(node: Option<Arc<Node>>, prefix: String, position: WatchPosition) -> OlderChanges {
     let Some(node) = node else { return OlderChanges::Unreachable };
-    let query = PeerQuery::Changes {
-        prefix: prefix[..prefix.floor_char_boundary(SENT_PREFIX_BYTES)].to_owned(),
-        revision: position.revision.0,
-        part: position.part,
-    };
+    let sent_prefix = &prefix[..prefix.floor_char_boundary(SENT_PREFIX_BYTES)];
     let mut result = OlderChanges::Unreachable;
     let masters: Vec<_> = node.replica.status().membership.voter_ids().collect();
     for master in masters {
-        match query_member(&node.replica, master, query.clone(), FETCH_TIMEOUT).await {
-            Ok(PeerQueryAnswer::Changes(Some(page))) => {
+        match fetch_page(&node, master, sent_prefix, position).await {
+            Ok(Some(page)) => {
                 // A master that lags behind the position has nothing yet.
                 if let Some(mut batch) = page.into_batch().filter(|batch| batch.position > position) {
-                    batch.events.retain(|event| event.key.as_str().starts_with(&prefix));
+                    batch.events.retain(|event| event.key.starts_with(&prefix));
                     return OlderChanges::Found(batch);
                 }
             }
-            Ok(_) | Err(QueryError::Unsupported) => result = OlderChanges::Compacted,
+            Ok(None) | Err(QueryError::Unsupported) => result = OlderChanges::Compacted,
             Err(error) => tracing::debug!("cannot fetch older changes for a watch: {error}"),
         }
     }
     result
+}
+
+/// Asks a master for a page with all its pieces. `None` if its history does not have it.
+async fn fetch_page(
+    node: &Node,
+    master: RaftId,
+    prefix: &str,
+    WatchPosition { revision: Revision(revision), part }: WatchPosition,
+) -> Result<Option<ChangePage>, QueryError> {
+    let mut page: Option<ChangePage> = None;
+    for offset in (0..LevelLimits::LATEST.value_bytes).step_by(PIECE_BYTES) {
+        let query = PeerQuery::Changes { prefix: prefix.to_owned(), revision, part, offset: Some(offset) };
+        let PeerQueryAnswer::Changes(Some(piece)) = query_member(&node.replica, master, query, FETCH_TIMEOUT).await?
+        else {
+            return Ok(None);
+        };
+        page = match page {
+            Some(page) => page.with_next_piece(piece),
+            None => Some(piece),
+        };
+        if !page.as_ref().is_some_and(|page| page.is_cut) {
+            break;
+        }
+    }
+    Ok(page)
 }

@@ -61,6 +61,9 @@ pub enum PeerQuery {
         revision: u64,
         /// The number of changes that it has read of the next one.
         part: u32,
+        /// Asks for the previous entries too, and for the piece of each value that begins here.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        offset: Option<usize>,
     },
 }
 

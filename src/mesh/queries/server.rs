@@ -23,7 +23,7 @@ use mgmt_consensus::types::RaftMember;
 use mgmt_store::client::watch::{Filter, WatchPosition};
 use mgmt_store::{PeerRole, Revision, StoreHandle, StoreWatches};
 
-use crate::messages::changes::PAGE_BYTES;
+use crate::messages::changes::{ChangePage, PAGE_BYTES};
 use crate::messages::join::RejectionKind;
 use crate::messages::peer_query::{
     CollectedExports, ConvergenceReport, EventSelection, HostStatus, PeerQuery, PeerQueryAnswer,
@@ -219,11 +219,11 @@ impl PeerQueryServer {
                 Err(refusal) => refusal,
             },
             PeerQuery::Digests {} => PeerQueryAnswer::Digests(self.store.digests()),
-            PeerQuery::Changes { prefix, revision, part } => {
+            PeerQuery::Changes { prefix, revision, part, offset } => {
                 let position = WatchPosition { revision: Revision(revision), part };
                 let batch =
                     StoreWatches::read_for_other(self.store.clone(), Filter::Prefix(prefix), position, PAGE_BYTES);
-                PeerQueryAnswer::Changes(batch.ok().map(Into::into))
+                PeerQueryAnswer::Changes(batch.ok().map(|batch| ChangePage::new(batch, offset)))
             }
             PeerQuery::Fleet { text } => {
                 let answer = match self.fleet_responder.get() {

@@ -96,7 +96,7 @@ impl ExportView {
             self.kinds.iter().map(|kind| if kind.contains('/') { kind } else { Space::Exports.prefix() }).collect();
         let below = prefixes
             .into_iter()
-            .flat_map(|prefix| keys.iter_from(prefix).take_while(move |(key, _)| key.as_str().starts_with(prefix)));
+            .flat_map(|prefix| keys.iter_from(prefix.as_bytes()).take_while(move |(key, _)| key.starts_with(prefix)));
         let wanted = below.filter(|(key, _)| self.includes(key));
         map_of(wanted.map(|(key, entry)| (key.clone(), Arc::clone(&entry.value))))
     }

@@ -1,5 +1,5 @@
 //! Watches follow changes: every change once, in the order of revisions, without gaps or duplicates. If the history is
-//! gone, a watch returns an error and skips nothing.
+//! gone and may have had a change for it, a watch returns an error and skips nothing.
 //!
 //! A [`StoreWatch`] has a position and a filter, but no events: it reads them from the history of the member. So a slow
 //! watch costs no memory. If its position is no longer in the history, it returns an error, and its user reads the
@@ -11,11 +11,13 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use mgmt_consensus::mutant::{self, Mutant};
 
 use crate::model::event::KeyEvent;
-use crate::model::key::Key;
+use crate::model::key::{Key, Space};
 use crate::model::limits::{WATCH_BATCH_BYTES_MAX, WATCH_REPORT_REVISIONS, WATCH_SCAN_EVENTS_MAX, WATCHES_MAX};
+use crate::model::range::KeyRange;
 use crate::model::revision::Revision;
 use crate::state::history::HistoryCompacted;
 use crate::state::machine::StoreHandle;
+use crate::state::range_reads::unchanged_until;
 
 /// Selects the keys of a watch. Each other key costs only a comparison.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -35,10 +37,18 @@ impl Filter {
 
     /// Whether a key is selected.
     #[must_use]
-    pub fn matches(&self, key: &str) -> bool {
+    pub fn matches(&self, key: &Key) -> bool {
         match self {
-            Self::Key(selected) => selected == key,
-            Self::Prefix(prefix) => key.starts_with(prefix.as_str()),
+            Self::Key(selected) => selected.as_bytes() == key.as_bytes(),
+            Self::Prefix(prefix) => key.starts_with(prefix),
+        }
+    }
+
+    /// The names that it selects, if they all belong to `k/`.
+    fn range(&self) -> Option<KeyRange> {
+        match self {
+            Self::Key(key) => Some(KeyRange::single(key.strip_prefix(Space::Keys.prefix())?.as_bytes())),
+            Self::Prefix(prefix) => Some(KeyRange::with_prefix(prefix.strip_prefix(Space::Keys.prefix())?)),
         }
     }
 }
@@ -218,7 +228,7 @@ impl StoreWatch {
     /// As [`StoreWatch::next`].
     pub fn try_next(&mut self) -> Result<Option<WatchBatch>, WatchError> {
         loop {
-            let batch = self.read_history()?;
+            let batch = self.read_history().or_else(|compacted| self.skip_unchanged().ok_or(compacted))?;
             let has_moved = batch.position != self.position;
             self.position = batch.position;
             let report_due =
@@ -244,6 +254,13 @@ impl StoreWatch {
         (self.position, self.reported_revision) = (position, position.revision);
     }
 
+    /// A later position, if no selected key has changed in the part of the history that is gone.
+    fn skip_unchanged(&self) -> Option<WatchBatch> {
+        let range = self.filter.range().filter(|_| self.position.part == 0)?;
+        let position = unchanged_until(&self.shared, &range, self.position.revision)?.into();
+        Some(WatchBatch { events: Vec::new(), position })
+    }
+
     /// Reads a part of the history, starting at the present position.
     fn read_history(&mut self) -> Result<WatchBatch, HistoryCompacted> {
         let mut position = self.position;
@@ -262,7 +279,7 @@ impl StoreWatch {
                 if scanned == sizes.scan_events {
                     return;
                 }
-                if filter.matches(event.key.as_str()) && !std::mem::take(drop_one) {
+                if filter.matches(&event.key) && !std::mem::take(drop_one) {
                     let event_bytes = event.bytes();
                     if bytes + event_bytes > sizes.batch_bytes && !events.is_empty() {
                         return;

@@ -10,7 +10,7 @@ use crate::model::revision::Revision;
 #[derive(Serialize, Deserialize)]
 pub(crate) struct EntryV1<'a> {
     #[serde(borrow)]
-    key: &'a str,
+    key: BorrowedBytes<'a>,
     value: BorrowedBytes<'a>,
     create: u64,
     modify: u64,
@@ -21,7 +21,7 @@ pub(crate) struct EntryV1<'a> {
 impl<'a> EntryV1<'a> {
     pub(crate) fn of(key: &'a Key, entry: &'a KeyEntry) -> Self {
         Self {
-            key: key.as_str(),
+            key: key_to_v1(key),
             value: BorrowedBytes(&entry.value),
             create: entry.create_revision.0,
             modify: entry.mod_revision.0,
@@ -42,8 +42,13 @@ impl<'a> EntryV1<'a> {
     }
 }
 
-pub(crate) fn to_key(text: &str) -> Result<Key, DecodeError> {
-    Key::parse(text).map_err(|_| MALFORMED)
+/// Text and bytes have the same encoding, so a key that is text is stored as it was before there were binary ones.
+pub(crate) fn key_to_v1(key: &Key) -> BorrowedBytes<'_> {
+    BorrowedBytes(key.as_bytes())
+}
+
+pub(crate) fn to_key(bytes: BorrowedBytes<'_>) -> Result<Key, DecodeError> {
+    Key::from_bytes(bytes.0).map_err(|_| MALFORMED)
 }
 
 pub(super) fn to_lease(lease: u64) -> Option<LeaseId> {

@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 use crate::command::relation::Relation;
 use crate::model::event::{LeaseId, ValueBytes};
 use crate::model::key::Key;
-use crate::model::limits::{TXN_BYTES_MAX, TXN_DEPTH_MAX, TXN_OPS_MAX, VALUE_BYTES_MAX};
+use crate::model::limits::{LevelLimits, TXN_DEPTH_MAX, TXN_OPS_MAX};
 use crate::model::outcome::{CommandError, Large, numbered};
 use crate::model::range::KeyRange;
 use crate::model::revision::Revision;
@@ -190,6 +190,11 @@ impl RangeTxn {
         self.compare.iter().chain(self.all_ops().filter_map(RangeOp::inner).flat_map(|inner| &inner.compare))
     }
 
+    /// The keys that any list puts.
+    pub fn written_keys(&self) -> impl Iterator<Item = &Key> {
+        self.all_ops().filter_map(|op| if let RangeOp::Put(put) = op { Some(&put.key) } else { None })
+    }
+
     /// Whether any list writes or deletes.
     #[must_use]
     pub fn writes(&self) -> bool {
@@ -200,7 +205,7 @@ impl RangeTxn {
     ///
     /// # Errors
     /// [`CommandError::TooLarge`].
-    pub fn check_size(&self) -> Result<(), CommandError> {
+    pub fn check_size(&self, limits: LevelLimits) -> Result<(), CommandError> {
         if self.all_ops().count() + self.all_compares().count() > TXN_OPS_MAX || self.depth() > TXN_DEPTH_MAX {
             return Err(CommandError::TooLarge(Large::Ops));
         }
@@ -210,15 +215,15 @@ impl RangeTxn {
         }
         for op in self.all_ops() {
             bytes += match op {
-                RangeOp::Put(RangePut { value: Some(value), .. }) if value.len() > VALUE_BYTES_MAX => {
+                RangeOp::Put(RangePut { value: Some(value), .. }) if value.len() > limits.value_bytes => {
                     return Err(CommandError::TooLarge(Large::Value));
                 }
-                RangeOp::Put(put) => put.key.as_str().len() + put.value.as_ref().map_or(0, |value| value.len()),
+                RangeOp::Put(put) => put.key.as_bytes().len() + put.value.as_ref().map_or(0, |value| value.len()),
                 RangeOp::Read(RangeRead { range, .. }) | RangeOp::Delete { range, .. } => range.bytes(),
                 RangeOp::Txn(_) => 0,
             };
         }
-        if bytes > TXN_BYTES_MAX { Err(CommandError::TooLarge(Large::Bytes)) } else { Ok(()) }
+        if bytes > limits.txn_bytes { Err(CommandError::TooLarge(Large::Bytes)) } else { Ok(()) }
     }
 
     fn depth(&self) -> usize {

@@ -8,19 +8,19 @@ use std::vec::IntoIter;
 use serde::{Deserialize, Serialize};
 
 use crate::command::codec::{BorrowedBytes, BoundedList, DecodeError, MALFORMED};
-use crate::command::entry_v1::{EntryV1, to_key};
+use crate::command::entry_v1::{EntryV1, key_to_v1, to_key};
 use crate::command::range_txn::{
     EntryNumber, Operand, PutLease, RangeCompare, RangeOp, RangePut, RangeRead, RangeTxn, ReadDetail, SortBy,
 };
 use crate::command::relation::Relation;
 use crate::model::event::{KeyEntry, LeaseId};
 use crate::model::key::Key;
-use crate::model::limits::{ENTRY_BYTES, TXN_ANSWER_BYTES_MAX, TXN_DEPTH_MAX, TXN_OPS_MAX};
+use crate::model::limits::{ENTRY_BYTES, LevelLimits, TXN_DEPTH_MAX, TXN_OPS_MAX};
 use crate::model::range::{KeyRange, OpAnswer, TxnAnswer};
 use crate::model::revision::Revision;
 
 type Parts<T> = BoundedList<T, { TXN_OPS_MAX + 1 }>;
-type EntriesV1<'a> = BoundedList<EntryV1<'a>, { (TXN_ANSWER_BYTES_MAX / ENTRY_BYTES) as usize }>;
+type EntriesV1<'a> = BoundedList<EntryV1<'a>, { (LevelLimits::LATEST.answer_bytes / ENTRY_BYTES) as usize }>;
 
 #[derive(Serialize, Deserialize)]
 pub(super) struct RangeTxnV1<'a>(#[serde(borrow)] Parts<PartV1<'a>>);
@@ -35,7 +35,7 @@ enum PartV1<'a> {
     CompareValue(#[serde(borrow)] RangeV1<'a>, u8, BorrowedBytes<'a>),
     CompareNumber(RangeV1<'a>, u8, u8, i64),
     Read(ReadV1<'a>),
-    Put(&'a str, Option<BorrowedBytes<'a>>, LeaseV1, bool),
+    Put(BorrowedBytes<'a>, Option<BorrowedBytes<'a>>, LeaseV1, bool),
     Delete(RangeV1<'a>, bool),
 }
 
@@ -113,7 +113,7 @@ fn write_txn<'a>(txn: &'a RangeTxn, parts: &mut Vec<PartV1<'a>>) {
                     PutLease::Kept => LeaseV1::Kept,
                     PutLease::Shared(lease) => LeaseV1::Shared(lease.0),
                 };
-                parts.push(PartV1::Put(key.as_str(), value.as_deref().map(BorrowedBytes), lease, *wants_previous));
+                parts.push(PartV1::Put(key_to_v1(key), value.as_deref().map(BorrowedBytes), lease, *wants_previous));
             }
             RangeOp::Delete { range, wants_previous } => {
                 parts.push(PartV1::Delete(RangeV1::of(range), *wants_previous))

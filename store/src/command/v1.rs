@@ -15,7 +15,7 @@ use crate::command::codec::{
     BorrowedBytes, BoundedList, DecodeError, MALFORMED, StoreFrameKind, decode_bare, encode_bare, encode_frame,
     open_frame,
 };
-use crate::command::entry_v1::{to_key, to_lease};
+use crate::command::entry_v1::{key_to_v1, to_key, to_lease};
 use crate::command::range_v1::RangeTxnV1;
 use crate::command::record_v1::{AbsenceV1, PeerV1, TokenV1, texts, to_host, to_texts};
 use crate::command::{
@@ -25,7 +25,7 @@ use crate::command::{
 use crate::model::event::LeaseId;
 use crate::model::key::Key;
 use crate::model::limits::{
-    ADDRESSES_MAX, LEASES_EXPIRED_MAX, REQUEST_BYTES_MAX, STAGED_MAX, TXN_OPS_MAX, ZONE_PARTS_MAX,
+    ADDRESSES_MAX, LEASES_EXPIRED_MAX, REQUEST_BYTES_MAX, STAGED_MAX, TXN_OPS_MAX, USER_PREFIXES_MAX, ZONE_PARTS_MAX,
 };
 use crate::model::outcome::{CommandError, Large, PeerRole};
 use crate::model::record::FeatureLevels;
@@ -87,7 +87,7 @@ impl StoreRequest {
 /// The version of all formats in this file.
 const VERSION: u8 = 1;
 /// Number of variants of [`BodyV1`].
-const BODIES: u32 = 29;
+const BODIES: u32 = 30;
 
 #[derive(Serialize, Deserialize)]
 struct CommandV1<'a> {
@@ -111,14 +111,14 @@ struct RequestV1<'a> {
 enum BodyV1<'a> {
     #[serde(borrow)]
     Put(PutV1<'a>),
-    Delete(&'a str),
+    Delete(BorrowedBytes<'a>),
     DeletePrefix(&'a str),
     Txn(TxnV1<'a>),
     LeaseGrant(u32),
     LeaseRevoke(u64),
     LeaseExpire(BoundedList<u64, LEASES_EXPIRED_MAX>),
     Acquire(AcquireV1<'a>),
-    Release(&'a str, u64),
+    Release(BorrowedBytes<'a>, u64),
     ExportStage(u64, BoundedList<ExportV1<'a>, STAGED_MAX>),
     ExportFlip(FlipV1<'a>),
     ExportForget(&'a str),
@@ -139,12 +139,13 @@ enum BodyV1<'a> {
     PeerAbsent(&'a str, Option<AbsenceV1>),
     RangeTxn(RangeTxnV1<'a>),
     SharedLeaseGrant(u32),
+    SmallUserTxn(BoundedList<&'a str, USER_PREFIXES_MAX>, RangeTxnV1<'a>),
 }
 
 #[derive(Serialize, Deserialize)]
 struct PutV1<'a> {
     #[serde(borrow)]
-    key: &'a str,
+    key: BorrowedBytes<'a>,
     value: BorrowedBytes<'a>,
     /// 0: no lease.
     lease: u64,
@@ -160,12 +161,12 @@ struct TxnV1<'a> {
 
 #[derive(Serialize, Deserialize)]
 enum CompareV1<'a> {
-    Value(#[serde(borrow)] &'a str, bool, BorrowedBytes<'a>),
-    Version(&'a str, u8, u64),
-    Modify(&'a str, u8, u64),
-    Create(&'a str, u8, u64),
-    Lease(&'a str, u8, u64),
-    Present(&'a str, bool),
+    Value(#[serde(borrow)] BorrowedBytes<'a>, bool, BorrowedBytes<'a>),
+    Version(BorrowedBytes<'a>, u8, u64),
+    Modify(BorrowedBytes<'a>, u8, u64),
+    Create(BorrowedBytes<'a>, u8, u64),
+    Lease(BorrowedBytes<'a>, u8, u64),
+    Present(BorrowedBytes<'a>, bool),
     Empty(&'a str),
 }
 
@@ -173,13 +174,14 @@ enum CompareV1<'a> {
 enum OpV1<'a> {
     #[serde(borrow)]
     Put(PutV1<'a>),
-    Delete(&'a str),
+    Delete(BorrowedBytes<'a>),
     DeletePrefix(&'a str),
 }
 
 #[derive(Serialize, Deserialize)]
 struct AcquireV1<'a> {
-    lock: &'a str,
+    #[serde(borrow)]
+    lock: BorrowedBytes<'a>,
     lease: u64,
     count: u32,
     wait: bool,
@@ -259,7 +261,7 @@ pub(super) fn decode_request(bytes: &[u8]) -> Result<StoreRequest, DecodeError> 
 fn body_to_v1(body: &CommandBody) -> BodyV1<'_> {
     match body {
         CommandBody::Put { key, value, lease } => BodyV1::Put(put_to_v1(key, value, *lease)),
-        CommandBody::Delete { key } => BodyV1::Delete(key.as_str()),
+        CommandBody::Delete { key } => BodyV1::Delete(key_to_v1(key)),
         CommandBody::DeletePrefix { prefix } => BodyV1::DeletePrefix(prefix.as_str()),
         CommandBody::Txn(txn) => BodyV1::Txn(TxnV1 {
             compare: BoundedList(txn.compare.iter().map(compare_to_v1).collect()),
@@ -272,9 +274,9 @@ fn body_to_v1(body: &CommandBody) -> BodyV1<'_> {
             BodyV1::LeaseExpire(BoundedList(leases.iter().map(|lease| lease.0).collect()))
         }
         CommandBody::Acquire { lock, lease, count, wait } => {
-            BodyV1::Acquire(AcquireV1 { lock: lock.as_str(), lease: lease.0, count: *count, wait: *wait })
+            BodyV1::Acquire(AcquireV1 { lock: key_to_v1(lock), lease: lease.0, count: *count, wait: *wait })
         }
-        CommandBody::Release { lock, lease } => BodyV1::Release(lock.as_str(), lease.0),
+        CommandBody::Release { lock, lease } => BodyV1::Release(key_to_v1(lock), lease.0),
         CommandBody::ExportStage { generation, changes } => BodyV1::ExportStage(*generation, exports_to_v1(changes)),
         CommandBody::ExportPublish { generation, base, staged, changes } => BodyV1::ExportFlip(FlipV1 {
             generation: *generation,
@@ -301,6 +303,7 @@ fn body_to_v1(body: &CommandBody) -> BodyV1<'_> {
         CommandBody::FeatureLevel { level } => BodyV1::FeatureLevel(*level),
         CommandBody::RangeTxn(txn) => BodyV1::RangeTxn(RangeTxnV1::of(txn)),
         CommandBody::SharedLeaseGrant { ttl_s } => BodyV1::SharedLeaseGrant(*ttl_s),
+        CommandBody::SmallUserTxn { prefixes, txn } => BodyV1::SmallUserTxn(texts(prefixes), RangeTxnV1::of(txn)),
         CommandBody::SessionOpen => BodyV1::SessionOpen,
         CommandBody::SessionClose { session } => BodyV1::SessionClose(*session),
         CommandBody::PeerJoin { token, host, peer, proof } => {
@@ -359,6 +362,9 @@ fn body_from_v1(body: BodyV1<'_>) -> Result<CommandBody, DecodeError> {
         BodyV1::FeatureLevel(level) => CommandBody::FeatureLevel { level },
         BodyV1::RangeTxn(txn) => CommandBody::RangeTxn(txn.into_txn()?),
         BodyV1::SharedLeaseGrant(ttl_s) => CommandBody::SharedLeaseGrant { ttl_s },
+        BodyV1::SmallUserTxn(prefixes, txn) => {
+            CommandBody::SmallUserTxn { prefixes: to_texts(prefixes), txn: txn.into_txn()? }
+        }
         BodyV1::SessionOpen => CommandBody::SessionOpen,
         BodyV1::SessionClose(session) => CommandBody::SessionClose { session },
         BodyV1::PeerJoin(token, host, peer, proof) => {
@@ -373,13 +379,13 @@ fn body_from_v1(body: BodyV1<'_>) -> Result<CommandBody, DecodeError> {
 }
 
 fn put_to_v1<'a>(key: &'a Key, value: &'a Arc<[u8]>, lease: Option<LeaseId>) -> PutV1<'a> {
-    PutV1 { key: key.as_str(), value: BorrowedBytes(value), lease: lease.map_or(0, |lease| lease.0) }
+    PutV1 { key: key_to_v1(key), value: BorrowedBytes(value), lease: lease.map_or(0, |lease| lease.0) }
 }
 
 fn op_to_v1(op: &TxnOp) -> OpV1<'_> {
     match op {
         TxnOp::Put { key, value, lease } => OpV1::Put(put_to_v1(key, value, *lease)),
-        TxnOp::Delete { key } => OpV1::Delete(key.as_str()),
+        TxnOp::Delete { key } => OpV1::Delete(key_to_v1(key)),
         TxnOp::DeletePrefix { prefix } => OpV1::DeletePrefix(prefix.as_str()),
     }
 }
@@ -397,7 +403,7 @@ fn op_from_v1(op: OpV1<'_>) -> Result<TxnOp, DecodeError> {
 fn compare_to_v1(compare: &Compare) -> CompareV1<'_> {
     let (key, test) = match compare {
         Compare::Empty(prefix) => return CompareV1::Empty(prefix.as_str()),
-        Compare::Key(key, test) => (key.as_str(), test),
+        Compare::Key(key, test) => (key_to_v1(key), test),
     };
     match test {
         Test::Value(expected, value) => CompareV1::Value(key, *expected, BorrowedBytes(value)),
@@ -454,7 +460,8 @@ mod tests {
 
     #[test]
     fn an_unknown_command_differs_from_a_malformed_one() {
-        assert_eq!(encode_bare(&BodyV1::SharedLeaseGrant(0))[..4], (BODIES - 1).to_le_bytes(), "the last variant");
+        let last = CommandBody::SmallUserTxn { prefixes: Vec::new(), txn: Default::default() };
+        assert_eq!(encode_bare(&body_to_v1(&last))[..4], (BODIES - 1).to_le_bytes(), "the last variant");
         let frame = |body: &[u8]| {
             encode_frame(StoreFrameKind::Request, VERSION, &RequestV1 { ticket: None, body: BorrowedBytes(body) })
         };

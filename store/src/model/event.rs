@@ -30,7 +30,7 @@ pub struct KeyEntry {
 
 /// The size that an entry counts.
 pub(crate) fn entry_bytes(key: &Key, value: &[u8]) -> u64 {
-    ENTRY_BYTES + (key.as_str().len() + value.len()) as u64
+    ENTRY_BYTES + (key.as_bytes().len() + value.len()) as u64
 }
 
 /// One change of one key. Changes under the same revision are in the order in which they were made.
@@ -42,7 +42,7 @@ pub struct KeyEvent {
     pub key: Key,
     /// The new entry, or the deletion.
     pub change: KeyChange,
-    /// The entry before the change, on a host that [keeps them](crate::StoreHandle::keep_previous_entries).
+    /// The entry before the change of a key of `k/`, if there was one. See [`KeyEvent::lacks_previous`].
     pub previous: Option<Box<KeyEntry>>,
 }
 
@@ -56,6 +56,13 @@ pub enum KeyChange {
 }
 
 impl KeyEvent {
+    /// Whether the key had an entry that this event does not have: it was too large for the history, or the event comes
+    /// from a host of an older version.
+    #[must_use]
+    pub fn lacks_previous(&self) -> bool {
+        self.previous.is_none() && !matches!(&self.change, KeyChange::Put(entry) if entry.version == 1)
+    }
+
     /// Approximate size in memory.
     #[must_use]
     pub fn bytes(&self) -> usize {
@@ -64,6 +71,6 @@ impl KeyEvent {
             KeyChange::Delete => 0,
         };
         let previous = self.previous.as_ref().map_or(0, |entry| size_of::<KeyEntry>() + entry.value.len());
-        self.key.as_str().len() + value + previous + size_of::<Self>()
+        self.key.as_bytes().len() + value + previous + size_of::<Self>()
     }
 }

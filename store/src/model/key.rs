@@ -11,15 +11,25 @@
 //! the formats of [`record`](crate::model::record).
 
 use std::borrow::Borrow;
-use std::fmt;
+use std::cmp::Ordering;
+use std::fmt::{self, Write as _};
+use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
 use crate::model::host::HostName;
 use crate::model::limits::{KEY_BYTES_MAX, NAME_BYTES_MAX, TOKEN_ID_BYTES_MAX};
 
 /// A key that is valid for its space. Ordered by its bytes.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Key(Arc<str>);
+#[derive(Clone)]
+pub struct Key(KeyForm);
+
+#[derive(Clone)]
+enum KeyForm {
+    /// UTF-8 without control characters.
+    Text(Arc<str>),
+    /// Any other bytes in `k/`, with the text that stands for them.
+    Binary(Arc<(Box<[u8]>, Box<str>)>),
+}
 
 /// The part of the store that a key belongs to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -114,33 +124,96 @@ impl Key {
             Space::Mesh => is_mesh(rest),
             Space::Deploys => rest.split_once('/').is_some_and(|(site, rest)| is_name(site) && !rest.is_empty()),
         };
-        if is_valid { Ok(Self(text.into())) } else { Err(InvalidKey::InvalidForm(space)) }
+        if is_valid { Ok(Self::of_text(text)) } else { Err(InvalidKey::InvalidForm(space)) }
     }
 
-    /// The key as text.
+    fn of_text(text: impl Into<Arc<str>>) -> Self {
+        Self(KeyForm::Text(text.into()))
+    }
+
+    /// Parses a key that may be binary, as those of `k/` can.
+    ///
+    /// # Errors
+    /// If the bytes are not a valid key.
+    pub fn from_bytes(bytes: &[u8]) -> Result<Self, InvalidKey> {
+        match str::from_utf8(bytes).map(Self::parse) {
+            _ if bytes.len() > KEY_BYTES_MAX => Err(InvalidKey::TooLong(bytes.len())),
+            Ok(Err(InvalidKey::ControlCharacter)) | Err(_) if bytes.starts_with(Space::Keys.prefix().as_bytes()) => {
+                Ok(Self(KeyForm::Binary(Arc::new((bytes.into(), escape(bytes).into())))))
+            }
+            Ok(parsed) => parsed,
+            Err(_) => Err(InvalidKey::ControlCharacter),
+        }
+    }
+
+    /// The binary key that is shown as this text, if there can be one.
+    #[must_use]
+    pub fn binary_shown_as(text: &str) -> Option<Self> {
+        let mut pieces = text.split("\\x");
+        let mut bytes = Vec::from(pieces.next()?);
+        for piece in pieces {
+            let (digits, rest) = piece.split_at_checked(2)?;
+            bytes.push(u8::from_str_radix(digits, 16).ok()?);
+            bytes.extend(rest.bytes());
+        }
+        Self::from_bytes(&bytes).ok().filter(|key| key.is_binary() && key.as_str() == text)
+    }
+
+    /// Whether it is no text, or has control characters.
+    #[must_use]
+    pub fn is_binary(&self) -> bool {
+        matches!(self.0, KeyForm::Binary(_))
+    }
+
+    /// The key as text, which is safe to print. A binary key has `\xNN` for each backslash and each byte that is not
+    /// printable. Another key may have that very text, so compare [`Key::as_bytes`].
     #[must_use]
     pub fn as_str(&self) -> &str {
-        &self.0
+        match &self.0 {
+            KeyForm::Text(text) => text,
+            KeyForm::Binary(forms) => &forms.1,
+        }
+    }
+
+    /// The key as it is stored and ordered.
+    #[must_use]
+    pub fn as_bytes(&self) -> &[u8] {
+        match &self.0 {
+            KeyForm::Text(text) => text.as_bytes(),
+            KeyForm::Binary(forms) => &forms.0,
+        }
+    }
+
+    /// Whether its bytes begin with this text.
+    #[must_use]
+    pub fn starts_with(&self, prefix: &str) -> bool {
+        self.as_bytes().starts_with(prefix.as_bytes())
+    }
+
+    /// The bytes of the name of a key of `k/`.
+    #[must_use]
+    pub fn name_bytes(&self) -> Option<&[u8]> {
+        self.as_bytes().strip_prefix(Space::Keys.prefix().as_bytes())
     }
 
     /// The space that the key belongs to.
     #[must_use]
     pub fn space(&self) -> Space {
-        Space::of(&self.0).expect("a valid key belongs to a space")
+        Space::of(self.as_str()).expect("a valid key belongs to a space")
     }
 
-    /// The name of a key of `k/`, as users write it.
+    /// The name of a key of `k/`, as users write and see it.
     #[must_use]
     pub fn name(&self) -> Option<&str> {
-        self.0.strip_prefix(Space::Keys.prefix())
+        self.as_str().strip_prefix(Space::Keys.prefix())
     }
 
     /// The host that owns this map entry or export.
     #[must_use]
     pub fn host(&self) -> Option<&str> {
         match self.space() {
-            Space::Maps => self.0.rsplit('/').next(),
-            Space::Exports => self.0.split('/').nth(1),
+            Space::Maps => self.as_str().rsplit('/').next(),
+            Space::Exports => self.as_str().split('/').nth(1),
             Space::Keys | Space::Locks | Space::Mesh | Space::Deploys => None,
         }
     }
@@ -148,24 +221,24 @@ impl Key {
     /// Kind and name, if this is an export.
     #[must_use]
     pub fn export(&self) -> Option<(&str, &str)> {
-        let (_, export) = self.0.strip_prefix("x/")?.split_once('/')?;
+        let (_, export) = self.as_str().strip_prefix("x/")?.split_once('/')?;
         export.split_once('/')
     }
 
     /// For a key of the mesh itself: its category, such as `peers`, and the rest.
     pub(crate) fn mesh_parts(&self) -> (&str, &str) {
-        let rest = self.0.strip_prefix(Space::Mesh.prefix()).unwrap_or_default();
+        let rest = self.as_str().strip_prefix(Space::Mesh.prefix()).unwrap_or_default();
         rest.split_once('/').unwrap_or((rest, ""))
     }
 
     pub(crate) fn absence(host: &HostName) -> Self {
-        Self(format!("{}{host}", Self::ABSENCES).into())
+        Self::of_text(format!("{}{host}", Self::ABSENCES))
     }
 
     /// The key of the manifest of a host's exports.
     #[must_use]
     pub fn manifest_of(host: &HostName) -> Self {
-        Self(format!("x/{host}").into())
+        Self::of_text(format!("x/{host}"))
     }
 
     /// Prefix of the map entries by which admins state that no exports are missing.
@@ -174,21 +247,23 @@ impl Key {
     /// The key by which this admin states that no exports are missing.
     #[must_use]
     pub fn exports_complete(host: &HostName) -> Self {
-        Self(format!("{}{host}", Self::EXPORTS_COMPLETE).into())
+        Self::of_text(format!("{}{host}", Self::EXPORTS_COMPLETE))
     }
 
     /// The key that lists, one in each line, the maps whose entries go when this host leaves the registry.
     #[must_use]
     pub fn announcements_of(host: &HostName) -> Self {
-        Self(format!("m/mgmt-announced/{host}").into())
+        Self::of_text(format!("m/mgmt-announced/{host}"))
     }
 
     /// The name of the map, if this is an entry of a map that the program does not keep for itself.
     #[must_use]
     pub fn user_map(&self) -> Option<&str> {
-        let (map, _) = self.0.strip_prefix(Space::Maps.prefix())?.split_once('/')?;
+        let (map, _) = self.as_str().strip_prefix(Space::Maps.prefix())?.split_once('/')?;
         let is_internal = ["mgmt-announced", "mgmt-exports-complete"].contains(&map)
-            || [Self::ONCE, Self::BREAK_REQUESTS, Self::REBOOT_TURNS].iter().any(|prefix| self.0.starts_with(prefix));
+            || [Self::ONCE, Self::BREAK_REQUESTS, Self::REBOOT_TURNS]
+                .iter()
+                .any(|prefix| self.as_str().starts_with(prefix));
         (!is_internal).then_some(map)
     }
 
@@ -196,7 +271,7 @@ impl Key {
 
     /// The key that asks a host to give up the locks of one of its leases.
     pub(crate) fn break_request(lease: u64, host: &HostName) -> Self {
-        Self(format!("{}{}/{host}", Self::BREAK_REQUESTS, lease).into())
+        Self::of_text(format!("{}{}/{host}", Self::BREAK_REQUESTS, lease))
     }
 
     /// Prefix of the maps in which hosts record that a command has run for all of them.
@@ -227,7 +302,7 @@ impl Key {
     /// The key of a host in the registry.
     #[must_use]
     pub fn peer(host: &HostName) -> Self {
-        Self(format!("_/peers/{host}").into())
+        Self::of_text(format!("_/peers/{host}"))
     }
 
     /// The key of a token.
@@ -246,12 +321,12 @@ impl Key {
     /// The key of the labels that a host got from its token.
     #[must_use]
     pub fn labels_of(host: &HostName) -> Self {
-        Self(format!("{}{host}", Self::HOST_LABELS).into())
+        Self::of_text(format!("{}{host}", Self::HOST_LABELS))
     }
 
     /// The site, the kind and the host, if this is the report (`h`) or the permit (`go`) of a host in a deploy.
     pub(crate) fn deploy_host(&self) -> Option<(&str, &str, &str)> {
-        let (site, rest) = self.0.strip_prefix(Space::Deploys.prefix())?.split_once('/')?;
+        let (site, rest) = self.as_str().strip_prefix(Space::Deploys.prefix())?.split_once('/')?;
         let (kind, host) = rest.split_once('/')?;
         matches!(kind, "h" | "go").then_some((site, kind, host))
     }
@@ -270,23 +345,41 @@ impl Key {
     /// The key of the wanted number of masters.
     #[must_use]
     pub fn ideal_size() -> Self {
-        Self("_/ideal".into())
+        Self::of_text("_/ideal")
     }
 
     /// The key of the feature level.
     #[must_use]
     pub fn feature_level() -> Self {
-        Self(FEATURE_LEVEL.into())
+        Self::of_text(FEATURE_LEVEL)
     }
 
     /// Whether this is the key of the feature level.
     #[must_use]
     pub fn is_feature_level(&self) -> bool {
-        &*self.0 == FEATURE_LEVEL
+        self.as_bytes() == FEATURE_LEVEL.as_bytes()
     }
 }
 
 const FEATURE_LEVEL: &str = "_/feature";
+
+fn escape(bytes: &[u8]) -> String {
+    let mut text = String::with_capacity(bytes.len());
+    let push_bytes = |text: &mut String, bytes: &[u8]| {
+        bytes.iter().for_each(|byte| write!(text, "\\x{byte:02x}").expect("a string takes all text"));
+    };
+    for chunk in bytes.utf8_chunks() {
+        for character in chunk.valid().chars() {
+            if character.is_control() || character == '\\' {
+                push_bytes(&mut text, character.encode_utf8(&mut [0; 4]).as_bytes());
+            } else {
+                text.push(character);
+            }
+        }
+        push_bytes(&mut text, chunk.invalid());
+    }
+    text
+}
 
 /// Whether a name is valid between two slashes of a key.
 pub(crate) fn is_name(name: &str) -> bool {
@@ -319,25 +412,51 @@ fn is_mesh(rest: &str) -> bool {
 
 impl fmt::Display for Key {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
+        f.write_str(self.as_str())
     }
 }
 
 impl fmt::Debug for Key {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
+        f.write_str(self.as_str())
     }
 }
 
-impl Borrow<str> for Key {
-    fn borrow(&self) -> &str {
-        &self.0
+impl PartialEq for Key {
+    fn eq(&self, other: &Self) -> bool {
+        self.as_bytes() == other.as_bytes()
     }
 }
 
-impl AsRef<str> for Key {
-    fn as_ref(&self) -> &str {
-        &self.0
+impl Eq for Key {}
+
+impl PartialOrd for Key {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl Ord for Key {
+    fn cmp(&self, other: &Self) -> Ordering {
+        self.as_bytes().cmp(other.as_bytes())
+    }
+}
+
+impl Hash for Key {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.as_bytes().hash(state);
+    }
+}
+
+impl Borrow<[u8]> for Key {
+    fn borrow(&self) -> &[u8] {
+        self.as_bytes()
+    }
+}
+
+impl AsRef<[u8]> for Key {
+    fn as_ref(&self) -> &[u8] {
+        self.as_bytes()
     }
 }
 
@@ -409,6 +528,29 @@ mod tests {
             Key::parse(&format!("k/{}", "a".repeat(KEY_BYTES_MAX - 1))),
             Err(InvalidKey::TooLong(KEY_BYTES_MAX + 1))
         );
+    }
+
+    #[test]
+    fn binary_keys_are_ordered_by_their_bytes_and_shown_as_plain_text() {
+        let keys = [
+            (&b"k/\0"[..], r"k/\x00"),
+            (b"k/\x1b[2J\\", r"k/\x1b[2J\x5c"),
+            (b"k/A", "k/A"),
+            (br"k/\x00", r"k/\x00"),
+            (b"k/\xc2\x85", r"k/\xc2\x85"),
+            (b"k/\xc3", r"k/\xc3"),
+            ("k/é".as_bytes(), "k/é"),
+            (b"k/\xc3\xa9\xff", r"k/é\xff"),
+        ]
+        .map(|(bytes, shown)| {
+            let key = Key::from_bytes(bytes).unwrap();
+            assert_eq!((key.as_bytes(), key.to_string().as_str()), (bytes, shown));
+            assert!(!key.is_binary() || Key::binary_shown_as(shown) == Some(key.clone()), "{key}");
+            key
+        });
+        assert!(keys.is_sorted_by(|one, next| one < next));
+        assert!([&b"l/\0"[..], b"m/\xff/a", b"\xff"].iter().all(|bytes| Key::from_bytes(bytes).is_err()));
+        assert!(["k/a", r"k/\x41", r"k/\x0", r"k/\x+1"].iter().all(|text| Key::binary_shown_as(text).is_none()));
     }
 
     #[test]

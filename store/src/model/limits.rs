@@ -3,7 +3,7 @@
 
 /// Maximum size of a key.
 pub const KEY_BYTES_MAX: usize = 4 << 10;
-/// Maximum size of a value, and so of an exported resource.
+/// Maximum size of a value, and so of an exported resource. See [`LevelLimits`] for the values of `k/`.
 pub const VALUE_BYTES_MAX: usize = 256 << 10;
 /// Maximum number of operations in a transaction, and of comparisons.
 pub const TXN_OPS_MAX: usize = 512;
@@ -17,8 +17,6 @@ pub const CHANGES_MAX: usize = HISTORY_EVENTS_MAX / 4;
 
 /// Maximum size of the whole store. Above it, commands that add data are refused, and deleting still works.
 pub const STORE_BYTES_MAX: u64 = 256 << 20;
-/// Size of the store above which users are warned.
-pub const STORE_BYTES_SOFT: u64 = 128 << 20;
 /// What an entry adds to the size of the store besides its key and value. In memory, 150 bytes were measured.
 pub const ENTRY_BYTES: u64 = 128;
 
@@ -51,9 +49,61 @@ pub const LEVEL_RANGES: u32 = 5;
 /// The feature level that brings the sizes and keys of etcd, and what meshes of thousands of hosts need.
 pub const LEVEL_SCALE: u32 = 6;
 
+/// The limits that depend on the feature level.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct LevelLimits {
+    /// Maximum size of a command as a client sends it.
+    pub request_bytes: usize,
+    /// Maximum size of a value of `k/`.
+    pub value_bytes: usize,
+    /// Maximum size of all keys and values in a transaction.
+    pub txn_bytes: usize,
+    /// Maximum size of the entries in the answer of a transaction on ranges in the log.
+    pub answer_bytes: u64,
+    /// The longest lease.
+    pub lease_ttl_s: u32,
+    /// Beyond [`RESERVED_BYTES`], this much of the store and of a share is only for users with little data.
+    pub small_users_bytes: u64,
+}
+
+impl LevelLimits {
+    /// From [`LEVEL_SCALE`] on. A request of etcd has at most 1.5 MiB, and each key in it may become a range of two.
+    pub const LATEST: Self = Self {
+        request_bytes: REQUEST_BYTES_MAX,
+        value_bytes: 3 << 19,
+        txn_bytes: 2 << 20,
+        answer_bytes: 2 << 20,
+        lease_ttl_s: u32::MAX,
+        small_users_bytes: 8 * SMALL_USER_BYTES_MAX,
+    };
+
+    const EARLIER: Self = Self {
+        request_bytes: TXN_BYTES_MAX + (63 << 10),
+        value_bytes: VALUE_BYTES_MAX,
+        txn_bytes: TXN_BYTES_MAX,
+        answer_bytes: TXN_ANSWER_BYTES_MAX,
+        lease_ttl_s: LEASE_TTL_S_MAX,
+        small_users_bytes: 0,
+    };
+
+    /// The limits at a feature level.
+    #[must_use]
+    pub const fn at(level: u32) -> Self {
+        if level >= LEVEL_SCALE { Self::LATEST } else { Self::EARLIER }
+    }
+}
+
+/// A user of the etcd API has little data while the keys below its prefixes have at most this size.
+pub const SMALL_USER_BYTES_MAX: u64 = 512 << 10;
+/// Maximum number of these prefixes.
+pub const USER_PREFIXES_MAX: usize = 128;
+/// Maximum number of ranges in which the store remembers deletions.
+pub const DELETED_RANGES_MAX: usize = 1_024;
+
 /// Maximum nesting of transactions on ranges, the outermost included.
 pub const TXN_DEPTH_MAX: usize = 4;
-/// Maximum size of the entries in the answer of such a transaction, if it is in the log: its session keeps the answer.
+/// Maximum size of the entries in the answer of such a transaction below [`LEVEL_SCALE`], if it is in the log: its
+/// session keeps the answer.
 pub const TXN_ANSWER_BYTES_MAX: u64 = 1 << 20;
 /// Maximum number of entries that it reads. Every host does that while no other command can be applied.
 pub const TXN_READS_MAX: usize = 65_536;
@@ -84,7 +134,7 @@ pub const LEASES_PER_HOST_MAX: u32 = 10_000;
 pub const LEASE_KEYS_MAX: usize = 4_096;
 /// The shortest lease, which is longer than a change of leaders. Shorter requests are rounded up.
 pub const LEASE_TTL_S_MIN: u32 = 5;
-/// The longest lease: one day.
+/// The longest lease below [`LEVEL_SCALE`]: one day.
 pub const LEASE_TTL_S_MAX: u32 = 86_400;
 /// Maximum number of leases that one command ends.
 pub const LEASES_EXPIRED_MAX: usize = 1_000;
@@ -131,10 +181,12 @@ pub const SECTION_ITEMS_MAX: usize = 4_096;
 
 // The limits below concern one member or one client, not the meaning of the log. They may differ between versions.
 
-/// Maximum size of the entries in the answer of a transaction that only reads.
-pub const READ_ANSWER_BYTES_MAX: u64 = 32 << 20;
-/// Maximum number of entries that it reads: as many as the store can have.
-pub const READ_ENTRIES_MAX: usize = (STORE_BYTES_MAX / ENTRY_BYTES) as usize;
+/// Maximum size of the entries in the answer of a transaction that only reads: the whole store, at any past revision.
+pub const READ_ANSWER_BYTES_MAX: u64 = STORE_BYTES_MAX;
+/// Maximum number of entries that it reads: as many as the store and the history can have.
+pub const READ_ENTRIES_MAX: usize = (STORE_BYTES_MAX / ENTRY_BYTES) as usize + HISTORY_EVENTS_MAX;
+/// Users are warned when the room that they can use is filled to this percentage.
+pub const FILLING_PERCENT: u64 = 80;
 /// Maximum number of watches of one member. A watch costs about 100 bytes, and a comparison for every change.
 pub const WATCHES_MAX: usize = 10_000;
 /// Maximum size of one batch of a watch, unless a single event is larger.

@@ -22,6 +22,19 @@ impl KeyRange {
         Self { start: name.into(), end: Some([name, &[0]].concat().into()) }
     }
 
+    /// All names that begin with a text.
+    #[must_use]
+    pub fn with_prefix(prefix: &str) -> Self {
+        // No byte of a text is 255.
+        let end = prefix.as_bytes().split_last().map(|(last, head)| [head, &[last + 1]].concat().into());
+        Self { start: prefix.as_bytes().into(), end }
+    }
+
+    /// Whether it has room for one name only.
+    pub(crate) fn is_single(&self) -> bool {
+        self.end.as_deref().and_then(|end| end.strip_suffix(&[0])) == Some(&self.start)
+    }
+
     /// Whether a key is in the range.
     #[must_use]
     pub fn contains(&self, key: &Key) -> bool {
@@ -39,12 +52,12 @@ impl KeyRange {
     }
 
     pub(crate) fn starts_after(&self, key: &Key) -> bool {
-        key.name().map_or(key.as_str() < Space::Keys.prefix(), |name| *name.as_bytes() < *self.start)
+        key.name_bytes().map_or_else(|| key.as_str() < Space::Keys.prefix(), |name| *name < *self.start)
     }
 
     pub(crate) fn ends_before(&self, key: &Key) -> bool {
-        match key.name() {
-            Some(name) => self.end.as_deref().is_some_and(|end| name.as_bytes() >= end),
+        match key.name_bytes() {
+            Some(name) => self.end.as_deref().is_some_and(|end| name >= end),
             None => key.as_str() > Space::Keys.prefix(),
         }
     }

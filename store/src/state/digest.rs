@@ -36,7 +36,7 @@ impl StateDigest {
     /// The hash of one entry. The hash of all keys is the sum of these.
     pub(crate) fn entry(key: &Key, entry: &KeyEntry) -> u64 {
         let mut digest = Self::new(1);
-        digest.bytes(key.as_str().as_bytes());
+        digest.bytes(key.as_bytes());
         digest.bytes(&entry.value);
         let KeyEntry { value: _, create_revision: create, mod_revision: modify, version, lease } = entry;
         [create.0, modify.0, *version, lease.map_or(0, |lease| lease.0)].into_iter().for_each(|word| digest.word(word));
@@ -46,7 +46,7 @@ impl StateDigest {
     /// The hash of one staged change.
     pub(crate) fn change(key: &Key, value: Option<&[u8]>) -> u64 {
         let mut digest = Self::new(3);
-        digest.bytes(key.as_str().as_bytes());
+        digest.bytes(key.as_bytes());
         digest.word(u64::from(value.is_some()));
         digest.bytes(value.unwrap_or_default());
         digest.0

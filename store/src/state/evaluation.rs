@@ -104,7 +104,7 @@ impl<'a> Evaluation<'a> {
 
     fn put(&mut self, put: &RangePut, is_shared: &dyn Fn(LeaseId) -> bool) -> Result<OpAnswer, CommandError> {
         let own_write = written(&self.changes).rfind(|(key, _)| **key == put.key);
-        let previous = own_write.map_or_else(|| self.reader.keys.get(put.key.as_str()), |(_, entry)| entry);
+        let previous = own_write.map_or_else(|| self.reader.keys.get(put.key.as_bytes()), |(_, entry)| entry);
         let existing = previous.ok_or(CommandError::NotFound(Missing::Key));
         let entry = KeyEntry {
             value: put.value.as_ref().map_or(existing.map(|entry| &entry.value), Ok)?.clone(),
@@ -149,8 +149,7 @@ impl<'a> Reader<'a> {
     {
         let mut overlay = Overlay::new();
         overlay.extend(changes.filter(|(key, _)| range.contains(key)));
-        let stored = self.keys.iter_after(|key| range.starts_after(key)).take_while(|(key, _)| !range.ends_before(key));
-        let mut found: Found<'c> = stored.take(self.reads_left + 1).collect();
+        let mut found: Found<'c> = self.keys.in_range(range).take(self.reads_left + 1).collect();
         self.reads_left = self.reads_left.checked_sub(found.len() + overlay.len()).ok_or(TOO_MANY_READS)?;
         if !overlay.is_empty() {
             found.retain(|(key, _)| !overlay.contains_key(key));

@@ -3,9 +3,10 @@
 
 use std::collections::VecDeque;
 
-use crate::model::event::KeyEvent;
+use crate::model::event::{KeyChange, KeyEvent};
 use crate::model::limits::{HISTORY_BYTES_MAX, HISTORY_EVENTS_MAX};
 use crate::model::revision::Revision;
+use crate::state::deletions::Deletions;
 
 /// The events since a revision, without a gap.
 #[derive(Debug)]
@@ -14,6 +15,8 @@ pub struct History {
     bytes: usize,
     /// All events of this revision and of later ones are here.
     oldest: Revision,
+    /// The deletions of the revisions before.
+    pub(crate) earlier_deletions: Deletions,
     events_max: usize,
     bytes_max: usize,
 }
@@ -45,21 +48,29 @@ impl History {
     /// Creates an empty history with these limits.
     #[must_use]
     pub fn new(events_max: usize, bytes_max: usize) -> Self {
-        Self { events: VecDeque::new(), bytes: 0, oldest: Revision::ZERO.next(), events_max, bytes_max }
+        let (events, earlier_deletions) = Default::default();
+        Self { events, bytes: 0, oldest: Revision::ZERO.next(), earlier_deletions, events_max, bytes_max }
     }
 
     /// Adds events. Above the limits, complete revisions are removed, the oldest first.
     pub fn extend(&mut self, events: impl IntoIterator<Item = KeyEvent>) {
-        for event in events {
-            self.bytes += event.bytes();
-            self.events.push_back(event);
+        let count_before = self.events.len();
+        self.events.extend(events);
+        let mut bytes: usize = self.events.range(count_before..).map(KeyEvent::bytes).sum();
+        // The deletion of many large values would push all else out, and itself too.
+        if bytes > self.bytes_max / 2 {
+            self.events.range_mut(count_before..).for_each(|event| event.previous = None);
+            bytes = self.events.range(count_before..).map(KeyEvent::bytes).sum();
         }
-        while self.events.len() > self.events_max || self.bytes > self.bytes_max {
-            let Some(removed) = self.events.pop_front() else { break };
+        self.bytes += bytes;
+        while let Some(removed) = {
+            let is_above = self.events.len() > self.events_max || self.bytes > self.bytes_max;
+            self.events.pop_front_if(|event| is_above || event.revision < self.oldest)
+        } {
             self.bytes -= removed.bytes();
             self.oldest = removed.revision.next();
-            while self.events.front().is_some_and(|event| event.revision == removed.revision) {
-                self.bytes -= self.events.pop_front().map_or(0, |event| event.bytes());
+            if removed.change == KeyChange::Delete {
+                self.earlier_deletions.record(&removed.key, removed.revision);
             }
         }
     }
@@ -69,6 +80,7 @@ impl History {
         self.events.clear();
         self.bytes = 0;
         self.oldest = revision.next();
+        self.earlier_deletions = Deletions::since(revision);
     }
 
     /// The first revision in the history.
@@ -121,7 +133,6 @@ impl History {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::event::KeyChange;
 
     fn event(revision: u64) -> KeyEvent {
         KeyEvent {

@@ -31,10 +31,10 @@ use crate::model::event::{KeyChange, KeyEntry, KeyEvent, LeaseId, ValueBytes, en
 use crate::model::host::HostName;
 use crate::model::key::{Key, Space};
 use crate::model::limits::{
-    CHANGES_MAX, LEASE_KEYS_MAX, LEASE_TTL_S_MAX, LEASE_TTL_S_MIN, LEASES_EXPIRED_MAX, LEASES_MAX, LEASES_PER_HOST_MAX,
-    LEVEL_ATTACHED, LEVEL_SHARES, LOCK_HOLDERS_MAX, LOCK_WAITERS_MAX, PROPOSALS_BURST, PROPOSALS_PER_SECOND,
+    CHANGES_MAX, LEASE_KEYS_MAX, LEASE_TTL_S_MIN, LEASES_EXPIRED_MAX, LEASES_MAX, LEASES_PER_HOST_MAX, LEVEL_ATTACHED,
+    LEVEL_SHARES, LOCK_HOLDERS_MAX, LOCK_WAITERS_MAX, LevelLimits, PROPOSALS_BURST, PROPOSALS_PER_SECOND,
     RESERVED_LEASES, RULES_MAX, SESSION_AGE_MS_MAX, SESSIONS_MAX, SESSIONS_PER_HOST_MAX, SESSIONS_PER_HOST_MIN,
-    STAGED_AGE_MS_MAX, STORE_BYTES_MAX, TXN_BYTES_MAX, TXN_OPS_MAX, VALUE_BYTES_MAX,
+    STAGED_AGE_MS_MAX, STORE_BYTES_MAX, TXN_OPS_MAX, VALUE_BYTES_MAX,
 };
 use crate::model::outcome::{
     Clash, CommandEffect, CommandError, CommandOutcome, Denied, Large, Missing, PeerRole, Quota,
@@ -46,7 +46,7 @@ use crate::state::keyspace::tables::Tables;
 
 pub(crate) use tables::{RateBucket, Session, StagedExports};
 
-pub use shares::HostShare;
+pub use shares::{HostShare, StoreFill};
 pub use tables::LeaseRecord;
 
 impl Keyspace {
@@ -93,7 +93,6 @@ impl Keyspace {
                 origin: &origin,
                 role,
                 level,
-                keeps_previous: self.keeps_previous,
             };
             context.execute(request.body)
         });
@@ -155,7 +154,8 @@ impl CommandContext<'_> {
             CommandBody::Txn(txn) => self.txn(txn),
             CommandBody::LeaseGrant { ttl_s } => self.lease_grant(ttl_s, false),
             CommandBody::SharedLeaseGrant { ttl_s } => self.lease_grant(ttl_s, true),
-            CommandBody::RangeTxn(txn) => self.range_txn(&txn),
+            CommandBody::RangeTxn(txn) => self.range_txn(&txn, None),
+            CommandBody::SmallUserTxn { prefixes, txn } => self.range_txn(&txn, Some(&prefixes)),
             CommandBody::LeaseRevoke { lease } => self.lease_revoke(lease),
             CommandBody::LeaseExpire { leases } => Ok(self.lease_expire(&leases)),
             CommandBody::Acquire { lock, lease, count, wait } => self.acquire(&lock, lease, count, wait),
@@ -189,6 +189,10 @@ impl CommandContext<'_> {
     fn revision(&self) -> Revision {
         self.tables.revision
     }
+
+    fn limits(&self) -> LevelLimits {
+        LevelLimits::at(self.level)
+    }
 }
 
 fn is_rate_limited(level: u32, role: PeerRole, body: &CommandBody) -> bool {
@@ -208,8 +212,6 @@ fn defect_clock() -> u64 {
 pub struct Keyspace {
     pub(crate) tables: Tables,
     pub(crate) derived: Derived,
-    /// Whether events of `k/` have the previous entry. It is no part of the state, and differs between hosts.
-    pub(crate) keeps_previous: bool,
 }
 
 /// One command while it is applied.
@@ -222,7 +224,6 @@ pub(crate) struct CommandContext<'a> {
     pub(crate) role: PeerRole,
     /// The feature level before this command.
     pub(crate) level: u32,
-    keeps_previous: bool,
 }
 
 /// Writes keys: put, delete and transactions. All other modules write through
@@ -246,7 +247,7 @@ impl CommandContext<'_> {
             return Err(CommandError::TooLarge(Large::Ops));
         }
         let bytes: usize = compare.iter().map(compare_bytes).chain(then.iter().chain(&otherwise).map(op_bytes)).sum();
-        if bytes > TXN_BYTES_MAX {
+        if bytes > self.limits().txn_bytes {
             return Err(CommandError::TooLarge(Large::Bytes));
         }
         let held = compare.iter().all(|compare| self.holds(compare));
@@ -261,12 +262,9 @@ impl CommandContext<'_> {
     fn holds(&self, compare: &Compare) -> bool {
         let (key, test) = match compare {
             Compare::Key(key, test) => (key, test),
-            Compare::Empty(prefix) => {
-                let mut keys = self.tables.keys.iter_from(prefix.as_str());
-                return !keys.next().is_some_and(|(key, _)| key.as_str().starts_with(prefix.as_str()));
-            }
+            Compare::Empty(prefix) => return self.keys_with_prefix(prefix.as_str()).next().is_none(),
         };
-        let entry = self.tables.keys.get(key.as_str());
+        let entry = self.tables.keys.get(key.as_bytes());
         let number = |number_of: fn(&KeyEntry) -> u64| entry.map_or(0, number_of);
         match test {
             Test::Value(expected, value) => entry.is_some_and(|entry| entry.value == *value) == *expected,
@@ -290,7 +288,7 @@ impl CommandContext<'_> {
                 TxnOp::Put { .. } | TxnOp::Delete { .. } => 1,
             };
             let TxnOp::Put { key, value, lease } = op else { continue };
-            if value.len() > VALUE_BYTES_MAX {
+            if value.len() > if key.name_bytes().is_some() { self.limits().value_bytes } else { VALUE_BYTES_MAX } {
                 return Err(CommandError::TooLarge(Large::Value));
             }
             bytes += entry_bytes(key, value);
@@ -328,7 +326,7 @@ impl CommandContext<'_> {
 
     /// How much the entry of a key grows with this value.
     fn growth(&self, key: &Key, value: &[u8]) -> u64 {
-        let current = self.tables.keys.get(key.as_str()).map_or(0, |entry| entry_bytes(key, &entry.value));
+        let current = self.tables.keys.get(key.as_bytes()).map_or(0, |entry| entry_bytes(key, &entry.value));
         entry_bytes(key, value).saturating_sub(current)
     }
 
@@ -347,7 +345,7 @@ impl CommandContext<'_> {
                 self.write_own_key(&key, value, lease);
                 0
             }
-            TxnOp::Delete { key } => u32::from(self.delete_key(key.as_str())),
+            TxnOp::Delete { key } => u32::from(self.delete_key(key.as_bytes())),
             TxnOp::DeletePrefix { prefix } => self.delete_keys(prefix.as_str()),
         }
     }
@@ -364,7 +362,7 @@ impl CommandContext<'_> {
         let revision = self.revision();
         self.remove_from_share(&key);
         let mut entry = KeyEntry { value, create_revision: revision, mod_revision: revision, version: 1, lease };
-        let previous = if let Some(existing) = self.tables.keys.get_mut(key.as_str()) {
+        let previous = if let Some(existing) = self.tables.keys.get_mut(key.as_bytes()) {
             entry.create_revision = existing.create_revision;
             entry.version = existing.version.saturating_add(1);
             self.derived.remove_entry(&key, existing);
@@ -379,7 +377,7 @@ impl CommandContext<'_> {
     }
 
     fn add_event(&mut self, key: Key, change: KeyChange, previous: Option<KeyEntry>) {
-        let previous = previous.filter(|_| self.keeps_previous && key.name().is_some()).map(Box::new);
+        let previous = previous.filter(|_| key.name_bytes().is_some()).map(Box::new);
         self.events.push(KeyEvent { revision: self.tables.revision, key, change, previous });
     }
 
@@ -389,11 +387,14 @@ impl CommandContext<'_> {
     }
 
     /// Deletes a key, and returns whether it existed.
-    fn delete_key(&mut self, key: &str) -> bool {
-        let found = self.tables.keys.iter_from(key).next().filter(|(found, _)| found.as_str() == key);
+    fn delete_key(&mut self, key: &[u8]) -> bool {
+        let found = self.tables.keys.iter_from(key).next().filter(|(found, _)| found.as_bytes() == key);
         let Some(key) = found.map(|(key, _)| key.clone()) else { return false };
         self.remove_from_share(&key);
-        let previous = self.tables.keys.remove(key.as_str()).inspect(|entry| self.derived.remove_entry(&key, entry));
+        let previous = self.tables.keys.remove(key.as_bytes()).inspect(|entry| self.derived.remove_entry(&key, entry));
+        if let Some(deletions) = &mut self.tables.deletions {
+            deletions.record(&key, self.tables.revision);
+        }
         self.add_event(key, KeyChange::Delete, previous);
         true
     }
@@ -401,27 +402,27 @@ impl CommandContext<'_> {
     /// Deletes all keys with this prefix, and returns their number.
     fn delete_keys(&mut self, prefix: &str) -> u32 {
         let keys: Vec<Key> = self.keys_with_prefix(prefix).cloned().collect();
-        keys.iter().map(|key| u32::from(self.delete_key(key.as_str()))).sum()
+        keys.iter().map(|key| u32::from(self.delete_key(key.as_bytes()))).sum()
     }
 
     /// All keys with this prefix.
     fn keys_with_prefix<'b>(&'b self, prefix: &'b str) -> impl Iterator<Item = &'b Key> {
-        self.tables.keys.iter_from(prefix).map(|(key, _)| key).take_while(move |key| key.as_str().starts_with(prefix))
+        self.tables.prefix(prefix).map(|(key, _)| key)
     }
 }
 
 fn op_bytes(op: &TxnOp) -> usize {
     match op {
-        TxnOp::Put { key, value, .. } => key.as_str().len() + value.len(),
-        TxnOp::Delete { key } => key.as_str().len(),
+        TxnOp::Put { key, value, .. } => key.as_bytes().len() + value.len(),
+        TxnOp::Delete { key } => key.as_bytes().len(),
         TxnOp::DeletePrefix { prefix } => prefix.as_str().len(),
     }
 }
 
 fn compare_bytes(compare: &Compare) -> usize {
     match compare {
-        Compare::Key(key, Test::Value(_, value)) => key.as_str().len() + value.len(),
-        Compare::Key(key, _) => key.as_str().len(),
+        Compare::Key(key, Test::Value(_, value)) => key.as_bytes().len() + value.len(),
+        Compare::Key(key, _) => key.as_bytes().len(),
         Compare::Empty(prefix) => prefix.as_str().len(),
     }
 }
@@ -436,7 +437,7 @@ impl CommandContext<'_> {
         if self.tables.leases.len() + reserved as usize >= LEASES_MAX || host_leases + reserved >= LEASES_PER_HOST_MAX {
             return Err(CommandError::QuotaExceeded(Quota::Leases));
         }
-        let ttl_s = ttl_s.clamp(LEASE_TTL_S_MIN, LEASE_TTL_S_MAX);
+        let ttl_s = ttl_s.clamp(LEASE_TTL_S_MIN, self.limits().lease_ttl_s);
         let lease = LeaseId(self.revision().0);
         self.tables.leases.insert(lease.0, LeaseRecord { host: host.clone(), ttl_s, is_shared });
         self.derived.update_usage(host, |usage| usage.leases += 1);
@@ -469,7 +470,7 @@ impl CommandContext<'_> {
         for key in self.derived.lease_keys.get(&lease).cloned().unwrap_or_default() {
             match key.space() {
                 Space::Locks => self.remove_claim(&key, lease),
-                _ => _ = self.delete_key(key.as_str()),
+                _ => _ = self.delete_key(key.as_bytes()),
             }
         }
     }
@@ -542,16 +543,16 @@ impl CommandContext<'_> {
         lock.waiters.retain(|claim| claim.lease != lease);
         promote_waiters(&mut lock, self.revision());
         if lock.holders.is_empty() {
-            self.delete_key(key.as_str());
+            self.delete_key(key.as_bytes());
         } else {
-            let writer = self.tables.writers.get(key.as_str()).cloned();
+            let writer = self.tables.writers.get(key.as_bytes()).cloned();
             self.write_record(key.clone(), &lock);
             self.add_to_share(key, writer);
         }
     }
 
     fn lock(&self, key: &Key) -> Option<LockRecord> {
-        let entry = self.tables.keys.get(key.as_str()).filter(|_| key.space() == Space::Locks)?;
+        let entry = self.tables.keys.get(key.as_bytes()).filter(|_| key.space() == Space::Locks)?;
         Some(
             LockRecord::decode(&entry.value)
                 .expect("records are written by this crate and checked when they are restored"),
@@ -708,7 +709,7 @@ impl CommandContext<'_> {
         if !matches!(masters, 1 | 3 | 5 | 7) {
             return Err(CommandError::Malformed);
         }
-        if self.tables.ideal_size() == masters && self.tables.keys.get(Key::ideal_size().as_str()).is_some() {
+        if self.tables.ideal_size() == masters && self.tables.keys.get(Key::ideal_size().as_bytes()).is_some() {
             return Ok(CommandEffect::Unchanged);
         }
         self.write_record(Key::ideal_size(), &u32::from(masters));
@@ -717,7 +718,7 @@ impl CommandContext<'_> {
 
     fn allow(&mut self, hosts: &str, prefix: &str) -> Result<CommandEffect, CommandError> {
         let key = Key::rule(hosts, prefix).map_err(|_| CommandError::Malformed)?;
-        if self.tables.keys.get(key.as_str()).is_some() {
+        if self.tables.keys.get(key.as_bytes()).is_some() {
             return Ok(CommandEffect::Unchanged);
         }
         if self.keys_with_prefix(Key::RULES).count() >= RULES_MAX {
@@ -730,7 +731,7 @@ impl CommandContext<'_> {
 
     fn disallow(&mut self, hosts: &str, prefix: &str) -> Result<CommandEffect, CommandError> {
         let key = Key::rule(hosts, prefix).map_err(|_| CommandError::Malformed)?;
-        if self.delete_key(key.as_str()) {
+        if self.delete_key(key.as_bytes()) {
             Ok(CommandEffect::Applied)
         } else {
             Err(CommandError::NotFound(Missing::Rule))

@@ -14,6 +14,7 @@ use mgmt_consensus::machine::ApplyError;
 use tokio::sync::Notify;
 
 use crate::model::event::KeyEvent;
+use crate::model::limits::ENTRY_BYTES;
 use crate::model::record::FeatureLevels;
 use crate::model::revision::Revision;
 use crate::state::history::{History, HistoryCompacted, HistoryEvents};
@@ -46,7 +47,6 @@ struct State {
     unknown_data: Option<String>,
     /// Earlier revisions with their digests.
     digests: VecDeque<(u64, u64)>,
-    keeps_previous: bool,
 }
 
 /// The state and its history at one moment.
@@ -66,11 +66,6 @@ impl StoreHandle {
     pub fn view<T>(&self, reader: impl FnOnce(StoreView<'_>) -> T) -> T {
         let State { keyspace, history, settled, .. } = &*self.read_state();
         reader(StoreView { keyspace, history, revision: keyspace.revision().max(*settled) })
-    }
-
-    /// Sets whether further events of `k/` have the previous entry, which takes room in the history.
-    pub fn keep_previous_entries(&self, keeps: bool) {
-        self.write_state().keeps_previous = keeps;
     }
 
     /// Reads the state between two commands. Commands wait meanwhile, so copy what you need and return quickly.
@@ -220,7 +215,6 @@ impl StateMachine for StoreMachine {
     fn apply(&mut self, index: u64, command: &[u8]) -> Result<Bytes, ApplyError> {
         let mut state = self.shared.write_state();
         let before = state.keyspace.revision().0;
-        state.keyspace.keeps_previous = state.keeps_previous;
         let outcome = state.keyspace.apply_bytes(index, command, &mut self.events);
         let outcome = outcome.inspect_err(|error| state.unknown_data = (index > before).then(|| error.to_string()))?;
         if before / DIGEST_STRIDE != index / DIGEST_STRIDE {
@@ -246,6 +240,13 @@ impl StateMachine for StoreMachine {
         state.settled = state.settled.max(Revision(applied));
         drop(state);
         self.shared.settled.notify_waiters();
+    }
+
+    fn bytes(&self) -> u64 {
+        let keyspace = &self.shared.read_state().keyspace;
+        let tables = keyspace.tables();
+        let deletions = tables.deletions.as_ref().map_or(0, |deletions| deletions.ranges.len());
+        keyspace.bytes() + (tables.leases.len() + tables.sessions.len() + deletions) as u64 * ENTRY_BYTES
     }
 
     fn freeze(&self) -> FrozenStore {
@@ -278,6 +279,9 @@ impl StateMachine for StoreMachine {
         if revision != present || keyspace.digest() != state.keyspace.digest() {
             state.digests.clear();
             state.history.restart(revision);
+            if let Some(deletions) = &keyspace.tables().deletions {
+                state.history.earlier_deletions = deletions.clone();
+            }
         }
         state.keyspace = keyspace;
         state.settled = state.settled.max(revision);

@@ -15,6 +15,7 @@ use crate::model::key::{Key, Space};
 use crate::model::record::PeerRecord;
 use crate::model::revision::Revision;
 use crate::state::cow_map::CowMap;
+use crate::state::deletions::Deletions;
 use crate::state::keyspace::Keyspace;
 use crate::state::keyspace::tables::Tables;
 
@@ -60,18 +61,23 @@ impl PortableState {
     /// # Panics
     /// If the revision is lower than that of the copy.
     pub fn restore_at(self, revision: Revision) -> Result<Keyspace, DecodeError> {
-        let Tables { revision: copied_revision, now_ms, keys, .. } = self.0;
+        let Tables { revision: copied_revision, now_ms, keys, deletions, .. } = self.0;
         assert!(revision >= copied_revision, "revisions never go back");
         let mut portable = CowMap::default();
         for (key, entry) in keys.iter().filter(|(key, entry)| entry.lease.is_none() && is_portable(key)) {
             portable.insert(key.clone(), entry.clone());
         }
         for (key, peer) in self.1.iter().map(|(host, peer)| (Key::peer(host), peer)) {
-            if let Some(entry) = keys.get(key.as_str()) {
+            if let Some(entry) = keys.get(key.as_bytes()) {
                 portable.insert(key, KeyEntry { value: peer.encode(), ..entry.clone() });
             }
         }
-        Keyspace::from_tables(Tables { revision, now_ms, keys: portable, ..Tables::default() })
+        // See `Keyspace::first_revision`: a client may have seen changes of the old mesh that this state lacks.
+        if let Some(entry) = portable.get_mut(Key::feature_level().as_bytes()) {
+            (entry.create_revision, entry.mod_revision) = (revision, revision);
+        }
+        let deletions = deletions.map(|_| Deletions::since(revision));
+        Keyspace::from_tables(Tables { revision, now_ms, keys: portable, deletions, ..Tables::default() })
     }
 }
 

@@ -19,7 +19,7 @@ use mgmt_consensus::PeerId;
 use mgmt_consensus::machine::FrozenState;
 use mgmt_store::command::range_txn::{PutLease, RangeOp, RangePut, RangeRead, RangeTxn};
 use mgmt_store::command::{Command, StoreRequest};
-use mgmt_store::model::limits::LEVEL_RANGES;
+use mgmt_store::model::limits::{LEVEL_RANGES, LEVEL_SCALE};
 use mgmt_store::model::outcome::{Clash, Denied, Large, Missing, Quota};
 use mgmt_store::model::range::{OpAnswer, TxnAnswer};
 use mgmt_store::state::snapshot::FrozenStore;
@@ -204,4 +204,16 @@ fn snapshots_with_shared_leases_and_answers_keep_their_bytes() {
         keyspace.apply(Revision(index), command, &mut Vec::new()).result.unwrap();
     }
     check("snapshot-ranges.txt", &sections(&keyspace));
+}
+
+#[test]
+fn snapshots_with_binary_keys_and_deletions_keep_their_bytes() {
+    let put = |name| CommandBody::Put { key: key(name), value: support::value("1"), lease: None };
+    let deletion = CommandBody::Delete { key: key("k/a") };
+    let bodies = [CommandBody::FeatureLevel { level: LEVEL_SCALE }, put(r"k/\x00\xff"), put("k/a"), deletion];
+    let mut keyspace = Keyspace::default();
+    for (index, body) in (1..).zip(bodies) {
+        keyspace.apply(Revision(index), command(admin(), 1_000, body), &mut Vec::new()).result.unwrap();
+    }
+    check("snapshot-scale.txt", &sections(&keyspace));
 }

@@ -8,8 +8,9 @@ use mgmt_store::command::range_txn::{
 };
 use mgmt_store::model::limits::{
     CHANGES_MAX, COMPARED_BYTES_PER_READ, ENTRY_BYTES, HOST_BYTES_MAX, LEASE_KEYS_MAX, LEASES_MAX, LEASES_PER_HOST_MAX,
-    LEVEL_RANGES, RESERVED_BYTES, RESERVED_LEASES, SECTION_ITEMS_MAX, SESSION_AGE_MS_MAX, SESSIONS_PER_HOST_MAX,
-    STORE_BYTES_MAX, TXN_ANSWER_BYTES_MAX, TXN_DEPTH_MAX, TXN_OPS_MAX, TXN_READS_MAX, VALUE_BYTES_MAX,
+    LEVEL_RANGES, LEVEL_SCALE, LevelLimits, RESERVED_BYTES, RESERVED_LEASES, SECTION_ITEMS_MAX, SESSION_AGE_MS_MAX,
+    SESSIONS_PER_HOST_MAX, SMALL_USER_BYTES_MAX, STORE_BYTES_MAX, TXN_ANSWER_BYTES_MAX, TXN_DEPTH_MAX, TXN_OPS_MAX,
+    TXN_READS_MAX, VALUE_BYTES_MAX,
 };
 use mgmt_store::model::outcome::{Clash, Denied, Large, Missing, Quota};
 use mgmt_store::model::range::{KeyRange, OpAnswer};
@@ -303,6 +304,37 @@ fn writes_leave_a_reserve_of_the_share_and_of_the_store() {
         store.apply(CommandBody::Put { key: key("k/ac"), value: value("1"), lease: None }).unwrap();
         assert_eq!(store.run([put_bytes("ab", left), delete("a", "a00001")]), Ok(()), "nothing grows");
     }
+}
+
+#[test]
+fn large_values_binary_keys_and_long_leases_wait_for_their_feature_level() {
+    let largest = LevelLimits::LATEST.value_bytes;
+    for level in [LEVEL_RANGES, LEVEL_SCALE] {
+        let mut store = Store::at_level(level);
+        let results = [store.run([put_bytes("a", largest)]), store.run([put(r"a\xff")])];
+        assert_eq!(results.map(|result| result.is_ok()), [level == LEVEL_SCALE; 2]);
+        assert!(store.run([put_bytes("a", largest + 1)]).is_err());
+        let lease = store.apply(CommandBody::SharedLeaseGrant { ttl_s: u32::MAX });
+        assert_eq!(matches!(lease, Ok(CommandEffect::Leased { ttl_s: u32::MAX, .. })), level == LEVEL_SCALE);
+        store.continue_from_snapshot();
+    }
+}
+
+#[test]
+fn the_last_room_is_for_users_with_little_data() {
+    let (mut store, refusal) = (Store::at_level(LEVEL_SCALE), Err(CommandError::QuotaExceeded(Quota::HostBytes)));
+    let room = HOST_BYTES_MAX - RESERVED_BYTES - LevelLimits::LATEST.small_users_bytes;
+    store.by("web1").fill(room / QUARTER, QUARTER);
+    assert_eq!(store.run([put("ab/")]), refusal);
+    let mut write = |prefix: &str, op: RangeOp| {
+        store.apply(CommandBody::SmallUserTxn { prefixes: vec![prefix.into()], txn: op.into() }).map(drop)
+    };
+    let most = (SMALL_USER_BYTES_MAX - ENTRY_BYTES) as usize - "k/ab/".len();
+    assert_eq!(write("a0", put("a0x")), refusal);
+    assert_eq!(write("ab/", put_bytes("ab/", most + 1)), refusal);
+    assert_eq!(write("ab/", put_bytes("ab/", most)), Ok(()));
+    assert_eq!(write("ab/", put("ab/more")), refusal);
+    assert_eq!(write("ac/", put("ac/other")), Ok(()));
 }
 
 #[test]

@@ -8,13 +8,16 @@ use bytes::Bytes;
 use mgmt_consensus::StateMachine;
 use mgmt_consensus::machine::FrozenState;
 use mgmt_store::command::{Command, Prefix, StoreRequest};
-use mgmt_store::model::limits::{CHANGES_MAX, LEASE_KEYS_MAX, REQUEST_BYTES_MAX, STORE_BYTES_MAX};
+use mgmt_store::model::limits::{CHANGES_MAX, LEASE_KEYS_MAX, LEVEL_SCALE, REQUEST_BYTES_MAX, STORE_BYTES_MAX};
 use mgmt_store::model::outcome::{Large, Quota};
+use mgmt_store::model::range::KeyRange;
 use mgmt_store::model::record::FeatureLevels;
+use mgmt_store::state::range_reads::unchanged_until;
 use mgmt_store::{
     CommandBody, CommandEffect, CommandError, CommandOutcome, HistoryCompacted, Keyspace, LeaseId, Revision,
     StoreHandle, StoreMachine, ValueBytes,
 };
+use mgmt_testkit::random::{Random, first_seed};
 
 use crate::support::{self, admin, command, key, prefix, value};
 
@@ -127,7 +130,7 @@ fn a_full_store_accepts_only_deletions() {
         filled += 1;
     }
     assert!(state.0.bytes() <= STORE_BYTES_MAX && state.0.bytes() > STORE_BYTES_MAX - (257 << 10), "{filled} keys");
-    assert!(state.0.is_filling());
+    assert!(state.0.fills("a").all(|fill| fill.is_filling() && fill.is_full));
     assert_eq!(state.put("k/more", &large, None), Err(CommandError::NoSpace));
     assert_eq!(state.put("k/0", &large, None), Ok(CommandEffect::Put { version: 2 }), "as large as before");
     assert_eq!(state.put("k/0", &value("1"), None), Ok(CommandEffect::Put { version: 3 }));
@@ -191,4 +194,40 @@ fn a_command_above_the_size_limit_is_refused() {
     let delete = CommandBody::DeletePrefix { prefix: prefix("k/") };
     let outcome = machine.apply(1, &command(admin(), 0, delete).encode()).unwrap();
     assert_eq!(CommandOutcome::decode(&outcome).unwrap().result, Ok(CommandEffect::Deleted { count: 0 }));
+}
+
+#[test]
+fn a_range_is_called_unchanged_exactly_if_no_change_of_it_is_lost() {
+    let (mut random, mut counts) = (Random::new(first_seed()), [0, 0]);
+    let names = ["a/1", "a/2", "b/1", "b/2", "c"];
+    for _ in 0..40 {
+        let (mut machine, mut changes) = (StoreMachine::with_history(6, usize::MAX), Vec::new());
+        machine.apply(1, &command(admin(), 0, CommandBody::FeatureLevel { level: LEVEL_SCALE }).encode()).unwrap();
+        for index in 2..40 {
+            let name = if random.chance(70) { "c" } else { random.pick(&names) };
+            let (key, lease) = (key(&format!("k/{name}")), None);
+            let deletes = machine.shared().read(|keyspace| keyspace.get(&key).is_some()) && random.chance(40);
+            let body =
+                if deletes { CommandBody::Delete { key } } else { CommandBody::Put { key, value: value("1"), lease } };
+            machine.apply(index, &command(admin(), 0, body).encode()).unwrap();
+            machine.batch_applied(index);
+            changes.push((index, name));
+            if random.chance(10) {
+                let mut frozen = machine.freeze();
+                machine = StoreMachine::with_history(6, usize::MAX);
+                machine.restore(index, &mut std::iter::from_fn(|| frozen.next_chunk().map(Ok))).unwrap();
+                machine.batch_applied(index);
+            }
+            let (shared, after, watched) = (machine.shared(), random.range(1..index), random.pick(&["a/", "b/1"]));
+            let Err(HistoryCompacted { oldest }) = revisions(&shared, after) else { continue };
+            let range =
+                if watched == "a/" { KeyRange::with_prefix(watched) } else { KeyRange::single(watched.as_bytes()) };
+            let next = changes.iter().find(|(at, name)| *at > after && name.starts_with(watched));
+            let until = Revision(next.map_or(index, |(at, _)| at - 1));
+            let expected = (until.next() >= oldest).then_some(until);
+            assert_eq!(unchanged_until(&shared, &range, Revision(after)), expected, "{watched}, {after}: {changes:?}");
+            counts[usize::from(expected.is_some())] += 1;
+        }
+    }
+    assert!(counts.iter().all(|count| *count > 50), "{counts:?}");
 }

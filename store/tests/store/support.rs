@@ -9,7 +9,7 @@ use mgmt_store::command::range_txn::{
     EntryNumber, Operand, PutLease, RangeCompare, RangeOp, RangePut, RangeRead, RangeTxn, ReadDetail, SortBy,
 };
 use mgmt_store::command::{Compare, ExportChange, Prefix, Relation, Test, Txn, TxnOp};
-use mgmt_store::model::limits::{LEVEL_RANGES, TXN_DEPTH_MAX};
+use mgmt_store::model::limits::{LEVEL_SCALE, TXN_DEPTH_MAX};
 use mgmt_store::model::range::KeyRange;
 use mgmt_store::model::record::{FeatureLevels, PeerAbsence, PeerRecord, TokenRecord};
 use mgmt_store::{
@@ -21,8 +21,9 @@ pub(crate) fn host(name: &str) -> HostName {
     name.parse().unwrap()
 }
 
+/// Takes a binary key as it is shown.
 pub(crate) fn key(key: &str) -> Key {
-    key.parse().unwrap()
+    Key::binary_shown_as(key).unwrap_or_else(|| key.parse().unwrap())
 }
 
 pub(crate) fn prefix(prefix: &str) -> Prefix {
@@ -159,6 +160,8 @@ pub(crate) fn bodies() -> Vec<(&'static str, CommandBody)> {
         ),
         ("range txn", CommandBody::RangeTxn(sample_range_txn())),
         ("shared lease grant", CommandBody::SharedLeaseGrant { ttl_s: 10 }),
+        ("small user txn", CommandBody::SmallUserTxn { prefixes: vec!["a".into()], txn: sample_range_txn() }),
+        ("delete of a binary key", CommandBody::Delete { key: key(r"k/\x00\xff") }),
     ]
 }
 
@@ -166,7 +169,7 @@ pub(crate) fn bodies() -> Vec<(&'static str, CommandBody)> {
 pub(crate) fn first_commands() -> Vec<(Origin, CommandBody)> {
     let origin = |name| Origin { host: host(name), peer: PeerId(peer_of(name)), role: PeerRole::Admin };
     let admit = |name, role| {
-        let peer = PeerRecord { versions: FeatureLevels { min: 1, max: LEVEL_RANGES }, ..peer(peer_of(name), role) };
+        let peer = PeerRecord { versions: FeatureLevels { min: 1, max: LEVEL_SCALE }, ..peer(peer_of(name), role) };
         (origin("boss"), CommandBody::PeerAdmit { host: host(name), peer, replace: false })
     };
     let mut found =
@@ -177,12 +180,12 @@ pub(crate) fn first_commands() -> Vec<(Origin, CommandBody)> {
     found
 }
 
-/// The same at the feature level of ranges, with a rule and shared leases.
+/// The same at the latest feature level, with a rule and shared leases.
 pub(crate) fn first_commands_with_ranges() -> Vec<(Origin, CommandBody)> {
     let mut commands = first_commands();
     let (boss, grant) = (commands[0].0.clone(), CommandBody::SharedLeaseGrant { ttl_s: 9 });
     let allow = CommandBody::Allow { hosts: "web*".into(), prefix: "".into() };
-    let bodies = [CommandBody::FeatureLevel { level: LEVEL_RANGES }, allow, grant.clone(), grant];
+    let bodies = [CommandBody::FeatureLevel { level: LEVEL_SCALE }, allow, grant.clone(), grant];
     commands.extend(bodies.map(|body| (boss.clone(), body)));
     commands
 }
@@ -287,7 +290,7 @@ impl Dice {
         let wants_previous = self.roll(2) == 0;
         match self.roll(8) {
             0..4 => {
-                let key = key(self.one(&["k/a", "k/a/1", "k/b", "k/b/c", "k/c"]));
+                let key = key(self.one(&["k/a", "k/a/1", "k/b", "k/b/c", "k/c", r"k/a\xff"]));
                 let value = (self.roll(8) > 0).then(|| vec![b'v'; self.roll(9).into()].into());
                 let lease = match self.roll(8) {
                     0 => PutLease::Kept,
@@ -377,7 +380,7 @@ impl Dice {
             15 => CommandBody::ExportForget { host: self.host() },
             16 | 17 => {
                 let host = self.host();
-                let versions = if self.roll(3) > 0 { FeatureLevels { min: 1, max: LEVEL_RANGES } } else { versions };
+                let versions = if self.roll(3) > 0 { FeatureLevels { min: 1, max: LEVEL_SCALE } } else { versions };
                 let peer = PeerRecord { versions, ..peer(self.peer_of(&host), role) };
                 CommandBody::PeerAdmit { host, peer, replace: self.roll(2) == 0 }
             }
@@ -404,7 +407,8 @@ impl Dice {
             25 => CommandBody::FeatureLevel { level: self.roll(4).into() },
             26 => CommandBody::SessionOpen,
             27 => CommandBody::SharedLeaseGrant { ttl_s: self.roll(100).into() },
-            28..34 => CommandBody::RangeTxn(self.range_txn(1)),
+            28..33 => CommandBody::RangeTxn(self.range_txn(1)),
+            33 => CommandBody::SmallUserTxn { prefixes: vec!["a".into()], txn: self.range_txn(1) },
             _ => CommandBody::SessionClose { session: self.id(|dice| &dice.sessions) },
         }
     }

@@ -202,9 +202,15 @@ fn each_host_lists_itself_and_reports_the_same_leader() {
         let (members, url) = (mesh.output(host, "member list"), format!("http://{}", mesh.addresses[host]));
         assert_eq!(members.split_once(", ").unwrap().1, format!("started, {name}, , {url}, false"));
         mesh.run(host, "endpoint health --cluster").shows(0, &[&format!("{url} is healthy")]);
-        mesh.run(host, "endpoint status").shows(0, &["3.5.0"]);
-        assert_eq!(mesh.output(host, "alarm list"), "");
+        mesh.run(host, "endpoint status").shows(0, &["3.5.13"]);
+        assert_eq!([mesh.output(host, "alarm list"), mesh.output(host, "alarm disarm")], ["", ""]);
+        mesh.run(host, "defrag").shows(0, &["Finished defragmenting"]);
     }
+    let hashes = || [A, B].map(|host| mesh.json(host, "endpoint hashkv")[0]["HashKV"]["hash"].take());
+    let before = hashes();
+    mesh.output(A, "put other 1");
+    let after = hashes();
+    assert!(before[A] == before[B] && after[A] == after[B] && before != after, "{before:?}, {after:?}");
     wait_until("exactly one host is the leader of both", || {
         let [a, b] = [A, B].map(|host| mesh.json(host, "endpoint status")[0]["Status"].take());
         assert_eq!(a["header"]["cluster_id"], b["header"]["cluster_id"]);
@@ -228,8 +234,6 @@ fn refusals_name_commands_that_exist() {
         ("member promote 1", "MemberPromote", "cluster size"),
         (&format!("move-leader 1 --endpoints {}", mesh.addresses[B]), "MoveLeader", "cluster transfer"),
         ("snapshot save backup", "Snapshot", "snapshot save"),
-        ("defrag", "Defragment", "status"),
-        ("endpoint hashkv", "HashKV", "doctor"),
     ] {
         let ProgramOutput { code, err, .. } = mesh.run(A, words);
         let is_named = err.contains(&format!("{method} is not offered")) && err.contains(&format!("`mgmt {remedy}"));

@@ -20,7 +20,7 @@ fn assert_agent_works(host: &SiteDirectory) {
     host.ok("kv put still works");
 }
 
-fn large_put(key: &str, bytes: usize) -> PutRequest {
+pub(super) fn large_put(key: &str, bytes: usize) -> PutRequest {
     PutRequest { value: vec![b'v'; bytes].into(), ..put(key) }
 }
 
@@ -48,8 +48,8 @@ fn garbage_and_large_requests_are_refused() {
     for txn in [nested(5), of_ops(vec![RequestOp::default(); 50_000])] {
         assert_eq!(outcome(&mut client, "KV/Txn", &txn), "etcdserver: too many operations in txn request");
     }
-    assert_eq!(outcome(&mut client, "KV/Put", &large_put(&"k".repeat(4094), VALUE_BYTES)), "ok");
-    for request in [large_put("k", VALUE_BYTES + 1), put(&"k".repeat(4095))] {
+    assert_eq!(outcome(&mut client, "KV/Put", &large_put(&"k".repeat(4094), 1_568_000)), "ok");
+    for request in [large_put("k", 3 << 19), put(&"k".repeat(4095))] {
         assert_eq!(outcome(&mut client, "KV/Put", &request), "etcdserver: request is too large");
     }
     for body in ["{", "[]", r#"{"key": "not base 64"}"#, &["[", "]"].map(|bracket| bracket.repeat(5_000)).concat()] {

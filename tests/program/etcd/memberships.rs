@@ -9,7 +9,7 @@ use crate::site::{SiteDirectory, assert_has, site};
 
 const ALONE: &str = "this host is alone in a mesh that it has founded";
 
-fn token(admin: &SiteDirectory) -> String {
+pub(super) fn token(admin: &SiteDirectory) -> String {
     admin.json("token create")["token"].as_str().unwrap().to_owned()
 }
 
@@ -31,7 +31,7 @@ fn watch_from(address: &str, start_revision: i64) -> GrpcCall {
     call
 }
 
-fn next_revision(address: &str) -> i64 {
+pub(super) fn next_revision(address: &str) -> i64 {
     let answer: PutResponse = GrpcClient::connect(address).unwrap().call("/etcdserverpb.KV/Put", &put("k")).unwrap();
     answer.header.unwrap().revision + 1
 }

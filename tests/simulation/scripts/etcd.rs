@@ -51,7 +51,6 @@ impl Endpoint {
         let member =
             MemberIdentity { cluster: 1, id: host as u64 + 1, host: name(host).to_string(), role: role(peer(host)) };
         let service = Service::new(mesh[host].client.with_more_sessions(), member, Arc::new(mesh[host].clone()));
-        mesh[host].store.keep_previous_entries(true);
         Self { service: Arc::new(service), caller: Arc::new(Caller::new("root".to_owned(), Rights::all())) }
     }
 

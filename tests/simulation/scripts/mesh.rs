@@ -98,6 +98,10 @@ impl StateMachine for CorruptibleStore {
         self.0.batch_applied(applied);
     }
 
+    fn bytes(&self) -> u64 {
+        self.0.bytes()
+    }
+
     fn freeze(&self) -> Self::Frozen {
         self.0.freeze()
     }

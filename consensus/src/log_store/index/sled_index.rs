@@ -14,8 +14,6 @@ use bytes::Bytes;
 
 use crate::log_store::index::{EntryIndex, EntryIndexOpener};
 
-/// Larger values are split. sled would store them in separate files, which it never syncs and never cleans up.
-const VALUE_BYTES_MAX: usize = 16 << 10;
 const SEGMENT_BYTES: usize = 2 << 20;
 const CACHE_BYTES: u64 = 16 << 20;
 /// Keys that are removed in one batch.
@@ -36,18 +34,11 @@ impl SledIndexOpener {
 #[derive(Debug)]
 struct SledIndex(sled::Db);
 
-/// The key of a chunk. Index before chunk number, so that the chunks of an entry are adjacent.
-fn key(index: u64, chunk: u16) -> [u8; 10] {
+/// The key of an entry. Earlier versions have split large entries, and numbered the pieces in the last two bytes.
+fn key(index: u64) -> [u8; 10] {
     let mut key = [0; 10];
     key[..8].copy_from_slice(&index.to_be_bytes());
-    key[8..].copy_from_slice(&chunk.to_be_bytes());
     key
-}
-
-fn decode_key(key: &[u8]) -> io::Result<(u64, u16)> {
-    let (index, chunk) = key.split_at_checked(8).ok_or_else(unknown_key_error)?;
-    let index = u64::from_be_bytes(index.try_into().map_err(|_| unknown_key_error())?);
-    Ok((index, u16::from_be_bytes(chunk.try_into().map_err(|_| unknown_key_error())?)))
 }
 
 fn unknown_key_error() -> io::Error {
@@ -56,25 +47,19 @@ fn unknown_key_error() -> io::Error {
 
 impl EntryIndex for SledIndex {
     fn get(&self, index: u64) -> io::Result<Option<Bytes>> {
-        let mut whole: Option<Vec<u8>> = None;
-        for pair in self.0.range(key(index, 0)..=key(index, u16::MAX)) {
-            whole.get_or_insert_default().extend_from_slice(&pair?.1);
-        }
-        Ok(whole.map(Bytes::from))
+        Ok(self.0.get(key(index))?.map(Bytes::from_owner))
     }
 
     fn put(&self, entries: &[(u64, Bytes)]) -> io::Result<()> {
         let mut batch = sled::Batch::default();
         for (index, bytes) in entries {
-            for (chunk, value) in (0_u16..).zip(bytes.chunks(VALUE_BYTES_MAX)) {
-                batch.insert(&key(*index, chunk), value);
-            }
+            batch.insert(&key(*index), &bytes[..]);
         }
         Ok(self.0.apply_batch(batch)?)
     }
 
     fn retain_range(&self, first: u64, end: u64) -> io::Result<()> {
-        for range in [key(0, 0)..key(first, 0), key(end, 0)..key(u64::MAX, u16::MAX)] {
+        for range in [key(0)..key(first), key(end)..key(u64::MAX)] {
             loop {
                 let mut batch = sled::Batch::default();
                 let mut removed = 0;
@@ -92,23 +77,12 @@ impl EntryIndex for SledIndex {
     }
 
     fn for_each(&self, see: &mut dyn FnMut(u64, Bytes) -> ControlFlow<()>) -> io::Result<()> {
-        let mut current: Option<(u64, Vec<u8>)> = None;
         for pair in self.0.iter() {
             let (key, value) = pair?;
-            let (index, _) = decode_key(&key)?;
-            if let Some((_, whole)) = current.as_mut().filter(|(of, _)| *of == index) {
-                whole.extend_from_slice(&value);
-                continue;
+            let index = u64::from_be_bytes(*key.first_chunk().ok_or_else(unknown_key_error)?);
+            if see(index, Bytes::from_owner(value)).is_break() {
+                break;
             }
-            if let Some((of, whole)) = current.replace((index, value.to_vec()))
-                && see(of, whole.into()).is_break()
-            {
-                return Ok(());
-            }
-        }
-        if let Some((of, whole)) = current {
-            // It was the last entry, so the answer does not matter.
-            let _no_more = see(of, whole.into());
         }
         Ok(())
     }
@@ -141,12 +115,8 @@ impl SledIndexOpener {
 impl EntryIndexOpener for SledIndexOpener {
     fn open(&self, reset: bool) -> io::Result<Arc<dyn EntryIndex>> {
         if reset && self.0.exists() {
-            // Keep one old index for analysis. A thread that hangs in it keeps its open files.
-            let aside = self.0.with_extension("aside");
-            if aside.exists() {
-                fs::remove_dir_all(&aside)?;
-            }
-            fs::rename(&self.0, &aside)?;
+            // A thread that hangs in the old index keeps its open files.
+            if self.0.is_dir() { fs::remove_dir_all(&self.0) } else { fs::remove_file(&self.0) }?;
         }
         // sled would create a directory that all users can read.
         match fs::DirBuilder::new().mode(0o700).create(&self.0) {

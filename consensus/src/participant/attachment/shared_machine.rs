@@ -108,6 +108,10 @@ impl<M: StateMachine> StateMachine for SharedMachine<M> {
         }
     }
 
+    fn bytes(&self) -> u64 {
+        self.shadow.as_ref().map_or_else(|| locked(&self.visible).machine.bytes(), M::bytes)
+    }
+
     fn freeze(&self) -> Self::Frozen {
         let visible = locked(&self.visible);
         self.shadow.as_ref().or((visible.writer == self.number).then_some(&visible.machine)).map(M::freeze)

@@ -14,6 +14,7 @@ use crate::mutant::{self, Mutant};
 use crate::participant::attachment::{ANSWER_TIMEOUT, Attachment, decode_after, random};
 use crate::platform::Platform;
 use crate::replica::{Deadline, Runtime};
+use crate::snapshots::schedule::UnsavedLog;
 use crate::snapshots::{IncomingSnapshot, SnapshotFile};
 use crate::transport::Lane;
 use crate::types::{LogEntry, SnapshotMeta};
@@ -22,10 +23,8 @@ use crate::wire::feed::{FedLog, FeedAnswer, FeedRequest, PollPurpose};
 
 /// Bytes of entries that are kept while a snapshot is fetched.
 const BACKLOG_BYTES_MAX: usize = 64 << 20;
-/// A host saves a changed state in an idle moment, but not more often than this …
+/// A host saves a changed state in an idle moment, but not more often than this.
 const SAVE_INTERVAL_S: u64 = 60;
-/// … and not more bytes a second on average than this.
-const SAVED_BYTES_PER_S: u64 = 4 << 10;
 
 impl<G: Platform, M: StateMachine> Attachment<G, M> {
     /// Replaces the state by a snapshot of a feeder. An error is a fault of the state machine.
@@ -94,7 +93,7 @@ impl<G: Platform, M: StateMachine> Attachment<G, M> {
         let mut state = self.state();
         state.machine.restore(index, &mut snapshot.chunks())?;
         state.machine.batch_applied(index);
-        (state.meta, state.saved, state.unsaved_bytes) = (snapshot.meta().clone(), Some(index), 0);
+        (state.meta, state.saved, state.unsaved) = (snapshot.meta().clone(), Some(index), UnsavedLog::default());
         Ok(())
     }
 
@@ -112,9 +111,10 @@ impl<G: Platform, M: StateMachine> Attachment<G, M> {
 
     pub(super) fn save_if_due(self: &Arc<Self>, is_idle: bool) {
         let state = self.state();
-        let unsaved = state.index().saturating_sub(state.saved.unwrap_or(0));
-        let is_much = unsaved >= self.settings.snapshot_entries || state.unsaved_bytes >= self.settings.snapshot_bytes;
-        if (is_much || (is_idle && unsaved > 0 && state.next_save.remaining().is_zero()))
+        let bytes = state.machine.bytes();
+        let may_save_idle = is_idle && state.next_save.remaining().is_zero();
+        let is_worth_it = state.saved.is_none() || state.unsaved.is_worth_saving(bytes);
+        if (state.unsaved.is_long(&self.settings, bytes) || (may_save_idle && is_worth_it))
             && let Ok(saving) = self.saving.clone().try_lock_owned()
         {
             let host = self.clone();
@@ -139,18 +139,14 @@ impl<G: Platform, M: StateMachine> Attachment<G, M> {
                 return;
             }
             // Also if the write fails: a full disk is not tried again with every entry.
-            (state.saved, state.unsaved_bytes) = (index, 0);
+            (state.saved, state.unsaved) = (index, UnsavedLog::default());
             (state.meta.clone(), state.machine.freeze())
         };
-        let bytes = match self.snapshots.write(meta, frozen).await {
-            Ok(snapshot) => snapshot.bytes(),
-            Err(error) => {
-                tracing::warn!(%error, "cannot save the copy of the store; the next start fetches it again");
-                0
-            }
-        };
+        if let Err(error) = self.snapshots.write(meta, frozen).await {
+            tracing::warn!(%error, "cannot save the copy of the store; the next start fetches it again");
+        }
         // Chance keeps hosts that share a disk from writing at the same moment.
-        let delay_s = SAVE_INTERVAL_S.max(bytes / SAVED_BYTES_PER_S) + random::<G>() % SAVE_INTERVAL_S;
+        let delay_s = SAVE_INTERVAL_S + random::<G>() % SAVE_INTERVAL_S;
         self.state().next_save = Deadline::of(Duration::from_secs(delay_s));
     }
 }

@@ -73,6 +73,7 @@ impl AgentControlHandler {
         warnings.extend(locked(&self.warnings).values().cloned());
         warnings.extend(objections.warnings);
         warnings.extend(self.mesh.warning());
+        warnings.extend(self.mesh.filling_store());
         let etcd = locked(&self.etcd_listener).clone();
         warnings.extend(etcd.as_ref().and_then(|listener| listener.warning(&self.host)));
         if self.host.noop {

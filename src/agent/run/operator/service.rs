@@ -182,7 +182,6 @@ impl Agent {
         self.control.records.hooks.configure(&new.on_failure, &new.on_drift);
         self.settings.metrics = new.metrics.listen;
         self.settings.etcd.clone_from(&new.etcd);
-        self.mesh.iter().for_each(|mesh| mesh.store().keep_previous_entries(new.etcd.listen.is_some()));
         self.listen_for_scrapes().await;
         self.offer_etcd_api().await;
     }

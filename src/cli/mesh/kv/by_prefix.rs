@@ -9,8 +9,8 @@ use mgmt_base::failure::{Exit, Failure, print_message};
 use mgmt_base::json::Verbatim;
 use mgmt_base::plural::counted;
 use mgmt_mesh::admin::backup;
-use mgmt_store::ValueBytes;
 use mgmt_store::model::limits::{KEY_BYTES_MAX, TXN_OPS_MAX, VALUE_BYTES_MAX};
+use mgmt_store::{Key, ValueBytes};
 use serde::Serialize;
 
 use crate::cli::args::keys::{KvDeleteArgs, KvRestoreArgs};
@@ -19,7 +19,7 @@ use mgmt_fleet::reach::AgentReach;
 
 /// Each key is a comparison and a write of one transaction.
 const BATCH_KEYS_MAX: usize = TXN_OPS_MAX / 2;
-/// The largest key fits. Twice as much, as in hexadecimal, fits into a request and into a transaction.
+/// Twice as much, as in hexadecimal, fits into a request and a transaction of any version. A larger key goes alone.
 const BATCH_BYTES_MAX: usize = KEY_BYTES_MAX + VALUE_BYTES_MAX;
 
 fn check_prefix(prefix: &str, yes: bool) -> Result<(), Failure> {
@@ -31,8 +31,11 @@ fn check_prefix(prefix: &str, yes: bool) -> Result<(), Failure> {
     Ok(())
 }
 
+/// Records by the name of the key, and by whether that stands for a binary one.
+type KeyRecords = BTreeMap<(String, bool), KeyRecord>;
+
 /// The answer to a linearizable list.
-fn read_keys(agent: &AgentReach, list: MeshControlRequest) -> Result<BTreeMap<String, KeyRecord>, Failure> {
+fn read_keys(agent: &AgentReach, list: MeshControlRequest) -> Result<KeyRecords, Failure> {
     // The agent's advice is about the options of `kv list`.
     let reworded = |failure: Failure| match failure.exit {
         Exit::TryAgain => Failure::new(failure.exit, "nothing was changed: no majority answers. See `mgmt members`"),
@@ -44,7 +47,7 @@ fn read_keys(agent: &AgentReach, list: MeshControlRequest) -> Result<BTreeMap<St
         return Err(Failure::new(Exit::Unavailable, "nothing was changed: the agent has not answered. Try again"));
     }
     while let Some(KeyPage { keys: records, .. }) = page {
-        keys.extend(records.into_iter().map(|record| (record.key.clone(), record)));
+        keys.extend(records.into_iter().map(|record| ((record.key.clone(), record.binary), record)));
         page = stream.next()?;
     }
     Ok(keys)
@@ -58,7 +61,7 @@ pub(super) fn delete(args: &KvDeleteArgs, limit_ms: u64) -> Result<Verbatim<Keys
     if asks(args.yes) {
         confirm_current(args.yes, || {
             let list = MeshControlRequest::List { start: prefix.clone(), latest_ms: Some(limit_ms), values: false };
-            let items = Vec::from_iter(read_keys(&agent, list)?.into_keys());
+            let items = Vec::from_iter(read_keys(&agent, list)?.into_values().map(|record| record.key));
             let question = format!("Delete {}?", counted(items.len() as u64, "key"));
             let headline = format!("keys that start with '{prefix}'");
             Ok((!items.is_empty()).then_some(Loss { headline, items, question }))
@@ -83,16 +86,17 @@ pub(super) struct KeyRestore {
 }
 
 impl KeyRestore {
-    fn plan(saved: BTreeMap<String, ValueBytes>, present: &BTreeMap<String, KeyRecord>, overwrite: bool) -> Self {
+    fn plan(saved: BTreeMap<Key, ValueBytes>, present: &KeyRecords, overwrite: bool) -> Self {
         let (mut plan, mut batch_bytes) = (Self::default(), 0);
         for (key, value) in saved {
-            match present.get(&key) {
+            let (key, binary) = (key.name().unwrap_or_default().to_owned(), key.is_binary());
+            match present.get(&(key.clone(), binary)) {
                 Some(record) if record.bytes().as_deref() == Some(&*value) => plan.unchanged += 1,
                 Some(_) if !overwrite => plan.kept.push(key),
                 record => {
                     let modify_revision = record.and_then(|it| it.history).map_or(0, |it| it.modify_revision);
                     let bytes = key.len() + value.len();
-                    let put = ConditionalPut { key, value: JsonBytes::encode(&value), modify_revision };
+                    let put = ConditionalPut { key, binary, value: JsonBytes::encode(&value), modify_revision };
                     plan.restored += 1;
                     batch_bytes += bytes;
                     match plan.batches.last_mut() {

@@ -15,7 +15,8 @@ use mgmt_store::client::ReadConsistency;
 use mgmt_store::client::watch::WatchError;
 use mgmt_store::command::{Compare, Prefix, Relation, Test, Txn, TxnOp};
 use mgmt_store::model::event::{KeyChange, KeyEntry, KeyEvent};
-use mgmt_store::{Key, Revision, StoreCallError};
+use mgmt_store::model::limits::LevelLimits;
+use mgmt_store::{Key, Keyspace, Revision, StoreCallError, StoreHandle};
 
 use crate::control::api::errors::{self, RequestCaller};
 use crate::control::api::members::state_age_ms;
@@ -43,13 +44,27 @@ fn parse_user_key(name: &str) -> Result<Key, Failure> {
     Key::parse(&format!("{USER_KEY_PREFIX}{name}")).map_err(invalid_key)
 }
 
+/// The key that a list shows by this name: the one with this very text, or else a binary one that exists.
+fn find_user_key(store: &StoreHandle, name: &str) -> Result<Key, Failure> {
+    let text = parse_user_key(name);
+    let exists = |key: &Key| store.read(|keyspace| keyspace.get(key).is_some());
+    match binary_user_key(name) {
+        Some(binary) if exists(&binary) && !text.as_ref().is_ok_and(exists) => Ok(binary),
+        _ => text,
+    }
+}
+
+fn binary_user_key(name: &str) -> Option<Key> {
+    Key::binary_shown_as(&format!("{USER_KEY_PREFIX}{name}"))
+}
+
 /// The name that people use for a store key.
 fn user_key_name(key: &Key) -> &str {
     key.as_str().strip_prefix(USER_KEY_PREFIX).unwrap_or(key.as_str())
 }
 
 fn name_record(key: &Key) -> KeyRecord {
-    KeyRecord { key: user_key_name(key).to_owned(), ..KeyRecord::default() }
+    KeyRecord { key: user_key_name(key).to_owned(), binary: key.is_binary(), ..KeyRecord::default() }
 }
 
 fn entry_record(key: &Key, entry: Option<&KeyEntry>) -> KeyRecord {
@@ -60,7 +75,7 @@ fn entry_record(key: &Key, entry: Option<&KeyEntry>) -> KeyRecord {
         version: entry.version,
         lease: entry.lease.map(|lease| lease.0),
     });
-    KeyRecord { history, ..KeyRecord::with_value(user_key_name(key), &entry.value) }
+    KeyRecord { history, binary: key.is_binary(), ..KeyRecord::with_value(user_key_name(key), &entry.value) }
 }
 
 /// With `--latest`, waits for a linearizable read.
@@ -88,9 +103,9 @@ pub(super) async fn get(
     name: &str,
     latest_ms: Option<u64>,
 ) -> Result<KeyReading, Failure> {
-    let key = parse_user_key(name)?;
     wait_for_latest(node.as_deref(), latest_ms).await?;
-    let (revision, entry) = mesh.store().read(|keyspace| (keyspace.revision(), keyspace.get(key.as_str()).cloned()));
+    let key = find_user_key(mesh.store(), name)?;
+    let (revision, entry) = mesh.store().read(|keyspace| (keyspace.revision(), keyspace.get(&key).cloned()));
     let position = ReadPosition { revision: revision.0, age_ms: node.as_deref().and_then(state_age_ms) };
     Ok(KeyReading { record: entry_record(&key, entry.as_ref()), position })
 }
@@ -139,8 +154,8 @@ pub(super) async fn put(
     lease_s: Option<u32>,
     limit: Duration,
 ) -> Result<KeyWritten, Failure> {
-    let key = parse_user_key(name)?;
-    let value = decode_value(value)?;
+    let key = find_user_key(&node.store, name)?;
+    let value = decode_value(node, value)?;
     let failure = |error| errors::store_failure(error, request_caller(node, Some(name)));
     let lease = match lease_s {
         Some(ttl_s) => Some(node.client.grant(ttl_s, limit).await.map_err(failure)?),
@@ -158,16 +173,25 @@ pub(super) async fn put(
     Ok(KeyWritten { key: name.to_owned(), revision: revision.0, lease, ttl_s })
 }
 
-fn decode_value(value: JsonBytes) -> Result<Vec<u8>, Failure> {
-    value.decode().ok_or_else(|| Failure::new(Exit::Usage, "the value has invalid hexadecimal digits"))
+fn decode_value(node: &Node, value: JsonBytes) -> Result<Vec<u8>, Failure> {
+    let value = value.decode().ok_or_else(|| Failure::new(Exit::Usage, "the value has invalid hexadecimal digits"))?;
+    let limits = node.store.read(Keyspace::limits);
+    if value.len() <= limits.value_bytes {
+        return Ok(value);
+    }
+    let until = if limits == LevelLimits::LATEST { "" } else { " until mgmt is upgraded on all hosts" };
+    Err(Failure::new(
+        Exit::Usage,
+        format!("the value is too large: the limit is {} KiB{until}", limits.value_bytes >> 10),
+    ))
 }
 
 pub(super) async fn put_unchanged(node: &Node, puts: Vec<ConditionalPut>, limit: Duration) -> Result<(), Failure> {
     let mut txn = Txn::default();
-    for ConditionalPut { key, value, modify_revision } in puts {
-        let key = parse_user_key(&key)?;
+    for ConditionalPut { key, binary, value, modify_revision } in puts {
+        let key = binary_user_key(&key).filter(|_| binary).map_or_else(|| parse_user_key(&key), Ok)?;
         txn.compare.push(Compare::Key(key.clone(), Test::Modify(Relation::Equal, Revision(modify_revision))));
-        txn.then.push(TxnOp::Put { key, value: decode_value(value)?.into(), lease: None });
+        txn.then.push(TxnOp::Put { key, value: decode_value(node, value)?.into(), lease: None });
     }
     match node.client.txn(txn, limit).await {
         Ok((_, true)) => Ok(()),
@@ -183,7 +207,8 @@ pub(super) async fn delete(node: &Node, name: &str, all: bool, limit: Duration) 
         let prefix = prefix.ok_or_else(|| Failure::new(Exit::Usage, "this is not a valid prefix of a key"))?;
         node.client.delete_prefix(prefix, limit).await.map_err(failure)?
     } else {
-        let (revision, existed) = node.client.delete(parse_user_key(name)?, limit).await.map_err(failure)?;
+        let (revision, existed) =
+            node.client.delete(find_user_key(&node.store, name)?, limit).await.map_err(failure)?;
         (revision, u32::from(existed))
     };
     Ok(KeysDeleted { revision: revision.0, deleted: count })

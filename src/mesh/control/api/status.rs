@@ -8,6 +8,7 @@ use mgmt_base::time::rfc3339_of_ms;
 use mgmt_consensus::log_store::DiskSpace;
 use mgmt_store::Keyspace;
 use mgmt_store::model::limits::{HOST_BYTES_MAX, STORE_BYTES_MAX};
+use mgmt_store::state::keyspace::StoreFill;
 
 use crate::control::api::members::{self, state_age_ms};
 use crate::members::member_health::QUORUM_LOSS_MS;
@@ -110,4 +111,15 @@ pub(super) fn full_disk(node: &Node) -> Option<String> {
     (space == Some(DiskSpace::None)).then(|| {
         "the disk of this master is full, so it accepts no writes of the mesh: free some space for its state".to_owned()
     })
+}
+
+/// What an operator should know of a store or a share that is filling or full, with the remedy.
+pub(super) fn describe_fill(StoreFill { is_share, bytes, bytes_max, is_full }: StoreFill) -> String {
+    let what = if is_share { "this host's share of the store" } else { "the store of the mesh" };
+    let state = if is_full { "is full, and refuses writes" } else { "is filling" };
+    format!(
+        "{what} {state}: {} of {} MiB are used. Delete keys with `mgmt kv delete --starting-with PREFIX`",
+        bytes >> 20,
+        bytes_max >> 20
+    )
 }

@@ -6,12 +6,12 @@
 //! ID OK [VALUE] | ID ERR WORD TEXT | ID EV KEY VALUE | ID ODD KEY | ID DEL KEY | ID MARK REVISION | ID CUT REVISION
 //! ```
 
-use mgmt_store::model::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
+use mgmt_store::model::limits::{KEY_BYTES_MAX, LevelLimits};
 
 /// The longest id of a request.
 pub const ID_BYTES_MAX: usize = 32;
-/// The longest line: an id, a verb, a key and two values of maximum size.
-pub const LINE_BYTES_MAX: usize = ID_BYTES_MAX + 16 + KEY_BYTES_MAX + 2 * VALUE_BYTES_MAX;
+/// The longest line: an id, a verb, a key and a value of maximum size. The two values of `CAS` share that room.
+pub const LINE_BYTES_MAX: usize = ID_BYTES_MAX + 16 + KEY_BYTES_MAX + LevelLimits::LATEST.value_bytes;
 
 /// The first word after `ERR`, for programs. The rest of the line is for people.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

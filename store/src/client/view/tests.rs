@@ -59,7 +59,7 @@ proptest! {
             let event = event(number as u64 + 1, KEYS[key], value);
             match &event.change {
                 KeyChange::Put(entry) => _ = keys.insert(event.key.clone(), entry.clone()),
-                KeyChange::Delete => _ = keys.remove(event.key.as_str()),
+                KeyChange::Delete => _ = keys.remove(&event.key),
             }
             events.push(event);
             if stop.is_some_and(|stop| events.len() > stop) {

@@ -159,7 +159,8 @@ impl Watcher {
             .iter()
             .filter(move |seen_event| seen_event.0 > position.revision.0)
             .take(position.part as usize);
-        past.chain(next).filter(|seen_event| seen_event.0 > self.since && self.filter.matches(&seen_event.1))
+        past.chain(next)
+            .filter(|seen_event| seen_event.0 > self.since && self.filter.matches(&seen_event.1.parse().unwrap()))
     }
 
     /// Reads at most `batches` of the available batches. If the history is gone, it reads the state and continues.

@@ -17,7 +17,9 @@ impl CommandContext<'_> {
             TxnOp::Put { key, .. } | TxnOp::Delete { key } => self.denial_reason(key),
             TxnOp::DeletePrefix { prefix } => match Space::of(prefix.as_str()) {
                 Some(Space::Keys | Space::Maps) if self.role == PeerRole::Admin => None,
-                Some(Space::Keys) => (!self.tables.allows(self.origin, prefix.as_str())).then_some(Denied::Prefix),
+                Some(Space::Keys) => {
+                    (!self.tables.allows(self.origin, prefix.as_str().as_bytes())).then_some(Denied::Prefix)
+                }
                 Some(Space::Maps) => Some(Denied::Role),
                 _ => Some(Denied::Space),
             },
@@ -30,7 +32,7 @@ impl CommandContext<'_> {
             Space::Exports | Space::Locks | Space::Mesh => Some(Denied::Space),
             Space::Deploys => self.deploy_denial_reason(key),
             _ if self.role == PeerRole::Admin => None,
-            Space::Keys => (!self.tables.allows(self.origin, key.as_str())).then_some(Denied::Prefix),
+            Space::Keys => (!self.tables.allows(self.origin, key.as_bytes())).then_some(Denied::Prefix),
             Space::Maps => (key.host() != Some(self.origin.host.as_str())).then_some(Denied::Owner),
         }
     }
@@ -42,7 +44,7 @@ impl CommandContext<'_> {
             _ if key.as_str().starts_with(Key::TOKEN_LABELS) => (self.role < PeerRole::Admin).then_some(Denied::Role),
             Some((_, "h", host)) if host != self.origin.host.as_str() => Some(Denied::Owner),
             Some((site, "h", _)) => {
-                self.tables.keys.get(format!("d/{site}/keys/1").as_str()).is_none().then_some(Denied::Space)
+                self.tables.keys.get(format!("d/{site}/keys/1").as_bytes()).is_none().then_some(Denied::Space)
             }
             _ => (self.role < PeerRole::Master).then_some(Denied::Role),
         }
@@ -70,15 +72,16 @@ impl CommandContext<'_> {
 
 impl Tables {
     /// Whether a rule allows the host to write this key, or all keys with this prefix.
-    fn allows(&self, origin: &Origin, key: &str) -> bool {
-        self.allowed_prefixes(origin.host.as_str()).any(|prefix| key[Space::Keys.prefix().len()..].starts_with(prefix))
+    fn allows(&self, origin: &Origin, key: &[u8]) -> bool {
+        let name = &key[Space::Keys.prefix().len()..];
+        self.allowed_prefixes(origin.host.as_str()).any(|prefix| name.starts_with(prefix.as_bytes()))
     }
 
     /// The prefixes of the rules for a host.
     pub(super) fn allowed_prefixes<'a>(&'a self, host: &'a str) -> impl Iterator<Item = &'a str> {
         let rules = self
             .keys
-            .iter_from(Key::RULES)
+            .iter_from(Key::RULES.as_bytes())
             .map_while(|(key, _)| key.as_str().strip_prefix(Key::RULES)?.split_once('/'));
         rules.filter(move |(hosts, _)| pattern_matches(hosts, host)).map(|(_, prefix)| prefix)
     }
@@ -86,10 +89,13 @@ impl Tables {
     /// Whether the rules allow a host to write at all, and to write each of these keys.
     fn allows_all(&self, host: &str, keys: Option<&BTreeSet<Key>>) -> bool {
         let prefixes: Vec<_> = self.allowed_prefixes(host).collect();
-        let is_allowed =
-            |key: &Key| key.name().is_some_and(|name| prefixes.iter().any(|prefix| name.starts_with(prefix)));
-        !prefixes.is_empty() && keys.into_iter().flatten().all(is_allowed)
+        !prefixes.is_empty() && keys.into_iter().flatten().all(|key| is_below_any(key, &prefixes))
     }
+}
+
+/// Whether this is a key of `k/` whose name has one of the prefixes.
+pub(super) fn is_below_any(key: &Key, prefixes: &[&str]) -> bool {
+    key.name_bytes().is_some_and(|name| prefixes.iter().any(|prefix| name.starts_with(prefix.as_bytes())))
 }
 
 impl Keyspace {

@@ -17,7 +17,8 @@ use crate::state::keyspace::tables::{Session, Tables};
 impl StateDigest {
     /// The hash of the whole state. `keys` is the hash of all keys.
     pub(crate) fn of(tables: &Tables, keys: u64) -> u64 {
-        let Tables { revision, now_ms, swept_ms, keys: _, leases, sessions, staged, rates, writers: _ } = tables;
+        let Tables { revision, now_ms, swept_ms, keys: _, leases, sessions, staged, rates, writers: _, deletions } =
+            tables;
         let mut digest = Self::new(2);
         [revision.0, *now_ms, *swept_ms, keys].into_iter().for_each(|word| digest.word(word));
         for (id, lease) in leases.iter() {
@@ -41,6 +42,13 @@ impl StateDigest {
         for (host, bucket) in rates {
             digest.bytes(host.as_str().as_bytes());
             [bucket.level, bucket.at_ms].into_iter().for_each(|word| digest.word(word));
+        }
+        if let Some(deletions) = deletions {
+            digest.word(deletions.since.0);
+            for (first, (last, revision)) in &deletions.ranges {
+                [first, last].into_iter().for_each(|key| digest.bytes(key.as_bytes()));
+                digest.word(revision.0);
+            }
         }
         digest.0
     }
@@ -93,7 +101,7 @@ impl Derived {
             derived.replace_answer(&session.host, 0, session.answer_bytes());
         }
         for (key, host) in tables.writers.iter() {
-            let entry = tables.keys.get(key.as_str()).ok_or(CommandError::Malformed)?;
+            let entry = tables.keys.get(key.as_bytes()).ok_or(CommandError::Malformed)?;
             derived.add_writer(key, entry, host);
         }
         derived.bytes += tables.staged.values().map(|staged| staged.bytes).sum::<u64>();

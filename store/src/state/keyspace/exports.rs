@@ -115,7 +115,7 @@ impl CommandContext<'_> {
         }
         changes.extend(inline);
         changes.retain(|key, value| {
-            let current = self.tables.keys.get(key.as_str()).map(|entry| &entry.value);
+            let current = self.tables.keys.get(key.as_bytes()).map(|entry| &entry.value);
             current != value.as_ref()
         });
         let growth = self.update_manifest(&changes, &mut manifest)?;
@@ -127,7 +127,7 @@ impl CommandContext<'_> {
             for (key, value) in changes {
                 match value {
                     Some(value) => _ = self.write_key(key, value, None),
-                    None => _ = self.delete_key(key.as_str()),
+                    None => _ = self.delete_key(key.as_bytes()),
                 }
             }
             self.write_record(key, &manifest);
@@ -140,7 +140,7 @@ impl CommandContext<'_> {
 
     pub(super) fn export_forget(&mut self, host: &HostName) -> Result<CommandEffect, CommandError> {
         let count = self.delete_keys(&format!("x/{host}/"));
-        if !self.delete_key(Key::manifest_of(host).as_str()) {
+        if !self.delete_key(Key::manifest_of(host).as_bytes()) {
             return Err(CommandError::NotFound(Missing::Exports));
         }
         Ok(CommandEffect::Deleted { count })
@@ -151,13 +151,13 @@ impl CommandContext<'_> {
         let mut growth = 0;
         let (mut count, mut bytes) = (u64::from(manifest.count), manifest.bytes);
         for (key, value) in changes {
-            let size = |value: &[u8]| (key.as_str().len() + value.len()) as u64;
+            let size = |value: &[u8]| (key.as_bytes().len() + value.len()) as u64;
             if let Some(value) = value {
                 growth += self.growth(key, value);
                 count += 1;
                 bytes += size(value);
             }
-            if let Some(entry) = self.tables.keys.get(key.as_str()) {
+            if let Some(entry) = self.tables.keys.get(key.as_bytes()) {
                 count -= 1;
                 bytes -= size(&entry.value);
             }
@@ -188,7 +188,7 @@ impl CommandContext<'_> {
             if length > VALUE_BYTES_MAX {
                 return Err(CommandError::TooLarge(Large::Value));
             }
-            bytes += key.as_str().len() + length;
+            bytes += key.as_bytes().len() + length;
             checked.insert(key, value);
         }
         if bytes > TXN_BYTES_MAX {
@@ -199,7 +199,7 @@ impl CommandContext<'_> {
 
     /// The manifest of the sender's exports, and its revision. All numbers are zero if there is none.
     fn manifest(&self) -> (Revision, ExportManifest) {
-        match self.tables.keys.get(Key::manifest_of(&self.origin.host).as_str()) {
+        match self.tables.keys.get(Key::manifest_of(&self.origin.host).as_bytes()) {
             None => (Revision::ZERO, ExportManifest { generation: 0, count: 0, bytes: 0 }),
             Some(entry) => {
                 let reason = "records are written by this crate and checked when they are restored";

@@ -1,23 +1,29 @@
 //! Applies a transaction on ranges: evaluates it without a change, checks the result against all limits, then writes.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use crate::command::range_txn::{RangeOp, RangePut, RangeTxn};
-use crate::model::event::{KeyEntry, LeaseId};
-use crate::model::key::Key;
-use crate::model::limits::{
-    CHANGES_MAX, LEASE_KEYS_MAX, RESERVED_BYTES, TXN_ANSWER_BYTES_MAX, TXN_BYTES_MAX, TXN_READS_MAX,
-};
+use crate::model::event::{KeyEntry, LeaseId, entry_bytes};
+use crate::model::key::{Key, Space};
+use crate::model::limits::{CHANGES_MAX, LEASE_KEYS_MAX, RESERVED_BYTES, SMALL_USER_BYTES_MAX, TXN_READS_MAX};
 use crate::model::outcome::{CommandEffect, CommandError, Denied, Large, PeerRole, Quota};
 use crate::state::evaluation::Evaluation;
 use crate::state::keyspace::CommandContext;
+use crate::state::keyspace::authority::is_below_any;
 
 impl CommandContext<'_> {
-    pub(super) fn range_txn(&mut self, txn: &RangeTxn) -> Result<CommandEffect, CommandError> {
-        txn.check_size()?;
+    /// With the prefixes of its user, it may take the room that is kept for users with little data.
+    pub(super) fn range_txn(
+        &mut self,
+        txn: &RangeTxn,
+        user: Option<&[Arc<str>]>,
+    ) -> Result<CommandEffect, CommandError> {
+        let limits = self.limits();
+        txn.check_size(limits)?;
         self.check_range_permissions(txn)?;
         let is_shared = |lease: LeaseId| self.tables.leases.get(&lease.0).is_some_and(|lease| lease.is_shared);
-        let mut evaluation = Evaluation::new(&self.tables.keys, self.revision(), TXN_READS_MAX, TXN_ANSWER_BYTES_MAX);
+        let mut evaluation = Evaluation::new(&self.tables.keys, self.revision(), TXN_READS_MAX, limits.answer_bytes);
         let answer = evaluation.run(txn, &is_shared)?;
         let changes = evaluation.into_changes();
         if changes.len() > CHANGES_MAX {
@@ -25,25 +31,36 @@ impl CommandContext<'_> {
         }
         let puts = changes.iter().filter_map(|(key, entry)| Some((key, entry.as_ref()?)));
         // A value that is kept is not in the request, but each host hashes it and puts it into its history.
-        if puts.clone().map(|(_, entry)| entry.value.len()).sum::<usize>() > TXN_BYTES_MAX {
+        if puts.clone().map(|(_, entry)| entry.value.len()).sum::<usize>() > limits.txn_bytes {
             return Err(CommandError::TooLarge(Large::Bytes));
         }
         self.check_new_lease_keys(puts.clone())?;
-        // An answer may use half of the reserve, so that a full store can still delete keys and return them.
+        let growth = puts.clone().map(|(key, entry)| self.growth(key, &entry.value)).sum();
+        let is_small = user.is_some_and(|prefixes| self.is_small_user(prefixes, growth + answer.bytes()));
+        let reserve = RESERVED_BYTES + if is_small { 0 } else { limits.small_users_bytes };
+        // An answer may use some of the reserve, so that a full store can still delete keys and return them.
         let needed = |growth: u64| match (growth, answer.bytes()) {
             (0, 0) => 0,
-            (0, kept) => kept + RESERVED_BYTES / 2,
-            (_, kept) => growth + kept + RESERVED_BYTES,
+            (0, kept) => kept + reserve - RESERVED_BYTES / 2,
+            (_, kept) => growth + kept + reserve,
         };
-        self.check_share_growth(needed(puts.clone().map(|(key, entry)| self.share_growth(key, &entry.value)).sum()))?;
-        self.check_space(needed(puts.map(|(key, entry)| self.growth(key, &entry.value)).sum()))?;
+        self.check_share_growth(needed(puts.map(|(key, entry)| self.share_growth(key, &entry.value)).sum()))?;
+        self.check_space(needed(growth))?;
         for (key, entry) in changes {
             match entry {
                 Some(entry) => _ = self.write_own_key(&key, entry.value, entry.lease),
-                None => _ = self.delete_key(key.as_str()),
+                None => _ = self.delete_key(key.as_bytes()),
             }
         }
         Ok(CommandEffect::RangeTxn(answer.into()))
+    }
+
+    /// Whether the keys below these prefixes stay small with this growth. It reads no more keys than a small user has.
+    fn is_small_user(&self, prefixes: &[Arc<str>], growth: u64) -> bool {
+        let prefixes: Vec<_> = prefixes.iter().map(|prefix| [Space::Keys.prefix(), prefix].concat()).collect();
+        let sizes = prefixes.iter().flat_map(|prefix| self.tables.prefix(prefix));
+        let mut sizes = sizes.map(|(key, entry)| entry_bytes(key, &entry.value)).chain([growth]);
+        sizes.try_fold(SMALL_USER_BYTES_MAX, u64::checked_sub).is_some()
     }
 
     /// Both lists need permission, as in other transactions.
@@ -53,9 +70,7 @@ impl CommandContext<'_> {
             _ => self.tables.allowed_prefixes(self.origin.host.as_str()).collect(),
         };
         let is_allowed = |op: &RangeOp| match op {
-            RangeOp::Put(RangePut { key, .. }) => {
-                key.name().is_some_and(|name| prefixes.iter().any(|prefix| name.starts_with(prefix)))
-            }
+            RangeOp::Put(RangePut { key, .. }) => is_below_any(key, &prefixes),
             RangeOp::Delete { range, .. } => prefixes.iter().any(|prefix| range.is_within(prefix)),
             RangeOp::Read(_) | RangeOp::Txn(_) => true,
         };

@@ -7,9 +7,11 @@ use crate::command::{DecodeError, StoredRecord};
 use crate::model::event::{KeyEntry, LeaseId};
 use crate::model::host::HostName;
 use crate::model::key::{Key, Space};
-use crate::model::limits::STORE_BYTES_SOFT;
+use crate::model::limits::LevelLimits;
+use crate::model::range::KeyRange;
 use crate::model::record::{ExportManifest, LockRecord, PeerAbsence, PeerRecord, TokenRecord};
 use crate::model::revision::Revision;
+use crate::state::cow_map::CowMap;
 use crate::state::digest::StateDigest;
 use crate::state::keyspace::Keyspace;
 use crate::state::keyspace::derived::Derived;
@@ -44,18 +46,18 @@ impl Keyspace {
 
     /// The entry of a key.
     #[must_use]
-    pub fn get(&self, key: &str) -> Option<&KeyEntry> {
-        self.tables.keys.get(key)
+    pub fn get(&self, key: &(impl AsRef<[u8]> + ?Sized)) -> Option<&KeyEntry> {
+        self.tables.keys.get(key.as_ref())
     }
 
     /// All entries whose keys have this prefix, in the order of the keys.
     pub fn prefix<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = (&'a Key, &'a KeyEntry)> {
-        self.tables.keys.iter_from(prefix).take_while(move |(key, _)| key.as_str().starts_with(prefix))
+        self.tables.prefix(prefix)
     }
 
     /// All entries with keys from `start` on and before `end`, in the order of the keys.
     pub fn range<'a>(&'a self, start: &'a str, end: &'a str) -> impl Iterator<Item = (&'a Key, &'a KeyEntry)> {
-        self.tables.keys.iter_from(start).take_while(move |(key, _)| key.as_str() < end)
+        self.tables.keys.iter_from(start.as_bytes()).take_while(move |(key, _)| key.as_bytes() < end.as_bytes())
     }
 
     /// Number of keys.
@@ -76,10 +78,20 @@ impl Keyspace {
         self.derived.bytes
     }
 
-    /// Whether the store is so full that users should be warned.
+    /// The limits at its feature level.
     #[must_use]
-    pub fn is_filling(&self) -> bool {
-        self.bytes() > STORE_BYTES_SOFT
+    pub fn limits(&self) -> LevelLimits {
+        LevelLimits::at(self.feature_level())
+    }
+
+    /// The revision from which the revisions are those of this mesh: of its foundation, recovery or restore.
+    pub(crate) fn first_revision(&self) -> Revision {
+        self.get(&Key::feature_level()).map_or(Revision::ZERO, |entry| entry.create_revision)
+    }
+
+    /// All entries of a range of names, in the order of the keys.
+    pub fn in_range<'a>(&'a self, range: &'a KeyRange) -> impl Iterator<Item = (&'a Key, &'a KeyEntry)> {
+        self.tables.keys.in_range(range)
     }
 
     /// The peers in the registry, in the order of their hosts.
@@ -194,26 +206,36 @@ impl Keyspace {
     /// If a record is not valid.
     pub(crate) fn from_tables(tables: Tables) -> Result<Self, DecodeError> {
         let derived = Derived::from_tables(&tables)?;
-        Ok(Self { tables, derived, keeps_previous: false })
+        Ok(Self { tables, derived })
+    }
+}
+
+impl CowMap<Key, KeyEntry> {
+    pub(crate) fn in_range<'a>(&'a self, range: &KeyRange) -> impl Iterator<Item = (&'a Key, &'a KeyEntry)> {
+        self.iter_after(|key| range.starts_after(key)).take_while(|(key, _)| !range.ends_before(key))
     }
 }
 
 impl Tables {
+    pub(super) fn prefix<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = (&'a Key, &'a KeyEntry)> {
+        self.keys.iter_from(prefix.as_bytes()).take_while(move |(key, _)| key.starts_with(prefix))
+    }
+
     pub(super) fn peer(&self, host: &HostName) -> Option<PeerRecord> {
-        self.keys.get(Key::peer(host).as_str()).map(decode_record)
+        self.keys.get(Key::peer(host).as_bytes()).map(decode_record)
     }
 
     pub(super) fn absence(&self, host: &HostName) -> Option<PeerAbsence> {
-        self.keys.get(Key::absence(host).as_str()).map(decode_record)
+        self.keys.get(Key::absence(host).as_bytes()).map(decode_record)
     }
 
     pub(super) fn ideal_size(&self) -> u8 {
-        let size: Option<u32> = self.keys.get(Key::ideal_size().as_str()).map(decode_record);
+        let size: Option<u32> = self.keys.get(Key::ideal_size().as_bytes()).map(decode_record);
         size.and_then(|size| u8::try_from(size).ok()).unwrap_or(IDEAL_SIZE)
     }
 
     pub(crate) fn feature_level(&self) -> u32 {
-        self.keys.get(Key::feature_level().as_str()).map_or(FEATURE_LEVEL, decode_record)
+        self.keys.get(Key::feature_level().as_bytes()).map_or(FEATURE_LEVEL, decode_record)
     }
 }
 

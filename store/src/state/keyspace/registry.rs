@@ -6,10 +6,12 @@ use crate::command::{StoredRecord, admission_statement};
 use crate::model::host::HostName;
 use crate::model::key::{Key, Space};
 use crate::model::limits::{
-    ADDRESS_BYTES_MAX, ADDRESSES_MAX, LEVEL_ANNOUNCEMENTS, PEERS_MAX, TOKEN_AGE_MS_MAX, TOKENS_MAX, ZONE_PARTS_MAX,
+    ADDRESS_BYTES_MAX, ADDRESSES_MAX, LEVEL_ANNOUNCEMENTS, LEVEL_SCALE, PEERS_MAX, TOKEN_AGE_MS_MAX, TOKENS_MAX,
+    ZONE_PARTS_MAX,
 };
 use crate::model::outcome::{Clash, CommandEffect, CommandError, Denied, Missing, PeerRole, Quota};
 use crate::model::record::{FeatureLevels, PeerAbsence, PeerRecord, TokenRecord};
+use crate::state::deletions::Deletions;
 use crate::state::keyspace::CommandContext;
 
 impl CommandContext<'_> {
@@ -67,20 +69,20 @@ impl CommandContext<'_> {
         self.check_other_admin(host)?;
         self.peer_absent(host, None)?;
         self.derived.remove_member(host);
-        self.delete_key(Key::peer(host).as_str());
+        self.delete_key(Key::peer(host).as_bytes());
         let is_own = |key: &&Key| key.deploy_host().is_some_and(|(_, _, owner)| owner == host.as_str());
         let of_deploys: Vec<_> = self.keys_with_prefix(Space::Deploys.prefix()).filter(is_own).cloned().collect();
         for key in of_deploys.iter().chain([&Key::labels_of(host)]) {
-            self.delete_key(key.as_str());
+            self.delete_key(key.as_bytes());
         }
         let list = Key::announcements_of(host);
         if self.level >= LEVEL_ANNOUNCEMENTS
-            && let Some(maps) = self.tables.keys.get(list.as_str()).map(|entry| entry.value.clone())
+            && let Some(maps) = self.tables.keys.get(list.as_bytes()).map(|entry| entry.value.clone())
         {
             for map in String::from_utf8_lossy(&maps).lines() {
-                self.delete_key(&format!("m/{map}/{host}"));
+                self.delete_key(format!("m/{map}/{host}").as_bytes());
             }
-            self.delete_key(list.as_str());
+            self.delete_key(list.as_bytes());
         }
         Ok(CommandEffect::Applied)
     }
@@ -94,7 +96,7 @@ impl CommandContext<'_> {
             _ if !self.derived.members.contains_key(host) => return Err(CommandError::NotFound(Missing::Peer)),
             _ if self.tables.absence(host) == absence => return Ok(CommandEffect::Unchanged),
             Some(absence) => self.write_record(Key::absence(host), &absence),
-            None => _ = self.delete_key(Key::absence(host).as_str()),
+            None => _ = self.delete_key(Key::absence(host).as_bytes()),
         }
         Ok(CommandEffect::Applied)
     }
@@ -113,6 +115,10 @@ impl CommandContext<'_> {
             return Err(CommandError::Conflict(Clash::FeatureLevel));
         }
         self.write_record(Key::feature_level(), &level);
+        if level >= LEVEL_SCALE {
+            let revision = self.revision();
+            self.tables.deletions.get_or_insert_with(|| Deletions::since(revision));
+        }
         Ok(CommandEffect::Applied)
     }
 
@@ -156,7 +162,7 @@ impl CommandContext<'_> {
         if !is_valid || token.uses == Some(0) {
             return Err(CommandError::Malformed);
         }
-        if self.tables.keys.get(key.as_str()).is_some() {
+        if self.tables.keys.get(key.as_bytes()).is_some() {
             return Err(CommandError::Conflict(Clash::TokenTaken));
         }
         let tokens: Vec<Key> = self.keys_with_prefix(Key::TOKENS).cloned().collect();
@@ -167,8 +173,8 @@ impl CommandContext<'_> {
         }
         // Expired tokens are kept for users to see, until a new token is created.
         for key in expired {
-            self.delete_key(key.as_str());
-            self.delete_key(&labels_key(key.mesh_parts().1));
+            self.delete_key(key.as_bytes());
+            self.delete_key(labels_key(key.mesh_parts().1).as_bytes());
         }
         self.write_record(key, &TokenRecord { used: 0, ..token });
         Ok(CommandEffect::Applied)
@@ -204,9 +210,9 @@ impl CommandContext<'_> {
         let is_new_peer = self.tables.peer(host).is_none_or(|known| known.peer != peer.peer);
         self.peer_admit(host, PeerRecord { role: token.role, ..peer }, token.replace)?;
         self.write_record(key, &token);
-        match self.tables.keys.get(labels_key(id).as_str()).map(|entry| entry.value.clone()) {
+        match self.tables.keys.get(labels_key(id).as_bytes()).map(|entry| entry.value.clone()) {
             Some(labels) => _ = self.write_key(Key::labels_of(host), labels, None),
-            None if is_new_peer => _ = self.delete_key(Key::labels_of(host).as_str()),
+            None if is_new_peer => _ = self.delete_key(Key::labels_of(host).as_bytes()),
             None => {}
         }
         Ok(CommandEffect::TokenUsed { role: token.role, replace: token.replace })
@@ -234,8 +240,8 @@ impl CommandContext<'_> {
 
     pub(super) fn token_revoke(&mut self, id: &str) -> Result<CommandEffect, CommandError> {
         let key = Key::token(id).map_err(|_| CommandError::Malformed)?;
-        if self.delete_key(key.as_str()) {
-            self.delete_key(&labels_key(id));
+        if self.delete_key(key.as_bytes()) {
+            self.delete_key(labels_key(id).as_bytes());
             Ok(CommandEffect::Applied)
         } else {
             Err(CommandError::NotFound(Missing::Token))
@@ -243,7 +249,7 @@ impl CommandContext<'_> {
     }
 
     fn token(&self, key: &Key) -> Option<TokenRecord> {
-        let entry = self.tables.keys.get(key.as_str())?;
+        let entry = self.tables.keys.get(key.as_bytes())?;
         Some(
             TokenRecord::decode(&entry.value)
                 .expect("records are written by this crate and checked when they are restored"),

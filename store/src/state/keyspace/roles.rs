@@ -30,6 +30,7 @@ pub(super) fn check_role(level: u32, role: PeerRole, origin: &Origin, body: &Com
         | CommandBody::DeletePrefix { .. }
         | CommandBody::Txn(_)
         | CommandBody::RangeTxn(_)
+        | CommandBody::SmallUserTxn { .. }
         | CommandBody::SharedLeaseGrant { .. }
         | CommandBody::LeaseGrant { .. }
         | CommandBody::LeaseRevoke { .. }

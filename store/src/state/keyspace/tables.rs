@@ -8,6 +8,7 @@ use crate::model::key::Key;
 use crate::model::outcome::{CommandEffect, CommandOutcome};
 use crate::model::revision::Revision;
 use crate::state::cow_map::CowMap;
+use crate::state::deletions::Deletions;
 
 /// The replicated tables. Cheap to clone; a snapshot is made from a clone.
 #[derive(Debug, Clone, Default)]
@@ -30,6 +31,8 @@ pub(crate) struct Tables {
     pub(crate) rates: BTreeMap<HostName, RateBucket>,
     /// The host to whose share a key counts.
     pub(crate) writers: CowMap<Key, HostName>,
+    /// Where keys were deleted. `None` at feature levels that do not record that.
+    pub(crate) deletions: Option<Deletions>,
 }
 
 /// Changes of a host's exports that are not published yet.

@@ -13,14 +13,15 @@ use crate::command::codec::{
     BorrowedBytes, BoundedList, DecodeError, MALFORMED, StoreFrameKind, decode_bare, encode_frame, frame_len,
     open_frame,
 };
-use crate::command::entry_v1::{EntryV1, to_key};
+use crate::command::entry_v1::{EntryV1, key_to_v1, to_key};
 use crate::command::outcome_v1::OutcomeV1;
 use crate::command::record_v1::to_host;
 use crate::model::event::ValueBytes;
 use crate::model::key::Key;
-use crate::model::limits::{LEVEL_RANGES, SECTION_BYTES, SECTION_BYTES_MAX, SECTION_ITEMS_MAX};
+use crate::model::limits::{LEVEL_RANGES, LEVEL_SCALE, SECTION_BYTES, SECTION_BYTES_MAX, SECTION_ITEMS_MAX};
 use crate::model::outcome::CommandEffect;
 use crate::model::revision::Revision;
+use crate::state::deletions::Deletions;
 use crate::state::keyspace::tables::Tables;
 use crate::state::keyspace::{Keyspace, LeaseRecord, RateBucket, Session, StagedExports};
 
@@ -28,8 +29,10 @@ const VERSION: u8 = 1;
 /// The version of the first section from [`LEVEL_RANGES`] on. An older program then rejects the snapshot as too new; it
 /// would take the answers that sessions keep for damage.
 const RANGES_VERSION: u8 = 2;
+/// The same from [`LEVEL_SCALE`] on, for binary keys and large sections.
+const SCALE_VERSION: u8 = 3;
 /// Number of variants of [`SectionV1`].
-const SECTIONS: u32 = 10;
+const SECTIONS: u32 = 11;
 /// The number of the section that comes last.
 const FOOT: u32 = 7;
 
@@ -53,9 +56,11 @@ enum SectionV1<'a> {
         digest: u64,
     },
     /// Keys, and the hosts to whose shares they count. Since feature level 2.
-    Writers(Items<(&'a str, &'a str)>),
+    Writers(Items<(BorrowedBytes<'a>, &'a str)>),
     /// The leases that are shared. Since feature level 5.
     SharedLeases(Items<u64>),
+    /// The revision after which deletions are recorded, and their ranges. Since feature level 6.
+    Deletions(u64, Items<(BorrowedBytes<'a>, BorrowedBytes<'a>, u64)>),
 }
 
 #[derive(Serialize, Deserialize)]
@@ -84,7 +89,7 @@ struct StagedV1<'a> {
 #[derive(Serialize, Deserialize)]
 struct ChangeV1<'a> {
     #[serde(borrow)]
-    key: &'a str,
+    key: BorrowedBytes<'a>,
     value: Option<BorrowedBytes<'a>>,
 }
 
@@ -115,6 +120,7 @@ enum SectionCursor {
     Rates(usize),
     Writers(Option<Key>),
     SharedLeases(u64),
+    Deletions(usize),
     Foot,
     End,
 }
@@ -147,7 +153,11 @@ impl SectionWriter {
             let (section, cursor) = match &self.cursor {
                 SectionCursor::Head => {
                     let Tables { revision, now_ms, swept_ms, .. } = self.tables;
-                    let version = if self.tables.feature_level() >= LEVEL_RANGES { RANGES_VERSION } else { VERSION };
+                    let version = match self.tables.feature_level() {
+                        LEVEL_SCALE.. => SCALE_VERSION,
+                        LEVEL_RANGES => RANGES_VERSION,
+                        _ => VERSION,
+                    };
                     let head = SectionV1::Head { revision: revision.0, now_ms, swept_ms };
                     (Some(encode_frame(StoreFrameKind::Section, version, &head)), SectionCursor::Keys(None))
                 }
@@ -164,6 +174,7 @@ impl SectionWriter {
                 SectionCursor::Rates(skip) => self.rates(*skip),
                 SectionCursor::Writers(after) => self.writers(after.as_ref()),
                 SectionCursor::SharedLeases(first) => self.shared_leases(*first),
+                SectionCursor::Deletions(skip) => self.deletions(*skip),
                 SectionCursor::Foot => {
                     (Some(seal_section(&SectionV1::Foot { digest: self.digest })), SectionCursor::End)
                 }
@@ -178,11 +189,11 @@ impl SectionWriter {
 
     fn keys(&self, after: Option<&Key>) -> (Option<Vec<u8>>, SectionCursor) {
         let keys =
-            self.tables.keys.iter_from(after.map_or("", |key| key.as_str())).skip_while(|(key, _)| Some(*key) == after);
+            self.tables.keys.iter_from(after.map_or(&[][..], Key::as_bytes)).skip_while(|(key, _)| Some(*key) == after);
         let mut last = None;
         let (items, has_more) = take_items(keys, |(key, entry)| {
             last = Some(key.clone());
-            (key.as_str().len() + entry.value.len() + 48, EntryV1::of(key, entry))
+            (key.as_bytes().len() + entry.value.len() + 48, EntryV1::of(key, entry))
         });
         (
             encode_section(items, SectionV1::Keys),
@@ -252,7 +263,7 @@ impl SectionWriter {
             last = Some(key.clone());
             let length = value.as_ref().map_or(0, |value| value.len());
             let value = value.as_ref().map(|value| BorrowedBytes(value));
-            (key.as_str().len() + length + 17, ChangeV1 { key: key.as_str(), value })
+            (key.as_bytes().len() + length + 17, ChangeV1 { key: key_to_v1(key), value })
         });
         (
             encode_section(items, SectionV1::Changes),
@@ -270,11 +281,11 @@ impl SectionWriter {
     }
 
     fn writers(&self, after: Option<&Key>) -> (Option<Vec<u8>>, SectionCursor) {
-        let writers = self.tables.writers.iter_from(after.map_or("", Key::as_str));
+        let writers = self.tables.writers.iter_from(after.map_or(&[][..], Key::as_bytes));
         let mut last = None;
         let (items, has_more) = take_items(writers.skip_while(|(key, _)| Some(*key) == after), |(key, host)| {
             last = Some(key.clone());
-            (key.as_str().len() + host.as_str().len() + 16, (key.as_str(), host.as_str()))
+            (key.as_bytes().len() + host.as_str().len() + 16, (key_to_v1(key), host.as_str()))
         });
         let cursor = if has_more { SectionCursor::Writers(last) } else { SectionCursor::SharedLeases(0) };
         (encode_section(items, SectionV1::Writers), cursor)
@@ -283,9 +294,21 @@ impl SectionWriter {
     fn shared_leases(&self, first: u64) -> (Option<Vec<u8>>, SectionCursor) {
         let shared = self.tables.leases.iter_from(&first).filter(|(_, lease)| lease.is_shared);
         let (items, has_more) = take_items(shared, |(id, _)| (8, *id));
-        let cursor =
-            items.0.last().filter(|_| has_more).map_or(SectionCursor::Foot, |id| SectionCursor::SharedLeases(id + 1));
+        let cursor = items
+            .0
+            .last()
+            .filter(|_| has_more)
+            .map_or(SectionCursor::Deletions(0), |id| SectionCursor::SharedLeases(id + 1));
         (encode_section(items, SectionV1::SharedLeases), cursor)
+    }
+
+    fn deletions(&self, skip: usize) -> (Option<Vec<u8>>, SectionCursor) {
+        let Some(Deletions { since, ranges }) = &self.tables.deletions else { return (None, SectionCursor::Foot) };
+        let (items, has_more) = take_items(ranges.iter().skip(skip), |(first, (last, revision))| {
+            (first.as_bytes().len() + last.as_bytes().len() + 24, (key_to_v1(first), key_to_v1(last), revision.0))
+        });
+        let cursor = if has_more { SectionCursor::Deletions(skip + items.0.len()) } else { SectionCursor::Foot };
+        (Some(seal_section(&SectionV1::Deletions(since.0, items))), cursor)
     }
 }
 
@@ -337,7 +360,7 @@ impl SectionReader {
     }
 
     fn read_section(&mut self, frame: &[u8]) -> Result<(), DecodeError> {
-        let payload = open_frame(StoreFrameKind::Section, RANGES_VERSION, frame)?;
+        let payload = open_frame(StoreFrameKind::Section, SCALE_VERSION, frame)?;
         let number = payload.first_chunk().copied().map(u32::from_le_bytes).ok_or(MALFORMED)?;
         if number >= SECTIONS {
             return Err(DecodeError::Unknown(format!("section {number} of a snapshot is unknown")));
@@ -389,6 +412,12 @@ impl SectionReader {
             SectionV1::SharedLeases(items) => {
                 for id in items.0 {
                     tables.leases.get_mut(&id).ok_or(MALFORMED)?.is_shared = true;
+                }
+            }
+            SectionV1::Deletions(since, items) => {
+                let deletions = tables.deletions.get_or_insert_with(|| Deletions::since(Revision(since)));
+                for (first, last, revision) in items.0 {
+                    reject_duplicate(deletions.ranges.insert(to_key(first)?, (to_key(last)?, Revision(revision))))?;
                 }
             }
             SectionV1::Foot { digest } => self.digest = Some(digest),

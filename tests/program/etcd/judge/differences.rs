@@ -8,20 +8,16 @@ use super::Judge;
 use super::requests::encoded;
 
 /// Requests that etcd accepts, with a part of mgmt's refusal.
-fn refused() -> [(&'static str, Value, &'static str); 10] {
+fn refused() -> [(&'static str, Value, &'static str); 6] {
     let key = encoded("a");
     let nested = (0..4).fold(json!({}), |inner, _| json!({"success": [{"request_txn": inner}]}));
     let past = json!({"success": [{"request_range": {"key": key, "revision": 1}}, {"request_put": {"key": key}}]});
     [
-        ("kv/put", json!({"key": encoded([0xff])}), "a key must be text"),
-        ("kv/put", json!({"key": encoded("a\n")}), "control character"),
         ("kv/put", json!({"key": encoded("a".repeat(4095))}), "request is too large"),
-        ("kv/put", json!({"key": key, "value": encoded("a".repeat((256 << 10) + 1))}), "request is too large"),
         ("kv/range", json!({"key": key, "sort_order": 7}), "invalid sort option"),
         ("kv/txn", json!({"compare": [{"key": key, "result": 7}]}), "unknown result or target"),
         ("kv/txn", nested, "too many operations"),
         ("kv/txn", past, "cannot read a past revision"),
-        ("lease/grant", json!({"TTL": 86_401}), "too large lease TTL"),
         ("lease/grant", json!({"TTL": 600, "ID": 9}), "a chosen lease id is not offered"),
     ]
 }

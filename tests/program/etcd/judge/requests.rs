@@ -8,7 +8,20 @@ use serde_json::{Value, json};
 use super::numbers::{FUTURE, visit_fields};
 
 /// etcd's sort keeps the order of equal entries only up to 12 of them.
-pub(super) const KEYS: [&str; 12] = ["/", "/a", "/a/", "/a//b", "/a/b", "a", "a b", "a/../b", "ab", "k/a", "é", "🔑"];
+pub(super) const KEYS: [&[u8]; 12] = [
+    b"/",
+    b"/a",
+    b"/a/",
+    b"/a//b",
+    b"/a/\xff\0",
+    b"a",
+    b"a\n\x1b b",
+    b"a/../b",
+    b"ab",
+    b"k/a",
+    "é".as_bytes(),
+    b"\xf0\x9f\x94",
+];
 /// Bounds that are no keys, and not all text.
 const BOUNDS: [&[u8]; 7] = [b"\0", b"/a0", b"a\0", b"b", b"\xc3", b"\xf0\x9f", b"\xff"];
 const VALUES: [&[u8]; 7] = [b"", b"1", b"10", b"2", b"\0", b"\xff\xfe\xfb", b"{\"two\":\n\"lines\"}"];
@@ -20,7 +33,7 @@ pub(super) fn encoded(bytes: impl AsRef<[u8]>) -> Value {
 /// Whether the range of a request has one of the keys.
 pub(super) fn covers_a_key(request: &Value) -> bool {
     let [start, end] = ["key", "range_end"].map(|name| STANDARD.decode(request[name].as_str().unwrap_or("")).unwrap());
-    KEYS.map(str::as_bytes).into_iter().any(|key| match &end[..] {
+    KEYS.into_iter().any(|key| match &end[..] {
         [] => key == start,
         end => key >= &start[..] && (end == [0] || key < end),
     })
@@ -33,23 +46,34 @@ pub(super) struct Requests {
     /// The leases that exist.
     pub(super) leases: Vec<i64>,
     pub(super) ended_lease: i64,
+    /// The key that has a large value. There is at most one, since the answer to a write has a limit.
+    large_key: Option<Value>,
 }
 
 impl Requests {
     pub(super) fn new(seed: u64) -> Self {
         // Without the fork, adjacent seeds would soon make the same requests.
-        Self { random: Random::new(seed).fork(), revision: 1, leases: Vec::new(), ended_lease: 7 }
+        Self { random: Random::new(seed).fork(), revision: 1, leases: Vec::new(), ended_lease: 7, large_key: None }
     }
 
     /// A path with its request.
     pub(super) fn any(&mut self) -> (&'static str, Value) {
-        match self.random.below(100) {
+        if let Some(key) = self.large_key.take_if(|_| self.random.chance(25)) {
+            return ("kv/deleterange", json!({"key": key, "prev_kv": true}));
+        }
+        if self.large_key.is_none() && self.random.below(400) == 0 {
+            let (key, bytes) = (encoded(self.random.pick(&KEYS)), 200_000 + self.random.below(1_370_000_usize));
+            return ("kv/put", json!({"key": self.large_key.insert(key), "value": encoded(vec![0xfe; bytes])}));
+        }
+        match self.random.below(if self.large_key.is_some() { 55 } else { 100 }) {
             0..25 => ("kv/range", self.read(true)),
             25..50 => ("kv/put", self.put()),
             50..55 => ("kv/deleterange", self.delete()),
             55..75 => ("kv/txn", self.writing_txn()),
             75..81 => ("kv/txn", self.txn(1, false)),
-            81..88 if self.leases.len() < 3 => ("lease/grant", json!({"TTL": self.random.range(40_000..86_401)})),
+            81..88 if self.leases.len() < 3 => {
+                ("lease/grant", json!({"TTL": self.random.range(40_000..4_000_000_000)}))
+            }
             81..88 => ("lease/revoke", json!({"ID": self.lease()})),
             88..91 => ("lease/keepalive", json!({"ID": self.lease()})),
             91..96 => ("lease/timetolive", json!({"ID": self.lease(), "keys": self.random.chance(80)})),
@@ -125,7 +149,7 @@ impl Requests {
     }
 
     fn key(&mut self) -> &'static [u8] {
-        if self.random.below(200) == 0 { b"" } else { self.random.pick(&KEYS).as_bytes() }
+        if self.random.below(200) == 0 { b"" } else { self.random.pick(&KEYS) }
     }
 
     fn bound(&mut self) -> &'static [u8] {

@@ -29,6 +29,8 @@ use crate::status::Status;
 const ANSWER_BYTES: usize = 128 << 10;
 /// How often a watch without events reports its progress, if its client has asked for that.
 const PROGRESS_INTERVAL_MS: u64 = 5_000;
+/// How long a watch waits for a start in the future.
+const FUTURE_START_MS: u64 = 5_000;
 /// The id in an answer that belongs to no single watch.
 const NO_WATCH: i64 = -1;
 
@@ -59,8 +61,8 @@ struct Watch {
     wants_progress: bool,
     /// It answers in this round even without events.
     owes_progress: bool,
-    /// Its start has to be checked in its first turn.
-    has_doubtful_start: bool,
+    /// Its start may be a revision of another store. That is checked in its first turn, which comes at this time at the latest.
+    check_start_at_ms: Option<u64>,
     _permit: OwnedSemaphorePermit,
 }
 
@@ -115,22 +117,25 @@ impl<P: Proposer> WatchStream<P> {
 
     async fn wait_for_round(&mut self) -> Result<(), Status> {
         let client = &self.service.client;
-        let until_progress = Duration::from_millis(self.progress_at_ms.unwrap_or(0).saturating_sub(client.now_ms()));
+        let wake_at_ms =
+            self.watches.values().filter_map(|watch| watch.check_start_at_ms).chain(self.progress_at_ms).min();
+        let until_wake = Duration::from_millis(wake_at_ms.unwrap_or(0).saturating_sub(client.now_ms()));
         tokio::select! {
             biased;
             Some(request) = self.requests.next() => self.request = Some(request?),
             _ = client.local_state().changed_since(self.target) => {}
-            () = client.sleep(until_progress), if self.progress_at_ms.is_some() => {}
+            () = client.sleep(until_wake), if wake_at_ms.is_some() => {}
         }
         let (revision, now_ms) = (self.service.view(|view| view.revision)?, client.now_ms());
         let reports = self.progress_at_ms.take_if(|at_ms| *at_ms <= now_ms).is_some();
-        if revision > self.target || reports {
+        if revision > self.target || wake_at_ms.is_some_and(|at_ms| at_ms <= now_ms) {
             self.target = self.target.max(revision);
             for (id, watch) in &mut self.watches {
                 watch.owes_progress = reports && watch.wants_progress;
                 self.progress_at_ms =
                     self.progress_at_ms.or(watch.wants_progress.then_some(now_ms + PROGRESS_INTERVAL_MS));
-                self.due.extend((watch.sent <= self.target).then_some(*id));
+                let is_overdue = watch.check_start_at_ms.is_some_and(|at_ms| at_ms <= now_ms);
+                self.due.extend((watch.sent <= self.target || is_overdue).then_some(*id));
             }
         }
         Ok(())
@@ -139,13 +144,14 @@ impl<P: Proposer> WatchStream<P> {
     /// Gives the first watch that is due its turn.
     async fn advance(&mut self, id: i64) -> Result<Option<WatchResponse>, Status> {
         let watch = self.watches.get_mut(&id).expect("a watch ends in its own turn, or between rounds");
-        let events =
-            if watch.has_doubtful_start && !watch.starts_in_this_mesh(&self.service, self.mesh_changed_at).await? {
-                Err(HistoryCompacted { oldest: self.target })
-            } else {
-                watch.has_doubtful_start = false;
-                watch.next_events(&self.service, self.target).await?
-            };
+        let events = if watch.check_start_at_ms.is_some()
+            && !watch.starts_in_this_mesh(&self.service, self.mesh_changed_at).await?
+        {
+            Err(HistoryCompacted { oldest: self.target })
+        } else {
+            watch.check_start_at_ms = None;
+            watch.next_events(&self.service, self.target).await?
+        };
         self.due.pop_front();
         let events = match events {
             Ok(events) => events,
@@ -221,14 +227,14 @@ impl<P: Proposer> WatchStream<P> {
             wants_previous: request.prev_kv,
             wants_progress: request.progress_notify,
             owes_progress: false,
-            has_doubtful_start,
+            check_start_at_ms: has_doubtful_start.then(|| self.service.client.now_ms() + FUTURE_START_MS),
             _permit: permit,
         };
         if watch.wants_progress {
             self.progress_at_ms.get_or_insert(self.service.client.now_ms() + PROGRESS_INTERVAL_MS);
         }
         self.watches.insert(id, watch);
-        self.due.extend((sent < self.target || has_doubtful_start).then_some(id));
+        self.due.extend((sent < self.target || (has_doubtful_start && self.mesh_changed_at.is_some())).then_some(id));
         Ok((id, sent))
     }
 

@@ -73,7 +73,7 @@ fn a_prefix_of_many_keys_is_deleted() {
     fill(&mut client);
     assert_eq!(delete_all(&mut client, false).deleted, 130 * 128);
     fill(&mut client);
-    assert_has(&host.ok("kv delete --starting-with app/ --yes"), &["16640"]);
+    assert_has(&host.ends(0, "kv delete --starting-with app/ --yes").err, &["16640"]);
     assert_eq!(host.json("kv list")["keys"].as_array().unwrap().len(), 1);
 }
 
@@ -148,4 +148,21 @@ fn a_busy_key_does_not_swell_a_master_and_an_attached_host_writes_in_proportion(
     host.ok("kv get busy");
     let written = agent.proc_folder().written_bytes() - before;
     assert!((1..=4).contains(&written.div_ceil(keys * bytes as u64)), "{written} bytes");
+}
+
+#[test]
+fn a_new_host_fetches_the_state_and_not_the_history() {
+    let seed = "127.0.23.87:23800";
+    let [(admin, _founder, address), _other] = two_hosts(seed);
+    let (mut client, host) = (GrpcClient::connect(&address).unwrap(), site(""));
+    for _ in 0..50 {
+        assert_eq!(outcome(&mut client, "KV/Put", &large_put("busy", 10_000)), "ok");
+    }
+    // On a busy machine the snapshot may be too late for one host, and then serves the next.
+    let fetches_snapshot = |name: char| {
+        let _agent = host.start(&format!("empty --hostname {name} --seeds {seed} --token {}", token(&admin)));
+        host.wait_for_output(&format!("kv get --latest busy --hostname {name}"), "v");
+        host.json(&format!("status --hostname {name}"))["mesh"]["feed"]["snapshots"] == 1
+    };
+    assert!(('c'..='g').any(fetches_snapshot));
 }

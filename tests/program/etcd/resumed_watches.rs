@@ -85,8 +85,9 @@ fn a_watch_from_before_a_restore_ends_also_when_the_new_mesh_has_written_as_much
     host.ok("snapshot save backup");
     let from = next_revision(&address);
     assert_eq!(agent.stop(), 0);
-    host.ok("snapshot restore backup");
-    let agent = host.service();
+    host.ok("cluster init --listen 127.0.0.1:0 --hostname new");
+    host.ok("snapshot restore backup --hostname new");
+    let agent = host.start("empty --hostname new --etcd-listen 0");
     let address = address_of(&agent);
     while next_revision(&address) <= from {}
     assert_compacted(resume(&address, "app", from));

@@ -69,9 +69,9 @@ unpack_program() {
   rm -r "$work"
 }
 
-# conda_program NAME: installs a program from conda-forge. Fails without micromamba.
+# conda_program PACKAGE [PROGRAM]: installs a program from conda-forge. Fails without micromamba.
 conda_program() {
   command -v micromamba >/dev/null && mkdir -p "$CACHE/tools/bin" &&
     micromamba create --yes --quiet --prefix "$CACHE/conda-$1" --channel conda-forge "$1" &&
-    ln -sf "$CACHE/conda-$1/bin/$1" "$CACHE/tools/bin"
+    ln -sf "$CACHE/conda-$1/bin/${2:-$1}" "$CACHE/tools/bin"
 }

@@ -1,8 +1,9 @@
-//! The etcd API of real agents under kills and partitions, and with Traefik as its client.
+//! The etcd API of real agents under kills and partitions, and with the programs of others as its clients.
 
 mod cut_off;
 pub(crate) mod endpoint;
 mod histories;
+mod judges;
 mod load;
 mod traefik;
 mod watcher;

@@ -15,6 +15,7 @@ use crate::feeder::budget::PollBudget;
 use crate::feeder::census::HostCensus;
 use crate::feeder::hosts::FedHosts;
 use crate::feeder::mark::QuorumMark;
+use crate::feeder::turns::AnswerTurns;
 use crate::identity::PeerId;
 use crate::platform::Platform;
 
@@ -22,6 +23,7 @@ pub(crate) mod budget;
 pub(crate) mod census;
 pub(crate) mod hosts;
 pub(crate) mod mark;
+pub(crate) mod turns;
 
 /// The weight of the requests of one host that are handled at once.
 const HOST_LOAD_MAX: usize = 512;
@@ -52,6 +54,7 @@ pub(crate) struct FeederState<G: Platform> {
     /// The hosts of all feeders, while this member leads.
     pub(crate) census: Mutex<HostCensus>,
     pub(crate) budget: Mutex<PollBudget>,
+    pub(crate) turns: AnswerTurns,
     load: Mutex<(usize, BTreeMap<PeerId, usize>)>,
 }
 
@@ -70,6 +73,7 @@ impl<G: Platform> FeederState<G> {
             is_draining,
             census,
             budget,
+            turns: AnswerTurns::default(),
             load,
         }
     }

@@ -1,6 +1,7 @@
 //! On the leader: the attached hosts of all feeders. No clock: times are milliseconds of the replica.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use crate::feeder::hosts::{HostStart, hold_ms, starts_of};
 use crate::identity::PeerId;
@@ -13,6 +14,12 @@ pub(crate) const REPORT_INTERVAL_MS: u64 = 1_000;
 const OVERDUE_MS: u64 = 2_000;
 /// A process that polls this long after another one has started is not its predecessor.
 const OVERLAP_MS: i64 = 1_000;
+
+/// The shortest delay between two reports, while hosts arrive. Each report has all hosts of the feeder, so the delay
+/// grows with their number.
+pub(crate) fn shortest_report_delay(hosts: usize) -> Duration {
+    Duration::from_millis((hosts as u64).clamp(100, REPORT_INTERVAL_MS))
+}
 
 /// An attached host as the leader knows it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -93,5 +100,16 @@ impl HostCensus {
             })
         };
         self.instructions.duplicates = self.starts.iter().filter(is_copy).map(|(start, _)| *start).collect();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn arrivals_never_make_a_large_feeder_report_more_than_it_does_at_rest() {
+        let sightings_per_second = |hosts: usize| hosts as u128 * 1_000 / shortest_report_delay(hosts).as_millis();
+        assert_eq!([10, 100, 500, 1_000, 5_000].map(sightings_per_second), [100, 1_000, 1_000, 1_000, 5_000]);
     }
 }

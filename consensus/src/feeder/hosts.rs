@@ -24,8 +24,9 @@ const TRANSFERS_MAX: usize = 4;
 const TRANSFER_IDLE_MS: u64 = 10_000;
 /// A feeder has too many hosts for this long before it sends any away: the leader's count lags.
 const CROWDED_MS: u64 = 4_000;
-/// The delay between two hosts that are sent away.
+/// The delay between two hosts that are sent away, unless the feeder would then need longer than the second time for all.
 const MOVE_INTERVAL_MS: u64 = 200;
+const ALL_MOVES_MS: u64 = 30_000;
 
 /// How long a feeder holds an answer without news, in a mesh with this many attached hosts.
 pub(crate) const fn hold_ms(hosts: u64) -> u64 {
@@ -47,8 +48,6 @@ struct FedHost<D: Disk> {
     /// Ends the wait of the present poll.
     wake: Arc<Notify>,
     has_ended: bool,
-    /// When it was last told to look for another feeder.
-    sent_away_ms: Option<u64>,
     questions: Vec<OpenQuestion>,
     /// The snapshot that it fetches, and when it last asked. The open file outlives its removal.
     transfer: Option<(SnapshotFile<D>, u64)>,
@@ -70,6 +69,8 @@ pub(crate) struct FedHosts<D: Disk> {
     followers: u64,
     /// When the next host may be sent away, if there are too many.
     next_move_ms: Option<u64>,
+    /// The hosts that were just told to look for another feeder, and when.
+    sent_away_ms: BTreeMap<HostStart, u64>,
 }
 
 impl<D: Disk> FedHosts<D> {
@@ -80,6 +81,7 @@ impl<D: Disk> FedHosts<D> {
             questions_asked: 0,
             followers: 0,
             next_move_ms: None,
+            sent_away_ms: BTreeMap::new(),
         }
     }
 
@@ -108,14 +110,12 @@ impl<D: Disk> FedHosts<D> {
             arrived_ms: now_ms,
             wake: wake.clone(),
             has_ended: false,
-            sent_away_ms: None,
             questions: Vec::new(),
             transfer: None,
         };
         if let Some(before) = self.hosts.remove(&start) {
             before.wake.notify_one();
-            (host.questions, host.transfer) = (before.questions, before.transfer);
-            (host.sent_away_ms, host.arrived_ms) = (before.sent_away_ms, before.arrived_ms);
+            (host.questions, host.transfer, host.arrived_ms) = (before.questions, before.transfer, before.arrived_ms);
         } else {
             self.followers += 1;
             let others = || self.hosts.range(starts_of(start.0));
@@ -141,6 +141,7 @@ impl<D: Disk> FedHosts<D> {
     pub(crate) fn remove(&mut self, start: HostStart) {
         if let Some(host) = self.hosts.remove(&start) {
             host.wake.notify_one();
+            self.sent_away_ms.remove(&start);
             self.followers = self.followers.saturating_sub(1);
         }
     }
@@ -207,14 +208,14 @@ impl<D: Disk> FedHosts<D> {
             return false;
         }
         let next_ms = *self.next_move_ms.get_or_insert(now_ms + CROWDED_MS);
-        let is_moving = |host: &&FedHost<D>| host.sent_away_ms.is_some_and(|sent_ms| now_ms < sent_ms + GRACE_MS);
-        if now_ms < next_ms || self.hosts.values().filter(is_moving).count() as u64 >= excess {
+        self.sent_away_ms.retain(|_, sent_ms| now_ms < *sent_ms + GRACE_MS);
+        if now_ms < next_ms || self.sent_away_ms.len() as u64 >= excess {
             return false;
         }
+        let interval_ms = MOVE_INTERVAL_MS.min(ALL_MOVES_MS / self.followers);
         // Answers leave in bursts, so the moves of one hold may be saved up.
-        self.next_move_ms =
-            Some(next_ms.max(now_ms.saturating_sub(hold_ms(self.instructions.hosts))) + MOVE_INTERVAL_MS);
-        self.hosts.entry(start).and_modify(|host| host.sent_away_ms = Some(now_ms));
+        self.next_move_ms = Some(next_ms.max(now_ms.saturating_sub(hold_ms(self.instructions.hosts))) + interval_ms);
+        self.sent_away_ms.insert(start, now_ms);
         true
     }
 
@@ -310,5 +311,22 @@ mod tests {
         assert_eq!(sent_away_at(6_000), 1);
         assert_eq!(sent_away_at(6_500), 0, "it is still looking");
         assert_eq!(sent_away_at(7_500), 1, "it has found nothing");
+    }
+
+    #[test]
+    fn a_leader_with_thousands_of_hosts_has_passed_them_on_after_a_few_dozen_polls() {
+        let mut hosts = FedHosts::<FsDisk>::new();
+        hosts.instructions = FeederInstructions { hosts: 5_000, feeders: 2, ..FeederInstructions::default() };
+        let poll = FeedPoll { position: None, purpose: PollPurpose::Follow, is_candidate: false, uptime_ms: 0 };
+        let mut staying: Vec<_> = (0..2_500).map(|peer| (PeerId(peer), Incarnation(1))).collect();
+        let mut moves = Vec::new();
+        while !staying.is_empty() {
+            let now_ms = moves.len() as u64 * hold_ms(5_000);
+            staying.iter().for_each(|start| drop(hosts.record_poll(*start, poll, now_ms)));
+            let moving: Vec<_> = staying.extract_if(.., |start| hosts.sends_away(*start, true, now_ms)).collect();
+            moving.iter().for_each(|start| hosts.remove(*start));
+            moves.push(moving.len());
+        }
+        assert!(moves.len() <= 30 && moves.iter().all(|count| *count <= 500), "{moves:?}");
     }
 }

@@ -11,7 +11,7 @@ use futures_util::stream::FuturesUnordered;
 use openraft::AsyncRuntime as _;
 
 use crate::autopilot::{ClusterView, MastersPolicy, MembershipChange, spares};
-use crate::feeder::census::{AttachedHost, REPORT_INTERVAL_MS};
+use crate::feeder::census::{AttachedHost, REPORT_INTERVAL_MS, shortest_report_delay};
 use crate::feeder::hosts::HostStart;
 use crate::feeder::locked;
 use crate::feeder::mark::{MARK_AGE_MAX, MARK_INTERVAL, QuorumMark, Stopwatch};
@@ -238,6 +238,7 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
             return Ok(log);
         }
         let _answered_with_or_without_news = Runtime::<G>::timeout(until.remaining(), wake.notified()).await;
+        self.0.feeder.turns.wait().await;
         self.log_after(start, &poll)
     }
 
@@ -332,10 +333,10 @@ const ARRIVAL_TIME_MS: u64 = 3_000;
 const ARRIVAL_DELAY_MAX: Duration = Duration::from_millis(700);
 /// The shortest delay that the timer can keep.
 const DELAY_MIN: Duration = Duration::from_millis(1);
+/// The shortest delay between two reads for the mark.
+const MARK_DELAY_MIN: Duration = Duration::from_millis(100);
 /// Time limit for a read at the leader, and for a report.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
-/// The shortest delay between two reports, while hosts arrive.
-const REPORT_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The regular work of a feeder while it has hosts: rounds of entries, reads at the leader, and reports to it.
 impl<G: Platform, M: StateMachine> Replica<G, M> {
@@ -383,7 +384,7 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
 
     async fn renew_mark(&self) {
         loop {
-            self.sleep(MARK_INTERVAL.saturating_sub(self.mark_age()).max(REPORT_INTERVAL)).await;
+            self.sleep(MARK_INTERVAL.saturating_sub(self.mark_age()).max(MARK_DELAY_MIN)).await;
             if self.mark_age() >= MARK_INTERVAL {
                 self.confirmed_index().await;
             }
@@ -435,6 +436,7 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
             if hosts.is_empty() {
                 return locked(&feeder.hosts).instructions = Default::default();
             }
+            let delay = shortest_report_delay(hosts.len());
             let answer = match self.leader() {
                 Some((id, _)) if id == self.id() => self.record_report(hosts),
                 Some((id, leader)) => {
@@ -445,8 +447,8 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
             if let WireAnswer::Feed(FeedAnswer::Instructions(instructions)) = answer {
                 locked(&feeder.hosts).instructions = instructions;
             }
-            self.sleep(REPORT_INTERVAL).await;
-            let rest = Duration::from_millis(REPORT_INTERVAL_MS) - REPORT_INTERVAL;
+            self.sleep(delay).await;
+            let rest = Duration::from_millis(REPORT_INTERVAL_MS) - delay;
             let _due_or_changed = Runtime::<G>::timeout(rest, feeder.hosts_changed.notified()).await;
         }
     }

@@ -219,6 +219,8 @@ async fn accept_connections(quinn: quinn::Endpoint, shared: Weak<EndpointInner>)
             continue;
         };
         tokio::spawn(complete_handshake(shared, incoming, (permit, place)));
+        // The hosts of a dead feeder all come at once. They must wait here, and not in the socket before Raft's packets.
+        tokio::task::yield_now().await;
     }
 }
 

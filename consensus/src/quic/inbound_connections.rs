@@ -18,6 +18,19 @@ pub(crate) struct InboundConnection {
     pub(crate) address: SocketAddr,
 }
 
+impl InboundConnection {
+    /// Closes the connection if the peer would not be accepted any more.
+    pub(super) fn recheck(&self, admits: impl Fn(&[u8]) -> Result<AuthenticatedPeer, String>) {
+        match admits(&self.certificate) {
+            Ok(AuthenticatedPeer { peer, may_lead }) if peer == self.peer => {
+                self.may_lead.store(may_lead, Ordering::Relaxed);
+            }
+            Ok(_) => CloseReason::Refused.close(&self.connection, "the certificate belongs to another peer"),
+            Err(why) => CloseReason::Refused.close(&self.connection, &why),
+        }
+    }
+}
+
 /// All inbound connections, one for each peer.
 #[derive(Default)]
 pub(super) struct InboundConnections(Mutex<BTreeMap<PeerId, Arc<InboundConnection>>>);
@@ -46,18 +59,8 @@ impl InboundConnections {
         }
     }
 
-    /// Checks all connections again and closes those that are no longer accepted.
-    pub(super) fn recheck(&self, admits: impl Fn(&[u8]) -> Result<AuthenticatedPeer, String>) {
-        let connections: Vec<_> = self.lock().values().cloned().collect();
-        for connection in connections {
-            match admits(&connection.certificate) {
-                Ok(AuthenticatedPeer { peer, may_lead }) if peer == connection.peer => {
-                    connection.may_lead.store(may_lead, Ordering::Relaxed);
-                }
-                Ok(_) => CloseReason::Refused.close(&connection.connection, "the certificate belongs to another peer"),
-                Err(why) => CloseReason::Refused.close(&connection.connection, &why),
-            }
-        }
+    pub(super) fn all(&self) -> Vec<Arc<InboundConnection>> {
+        self.lock().values().cloned().collect()
     }
 
     pub(super) fn close(&self) {

@@ -51,7 +51,7 @@ pub(crate) async fn recheck_periodically(shared: Weak<QuicTransportInner>, perio
     loop {
         tokio::time::sleep(period).await;
         match shared.upgrade() {
-            Some(shared) if !shared.is_closed() => shared.recheck(),
+            Some(shared) if !shared.is_closed() => shared.recheck().await,
             _ => return,
         }
     }

@@ -105,12 +105,18 @@ impl QuicTransportInner {
         }
     }
 
-    /// Checks all connected peers again.
-    pub(crate) fn recheck(&self) {
-        let TransportTls { identity, .. } = self.tls();
-        let admits = |certificate: &[u8]| self.authorize(certificate, &identity);
-        self.inbound.recheck(admits);
-        self.peers().iter().for_each(|peer| peer.recheck(admits));
+    /// Checks all connected peers again. Other tasks run in between, because each check verifies a signature, and a
+    /// feeder has thousands of connections.
+    pub(crate) async fn recheck(&self) {
+        let admits = |certificate: &[u8]| self.authorize(certificate, &self.tls().identity);
+        for connection in self.inbound.all() {
+            connection.recheck(admits);
+            tokio::task::yield_now().await;
+        }
+        for peer in self.peers() {
+            peer.recheck(admits);
+            tokio::task::yield_now().await;
+        }
     }
 
     pub(super) fn close(&self) {
@@ -179,8 +185,8 @@ impl QuicTransport {
 
     /// Checks all connected peers again and closes connections that would not be accepted any more: the peer was
     /// removed, its certificate has expired, or its authority is no longer trusted.
-    pub fn recheck(&self) {
-        self.shared.recheck();
+    pub async fn recheck(&self) {
+        self.shared.recheck().await;
     }
 }
 

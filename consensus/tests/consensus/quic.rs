@@ -195,7 +195,7 @@ async fn a_removed_peer_is_disconnected_in_both_directions() {
     ask(&a, PeerId(2)).await.unwrap();
     ask(&b, PeerId(1)).await.unwrap();
     mesh.book.remove(PeerId(2));
-    a.recheck();
+    a.recheck().await;
     for (from, to) in [(&a, PeerId(2)), (&b, PeerId(1))] {
         until_unreachable(from, to).await;
     }
@@ -205,18 +205,33 @@ async fn a_removed_peer_is_disconnected_in_both_directions() {
 async fn a_recheck_updates_which_peers_may_lead() {
     let mesh = Mesh::new();
     let ((_here, a), (_there, b)) = (mesh.join(1), mesh.join(2));
-    let calls = |may_lead| {
+    for may_lead in [true, false, true] {
         mesh.book.callers.lock().unwrap().values_mut().for_each(|caller| caller.may_lead = may_lead);
-        b.recheck();
+        b.recheck().await;
         let a = a.clone();
         tokio::spawn(async move { ask(&a, PeerId(2)).await });
-        b.accept()
-    };
-    for may_lead in [true, false, true] {
-        let incoming = calls(may_lead).await.unwrap();
+        let incoming = b.accept().await.unwrap();
         assert_eq!(incoming.may_lead, may_lead);
         incoming.reply.send(Bytes::new());
     }
+}
+
+#[tokio::test]
+async fn other_tasks_run_between_the_checks_of_two_connections() {
+    let mesh = Mesh::new();
+    let ((_here, feeder), hosts) = (mesh.join(1), Vec::from_iter((2..22).map(|peer| mesh.join(peer))));
+    echo(&feeder);
+    for (_, host) in &hosts {
+        ask(host, PeerId(1)).await.unwrap();
+    }
+    let (mut recheck, mut interruptions) = (std::pin::pin!(feeder.recheck()), 0);
+    std::future::poll_fn(|context| {
+        let progress = recheck.as_mut().poll(context);
+        interruptions += usize::from(progress.is_pending());
+        progress
+    })
+    .await;
+    assert_eq!(interruptions, hosts.len());
 }
 
 /// Options with frequent checks of all connections.
@@ -299,7 +314,7 @@ async fn authorities_rotate_without_an_interruption() {
     mesh.book.admit(&credentials, PeerId(1));
     credentials.authorities = vec![next.certificate.clone()];
     assert!(a.set_credentials(&credentials).unwrap());
-    a.recheck();
+    a.recheck().await;
     until_unreachable(&a, PeerId(2)).await;
     let mut wrong = mesh.credentials(PeerId(1));
     wrong.key = mesh.credentials(PeerId(1)).key;

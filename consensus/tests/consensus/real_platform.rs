@@ -208,7 +208,7 @@ fn who_may_not_lead_is_not_heard(mesh: &Mesh, hosts: &BTreeMap<usize, Host>) {
         let mut callers = mesh.book.callers.lock().unwrap();
         callers.values_mut().filter(|caller| caller.peer == peer).for_each(|caller| caller.may_lead = may_lead);
         drop(callers);
-        leader.quic.recheck();
+        leader.run(leader.quic.recheck());
     };
     caller(false);
     let incarnation = agent.replica.identity().incarnation;

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use mgmt_base::time::unix_ms;
 use mgmt_consensus::pki::{Certificate, CertificateClaims};
-use mgmt_consensus::quic::{AuthenticatedPeer, PeerAuthorizer};
+use mgmt_consensus::quic::{AuthenticatedPeer, PeerAuthorizer, QuicTransport};
 use mgmt_consensus::types::LogId;
 use mgmt_consensus::{ClusterId, PeerId};
 use mgmt_store::{CommandBody, HostName, Revision, StoreHandle};
@@ -243,12 +243,12 @@ async fn wait_for_member_change(
     }
 }
 
-/// Applies registry changes to the address book until dropped. Calls `on_removal` when a peer was removed.
+/// Applies registry changes to the address book until dropped. Closes the connections of removed peers.
 pub async fn run_registry_follower(
     address_book: Arc<AddressBook>,
     (replica, store): (StoreReplica, Arc<StoreHandle>),
     mesh_dir: MeshStateDir,
-    on_removal: impl Fn(),
+    quic: QuicTransport,
 ) {
     // The saved state of an attached host may be older than its address book.
     while replica.feed().is_some_and(|feed| feed.age.is_none()) {
@@ -262,7 +262,7 @@ pub async fn run_registry_follower(
         if !registry.peers.is_empty() {
             let (is_changed, has_removals) = address_book.apply_registry(registry);
             if has_removals {
-                on_removal();
+                quic.recheck().await;
             }
             if is_changed || has_removals {
                 let (address_book, mesh_dir) = (address_book.clone(), mesh_dir.clone());

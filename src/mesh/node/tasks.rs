@@ -75,9 +75,7 @@ impl Node {
             address_book.clone(),
             (self.replica.clone(), store.clone()),
             mesh_dir,
-            move || {
-                quic.recheck();
-            },
+            quic,
         ));
         self.spawn(address_book::run_entry_publisher(
             self.host.clone(),

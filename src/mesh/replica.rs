@@ -62,7 +62,9 @@ pub fn attached_hosts(replica: &StoreReplica, store: &StoreHandle) -> Vec<(HostN
     store.read(|keyspace| {
         let are_attached = keyspace.feature_level() >= LEVEL_ATTACHED;
         let hosts = keyspace.hosts().filter(|(_, peer, _)| are_attached && !group.contains(peer));
-        hosts.map(|(host, peer, _)| (host.clone(), peer, keyspace.absence(host))).collect()
+        // Few hosts are absent, so this is much quicker than to search the store for each one.
+        let absences: BTreeMap<_, _> = keyspace.absences().collect();
+        hosts.map(|(host, peer, _)| (host.clone(), peer, absences.get(host.as_str()).copied())).collect()
     })
 }
 
@@ -88,7 +90,7 @@ pub async fn send_to_attached(
 
 /// Connects a store client to this replica.
 #[must_use]
-pub fn store_proposer(replica: &StoreReplica) -> StoreProposer {
+pub fn store_proposer<G: Platform, M: StateMachine>(replica: &Participant<G, M>) -> ReplicaProposer<G, M> {
     ReplicaProposer::new(replica.clone(), renew_lease)
 }
 
@@ -141,7 +143,11 @@ async fn send<G: Platform, M: StateMachine>(
 }
 
 /// Renews a lease at the leader.
-fn renew_lease(replica: &StoreReplica, lease: LeaseId, limit: Duration) -> RenewalFuture<'_> {
+fn renew_lease<G: Platform, M: StateMachine>(
+    replica: &Participant<G, M>,
+    lease: LeaseId,
+    limit: Duration,
+) -> RenewalFuture<'_> {
     Box::pin(async move {
         let request = MemberRequest::RenewLease { lease: lease.0 };
         match send_request(replica, Recipient::Leader, &request, limit).await? {

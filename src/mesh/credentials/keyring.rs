@@ -27,6 +27,19 @@ pub struct Keyring {
 struct KeyringState {
     credentials: MemberCredentials,
     ca: Option<CertificateAuthority>,
+    /// Kept, because each health report has it, and finding it verifies signatures.
+    issuer_hash: Option<[u8; 32]>,
+}
+
+impl KeyringState {
+    fn set_credentials(&mut self, credentials: MemberCredentials) {
+        (self.issuer_hash, self.credentials) = (find_issuer(&credentials), credentials);
+    }
+}
+
+/// The key hash of the trusted CA that has signed the certificate.
+fn find_issuer(credentials: &MemberCredentials) -> Option<[u8; 32]> {
+    credentials.ca_certificates.iter().find(|ca| credentials.certificate.signed_by(ca)).map(Certificate::key_hash)
 }
 
 /// Why CA certificates or a CA key are rejected.
@@ -49,7 +62,8 @@ impl Keyring {
             tracing::warn!("mesh: {error}; this host signs no certificates until it receives the CA key again");
             None
         });
-        Self { mesh_dir, current: Mutex::new(KeyringState { credentials, ca }), change_lock: Mutex::new(()) }
+        let state = KeyringState { issuer_hash: find_issuer(&credentials), credentials, ca };
+        Self { mesh_dir, current: Mutex::new(state), change_lock: Mutex::new(()) }
     }
 
     fn state(&self) -> MutexGuard<'_, KeyringState> {
@@ -71,9 +85,7 @@ impl Keyring {
     /// The key hash of the CA that signed this host's certificate, if that CA is still trusted.
     #[must_use]
     pub fn issuer_hash(&self) -> Option<[u8; 32]> {
-        let state = self.state();
-        let mut trusted = state.credentials.ca_certificates.iter();
-        trusted.find(|ca| state.credentials.certificate.signed_by(ca)).map(Certificate::key_hash)
+        self.state().issuer_hash
     }
 
     /// Saves the CA key and the trusted CAs. The first certificate must belong to the key. Blocks on disk access; the
@@ -94,8 +106,9 @@ impl Keyring {
         // The certificates go first: a key without its certificate could not be used.
         self.mesh_dir.save(StateFile::CaCertificates, &certificates_to_pem(&authorities))?;
         self.mesh_dir.save(StateFile::CaKey, &key_to_pem(ca.key()))?;
+        let credentials = MemberCredentials { ca_certificates: authorities, ..self.credentials() };
         let mut state = self.state();
-        state.credentials.ca_certificates = authorities;
+        state.set_credentials(credentials);
         state.ca = Some(ca);
         Ok(())
     }
@@ -139,11 +152,11 @@ impl Keyring {
         let _lock = self.change_lock.lock().unwrap_or_else(PoisonError::into_inner);
         self.check_ca_certificates(&authorities)?;
         let credentials = MemberCredentials { certificate, ca_certificates: authorities, ..self.credentials() };
-        if !credentials.ca_certificates.iter().any(|ca| credentials.certificate.signed_by(ca)) {
+        if find_issuer(&credentials).is_none() {
             return Err(CaUpdateError::Foreign("it has not signed the new certificate".to_owned()));
         }
         credentials.save(&self.mesh_dir)?;
-        self.state().credentials = credentials;
+        self.state().set_credentials(credentials);
         Ok(())
     }
 
@@ -163,7 +176,7 @@ impl Keyring {
             return Ok(false);
         }
         self.mesh_dir.save(StateFile::CaCertificates, &certificates_to_pem(&authorities))?;
-        self.state().credentials.ca_certificates = authorities;
+        self.state().set_credentials(MemberCredentials { ca_certificates: authorities, ..current });
         Ok(true)
     }
 

@@ -69,13 +69,11 @@ impl RemovedPeers {
 
     /// Compares the registry at this revision with the last one. Returns whether the list has changed.
     pub(super) fn follow(&mut self, registered: BTreeSet<PeerId>, revision: u64, unix_ms: u64) -> bool {
-        let mut is_changed = false;
-        for peer in registered.iter().map(PeerId::to_string) {
-            // After a restart the log is applied again, and shows the registry of before the removal for a moment.
-            if self.peers.get(&peer).is_some_and(|removal| removal.revision < revision) {
-                is_changed |= self.peers.remove(&peer).is_some();
-            }
-        }
+        // After a restart the log is applied again, and shows the registry of before the removal for a moment.
+        let is_back = |peer: &String, removal: &mut PeerRemoval| {
+            removal.revision < revision && PeerId::from_hex(peer).is_some_and(|peer| registered.contains(&peer))
+        };
+        let mut is_changed = self.peers.extract_if(.., is_back).count() > 0;
         for peer in self.registered.difference(&registered) {
             self.peers.retain(|_, removal| unix_ms.saturating_sub(removal.unix_ms) < REMEMBERED_MS);
             if self.peers.len() >= REMOVED_PEERS_MAX {

@@ -30,7 +30,7 @@ impl Node {
     /// Reports events until dropped.
     pub(super) async fn report_mesh_events(self: Arc<Self>, group: StoreGroupReplica) {
         let mut attendance = HostAttendance::default();
-        let (mut hosts, mut last_term) = (BTreeMap::new(), None);
+        let (mut hosts, mut last_term, mut last_revision) = (BTreeMap::new(), None, None);
         loop {
             let term = self.replica.leading_term();
             if let Some(term) =
@@ -42,7 +42,10 @@ impl Node {
                 attendance = HostAttendance::default();
             }
             last_term = term;
-            follow_registry(&self, &mut hosts);
+            let revision = self.store.revision();
+            if last_revision.replace(revision) != Some(revision) {
+                follow_registry(&self, &mut hosts);
+            }
             let attached = if term.is_some() { attendance.check(&self, &group) } else { BTreeMap::new() };
             if let Some(view) = self.member_health.cluster_view() {
                 for (peer, host) in &mut hosts {

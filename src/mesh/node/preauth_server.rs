@@ -1,7 +1,7 @@
 //! Pre-authentication requests over QUIC: sends those of this host, and answers those of hosts that are not members
 //! yet.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use tokio::task::JoinSet;
@@ -9,7 +9,8 @@ use tokio::task::JoinSet;
 use mgmt_base::time::unix_ms;
 use mgmt_consensus::quic::{PreauthProtocol, PreauthRequest, PreauthRequests};
 use mgmt_consensus::{ClusterId, PeerId};
-use mgmt_store::{PeerRole, StoreHandle};
+use mgmt_store::model::record::PeerRecord;
+use mgmt_store::{HostName, PeerRole, StoreHandle};
 
 use crate::bootstrap::{self, BootstrapConfig};
 use crate::join::clones::CloneWatch;
@@ -54,11 +55,23 @@ impl JoinFactSources {
         if is_this_machine && self.mesh_dir.path(StateFile::LocalToken).exists() {
             return true;
         }
-        let oldest =
-            self.store.read(|keyspace| keyspace.peers().map(|(_, peer)| peer).min_by_key(|peer| peer.admitted));
-        let addresses = oldest.iter().filter(|peer| peer.role == PeerRole::Admin).flat_map(|peer| &peer.addresses);
-        addresses.filter_map(|address| address.parse().ok()).any(|address: SocketAddr| address.ip() == from.ip())
+        self.store.read(|keyspace| is_founder_address(from.ip(), keyspace.hosts(), |host| keyspace.peer(host)))
     }
+}
+
+/// Whether the oldest member is an admin with this address. Each join asks this, so the records of other members are
+/// only decoded for a request from the machine of an admin.
+fn is_founder_address<'a>(
+    from: IpAddr,
+    hosts: impl Iterator<Item = (&'a HostName, PeerId, PeerRole)>,
+    record_of: impl Fn(&HostName) -> Option<PeerRecord>,
+) -> bool {
+    let (admins, others): (Vec<_>, Vec<_>) = hosts.partition(|(.., role)| *role == PeerRole::Admin);
+    let oldest = admins.into_iter().filter_map(|(host, ..)| record_of(host)).min_by_key(|admin| admin.admitted);
+    oldest.is_some_and(|admin| {
+        admin.addresses.iter().filter_map(|address| address.parse().ok()).any(|at: SocketAddr| at.ip() == from)
+            && others.into_iter().filter_map(|(host, ..)| record_of(host)).all(|it| it.admitted > admin.admitted)
+    })
 }
 
 /// What a member announces to the hosts of the same bootstrap.
@@ -139,4 +152,44 @@ async fn answer_preauth(
         },
     };
     request.answer(answer);
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use mgmt_store::Revision;
+    use mgmt_store::model::record::FeatureLevels;
+
+    use super::*;
+
+    /// Asks about the address of one of 200 hosts, which were admitted in the order of their numbers. Returns the answer,
+    /// and the number of decoded records.
+    fn ask(from: u8, admin: u8) -> (bool, usize) {
+        let names: Vec<_> = (0..200).map(|number| HostName::parse(&format!("h{number}")).unwrap()).collect();
+        let role = |number| if number == admin { PeerRole::Admin } else { PeerRole::Agent };
+        let decoded = Cell::new(0);
+        let record_of = |host: &HostName| {
+            decoded.set(decoded.get() + 1);
+            let number: u8 = host.as_str()[1..].parse().unwrap();
+            Some(PeerRecord {
+                peer: PeerId(number.into()),
+                role: role(number),
+                addresses: vec![format!("10.0.0.{number}:6468").into()],
+                zone: Vec::new(),
+                versions: FeatureLevels::ALL,
+                key_hash: [0; 32],
+                admitted: Revision(number.into()),
+            })
+        };
+        let hosts = names.iter().zip(0..).map(|(name, number)| (name, PeerId(number.into()), role(number)));
+        (is_founder_address([10, 0, 0, from].into(), hosts, record_of), decoded.get())
+    }
+
+    #[test]
+    fn a_join_from_another_machine_decodes_only_the_admins() {
+        assert_eq!(ask(7, 0), (false, 1));
+        assert_eq!(ask(0, 0), (true, 200));
+        assert_eq!(ask(5, 5), (false, 2), "the founder has left, or is no admin any more");
+    }
 }

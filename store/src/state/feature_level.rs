@@ -4,6 +4,7 @@
 //!
 //! This module has no clock: moments are milliseconds of the leader's monotonic clock.
 
+use crate::model::record::FeatureLevels;
 use crate::state::keyspace::Keyspace;
 
 /// How long every member must support a level before it is raised. This leaves time to roll back an upgrade.
@@ -20,7 +21,7 @@ impl FeatureLevelTracker {
     /// The level to raise to now, if every member in the registry has supported it for `stable_ms`.
     #[must_use]
     pub fn level_to_raise(&mut self, now_ms: u64, stable_ms: u64, state: &Keyspace) -> Option<u32> {
-        let Some(level) = common_level(state).filter(|level| *level > state.feature_level()) else {
+        let Some(level) = common_level_above(state.feature_level(), present_levels(state)) else {
             self.candidate = None;
             return None;
         };
@@ -33,11 +34,21 @@ impl FeatureLevelTracker {
     }
 }
 
-/// The highest level that every member in the registry supports, but for those that are away.
-fn common_level(state: &Keyspace) -> Option<u32> {
-    let present = || state.peers().filter(|(host, _)| state.absence(host).is_none_or(|absence| !absence.is_away));
-    let level = present().map(|(_, peer)| peer.versions.max).min()?;
-    present().all(|(_, peer)| peer.versions.min <= level).then_some(level)
+/// The levels that the members in the registry support, but for those that are away.
+fn present_levels(state: &Keyspace) -> impl Iterator<Item = FeatureLevels> {
+    let present = state.peers().filter(|(host, _)| state.absence(host).is_none_or(|absence| !absence.is_away));
+    present.map(|(_, peer)| peer.versions)
+}
+
+/// The highest level that all members support, if it is above the current one. Each member has to be decoded, so this
+/// stops at the first one that supports nothing higher. Outside of an upgrade, that is the first of all.
+fn common_level_above(current: u32, mut members: impl Iterator<Item = FeatureLevels>) -> Option<u32> {
+    let mut common = members.next()?;
+    while common.max > current && common.min <= common.max {
+        let Some(next) = members.next() else { return Some(common.max) };
+        common = FeatureLevels { min: common.min.max(next.min), max: common.max.min(next.max) };
+    }
+    None
 }
 
 #[cfg(test)]
@@ -84,6 +95,15 @@ mod tests {
             let versions = FeatureLevels { min: 0, max };
             self.apply(CommandBody::PeerUpdate { host: host(name), addresses, zone, versions, key_hash: [0; 32] });
         }
+    }
+
+    #[test]
+    fn only_an_upgrade_reads_more_than_one_member() {
+        let levels = |min, max| FeatureLevels { min, max };
+        let mut members = std::iter::repeat_n(levels(0, 6), 5_000);
+        assert_eq!((common_level_above(6, &mut members), members.len()), (None, 4_999));
+        assert_eq!((common_level_above(5, &mut members), members.len()), (Some(6), 0));
+        assert_eq!(common_level_above(1, [levels(0, 2), levels(3, 4)].into_iter()), None, "they have none in common");
     }
 
     #[test]

@@ -148,3 +148,17 @@ fn the_local_token_names_the_new_ca() {
     assert_eq!((updated.id.as_str(), updated.public_key()), (token.id.as_str(), token.public_key()));
     drop(directory);
 }
+
+#[test]
+fn the_remembered_issuer_follows_each_change_of_the_credentials() {
+    let (_founder, founder) = founder();
+    let (_member, _, member) = member(&founder);
+    let (old_ca, own) = (founder.credentials().ca_certificates[0].clone(), member.credentials());
+    let new_ca = CertificateAuthority::create(ClusterId(1), 1_800_000_000).unwrap();
+    let both = vec![new_ca.certificate().clone(), old_ca.clone()];
+    assert!(member.update_trusted_cas(both.clone()).unwrap());
+    assert_eq!(member.issuer_hash(), Some(old_ca.key_hash()));
+    let renewed = new_ca.issue(&own.claims().unwrap(), &own.key.public_key(), 1_800_000_000).unwrap();
+    member.replace_certificate(renewed, both).unwrap();
+    assert_eq!(member.issuer_hash(), Some(new_ca.certificate().key_hash()));
+}

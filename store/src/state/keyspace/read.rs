@@ -112,6 +112,11 @@ impl Keyspace {
         self.tables.absence(host)
     }
 
+    /// All recorded absences, by the names of their hosts.
+    pub fn absences(&self) -> impl Iterator<Item = (&str, PeerAbsence)> {
+        self.prefix(Key::ABSENCES).map(|(key, entry)| (key.mesh_parts().1, decode_record(entry)))
+    }
+
     /// All tokens with their ids, including expired ones.
     pub fn tokens(&self) -> impl Iterator<Item = (&str, TokenRecord)> {
         self.prefix(Key::TOKENS).map(|(key, entry)| (key.mesh_parts().1, decode_record(entry)))

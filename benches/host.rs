@@ -2,7 +2,7 @@
 //!
 //! | `cargo bench --bench host -- …` | effect |
 //! | --- | --- |
-//! | nothing | all rows but `crowd` and `thousand`, at full size, in about 20 minutes |
+//! | nothing | all rows but `crowd`, `thousand` and `light…`, at full size, in about 20 minutes |
 //! | `quick` | every row at a small size, in a few minutes; the targets are meant for the full sizes |
 //! | `drift files` | only these rows |
 //! | `against=OLD_BINARY` | measures both binaries, and exits with 1 if a figure is worse by more than a fifth |
@@ -44,6 +44,12 @@ mod fleet;
 mod floor;
 #[path = "host/kv_pipe.rs"]
 mod kv_pipe;
+#[path = "host/light.rs"]
+mod light;
+#[path = "host/light_host.rs"]
+mod light_host;
+#[path = "host/light_process.rs"]
+mod light_process;
 #[path = "host/lines.rs"]
 mod lines;
 #[path = "host/lost_events.rs"]
@@ -114,8 +120,16 @@ const ROWS: &[Row] = &[
     ("lost", lost_events::edits),
 ];
 
-/// At full size, these run only if they are named: they need more inotify instances than Linux allows by default.
-const LARGE_ROWS: &[Row] = &[("crowd", fleet::crowd), ("thousand", fleet::thousand)];
+/// At full size, these run only if they are named: they take long, and the first two need more inotify instances than
+/// Linux allows by default.
+const LARGE_ROWS: &[Row] = &[
+    ("crowd", fleet::crowd),
+    ("thousand", fleet::thousand),
+    ("light", light::costs),
+    ("light-feeder", light::killed_feeder),
+    ("light-leases", light::leases),
+    ("light-join", light::new_host),
+];
 
 const SERVICES_NOTE: &str = "200 services need a host with systemd: \
                              MGMT_SLOW=1 cargo test --release --test lab -- two_hundred_services --nocapture";
@@ -124,6 +138,10 @@ fn main() -> ExitCode {
     let mut words: Vec<String> = std::env::args().skip(1).filter(|word| word != "--bench").collect();
     if words.first().is_some_and(|word| word == "floor") {
         floor::run(&words[1..]);
+        return ExitCode::SUCCESS;
+    }
+    if words.first().is_some_and(|word| word == "light-hosts") {
+        light_process::run(&words[1..]);
         return ExitCode::SUCCESS;
     }
     let quick = words.iter().any(|word| word == "quick");

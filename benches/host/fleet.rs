@@ -32,8 +32,8 @@ pub(crate) struct BenchFleet<'a> {
     /// The masters come first.
     pub(crate) hosts: Vec<BenchProcess>,
     binary: &'a MgmtBinary,
-    seed: String,
-    token: String,
+    pub(crate) seed: String,
+    pub(crate) token: String,
     root: TempDir,
 }
 
@@ -49,11 +49,11 @@ impl<'a> BenchFleet<'a> {
             let status = json_output(fleet.command(0, &["status", "--json"]));
             status.is_some_and(|status| status["mesh"]["masters"].as_array().is_some_and(|all| all.len() == MASTERS))
         });
-        fleet.create_token(&["--uses", "1000"]);
+        fleet.create_token(&["--uses", "10000"]);
         fleet
     }
 
-    fn command(&self, host: usize, words: &[&str]) -> std::process::Command {
+    pub(crate) fn command(&self, host: usize, words: &[&str]) -> std::process::Command {
         self.binary.command_for(words, &format!("h{host}"), &self.path(host, "state"))
     }
 
@@ -81,13 +81,18 @@ impl<'a> BenchFleet<'a> {
         let host = self.hosts.len();
         fs::create_dir_all(self.path(host, "files")).expect("space");
         self.write_site_file(host, "g.yaml", graph);
+        self.hosts.push(self.spawn(host));
+    }
+
+    /// Starts the process of a host that has its files.
+    pub(crate) fn spawn(&self, host: usize) -> BenchProcess {
         // Masters limit the handshakes from one address.
         let address = if host == 0 { self.seed.clone() } else { format!("127.1.{}.{}:0", host / 250, host % 250 + 1) };
         let mut command = self.command(host, &["run", text_of(&self.path(host, "graph/g.yaml")), "--listen", &address]);
         if host > 0 {
             command.args(["--seeds", &self.seed, "--token", &self.token]);
         }
-        self.hosts.push(BenchProcess::spawn(&mut command));
+        BenchProcess::spawn(&mut command)
     }
 
     pub(crate) fn edit(&self, host: usize, graph: &str) {

@@ -26,6 +26,8 @@ mod changed_inputs;
 mod cluster;
 #[path = "host/commands.rs"]
 mod commands;
+#[path = "host/deploy_traffic.rs"]
+mod deploy_traffic;
 #[path = "host/drift.rs"]
 mod drift;
 #[path = "host/etcd.rs"]
@@ -101,6 +103,7 @@ const ROWS: &[Row] = &[
     ("more-exports", exchange::growth_with_exports),
     ("one-export", fleet::one_changed_export),
     ("lines", lines::one_of_many),
+    ("deploy-traffic", deploy_traffic::growth),
     ("more-reloads", process_costs::growth_with_reloads),
     ("announced", changed_inputs::announced),
     ("edited-value", changed_inputs::edited_value),
@@ -124,6 +127,9 @@ fn main() -> ExitCode {
     let mut words: Vec<String> = std::env::args().skip(1).filter(|word| word != "--bench").collect();
     if words.first().is_some_and(|word| word == "floor") {
         floor::run(&words[1..]);
+        return ExitCode::SUCCESS;
+    } else if words.first().is_some_and(|word| word == deploy_traffic::METER) {
+        deploy_traffic::run_meter(&words[1..]);
         return ExitCode::SUCCESS;
     }
     let quick = words.iter().any(|word| word == "quick");

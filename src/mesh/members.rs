@@ -5,4 +5,5 @@ pub mod member_health;
 pub mod own_host;
 pub mod release;
 pub mod removed_peers;
+pub mod report_inbox;
 pub mod versions;

@@ -8,6 +8,7 @@
 //! how bytes are made.
 
 pub(crate) mod codec;
+pub mod deploy_batch;
 pub(crate) mod entry_v1;
 pub(crate) mod outcome_v1;
 pub mod range_txn;
@@ -25,7 +26,7 @@ use mgmt_consensus::PeerId;
 use crate::model::event::{LeaseId, ValueBytes};
 use crate::model::host::HostName;
 use crate::model::key::{Key, Space};
-use crate::model::limits::{LEVEL_ATTACHED, LEVEL_DEPLOYS, LEVEL_RANGES, LEVEL_SHARES};
+use crate::model::limits::{LEVEL_ATTACHED, LEVEL_DEPLOYS, LEVEL_RANGES, LEVEL_SCALE, LEVEL_SHARES};
 use crate::model::outcome::{CommandOutcome, PeerRole};
 use crate::model::record::{FeatureLevels, PeerAbsence, PeerRecord, TokenRecord};
 use crate::model::revision::Revision;
@@ -152,6 +153,8 @@ pub enum CommandBody {
     RangeTxn(range_txn::RangeTxn),
     /// Opens a lease for such transactions. Every host that may write all its keys can use, renew and end it.
     SharedLeaseGrant { ttl_s: u32 },
+    /// Writes reports or permits of many hosts in a deploy. Only the leader sends it.
+    DeployBatch(deploy_batch::DeployBatch),
 }
 
 impl CommandBody {
@@ -187,6 +190,7 @@ impl CommandBody {
             Self::PeerJoin { .. } | Self::TokenGrant { .. } => LEVEL_SHARES,
             Self::PeerAbsent { .. } => LEVEL_ATTACHED,
             Self::RangeTxn(_) | Self::SharedLeaseGrant { .. } => LEVEL_RANGES,
+            Self::DeployBatch(_) => LEVEL_SCALE,
         }
     }
 

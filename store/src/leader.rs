@@ -240,10 +240,14 @@ impl LeaderService {
 
     /// The refusal that the state machine would return, as far as the leader can foresee it.
     fn early_refusal(&self, origin: &Origin, at_ms: u64, request: &StoreRequest) -> Option<Rejected> {
-        // Only the leader itself knows which leases were not renewed, which hosts are absent, and what the masters have approved.
+        // Only the leader itself knows which leases were not renewed, which hosts are absent, what the masters have
+        // approved, and what hosts have reported.
         let foreign = matches!(
             request.body,
-            CommandBody::LeaseExpire { .. } | CommandBody::PeerAbsent { .. } | CommandBody::TokenGrant { .. }
+            CommandBody::LeaseExpire { .. }
+                | CommandBody::PeerAbsent { .. }
+                | CommandBody::TokenGrant { .. }
+                | CommandBody::DeployBatch(_)
         ) && self.own_peer.get() != Some(&origin.peer);
         // Before this member has taken over, it may not know everything that earlier leaders have committed.
         let knows = self.presence().leads();
@@ -294,6 +298,19 @@ mod tests {
         let expire = StoreRequest::unnumbered(LeaseTracker::expire_command(vec![LeaseId(7)])).encode();
         assert!(desk.authorize(&member(1), &expire, TIME).is_ok());
         let Err(Rejected::Outcome(outcome)) = desk.authorize(&member(2), &expire, TIME) else {
+            panic!("it must be rejected")
+        };
+        assert_eq!(CommandOutcome::decode(&outcome).unwrap().result, Err(CommandError::NotAllowed(Denied::Role)));
+    }
+
+    #[test]
+    fn only_the_leader_writes_the_reports_of_other_hosts() {
+        let (service, (read_at, reports, permits)) = (service(), Default::default());
+        service.own_peer.set(PeerId(1)).unwrap();
+        let batch =
+            crate::command::deploy_batch::DeployBatch { site: "s".into(), read_at, turn: None, reports, permits };
+        let request = StoreRequest::unnumbered(CommandBody::DeployBatch(batch)).encode();
+        let Err(Rejected::Outcome(outcome)) = service.authorize(&member(2), &request, TIME) else {
             panic!("it must be rejected")
         };
         assert_eq!(CommandOutcome::decode(&outcome).unwrap().result, Err(CommandError::NotAllowed(Denied::Role)));

@@ -4,6 +4,7 @@
 mod bad_input;
 mod choices;
 mod forgeries;
+mod gathering;
 mod keys;
 mod labels;
 pub(crate) mod local_fleet;

@@ -7,5 +7,6 @@ pub mod login;
 pub mod machine;
 pub mod probation;
 pub mod reach;
+pub mod reporting;
 pub mod rescue;
 pub mod state;

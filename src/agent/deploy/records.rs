@@ -7,7 +7,7 @@
 //! | `step` | the leader | nothing; its version orders the decisions of successive leaders |
 //! | `go/HOST` | the leader | the permit of a host |
 //! | `labels/HOST` | the leader, for an operator | the signed commands that have changed its labels |
-//! | `h/HOST` | that host | its report |
+//! | `h/HOST` | the leader, for that host; in older meshes the host | its report |
 
 use super::signed::command::{OperatorAction, OperatorCommand};
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,7 +15,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use mgmt_consensus::PeerId;
 use mgmt_site::host_choice::HostLabels;
 use mgmt_store::command::{Compare, Relation, Test, TxnOp};
-use mgmt_store::{HostName, Key, Keyspace, Revision, Space};
+use mgmt_store::model::limits::DEPLOY_RECORD_BYTES_MAX;
+use mgmt_store::{HostName, Key, Keyspace, Revision, Space, ValueBytes};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -25,8 +26,6 @@ use super::signed::text::{Signed, SignedText};
 use super::signed::trust::SiteTrust;
 use crate::content_hash::ContentHash;
 
-/// A longer report is ignored.
-const REPORT_BYTES_MAX: usize = 8 << 10;
 /// The names of untried resources in a report end after this many bytes.
 const UNTRIED_BYTES_MAX: usize = 1 << 10;
 
@@ -261,6 +260,32 @@ impl HostReport {
     }
 }
 
+/// The records of a member that has reported. Thousands of them are decoded only after the read of the store, which
+/// holds up the log.
+#[derive(Debug)]
+pub struct StoredHost {
+    /// Its name.
+    pub name: HostName,
+    peer: PeerId,
+    report: ValueBytes,
+    permit: Option<ValueBytes>,
+}
+
+impl StoredHost {
+    /// `None` if it cannot be decoded.
+    pub fn report(&self) -> Option<HostReport> {
+        let report: HostReport = serde_json::from_slice(&self.report).ok()?;
+        // What a predecessor of the same name has run says nothing about this host.
+        let is_own = report.member.as_ref().is_none_or(|(author, _)| *author == self.peer.to_string());
+        Some(if is_own { report } else { HostReport { runs: None, offer: None, ..report } })
+    }
+
+    /// Its last permit.
+    pub fn permit(&self) -> Option<HostPermit> {
+        serde_json::from_slice(self.permit.as_ref()?).ok()
+    }
+}
+
 /// The records of one site.
 #[derive(Clone, Copy)]
 pub struct SiteRecords<'k> {
@@ -276,10 +301,14 @@ pub fn site_key(site: ContentHash, name: &str) -> Key {
         .expect("the names of records are numbers and host names")
 }
 
+/// The value of a record.
+pub fn encode_record(record: &impl Serialize) -> Vec<u8> {
+    serde_json::to_vec(record).expect("a record has only texts and numbers")
+}
+
 /// The change that writes a record.
 pub fn put_record(site: ContentHash, name: &str, record: &impl Serialize) -> TxnOp {
-    let value = serde_json::to_vec(record).expect("a record has only texts and numbers");
-    TxnOp::Put { key: site_key(site, name), value: value.into(), lease: None }
+    TxnOp::Put { key: site_key(site, name), value: encode_record(record).into(), lease: None }
 }
 
 /// The ids of all sites.
@@ -302,28 +331,37 @@ pub fn token_labels(keyspace: &Keyspace, host: &str) -> HostLabels {
     entry.and_then(|entry| serde_json::from_slice(&entry.value).ok()).unwrap_or_default()
 }
 
-impl SiteRecords<'_> {
-    /// A record. One that cannot be decoded counts as missing.
-    pub fn get<T: DeserializeOwned>(self, name: &str) -> Option<T> {
-        serde_json::from_slice(&self.keyspace.get(site_key(self.site, name).as_str())?.value).ok()
+impl<'k> SiteRecords<'k> {
+    /// The value of a record.
+    pub fn value(self, name: &str) -> Option<&'k [u8]> {
+        Some(&self.keyspace.get(site_key(self.site, name).as_str())?.value)
     }
 
-    /// All records of a kind that have at most this size, by the last part of their keys.
-    fn all<T: DeserializeOwned>(self, kind: &str, bytes_max: usize) -> BTreeMap<String, T> {
+    /// A record. One that cannot be decoded counts as missing.
+    pub fn get<T: DeserializeOwned>(self, name: &str) -> Option<T> {
+        serde_json::from_slice(self.value(name)?).ok()
+    }
+
+    /// The values of all records of a kind that have at most this size, by the last part of their keys.
+    fn all(self, kind: &str, bytes_max: usize) -> BTreeMap<String, ValueBytes> {
         let prefix = format!("{}/", site_key(self.site, kind));
         let entries = self.keyspace.prefix(&prefix).filter(|(_, entry)| entry.value.len() <= bytes_max);
-        entries
-            .filter_map(|(key, entry)| {
-                Some((key.as_str()[prefix.len()..].to_owned(), serde_json::from_slice(&entry.value).ok()?))
-            })
-            .collect()
+        entries.map(|(key, entry)| (key.as_str()[prefix.len()..].to_owned(), entry.value.clone())).collect()
+    }
+
+    /// The revision of the last write of a record; 0 if it is missing.
+    pub fn revision(self, name: &str) -> Revision {
+        self.keyspace.get(site_key(self.site, name).as_str()).map_or(Revision(0), |entry| entry.mod_revision)
+    }
+
+    /// The revisions of what permits a host to begin: the turn, and its permit.
+    pub fn permit_revisions(self, host: &str) -> (u64, u64) {
+        (self.revision("turn").0, self.revision(&format!("go/{host}")).0)
     }
 
     /// The comparison that holds while a record stays as it is.
     pub fn unchanged(self, name: &str) -> Compare {
-        let key = site_key(self.site, name);
-        let revision = self.keyspace.get(key.as_str()).map_or(Revision(0), |entry| entry.mod_revision);
-        Compare::Key(key, Test::Modify(Relation::Equal, revision))
+        Compare::Key(site_key(self.site, name), Test::Modify(Relation::Equal, self.revision(name)))
     }
 
     /// The newest deploy.
@@ -338,7 +376,9 @@ impl SiteRecords<'_> {
 
     /// All manifests that can be parsed, by number.
     pub fn manifests(self) -> BTreeMap<u64, Signed<DeployManifest>> {
-        let all = self.all::<Signed<DeployManifest>>("m", usize::MAX).into_iter();
+        let all = self.all("m", usize::MAX).into_iter();
+        let all =
+            all.filter_map(|(name, it)| Some((name, serde_json::from_slice::<Signed<DeployManifest>>(&it).ok()?)));
         all.filter(|(name, manifest)| *name == manifest.number.to_string())
             .map(|(_, manifest)| (manifest.number, manifest))
             .collect()
@@ -351,21 +391,19 @@ impl SiteRecords<'_> {
             .collect()
     }
 
-    /// The permits of all hosts.
-    pub fn permits(self) -> BTreeMap<String, HostPermit> {
-        self.all("go", REPORT_BYTES_MAX)
+    /// The members that have reported. After the mesh was restored, it may have reports of hosts that never return.
+    pub fn hosts(self) -> Vec<StoredHost> {
+        let [mut reports, mut permits] = ["h", "go"].map(|kind| self.all(kind, DEPLOY_RECORD_BYTES_MAX));
+        let stored = |(name, peer, _): (&HostName, PeerId, _)| {
+            let (report, permit) = (reports.remove(name.as_str())?, permits.remove(name.as_str()));
+            Some(StoredHost { name: name.clone(), peer, report, permit })
+        };
+        self.keyspace.hosts().filter_map(stored).collect()
     }
 
-    /// The reports of the members. After the mesh was restored, it may have those of hosts that never return.
+    /// The reports of the members.
     pub fn reports(self) -> BTreeMap<String, HostReport> {
-        let mut stored = self.all::<HostReport>("h", REPORT_BYTES_MAX);
-        let of_member = |(host, peer, _): (&HostName, PeerId, _)| {
-            let report = stored.remove(host.as_str())?;
-            // What a predecessor of the same name has run says nothing about this host.
-            let is_own = report.member.as_ref().is_none_or(|(author, _)| *author == peer.to_string());
-            Some((host.to_string(), if is_own { report } else { HostReport { runs: None, offer: None, ..report } }))
-        };
-        self.keyspace.hosts().filter_map(of_member).collect()
+        self.hosts().iter().filter_map(|host| Some((host.name.to_string(), host.report()?))).collect()
     }
 
     /// The signed commands that have changed the labels of a host since it got some from a token, the oldest first.

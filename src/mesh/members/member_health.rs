@@ -16,6 +16,7 @@ use mgmt_consensus::{Incarnation, PeerId};
 use mgmt_store::model::record::PeerRecord;
 use mgmt_store::{HostName, Keyspace, StoreHandle};
 
+use crate::members::report_inbox::ReportInbox;
 use crate::messages::leader::{HealthReport, LeaderMemberView, LeaderRequest, LeaderResponse};
 
 /// A member is up if the leader has heard from it within this time.
@@ -54,6 +55,8 @@ pub struct MembershipChangeRecord {
 
 /// What this member knows of the others.
 pub struct MemberHealthTable {
+    /// The reports about deploys that are not stored yet.
+    pub deploy_reports: ReportInbox,
     store: Arc<StoreHandle>,
     own_peer: PeerId,
     /// See [`HealthReport::batch_founder`].
@@ -88,7 +91,8 @@ impl MemberHealthTable {
         transfers: tokio::sync::mpsc::Sender<LeaderTransferRequest>,
     ) -> Self {
         let state = MemberHealthState { roles: BTreeMap::from([(own_peer, role)]), ..MemberHealthState::default() };
-        Self { store, own_peer, is_batch_founder: false, policy, state: Mutex::new(state), transfers }
+        let deploy_reports = ReportInbox::default();
+        Self { deploy_reports, store, own_peer, is_batch_founder: false, policy, state: Mutex::new(state), transfers }
     }
 
     /// Says whether this host is a [batch founder](HealthReport::batch_founder).
@@ -224,6 +228,7 @@ impl MemberHealthTable {
                 }
             }
             LeaderRequest::Transfer { to } => self.request_transfer(from, to.as_deref()),
+            LeaderRequest::Report(report) => self.deploy_reports.add(from.peer, report),
             LeaderRequest::Look {} => self.member_views_response(),
         }
     }

@@ -21,6 +21,22 @@ pub enum LeaderRequest {
     },
     /// Asks for the state of all members as the leader sees it.
     Look {},
+    /// Asks the leader to store this report of the sender, together with those of other hosts.
+    Report(DeployReport),
+}
+
+/// What a host says about itself in a deploy, and on which conditions that is to be stored.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DeployReport {
+    /// The id of the site.
+    pub site: String,
+    /// The new value of its report.
+    pub text: String,
+    /// The revision that its stored report must have; 0 if there must be none.
+    pub replaces: u64,
+    /// If the host claims its permit: the revisions that the turn and the permit must have.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub claims: Option<(u64, u64)>,
 }
 
 /// The state of a member as the leader sees it.

@@ -15,6 +15,7 @@ use crate::command::codec::{
     BorrowedBytes, BoundedList, DecodeError, MALFORMED, StoreFrameKind, decode_bare, encode_bare, encode_frame,
     open_frame,
 };
+use crate::command::deploy_batch::DeployBatchV1;
 use crate::command::entry_v1::{to_key, to_lease};
 use crate::command::range_v1::RangeTxnV1;
 use crate::command::record_v1::{AbsenceV1, PeerV1, TokenV1, texts, to_host, to_texts};
@@ -87,7 +88,7 @@ impl StoreRequest {
 /// The version of all formats in this file.
 const VERSION: u8 = 1;
 /// Number of variants of [`BodyV1`].
-const BODIES: u32 = 29;
+const BODIES: u32 = 30;
 
 #[derive(Serialize, Deserialize)]
 struct CommandV1<'a> {
@@ -139,6 +140,7 @@ enum BodyV1<'a> {
     PeerAbsent(&'a str, Option<AbsenceV1>),
     RangeTxn(RangeTxnV1<'a>),
     SharedLeaseGrant(u32),
+    DeployBatch(DeployBatchV1<'a>),
 }
 
 #[derive(Serialize, Deserialize)]
@@ -301,6 +303,7 @@ fn body_to_v1(body: &CommandBody) -> BodyV1<'_> {
         CommandBody::FeatureLevel { level } => BodyV1::FeatureLevel(*level),
         CommandBody::RangeTxn(txn) => BodyV1::RangeTxn(RangeTxnV1::of(txn)),
         CommandBody::SharedLeaseGrant { ttl_s } => BodyV1::SharedLeaseGrant(*ttl_s),
+        CommandBody::DeployBatch(batch) => BodyV1::DeployBatch(DeployBatchV1::of(batch)),
         CommandBody::SessionOpen => BodyV1::SessionOpen,
         CommandBody::SessionClose { session } => BodyV1::SessionClose(*session),
         CommandBody::PeerJoin { token, host, peer, proof } => {
@@ -359,6 +362,7 @@ fn body_from_v1(body: BodyV1<'_>) -> Result<CommandBody, DecodeError> {
         BodyV1::FeatureLevel(level) => CommandBody::FeatureLevel { level },
         BodyV1::RangeTxn(txn) => CommandBody::RangeTxn(txn.into_txn()?),
         BodyV1::SharedLeaseGrant(ttl_s) => CommandBody::SharedLeaseGrant { ttl_s },
+        BodyV1::DeployBatch(batch) => CommandBody::DeployBatch(batch.into_batch()?),
         BodyV1::SessionOpen => CommandBody::SessionOpen,
         BodyV1::SessionClose(session) => CommandBody::SessionClose { session },
         BodyV1::PeerJoin(token, host, peer, proof) => {
@@ -451,10 +455,14 @@ fn to_prefix(text: &str) -> Result<Prefix, DecodeError> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::command::deploy_batch::DeployBatch;
 
     #[test]
     fn an_unknown_command_differs_from_a_malformed_one() {
-        assert_eq!(encode_bare(&BodyV1::SharedLeaseGrant(0))[..4], (BODIES - 1).to_le_bytes(), "the last variant");
+        let (reports, permits) = Default::default();
+        let last = DeployBatch { site: "".into(), read_at: Revision::ZERO, turn: None, reports, permits };
+        let last = encode_bare(&BodyV1::DeployBatch(DeployBatchV1::of(&last)));
+        assert_eq!(last[..4], (BODIES - 1).to_le_bytes(), "the last variant");
         let frame = |body: &[u8]| {
             encode_frame(StoreFrameKind::Request, VERSION, &RequestV1 { ticket: None, body: BorrowedBytes(body) })
         };

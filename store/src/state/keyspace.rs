@@ -9,6 +9,7 @@
 //! again.
 
 mod authority;
+mod deploys;
 mod derived;
 mod exports;
 mod ranges;
@@ -156,6 +157,7 @@ impl CommandContext<'_> {
             CommandBody::LeaseGrant { ttl_s } => self.lease_grant(ttl_s, false),
             CommandBody::SharedLeaseGrant { ttl_s } => self.lease_grant(ttl_s, true),
             CommandBody::RangeTxn(txn) => self.range_txn(&txn),
+            CommandBody::DeployBatch(batch) => self.deploy_batch(&batch),
             CommandBody::LeaseRevoke { lease } => self.lease_revoke(lease),
             CommandBody::LeaseExpire { leases } => Ok(self.lease_expire(&leases)),
             CommandBody::Acquire { lock, lease, count, wait } => self.acquire(&lock, lease, count, wait),

@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
+mod deploy_batches;
 mod golden;
 mod keyspace;
 mod random_commands;

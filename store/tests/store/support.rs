@@ -5,6 +5,7 @@
 use std::sync::Arc;
 
 use mgmt_consensus::PeerId;
+use mgmt_store::command::deploy_batch::{DeployBatch, ValueEdit};
 use mgmt_store::command::range_txn::{
     EntryNumber, Operand, PutLease, RangeCompare, RangeOp, RangePut, RangeRead, RangeTxn, ReadDetail, SortBy,
 };
@@ -64,6 +65,12 @@ pub(crate) fn command(origin: Origin, at_ms: u64, body: CommandBody) -> Command 
 
 fn change(kind: &str, name: &str, content: Option<&str>) -> ExportChange {
     ExportChange { kind: kind.into(), name: name.into(), value: content.map(value) }
+}
+
+fn sample_deploy_batch() -> DeployBatch {
+    let edit = |at, name| vec![(ValueEdit { at, removed: 2, inserted: value("new") }, vec![host(name), host("db")])];
+    let (reports, permits) = (edit(3, "web1"), edit(4, "web2"));
+    DeployBatch { site: "site".into(), read_at: Revision(5), turn: Some(value("turn")), reports, permits }
 }
 
 /// A transaction with each kind of comparison, order and operation.
@@ -159,6 +166,7 @@ pub(crate) fn bodies() -> Vec<(&'static str, CommandBody)> {
         ),
         ("range txn", CommandBody::RangeTxn(sample_range_txn())),
         ("shared lease grant", CommandBody::SharedLeaseGrant { ttl_s: 10 }),
+        ("deploy batch", CommandBody::DeployBatch(sample_deploy_batch())),
     ]
 }
 

@@ -43,6 +43,8 @@ const SSH_SERVERS: [&str; 2] = ["sshd", "dropbear"];
 const SSH_PORT: u16 = 22;
 /// A host that has been silent for longer is no witness.
 const WITNESS_SILENCE_MAX: Duration = Duration::from_secs(10);
+/// In a mesh with more hosts, attached hosts do not ask the leader which ones are silent.
+const LISTED_HOSTS_MAX: usize = 12;
 
 /// The ports of the listening sockets in a table of `/proc/net`, by the names of their descriptors. Those on loopback
 /// are useless to other hosts.
@@ -110,17 +112,39 @@ pub async fn reach_before(node: &Node, ports: BTreeSet<u16>) -> TrialBaseline {
     TrialBaseline { witnesses, mesh_port: mesh.into_iter().flatten().next(), ..TrialBaseline::default() }
 }
 
-/// Masters come first. They are asked for no port yet, because the search repeats its question.
+/// The hosts to ask, masters first. In a large mesh the leader must not list all hosts for each of them. There an
+/// attached host goes by what it knows itself, and so may wait in vain for a witness that is off.
+async fn witness_candidates(node: &Node) -> Vec<String> {
+    let (status, own) = (node.replica.status(), node.host.name.as_str());
+    let is_large = node.store.read(|keyspace| keyspace.hosts().nth(LISTED_HOSTS_MAX).is_some());
+    let mut hosts: Vec<_> = if is_large && node.replica.group().is_none() {
+        let is_master = |id| status.voters().iter().any(|voters| voters.contains(&id));
+        let mut members: Vec<_> = status.members().collect();
+        members.sort_by_key(|(id, _)| (status.leader != Some(*id), !is_master(*id)));
+        let attached = node.store.read(|keyspace| {
+            let is_attached = |peer| members.iter().all(|(_, member)| member.peer != peer);
+            let present =
+                keyspace.hosts().filter(|(host, peer, _)| is_attached(*peer) && keyspace.absence(host).is_none());
+            Vec::from_iter(present.take(WITNESSES_MAX + 1).map(|(host, ..)| host.to_string()))
+        });
+        members.iter().map(|(_, member)| member.host.clone()).chain(attached).collect()
+    } else {
+        let HostPresence { silent, masters } = HostPresence::ask(node).await.unwrap_or_default();
+        let mut hosts = Vec::from_iter(silent.into_iter().filter(|(_, it)| *it < WITNESS_SILENCE_MAX).map(|it| it.0));
+        hosts.sort_by_key(|host| !masters.contains(host));
+        hosts
+    };
+    hosts.retain(|host| host != own);
+    hosts.truncate(WITNESSES_MAX);
+    hosts
+}
+
+/// They are asked for no port yet, because the search repeats its question.
 async fn find_witnesses(node: &Node) -> BTreeMap<String, ReachResult> {
     let deadline = Instant::now() + SEARCH_TIME;
     loop {
-        let presence = HostPresence::ask(node).await.unwrap_or_default();
-        let is_candidate =
-            |(host, silent): &(&String, &Duration)| *host != node.host.name.as_str() && **silent < WITNESS_SILENCE_MAX;
-        let mut hosts: Vec<_> = presence.silent.iter().filter(is_candidate).map(|(host, _)| host.as_str()).collect();
-        hosts.sort_by_key(|host| !presence.masters.contains(*host));
-        hosts.truncate(WITNESSES_MAX);
-        let results = ask(node, |host| hosts.contains(&host), BTreeSet::new()).await;
+        let hosts = witness_candidates(node).await;
+        let results = ask(node, |host| hosts.iter().any(|it| it == host), BTreeSet::new()).await;
         if hosts.is_empty() || !results.is_empty() || Instant::now() > deadline {
             return results;
         }
@@ -151,7 +175,9 @@ async fn ask_again(
     let node = node?;
     let now = ask(node, |host| before.witnesses.contains_key(host), ports).await;
     // The witnesses may be off, while another host leads.
-    (!now.is_empty() || (node.replica.leading_term().is_none() && node.member_views().await.is_some())).then_some(now)
+    let has_leader =
+        async || node.replica.leading_term().is_none() && node.replica.read_barrier(ANSWER_TIMEOUT).await.is_ok();
+    (!now.is_empty() || has_leader().await).then_some(now)
 }
 
 /// Whether a member answers, if one did before the change.

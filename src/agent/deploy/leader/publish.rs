@@ -183,7 +183,7 @@ fn decision_transaction(
             .check_manifest(&manifest, unix_ms())
             .map_err(|why| not_allowed(format!("{} cannot continue: {why}. Deploy it again", turn.number)))?;
     }
-    let hosts = presence.hosts(records, Duration::ZERO, |_| Duration::ZERO);
+    let hosts = presence.hosts(&records.hosts(), turn.number, Duration::ZERO, |_| Duration::ZERO);
     let mut step =
         apply_decision(&manifest, &turn, &hosts, decision, &by).map_err(|why| Failure::new(Exit::Failed, why))?;
     step.turn.back = (decision == DeployDecision::Back).then(|| command.clone().into());

@@ -6,16 +6,18 @@ use std::time::Duration;
 use mgmt_base::diagnostic::Escaped;
 use mgmt_mesh::node::Node;
 use mgmt_store::command::Txn;
-use mgmt_store::{Space, StoreCallError};
+use mgmt_store::model::limits::LEVEL_SCALE;
+use mgmt_store::{CommandBody, CommandEffect, Revision, Space, StoreCallError};
 use tokio::time::{Instant, sleep};
 
 use crate::content_hash::ContentHash;
 use crate::deploy::peers::{STORE_TIMEOUT, changed_below};
-use crate::deploy::records::{DeployTurn, SiteRecords, TurnState, all_sites, put_record};
+use crate::deploy::records::{DeployTurn, SiteRecords, StoredHost, TurnState, all_sites, put_record};
 use crate::deploy::signed::keys::KeyList;
 use crate::deploy::signed::manifest::DeployManifest;
 use crate::deploy::signed::text::Signed;
 
+use super::batches::{step_batch, store_reports};
 use super::rollout::{RolloutHost, RolloutStep, decide_rollout};
 
 /// The time between two decisions: at least the first, and while a deploy is under way at most the second.
@@ -53,25 +55,25 @@ impl HostPresence {
         Some(presence)
     }
 
-    /// The hosts that obey a site. `unknown` is the silence of a host that the leader has not checked yet.
+    /// The hosts in the deploy of a version. `unknown` is the silence of a host that the leader has not checked yet.
     pub(super) fn hosts(
         &self,
-        records: SiteRecords<'_>,
+        stored: &[StoredHost],
+        number: u64,
         unknown: Duration,
         mut permit_age: impl FnMut(&str) -> Duration,
     ) -> Vec<RolloutHost> {
-        let (number, mut permits) = (records.turn().number, records.permits());
-        let host = |(name, report): (String, _)| RolloutHost {
-            is_master: self.masters.contains(&name),
-            silent: self.silent.get(&name).copied().unwrap_or(unknown),
-            permit: permits
-                .remove(&name)
-                .filter(|permit| permit.number == number)
-                .map(|permit| (permit, permit_age(&name))),
-            report,
-            name,
+        let host = |stored: &StoredHost| {
+            let (name, report) = (stored.name.to_string(), stored.report()?);
+            Some(RolloutHost {
+                is_master: self.masters.contains(&name),
+                silent: self.silent.get(&name).copied().unwrap_or(unknown),
+                permit: stored.permit().filter(|it| it.number == number).map(|it| (it, permit_age(&name))),
+                report,
+                name,
+            })
         };
-        records.reports().into_iter().filter(|(name, _)| mgmt_store::HostName::parse(name).is_ok()).map(host).collect()
+        stored.iter().filter_map(host).collect()
     }
 }
 
@@ -87,6 +89,27 @@ pub(super) fn step_transaction(records: SiteRecords<'_>, step: &RolloutStep) -> 
     txn
 }
 
+/// The command for a step that was decided from the state at a revision. `None` if it is out of date already.
+fn step_command(records: SiteRecords<'_>, step: &RolloutStep, read_at: Revision) -> Option<CommandBody> {
+    let mut premises = step.permits.keys().map(|host| format!("h/{host}")).chain(["step", "turn"].map(str::to_owned));
+    premises.all(|name| records.revision(&name) <= read_at).then(|| {
+        if records.keyspace.feature_level() >= LEVEL_SCALE {
+            CommandBody::DeployBatch(step_batch(records, step))
+        } else {
+            CommandBody::Txn(step_transaction(records, step))
+        }
+    })
+}
+
+/// Waits until a record has changed after a revision, or a host has sent a report.
+async fn wait_for_news(node: &Node, after: Revision) {
+    let prefixes = [Space::Deploys.prefix().to_owned()];
+    tokio::select! {
+        () = changed_below(node, &prefixes, after) => {}
+        () = node.member_health.deploy_reports.wait_for_report() => {}
+    }
+}
+
 /// When this leader first saw a deploy, and each of its permits.
 struct TurnClock {
     /// The number of the version, and of the decisions about it.
@@ -100,17 +123,23 @@ pub async fn lead_deploys(node: &Node) {
     let mut clocks: BTreeMap<ContentHash, TurnClock> = BTreeMap::new();
     loop {
         node.replica.wait_for_group().await;
+        let leads = node.replica.leading_term().is_some();
+        if leads {
+            // First, so that no permit is given while the report of a failure waits.
+            store_reports(node).await;
+        } else {
+            node.member_health.deploy_reports.drain();
+        }
         let (revision, start) = (node.store.revision(), Instant::now());
         let turns: Vec<_> = node.store.read(|keyspace| {
             let turns = all_sites(keyspace).into_iter().map(|site| (site, SiteRecords { keyspace, site }.turn()));
             turns.filter(|(_, turn)| turn.state.is_under_way()).collect()
         });
-        let leads = node.replica.leading_term().is_some();
         clocks.retain(|site, clock| {
             leads && turns.iter().any(|(other, turn)| other == site && clock.identity == (turn.number, turn.decisions))
         });
         if turns.is_empty() {
-            changed_below(node, &[Space::Deploys.prefix().to_owned()], revision).await;
+            wait_for_news(node, revision).await;
             sleep(STEP_INTERVAL_MIN).await;
             continue;
         }
@@ -132,11 +161,7 @@ pub async fn lead_deploys(node: &Node) {
         })
         .await;
         if leads {
-            let _due_or_changed = tokio::time::timeout(
-                STEP_INTERVAL_MAX,
-                changed_below(node, &[Space::Deploys.prefix().to_owned()], revision),
-            )
-            .await;
+            let _due_or_changed = tokio::time::timeout(STEP_INTERVAL_MAX, wait_for_news(node, revision)).await;
         }
     }
 }
@@ -147,33 +172,36 @@ async fn step(
     presence: &HostPresence,
     clock: &mut TurnClock,
 ) -> Result<(), StoreCallError> {
-    let age = clock.since.elapsed();
-    let decided = node.store.read(|keyspace| {
+    let (read_at, turn, manifest, stored) = node.store.read(|keyspace| {
         let records = SiteRecords { keyspace, site };
-        let turn = Some(records.turn())
-            .filter(|turn| turn.state.is_under_way() && (turn.number, turn.decisions) == clock.identity)?;
-        let hosts = presence
-            .hosts(records, age, |host| clock.permits.entry(host.to_owned()).or_insert_with(Instant::now).elapsed());
-        let step = match records
-            .get::<Signed<DeployManifest>>(&format!("m/{}", turn.number))
-            .filter(|manifest| manifest.number == turn.number)
-        {
-            Some(manifest) => decide_rollout(&manifest, &turn, &hosts, age),
-            None => {
-                let turn = DeployTurn {
-                    state: TurnState::Stopped,
-                    why: "the leader cannot read its manifest".to_owned(),
-                    ..turn.clone()
-                };
-                RolloutStep { turn, permits: BTreeMap::new() }
-            }
-        };
-        (step.turn != turn || !step.permits.is_empty()).then(|| (step_transaction(records, &step), step.turn))
+        let turn = records.turn();
+        let manifest = records.get::<Signed<DeployManifest>>(&format!("m/{}", turn.number));
+        (keyspace.revision(), turn, manifest, records.hosts())
     });
-    let Some((txn, turn)) = decided else { return Ok(()) };
+    if !turn.state.is_under_way() || (turn.number, turn.decisions) != clock.identity {
+        return Ok(());
+    }
+    let age = clock.since.elapsed();
+    let permit_age = |host: &str| clock.permits.entry(host.to_owned()).or_insert_with(Instant::now).elapsed();
+    let step = match manifest.filter(|manifest| manifest.number == turn.number) {
+        Some(manifest) => decide_rollout(&manifest, &turn, &presence.hosts(&stored, turn.number, age, permit_age), age),
+        None => {
+            let why = "the leader cannot read its manifest".to_owned();
+            RolloutStep {
+                turn: DeployTurn { state: TurnState::Stopped, why, ..turn.clone() },
+                permits: BTreeMap::new(),
+            }
+        }
+    };
+    if step.turn == turn && step.permits.is_empty() {
+        return Ok(());
+    }
+    let command = node.store.read(|keyspace| step_command(SiteRecords { keyspace, site }, &step, read_at));
+    let (Some(command), turn) = (command, step.turn) else { return Ok(()) };
     let keys = node.store.read(|keyspace| SiteRecords { keyspace, site }.get::<Signed<KeyList>>("keys/1"));
     let name = keys.map_or_else(|| site.to_string(), |list| list.name.clone());
-    match (node.client.txn(txn, STORE_TIMEOUT).await?.1, turn.state) {
+    let (_, effect) = node.client.call(command, STORE_TIMEOUT).await?;
+    match (matches!(effect, CommandEffect::Txn { held: true, .. }), turn.state) {
         (true, TurnState::Done) => tracing::info!("deploy: {} of {} is done", turn.number, Escaped(&name)),
         (true, TurnState::Stopped) => {
             tracing::warn!("deploy: {} of {} stopped: {}", turn.number, Escaped(&name), Escaped(&turn.why))

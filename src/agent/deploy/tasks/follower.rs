@@ -9,7 +9,6 @@ use mgmt_base::time::unix_ms;
 use mgmt_mesh::node::Node;
 use mgmt_site::host_choice::label_list;
 use mgmt_store::Revision;
-use mgmt_store::command::{Compare, Txn};
 use tokio::task::block_in_place;
 use tokio::time::sleep;
 
@@ -19,18 +18,18 @@ use crate::deploy::agent_state::{HostDeploys, RetryRequest, locked};
 use crate::deploy::host::choice::SiteOffer;
 use crate::deploy::host::labels::PinnedLabels;
 use crate::deploy::host::machine::{DeployEvent, WAIT_DELAY};
+use crate::deploy::host::reporting::{REPORT_TIMEOUT, ReportWrite};
 use crate::deploy::host::state::{HostDeployState, HostStanding};
 use crate::deploy::peers::{changed_below, fetch_bundle};
 use crate::deploy::records::{
-    HostReport, HostStage, OfferReport, SiteRecords, TrialNotes, Untried, all_sites, follow_key_lists, put_record,
-    site_key, token_labels,
+    HostReport, HostStage, OfferReport, SiteRecords, TrialNotes, Untried, all_sites, follow_key_lists, site_key,
+    token_labels,
 };
 use crate::deploy::signed::manifest::DeployManifest;
 use crate::deploy::signed::text::Signed;
 use crate::deploy::tasks::agent::RunningAgent;
 use crate::obeyed_site::ObeyedSite;
 
-const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The least time between two rounds, whatever the store does.
 const ROUND_INTERVAL: Duration = Duration::from_millis(20);
 /// The delay before the host looks again at a late failure, and at paths that it could not restore.
@@ -257,7 +256,7 @@ impl SiteFollower {
         }
         let Some((node, site)) = deploys.mesh.node().zip(deploys.obedience()) else { return };
         let delay = self.lack().map(|_| if self.late_failure.is_some() { LEFTOVER_INTERVAL } else { LACK_INTERVAL });
-        let is_reported = self.report(&node, site.id, Vec::new()).await;
+        let is_reported = self.report(&node, site.id).await;
         self.retry_within(if is_reported { delay } else { Some(WAIT_DELAY / 3) });
     }
 
@@ -291,34 +290,37 @@ impl SiteFollower {
         }
     }
 
-    /// Writes the report of this host, if it differs or there are conditions. Returns whether the store has it.
-    pub(super) async fn report(&self, node: &Node, site: ContentHash, mut compare: Vec<Compare>) -> bool {
-        let (deploys, name) = (self.control.deploys(), format!("h/{}", node.host.name));
+    fn own_report(&self, node: &Node, site: ContentHash) -> HostReport {
+        let deploys = self.control.deploys();
         let standing = HostStanding {
             labels: self.control.options().site.facts.labels,
             pinned: PinnedLabels { peer: node.host.peer.to_string(), ..self.pinned.clone() },
             lack: self.lack(),
         };
-        let report = deploys.state().report(site, locked(&deploys.offer).clone(), standing);
-        let (stored, unchanged) = node.store.read(|keyspace| {
+        deploys.state().report(site, locked(&deploys.offer).clone(), standing)
+    }
+
+    /// Writes the report of this host, if it differs. Returns whether the store has it.
+    pub(super) async fn report(&self, node: &Node, site: ContentHash) -> bool {
+        let (host, report) = (node.host.name.as_str(), self.own_report(node, site));
+        let write = node.store.read(|keyspace| {
             let records = SiteRecords { keyspace, site };
-            (records.get::<HostReport>(&name), records.unchanged(&name))
+            let is_new = records.get::<HostReport>(&format!("h/{host}")).as_ref() != Some(&report);
+            // Without the keys of the site, the store takes no report.
+            (is_new && report.keys > 0).then(|| ReportWrite::new(records, host, &report, false))
         });
-        // Without the keys of the site, the store takes no report.
-        if report.keys == 0 || (compare.is_empty() && stored.as_ref() == Some(&report)) {
-            return true;
-        }
-        // A write that has timed out must not overtake a later one.
-        compare.push(unchanged);
-        let result = node
-            .client
-            .txn(Txn { compare, then: vec![put_record(site, &name, &report)], otherwise: Vec::new() }, REPORT_TIMEOUT)
-            .await;
-        if let Ok((revision, _)) = result {
-            let _applied_or_late =
-                tokio::time::timeout(REPORT_TIMEOUT, node.store.changed_since(Revision(revision.0.saturating_sub(1))))
-                    .await;
-        }
-        matches!(result, Ok((_, true)))
+        let Some(write) = write else { return true };
+        write.store(node).await
+    }
+
+    /// Writes the report of this host while the store has this offer. Returns whether that has succeeded.
+    pub(super) async fn claim(&self, node: &Node, site: ContentHash, offer: &SiteOffer) -> bool {
+        let (host, report) = (node.host.name.as_str(), self.own_report(node, site));
+        let write = node.store.read(|keyspace| {
+            let records = SiteRecords { keyspace, site };
+            (SiteOffer::read(records, host) == *offer).then(|| ReportWrite::new(records, host, &report, true))
+        });
+        let Some(write) = write else { return false };
+        write.store(node).await
     }
 }

@@ -25,7 +25,7 @@ use crate::deploy::leader::publish::{publish, stored_trust};
 use crate::deploy::leader::task::HostPresence;
 use crate::deploy::messages::{FleetAnswer, FleetQuestion, FleetRequest, OperatorRequest, SiteHost, SiteSnapshot};
 use crate::deploy::peers::{call_hosts, call_leader, distribute_bundle, fetch_bundle, with_blobs};
-use crate::deploy::records::{HostReport, SiteRecords, all_sites, token_labels};
+use crate::deploy::records::{SiteRecords, StoredHost, all_sites, token_labels};
 use crate::deploy::signed::command::{OperatorAction, OperatorCommand};
 use crate::deploy::signed::text::Signed;
 use crate::deploy::tasks::agent::{DetailsReader, RunningAgent};
@@ -173,29 +173,20 @@ async fn details_of(node: &Node, host: &str) -> Result<HostDetails, Failure> {
 async fn snapshot(node: &Node, site: ContentHash, texts: bool) -> SiteSnapshot {
     let (presence, is_confirmed) = tokio::join!(HostPresence::ask(node), catch_up(node));
     let presence = presence.unwrap_or_default();
-    node.store.read(|keyspace| {
+    let (stored, (keys, manifests), turn) = node.store.read(|keyspace| {
         let records = SiteRecords { keyspace, site };
-        let mut permits = records.permits();
-        let host = |(name, report): (String, HostReport)| {
-            let labels = records.labels(&name, &report);
-            let silent_ms = presence.silent.get(&name).and_then(|silent| u64::try_from(silent.as_millis()).ok());
-            let host = SiteHost {
-                permit: permits.remove(&name),
-                labels,
-                is_master: presence.masters.contains(&name),
-                silent_ms,
-                report,
-            };
-            (name, host)
-        };
-        let (keys, manifests) = if texts {
-            (records.key_lists(0), records.manifests().into_values().collect())
-        } else {
-            Default::default()
-        };
-        let hosts = records.reports().into_iter().map(host).collect();
-        SiteSnapshot { keys, manifests, turn: records.turn(), hosts, is_unconfirmed: !is_confirmed }
-    })
+        let texts = texts.then(|| (records.key_lists(0), records.manifests().into_values().collect()));
+        (records.hosts(), texts.unwrap_or_default(), records.turn())
+    });
+    let host = |stored: &StoredHost| {
+        let (name, report) = (stored.name.to_string(), stored.report()?);
+        let labels = node.store.read(|keyspace| SiteRecords { keyspace, site }.labels(&name, &report));
+        let silent_ms = presence.silent.get(&name).and_then(|silent| u64::try_from(silent.as_millis()).ok());
+        let is_master = presence.masters.contains(&name);
+        Some((name, SiteHost { permit: stored.permit(), labels, is_master, silent_ms, report }))
+    };
+    let hosts = stored.iter().filter_map(host).collect();
+    SiteSnapshot { keys, manifests, turn, hosts, is_unconfirmed: !is_confirmed }
 }
 
 /// Asks the hosts that may be meant, by the labels of their tokens and by those that they have reported.
@@ -206,13 +197,16 @@ async fn ask(
     wait: Duration,
 ) -> BTreeMap<String, FleetAnswer> {
     let hosts = hosts.unwrap_or_else(|| {
+        let of_site = |site| {
+            let stored = node.store.read(|keyspace| SiteRecords { keyspace, site }.hosts());
+            stored.into_iter().filter_map(move |stored| {
+                let (host, report) = (stored.name.to_string(), stored.report()?);
+                let labels = node.store.read(|keyspace| SiteRecords { keyspace, site }.labels(&host, &report));
+                Some((host, labels))
+            })
+        };
+        let labels: BTreeMap<_, _> = node.store.read(all_sites).into_iter().flat_map(of_site).collect();
         node.store.read(|keyspace| {
-            let of_site = |records: SiteRecords<'_>| {
-                let reports = records.reports().into_iter();
-                reports.map(|(host, report)| (records.labels(&host, &report), host)).collect::<Vec<_>>()
-            };
-            let labels = all_sites(keyspace).into_iter().flat_map(|site| of_site(SiteRecords { keyspace, site }));
-            let labels: BTreeMap<_, _> = labels.map(|(labels, host)| (host, labels)).collect();
             let may_be_meant = |host: &String| match labels.get(host) {
                 Some(labels) => question.hosts().matches(host, labels),
                 None => question.hosts().may_match(host, &token_labels(keyspace, host)),

@@ -30,7 +30,7 @@ use crate::deploy::host::machine::{DeployAction, DeployEvent, DeployMachine, Dep
 use crate::deploy::host::probation::ResourceHealth;
 use crate::deploy::host::reach::{call_members, closed_mesh_port, probe, reach_before, ssh_ports};
 use crate::deploy::host::state::{HostDeployState, StateChange, TrialBaseline, VersionTrial};
-use crate::deploy::records::{HostStage, OfferReport, SiteRecords};
+use crate::deploy::records::{HostStage, OfferReport};
 use crate::deploy::signed::keys::KeyRight;
 use crate::deploy::signed::manifest::{CheckTime, DeployManifest};
 use crate::deploy::signed::text::Signed;
@@ -229,7 +229,7 @@ impl TrialHost {
         report: &OfferReport,
         offer: &SiteOffer,
     ) -> Result<Option<TrialBaseline>, Failure> {
-        let (control, deploys, host) = (&self.control, self.control.deploys(), self.control.hostname());
+        let (control, deploys) = (&self.control, self.control.deploys());
         self.run_checks(manifest, CheckTime::BeforeChange).await.map_err(|why| {
             let remedy = "repair that, give the check `before: false`, or deploy with --no-checks";
             Failure::new(Exit::Failed, format!("{why} already: {remedy}"))
@@ -241,14 +241,8 @@ impl TrialHost {
             ports.extend(&manifest.policy.reach);
             self.reached = Some((manifest.hash(), reach_before(&node, ports).await));
         }
-        let conditions = node.store.read(|keyspace| {
-            let records = SiteRecords { keyspace, site: manifest.site };
-            (SiteOffer::read(records, host) == *offer)
-                .then(|| vec![records.unchanged("turn"), records.unchanged(&format!("go/{host}"))])
-        });
-        let Some(conditions) = conditions else { return Ok(None) };
         *locked(&deploys.offer) = Some(OfferReport { stage: HostStage::Takes, ..report.clone() });
-        let is_claimed = self.follower.report(&node, manifest.site, conditions).await;
+        let is_claimed = self.follower.claim(&node, manifest.site, offer).await;
         *locked(&deploys.offer) = None;
         let baseline = deploys.state().baseline(control.health().resources.iter());
         let has_login = deploys.logins.is_present(manifest.hash());
@@ -304,15 +298,17 @@ impl TrialHost {
         if !delay.is_zero() {
             sleep(delay.max((self.sample_cost * SAMPLE_REST.0).min(SAMPLE_REST.1))).await;
         }
-        let (control, deploys, start) = (&self.control, self.control.deploys(), Instant::now());
+        let (control, deploys) = (&self.control, self.control.deploys());
         let mut sample = TrialSample { login: deploys.logins.verdict(trial.manifest.hash()), ..TrialSample::default() };
-        if let Some((node, site)) = deploys.mesh.node().zip(deploys.obedience()).filter(|_| start >= self.report_at) {
+        if let Some((node, site)) =
+            deploys.mesh.node().zip(deploys.obedience()).filter(|_| Instant::now() >= self.report_at)
+        {
             sample.offer = deploys.read_offer(&node, &site).ok();
-            if !self.follower.report(&node, site.id, Vec::new()).await {
+            if !self.follower.report(&node, site.id).await {
                 self.report_at = Instant::now() + REPORT_INTERVAL;
             }
         }
-        let index = control.index();
+        let (start, index) = (Instant::now(), control.index());
         let facts = self.facts(&trial.baseline, &trial.manifest.removals);
         let refusal = verdict(&facts, Consumer::Trial).conditions_with(Grade::Critical).next().map(ToString::to_string);
         sample.refusal = locked(&deploys.damage).clone().or(refusal);
@@ -406,7 +402,7 @@ impl TrialHost {
         }
         drop(deploys.switch(SiteSwitch::Clear).await);
         if let Some(node) = deploys.mesh.node() {
-            self.follower.report(&node, trial.manifest.site, Vec::new()).await;
+            self.follower.report(&node, trial.manifest.site).await;
         }
         self.wait_until_idle(CANCEL_WAIT).await;
     }

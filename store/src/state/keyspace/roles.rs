@@ -49,6 +49,7 @@ pub(super) fn check_role(level: u32, role: PeerRole, origin: &Origin, body: &Com
         CommandBody::PeerAbsent { .. } | CommandBody::PeerJoin { .. } | CommandBody::TokenGrant { .. } => {
             (PeerRole::Master, Denied::Role)
         }
+        CommandBody::DeployBatch(_) => (PeerRole::Master, Denied::Role),
         body if is_mesh_maintenance(body) => (PeerRole::Master, Denied::Role),
         _ => (PeerRole::Admin, Denied::Role),
     };

@@ -48,6 +48,8 @@ mod floor;
 mod kv_pipe;
 #[path = "host/light.rs"]
 mod light;
+#[path = "host/light_deploy.rs"]
+mod light_deploy;
 #[path = "host/light_host.rs"]
 mod light_host;
 #[path = "host/light_process.rs"]
@@ -131,6 +133,7 @@ const LARGE_ROWS: &[Row] = &[
     ("light", light::costs),
     ("light-feeder", light::killed_feeder),
     ("light-leases", light::leases),
+    ("light-deploy", light_deploy::deploy),
     ("light-join", light::new_host),
 ];
 

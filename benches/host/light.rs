@@ -33,7 +33,7 @@ pub(crate) struct LightMesh<'a> {
 }
 
 /// Three masters and ten agents.
-fn start_real_hosts<'a>(bench: &BenchRun, binary: &'a MgmtBinary) -> BenchFleet<'a> {
+pub(crate) fn start_real_hosts<'a>(bench: &BenchRun, binary: &'a MgmtBinary) -> BenchFleet<'a> {
     let mut fleet = BenchFleet::new(bench, binary);
     (0..REAL_AGENTS).for_each(|_| fleet.start(IDLE_GRAPH));
     wait_until_up(&fleet, fleet.hosts.len());
@@ -62,7 +62,7 @@ fn position_of(name: &str) -> usize {
     name.trim_start_matches('h').parse().expect("the name of a real host")
 }
 
-fn masters_cpu_millis(fleet: &BenchFleet<'_>) -> f64 {
+pub(crate) fn masters_cpu_millis(fleet: &BenchFleet<'_>) -> f64 {
     fleet.hosts[..MASTERS].iter().map(cpu_millis).sum()
 }
 

@@ -40,6 +40,7 @@ use openraft::impls::TokioRuntime;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
+use crate::light_deploy::answer_fleet_request;
 use crate::tools::STEP_TIME_MAX;
 
 /// As for a real agent: the time between two health reports, and between two requests for the digests of a master.
@@ -163,6 +164,9 @@ impl RequestHandler for LightMachine {
                 converged: true,
                 ..HostStatus::default()
             })),
+            Ok(MemberRequest::Query(PeerQuery::Fleet { text })) if let Some(text) = answer_fleet_request(&text) => {
+                PeerQueryAnswer::Fleet { text }
+            }
             _ => PeerQueryAnswer::refused(RejectionKind::Other, "a light host has no engine"),
         };
         Box::pin(std::future::ready(MemberResponse::Query(answer).encode()))

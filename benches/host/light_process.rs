@@ -9,12 +9,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
+use mgmt_agent::content_hash::ContentHash;
 use mgmt_consensus::pki::token::JoinToken;
 use mgmt_store::{Keyspace, LeaseId};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
+use crate::light_deploy::LightFollower;
 use crate::light_host::{AdmittedHost, LightHost, LightShared};
 use crate::supervisor::BenchProcess;
 use crate::tools::STEP_TIME_MAX;
@@ -39,6 +41,8 @@ pub(crate) enum LightRequest {
     OpenLeases,
     /// → the number of leases in the store
     CountLeases,
+    /// Each host obeys this site from then on. → nothing
+    Obey(ContentHash),
 }
 
 /// The bench's end of the process.
@@ -142,6 +146,10 @@ async fn answer(request: LightRequest, shared: &LightShared, hosts: &[LightHost]
                 tokio::spawn(keep_lease(host, lease));
             };
             stream::iter(hosts.iter().cloned()).for_each_concurrent(STARTS_MAX, open).await;
+            Value::Null
+        }
+        LightRequest::Obey(site) => {
+            hosts.iter().for_each(|host| drop(tokio::spawn(LightFollower::run(host.clone(), site))));
             Value::Null
         }
         LightRequest::CountLeases => json!(shared.store.read(|keyspace| keyspace.leases().count())),

@@ -11,11 +11,13 @@ use crate::fleet::{BenchFleet, MASTERS, SETTLE_TIME, wait_for_text};
 use crate::light_process::{LightHosts, LightRequest};
 use crate::process::{cpu_millis, memory_mib};
 use crate::supervisor::run_to_exit;
-use crate::tools::{BenchRun, MgmtBinary, json_output, median, millis_since, wait_until};
+use crate::tools::{BenchRun, MgmtBinary, json_output, median, millis_since, wait_within};
 
 pub(crate) const REAL_AGENTS: usize = 10;
 pub(crate) const NEVER: FigureTarget = FigureTarget::AtMost(0.0);
 const IDLE_GRAPH: &str = "collect: [{kind: noop}]\n";
+/// Light hosts that have waited for the admission of the others were recorded as absent, and the leader clears 50 a second.
+const UP_TIME_MAX: Duration = Duration::from_secs(600);
 /// The time between two samples of `light-feeder`: a write, and the list of members.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(10);
 /// The end of the line that the leader logs about a host that is down.
@@ -47,7 +49,7 @@ fn members(fleet: &BenchFleet<'_>, host: usize) -> Option<MemberList> {
 /// Waits until the leader hears this many hosts, and nothing is written any more. Returns the position of the leader.
 fn wait_until_up(fleet: &BenchFleet<'_>, count: usize) -> usize {
     let (mut leader, mut revision) = (None, None);
-    wait_until("all hosts are up", Duration::from_secs(2), || {
+    wait_within(UP_TIME_MAX, "all hosts are up", Duration::from_secs(2), || {
         let Some(list) = members(fleet, 0) else { return false };
         let newest = list.members.iter().map(|member| member.revision).max();
         leader = list.leader;

@@ -17,7 +17,7 @@ use mgmt_consensus::disk::simulated::{DiskImage, SimulatedDisk};
 use mgmt_consensus::log_store::LogStoreOptions;
 use mgmt_consensus::log_store::index::memory::MemoryIndexOpener;
 use mgmt_consensus::machine::{ApplyError, FrozenState};
-use mgmt_consensus::participant::AttachOptions;
+use mgmt_consensus::participant::{AttachOptions, FeedStatus};
 use mgmt_consensus::pki::KeyPair;
 use mgmt_consensus::pki::token::JoinToken;
 use mgmt_consensus::platform::random_u64;
@@ -222,7 +222,7 @@ impl AdmittedHost {
         let client = LightClient::new(store_proposer(&replica), store, watches, name, STEP_TIME_MAX);
         let signer = hex(&self.joined.credentials.ca_certificates[0].key_hash());
         let host = LightHost { own: self.own.clone(), replica, client, position, disk, signer };
-        host.wait_until_current().await;
+        host.wait_for_feed(|feed| feed.feeder.is_some()).await;
         host
     }
 }
@@ -243,11 +243,11 @@ pub(crate) struct LightHost {
 }
 
 impl LightHost {
-    async fn wait_until_current(&self) {
+    pub(crate) async fn wait_for_feed(&self, is_ready: fn(FeedStatus) -> bool) {
         loop {
             let changed = self.replica.changed();
             assert_eq!(self.replica.fault(), None);
-            if self.replica.feed().is_some_and(|feed| feed.is_current) {
+            if self.replica.feed().is_some_and(is_ready) {
                 return;
             }
             changed.await;
@@ -276,7 +276,7 @@ impl LightHost {
     async fn report_health(&self) {
         let leadership = || Some(self.replica.status()).map(|status| (status.leader, status.term));
         loop {
-            self.wait_until_current().await;
+            self.wait_for_feed(|feed| feed.is_current).await;
             let (reported, signer, unix_ms) = (leadership(), self.signer.clone(), Some(mgmt_base::time::unix_ms()));
             let health = HealthReport { uptime_ms: self.replica.now_ms(), signer, unix_ms, ..HealthReport::default() };
             let request = MemberRequest::Leader(LeaderRequest::Health(health));

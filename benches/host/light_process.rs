@@ -112,7 +112,8 @@ async fn start_hosts(seed: SocketAddr, token: &JoinToken, count: usize) -> (Arc<
         tokio::spawn(host.clone().run_upkeep());
         host
     });
-    let hosts = starts.buffer_unordered(STARTS_MAX).collect().await;
+    let hosts: Vec<_> = starts.buffer_unordered(STARTS_MAX).collect().await;
+    stream::iter(&hosts).for_each(|host| host.wait_for_feed(|feed| feed.is_current)).await;
     (shared, hosts)
 }
 

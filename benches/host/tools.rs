@@ -142,8 +142,13 @@ pub(crate) fn millis_since(began: Instant) -> f64 {
 }
 
 /// Asks again after each delay, until the condition holds.
-pub(crate) fn wait_until(what: &str, delay: Duration, mut holds: impl FnMut() -> bool) {
-    let end = Instant::now() + STEP_TIME_MAX;
+pub(crate) fn wait_until(what: &str, delay: Duration, holds: impl FnMut() -> bool) {
+    wait_within(STEP_TIME_MAX, what, delay, holds);
+}
+
+/// The same with another time limit.
+pub(crate) fn wait_within(limit: Duration, what: &str, delay: Duration, mut holds: impl FnMut() -> bool) {
+    let end = Instant::now() + limit;
     while !holds() {
         assert!(Instant::now() < end, "timed out: {what}");
         std::thread::sleep(delay);

@@ -51,3 +51,46 @@ impl<G: Platform> QuorumMark<G> {
         self.age() < MARK_AGE_MAX
     }
 }
+
+/// The marks that a host has got, and whose indices it has not applied yet. While there are writes, the mark of an answer
+/// is often ahead of its entries, and is only reached with the next round. That takes seconds on a large feeder.
+pub(crate) struct PendingMarks<G: Platform> {
+    earlier: Option<QuorumMark<G>>,
+    latest: Option<QuorumMark<G>>,
+}
+
+impl<G: Platform> PendingMarks<G> {
+    pub(crate) const fn new() -> Self {
+        Self { earlier: None, latest: None }
+    }
+
+    /// Adds the mark of an answer, before its entries are applied.
+    pub(crate) fn add(&mut self, mark: Option<QuorumMark<G>>) {
+        let before = std::mem::replace(&mut self.latest, mark);
+        if !self.earlier.as_ref().is_some_and(QuorumMark::is_fresh) {
+            self.earlier = before;
+        }
+    }
+
+    /// Removes the marks at or below an index, and returns the latest of them.
+    pub(crate) fn take_reached(&mut self, index: u64) -> Option<QuorumMark<G>> {
+        let [earlier, latest] = [&mut self.earlier, &mut self.latest].map(|it| it.take_if(|mark| mark.index <= index));
+        latest.or(earlier)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::platform::NativePlatform;
+
+    #[test]
+    fn a_host_that_is_always_a_long_round_behind_reaches_each_mark() {
+        let mut marks = PendingMarks::<NativePlatform>::new();
+        let reached = [10, 20, 30, 40].map(|fed| {
+            marks.add(Some(QuorumMark::new(fed + 1, MARK_AGE_MAX)));
+            marks.take_reached(fed).map(|mark| mark.index)
+        });
+        assert_eq!(reached, [None, Some(11), Some(21), Some(31)]);
+    }
+}

@@ -16,7 +16,7 @@ use tokio::sync::Notify;
 
 use crate::feeder::hosts::hold_ms;
 use crate::feeder::locked;
-use crate::feeder::mark::{MARK_AGE_MAX, QuorumMark, Stopwatch};
+use crate::feeder::mark::{MARK_AGE_MAX, PendingMarks, QuorumMark, Stopwatch};
 use crate::identity::{Incarnation, PeerId, PeerIdentity, RaftId};
 use crate::machine::StateMachine;
 use crate::mutant::{self, Mutant};
@@ -83,8 +83,7 @@ pub(crate) struct AttachmentState<G: Platform, M> {
     quality: FeederQuality,
     /// The youngest mark whose index is applied here.
     pub(crate) mark: Option<QuorumMark<G>>,
-    /// A mark whose index is not applied yet.
-    pending_mark: Option<QuorumMark<G>>,
+    pending_marks: PendingMarks<G>,
     pub(crate) hold: Duration,
     leader: Option<RaftId>,
     term: u64,
@@ -141,7 +140,7 @@ impl<G: Platform, M: StateMachine> Attachment<G, M> {
             feeder: None,
             quality: FeederQuality::Silent,
             mark: None,
-            pending_mark: None,
+            pending_marks: PendingMarks::new(),
             hold: Duration::from_millis(hold_ms(0)),
             leader: None,
             term: 0,
@@ -352,11 +351,8 @@ impl<G: Platform, M: StateMachine> Attachment<G, M> {
         self.update(|state| {
             (state.quality, state.refusal, state.hold) = (quality, None, update.hold.min(ANSWER_TIMEOUT));
             (state.leader, state.term, state.is_invited) = (update.leader, update.term, update.is_invited);
-            // A host that is always a round behind must still reach a mark.
-            if quality != FeederQuality::WentBack
-                && state.pending_mark.as_ref().is_none_or(|pending| !pending.is_fresh())
-            {
-                state.pending_mark = mark;
+            if quality != FeederQuality::WentBack {
+                state.pending_marks.add(mark);
             }
         });
         update.questions.into_iter().for_each(|question| self.answer_question(feeder, question));
@@ -462,7 +458,7 @@ impl<G: Platform, M: StateMachine> Attachment<G, M> {
 impl<G: Platform, M> AttachmentState<G, M> {
     fn confirm_mark(&mut self) {
         let index = self.index();
-        if let Some(reached) = self.pending_mark.take_if(|mark| mark.index <= index)
+        if let Some(reached) = self.pending_marks.take_reached(index)
             && self.mark.as_ref().is_none_or(|known| reached.age() < known.age())
         {
             self.mark = Some(reached);

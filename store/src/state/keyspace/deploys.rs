@@ -18,7 +18,7 @@ impl CommandContext<'_> {
             let key = Key::parse(&format!("{}{}/{name}", Space::Deploys.prefix(), batch.site));
             key.ok().filter(|_| !batch.site.contains('/')).ok_or(CommandError::Malformed)
         };
-        let entry = |key: &Key| self.tables.keys.get(key.as_str());
+        let entry = |key: &Key| self.tables.keys.get(key.as_bytes());
         let is_unchanged = |key: &Key| entry(key).is_none_or(|entry| entry.mod_revision <= batch.read_at);
         let (turn, step) = (key("turn")?, key("step")?);
         if batch.reports.iter().chain(&batch.permits).map(|(_, hosts)| hosts.len()).sum::<usize>() > TXN_OPS_MAX {

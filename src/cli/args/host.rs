@@ -322,7 +322,7 @@ pub struct StatusArgs {
     /// The agent to ask.
     #[command(flatten)]
     pub agent: ReachArgs,
-    /// List all resources, not only those that are not in the desired state
+    /// List all resources and hosts, not only those that need attention
     #[arg(long)]
     pub all: bool,
     /// Print one line for a monitoring system, and exit with 0 (ok), 1 (warning), 2 (critical) or 3 (unknown)

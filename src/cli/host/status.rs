@@ -28,7 +28,7 @@ use crate::cli::print::{Colour, OutputArgs, ResultStyle, cell};
 pub fn run(args: &args::StatusArgs, style: ResultStyle) -> Result<Exit, Failure> {
     let agent = if args.local { args.agent.reach_named()? } else { args.agent.reach_for(Subject::HostOrMesh)? };
     let status: Verbatim<AgentStatus> = agent.connect()?.status(args.all, args.local)?;
-    print_status(&status, &args.output, style).map(|()| Exit::Done)
+    print_status(&status, &args.output, args.all, style).map(|()| Exit::Done)
 }
 
 /// Runs `mgmt recheck`.
@@ -40,20 +40,26 @@ pub fn recheck(args: &args::RecheckArgs, style: ResultStyle) -> Result<Exit, Fai
     tracing::info!("checking everything; the agent continues after ^C");
     agent.request_host::<()>(HostControlRequest::Recheck)?;
     let status: Verbatim<AgentStatus> = connect_to_agent(&args.host_dir)?.status(false, true)?;
-    print_status(&status, &args.output, style)?;
+    print_status(&status, &args.output, false, style)?;
     let has_failed = verdict(&HealthFacts::of_status(&status), Consumer::Check).grade() == Grade::Critical;
     let lacks_version = status.deploy.as_ref().is_some_and(|deploy| deploy.lacks.is_some());
     Ok(if has_failed || lacks_version { Exit::Failed } else { Exit::Done })
 }
 
-fn print_status(status: &Verbatim<AgentStatus>, output: &OutputArgs, style: ResultStyle) -> Result<(), Failure> {
+fn print_status(
+    status: &Verbatim<AgentStatus>,
+    output: &OutputArgs,
+    all: bool,
+    style: ResultStyle,
+) -> Result<(), Failure> {
     let mut out = std::io::stdout().lock();
-    let result = if output.is_data() { output.write(status, &mut out) } else { write!(out, "{}", text(status, style)) };
+    let result =
+        if output.is_data() { output.write(status, &mut out) } else { write!(out, "{}", text(status, all, style)) };
     result.map_err(|e| Failure::output(&e))
 }
 
 /// The status as text.
-fn text(status: &AgentStatus, style: ResultStyle) -> String {
+fn text(status: &AgentStatus, all: bool, style: ResultStyle) -> String {
     let graph = &status.graph;
     let facts = HealthFacts::of_status(status);
     let verdict = verdict(&facts, Consumer::Run);
@@ -98,7 +104,7 @@ fn text(status: &AgentStatus, style: ResultStyle) -> String {
     ];
     lines.extend(details.into_iter().flatten().map(|line| style.fold(&line)));
     lines.extend(status.resources.iter().chain(&status.postponed).map(|resource| resource_line(resource, style)));
-    lines.concat() + &members_table(status.peers.as_deref().unwrap_or_default(), style)
+    lines.concat() + &members_table(status.peers.as_deref().unwrap_or_default(), all, style)
 }
 
 /// Why nothing is changed, the warnings and notes of the agent, and the pauses.
@@ -148,54 +154,67 @@ fn printable_list(names: &[String]) -> String {
 /// Columns of the members that are left out first if the terminal is too narrow.
 const LEAST_IMPORTANT_COLUMNS: [&str; 4] = ["revision", "resources", "changes", "graph"];
 
-/// A table of all members, followed by their problems. Empty without a mesh.
-fn members_table(peers: &[PeerStatus], style: ResultStyle) -> String {
-    if peers.is_empty() {
-        return String::new();
+/// Without `--all`, the table has at most this many members.
+const MEMBERS_SHOWN_MAX: usize = 20;
+
+/// A table of members, followed by their problems. Of many members it has only those with problems. Empty without a mesh.
+fn members_table(peers: &[PeerStatus], all: bool, style: ResultStyle) -> String {
+    let mut shown: Vec<_> = peers.iter().map(|peer| (peer, member_problems(peer))).collect();
+    let mut summary = None;
+    if !all && peers.len() > MEMBERS_SHOWN_MAX {
+        shown.retain(|(_, problems)| !problems.is_empty());
+        // Many hosts that are off must not hide a master, or a host on which something fails.
+        shown.sort_by_key(|(peer, _)| (peer.member.role != MemberRole::Master, !peer.answered));
+        let (well, more) = (peers.len() - shown.len(), shown.len().saturating_sub(MEMBERS_SHOWN_MAX));
+        shown.truncate(MEMBERS_SHOWN_MAX);
+        let parts = [(more, "with problems"), (well, "without problems")].into_iter().filter(|(count, _)| *count > 0);
+        let parts: Vec<_> = parts.map(|(count, what)| format!("{} {what}", counted(count as u64, "host"))).collect();
+        summary = Some(format!("not listed: {}; `mgmt status --all` lists all", parts.join(", ")));
     }
     let header = ["host", "role", "state", "revision", "graph", "resources", "idle since", "changes", "failures"];
-    let mut rows = vec![header.map(str::to_owned).to_vec()];
-    let mut problems = String::new();
-    for peer in peers {
-        let (member, graph) = (&peer.member, peer.graph.as_ref());
-        let is_working = peer.answered && peer.converged != Some(true);
-        rows.push(vec![
-            member.host.clone(),
-            if peer.leads { "master, leads" } else { member.role.word() }.to_owned(),
-            if peer.answered || member.state == MemberState::Down { member.state.word() } else { "no answer" }
-                .to_owned(),
-            cell(member.revision),
-            cell(graph.map(|graph| &graph.name)),
-            cell(graph.map(|graph| graph.vertices)),
-            if is_working { "working".to_owned() } else { cell(peer.converged_since.as_ref()) },
-            cell(peer.changes),
-            cell(peer.failures),
-        ]);
-        let host = Printable(&member.host);
-        if let Some(why) = &peer.why {
-            problems += &format!("  {host}: {}\n", Escaped(why));
-        }
-        if let Some(error) = graph.and_then(|graph| graph.error.as_ref()) {
-            problems += &format!("  {host}: the graph file cannot be loaded any more: {}\n", Escaped(error));
-        } else if let Some(why) = peer.summary.as_ref().and_then(|summary| summary.refusal.as_ref()) {
-            problems += &format!("  {host}: {}\n", Escaped(why));
-        } else if let Some((done, runs)) = peer.summary.as_ref().and_then(|it| it.lacks.zip(it.deployed)) {
-            problems += &format!("  {host}: {}\n", HostCondition::OlderVersion { done, runs });
-        }
-        if let Some(standstill) = peer.standstill() {
-            problems += &format!("  {host}: {standstill}\n");
-        }
-        for problem in &peer.resources {
-            let (standing, name) = (Printable(state_label(&problem.standing)), Printable(&problem.resource));
-            let fault = problem.fault.as_ref().map(|fault| format!(": {}", Escaped(fault))).unwrap_or_default();
-            problems += &format!("  {host}: {standing} {name}{fault}\n");
-        }
-        if peer.more_resources > 0 {
-            problems += &format!("  {host}: and {} more\n", peer.more_resources);
-        }
+    let rows = [header.map(str::to_owned).to_vec()].into_iter().chain(shown.iter().map(|(peer, _)| member_row(peer)));
+    let table = if shown.is_empty() { String::new() } else { style.table(rows.collect(), &LEAST_IMPORTANT_COLUMNS) };
+    let problems = shown.iter().flat_map(|(peer, problems)| {
+        problems.iter().map(|problem| format!("  {}: {problem}", Printable(&peer.member.host)))
+    });
+    let lines: String = problems.chain(summary).map(|line| style.fold(&line)).collect();
+    if peers.is_empty() { String::new() } else { format!("\n{table}{lines}") }
+}
+
+fn member_row(peer: &PeerStatus) -> Vec<String> {
+    let (member, graph) = (&peer.member, peer.graph.as_ref());
+    let is_working = peer.answered && peer.converged != Some(true);
+    vec![
+        member.host.clone(),
+        if peer.leads { "master, leads" } else { member.role.word() }.to_owned(),
+        if peer.answered || member.state == MemberState::Down { member.state.word() } else { "no answer" }.to_owned(),
+        cell(member.revision),
+        cell(graph.map(|graph| &graph.name)),
+        cell(graph.map(|graph| graph.vertices)),
+        if is_working { "working".to_owned() } else { cell(peer.converged_since.as_ref()) },
+        cell(peer.changes),
+        cell(peer.failures),
+    ]
+}
+
+/// What needs attention on a member, as fragments that follow its name.
+fn member_problems(peer: &PeerStatus) -> Vec<String> {
+    let mut problems = Vec::from_iter(peer.why.as_ref().map(|why| Escaped(why).to_string()));
+    if let Some(error) = peer.graph.as_ref().and_then(|graph| graph.error.as_ref()) {
+        problems.push(format!("the graph file cannot be loaded any more: {}", Escaped(error)));
+    } else if let Some(why) = peer.summary.as_ref().and_then(|summary| summary.refusal.as_ref()) {
+        problems.push(Escaped(why).to_string());
+    } else if let Some((done, runs)) = peer.summary.as_ref().and_then(|it| it.lacks.zip(it.deployed)) {
+        problems.push(HostCondition::OlderVersion { done, runs }.to_string());
     }
-    let problems: String = problems.lines().map(|line| style.fold(line)).collect();
-    format!("\n{}{problems}", style.table(rows, &LEAST_IMPORTANT_COLUMNS))
+    problems.extend(peer.standstill());
+    for problem in &peer.resources {
+        let (standing, name) = (Printable(state_label(&problem.standing)), Printable(&problem.resource));
+        let fault = problem.fault.as_ref().map(|fault| format!(": {}", Escaped(fault))).unwrap_or_default();
+        problems.push(format!("{standing} {name}{fault}"));
+    }
+    problems.extend((peer.more_resources > 0).then(|| format!("and {} more", peer.more_resources)));
+    problems
 }
 
 /// The state of the exchange in one line; `None` if the graph neither exports nor collects.
@@ -342,7 +361,8 @@ mod tests {
             "revision": 9, "graph": {"name": "site", "vertices": 12, "error": null}, "converged": true,
             "converged_since": "2026-07-24T12:00:00.123Z", "changes": 4, "failures": 1, "more_resources": 2,
             "resources": [{"resource": "file[x\u{1b}[2J]", "standing": "failed", "fault": "no such user\nx"}]});
-        let table = members_table(&[up, silent, down].each_ref().map(read::<PeerStatus>), ResultStyle::default());
+        let table =
+            members_table(&[up, silent, down].each_ref().map(read::<PeerStatus>), false, ResultStyle::default());
         expect_test::expect![[r#"
 
             HOST  ROLE           STATE      REVISION  GRAPH  RESOURCES  IDLE SINCE                CHANGES  FAILURES
@@ -355,6 +375,32 @@ mod tests {
               c: b cannot be reached
         "#]]
         .assert_eq(&table);
-        assert_eq!(members_table(&[], ResultStyle::default()), "");
+        assert_eq!(members_table(&[], false, ResultStyle::default()), "");
+    }
+
+    #[test]
+    fn of_many_peers_only_those_with_problems_are_listed() {
+        let up = |n| json!({"host": format!("h{n}"), "role": "agent", "state": "up", "answered": true});
+        let mut peers: Vec<PeerStatus> = (0..100).map(|n| read(&up(n))).collect();
+        let table = |peers: &[PeerStatus], all| members_table(peers, all, ResultStyle::default());
+        assert_eq!(table(&peers[..MEMBERS_SHOWN_MAX], false), table(&peers[..MEMBERS_SHOWN_MAX], true));
+        assert_eq!(table(&peers, false), "\nnot listed: 100 hosts without problems; `mgmt status --all` lists all\n");
+        peers[99].resources = read(&json!([{"resource": "file[x]", "standing": "failed"}]));
+        let silence = |peer: &mut PeerStatus| (peer.answered, peer.why) = (false, Some("no answer".to_owned()));
+        silence(&mut peers[0]);
+        expect_test::expect![[r#"
+
+            HOST  ROLE   STATE      REVISION  GRAPH  RESOURCES  IDLE SINCE  CHANGES  FAILURES
+            h99   agent  up         -         -      -          working     -        -
+            h0    agent  no answer  -         -      -          -           -        -
+              h99: failed file[x]
+              h0: no answer
+            not listed: 98 hosts without problems; `mgmt status --all` lists all
+        "#]]
+        .assert_eq(&table(&peers, false));
+        peers[..90].iter_mut().for_each(silence);
+        let text = table(&peers, false);
+        assert!(text.contains("h99: failed") && text.contains(": 71 hosts with problems, 9 hosts without"), "{text}");
+        assert_eq!(table(&peers, true).lines().count(), 2 + 100 + 91);
     }
 }

@@ -17,7 +17,7 @@ use crate::deploy::records::{SiteRecords, encode_record};
 use super::rollout::RolloutStep;
 
 /// A report waits this long for each host of the mesh, so that others join it. An entry costs more in a larger mesh.
-const GATHER_TIME_PER_HOST: Duration = Duration::from_millis(5);
+const GATHER_TIME_PER_HOST: Duration = Duration::from_millis(10);
 /// The limit of that wait. A wave of a deploy waits for two reports of each host: its claim, and its verdict.
 pub const GATHER_TIME_MAX: Duration = Duration::from_secs(1);
 /// The most reports in one entry. They fit even if each is as long as a request can be, and no two are alike.

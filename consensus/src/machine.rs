@@ -25,6 +25,12 @@ pub trait StateMachine: Send + Sync + 'static {
     /// [`ApplyError`] stops the replica.
     fn apply(&mut self, index: u64, command: &[u8]) -> Result<Bytes, ApplyError>;
 
+    /// Whether attached hosts may get this command with the next regular answer to their poll, instead of being woken
+    /// for it. Asked before the command is applied.
+    fn may_wait(&self, _command: &[u8]) -> bool {
+        false
+    }
+
     /// Marks the end of a batch: all entries up to the log index `applied` have been applied. Also called for entries
     /// without a command. Readers must see the changes no later than now.
     fn batch_applied(&mut self, applied: u64);

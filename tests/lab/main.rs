@@ -22,6 +22,7 @@ mod tools;
 mod accounts;
 mod agent_growth;
 mod ansible;
+mod batch_runs;
 mod bootstrap;
 mod busy_host;
 mod debian_releases;

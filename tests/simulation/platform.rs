@@ -108,6 +108,10 @@ impl StateMachine for ReportingStateMachine {
         Ok(outcome)
     }
 
+    fn may_wait(&self, command: &[u8]) -> bool {
+        self.store.may_wait(command)
+    }
+
     fn batch_applied(&mut self, applied: u64) {
         self.at = applied;
         self.store.batch_applied(applied);

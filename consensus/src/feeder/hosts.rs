@@ -44,6 +44,8 @@ struct FedHost<D: Disk> {
     poll: FeedPoll,
     polled_ms: u64,
     arrived_ms: u64,
+    /// The index after the entries that it is known to wait for.
+    awaited_end: u64,
     /// Ends the wait of the present poll.
     wake: Arc<Notify>,
     has_ended: bool,
@@ -52,6 +54,12 @@ struct FedHost<D: Disk> {
     questions: Vec<OpenQuestion>,
     /// The snapshot that it fetches, and when it last asked. The open file outlives its removal.
     transfer: Option<(SnapshotFile<D>, u64)>,
+}
+
+impl<D: Disk> FedHost<D> {
+    fn lacks_entries_before(&self, end: u64) -> bool {
+        self.poll.position.is_none_or(|id| id.index + 1 < end)
+    }
 }
 
 struct OpenQuestion {
@@ -106,6 +114,7 @@ impl<D: Disk> FedHosts<D> {
             poll,
             polled_ms: now_ms,
             arrived_ms: now_ms,
+            awaited_end: 0,
             wake: wake.clone(),
             has_ended: false,
             sent_away_ms: None,
@@ -113,6 +122,7 @@ impl<D: Disk> FedHosts<D> {
             transfer: None,
         };
         if let Some(before) = self.hosts.remove(&start) {
+            host.awaited_end = before.awaited_end;
             before.wake.notify_one();
             (host.questions, host.transfer) = (before.questions, before.transfer);
             (host.sent_away_ms, host.arrived_ms) = (before.sent_away_ms, before.arrived_ms);
@@ -153,9 +163,29 @@ impl<D: Disk> FedHosts<D> {
         }
     }
 
+    /// Ends the polls of the hosts that lack entries of a round, if these are urgent or awaited. A host that has
+    /// arrived since `new_ms` is woken for every entry: its own admission may be among them.
+    pub(crate) fn wake_for_round(&self, round_end: u64, urgent_end: u64, new_ms: u64) {
+        for host in self.hosts.values() {
+            let wanted_end = if host.arrived_ms >= new_ms { round_end } else { urgent_end.max(host.awaited_end) };
+            if host.lacks_entries_before(wanted_end.min(round_end)) {
+                host.wake.notify_one();
+            }
+        }
+    }
+
+    /// Records that a host waits for the entry at this index, and ends its poll if the last round has that entry.
+    pub(crate) fn record_awaited(&mut self, start: HostStart, index: u64, round_end: u64) {
+        let Some(host) = self.hosts.get_mut(&start) else { return };
+        host.awaited_end = host.awaited_end.max(index + 1);
+        if index < round_end && host.lacks_entries_before(index + 1) {
+            host.wake.notify_one();
+        }
+    }
+
     /// Ends the polls of the hosts that lack entries before this index.
     pub(crate) fn wake_before(&self, end: u64) {
-        let lacking = self.hosts.values().filter(|host| host.poll.position.is_none_or(|id| id.index + 1 < end));
+        let lacking = self.hosts.values().filter(|host| host.lacks_entries_before(end));
         lacking.for_each(|host| host.wake.notify_one());
     }
 
@@ -292,6 +322,27 @@ mod tests {
     use super::*;
     use crate::disk::files::FsDisk;
     use crate::wire::feed::PollPurpose;
+
+    #[test]
+    fn entries_that_may_wait_wake_only_hosts_that_are_new_or_wait_for_them() {
+        use futures_util::FutureExt as _;
+
+        let (mut hosts, start) = (FedHosts::<FsDisk>::new(), (PeerId(1), Incarnation(1)));
+        let position = Some(crate::types::LogId::new(crate::types::CommittedLeaderId::new(3, 1), 4));
+        let poll = FeedPoll { position, purpose: PollPurpose::Follow, is_candidate: false, uptime_ms: 0 };
+        let wake = hosts.record_poll(start, poll, 100);
+        let is_woken = || wake.notified().now_or_never().is_some();
+        for (round_end, urgent_end, new_ms, expected) in [(7, 5, 101, false), (7, 6, 101, true), (7, 5, 100, true)] {
+            hosts.wake_for_round(round_end, urgent_end, new_ms);
+            assert_eq!(is_woken(), expected);
+        }
+        hosts.record_awaited(start, 7, 7);
+        assert!(!is_woken(), "no round has that entry yet");
+        hosts.wake_for_round(8, 5, 101);
+        assert!(is_woken());
+        hosts.record_awaited(start, 6, 8);
+        assert!(is_woken());
+    }
 
     #[test]
     fn a_burst_of_answers_sends_away_only_the_hosts_that_are_too_many() {

@@ -31,6 +31,8 @@ pub struct Applier<G: Platform, M: StateMachine> {
 pub(crate) struct AppliedLog<G: Platform> {
     meta: Mutex<SnapshotMeta>,
     snapshot: NewestSnapshot<G>,
+    /// The index after the last entry that attached hosts are woken for.
+    pub(crate) urgent_end: AtomicU64,
     /// Notified after each batch.
     pub(crate) changed: tokio::sync::Notify,
 }
@@ -113,7 +115,9 @@ impl<G: Platform, M: StateMachine> Applier<G, M> {
         }
         let current = NewestSnapshot(Arc::new(Mutex::new(newest)));
         let meta = Mutex::new(SnapshotMeta { last_log_id: applied, last_membership: membership.clone() });
-        let progress = Arc::new(AppliedLog { meta, snapshot: current.clone(), changed: tokio::sync::Notify::new() });
+        let urgent_end = AtomicU64::new(applied.map_or(0, |id| id.index + 1));
+        let progress =
+            Arc::new(AppliedLog { meta, urgent_end, snapshot: current.clone(), changed: tokio::sync::Notify::new() });
         Ok(Self { machine, snapshots, applied, membership, current, commands: Arc::default(), progress })
     }
 
@@ -132,6 +136,9 @@ impl<G: Platform, M: StateMachine> Applier<G, M> {
     }
 
     fn apply_one(&mut self, entry: crate::types::LogEntry) -> io::Result<OpaqueBytes> {
+        if !matches!(&entry.payload, EntryPayload::Normal(command) if self.machine.may_wait(&command.0)) {
+            self.progress.urgent_end.store(entry.log_id.index + 1, Ordering::Relaxed);
+        }
         let outcome = match entry.payload {
             EntryPayload::Blank => Bytes::new(),
             EntryPayload::Normal(command) => {
@@ -199,6 +206,7 @@ impl<G: Platform, M: StateMachine> RaftStateMachine<RaftTypes<G>> for Applier<G,
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: SnapshotFile<G::Disk>) -> io::Result<()> {
         let index = meta.last_log_id.as_ref().map_or(0, |id| id.index);
         self.machine.restore(index, &mut snapshot.chunks())?;
+        self.progress.urgent_end.store(index + 1, Ordering::Relaxed);
         self.applied = meta.last_log_id;
         self.membership = meta.last_membership.clone();
         self.current.replace_if_newer(snapshot);

@@ -94,7 +94,10 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
                 Box::pin(self.answer_call(&host, call)).await
             }
             FeedRequest::ReadIndex if let Some(_load) = admit(&[]) => match Box::pin(self.confirmed_index()).await {
-                Some(index) => WireAnswer::ReadAt { index },
+                Some(index) => {
+                    locked(&feeder.hosts).record_awaited(start, index, feeder.round_end.load(Ordering::Relaxed));
+                    WireAnswer::ReadAt { index }
+                }
                 None => WireAnswer::unavailable("no quorum has answered"),
             },
             FeedRequest::AskMember(message) if let Some(_load) = admit(&message) => {
@@ -251,6 +254,10 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
             false => locked(&feeder.mark).as_ref().map(|mark| (mark.index, ms(mark.age()).saturating_add(1))),
         };
         let mut hosts = locked(&feeder.hosts);
+        if let Some((index, _)) = mark {
+            // The host counts as current only when it has reached the mark. With an end of 0, this poll is left alone.
+            hosts.record_awaited(start, index, 0);
+        }
         let has_too_many = if is_probe { hosts.is_full(leads) } else { hosts.sends_away(start, leads, self.now_ms()) };
         FeedUpdate {
             before: poll.position,
@@ -365,7 +372,8 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
             let applied = self.0.applied.changed.notified();
             let delay = {
                 let hosts = locked(&self.0.feeder.hosts);
-                hosts.wake_before(self.advance_round());
+                let (round_end, urgent_end) = (self.advance_round(), self.0.applied.urgent_end.load(Ordering::Relaxed));
+                hosts.wake_for_round(round_end, urgent_end, self.now_ms().saturating_sub(ARRIVAL_TIME_MS));
                 let usual = ROUND_INTERVAL_PER_HOST.mul_f64(hosts.len() as f64);
                 let more = hosts.arrived_within(ARRIVAL_TIME_MS, self.now_ms()) / ARRIVALS_PER_DELAY;
                 usual + usual.mul_f64(more as f64).min(ARRIVAL_DELAY_MAX)

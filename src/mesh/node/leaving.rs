@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::time::unix_ms;
+use mgmt_consensus::RaftMember;
 use mgmt_consensus::autopilot::MastersPolicy;
 use mgmt_consensus::pki::token::JoinToken;
 use mgmt_store::model::record::PeerAbsence;
@@ -14,7 +15,7 @@ use crate::members::release::{ReleaseClient, ReleaseError};
 use crate::messages::leader::LeaderRequest;
 use crate::messages::peer_query::PeerQuery;
 use crate::node::{LEADER_TRANSFER_TIMEOUT, LEAVE_TIMEOUT, Node, TRANSFER_POLL};
-use crate::queries::server::{MemberQueryResult, query_all_members};
+use crate::queries::server::{MemberQueryResult, query_all_members, query_members};
 use crate::replica::attached_hosts;
 use crate::state_dir::StateFile;
 
@@ -209,12 +210,18 @@ impl Node {
         }
     }
 
-    /// Tells all members that this transient run ends. They stop waiting for its convergence, even if no member is left
-    /// that could report it as down.
+    /// Tells other members that this transient run ends. They stop waiting for its convergence, even if no member is
+    /// left that could report it as down.
+    ///
+    /// The leader records the end of an attached run, and the other attached hosts read that. They are only told if the
+    /// run may feed them, or if there may be no quorum for that record.
     pub(super) async fn announce_end(&self) {
         self.setup.query_server.set_ending();
+        let is_recorded = self.replica.feed().is_some_and(|feed| feed.is_current);
+        let is_told = |_, member: &RaftMember| !(is_recorded && member.is_relayed());
         let runtime = tokio::runtime::Handle::current();
-        let results = query_all_members(&runtime, self.members(), &PeerQuery::Farewell {}, ANNOUNCE_END_TIMEOUT).await;
+        let results =
+            query_members(&runtime, self.members(), is_told, &PeerQuery::Farewell {}, ANNOUNCE_END_TIMEOUT).await;
         for MemberQueryResult { member, answer, .. } in
             results.into_iter().filter(|result| result.member.peer != self.host.peer)
         {

@@ -241,6 +241,10 @@ impl StateMachine for StoreMachine {
         Ok(outcome)
     }
 
+    fn may_wait(&self, command: &[u8]) -> bool {
+        self.shared.read(|keyspace| crate::state::urgency::may_wait(keyspace, command))
+    }
+
     fn batch_applied(&mut self, applied: u64) {
         let mut state = self.shared.write_state();
         state.settled = state.settled.max(Revision(applied));

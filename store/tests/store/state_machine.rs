@@ -51,6 +51,24 @@ fn readers_are_notified_of_applied_batches() {
 }
 
 #[test]
+fn attached_hosts_are_not_woken_when_an_agent_comes_or_goes() {
+    let (mut machine, web1) = (StoreMachine::new(), support::host("web1"));
+    let agent = mgmt_store::Origin { host: web1.clone(), role: mgmt_store::PeerRole::Agent, ..admin() };
+    let waiting = |machine: &StoreMachine, origin: &mgmt_store::Origin| {
+        let may_wait = |body: &CommandBody| machine.may_wait(&command(origin.clone(), 0, body.clone()).encode());
+        Vec::from_iter(support::bodies().into_iter().filter(|(_, body)| may_wait(body)).map(|(name, _)| name))
+            .join(", ")
+    };
+    let of_all = "session open, session close, peer join, peer absent";
+    assert_eq!(waiting(&machine, &admin()), of_all);
+    assert_eq!(waiting(&machine, &agent), format!("peer update, peer remove, {of_all}"));
+    let admit =
+        CommandBody::PeerAdmit { host: web1, peer: support::peer(1, mgmt_store::PeerRole::Admin), replace: false };
+    machine.apply(1, &command(admin(), 0, admit).encode()).unwrap();
+    assert!(!waiting(&machine, &admin()).contains("peer join"), "it takes the place of a member");
+}
+
+#[test]
 fn the_replica_stops_at_an_unsupported_feature_level() {
     let raise = command(admin(), 0, CommandBody::FeatureLevel { level: 2 }).encode();
     let old = FeatureLevels { min: 0, max: 1 };

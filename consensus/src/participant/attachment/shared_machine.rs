@@ -96,6 +96,10 @@ impl<M: StateMachine> StateMachine for SharedMachine<M> {
         applied.map_err(|error| ApplyError { index, why: error.to_string() })?
     }
 
+    fn may_wait(&self, command: &[u8]) -> bool {
+        self.shadow.is_none() && locked(&self.visible).machine.may_wait(command)
+    }
+
     fn batch_applied(&mut self, applied: u64) {
         let published = self.catch_up(applied).and_then(|()| {
             self.write(applied, |machine| {

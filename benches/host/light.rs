@@ -124,7 +124,7 @@ pub(crate) fn costs(bench: &BenchRun) -> Vec<Figure> {
             let (rest_before, memory_before) = (cpu_at_rest(bench, &fleet), memory(&fleet));
             let mut mesh = LightMesh::around(fleet, count);
             // Hosts that began at the leader move, and the connections of their first search end.
-            sleep(Duration::from_secs(bench.size_for(30, 0)));
+            sleep(Duration::from_secs(bench.size_for(15, 0)));
             let rest = cpu_at_rest(bench, &mesh.fleet) - rest_before;
             let before = masters_cpu_millis(&mesh.fleet);
             let delays: Vec<_> = (0..bench.size_for(20, 2)).map(|_| mesh.write()).collect();

@@ -33,6 +33,15 @@ pub(crate) const fn hold_ms(hosts: u64) -> u64 {
     if hosts > 500 { 5_000 } else { 1_500 }
 }
 
+/// How much later than the hold an answer may be, before its host looks for another feeder.
+///
+/// In a large mesh all answers are late together, and the handshakes of all searches would keep them late for good. So
+/// hosts wait longer there, and each for another time.
+pub(crate) fn patience(hold: Duration, random: impl FnOnce() -> u64) -> Duration {
+    let usual = Duration::from_millis(hold_ms(0));
+    if hold <= usual { usual / 3 } else { hold / 3 + (hold / 2).mul_f64((random() % 1_000) as f64 / 1e3) }
+}
+
 /// One process of a host.
 pub(crate) type HostStart = (PeerId, Incarnation);
 
@@ -343,6 +352,14 @@ mod tests {
         assert!(is_woken());
         hosts.record_awaited(start, 6, 8);
         assert!(is_woken());
+    }
+
+    #[test]
+    fn late_answers_of_a_large_feeder_start_few_searches_in_any_second() {
+        let waits = |hosts| (0..1_000).map(move |chance| patience(Duration::from_millis(hold_ms(hosts)), || chance));
+        assert!(waits(500).all(|wait| wait == Duration::from_millis(500)));
+        let searches = [0, 1, 2, 3, 4, 5].map(|second| waits(5_000).filter(|wait| wait.as_secs() == second).count());
+        assert_eq!(searches, [0, 134, 400, 400, 66, 0]);
     }
 
     #[test]

@@ -14,7 +14,7 @@ use futures_util::stream::FuturesUnordered;
 use openraft::AsyncRuntime as _;
 use tokio::sync::Notify;
 
-use crate::feeder::hosts::hold_ms;
+use crate::feeder::hosts::{hold_ms, patience};
 use crate::feeder::locked;
 use crate::feeder::mark::{MARK_AGE_MAX, PendingMarks, QuorumMark, Stopwatch};
 use crate::identity::{Incarnation, PeerId, PeerIdentity, RaftId};
@@ -256,8 +256,6 @@ fn random<G: Platform>() -> u64 {
     rand::Rng::next_u64(&mut Runtime::<G>::thread_rng())
 }
 
-/// An answer that is this much later than announced starts the search for another feeder.
-const OVERDUE: Duration = Duration::from_millis(500);
 /// Time limit for an answer that is not held.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 /// The delay after a poll that has failed.
@@ -330,7 +328,7 @@ impl<G: Platform, M: StateMachine> Attachment<G, M> {
     ) -> Option<FedLog> {
         let hold = self.state().hold;
         let mut poll = pin!(self.poll(feeder, position, purpose, hold + ANSWER_TIMEOUT));
-        let answer = match Runtime::<G>::timeout(hold + OVERDUE, &mut poll).await {
+        let answer = match Runtime::<G>::timeout(hold + patience(hold, random::<G>), &mut poll).await {
             Ok(answer) => answer,
             Err(_) => {
                 self.update(|state| state.quality = FeederQuality::Silent);
@@ -487,7 +485,7 @@ fn with_defects(index: u64, command: Bytes) -> impl Iterator<Item = Bytes> {
     std::iter::repeat_n(command, 1 + usize::from(has(Mutant::EntryRepeated)) - usize::from(has(Mutant::EntrySkipped)))
 }
 
-/// The next feeder is tried as well after this time.
+/// The next feeder is tried as well after this time. It grows with the hold, because in a large mesh many search at once.
 const PROBE_STAGGER: Duration = Duration::from_millis(200);
 /// Time limit for a probe, with its handshake.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -577,7 +575,8 @@ impl<G: Platform, M: StateMachine> Attachment<G, M> {
                 let answer = self.poll(feeder, position, PollPurpose::Probe, PROBE_TIMEOUT).await;
                 (answer.map_or_else(|quality| quality, |rated| rated.quality), feeder)
             }));
-            match Runtime::<G>::timeout(PROBE_STAGGER, probes.next()).await {
+            let stagger = PROBE_STAGGER.mul_f64((ms(self.state().hold) as f64 / hold_ms(0) as f64).max(1.0));
+            match Runtime::<G>::timeout(stagger, probes.next()).await {
                 Ok(Some((quality, feeder))) => {
                     found.push((quality, feeder));
                     if quality <= FeederQuality::Crowded && quality < trouble {

@@ -8,6 +8,7 @@
 //! how bytes are made.
 
 pub(crate) mod codec;
+pub mod deploy_batch;
 pub(crate) mod entry_v1;
 pub(crate) mod outcome_v1;
 pub mod range_txn;
@@ -155,6 +156,8 @@ pub enum CommandBody {
     /// A [`CommandBody::RangeTxn`] of the user who writes below these prefixes of names. If there is little data below
     /// them, it may use the room that is kept for such users.
     SmallUserTxn { prefixes: Vec<Arc<str>>, txn: range_txn::RangeTxn },
+    /// Writes reports or permits of many hosts in a deploy. Only the leader sends it.
+    DeployBatch(deploy_batch::DeployBatch),
 }
 
 impl CommandBody {
@@ -197,6 +200,7 @@ impl CommandBody {
             Self::PeerJoin { .. } | Self::TokenGrant { .. } => LEVEL_SHARES,
             Self::PeerAbsent { .. } => LEVEL_ATTACHED,
             Self::RangeTxn(_) | Self::SharedLeaseGrant { .. } => LEVEL_RANGES,
+            Self::DeployBatch(_) => LEVEL_SCALE,
         }
     }
 

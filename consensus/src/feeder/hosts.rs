@@ -24,12 +24,22 @@ const TRANSFERS_MAX: usize = 4;
 const TRANSFER_IDLE_MS: u64 = 10_000;
 /// A feeder has too many hosts for this long before it sends any away: the leader's count lags.
 const CROWDED_MS: u64 = 4_000;
-/// The delay between two hosts that are sent away.
+/// The delay between two hosts that are sent away, unless the feeder would then need longer than the second time for all.
 const MOVE_INTERVAL_MS: u64 = 200;
+const ALL_MOVES_MS: u64 = 30_000;
 
 /// How long a feeder holds an answer without news, in a mesh with this many attached hosts.
 pub(crate) const fn hold_ms(hosts: u64) -> u64 {
     if hosts > 500 { 5_000 } else { 1_500 }
+}
+
+/// How much later than the hold an answer may be, before its host looks for another feeder.
+///
+/// In a large mesh all answers are late together, and the handshakes of all searches would keep them late for good. So
+/// hosts wait longer there, and each for another time.
+pub(crate) fn patience(hold: Duration, random: impl FnOnce() -> u64) -> Duration {
+    let usual = Duration::from_millis(hold_ms(0));
+    if hold <= usual { usual / 3 } else { hold / 3 + (hold / 2).mul_f64((random() % 1_000) as f64 / 1e3) }
 }
 
 /// One process of a host.
@@ -44,14 +54,20 @@ struct FedHost<D: Disk> {
     poll: FeedPoll,
     polled_ms: u64,
     arrived_ms: u64,
+    /// The index after the entries that it is known to wait for.
+    awaited_end: u64,
     /// Ends the wait of the present poll.
     wake: Arc<Notify>,
     has_ended: bool,
-    /// When it was last told to look for another feeder.
-    sent_away_ms: Option<u64>,
     questions: Vec<OpenQuestion>,
     /// The snapshot that it fetches, and when it last asked. The open file outlives its removal.
     transfer: Option<(SnapshotFile<D>, u64)>,
+}
+
+impl<D: Disk> FedHost<D> {
+    fn lacks_entries_before(&self, end: u64) -> bool {
+        self.poll.position.is_none_or(|id| id.index + 1 < end)
+    }
 }
 
 struct OpenQuestion {
@@ -70,6 +86,8 @@ pub(crate) struct FedHosts<D: Disk> {
     followers: u64,
     /// When the next host may be sent away, if there are too many.
     next_move_ms: Option<u64>,
+    /// The hosts that were just told to look for another feeder, and when.
+    sent_away_ms: BTreeMap<HostStart, u64>,
 }
 
 impl<D: Disk> FedHosts<D> {
@@ -80,6 +98,7 @@ impl<D: Disk> FedHosts<D> {
             questions_asked: 0,
             followers: 0,
             next_move_ms: None,
+            sent_away_ms: BTreeMap::new(),
         }
     }
 
@@ -106,16 +125,16 @@ impl<D: Disk> FedHosts<D> {
             poll,
             polled_ms: now_ms,
             arrived_ms: now_ms,
+            awaited_end: 0,
             wake: wake.clone(),
             has_ended: false,
-            sent_away_ms: None,
             questions: Vec::new(),
             transfer: None,
         };
         if let Some(before) = self.hosts.remove(&start) {
+            host.awaited_end = before.awaited_end;
             before.wake.notify_one();
-            (host.questions, host.transfer) = (before.questions, before.transfer);
-            (host.sent_away_ms, host.arrived_ms) = (before.sent_away_ms, before.arrived_ms);
+            (host.questions, host.transfer, host.arrived_ms) = (before.questions, before.transfer, before.arrived_ms);
         } else {
             self.followers += 1;
             let others = || self.hosts.range(starts_of(start.0));
@@ -141,6 +160,7 @@ impl<D: Disk> FedHosts<D> {
     pub(crate) fn remove(&mut self, start: HostStart) {
         if let Some(host) = self.hosts.remove(&start) {
             host.wake.notify_one();
+            self.sent_away_ms.remove(&start);
             self.followers = self.followers.saturating_sub(1);
         }
     }
@@ -153,9 +173,29 @@ impl<D: Disk> FedHosts<D> {
         }
     }
 
+    /// Ends the polls of the hosts that lack entries of a round, if these are urgent or awaited. A host that has
+    /// arrived since `new_ms` is woken for every entry: its own admission may be among them.
+    pub(crate) fn wake_for_round(&self, round_end: u64, urgent_end: u64, new_ms: u64) {
+        for host in self.hosts.values() {
+            let wanted_end = if host.arrived_ms >= new_ms { round_end } else { urgent_end.max(host.awaited_end) };
+            if host.lacks_entries_before(wanted_end.min(round_end)) {
+                host.wake.notify_one();
+            }
+        }
+    }
+
+    /// Records that a host waits for the entry at this index, and ends its poll if the last round has that entry.
+    pub(crate) fn record_awaited(&mut self, start: HostStart, index: u64, round_end: u64) {
+        let Some(host) = self.hosts.get_mut(&start) else { return };
+        host.awaited_end = host.awaited_end.max(index + 1);
+        if index < round_end && host.lacks_entries_before(index + 1) {
+            host.wake.notify_one();
+        }
+    }
+
     /// Ends the polls of the hosts that lack entries before this index.
     pub(crate) fn wake_before(&self, end: u64) {
-        let lacking = self.hosts.values().filter(|host| host.poll.position.is_none_or(|id| id.index + 1 < end));
+        let lacking = self.hosts.values().filter(|host| host.lacks_entries_before(end));
         lacking.for_each(|host| host.wake.notify_one());
     }
 
@@ -207,14 +247,14 @@ impl<D: Disk> FedHosts<D> {
             return false;
         }
         let next_ms = *self.next_move_ms.get_or_insert(now_ms + CROWDED_MS);
-        let is_moving = |host: &&FedHost<D>| host.sent_away_ms.is_some_and(|sent_ms| now_ms < sent_ms + GRACE_MS);
-        if now_ms < next_ms || self.hosts.values().filter(is_moving).count() as u64 >= excess {
+        self.sent_away_ms.retain(|_, sent_ms| now_ms < *sent_ms + GRACE_MS);
+        if now_ms < next_ms || self.sent_away_ms.len() as u64 >= excess {
             return false;
         }
+        let interval_ms = MOVE_INTERVAL_MS.min(ALL_MOVES_MS / self.followers);
         // Answers leave in bursts, so the moves of one hold may be saved up.
-        self.next_move_ms =
-            Some(next_ms.max(now_ms.saturating_sub(hold_ms(self.instructions.hosts))) + MOVE_INTERVAL_MS);
-        self.hosts.entry(start).and_modify(|host| host.sent_away_ms = Some(now_ms));
+        self.next_move_ms = Some(next_ms.max(now_ms.saturating_sub(hold_ms(self.instructions.hosts))) + interval_ms);
+        self.sent_away_ms.insert(start, now_ms);
         true
     }
 
@@ -294,6 +334,35 @@ mod tests {
     use crate::wire::feed::PollPurpose;
 
     #[test]
+    fn entries_that_may_wait_wake_only_hosts_that_are_new_or_wait_for_them() {
+        use futures_util::FutureExt as _;
+
+        let (mut hosts, start) = (FedHosts::<FsDisk>::new(), (PeerId(1), Incarnation(1)));
+        let position = Some(crate::types::LogId::new(crate::types::CommittedLeaderId::new(3, 1), 4));
+        let poll = FeedPoll { position, purpose: PollPurpose::Follow, is_candidate: false, uptime_ms: 0 };
+        let wake = hosts.record_poll(start, poll, 100);
+        let is_woken = || wake.notified().now_or_never().is_some();
+        for (round_end, urgent_end, new_ms, expected) in [(7, 5, 101, false), (7, 6, 101, true), (7, 5, 100, true)] {
+            hosts.wake_for_round(round_end, urgent_end, new_ms);
+            assert_eq!(is_woken(), expected);
+        }
+        hosts.record_awaited(start, 7, 7);
+        assert!(!is_woken(), "no round has that entry yet");
+        hosts.wake_for_round(8, 5, 101);
+        assert!(is_woken());
+        hosts.record_awaited(start, 6, 8);
+        assert!(is_woken());
+    }
+
+    #[test]
+    fn late_answers_of_a_large_feeder_start_few_searches_in_any_second() {
+        let waits = |hosts| (0..1_000).map(move |chance| patience(Duration::from_millis(hold_ms(hosts)), || chance));
+        assert!(waits(500).all(|wait| wait == Duration::from_millis(500)));
+        let searches = [0, 1, 2, 3, 4, 5].map(|second| waits(5_000).filter(|wait| wait.as_secs() == second).count());
+        assert_eq!(searches, [0, 134, 400, 400, 66, 0]);
+    }
+
+    #[test]
     fn a_burst_of_answers_sends_away_only_the_hosts_that_are_too_many() {
         let mut hosts = FedHosts::<FsDisk>::new();
         hosts.instructions = FeederInstructions { hosts: 5, feeders: 1, ..FeederInstructions::default() };
@@ -310,5 +379,22 @@ mod tests {
         assert_eq!(sent_away_at(6_000), 1);
         assert_eq!(sent_away_at(6_500), 0, "it is still looking");
         assert_eq!(sent_away_at(7_500), 1, "it has found nothing");
+    }
+
+    #[test]
+    fn a_leader_with_thousands_of_hosts_has_passed_them_on_after_a_few_dozen_polls() {
+        let mut hosts = FedHosts::<FsDisk>::new();
+        hosts.instructions = FeederInstructions { hosts: 5_000, feeders: 2, ..FeederInstructions::default() };
+        let poll = FeedPoll { position: None, purpose: PollPurpose::Follow, is_candidate: false, uptime_ms: 0 };
+        let mut staying: Vec<_> = (0..2_500).map(|peer| (PeerId(peer), Incarnation(1))).collect();
+        let mut moves = Vec::new();
+        while !staying.is_empty() {
+            let now_ms = moves.len() as u64 * hold_ms(5_000);
+            staying.iter().for_each(|start| drop(hosts.record_poll(*start, poll, now_ms)));
+            let moving: Vec<_> = staying.extract_if(.., |start| hosts.sends_away(*start, true, now_ms)).collect();
+            moving.iter().for_each(|start| hosts.remove(*start));
+            moves.push(moving.len());
+        }
+        assert!(moves.len() <= 30 && moves.iter().all(|count| *count <= 500), "{moves:?}");
     }
 }

@@ -11,7 +11,7 @@ use futures_util::stream::FuturesUnordered;
 use openraft::AsyncRuntime as _;
 
 use crate::autopilot::{ClusterView, MastersPolicy, MembershipChange, spares};
-use crate::feeder::census::{AttachedHost, REPORT_INTERVAL_MS};
+use crate::feeder::census::{AttachedHost, REPORT_INTERVAL_MS, shortest_report_delay};
 use crate::feeder::hosts::HostStart;
 use crate::feeder::locked;
 use crate::feeder::mark::{MARK_AGE_MAX, MARK_INTERVAL, QuorumMark, Stopwatch};
@@ -94,7 +94,10 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
                 Box::pin(self.answer_call(&host, call)).await
             }
             FeedRequest::ReadIndex if let Some(_load) = admit(&[]) => match Box::pin(self.confirmed_index()).await {
-                Some(index) => WireAnswer::ReadAt { index },
+                Some(index) => {
+                    locked(&feeder.hosts).record_awaited(start, index, feeder.round_end.load(Ordering::Relaxed));
+                    WireAnswer::ReadAt { index }
+                }
                 None => WireAnswer::unavailable("no quorum has answered"),
             },
             FeedRequest::AskMember(message) if let Some(_load) = admit(&message) => {
@@ -241,6 +244,7 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
             return Ok(log);
         }
         let _answered_with_or_without_news = Runtime::<G>::timeout(until.remaining(), wake.notified()).await;
+        self.0.feeder.turns.wait().await;
         self.log_after(start, &poll)
     }
 
@@ -254,6 +258,10 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
             false => locked(&feeder.mark).as_ref().map(|mark| (mark.index, ms(mark.age()).saturating_add(1))),
         };
         let mut hosts = locked(&feeder.hosts);
+        if let Some((index, _)) = mark {
+            // The host counts as current only when it has reached the mark. With an end of 0, this poll is left alone.
+            hosts.record_awaited(start, index, 0);
+        }
         let has_too_many = if is_probe { hosts.is_full(leads) } else { hosts.sends_away(start, leads, self.now_ms()) };
         FeedUpdate {
             before: poll.position,
@@ -342,10 +350,10 @@ const ARRIVAL_TIME_MS: u64 = 3_000;
 const ARRIVAL_DELAY_MAX: Duration = Duration::from_millis(700);
 /// The shortest delay that the timer can keep.
 const DELAY_MIN: Duration = Duration::from_millis(1);
+/// The shortest delay between two reads for the mark.
+const MARK_DELAY_MIN: Duration = Duration::from_millis(100);
 /// Time limit for a read at the leader, and for a report.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
-/// The shortest delay between two reports, while hosts arrive.
-const REPORT_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The regular work of a feeder while it has hosts: rounds of entries, reads at the leader, and reports to it.
 impl<G: Platform, M: StateMachine> Replica<G, M> {
@@ -375,7 +383,8 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
             let applied = self.0.applied.changed.notified();
             let delay = {
                 let hosts = locked(&self.0.feeder.hosts);
-                hosts.wake_before(self.advance_round());
+                let (round_end, urgent_end) = (self.advance_round(), self.0.applied.urgent_end.load(Ordering::Relaxed));
+                hosts.wake_for_round(round_end, urgent_end, self.now_ms().saturating_sub(ARRIVAL_TIME_MS));
                 let usual = ROUND_INTERVAL_PER_HOST.mul_f64(hosts.len() as f64);
                 let more = hosts.arrived_within(ARRIVAL_TIME_MS, self.now_ms()) / ARRIVALS_PER_DELAY;
                 usual + usual.mul_f64(more as f64).min(ARRIVAL_DELAY_MAX)
@@ -393,7 +402,7 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
 
     async fn renew_mark(&self) {
         loop {
-            self.sleep(MARK_INTERVAL.saturating_sub(self.mark_age()).max(REPORT_INTERVAL)).await;
+            self.sleep(MARK_INTERVAL.saturating_sub(self.mark_age()).max(MARK_DELAY_MIN)).await;
             if self.mark_age() >= MARK_INTERVAL {
                 self.confirmed_index().await;
             }
@@ -445,6 +454,7 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
             if hosts.is_empty() {
                 return locked(&feeder.hosts).instructions = Default::default();
             }
+            let delay = shortest_report_delay(hosts.len());
             let answer = match self.leader() {
                 Some((id, _)) if id == self.id() => self.record_report(hosts),
                 Some((id, leader)) => {
@@ -455,8 +465,8 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
             if let WireAnswer::Feed(FeedAnswer::Instructions(instructions)) = answer {
                 locked(&feeder.hosts).instructions = instructions;
             }
-            self.sleep(REPORT_INTERVAL).await;
-            let rest = Duration::from_millis(REPORT_INTERVAL_MS) - REPORT_INTERVAL;
+            self.sleep(delay).await;
+            let rest = Duration::from_millis(REPORT_INTERVAL_MS) - delay;
             let _due_or_changed = Runtime::<G>::timeout(rest, feeder.hosts_changed.notified()).await;
         }
     }

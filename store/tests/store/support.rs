@@ -5,6 +5,7 @@
 use std::sync::Arc;
 
 use mgmt_consensus::PeerId;
+use mgmt_store::command::deploy_batch::{DeployBatch, ValueEdit};
 use mgmt_store::command::range_txn::{
     EntryNumber, Operand, PutLease, RangeCompare, RangeOp, RangePut, RangeRead, RangeTxn, ReadDetail, SortBy,
 };
@@ -65,6 +66,12 @@ pub(crate) fn command(origin: Origin, at_ms: u64, body: CommandBody) -> Command 
 
 fn change(kind: &str, name: &str, content: Option<&str>) -> ExportChange {
     ExportChange { kind: kind.into(), name: name.into(), value: content.map(value) }
+}
+
+fn sample_deploy_batch() -> DeployBatch {
+    let edit = |at, name| vec![(ValueEdit { at, removed: 2, inserted: value("new") }, vec![host(name), host("db")])];
+    let (reports, permits) = (edit(3, "web1"), edit(4, "web2"));
+    DeployBatch { site: "site".into(), read_at: Revision(5), turn: Some(value("turn")), reports, permits }
 }
 
 /// A transaction with each kind of comparison, order and operation.
@@ -162,6 +169,7 @@ pub(crate) fn bodies() -> Vec<(&'static str, CommandBody)> {
         ("shared lease grant", CommandBody::SharedLeaseGrant { ttl_s: 10 }),
         ("small user txn", CommandBody::SmallUserTxn { prefixes: vec!["a".into()], txn: sample_range_txn() }),
         ("delete of a binary key", CommandBody::Delete { key: key(r"k/\x00\xff") }),
+        ("deploy batch", CommandBody::DeployBatch(sample_deploy_batch())),
     ]
 }
 

@@ -204,7 +204,7 @@ fn a_command_above_the_size_limit_is_refused() {
         value: vec![0; 256 << 10].into(),
         lease: None,
     };
-    let txn = mgmt_store::command::Txn { then: (0..5).map(op).collect(), ..Default::default() };
+    let txn = mgmt_store::command::Txn { then: (0..9).map(op).collect(), ..Default::default() };
     let bytes = StoreRequest::unnumbered(CommandBody::Txn(txn)).encode();
     assert!(bytes.len() > REQUEST_BYTES_MAX);
     assert_eq!(Command::attest(&bytes, &admin(), 0), Err(CommandError::TooLarge(Large::Command)));

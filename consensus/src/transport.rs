@@ -83,6 +83,12 @@ pub trait Transport: Clone + Debug + Send + Sync + 'static {
     /// callers time out.
     fn accept(&self) -> impl Future<Output = Option<InboundMessage<Self::Reply>>> + Send;
 
+    /// A count that rises with the bytes that arrive from a peer that is called, also within an unfinished answer. It
+    /// may start again at 0.
+    fn received_bytes(&self, _from: PeerId) -> u64 {
+        0
+    }
+
     /// Whether the transport sends nothing by itself. The caller then notices dead peers by its own deadlines. A change
     /// may fail calls that are in flight.
     fn set_quiet(&self, _is_quiet: bool) {}

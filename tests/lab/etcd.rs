@@ -5,6 +5,7 @@ pub(crate) mod endpoint;
 mod histories;
 mod judges;
 mod load;
+mod slow_links;
 mod traefik;
 mod watcher;
 

@@ -4,7 +4,7 @@
 //! it, so that a feeder that is only busy is not given up.
 
 use std::collections::BTreeSet;
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -258,6 +258,10 @@ fn random<G: Platform>() -> u64 {
 
 /// Time limit for an answer that is not held.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time limit for an answer that keeps arriving …
+const SLOW_ANSWER_TIMEOUT: Duration = Duration::from_secs(120);
+/// … with at least this many bytes in the time of a usual one.
+const SLOW_ANSWER_BYTES_MIN: u64 = 16 << 10;
 /// The delay after a poll that has failed.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
@@ -327,15 +331,14 @@ impl<G: Platform, M: StateMachine> Attachment<G, M> {
         purpose: PollPurpose,
     ) -> Option<FedLog> {
         let hold = self.state().hold;
-        let mut poll = pin!(self.poll(feeder, position, purpose, hold + ANSWER_TIMEOUT));
-        let answer = match Runtime::<G>::timeout(hold + patience(hold, random::<G>), &mut poll).await {
-            Ok(answer) => answer,
-            Err(_) => {
-                self.update(|state| state.quality = FeederQuality::Silent);
-                poll.await
-            }
-        };
-        let RatedUpdate { update, quality, mark } = match answer {
+        let patience = patience(hold, random::<G>);
+        let mut poll = pin!(self.poll(feeder, position, purpose, SLOW_ANSWER_TIMEOUT));
+        let mut answer = self.unless_silent(feeder, hold + patience, poll.as_mut()).await;
+        if answer.is_none() {
+            self.update(|state| state.quality = FeederQuality::Silent);
+            answer = self.unless_silent(feeder, ANSWER_TIMEOUT.saturating_sub(patience), poll).await;
+        }
+        let RatedUpdate { update, quality, mark } = match answer.unwrap_or(Err(FeederQuality::Silent)) {
             Ok(rated) => rated,
             Err(quality) => {
                 self.update(|state| (state.quality, state.is_invited) = (quality, false));
@@ -355,6 +358,25 @@ impl<G: Platform, M: StateMachine> Attachment<G, M> {
         });
         update.questions.into_iter().for_each(|question| self.answer_question(feeder, question));
         Some(update.log)
+    }
+
+    /// Waits for an answer for this long, and further while it arrives. A large entry takes its time on a slow link, or
+    /// from a feeder of many hosts, and a host that gave up would start that transfer again for ever.
+    async fn unless_silent<T>(
+        &self,
+        feeder: PeerId,
+        limit: Duration,
+        mut answer: Pin<&mut (impl Future<Output = T> + Send)>,
+    ) -> Option<T> {
+        let received = || self.network.transport.received_bytes(feeder);
+        loop {
+            let before = received();
+            match Runtime::<G>::timeout(limit, answer.as_mut()).await {
+                Ok(answer) => return Some(answer),
+                Err(_) if received().saturating_sub(before) < SLOW_ANSWER_BYTES_MIN => return None,
+                Err(_) => {}
+            }
+        }
     }
 
     /// Sends a poll. An answer counts only if it is for this position.

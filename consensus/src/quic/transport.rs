@@ -216,6 +216,11 @@ impl Transport for QuicTransport {
         self.shared.inbox.accept().await
     }
 
+    fn received_bytes(&self, from: PeerId) -> u64 {
+        let peer = self.shared.connection_to(from);
+        peer.and_then(|peer| Some(peer.open().as_ref()?.connection.stats().udp_rx.bytes)).unwrap_or(0)
+    }
+
     fn set_quiet(&self, is_quiet: bool) {
         let config = is_quiet.then(|| Arc::new(configs::client_transport_config(&self.endpoint.0.options)));
         let before = std::mem::replace(&mut *self.shared.quiet.lock().unwrap_or_else(PoisonError::into_inner), config);

@@ -293,17 +293,27 @@ impl<G: Platform> MemberConnection<G> {
     }
 }
 
+fn command_bytes(entry: &LogEntry) -> usize {
+    match &entry.payload {
+        Payload::Normal(command) => command.0.len(),
+        Payload::Blank | Payload::Membership(_) => 0,
+    }
+}
+
 /// How many of the entries fit into one message; at least one.
 fn entries_that_fit(entries: &[LogEntry]) -> usize {
     let mut bytes = 0;
     let fits = |entry: &LogEntry| {
-        bytes += match &entry.payload {
-            Payload::Normal(command) => command.0.len(),
-            Payload::Blank | Payload::Membership(_) => 0,
-        };
+        bytes += command_bytes(entry);
         bytes <= APPEND_BYTES_MAX
     };
     entries.iter().map(fits).take_while(|fits| *fits).count().max(1).min(entries.len())
+}
+
+/// The time that entries take at 1 Mbit/s. With less, they would be sent again for ever, and nothing could be written.
+fn transfer_time(entries: &[LogEntry]) -> Duration {
+    let bytes: usize = entries.iter().map(command_bytes).sum();
+    Duration::from_millis(250 * (bytes >> 15) as u64)
 }
 
 impl<G: Platform> RaftNetworkV2<RaftTypes<G>> for MemberConnection<G> {
@@ -319,9 +329,10 @@ impl<G: Platform> RaftNetworkV2<RaftTypes<G>> for MemberConnection<G> {
         // Heartbeats have a lane of their own, because the answer to entries may wait for a disk.
         let heartbeat = entries.is_empty();
         let lane = if heartbeat { Lane::Control } else { Lane::Append };
-        let deadline = if heartbeat { option.hard_ttl() } else { self.shared.append_deadline.max(option.hard_ttl()) };
         let all = entries.len();
         entries.truncate(entries_that_fit(&entries));
+        let deadline = if heartbeat { option.hard_ttl() } else { self.shared.append_deadline.max(option.hard_ttl()) };
+        let deadline = deadline + transfer_time(&entries);
         let sent = (entries.len() < all).then(|| entries.last().map(|entry| entry.log_id));
         let (vote, prev, commit) = (request.vote, request.prev_log_id, request.leader_commit);
         let term = vote.leader_id.term;

@@ -144,6 +144,12 @@ impl LabNetwork {
         }
     }
 
+    /// Lets a host send at most this rate, such as `10mbit`.
+    pub(crate) fn limit_rate(&self, host: usize, rate: &str) {
+        let bucket = format!("qdisc add dev eth0 root tbf rate {rate} burst 64k latency 50ms\n");
+        run("nsenter", &[&nsenter_option(&self.namespace(host)), "tc", "-batch", "-"], &bucket);
+    }
+
     /// Gives a host a firewall that accepts only answers to its own packets.
     pub(crate) fn close_ports(&self, host: usize) {
         let chain = "chain input { type filter hook input priority 0; policy drop; ct state established accept; }";

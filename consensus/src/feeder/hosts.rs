@@ -328,7 +328,7 @@ mod tests {
         use futures_util::FutureExt as _;
 
         let (mut hosts, start) = (FedHosts::<FsDisk>::new(), (PeerId(1), Incarnation(1)));
-        let position = Some(crate::types::LogId::new(crate::types::CommittedLeaderId::new(3, 1), 4));
+        let position = Some(crate::types::LogId::new(crate::types::CommittedLeaderId { term: 3, node_id: 1 }, 4));
         let poll = FeedPoll { position, purpose: PollPurpose::Follow, is_candidate: false, uptime_ms: 0 };
         let wake = hosts.record_poll(start, poll, 100);
         let is_woken = || wake.notified().now_or_never().is_some();

@@ -17,9 +17,14 @@ pub(crate) struct LocalFleet {
 impl LocalFleet {
     /// Starts `lb1`, which founds the mesh, and these further hosts with the options of their tokens.
     pub(crate) fn start(others: &[(&str, &str)]) -> Self {
+        Self::start_with(|founder| founder, others)
+    }
+
+    /// The same with a changed recipe of the founder.
+    pub(crate) fn start_with(change: impl FnOnce(HostRecipe) -> HostRecipe, others: &[(&str, &str)]) -> Self {
         let (scratch, mut hosts) = (tempfile::tempdir().unwrap(), HostProcesses::default());
         let founder = recipe(scratch.path(), "lb1").with_args(&["--new-cluster"]);
-        hosts.start(founder.clone()).recipe.args.pop();
+        hosts.start(change(founder.clone())).recipe.args.pop();
         hosts.wait_until_formed(1, 0);
         let anna = SiteOperator::new(scratch.path(), "anna", &founder);
         let mut fleet = Self { hosts, site: anna.init_site(), anna, scratch };

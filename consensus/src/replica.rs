@@ -19,6 +19,7 @@ mod rollback_detector;
 pub mod sender_check;
 pub mod settings;
 mod shares;
+pub(crate) mod snapshot_schedule;
 pub mod startup;
 mod status;
 pub mod stored_state;

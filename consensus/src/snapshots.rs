@@ -10,7 +10,6 @@
 
 mod file;
 pub(crate) mod incoming;
-pub(crate) mod schedule;
 #[cfg(test)]
 mod tests;
 

@@ -13,8 +13,8 @@ use openraft::{EntryPayload, RaftSnapshotBuilder};
 use crate::limits::APPLY_ENTRIES_MAX;
 use crate::machine::StateMachine;
 use crate::platform::Platform;
-use crate::replica::compaction::Compaction;
 use crate::replica::settings::RaftSettings;
+use crate::replica::snapshot_schedule::Compaction;
 use crate::snapshots::{SnapshotFile, SnapshotStore, UnusableSnapshot};
 use crate::types::{LogId, OpaqueBytes, RaftTypes, SnapshotMeta, StoredMembership};
 

@@ -1,69 +1,22 @@
-//! Keeps the log of a member bounded: takes snapshots when [they are due](crate::snapshots::schedule), and purges.
+//! Keeps the log of a member bounded: takes snapshots when [they are due](crate::replica::snapshot_schedule), and purges.
 //!
 //! The log stays from the regular snapshot before the newest one. So it is at most about twice as large as the state or
 //! as the least distance between snapshots, a member that lags still gets entries, and a damaged snapshot is not fatal.
 
-use std::sync::Mutex;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use openraft::AsyncRuntime as _;
 use openraft::async_runtime::WatchReceiver as _;
-use tokio::sync::Notify;
 
-use crate::feeder::locked;
 use crate::machine::StateMachine;
 use crate::platform::Platform;
-use crate::replica::settings::RaftSettings;
 use crate::replica::{ProposeError, Replica, Runtime};
-use crate::snapshots::schedule::UnsavedLog;
 
 /// openraft ignores a request for a snapshot while it writes one, so the request is repeated after this time.
 const REQUEST_INTERVAL: Duration = Duration::from_secs(1);
 /// How long the first poll of a new host waits for a snapshot. It is not overdue by then.
 const NEW_HOST_WAIT: Duration = Duration::from_millis(400);
-
-/// How much was applied since the last snapshots.
-pub(super) struct Compaction {
-    settings: RaftSettings,
-    sizes: Mutex<LogSizes>,
-    due: Notify,
-}
-
-#[derive(Default)]
-struct LogSizes {
-    since_any: UnsavedLog,
-    /// Snapshots for new hosts do not count here, so that they do not shorten the log.
-    since_regular: UnsavedLog,
-    state_bytes: u64,
-}
-
-impl Compaction {
-    pub(super) fn new(settings: RaftSettings) -> Self {
-        Self { settings, sizes: Mutex::default(), due: Notify::new() }
-    }
-
-    pub(super) fn record_entry(&self, command_bytes: usize) {
-        let mut sizes = locked(&self.sizes);
-        sizes.since_any.add(command_bytes);
-        sizes.since_regular.add(command_bytes);
-    }
-
-    /// Records the size of the state after a batch of entries.
-    pub(super) fn record_state(&self, bytes: u64) {
-        let mut sizes = locked(&self.sizes);
-        sizes.state_bytes = bytes;
-        if sizes.since_regular.is_long(&self.settings, bytes) {
-            sizes.since_regular = UnsavedLog::default();
-            self.due.notify_one();
-        }
-    }
-
-    /// Records that a snapshot of the present state has begun.
-    pub(super) fn record_snapshot(&self) {
-        locked(&self.sizes).since_any = UnsavedLog::default();
-    }
-}
 
 impl<G: Platform, M: StateMachine> Replica<G, M> {
     /// Runs until the replica stops.
@@ -91,11 +44,7 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
 
     /// Gives a new host a snapshot that leaves it few entries to replay, unless writing that takes too long.
     pub(super) async fn prepare_for_new_host(&self) {
-        let is_outdated = {
-            let sizes = locked(&self.0.applied.compaction.sizes);
-            sizes.since_any.is_long_for_new_host(sizes.state_bytes)
-        };
-        if is_outdated {
+        if self.0.applied.compaction.is_outdated_for_new_host() {
             let _else_it_gets_entries = Runtime::<G>::timeout(NEW_HOST_WAIT, self.snapshot_present_state()).await;
         }
     }

@@ -3,6 +3,11 @@
 //! A snapshot costs as much as the state is large, so the log since the last one must be in proportion to that. A host
 //! then writes a bounded multiple of what is put, however large the state is.
 
+use std::sync::Mutex;
+
+use tokio::sync::Notify;
+
+use crate::feeder::locked;
 use crate::replica::settings::RaftSettings;
 
 /// What an entry costs besides its command, in bytes: its place in the log, and the work of applying it.
@@ -42,8 +47,55 @@ impl UnsavedLog {
     }
 
     /// Whether a feeder writes a snapshot for a new host, so that the host need not replay these entries.
-    pub(crate) const fn is_long_for_new_host(self, state_bytes: u64) -> bool {
+    const fn is_long_for_new_host(self, state_bytes: u64) -> bool {
         self.cost() >= SHORT_LOG_COST + state_bytes / 4
+    }
+}
+
+/// How much was applied since the last snapshots.
+pub(super) struct Compaction {
+    settings: RaftSettings,
+    sizes: Mutex<LogSizes>,
+    pub(super) due: Notify,
+}
+
+#[derive(Default)]
+struct LogSizes {
+    since_any: UnsavedLog,
+    /// Snapshots for new hosts do not count here, so that they do not shorten the log.
+    since_regular: UnsavedLog,
+    state_bytes: u64,
+}
+
+impl Compaction {
+    pub(super) fn new(settings: RaftSettings) -> Self {
+        Self { settings, sizes: Mutex::default(), due: Notify::new() }
+    }
+
+    pub(super) fn record_entry(&self, command_bytes: usize) {
+        let mut sizes = locked(&self.sizes);
+        sizes.since_any.add(command_bytes);
+        sizes.since_regular.add(command_bytes);
+    }
+
+    /// Records the size of the state after a batch of entries.
+    pub(super) fn record_state(&self, bytes: u64) {
+        let mut sizes = locked(&self.sizes);
+        sizes.state_bytes = bytes;
+        if sizes.since_regular.is_long(&self.settings, bytes) {
+            sizes.since_regular = UnsavedLog::default();
+            self.due.notify_one();
+        }
+    }
+
+    /// Records that a snapshot of the present state has begun.
+    pub(super) fn record_snapshot(&self) {
+        locked(&self.sizes).since_any = UnsavedLog::default();
+    }
+
+    pub(super) fn is_outdated_for_new_host(&self) -> bool {
+        let sizes = locked(&self.sizes);
+        sizes.since_any.is_long_for_new_host(sizes.state_bytes)
     }
 }
 

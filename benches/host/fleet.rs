@@ -39,12 +39,16 @@ pub(crate) struct BenchFleet<'a> {
 
 impl<'a> BenchFleet<'a> {
     pub(crate) fn new(bench: &BenchRun, binary: &'a MgmtBinary) -> Self {
+        Self::with_graph(bench, binary, "collect: [{kind: noop}]\n")
+    }
+
+    /// The same with this graph on the masters.
+    pub(crate) fn with_graph(bench: &BenchRun, binary: &'a MgmtBinary, graph: &str) -> Self {
         let (seed, root) = (free_addresses(1).remove(0), bench.short_lived_directory());
         let mut fleet = Self { hosts: Vec::new(), binary, seed, token: String::new(), root };
-        let idle = "collect: [{kind: noop}]\n";
-        fleet.start(idle);
+        fleet.start(graph);
         fleet.create_token(&["--role", "admin", "--uses", "2"]);
-        (1..MASTERS).for_each(|_| fleet.start(idle));
+        (1..MASTERS).for_each(|_| fleet.start(graph));
         wait_until("the mesh has its masters", Duration::from_millis(100), || {
             let status = json_output(fleet.command(0, &["status", "--json"]));
             status.is_some_and(|status| status["mesh"]["masters"].as_array().is_some_and(|all| all.len() == MASTERS))
@@ -76,11 +80,13 @@ impl<'a> BenchFleet<'a> {
         fs::create_dir_all(self.path(host, "graph")).and_then(|()| fs::write(&path, text)).expect("space");
     }
 
-    /// Starts the next host.
+    /// Starts the next host. With an empty text it has no graph file, and so takes deploys.
     pub(crate) fn start(&mut self, graph: &str) {
         let host = self.hosts.len();
         fs::create_dir_all(self.path(host, "files")).expect("space");
-        self.write_site_file(host, "g.yaml", graph);
+        if !graph.is_empty() {
+            self.write_site_file(host, "g.yaml", graph);
+        }
         self.hosts.push(self.spawn(host));
     }
 
@@ -88,7 +94,9 @@ impl<'a> BenchFleet<'a> {
     pub(crate) fn spawn(&self, host: usize) -> BenchProcess {
         // Masters limit the handshakes from one address.
         let address = if host == 0 { self.seed.clone() } else { format!("127.1.{}.{}:0", host / 250, host % 250 + 1) };
-        let mut command = self.command(host, &["run", text_of(&self.path(host, "graph/g.yaml")), "--listen", &address]);
+        let file = self.path(host, "graph/g.yaml");
+        let graph = if file.exists() { text_of(&file) } else { "empty" };
+        let mut command = self.command(host, &["run", graph, "--listen", &address]);
         if host > 0 {
             command.args(["--seeds", &self.seed, "--token", &self.token]);
         }

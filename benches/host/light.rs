@@ -15,7 +15,6 @@ use crate::tools::{BenchRun, MgmtBinary, json_output, median, millis_since, wait
 
 pub(crate) const REAL_AGENTS: usize = 10;
 pub(crate) const NEVER: FigureTarget = FigureTarget::AtMost(0.0);
-const IDLE_GRAPH: &str = "collect: [{kind: noop}]\n";
 /// Light hosts that have waited for the admission of the others were recorded as absent, and the leader clears 50 a second.
 const UP_TIME_MAX: Duration = Duration::from_secs(600);
 /// The time between two samples of `light-feeder`: a write, and the list of members.
@@ -34,10 +33,10 @@ pub(crate) struct LightMesh<'a> {
     writes: usize,
 }
 
-/// Three masters and ten agents.
+/// Three masters and ten agents, without graphs.
 pub(crate) fn start_real_hosts<'a>(bench: &BenchRun, binary: &'a MgmtBinary) -> BenchFleet<'a> {
-    let mut fleet = BenchFleet::new(bench, binary);
-    (0..REAL_AGENTS).for_each(|_| fleet.start(IDLE_GRAPH));
+    let mut fleet = BenchFleet::with_graph(bench, binary, "");
+    (0..REAL_AGENTS).for_each(|_| fleet.start(""));
     wait_until_up(&fleet, fleet.hosts.len());
     fleet
 }

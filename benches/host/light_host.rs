@@ -12,8 +12,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use mgmt_base::hex::hex;
 use mgmt_consensus::autopilot::MastersPolicy;
-use mgmt_consensus::disk::Disk as _;
-use mgmt_consensus::disk::simulated::{DiskImage, SimulatedDisk};
+use mgmt_consensus::disk::simulated::SimulatedDisk;
+use mgmt_consensus::disk::{Disk as _, DiskFile as _};
 use mgmt_consensus::log_store::LogStoreOptions;
 use mgmt_consensus::log_store::index::memory::MemoryIndexOpener;
 use mgmt_consensus::machine::{ApplyError, FrozenState};
@@ -24,7 +24,8 @@ use mgmt_consensus::platform::random_u64;
 use mgmt_consensus::quic::{Endpoint, QuicOptions, QuicTransport};
 use mgmt_consensus::replica::request_handler::{AnswerFuture, LeaderTime, Rejected, RequestHandler};
 use mgmt_consensus::replica::startup::{NewMemberMode, ReplicaStartup};
-use mgmt_consensus::{Participant, PeerId, Platform, RaftMember, RaftSettings, StateMachine, identity};
+use mgmt_consensus::snapshots::ATTACHED_FOLDER;
+use mgmt_consensus::{Participant, PeerId, Platform, RaftMember, RaftSettings, StateMachine};
 use mgmt_mesh::join::client::{JoinResult, join};
 use mgmt_mesh::members::address_book::{AddressBook, PeerAddresses};
 use mgmt_mesh::members::member_health::MemberHealthTable;
@@ -198,11 +199,12 @@ impl AdmittedHost {
     }
 
     /// Attaches the host, at the position that another one has saved, or else at the start of the log.
-    pub(crate) async fn attach(&self, shared: &Arc<LightShared>, saved: Option<&DiskImage>) -> LightHost {
+    pub(crate) async fn attach(&self, shared: &Arc<LightShared>, saved: Option<&SavedPosition>) -> LightHost {
         let disk = SimulatedDisk::new(0, DISK_BYTES);
-        saved.into_iter().for_each(|image| disk.restore(image));
-        let (disk, OwnHost { cluster, peer, name, .. }) = (disk.reopen(), self.own.clone());
-        disk.remove(identity::FILE).expect("it is in memory");
+        if let Some(SavedPosition { name, bytes }) = saved {
+            disk.create(name, 0).and_then(|file| file.write_at(bytes, 0)).expect("it is in memory");
+        }
+        let OwnHost { cluster, peer, name, .. } = self.own.clone();
         let credentials = self.joined.credentials.transport_credentials();
         let transport = self.endpoint.start_transport(cluster, peer, credentials, shared.addresses.clone());
         let machine = LightMachine { shared: shared.clone(), position: watch::Sender::new(0) };
@@ -225,6 +227,12 @@ impl AdmittedHost {
         host.wait_for_feed(|feed| feed.feeder.is_some()).await;
         host
     }
+}
+
+/// The file of a snapshot without a state.
+pub(crate) struct SavedPosition {
+    name: String,
+    bytes: Vec<u8>,
 }
 
 type LightClient = ReplicatedStoreClient<ReplicaProposer<LightPlatform, LightMachine>>;
@@ -258,14 +266,19 @@ impl LightHost {
         self.position.clone().wait_for(|position| *position >= index).await.expect("the host runs");
     }
 
-    /// Stops the host, and returns a disk with which others start at its position.
-    pub(crate) async fn stop(self) -> DiskImage {
+    /// Stops the host, and returns the position that it has saved.
+    pub(crate) async fn stop(self) -> SavedPosition {
         // Without a later entry, it would keep the whole snapshot of its feeder.
         let key = self.client.map_entry("light").expect("a valid name");
         let written = self.client.put(key, &b""[..], None, STEP_TIME_MAX).await.expect("a quorum");
         self.wait_for_position(written.0).await;
         self.replica.stop().await;
-        self.disk.image()
+        let newest = self.disk.list(ATTACHED_FOLDER).expect("it is in memory").pop().expect("a snapshot");
+        let name = format!("{ATTACHED_FOLDER}/{newest}");
+        let file = self.disk.open(&name).expect("it was listed");
+        let mut bytes = vec![0; file.size().expect("it is in memory") as usize];
+        file.read_at(&mut bytes, 0).expect("it is in memory");
+        SavedPosition { name, bytes }
     }
 
     /// Sends what an idle agent sends besides its polls.

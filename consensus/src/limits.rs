@@ -39,6 +39,14 @@ pub const CONFIGS_MAX: usize = 8;
 pub const META_BYTES_MAX: usize = 512 << 10;
 /// Longest deadline of a call. A longer one counts as this one.
 pub const DEADLINE_MAX: Duration = Duration::from_secs(600);
+
+/// What a deadline must allow for a message of this size: its time at 1 Mbit/s. A message that is repeated sooner
+/// than it can arrive would fill a slow link for ever.
+#[must_use]
+pub const fn transfer_time(bytes: usize) -> Duration {
+    Duration::from_millis(250 * (bytes >> 15) as u64)
+}
+
 /// Bytes of the readable reason for a rejection.
 pub const REASON_BYTES_MAX: usize = 1024;
 /// Parts of a zone, as in `continent/city/room/rack`.

@@ -22,7 +22,7 @@ use openraft::raft::{
 use openraft::type_config::alias::SnapshotOf;
 
 use crate::identity::{PeerId, RaftId};
-use crate::limits::{APPEND_BYTES_MAX, MEMBERS_MAX, SNAPSHOT_CHUNK_BYTES_MAX};
+use crate::limits::{APPEND_BYTES_MAX, MEMBERS_MAX, SNAPSHOT_CHUNK_BYTES_MAX, transfer_time};
 use crate::mutant::{self, Mutant};
 use crate::platform::Platform;
 use crate::replica::rollback_detector::RollbackDetector;
@@ -310,12 +310,6 @@ fn entries_that_fit(entries: &[LogEntry]) -> usize {
     entries.iter().map(fits).take_while(|fits| *fits).count().max(1).min(entries.len())
 }
 
-/// The time that entries take at 1 Mbit/s. With less, they would be sent again for ever, and nothing could be written.
-fn transfer_time(entries: &[LogEntry]) -> Duration {
-    let bytes: usize = entries.iter().map(command_bytes).sum();
-    Duration::from_millis(250 * (bytes >> 15) as u64)
-}
-
 impl<G: Platform> RaftNetworkV2<RaftTypes<G>> for MemberConnection<G> {
     type SnapshotData = SnapshotFile<G::Disk>;
 
@@ -332,7 +326,7 @@ impl<G: Platform> RaftNetworkV2<RaftTypes<G>> for MemberConnection<G> {
         let all = entries.len();
         entries.truncate(entries_that_fit(&entries));
         let deadline = if heartbeat { option.hard_ttl() } else { self.shared.append_deadline.max(option.hard_ttl()) };
-        let deadline = deadline + transfer_time(&entries);
+        let deadline = deadline + transfer_time(entries.iter().map(command_bytes).sum());
         let sent = (entries.len() < all).then(|| entries.last().map(|entry| entry.log_id));
         let (vote, prev, commit) = (request.vote, request.prev_log_id, request.leader_commit);
         let term = vote.leader_id.term;

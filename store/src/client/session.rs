@@ -12,6 +12,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use mgmt_consensus::limits::transfer_time;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::command::{CommandBody, IdempotencyKey, StoreRequest};
@@ -298,7 +299,7 @@ async fn propose_until_known(
 ) -> Result<(CommandOutcome, bool), StoreCallError> {
     let (mut nothing_proposed, mut delays) = (true, RetryDelays::new());
     while let Some(remaining) = deadline.left(proposer) {
-        match proposer.propose(request.clone(), remaining.min(ATTEMPT_TIMEOUT)).await {
+        match proposer.propose(request.clone(), remaining.min(ATTEMPT_TIMEOUT + transfer_time(request.len()))).await {
             // The leader has refused this attempt without proposing it, but an earlier one may be in the log.
             Ok((Revision(0), _)) if !nothing_proposed => {}
             Ok((_, outcome)) => {

@@ -2,8 +2,9 @@
 
 use mgmt_etcd::messages::StatusResponse;
 use mgmt_testkit::random::{Random, first_seed};
+use mgmt_testkit::wait::wait_until;
 
-use super::endpoint::{Endpoint, when_available};
+use super::endpoint::{Endpoint, expect_temporary, when_available};
 use super::{HOSTS, leader_and_follower, mesh_with_endpoints};
 use crate::tools::network::NETWORK_NEEDS;
 use crate::tools::slots::ALONE;
@@ -21,9 +22,13 @@ fn a_large_value_reaches_all_hosts_over_slow_links_without_an_election() {
     let value: String = (0..1_570_000).map(|_| char::from(random.below(128_u8))).collect();
     let before = term();
     (1..=HOSTS).for_each(|host| network.limit_rate(host, "10mbit"));
-    when_available(network, leader, |api| api.put("lab/large", &value, 0));
+    // The answer may be too late, but the write goes on.
+    if let Err(error) = Endpoint::connect(network, leader).unwrap().put("lab/large", &value, 0) {
+        expect_temporary(&error);
+    }
     for host in 1..=HOSTS {
-        assert!(when_available(network, host, |api| api.get("lab/large")).kvs[0].value == value, "host {host}");
+        let read = || when_available(network, host, |api| api.get("lab/large")).kvs;
+        wait_until(&format!("host {host} has the value"), || read().first().is_some_and(|entry| entry.value == value));
     }
     assert_eq!(term(), before);
 }

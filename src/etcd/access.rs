@@ -146,12 +146,7 @@ impl Caller {
         if !self.may(Access::Write, b"") {
             return self.prefixes(Access::Write).map(Arc::from).collect();
         }
-        let directory = |key: &Key| {
-            let name = key.name_bytes().unwrap_or_default();
-            let end = name.iter().skip(1).position(|byte| *byte == b'/').map_or(0, |at| at + 2);
-            Arc::from(str::from_utf8(&name[..end]).unwrap_or_default())
-        };
-        written.map(directory).collect()
+        written.map(|key| key.first_directory().into()).collect()
     }
 
     /// Checks that it may write anything at all.

@@ -69,7 +69,7 @@ pub struct KvGetArgs {
 pub struct KvPutArgs {
     /// The key: text without control characters, at most 4,094 bytes
     pub key: String,
-    /// The value, at most 256 KiB (`-`: read it from standard input)
+    /// The value, at most 1.5 MiB (`-`: read it from standard input)
     #[arg(allow_hyphen_values = true)]
     pub value: OsString,
     /// Delete the key again after SECONDS

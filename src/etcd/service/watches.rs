@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use futures_util::stream::{BoxStream, Fuse, StreamExt as _};
 use mgmt_consensus::mutant::{self, Mutant};
-use mgmt_mesh::control::key_watch::OlderChanges;
+use mgmt_mesh::control::key_watch::{FUTURE_START_WAIT, OlderChanges};
 use mgmt_store::client::watch::WatchPosition;
 use mgmt_store::model::limits::WATCH_SCAN_EVENTS_MAX;
 use mgmt_store::model::range::KeyRange;
@@ -29,8 +29,6 @@ use crate::status::Status;
 const ANSWER_BYTES: usize = 128 << 10;
 /// How often a watch without events reports its progress, if its client has asked for that.
 const PROGRESS_INTERVAL_MS: u64 = 5_000;
-/// How long a watch waits for a start in the future.
-const FUTURE_START_MS: u64 = 5_000;
 /// The id in an answer that belongs to no single watch.
 const NO_WATCH: i64 = -1;
 
@@ -227,7 +225,8 @@ impl<P: Proposer> WatchStream<P> {
             wants_previous: request.prev_kv,
             wants_progress: request.progress_notify,
             owes_progress: false,
-            check_start_at_ms: has_doubtful_start.then(|| self.service.client.now_ms() + FUTURE_START_MS),
+            check_start_at_ms: has_doubtful_start
+                .then(|| self.service.client.now_ms() + FUTURE_START_WAIT.as_secs() * 1_000),
             _permit: permit,
         };
         if watch.wants_progress {

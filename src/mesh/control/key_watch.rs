@@ -23,6 +23,8 @@ use crate::queries::server::{QueryError, query_member};
 pub const CUT_OFF_AFTER: Duration = Duration::from_secs(5);
 /// How often a watch checks that, and asks again for changes that no master has sent.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a watch waits for a start in the future.
+pub const FUTURE_START_WAIT: Duration = Duration::from_secs(5);
 /// Time limit for the answer of one master.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(2);
 /// The part of a prefix that is sent to a master, because a query is small.
@@ -138,7 +140,7 @@ impl<P: Proposer> KeyWatch<'_, P> {
     /// Waits for the next item. Nothing is lost if the future is dropped.
     ///
     /// # Errors
-    /// [`WatchError::Compacted`], if neither this host nor a master has the next changes.
+    /// [`WatchError::Compacted`], if neither this host nor a master has the next changes. [`WatchError::Future`].
     pub async fn next(&mut self) -> Result<WatchItem, WatchError> {
         loop {
             let (client, now) = (&self.watches.client, self.watches.now());
@@ -148,6 +150,14 @@ impl<P: Proposer> KeyWatch<'_, P> {
                 if self.is_cut_off != (age > CUT_OFF_AFTER) && !mutant::is(Mutant::CutOffIsSilent) {
                     self.is_cut_off = !self.is_cut_off;
                     return Ok(WatchItem::Contact { revision: self.revision(), is_cut_off: self.is_cut_off });
+                }
+                let is_ahead = || self.revision() > self.watches.local_state.revision();
+                if is_ahead()
+                    && now >= self.opened + FUTURE_START_WAIT
+                    && let Ok(read) = client.read(ReadConsistency::Linearizable(CHECK_INTERVAL), |_| ()).await
+                    && is_ahead()
+                {
+                    return Err(WatchError::Future { newest: read.revision });
                 }
             }
             let compacted = tokio::select! {

@@ -227,7 +227,7 @@ impl<P: Proposer> PipeConnection<'_, P> {
             InputLine::Line(line) => line::parse_line(line),
             InputLine::TooLong(line) => (line::parse_line(line).0, Err("the line is too long")),
         };
-        let answer = match request.and_then(|request| check_request(&request)) {
+        let answer = match request.and_then(|request| check_request(&request, store.client.local_state())) {
             Ok(PipeCommand::Work(operation)) => {
                 *is_blocked = matches!(operation, PipeOperation::List(_));
                 return Some(NextStep::Call(id.into(), operation));
@@ -323,9 +323,11 @@ enum PipeCommand<'a> {
     Watch(WatchRequest),
 }
 
-fn check_request<'a>(request: &PipeRequest<'a>) -> Result<PipeCommand<'a>, &'static str> {
+fn check_request<'a>(request: &PipeRequest<'a>, state: &StoreHandle) -> Result<PipeCommand<'a>, &'static str> {
     let key = |key: &str| {
-        Key::parse(&format!("{USER_KEY_PREFIX}{key}")).map_err(|_| "this is not a valid key: see `mgmt kv put --help`")
+        let text = format!("{USER_KEY_PREFIX}{key}");
+        let binary = text.contains('\\').then(|| state.read(|keyspace| keyspace.binary_key_shown_as(&text))).flatten();
+        binary.map_or_else(|| Key::parse(&text), Ok).map_err(|_| "this is not a valid key: see `mgmt kv put --help`")
     };
     let value = |value: &[u8]| ValueBytes::from(value);
     let operation = match *request {

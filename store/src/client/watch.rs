@@ -90,6 +90,12 @@ pub enum WatchError {
         /// The first revision in the history.
         oldest: Revision,
     },
+    /// The mesh has not reached the start, so that is a revision of another store.
+    #[error("cannot follow changes from here, because the mesh is only at revision {}", newest.0)]
+    Future {
+        /// The present revision.
+        newest: Revision,
+    },
     /// This member has as many watches as allowed.
     #[error("cannot follow changes: {WATCHES_MAX} watches are open on this host, and no more are allowed")]
     TooMany,

@@ -196,6 +196,14 @@ impl Key {
         self.as_bytes().strip_prefix(Space::Keys.prefix().as_bytes())
     }
 
+    /// The start of its name up to the first `/` after the first byte, such as `/service/`. Else it is empty.
+    #[must_use]
+    pub fn first_directory(&self) -> &str {
+        let name = self.name_bytes().unwrap_or_default();
+        let end = name.iter().skip(1).position(|byte| *byte == b'/').map_or(0, |at| at + 2);
+        str::from_utf8(&name[..end]).unwrap_or_default()
+    }
+
     /// The space that the key belongs to.
     #[must_use]
     pub fn space(&self) -> Space {

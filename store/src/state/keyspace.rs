@@ -302,10 +302,12 @@ impl CommandContext<'_> {
         if changes > CHANGES_MAX {
             return Err(CommandError::TooLarge(Large::Changes));
         }
-        self.check_share(ops.iter().filter_map(|op| match op {
+        let puts = ops.iter().filter_map(|op| match op {
             TxnOp::Put { key, value, .. } => Some((key, &**value)),
             _ => None,
-        }))?;
+        });
+        self.check_share(puts.clone())?;
+        self.check_reserves(puts.filter(|(key, _)| key.name_bytes().is_some()))?;
         // Existing entries are only looked up if the store may be full.
         if self.check_space(bytes).is_ok() {
             return Ok(());

@@ -335,6 +335,15 @@ fn the_last_room_is_for_users_with_little_data() {
     assert_eq!(write("ab/", put_bytes("ab/", most)), Ok(()));
     assert_eq!(write("ab/", put("ab/more")), refusal);
     assert_eq!(write("ac/", put("ac/other")), Ok(()));
+
+    let mut plain = |name, length| {
+        store.apply(CommandBody::Put { key: key(name), value: vec![0; length].into(), lease: None }).map(drop)
+    };
+    assert_eq!([plain("k/a0x", 0), plain("k/ab/more", 0), plain("k/ad/", most + 1)], [refusal; 3]);
+    for name in ["k/ad/", "k/ae/", "k/af/", "k/ag/"] {
+        assert_eq!(plain(name, most), Ok(()));
+    }
+    assert_eq!(store.run([RangeOp::Delete { range: range("a", "a00001"), wants_previous: true }]), Ok(()));
 }
 
 #[test]

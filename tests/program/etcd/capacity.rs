@@ -6,7 +6,7 @@ use mgmt_etcd::messages::{
     TxnRequest,
 };
 use mgmt_testkit::grpc::GrpcClient;
-use mgmt_testkit::process::TestProcess;
+use mgmt_testkit::process::{ProgramOutput, TestProcess};
 
 use super::access::{address_of, connect_as, exchange, outcome, put, range, start};
 use super::limits::large_put;
@@ -50,6 +50,12 @@ fn binary_keys_are_shown_as_text_and_come_back_from_a_backup() {
     assert!(listed["key"] == shown && listed["binary"] == true);
     assert!(host.ok("kv list").starts_with(shown));
     assert_eq!(host.ok(&format!("kv get {shown}")).trim_end().len(), LARGE_BYTES);
+    assert_has(&host.ends(64, r"kv list app/\x1b").err, &["end it before"]);
+    assert_has(&host.ends(64, r"kv delete --starting-with app/\x1b --yes").err, &["end it before"]);
+    host.write("requests", format!("1 CAS {shown} - new\n"));
+    let mut pipe = host.command(["kv", "pipe"]);
+    let answer = ProgramOutput::run(pipe.stdin(std::fs::File::open(host.path("requests")).unwrap())).out;
+    assert_has(&answer, &["1 ERR other"]);
     host.ok("snapshot save backup");
     host.ok(&format!("kv delete {shown}"));
     assert_eq!(read_all(&mut client).count, 0);

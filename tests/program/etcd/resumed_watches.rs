@@ -7,6 +7,7 @@ use super::access::{address_of, outcome, put, start};
 use super::capacity::{LARGE_BYTES, two_hosts};
 use super::limits::large_put;
 use super::memberships::next_revision;
+use crate::site::assert_has;
 
 /// Watches the keys below a directory, with their previous values.
 fn resume(address: &str, directory: &str, start_revision: i64) -> GrpcCall {
@@ -75,8 +76,10 @@ fn changes_from_before_a_restart_have_their_previous_values() {
 
 #[test]
 fn a_watch_from_a_revision_of_another_store_ends() {
-    let (_host, _agent, address) = start();
-    assert_compacted(resume(&address, "app", next_revision(&address) + 1_000));
+    let (host, _agent, address) = start();
+    let call = resume(&address, "app", 1_000);
+    assert_has(&host.ends(75, "kv watch app --from 1000").err, &["the mesh is only at revision"]);
+    assert_compacted(call);
 }
 
 #[test]

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_host::shell::quoted_if_needed;
-use mgmt_store::model::outcome::{CommandError, Denied};
+use mgmt_store::model::outcome::{CommandError, Denied, Quota};
 use mgmt_store::{PeerRole, StoreCallError};
 
 /// Time limit for an admin command.
@@ -41,7 +41,9 @@ pub fn store_failure(error: StoreCallError, caller: RequestCaller<'_>) -> Failur
         StoreCallError::Unavailable => "; there is no quorum now: see `mgmt members`",
         StoreCallError::Unknown => "; check the result before you try again",
         StoreCallError::Stopped => "; see `mgmt status`",
-        StoreCallError::Refused(CommandError::NoSpace) => "; delete keys that are not needed any more",
+        StoreCallError::Refused(CommandError::NoSpace | CommandError::QuotaExceeded(Quota::HostBytes)) => {
+            "; delete keys that are not needed any more"
+        }
         _ => "",
     };
     Failure::new(exit, format!("{error}{hint}"))

@@ -44,14 +44,26 @@ fn parse_user_key(name: &str) -> Result<Key, Failure> {
     Key::parse(&format!("{USER_KEY_PREFIX}{name}")).map_err(invalid_key)
 }
 
-/// The key that a list shows by this name: the one with this very text, or else a binary one that exists.
 fn find_user_key(store: &StoreHandle, name: &str) -> Result<Key, Failure> {
-    let text = parse_user_key(name);
-    let exists = |key: &Key| store.read(|keyspace| keyspace.get(key).is_some());
-    match binary_user_key(name) {
-        Some(binary) if exists(&binary) && !text.as_ref().is_ok_and(exists) => Ok(binary),
-        _ => text,
+    let binary = store.read(|keyspace| keyspace.binary_key_shown_as(&format!("{USER_KEY_PREFIX}{name}")));
+    binary.map_or_else(|| parse_user_key(name), Ok)
+}
+
+/// A prefix is text. One that is copied from the name of a binary key would select nothing, without a word.
+fn check_text_prefix(store: &StoreHandle, start: &str) -> Result<(), Failure> {
+    let Some(binary) = binary_user_key(start) else { return Ok(()) };
+    let text = format!("{USER_KEY_PREFIX}{start}");
+    let is_misread = |keyspace: &Keyspace| {
+        let mut nearby = keyspace.prefix(text.split('\\').next().unwrap_or_default());
+        keyspace.prefix(&text).next().is_none() && nearby.any(|(key, _)| key.as_bytes().starts_with(binary.as_bytes()))
+    };
+    if store.read(is_misread) {
+        return Err(Failure::new(
+            Exit::Usage,
+            "a prefix cannot name the bytes of a binary key: end it before the first \\x",
+        ));
     }
+    Ok(())
 }
 
 fn binary_user_key(name: &str) -> Option<Key> {
@@ -122,7 +134,8 @@ pub(super) async fn list(
         Ok(mesh) => mesh,
         Err(failure) => return connection.reply(Err(failure)).await,
     };
-    if let Err(failure) = wait_for_latest(node.as_deref(), latest_ms).await {
+    let latest = wait_for_latest(node.as_deref(), latest_ms).await;
+    if let Err(failure) = latest.and_then(|()| check_text_prefix(mesh.store(), start)) {
         return connection.reply(Err(failure)).await;
     }
     let start = format!("{USER_KEY_PREFIX}{start}");
@@ -203,6 +216,7 @@ pub(super) async fn put_unchanged(node: &Node, puts: Vec<ConditionalPut>, limit:
 pub(super) async fn delete(node: &Node, name: &str, all: bool, limit: Duration) -> Result<KeysDeleted, Failure> {
     let failure = |error| errors::store_failure(error, request_caller(node, Some(name)));
     let (revision, count) = if all {
+        check_text_prefix(&node.store, name)?;
         let prefix = Prefix::parse(&format!("{USER_KEY_PREFIX}{name}"));
         let prefix = prefix.ok_or_else(|| Failure::new(Exit::Usage, "this is not a valid prefix of a key"))?;
         node.client.delete_prefix(prefix, limit).await.map_err(failure)?
@@ -244,7 +258,7 @@ pub(super) async fn watch(
             Ok(WatchItem::Contact { revision, is_cut_off }) => mark(revision, is_cut_off),
             Ok(WatchItem::Changes(batch)) if batch.events.is_empty() => mark(watch.revision(), watch.is_cut_off()),
             Ok(WatchItem::Changes(batch)) => batch.events.iter().map(change_line).collect(),
-            Err(error @ WatchError::Compacted { .. }) => {
+            Err(error @ (WatchError::Compacted { .. } | WatchError::Future { .. })) => {
                 let why = format!("{error}: list the keys, then watch from the revision of that list");
                 return connection.reply(Err(Failure::new(Exit::TryAgain, why))).await;
             }

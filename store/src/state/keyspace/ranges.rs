@@ -1,12 +1,14 @@
 //! Applies a transaction on ranges: evaluates it without a change, checks the result against all limits, then writes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::command::range_txn::{RangeOp, RangePut, RangeTxn};
 use crate::model::event::{KeyEntry, LeaseId, entry_bytes};
 use crate::model::key::{Key, Space};
-use crate::model::limits::{CHANGES_MAX, LEASE_KEYS_MAX, RESERVED_BYTES, SMALL_USER_BYTES_MAX, TXN_READS_MAX};
+use crate::model::limits::{
+    CHANGES_MAX, LEASE_KEYS_MAX, LEVEL_SCALE, RESERVED_BYTES, SMALL_USER_BYTES_MAX, TXN_READS_MAX,
+};
 use crate::model::outcome::{CommandEffect, CommandError, Denied, Large, PeerRole, Quota};
 use crate::state::evaluation::Evaluation;
 use crate::state::keyspace::CommandContext;
@@ -38,14 +40,20 @@ impl CommandContext<'_> {
         let growth = puts.clone().map(|(key, entry)| self.growth(key, &entry.value)).sum();
         let is_small = user.is_some_and(|prefixes| self.is_small_user(prefixes, growth + answer.bytes()));
         let reserve = RESERVED_BYTES + if is_small { 0 } else { limits.small_users_bytes };
-        // An answer may use some of the reserve, so that a full store can still delete keys and return them.
-        let needed = |growth: u64| match (growth, answer.bytes()) {
+        // Entries that are deleted and returned only move into the answer.
+        let deleted = changes.iter().filter(|(_, entry)| entry.is_none() && self.level >= LEVEL_SCALE);
+        let deleted = deleted.filter_map(|(key, _)| Some((key, entry_bytes(key, &self.tables.keys.get(key)?.value))));
+        let own = deleted.clone().filter(|(key, _)| self.tables.writers.get(*key) == Some(&self.origin.host));
+        let (freed, share_freed) = (deleted.map(|(_, bytes)| bytes).sum(), own.map(|(_, bytes)| bytes).sum());
+        // An answer may use some of the reserve, so that a full store can still replace keys and return them.
+        let needed = |growth: u64, freed: u64| match (growth, answer.bytes().saturating_sub(freed)) {
             (0, 0) => 0,
             (0, kept) => kept + reserve - RESERVED_BYTES / 2,
             (_, kept) => growth + kept + reserve,
         };
-        self.check_share_growth(needed(puts.map(|(key, entry)| self.share_growth(key, &entry.value)).sum()))?;
-        self.check_space(needed(growth))?;
+        let share_growth = puts.map(|(key, entry)| self.share_growth(key, &entry.value)).sum();
+        self.check_share_growth(needed(share_growth, share_freed))?;
+        self.check_space(needed(growth, freed))?;
         for (key, entry) in changes {
             match entry {
                 Some(entry) => _ = self.write_own_key(&key, entry.value, entry.lease),
@@ -53,6 +61,26 @@ impl CommandContext<'_> {
             }
         }
         Ok(CommandEffect::RangeTxn(answer.into()))
+    }
+
+    /// Checks that plain writes to `k/` leave the same reserves. Each first directory counts as a user.
+    pub(super) fn check_reserves<'v>(
+        &self,
+        puts: impl Iterator<Item = (&'v Key, &'v [u8])> + Clone,
+    ) -> Result<(), CommandError> {
+        if self.level < LEVEL_SCALE {
+            return Ok(());
+        }
+        let growth = puts.clone().map(|(key, value)| self.growth(key, value)).sum();
+        let share_growth = puts.clone().map(|(key, value)| self.share_growth(key, value)).sum();
+        let check = |reserve: u64| {
+            let needed = |growth: u64| if growth == 0 { 0 } else { growth + reserve };
+            self.check_share_growth(needed(share_growth)).and_then(|()| self.check_space(needed(growth)))
+        };
+        check(RESERVED_BYTES + self.limits().small_users_bytes).or_else(|refusal| {
+            let directories: BTreeSet<Arc<str>> = puts.map(|(key, _)| key.first_directory().into()).collect();
+            if self.is_small_user(&Vec::from_iter(directories), growth) { check(RESERVED_BYTES) } else { Err(refusal) }
+        })
     }
 
     /// Whether the keys below these prefixes stay small with this growth. It reads no more keys than a small user has.

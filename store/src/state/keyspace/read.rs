@@ -23,6 +23,12 @@ const IDEAL_SIZE: u8 = 5;
 const FEATURE_LEVEL: u32 = 1;
 
 impl Keyspace {
+    /// The binary key that exists and is shown as this text, unless a key has this very text.
+    #[must_use]
+    pub fn binary_key_shown_as(&self, text: &str) -> Option<Key> {
+        Key::binary_shown_as(text).filter(|key| self.get(key).is_some() && self.get(text).is_none())
+    }
+
     /// Whether a host other than this one has published exports, or an admin has stated that none are missing.
     #[must_use]
     pub fn knows_other_exports(&self, host: &HostName) -> bool {

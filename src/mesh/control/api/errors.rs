@@ -71,7 +71,7 @@ fn with_article(role: PeerRole) -> String {
 mod tests {
     use expect_test::expect;
 
-    use mgmt_store::model::outcome::{Clash, Large, Missing, Quota};
+    use mgmt_store::model::outcome::{Clash, Large, Missing};
 
     use super::*;
 

@@ -189,7 +189,7 @@ impl Watcher {
                     let revision = shared.read(crate::state::keyspace::Keyspace::revision).max(shared.revision());
                     *self = Self::at(store, self.filter.clone(), revision.0);
                 }
-                Err(WatchError::TooMany) => panic!("there are only a few watches"),
+                Err(WatchError::TooMany | WatchError::Future { .. }) => panic!("there are only a few watches"),
             }
         }
         let due: Vec<_> = self.due(store).collect();

@@ -147,7 +147,7 @@ fn keys_are_written_read_and_deleted() {
     let got = json(&founder.run("kv get t --json"));
     assert_eq!((&got["value"], &got["version"], &got["lease"]), (&Value::from("v"), &Value::from(1), &put["lease"]));
     assert!(got["age_ms"].is_u64() && got["revision"].is_u64(), "{got}");
-    let long = "x".repeat(300 << 10);
+    let long = "x".repeat((3 << 19) + 1);
     founder.bench.write("long", &long);
     let mut put = founder.bench.command(["kv", "put", "long", "-"]);
     put.stdin(std::fs::File::open(founder.bench.path("long")).unwrap());

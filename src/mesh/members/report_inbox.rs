@@ -42,7 +42,7 @@ impl ReportInbox {
         LeaderResponse::Yes
     }
 
-    /// When the oldest report has arrived; `None` if there is none.
+    /// The arrival time of the oldest report; `None` if there is none.
     #[must_use]
     pub fn waiting_since(&self) -> Option<Instant> {
         self.waiting().since

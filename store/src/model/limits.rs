@@ -153,7 +153,7 @@ pub const SESSIONS_PER_HOST_MAX: u32 = 256;
 /// A session is closed when it was not used for this long, by the leaders' time.
 pub const SESSION_AGE_MS_MAX: u64 = 3_600_000;
 
-/// Maximum size of a report or a permit in a batch. Readers ignore longer ones, whoever has written them.
+/// Maximum size of a report or a permit in a batch. Readers ignore longer ones from any writer.
 pub const DEPLOY_RECORD_BYTES_MAX: usize = 8 << 10;
 
 /// Maximum number of hosts in the registry.

@@ -55,7 +55,7 @@ async fn store_some(node: &Node, site: ContentHash, reports: &[(PeerId, DeployRe
     Ok(())
 }
 
-/// The batch for the reports whose conditions hold, each under the name of its sender. `None` if there is none.
+/// Builds a batch of the reports that still apply, each filed under its sender. `None` if there is none.
 pub fn report_batch(records: SiteRecords<'_>, reports: &[(PeerId, DeployReport)]) -> Option<DeployBatch> {
     records.value("keys/1")?;
     let accepted = reports.iter().filter_map(|(sender, report)| {

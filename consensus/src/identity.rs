@@ -82,14 +82,6 @@ pub struct PeerIdentity {
     pub host: String,
 }
 
-impl PeerIdentity {
-    /// The same peer with a new incarnation and without a Raft id.
-    #[must_use]
-    pub fn next_incarnation(&self, chance: impl FnMut() -> u64) -> Self {
-        Self { incarnation: Incarnation::draw(chance), raft: None, ..self.clone() }
-    }
-}
-
 /// Why a host name is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum HostNameError {
@@ -205,13 +197,6 @@ mod tests {
         assert!(matches!(wiped(), ResumeDecision::Rejoin { old: Some(7), .. }));
         let _wrong = mutant::activate(Some(Mutant::IncarnationNotChecked));
         assert_eq!(wiped(), ResumeDecision::Resume(identity(Some(7))));
-    }
-
-    #[test]
-    fn a_new_incarnation_has_no_raft_id() {
-        let mut words = 10..;
-        let next = identity(Some(7)).next_incarnation(|| words.next().unwrap());
-        assert_eq!(next, PeerIdentity { incarnation: Incarnation((10 << 64) | 11), raft: None, ..identity(None) });
     }
 
     #[test]

@@ -86,23 +86,6 @@ impl GraphProblem {
         self
     }
 
-    /// An unknown key: an error if `strict`, otherwise a warning that it is ignored.
-    pub fn unknown_key(
-        location: SourceLocation,
-        subject: String,
-        key: &str,
-        suggestion: Option<&str>,
-        strict: bool,
-    ) -> Self {
-        let mut problem = Self::error(location, subject, format!("unknown key '{}'", Printable(key)));
-        problem.hint = suggestion.map(|word| format!("did you mean '{word}'?"));
-        if !strict {
-            problem.severity = Severity::Warning;
-            problem.ignored = true;
-        }
-        problem
-    }
-
     /// Formats one line: `graph.yaml:12:5: file[motd]: unknown key 'contents' (did you mean 'content'?) ignored`.
     pub fn line<'a>(&'a self, file: &'a str) -> impl fmt::Display + 'a {
         ProblemLine { file, problem: self }
@@ -388,13 +371,13 @@ mod tests {
 
     #[test]
     fn a_problem_is_formatted_as_in_the_manual() {
-        let suggestion = closest_word("contents", ["path", "content", "source"]);
-        let problem = GraphProblem::unknown_key(at(12, 5), "file[motd]".into(), "contents", suggestion, false);
+        let warning = GraphProblem::warning(at(12, 5), "file[motd]", "unknown key 'contents'");
+        let problem = GraphProblem { ignored: true, ..warning.hint("did you mean 'content'?".to_owned()) };
         assert_eq!(
             problem.line("graph.yaml").to_string(),
             "graph.yaml:12:5: file[motd]: unknown key 'contents' (did you mean 'content'?) ignored"
         );
-        let problem = GraphProblem::unknown_key(at(1, 1), String::new(), "zzz", closest_word("zzz", ["graph"]), true);
+        let problem = GraphProblem::error(at(1, 1), "", "unknown key 'zzz'");
         assert_eq!(problem.line("g").to_string(), "g:1:1: unknown key 'zzz'");
         assert_eq!(GraphProblem::error(None, "", "empty").line("g").to_string(), "g: empty");
     }

@@ -83,9 +83,6 @@ impl MastersPolicy {
         transfer_delay_ms: 10_000,
     };
 
-    /// The numbers of masters that can be configured. An even number tolerates no more failures than the odd one below
-    /// it.
-    pub const MASTERS_ALLOWED: [usize; 4] = [1, 3, 5, 7];
     /// The default number of masters.
     pub const MASTERS_DEFAULT: usize = 5;
 

@@ -39,7 +39,7 @@ pub trait AutopilotHooks: Send + Sync + 'static {
     /// What matters for choosing masters, for each of these members. Unknown members are left out.
     fn profiles(&self, members: &BTreeMap<RaftId, RaftMember>) -> BTreeMap<RaftId, MasterProfile>;
 
-    /// The configured number of masters: one of [`MastersPolicy::MASTERS_ALLOWED`].
+    /// The configured number of masters: 1, 3, 5 or 7.
     fn target_masters(&self) -> usize;
 
     /// Gives learners what they need as masters, before a change makes them voters. The leader continues to observe the

@@ -172,8 +172,6 @@ pub const TOKEN_ID_BYTES_MAX: usize = 64;
 pub const TOKEN_AGE_MS_MAX: u64 = 366 * 86_400_000;
 /// Maximum number of rules that allow hosts to write under a prefix.
 pub const RULES_MAX: usize = 1_000;
-/// Maximum size of the host pattern or the prefix of a rule.
-pub const RULE_BYTES_MAX: usize = 255;
 
 /// Target size of a section of a snapshot, before it is cut into the chunks that are stored and sent.
 pub const SECTION_BYTES: usize = 64 << 10;

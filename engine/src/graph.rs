@@ -52,6 +52,11 @@ impl Vertex {
             && self.gates.declared().eq(other.gates.declared())
     }
 
+    /// Whether it only holds the place of a resource that cannot run.
+    pub fn is_stand_in(&self) -> bool {
+        self.resource.traits().stands_in_for.is_some()
+    }
+
     /// Whether a refresh reaches its own notify edges, although it changes nothing.
     pub fn passes_refresh(&self) -> bool {
         self.meta.pass_refresh || self.resource.traits().passes_refresh

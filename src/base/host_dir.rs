@@ -53,6 +53,11 @@ impl HostDir {
         Ok(Self { hostname: host_name::resolve(args.hostname.as_deref(), Some(&prefix))?, prefix })
     }
 
+    /// The arguments that name exactly this directory.
+    pub fn to_args(&self) -> HostDirArgs {
+        HostDirArgs { hostname: Some(self.hostname.clone()), prefix: Some(self.prefix.clone()) }
+    }
+
     /// Makes this the name of the machine for later commands, unless it comes from `--hostname`.
     pub fn remember_name(&self, args: &HostDirArgs) {
         if args.hostname.is_none()

@@ -71,7 +71,7 @@ pub fn run(args: &EnrollArgs, console: &dyn Console) -> Result<Exit, Failure> {
     let mut candidates = addresses::assign(decide_steps(hosts, &situation, &mut setbacks), &situation, &mut setbacks)
         .or_else(|failure| setbacks.show(console).and(Err(failure)))?;
     show_steps(&candidates, console)?;
-    if let Some((mesh, in_mesh)) = mesh.as_ref().zip(in_mesh.as_mut()) {
+    if let Some((mesh, in_mesh)) = mesh.as_ref().zip(in_mesh.as_ref()) {
         first_plan::show(&mut candidates, known, mesh, in_mesh, console)?;
     }
     setbacks.show(console)?;

@@ -29,13 +29,13 @@ use mgmt_site::host_choice::{HostLabels, HostSelector};
 use crate::caller::operator_name;
 use crate::login::{Sharing, SshTarget};
 use crate::options::{SshArgs, SshChoiceArgs};
+use crate::parallel::in_parallel;
 use crate::patterns;
 
 use connection::WorkerConnection;
 use hosts::entry::{HostList, ListedHost};
 use protocol::{Survey, WorkerRequest};
 
-pub(crate) use crate::parallel::in_parallel;
 pub(crate) use connection::Access;
 pub(crate) use report::{Setback, SetbackKind, Setbacks};
 

@@ -58,15 +58,7 @@ impl MembershipMark {
     }
 
     fn write(&self, cluster: Option<String>) -> io::Result<()> {
-        let text = cluster.map_or_else(
-            || MARK_TEXT.to_owned(),
-            |id| {
-                format!(
-                    "{MARK_TEXT}{CLUSTER_LINE}{id}
-"
-                )
-            },
-        );
+        let text = cluster.map_or_else(|| MARK_TEXT.to_owned(), |id| format!("{MARK_TEXT}{CLUSTER_LINE}{id}\n"));
         replace_file(&self.file, 0o644, Durability::Durable, |file| file.write_all(text.as_bytes())).map(drop)
     }
 

@@ -21,7 +21,7 @@ fn bench(files: &[(&str, &str)]) -> ProgramDirectory {
     bench
 }
 
-fn json(ended: &ProgramOutput) -> Value {
+pub(crate) fn json(ended: &ProgramOutput) -> Value {
     let value: Value = serde_json::from_str(&ended.out).unwrap_or_else(|error| panic!("{error}: {ended:?}"));
     assert_eq!(value["format_version"], 1, "{value}");
     value

@@ -10,6 +10,8 @@ use mgmt_testkit::process::{MGMT, ProgramOutput, TestProcess, run_to_end};
 use mgmt_testkit::wait::wait_until;
 use serde_json::Value;
 
+use crate::cli::json;
+
 /// The agent of a host that has founded a mesh alone.
 struct FoundedMesh {
     bench: ProgramDirectory,
@@ -48,12 +50,6 @@ impl FoundedMesh {
         }
         expect.assert_eq(&all);
     }
-}
-
-fn json(ended: &ProgramOutput) -> Value {
-    let value: Value = serde_json::from_str(&ended.out).unwrap_or_else(|error| panic!("{error}: {ended:?}"));
-    assert_eq!(value["format_version"], 1, "{value}");
-    value
 }
 
 /// A running `kv pipe`. Killed when dropped.

@@ -25,7 +25,9 @@ use mgmt_host::gates::rights;
 use mgmt_host::safety::change::EarlierState;
 use mgmt_host::system::accounts::editing;
 use mgmt_host::system::blocking::run_blocking;
-use mgmt_host::system::systemd::{ActiveState, JobResult, JobType, LinkChange, LoadState, ServiceManager, SystemdUnit};
+use mgmt_host::system::systemd::{
+    ActiveState, JobResult, JobType, LinkChange, LoadState, ServiceManager, SystemdUnit, UNIT_DIRECTORY,
+};
 use mgmt_host::system::tools::{self, Tool};
 
 use crate::kinds::common::unit_state::keep_unit_state;
@@ -36,8 +38,6 @@ use crate::kinds::file::{self, FileResource};
 
 pub use build::INFO;
 
-/// The directory for units of the administrator.
-const UNIT_DIR: &str = "/etc/systemd/system";
 /// The directory with the links that start timers at boot.
 const TIMERS_WANTS_DIR: &str = "timers.target.wants";
 /// Validates calendar events and explains errors in them.
@@ -252,7 +252,7 @@ impl Resource for Cron {
     }
 
     fn watch(&self, signal: &Signal) -> Result<ResourceWatch, Fault> {
-        let link = Path::new(UNIT_DIR).join(TIMERS_WANTS_DIR).join(self.unit_name("timer"));
+        let link = Path::new(UNIT_DIRECTORY).join(TIMERS_WANTS_DIR).join(self.unit_name("timer"));
         let files =
             (self.timer.watch(signal)?, self.service.watch(signal)?, self.host.watches.watch_path(&link, signal)?);
         let units = (

@@ -254,6 +254,11 @@ pub struct HostReport {
 }
 
 impl HostReport {
+    /// What the host says about this version.
+    pub fn offer_of(&self, number: u64) -> Option<&OfferReport> {
+        self.offer.as_ref().filter(|offer| offer.number == number)
+    }
+
     /// The labels of a successor that has the same name and an empty disk.
     pub fn inherited_labels(self) -> HostLabels {
         self.member.map_or(self.labels, |(_, labels)| labels)

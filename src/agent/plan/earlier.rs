@@ -23,10 +23,6 @@ pub struct EarlierRuns {
     pub has_restore_point: bool,
 }
 
-fn is_stand_in(vertex: &Vertex) -> bool {
-    vertex.resource.traits().stands_in_for.is_some()
-}
-
 impl EarlierRuns {
     pub(super) fn is_unfinished(&self, vertex: &Vertex) -> bool {
         self.failures.get(&vertex.id, vertex.declaration).is_some_and(|entry| entry.aftermath.doubts_check())
@@ -34,7 +30,7 @@ impl EarlierRuns {
 
     /// Whether a failed repair of the vertex has yet to notify its successors.
     pub(super) fn owes_refreshes(&self, vertex: &Vertex) -> bool {
-        self.failures.of(&vertex.id).any(|(_, entry)| entry.owes_refreshes) && !is_stand_in(vertex)
+        self.failures.of(&vertex.id).any(|(_, entry)| entry.owes_refreshes) && !vertex.is_stand_in()
     }
 
     /// Corrects a result that is right only because a failed repair has left something behind.
@@ -53,7 +49,7 @@ impl EarlierRuns {
         for (old, entry, number) in edited_failures(&self.failures, graph) {
             let id = &graph.vertices()[number].id;
             let is_new = self.kept.as_ref().is_some_and(|kept| !kept.contains(id));
-            let is_right = results[number] == PlannedResult::Ok && !is_stand_in(&graph.vertices()[number]);
+            let is_right = results[number] == PlannedResult::Ok && !graph.vertices()[number].is_stand_in();
             if is_right && (entry.owes_refreshes || is_new) {
                 let quoted = old.to_string().replace('\'', r"'\''");
                 let [id, fault, quoted] = [&id.to_string(), &entry.fault, &quoted].map(|text| printable(text));

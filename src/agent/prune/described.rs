@@ -57,10 +57,6 @@ pub struct PruneInput<'a> {
     pub host: &'a Arc<HostServices>,
 }
 
-pub(super) fn is_stand_in(vertex: &Vertex) -> bool {
-    vertex.resource.traits().stands_in_for.is_some()
-}
-
 impl PruneInput<'_> {
     pub(super) fn run(&self, given: &PruneOptions, delay: Duration) -> GraphRun {
         let (options, vertices) = (self.options, self.graph.vertices());
@@ -72,7 +68,7 @@ impl PruneInput<'_> {
             path => path.unwrap_or(Path::new(&options.file)).to_owned(),
         };
         let path = given.applied_as.clone().unwrap_or(if path.is_absolute() { normalize_path(&path) } else { path });
-        let is_waiting = !self.exchange.waiting.is_empty() || vertices.iter().any(is_stand_in);
+        let is_waiting = !self.exchange.waiting.is_empty() || vertices.iter().any(Vertex::is_stand_in);
         let owner =
             RemovalOwner { resource: String::new(), limit: vertices.iter().map(|it| it.meta.removals).min().flatten() };
         let limit = self.host.safety.removals.as_ref().and_then(|guard| guard.limit_for(&owner));
@@ -117,7 +113,7 @@ impl PruneInput<'_> {
         for (vertex, relations) in self.graph.vertices().iter().zip(self.relations.iter_mut()).rev() {
             let (mut things, is_collected) = (own_things(vertex, relations), collected.contains(&vertex.id));
             // The parameters of a resource that waits are not all known.
-            if is_stand_in(vertex) {
+            if vertex.is_stand_in() {
                 continue;
             }
             // All parts of a file imply it, and only the last of these descriptions counts.

@@ -15,7 +15,7 @@ use mgmt_resources::things::{Presence, Sign, Thing, line_digest};
 use mgmt_resources::traits::Subject;
 
 use super::decide::HostView;
-use super::described::{PruneInput, is_stand_in};
+use super::described::PruneInput;
 use super::ledger::{Entry, Usage};
 use crate::service::index::StoredId;
 
@@ -245,7 +245,7 @@ impl HostView for LocalView<'_> {
 
     fn is_waiting(&self, resource: &StoredId) -> bool {
         self.graph.number(&resource.0).is_some_and(|number| {
-            is_stand_in(&self.graph.vertices()[number]) || self.relations[number].has_unknown_things
+            self.graph.vertices()[number].is_stand_in() || self.relations[number].has_unknown_things
         })
     }
 

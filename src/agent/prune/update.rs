@@ -10,7 +10,7 @@ use mgmt_resources::kind::ResourceRelations;
 use mgmt_resources::things::ThingRole;
 
 use super::decide::{Described, HostView as _, Remnant, Verdict};
-use super::described::{is_stand_in, own_things};
+use super::described::own_things;
 use super::host_view::LocalView;
 use super::ledger::{Entry, GraphNumber, Usage};
 use super::ledger_file::OpenLedger;
@@ -25,7 +25,7 @@ pub(super) struct ChangedResources {
 impl ChangedResources {
     pub(super) fn new(changed: Vec<(Vertex, ResourceRelations)>) -> Self {
         let mut update = Self::default();
-        for (vertex, relations) in changed.into_iter().filter(|(vertex, _)| !is_stand_in(vertex)) {
+        for (vertex, relations) in changed.into_iter().filter(|(vertex, _)| !vertex.is_stand_in()) {
             update.graph.add(vertex).expect("the vertices are of one graph");
             update.relations.push(relations);
         }

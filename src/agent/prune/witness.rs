@@ -3,6 +3,7 @@
 //! A path that was missing when the graph was loaded may come from a package or a person before its resource has its
 //! turn. So each new thing is looked at again right before its first repair. Settled things cost nothing.
 
+use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use foldhash::HashMap;
@@ -117,7 +118,7 @@ impl Watched {
         }
         self.making = Making::Decided;
         let Sign::Stamp(last) = &mut self.thing.sign else { return false };
-        let path = Some(name.as_ref()).filter(|path| !remote_mounts::any_remote(std::iter::once(*path)));
+        let path = Some(Path::new(name)).filter(|path| !remote_mounts::is_remote(path));
         if let Some(stamp) = path.and_then(FileStamp::of).filter(|stamp| last.replace(*stamp) != Some(*stamp)) {
             note(Sighting::Stamp(stamp));
         }

@@ -121,7 +121,7 @@ fn decide(
         record.set(&path, GraphUpgrade::Held(files), graph);
         let vertices = graph.vertices().iter().map(|vertex| (vertex.id.to_string(), vertex));
         for (id, vertex) in vertices.filter(|(id, _)| record.managed.contains(id)) {
-            if vertex.declaration != DeclarationDigest::default() && vertex.resource.traits().stands_in_for.is_none() {
+            if vertex.declaration != DeclarationDigest::default() && !vertex.is_stand_in() {
                 record.declarations.entry(id.clone()).or_insert(vertex.declaration.0);
             }
             inheritance.held.insert(id);

@@ -105,9 +105,9 @@ fn limited_check(check: &LimitedCheck) -> String {
 }
 
 pub(super) fn show(number: Option<u64>, query: &SiteQueryArgs) -> Result<Exit, Failure> {
-    let mut session = SiteSession::open(&query.operator, None)?;
+    let session = SiteSession::open(&query.operator, None)?;
     let (manifest, author) = session.version(number.unwrap_or(session.snapshot.turn.number))?;
-    let (list, old) = both_lists(&mut session, &manifest, manifest.previous)?;
+    let (list, old) = both_lists(&session, &manifest, manifest.previous)?;
     if query.output.is_data() {
         let version = VersionRecord { manifest: &manifest, by: &author, signed: &manifest, files: &list.entries };
         return query.output.print(&print::versioned(version), &mut std::io::stdout()).map(|()| Exit::Done);
@@ -157,16 +157,16 @@ pub(super) fn diff(
     operator: &OperatorArgs,
     style: ResultStyle,
 ) -> Result<Exit, Failure> {
-    let mut session = SiteSession::open(operator, None)?;
+    let session = SiteSession::open(operator, None)?;
     let (manifest, _) = session.version(number.unwrap_or(session.snapshot.turn.number))?;
     let from = from.unwrap_or(manifest.previous);
     if from > 0 {
         session.version(from)?;
     }
-    let (new, old) = both_lists(&mut session, &manifest, from)?;
+    let (new, old) = both_lists(&session, &manifest, from)?;
     for (path, mark) in new.changes_from(old.as_ref()) {
-        let mut content = |list: Option<&BundleList>| match list.and_then(|list| list.entries.get(path)) {
-            Some(BundleEntry::File { hash, size, .. }) => read_content(&mut session, *hash, *size).map(Some),
+        let content = |list: Option<&BundleList>| match list.and_then(|list| list.entries.get(path)) {
+            Some(BundleEntry::File { hash, size, .. }) => read_content(&session, *hash, *size).map(Some),
             Some(BundleEntry::Link(target)) => Ok(Some(format!("a link to {target}\n").into_bytes())),
             Some(BundleEntry::Directory) | None => Ok(None),
         };

@@ -10,6 +10,7 @@ use mgmt_base::failure::{Exit, Failure};
 use mgmt_consensus::platform::random_u64;
 use mgmt_host::shell::{quoted, quoted_if_needed};
 use mgmt_host::system::files::{Durability, replace_file};
+use mgmt_site::site_files::USUAL_GRAPH_FILE;
 
 use crate::cli::{args, print};
 
@@ -20,8 +21,6 @@ const NAME_MARK: &str = "UNIQUE-NAME";
 /// The most characters that this name takes from its directory.
 const STEM_CHARS_MAX: usize = 32;
 
-/// The usual name of a graph file.
-const FILE: &str = "graph.yaml";
 /// The file that the first line of the graph names.
 const SCHEMA_FILE: &str = ".mgmt.schema.json";
 
@@ -35,7 +34,7 @@ pub fn run(args: &args::InitArgs, out: &mut dyn Write) -> Result<Exit, Failure> 
         Failure::new(Exit::CannotCreate, format!("cannot {operation} {}: {error}", directory.display()))
     };
     fs::create_dir_all(directory).map_err(|error| failure("create", error))?;
-    let path = directory.join(FILE);
+    let path = directory.join(USUAL_GRAPH_FILE);
     // `create_new` checks and creates in one step, so that no existing file can be lost.
     let mut file = match OpenOptions::new().write(true).create_new(true).open(&path) {
         Ok(file) => file,
@@ -112,7 +111,7 @@ mod tests {
         let (result, output) = init(&directory);
         assert_eq!(result, Ok(Exit::Done));
         assert!(output.contains(&format!("mgmt run {} ", directory.display())), "{output}");
-        assert!(fs::read_to_string(directory.join(FILE)).expect("it is there").contains("\nprune: b-"));
+        assert!(fs::read_to_string(directory.join(USUAL_GRAPH_FILE)).expect("it is there").contains("\nprune: b-"));
         assert!(directory.join(".mgmt.schema.json").is_file());
         assert_eq!(fs::read_dir(&directory).expect("it is there").count(), 2);
     }
@@ -131,14 +130,14 @@ mod tests {
     #[test]
     fn existing_files_are_not_overwritten() {
         let root = tempfile::tempdir().expect("a temporary directory");
-        fs::write(root.path().join(FILE), "mine").expect("a file");
+        fs::write(root.path().join(USUAL_GRAPH_FILE), "mine").expect("a file");
         let (result, output) = init(root.path());
         let failure = result.expect_err("there is a graph");
         assert_eq!(failure.exit, Exit::CannotCreate);
         assert!(failure.message.contains("left alone"), "{failure:?}");
         assert_eq!(output, "");
-        assert_eq!(fs::read_to_string(root.path().join(FILE)).expect("it is there"), "mine");
-        let (result, _) = init(&root.path().join(FILE));
+        assert_eq!(fs::read_to_string(root.path().join(USUAL_GRAPH_FILE)).expect("it is there"), "mine");
+        let (result, _) = init(&root.path().join(USUAL_GRAPH_FILE));
         assert_eq!(result.expect_err("a file is in the way").exit, Exit::CannotCreate);
     }
 

@@ -36,7 +36,7 @@ pub(in crate::cli) struct OperatedHost {
 
 impl OperatedHost {
     pub(in crate::cli) fn at(host_dir: &HostDir) -> Self {
-        let args = HostDirArgs { hostname: Some(host_dir.hostname.clone()), prefix: Some(host_dir.prefix.clone()) };
+        let args = host_dir.to_args();
         Self { args, directory: host_dir.path(), pauses: PauseFile::in_directory(&host_dir.path()) }
     }
 

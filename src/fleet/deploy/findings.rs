@@ -47,8 +47,7 @@ impl<'s> AccessFindings<'s> {
         let (number, mut found) = (snapshot.turn.number, Self::default());
         let running =
             snapshot.hosts.iter().filter(|(_, host)| host.report.runs.is_some_and(|(runs, _)| runs == number));
-        let offers = running
-            .filter_map(|(name, host)| Some((name, host.report.offer.as_ref().filter(|it| it.number == number)?)));
+        let offers = running.filter_map(|(name, host)| Some((name, host.report.offer_of(number)?)));
         let tested = offers.clone().filter(|(_, offer)| offer.notes.login == Some(LoginState::Works));
         let labels = |name: &String| &snapshot.hosts[name].report.labels;
         let tested_groups: BTreeSet<_> = tested.map(|(name, offer)| (&offer.group, labels(name))).collect();

@@ -12,7 +12,7 @@ use mgmt_base::plural::some_of;
 
 use super::session::SiteSession;
 
-pub fn read_content(session: &mut SiteSession, hash: ContentHash, size: u64) -> Result<Vec<u8>, Failure> {
+pub fn read_content(session: &SiteSession, hash: ContentHash, size: u64) -> Result<Vec<u8>, Failure> {
     Ok(read_contents(session, [(hash, size)].into())?.remove(&hash).unwrap_or_default())
 }
 
@@ -40,7 +40,7 @@ pub(crate) fn read_contents(
     }
 }
 
-pub fn read_list(session: &mut SiteSession, manifest: &DeployManifest) -> Result<BundleList, Failure> {
+pub fn read_list(session: &SiteSession, manifest: &DeployManifest) -> Result<BundleList, Failure> {
     session.link.call::<()>(&OperatorRequest::Obtain(manifest.files))?;
     BundleList::parse(&read_content(session, manifest.files.hash, manifest.files.size)?)
         .map_err(|why| Failure::new(Exit::Failed, why))
@@ -48,7 +48,7 @@ pub fn read_list(session: &mut SiteSession, manifest: &DeployManifest) -> Result
 
 /// The list of a version, and that of the one before if the mesh still has it.
 pub fn both_lists(
-    session: &mut SiteSession,
+    session: &SiteSession,
     manifest: &DeployManifest,
     from: u64,
 ) -> Result<(BundleList, Option<BundleList>), Failure> {
@@ -57,7 +57,7 @@ pub fn both_lists(
 }
 
 /// The files that a version changes, in one line.
-pub fn changed_files(session: &mut SiteSession, manifest: &DeployManifest) -> Result<String, Failure> {
+pub fn changed_files(session: &SiteSession, manifest: &DeployManifest) -> Result<String, Failure> {
     let (new, old) = both_lists(session, manifest, manifest.previous)?;
     Ok(Some(some_of(new.changes_from(old.as_ref()).into_keys()))
         .filter(|files| !files.is_empty())

@@ -80,7 +80,7 @@ impl LoginTests {
     /// turn without a login, the leader knows no other one to wait for, so all the rest are tested.
     pub(super) fn resume(session: &SiteSession, logins: &KnownLogins) -> Result<Self, Failure> {
         let (turn, hosts) = (&session.snapshot.turn, &session.snapshot.hosts);
-        let offer = |name: &String| hosts.get(name)?.report.offer.as_ref().filter(|it| it.number == turn.number);
+        let offer = |name: &String| hosts.get(name)?.report.offer_of(turn.number);
         if let Some(host) =
             hosts.keys().find(|name| offer(name).is_some_and(|it| it.notes.login == Some(LoginState::Lost)))
         {
@@ -109,8 +109,8 @@ impl LoginTests {
     /// Logs in to the hosts that have gone back. That restores files and services, but not, say, the shell of an account.
     pub(super) fn check_returns(&self, SiteSnapshot { turn, hosts, .. }: &SiteSnapshot) {
         let is_back = |test: &&RunningTest| {
-            let offer = hosts.get(&test.host).and_then(|host| host.report.offer.as_ref());
-            offer.is_some_and(|offer| offer.number == turn.number && offer.stage == HostStage::Back)
+            let offer = hosts.get(&test.host).and_then(|host| host.report.offer_of(turn.number));
+            offer.is_some_and(|offer| offer.stage == HostStage::Back)
         };
         in_parallel(self.0.values().filter(is_back).map(|test| (&test.host, &test.check)), |(host, check)| {
             if let Err(Failure { message, .. }) = check.run(None, |_| ()) {

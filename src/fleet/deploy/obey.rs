@@ -6,7 +6,7 @@ use mgmt_agent::obeyed_site::ObeyedSite;
 use mgmt_agent::service::record::ServiceRecord;
 use mgmt_base::control::{ControlRequest, connect_to_agent};
 use mgmt_base::failure::{Exit, Failure};
-use mgmt_base::host_dir::{HostDir, HostDirArgs};
+use mgmt_base::host_dir::HostDir;
 use mgmt_base::json::to_json;
 
 /// Stores the site, and tells the agent if one runs.
@@ -25,10 +25,7 @@ pub fn set(host_dir: &HostDir, site: Option<&ObeyedSite>) -> Result<(), Failure>
         ));
     }
     directory.obey_file().save(&site.cloned())?;
-    let Ok(agent) = connect_to_agent(&HostDirArgs {
-        hostname: Some(host_dir.hostname.clone()),
-        prefix: Some(host_dir.prefix.clone()),
-    }) else {
+    let Ok(agent) = connect_to_agent(&host_dir.to_args()) else {
         return Ok(());
     };
     let takes_versions: bool =

@@ -39,17 +39,13 @@ const PATIENCE: Duration = Duration::from_secs(60);
 pub const NO_MAJORITY: &str =
     "no majority of the masters answers: this is the last known state, and no further host begins. See `mgmt doctor`";
 
-fn offer_of(host: &SiteHost, number: u64) -> Option<&OfferReport> {
-    host.report.offer.as_ref().filter(|offer| offer.number == number)
-}
-
 pub fn runs(host: &SiteHost) -> Option<u64> {
     host.report.runs.map(|(number, _)| number)
 }
 
 /// A host that waits for a secret has taken the version, and is not right with it.
 pub fn is_good(host: &SiteHost, number: u64) -> bool {
-    runs(host) == Some(number) && offer_of(host, number).is_none_or(|offer| offer.stage != HostStage::Waits)
+    runs(host) == Some(number) && host.report.offer_of(number).is_none_or(|offer| offer.stage != HostStage::Waits)
 }
 
 /// The hosts that run the newest version, and all hosts.
@@ -58,7 +54,7 @@ pub fn good_hosts(snapshot: &SiteSnapshot) -> (usize, usize) {
 }
 
 fn untried(snapshot: &SiteSnapshot) -> impl Iterator<Item = (&String, &Untried)> {
-    snapshot.hosts.iter().filter_map(|(name, host)| Some((name, &offer_of(host, snapshot.turn.number)?.untried)))
+    snapshot.hosts.iter().filter_map(|(name, host)| Some((name, &host.report.offer_of(snapshot.turn.number)?.untried)))
 }
 
 /// The last line of a deploy or a status: how many hosts do not run the newest version, and what was not tried.
@@ -186,7 +182,8 @@ impl ShownProgress {
             console.line(NO_MAJORITY)?;
         }
         let (turn, mut changed) = (&snapshot.turn, BTreeMap::<_, Vec<_>>::new());
-        for (name, offer) in snapshot.hosts.iter().filter_map(|(name, host)| Some((name, offer_of(host, turn.number)?)))
+        for (name, offer) in
+            snapshot.hosts.iter().filter_map(|(name, host)| Some((name, host.report.offer_of(turn.number)?)))
         {
             let stage = if offer.stage == HostStage::Watched { HostStage::Takes } else { offer.stage };
             if self.hosts.insert(name.clone(), stage) != Some(stage)
@@ -227,7 +224,7 @@ impl ShownProgress {
         let (turn, mut before, mut new) =
             (&snapshot.turn, std::mem::take(&mut self.notes), BTreeMap::<_, Vec<_>>::new());
         for (name, host) in &snapshot.hosts {
-            let closed = offer_of(host, turn.number).and_then(|offer| offer.notes.closed_mesh_port);
+            let closed = host.report.offer_of(turn.number).and_then(|offer| offer.notes.closed_mesh_port);
             for (text, delay) in
                 awaited(host, turn).into_iter().chain(closed.map(|port| (closed_port_text(port), Duration::ZERO)))
             {
@@ -246,7 +243,7 @@ impl ShownProgress {
 /// Why a deploy waits for a host, and after what time that is worth a line. Older hosts do not say it themselves.
 fn awaited(host: &SiteHost, turn: &DeployTurn) -> Option<(String, Duration)> {
     const USUAL_STEP: Duration = Duration::from_secs(5);
-    let offer = offer_of(host, turn.number);
+    let offer = host.report.offer_of(turn.number);
     let has_permit = host.permit.as_ref().is_some_and(|permit| permit.number == turn.number && permit.is_open);
     let text = match offer.map(|offer| offer.stage) {
         Some(HostStage::Takes | HostStage::Watched) if is_off(host) => "does not answer; it goes back if it is cut off",
@@ -268,7 +265,7 @@ fn awaited(host: &SiteHost, turn: &DeployTurn) -> Option<(String, Duration)> {
 fn is_moving(host: &SiteHost, turn: &DeployTurn, ended_for: Duration, requires_all: bool) -> bool {
     let (stage, is_recent) = (host.report.offer.as_ref().map(|offer| offer.stage), ended_for < PATIENCE);
     let is_on_trial = matches!(stage, Some(HostStage::Takes | HostStage::Watched));
-    let catches_up = match offer_of(host, turn.number).map(|offer| offer.stage) {
+    let catches_up = match host.report.offer_of(turn.number).map(|offer| offer.stage) {
         Some(HostStage::Waits | HostStage::Good | HostStage::Back) => false,
         _ if is_on_trial => ended_for < DeployPolicy::default().limit(),
         _ => is_recent && runs(host) != Some(turn.number),
@@ -373,7 +370,10 @@ fn conclude(session: &SiteSession, requires_all: bool, console: &dyn Console) ->
     }
     let untouched = others().filter(|(_, host)| {
         runs(host) != Some(turn.number)
-            && offer_of(host, turn.number).is_none_or(|offer| [HostStage::Has, HostStage::Waits].contains(&offer.stage))
+            && host
+                .report
+                .offer_of(turn.number)
+                .is_none_or(|offer| [HostStage::Has, HostStage::Waits].contains(&offer.stage))
     });
     if let count @ 1.. = untouched.count() {
         console.line(&format!("{} never had it", counted(count as u64, "host")))?;
@@ -381,7 +381,7 @@ fn conclude(session: &SiteSession, requires_all: bool, console: &dyn Console) ->
     let rollback = turn.done.map_or(String::new(), |done| format!(", or run `mgmt deploy rollback {done}`"));
     console.line(&format!("Next: deploy a corrected version{rollback}"))?;
     if turn.back.is_none() {
-        let mut offers = snapshot.hosts.values().filter_map(|host| offer_of(host, turn.number));
+        let mut offers = snapshot.hosts.values().filter_map(|host| host.report.offer_of(turn.number));
         let has_lockout = offers.any(|it| it.notes.login == Some(LoginState::Lost));
         let onward = if has_lockout { "" } else { "; `mgmt deploy continue` gives it to the rest anyway" };
         console.line(&format!("`mgmt deploy back` takes this one from the hosts that have it{onward}"))?;

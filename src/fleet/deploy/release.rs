@@ -415,7 +415,7 @@ fn check_patterns(session: &SiteSession, draft: &VersionDraft, plan: &mut FleetP
 }
 
 /// Tells the second of two operators what the first one has changed.
-fn other_deploy(mut session: SiteSession, state: &str) -> Failure {
+fn other_deploy(session: SiteSession, state: &str) -> Failure {
     let (number, (good, hosts)) = (session.snapshot.turn.number, good_hosts(&session.snapshot));
     let (manifest, author) = match session.version(number) {
         Ok(version) => version,
@@ -426,7 +426,7 @@ fn other_deploy(mut session: SiteSession, state: &str) -> Failure {
             );
         }
     };
-    let changes = changed_files(&mut session, &manifest)
+    let changes = changed_files(&session, &manifest)
         .unwrap_or_else(|failure| format!("files that cannot be listed ({})", failure.message));
     let message = if manifest.message.is_empty() { String::new() } else { format!(" '{}'", manifest.message) };
     let text = format!(

@@ -7,7 +7,8 @@ use mgmt_base::control::members::MemberState;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_mesh::discovery::seeds::DEFAULT_PORT;
 
-use crate::ssh::{Setback, SetbackKind, Setbacks, in_parallel};
+use crate::parallel::in_parallel;
+use crate::ssh::{Setback, SetbackKind, Setbacks};
 
 use super::candidate::Candidate;
 use super::decide::{Entry, Situation, member_address};

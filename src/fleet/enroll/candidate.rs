@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use mgmt_base::failure::{Exit, Failure};
 
+use crate::parallel::in_parallel;
 use crate::ssh::protocol::{Probe, WorkerRequest};
-use crate::ssh::{Setback, SetbackKind, Setbacks, SurveyedHost, in_parallel};
+use crate::ssh::{Setback, SetbackKind, Setbacks, SurveyedHost};
 
 use super::decide::{Entry, HostSteps, Situation};
 

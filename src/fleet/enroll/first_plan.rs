@@ -10,9 +10,10 @@ use mgmt_site::secrets::is_secret_file;
 
 use crate::console::Console;
 use crate::deploy::plan::grouped_plan_lines;
+use crate::parallel::in_parallel;
 use crate::patterns;
+use crate::ssh::Setback;
 use crate::ssh::protocol::{FutureMember, WorkerRequest};
-use crate::ssh::{Setback, in_parallel};
 
 use super::candidate::Candidate;
 use super::mesh::EnrolledMesh;
@@ -26,7 +27,7 @@ pub(super) fn show(
     candidates: &mut [Candidate],
     mut known: KnownHosts,
     mesh: &EnrolledMesh,
-    site: &mut SiteInMesh,
+    site: &SiteInMesh,
     console: &dyn Console,
 ) -> Result<(), Failure> {
     known.hosts.extend(site.known_hosts().hosts);

@@ -14,9 +14,10 @@ use mgmt_host::system::files::ignore_missing;
 
 use crate::console::Console;
 use crate::options::EnrollArgs;
+use crate::parallel::in_parallel;
 use crate::reach::memory::KnownMesh;
 use crate::ssh::protocol::WorkerRequest;
-use crate::ssh::{Access, ListSurvey, Setback, SetbackKind, Setbacks, SurveyedHost, in_parallel, survey};
+use crate::ssh::{Access, ListSurvey, Setback, SetbackKind, Setbacks, SurveyedHost, survey};
 
 use super::candidate::lock;
 use super::mesh::EnrolledMesh;

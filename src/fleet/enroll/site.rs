@@ -165,8 +165,8 @@ impl SiteInMesh {
         self.0.done()
     }
 
-    pub(super) fn files(&mut self, version: &DeployManifest) -> Result<VersionFiles, Failure> {
-        let list = read_list(&mut self.0, version)?;
+    pub(super) fn files(&self, version: &DeployManifest) -> Result<VersionFiles, Failure> {
+        let list = read_list(&self.0, version)?;
         Ok(VersionFiles { contents: read_contents(&self.0, list.contents().collect())?, list })
     }
 

@@ -12,9 +12,10 @@ use mgmt_site::host_choice::label_list;
 
 use crate::console::Console;
 use crate::options::EnrollArgs;
+use crate::parallel::in_parallel;
 use crate::reach::memory::KnownMesh;
 use crate::ssh::protocol::{Enrollment, Membership, WorkerRequest};
-use crate::ssh::{Access, Setback, SetbackKind, Setbacks, SurveyedHost, in_parallel};
+use crate::ssh::{Access, Setback, SetbackKind, Setbacks, SurveyedHost};
 
 use super::candidate::Candidate;
 use super::decide::{Entry, ServiceStep, other_site};

@@ -11,10 +11,11 @@ use serde::Serialize;
 
 use crate::console::Console;
 use crate::options::{PruneChoice, SshChoiceArgs};
+use crate::parallel::in_parallel;
 use crate::prune_dialog::{self, PruneAnswers, PrunedHosts};
 
 use super::protocol::WorkerRequest;
-use super::{ListSurvey, Setback, SetbackKind, Setbacks, SurveyedHost, in_parallel, operator_address, survey_choice};
+use super::{ListSurvey, Setback, SetbackKind, Setbacks, SurveyedHost, operator_address, survey_choice};
 
 /// How the versions begin whose agents keep no ledger.
 const RELEASE_WITHOUT_LEDGER: &str = "0.1.";

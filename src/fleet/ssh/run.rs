@@ -21,10 +21,11 @@ use serde_json::Value;
 use crate::console::Console;
 use crate::deploy::plan::grouped_plan_lines;
 use crate::options::SshChoiceArgs;
+use crate::parallel::in_parallel;
 use crate::patterns;
 
 use super::protocol::{SitePlan, SiteSender, Survey, WorkerRequest};
-use super::{Access, ListSurvey, Setback, SetbackKind, Setbacks, SurveyedHost, in_parallel, survey_choice};
+use super::{Access, ListSurvey, Setback, SetbackKind, Setbacks, SurveyedHost, survey_choice};
 use rollout::{PlannedHost, host_options};
 
 /// The hosts of one command.

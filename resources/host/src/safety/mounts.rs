@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 use crate::machine::Machine;
 use crate::system::paths::mount_table::MountTable;
-use crate::system::paths::remote_mounts;
+use crate::system::paths::remote_mounts::is_remote;
 use crate::system::paths::{RealPaths, unescape};
 
 /// The inode, size and change time of a file.
@@ -94,11 +94,6 @@ impl ExpectedMounts {
         }
         Ok(Arc::clone(&cache.1))
     }
-}
-
-/// A dead server must not block this thread.
-fn is_remote(path: &Path) -> bool {
-    remote_mounts::any_remote(std::iter::once(path))
 }
 
 fn is_unmounted(point: &Path) -> bool {

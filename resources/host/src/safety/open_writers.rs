@@ -71,7 +71,7 @@ impl OpenWriters {
         let path = path.to_owned();
         let last = Arc::clone(self.0.lock().unwrap_or_else(PoisonError::into_inner).entry(path.clone()).or_default());
         let mut last = last.lock_owned().await;
-        let is_remote = crate::system::paths::remote_mounts::any_remote(std::iter::once(&*path));
+        let is_remote = crate::system::paths::remote_mounts::is_remote(&path);
         if !is_remote && (recent_write(&path).is_none() || has_no_writer(&path)) {
             *last = None;
             return Ok(None);

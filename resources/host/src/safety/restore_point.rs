@@ -31,6 +31,7 @@ use crate::safety::undo::UndoStore;
 use crate::safety::undo::change::UndoChange;
 use crate::safety::undo::copy::{copy_entry, extended_attributes, is_node};
 use crate::system::files::FileStamp;
+use crate::system::files::fsync::SINGLE_SYNCS_MAX;
 use crate::system::files::{create_private_directories, if_present, paths_in, sync_directory};
 
 pub use entry::{EarlierState, EarlierUnit};
@@ -48,8 +49,6 @@ const ORIGINAL_ENDING: &str = "original";
 const NODE_ENDING: &str = "node";
 /// Beside a copy: the names of what it lacks.
 const DIFFERENCE_ENDING: &str = "lacks";
-/// With more new copies than this, their file system is synced as a whole.
-const SINGLE_SYNCS_MAX: usize = 16;
 /// Deeper trees are not removed either.
 const TREE_DEPTH_MAX: usize = 256;
 

@@ -15,6 +15,9 @@ use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 
 use rustix::fs::{Mode, OFlags};
 
+/// The byte-order mark that some editors write at the start of a text.
+pub const UTF8_MARK: &[u8] = b"\xef\xbb\xbf";
+
 /// What a power failure may do to a replaced file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Durability {

@@ -26,6 +26,9 @@ pub use manager::{ServiceManager, UnitProperty};
 pub use registry::{EventMute, KeptUnitStates, SubscriberId, UnitSubscription};
 pub use unit::{ActiveState, JobResult, LoadState, SystemdUnit, UnitActivity};
 
+/// The directory for units of the administrator.
+pub const UNIT_DIRECTORY: &str = "/etc/systemd/system";
+
 /// The service managers of the system and of the user that mgmt runs as.
 #[derive(Debug)]
 pub struct Systemd {

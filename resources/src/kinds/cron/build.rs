@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use mgmt_host::HostRef;
 use mgmt_host::system::paths::{normalize_path, paths_in_text};
+use mgmt_host::system::systemd::UNIT_DIRECTORY;
 
 use crate::kind::ParamValue;
 use crate::kind::{
@@ -19,7 +20,7 @@ use crate::kinds::cron::crontab::Crontab;
 use crate::kinds::cron::crontab_entry::CrontabEntry;
 use crate::kinds::cron::schedule::Schedule;
 use crate::kinds::cron::units::{self, CronJob};
-use crate::kinds::cron::{Cron, ScheduleValidated, UNIT_DIR};
+use crate::kinds::cron::{Cron, ScheduleValidated};
 use crate::kinds::file::FileResource;
 use crate::things::{Declaration, PruneRule, Sign, Thing, line_digest};
 use crate::traits::KindTraits;
@@ -202,7 +203,7 @@ fn build_timer(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltR
     let job = job.filter(|_| wanted);
     let mode = if context.sensitive { "0600" } else { "0644" };
     let file = |suffix: &str, text: fn(&str, &CronJob) -> String| {
-        let path = Path::new(UNIT_DIR).join(format!("{stem}.{suffix}"));
+        let path = Path::new(UNIT_DIRECTORY).join(format!("{stem}.{suffix}"));
         let contents = job.as_ref().map(|job| text(context.original_name, job).into_bytes());
         FileResource::with_contents(&path, contents, mode, context).map(|file| (path, file))
     };

@@ -34,7 +34,7 @@ pub(super) fn enter() {
     }
     for (point, flags) in mounts {
         // A dead server would block the look-up of its mount point.
-        if !WRITABLE.iter().any(|top| point.starts_with(top)) && !remote_mounts::any_remote(std::iter::once(point)) {
+        if !WRITABLE.iter().any(|top| point.starts_with(top)) && !remote_mounts::is_remote(point) {
             // A mount that another one covers cannot be reached, by this call or by the command.
             mount_remount(point, flags | MountFlags::BIND | MountFlags::RDONLY, "").ok();
         }

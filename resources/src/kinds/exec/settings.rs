@@ -15,6 +15,7 @@ use mgmt_engine::resource::{ApplyContext, Fault, StopSignal};
 use mgmt_host::HostRef;
 use mgmt_host::system::keeper::feed::LeaseFeed;
 use mgmt_host::system::process::{ChildProcess, OutputStream, ProcessRole, STOP_GRACE, SystemdScope};
+use mgmt_host::system::tools::TOOL_PATH;
 
 use crate::kinds::exec::command::{CommandLine, find_program};
 use crate::kinds::exec::identity::{CommandIdentity, PreExecSetup, ProcessIds};
@@ -22,7 +23,6 @@ use crate::kinds::exec::output::{CommandOutput, OutputLevel};
 use crate::kinds::exec::scope::Isolation;
 use crate::kinds::exec::start_errors::explain_start_error;
 
-const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 /// The environment variable for the fencing token; `mgmt lock` uses the same name.
 const FENCE_VARIABLE: &str = "MGMT_FENCE";
 
@@ -110,9 +110,9 @@ impl CommandSettings {
         }
     }
 
-    /// The `DEFAULT_PATH` in which programs are looked up.
+    /// The `PATH` in which programs are looked up.
     pub(super) fn path(&self) -> &str {
-        self.env.get("PATH").map_or(DEFAULT_PATH, String::as_str)
+        self.env.get("PATH").map_or(TOOL_PATH, String::as_str)
     }
 
     /// Checks that the settings can be used.
@@ -124,7 +124,7 @@ impl CommandSettings {
             CommandIdentity::lookup(self.user.as_deref(), self.group.as_deref(), &self.host).await?;
         self.cwd.as_deref().map_or(Ok(()), check_directory)?;
         let mut env: BTreeMap<&str, String> = BTreeMap::new();
-        env.insert("PATH", DEFAULT_PATH.to_owned());
+        env.insert("PATH", TOOL_PATH.to_owned());
         env.insert("HOME", home);
         env.insert("USER", name);
         env.insert("LANG", "C.UTF-8".to_owned());

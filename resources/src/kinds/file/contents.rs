@@ -14,6 +14,7 @@ use std::sync::Arc;
 use rustix::fs::OFlags;
 
 use mgmt_engine::resource::{Fault, StopSignal, Urgency};
+use mgmt_host::system::files::UTF8_MARK;
 
 /// The desired contents of a file.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -32,8 +33,6 @@ pub(super) enum DesiredContents {
 
 /// Longer contents are handled outside of the worker threads, and are never shown as a difference.
 pub(super) const INLINE_BYTES_MAX: u64 = 1 << 20;
-/// The byte-order mark that some editors write at the start of a text.
-const UTF8_MARK: &[u8] = b"\xef\xbb\xbf";
 /// How much is read and compared at once.
 pub(super) const CHUNK_BYTES: usize = 64 << 10;
 /// The most files that `fragments` may name. More than that is probably the wrong directory.

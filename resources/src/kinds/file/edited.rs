@@ -158,7 +158,7 @@ impl<E: FileEdit> PartlyManagedFile<E> {
         let path = normalize_path(path);
         let (share, watch) = (Arc::new(FileShare::new(&path)), PartWatch::new(&path));
         let desired = FileSpec {
-            slow: remote_mounts::any_remote(std::iter::once(path.as_path())),
+            slow: remote_mounts::is_remote(&path),
             path,
             behind_link: None,
             confined_to: None,

@@ -4,8 +4,8 @@
 use std::borrow::Cow;
 
 use mgmt_engine::resource::Fault;
+use mgmt_host::system::files::UTF8_MARK;
 
-const UTF8_MARK: &[u8] = b"\xef\xbb\xbf";
 const UTF16_LITTLE_MARK: &[u8] = b"\xff\xfe";
 const UTF16_BIG_MARK: &[u8] = b"\xfe\xff";
 /// How much of a file without a mark is checked for UTF-16.

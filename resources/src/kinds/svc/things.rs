@@ -5,12 +5,11 @@ use std::path::{Path, PathBuf};
 
 use mgmt_host::HostServices;
 use mgmt_host::system::files::paths_in;
+use mgmt_host::system::systemd::UNIT_DIRECTORY;
 
 use super::files::UnitFiles;
 use crate::kind::{BuildContext, ParamValue, Params};
 use crate::things::{Declaration, DeclaredThings, PruneRule, Sign, Thing};
-
-const UNIT_DIRECTORY: &str = "/etc/systemd/system";
 
 pub(super) fn things(unit: &str, params: &Params, context: &BuildContext<'_>) -> DeclaredThings {
     let is_wanted = params.is("state", "running") || params.is("startup", "enabled");

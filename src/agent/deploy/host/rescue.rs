@@ -10,10 +10,11 @@ use std::time::Duration;
 
 use mgmt_base::control::connect_to_agent;
 use mgmt_base::failure::{Exit, Failure};
-use mgmt_base::host_dir::{HostDir, HostDirArgs, LockedHostDir};
+use mgmt_base::host_dir::{HostDir, LockedHostDir};
 use mgmt_base::time::unix_ms;
 use mgmt_host::system::files::{Durability, create_private_directories, ignore_missing, replace_file};
 use mgmt_host::system::selinux;
+use mgmt_host::system::systemd::UNIT_DIRECTORY;
 use mgmt_host::system::tools::Tool;
 
 use super::state::StateChange;
@@ -22,7 +23,6 @@ use crate::service::program::RUNNING_PROGRAM;
 
 use super::directory::DeployDirectory;
 
-const UNIT_DIRECTORY: &str = "/etc/systemd/system";
 /// For the copy, where the state directory is mounted with `noexec`.
 const SECOND_DIRECTORY: &str = "/usr/local/lib/mgmt";
 const TIMER_INTERVAL_S: u64 = 10;
@@ -177,8 +177,7 @@ impl RescuedService {
     /// The disk or systemd fails. The timer then tries again.
     pub async fn rescue(&self) -> Result<(), Failure> {
         let directory = self.directory();
-        let agent =
-            HostDirArgs { hostname: Some(self.host_dir.hostname.clone()), prefix: Some(self.host_dir.prefix.clone()) };
+        let agent = self.host_dir.to_args();
         let deadline = tokio::time::Instant::now() + AGENT_WAIT;
         while tokio::time::Instant::now() < deadline {
             if directory.state().is_ok_and(|state| state.trial.is_none()) {

@@ -7,9 +7,7 @@ use std::time::Duration;
 
 use mgmt_base::time::rough_duration;
 
-use crate::deploy::records::{
-    DeployTurn, DeployWave, HostPermit, HostReport, HostStage, LoginState, OfferReport, TurnState,
-};
+use crate::deploy::records::{DeployTurn, DeployWave, HostPermit, HostReport, HostStage, LoginState, TurnState};
 use crate::deploy::signed::command::DeployDecision;
 use crate::deploy::signed::manifest::DeployManifest;
 
@@ -59,21 +57,18 @@ enum HostProgress {
 }
 
 impl RolloutHost {
-    fn offer(&self, number: u64) -> Option<&OfferReport> {
-        self.report.offer.as_ref().filter(|offer| offer.number == number)
-    }
-
     fn runs(&self, number: u64) -> bool {
         self.report.runs.is_some_and(|(runs, _)| runs == number)
     }
 
     fn group(&self, number: u64) -> Option<&str> {
-        let reported = self.offer(number).filter(|offer| offer.stage != HostStage::Waits).map(|offer| &offer.group);
+        let reported =
+            self.report.offer_of(number).filter(|offer| offer.stage != HostStage::Waits).map(|offer| &offer.group);
         self.permit.as_ref().map(|(permit, _)| &permit.group).or(reported).map(String::as_str)
     }
 
     fn progress(&self, manifest: &DeployManifest, turn_age: Duration) -> HostProgress {
-        let (name, offer, policy) = (&self.name, self.offer(manifest.number), &manifest.policy);
+        let (name, offer, policy) = (&self.name, self.report.offer_of(manifest.number), &manifest.policy);
         let (stage, why) = (offer.map(|offer| offer.stage), offer.map_or("", |offer| &offer.why));
         let age = match &self.permit {
             Some(_) if stage == Some(HostStage::Good) => return HostProgress::Good,
@@ -208,7 +203,7 @@ impl<'r> Rollout<'r> {
         }
         // No login is tested on the rest of its group, which would keep the version.
         for (host, progress) in &self.hosts {
-            let login = host.offer(self.manifest.number).and_then(|offer| offer.notes.login);
+            let login = host.report.offer_of(self.manifest.number).and_then(|offer| offer.notes.login);
             if let (HostProgress::Failed(why), Some(LoginState::Lost)) = (progress, login) {
                 return (TurnState::Stopped, why.clone());
             }
@@ -224,7 +219,7 @@ impl<'r> Rollout<'r> {
                 Some((_, HostProgress::Pending | HostProgress::Active)) => {}
                 Some((host, HostProgress::Late(why))) if host.permit.is_none() => return (TurnState::Halted, why),
                 Some((host, HostProgress::Late(why))) => {
-                    let own = host.offer(self.manifest.number).filter(|offer| !offer.why.is_empty());
+                    let own = host.report.offer_of(self.manifest.number).filter(|offer| !offer.why.is_empty());
                     let has_taken = host.runs(self.manifest.number);
                     let state = if has_taken { "has taken it, and waits" } else { "did not begin" };
                     return (
@@ -314,7 +309,11 @@ impl<'r> Rollout<'r> {
         let mut ready = self.ready_hosts();
         // Masters go early in the last wave: they go one at a time, beside the others.
         ready.sort_by_key(|host| {
-            (host.offer(number).is_none_or(|offer| offer.changes == 0), host.is_master == is_tenth, &host.name)
+            (
+                host.report.offer_of(number).is_none_or(|offer| offer.changes == 0),
+                host.is_master == is_tenth,
+                &host.name,
+            )
         });
         for wants_new_groups in [true, false] {
             for host in &ready {

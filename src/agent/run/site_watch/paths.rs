@@ -136,7 +136,7 @@ impl PathWatcher {
             .inspect_err(|error| tracing::warn!("polling the files of the graph: {error}"))
             .ok();
         let mut has_events = |path: &Path| {
-            !remote_mounts::any_remote(std::iter::once(path))
+            !remote_mounts::is_remote(path)
                 && events.as_mut().is_some_and(|events| events.watch(path, RecursiveMode::NonRecursive).is_ok())
         };
         let polled: Vec<_> = self.directories.keys().filter(|path| !has_events(path)).collect();

@@ -95,7 +95,7 @@ impl DeployView {
 }
 
 fn progress(host: &SiteHost, number: u64) -> (HostProgress, String) {
-    let offer = host.report.offer.as_ref().filter(|offer| offer.number == number);
+    let offer = host.report.offer_of(number);
     let progress = match offer.map(|offer| offer.stage) {
         Some(HostStage::Waits) => HostProgress::Waiting,
         Some(HostStage::Takes) => HostProgress::Changing,

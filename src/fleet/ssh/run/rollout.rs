@@ -15,9 +15,10 @@ use tokio::time::Instant;
 use crate::console::Console;
 use crate::login::Sharing;
 use crate::login::check::LoginCheck;
+use crate::parallel::in_parallel;
 use crate::ssh::connection::WorkerConnection;
 use crate::ssh::protocol::{ApplyJob, ApplySummary, JobState, SitePlan, SiteSender, WorkerRequest};
-use crate::ssh::{Access, Setback, SetbackKind, Setbacks, SurveyedHost, in_parallel, operator_address};
+use crate::ssh::{Access, Setback, SetbackKind, Setbacks, SurveyedHost, operator_address};
 
 /// How long a host that was lost during its apply is tried again.
 const RECONNECT_TIME: Duration = Duration::from_secs(60);

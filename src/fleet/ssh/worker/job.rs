@@ -12,6 +12,7 @@ use mgmt_base::host_dir::HostDir;
 use mgmt_base::host_name;
 use mgmt_host::system::files::state::{Damage, StateFile};
 use mgmt_host::system::files::{create_private_directories, ignore_missing};
+use mgmt_host::system::tools::TOOL_PATH;
 use rustix::process::{Signal, kill_process};
 use serde::{Deserialize, Serialize};
 
@@ -26,8 +27,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// One request waits this long, so that the operator can pass on a ^C.
 const AWAIT_TIME: Duration = Duration::from_millis(300);
 const START_TIME_MAX: Duration = Duration::from_secs(30);
-/// That of a service.
-const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 const RUN_FORMAT: u32 = 1;
 const ON_DAMAGE: Damage = Damage::Refuse("Apply again");
 
@@ -67,7 +66,7 @@ fn spawn(directory: &Path) -> io::Result<()> {
     // SELinux lets systemd start `env`, but no program below /var. Daemons that commands start live on.
     let unit = ["--quiet", "--collect", "--unit=mgmt-apply", "--property=KillMode=process", "/usr/bin/env"];
     command.args(unit.into_iter().filter(|_| has_systemd)).arg(std::env::current_exe()?);
-    command.args(["ssh-worker", "--job"]).arg(directory).env_clear().env("PATH", PATH).stdin(Stdio::null());
+    command.args(["ssh-worker", "--job"]).arg(directory).env_clear().env("PATH", TOOL_PATH).stdin(Stdio::null());
     if !has_systemd {
         return command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().map(drop);
     }

@@ -72,7 +72,7 @@ pub(super) fn is_this_program(path: impl AsRef<Path>) -> bool {
 }
 
 pub(super) fn agent_status(host_dir: &HostDir) -> Option<AgentStatus> {
-    let args = HostDirArgs { hostname: Some(host_dir.hostname.clone()), prefix: Some(host_dir.prefix.clone()) };
+    let args = host_dir.to_args();
     connect_to_agent(&args).and_then(|agent| agent.local_status()).ok()
 }
 

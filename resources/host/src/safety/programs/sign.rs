@@ -9,7 +9,7 @@ use std::time::SystemTime;
 use crate::machine::Machine;
 use crate::system::files::writers::{OtherProcess, lock_holder};
 use crate::system::paths::RealPaths;
-use crate::system::paths::remote_mounts::any_remote;
+use crate::system::paths::remote_mounts::is_remote;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ProgramSign {
@@ -33,7 +33,7 @@ impl ProgramSign {
 pub fn lock_refusal(lock: &Path, machine: &Machine) -> Option<String> {
     let (mut real, own) = (RealPaths::default(), rustix::process::geteuid().as_raw());
     let (root, target) = (real.of_target(&machine.path("/")), real.of_target(&machine.path(lock)));
-    if any_remote([&*target].into_iter()) {
+    if is_remote(&target) {
         return Some(format!("{lock:?} is on a file system that may hang. Name the `unit` of the program instead"));
     }
     let link_directories = real.followed().iter().flat_map(|link| link.ancestors().skip(1));
@@ -77,7 +77,7 @@ impl SignProbe {
 
     pub(super) fn find_run(&self) -> Option<RunIdentity> {
         match self {
-            Self::Lock { target, .. } if any_remote([&**target].into_iter()) => Some(RunIdentity::Unknown),
+            Self::Lock { target, .. } if is_remote(target) => Some(RunIdentity::Unknown),
             Self::Lock { path, .. } => {
                 let file = path.metadata().ok().filter(std::fs::Metadata::is_file)?;
                 Some(RunIdentity::Lock { pid: lock_holder(path)?.pid, file: (file.ino(), file.created().ok()) })

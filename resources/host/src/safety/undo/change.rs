@@ -20,13 +20,11 @@ use super::copy::copy_entry;
 use super::prune::PARTIAL_ENDING;
 use super::{KeptVersion, PATH_LINK, UndoStore, VERSION_BYTES_MIN, open_parent, remove_stored};
 use crate::system::checksum::short_digest;
-use crate::system::files::fsync::FsyncBatcher;
+use crate::system::files::fsync::{FsyncBatcher, SINGLE_SYNCS_MAX};
 use crate::system::files::{create_private_directories, if_present, sync_directory};
 
 /// A longer name leaves no room for the times. Its versions have an empty name, and a folder of their own.
 const KEPT_NAME_BYTES_MAX: usize = 215;
-/// With more copies than this, their file system is synced as a whole.
-const SINGLE_SYNCS_MAX: usize = 16;
 
 /// One repair, with the part of the limits that it has used. Its versions are complete after [`UndoChange::finish`].
 #[derive(Debug)]

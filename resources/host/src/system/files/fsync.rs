@@ -21,7 +21,7 @@ use tokio::sync::{Semaphore, oneshot};
 
 /// Up to this many waiting requests of one file system are synced one by one. More than that share a `syncfs`, which
 /// may also have to write data of other programs.
-const SINGLE_SYNCS_MAX: usize = 16;
+pub(crate) const SINGLE_SYNCS_MAX: usize = 16;
 /// The first delay in which more requests may come. Each delay that brings some is followed by one twice as long, up to
 /// the second value.
 const GATHER_DELAY_FIRST: Duration = Duration::from_micros(250);

@@ -219,7 +219,7 @@ impl<T> StateFile<T> {
 
 /// An editor may have added one.
 fn without_bom(bytes: &[u8]) -> &[u8] {
-    bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes)
+    bytes.strip_prefix(super::UTF8_MARK).unwrap_or(bytes)
 }
 
 fn stated_version(bytes: &[u8]) -> Option<u64> {

@@ -82,7 +82,7 @@ impl RealPaths {
 
     /// Follows `entry`, whose directories contain no links, if it is a link itself.
     fn follow(&mut self, entry: PathBuf, links_left: &mut u32) -> PathBuf {
-        if *links_left == 0 || remote_mounts::any_remote(std::iter::once(entry.as_path())) {
+        if *links_left == 0 || remote_mounts::is_remote(&entry) {
             return entry;
         }
         let planned = self.planned_links.get(&entry).cloned();

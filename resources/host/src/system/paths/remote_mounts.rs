@@ -44,6 +44,11 @@ pub fn any_remote<'a>(paths: impl Iterator<Item = &'a Path>) -> bool {
     !mounts.remote.is_empty() && paths.any(|path| mounts.remote.iter().any(|mount| path.starts_with(mount)))
 }
 
+/// [`any_remote`] for one path. Ask before touching it: a dead server would block the thread.
+pub fn is_remote(path: &Path) -> bool {
+    any_remote(std::iter::once(path))
+}
+
 fn refresh(mounts: &mut Option<MountTableCache>) -> io::Result<()> {
     if let Some(cache) = mounts {
         if cache.checked_at.elapsed() < CACHE_TIME {

@@ -47,7 +47,7 @@ impl WatchedFile {
     }
 
     fn is_remote(&self) -> bool {
-        remote_mounts::any_remote(std::iter::once(self.path.as_path()))
+        remote_mounts::is_remote(&self.path)
     }
 
     fn signals_for_event(&self) -> Vec<Signal> {

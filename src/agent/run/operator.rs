@@ -29,8 +29,7 @@ impl Agent {
             self.operator.pauses = FileSetWatch::of_paths(&self.host, [self.control.pauses.file.0.clone()]);
         }
         self.control.pauses.review();
-        self.listen_for_scrapes().await;
-        self.offer_etcd_api().await;
+        self.open_listeners().await;
     }
 
     pub(super) fn ask_guards_regularly(&mut self) {
@@ -72,6 +71,11 @@ impl Agent {
             self.update_requests();
         }
         self.tend_service()
+    }
+
+    async fn open_listeners(&mut self) {
+        self.listen_for_scrapes().await;
+        self.offer_etcd_api().await;
     }
 
     async fn listen_for_scrapes(&mut self) {

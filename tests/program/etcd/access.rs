@@ -200,6 +200,19 @@ fn the_port_and_its_thread_exist_only_while_the_setting_does() {
 }
 
 #[test]
+fn a_run_without_settings_tries_a_busy_port_again_at_a_reload() {
+    let (host, other_program) = (site(GRAPH), TcpListener::bind("127.0.23.80:0").unwrap());
+    let address = other_program.local_addr().unwrap().to_string();
+    let agent = host.start(&format!("empty --etcd-single-host --etcd-listen {address}"));
+    agent.wait_for_log("no etcd API until a reload: cannot listen on", 1);
+    drop(other_program);
+    // A child that another test is starting may hold a copy of the socket.
+    agent.wait_until("the port is free", || TcpStream::connect(&address).is_err());
+    agent.signal(rustix::process::Signal::HUP);
+    assert_eq!(address_of(&agent), address);
+}
+
+#[test]
 fn the_status_names_the_address_and_users_that_do_not_exist() {
     let (host, _agent, address) = start();
     assert_eq!(host.json("status")["etcd_api"], format!("http://{address}"));

@@ -95,7 +95,7 @@ impl Agent {
 
     /// Reads the settings and the program again.
     pub(in crate::run) async fn reload_service(&mut self) {
-        let Some(start) = &self.settings.service else { return };
+        let Some(start) = &self.settings.service else { return self.open_listeners().await };
         let (version, problem) = match start.program.other_version().await {
             Ok(version) => (version, None),
             Err(fault) => (
@@ -182,8 +182,7 @@ impl Agent {
         self.control.records.hooks.configure(&new.on_failure, &new.on_drift);
         self.settings.metrics = new.metrics.listen;
         self.settings.etcd.clone_from(&new.etcd);
-        self.listen_for_scrapes().await;
-        self.offer_etcd_api().await;
+        self.open_listeners().await;
     }
 
     /// Tries again what may have become right without an event: permissions of directories, a port, a token file.

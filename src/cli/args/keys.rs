@@ -122,7 +122,7 @@ pub struct KvRestoreArgs {
     /// Restore the keys that start with PREFIX; an empty one needs --yes
     #[arg(long, value_name = "PREFIX")]
     pub starting_with: String,
-    /// Also replace the keys that have another value now
+    /// Also replace the keys that have another value or a lease now
     #[arg(long)]
     pub overwrite: bool,
     /// Do not ask

@@ -79,7 +79,7 @@ pub(super) struct KeyRestore {
     restored: u64,
     /// The number of keys that have the saved value already.
     unchanged: u64,
-    /// The keys that keep another value.
+    /// The keys that keep another value, or a lease.
     kept: Vec<String>,
     #[serde(skip)]
     batches: Vec<Vec<ConditionalPut>>,
@@ -90,8 +90,10 @@ impl KeyRestore {
         let (mut plan, mut batch_bytes) = (Self::default(), 0);
         for (key, value) in saved {
             let (key, binary) = (key.name().unwrap_or_default().to_owned(), key.is_binary());
+            // No saved key has a lease, so one that has got a lease since would vanish after the restore.
+            let is_lasting = |record: &KeyRecord| record.history.is_none_or(|history| history.lease.is_none());
             match present.get(&(key.clone(), binary)) {
-                Some(record) if record.bytes().as_deref() == Some(&*value) => plan.unchanged += 1,
+                Some(record) if is_lasting(record) && record.bytes().as_deref() == Some(&*value) => plan.unchanged += 1,
                 Some(_) if !overwrite => plan.kept.push(key),
                 record => {
                     let modify_revision = record.and_then(|it| it.history).map_or(0, |it| it.modify_revision);
@@ -158,7 +160,7 @@ pub(super) fn restore(args: &KvRestoreArgs, limit_ms: u64) -> Result<KeyRestore,
     let list = MeshControlRequest::List { start: prefix.clone(), latest_ms: Some(limit_ms), values: true };
     let mut plan = KeyRestore::plan(saved, &read_keys(&agent, list)?, args.overwrite);
     if !plan.kept.is_empty() {
-        print_list("keys that have another value now, and keep it without --overwrite", &plan.kept);
+        print_list("keys that have another value or a lease now, and keep it without --overwrite", &plan.kept);
     }
     if plan.restored > 0 {
         let node = agent.connect()?.local_status()?.mesh.and_then(|mesh| mesh.node);
@@ -169,4 +171,23 @@ pub(super) fn restore(args: &KvRestoreArgs, limit_ms: u64) -> Result<KeyRestore,
     let KeyRestore { restored, unchanged, kept, .. } = &plan;
     print_message(format_args!("{} restored, {unchanged} unchanged, {} kept\n", counted(*restored, "key"), kept.len()));
     Ok(plan)
+}
+
+#[cfg(test)]
+mod tests {
+    use mgmt_base::control::keys::KeyHistory;
+
+    use super::*;
+
+    #[test]
+    fn an_equal_value_on_a_lease_is_not_the_saved_key() {
+        let plan = |lease, overwrite| {
+            let history = Some(KeyHistory { create_revision: 1, modify_revision: 2, version: 2, lease });
+            let present = [(("a".to_owned(), false), KeyRecord { history, ..KeyRecord::with_value("a", b"one") })];
+            let saved = [(Key::parse("k/a").unwrap(), ValueBytes::from(b"one".to_vec()))];
+            let plan = KeyRestore::plan(saved.into(), &present.into(), overwrite);
+            (plan.restored, plan.unchanged, plan.kept.len())
+        };
+        assert_eq!([plan(Some(7), true), plan(None, true), plan(Some(7), false)], [(1, 0, 0), (0, 1, 0), (0, 0, 1)]);
+    }
 }

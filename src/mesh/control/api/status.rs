@@ -11,6 +11,7 @@ use mgmt_store::model::limits::{HOST_BYTES_MAX, STORE_BYTES_MAX};
 use mgmt_store::state::keyspace::StoreFill;
 
 use crate::control::api::members::{self, state_age_ms};
+use crate::control::api::store_copy::has_copy;
 use crate::members::member_health::QUORUM_LOSS_MS;
 use crate::node::Node;
 use crate::replica::attached_hosts;
@@ -94,7 +95,9 @@ fn with_node(status: MeshStatus, node: &Node) -> MeshStatus {
         term: Some(replica_status.term),
         quorum: replica_status.leader.is_some()
             && age_ms.is_some_and(|ms| ms <= QUORUM_LOSS_MS)
-            && replica_status.fault.is_none(),
+            && replica_status.fault.is_none()
+            // A new member hears the leader long before it has fetched a large store.
+            && has_copy(node),
         age_ms: feed.map_or(age_ms, |feed| u64::try_from(feed.age?.as_millis()).ok()),
         learners: replica_status.members().count().saturating_sub(masters.len()) + attached,
         masters,

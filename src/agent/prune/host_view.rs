@@ -11,7 +11,7 @@ use mgmt_host::HostServices;
 use mgmt_host::system::paths::{RealPaths, paths_in_text};
 use mgmt_resources::kind::{DependencyKey, FilePart, ResourceRelations};
 use mgmt_resources::remnants;
-use mgmt_resources::things::{Presence, Sign, Thing, line_digest};
+use mgmt_resources::things::{Declaration, Presence, Sign, StoredValue, Thing, line_digest};
 use mgmt_resources::traits::Subject;
 
 use super::decide::HostView;
@@ -21,6 +21,16 @@ use crate::service::index::StoredId;
 
 /// Stands for the unknown directory at which the relative paths of a text start.
 const RELATIVE: &str = "/\0";
+
+/// The texts that describe a line. Each follows its field, so that `#include` does not count as a comment.
+fn texts_of(line: &Declaration) -> String {
+    let text = |(field, value): (&String, &StoredValue)| match value {
+        StoredValue::Text(text) => format!("{field} {text}\n"),
+        StoredValue::Texts(texts) => format!("{field} {}\n", texts.join(" ")),
+        StoredValue::Bool(_) | StoredValue::Count(_) => String::new(),
+    };
+    line.params.iter().map(text).collect()
+}
 
 pub(super) struct LocalView<'a> {
     pub(super) host: &'a Arc<HostServices>,
@@ -292,7 +302,7 @@ impl HostView for LocalView<'_> {
 
     fn gives_sudo(&self, rule: &Thing, account: &str) -> bool {
         let text = match (&rule.sign, rule.file().map(remnants::read_edited)) {
-            (Sign::Line(_), _) => format!("{:?}", rule.removal.as_ref().map(|removal| &removal.params)),
+            (Sign::Line(_), _) => rule.removal.as_deref().map_or_else(String::new, texts_of),
             (_, Some(Ok(Some(text)))) => String::from_utf8_lossy(&text).into_owned(),
             (_, unread) => return matches!(unread, Some(Err(_))),
         };
@@ -305,7 +315,7 @@ impl HostView for LocalView<'_> {
 
     fn paths_in(&self, thing: &Thing) -> Option<Vec<PathBuf>> {
         let text = match (&thing.sign, thing.file()) {
-            (Sign::Line(_), _) => format!("{:?}", thing.removal.as_ref()?.params),
+            (Sign::Line(_), _) => texts_of(thing.removal.as_ref()?),
             _ if self.presence(thing) == Presence::Unreadable => return None,
             (_, Some(file)) if !file.is_file() => String::new(),
             // A program or an archive has no text.

@@ -77,6 +77,12 @@ access:
     prints 'root refused refused' logins bob
     mgmt prune --yes
     prints 'refused refused refused' logins bob
+  the sudo line of the operator stays, also with a tab: |
+    useradd bob
+    apply 'line: [{name: bob, path: /etc/sudoers, line: "bob\tALL=(ALL) NOPASSWD: ALL"}]'
+    describe ''
+    says 0 'own way in' su bob -c "sudo mgmt apply $SITE"
+    says 0 root su bob -c 'sudo -n whoami'
 
 services:
   a job, a vhost and a unit are renamed: |
@@ -133,6 +139,12 @@ services:
     says 0 'stays, and may need it' apply "svc: [$(nginx_svc)]"
     systemctl restart nginx
     prints part page
+  a found line keeps the file that it names after a tab or in quotes: |
+    printf 'include\t/srv/one\ninclude "/srv/two"\n' >/srv/main
+    apply 'file: [{path: /srv/one, content: a}, {path: /srv/two, content: b}], line: [
+      {name: one, path: /srv/main, line: "include\t/srv/one"}, {name: two, path: /srv/main, line: "include \"/srv/two\""}]'
+    says 0 'stays, and may need it' apply ''
+    prints ab cat /srv/one /srv/two
   ssh runs on although mgmt has started it: |
     bob_by_hand 0; systemctl disable --now ssh
     apply 'svc: [{name: ssh, state: running, startup: enabled}]'; apply ''

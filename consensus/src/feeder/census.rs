@@ -12,6 +12,8 @@ use crate::wire::feed::{FeederInstructions, HostSighting};
 pub(crate) const REPORT_INTERVAL_MS: u64 = 1_000;
 /// A host counts as up until it has been overdue for this long.
 const OVERDUE_MS: u64 = 2_000;
+/// Until then, it may only be late.
+const LATE_MS: u64 = 60_000;
 /// A process that polls this long after another one has started is not its predecessor.
 const OVERLAP_MS: i64 = 1_000;
 
@@ -40,6 +42,13 @@ impl AttachedHost {
     pub const fn is_up(&self) -> bool {
         !self.has_ended && self.silent_ms <= OVERDUE_MS
     }
+}
+
+/// The number of hosts by which feeders set their pace. Hosts that are late keep a mesh large: the quicker polls and
+/// searches of a small one would make the others late too.
+pub(crate) fn pacing_count(hosts: &BTreeMap<PeerId, AttachedHost>) -> u64 {
+    let recent = hosts.values().filter(|host| !host.has_ended && host.silent_ms <= LATE_MS).count() as u64;
+    if hold_ms(recent) > hold_ms(0) { recent } else { hosts.values().filter(|host| host.is_up()).count() as u64 }
 }
 
 /// A sighting with its time, which may be before the start of this replica.
@@ -106,6 +115,18 @@ impl HostCensus {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn late_hosts_do_not_give_a_large_mesh_the_pace_of_a_small_one() {
+        let with_half_silent = |count: u128, silent_ms: u64| {
+            let host = |silent_ms| AttachedHost { silent_ms, applied: 0, has_ended: false, is_candidate: false };
+            pacing_count(&(0..count).map(PeerId).zip([0, silent_ms].map(host).into_iter().cycle()).collect())
+        };
+        assert_eq!(
+            [with_half_silent(800, 10_000), with_half_silent(800, 90_000), with_half_silent(8, 10_000)],
+            [800, 400, 4]
+        );
+    }
 
     #[test]
     fn arrivals_never_make_a_large_feeder_report_more_than_it_does_at_rest() {

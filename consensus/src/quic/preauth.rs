@@ -163,6 +163,9 @@ pub enum PreauthError {
     /// The server rejected the request or closed the connection.
     #[error("{0} refused the request: {1}")]
     Refused(SocketAddr, String),
+    /// The server is at its limit of requests.
+    #[error("{0} is busy with the requests of other hosts")]
+    Busy(SocketAddr),
     /// The connection was established, but the response did not come in time.
     #[error("no answer from {0} within {seconds:.1} s", seconds = .1.as_secs_f64())]
     Timeout(SocketAddr, Duration),
@@ -183,7 +186,12 @@ pub(super) async fn send_preauth(
     deadline: Duration,
 ) -> Result<PreauthResponse, PreauthError> {
     let until = tokio::time::Instant::now() + deadline;
-    let refused = |error: &quinn::ConnectionError| PreauthError::Refused(to, error.to_string());
+    let refused = |error: &quinn::ConnectionError| match error {
+        quinn::ConnectionError::ApplicationClosed(close) if close.error_code == (CloseReason::Busy as u32).into() => {
+            PreauthError::Busy(to)
+        }
+        error => PreauthError::Refused(to, error.to_string()),
+    };
     let connection = match tokio::time::timeout_at(until, connecting).await {
         Ok(Ok(connection)) => connection,
         Ok(Err(quinn::ConnectionError::TimedOut)) | Err(_) => return Err(PreauthError::NoAnswer(to)),

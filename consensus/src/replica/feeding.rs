@@ -11,7 +11,7 @@ use futures_util::stream::FuturesUnordered;
 use openraft::AsyncRuntime as _;
 
 use crate::autopilot::{ClusterView, MastersPolicy, MembershipChange, spares};
-use crate::feeder::census::{AttachedHost, REPORT_INTERVAL_MS, shortest_report_delay};
+use crate::feeder::census::{AttachedHost, REPORT_INTERVAL_MS, pacing_count, shortest_report_delay};
 use crate::feeder::hosts::HostStart;
 use crate::feeder::locked;
 use crate::feeder::mark::{MARK_AGE_MAX, MARK_INTERVAL, QuorumMark, Stopwatch};
@@ -513,6 +513,7 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
         let (now_ms, mut census) = (self.now_ms(), locked(&self.0.feeder.census));
         census.review(|peer| handler.registration(peer).is_some(), now_ms);
         let mut hosts = census.hosts(now_ms);
+        census.instructions.hosts = pacing_count(&hosts);
         hosts.retain(|_, host| host.is_up());
         let may_lead = |peer| handler.registration(peer).is_some_and(|host| host.may_lead);
         let candidates = hosts.iter().filter(|(peer, host)| host.is_candidate && may_lead(**peer));
@@ -520,7 +521,7 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
         let feeders = view.members.iter().filter(|(id, health)| {
             **id != view.leader && health.alive_ms.is_some() && !health.profile.draining && may_lead(health.member.peer)
         });
-        (census.instructions.hosts, census.instructions.feeders) = (hosts.len() as u64, feeders.count() as u64);
+        census.instructions.feeders = feeders.count() as u64;
         census.instructions.invited = spares::invitations(view, size_max, &candidates);
         locked(&self.0.feeder.hosts).instructions = census.instructions.clone();
         spares::release_learner(view, policy, size_max, &candidates)

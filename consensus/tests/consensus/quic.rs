@@ -334,6 +334,20 @@ fn key_hash(certificate: &[u8]) -> [u8; 32] {
 }
 
 #[tokio::test]
+async fn a_preauth_client_learns_that_the_server_is_busy() {
+    let mesh = Mesh::new();
+    let (host, _quic) = mesh.join(1);
+    let (_unanswered, guest) = (host.take_preauth_requests(), Endpoint::bind(patient(loopback())).unwrap());
+    let request = |_| {
+        let (at, pin) = (host.local_address(), ServerPin::AnyServer);
+        Box::pin(guest.send_preauth_request(at, PreauthProtocol::Join, pin, |_| Bytes::new(), WAIT_MAX))
+    };
+    let requests = (0..=mgmt_consensus::limits::PREAUTH_PER_HOST_MAX).map(request);
+    let first = futures_util::future::select_all(requests).await.0;
+    assert!(matches!(first, Err(PreauthError::Busy(_))), "{first:?}");
+}
+
+#[tokio::test]
 async fn visits() {
     let mesh = Mesh::new();
     let (host, _quic) = mesh.join(1);

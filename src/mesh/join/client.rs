@@ -14,6 +14,7 @@ use mgmt_base::failure::Exit;
 use mgmt_base::time::unix_ms;
 use mgmt_consensus::pki::token::JoinToken;
 use mgmt_consensus::pki::{Certificate, KeyPair, key_hash};
+use mgmt_consensus::quic::PreauthError;
 use mgmt_store::command::admission_statement;
 
 use crate::credentials::member_credentials::{MemberCredentials, decode_ca_certificates, decode_certificate};
@@ -31,6 +32,10 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 const DELAY_MIN: Duration = Duration::from_millis(50);
 /// The longest delay.
 const DELAY_MAX: Duration = Duration::from_secs(2);
+/// The same two after a member has said that it is busy. Each refusal costs it a handshake on the thread of Raft, so at
+/// the usual pace, the hosts that wait would take the time that it needs to admit them.
+const BUSY_DELAY_MIN: Duration = Duration::from_secs(3);
+const BUSY_DELAY_MAX: Duration = Duration::from_secs(12);
 /// Limit for the addresses that servers refer this host to.
 const REFERRALS_MAX: usize = 64;
 
@@ -208,6 +213,7 @@ pub async fn renew_expired(
 enum MemberAnswer {
     Joined(Box<JoinResult>),
     Referral(Vec<SocketAddr>),
+    Busy,
     Failed(String),
 }
 
@@ -229,7 +235,7 @@ async fn ask_members(
         // A stack, last seed first. Addresses that a seed names are asked before the next seed, because those hosts can
         // sign.
         let mut pending: Vec<SocketAddr> = seeds.iter().rev().copied().collect();
-        let mut referral_count = 0;
+        let (mut referral_count, mut delays) = (0, (DELAY_MIN, DELAY_MAX));
         let mut asked = std::collections::BTreeSet::new();
         while let Some(address) = pending.pop() {
             let remaining = deadline.saturating_duration_since(tokio::time::Instant::now());
@@ -249,17 +255,22 @@ async fn ask_members(
                         }
                     }
                 }
+                MemberAnswer::Busy => {
+                    attempts.insert(address, "it is busy with the requests of other hosts".to_owned());
+                    delays = (BUSY_DELAY_MIN, BUSY_DELAY_MAX);
+                }
                 MemberAnswer::Failed(why) => {
                     attempts.insert(address, why);
                 }
             }
         }
+        delay = delay.clamp(delays.0, delays.1);
         if deadline <= tokio::time::Instant::now() + delay {
             return Err(JoinError::Timeout { timeout, attempts });
         }
         // Hosts that have started together must not come back together.
         tokio::time::sleep(delay.mul_f64(0.5 + (random_u64() % 1000) as f64 / 2000.0)).await;
-        delay = (delay * 2).min(DELAY_MAX);
+        delay *= 2;
     }
 }
 
@@ -281,7 +292,8 @@ async fn ask_member(
         };
         match client.request(address, *ca_hash, message, limit).await {
             Ok(answer) => return interpret_answer(address, &answer, check),
-            Err(error) => why = error,
+            Err(PreauthError::Busy(_)) => return Ok(MemberAnswer::Busy),
+            Err(error) => why = error.to_string(),
         }
     }
     Ok(MemberAnswer::Failed(why))
@@ -338,4 +350,41 @@ pub(super) fn check_credentials(
     }
     let credentials = MemberCredentials { key: key.clone(), certificate, ca_certificates: authorities };
     Ok(JoinResult { credentials, members: issued.members.clone(), level: issued.level, labels: issued.labels.clone() })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use super::*;
+
+    /// Counts its requests.
+    struct FailingMember(fn(SocketAddr) -> PreauthError, AtomicUsize);
+
+    impl PreauthClient for FailingMember {
+        async fn request(
+            &self,
+            address: SocketAddr,
+            _: [u8; 32],
+            _: impl FnOnce(&[u8; 32]) -> Bytes + Send,
+            _: Duration,
+        ) -> Result<Bytes, PreauthError> {
+            self.1.fetch_add(1, Ordering::Relaxed);
+            Err(self.0(address))
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_busy_member_is_asked_less_often_than_one_that_is_starting() {
+        let requests = async |error| {
+            let (member, seeds) = (FailingMember(error, AtomicUsize::new(0)), ["192.0.2.1:6468".parse().unwrap()]);
+            let time = Duration::from_secs(30);
+            ask_members(&member, &seeds, &[[0; 32]], &|_| Ok(Bytes::new()), time, |_| unreachable!())
+                .await
+                .unwrap_err();
+            member.1.into_inner()
+        };
+        assert!((4..=6).contains(&requests(PreauthError::Busy).await));
+        assert!(requests(PreauthError::NoAnswer).await > 15);
+    }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use mgmt_consensus::quic::{Endpoint, PreauthProtocol, ServerPin};
+use mgmt_consensus::quic::{Endpoint, PreauthError, PreauthProtocol, ServerPin};
 
 impl PreauthClient for Endpoint {
     async fn request(
@@ -15,11 +15,11 @@ impl PreauthClient for Endpoint {
         ca_hash: [u8; 32],
         make_request: impl FnOnce(&[u8; 32]) -> Bytes + Send,
         limit: Duration,
-    ) -> Result<Bytes, String> {
+    ) -> Result<Bytes, PreauthError> {
         let response = self
             .send_preauth_request(address, PreauthProtocol::Join, ServerPin::Authority(ca_hash), make_request, limit)
             .await;
-        response.map(|response| response.answer).map_err(|error| error.to_string())
+        response.map(|response| response.answer)
     }
 }
 
@@ -34,5 +34,5 @@ pub trait PreauthClient: Send + Sync {
         ca_hash: [u8; 32],
         make_request: impl FnOnce(&[u8; 32]) -> Bytes + Send,
         limit: Duration,
-    ) -> impl Future<Output = Result<Bytes, String>> + Send;
+    ) -> impl Future<Output = Result<Bytes, PreauthError>> + Send;
 }

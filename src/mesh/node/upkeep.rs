@@ -8,6 +8,7 @@ use mgmt_base::hex::hex;
 use mgmt_consensus::PeerId;
 use mgmt_consensus::log_store::DiskSpace;
 use mgmt_consensus::participant::FeedRefusal;
+use mgmt_consensus::platform::random_u64;
 use mgmt_store::PeerRole;
 
 use crate::join::member_search::{MemberSearch, SEARCH_DELAY};
@@ -22,6 +23,9 @@ const LEADER_SILENCE_MAX: Duration = Duration::from_secs(5);
 const ATTACHED_HEALTH_MS: u64 = 55_000;
 /// The longest delay between two searches of an attached host. Many of them may search at once.
 const SEARCH_DELAY_MAX: Duration = Duration::from_secs(12);
+/// Its delay grows by up to this time for each host, by chance. A search takes a handshake with each master, and all
+/// hosts lose a quorum together. Thus they search about twenty times a second, however many they are.
+const SEARCH_SPREAD_PER_HOST_MS: u64 = 100;
 
 impl Node {
     /// Whether this host has been without a leader, or as the leader without a quorum, for longer than an election.
@@ -123,6 +127,11 @@ impl Node {
         }
     }
 
+    fn search_spread(&self) -> Duration {
+        let hosts = self.replica.feed().map_or(0, |_| self.store.read(|keyspace| keyspace.hosts().count()));
+        Duration::from_millis(random_u64() % (1 + hosts as u64 * SEARCH_SPREAD_PER_HOST_MS))
+    }
+
     /// Looks for the other members whenever this host is cut off from them, until dropped.
     pub(super) async fn run_member_search(self: Arc<Self>, search: MemberSearch) {
         let (mut delay, mut logged) = (SEARCH_DELAY, None);
@@ -133,9 +142,10 @@ impl Node {
             if let Some(group) = self.replica.group().filter(|_| !self.is_cut_off()) {
                 group.sleep_until_beat(SEARCH_DELAY).await;
             } else if self.replica.feed().is_none_or(|feed| !feed.is_current) {
-                tokio::time::sleep(delay).await;
+                tokio::time::sleep(delay + self.search_spread()).await;
             }
-            if !self.is_cut_off() {
+            // A host that a feeder serves has found the mesh, even if it lags.
+            if !self.is_cut_off() || self.replica.feed().is_some_and(|feed| feed.is_current) {
                 delay = SEARCH_DELAY;
                 *self.rejection.lock().unwrap_or_else(PoisonError::into_inner) = None;
             } else if self.rejection().is_none() {

@@ -8,6 +8,7 @@ use tokio::time::advance;
 use mgmt_consensus::ClusterId;
 use mgmt_consensus::pki::token::JoinToken;
 use mgmt_consensus::pki::{DAY_S, GRACE_DAYS, KeyPair};
+use mgmt_consensus::quic::PreauthError;
 use mgmt_store::model::record::FeatureLevels;
 
 use super::*;
@@ -148,9 +149,9 @@ impl PreauthClient for TestMesh {
         ca_hash: [u8; 32],
         make_request: impl FnOnce(&[u8; 32]) -> Bytes + Send,
         _: Duration,
-    ) -> Result<Bytes, String> {
+    ) -> Result<Bytes, PreauthError> {
         if ca_hash != self.authority.certificate().key_hash() {
-            return Err(format!("the host at {address} has another CA"));
+            return Err(PreauthError::Untrusted(address, "it has another CA".to_owned()));
         }
         let mut keying_material = [0; 32];
         keying_material[..8].copy_from_slice(&self.connections.fetch_add(1, Ordering::Relaxed).to_le_bytes());
@@ -159,7 +160,7 @@ impl PreauthClient for TestMesh {
         let answer =
             self.server.answer(&self.facts(), "10.0.0.9:1000".parse().unwrap(), &keying_material, &message).await;
         let lost = self.lost_answers.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |n| n.checked_sub(1)).is_ok();
-        if lost { Err("the answer was lost".to_owned()) } else { Ok(answer) }
+        if lost { Err(PreauthError::NoAnswer(address)) } else { Ok(answer) }
     }
 }
 
@@ -301,7 +302,7 @@ async fn client_and_server_refuse_another_cluster() {
     assert_eq!(
         error,
         format!(
-            "no member has admitted this host within 0 s: {SEED}: the host at {SEED} has another CA; `mgmt doctor {SEED}` checks firewall, MTU and clocks"
+            "no member has admitted this host within 0 s: {SEED}: the host at {SEED} is not trusted: it has another CA; `mgmt doctor {SEED}` checks firewall, MTU and clocks"
         )
     );
     // If the token names the wrong CA, the server notices it.
@@ -508,7 +509,7 @@ impl PreauthClient for UntrustedMember {
         _: [u8; 32],
         make_request: impl FnOnce(&[u8; 32]) -> Bytes + Send,
         _: Duration,
-    ) -> Result<Bytes, String> {
+    ) -> Result<Bytes, PreauthError> {
         let Ok(JoinServerRequest::Join(signed)) = JoinServerRequest::read(&make_request(&[0; 32])) else {
             panic!("expected a join request")
         };

@@ -60,6 +60,8 @@ mod lines;
 mod lost_events;
 #[path = "host/mesh.rs"]
 mod mesh;
+#[path = "host/priorities.rs"]
+mod priorities;
 #[path = "host/process.rs"]
 mod process;
 #[path = "host/process_costs.rs"]
@@ -126,7 +128,7 @@ const ROWS: &[Row] = &[
 ];
 
 /// At full size, these run only if they are named: they take long, and the first two need more inotify instances than
-/// Linux allows by default.
+/// Linux allows by default. `thousand` needs root.
 const LARGE_ROWS: &[Row] = &[
     ("crowd", fleet::crowd),
     ("thousand", fleet::thousand),

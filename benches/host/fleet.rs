@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
 use crate::figure::{Figure, FigureUnit, GROWTH_TARGET};
+use crate::priorities::MeshPriorities;
 use crate::process::{cpu_millis, memory_mib, start_floor, written_bytes};
 use crate::supervisor::BenchProcess;
 use crate::tools::{
@@ -44,7 +45,11 @@ impl<'a> BenchFleet<'a> {
 
     /// The same with this graph on the masters.
     pub(crate) fn with_graph(bench: &BenchRun, binary: &'a MgmtBinary, graph: &str) -> Self {
-        let (seed, root) = (free_addresses(1).remove(0), bench.short_lived_directory());
+        Self::in_directory(bench.short_lived_directory(), binary, graph)
+    }
+
+    fn in_directory(root: TempDir, binary: &'a MgmtBinary, graph: &str) -> Self {
+        let seed = free_addresses(1).remove(0);
         let mut fleet = Self { hosts: Vec::new(), binary, seed, token: String::new(), root };
         fleet.start(graph);
         fleet.create_token(&["--role", "admin", "--uses", "2"]);
@@ -243,6 +248,9 @@ pub(crate) fn crowd(bench: &BenchRun) -> Vec<Figure> {
 }
 
 /// All hosts start at once. Each announces its SSH key, and writes the keys of all into one file.
+///
+/// Real hosts share neither a disk nor their cores, and no handshake waits there until a thousand others have written
+/// their files. So all state is in memory, and at full size the threads have [`MeshPriorities`].
 pub(crate) fn thousand(bench: &BenchRun) -> Vec<Figure> {
     let count = bench.size_for(1_000, 15);
     let graph = |fleet: &BenchFleet<'_>, host: usize, version| {
@@ -254,7 +262,9 @@ pub(crate) fn thousand(bench: &BenchRun) -> Vec<Figure> {
         )
     };
     let results = bench.for_each_binary(|binary| {
-        let (mut fleet, hosts) = (BenchFleet::new(bench, binary), MASTERS..MASTERS + count);
+        let root = TempDir::new_in("/dev/shm").expect("a directory in memory");
+        let (mut fleet, hosts) = (BenchFleet::in_directory(root, binary, ""), MASTERS..MASTERS + count);
+        let mut priorities = bench.size_for(true, false).then(|| MeshPriorities::with_masters(&fleet.hosts));
         let wait_for_all = |fleet: &BenchFleet<'_>, began: Instant, is_ready: &dyn Fn(&str) -> bool| {
             for path in hosts.clone().map(|host| fleet.path(host, "files/known_hosts")) {
                 while !fs::read_to_string(&path).is_ok_and(|text| is_ready(&text)) {
@@ -267,7 +277,11 @@ pub(crate) fn thousand(bench: &BenchRun) -> Vec<Figure> {
         let template = "{% for key in keys %}\n{{ key.host }} {{ key.value }}\n{% endfor %}\n";
         hosts.clone().for_each(|host| fleet.write_site_file(host, "known_hosts.j2", template));
         let began = Instant::now();
-        hosts.clone().for_each(|host| fleet.start(&graph(&fleet, host, 0)));
+        for host in hosts.clone() {
+            fleet.start(&graph(&fleet, host, 0));
+            priorities.iter_mut().for_each(|priorities| priorities.add_agent(&fleet.hosts[host]));
+        }
+        priorities.into_iter().for_each(MeshPriorities::finish);
         let start = wait_for_all(&fleet, began, &|text| text.lines().count() == count);
         sleep(bench.size_for(4, 1) * SETTLE_TIME);
         let began = Instant::now();

@@ -7,7 +7,9 @@ use std::time::{Duration, Instant};
 use mgmt_testkit::wait::{WAIT_MAX, wait_until, wait_until_steady, wait_until_within};
 
 use crate::debian_releases::{RELEASE_NEEDS, SID};
-use crate::tools::requirements::{Requirement, print_result};
+use crate::tools::directory::LabDirectory;
+use crate::tools::disk::{FileSystemKind, LabDisk};
+use crate::tools::requirements::{EXT4_NEEDS, Requirement, print_result};
 use crate::tools::slots::{HEAVY, IDLE, MEDIUM};
 use crate::tools::systemd_host::{REPOSITORY_NEEDS, SYSTEMD_NEEDS, SystemdHost, script};
 use crate::tools::test_size::short_or_full;
@@ -572,4 +574,21 @@ fn five_hundred_packages() {
     let start = Instant::now();
     host.apply_ok(&graph(&all));
     print_result(&format!("{count} packages: applied again with nothing to do in {:.2?}", start.elapsed()));
+}
+
+#[test]
+fn a_power_cut_after_an_installation_leaves_no_empty_files() {
+    needs!(MEDIUM, SYSTEMD_NEEDS, REPOSITORY_NEEDS, EXT4_NEEDS);
+    let directory = LabDirectory::new();
+    let mut disk = LabDisk::with_size(&directory, FileSystemKind::Ext4, 2_000);
+    let mut host = SystemdHost::boot_with(&["--disk", disk.path().to_str().unwrap()]);
+    host.package("lab-a", "1.0", &["--conf", "/etc/shipped=one", "--script", "postinst=echo two >/etc/generated"]);
+    host.attach();
+    host.write("/srv/graph.yaml", &graph(&[("lab-a", "installed")]));
+    host.sh("sync -f /; mgmt apply /srv/graph.yaml");
+    disk.cut_power();
+    host.control("stop", &["--kill"]);
+    disk.restore_power();
+    host.control("start", &[]);
+    assert_eq!(host.shell("cat /etc/shipped /etc/generated"), "one\ntwo\n");
 }

@@ -4,6 +4,8 @@
 pub(super) mod ownership;
 
 use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::ErrorKind;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -22,6 +24,26 @@ use crate::system::packages::model::{
 use crate::system::packages::notifier::PackageChangeNotifier;
 use crate::system::packages::packagekit::PackageKitBackend;
 use crate::system::packages::wanted::WantedPackages;
+use crate::system::paths::remote_mounts::is_remote;
+
+/// Where packages put their files. A sync of all file systems would also wait for data disks and dead servers.
+const INSTALL_DIRECTORIES: [&str; 5] = ["/etc", "/usr", "/var", "/opt", "/boot"];
+
+/// dpkg syncs its database, but neither configuration files nor what scripts write. A power cut in the next half minute
+/// would leave those empty in a package that counts as installed, and no check would find that.
+fn sync_installed_files() -> Result<(), String> {
+    let directories = INSTALL_DIRECTORIES.map(|directory| Machine::of_process().path(directory));
+    for directory in directories.iter().filter(|directory| !is_remote(directory)) {
+        match File::open(directory).and_then(|file| Ok(rustix::fs::syncfs(file)?)) {
+            // Through PackageKit, a user may install what only root can read.
+            Err(error) if !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::PermissionDenied) => {
+                return Err(format!("cannot sync {}: {error}: check the disk", directory.display()));
+            }
+            _ => {}
+        }
+    }
+    Ok(())
+}
 
 /// A package tool or daemon.
 #[derive(Debug)]
@@ -34,11 +56,22 @@ pub(super) enum PackageBackend {
 }
 
 impl PackageBackend {
-    /// Awaits a run of the tool. Also returns whether it is known to have reached no package, as after a failed download.
-    pub(super) async fn observe<T>(&self, run: impl Future<Output = T>) -> (T, bool) {
+    /// Awaits a run of the tool, and makes its changes durable. Also returns whether it is known to have reached no
+    /// package, as after a failed download.
+    pub(super) async fn observe(
+        &self,
+        run: impl Future<Output = Result<(), TransactionError>>,
+    ) -> (Result<(), TransactionError>, bool) {
         let version = || if let Self::Apt(apt) = self { Some(apt.dpkg.version()) } else { None };
         let before = version();
-        (run.await, before.is_some() && before == version())
+        let (result, is_untouched) = (run.await, before.is_some() && before == version());
+        let synced = match self {
+            #[cfg(test)]
+            Self::Scripted(_) => Ok(()),
+            _ if is_untouched => Ok(()),
+            _ => tokio::task::spawn_blocking(sync_installed_files).await.expect("a sync does not panic"),
+        };
+        (result.and(synced.map_err(TransactionError::general)), is_untouched)
     }
 
     pub(super) fn of(

@@ -9,7 +9,7 @@ use mgmt_base::control::exports::{ExportList, ExportsForgotten, HostRemark, List
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::plural::counted;
 use mgmt_consensus::RaftMember;
-use mgmt_store::{CommandBody, Space};
+use mgmt_store::{CommandBody, HostName, Space};
 
 use crate::control::api::cluster;
 use crate::control::api::errors::{self, ADMIN_TIMEOUT};
@@ -114,6 +114,11 @@ fn exports_output(
 /// Removes all exports and announcements of a host that will not come back.
 pub(super) async fn forget_exports(mesh: &Mesh, node: &Node, name: &str) -> Result<ExportsForgotten, Failure> {
     let host = cluster::parse_host(name)?;
+    let forgotten = forget_if_any(mesh, node, &host).await?;
+    forgotten.ok_or_else(|| Failure::new(Exit::Failed, format!("'{host}' exports nothing: see `mgmt exports`")))
+}
+
+async fn forget_if_any(mesh: &Mesh, node: &Node, host: &HostName) -> Result<Option<ExportsForgotten>, Failure> {
     let was_cached = mesh.query_server().forget_exports(host.as_str());
     let announcements: Vec<_> = node.store.read(|keyspace| {
         let keys = keyspace.prefix(Space::Maps.prefix()).map(|(key, _)| key);
@@ -124,37 +129,28 @@ pub(super) async fn forget_exports(mesh: &Mesh, node: &Node, name: &str) -> Resu
         let result = node.client.delete(key, ADMIN_TIMEOUT).await;
         revision = result.map_err(|error| errors::store_failure(error, request_caller(node, None)))?.0.0;
     }
-    let has_exports = node.store.read(|keyspace| keyspace.manifest(&host)).is_some();
-    if !has_exports {
+    if node.store.read(|keyspace| keyspace.manifest(host)).is_none() {
         if announced > 0 {
-            return Ok(ExportsForgotten { forgotten: announced, revision: Some(revision), here: false });
+            return Ok(Some(ExportsForgotten { forgotten: announced, revision: Some(revision), here: false }));
         }
-        if was_cached {
-            return Ok(ExportsForgotten { forgotten: 0, revision: None, here: true });
-        }
-        return Err(Failure::new(Exit::Failed, format!("'{host}' exports nothing: see `mgmt exports`")));
+        return Ok(was_cached.then_some(ExportsForgotten { forgotten: 0, revision: None, here: true }));
     }
     let result = node.client.call(CommandBody::ExportForget { host: host.clone() }, ADMIN_TIMEOUT).await;
     let (revision, effect) = result.map_err(|error| errors::store_failure(error, request_caller(node, None)))?;
     let count = if let mgmt_store::CommandEffect::Deleted { count } = effect { count } else { 0 };
-    Ok(ExportsForgotten { forgotten: u64::from(count) + announced, revision: Some(revision.0), here: false })
+    Ok(Some(ExportsForgotten { forgotten: u64::from(count) + announced, revision: Some(revision.0), here: false }))
 }
 
 /// Removes the host first, because a member would publish its exports again.
 pub(super) async fn remove_with_exports(mesh: &Mesh, node: &Node, name: &str) -> Result<StoreChanged, Failure> {
     let host = cluster::parse_host(name)?;
     let (revision, mut advice) = cluster::remove_member(node, host.clone()).await?;
-    let has_exports = node.store.read(|keyspace| {
-        let mut maps = keyspace.prefix(Space::Maps.prefix()).filter(|(key, _)| key.user_map().is_some());
-        keyspace.manifest(&host).is_some() || maps.any(|(key, _)| key.host() == Some(host.as_str()))
-    });
-    if has_exports {
-        let answer = forget_exports(mesh, node, name).await.map_err(|Failure { exit, message: why, .. }| {
-            Failure::new(
-                exit,
-                format!("{host} is removed, but its exports stay: {why}. Run `mgmt exports --forget {host}`"),
-            )
-        })?;
+    // An announcement may end with its lease at any moment, so finding nothing is no failure.
+    let forgotten = forget_if_any(mesh, node, &host).await.map_err(|Failure { exit, message: why, .. }| {
+        let remedy = format!("Run `mgmt exports --forget {host}`");
+        Failure::new(exit, format!("{host} is removed, but its exports stay: {why}. {remedy}"))
+    })?;
+    if let Some(answer) = forgotten.filter(|answer| !answer.here) {
         advice.insert(0, format!("{} of {host} withdrawn", counted(answer.forgotten, "export")));
     }
     Ok(StoreChanged { revision, advice: (!advice.is_empty()).then(|| advice.join("\n")) })

@@ -61,7 +61,7 @@ impl PageFleet {
         fleet.sh("mkdir -p /anna/.ssh; cd /anna
             for key in .ssh/id_ed25519 spare; do ssh-keygen -q -N '' -t ed25519 -C anna@laptop -f $key; done");
         fleet.run_agent(program, "lb1", "empty --new-cluster");
-        fleet.host.wait_for("mgmt members --prefix /state/lb1", "up");
+        fleet.host.wait_for("mgmt members --prefix /state/lb1", "leads");
         fleet
     }
 

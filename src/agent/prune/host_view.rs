@@ -32,6 +32,14 @@ fn texts_of(line: &Declaration) -> String {
     line.params.iter().map(text).collect()
 }
 
+/// The paths that a line of a file names, also one right after a flag, as in `EnvironmentFile=-/a` or `-f/a`.
+fn paths_in_line<'t>(line: &'t str, directory: Option<&'t Path>) -> impl Iterator<Item = PathBuf> + 't {
+    let words = line.split(|sign: char| sign.is_whitespace() || "='\"".contains(sign));
+    let flagged =
+        words.filter(|word| word.starts_with(['-', '+', '!', '@'])).filter_map(|word| word.get(word.find('/')?..));
+    paths_in_text(line, directory).chain(flagged.flat_map(|path| paths_in_text(path, None)))
+}
+
 pub(super) struct LocalView<'a> {
     pub(super) host: &'a Arc<HostServices>,
     pub(super) graph: &'a Graph,
@@ -110,12 +118,15 @@ impl<'a> LocalView<'a> {
                 }
                 let is_crontab =
                     relations.written_paths().any(|it| it.starts_with("/etc/cron.d") || it.ends_with("etc/crontab"));
-                let contents = relations.writes.as_ref().and_then(|it| String::from_utf8(it.0.read()?).ok());
+                // The text of a part is what it would write into an empty file.
+                let of_part = || relations.edited_file.as_ref()?.part.edit(b"");
+                let contents = relations.writes.as_ref().and_then(|it| it.0.read()).or_else(of_part);
+                let contents = contents.and_then(|bytes| String::from_utf8(bytes).ok());
                 let parts = relations.edits.iter().flat_map(|edits| &edits.wanted);
                 for line in
                     contents.iter().chain(parts).flat_map(|text| text.lines()).filter(|it| !it.trim().starts_with('#'))
                 {
-                    paths.mentions.extend(paths_in_text(line, None).map(|path| (self.resolve(&path), number)));
+                    paths.mentions.extend(paths_in_line(line, None).map(|path| (self.resolve(&path), number)));
                     let user =
                         line.split_whitespace().nth(if line.starts_with('@') { 1 } else { 5 }).filter(|_| is_crontab);
                     paths.job_users.extend(user.map(|user| (user.to_owned(), number)));
@@ -316,6 +327,10 @@ impl HostView for LocalView<'_> {
     fn paths_in(&self, thing: &Thing) -> Option<Vec<PathBuf>> {
         let text = match (&thing.sign, thing.file()) {
             (Sign::Line(_), _) => texts_of(thing.removal.as_ref()?),
+            (Sign::HiddenLine(file, digest), _) => {
+                let text = String::from_utf8_lossy(&remnants::read_edited(file).ok()??).into_owned();
+                text.lines().find(|line| line_digest(line.as_bytes()) == *digest)?.to_owned()
+            }
             _ if self.presence(thing) == Presence::Unreadable => return None,
             (_, Some(file)) if !file.is_file() => String::new(),
             // A program or an archive has no text.
@@ -324,12 +339,18 @@ impl HostView for LocalView<'_> {
         let words = text
             .lines()
             .filter(|it| !it.trim().starts_with('#'))
-            .flat_map(|line| paths_in_text(line, Some(RELATIVE.as_ref())));
+            .flat_map(|line| paths_in_line(line, Some(RELATIVE.as_ref())));
         let path = |word: PathBuf| {
             let plain = word.ancestors().find(|it| !it.as_os_str().as_encoded_bytes().contains(&b'*'))?;
             if plain.starts_with(RELATIVE) { plain.file_name().map(PathBuf::from) } else { Some(self.resolve(plain)) }
         };
-        Some(words.filter_map(path).collect())
+        let mut paths: Vec<_> = words.filter_map(path).collect();
+        // A whole file has too many words that only look like the name of a file beside it.
+        if let Sign::Line(file) | Sign::HiddenLine(file, _) = &thing.sign {
+            let beside = paths_in_text(&text, file.parent()).filter(|path| path.extension().is_some());
+            paths.extend(beside.map(|path| self.resolve(&path)));
+        }
+        Some(paths)
     }
 
     fn exists(&self, path: &Path) -> bool {

@@ -145,6 +145,14 @@ services:
       {name: one, path: /srv/main, line: "include\t/srv/one"}, {name: two, path: /srv/main, line: "include \"/srv/two\""}]'
     says 0 'stays, and may need it' apply ''
     prints ab cat /srv/one /srv/two
+  settings keep the files that they name, in any spelling: |
+    printf 'key = /srv/1\nEnvironmentFile=-/srv/2\nsecret /srv/3\ninclude 4.inc\n' >/srv/main
+    setting='ini: [{name: one, path: /srv/main, key: key, value: /srv/1}]'
+    apply "$setting, file: [$(printf '{path: /srv/%s, content: x},' 1 2 3 4.inc 5)], line: [
+      {name: two, path: /srv/main, line: EnvironmentFile=-/srv/2},
+      {name: three, path: /srv/main, line: secret /srv/3, sensitive: true}, {name: four, path: /srv/main, line: include 4.inc}]"
+    apply "$setting"
+    prints '/srv/1 /srv/2 /srv/3 /srv/4.inc' ls /srv/[1-5]*
   ssh runs on although mgmt has started it: |
     bob_by_hand 0; systemctl disable --now ssh
     apply 'svc: [{name: ssh, state: running, startup: enabled}]'; apply ''

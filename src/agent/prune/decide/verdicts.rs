@@ -134,6 +134,9 @@ impl<'r> Neighbours<'r> {
         let mut all = Self::default();
         let mut staying_paths = BTreeMap::new();
         for remnant @ Remnant { entry: Entry { thing, notifies, .. }, verdict, .. } in remnants {
+            if matches!((&thing.sign, verdict), (Sign::HiddenLine(..), Verdict::Stay(_))) {
+                all.add_mentions(thing, Vec::new(), host);
+            }
             let Some(file) = thing.file() else { continue };
             all.directories.extend(
                 (thing.sign == Sign::Directory

@@ -193,7 +193,8 @@ impl MeshControl {
                 self.mark.iter().try_for_each(MembershipMark::clear).map(to_json)
             }
             MeshControlRequest::Watch { start, after } => {
-                return match self.pipe_store() {
+                let store = self.pipe_store();
+                return match store.and_then(|it| keys::check_text_prefix(&it.local_state, &start).map(|()| it)) {
                     Ok(store) => keys::watch(&store.watches, &start, after, connection).await,
                     Err(failure) => connection.reply(Err(failure)).await,
                 };

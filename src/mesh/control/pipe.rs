@@ -323,6 +323,21 @@ enum PipeCommand<'a> {
     Watch(WatchRequest),
 }
 
+/// A prefix is text. One that is copied from the name of a binary key would miss that key, without a word.
+pub(super) fn user_prefix(store: &StoreHandle, start: &str) -> Result<String, &'static str> {
+    let text = format!("{USER_KEY_PREFIX}{start}");
+    let Some(binary) = Key::binary_shown_as(&text) else { return Ok(text) };
+    let is_misread = store.read(|keyspace| {
+        let mut nearby = keyspace.prefix(text.split('\\').next().unwrap_or_default());
+        nearby.any(|(key, _)| key.as_bytes().starts_with(binary.as_bytes()))
+    });
+    if is_misread {
+        Err("a prefix cannot name the bytes of a binary key: end it before the first \\x")
+    } else {
+        Ok(text)
+    }
+}
+
 fn check_request<'a>(request: &PipeRequest<'a>, state: &StoreHandle) -> Result<PipeCommand<'a>, &'static str> {
     let key = |key: &str| {
         let text = format!("{USER_KEY_PREFIX}{key}");
@@ -349,9 +364,9 @@ fn check_request<'a>(request: &PipeRequest<'a>, state: &StoreHandle) -> Result<P
         PipeRequest::Leader => return Ok(PipeCommand::Leader),
         PipeRequest::Unwatch { id } => return Ok(PipeCommand::Unwatch(id)),
         PipeRequest::Age => return Ok(PipeCommand::Age),
-        PipeRequest::List { prefix } => PipeOperation::List(format!("{USER_KEY_PREFIX}{prefix}")),
+        PipeRequest::List { prefix } => PipeOperation::List(user_prefix(state, prefix)?),
         PipeRequest::Watch { prefix, after, has_marks } => {
-            let (prefix, after) = (format!("{USER_KEY_PREFIX}{prefix}"), after.map(Revision));
+            let (prefix, after) = (user_prefix(state, prefix)?, after.map(Revision));
             return Ok(PipeCommand::Watch(WatchRequest { prefix, after, has_marks }));
         }
     };

@@ -52,10 +52,12 @@ fn binary_keys_are_shown_as_text_and_come_back_from_a_backup() {
     assert_eq!(host.ok(&format!("kv get {shown}")).trim_end().len(), LARGE_BYTES);
     assert_has(&host.ends(64, r"kv list app/\x1b").err, &["end it before"]);
     assert_has(&host.ends(64, r"kv delete --starting-with app/\x1b --yes").err, &["end it before"]);
-    host.write("requests", format!("1 CAS {shown} - new\n"));
+    assert_has(&host.ends(64, r"kv watch app/\x1b").err, &["end it before"]);
+    host.write("requests", format!("1 CAS {shown} - new\n2 LIST {shown}\n3 WATCH {shown}\n"));
     let mut pipe = host.command(["kv", "pipe"]);
     let answer = ProgramOutput::run(pipe.stdin(std::fs::File::open(host.path("requests")).unwrap())).out;
     assert_has(&answer, &["1 ERR other"]);
+    assert_eq!(answer.matches("end it before").count(), 2, "{answer}");
     host.ok("snapshot save backup");
     host.ok(&format!("kv delete {shown}"));
     assert_eq!(read_all(&mut client).count, 0);

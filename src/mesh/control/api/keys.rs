@@ -21,7 +21,7 @@ use mgmt_store::{Key, Keyspace, Revision, StoreCallError, StoreHandle};
 use crate::control::api::errors::{self, RequestCaller};
 use crate::control::api::members::state_age_ms;
 use crate::control::key_watch::{KeyWatches, WatchItem};
-use crate::control::pipe::{PIPE_REQUEST_TIMEOUT, USER_KEY_PREFIX};
+use crate::control::pipe::{PIPE_REQUEST_TIMEOUT, USER_KEY_PREFIX, user_prefix};
 use crate::node::Node;
 use crate::replica::StoreProposer;
 use crate::state::Mesh;
@@ -49,21 +49,8 @@ fn find_user_key(store: &StoreHandle, name: &str) -> Result<Key, Failure> {
     binary.map_or_else(|| parse_user_key(name), Ok)
 }
 
-/// A prefix is text. One that is copied from the name of a binary key would select nothing, without a word.
-fn check_text_prefix(store: &StoreHandle, start: &str) -> Result<(), Failure> {
-    let Some(binary) = binary_user_key(start) else { return Ok(()) };
-    let text = format!("{USER_KEY_PREFIX}{start}");
-    let is_misread = |keyspace: &Keyspace| {
-        let mut nearby = keyspace.prefix(text.split('\\').next().unwrap_or_default());
-        keyspace.prefix(&text).next().is_none() && nearby.any(|(key, _)| key.as_bytes().starts_with(binary.as_bytes()))
-    };
-    if store.read(is_misread) {
-        return Err(Failure::new(
-            Exit::Usage,
-            "a prefix cannot name the bytes of a binary key: end it before the first \\x",
-        ));
-    }
-    Ok(())
+pub(super) fn check_text_prefix(store: &StoreHandle, start: &str) -> Result<(), Failure> {
+    user_prefix(store, start).map(drop).map_err(|why| Failure::new(Exit::Usage, why))
 }
 
 fn binary_user_key(name: &str) -> Option<Key> {

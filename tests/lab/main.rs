@@ -48,6 +48,7 @@ mod isolated_commands;
 mod killed_writes;
 mod laws;
 mod leaving;
+mod life;
 mod linearizability;
 mod log_power_cuts;
 mod master_disks;

@@ -19,11 +19,10 @@ use rustix::process::Signal;
 use super::endpoint::{ADDRESS, Endpoint, when_available};
 use super::name;
 use crate::tools::network::LabNetwork;
-use crate::tools::requirements::{Requirement, print_result};
+use crate::tools::requirements::{ETCDCTL_NEEDS, print_result};
 use crate::tools::test_mesh::TestMesh;
 
 const MASTERS: [usize; 3] = [1, 2, 3];
-const ETCDCTL_NEEDS: &[Requirement] = &[Requirement::Program("etcdctl", "etcd-client")];
 /// A host saves a snapshot after 5,000 writes. A restart then cannot replay the earlier ones from its log.
 const OTHER_WRITES: usize = 5_600;
 const WRITERS: usize = 16;

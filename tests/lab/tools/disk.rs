@@ -6,8 +6,12 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use mgmt_testkit::wait::wait_until;
+use rustix::fs::FallocateFlags;
 
 use crate::tools::directory::LabDirectory;
+
+/// Other programs may take that much while a disk is being filled.
+const WRITTEN_FILLER_BYTES: u64 = 64 << 20;
 
 /// The types of file systems, each with the smallest image that mkfs accepts or a test needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -148,6 +152,11 @@ impl LabDisk {
     /// Fills the file system to the last block.
     pub(crate) fn fill(&self) {
         let mut filler = fs::OpenOptions::new().create(true).append(true).open(self.filler()).unwrap();
+        // Blocks that are only reserved take no time, and no memory in the image.
+        let space = rustix::fs::fstatvfs(&filler).unwrap();
+        if let Some(bytes @ 1..) = (space.f_bavail * space.f_frsize).checked_sub(WRITTEN_FILLER_BYTES) {
+            rustix::fs::fallocate(&filler, FallocateFlags::empty(), filler.metadata().unwrap().len(), bytes).unwrap();
+        }
         for piece in [1 << 20, 4096, 512] {
             // Some write errors for lack of space show only at the sync.
             while filler.write_all(&vec![b'x'; piece]).is_ok() {}

@@ -23,6 +23,7 @@ pub(crate) const EXT4_NEEDS: &[Requirement] =
     &[Requirement::Loop, Requirement::Program("mkfs.ext4", "e2fsprogs"), XFS_IO];
 /// The needs of tests that mount an XFS image.
 pub(crate) const XFS_NEEDS: &[Requirement] = &[Requirement::Loop, XFS_IO];
+pub(crate) const ETCDCTL_NEEDS: &[Requirement] = &[Requirement::Program("etcdctl", "etcd-client")];
 
 /// All agents of all tests share the limit of one user, whose default is 128.
 const INOTIFY_INSTANCES_MIN: u32 = 4096;

@@ -123,7 +123,8 @@ impl Drop for TakenSlots {
 
 /// Several times as long as the longest test, and as much more as a longer run was asked for.
 pub(crate) fn test_time_max() -> Duration {
-    let is_enlarged = ["MGMT_MINUTES", "MGMT_OPS", "MGMT_HOSTS"].iter().any(|name| number_from::<u64>(name).is_some());
+    let is_enlarged =
+        ["MGMT_MINUTES", "MGMT_OPS", "MGMT_HOSTS", "MGMT_EVENTS"].iter().any(|name| number_from::<u64>(name).is_some());
     if is_enlarged { Duration::from_hours(24) } else { Duration::from_mins(short_or_full(15, 40)) }
 }
 

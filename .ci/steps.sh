@@ -32,6 +32,11 @@ run_lab() {
   MGMT_BIN=$TARGET/ci/mgmt run_tests --test lab -- --test-threads=200 "${@:2}"
 }
 
+build_last_release() {
+  MGMT_LAST_RELEASE=$(.ci/old-release last)
+  export MGMT_LAST_RELEASE
+}
+
 require_static() {
   file --brief "$1" | grep -E 'static-pie linked|statically linked' || die "$1 is not static"
 }

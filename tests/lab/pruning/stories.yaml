@@ -151,7 +151,7 @@ services:
     apply "$setting, file: [$(printf '{path: /srv/%s, content: x},' 1 2 3 4.inc 5)], line: [
       {name: two, path: /srv/main, line: EnvironmentFile=-/srv/2},
       {name: three, path: /srv/main, line: secret /srv/3, sensitive: true}, {name: four, path: /srv/main, line: include 4.inc}]"
-    apply "$setting"
+    says 0 'sensitive line in /srv/main stays, and may need it' apply "$setting"
     prints '/srv/1 /srv/2 /srv/3 /srv/4.inc' ls /srv/[1-5]*
   ssh runs on although mgmt has started it: |
     bob_by_hand 0; systemctl disable --now ssh

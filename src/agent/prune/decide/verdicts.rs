@@ -175,11 +175,11 @@ impl<'r> Neighbours<'r> {
 
     fn add_mentions(&mut self, staying: &'r Thing, services: Vec<&'r StoredId>, host: &dyn HostView) {
         let Some(paths) = host.paths_in(staying) else {
-            return self.staying_for.extend(services.into_iter().map(|id| (id, &*staying.name)));
+            return self.staying_for.extend(services.into_iter().map(|id| (id, staying.shown_name())));
         };
         for path in paths {
             let readers = if path.is_absolute() { vec![None] } else { services.iter().copied().map(Some).collect() };
-            self.staying_mentions.extend(readers.into_iter().map(|id| ((id, path.clone()), &*staying.name)));
+            self.staying_mentions.extend(readers.into_iter().map(|id| ((id, path.clone()), staying.shown_name())));
         }
     }
 

@@ -288,6 +288,10 @@ impl User {
         if user.groups.iter().all(|gid| *gid == user.gid) && self.has_access_ended().await? {
             return Ok(removal);
         }
+        // Access has to end even if the date cannot be saved.
+        if let Err(fault) = things::save_present_expiry(&self.name, &self.host) {
+            tracing::warn!("user {}: {fault}", self.name);
+        }
         let arguments = ["-e", &ACCESS_ENDED_DAY.to_string(), "-G", "", "--", &self.name];
         let command = arguments.iter().fold(AccountCommand::new("usermod"), AccountCommand::arg);
         Ok(Fault::new(match self.host.accounts.run_command(&command, &context.stop, Ok).await {

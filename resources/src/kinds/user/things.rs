@@ -67,7 +67,15 @@ fn expiry_day(name: &str) -> Result<Option<i64>, Fault> {
     Ok(shadow::read_entry(Path::new(SHADOW_FILE), name)?.and_then(|entry| entry.expires))
 }
 
-/// The day on which an account was to end before it was pruned.
+/// Call it before the account gets [`ACCESS_ENDED_DAY`].
+pub(super) fn save_present_expiry(name: &str, host: &HostServices) -> Result<(), Fault> {
+    match expiry_day(name)? {
+        Some(ACCESS_ENDED_DAY) => Ok(()),
+        day => keep_earlier_expiry(name, day, host),
+    }
+}
+
+/// The day on which an account was to end before mgmt ended its access.
 pub(super) fn earlier_expiry(name: &str, host: &HostServices) -> Result<Option<i64>, Fault> {
     let saved = host.saved_state.get(EARLIER_EXPIRY, name);
     let saved = saved.map_err(|error| Fault::new(format!("cannot read its earlier expiry date: {error}")))?;
@@ -181,7 +189,7 @@ impl Resource for AccessEnd {
                 "removed",
             ),
             _ => {
-                keep_earlier_expiry(&account, expiry_day(&account)?, &host)?;
+                save_present_expiry(&account, &host)?;
                 (
                     AccountCommand::new("usermod").arg("-e").arg(ACCESS_ENDED_DAY.to_string()).arg("--").arg(&account),
                     "the account has expired",

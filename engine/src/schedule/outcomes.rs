@@ -108,6 +108,8 @@ impl Schedule {
         let mut reports = Vec::new();
         let vertex = &mut self.vertices[ticket.slot as usize];
         let next = vertex.check_succeeded(summary, self.options.noop, now, &mut |report| reports.push(report));
+        let recheck = vertex.arm_requested_recheck();
+        self.plan_recheck(ticket.slot, recheck, now);
         if reports.contains(&ReportKind::Contested) {
             if !self.options.recheck {
                 return self.end_contest(ticket.slot, self.contested_fault(ticket), now);

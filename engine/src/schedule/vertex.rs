@@ -498,7 +498,19 @@ impl ScheduledVertex {
     pub(crate) fn recheck(&mut self) -> bool {
         self.recheck_set = false;
         // The check that follows a failed repair sets no new alarm.
-        self.has_failed() && (self.phase == Phase::Idle || self.after_probe == Some(FollowUp::Idle))
+        let is_idle = self.phase == Phase::Idle || self.after_probe == Some(FollowUp::Idle);
+        is_idle && (self.has_failed() || self.requested_recheck().is_some())
+    }
+
+    /// The delay of a deferral that lets the successors run. Any other one waits in [`Phase::AwaitingRetry`].
+    fn requested_recheck(&self) -> Option<Duration> {
+        self.deferral.as_ref().filter(|deferral| deferral.reason.rule().successors_run)?.ask_again
+    }
+
+    /// Returns the time until the recheck that its deferral asks for, unless the alarm is set.
+    pub(crate) fn arm_requested_recheck(&mut self) -> Option<Duration> {
+        let delay = self.requested_recheck()?;
+        (!std::mem::replace(&mut self.recheck_set, true)).then_some(delay)
     }
 
     /// Handles a failure. When no retries are left, also returns the time until the recheck, unless its alarm is set.

@@ -628,19 +628,11 @@ impl PkgSource {
         contents.into_iter().for_each(|contents| params.set("content", ParamValue::Bytes(contents)));
         let built = (crate::kinds::file::INFO.build)(&mut params, &BuildContext::new(&self.host.0, &self.source.name));
         let file = built.map_err(|problems| Fault::path("write", path, &problems[0].message))?.resource;
-        match ready(file.check(CheckContext::for_cause(context.cause)).await?, path)? {
-            Some(repair) => Ok(repair.apply(context.clone()).await? != Applied::Unchanged),
-            None => Ok(false),
+        match file.check(CheckContext::for_cause(context.cause)).await? {
+            CheckResult::Converged => Ok(false),
+            CheckResult::Drifted(repair) => Ok(repair.apply(context.clone()).await? != Applied::Unchanged),
+            CheckResult::Deferred(wait) => Err(Fault::path("write", path, format!("it waits for {wait}"))),
+            CheckResult::Unknown(why) => Err(Fault::path("write", path, why)),
         }
-    }
-}
-
-/// The drift of a file that has to be written now.
-fn ready<D>(result: CheckResult<D>, path: &Path) -> Result<Option<D>, Fault> {
-    match result {
-        CheckResult::Converged => Ok(None),
-        CheckResult::Drifted(drift) => Ok(Some(drift)),
-        CheckResult::Deferred(wait) => Err(Fault::path("write", path, format!("it waits for {wait}"))),
-        CheckResult::Unknown(why) => Err(Fault::path("write", path, why)),
     }
 }

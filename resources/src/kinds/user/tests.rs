@@ -58,11 +58,7 @@ fn compared(desired: &Desired) -> (String, AccountCommand) {
     let web = accounts.local_user("web").unwrap().unwrap();
     let differences = differences(desired, &numbers, &web, &accounts);
     let command = modify_command("web", desired, &differences);
-    (
-        Drift { left_groups: None, differences, commands: Vec::new(), effects: Vec::new(), has_uid: false, keys: None }
-            .to_string(),
-        command.unwrap_or_else(|| AccountCommand::new("none")),
-    )
+    (Drift { differences, ..Drift::default() }.to_string(), command.unwrap_or_else(|| AccountCommand::new("none")))
 }
 
 fn account_command(program: &'static str, args: &str) -> AccountCommand {

@@ -143,8 +143,6 @@ async fn a_plan_considers_earlier_changes() {
         CheckContext {
             purpose: Purpose::Plan,
             planned_effects: PlannedEffects::new(effects),
-            event_age: None,
-            watch_epoch: None,
             ..CheckContext::for_cause(Cause::First)
         }
     };

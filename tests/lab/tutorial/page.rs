@@ -22,6 +22,8 @@ static VARYING: LazyLock<Vec<(Regex, &str)>> = LazyLock::new(|| {
     let parts = [
         (r"\x1b\[[0-9;]*m", ""),
         (r"[0-9]{4}-[0-9]{2}-[0-9]{2}([T ][0-9:.]+Z?)?", "TIME"),
+        // Only a busy machine shows this.
+        (r"(?m)^TIME waiting for .*", ""),
         (r"(?-u:\b)[0-9.]+ (ms|s|min|h|d)( [0-9]+ (s|min|h))?(?-u:\b)", "DURATION"),
         (r"process [0-9]+", "process ID"),
         (r"mgmt [0-9]+\.[0-9]+\.[0-9]+", "mgmt VERSION"),
@@ -141,6 +143,7 @@ fn output_may_differ_only_in_gaps_and_in_the_parts_that_vary() {
         ("2026-01-02T03:04:05.678Z took 1.2 ms", "2027-11-12T13:14:15.000Z   took 3 s", true),
         ("1 changed", "2 changed", false),
         ("", "a warning", false),
+        ("plan", "2026-01-02T03:04:05.678Z waiting for web2\nplan", true),
         ("first", "first\nsecond", false),
         ("…\nlast", "first\nsecond\nlast", true),
         ("…\nlast", "last\nmore", false),

@@ -147,6 +147,8 @@ fn excerpts_leave_out_passwords_and_sensitive_resources() {
         "user: [{name: a, password: '$6$MARK', shel: x}]",
         "file: [{name: /a, content: !$6$MARK }]",
         "file: [{name: /a, content: MARK, sensitive: true, mode: x}]",
+        "file: [{name: /a, content: MARK, Sensitiv: true}]",
+        "file: [{name: /a, content: MARK, meta: {sensitive: true}}]",
     ] {
         let site = site(&format!("resources:\n  {}\n", item.replace("MARK", MARK)));
         let ended = site.mgmt(["validate", "graph.yaml"]);

@@ -15,11 +15,20 @@ use super::fields::EarlierItems;
 use super::output::{ExpandedItem, ItemSection, ModuleUse};
 use super::rounds::ItemRound;
 use crate::assemble::kinds::JUNCTION;
-use crate::document::YamlNode;
+use crate::document::{YamlNode, YamlValue};
 use crate::jinja::{Datum, TextPiece, Unavailable, ValueScope};
 
 /// The keys by which a declaration is recognised after its file was edited.
 const IDENTITY_KEYS: [&str; 5] = ["name", "path", "module", "for", "when"];
+
+/// Also holds if the key is misspelled or stands in `meta`: the message about that mistake would show the secret.
+fn is_meant_sensitive(node: YamlNode<'_>) -> bool {
+    let YamlValue::Map(mut pairs) = node.value() else { return false };
+    pairs.any(|pair| match pair.key {
+        "meta" => is_meant_sensitive(pair.value),
+        key => key.get(..4).is_some_and(|start| start.eq_ignore_ascii_case("sens")),
+    })
+}
 
 impl Expander<'_> {
     pub(super) fn expand_declaration(
@@ -31,7 +40,7 @@ impl Expander<'_> {
     ) {
         self.subject = (section.name(), None);
         let mut secrets = section.traits().secret_fields.iter().chain(&["password"]).filter_map(|key| node.get(key));
-        if node.get("sensitive").is_some() || secrets.any(|secret| !has_expressions(secret)) {
+        if is_meant_sensitive(node) || secrets.any(|secret| !has_expressions(secret)) {
             self.problems.hide_lines(node.place(), node.last_line());
         }
         if section.is_about(Subject::File) {

@@ -25,17 +25,3 @@ pub fn voter_spread(view: &ClusterView, masters: &BTreeSet<RaftId>) -> VoterSpre
         (places.values().copied().max().unwrap_or(0), masters.len() - places.len())
     })
 }
-
-/// A warning if a single place has a majority of the masters.
-#[must_use]
-pub fn majority_warning(view: &ClusterView) -> Option<String> {
-    let masters = view.voters();
-    let mut places: BTreeMap<&str, usize> = BTreeMap::new();
-    for id in masters {
-        let zone = view.members.get(id).and_then(|health| health.profile.zone.first());
-        *places.entry(zone?.as_str()).or_default() += 1;
-    }
-    let (place, count) = places.iter().max_by_key(|(_, count)| **count)?;
-    (places.len() > 1 && *count > masters.len() / 2)
-        .then(|| format!("{place} holds {count} of {} masters: without it there is no quorum", masters.len()))
-}

@@ -21,7 +21,7 @@ use std::fmt::Write as _;
 
 use mgmt_consensus::autopilot::{
     ChangeKind, ClusterView, MasterProfile, MastersPolicy, MemberHealth, MembershipChange, check_leave, check_ready,
-    eligibilities, next_change, spread, target_masters_now,
+    eligibilities, next_change, target_masters_now,
 };
 use mgmt_consensus::{Incarnation, PeerId, RaftId, RaftMember};
 
@@ -223,9 +223,6 @@ impl Play {
             let names = self.view.names(chosen.as_ref().map_or(self.view.voters(), |step| &step.voters));
             writeln!(self.out, "masters: {names}; wanted: {}", target_masters_now(&self.view, &POLICY))
                 .expect("infallible");
-            if let Some(remark) = spread::majority_warning(&self.view) {
-                writeln!(self.out, "{remark}").expect("memory");
-            }
         }
         std::mem::take(&mut self.out)
     }

@@ -27,9 +27,11 @@ run_tests() {
 # run_lab PROGRAM [ARGUMENTS OF THE TEST PROGRAM]
 # The lab gets a copy, because a build may replace the original while it runs.
 run_lab() {
-  install -D "$1" "$TARGET/ci/mgmt"
+  local copy=$TARGET/ci/lab-$$/mgmt
+  install -D "$1" "$copy"
   # The tests take slots from one pool. A test that waits for them needs a thread, but no processor.
-  MGMT_BIN=$TARGET/ci/mgmt run_tests --test lab -- --test-threads=200 "${@:2}"
+  MGMT_BIN=$copy run_tests --test lab -- --test-threads=200 "${@:2}"
+  rm -r "${copy%/*}"
 }
 
 build_last_release() {
@@ -44,7 +46,7 @@ require_static() {
 install_packages() {
   ((EUID == 0)) || die "the lab mounts file systems and boots hosts: run this as root, on a machine for tests"
   # The lab downloads packages too, so the lists must be fresh.
-  apt-get update -qq
+  flock /var/lib/apt/lists apt-get update -qq
   install_missing strace util-linux e2fsprogs xfsprogs procps psmisc python3 graphviz file iproute2 nftables iptables \
     systemd-sysv dbus libpam-systemd packagekit packagekit-tools polkitd dpkg-dev mmdebstrap btrfs-progs ntfs-3g \
     openssh-client git curl gnupg age zstd bindfs python3-jsonschema python3-yaml acl attr libcap2-bin rpm lintian chromium \

@@ -165,8 +165,8 @@ impl CommandBody {
     #[must_use]
     pub fn level(&self) -> u32 {
         match self {
-            // Older programs cannot decode such keys.
             Self::SmallUserTxn { .. } => LEVEL_SCALE,
+            // Older programs cannot decode such keys.
             _ if self.names(Key::is_binary, |_| false) => LEVEL_SCALE,
             _ if self
                 .names(|key| key.space() == Space::Deploys, |prefix| Space::of(prefix) == Some(Space::Deploys)) =>

@@ -92,11 +92,11 @@ impl MeshWaitState {
         let mesh_state = self.mesh_state.borrow_and_update().clone();
         let converged = mesh_state == MeshConvergence::Converged;
         match &mesh_state {
-            // The state of this host is already logged elsewhere.
             MeshConvergence::NotConverged(why) if !self.reason_logged => {
                 self.reason_logged = true;
                 tracing::info!("converged here, waiting for the mesh: {why}");
             }
+            // The state of this host is already logged elsewhere.
             MeshConvergence::NotConvergedHere(_)
             | MeshConvergence::NotConverged(_)
             | MeshConvergence::ConvergedAfter(_) => {}

@@ -7,7 +7,8 @@ pub const KEY_BYTES_MAX: usize = 4 << 10;
 pub const VALUE_BYTES_MAX: usize = 256 << 10;
 /// Maximum number of operations in a transaction, and of comparisons.
 pub const TXN_OPS_MAX: usize = 512;
-/// Maximum size of all keys and values in a transaction, or of the exports that one command stages.
+/// Maximum size of all keys and values in a transaction below [`LEVEL_SCALE`], and of the exports that one command
+/// stages.
 pub const TXN_BYTES_MAX: usize = 1 << 20;
 /// Maximum size of a command as a client sends it. The log accepts a bit more, because the leader adds the sender.
 pub const REQUEST_BYTES_MAX: usize = mgmt_consensus::limits::COMMAND_BYTES_MAX - (1 << 10);

@@ -8,7 +8,7 @@ use std::{fs, io};
 
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::time::unix_ms;
-use mgmt_consensus::identity::{self};
+use mgmt_consensus::identity;
 use mgmt_consensus::pki::KeyPair;
 use mgmt_consensus::pki::token::JoinToken;
 use mgmt_consensus::quic::{Endpoint, QuicOptions};

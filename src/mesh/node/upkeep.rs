@@ -12,7 +12,7 @@ use mgmt_consensus::platform::random_u64;
 use mgmt_store::PeerRole;
 
 use crate::join::member_search::{MemberSearch, SEARCH_DELAY};
-use crate::members::address_book::{self};
+use crate::members::address_book;
 use crate::messages::leader::{HealthReport, LeaderRequest, LeaderResponse};
 use crate::node::{HEALTH_INTERVAL, Node, NodeEnd};
 use crate::replica::check_delay;

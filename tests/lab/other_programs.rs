@@ -31,7 +31,7 @@ fn repairs_wait_for_an_upgrade_which_is_no_drift() {
     host.wait_for("mgmt status | grep 'svc.dbd'", "which changes packages");
     host.sh("echo wrong >/srv/a");
     host.wait_for("cat /srv/a", "right");
-    host.sh("! systemctl is-active dbd; rm /run/hold");
+    host.sh("! systemctl is-active dbd && rm /run/hold");
     host.wait_for("systemctl is-active upgrade", "inactive");
     host.wait_until_right();
     assert_eq!(host.sh("cat /run/dbd.runs"), "2\n");
@@ -136,9 +136,8 @@ fn the_keys_of_a_user_can_be_paused_and_come_back() {
     let keys = "/srv/bk/.ssh/authorized_keys";
     assert!(host.sh(&format!("mgmt who {keys}")).starts_with("user[bk]"));
     host.sh(&format!("mgmt pause {keys}; echo ssh-ed25519 AAAAguest >>{keys}; mgmt recheck; grep guest {keys}"));
-    host.sh(&format!(
-        "mgmt resume --yes; mgmt recheck; ! grep guest {keys}; mgmt undo {keys} --yes; grep guest {keys}"
-    ));
+    host.sh(&format!("mgmt resume --yes; mgmt recheck; ! grep guest {keys}"));
+    host.sh(&format!("mgmt undo {keys} --yes; grep guest {keys}"));
     assert_eq!(host.sh(&format!("stat -c '%U %a' {keys}")), "bk 600\n");
     let check = host.shell("runuser -u bk mgmt status -- --check; echo $?");
     assert!(check.contains("NOPASSWD") && check.ends_with("3\n"), "{check}");

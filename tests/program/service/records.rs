@@ -81,7 +81,7 @@ fn a_file_with_a_sensitive_part_is_neither_shown_nor_kept() {
         ));
         host.shell("mkdir d; ln -s d link; echo hunter2 >d/a; echo old >b; chmod 644 d/a b");
         assert_has(&host.mgmt(["plan", "graph.yaml"]).out, &["line[o]", "+shown"]);
-        for command in ["plan graph.yaml", "apply graph.yaml -v", "history"] {
+        for command in ["plan graph.yaml", "apply graph.yaml -v", "events --since 1h"] {
             let output = host.mgmt(command.split(' '));
             assert!(!(output.out + &output.err).contains("hunter2"), "{command}: {secret}, {ordinary}");
         }

@@ -1,5 +1,6 @@
 //! What leaves a graph of files and lines is pruned or named. Units, jobs and accounts are in the lab.
 
+use mgmt_testkit::process::MGMT;
 use mgmt_testkit::wait::wait_until;
 
 use crate::site::{SiteDirectory, assert_has, site};
@@ -274,9 +275,7 @@ fn write_graph(site: &SiteDirectory, switch: &str, resources: &str) {
 fn what_leaves_the_graph_is_pruned_or_named() {
     for story in STORIES.trim().split("\n\n") {
         let (site, mut output) = (site(""), String::new());
-        let shell = |line: &str| {
-            site.shell(&format!("m() {{ {:?} \"$@\" --prefix state 2>&1; }}; {line}", env!("CARGO_BIN_EXE_mgmt")))
-        };
+        let shell = |line: &str| site.shell(&format!("m() {{ {:?} \"$@\" --prefix state 2>&1; }}; {line}", *MGMT));
         for line in story.lines() {
             println!("{line}");
             match line.split_once(' ').unwrap_or((line, "")) {

@@ -58,8 +58,7 @@ pub(crate) fn memory_mib(process: &BenchProcess) -> f64 {
 
 /// The bytes that it has written to files and pipes.
 pub(crate) fn written_bytes(process: &BenchProcess) -> f64 {
-    let io = fs::read_to_string(format!("/proc/{}/io", process.pid())).expect("it runs");
-    number_after(&io, "wchar:").expect("the kernel counts them") as f64
+    process.proc_folder().written_bytes() as f64
 }
 
 /// The number of its descriptors, inotify watches and threads together.

@@ -40,7 +40,7 @@ fn parts_run_after_a_failure_and_only_the_failed_one_is_repeated() {
 #[test]
 fn a_result_holds_only_for_its_files_and_variables() {
     let directory = repository();
-    run(&directory, &[("MGMT_SETUPS", "tls")], "second").expect_code(0);
+    run(&directory, &[("MGMT_CASES", "file")], "second").expect_code(0);
     run(&directory, &[], "second").expect_code(0);
     directory.write("clone/untracked", "");
     run(&directory, &[], "second").shows(0, &["+edits"]);

@@ -1,6 +1,6 @@
 //! Typing mistakes get a remedy, and what only looks like one gets no warning.
 
-use mgmt_testkit::process::{ProgramOutput, run_to_end};
+use mgmt_testkit::process::{MACHINE_ROOT, ProgramOutput, run_to_end};
 
 use crate::site::{assert_has, site};
 
@@ -9,7 +9,7 @@ fn validate(resources: &str) -> ProgramOutput {
     let units = "== m/lib/systemd/system/nginx.service\n== m/lib/systemd/system/php8-fpm.service";
     let site = site(&format!("resources:\n  {resources}\n== a.j2\n{units}"));
     let mut command = site.command(["validate", ".", "--hostname", "web1"]);
-    command.env("MGMT_TEST_MACHINE_ROOT", site.path("m"));
+    command.env(MACHINE_ROOT, site.path("m"));
     run_to_end(command)
 }
 

@@ -52,8 +52,7 @@ pub(super) struct Requests {
 
 impl Requests {
     pub(super) fn new(seed: u64) -> Self {
-        // Without the fork, adjacent seeds would soon make the same requests.
-        Self { random: Random::new(seed).fork(), revision: 1, leases: Vec::new(), ended_lease: 7, large_key: None }
+        Self { random: Random::new(seed), revision: 1, leases: Vec::new(), ended_lease: 7, large_key: None }
     }
 
     /// A path with its request.

@@ -7,6 +7,7 @@ use mgmt_testkit::wait::{self, WAIT_MAX};
 use crate::tools::requirements;
 use crate::tools::slots::LIGHT;
 use crate::tools::systemd_host::{SYSTEMD_NEEDS, SystemdHost};
+use crate::tools::test_size::short_or_full;
 
 #[test]
 fn a_booted_host_runs_the_program() {
@@ -462,7 +463,8 @@ fn a_stopped_service_runs_again_within_milliseconds() {
     let sleeps = LabService(&host, "sleeps");
     sleeps.wait_for_state("active", "enabled", "the start");
     let (mut repairs, mut jobs) = (Vec::new(), Vec::new());
-    for _ in 0..30 {
+    let rounds: usize = short_or_full(5, 30);
+    for _ in 0..rounds {
         let run = sleeps.property("InvocationID");
         host.run(&["systemctl", "stop", "sleeps"]);
         wait::wait_until("it runs again", || {
@@ -478,11 +480,11 @@ fn a_stopped_service_runs_again_within_milliseconds() {
     jobs.sort_unstable();
     let ms = |list: &[u64], at: usize| list[at] as f64 / 1000.0;
     crate::tools::requirements::print_result(&format!(
-        "a stopped service, 30 times: from the stop to the next start p50 {:.1} ms, max {:.1} ms; systemd's own \
+        "a stopped service, {rounds} times: from the stop to the next start p50 {:.1} ms, max {:.1} ms; systemd's own \
          start p50 {:.1} ms",
-        ms(&repairs, 15),
-        ms(&repairs, 29),
-        ms(&jobs, 15)
+        ms(&repairs, rounds / 2),
+        ms(&repairs, rounds - 1),
+        ms(&jobs, rounds / 2)
     ));
     assert_eq!(agent.stop(), Some(0), "{}", host.log());
 }

@@ -333,9 +333,9 @@ fn parse_fault(text: &str) -> Option<Fault> {
 fn parse_summary(text: &str) -> CheckSummary {
     let (drift, overlap) = match text.split_once(' ') {
         None if text == "clean" => return CheckSummary::Converged,
-        None if text == "not-ready-for-a-second" => {
+        None if let Some(reason) = text.strip_suffix("-for-a-second").and_then(Reason::from_word) => {
             let ask_again = Some(Duration::from_secs(1));
-            return CheckSummary::Deferred(Deferral { ask_again, ..Deferral::new(Reason::NotReady, "apt") });
+            return CheckSummary::Deferred(Deferral { ask_again, ..Deferral::new(reason, "apt") });
         }
         None if let Some(reason) = Reason::from_word(text) => {
             return CheckSummary::Deferred(Deferral::new(reason, text));

@@ -18,19 +18,32 @@ fn a_logged_in_user_is_removed_after_the_logout() {
     needs!(LIGHT, SYSTEMD_NEEDS);
     let host = SystemdHost::boot();
     let gone = "graph: gone\nresources:\n  group:\n  - {name: web, state: absent}\n  user:\n  - {name: bob, group: web, state: absent}\n";
-    host.run(&["sh", "-c", "groupadd web && useradd -m -d /srv/bob -g web bob"]);
+    host.run(&["sh", "-c", "groupadd web && useradd -m -d /srv/bob -g web -e 40000 bob"]);
     host.run(&["sh", "-c", "setsid su bob -c 'exec sleep 1000' >/dev/null 2>&1 </dev/null & echo"]);
     wait_until("bob runs something", || !host.shell("pgrep -u bob sleep").is_empty());
     let output = applied(&host, gone);
     assert!(output.contains("user bob is currently used by process"), "{output}");
     assert!(output.contains("End its processes"), "{output}");
     assert_eq!(host.shell("id -ng bob"), "web\n", "the account stays");
+    applied(&host, "graph: back\nresources:\n  user:\n  - {name: bob}\n");
+    assert_eq!(host.shell("getent shadow bob | cut -d: -f8"), "40000\n", "its own expiry date is back");
     host.shell("pkill -u bob");
     wait_until("bob runs nothing", || host.shell("pgrep -u bob").is_empty());
     let output = applied(&host, gone);
     assert!(output.contains("2 changed"), "{output}");
     assert_eq!(host.shell("getent passwd bob; getent group web"), "");
     assert_eq!(host.shell("test -d /srv/bob && echo there"), "there\n", "the home directory must stay");
+}
+
+#[test]
+fn a_damaged_key_fails_the_repair_itself_if_no_event_causes_another_check() {
+    needs!(LIGHT, SYSTEMD_NEEDS);
+    let host = SystemdHost::boot();
+    let key = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIEcSXqSCtPUhd0Ss2w9sGBWYX9SVBJLTX+dh";
+    let graph = format!("resources:\n  user:\n  - {{name: bob, authorized_keys: {key}, meta: {{poll: 600}}}}\n");
+    let output = applied(&host, &graph);
+    assert!(output.contains("1 failed"), "{output}");
+    assert_eq!(host.shell("id -nu bob"), "bob\n");
 }
 
 #[test]

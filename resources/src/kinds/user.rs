@@ -211,10 +211,8 @@ impl Resource for User {
             differences.push(UserDifference::AccessEnded(things::earlier_expiry(&self.name, &self.host)?));
         }
         if differences.is_empty() {
-            return match &desired.damaged_key {
-                Some(why) => Ok(CheckResult::left_alone(LeftAlone::Error, format!("authorized_keys: {why}"))),
-                None => self.check_shadow_in_use(desired).await,
-            };
+            let obstacle = self.obstacle_to_login().await?;
+            return Ok(obstacle.map_or(CheckResult::Converged, |why| CheckResult::left_alone(LeftAlone::Error, why)));
         }
         if remote.is_some() {
             let drift = Drift { differences, ..Drift::default() };
@@ -251,14 +249,18 @@ impl Resource for User {
             let (user, host, cause) = (user.clone(), self.host.clone(), context.cause);
             run_blocking(move || ssh_directory::write(&user, &keys, &host.safety, cause)).await??;
         }
-        Ok(Applied::changed(match (drift.differences.as_slice(), user) {
+        let done = match (drift.differences.as_slice(), user) {
             ([UserDifference::Missing], Some(user)) => format!("created, uid {}", user.uid),
             ([UserDifference::Missing], None) => {
                 return Err(Fault::new("it was created, but another process removed it again"));
             }
             ([UserDifference::Present], _) => "removed".to_owned(),
             (differences, _) => differences.iter().map(UserDifference::done_text).collect::<Vec<_>>().join(", "),
-        }))
+        };
+        Ok(match self.obstacle_to_login().await? {
+            None => Applied::changed(done),
+            Some(why) => Applied::left_alone(LeftAlone::Error, why, Some(done)),
+        })
     }
 }
 
@@ -384,16 +386,21 @@ impl User {
         Ok(differences)
     }
 
-    /// A login reads `/etc/shadow` only if `/etc/passwd` has an `x` as the password.
-    async fn check_shadow_in_use(&self, desired: &Desired) -> Result<CheckResult<Drift>, Fault> {
-        let Some(wanted) = &desired.password else { return Ok(CheckResult::Converged) };
+    /// Why a key or the password does not work as declared, whatever is repaired.
+    async fn obstacle_to_login(&self) -> Result<Option<String>, Fault> {
+        let WantedUser::Exists(desired) = &self.wanted else { return Ok(None) };
+        if let Some(why) = &desired.damaged_key {
+            return Ok(Some(format!("authorized_keys: {why}")));
+        }
+        let Some(wanted) = &desired.password else { return Ok(None) };
         let name = self.name.clone();
         let entry = run_blocking(move || shadow::read_entry(Path::new("/etc/passwd"), &name)).await??;
+        // A login reads `/etc/shadow` only if `/etc/passwd` has an `x` as the password.
         if entry.is_none_or(|entry| entry.password.reveal() == "x" || entry.password == *wanted) {
-            return Ok(CheckResult::Converged);
+            return Ok(None);
         }
         let why = "its password is not in force: /etc/passwd has another one, or an empty one. Run `pwconv`";
-        Ok(CheckResult::left_alone(LeftAlone::Error, why))
+        Ok(Some(why.to_owned()))
     }
 
     async fn directory_user(&self) -> Result<Option<AccountUser>, Fault> {

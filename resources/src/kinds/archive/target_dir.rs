@@ -4,7 +4,7 @@
 //! found and removed. A directory with files that did not come from an archive is replaced only if the caller says so.
 
 use std::fs;
-use std::io::{self};
+use std::io;
 use std::ops::ControlFlow;
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};

@@ -236,6 +236,10 @@ fn hosts_come_with_a_plan_and_go_with_their_service_and_exports() {
     // A successor plans with the labels that it would inherit.
     hosts["d"].sh("systemctl stop mgmt; systemctl start ssh; mv /var/lib/mgmt /var/lib/away; rm /etc/role");
     hosts.expect("mgmt enroll late=d --plan", 0, &["role=web", "~ file[/etc/role]"]);
+    hosts["d"].sh("rm -rf /var/lib/mgmt; cp -a /var/lib/away /var/lib/mgmt");
+    hosts["d"].sh(r#"echo '{"format_version": 99}' >/var/lib/mgmt/late/pauses"#);
+    hosts.expect("mgmt enroll --remove late", 69, &["newer"]);
+    hosts["d"].sh("test -e /var/lib/mgmt/late/peer.toml");
     hosts["d"].sh("systemctl stop ssh; rm -rf /var/lib/mgmt; mv /var/lib/away /var/lib/mgmt");
     hosts.wait_for("mgmt members", "down");
     hosts.expect("mgmt enroll --remove late", 69, &["its service stays", "late has left the mesh"]);

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use mgmt_agent::deploy::host::directory::DeployDirectory;
 use mgmt_agent::exchange::cache_file::ExportCacheFile;
+use mgmt_agent::run::state_files::refuse_newer;
 use mgmt_agent::service::record::ServiceRecord;
 use mgmt_agent::service::settings::SETTINGS_FILE;
 use mgmt_base::attempts::attempts;
@@ -19,6 +20,7 @@ use mgmt_base::host_name;
 use mgmt_consensus::identity;
 use mgmt_host::system::files::{Durability, ignore_missing, replace_file};
 use mgmt_mesh::discovery::seeds::DEFAULT_PORT;
+use mgmt_mesh::members::versions::check_formats;
 use mgmt_mesh::membership_mark::MembershipMark;
 use mgmt_mesh::state_dir::MeshStateDir;
 
@@ -135,9 +137,15 @@ pub(super) fn upgrade(host_dir: &HostDir) -> Result<Survey, Failure> {
     })
 }
 
-/// The timer that guards a trial would take the end of the service for a fault of the version.
 pub(super) fn check_withdrawal(host_dir: &HostDir) -> Result<(), Failure> {
-    let Some(trial) = DeployDirectory::new(&host_dir.path()).state()?.trial else { return Ok(()) };
+    let directory = host_dir.path();
+    // An agent that runs tells its version in the survey.
+    if directory.join(identity::FILE).exists() && agent_status(host_dir).is_none() {
+        refuse_newer(&directory)?;
+        check_formats(&directory)?;
+    }
+    // The timer that guards a trial would take the end of the service for a fault of the version.
+    let Some(trial) = DeployDirectory::new(&directory).state()?.trial else { return Ok(()) };
     let why = format!("version {} is on trial there: try again when that has ended", trial.manifest.number);
     Err(Failure::new(Exit::TryAgain, why))
 }

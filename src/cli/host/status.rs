@@ -163,9 +163,15 @@ fn members_table(peers: &[PeerStatus], all: bool, style: ResultStyle) -> String 
     let mut shown: Vec<_> = peers.iter().map(|peer| (peer, member_problems(peer))).collect();
     let mut summary = None;
     if !all && peers.len() > MEMBERS_SHOWN_MAX {
+        for (peer, problems) in shown.iter_mut().filter(|(_, problems)| problems.is_empty()) {
+            let warnings = peer.summary.as_ref().map(|summary| summary.warnings).filter(|count| *count > 0);
+            problems.extend(warnings.map(|count| format!("{} in its own status", counted(count, "warning"))));
+        }
         shown.retain(|(_, problems)| !problems.is_empty());
-        // Many hosts that are off must not hide a master, or a host on which something fails.
-        shown.sort_by_key(|(peer, _)| (peer.member.role != MemberRole::Master, !peer.answered));
+        // Many hosts that only warn or are off must not hide a master, or a host on which something fails.
+        shown.sort_by_cached_key(|(peer, _)| {
+            (member_problems(peer).is_empty(), peer.member.role != MemberRole::Master, !peer.answered)
+        });
         let (well, more) = (peers.len() - shown.len(), shown.len().saturating_sub(MEMBERS_SHOWN_MAX));
         shown.truncate(MEMBERS_SHOWN_MAX);
         let parts = [(more, "with problems"), (well, "without problems")].into_iter().filter(|(count, _)| *count > 0);
@@ -386,6 +392,9 @@ mod tests {
         let table = |peers: &[PeerStatus], all| members_table(peers, all, ResultStyle::default());
         assert_eq!(table(&peers[..MEMBERS_SHOWN_MAX], false), table(&peers[..MEMBERS_SHOWN_MAX], true));
         assert_eq!(table(&peers, false), "\nnot listed: 100 hosts without problems; `mgmt status --all` lists all\n");
+        peers[0].summary = read(&json!({"warnings": 2}));
+        assert!(table(&peers, false).contains("h0: 2 warnings in its own status\nnot listed: 99 hosts"));
+        peers[0].summary = None;
         peers[99].resources = read(&json!([{"resource": "file[x]", "standing": "failed"}]));
         let silence = |peer: &mut PeerStatus| (peer.answered, peer.why) = (false, Some("no answer".to_owned()));
         silence(&mut peers[0]);

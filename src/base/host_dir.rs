@@ -90,6 +90,11 @@ fn directory_variable(name: &str) -> Option<PathBuf> {
     std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from)
 }
 
+/// The directory for the state of root and of the service.
+pub fn system_prefix() -> PathBuf {
+    Machine::of_process().path("/var/lib/mgmt")
+}
+
 /// The default directory for state.
 pub fn default_prefix() -> Option<PathBuf> {
     // systemd may name several directories, separated by colons. The first one is for state.
@@ -97,7 +102,7 @@ pub fn default_prefix() -> Option<PathBuf> {
         return directories.to_string_lossy().split(':').next().map(PathBuf::from);
     }
     if rustix::process::geteuid().is_root() {
-        return Some(Machine::of_process().path("/var/lib/mgmt"));
+        return Some(system_prefix());
     }
     directory_variable("XDG_STATE_HOME")
         .or_else(|| Some(directory_variable("HOME")?.join(".local/state")))

@@ -83,9 +83,6 @@ impl MastersPolicy {
         transfer_delay_ms: 10_000,
     };
 
-    /// The default number of masters.
-    pub const MASTERS_DEFAULT: usize = 5;
-
     /// The same policy for tests, with shorter waits before a change of masters. What counts as alive, caught up or
     /// slow stays, and so do the times that are as short as those.
     #[must_use]

@@ -76,7 +76,7 @@ impl Play {
             change_in_flight: false,
             change_ms: LONG_MS,
             transfer_ms: None,
-            target_masters: MastersPolicy::MASTERS_DEFAULT,
+            target_masters: 5,
             members: BTreeMap::new(),
         };
         Self { view, ids: BTreeMap::new(), out: String::new(), quiet: false }

@@ -51,12 +51,12 @@ impl EarlierRuns {
             let is_new = self.kept.as_ref().is_some_and(|kept| !kept.contains(id));
             let is_right = results[number] == PlannedResult::Ok && !graph.vertices()[number].is_stand_in();
             if is_right && (entry.owes_refreshes || is_new) {
-                let quoted = old.to_string().replace('\'', r"'\''");
+                let quoted = mgmt_host::shell::quoted(&old.to_string());
                 let [id, fault, quoted] = [&id.to_string(), &entry.fault, &quoted].map(|text| printable(text));
                 let text = format!(
                     "{id} counts as right and will not run, but an earlier declaration has failed halfway ({fault}). \
                      Only if no run has succeeded since, remove what that has left, such as the path in `creates`. \
-                     If the host is right, `mgmt resume '{quoted}' --accept` on it ends this warning"
+                     If the host is right, `mgmt resume {quoted} --accept` on it ends this warning"
                 );
                 warnings.insert(old, text);
             }

@@ -10,10 +10,9 @@ use mgmt_base::control::members::MeshFacts;
 use mgmt_base::control::mesh::MeshControlRequest;
 use mgmt_base::diagnostic::suggest_word;
 use mgmt_base::failure::{Exit, Failure};
-use mgmt_base::host_dir::{HostDir, resolve_hostname};
+use mgmt_base::host_dir::{HostDir, resolve_hostname, system_prefix};
 use mgmt_fleet::login::terminal::ask_secret;
 use mgmt_host::HostServices;
-use mgmt_host::Machine;
 use mgmt_mesh::state_dir::has_certificate;
 use mgmt_site::assemble::options::SiteOptions;
 use mgmt_site::assemble::{self, AssembleOptions, AssembledGraph, GraphSite, KnownExports};
@@ -53,7 +52,7 @@ impl SiteReader {
     pub fn new(args: &FleetArgs) -> Result<Self, Failure> {
         let hostname = resolve_hostname(args.agent.host_dir.hostname.as_deref())?;
         let host = source::local_host(
-            &HostDir { hostname: hostname.clone(), prefix: Machine::of_process().path("/var/lib/mgmt") },
+            &HostDir { hostname: hostname.clone(), prefix: system_prefix() },
             &GraphSource::Empty,
             true,
         )?;

@@ -11,8 +11,7 @@ use mgmt_agent::kinds::KINDS;
 use mgmt_agent::settings::GraphSource;
 use mgmt_base::diagnostic::{GraphProblem, GraphProblems};
 use mgmt_base::failure::{Exit, Failure};
-use mgmt_base::host_dir::{HostDir, resolve_hostname};
-use mgmt_host::Machine;
+use mgmt_base::host_dir::{HostDir, resolve_hostname, system_prefix};
 use mgmt_site::assemble::{self, AssembledGraph, KnownExports};
 use mgmt_site::puppet::is_catalog;
 use mgmt_site::{document, import};
@@ -26,7 +25,7 @@ use crate::cli::{args, print};
 /// Output cannot be written, or this host cannot be prepared for the comparison.
 pub fn run(args: &args::ImportArgs, out: &mut dyn Write) -> Result<Exit, Failure> {
     let hostname = resolve_hostname(None)?;
-    let host_dir = HostDir { hostname: hostname.clone(), prefix: Machine::of_process().path("/var/lib/mgmt") };
+    let host_dir = HostDir { hostname: hostname.clone(), prefix: system_prefix() };
     let host = source::local_host(&host_dir, &GraphSource::Empty, true)?;
     let path = args.puppet.puppet.clone().or(args.file.clone().map(Into::into)).expect("one of them is required");
     let (file, mut source) = (&path.display().to_string(), GraphSource::File(path));

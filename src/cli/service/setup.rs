@@ -8,7 +8,7 @@ use mgmt_agent::prune::LedgerFile;
 use mgmt_agent::service::program::RUNNING_PROGRAM;
 use mgmt_agent::service::unit::{LOCAL_UNIT, PACKAGED_UNITS, SETUP_PROGRAM, UNIT_MARK, UNIT_TEXT};
 use mgmt_base::failure::{Exit, Failure};
-use mgmt_host::Machine;
+use mgmt_base::host_dir::system_prefix;
 use mgmt_host::system::files::{Durability, if_present, ignore_missing, paths_in, replace_file};
 use mgmt_host::system::selinux;
 use rustix::fs::FileType;
@@ -50,7 +50,7 @@ pub(in crate::cli) fn run(args: &SetupArgs) -> Result<Exit, Failure> {
 
 /// Otherwise no `apply` could ever prune under the name that the service has had.
 fn forget_service() -> Result<(), Failure> {
-    let prefix = Machine::of_process().path("/var/lib/mgmt");
+    let prefix = system_prefix();
     let hosts = paths_in(&prefix).map_err(|error| Failure::path("read", &prefix, &error))?;
     hosts.iter().try_for_each(|host| LedgerFile::in_directory(host).forget_service())
 }

@@ -5,8 +5,7 @@ use mgmt_base::control::connect_to_agent;
 use mgmt_base::control::members::MemberList;
 use mgmt_base::control::mesh::MeshControlRequest;
 use mgmt_base::failure::{Exit, Failure};
-use mgmt_base::host_dir::HostDirArgs;
-use mgmt_host::Machine;
+use mgmt_base::host_dir::{HostDirArgs, system_prefix};
 use mgmt_host::system::files::paths_in;
 use mgmt_mesh::state_dir::was_master;
 
@@ -19,7 +18,7 @@ pub(super) fn hand_over(args: &SetupArgs) -> Result<(), Failure> {
     if !rustix::process::geteuid().is_root() {
         return Ok(());
     }
-    let prefix = Machine::of_process().path("/var/lib/mgmt");
+    let prefix = system_prefix();
     for state in paths_in(&prefix).map_err(|error| Failure::path("read", &prefix, &error))? {
         // A damaged record is that of a service too.
         if was_master(&state) && !matches!(ServiceRecord::load(&state), Ok(None)) {

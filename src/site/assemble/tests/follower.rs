@@ -57,6 +57,8 @@ impl Follower {
     }
 
     pub(super) fn with_files(files: &[(&str, String)], entries: impl IntoIterator<Item = (String, String)>) -> Self {
+        // What `file()` reads from a private file is a secret, and each change of one leads to an assembly.
+        mgmt_testkit::directory::set_usual_umask();
         let directory = tempfile::tempdir().unwrap();
         let mut follower = Self {
             options: AssembleOptions { file: "graph.yaml".into(), directory: directory.path().into(), ..options() },

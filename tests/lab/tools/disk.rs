@@ -93,6 +93,14 @@ pub(crate) struct LabDisk {
     point: PathBuf,
 }
 
+impl Drop for LabDisk {
+    fn drop(&mut self) {
+        if !std::thread::panicking() {
+            self.unmount();
+        }
+    }
+}
+
 impl LabDisk {
     /// Creates a file system in a scratch directory and mounts it.
     pub(crate) fn new(scratch: &LabDirectory, kind: FileSystemKind) -> Self {
@@ -133,8 +141,7 @@ impl LabDisk {
         run("xfs_io", &["-x", "-c", "shutdown", self.point.to_str().unwrap()]);
     }
 
-    /// Restores the power. No process may have files open there.
-    pub(crate) fn restore_power(&mut self) {
+    fn unmount(&mut self) {
         self.mounted = None;
         // The mount namespace of another test may have a copy of the mount, which keeps the file system alive and without
         // power. Removing the mount point ends such copies.
@@ -142,6 +149,11 @@ impl LabDisk {
         wait_until("the loop device is free", || {
             Command::new("losetup").arg("-j").arg(&self.image).output().unwrap().stdout.is_empty()
         });
+    }
+
+    /// Restores the power. No process may have files open there.
+    pub(crate) fn restore_power(&mut self) {
+        self.unmount();
         self.mount();
     }
 

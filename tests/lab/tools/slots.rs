@@ -125,7 +125,9 @@ impl Drop for TakenSlots {
 pub(crate) fn test_time_max() -> Duration {
     let is_enlarged =
         ["MGMT_MINUTES", "MGMT_OPS", "MGMT_HOSTS", "MGMT_EVENTS"].iter().any(|name| number_from::<u64>(name).is_some());
-    if is_enlarged { Duration::from_hours(24) } else { Duration::from_mins(short_or_full(15, 40)) }
+    let has_long_tests = std::env::args().any(|word| word == "--ignored" || word == "--include-ignored");
+    let minutes = if has_long_tests { 60 } else { short_or_full(15, 40) };
+    if is_enlarged { Duration::from_hours(24) } else { Duration::from_mins(minutes) }
 }
 
 /// Watches the test of this thread until the result is dropped. A thread cannot be killed, but a test that hangs almost

@@ -148,6 +148,8 @@ fn check_collections(release: &str) {
         sed -i '1c #!/opt/pipx/bin/python -E' /opt/pipx/bin/ansible*
         mv /usr/lib/python3/dist-packages/ansible /opt/pipx/lib/python3*/site-packages
         ln -s /opt/pipx/bin/ansible-community ~root/.local/bin");
+    // The first resource has had other arguments meanwhile, and a plan knows it only after a real call.
+    mgmt(&host, "apply --detailed-exitcode", &graph).expect_code(0);
     mgmt(&host, "plan --detailed-exitcode", &graph).expect_code(0);
     host.sh("cd /usr/lib/python3/dist-packages; mount -t tmpfs none ansible_collections");
     check_failures(&host);

@@ -52,7 +52,7 @@ const KEYS: &[ForeignKeys] = &[
     keys("src", &["source", "content"], "this kind has no source"),
     keys("exclude excludes except ignore keep exclude_pat", &["ignore"], "this kind has no exceptions"),
     keys("maxdepth recurselimit", &["depth"], "this kind has no depth"),
-    keys("no_log secret confidential show_diff", &["sensitive"], ""),
+    keys(WORDS_FOR_SENSITIVE, &["sensitive"], ""),
     keys("checksum sha256sum digest hash integrity", &["sha256"], "this kind compares no checksum"),
     keys("version release", &["state"], "this kind has no version"),
     keys("hold held pin pinned", &["hold"], "only a pkg has `hold`, and only a pkg_source has `pin`"),
@@ -108,6 +108,14 @@ pub(super) fn key_remedy(key: &str, known: &[&str]) -> Option<String> {
         None if known.contains(&"meta") => entry.otherwise.to_owned(),
         None => String::new(),
     })
+}
+
+const WORDS_FOR_SENSITIVE: &str = "no_log secret confidential show_diff";
+
+/// Whether a key is `sensitive`, a misspelling of it, or the word of another tool for it.
+pub(super) fn means_sensitive(key: &str) -> bool {
+    key.get(..4).is_some_and(|start| start.eq_ignore_ascii_case("sens"))
+        || WORDS_FOR_SENSITIVE.split(' ').any(|word| word.eq_ignore_ascii_case(key))
 }
 
 /// Top-level keys of other tools that decide what is applied, and the remedies.

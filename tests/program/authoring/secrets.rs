@@ -148,6 +148,7 @@ fn excerpts_leave_out_passwords_and_sensitive_resources() {
         "file: [{name: /a, content: !$6$MARK }]",
         "file: [{name: /a, content: MARK, sensitive: true, mode: x}]",
         "file: [{name: /a, content: MARK, Sensitiv: true}]",
+        "file: [{name: /a, content: MARK, no_log: true}]",
         "file: [{name: /a, content: MARK, meta: {sensitive: true}}]",
     ] {
         let site = site(&format!("resources:\n  {}\n", item.replace("MARK", MARK)));

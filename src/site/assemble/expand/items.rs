@@ -14,6 +14,7 @@ use super::expander::{ErrorHandling, Expander};
 use super::fields::EarlierItems;
 use super::output::{ExpandedItem, ItemSection, ModuleUse};
 use super::rounds::ItemRound;
+use crate::assemble::foreign_words::means_sensitive;
 use crate::assemble::kinds::JUNCTION;
 use crate::document::{YamlNode, YamlValue};
 use crate::jinja::{Datum, TextPiece, Unavailable, ValueScope};
@@ -26,7 +27,7 @@ fn is_meant_sensitive(node: YamlNode<'_>) -> bool {
     let YamlValue::Map(mut pairs) = node.value() else { return false };
     pairs.any(|pair| match pair.key {
         "meta" => is_meant_sensitive(pair.value),
-        key => key.get(..4).is_some_and(|start| start.eq_ignore_ascii_case("sens")),
+        key => means_sensitive(key),
     })
 }
 

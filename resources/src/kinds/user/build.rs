@@ -54,7 +54,7 @@ directory and the file belong to the user, with modes 0700 and 0600. Symbolic li
 followed.
 
 A damaged key, such as one that a mail program has wrapped, gets a warning and is not set. All else is repaired, but no
-key is removed, and the resource counts as failed.
+key is removed, and the resource counts as failed. What depends on the user still runs.
 
 ## Removing a user
 
@@ -63,7 +63,7 @@ its `uid` and `homedir` are not changed. The resource fails, and mgmt tries agai
 
 If the removal fails, access ends all the same: the user leaves its supplementary groups, and the account expires on
 1970-01-03. That stops new logins and sudo. Running processes keep the groups that they have. A `user` that should
-exist, and has no `expires`, lifts exactly this date.
+exist, and has no `expires`, replaces exactly this date with the one that the account had before, or with none.
 
 The user root is never removed. A user that exists only in a directory service (found with getent) counts as existing.
 It is never changed, and `state: absent` ignores it.",

@@ -221,7 +221,8 @@ impl UserDifference {
             Self::Comment { wanted, .. } => format!("comment set to {wanted:?}"),
             Self::NotInGroups(groups) => format!("added to groups {}", groups.join(" ")),
             Self::Expiry(wanted) => format!("expiry date set to {}", wanted.shown()),
-            Self::AccessEnded(_) => "expiry date lifted".to_owned(),
+            Self::AccessEnded(None) => "expiry date lifted".to_owned(),
+            Self::AccessEnded(Some(_)) => "earlier expiry date restored".to_owned(),
             Self::Password(_) => "password set".to_owned(),
             Self::AuthorizedKeys(_) => "authorized keys set".to_owned(),
         }

@@ -240,6 +240,8 @@ impl Sign {
 impl Thing {
     /// Ends a setting whose value a fresh host has too. Dropping it leaves no difference.
     pub const USUAL: char = '=';
+    /// Starts the name of a sensitive part, which goes on with `KIND[NAME] in FILE`.
+    pub(crate) const HIDDEN_PART: &str = "the sensitive part ";
     /// The setting of a link. It is in force for as long as the link serves as a directory.
     pub const LINK: &str = "symlink";
 
@@ -292,6 +294,11 @@ impl Thing {
     /// The path that it is, has, or is a part of.
     pub fn file(&self) -> Option<&Path> {
         if let Sign::Exists(path) = &self.sign { Some(path) } else { self.sign.edited_file().or(self.path()) }
+    }
+
+    /// The file of a sensitive part, of which the ledger has only the name.
+    pub fn file_of_hidden_part(&self) -> Option<&Path> {
+        Some(Path::new(self.name.strip_prefix(Self::HIDDEN_PART)?.rsplit_once("] in ")?.1))
     }
 
     /// Gives it the name that all spellings of its path share. A part gets its file into the name.

@@ -13,6 +13,7 @@ mod pruner;
 mod removals;
 mod report;
 mod requests;
+mod secrets;
 mod update;
 mod witness;
 

@@ -46,6 +46,7 @@ impl ChangedResources {
             matches!(verdict, Verdict::Prune | Verdict::Wait(_))
                 || matches!(&departure.usage, Some(Usage::Needed(by) | Usage::Covered(by)) if self.graph.number(&by.0).is_some())
                 || entry.thing.sign.edited_file().is_some_and(|file| edited.iter().any(|it| it == file))
+                || (!edited.is_empty() && super::secrets::file_with_secret(entry).is_some())
                 || view.usage(entry).is_some()
         })
     }

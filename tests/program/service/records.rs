@@ -92,6 +92,28 @@ fn a_file_with_a_sensitive_part_is_neither_shown_nor_kept() {
 }
 
 #[test]
+fn a_sensitive_part_that_has_left_the_graph_still_hides_its_file() {
+    for secret in [
+        "line: [{name: s, path: ./a, line: p=hunter2, sensitive: true}]",
+        "line: [{name: s, path: ./a, line: p=hunter2, starts: p=, sensitive: true}]",
+        "ini: [{name: s, path: ./a, key: p, value: hunter2, sensitive: true}]",
+        "file: [{path: ./a, content: \"p=hunter2\\nb=0\\n\", sensitive: true}]",
+    ] {
+        let graph = |resources: &str| format!("prune: own-1234\nresources: {{{resources}}}\n");
+        let host = site(&graph(secret));
+        host.write("a", "");
+        host.ok("apply graph.yaml");
+        for value in 1..4 {
+            host.write("graph.yaml", graph(&format!("line: [{{name: b{value}, path: ./a, line: b={value}}}]")));
+            let output = host.ok("plan graph.yaml") + &host.ok("apply graph.yaml -v");
+            assert!(!output.contains("hunter2"), "{secret}: {output}");
+        }
+        assert_has(&host.read("a"), &["hunter2", "b=3"]);
+        assert_has(&host.ends(1, "undo a").err, &["no earlier version"]);
+    }
+}
+
+#[test]
 fn versions_are_listed_chosen_and_forgotten() {
     let host = site(NOTIFYING);
     for text in ["one", "two"] {

@@ -129,7 +129,7 @@ pub(crate) fn part_things(part: Thing, creates_file: bool, context: &BuildContex
     let container = part.file().filter(|_| creates_file).map(|file| Thing::at(file, Sign::Container).implied());
     let part = match (part.file(), &part.removal) {
         (Some(file), Some(removal)) if context.sensitive => {
-            let name = format!("the sensitive part {}[{}] in {}", removal.kind, context.name, file.display());
+            let name = format!("{}{}[{}] in {}", Thing::HIDDEN_PART, removal.kind, context.name, file.display());
             Thing { role: part.role, ..Thing::named(name, Sign::Unseen, WRITE_ABSENT) }
         }
         _ => part,

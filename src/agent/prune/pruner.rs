@@ -25,6 +25,7 @@ use super::ledger::{Doubt, GraphNumber, Ledger, Origin, Sighting};
 use super::ledger_file::{LedgerFile, OpenLedger};
 use super::removals::{self, AddedRemoval, Surroundings};
 use super::report::RemnantList;
+use super::secrets::{files_with_secrets, mark_editors};
 use super::update::ChangedResources;
 use super::witness::{Making, Watched, WatchedThings, Witness};
 
@@ -84,8 +85,11 @@ pub fn plan(
     let mut input = PruneInput { graph, relations, exchange, switch: expansion.prune.as_ref(), site, options, host };
     input.complete_things();
     let (run, things) = (input.run(given, Duration::ZERO), input.take_things(|_| true));
+    // Not only remnants count: the graph may be another one, or only a part.
+    let hidden_files = files_with_secrets(ledger.entries.values());
     let Decision { mut remnants, around, .. } = Decision::make(&mut ledger, &input, &run, &things);
     removals::add(&mut input, &mut remnants, &around);
+    mark_editors(&mut input, &hidden_files);
     // The line of the resource that covers it says more.
     let shown = remnants.iter().filter(|it| it.verdict == Verdict::Prune || it.covered_by().is_none());
     Ok(RemnantList::new(shown, input.host))
@@ -162,6 +166,7 @@ impl Pruner {
             }
         }
         let removals = removals::add(&mut input, &mut decision.remnants, &decision.around);
+        mark_editors(&mut input, &files_with_secrets(decision.remnants.iter().map(|it| &it.entry)));
         let vertices = removals.iter().flat_map(|removal| &removal.vertices);
         self.witness.observations().watched.extend(vertices.map(|id| (id.clone(), Vec::new())));
         let shortcut =

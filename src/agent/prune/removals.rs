@@ -131,7 +131,6 @@ pub(super) fn add(input: &mut PruneInput<'_>, remnants: &mut [Remnant], around: 
         edges.iter_mut().for_each(|edge| edge.automatic = true);
         input.graph.finish(&edges).expect("the graph had no cycle, and these edges are optional");
     }
-    super::secrets::mark_editors(input, remnants);
     added
 }
 

@@ -109,6 +109,13 @@ fn a_sensitive_part_that_has_left_the_graph_still_hides_its_file() {
             assert!(!output.contains("hunter2"), "{secret}: {output}");
         }
         assert_has(&host.read("a"), &["hunter2", "b=3"]);
+        let removal = "line: [{name: s, path: ./a, starts: p, state: absent}]";
+        host.write("graph.yaml", graph(removal));
+        host.write("other.yaml", format!("resources: {{{removal}}}"));
+        for command in ["plan graph.yaml", "plan graph.yaml --only line[s]", "plan other.yaml", "apply graph.yaml"] {
+            assert!(!host.ok(command).contains("hunter2"), "{secret}: {command}");
+        }
+        assert!(!host.read("a").contains("hunter2"));
         assert_has(&host.ends(1, "undo a").err, &["no earlier version"]);
     }
 }

@@ -18,8 +18,14 @@ fn remove_b(admin: &SiteDirectory) {
     wait_until("b is removed", || admin.mgmt(["cluster", "remove", "b"]).code == 0);
 }
 
+/// The port is open before the agent knows its mesh.
 fn put_at(address: &str) -> String {
-    outcome(&mut GrpcClient::connect(address).unwrap(), "KV/Put", &put("k"))
+    let mut answer = String::new();
+    wait_until("the agent has started", || {
+        answer = outcome(&mut GrpcClient::connect(address).unwrap(), "KV/Put", &put("k"));
+        !answer.ends_with(": starting")
+    });
+    answer
 }
 
 fn watch_from(address: &str, start_revision: i64) -> GrpcCall {

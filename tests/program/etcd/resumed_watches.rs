@@ -2,6 +2,7 @@
 
 use mgmt_etcd::messages::{DeleteRangeRequest, WatchCreateRequest, WatchRequest, WatchResponse};
 use mgmt_testkit::grpc::{GrpcCall, GrpcClient};
+use mgmt_testkit::wait::wait_until;
 
 use super::access::{address_of, outcome, put, start};
 use super::capacity::{LARGE_BYTES, two_hosts};
@@ -67,7 +68,10 @@ fn changes_from_before_a_restart_have_their_previous_values() {
     host.ok("kv get k");
     assert_eq!(agent.stop(), 0);
     let agent = host.start("empty --hostname b --etcd-listen 0");
-    let mut call = resume(&address_of(&agent), "app", from);
+    let address = address_of(&agent);
+    // On a busy machine, catching up with the large values takes longer than a watch waits for it.
+    wait_until("b has caught up", || host.mgmt(["kv", "get", "k"]).code == 0);
+    let mut call = resume(&address, "app", from);
     let answers = std::iter::repeat_with(|| call.receive::<WatchResponse>().unwrap());
     let events = answers.take_while(|answer| !answer.canceled).flat_map(|answer| answer.events).take(4);
     let sizes: Vec<_> = events.map(|event| event.prev_kv.map(|previous| previous.value.len())).collect();

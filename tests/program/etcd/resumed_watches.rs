@@ -1,7 +1,7 @@
 //! A watch that resumes gets all it has missed, or an error. It gets no error if it has missed nothing.
 
 use mgmt_etcd::messages::{DeleteRangeRequest, WatchCreateRequest, WatchRequest, WatchResponse};
-use mgmt_testkit::grpc::{GrpcCall, GrpcClient};
+use mgmt_testkit::grpc::{GrpcCall, GrpcClient, GrpcError};
 use mgmt_testkit::wait::wait_until;
 
 use super::access::{address_of, outcome, put, start};
@@ -69,12 +69,22 @@ fn changes_from_before_a_restart_have_their_previous_values() {
     assert_eq!(agent.stop(), 0);
     let agent = host.start("empty --hostname b --etcd-listen 0");
     let address = address_of(&agent);
-    // On a busy machine, catching up with the large values takes longer than a watch waits for it.
-    wait_until("b has caught up", || host.mgmt(["kv", "get", "k"]).code == 0);
-    let mut call = resume(&address, "app", from);
-    let answers = std::iter::repeat_with(|| call.receive::<WatchResponse>().unwrap());
-    let events = answers.take_while(|answer| !answer.canceled).flat_map(|answer| answer.events).take(4);
-    let sizes: Vec<_> = events.map(|event| event.prev_kv.map(|previous| previous.value.len())).collect();
+    let (mut call, mut sizes, mut next) = (resume(&address, "app", from), Vec::new(), from);
+    wait_until("the watch has all changes", || {
+        match call.receive::<WatchResponse>() {
+            // On a busy machine the master answers too late. Clients resume then.
+            Err(GrpcError::Status(14, _)) => call = resume(&address, "app", next),
+            answer => {
+                let answer = answer.unwrap();
+                assert!(!answer.canceled, "{answer:?}");
+                for event in answer.events {
+                    next = event.kv.unwrap().mod_revision + 1;
+                    sizes.push(event.prev_kv.map(|previous| previous.value.len()));
+                }
+            }
+        }
+        sizes.len() >= 4
+    });
     assert_eq!(sizes, [None, Some(1), Some(LARGE_BYTES), Some(LARGE_BYTES - 1)]);
 }
 

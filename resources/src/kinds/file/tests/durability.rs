@@ -1,8 +1,11 @@
 //! Tests of when a new version becomes visible, and when it is on stable storage.
 
+use mgmt_testkit::wait::wait_until;
+
 use super::*;
 
-/// Polls a repair once, as a worker thread does. Returns whether it is finished.
+/// Polls a repair once, as a worker thread does. Returns whether it is finished. The thread that syncs may be done
+/// within that poll, so only some repairs are seen waiting for it.
 fn first_poll(bench: &Bench, cause: Cause, pairs: &[(&'static str, &str)], after_poll: impl FnOnce()) -> bool {
     let pending = bench.pending_repair(pairs);
     let runtime = runtime();
@@ -33,11 +36,12 @@ fn drift_is_repaired_before_the_sync() {
 fn drift_of_a_small_copy_is_repaired_before_the_sync() {
     let bench = Bench::new();
     bench.write("from", "right");
-    bench.write("a", "wrong");
-    let finished = first_poll(&bench, Cause::Drift, &[("path", "a"), ("source", "from")], || {
-        assert_eq!(bench.read("a"), "right");
+    wait_until("a repair waits for the sync", || {
+        bench.write("a", "wrong");
+        !first_poll(&bench, Cause::Drift, &[("path", "a"), ("source", "from")], || {
+            assert_eq!(bench.read("a"), "right");
+        })
     });
-    assert!(!finished, "the repair waits for the sync");
 }
 
 #[test]
@@ -49,13 +53,13 @@ fn a_new_file_is_visible_before_the_sync() {
 
 #[test]
 fn a_good_version_is_replaced_only_after_the_sync() {
-    let bench = Bench::new();
-    bench.write("a", "good");
-    let finished = first_poll(&bench, Cause::First, &[("path", "a"), ("content", "better")], || {
-        assert_eq!(bench.read("a"), "good", "the old version stays until the new one is synced");
+    wait_until("the old version is seen while the new one is synced", || {
+        let (bench, mut seen) = (Bench::new(), String::new());
+        bench.write("a", "good");
+        first_poll(&bench, Cause::First, &[("path", "a"), ("content", "better")], || seen = bench.read("a"));
+        assert_eq!(bench.read("a"), "better");
+        seen == "good"
     });
-    assert!(!finished);
-    assert_eq!(bench.read("a"), "better");
 }
 
 #[test]

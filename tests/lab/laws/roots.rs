@@ -12,7 +12,7 @@ const LARGE: &str = "mariadb-server postgresql firewalld docker.io";
 /// The podman of Debian 12 has no quadlets, and its docker.io includes the client.
 const LARGE_SINCE_13: &str = "podman crun docker-cli";
 /// They are installed already, because apt is slow under emulation.
-const KERNEL: &str = "udev kmod locales nano vim-tiny openssh-client linux-image-cloud-amd64 qemu-system-x86";
+const KERNEL: &str = "udev kmod e2fsprogs locales nano vim-tiny openssh-client linux-image-cloud-amd64 qemu-system-x86";
 
 #[derive(Deserialize, Default, Clone, Copy, PartialEq, Eq)]
 #[serde(rename_all = "lowercase")]

@@ -97,8 +97,13 @@ impl FileShare {
         events: u64,
         read: impl Future<Output = Result<Option<Vec<u8>>, Fault>>,
     ) -> Result<Option<FileText>, Fault> {
-        let event_at = event_age.and_then(|age| Instant::now().checked_sub(age));
+        let asked_at = Instant::now();
+        let event_at = event_age.and_then(|age| asked_at.checked_sub(age));
         let mut last_read = self.file.last_read.lock().await;
+        // All who queue behind a reader get its text, so a file that changes all the time delays them only once.
+        if let Some(last) = last_read.as_ref().filter(|last| asked_at < last.began) {
+            return Ok(last.text.clone());
+        }
         let stamp = stamp_of(&self.file.path);
         if let Some(last) = last_read.as_ref().filter(|last| stamp.is_some() && last.stamp == stamp)
             && (last.was_settled || event_at.is_some_and(|event_at| event_at < last.began && events <= last.events))
@@ -107,9 +112,7 @@ impl FileShare {
             return Ok(last.text.clone());
         }
         let unsettled = |(.., changed): &Stamp| changed.elapsed().map(|age| SETTLE_TIME.saturating_sub(age)).ok();
-        // Only one part waits: otherwise a file that changes all the time would delay them one after the other.
-        let waits = event_at.is_none() && last_read.as_ref().is_none_or(|last| last.was_settled);
-        if let Some(wait) = stamp.as_ref().and_then(unsettled).filter(|wait| waits && !wait.is_zero()) {
+        if let Some(wait) = stamp.as_ref().and_then(unsettled).filter(|wait| event_at.is_none() && !wait.is_zero()) {
             sleep(wait).await;
         }
         let (began, was_settled) = (Instant::now(), stamp.as_ref().and_then(unsettled) == Some(Duration::ZERO));
@@ -136,5 +139,31 @@ impl FileShare {
             }
         }
         std::mem::take(&mut locked(&self.file.queue))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use futures_util::future::join_all;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn checks_that_wait_together_share_a_read_however_fresh_the_file_is() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let (share, reads) = (FileShare::new(file.path()), Cell::new(0));
+        let read_beside_writer = || async {
+            reads.set(reads.get() + 1);
+            let text = std::fs::read(&file).unwrap();
+            std::fs::write(&file, "x".repeat(reads.get())).unwrap();
+            sleep(Duration::from_millis(1)).await;
+            Ok(Some(text))
+        };
+        share.present_text(Some(Duration::ZERO), 0, read_beside_writer()).await.unwrap();
+        let texts = join_all((0..20).map(|_| share.present_text(None, 0, read_beside_writer()))).await;
+        assert!(texts.into_iter().all(|text| !text.unwrap().unwrap().is_empty()), "a text is older than its check");
+        assert!(reads.get() <= 3, "{} reads", reads.get());
     }
 }

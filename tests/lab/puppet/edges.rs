@@ -2,7 +2,8 @@
 //!
 //! In the files of `edges`, `### NAME` starts a case, and `@/` is its directory. A line with `$ ` prepares the host. One
 //! with `? ` prints what to compare besides that directory. One with `! ` says that the hosts differ, by quoting the row of
-//! docs/reference/puppet.md that explains it. All other lines are the manifest. The cases of a file share one catalog.
+//! docs/reference/puppet.md that explains it. One with `!8 ` says the same for Puppet 8 alone. All other lines are the
+//! manifest. The cases of a file share one catalog.
 
 use std::fmt::Write as _;
 
@@ -66,9 +67,14 @@ impl Case {
 
     /// The lines with a mark, or those without any.
     fn part(&self, mark: Option<&str>) -> String {
-        let mark_of = |line: &str| ["$ ", "? ", "! "].into_iter().find(|mark| line.starts_with(mark));
+        let mark_of = |line: &str| ["$ ", "? ", "! ", "!8 "].into_iter().find(|mark| line.starts_with(mark));
         let lines = self.lines.iter().filter(|line| mark_of(line) == mark);
         lines.map(|line| format!("{}\n", &line[mark.map_or(0, str::len)..])).collect()
+    }
+
+    /// The rows of the manual by which mgmt differs from this version of Puppet.
+    fn differences(&self, version: u8) -> String {
+        self.part(Some("! ")) + &self.part(Some(&format!("!{version} ")))
     }
 }
 
@@ -97,7 +103,7 @@ fn states(host: &SystemdHost, cases: &[Case], command: &str) -> (Vec<String>, St
 }
 
 /// Fails for each difference that the manual does not have. Returns the marked cases that do not differ.
-fn compare(files: &[&str], boot: impl Fn() -> SystemdHost) -> Vec<String> {
+fn compare(files: &[&str], version: u8, boot: impl Fn() -> SystemdHost) -> Vec<String> {
     let (mut wrong, mut needlessly_marked) = (String::new(), Vec::new());
     for file in files {
         let cases = Case::all_in(file);
@@ -105,7 +111,7 @@ fn compare(files: &[&str], boot: impl Fn() -> SystemdHost) -> Vec<String> {
             ["puppet apply", "mgmt apply --puppet"].map(|command| states(&boot(), &cases, command));
         let mut documented = 0;
         for (case, (theirs, ours)) in cases.iter().zip(theirs.iter().zip(&ours)) {
-            match (case.part(Some("! ")).is_empty(), theirs == ours) {
+            match (case.differences(version).is_empty(), theirs == ours) {
                 (true, true) => {}
                 (true, false) => {
                     let (name, logs) = (&case.name, their_log.lines().chain(our_log.lines()));
@@ -131,12 +137,12 @@ fn compare_with_puppet_7(files: &[&str]) {
         host.sh("apt-get install -qy --no-install-recommends cron");
         host
     };
-    assert_eq!(compare(files, boot), [""; 0], "these are marked, and do not differ");
+    assert_eq!(compare(files, 7, boot), [""; 0], "these are marked, and do not differ");
 }
 
 #[test]
 fn each_marked_difference_is_in_the_manual() {
-    let marks: String = FILES.into_iter().flat_map(Case::all_in).map(|case| case.part(Some("! "))).collect();
+    let marks: String = FILES.into_iter().flat_map(Case::all_in).map(|case| case.differences(8)).collect();
     let missing: Vec<_> = marks.lines().filter(|mark| !MANUAL.contains(&format!("\n| {mark} |"))).collect();
     assert!(!marks.is_empty() && missing.is_empty(), "{missing:?}");
 }
@@ -163,5 +169,5 @@ fn all_edges_end_as_with_puppet_8() {
         assert!(host.sh("puppet --version").starts_with("8."));
         host
     };
-    print_result(&format!("marked, and equal with Puppet 8: {:?}", compare(&FILES, boot)));
+    print_result(&format!("marked, and equal with Puppet 8: {:?}", compare(&FILES, 8, boot)));
 }

@@ -4,6 +4,7 @@
 
 mod layers;
 mod links;
+mod one_build;
 mod release;
 mod tidy;
 mod words;

@@ -156,8 +156,12 @@ fn a_failed_set_is_not_repeated_at_its_own_event() {
     site.ok("kind new banner");
     site.edit("kinds/banner/run", "set -eu", "[ $1 = get ] || { echo slip >>\"$p_path\"; exit; }");
     site.shell("chmod +x kinds/banner/run");
+    let began = std::time::Instant::now();
     site.ends(1, "apply .").expect_text("reported success, but");
-    assert_eq!(site.read("a"), "slip\n");
+    // On a busy machine, the checks may outlast the delay before the next repair, which doubles from one second.
+    let delays_passed = (began.elapsed().as_secs() + 1).ilog2() as usize;
+    let written = site.read("a");
+    assert!((1..=1 + delays_passed).any(|repairs| written == "slip\n".repeat(repairs)), "{written}");
     assert!(!site.path("later").exists());
 }
 

@@ -4,7 +4,7 @@ use mgmt_testkit::host_process::HostRecipe;
 use mgmt_testkit::wait::{WAIT_MAX, wait_until};
 use rustix::process::Signal;
 
-use crate::tools::releases::LAST_RELEASE;
+use crate::tools::releases::RELEASE_3;
 use crate::tools::requirements;
 use crate::tools::slots::LIGHT;
 use crate::tools::test_mesh::{TestMesh, expect_success, lab_recipe};
@@ -168,10 +168,10 @@ fn no_join_takes_a_vote_that_is_needed() {
 
 #[test]
 #[ignore = "long: .ci/release earlier-releases"]
-fn a_leader_of_the_last_release_keeps_its_majority() {
+fn a_leader_of_the_third_release_keeps_its_majority() {
     needs!(LIGHT);
     let mut field = TestMesh::machine();
-    let old = HostRecipe { program: LAST_RELEASE.program(), ..field.local("old") };
+    let old = HostRecipe { program: RELEASE_3.program(), ..field.local("old") };
     field.peers.start(old.clone());
     for host in ["a", "b", "c", "d"] {
         let [seed, token] = invitation(&old, &[]);

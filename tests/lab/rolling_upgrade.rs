@@ -20,7 +20,7 @@ use rustix::process::Signal;
 
 use crate::etcd::endpoint::{self, UNAVAILABLE, when_available};
 use crate::tools::network::NETWORK_NEEDS;
-use crate::tools::releases::{EarlierRelease, LAST_RELEASE, RELEASE_1, RELEASE_2};
+use crate::tools::releases::{EarlierRelease, LAST_RELEASE, RELEASE_1, RELEASE_2, RELEASE_3};
 use crate::tools::requirements::{self, Requirement};
 use crate::tools::slots::MEDIUM;
 use crate::tools::test_mesh::{TestMesh, check_outcome, expect_success, lab_recipe};
@@ -304,6 +304,13 @@ fn the_last_release_is_upgraded_under_load_between_deploys() {
 fn the_second_release_is_upgraded_under_load_between_deploys() {
     needs!(MEDIUM.long(), NETWORK_NEEDS, &[Requirement::Program("ssh-keygen", "openssh-client")]);
     upgrade_between_deploys(&RELEASE_2);
+}
+
+#[test]
+#[ignore = "long: .ci/release earlier-releases"]
+fn the_third_release_is_upgraded_under_load_between_deploys() {
+    needs!(MEDIUM.long(), NETWORK_NEEDS, &[Requirement::Program("ssh-keygen", "openssh-client")]);
+    upgrade_between_deploys(&RELEASE_3);
 }
 
 fn upgrade_between_deploys(release: &EarlierRelease) {

@@ -10,7 +10,7 @@ use mgmt_testkit::process::{MGMT, TestProcess, run_to_end};
 use mgmt_testkit::wait::{WAIT_MAX, wait_within};
 use rustix::process::Signal;
 
-use crate::tools::releases::LAST_RELEASE;
+use crate::tools::releases::RELEASE_3;
 use crate::tools::requirements;
 use crate::tools::slots::IDLE;
 use crate::tools::test_mesh::TestMesh;
@@ -146,12 +146,12 @@ fn a_host_that_missed_its_lease_stops_its_command() {
 }
 
 #[test]
-#[ignore = "long: .ci/release lab"]
-fn holders_of_the_last_release_are_excluded_under_each_spelling() {
+#[ignore = "long: .ci/release earlier-releases"]
+fn holders_of_the_third_release_are_excluded_under_each_spelling() {
     needs!(IDLE);
-    let (bench, last_release) = (ProgramDirectory::new(), LAST_RELEASE.program());
+    let (bench, third_release) = (ProgramDirectory::new(), RELEASE_3.program());
     // A program, and the host whose agent it asks.
-    let (old, new, mixed) = ((&*last_release, "a"), (&**MGMT, "b"), (&**MGMT, "a"));
+    let (old, new, mixed) = ((&*third_release, "a"), (&**MGMT, "b"), (&**MGMT, "a"));
     let command = |(program, host): (&str, &str), line: &str| {
         bench.command_of(&[program], line.replace("HOST", &format!("--hostname {host}")).split(' '))
     };

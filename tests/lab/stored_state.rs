@@ -9,7 +9,7 @@ mod output;
 use std::fs;
 use std::path::PathBuf;
 
-use mgmt_testkit::host_process::HostProcesses;
+use mgmt_testkit::host_process::{HostProcesses, HostRecipe};
 use mgmt_testkit::process::copy_program;
 use mgmt_testkit::wait::{WAIT_MAX, wait_within};
 use tempfile::TempDir;
@@ -21,6 +21,9 @@ use archives::SiteMesh;
 
 /// Mounts `$0` on /tmp, and runs the copy of the program in it, because the original may be below /tmp.
 const WITH_OWN_TMP: &str = r#"mount --bind "$0" /tmp && shift && exec /tmp/mgmt "$@""#;
+/// Files that come from a signed label, a script kind and an export.
+const FILES_SINCE_FORMAT_3: [(&str, &str); 3] =
+    [("b/gold", "gold\n"), ("c/note", "two\n"), ("d/collected/c", "from c\n")];
 const PAUSED_EDIT: &str = "edited during the pause\n";
 
 /// The four agents of a stored mesh, all on host 1 of the network.
@@ -28,6 +31,8 @@ struct RunningSiteMesh {
     hosts: HostProcesses,
     network: LabNetwork,
     mesh: SiteMesh,
+    /// Runs the binary with the network and the /tmp of the agents.
+    launcher: Vec<String>,
     _directory: TempDir,
 }
 
@@ -39,7 +44,7 @@ impl RunningSiteMesh {
         copy_program(&directory.path().join("mgmt"));
         let own_tmp = ["unshare", "--mount", "sh", "-c", WITH_OWN_TMP, directory.path().to_str().unwrap()];
         let launcher = [network.launcher(1), own_tmp.map(str::to_owned).into()].concat();
-        let mut running = Self { hosts: HostProcesses::default(), network, mesh, _directory: directory };
+        let mut running = Self { hosts: HostProcesses::default(), network, mesh, launcher, _directory: directory };
 
         let mut wanted = vec![("d/web".to_owned(), "web\n".to_owned())];
         wanted.extend(more.iter().map(|&(path, text)| (path.to_owned(), text.to_owned())));
@@ -51,7 +56,7 @@ impl RunningSiteMesh {
         fs::write(running.file("a/peers"), PAUSED_EDIT).unwrap();
 
         for mut agent in running.mesh.agents.clone() {
-            agent.launcher.clone_from(&launcher);
+            agent.launcher.clone_from(&running.launcher);
             running.hosts.start(agent);
         }
         running.hosts.wait_until_formed(3, 1);
@@ -66,6 +71,33 @@ impl RunningSiteMesh {
     fn wait_for_file(&mut self, path: &str, text: &str) {
         let waited = wait_within(WAIT_MAX, || fs::read_to_string(self.file(path)).is_ok_and(|found| found == text));
         assert!(waited.is_some(), "{path} is not {text:?}\n{}", self.hosts.describe());
+    }
+
+    fn check_etcd_key(&self, created: i64) {
+        let key = when_available(&self.network, 1, |api| api.get("/etcd/k")).kvs.remove(0);
+        assert_eq!(key.value, [0, 0xff, 0].as_slice());
+        assert_eq!((key.create_revision, key.mod_revision, key.version), (created, created + 1, 2));
+    }
+
+    /// An application wrote this file into a directory of version 3, before that version was rolled back.
+    fn check_application_data(&self) {
+        assert_eq!(fs::read_to_string(self.file("b/data/upload")).unwrap(), "precious\n");
+    }
+
+    /// Removes three resources from the graph of the host without a mesh, and returns that host.
+    fn check_ledger_and_unfinished_command(&self) -> HostRecipe {
+        let solo = self.mesh.root.join("solo");
+        let graph = fs::read_to_string(solo.join("site/graph.yaml")).unwrap();
+        let staying: String = graph.split_inclusive('\n').filter(|line| !line.contains("# leaves")).collect();
+        fs::write(solo.join("site/graph.yaml"), staying).unwrap();
+        let host = HostRecipe { launcher: self.launcher.clone(), ..HostRecipe::new(&solo.join("p"), "solo") };
+
+        // The file that the command `creates` exists, so only the stored failure makes it run again.
+        host.run_command(["apply", "/tmp/mgmt-golden-v4/solo/site"]).shows(1, &["exec[half]"]);
+        assert!(!solo.join("files/made").exists());
+        assert_eq!(fs::read_to_string(solo.join("files/found")).unwrap(), "found\n");
+        assert_eq!(fs::read_to_string(solo.join("files/conf")).unwrap(), "foreign\nstays\n");
+        host
     }
 
     fn check_rollback(&mut self) {
@@ -91,14 +123,22 @@ fn agents_of_format_2_repair_their_files_and_roll_back() {
 #[test]
 fn agents_of_format_3_repair_their_files_answer_as_before_and_roll_back() {
     needs!(LIGHT, NETWORK_NEEDS);
-    // They come from a signed label, a script kind and an export.
-    let files = [("b/gold", "gold\n"), ("c/note", "two\n"), ("d/collected/c", "from c\n")];
-    let mut running = RunningSiteMesh::start_and_repair(3, &files);
-    let key = when_available(&running.network, 1, |api| api.get("/etcd/k")).kvs.remove(0);
-    assert_eq!(key.value, [0, 0xff, 0].as_slice());
-    assert_eq!((key.create_revision, key.mod_revision, key.version), (156, 157, 2));
-    output::check_fields_and_metrics(&running.mesh.agents[0]);
+    let mut running = RunningSiteMesh::start_and_repair(3, &FILES_SINCE_FORMAT_3);
+    running.check_etcd_key(156);
+    output::FORMAT_3.check(&running.mesh.agents[0], None);
     running.check_rollback();
-    // A program wrote this into a directory of version 3, before that version went back.
-    assert_eq!(fs::read_to_string(running.file("b/data/upload")).unwrap(), "precious\n");
+    running.check_application_data();
+}
+
+#[test]
+fn agents_of_format_4_repair_their_files_prune_answer_as_before_and_roll_back() {
+    needs!(LIGHT, NETWORK_NEEDS);
+    let mut running = RunningSiteMesh::start_and_repair(4, &FILES_SINCE_FORMAT_3);
+    running.check_etcd_key(162);
+    let large = when_available(&running.network, 1, |api| api.get([0xff, 0, 1])).kvs.remove(0);
+    assert!(large.value == vec![b'x'; 1_200_000], "the large value differs, and has {} bytes", large.value.len());
+    let solo = running.check_ledger_and_unfinished_command();
+    output::FORMAT_4.check(&running.mesh.agents[0], Some(&solo));
+    running.check_rollback();
+    running.check_application_data();
 }

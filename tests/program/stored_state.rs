@@ -47,6 +47,13 @@ const FORMAT_3: StoredSite = StoredSite {
     backup_summary: ["intact: revision 171", "keys: 61"],
 };
 
+const FORMAT_4: StoredSite = StoredSite {
+    format_version: 4,
+    history_head: (24, "c36fe87ba5ef4945931960560987daff57bfefff3b96af11adc0bb4102088c53"),
+    backup_summary: ["intact: revision 172", "keys: 62"],
+    ..FORMAT_3
+};
+
 /// Waits until the stored addresses of these hosts are free, and keeps other tests from them until the result is
 /// dropped. Two copies of a mesh have the same addresses and keys, and would take each other's hosts for their own.
 ///
@@ -185,8 +192,14 @@ fn a_mesh_of_format_2_opens_whole() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run"]
 fn a_mesh_of_format_3_opens_whole() {
     check_site_mesh(&FORMAT_3);
+}
+
+#[test]
+fn a_mesh_of_format_4_opens_whole() {
+    check_site_mesh(&FORMAT_4);
 }
 
 fn check_site_mesh(stored: &StoredSite) {
@@ -241,6 +254,12 @@ fn a_backup_of_format_2_is_restored() {
 #[ignore = "slow: .ci/run"]
 fn a_backup_of_format_3_is_restored() {
     check_site_backup(&FORMAT_3);
+}
+
+#[test]
+#[ignore = "slow: .ci/run"]
+fn a_backup_of_format_4_is_restored() {
+    check_site_backup(&FORMAT_4);
 }
 
 fn check_site_backup(stored: &StoredSite) {

@@ -27,8 +27,9 @@ impl Endpoint {
         GrpcClient::over(socket.map_err(|error| GrpcError::Transport(error.to_string()))?).map(Self)
     }
 
-    pub(crate) fn get(&mut self, key: &str) -> Result<RangeResponse, GrpcError> {
-        self.0.call("/etcdserverpb.KV/Range", &RangeRequest { key: bytes(key), ..Default::default() })
+    pub(crate) fn get(&mut self, key: impl AsRef<[u8]>) -> Result<RangeResponse, GrpcError> {
+        let key = Bytes::copy_from_slice(key.as_ref());
+        self.0.call("/etcdserverpb.KV/Range", &RangeRequest { key, ..Default::default() })
     }
 
     /// The lease id 0 means that the key has no lease.

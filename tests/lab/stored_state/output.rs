@@ -7,26 +7,39 @@ use mgmt_testkit::host_process::HostRecipe;
 use mgmt_testkit::wait::{WAIT_MAX, wait_within};
 use serde_json::{Value, json};
 
-/// Lines of `COMMAND: PATH TYPE` and `metric: NAME TYPE`, from host a of the stored mesh.
-const PRINTED: &str = include_str!("../../golden/output-v3.txt");
+/// What a release printed on its stored mesh.
+pub(super) struct ReleasedOutput {
+    /// Lines of `COMMAND: PATH TYPE` and `metric: NAME TYPE`.
+    lines: &'static str,
+    count: usize,
+}
 
-#[track_caller]
-pub(super) fn check_fields_and_metrics(host: &HostRecipe) {
-    let mut missing: BTreeSet<&str> = PRINTED.lines().collect();
-    assert_eq!(missing.len(), 260, "the list of a release never changes");
-    // The stored tokens expire, and an empty list has no fields.
-    host.run_command(["token", "create"]).expect_code(0);
-    // Some fields appear only when all hosts have converged and answered.
-    wait_within(WAIT_MAX, || {
-        let sources: BTreeSet<&str> = missing.iter().map(|line| line.split_once(": ").unwrap().0).collect();
-        for source in sources {
-            for field in printed_by(host, source) {
-                missing.remove(format!("{source}: {field}").as_str());
+pub(super) const FORMAT_3: ReleasedOutput =
+    ReleasedOutput { lines: include_str!("../../golden/output-v3.txt"), count: 260 };
+pub(super) const FORMAT_4: ReleasedOutput =
+    ReleasedOutput { lines: include_str!("../../golden/output-v4.txt"), count: 281 };
+
+impl ReleasedOutput {
+    /// Queries `host`, except for the fields of `prune`, which need a host with remnants.
+    #[track_caller]
+    pub(super) fn check(&self, host: &HostRecipe, with_remnants: Option<&HostRecipe>) {
+        let mut missing: BTreeSet<&str> = self.lines.lines().collect();
+        assert_eq!(missing.len(), self.count, "the list of a release never changes");
+        // The stored tokens expire, and an empty list has no fields.
+        host.run_command(["token", "create"]).expect_code(0);
+        // Some fields appear only when all hosts have converged and answered.
+        wait_within(WAIT_MAX, || {
+            let sources: BTreeSet<&str> = missing.iter().map(|line| line.split_once(": ").unwrap().0).collect();
+            for source in sources {
+                let host = with_remnants.filter(|_| source == "prune").unwrap_or(host);
+                for field in printed_by(host, source) {
+                    missing.remove(format!("{source}: {field}").as_str());
+                }
             }
-        }
-        missing.is_empty()
-    });
-    assert!(missing.is_empty(), "the program does not print: {missing:#?}");
+            missing.is_empty()
+        });
+        assert!(missing.is_empty(), "the program does not print: {missing:#?}");
+    }
 }
 
 fn printed_by(host: &HostRecipe, source: &str) -> Vec<String> {

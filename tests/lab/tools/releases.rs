@@ -13,8 +13,9 @@ pub(crate) struct EarlierRelease {
 
 pub(crate) const RELEASE_1: EarlierRelease = EarlierRelease { name: "1", variable: "MGMT_RELEASE_1", level: 1 };
 pub(crate) const RELEASE_2: EarlierRelease = EarlierRelease { name: "2", variable: "MGMT_RELEASE_2", level: 4 };
+pub(crate) const RELEASE_3: EarlierRelease = EarlierRelease { name: "3", variable: "MGMT_RELEASE_3", level: 5 };
 pub(crate) const LAST_RELEASE: EarlierRelease =
-    EarlierRelease { name: "last", variable: "MGMT_LAST_RELEASE", level: 5 };
+    EarlierRelease { name: "last", variable: "MGMT_LAST_RELEASE", level: 6 };
 
 impl EarlierRelease {
     pub(crate) fn program(&self) -> String {

@@ -21,7 +21,7 @@ use mgmt_host::Machine;
 use mgmt_host::system::saved_state::SavedState;
 use mgmt_host::system::watches::FileWatches;
 use mgmt_resources::kind::{BuildContext, ParamValue, Params};
-use mgmt_resources::kinds::exec::build::INFO;
+use mgmt_resources::kinds::exec::declaration::INFO;
 
 const RUNS: usize = 1_000;
 const THREADS: usize = 2;

@@ -20,7 +20,7 @@ use mgmt_host::system::system_info::SystemInfo;
 use mgmt_host::system::systemd::Systemd;
 use mgmt_host::system::watches::FileWatches;
 use mgmt_resources::kind::{BuildContext, ParamValue, Params};
-use mgmt_resources::kinds::exec::build::INFO;
+use mgmt_resources::kinds::exec::declaration::INFO;
 use mgmt_resources::kinds::exec::identity;
 use mgmt_testkit::wait::WAIT_MAX;
 use rustix::process::{Pid, Signal, Uid, geteuid, kill_process};

@@ -5,7 +5,7 @@
 //! flat list in the order of the file, and an alias refers to an entry of it. Scalars stay text, because only the
 //! reader of a value knows whether `yes` or `0644` is a text. Must not know what a graph is.
 
-mod build;
+mod builder;
 mod read;
 mod syntax_help;
 mod text;

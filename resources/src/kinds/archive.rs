@@ -3,7 +3,7 @@
 //! This file decides what has to be done. Its submodules check members, read archive formats, write files, and swap a
 //! new directory into place.
 
-pub(crate) mod build;
+pub(crate) mod declaration;
 mod format;
 mod member;
 mod target_dir;

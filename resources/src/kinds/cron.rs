@@ -3,11 +3,11 @@
 //! The two unit files are written, checked and watched like other file resources. The submodules parse the schedule and
 //! produce the text of the units. This file compares them with the state of systemd, and decides what has to be done.
 
-mod build;
 mod clock_change;
 mod command;
 mod crontab;
 mod crontab_entry;
+mod declaration;
 pub mod examine;
 mod schedule;
 mod units;
@@ -36,7 +36,7 @@ use crate::kinds::cron::schedule::Schedule;
 use crate::kinds::cron::units::CronJob;
 use crate::kinds::file::{self, FileResource};
 
-pub use build::INFO;
+pub use declaration::INFO;
 
 /// The directory with the links that start timers at boot.
 const TIMERS_WANTS_DIR: &str = "timers.target.wants";

@@ -4,10 +4,10 @@
 //! of processes. This module examines only what its parameters name. It must not know when the engine checks
 //! a resource, or which other commands run.
 
-pub mod build;
 pub(crate) mod captured;
 mod command;
 pub(crate) mod creates;
+pub mod declaration;
 pub mod identity;
 mod mtimes;
 mod output;

@@ -3,8 +3,8 @@
 //! This file decides what has to be done. Git always runs as the owner of the directory, and never removes an untracked
 //! file that is not in the way.
 
-pub(crate) mod build;
 mod carried;
+pub(crate) mod declaration;
 mod directory;
 mod managed;
 mod program;

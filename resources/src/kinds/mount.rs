@@ -3,7 +3,7 @@
 //! Another file system that is mounted at the path is never unmounted, and every program has a time limit. Must not
 //! know what is below the path.
 
-mod build;
+mod declaration;
 mod fstab;
 mod identity;
 mod options;
@@ -30,7 +30,7 @@ use crate::kinds::mount::fstab::MountSpec;
 use fstab::FstabEntry;
 use options::{MountFacts, OptionDifference};
 
-pub use build::INFO;
+pub use declaration::INFO;
 
 /// The time limit for mount and umount. A server that takes longer counts as dead, and the program is killed.
 const MOUNT_TIMEOUT: Duration = Duration::from_secs(60);

@@ -5,7 +5,7 @@
 //! and must not know YAML or where a folder was found.
 
 pub mod answer;
-mod build;
+mod declaration;
 mod description;
 pub mod exercise;
 pub mod manifest;
@@ -14,7 +14,7 @@ mod resource;
 mod shared;
 pub mod undo;
 
-pub use build::{register, show_graph};
+pub use declaration::{register, show_graph};
 
 /// A script kind that the program contains.
 #[derive(Debug)]

@@ -4,9 +4,9 @@
 //! that they are complete or absent. Password and keys follow. A user is never removed by force.
 
 mod authorized_keys;
-mod build;
 mod compare;
 mod creation;
+mod declaration;
 mod password;
 mod public_key;
 mod ssh_directory;
@@ -34,7 +34,7 @@ use crate::kinds::user::compare::Desired;
 
 use compare::{ACCESS_ENDED_DAY, GroupNumbers, UserDifference};
 
-pub use build::INFO;
+pub use declaration::INFO;
 
 /// The exit status of usermod and userdel if the user is logged in or has running processes.
 const EXIT_USER_IN_USE: i32 = 8;

@@ -18,7 +18,7 @@ use mgmt_mesh::control::lease::lease_deadlines;
 use mgmt_mesh::node::Node;
 use mgmt_resources::KindInfo;
 use mgmt_resources::kind::{BuildContext, BuiltResource, ParamProblem, Params};
-use mgmt_resources::kinds::exec::build::INFO;
+use mgmt_resources::kinds::exec::declaration::INFO;
 use mgmt_store::client::LockError;
 use mgmt_store::client::ReadConsistency;
 use mgmt_store::{Key, Keyspace, Space, StoreCallError};

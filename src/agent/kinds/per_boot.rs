@@ -17,7 +17,7 @@ use mgmt_host::system::checksum::short_digest;
 use mgmt_host::system::files::{create_private_directories, ignore_missing, paths_in};
 use mgmt_host::system::system_info::boot_id;
 use mgmt_resources::kind::{BuildContext, BuiltResource, ParamProblem, ParamValue, Params};
-use mgmt_resources::kinds::exec::build::INFO;
+use mgmt_resources::kinds::exec::declaration::INFO;
 
 /// The directory `ran/BOOT_ID`. Each command that has succeeded has a link there, from a hash of its name to a hash of
 /// its parameters. A link needs no block of a full disk.

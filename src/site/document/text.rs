@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use mgmt_base::diagnostic::{GraphProblem, SourceLocation};
 use saphyr_parser::{Marker, Parser, ScanError};
 
-use crate::document::build::{DocumentBuilder, too_deep};
+use crate::document::builder::{DocumentBuilder, too_deep};
 use crate::document::{Document, GRAPH_FILE_BYTES_MAX, SYNTAX_CHARS_MAX, read, syntax_help};
 
 /// Reads a text file with the limits and encodings of a graph file. Its lines end as in Unix.

@@ -13,7 +13,7 @@ use mgmt_engine::dyn_resource::AnyResource;
 use super::*;
 use crate::bed::{self, TestBed};
 use crate::kind::DependencyKey;
-use crate::kinds::archive::build::{INFO, build};
+use crate::kinds::archive::declaration::{INFO, build};
 use crate::kinds::archive::target_dir;
 
 /// A member of a tar: name, contents, and a change to its header.

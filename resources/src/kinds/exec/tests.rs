@@ -18,7 +18,7 @@ mod watch;
 
 use super::*;
 use crate::kind::{BuildContext, BuiltResource, DependencyKey, ParamValue, Params};
-use crate::kinds::exec::build;
+use crate::kinds::exec::declaration;
 use crate::kinds::exec::settings;
 
 /// For commands that ignore SIGTERM, so that the test waits all of it.
@@ -48,7 +48,7 @@ fn built(name: &str, directory: &Path, set: &[(&'static str, ParamValue)]) -> Re
     set.iter().for_each(|(field, value)| params.set(field, value.clone()));
     let host = test_host(directory);
     let context = BuildContext::new(&host, name);
-    build::build(&mut params, &context)
+    declaration::build(&mut params, &context)
         .map_err(|problems| problems.into_iter().map(|p| format!("{}: {}", p.field, p.message)).collect())
 }
 

@@ -3,8 +3,8 @@
 //! Each check makes one attempt, so a waiting resource shows in the status and delays no shutdown. Once the result is
 //! final, the watch makes the attempts, and raises the signal only for news.
 
-pub(crate) mod build;
 mod condition;
+pub(crate) mod declaration;
 
 use std::fmt;
 use std::path::PathBuf;

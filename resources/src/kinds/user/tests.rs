@@ -10,10 +10,10 @@ use mgmt_host::system::accounts::shadow::PasswordHash;
 use super::*;
 use crate::kind::{BuildContext, BuiltResource, DependencyKey, ParamProblem, ParamValue, Params};
 use crate::kinds::user::authorized_keys::parse_keys;
-use crate::kinds::user::build::build;
 use crate::kinds::user::compare::{
     Desired, Expiry, GroupNumbers, UserDifference, create_command, differences, modify_command,
 };
+use crate::kinds::user::declaration::build;
 
 fn built(name: &str, pairs: &[(&'static str, ParamValue)]) -> Result<BuiltResource, Vec<ParamProblem>> {
     let mut params = Params::default();

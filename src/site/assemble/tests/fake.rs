@@ -83,7 +83,7 @@ static FILE: KindInfo = KindInfo {
 
 static EXEC: KindInfo = KindInfo {
     name: "exec",
-    traits: mgmt_resources::kinds::exec::build::INFO.traits,
+    traits: mgmt_resources::kinds::exec::declaration::INFO.traits,
     summary: "",
     notes: "",
     watches: "",

@@ -12,12 +12,12 @@ use crate::kind::{
     BuildContext, BuiltResource, DependencyKey, KindInfo, ParamInfo, ParamProblem, ParamType, ParamValue, Params,
     ResourceRelations, field,
 };
+use crate::kinds::exec::Exec;
 use crate::kinds::exec::command::{CommandLine, CommandLineError};
 use crate::kinds::exec::run::{GuardRules, ONLY_ZERO};
 use crate::kinds::exec::scope::Isolation;
 use crate::kinds::exec::settings::{CommandSettings, ExecTuning, LoggedOutput};
 use crate::kinds::exec::shell_syntax::{ShellSyntax, find_shell_syntax, has_several_commands};
-use crate::kinds::exec::{Exec, build};
 use crate::traits::{Identity, KindTraits, Sharing, Subject};
 
 /// The kind's table entry.
@@ -127,7 +127,7 @@ resources:
         "state",
         "pollint",
     ],
-    build: build::build,
+    build,
 };
 
 const FIELDS: &[ParamInfo] = &[

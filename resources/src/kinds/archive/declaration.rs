@@ -12,7 +12,7 @@ use crate::kind::{
     self, BuildContext, BuiltResource, DependencyKey, KindInfo, ParamInfo, ParamProblem, ParamType, Params,
     ResourceRelations, field,
 };
-use crate::kinds::archive::{Archive, ArchiveChecksumCache, build};
+use crate::kinds::archive::{Archive, ArchiveChecksumCache};
 use crate::traits::{Identity, KindTraits, MadePaths};
 
 /// The kind's table entry.
@@ -71,7 +71,7 @@ resources:
 ",
     fields: FIELDS,
     rare_fields: &["drop", "setuid", "force", "bytes_max"],
-    build: build::build,
+    build,
 };
 
 static FIELDS: &[ParamInfo] = &[

@@ -111,11 +111,6 @@ fn every_target_has_a_corpus_and_every_corpus_a_target() {
         bytes += files.iter().map(|(_, file)| file.len() as u64).sum::<u64>();
     }
     assert!(bytes <= CORPUS_BYTES_MAX, "all corpora together have {bytes} bytes: minimise them");
-    let driver = |target: &Target| {
-        let path = corpus_root().with_file_name("fuzz_targets").join(target.name).with_extension("rs");
-        assert!(path.is_file(), "the target {} has no file in fuzz_targets", target.name);
-    };
-    TARGETS.iter().for_each(driver);
 }
 
 /// Whether a seed differs from another one only by its wrong length. The corpus needs one length of each.

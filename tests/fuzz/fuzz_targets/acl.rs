@@ -1,5 +1,0 @@
-//! See `kinds::acl`.
-
-#![no_main]
-
-libfuzzer_sys::fuzz_target!(|bytes: &[u8]| targets::kinds::acl(bytes));

@@ -1,5 +1,0 @@
-//! See `etcd::json`.
-
-#![no_main]
-
-libfuzzer_sys::fuzz_target!(|bytes: &[u8]| targets::etcd::json(bytes));

@@ -1,5 +1,0 @@
-//! See `messages::identity`.
-
-#![no_main]
-
-libfuzzer_sys::fuzz_target!(|bytes: &[u8]| targets::messages::identity(bytes));

@@ -1,5 +1,0 @@
-//! See `log_files::journal`.
-
-#![no_main]
-
-libfuzzer_sys::fuzz_target!(|bytes: &[u8]| targets::log_files::journal(bytes));

@@ -1,5 +1,0 @@
-//! See `kinds::manifest`.
-
-#![no_main]
-
-libfuzzer_sys::fuzz_target!(|bytes: &[u8]| targets::kinds::manifest(bytes));

@@ -1,5 +1,0 @@
-//! See `credentials::tokens`.
-
-#![no_main]
-
-libfuzzer_sys::fuzz_target!(|bytes: &[u8]| targets::credentials::tokens(bytes));

@@ -186,7 +186,7 @@ pub fn run(mut settings: RunSettings, host: &Arc<HostServices>, program_start: I
             }
             None => agent.start_service().await?,
         }
-        agent.deploy_tasks = agent.control.for_deploys().start_deploy_tasks();
+        agent.deploy_tasks = agent.control.start_deploy_tasks();
         agent.ask_guards_regularly();
         agent.reboot_on_request();
         agent.run_loop().await;

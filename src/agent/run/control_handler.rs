@@ -102,7 +102,7 @@ impl AgentControlHandler {
             }
             ControlRequest::Host { question } => connection.reply(self.answer_host(question).await).await,
             ControlRequest::Fleet { question } => {
-                connection.reply(Box::pin(self.for_deploys().answer_operator(question)).await).await
+                connection.reply(Box::pin(self.answer_operator(question)).await).await
             }
             ControlRequest::Mesh { question } => self.mesh.answer(question, connection).await,
         }

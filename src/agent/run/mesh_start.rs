@@ -96,7 +96,7 @@ impl Agent {
         mesh_handle.set(Some(&mesh));
         let status_provider = Arc::downgrade(&self.control);
         self.control.mesh.set_status_provider(status_provider);
-        mesh.query_server().set_fleet_responder(self.control.for_deploys().fleet_responder());
+        mesh.query_server().set_fleet_responder(self.control.fleet_responder());
         let state = self.exchange.state.clone();
         let (probed_state, probed_mesh) = (state.clone(), mesh_handle.clone());
         mesh.query_server()

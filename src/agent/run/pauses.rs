@@ -88,6 +88,20 @@ impl AgentPauses {
         self.enforce(&mut state);
     }
 
+    /// Activates a change of the pause file that the agent made itself. Blocks.
+    pub(super) fn review_and_announce(&self) {
+        self.review();
+        self.announced.notify_one();
+    }
+
+    pub(super) fn in_force(&self) -> Vec<HostPause> {
+        self.state().in_force.clone()
+    }
+
+    pub(super) fn is_paused(&self, id: &Id) -> bool {
+        self.state().paused.contains(id)
+    }
+
     pub(super) fn set_settings_problem(&self, problem: Option<String>) {
         let mut state = self.state();
         self.set_problem("settings", &mut state.settings_problem, problem);

@@ -40,7 +40,6 @@ pub(crate) const TABLE: [(&str, &[Row]); 9] = [
             (&["leader"], ImportAbove),
             (&["host"], ImportAbove),
             (&["agent_state"], ImportAbove),
-            (&["tasks"], ImportAbove),
         ],
     ),
     (

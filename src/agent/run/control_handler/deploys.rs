@@ -1,137 +1,97 @@
-//! Gives the tasks of deploys their view of the run.
+//! The agent's part in deploys: it follows the site that its host obeys, tries versions, and answers operators.
 
+mod commands;
+mod follower;
+mod planning;
+mod requests;
+mod trial;
+
+use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
-use mgmt_base::control::host_report::HostDetails;
-use mgmt_base::failure::Failure;
-use mgmt_base::verdict::{HealthFacts, HostCondition};
-use mgmt_engine::Id;
-use mgmt_engine::runner::{Engine, EngineSnapshot};
-use mgmt_host::HostServices;
 use mgmt_mesh::node::Node;
-use mgmt_site::assemble::{AssembleOptions, GraphExchange};
+use mgmt_store::Space;
+use tokio::task::JoinSet;
 
-use super::AgentControlHandler;
+use crate::deploy::leader::task::lead_deploys;
+use crate::deploy::peers::{changed_below, fetch_bundle, with_blobs};
+use crate::deploy::records::{SiteRecords, all_sites};
+use crate::deploy::signed::manifest::BundleId;
+
 use crate::deploy::agent_state::HostDeploys;
-use crate::deploy::tasks::agent::{AgentFuture, DetailsReader, RunningAgent};
-use crate::prune::{PruneOptions, PruneProgress, Pruner};
-use crate::service::history::writer::HistoryWriter;
-use crate::service::index::HostIndex;
-use crate::service::pauses::{HostPause, PauseFile};
+use crate::run::control_handler::AgentControlHandler;
 
-impl AgentControlHandler {
-    pub(in crate::run) fn for_deploys(self: &Arc<Self>) -> Arc<dyn RunningAgent> {
-        Arc::<Self>::clone(self)
+/// The delay before a member of the Raft group tries again to fetch files that it lacks.
+const FILES_RETRY_DELAY: Duration = Duration::from_secs(30);
+
+impl HostDeploys {
+    /// The files of all versions in the store.
+    fn stored_bundles(node: &Node) -> BTreeSet<BundleId> {
+        node.store.read(|keyspace| {
+            let manifests = all_sites(keyspace)
+                .into_iter()
+                .flat_map(|site| SiteRecords { keyspace, site }.manifests().into_values());
+            manifests.map(|manifest| manifest.files).collect()
+        })
+    }
+
+    /// Removes the files that neither this host nor, if it is in the Raft group, any other one needs.
+    async fn tidy(&self, node: &Node) {
+        let mut bundles: BTreeSet<_> = self.state().bundles().collect();
+        if node.replica.group().is_some() {
+            bundles.extend(Self::stored_bundles(node));
+        }
+        if let Err(failure) = with_blobs(&self.blobs, move |blobs| blobs.retain(&bundles)).await {
+            tracing::warn!("deploy: {}", failure.message);
+        }
+    }
+
+    /// Keeps the files of all versions while this host is in the Raft group, so that they outlive changes of masters.
+    async fn keep_files(&self, node: &Node) {
+        let mut complete = BTreeSet::new();
+        loop {
+            node.replica.wait_for_group().await;
+            let (revision, wanted) = (node.store.revision(), Self::stored_bundles(node));
+            complete.retain(|bundle| wanted.contains(bundle));
+            if complete != wanted {
+                for bundle in wanted.difference(&complete.clone()) {
+                    complete.extend(fetch_bundle(node, &self.blobs, *bundle).await.ok().map(|()| *bundle));
+                }
+                self.tidy(node).await;
+            }
+            let sites = node.store.read(all_sites);
+            let mut prefixes: Vec<_> =
+                sites.iter().map(|site| format!("{}{site}/m/", Space::Deploys.prefix())).collect();
+            prefixes.extend(sites.is_empty().then(|| Space::Deploys.prefix().to_owned()));
+            // A further site has no prefix here yet.
+            let delay = if complete == wanted { 20 * FILES_RETRY_DELAY } else { FILES_RETRY_DELAY };
+            tokio::select! {
+                () = changed_below(node, &prefixes, revision) => {}
+                () = tokio::time::sleep(delay), if !sites.is_empty() => {}
+            }
+        }
     }
 }
 
-impl RunningAgent for AgentControlHandler {
-    fn hostname(&self) -> &str {
-        &self.hostname
-    }
-
-    fn deploys(&self) -> &HostDeploys {
-        &self.deploys
-    }
-
-    fn engine(&self) -> &Engine {
-        &self.engine
-    }
-
-    fn host(&self) -> &Arc<HostServices> {
-        &self.host
-    }
-
-    fn node(&self) -> Result<Arc<Node>, Failure> {
-        self.mesh.node()
-    }
-
-    fn options(&self) -> AssembleOptions {
-        self.options()
-    }
-
-    fn index(&self) -> Arc<HostIndex> {
-        self.records.index()
-    }
-
-    fn graph_exchange(&self) -> Arc<GraphExchange> {
-        self.exchange_report.graph_exchange()
-    }
-
-    fn snapshot(&self) -> EngineSnapshot {
-        self.snapshot()
-    }
-
-    fn conditions(&self) -> Vec<HostCondition> {
-        self.conditions()
-    }
-
-    fn health(&self) -> HealthFacts {
-        self.health()
-    }
-
-    fn refusal(&self) -> Option<String> {
-        self.refusal()
-    }
-
-    fn changes(&self) -> u64 {
-        self.counters.changes()
-    }
-
-    fn details(&self, reader: DetailsReader) -> AgentFuture<'_, HostDetails> {
-        Box::pin(self.details(reader))
-    }
-
-    fn history(&self) -> &HistoryWriter {
-        &self.records.history
-    }
-
-    fn note(&self, event: &str, text: String) {
-        self.records.note(event, text);
-    }
-
-    fn note_refusal(&self, subject: &str, why: &str) {
-        self.records.note_refusal(subject, why);
-    }
-
-    fn set_warning(&self, topic: &'static str, warning: Option<String>) {
-        self.set_warning(topic, warning);
-    }
-
-    fn pause_file(&self) -> &PauseFile {
-        &self.pauses.file
-    }
-
-    fn review_pauses(&self) {
-        self.pauses.review();
-        self.pauses.announced.notify_one();
-    }
-
-    fn pauses_in_force(&self) -> Vec<HostPause> {
-        self.pauses.state().in_force.clone()
-    }
-
-    fn is_paused(&self, id: &Id) -> bool {
-        self.pauses.state().paused.contains(id)
-    }
-
-    fn why_unreadable(&self) -> Option<String> {
-        self.pauses.state().problem()
-    }
-
-    fn recheck_held(&self) {
-        self.pauses.recheck_held();
-    }
-
-    fn pruner(&self) -> &Pruner {
-        &self.pruner
-    }
-
-    fn prune_options(&self, given: PruneOptions) -> PruneOptions {
-        self.prune_options(given)
-    }
-
-    fn prune_now(&self) -> AgentFuture<'_, Result<PruneProgress, Failure>> {
-        Box::pin(self.prune_now())
+impl AgentControlHandler {
+    /// Starts the tasks that follow the site, lead deploys and keep their files.
+    pub(crate) fn start_deploy_tasks(self: &Arc<Self>) -> JoinSet<()> {
+        let (mut tasks, [follower, member]) = (JoinSet::new(), [self; 2].map(Arc::clone));
+        tasks.spawn(async move { Box::pin(trial::run_machine(follower)).await });
+        tasks.spawn(async move {
+            let (deploys, mut previous) = (&member.deploys, None);
+            loop {
+                let node = deploys.mesh.wait_for_any_member(previous.take().as_ref()).await;
+                tokio::select! {
+                    () = deploys.mesh.wait_for_end_of(&node) => {}
+                    () = Box::pin(lead_deploys(&node)) => {}
+                    () = Box::pin(deploys.keep_files(&node)) => {}
+                }
+                // The next node needs the files that this one holds open.
+                previous = deploys.mesh.node().filter(|next| Arc::ptr_eq(next, &node));
+            }
+        });
+        tasks
     }
 }

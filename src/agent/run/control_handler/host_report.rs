@@ -19,7 +19,6 @@ use tokio::task::block_in_place;
 use tokio::time::{Instant, timeout_at};
 
 use super::{AgentControlHandler, REPORTED_RESOURCES_MAX};
-use crate::deploy::tasks::agent::DetailsReader;
 use crate::plan::{PlannedResult, plan_vertex};
 use crate::service::history::entry::HistoryEntry;
 use crate::service::pauses::HostPause;
@@ -60,6 +59,17 @@ fn keep_within<T: Serialize>(items: &mut Vec<T>, mut bytes: usize) -> u64 {
     };
     let kept = items.iter().take_while(fits).count();
     items.drain(kept..).len() as u64
+}
+
+/// The sender of a request for the details of this host.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum DetailsReader {
+    /// A user of the control socket.
+    Local,
+    /// An admin of the mesh.
+    Admin,
+    /// Any other member.
+    Member,
 }
 
 impl AgentControlHandler {
@@ -114,7 +124,7 @@ impl AgentControlHandler {
         self.pauses.state().in_force.iter().map(report).collect()
     }
 
-    pub(crate) async fn details(&self, reader: DetailsReader) -> HostDetails {
+    pub(super) async fn details(&self, reader: DetailsReader) -> HostDetails {
         let graph = self.engine.graph();
         let (mut details, numbers) = block_in_place(|| self.details_without_diffs(&graph, reader));
         if reader != DetailsReader::Member {

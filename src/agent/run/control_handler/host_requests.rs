@@ -43,8 +43,7 @@ impl AgentControlHandler {
                 serde_json::to_value(&part).map_err(|error| Failure::new(Exit::Failed, error))?
             }
             HostControlRequest::ReadPauses => tokio::task::block_in_place(|| {
-                self.pauses.review();
-                self.pauses.announced.notify_one();
+                self.pauses.review_and_announce();
                 self.pauses.recheck_held();
                 self.load_failed_repairs();
                 to_json(self.pauses.begun_work())

@@ -28,7 +28,8 @@ use crate::deploy::peers::{call_hosts, call_leader, distribute_bundle, fetch_bun
 use crate::deploy::records::{SiteRecords, StoredHost, all_sites, token_labels};
 use crate::deploy::signed::command::{OperatorAction, OperatorCommand};
 use crate::deploy::signed::text::Signed;
-use crate::deploy::tasks::agent::{DetailsReader, RunningAgent};
+use crate::run::control_handler::AgentControlHandler;
+use crate::run::control_handler::host_report::DetailsReader;
 
 /// How long a command waits for the newest state of the store. Without a quorum it gets the local one.
 const FRESH_READ_WAIT: Duration = Duration::from_secs(2);
@@ -46,14 +47,14 @@ async fn catch_up(node: &Node) -> bool {
     result.inspect_err(|error| tracing::debug!(%error, "deploy: using the local state of the store")).is_ok()
 }
 
-impl dyn RunningAgent {
+impl AgentControlHandler {
     pub(crate) fn fleet_responder(self: &Arc<Self>) -> FleetResponder {
         let (control, runtime) = (Arc::downgrade(self), Handle::current());
         Box::new(move |from, text| {
             // The runtime of the mesh must not wait for disks and plans.
             let task = control.upgrade().map(|control| {
                 runtime.spawn(async move {
-                    let node = control.deploys().mesh.node()?;
+                    let node = control.deploys.mesh.node()?;
                     let reply = Box::pin(control.answer_member(&node, &from, &text))
                         .await
                         .map_or_else(MeshControlReply::failed, MeshControlReply::Ok);
@@ -71,7 +72,7 @@ impl dyn RunningAgent {
         text: &str,
     ) -> Result<Value, Failure> {
         Ok(match serde_json::from_str(text).map_err(|error| unknown_request(&error))? {
-            FleetRequest::Fetch(parts) => to_json(with_blobs(&self.deploys().blobs, |blobs| blobs.serve(parts)).await?),
+            FleetRequest::Fetch(parts) => to_json(with_blobs(&self.deploys.blobs, |blobs| blobs.serve(parts)).await?),
             FleetRequest::Upload(command, parts) => to_json(self.receive_files(node, &command, parts).await?),
             FleetRequest::Publish(..) if node.replica.leading_term().is_none() => {
                 return Err(Failure::new(Exit::Unavailable, "the leader has changed"));
@@ -111,7 +112,7 @@ impl dyn RunningAgent {
         let OperatorAction::Plan { files: Some(bundle), .. } = command.action else {
             return Err(Failure::new(Exit::Usage, "the signed command names no files"));
         };
-        with_blobs(&self.deploys().blobs, move |blobs| {
+        with_blobs(&self.deploys.blobs, move |blobs| {
             blobs
                 .receive(bundle, &parts)
                 .or_else(|error| if parts.is_empty() { blobs.receive(bundle, &[]) } else { Err(error) })
@@ -121,7 +122,7 @@ impl dyn RunningAgent {
 
     /// Answers a command on this host.
     pub(crate) async fn answer_operator(&self, request: Value) -> Result<Value, Failure> {
-        let (deploys, node) = (self.deploys(), self.node());
+        let (deploys, node) = (&self.deploys, self.mesh.node());
         Ok(match serde_json::from_value(request).map_err(|error| unknown_request(&error))? {
             OperatorRequest::Obeyed => to_json(deploys.obedience()),
             OperatorRequest::ReadObedience => {
@@ -142,15 +143,15 @@ impl dyn RunningAgent {
             OperatorRequest::Ask { question, hosts, wait_ms } => {
                 to_json(ask(&*node?, question, hosts, Duration::from_millis(wait_ms).min(ASK_WAIT_MAX)).await)
             }
-            OperatorRequest::Login { host, .. } if host != self.hostname() => {
-                return Err(Failure::new(Exit::Failed, format!("the login leads to {}", self.hostname())));
+            OperatorRequest::Login { host, .. } if host != self.hostname => {
+                return Err(Failure::new(Exit::Failed, format!("the login leads to {}", &self.hostname)));
             }
             OperatorRequest::Login { version, signal, .. } => {
                 let state = deploys.state();
                 deploys.logins.record(version.1, signal, state.trial.as_ref().map(|trial| trial.manifest.hash()));
                 to_json(state.phase(version))
             }
-            OperatorRequest::Details { host } if host == self.hostname() => {
+            OperatorRequest::Details { host } if host == self.hostname => {
                 to_json(self.details(DetailsReader::Local).await)
             }
             OperatorRequest::Details { host } => details_of(&*node?, &host).await.map(to_json)?,

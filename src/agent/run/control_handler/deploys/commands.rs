@@ -9,6 +9,7 @@ use mgmt_base::time::unix_ms;
 use mgmt_consensus::RaftMember;
 use mgmt_mesh::messages::printable;
 use mgmt_mesh::node::Node;
+use mgmt_mesh::queries::server::StatusProvider as _;
 use serde_json::Value;
 use tokio::sync::watch;
 use tokio::task::block_in_place;
@@ -21,8 +22,8 @@ use crate::deploy::messages::{
 use crate::deploy::peers::fetch_bundle;
 use crate::deploy::signed::command::{COMMAND_LIFE_MS, OperatorAction, OperatorCommand};
 use crate::deploy::signed::text::Signed;
-use crate::deploy::tasks::agent::RunningAgent;
 use crate::prune::{PruneAnswer, PruneRequest, PruneStep};
+use crate::run::control_handler::AgentControlHandler;
 use crate::service::history::entry::HistoryEntry;
 use crate::service::pauses::HostPause;
 use crate::service::selector::ResourceSelector;
@@ -39,14 +40,14 @@ fn still_counts(time_ms: u64) -> bool {
     unix_ms() <= time_ms.saturating_add(COMMAND_LIFE_MS)
 }
 
-impl dyn RunningAgent {
+impl AgentControlHandler {
     pub(super) async fn answer_question(
         self: &Arc<Self>,
         node: &Arc<Node>,
         from: &RaftMember,
         question: FleetQuestion,
     ) -> FleetAnswer {
-        if !question.hosts().matches(self.hostname(), &self.options().site.facts.labels) {
+        if !question.hosts().matches(&self.hostname, &self.options().site.facts.labels) {
             return FleetAnswer::NotMeant;
         }
         let answer = match question {
@@ -77,10 +78,10 @@ impl dyn RunningAgent {
     fn brief_status(&self) -> BriefStatus {
         let status = self.status();
         let brief = |pause: &HostPause| BriefPause { target: pause.target.to_string(), by: pause.by.clone() };
-        let pauses = self.pauses_in_force().iter().map(brief).collect();
+        let pauses = self.pauses.in_force().iter().map(brief).collect();
         BriefStatus {
             version: status.version,
-            deployed: self.deploys().status().and_then(|deploy| deploy.runs),
+            deployed: self.deploys.status().and_then(|deploy| deploy.runs),
             converged: status.converged,
             resources: status.vertices,
             error: self.conditions().first().map(|condition| printable(&condition.to_string())),
@@ -96,7 +97,7 @@ impl dyn RunningAgent {
         command: Signed<OperatorCommand>,
     ) -> Result<FleetAnswer, String> {
         let (deploys, is_deploy) =
-            (self.deploys(), matches!(command.action, OperatorAction::Plan { files: Some(_), .. }));
+            (&self.deploys, matches!(command.action, OperatorAction::Plan { files: Some(_), .. }));
         let site = match deploys.obedience() {
             Some(site) if site.id == command.site && (deploys.takes_versions || !is_deploy) => site,
             _ if is_deploy => return Ok(FleetAnswer::NotMeant),
@@ -138,19 +139,19 @@ impl dyn RunningAgent {
         match &command.action {
             OperatorAction::Plan { files: None, .. } => Ok(to_json(self.plan_present().await)),
             OperatorAction::Plan { files: Some(bundle), guards } => {
-                fetch_bundle(node, &self.deploys().blobs, *bundle).await.map_err(|failure| failure.message)?;
+                fetch_bundle(node, &self.deploys.blobs, *bundle).await.map_err(|failure| failure.message)?;
                 let plan = self
                     .plan_version(*bundle, command.fingerprints(), *guards)
                     .await
                     .map_err(|failure| failure.message);
-                self.deploys().tidy(node).await;
+                self.deploys.tidy(node).await;
                 plan.map(to_json)
             }
             OperatorAction::Label { changes, plan: true } => {
                 self.plan_labels(changes).await.map(to_json).map_err(|failure| failure.message)
             }
             OperatorAction::Pause { targets, length_ms, message } => {
-                let index = self.index();
+                let index = self.records.index();
                 let pause = |target: ResourceSelector| match target.select(&index).is_empty()
                     && target != ResourceSelector::Everything
                 {
@@ -181,12 +182,12 @@ impl dyn RunningAgent {
             OperatorAction::Prune { patterns, keep, shown } => {
                 self.use_up(command)?;
                 let listed = self.list_remnants(patterns)?;
-                if self.deploys().state().trial.is_some() {
+                if self.deploys.state().trial.is_some() {
                     // Going back would restore the ledger.
                     return Err(
                         "it has a version on trial: try again when `mgmt deploy status` shows its end".to_owned()
                     );
-                } else if !shown.contains(&listed.digest(self.hostname(), *keep)) {
+                } else if !shown.contains(&listed.digest(&self.hostname, *keep)) {
                     return Err("its remnants have changed since they were listed: try again".to_owned());
                 }
                 self.prune_for(&by, listed.request(patterns, *keep))
@@ -202,10 +203,10 @@ impl dyn RunningAgent {
 
     /// Saves that a command has been carried out, so that a restart does not let anybody repeat it.
     fn use_up(&self, command: &Signed<OperatorCommand>) -> Result<(), String> {
-        if self.deploys().state().commands.contains_key(&command.hash()) {
+        if self.deploys.state().commands.contains_key(&command.hash()) {
             return Err("this signed command was carried out before the agent started again".to_owned());
         }
-        let saved = self.deploys().update(|state| {
+        let saved = self.deploys.update(|state| {
             state.commands.retain(|_, time_ms| still_counts(*time_ms));
             state.commands.insert(command.hash(), command.time_ms);
         });
@@ -214,20 +215,20 @@ impl dyn RunningAgent {
 
     fn list_remnants(&self, patterns: &[String]) -> Result<PruneAnswer, String> {
         let list = |only| {
-            block_in_place(|| PruneRequest::listing(patterns).enter(&self.pruner().file, only, self.host()))
+            block_in_place(|| PruneRequest::listing(patterns).enter(&self.pruner.file, only, &self.host))
                 .map_err(|failure| failure.message)
         };
-        let graph = self.pruner().graph();
+        let graph = self.pruner.graph();
         let own = if graph.is_some() { list(graph)? } else { Vec::new() };
         let of_other_graphs = list(None)?.iter().filter(|it| Some(it.graph) != graph).count();
         Ok(PruneAnswer { of_other_graphs, ..PruneAnswer::listing_within(own, REMNANTS_BYTES_MAX) })
     }
 
     async fn prune_for(&self, operator: &str, request: PruneRequest) -> Result<PruneAnswer, Failure> {
-        let graph = self.pruner().graph();
-        let enter = |request: &PruneRequest| block_in_place(|| request.enter(&self.pruner().file, graph, self.host()));
+        let graph = self.pruner.graph();
+        let enter = |request: &PruneRequest| block_in_place(|| request.enter(&self.pruner.file, graph, &self.host));
         let remnants = enter(&request)?;
-        remnants.iter().for_each(|it| self.history().push(request.history_entry(it, operator)));
+        remnants.iter().for_each(|it| self.records.history.push(request.history_entry(it, operator)));
         let progress = self.prune_now().await?;
         let problems = if request.step == PruneStep::Prune { progress.problems } else { Vec::new() };
         let mut answer =
@@ -263,8 +264,8 @@ impl dyn RunningAgent {
             pauses.extend(new.iter().cloned());
             changed = if is_resume { ended } else { new };
         };
-        block_in_place(|| self.pause_file().change(change)).map_err(|failure| failure.message)?;
-        block_in_place(|| self.review_pauses());
+        block_in_place(|| self.pauses.file.change(change)).map_err(|failure| failure.message)?;
+        block_in_place(|| self.pauses.review_and_announce());
         for pause in &changed {
             let note = HistoryEntry::note(
                 event,
@@ -273,7 +274,7 @@ impl dyn RunningAgent {
                     pause.message.as_ref().map_or(String::new(), |message| format!(": {message}"))
                 ),
             );
-            self.history().push(HistoryEntry {
+            self.records.history.push(HistoryEntry {
                 resource: Some(pause.target.to_string()),
                 paths: Some(pause.paths()),
                 by: Some(by.to_owned()),

@@ -27,8 +27,8 @@ use crate::deploy::records::{
 };
 use crate::deploy::signed::manifest::DeployManifest;
 use crate::deploy::signed::text::Signed;
-use crate::deploy::tasks::agent::RunningAgent;
 use crate::obeyed_site::ObeyedSite;
+use crate::run::control_handler::AgentControlHandler;
 
 /// The least time between two rounds, whatever the store does.
 const ROUND_INTERVAL: Duration = Duration::from_millis(20);
@@ -41,7 +41,7 @@ const MISSED_SITE: &str = "this host obeys no site, but the one that it replaces
 
 /// The host's side of the store.
 pub(super) struct SiteFollower {
-    pub(super) control: Arc<dyn RunningAgent>,
+    pub(super) control: Arc<AgentControlHandler>,
     /// The node and the revision at which the last offer was read.
     read_at: Option<(std::sync::Weak<Node>, Revision)>,
     /// When something that has failed is to be tried again.
@@ -78,18 +78,18 @@ impl HostDeploys {
 }
 
 impl SiteFollower {
-    pub(super) fn new(control: Arc<dyn RunningAgent>) -> Self {
+    pub(super) fn new(control: Arc<AgentControlHandler>) -> Self {
         // The start of the agent has reported a file that cannot be read.
-        let pinned = control.deploys().directory.labels().ok().flatten().unwrap_or_default();
+        let pinned = control.deploys.directory.labels().ok().flatten().unwrap_or_default();
         Self { control, read_at: None, retry_after: None, pinned, late_failure: None }
     }
 
     /// What keeps the host from being good with the version that it runs.
     pub(super) fn lack(&self) -> Option<String> {
-        let lacking = self.control.deploys().state().lacking;
+        let lacking = self.control.deploys.state().lacking;
         let unproven =
             || self.late_failure.clone().unwrap_or_else(|| "what it lacked has come, and is being applied".to_owned());
-        self.control.graph_exchange().lack(&lacking).or_else(|| (!lacking.is_empty()).then(unproven))
+        self.control.exchange_report.graph_exchange().lack(&lacking).or_else(|| (!lacking.is_empty()).then(unproven))
     }
 
     fn retry_within(&mut self, delay: Option<Duration>) {
@@ -99,7 +99,7 @@ impl SiteFollower {
     /// Waits until the offer may have changed, and reads it. A host that takes no versions only keeps its labels.
     pub(super) async fn await_offer(&mut self, mut delay: Option<Duration>) -> Result<DeployEvent, Failure> {
         let control = Arc::clone(&self.control);
-        let deploys = control.deploys();
+        let deploys = &control.deploys;
         loop {
             self.retry_within(delay.take());
             self.wait_for_change().await;
@@ -138,7 +138,7 @@ impl SiteFollower {
     }
 
     async fn wait_for_change(&mut self) {
-        let (deploys, delay) = (self.control.deploys(), self.retry_after.take());
+        let (deploys, delay) = (&self.control.deploys, self.retry_after.take());
         let Some((node, revision)) = self.read_at.take().and_then(|(node, at)| Some((node.upgrade()?, at))) else {
             return;
         };
@@ -156,11 +156,11 @@ impl SiteFollower {
 
     /// Tries again to restore what going back could not. A path that the graph manages has its rightful contents.
     fn retry_unrestored(&mut self) {
-        let (control, leftovers) = (&self.control, self.control.deploys().directory.leftovers());
-        if !control.deploys().takes_versions {
+        let (control, leftovers) = (&self.control, self.control.deploys.directory.leftovers());
+        if !control.deploys.takes_versions {
             return;
         }
-        let (index, paused) = (control.index(), control.host().safety.paused_paths());
+        let (index, paused) = (control.records.index(), control.host.safety.paused_paths());
         let is_excluded = |path: &std::path::Path| {
             let manages = |resource: &crate::service::index::IndexedResource| {
                 resource.paths.iter().any(|own| own == path || (resource.members.is_some() && path.starts_with(own)))
@@ -173,7 +173,7 @@ impl SiteFollower {
             block_in_place(|| Ok::<_, std::io::Error>((leftovers.retry(&is_excluded)?, leftovers.unrestored()?)));
         for path in result.iter().flat_map(|(restored, _)| restored) {
             tracing::info!("deploy: {path:?} is restored now");
-            control.note("deploy", format!("{} is restored now", path.display()));
+            control.records.note("deploy", format!("{} is restored now", path.display()));
         }
         control.set_warning("unrestored", result.as_ref().err().map(|error| format!("cannot restore again: {error}")));
         self.retry_within((!result.is_ok_and(|(_, left)| left.is_empty())).then_some(LEFTOVER_INTERVAL));
@@ -196,7 +196,7 @@ impl SiteFollower {
 
     /// Saves the labels that the host is given. Returns whether the store knows the host.
     async fn follow_labels(&mut self, node: &Node, site: Option<&ObeyedSite>) -> Result<bool, Failure> {
-        let (deploys, host) = (self.control.deploys(), node.host.name.as_str());
+        let (deploys, host) = (&self.control.deploys, node.host.name.as_str());
         let known = block_in_place(|| deploys.directory.labels())?.unwrap_or_default();
         let (mut pinned, peer) = (known.clone(), node.host.peer.to_string());
         let commands = node.store.read(|keyspace| {
@@ -222,7 +222,7 @@ impl SiteFollower {
         if pinned.labels != known.labels {
             let text = format!("labels: {}, before: {}", label_list(&pinned.labels), label_list(&known.labels));
             tracing::info!("{}", Escaped(&text));
-            self.control.note("deploy", text);
+            self.control.records.note("deploy", text);
             let labels = deploys.own_labels.clone().into_iter().chain(pinned.labels.clone()).collect();
             drop(deploys.switch(SiteSwitch::Labels(labels)).await);
         }
@@ -232,7 +232,7 @@ impl SiteFollower {
 
     /// Fetches the version that is to run again if its files are damaged. Returns when to try once more.
     async fn repair_files(&self, node: &Node) -> Option<Duration> {
-        let deploys = self.control.deploys();
+        let deploys = &self.control.deploys;
         let damaged = deploys.state().runs.filter(|_| locked(&deploys.damage).is_some());
         if let Some(manifest) = damaged
             && fetch_bundle(node, &deploys.blobs, manifest.files).await.is_ok()
@@ -249,7 +249,7 @@ impl SiteFollower {
 
     /// Reports, with this about a version that the host has not tried.
     pub(super) async fn report_offer(&mut self, offer: Option<OfferReport>) {
-        let deploys = self.control.deploys();
+        let deploys = &self.control.deploys;
         let before = std::mem::replace(&mut *locked(&deploys.offer), offer.clone());
         if let Some(report) = offer.as_ref().filter(|report| report.stage == HostStage::Waits && offer != before) {
             tracing::warn!("deploy: version {} waits: {}", report.number, Escaped(&report.why));
@@ -262,13 +262,11 @@ impl SiteFollower {
 
     pub(super) async fn plan(&self, manifest: &Signed<DeployManifest>) -> OfferReport {
         let plan = async {
-            let node = &self.control.deploys().mesh.node().ok_or("it takes no part in the mesh now")?;
+            let node = &self.control.deploys.mesh.node().ok_or("it takes no part in the mesh now")?;
             if let Some(why) = self.control.standstill() {
                 return Err(why);
             }
-            fetch_bundle(node, &self.control.deploys().blobs, manifest.files)
-                .await
-                .map_err(|failure| failure.message)?;
+            fetch_bundle(node, &self.control.deploys.blobs, manifest.files).await.map_err(|failure| failure.message)?;
             let plan = self
                 .control
                 .plan_version(manifest.files, manifest.fingerprints(), false)
@@ -291,7 +289,7 @@ impl SiteFollower {
     }
 
     fn own_report(&self, node: &Node, site: ContentHash) -> HostReport {
-        let deploys = self.control.deploys();
+        let deploys = &self.control.deploys;
         let standing = HostStanding {
             labels: self.control.options().site.facts.labels,
             pinned: PinnedLabels { peer: node.host.peer.to_string(), ..self.pinned.clone() },

@@ -24,10 +24,10 @@ use crate::deploy::host::labels::change_labels;
 use crate::deploy::messages::{HostPlan, PlannedLine, PlannedOutcome};
 use crate::deploy::signed::command::LabelChanges;
 use crate::deploy::signed::manifest::BundleId;
-use crate::deploy::tasks::agent::RunningAgent;
 use crate::kinds::{KINDS, is_command};
 use crate::plan::{EarlierRuns, PlanAnswer, PlannedResult, plan_graph};
 use crate::prune::{self, Occasion, Operator, PruneOptions, RemnantList};
+use crate::run::control_handler::AgentControlHandler;
 use crate::service::index::HostIndex;
 use crate::service::pauses::paused_vertices;
 use crate::service::selector::ResourceSelector;
@@ -89,25 +89,25 @@ impl HostPlan {
     }
 }
 
-impl dyn RunningAgent {
+impl AgentControlHandler {
     /// Why this host changes nothing at all now.
     pub(super) fn standstill(&self) -> Option<String> {
-        let pauses = self.pauses_in_force();
+        let pauses = self.pauses.in_force();
         let pause = pauses.iter().find(|pause| pause.target == ResourceSelector::Everything);
         pause
             .map(ToString::to_string)
-            .or_else(|| self.why_unreadable())
-            .or_else(|| self.host().noop.then(|| "it runs with `noop`".to_owned()))
+            .or_else(|| self.pauses.state().problem())
+            .or_else(|| self.host.noop.then(|| "it runs with `noop`".to_owned()))
     }
 
     /// The plan for the graph that runs. Guards run, as they do at any event.
     pub(super) async fn plan_present(&self) -> HostPlan {
-        let _planning = self.deploys().planning.lock().await;
-        let (index, exchange) = (self.index(), self.graph_exchange());
-        let graph = self.engine().graph();
+        let _planning = self.deploys.planning.lock().await;
+        let (index, exchange) = (self.records.index(), self.exchange_report.graph_exchange());
+        let graph = self.engine.graph();
         self.plan_graph(&PlannedGraph { graph: &graph, index: &index, exchange: &exchange, changed: None }, true)
             .await
-            .with_remnants(&block_in_place(|| self.pruner().remnants()))
+            .with_remnants(&block_in_place(|| self.pruner.remnants()))
     }
 
     /// The plan for a version whose files are here. `keys` are the fingerprints of its operators.
@@ -124,11 +124,11 @@ impl dyn RunningAgent {
 
     /// The plan for the graph that runs, with other labels.
     pub(super) async fn plan_labels(&self, changes: &LabelChanges) -> Result<HostPlan, Failure> {
-        let (mut labels, mut options) = (self.deploys().directory.labels()?.unwrap_or_default().labels, self.options());
+        let (mut labels, mut options) = (self.deploys.directory.labels()?.unwrap_or_default().labels, self.options());
         change_labels(&mut labels, changes);
-        options.site.facts.labels = self.deploys().own_labels.clone().into_iter().chain(labels).collect();
+        options.site.facts.labels = self.deploys.own_labels.clone().into_iter().chain(labels).collect();
         let given = self.prune_options(PruneOptions { occasion: Occasion::Labels, ..PruneOptions::default() });
-        self.plan_files(self.deploys().state().active().map(|manifest| manifest.files), options, given, false).await
+        self.plan_files(self.deploys.state().active().map(|manifest| manifest.files), options, given, false).await
     }
 
     /// Without files, it plans the host's own graph.
@@ -139,27 +139,25 @@ impl dyn RunningAgent {
         given: PruneOptions,
         guards: bool,
     ) -> Result<HostPlan, Failure> {
-        let (_planning, directory) = (self.deploys().planning.lock().await, &self.deploys().directory);
+        let (_planning, directory) = (self.deploys.planning.lock().await, &self.deploys.directory);
         let unusable = |error| Failure::path("unpack the version in", &directory.path("scratch"), &error);
         let scratch = directory.scratch().map_err(unusable)?;
         let top = scratch.path().join("site");
-        let unpacked = bundle.map(|bundle| block_in_place(|| self.deploys().blobs.unpack(bundle, &top))).transpose();
-        let choice =
-            unpacked.map_err(unusable)?.map_or_else(|| self.deploys().own_graph.clone(), GraphChoice::unpacked);
+        let unpacked = bundle.map(|bundle| block_in_place(|| self.deploys.blobs.unpack(bundle, &top))).transpose();
+        let choice = unpacked.map_err(unusable)?.map_or_else(|| self.deploys.own_graph.clone(), GraphChoice::unpacked);
         choice.point(&mut options);
         let absolute = |path: &Path| std::path::absolute(path).unwrap_or_default().display().to_string();
         options.site.later_move = Some([absolute(&top), absolute(&directory.path("site"))]);
-        let known = self.deploys().exchange.status().exports.known;
+        let known = self.deploys.exchange.status().exports.known;
         let mut site = choice.source.open();
-        let mut assembled = block_in_place(|| assemble::assemble(&mut site, &options, &known, KINDS, self.host()));
+        let mut assembled = block_in_place(|| assemble::assemble(&mut site, &options, &known, KINDS, &self.host));
         let graph = site.path().and_then(|path| path.strip_prefix(absolute(&top)).ok());
         let given = PruneOptions {
             applied_as: graph.map(|it| Path::new(&absolute(&directory.path("site"))).join(it)),
             ..given
         };
-        let remnants = block_in_place(|| {
-            prune::plan(&self.pruner().file, &mut assembled, (&site, &options), self.host(), &given)
-        })?;
+        let remnants =
+            block_in_place(|| prune::plan(&self.pruner.file, &mut assembled, (&site, &options), &self.host, &given))?;
         let mut plan = match &assembled.graph {
             Some(graph) => {
                 let index = HostIndex::new(
@@ -167,7 +165,7 @@ impl dyn RunningAgent {
                     assembled.relations.into_iter().zip(std::iter::repeat(String::new())),
                     &assembled.exchange,
                 );
-                let files = || bundle.map_or_else(Vec::new, |it| block_in_place(|| self.deploys().changed_files(it)));
+                let files = || bundle.map_or_else(Vec::new, |it| block_in_place(|| self.deploys.changed_files(it)));
                 let changed = Some(&self.redeclared(graph) | &index.inputs.readers_of(&top, files));
                 self.plan_graph(&PlannedGraph { graph, index: &index, exchange: &assembled.exchange, changed }, guards)
                     .await
@@ -196,7 +194,7 @@ impl dyn RunningAgent {
 
     /// The resources that are new or declared differently. Their built forms would differ by the place of the site.
     fn redeclared(&self, graph: &Graph) -> BTreeSet<Id> {
-        let running = self.engine().graph();
+        let running = self.engine.graph();
         let is_known = |new: &Vertex| {
             running.number(&new.id).map(|number| &running.vertices()[number]).is_some_and(|old| {
                 let has_digest = new.declaration != DeclarationDigest::default();
@@ -209,7 +207,7 @@ impl dyn RunningAgent {
 
     async fn plan_graph(&self, planned: &PlannedGraph<'_>, guards: bool) -> HostPlan {
         let (&PlannedGraph { graph, index, exchange, .. }, is_new) = (planned, planned.changed.is_some());
-        let (difference, snapshot) = (diff_graphs(&self.engine().graph(), graph), self.engine().snapshot());
+        let (difference, snapshot) = (diff_graphs(&self.engine.graph(), graph), self.engine.snapshot());
         let kept =
             graph.vertices().iter().zip(&difference.vertices).filter(|(_, diff)| matches!(diff, VertexDiff::Kept(_)));
         let kept: BTreeSet<Id> = kept.map(|(vertex, _)| vertex.id.clone()).collect();
@@ -218,14 +216,14 @@ impl dyn RunningAgent {
         let unwell: BTreeSet<_> = present.iter().filter(|(_, facts)| facts.is_wrong()).map(|(id, _)| *id).collect();
         let settled =
             kept.iter().filter(|id| is_command(graph, id) && (is_new || !unwell.contains(id))).cloned().collect();
-        let (failures, refreshes) = (self.engine().failed_repairs(), BTreeSet::new());
+        let (failures, refreshes) = (self.engine.failed_repairs(), BTreeSet::new());
         let earlier = EarlierRuns { refreshes, failures, kept: Some(kept.clone()), settled, has_restore_point: is_new };
         let results = plan_graph(graph, guards, &earlier).await;
-        let forecast = planned.forecast(&results, &present, &self.deploys().state().baseline(present.values()));
+        let forecast = planned.forecast(&results, &present, &self.deploys.state().baseline(present.values()));
         let verdict = verdict(&forecast, Consumer::Trial);
         let [untried, lacking] = [Grade::Untried, Grade::Unmet]
             .map(|grade| verdict.resources_with(grade).map(|it| it.name.clone()).collect::<BTreeSet<_>>());
-        let is_postponed = |id: &Id| self.is_paused(id) || present[id].reason == Some(Reason::UpgradeHold);
+        let is_postponed = |id: &Id| self.pauses.is_paused(id) || present[id].reason == Some(Reason::UpgradeHold);
         let mut lines = Vec::new();
         for number in graph.order() {
             let (Vertex { id, resource, .. }, result) = (&graph.vertices()[number], &results[number]);
@@ -264,12 +262,12 @@ impl dyn RunningAgent {
             untried: untried.iter().collect(),
             has_forecast: true,
             warnings: earlier.warnings(graph, &results).into_iter().take(NAMES_MAX).collect(),
-            ..HostPlan::of_lines(lines, self.hostname(), LINES_MAX)
+            ..HostPlan::of_lines(lines, &self.hostname, LINES_MAX)
         }
     }
 
     fn paused_change(&self, changed: &[&Id], index: &HostIndex) -> Option<String> {
-        self.pauses_in_force().iter().find_map(|pause| {
+        self.pauses.in_force().iter().find_map(|pause| {
             let paused = paused_vertices(std::slice::from_ref(pause), index);
             changed.iter().find(|id| paused.contains(id)).map(|id| format!("{id} is {pause}"))
         })
@@ -283,8 +281,8 @@ impl dyn RunningAgent {
             .flat_map(|resource| &resource.paths)
             .map(|path| size(path))
             .sum();
-        let program = self.deploys().rescue.as_ref().map_or(0, |rescue| size(&rescue.program));
-        let (directory, needed) = (self.deploys().directory.path(""), copies + program + ROOM_BYTES_MIN);
+        let program = self.deploys.rescue.as_ref().map_or(0, |rescue| size(&rescue.program));
+        let (directory, needed) = (self.deploys.directory.path(""), copies + program + ROOM_BYTES_MIN);
         let free = rustix::fs::statvfs(&directory).map_or(u64::MAX, |disk| disk.f_bavail.saturating_mul(disk.f_frsize));
         (free < needed).then(|| {
             format!("{} has {} MiB free, and going back needs {}", directory.display(), free >> 20, needed >> 20)
@@ -293,7 +291,7 @@ impl dyn RunningAgent {
 
     /// The kinds of exports, and the keys, that other hosts would get differently.
     fn changed_shares(&self, new: &GraphExchange) -> BTreeSet<String> {
-        let old = self.graph_exchange();
+        let old = self.exchange_report.graph_exchange();
         let mut shares = BTreeSet::new();
         for (one, other) in [(&*old, new), (new, &*old)] {
             let differing =

@@ -17,6 +17,7 @@ use mgmt_engine::reason::Reason;
 use mgmt_engine::report::VertexState;
 use mgmt_engine::resource::{Cause, CheckEffect};
 use mgmt_host::system::tools::Tool;
+use mgmt_mesh::queries::server::StatusProvider as _;
 use mgmt_resources::traits::Subject;
 use tokio::task::block_in_place;
 use tokio::time::{Instant, sleep};
@@ -34,8 +35,8 @@ use crate::deploy::records::{HostStage, OfferReport};
 use crate::deploy::signed::keys::KeyRight;
 use crate::deploy::signed::manifest::{CheckTime, DeployManifest};
 use crate::deploy::signed::text::Signed;
-use crate::deploy::tasks::agent::RunningAgent;
 use crate::kinds::subject_of;
+use crate::run::control_handler::AgentControlHandler;
 use crate::service::selector::ResourceSelector;
 
 use super::follower::SiteFollower;
@@ -53,7 +54,7 @@ const OLD_GRAPH_WAIT: Duration = Duration::from_secs(30);
 
 /// The host as the machine acts on it.
 struct TrialHost {
-    control: Arc<dyn RunningAgent>,
+    control: Arc<AgentControlHandler>,
     follower: SiteFollower,
     /// The number of repairs before the trial, if this process has begun it.
     changes_before: Option<u64>,
@@ -68,8 +69,8 @@ struct TrialHost {
 }
 
 /// Runs until it is dropped.
-pub(super) async fn run_machine(control: Arc<dyn RunningAgent>) {
-    let (start, mut event, mut machine) = (Instant::now(), DeployEvent::Done, DeployMachine::new(control.hostname()));
+pub(super) async fn run_machine(control: Arc<AgentControlHandler>) {
+    let (start, mut event, mut machine) = (Instant::now(), DeployEvent::Done, DeployMachine::new(&control.hostname));
     let mut host = TrialHost {
         control: Arc::clone(&control),
         follower: SiteFollower::new(Arc::clone(&control)),
@@ -81,8 +82,7 @@ pub(super) async fn run_machine(control: Arc<dyn RunningAgent>) {
         reached: None,
     };
     loop {
-        let state =
-            if control.deploys().takes_versions { control.deploys().state() } else { HostDeployState::default() };
+        let state = if control.deploys.takes_versions { control.deploys.state() } else { HostDeployState::default() };
         let actions = machine.handle(event, &state, DeployMoment { elapsed: start.elapsed(), unix_ms: unix_ms() });
         event = DeployEvent::Done;
         for action in actions {
@@ -113,7 +113,7 @@ async fn run_checks(checks: &[String]) -> Result<(), String> {
 impl TrialHost {
     async fn perform(&mut self, action: DeployAction) -> Result<DeployEvent, Failure> {
         let control = Arc::clone(&self.control);
-        let (deploys, safety, directory) = (control.deploys(), &control.host().safety, &control.deploys().directory);
+        let (deploys, safety, directory) = (&control.deploys, &control.host.safety, &control.deploys.directory);
         let on_disk = |change: &dyn Fn() -> std::io::Result<()>| {
             block_in_place(change).map_err(|error| Failure::path("write", &directory.path(RESTORE_POINT), &error))
         };
@@ -165,7 +165,7 @@ impl TrialHost {
             }
             DeployAction::StopRepairs => self.stop_repairs(&trial()).await,
             DeployAction::Restore => {
-                let pauses = control.pauses_in_force();
+                let pauses = control.pauses.in_force();
                 deploys.restore(&pauses).await?;
             }
             DeployAction::LoadEarlier => self.load_earlier().await?,
@@ -179,7 +179,7 @@ impl TrialHost {
 
     /// Writes a step that was made into the log and the history.
     fn announce(&self, change: &StateChange) {
-        let state = self.control.deploys().state();
+        let state = self.control.deploys.state();
         let Some(OfferReport { number, why, untried, .. }) = &state.tried else { return };
         let text = match change {
             StateChange::Begin(begun) => {
@@ -194,29 +194,29 @@ impl TrialHost {
                 None => format!("version {number} is good; untried: {}", some_of(&untried.names)),
             },
             StateChange::FinishReturn => {
-                self.control.note_refusal("deploy", &format!("went back from version {number} {why}"));
+                self.control.records.note_refusal("deploy", &format!("went back from version {number} {why}"));
                 return tracing::info!("deploy: version {number} is refused from now on, unless it is done");
             }
             _ => return,
         };
         tracing::info!("deploy: {}", Escaped(&text));
-        self.control.note("deploy", text);
+        self.control.records.note("deploy", text);
     }
 
     /// Their own interval may be longer than the soak. The next sample finds them busy, or has their results.
     fn repeat_health_checks(&self) {
-        let graph = self.control.engine().graph();
+        let graph = self.control.engine.graph();
         let observes = |number: usize| graph.vertices()[number].resource.traits().check_effect == CheckEffect::Observes;
-        self.control.engine().recheck(|id, _| graph.number(id).is_some_and(observes));
+        self.control.engine.recheck(|id, _| graph.number(id).is_some_and(observes));
     }
 
     async fn run_checks(&self, manifest: &DeployManifest, time: CheckTime) -> Result<(), String> {
         let labels = self.control.options().site.facts.labels;
-        run_checks(&manifest.policy.checks_for(self.control.hostname(), &labels, time)).await
+        run_checks(&manifest.policy.checks_for(&self.control.hostname, &labels, time)).await
     }
 
     async fn probe(&self, trial: &VersionTrial) -> DeployEvent {
-        let node = self.control.deploys().mesh.node();
+        let node = self.control.deploys.mesh.node();
         let (ports, mesh) =
             tokio::join!(probe(node.as_deref(), trial), closed_mesh_port(node.as_deref(), &trial.baseline));
         DeployEvent::Probed(ports, mesh)
@@ -229,7 +229,7 @@ impl TrialHost {
         report: &OfferReport,
         offer: &SiteOffer,
     ) -> Result<Option<TrialBaseline>, Failure> {
-        let (control, deploys) = (&self.control, self.control.deploys());
+        let (control, deploys) = (&self.control, &self.control.deploys);
         self.run_checks(manifest, CheckTime::BeforeChange).await.map_err(|why| {
             let remedy = "repair that, give the check `before: false`, or deploy with --no-checks";
             Failure::new(Exit::Failed, format!("{why} already: {remedy}"))
@@ -257,9 +257,10 @@ impl TrialHost {
 
     /// Ends the wait for secrets and files when they have come, and the host would pass its trial with them.
     async fn judge_arrivals(&mut self) -> Result<(), Failure> {
-        let (control, state) = (&self.control, self.control.deploys().state());
+        let (control, state) = (&self.control, self.control.deploys.state());
         self.follower.late_failure = None;
-        let has_all = !state.lacking.is_empty() && control.graph_exchange().lack(&state.lacking).is_none();
+        let has_all =
+            !state.lacking.is_empty() && control.exchange_report.graph_exchange().lack(&state.lacking).is_none();
         let Some(manifest) = state.runs.filter(|_| has_all) else { return Ok(()) };
         let facts = self.facts(&state.last_baseline.unwrap_or_default(), &[]);
         let verdict = verdict(&facts, Consumer::Trial);
@@ -271,25 +272,26 @@ impl TrialHost {
             self.follower.late_failure = Some(why);
         } else {
             let untried = verdict.resources_with(Grade::Untried).map(|it| &it.name).collect();
-            control.deploys().save(&StateChange::EndLack(untried))?;
-            control.note("deploy", format!("version {} is good now", manifest.number));
+            control.deploys.save(&StateChange::EndLack(untried))?;
+            control.records.note("deploy", format!("version {} is good now", manifest.number));
         }
         Ok(())
     }
 
     async fn load_trial(&mut self, manifest: &Signed<DeployManifest>) -> DeployEvent {
-        let (control, old_graph) = (&self.control, self.control.engine().graph());
-        self.changes_before = Some(control.changes());
-        let loaded = control.deploys().switch(SiteSwitch::Load(Some((manifest.files, manifest.number)))).await;
-        let graph = control.engine().graph();
+        let (control, old_graph) = (&self.control, self.control.engine.graph());
+        self.changes_before = Some(control.counters.changes());
+        let loaded = control.deploys.switch(SiteSwitch::Load(Some((manifest.files, manifest.number)))).await;
+        let graph = control.engine.graph();
         let differences = graph.vertices().iter().zip(diff_graphs(&old_graph, &graph).vertices);
         // The stand-ins of two declarations that wait for the same value are equal.
         let declared = |id| old_graph.number(id).map(|number| old_graph.vertices()[number].declaration);
         let changed = differences
             .filter(|(new, diff)| !matches!(diff, VertexDiff::Kept(_)) || declared(&new.id) != Some(new.declaration));
         let changed: BTreeSet<_> = changed.map(|(vertex, _)| vertex.id.to_string()).collect();
-        let files = || block_in_place(|| control.deploys().changed_files(manifest.files));
-        self.with_new_sources = control.index().inputs.readers_of(&control.deploys().directory.path("site"), files);
+        let files = || block_in_place(|| control.deploys.changed_files(manifest.files));
+        self.with_new_sources =
+            control.records.index().inputs.readers_of(&control.deploys.directory.path("site"), files);
         self.with_new_sources.retain(|id| !changed.contains(&id.to_string()));
         DeployEvent::Loaded { changed, problem: loaded.err() }
     }
@@ -298,7 +300,7 @@ impl TrialHost {
         if !delay.is_zero() {
             sleep(delay.max((self.sample_cost * SAMPLE_REST.0).min(SAMPLE_REST.1))).await;
         }
-        let (control, deploys) = (&self.control, self.control.deploys());
+        let (control, deploys) = (&self.control, &self.control.deploys);
         let mut sample = TrialSample { login: deploys.logins.verdict(trial.manifest.hash()), ..TrialSample::default() };
         if let Some((node, site)) =
             deploys.mesh.node().zip(deploys.obedience()).filter(|_| Instant::now() >= self.report_at)
@@ -308,7 +310,7 @@ impl TrialHost {
                 self.report_at = Instant::now() + REPORT_INTERVAL;
             }
         }
-        let (start, index) = (Instant::now(), control.index());
+        let (start, index) = (Instant::now(), control.records.index());
         let facts = self.facts(&trial.baseline, &trial.manifest.removals);
         let refusal = verdict(&facts, Consumer::Trial).conditions_with(Grade::Critical).next().map(ToString::to_string);
         sample.refusal = locked(&deploys.damage).clone().or(refusal);
@@ -333,7 +335,7 @@ impl TrialHost {
 
     /// Returns whether the service is about to start again. A program that is not usable is replaced by the old one.
     async fn check_program(&self) -> Result<bool, String> {
-        let deploys = self.control.deploys();
+        let deploys = &self.control.deploys;
         deploys.switch(SiteSwitch::CheckProgram).await.map_err(|why| {
             match deploys.rescue.as_ref().map(|rescue| block_in_place(|| rescue.restore_program())) {
                 Some(Err(failure)) => format!("{why}; {}", failure.message),
@@ -343,12 +345,12 @@ impl TrialHost {
     }
 
     fn has_changed(&self) -> bool {
-        self.changes_before != Some(self.control.changes())
+        self.changes_before != Some(self.control.counters.changes())
     }
 
     /// Also gives the consent to these removals.
     fn facts(&self, baseline: &TrialBaseline, removals: &[String]) -> HealthFacts {
-        let (index, mut resources) = (self.control.index(), Vec::new());
+        let (index, mut resources) = (self.control.records.index(), Vec::new());
         for vertex in self.control.snapshot().vertices {
             let Some(mut facts) = ResourceFacts::of_vertex(&vertex) else { continue };
             let is_new = (!facts.is_tried && !baseline.untried.contains(&facts.name))
@@ -373,27 +375,27 @@ impl TrialHost {
         let facts = self.facts(&trial.baseline, &trial.manifest.removals);
         let failed: BTreeSet<_> =
             verdict(&facts, Consumer::Trial).resources_with(Grade::Critical).map(|it| &it.name).collect();
-        self.control.engine().recheck(|id, _| failed.contains(&id.to_string()));
+        self.control.engine.recheck(|id, _| failed.contains(&id.to_string()));
     }
 
     fn is_all_paused(&self) -> bool {
-        self.control.pauses_in_force().iter().any(|pause| pause.target == ResourceSelector::Everything)
+        self.control.pauses.in_force().iter().any(|pause| pause.target == ResourceSelector::Everything)
     }
 
     /// Returns whether the consent is stored.
     fn accept_removal(&self, resource: &str) -> bool {
-        let Some(guard) = &self.control.host().safety.removals else { return false };
+        let Some(guard) = &self.control.host.safety.removals else { return false };
         let result = block_in_place(|| {
             guard.held()?.iter().filter(|held| held.resource == resource).try_for_each(|held| guard.accept(held))
         });
-        self.control.recheck_held();
+        self.control.pauses.recheck_held();
         result
             .inspect_err(|error| tracing::warn!("deploy: cannot accept the removals of {}: {error}", Escaped(resource)))
             .is_ok()
     }
 
     async fn stop_repairs(&self, trial: &VersionTrial) {
-        let deploys = self.control.deploys();
+        let deploys = &self.control.deploys;
         let why = deploys.state().tried.map(|offer| offer.why).unwrap_or_default();
         tracing::error!("deploy: going back from version {} {}", trial.manifest.number, Escaped(&why));
         *locked(&deploys.offer) = None;
@@ -408,7 +410,7 @@ impl TrialHost {
     }
 
     async fn load_earlier(&self) -> Result<(), Failure> {
-        let (deploys, safety) = (self.control.deploys(), &self.control.host().safety);
+        let (deploys, safety) = (&self.control.deploys, &self.control.host.safety);
         safety.set_repeats_no_commands(deploys.state().trusts_earlier_commands());
         let old = deploys.state().runs.map(|manifest| (manifest.files, manifest.number));
         // The version may have changed the settings, which stop all repairs while they are wrong.
@@ -423,7 +425,7 @@ impl TrialHost {
     }
 
     async fn wait_until_idle(&self, limit: Duration) {
-        let (deadline, engine) = (Instant::now() + limit, self.control.engine());
+        let (deadline, engine) = (Instant::now() + limit, &self.control.engine);
         while (engine.convergence().0.is_none() || !engine.working().is_empty()) && Instant::now() < deadline {
             sleep(IDLE_POLL_INTERVAL).await;
         }

@@ -6,9 +6,9 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::feeder::budget::PollBudget;
@@ -29,11 +29,6 @@ pub(crate) mod turns;
 const HOST_LOAD_MAX: usize = 512;
 /// The same for all hosts.
 const LOAD_MAX: usize = 16_384;
-
-/// Locks state that is consistent between any two statements.
-pub(crate) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 /// The part of a replica that serves attached hosts.
 pub(crate) struct FeederState<G: Platform> {
@@ -80,7 +75,7 @@ impl<G: Platform> FeederState<G> {
 
     /// Counts a request until the result is dropped; `None` if there is no room for it.
     pub(crate) fn admit(&self, peer: PeerId, weight: usize) -> Option<FeederLoad<'_, G>> {
-        let (total, by_host) = &mut *locked(&self.load);
+        let (total, by_host) = &mut *self.load.lock();
         if *total >= LOAD_MAX || by_host.get(&peer).is_some_and(|own| *own >= HOST_LOAD_MAX) {
             return None;
         }
@@ -96,7 +91,7 @@ pub(crate) struct FeederLoad<'a, G: Platform>(&'a FeederState<G>, PeerId, usize)
 impl<G: Platform> Drop for FeederLoad<'_, G> {
     fn drop(&mut self) {
         let Self(feeder, peer, weight) = *self;
-        let (total, by_host) = &mut *locked(&feeder.load);
+        let (total, by_host) = &mut *feeder.load.lock();
         *total -= weight;
         if let Some(own) = by_host.remove(&peer).filter(|own| *own > weight) {
             by_host.insert(peer, own - weight);

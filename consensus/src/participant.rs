@@ -4,7 +4,7 @@
 //! sessions, leases and watches.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -12,9 +12,9 @@ use futures_util::StreamExt as _;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use openraft::AsyncRuntime as _;
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use crate::feeder::locked;
 use crate::feeder::mark::{MARK_INTERVAL, QuorumMark, Stopwatch};
 use crate::identity::{self, IdentityFile, PeerId, PeerIdentity, RaftId};
 use crate::limits::GATHER_HOSTS_MAX;
@@ -98,7 +98,7 @@ pub struct FeedStatus {
 
 impl<G: Platform, M: StateMachine> Participant<G, M> {
     fn role(&self) -> ParticipantRole<G, M> {
-        match &*locked(&self.0.role) {
+        match &*self.0.role.lock() {
             ParticipantRole::Member(replica) => ParticipantRole::Member(replica.clone()),
             ParticipantRole::Attached(attachment) => ParticipantRole::Attached(attachment.clone()),
         }
@@ -213,7 +213,7 @@ impl<G: Platform, M: StateMachine> Participant<G, M> {
     /// Why it has stopped because of a fault, if it has.
     #[must_use]
     pub fn fault(&self) -> Option<String> {
-        locked(&self.0.fault).clone().or_else(|| self.group()?.fault())
+        self.0.fault.lock().clone().or_else(|| self.group()?.fault())
     }
 
     /// Milliseconds since it started: a monotonic clock.
@@ -395,7 +395,7 @@ impl<G: Platform, M: StateMachine> Participant<G, M> {
             () = self.0.stop_requested.notified() => {}
             fault = self.change_roles(&shadow) => {
                 tracing::error!(%fault, "this host no longer follows the log");
-                *locked(&self.0.fault) = Some(fault);
+                *self.0.fault.lock() = Some(fault);
                 self.0.changed.notify_waiters();
             }
         }
@@ -410,7 +410,7 @@ impl<G: Platform, M: StateMachine> Participant<G, M> {
             attachment.save().await;
         }
         self.0.startup.transport.close();
-        let passing = locked(&self.0.passing).take();
+        let passing = self.0.passing.lock().take();
         for replica in passing.into_iter().chain(self.group()) {
             replica.stop().await;
         }
@@ -441,8 +441,8 @@ impl<G: Platform, M: StateMachine> Participant<G, M> {
     }
 
     fn set_role(&self, role: ParticipantRole<G, M>) {
-        *locked(&self.0.passing) = self.group();
-        *locked(&self.0.role) = role;
+        *self.0.passing.lock() = self.group();
+        *self.0.role.lock() = role;
         self.0.changed.notify_waiters();
     }
 
@@ -489,12 +489,12 @@ impl<G: Platform, M: StateMachine> Participant<G, M> {
         let mut delay = Duration::ZERO;
         loop {
             let invited = async {
-                let former = locked(&self.0.passing).clone();
+                let former = self.0.passing.lock().clone();
                 if let Some(former) = former {
                     former.stop_log().await;
                     attachment.save().await;
                 }
-                *locked(&self.0.passing) = None;
+                *self.0.passing.lock() = None;
                 discard_member_files(startup, &attachment.identity).await.map_err(|error| error.to_string())?;
                 self.sleep(std::mem::replace(&mut delay, ENTER_DELAY)).await;
                 attachment
@@ -513,7 +513,7 @@ impl<G: Platform, M: StateMachine> Participant<G, M> {
             let successor = || attachment.state().machine.successor(shadow());
             match Box::pin(startup.join(cluster, &seeds, ENTER_TIMEOUT, None, &successor)).await {
                 Ok(replica) => {
-                    *locked(&self.0.passing) = Some(replica.clone());
+                    *self.0.passing.lock() = Some(replica.clone());
                     if self.wait_for_take_over(attachment, &replica).await? {
                         return Ok(replica);
                     }

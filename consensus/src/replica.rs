@@ -26,8 +26,8 @@ pub mod stored_state;
 
 use std::collections::BTreeSet;
 use std::pin::pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -35,10 +35,10 @@ use futures_util::future::{Either, select};
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::errors::{ClientWriteError, ForwardReason, ForwardToLeader, LinearizableReadError, RaftError};
 use openraft::{AsyncRuntime, Instant as _, Raft, ReadPolicy, ServerState};
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::autopilot::release::ReleaseRequests;
-use crate::feeder::locked;
 use crate::identity::{PeerId, PeerIdentity, RaftId};
 use crate::log_store::{DiskSpace, LogStore};
 use crate::machine::StateMachine;
@@ -415,7 +415,7 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
     /// Why this replica has stopped because of a fault, if it has.
     #[must_use]
     pub fn fault(&self) -> Option<String> {
-        self.0.fault.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.fault.lock().clone()
     }
 
     /// Whether this replica was stopped or has stopped because of a fault.
@@ -571,7 +571,7 @@ async fn housekeep<G: Platform, M: StateMachine>(replica: Replica<G, M>) {
     while !replica.0.stopping.load(Ordering::Relaxed) {
         if let Some(fault) = replica.find_fault() {
             tracing::error!(%fault, "this replica has stopped because of a fault");
-            *replica.0.fault.lock().unwrap_or_else(PoisonError::into_inner) = Some(fault);
+            *replica.0.fault.lock() = Some(fault);
             replica.stop().await;
             replica.0.failed.notify_waiters();
             return;
@@ -612,7 +612,7 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
     pub(crate) async fn stop_raft(&self) -> SnapshotMeta {
         self.0.stopping.store(true, Ordering::Relaxed);
         self.0.stopped.notify_waiters();
-        locked(&self.0.feeder.hosts).wake_before(u64::MAX);
+        self.0.feeder.hosts.lock().wake_before(u64::MAX);
         if let Err(error) = self.0.raft.shutdown().await {
             tracing::error!(?error, "cannot shut down the Raft task cleanly");
         }

@@ -26,7 +26,7 @@ mod whole_input;
 pub use records::state_files;
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::runtime::{Handle, Runtime};
@@ -395,7 +395,7 @@ impl Agent {
     }
 
     fn note_graph_start(&mut self, cause: GraphCause) {
-        *self.control.graph_started.lock().unwrap_or_else(PoisonError::into_inner) = Clock::wall();
+        *self.control.graph_started.lock() = Clock::wall();
         // Resources that arrive from other hosts before the first convergence belong to the same start.
         if cause == GraphCause::FileRead || self.graph_start.is_reported {
             let (changes, failures) = (self.control.counters.changes(), self.control.counters.failures());

@@ -9,12 +9,12 @@ pub(crate) mod record;
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use mgmt_base::diagnostic::Severity;
 use mgmt_host::safety::inherited::UPGRADE_HOLD;
 use mgmt_host::safety::removals::{HeldRemoval, RemovalGuard};
 use mgmt_site::assemble::{AssembledGraph, EarlierRules, GraphSite};
+use parking_lot::Mutex;
 
 use crate::service::index::{IndexRules, RuleSet};
 use record::{FileDigests, GraphUpgrade, UpgradeRecord, digests_of, is_unedited};
@@ -76,17 +76,13 @@ impl UpgradeHold {
         Self { directory, state: Mutex::default() }
     }
 
-    fn state(&self) -> MutexGuard<'_, HoldState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) fn is_in_force(&self) -> bool {
-        self.state().held.is_some()
+        self.state.lock().held.is_some()
     }
 
     /// A new version has had its plan and gets its trial, so nothing of it is held. The old one is, if it comes back.
     pub(crate) fn switch_version(&self, is_new: bool) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let files = state.held.take().or(state.suspended.take());
         (state.is_decided, state.ended) = (true, None);
         *(if is_new { &mut state.suspended } else { &mut state.held }) = files;
@@ -99,7 +95,8 @@ impl UpgradeHold {
         name: &str,
         assemble: impl Fn(&mut GraphSite) -> AssembledGraph,
     ) -> (AssembledGraph, IndexRules) {
-        let (mut state, path) = (self.state(), site.path().map(Path::to_string_lossy).unwrap_or_default().into_owned());
+        let (mut state, path) =
+            (self.state.lock(), site.path().map(Path::to_string_lossy).unwrap_or_default().into_owned());
         let directory = self.directory.as_deref().filter(|_| state.ended.as_ref() != Some(&path));
         let record = directory.and_then(|directory| UpgradeRecord::load(directory, RuleSet::Language));
         let Some((directory, mut record)) = directory.zip(record) else {

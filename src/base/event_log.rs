@@ -2,9 +2,10 @@
 
 use std::collections::VecDeque;
 use std::fmt;
-use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::OnceLock;
 use std::time::SystemTime;
 
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{broadcast, watch};
 
@@ -205,13 +206,9 @@ impl EventHistory {
         }
     }
 
-    fn lock_history(&self) -> MutexGuard<'_, StoredEvents> {
-        self.history.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Adds an event.
     pub fn push(&self, event: EventRecord) {
-        let mut history = self.lock_history();
+        let mut history = self.history.lock();
         if history.events.len() == STORED_EVENTS_MAX {
             history.events.pop_front();
         }
@@ -226,14 +223,14 @@ impl EventHistory {
 
     /// The last `last` events, and a receiver for all later ones.
     pub fn follow(&self, last: usize) -> (Vec<EventRecord>, broadcast::Receiver<EventRecord>) {
-        let history = self.lock_history();
+        let history = self.history.lock();
         let past_events = history.events.iter().skip(history.events.len().saturating_sub(last)).cloned().collect();
         (past_events, self.followers.get_or_init(|| broadcast::Sender::new(FOLLOWER_LAG_MAX)).subscribe())
     }
 
     /// The events after a position, or the last `last` events, as many as fit on a page.
     pub fn page(&self, after: Option<EventPosition>, last: usize) -> EventPage {
-        let history = self.lock_history();
+        let history = self.history.lock();
         let dropped = history.dropped_count();
         let start = match after {
             Some(position) if position.run == self.run => position.seen.min(history.total),

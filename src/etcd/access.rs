@@ -2,12 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use mgmt_mesh::messages::printable;
 use mgmt_store::model::range::KeyRange;
 use mgmt_store::{Key, LeaseId};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
@@ -113,7 +114,7 @@ impl Caller {
     /// Logs the reason of a refusal, if it has one. A flood of them cannot fill the log.
     pub(crate) fn log_refusal(&self, status: &Status) {
         let Some(reason) = &status.reason else { return };
-        let mut logged = self.logged.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut logged = self.logged.lock();
         logged.retain(|(_, at)| at.elapsed() < LOG_INTERVAL);
         if logged.len() < LOGGED_REASONS_MAX && logged.iter().all(|(known, _)| known != reason) {
             logged.push((reason.clone(), Instant::now()));

@@ -14,7 +14,7 @@ use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 use std::process::{Child, ChildStderr, Command, Stdio};
-use std::sync::{Arc, Mutex, PoisonError, mpsc};
+use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use mgmt_base::attempts::attempts;
@@ -22,6 +22,7 @@ use mgmt_base::control::mesh::MeshControlReply;
 use mgmt_base::diagnostic::Escaped;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_host::shell::quoted;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use questions::QuestionTrap;
@@ -255,7 +256,7 @@ impl Login {
     pub(crate) fn become_root(&mut self, cache: SudoCache) -> Result<(), Failure> {
         self.run(&sudo_command(&format!("echo {MARKER}; {SHELL_LOOP}"), cache)).map(drop).map_err(|failure| {
             let remedy = "Log in as root, or as a user who may run /bin/sh with sudo, and without `requiretty`";
-            match self.messages.lock().unwrap_or_else(PoisonError::into_inner).refusal {
+            match self.messages.lock().refusal {
                 Some(_) => failure,
                 None => Failure::new(failure.exit, format!("cannot become root: {}. {remedy}", failure.message)),
             }
@@ -321,7 +322,7 @@ impl Login {
     pub(crate) fn failure(&mut self, error: &io::Error) -> Failure {
         // Nothing is ever sent: the wait ends with standard error, or with the time.
         self.messages_end.recv_timeout(LAST_WORDS_WAIT).ok();
-        let messages = self.messages.lock().unwrap_or_else(PoisonError::into_inner);
+        let messages = self.messages.lock();
         let text = String::from_utf8_lossy(&messages.text);
         let lines: Vec<_> = text.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
         let words = lines[lines.len().saturating_sub(2)..].join("; ");
@@ -349,7 +350,7 @@ impl Drop for Login {
 /// Collects standard error, and answers the first prompt of sudo. A second try could lock the account.
 fn follow_messages(mut errors: ChildStderr, shared: &Mutex<Messages>, mut input: UnixStream, password: &SudoPassword) {
     let (mut buffer, mut has_answered) = ([0; 4096], false);
-    let lock = || shared.lock().unwrap_or_else(PoisonError::into_inner);
+    let lock = || shared.lock();
     while let Ok(count @ 1..) = errors.read(&mut buffer) {
         let mut messages = lock();
         let surplus = messages.text.len().saturating_sub(MESSAGE_BYTES_MAX);

@@ -1,7 +1,8 @@
 //! Works on many hosts, a limited number at a time.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
+
+use parking_lot::Mutex;
 
 const HOSTS_AT_ONCE: usize = 16;
 
@@ -13,16 +14,16 @@ pub(crate) fn in_parallel<T: Send, R: Send>(
     let items: Vec<_> = items.into_iter().enumerate().collect();
     let (threads, items, results) =
         (items.len().min(HOSTS_AT_ONCE), Mutex::new(items.into_iter()), Mutex::new(BTreeMap::new()));
-    let next = || items.lock().unwrap_or_else(PoisonError::into_inner).next();
+    let next = || items.lock().next();
     std::thread::scope(|scope| {
         for _ in 0..threads {
             scope.spawn(|| {
                 while let Some((number, item)) = next() {
                     let result = work(item);
-                    results.lock().unwrap_or_else(PoisonError::into_inner).insert(number, result);
+                    results.lock().insert(number, result);
                 }
             });
         }
     });
-    results.into_inner().unwrap_or_else(PoisonError::into_inner).into_values().collect()
+    results.into_inner().into_values().collect()
 }

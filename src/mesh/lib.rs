@@ -20,8 +20,8 @@ pub mod startup;
 pub mod state;
 pub mod state_dir;
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use mgmt_base::event_log::EventRecord;
@@ -30,6 +30,7 @@ use mgmt_base::wording::EventKind;
 use mgmt_consensus::identity;
 use mgmt_engine::Clock;
 use mgmt_store::{StoreHandle, StoreMachine};
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 
@@ -85,7 +86,7 @@ impl Mesh {
         let instruction = JoinInstruction::from_flags(mesh.settings()).filter(|_| resumes);
         let token_check = instruction.map(|instruction| runtime.spawn(mesh.clone().use_token_of_flags(instruction)));
         let task = runtime.spawn(mesh.clone().run(decision, tokens, token_check));
-        *mesh.0.task.lock().unwrap_or_else(PoisonError::into_inner) = Some((task, guard));
+        *mesh.0.task.lock() = Some((task, guard));
         Ok(mesh)
     }
 
@@ -94,7 +95,7 @@ impl Mesh {
     pub async fn stop(&self) {
         self.0.pending_work.wait().await;
         self.0.stop.send_replace(true);
-        let task = self.0.task.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let task = self.0.task.lock().take();
         let Some((task, _runtime)) = task else { return };
         match tokio::time::timeout(MESH_STOP_TIMEOUT, task).await {
             Ok(Ok(())) => {}
@@ -202,7 +203,7 @@ impl Mesh {
             Ok(started) => started,
             Err(attempt) => return self.unsupported_level_attempt().unwrap_or(attempt),
         };
-        *self.0.node.lock().unwrap_or_else(PoisonError::into_inner) = Some(node.clone());
+        *self.0.node.lock() = Some(node.clone());
         node.wait_for_first_feed().await;
         self.set_state(MeshState::Member);
         *backoff = DELAY_MIN;

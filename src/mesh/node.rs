@@ -9,8 +9,8 @@ pub mod requests;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use mgmt_base::timer_divisor::TimerDivisor;
@@ -28,6 +28,7 @@ use mgmt_store::leader::LeaderService;
 use mgmt_store::model::limits::LEVEL_ATTACHED;
 use mgmt_store::state::feature_level::LEVEL_STABLE_MS;
 use mgmt_store::{PeerRole, StoreHandle, StoreMachine, StoreWatches};
+use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc};
 use tokio::task::JoinSet;
 
@@ -315,7 +316,7 @@ impl Node {
 
     /// Runs a task until this node stops.
     pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        self.tasks.lock().unwrap_or_else(PoisonError::into_inner).spawn(task);
+        self.tasks.lock().spawn(task);
     }
 
     /// Waits until the node ends without being stopped. Cancel safe.
@@ -336,7 +337,7 @@ impl Node {
             Some(FeedRefusal::Duplicate) => Some(format!(
                 "another machine runs as {host}, and this one is a copy: give it a name of its own, and join with a token"
             )),
-            None => self.rejection.lock().unwrap_or_else(PoisonError::into_inner).clone(),
+            None => self.rejection.lock().clone(),
         }
     }
 
@@ -423,7 +424,7 @@ impl Node {
         if self.setup.transient && !self.setup.is_batch_founder() {
             self.release_membership().await;
         }
-        let mut tasks = std::mem::take(&mut *self.tasks.lock().unwrap_or_else(PoisonError::into_inner));
+        let mut tasks = std::mem::take(&mut *self.tasks.lock());
         self.replica.stop().await;
         tasks.shutdown().await;
     }

@@ -1,9 +1,10 @@
 //! The state of this host's part in a mesh, as other parts of the program see it.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 
@@ -207,7 +208,7 @@ impl Mesh {
     /// The current node, if this host is a member.
     #[must_use]
     pub fn node(&self) -> Option<Arc<Node>> {
-        self.0.node.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.node.lock().clone()
     }
 
     /// The latest known state of the store. It outlives each node.

@@ -3,7 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 use crate::document;
 
@@ -34,47 +36,39 @@ impl HostFiles {
         Self { given, site, read: Mutex::default(), asked: Mutex::default() }
     }
 
-    fn files(&self) -> MutexGuard<'_, BTreeMap<PathBuf, HostFileResult>> {
-        self.read.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(super) fn get(&self, path: &Path) -> HostFileResult {
         if let Some(given) = &self.given {
             let text = given.get(path).ok_or("it is on another host")?;
             return Ok(HostFileText { text: without_last_newline(text), is_private: false });
         }
-        self.files().entry(path.to_owned()).or_insert_with(|| read(path, &self.site)).clone()
-    }
-
-    fn asked(&self) -> MutexGuard<'_, BTreeMap<PathBuf, Result<bool, String>>> {
-        self.asked.lock().unwrap_or_else(PoisonError::into_inner)
+        self.read.lock().entry(path.to_owned()).or_insert_with(|| read(path, &self.site)).clone()
     }
 
     /// Whether a path exists, or why that is unknown. On another host, only its given files and their directories do.
     pub(super) fn exists(&self, path: &Path) -> Result<bool, String> {
         match &self.given {
             Some(given) => Ok(given.keys().any(|file| file.starts_with(path))),
-            None => self.asked().entry(path.to_owned()).or_insert_with(|| exists(path)).clone(),
+            None => self.asked.lock().entry(path.to_owned()).or_insert_with(|| exists(path)).clone(),
         }
     }
 
     pub(super) fn count(&self) -> usize {
-        self.files().len() + self.asked().len()
+        self.read.lock().len() + self.asked.lock().len()
     }
 
     pub(super) fn paths(&self) -> BTreeSet<PathBuf> {
-        self.files().keys().cloned().collect()
+        self.read.lock().keys().cloned().collect()
     }
 
     pub(super) fn asked_paths(&self) -> BTreeSet<PathBuf> {
-        self.asked().keys().cloned().collect()
+        self.asked.lock().keys().cloned().collect()
     }
 
     /// Whether a file has changed since it was read. Files of the kernel may differ at each read, and do not count.
     pub(super) fn are_outdated(&self) -> bool {
         let is_of_kernel = |path: &Path| path.starts_with("/proc") || path.starts_with("/sys");
-        self.files().iter().any(|(path, text)| !is_of_kernel(path) && read(path, &self.site) != *text)
-            || self.asked().iter().any(|(path, answer)| exists(path) != *answer)
+        self.read.lock().iter().any(|(path, text)| !is_of_kernel(path) && read(path, &self.site) != *text)
+            || self.asked.lock().iter().any(|(path, answer)| exists(path) != *answer)
     }
 }
 

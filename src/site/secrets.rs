@@ -10,7 +10,7 @@ use std::collections::{BTreeSet, HashMap, HashSet};
 use std::fmt;
 use std::io::{self, BufRead, Read, Write};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use age::armor::{ArmoredReader, ArmoredWriter, Format};
 use age::{DecryptError, Decryptor, EncryptError, Encryptor, Identity, Recipient};
@@ -18,6 +18,7 @@ use age_core::format::{FileKey, Stanza};
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD};
 use mgmt_host::system::paths::RealPaths;
+use parking_lot::Mutex;
 use sha2::{Digest as _, Sha256};
 
 use crate::document::{self, YamlNode, YamlValue};
@@ -103,7 +104,7 @@ impl OpenedSecrets {
         operator: &OperatorIdentities,
     ) -> Result<Arc<SiteFile>, SecretError> {
         let inputs = Sha256::new().chain_update(bytes).chain_update(host_key.unwrap_or_default()).finalize().into();
-        let mut opened = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut opened = self.0.lock();
         if opened.get(path).is_none_or(|(known, _)| *known != inputs) {
             let result = decrypt(bytes, host_key, operator).map(|plain| Arc::new(SiteFile::new(Ok(plain))));
             opened.insert(path.to_owned(), (inputs, result));

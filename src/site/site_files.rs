@@ -5,9 +5,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 use mgmt_base::diagnostic::{GraphProblem, SourceText};
+use parking_lot::Mutex;
 
 use crate::document::{self, Document};
 
@@ -94,7 +95,7 @@ impl SiteFile {
 
     pub(super) fn document(&self) -> Result<Arc<Document>, GraphProblem> {
         let parse = || document::parse(self.bytes.as_ref().map_err(Clone::clone)?).map(Arc::new);
-        self.document.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert_with(parse).clone()
+        self.document.lock().get_or_insert_with(parse).clone()
     }
 
     /// Whether it has only comments and empty lines.
@@ -111,10 +112,6 @@ pub(super) struct SiteFiles {
 }
 
 impl SiteFiles {
-    fn files(&self) -> MutexGuard<'_, BTreeMap<PathBuf, Arc<SiteFile>>> {
-        self.files.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(super) fn get(&self, path: &Path) -> Arc<SiteFile> {
         let read = || {
             let bytes = document::read(path);
@@ -126,34 +123,30 @@ impl SiteFiles {
                 ..SiteFile::new(bytes)
             })
         };
-        Arc::clone(self.files().entry(path.to_owned()).or_insert_with(read))
-    }
-
-    fn kind_folders(&self) -> MutexGuard<'_, BTreeMap<PathBuf, KindListing>> {
-        self.kind_folders.lock().unwrap_or_else(PoisonError::into_inner)
+        Arc::clone(self.files.lock().entry(path.to_owned()).or_insert_with(read))
     }
 
     pub(super) fn kind_listing(&self, folder: &Path) -> KindListing {
-        self.kind_folders().entry(folder.to_owned()).or_insert_with(|| list_kind(folder)).clone()
+        self.kind_folders.lock().entry(folder.to_owned()).or_insert_with(|| list_kind(folder)).clone()
     }
 
     pub(super) fn count(&self) -> usize {
-        self.files().len()
+        self.files.lock().len()
     }
 
     pub(super) fn paths(&self) -> BTreeSet<PathBuf> {
-        self.files().keys().cloned().collect()
+        self.files.lock().keys().cloned().collect()
     }
 
     /// Frees the parsed forms. They are made again from the same bytes when they are needed.
     pub(super) fn free_documents(&self) {
-        self.files().values().for_each(|file| *file.document.lock().unwrap_or_else(PoisonError::into_inner) = None);
+        self.files.lock().values().for_each(|file| *file.document.lock() = None);
     }
 
     /// Whether a file has changed since it was read.
     pub(super) fn are_outdated(&self) -> bool {
-        self.files().iter().any(|(path, file)| document::read(path) != file.bytes)
-            || self.kind_folders().iter().any(|(folder, listing)| list_kind(folder) != *listing)
+        self.files.lock().iter().any(|(path, file)| document::read(path) != file.bytes)
+            || self.kind_folders.lock().iter().any(|(folder, listing)| list_kind(folder) != *listing)
     }
 }
 

@@ -3,13 +3,14 @@
 
 pub mod lease_tracker;
 
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
 use mgmt_consensus::mutant::{self, Mutant};
 use mgmt_consensus::replica::request_handler::{LeaderTime, Rejected};
 use mgmt_consensus::{PeerId, Platform, RaftMember, Replica, StateMachine};
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::command::{Command, CommandBody, Origin, StoreRequest};
 use crate::leader::lease_tracker::LeaseTracker;
@@ -84,11 +85,7 @@ impl LeaderService {
     /// The time for the next command.
     fn at_ms(&self, time: LeaderTime) -> u64 {
         let store_ms = self.shared.read(Keyspace::now_ms);
-        self.command_clock.lock().unwrap_or_else(PoisonError::into_inner).next(time, store_ms)
-    }
-
-    fn presence(&self) -> MutexGuard<'_, LeaseTracker> {
-        self.lease_tracker.lock().unwrap_or_else(PoisonError::into_inner)
+        self.command_clock.lock().next(time, store_ms)
     }
 
     /// Runs until the replica stops. While this member leads, the service ends leases that were not renewed, and raises
@@ -96,8 +93,8 @@ impl LeaderService {
     pub async fn run<G: Platform, M: StateMachine>(self: Arc<Self>, replica: Replica<G, M>) {
         self.own_peer.get_or_init(|| replica.identity().peer);
         // An earlier replica of this host had another clock.
-        self.presence().demote();
-        *self.command_clock.lock().unwrap_or_else(PoisonError::into_inner) = CommandClock::default();
+        self.lease_tracker.lock().demote();
+        *self.command_clock.lock() = CommandClock::default();
         let (mut term, mut rising, mut looks) = (None, FeatureLevelTracker::default(), 0_u64);
         while !replica.has_stopped() {
             // No host can renew a lease without a quorum, so that time must not count: all leases start again after it.
@@ -128,20 +125,20 @@ impl LeaderService {
         replica: &Replica<G, M>,
         leads: Option<u64>,
     ) -> Option<u64> {
-        self.presence().demote();
+        self.lease_tracker.lock().demote();
         let term = leads?;
         // The commands of earlier leaders must be applied first. They may end a lease, which must not be renewed here
         // before.
         replica.read_barrier(PROPOSE_TIMEOUT).await.ok()?;
         let leases = lease_ttls(&self.shared);
-        self.presence().promote(replica.now_ms(), leases);
+        self.lease_tracker.lock().promote(replica.now_ms(), leases);
         Some(term)
     }
 
     async fn end_leases<G: Platform, M: StateMachine>(&self, replica: &Replica<G, M>) {
         let leases = lease_ttls(&self.shared);
         let expired = {
-            let mut presence = self.presence();
+            let mut presence = self.lease_tracker.lock();
             let now_ms = replica.now_ms();
             presence.set_leases(now_ms, leases);
             presence.expired(now_ms)
@@ -228,7 +225,7 @@ impl LeaderService {
 
     /// The tracker while this member leads. It knows the lease even if that was granted after the last check.
     fn tracker_with(&self, lease: LeaseId, time: LeaderTime) -> Option<MutexGuard<'_, LeaseTracker>> {
-        let mut tracker = Some(self.presence()).filter(|tracker| tracker.leads())?;
+        let mut tracker = Some(self.lease_tracker.lock()).filter(|tracker| tracker.leads())?;
         if tracker.time_left_ms(time.now_ms, lease).is_none()
             && let Some(ttl_s) = self.shared.read(|keyspace| keyspace.lease(lease).map(|record| record.ttl_s))
         {
@@ -254,7 +251,7 @@ impl LeaderService {
                 | CommandBody::DeployBatch(_)
         ) && self.own_peer.get() != Some(&origin.peer);
         // Before this member has taken over, it may not know everything that earlier leaders have committed.
-        let knows = self.presence().leads();
+        let knows = self.lease_tracker.lock().leads();
         self.shared.read(|keyspace| {
             let foreseen = if knows { keyspace.early_refusal(origin, at_ms, request) } else { None };
             // Such a command would stop the members that do not know it.
@@ -325,7 +322,7 @@ mod tests {
         let desk = service();
         let admin = StoreRequest::unnumbered(CommandBody::IdealSize { masters: 3 }).encode();
         assert!(desk.authorize(&member(2), &admin, TIME).is_ok(), "the state may be old, so nothing is rejected early");
-        desk.presence().promote(0, []);
+        desk.lease_tracker.lock().promote(0, []);
         let Err(Rejected::Outcome(outcome)) = desk.authorize(&member(2), &admin, TIME) else {
             panic!("it must be rejected")
         };
@@ -336,7 +333,7 @@ mod tests {
     fn a_new_leader_does_not_end_a_lease_that_it_does_not_know_yet() {
         let service = service();
         assert_eq!(service.renew(&member(2), LeaseId(7), TIME), None);
-        service.presence().promote(0, []);
+        service.lease_tracker.lock().promote(0, []);
         assert_eq!(service.renew(&member(2), LeaseId(7), TIME), Some(false));
     }
 }

@@ -5,17 +5,17 @@
 
 use std::collections::BTreeSet;
 use std::pin::{Pin, pin};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use openraft::AsyncRuntime as _;
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::feeder::hosts::{hold_ms, patience};
-use crate::feeder::locked;
 use crate::feeder::mark::{MARK_AGE_MAX, PendingMarks, QuorumMark, Stopwatch};
 use crate::identity::{Incarnation, PeerId, PeerIdentity, RaftId};
 use crate::machine::StateMachine;
@@ -179,8 +179,8 @@ impl<G: Platform, M: StateMachine> Attachment<G, M> {
         if has_successor { std::future::pending().await } else { fault }
     }
 
-    pub(crate) fn state(&self) -> std::sync::MutexGuard<'_, AttachmentState<G, M>> {
-        locked(&self.state)
+    pub(crate) fn state(&self) -> parking_lot::MutexGuard<'_, AttachmentState<G, M>> {
+        self.state.lock()
     }
 
     /// Waits until the state has something that [`Self::changed`] announces.

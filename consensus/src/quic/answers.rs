@@ -2,9 +2,10 @@
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::limits::{ANSWERS_BYTES_MAX, FRAME_BYTES_MAX};
@@ -33,12 +34,8 @@ impl AnswerQueue {
         Self { queue: Mutex::default(), ready: Notify::new(), to, throttled_log }
     }
 
-    fn lock(&self) -> MutexGuard<'_, PendingAnswers> {
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn push(&self, call: u64, answer: Bytes) {
-        let mut queue = self.lock();
+        let mut queue = self.queue.lock();
         if queue.closed {
             return;
         }
@@ -55,7 +52,7 @@ impl AnswerQueue {
     }
 
     fn fill_batch(&self, batch: &mut FrameBatch) {
-        let mut queue = self.lock();
+        let mut queue = self.queue.lock();
         while !batch.is_full() {
             let Some((call, answer)) = queue.answers.pop_front() else { return };
             queue.bytes -= answer.len() + size_of::<(u64, Bytes)>();
@@ -78,7 +75,7 @@ impl AnswerQueue {
 
     /// Discards waiting and future answers.
     pub(super) fn close(&self) {
-        let mut queue = self.lock();
+        let mut queue = self.queue.lock();
         queue.closed = true;
         queue.answers.clear();
     }

@@ -1,11 +1,12 @@
 //! One UDP socket: it accepts connections, and passes each to the transport or to the pre-auth requests.
 
 use std::net::{IpAddr, SocketAddr, UdpSocket};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 use std::{fmt, io};
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use quinn::crypto::rustls::HandshakeData;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
@@ -47,7 +48,7 @@ pub(crate) struct EndpointInner {
 impl EndpointInner {
     /// The transport that this endpoint serves. The credentials change only while this is locked.
     pub(crate) fn transport(&self) -> MutexGuard<'_, Weak<members::QuicTransportInner>> {
-        self.transport.lock().unwrap_or_else(PoisonError::into_inner)
+        self.transport.lock()
     }
 
     /// Whether a handshake has failed because the caller wants another member, and does not know the CA of this one.
@@ -129,7 +130,7 @@ impl Endpoint {
     /// A member of another mesh that keeps calling one of its own at this address. It has proved nothing.
     #[must_use]
     pub fn foreign_caller(&self) -> Option<IpAddr> {
-        self.0.foreign_calls.lock().unwrap_or_else(PoisonError::into_inner).steady_caller(Instant::now())
+        self.0.foreign_calls.lock().steady_caller(Instant::now())
     }
 
     /// Takes the stream of pre-auth requests.
@@ -138,14 +139,14 @@ impl Endpoint {
     /// Panics if it was taken before and not returned by [`Self::return_preauth_requests`].
     #[must_use]
     pub fn take_preauth_requests(&self) -> PreauthRequests {
-        let preauth_requests = self.0.preauth_requests.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let preauth_requests = self.0.preauth_requests.lock().take();
         preauth_requests.expect("the pre-auth requests are taken once at a time")
     }
 
     /// Returns the stream of pre-auth requests, so that another task can take it. Requests that came meanwhile are
     /// kept.
     pub fn return_preauth_requests(&self, preauth_requests: PreauthRequests) {
-        *self.0.preauth_requests.lock().unwrap_or_else(PoisonError::into_inner) = Some(preauth_requests);
+        *self.0.preauth_requests.lock() = Some(preauth_requests);
     }
 
     /// Sends a pre-auth request and waits for the response. `say` creates the request from the keying material of this
@@ -248,7 +249,7 @@ async fn complete_handshake(shared: Arc<EndpointInner>, incoming: quinn::Incomin
         }
         Ok(Err(error)) => {
             if hello.is_some_and(|hello| shared.is_foreign_call(&hello, &error)) {
-                let mut calls = shared.foreign_calls.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut calls = shared.foreign_calls.lock();
                 calls.record(from.ip().to_canonical(), Instant::now());
             }
             return shared.throttled_log.report(ThrottledKind::Handshake, from, &error);

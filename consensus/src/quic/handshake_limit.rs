@@ -10,9 +10,10 @@
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use crate::limits::{HANDSHAKE_SOURCES_MAX, HANDSHAKES_BURST_MAX, HANDSHAKES_PER_HOST_MAX, HANDSHAKES_PER_SECOND_MAX};
@@ -51,7 +52,7 @@ impl HandshakeLimiter {
     /// The counts are consistent whenever the lock is free.
     fn table(&self, is_proved: bool) -> MutexGuard<'_, SourceTable> {
         let table = if is_proved { &self.proven } else { &self.unproven };
-        table.lock().unwrap_or_else(PoisonError::into_inner)
+        table.lock()
     }
 
     /// Counts a new handshake, if the limits allow it.

@@ -2,8 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::identity::PeerId;
 use crate::limits::INBOUND_CONNECTIONS_MAX;
@@ -37,7 +39,7 @@ pub(super) struct InboundConnections(Mutex<BTreeMap<PeerId, Arc<InboundConnectio
 
 impl InboundConnections {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<PeerId, Arc<InboundConnection>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Adds a connection and closes an earlier one of the same peer. Returns `false` if there are too many.

@@ -2,9 +2,10 @@
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 use crate::limits::{INBOX_BYTES_MAX, PEER_INBOX_BYTES_MAX};
@@ -78,7 +79,7 @@ pub(super) struct QuicInbox {
 impl QuicInbox {
     /// The queues are consistent whenever the lock is free.
     fn lock(&self) -> MutexGuard<'_, Queues> {
-        self.queues.lock().unwrap_or_else(PoisonError::into_inner)
+        self.queues.lock()
     }
 
     /// Adds a message. If its lane is full, the message is lost, which is logged.

@@ -1,10 +1,11 @@
 //! The outbound connection to one peer. It opens at the first call and opens again when it is lost.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 
@@ -35,7 +36,7 @@ pub(crate) struct LaneCalls {
 impl LaneCalls {
     /// The calls are consistent whenever the lock is free.
     pub(crate) fn lock(&self) -> MutexGuard<'_, CallQueue> {
-        self.calls.lock().unwrap_or_else(PoisonError::into_inner)
+        self.calls.lock()
     }
 }
 
@@ -75,7 +76,7 @@ impl PeerConnection {
     }
 
     pub(crate) fn open(&self) -> MutexGuard<'_, Option<OpenConnection>> {
-        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+        self.open.lock()
     }
 
     /// Queues a call. Returns `None` if the transport is closed.

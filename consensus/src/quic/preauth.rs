@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::limits::{PREAUTH_BYTES_MAX, PREAUTH_CONCURRENT_MAX, PREAUTH_DEADLINE, PREAUTH_PER_HOST_MAX};
@@ -71,7 +72,7 @@ struct PreauthSlot<'a> {
 
 impl Drop for PreauthSlot<'_> {
     fn drop(&mut self) {
-        let mut present = self.server.active.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut present = self.server.active.lock();
         if let Some(count) = present.get_mut(&self.from) {
             *count -= 1;
             if *count == 0 {
@@ -88,7 +89,7 @@ impl PreauthServer {
     }
 
     fn acquire_slot(&self, from: IpAddr) -> Option<PreauthSlot<'_>> {
-        let mut present = self.active.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut present = self.active.lock();
         if present.values().sum::<usize>() >= PREAUTH_CONCURRENT_MAX {
             return None;
         }

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::net::SocketAddr;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// Delay between two log lines of the same kind.
@@ -72,7 +72,7 @@ pub(crate) struct ThrottledLog(Mutex<BTreeMap<ThrottledKind, LogThrottle>>);
 
 impl ThrottledLog {
     pub(super) fn report(&self, kind: ThrottledKind, from: SocketAddr, why: &dyn fmt::Display) {
-        let count = self.0.lock().unwrap_or_else(PoisonError::into_inner).entry(kind).or_default().note(Instant::now());
+        let count = self.0.lock().entry(kind).or_default().note(Instant::now());
         match count {
             Some(count) => tracing::warn!(%from, count, "{kind}: {why}"),
             None => tracing::trace!(%from, "{kind}: {why}"),

@@ -1,12 +1,13 @@
 //! The QUIC transport of this peer.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use std::{fmt, io};
 
 use bytes::Bytes;
 use futures_util::FutureExt;
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -75,11 +76,11 @@ impl QuicTransportInner {
     }
 
     pub(super) fn tls(&self) -> TransportTls {
-        self.tls.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.tls.lock().clone()
     }
 
     fn set_tls(&self, tls: TransportTls) {
-        *self.tls.lock().unwrap_or_else(PoisonError::into_inner) = tls;
+        *self.tls.lock() = tls;
     }
 
     /// Whether a peer with this certificate would be accepted now.
@@ -94,12 +95,12 @@ impl QuicTransportInner {
     }
 
     fn peers(&self) -> Vec<Arc<PeerConnection>> {
-        self.peers.lock().unwrap_or_else(PoisonError::into_inner).values().cloned().collect()
+        self.peers.lock().values().cloned().collect()
     }
 
     /// Reports that a peer has connected to this one, with the id of its transport instance.
     pub(super) fn peer_connected(&self, peer: PeerId, instance: u64) {
-        let known = self.peers.lock().unwrap_or_else(PoisonError::into_inner).get(&peer).cloned();
+        let known = self.peers.lock().get(&peer).cloned();
         if let Some(known) = known {
             known.peer_connected(instance);
         }
@@ -120,7 +121,7 @@ impl QuicTransportInner {
     }
 
     pub(super) fn close(&self) {
-        let peers = self.peers.lock().unwrap_or_else(PoisonError::into_inner);
+        let peers = self.peers.lock();
         self.is_closed.store(true, Ordering::SeqCst);
         drop(peers);
         self.peers().iter().for_each(|peer| peer.close());
@@ -223,7 +224,7 @@ impl Transport for QuicTransport {
 
     fn set_quiet(&self, is_quiet: bool) {
         let config = is_quiet.then(|| Arc::new(configs::client_transport_config(&self.endpoint.0.options)));
-        let before = std::mem::replace(&mut *self.shared.quiet.lock().unwrap_or_else(PoisonError::into_inner), config);
+        let before = std::mem::replace(&mut *self.shared.quiet.lock(), config);
         if before.is_some() != is_quiet {
             for open in self.shared.peers().iter().filter_map(|peer| peer.open().clone()) {
                 CloseReason::Replaced.close(&open.connection, "the next connection has other settings");
@@ -252,7 +253,7 @@ impl Drop for QuicCallGuard<'_> {
 impl QuicTransportInner {
     /// Returns the outbound connection to a peer and creates it at the first use. `None` once the transport is closed.
     pub(crate) fn connection_to(self: &Arc<Self>, peer: PeerId) -> Option<Arc<PeerConnection>> {
-        let mut peers = self.peers.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut peers = self.peers.lock();
         if let Some(known) = peers.get(&peer) {
             return Some(known.clone());
         }
@@ -314,7 +315,7 @@ impl PeerConnection {
     /// again.
     async fn dial(&self, shared: &QuicTransportInner) -> Result<quinn::Connection, dial::DialError> {
         let mut config = shared.tls().client;
-        if let Some(quiet) = shared.quiet.lock().unwrap_or_else(PoisonError::into_inner).clone() {
+        if let Some(quiet) = shared.quiet.lock().clone() {
             config.transport_config(quiet);
         }
         let authorizer = &*shared.authorizer;

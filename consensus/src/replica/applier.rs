@@ -1,14 +1,15 @@
 //! Connects the log with the state machine: applies committed entries in order, and writes and restores snapshots.
 
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _};
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::type_config::alias::SnapshotOf;
 use openraft::{EntryPayload, RaftSnapshotBuilder};
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::limits::APPLY_ENTRIES_MAX;
 use crate::machine::StateMachine;
@@ -42,7 +43,7 @@ pub(crate) struct AppliedLog<G: Platform> {
 impl<G: Platform> AppliedLog<G> {
     /// The last applied entry, and the membership at that point.
     pub(crate) fn meta(&self) -> MutexGuard<'_, SnapshotMeta> {
-        self.meta.lock().unwrap_or_else(PoisonError::into_inner)
+        self.meta.lock()
     }
 
     pub(crate) fn snapshot(&self) -> Option<SnapshotFile<G::Disk>> {
@@ -61,7 +62,7 @@ impl<G: Platform> Clone for NewestSnapshot<G> {
 
 impl<G: Platform> NewestSnapshot<G> {
     fn get(&self) -> MutexGuard<'_, Option<SnapshotFile<G::Disk>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Sets the newest snapshot. An older one is ignored: a snapshot written here may finish after a newer one was

@@ -4,13 +4,14 @@
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::pin::{Pin, pin};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::select;
 use openraft::AsyncRuntime;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 use crate::autopilot::release::ReleaseRequests;
@@ -18,7 +19,6 @@ use crate::autopilot::{
     ChangeKind, ClusterView, HealthTracker, MasterProfile, MastersPolicy, MembershipChange, next_change,
 };
 use crate::feeder::census::HostCensus;
-use crate::feeder::locked;
 use crate::identity::RaftId;
 use crate::machine::StateMachine;
 use crate::platform::Platform;
@@ -84,8 +84,8 @@ fn run_once<G: Platform, M: StateMachine>(
     let Some(seen) = replica.leader_observation() else {
         health_tracker.reset();
         preparation.clear();
-        *locked(&replica.0.releases) = ReleaseRequests::default();
-        *locked(&replica.0.feeder.census) = HostCensus::default();
+        *replica.0.releases.lock() = ReleaseRequests::default();
+        *replica.0.feeder.census.lock() = HostCensus::default();
         return;
     };
     let mut profiles = hooks.profiles(&seen.members);
@@ -97,7 +97,7 @@ fn run_once<G: Platform, M: StateMachine>(
         profiles.entry(replica.id()).or_default().disk_low = true;
     }
     let mut view = health_tracker.observe(&seen, &profiles, hooks.target_masters());
-    locked(&replica.0.releases).mark_draining(&mut view, health_tracker.policy(), seen.now_ms);
+    replica.0.releases.lock().mark_draining(&mut view, health_tracker.policy(), seen.now_ms);
     let release = replica.review_attached_hosts(&view, health_tracker.policy());
     let step = next_change(&view, health_tracker.policy()).or(release);
     hooks.on_observation(&view, step.as_ref());
@@ -195,7 +195,7 @@ impl VoterPreparation {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<RaftId, u64>> {
-        self.prepared.lock().unwrap_or_else(PoisonError::into_inner)
+        self.prepared.lock()
     }
 }
 

@@ -6,7 +6,6 @@
 //! certain whether that id belongs to a member (see [`crate::replica::sender_check`]).
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::PoisonError;
 use std::time::Duration;
 
 use openraft::async_runtime::WatchReceiver as _;
@@ -222,7 +221,7 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
         loop {
             let now_ms = self.now_ms();
             {
-                let mut turn = self.0.current_reservation.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut turn = self.0.current_reservation.lock();
                 match *turn {
                     Some((other, ends_ms)) if other != newcomer && now_ms < ends_ms && now_ms < until => {}
                     _ => {
@@ -278,11 +277,7 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
             ChangeMembers::Batch(vec![ChangeMembers::RemoveNodes(former), ChangeMembers::AddNodes(nodes)])
         };
         let changed = self.change_membership(change, decided_on).await;
-        self.0
-            .current_reservation
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .take_if(|(who, _)| *who == member.incarnation);
+        self.0.current_reservation.lock().take_if(|(who, _)| *who == member.incarnation);
         match changed {
             Ok(()) => self.admitted_answer(raft_id),
             Err(MembershipError::NotLeader) => WireAnswer::NotLeader { leader: None },

@@ -13,7 +13,6 @@ use openraft::AsyncRuntime as _;
 use crate::autopilot::{ClusterView, MastersPolicy, MembershipChange, spares};
 use crate::feeder::census::{AttachedHost, REPORT_INTERVAL_MS, pacing_count, shortest_report_delay};
 use crate::feeder::hosts::HostStart;
-use crate::feeder::locked;
 use crate::feeder::mark::{MARK_AGE_MAX, MARK_INTERVAL, QuorumMark, Stopwatch};
 use crate::identity::{PeerId, RaftId};
 use crate::limits::{APPEND_ENTRIES_MAX, BLOCK_BYTES_MAX, FRAME_BYTES_MAX, SNAPSHOT_CHUNK_BYTES_MAX};
@@ -63,7 +62,7 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
                 return Some(WireAnswer::unavailable("this feeder does not know the host yet"));
             }
         }
-        let (start, mut hosts) = ((host.peer, host.incarnation), locked(&self.0.feeder.hosts));
+        let (start, mut hosts) = ((host.peer, host.incarnation), self.0.feeder.hosts.lock());
         if !self.is_registered(host) {
             hosts.remove(start);
             return Some(WireAnswer::Feed(FeedAnswer::Removed));
@@ -80,7 +79,7 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
         match request {
             FeedRequest::Poll(poll) => self.answer_poll(&host, poll).await,
             FeedRequest::Piece { offset } => {
-                let snapshot = locked(&feeder.hosts).continue_transfer(start, offset, self.now_ms());
+                let snapshot = feeder.hosts.lock().continue_transfer(start, offset, self.now_ms());
                 match snapshot.map(|snapshot| snapshot.read_piece(offset, SNAPSHOT_CHUNK_BYTES_MAX)) {
                     Some(Ok(piece)) => WireAnswer::Feed(FeedAnswer::Piece(piece)),
                     Some(Err(error)) => WireAnswer::unavailable(format!("cannot read the snapshot: {error}")),
@@ -95,7 +94,7 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
             }
             FeedRequest::ReadIndex if let Some(_load) = admit(&[]) => match Box::pin(self.confirmed_index()).await {
                 Some(index) => {
-                    locked(&feeder.hosts).record_awaited(start, index, feeder.round_end.load(Ordering::Relaxed));
+                    feeder.hosts.lock().record_awaited(start, index, feeder.round_end.load(Ordering::Relaxed));
                     WireAnswer::ReadAt { index }
                 }
                 None => WireAnswer::unavailable("no quorum has answered"),
@@ -108,15 +107,15 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
             }
             FeedRequest::Gather(gather) => self.gather_here(&host, gather).await,
             FeedRequest::Answer(number, answer) => {
-                locked(&feeder.hosts).record_answer(start, number, &answer);
+                feeder.hosts.lock().record_answer(start, number, &answer);
                 WireAnswer::Feed(FeedAnswer::Noted)
             }
             FeedRequest::Leave { has_ended: false } => {
-                locked(&feeder.hosts).remove(start);
+                feeder.hosts.lock().remove(start);
                 WireAnswer::Feed(FeedAnswer::Noted)
             }
             FeedRequest::Leave { has_ended: true } => {
-                locked(&feeder.hosts).record_end(start, self.now_ms());
+                feeder.hosts.lock().record_end(start, self.now_ms());
                 feeder.hosts_changed.notify_one();
                 WireAnswer::Feed(FeedAnswer::Noted)
             }
@@ -162,7 +161,7 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
     pub(super) async fn gather_here(&self, from: &RaftMember, gather: GatherRequest) -> WireAnswer {
         let Some(_load) = self.0.feeder.admit(from.peer, GATHER_WEIGHT) else { return busy() };
         let ask = |PeerMessage(peer, message)| {
-            let answer = locked(&self.0.feeder.hosts).ask(peer, (from, gather.is_shared), message, self.now_ms())?;
+            let answer = self.0.feeder.hosts.lock().ask(peer, (from, gather.is_shared), message, self.now_ms())?;
             Some(async move { (peer, answer.await) })
         };
         let open: FuturesUnordered<_> = gather.questions.into_iter().filter_map(ask).collect();
@@ -193,12 +192,12 @@ const PROBE_WAIT: Duration = Duration::from_millis(700);
 impl<G: Platform, M: StateMachine> Replica<G, M> {
     async fn answer_poll(&self, host: &RaftMember, poll: FeedPoll) -> WireAnswer {
         let (start, feeder, held) = ((host.peer, host.incarnation), &self.0.feeder, Stopwatch::<G>::start());
-        let wait = || locked(&feeder.budget).wait(host.peer, self.now_ms());
+        let wait = || feeder.budget.lock().wait(host.peer, self.now_ms());
         while let Some(time) = wait() {
             let Some(_load) = feeder.admit(host.peer, DELAYED_POLL_WEIGHT) else { return busy() };
             self.sleep(time).await;
         }
-        if !locked(&feeder.hosts).has_room_for(start) {
+        if !feeder.hosts.lock().has_room_for(start) {
             return WireAnswer::unavailable("this feeder has no room for more hosts");
         }
         let log = if poll.purpose == PollPurpose::Probe {
@@ -214,7 +213,7 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
             self.wait_for_news(start, poll).await
         };
         let bytes = if let Ok(FedLog::Entries(block)) = &log { block.len() } else { 0 };
-        locked(&feeder.budget).charge(host.peer, bytes, self.now_ms());
+        feeder.budget.lock().charge(host.peer, bytes, self.now_ms());
         // The entries may include the removal of this host.
         if let Some(refusal) = self.refusal_for(host).await {
             return refusal;
@@ -230,7 +229,7 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
             Box::pin(self.prepare_for_new_host()).await;
         }
         let (wake, until) = {
-            let mut hosts = locked(&self.0.feeder.hosts);
+            let mut hosts = self.0.feeder.hosts.lock();
             if !hosts.contains(start) {
                 self.0.feeder.hosts_changed.notify_one();
             }
@@ -255,9 +254,9 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
         let applied = self.0.applied.meta().last_log_id;
         let mark = match mutant::is(Mutant::LeaderHeardIsFresh) {
             true => applied.map(|id| (id.index, ms(self.time_without_leader()))),
-            false => locked(&feeder.mark).as_ref().map(|mark| (mark.index, ms(mark.age()).saturating_add(1))),
+            false => feeder.mark.lock().as_ref().map(|mark| (mark.index, ms(mark.age()).saturating_add(1))),
         };
-        let mut hosts = locked(&feeder.hosts);
+        let mut hosts = feeder.hosts.lock();
         if let Some((index, _)) = mark {
             // The host counts as current only when it has reached the mark. With an end of 0, this poll is left alone.
             hosts.record_awaited(start, index, 0);
@@ -309,7 +308,7 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
         if range.is_empty() || poll.purpose == PollPurpose::Probe {
             return Ok(FedLog::Nothing);
         }
-        let mut blocks = locked(&self.0.feeder.blocks);
+        let mut blocks = self.0.feeder.blocks.lock();
         if let Some((_, block)) = blocks.iter().find(|(known, _)| *known == range) {
             return Ok(FedLog::Entries(block.clone()));
         }
@@ -336,7 +335,7 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
         let offer = FedLog::Purged(snapshot.meta().clone(), snapshot.bytes());
         // Any other poll may come from a host that is in the middle of an older snapshot.
         let begins = poll.purpose == PollPurpose::Follow
-            && locked(&self.0.feeder.hosts).begin_transfer(start, snapshot, self.now_ms());
+            && self.0.feeder.hosts.lock().begin_transfer(start, snapshot, self.now_ms());
         if begins { offer } else { FedLog::Nothing }
     }
 }
@@ -367,7 +366,7 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
                 () = self.renew_mark() => {}
                 () = self.announce_old_mark() => {}
             }
-            locked(&self.0.feeder.blocks).clear();
+            self.0.feeder.blocks.lock().clear();
         }
     }
 
@@ -382,7 +381,7 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
         loop {
             let applied = self.0.applied.changed.notified();
             let delay = {
-                let hosts = locked(&self.0.feeder.hosts);
+                let hosts = self.0.feeder.hosts.lock();
                 let (round_end, urgent_end) = (self.advance_round(), self.0.applied.urgent_end.load(Ordering::Relaxed));
                 hosts.wake_for_round(round_end, urgent_end, self.now_ms().saturating_sub(ARRIVAL_TIME_MS));
                 let usual = ROUND_INTERVAL_PER_HOST.mul_f64(hosts.len() as f64);
@@ -397,7 +396,7 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
     }
 
     fn mark_age(&self) -> Duration {
-        locked(&self.0.feeder.mark).as_ref().map_or(Duration::MAX, QuorumMark::age)
+        self.0.feeder.mark.lock().as_ref().map_or(Duration::MAX, QuorumMark::age)
     }
 
     async fn renew_mark(&self) {
@@ -415,7 +414,7 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
             let left = MARK_AGE_MAX.saturating_sub(self.mark_age());
             self.sleep(if left.is_zero() { MARK_INTERVAL } else { left }).await;
             if !left.is_zero() && self.mark_age() >= MARK_AGE_MAX {
-                locked(&self.0.feeder.hosts).wake_before(u64::MAX);
+                self.0.feeder.hosts.lock().wake_before(u64::MAX);
             }
         }
     }
@@ -431,9 +430,9 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
             let (number, begun) = (feeder.reads_begun.fetch_add(1, Ordering::SeqCst) + 1, Stopwatch::<G>::start());
             *last_read = match self.read_barrier(LEADER_TIMEOUT).await {
                 Ok(index) => {
-                    let before = locked(&feeder.mark).replace(QuorumMark::new(index, begun.at_most()));
+                    let before = feeder.mark.lock().replace(QuorumMark::new(index, begun.at_most()));
                     if before.is_none_or(|before| !before.is_fresh()) {
-                        locked(&feeder.hosts).wake_before(u64::MAX);
+                        feeder.hosts.lock().wake_before(u64::MAX);
                     }
                     (number, Some(index))
                 }
@@ -450,9 +449,9 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
     async fn report_hosts(&self) {
         let feeder = &self.0.feeder;
         loop {
-            let hosts = locked(&feeder.hosts).report(self.now_ms());
+            let hosts = feeder.hosts.lock().report(self.now_ms());
             if hosts.is_empty() {
-                return locked(&feeder.hosts).instructions = Default::default();
+                return feeder.hosts.lock().instructions = Default::default();
             }
             let delay = shortest_report_delay(hosts.len());
             let answer = match self.leader() {
@@ -463,7 +462,7 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
                 None => WireAnswer::NotLeader { leader: None },
             };
             if let WireAnswer::Feed(FeedAnswer::Instructions(instructions)) = answer {
-                locked(&feeder.hosts).instructions = instructions;
+                feeder.hosts.lock().instructions = instructions;
             }
             self.sleep(delay).await;
             let rest = Duration::from_millis(REPORT_INTERVAL_MS) - delay;
@@ -477,7 +476,7 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
     /// The attached hosts that feeders have reported while this replica has led.
     #[must_use]
     pub fn attached_hosts(&self) -> BTreeMap<PeerId, AttachedHost> {
-        locked(&self.0.feeder.census).hosts(self.now_ms())
+        self.0.feeder.census.lock().hosts(self.now_ms())
     }
 
     async fn answer_call(&self, host: &RaftMember, call: LeaderCall) -> WireAnswer {
@@ -499,7 +498,7 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
         if !self.0.raft.is_leader() {
             return WireAnswer::NotLeader { leader: None };
         }
-        let (now_ms, mut census) = (self.now_ms(), locked(&self.0.feeder.census));
+        let (now_ms, mut census) = (self.now_ms(), self.0.feeder.census.lock());
         for host in hosts.into_iter().filter(|host| self.0.request_handler.registration(host.peer).is_some()) {
             census.record(host, now_ms);
         }
@@ -510,7 +509,7 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
     pub(super) fn review_attached_hosts(&self, view: &ClusterView, policy: &MastersPolicy) -> Option<MembershipChange> {
         let handler = &self.0.request_handler;
         let size_max = handler.group_size_max()?;
-        let (now_ms, mut census) = (self.now_ms(), locked(&self.0.feeder.census));
+        let (now_ms, mut census) = (self.now_ms(), self.0.feeder.census.lock());
         census.review(|peer| handler.registration(peer).is_some(), now_ms);
         let mut hosts = census.hosts(now_ms);
         census.instructions.hosts = pacing_count(&hosts);
@@ -523,7 +522,7 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
         });
         census.instructions.feeders = feeders.count() as u64;
         census.instructions.invited = spares::invitations(view, size_max, &candidates);
-        locked(&self.0.feeder.hosts).instructions = census.instructions.clone();
+        self.0.feeder.hosts.lock().instructions = census.instructions.clone();
         spares::release_learner(view, policy, size_max, &candidates)
     }
 }

@@ -1,7 +1,7 @@
 //! Receives the requests of other members: checks them, and answers.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -397,7 +397,7 @@ const UNCONFIRMED_WAIT: Duration = Duration::from_secs(30);
 impl<G: Platform, M: StateMachine> Replica<G, M> {
     /// Whether this sender may give entries or a snapshot to this replica.
     async fn accepts_leader(&self, raft_id: RaftId, peer: PeerId) -> bool {
-        let confirmed = || self.0.confirmed_leader.lock().unwrap_or_else(PoisonError::into_inner);
+        let confirmed = || self.0.confirmed_leader.lock();
         if self.find_member(raft_id).is_some()
             || *confirmed() == Some((raft_id, peer))
             || mutant::is(Mutant::UnknownLeaderAccepted)

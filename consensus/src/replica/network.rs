@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::future::Future;
 use std::pin::pin;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -20,6 +20,7 @@ use openraft::raft::{
     TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::type_config::alias::SnapshotOf;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::identity::{PeerId, RaftId};
 use crate::limits::{APPEND_BYTES_MAX, MEMBERS_MAX, SNAPSHOT_CHUNK_BYTES_MAX, transfer_time};
@@ -143,19 +144,19 @@ impl<T: crate::transport::Transport> ReplicaNetwork<T> {
             // Probably a late answer, which is harmless.
             return;
         }
-        let mut known = self.rejected_voters.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.rejected_voters.lock();
         if known.len() < MEMBERS_MAX && known.insert(sender) {
             tracing::warn!(%sender, %why, "rejected a vote from this member; similar ones are rejected silently");
         }
     }
 
     pub(crate) fn acknowledged(&self) -> MutexGuard<'_, RollbackDetector> {
-        self.acknowledged.lock().unwrap_or_else(PoisonError::into_inner)
+        self.acknowledged.lock()
     }
 
     /// Bounded by the number of peers that are ever asked: members and seeds.
     pub(crate) fn accusers(&self) -> MutexGuard<'_, BTreeSet<PeerId>> {
-        self.accusers.lock().unwrap_or_else(PoisonError::into_inner)
+        self.accusers.lock()
     }
 
     /// Sends a request to a peer and returns its answer. If the future is dropped, the request may have been handled or

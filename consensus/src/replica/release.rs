@@ -6,7 +6,6 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use crate::autopilot::{CountedVoter, LeaderObservation, ReleaseProgress, VoteCount};
-use crate::feeder::locked;
 use crate::identity::{PeerId, RaftId};
 use crate::log_store::DiskSpace;
 use crate::machine::StateMachine;
@@ -25,7 +24,7 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
     /// On the leader: takes the vote from a host, and keeps it from getting one for a while. Call it until the host is
     /// released or that is refused. Only then may the host be cut off or stopped for good.
     pub async fn release(&self, peer: PeerId) -> ReleaseProgress {
-        if let Err(refusal) = locked(&self.0.releases).renew(peer, self.now_ms()) {
+        if let Err(refusal) = self.0.releases.lock().renew(peer, self.now_ms()) {
             return ReleaseProgress::Refused(refusal.to_string());
         }
         // A deposed leader knows an old membership.

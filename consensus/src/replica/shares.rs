@@ -1,7 +1,8 @@
 //! On the leader: keeps one member from crowding out the others, with proposals or by entering again and again.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
+
+use parking_lot::Mutex;
 
 use crate::identity::PeerId;
 use crate::limits::REQUESTS_MAX;
@@ -30,7 +31,7 @@ pub(super) struct QueuedProposal<'a>(&'a MemberShares, PeerId, usize);
 impl MemberShares {
     /// Takes a place for a proposal. `None` if the queue is long and this peer has its share of it.
     pub(super) fn queue(&self, peer: PeerId, bytes: usize) -> Option<QueuedProposal<'_>> {
-        let mut queued = self.queued.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut queued = self.queued.lock();
         let has_its_share = queued.get(&peer).is_some_and(|own| *own >= QUEUE_WEIGHT_MAX / queued.len());
         if has_its_share && queued.values().sum::<usize>() >= QUEUE_WEIGHT_MAX {
             return None;
@@ -42,7 +43,7 @@ impl MemberShares {
 
     /// Counts a request to join, and returns whether it may be handled now.
     pub(super) fn allow_join(&self, peer: PeerId, now_ms: u64) -> bool {
-        let mut ends = self.joins_end_ms.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut ends = self.joins_end_ms.lock();
         ends.retain(|_, end_ms| *end_ms > now_ms);
         let end_ms = ends.entry(peer).or_insert(now_ms);
         let is_allowed = *end_ms - now_ms < JOIN_BURST * JOIN_INTERVAL_MS;
@@ -54,7 +55,7 @@ impl MemberShares {
 impl Drop for QueuedProposal<'_> {
     fn drop(&mut self) {
         let Self(shares, peer, weight) = *self;
-        let mut queued = shares.queued.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut queued = shares.queued.lock();
         match queued.get_mut(&peer) {
             Some(own) if *own > weight => *own -= weight,
             _ => _ = queued.remove(&peer),

@@ -3,11 +3,9 @@
 //! A snapshot costs as much as the state is large, so the log since the last one must be in proportion to that. A host
 //! then writes a bounded multiple of what is put, however large the state is.
 
-use std::sync::Mutex;
-
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use crate::feeder::locked;
 use crate::replica::settings::RaftSettings;
 
 /// What an entry costs besides its command, in bytes: its place in the log, and the work of applying it.
@@ -73,14 +71,14 @@ impl Compaction {
     }
 
     pub(super) fn record_entry(&self, command_bytes: usize) {
-        let mut sizes = locked(&self.sizes);
+        let mut sizes = self.sizes.lock();
         sizes.since_any.add(command_bytes);
         sizes.since_regular.add(command_bytes);
     }
 
     /// Records the size of the state after a batch of entries.
     pub(super) fn record_state(&self, bytes: u64) {
-        let mut sizes = locked(&self.sizes);
+        let mut sizes = self.sizes.lock();
         sizes.state_bytes = bytes;
         if sizes.since_regular.is_long(&self.settings, bytes) {
             sizes.since_regular = UnsavedLog::default();
@@ -90,11 +88,11 @@ impl Compaction {
 
     /// Records that a snapshot of the present state has begun.
     pub(super) fn record_snapshot(&self) {
-        locked(&self.sizes).since_any = UnsavedLog::default();
+        self.sizes.lock().since_any = UnsavedLog::default();
     }
 
     pub(super) fn is_outdated_for_new_host(&self) -> bool {
-        let sizes = locked(&self.sizes);
+        let sizes = self.sizes.lock();
         sizes.since_any.is_long_for_new_host(sizes.state_bytes)
     }
 }

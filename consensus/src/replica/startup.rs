@@ -5,14 +5,15 @@
 //! kept: at the limit, all earlier ones are deleted first.
 
 use std::pin::pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::storage::RaftLogStorage as _;
 use openraft::{AsyncRuntime, Instant as _, Raft};
+use parking_lot::Mutex;
 use rand::Rng as _;
 use tokio::sync::Notify;
 

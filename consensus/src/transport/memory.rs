@@ -15,11 +15,12 @@ pub mod packet;
 
 use std::fmt;
 use std::marker::PhantomData;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
 use openraft::async_runtime::{AsyncRuntime, Instant as _};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, Semaphore, oneshot};
 
 use crate::identity::PeerId;
@@ -54,7 +55,7 @@ struct MemoryNetworkInner<R: AsyncRuntime> {
 impl<R: AsyncRuntime> MemoryNetworkInner<R> {
     /// The state is consistent whenever the lock is free, even after a panic elsewhere.
     fn lock(&self) -> MutexGuard<'_, NetworkSwitch<R::Instant>> {
-        self.switch.lock().unwrap_or_else(PoisonError::into_inner)
+        self.switch.lock()
     }
 
     /// Changes the state, and then delivers what is due.

@@ -14,7 +14,8 @@ pub mod waiters;
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, PoisonError};
+
+use parking_lot::Mutex;
 
 use crate::machine::Machine;
 
@@ -70,13 +71,13 @@ impl Safeguards {
 
     /// Sets the paths that directory resources above them leave alone. Returns whether they have changed.
     pub fn set_paused_paths(&self, paths: Vec<PathBuf>) -> bool {
-        let mut present = self.paused_paths.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut present = self.paused_paths.lock();
         std::mem::replace(&mut *present, paths) != *present
     }
 
     /// The paths that are paused.
     pub fn paused_paths(&self) -> Vec<PathBuf> {
-        self.paused_paths.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.paused_paths.lock().clone()
     }
 
     /// Closes the gate of all resources that run commands.

@@ -32,7 +32,7 @@ use std::cell::LazyCell;
 use std::ops::ControlFlow;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use mgmt_engine::resource::{
@@ -45,6 +45,7 @@ use mgmt_host::system::accounts::editing;
 use mgmt_host::system::blocking::run_blocking;
 use mgmt_host::system::watches::FileWatchGuard;
 use mgmt_host::{HostRef, HostServices};
+use parking_lot::Mutex;
 
 use crate::kind::{
     BuildContext, BuiltResource, KindInfo, ParamProblem, ParamValue, Params, ResourceRelations, WholeContents,
@@ -312,7 +313,7 @@ impl Resource for FileResource {
         if desired.is_tree() {
             let roots = std::iter::once(&*desired.path).chain(desired.entry_type.sources());
             let tree = Arc::new(WatchedTree::new(watches.record_trees(roots, signal)?));
-            *self.flags.0.tree.lock().unwrap_or_else(PoisonError::into_inner) = Arc::downgrade(&tree);
+            *self.flags.0.tree.lock() = Arc::downgrade(&tree);
             return Ok(ResourceWatch::Guard(Box::new(tree)));
         }
         let own_guard = match &desired.behind_link {
@@ -476,7 +477,7 @@ impl FileResource {
 
     fn check_memory(&self, epoch: u64) -> CheckMemory<'_> {
         let FileFlags { tree, compared, .. } = &*self.flags.0;
-        let tree = tree.lock().unwrap_or_else(PoisonError::into_inner).upgrade();
+        let tree = tree.lock().upgrade();
         let contents = compared.get_or_init(Arc::default).begin_check(epoch, &self.host.watches);
         CheckMemory { epoch: Some(epoch), tree, contents: Some(contents) }
     }

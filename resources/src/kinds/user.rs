@@ -16,7 +16,7 @@ pub(crate) mod things;
 
 use std::fmt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 use mgmt_engine::resource::{
     self, Applied, ApplyContext, CheckContext, CheckResult, Fault, LeftAlone, PackageOverlap, PlannedEffect, Purpose,
@@ -29,6 +29,7 @@ use mgmt_host::system::accounts::shadow::{self, SHADOW_FILE};
 use mgmt_host::system::blocking::run_blocking;
 use mgmt_host::system::tools::ToolOutput;
 use mgmt_host::system::watches::{FileWatchGuard, FileWatches};
+use parking_lot::Mutex;
 
 use crate::kinds::user::compare::Desired;
 
@@ -70,16 +71,16 @@ impl KeysWatch {
     /// Starts a subscription, which lasts as long as the returned value.
     fn subscribe(&self, signal: &Signal) -> Arc<KeysSubscription> {
         let subscription = Arc::new(KeysSubscription { signal: signal.clone(), watched: Mutex::default() });
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Arc::downgrade(&subscription);
+        *self.0.lock() = Arc::downgrade(&subscription);
         subscription
     }
 
     /// Watches the file with the keys in this home directory, if it is not watched yet.
     fn follow(&self, home: &Path, watches: &FileWatches) -> Result<(), Fault> {
         let path = home.join(ssh_directory::DIRECTORY).join(ssh_directory::FILE);
-        let subscription = self.0.lock().unwrap_or_else(PoisonError::into_inner).upgrade();
+        let subscription = self.0.lock().upgrade();
         let Some(subscription) = subscription else { return Ok(()) };
-        let mut watched = subscription.watched.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut watched = subscription.watched.lock();
         if watched.as_ref().is_none_or(|(watched, _)| *watched != path) {
             let guard = watches.watch_path(&path, &subscription.signal)?;
             *watched = Some((path, guard));

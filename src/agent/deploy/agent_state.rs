@@ -6,7 +6,7 @@ pub(crate) mod login_sessions;
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use mgmt_base::control::status::DeployStatus;
@@ -20,6 +20,7 @@ use mgmt_host::HostServices;
 use mgmt_mesh::control::handle::MeshHandle;
 use mgmt_site::assemble::GraphSite;
 use mgmt_site::host_choice::HostLabels;
+use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::task::block_in_place;
 
@@ -77,10 +78,6 @@ pub(crate) struct HostDeploys {
     pub(crate) logins: LoginSessions,
 }
 
-pub(crate) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl HostDeploys {
     /// Reads the state of the host, and points the settings to the version that is to run.
     pub(crate) async fn open(
@@ -122,7 +119,7 @@ impl HostDeploys {
             Err(failure) if host.is_service && failure.exit != Exit::Outdated => {
                 tracing::error!("{}", failure.message);
                 GraphChoice::unavailable(deploys.directory.path("missing")).apply_to(settings);
-                *locked(&deploys.offer) = Some(OfferReport::waiting(0, &failure.message));
+                *deploys.offer.lock() = Some(OfferReport::waiting(0, &failure.message));
                 deploys.takes_versions = false;
             }
             result => result?,
@@ -140,7 +137,7 @@ impl HostDeploys {
             self.directory.obey_file().save(&Some(site.clone()))?;
             obedience = Some(site.clone());
         }
-        (*locked(&self.obedience), *locked(&self.state)) = (obedience, state);
+        (*self.obedience.lock(), *self.state.lock()) = (obedience, state);
         if !self.takes_versions {
             return Ok(());
         }
@@ -169,22 +166,22 @@ impl HostDeploys {
     }
 
     pub(crate) fn state(&self) -> HostDeployState {
-        locked(&self.state).clone()
+        self.state.lock().clone()
     }
 
     pub(crate) fn obedience(&self) -> Option<ObeyedSite> {
-        locked(&self.obedience).clone()
+        self.obedience.lock().clone()
     }
 
     pub(crate) fn read_obedience(&self) -> Result<(), Failure> {
-        *locked(&self.obedience) = self.directory.obedience()?;
+        *self.obedience.lock() = self.directory.obedience()?;
         self.obedience_changed.notify_one();
         Ok(())
     }
 
     /// Changes the state if it can be saved.
     pub(crate) fn update(&self, change: impl FnOnce(&mut HostDeployState)) -> Result<(), Failure> {
-        let mut known = locked(&self.state);
+        let mut known = self.state.lock();
         let mut state = known.clone();
         change(&mut state);
         if state != *known {
@@ -199,7 +196,7 @@ impl HostDeploys {
         match self.update(|state| state.apply(change, unix_ms())) {
             Err(failure) if !change.must_be_saved() => {
                 tracing::error!("deploy: {}", failure.message);
-                locked(&self.state).apply(change, unix_ms());
+                self.state.lock().apply(change, unix_ms());
                 Ok(())
             }
             result => result,
@@ -229,7 +226,7 @@ impl HostDeploys {
 
     /// Says so if the host lacks the version that is done.
     pub(crate) fn condition(&self) -> Option<HostCondition> {
-        let state = locked(&self.state);
+        let state = self.state.lock();
         let done = state.lacks().filter(|_| self.takes_versions)?;
         Some(HostCondition::lacks_version(done, state.runs.as_ref().map(|runs| runs.number)))
     }
@@ -239,9 +236,9 @@ impl HostDeploys {
         if self.condition().is_none() {
             return;
         }
-        *locked(&self.retry) = Some(RetryRequest::Made);
+        *self.retry.lock() = Some(RetryRequest::Made);
         self.obedience_changed.notify_one();
-        let is_open = || locked(&self.retry).is_some();
+        let is_open = || self.retry.lock().is_some();
         while is_open() && self.condition().is_some() && self.mesh.node().is_some() && is_unpaused() {
             tokio::time::sleep(RETRY_POLL_INTERVAL).await;
         }
@@ -257,7 +254,7 @@ impl HostDeploys {
 
     /// The part of `mgmt status`; `None` on a host that obeys no site.
     pub(crate) fn status(&self) -> Option<DeployStatus> {
-        let (site, state, offer) = (self.obedience(), self.state(), locked(&self.offer).clone());
+        let (site, state, offer) = (self.obedience(), self.state(), self.offer.lock().clone());
         if site.is_none() && offer.is_none() {
             return None;
         }
@@ -281,7 +278,7 @@ impl HostDeploys {
         let graph = block_in_place(|| self.directory.install(&self.blobs, bundle));
         let graph = graph
             .map_err(|error| Failure::path(&format!("unpack version {number} in"), &self.directory.path(""), &error));
-        *locked(&self.damage) = graph.as_ref().err().map(|failure| failure.message.clone());
+        *self.damage.lock() = graph.as_ref().err().map(|failure| failure.message.clone());
         graph.map(GraphChoice::unpacked)
     }
 

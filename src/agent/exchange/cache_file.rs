@@ -12,11 +12,12 @@ use std::fs::{File, OpenOptions};
 use std::io::{self, BufRead, BufReader, BufWriter, Read as _, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
@@ -283,8 +284,7 @@ impl ExportCacheFile {
     /// # Errors
     /// The marker cannot be created.
     pub fn write_marker(&self, version: u64) -> io::Result<()> {
-        // No code panics while it holds the lock, so the data behind a poisoned lock is consistent.
-        let mut marked_version = self.marked_version.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut marked_version = self.marked_version.lock();
         if marked_version.is_none() {
             self.open_marker(true)?;
         }
@@ -314,7 +314,7 @@ impl ExportCacheFile {
 
     fn write(&self, version: u64, known: &KnownExports, may_append: bool) -> io::Result<()> {
         // After a panic or an error, `known` is `None`.
-        let mut written = self.written.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut written = self.written.lock();
         if version < written.version {
             return Ok(());
         }
@@ -341,7 +341,7 @@ impl ExportCacheFile {
             None
         };
         (written.version, written.known) = (version, Some(known.clone()));
-        let mut marked_version = self.marked_version.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut marked_version = self.marked_version.lock();
         if marked_version.is_none_or(|marked_version| marked_version <= version) {
             match appended_sum {
                 Some(sum) => self.open_marker(false)?.write_all(sum.as_bytes())?,

@@ -1,13 +1,14 @@
 //! Reports on the exchange: which hosts the collected vertices are from, and what was published, collected and skipped.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use foldhash::{HashMap, HashSet};
 use mgmt_base::control::status::{ExchangeStatus, PublishStage};
 use mgmt_engine::Id;
 use mgmt_mesh::messages::peer_query::{CollectedExport, CollectedExports};
 use mgmt_site::assemble::{CollectedResource, GraphExchange, SkippedExport};
+use parking_lot::Mutex;
 
 use crate::exchange::state::{ExchangeState, PublishState};
 
@@ -53,16 +54,11 @@ impl ExchangeReport {
         Self { state, graph: Mutex::default() }
     }
 
-    fn graph(&self) -> MutexGuard<'_, GraphReport> {
-        // No code panics while it holds the lock, so the data behind a poisoned lock is consistent.
-        self.graph.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Stores what the new graph exports and collects, and returns the changes.
     pub fn set_graph(&self, exchange: GraphExchange) -> CollectionChanges {
         let positions = exchange.collected.iter().map(|collected| collected.id.clone()).zip(0..).collect();
         let report = GraphReport { positions, exchange: Arc::new(exchange) };
-        let mut graph = self.graph();
+        let mut graph = self.graph.lock();
         let before = std::mem::replace(&mut *graph, report);
         let now = &*graph;
         let removed = before.exchange.collected.iter().filter(|it| !now.positions.contains_key(&it.id));
@@ -78,12 +74,12 @@ impl ExchangeReport {
 
     /// The exporting host of a collected vertex.
     pub fn exporting_host(&self, id: &Id) -> Option<String> {
-        self.graph().collected(id).map(|collected| collected.host.clone())
+        self.graph.lock().collected(id).map(|collected| collected.host.clone())
     }
 
     /// What the graph exports and collects.
     pub fn graph_exchange(&self) -> Arc<GraphExchange> {
-        Arc::clone(&self.graph().exchange)
+        Arc::clone(&self.graph.lock().exchange)
     }
 
     /// Drops the exports of a host that are known only from an earlier mesh. Returns whether the graph has any exports

@@ -7,10 +7,11 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, BufReader};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use mgmt_base::failure::Failure;
 use mgmt_host::system::files::state::{Damage, StateError, StateFile};
+use parking_lot::{Mutex, MutexGuard};
 
 use super::ledger::{GraphNumber, GraphRecord, Ledger};
 use layout::{DecodedLedger, FORMAT_VERSION};
@@ -41,7 +42,7 @@ impl LedgerFile {
     }
 
     fn current(&self) -> MutexGuard<'_, Option<OpenLedger>> {
-        let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut open = self.open.lock();
         open.take_if(|open| !open.is_current(&self.path));
         open
     }

@@ -1,7 +1,7 @@
 //! Carries the decision out: for a plan on a copy of the ledger, and for a run on the file.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use mgmt_base::failure::Failure;
@@ -15,6 +15,7 @@ use mgmt_resources::kind::ResourceRelations;
 use mgmt_resources::remnants::presence;
 use mgmt_resources::things::{Presence, PruneRule, Sign, ThingRole};
 use mgmt_site::assemble::{AssembleOptions, AssembledGraph, GraphSite};
+use parking_lot::Mutex;
 
 use super::decide::{
     Completeness, Described, GraphRun, Remnant, Stay, Verdict, continued_graph, decide, judge, record_changes,
@@ -129,12 +130,8 @@ impl Pruner {
         }
     }
 
-    fn running(&self) -> MutexGuard<'_, RunningGraph> {
-        self.running.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) fn graph(&self) -> Option<GraphNumber> {
-        self.running().decision.graph
+        self.running.lock().decision.graph
     }
 
     /// Records a graph that is about to run, and adds its removals. Blocks.
@@ -173,7 +170,7 @@ impl Pruner {
             (problem.is_none() && options.stands_in_for.is_none() && !decision.is_name_taken).then_some(hash);
         let due = |remnant: &Remnant| if let Verdict::Wait(due_ms) = remnant.verdict { Some(due_ms) } else { None };
         let due_ms = decision.remnants.iter().filter_map(due).chain(problem.is_some().then(|| self.retry_time())).min();
-        *self.running() = RunningGraph { run, due_ms, decision, removals, shortcut, problem };
+        *self.running.lock() = RunningGraph { run, due_ms, decision, removals, shortcut, problem };
     }
 
     /// Like [`Self::prepare`], for a graph that differs from the running one only in the contents of these own
@@ -187,7 +184,7 @@ impl Pruner {
         if changed.is_empty() && edited.is_none() {
             return true;
         }
-        let (mut update, mut running) = (ChangedResources::new(changed), self.running());
+        let (mut update, mut running) = (ChangedResources::new(changed), self.running.lock());
         let mut run = GraphRun { replaces: running.decision.graph, now_ms: unix_ms(), ..running.run.clone() };
         // A save judges the remnants again, because what has kept one may have gone from the host.
         let may_go =
@@ -274,22 +271,22 @@ impl Pruner {
     }
 
     pub(crate) fn has_removals(&self) -> bool {
-        !self.running().removals.is_empty()
+        !self.running.lock().removals.is_empty()
     }
 
     /// The time until the next remnant is due.
     pub(crate) fn next_due(&self) -> Option<Duration> {
-        self.running().due_ms.map(|due_ms| Duration::from_millis(due_ms.saturating_sub(unix_ms())))
+        self.running.lock().due_ms.map(|due_ms| Duration::from_millis(due_ms.saturating_sub(unix_ms())))
     }
 
     /// Whether that time has come. It says so once.
     pub(crate) fn take_due(&self) -> bool {
-        self.running().due_ms.take_if(|due_ms| *due_ms <= unix_ms()).is_some()
+        self.running.lock().due_ms.take_if(|due_ms| *due_ms <= unix_ms()).is_some()
     }
 
     /// The vertices of the removals that have not ended.
     pub(crate) fn vertices(&self) -> BTreeSet<mgmt_engine::Id> {
-        self.running().removals.iter().flat_map(|removal| removal.vertices.clone()).collect()
+        self.running.lock().removals.iter().flat_map(|removal| removal.vertices.clone()).collect()
     }
 
     /// Writes what the run has seen. Returns whether a removal has ended. Blocks.
@@ -297,7 +294,7 @@ impl Pruner {
         if self.host.noop {
             return false;
         }
-        let mut running = self.running();
+        let mut running = self.running.lock();
         let vertices = snapshot.iter().filter(|_| !running.removals.is_empty()).flat_map(|snapshot| &snapshot.vertices);
         let right: BTreeSet<_> = vertices
             .filter(|it| it.state.is_right() && it.reason.is_none() && !it.deferred_refresh)
@@ -341,8 +338,13 @@ impl Pruner {
     pub(crate) fn close(&self, snapshot: &EngineSnapshot) -> RemnantList {
         self.witness.observations().note_missing(false, &self.host);
         self.settle(Some(snapshot));
-        for remnant in
-            self.running().decision.remnants.iter_mut().filter(|it| it.verdict == Verdict::Prune && !self.host.noop)
+        for remnant in self
+            .running
+            .lock()
+            .decision
+            .remnants
+            .iter_mut()
+            .filter(|it| it.verdict == Verdict::Prune && !self.host.noop)
         {
             remnant.verdict = Verdict::Stay(Stay::NoRemoval(
                 "its removal is paused, has failed, or waits for a new resource that has".to_owned(),
@@ -353,7 +355,7 @@ impl Pruner {
 
     /// Those that are still there. Blocks.
     pub(crate) fn remnants(&self) -> RemnantList {
-        let RunningGraph { decision, problem, .. } = &*self.running();
+        let RunningGraph { decision, problem, .. } = &*self.running.lock();
         let is_there = |it: &&Remnant| match it.verdict {
             Verdict::Silent => false,
             Verdict::Prune | Verdict::Stay(Stay::Unreadable) => true,

@@ -4,7 +4,7 @@
 //! turn. So each new thing is looked at again right before its first repair. Settled things cost nothing.
 
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 use foldhash::HashMap;
 use mgmt_engine::Id;
@@ -16,6 +16,7 @@ use mgmt_host::system::paths::remote_mounts;
 use mgmt_resources::kind::FilePart;
 use mgmt_resources::remnants::{presence, presence_before};
 use mgmt_resources::things::{Presence, Sign, Thing, ThingRole};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 use super::ledger::{Origin, Sighting};
@@ -63,7 +64,7 @@ impl Witness {
 
     /// No repair begins or ends while this is locked.
     pub(super) fn observations(&self) -> MutexGuard<'_, Observations> {
-        self.observations.lock().unwrap_or_else(PoisonError::into_inner)
+        self.observations.lock()
     }
 }
 

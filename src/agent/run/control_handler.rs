@@ -9,10 +9,11 @@ mod pruning;
 mod remarks;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::SystemTime;
 
+use parking_lot::Mutex;
 use serde_json::Value;
 
 use mgmt_base::control::host_report::PlacedProblem;
@@ -38,7 +39,7 @@ use mgmt_site::facts::HostFacts;
 use self::guards::GuardAnswers;
 use super::pauses::AgentPauses;
 use super::records::HostRecords;
-use crate::deploy::agent_state::{HostDeploys, locked};
+use crate::deploy::agent_state::HostDeploys;
 use crate::exchange::ExchangeReport;
 use crate::run::event_reporter::RunCounters;
 use crate::service::pauses::HostPause;
@@ -109,13 +110,13 @@ impl AgentControlHandler {
     }
 
     pub(crate) fn options(&self) -> AssembleOptions {
-        self.options.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.options.lock().clone()
     }
 
     /// Why the settings, the pauses or the graph are refused.
     pub(crate) fn refusal(&self) -> Option<String> {
         let problem = self.pauses.state().problem();
-        problem.or_else(|| self.graph_error.lock().unwrap_or_else(PoisonError::into_inner).clone())
+        problem.or_else(|| self.graph_error.lock().clone())
     }
 
     /// To the engine, unreadable settings are a pause. This has the true reason.
@@ -131,7 +132,7 @@ impl AgentControlHandler {
     /// Without the warnings, which read the disk.
     pub(crate) fn conditions(&self) -> Vec<HostCondition> {
         let unreadable = self.pauses.state().problem().map(HostCondition::Unreadable);
-        let refused = locked(&self.graph_error).clone().map(HostCondition::GraphRefused);
+        let refused = self.graph_error.lock().clone().map(HostCondition::GraphRefused);
         let outside = self.mesh.problem().map(HostCondition::OutsideItsMesh);
         let full = self.mesh.full_store().map(HostCondition::StoreFull);
         [unreadable, refused, outside, full, self.deploys.condition()].into_iter().flatten().collect()
@@ -166,7 +167,7 @@ impl AgentControlHandler {
         let (warnings, mut notes) = self.remarks();
         notes.extend(self.unread_file_notes());
         let file = self.options().file;
-        let error = self.graph_error.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let error = self.graph_error.lock().clone();
         let pauses = self.pauses.state();
         AgentStatus {
             format_version: 1,
@@ -239,7 +240,7 @@ impl StatusProvider for AgentControlHandler {
             graph: printable(&graph),
             vertices: vertices as u64,
             edges: edges as u64,
-            graph_error: self.graph_error.lock().unwrap_or_else(PoisonError::into_inner).as_deref().map(printable),
+            graph_error: self.graph_error.lock().as_deref().map(printable),
             converged: snapshot.converged && !self.is_compiling.load(Ordering::Relaxed),
             converged_since: converged_since.map(|moment| timestamp(&snapshot, moment)),
             changes: self.counters.changes(),

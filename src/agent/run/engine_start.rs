@@ -1,6 +1,6 @@
 //! Starts the engine of a run, with everything that observes or limits it.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use mgmt_base::event_log::EventHistory;
 use mgmt_base::failure::{Exit, Failure};
@@ -11,6 +11,7 @@ use mgmt_engine::schedule::ScheduleOptions;
 use mgmt_engine::schedule::backoff::FLAPPING_QUIET_TIME;
 use mgmt_host::HostServices;
 use mgmt_mesh::control::api::MeshControl;
+use parking_lot::Mutex;
 use tokio::runtime::Handle;
 
 use super::control_handler::guards::GuardAnswers;

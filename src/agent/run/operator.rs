@@ -11,7 +11,6 @@ use mgmt_etcd::server::EtcdServer;
 
 use super::control_handler::etcd_listener::EtcdListener;
 use super::control_handler::guards::GUARD_INTERVAL;
-use crate::deploy::agent_state::locked;
 use crate::service::http::HttpServer;
 
 use super::Agent;
@@ -117,7 +116,7 @@ impl Agent {
         // Blocking starts a thread, which an agent without the listener does not need.
         let describe = |address| tokio::task::block_in_place(|| EtcdListener::new(address, settings, &self.host));
         let listener = self.operator.etcd.as_ref().map(|(_, server)| describe(server.address));
-        *locked(&self.control.etcd_listener) = listener;
+        *self.control.etcd_listener.lock() = listener;
     }
 
     /// Asks once about each held removal, if there is an operator to ask. Returns whether one was accepted.

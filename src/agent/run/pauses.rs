@@ -1,7 +1,7 @@
 //! Keeps the engine in line with the pauses on disk. If they or the settings cannot be read, everything is paused.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use mgmt_base::diagnostic::Escaped;
@@ -9,6 +9,7 @@ use mgmt_engine::Id;
 use mgmt_engine::report::VertexState;
 use mgmt_engine::runner::Engine;
 use mgmt_engine::schedule::{ActionKind, PausedVertices};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use crate::service::history::entry::HistoryEntry;
@@ -70,7 +71,7 @@ impl AgentPauses {
     }
 
     pub(crate) fn state(&self) -> MutexGuard<'_, PauseState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Reads the pauses, and ends those whose time is over.

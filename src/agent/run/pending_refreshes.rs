@@ -8,8 +8,9 @@ use std::collections::BTreeSet;
 use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use rustix::fs::{FlockOperation, flock};
 
 use mgmt_engine::Id;
@@ -96,10 +97,6 @@ impl PendingRefreshFile {
         }
     }
 
-    fn selection(&self) -> MutexGuard<'_, Selection> {
-        self.selection.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Selects a graph, and returns the refreshes that earlier runs have left to it. `contains` tells whether the graph
     /// has a resource. Writes nothing.
     pub fn load(&self, owner: RefreshOwner, contains: impl Fn(&Id) -> bool) -> BTreeSet<Id> {
@@ -108,7 +105,7 @@ impl PendingRefreshFile {
             // The resource has left this file, so the next write drops its refresh.
             false => !self.is_for_part && owner.file.is_some() && owner.file == stored.owner.file,
         };
-        let mut selection = self.selection();
+        let mut selection = self.selection.lock();
         selection.lines = self.read_all().into_iter().filter(is_own).collect();
         selection.owner = Some(owner);
         selection.lines.iter().map(|stored| stored.id.clone()).filter(contains).collect()
@@ -117,11 +114,11 @@ impl PendingRefreshFile {
     /// Like [`load`](Self::load), but also stores the refreshes as those of this graph. Returns none if the graph is
     /// selected already, because the engine knows them then.
     pub fn switch_to(&self, owner: RefreshOwner, contains: impl Fn(&Id) -> bool) -> BTreeSet<Id> {
-        if self.selection().owner.as_ref() == Some(&owner) {
+        if self.selection.lock().owner.as_ref() == Some(&owner) {
             return BTreeSet::new();
         }
         let refreshes = self.load(owner, contains);
-        let has_lines = !self.selection().lines.is_empty();
+        let has_lines = !self.selection.lock().lines.is_empty();
         if has_lines && let Err(error) = self.persist(&refreshes.iter().cloned().collect::<Vec<_>>(), true) {
             self.persist_failed(&error);
         }
@@ -162,7 +159,7 @@ impl PendingRefreshStore for PendingRefreshFile {
         // An agent and `apply` may write at the same time. The lock ends with the file descriptor.
         let directory = File::open(self.path.parent().unwrap_or(Path::new(".")))?;
         flock(&directory, FlockOperation::LockExclusive)?;
-        let mut selection = self.selection();
+        let mut selection = self.selection.lock();
         let owner = selection.owner.clone().unwrap_or_default();
         let own: BTreeSet<_> = ids.iter().map(|id| StoredRefresh { id: id.clone(), owner: owner.clone() }).collect();
         let mut others = self.read_all();

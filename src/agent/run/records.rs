@@ -5,7 +5,7 @@ pub mod state_files;
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use mgmt_base::event_log::EventRecord;
@@ -14,6 +14,7 @@ use mgmt_base::wording::EventKind;
 use mgmt_engine::Clock;
 use mgmt_engine::report::Report;
 use mgmt_host::HostServices;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, watch};
 use tokio::task::{JoinSet, block_in_place};
 use tokio::time::{Instant, sleep};
@@ -117,7 +118,7 @@ impl HostRecords {
     }
 
     pub(super) fn problem_notes(&self) -> MutexGuard<'_, ProblemNotes> {
-        self.problem_notes.lock().unwrap_or_else(PoisonError::into_inner)
+        self.problem_notes.lock()
     }
 
     /// The time of the last repair or refresh, also of an earlier run. May block.
@@ -163,7 +164,7 @@ impl HostRecords {
     }
 
     fn save_index(&self) {
-        let mut saved = self.saved_index.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut saved = self.saved_index.lock();
         let index = self.index();
         if !std::mem::replace(&mut *saved, Arc::downgrade(&index)).ptr_eq(&saved)
             && let Err(error) = index.save(&self.index_directory)

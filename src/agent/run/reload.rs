@@ -4,7 +4,6 @@ mod in_place;
 mod pruning;
 mod source_code;
 
-use std::sync::PoisonError;
 use std::time::Duration;
 
 use mgmt_base::plural::some_of;
@@ -17,7 +16,6 @@ use mgmt_engine::graph::diff::diff_graphs;
 use mgmt_site::assemble::expand::UnreadFiles;
 use mgmt_site::assemble::{GraphExchange, GraphSite};
 
-use crate::deploy::agent_state::locked;
 use crate::exchange::state::VersionedExports;
 use crate::run::Agent;
 use crate::run::loading::{GraphCause, LoadedGraph};
@@ -230,7 +228,7 @@ impl Agent {
     }
 
     fn set_graph_error(&self, error: Option<String>) {
-        let mut known = self.control.graph_error.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.control.graph_error.lock();
         if let Some(why) = error.as_ref().filter(|_| error != *known) {
             self.control.records.note_refusal("graph", why);
         }
@@ -257,7 +255,7 @@ impl Agent {
             // The status of a deploy names the files of the own graph.
             let service = self.settings.service.as_ref().filter(|_| self.deployed_versions().is_none());
             let default_graph = service.map(|start| start.source.default_graph());
-            *locked(&self.control.unread_files) = UnreadFiles::new(&self.site, default_graph);
+            *self.control.unread_files.lock() = UnreadFiles::new(&self.site, default_graph);
         }
         if was_reopened && self.host.is_service {
             let ignored = self.site_watch.rejected_site.as_ref().unwrap_or(&self.site).ignored_files();

@@ -6,7 +6,6 @@ use mgmt_engine::Graph;
 use tokio::task::block_in_place;
 
 use crate::deploy::agent_state::graph_choice::{GraphChoice, SiteSwitch, SiteSwitchRequest};
-use crate::deploy::agent_state::locked;
 use crate::deploy::signed::manifest::BundleId;
 use crate::kinds::is_command;
 use crate::prune::Occasion;
@@ -39,7 +38,7 @@ impl Agent {
             }
             SiteSwitch::Labels(labels) => {
                 self.settings.options.site.facts.labels = labels;
-                locked(&self.control.options).clone_from(&self.settings.options);
+                self.control.options.lock().clone_from(&self.settings.options);
                 self.settings.prune.occasion = Occasion::Labels;
                 self.reload();
                 self.settings.prune.occasion = Occasion::Other;
@@ -55,7 +54,7 @@ impl Agent {
             }
             SiteSwitch::CheckProgram => {
                 self.reload_service().await;
-                let problem = locked(&self.control.warnings).get("program").cloned();
+                let problem = self.control.warnings.lock().get("program").cloned();
                 let restart = &self.operator.restart;
                 problem.map_or(Ok(restart.installed_version.is_some() || restart.has_other_settings), Err)
             }
@@ -64,13 +63,13 @@ impl Agent {
 
     fn load_version(&mut self, version: Option<(BundleId, u64)>) -> Result<(), String> {
         let deploys = &self.control.deploys;
-        *locked(&deploys.damage) = None;
+        *deploys.damage.lock() = None;
         self.upgrade.switch_version(version.map(|(_, number)| number) != deploys.state().runs.map(|runs| runs.number));
         let installed = version.map(|(bundle, number)| deploys.install(bundle, number)).transpose();
         let failure = installed.as_ref().err().map(|failure| failure.message.clone());
         let choice = installed.unwrap_or_else(|_| Some(GraphChoice::unavailable(deploys.directory.path("missing"))));
         choice.unwrap_or_else(|| deploys.own_graph.clone()).apply_to(&mut self.settings);
-        locked(&self.control.options).clone_from(&self.settings.options);
+        self.control.options.lock().clone_from(&self.settings.options);
         self.save_service_record();
         let mut site =
             if self.site.is_at(self.settings.source.file()) { self.site.reopen() } else { self.settings.source.open() };

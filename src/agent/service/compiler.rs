@@ -2,7 +2,7 @@
 
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use mgmt_base::diagnostic::{Escaped, GraphProblems};
 use mgmt_host::HostServices;
@@ -11,6 +11,7 @@ use mgmt_resources::KindInfo;
 use mgmt_site::assemble::{self, AssembleOptions, KnownExports};
 use mgmt_site::document;
 use mgmt_site::front_end::{self, CodeFiles, CompileNotes, FOREIGN_KIND, SourceCode, collectable};
+use parking_lot::Mutex;
 use serde_json::Value;
 
 /// The name of the file in a state directory. Each compilation can write it again, so it needs no version.
@@ -94,7 +95,7 @@ impl CodeCompiler {
 /// An agent compiles the same code again and again.
 fn log_new_warnings(warnings: Vec<String>) {
     static LAST: Mutex<Vec<String>> = Mutex::new(Vec::new());
-    let mut last = LAST.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut last = LAST.lock();
     for warning in warnings.iter().filter(|warning| !last.contains(warning)) {
         tracing::warn!("{}: {}", front_end::NAME, Escaped(warning));
     }

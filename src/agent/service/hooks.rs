@@ -1,6 +1,6 @@
 //! Hooks: commands that learn of failures and of drift. Events are gathered, and one hook runs at a time.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use mgmt_base::event_log::EventRecord;
@@ -10,6 +10,7 @@ use mgmt_engine::resource::Fault;
 use mgmt_host::HostServices;
 use mgmt_host::system::tools::{self, Tool};
 use mgmt_resources::kinds::exec::identity::RUN_AS_VERB;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::sync::Notify;
@@ -99,13 +100,9 @@ pub struct AgentHooks {
 }
 
 impl AgentHooks {
-    fn hooks(&self) -> MutexGuard<'_, [HookState; 2]> {
-        self.hooks.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Sets the commands. A changed hook starts without earlier events and limits.
     pub fn configure(&self, on_failure: &HookCommand, on_drift: &HookCommand) {
-        for (hook, command) in self.hooks().iter_mut().zip([on_failure, on_drift]) {
+        for (hook, command) in self.hooks.lock().iter_mut().zip([on_failure, on_drift]) {
             if hook.command != *command {
                 *hook = HookState { command: command.clone(), ..HookState::default() };
             }
@@ -118,7 +115,7 @@ impl AgentHooks {
             matches!(event.event, EventKind::Failed | EventKind::Held | EventKind::Contested | EventKind::Refused);
         let is_drift = matches!(event.event, EventKind::Changed | EventKind::WouldChange)
             && matches!(event.cause, Some(EventCause::Local(Cause::Drift | Cause::Poll)));
-        for (hook, is_concerned) in self.hooks().iter_mut().zip([is_failure, is_drift]) {
+        for (hook, is_concerned) in self.hooks.lock().iter_mut().zip([is_failure, is_drift]) {
             hook.has_echo |= is_drift;
             if is_concerned && !hook.command.command.is_empty() {
                 hook.count += 1;
@@ -134,7 +131,7 @@ impl AgentHooks {
     /// A sentence for each hook that cannot run, has failed at its last call, or is off.
     pub fn warnings(&self, host: &HostServices) -> Vec<String> {
         let is_off = |hook: &HookState| hook.echoes >= ECHOES_MAX && hook.next_allowed > Some(Instant::now());
-        let hooks = self.hooks().each_ref().map(|hook| (hook.command.clone(), hook.failure.clone(), is_off(hook)));
+        let hooks = self.hooks.lock().each_ref().map(|hook| (hook.command.clone(), hook.failure.clone(), is_off(hook)));
         let warning = |((command, failure, is_off), name): ((HookCommand, Option<String>, bool), &str)| match (
             command.obstacle(host),
             failure,
@@ -158,7 +155,7 @@ impl AgentHooks {
             let number = self.next_due().await;
             let name = HOOK_NAMES[number];
             let HookState { command, events, count, echoes, .. } = {
-                let hook = &mut self.hooks()[number];
+                let hook = &mut self.hooks.lock()[number];
                 let next_allowed = Some(Instant::now() + REPORT_INTERVAL);
                 std::mem::replace(
                     hook,
@@ -168,11 +165,11 @@ impl AgentHooks {
             let report = json!({"format_version": 1, "host": hostname, "hook": name, "count": count, "events": events});
             let failure = call(command.clone(), report).await.err().map(|fault| fault.to_string());
             failure.iter().for_each(|fault| tracing::error!("the hook {name} failed: {fault}"));
-            if let Some(hook) = self.hooks().get_mut(number).filter(|hook| hook.command == command) {
+            if let Some(hook) = self.hooks.lock().get_mut(number).filter(|hook| hook.command == command) {
                 hook.failure = failure;
             }
             sleep(ECHO_TIME).await;
-            let hook = &mut self.hooks()[number];
+            let hook = &mut self.hooks.lock()[number];
             hook.echoes = if hook.has_echo { echoes % ECHOES_MAX + 1 } else { 0 };
             if hook.echoes == ECHOES_MAX {
                 hook.next_allowed = Some(Instant::now() + OFF_TIME);
@@ -184,7 +181,8 @@ impl AgentHooks {
     async fn next_due(&self) -> usize {
         let due_at = |hook: &HookState| Some(hook.first_event_at? + FIRST_REPORT_AFTER).max(hook.next_allowed);
         loop {
-            let next = self.hooks().iter().zip(0..).filter_map(|(hook, number)| Some((due_at(hook)?, number))).min();
+            let next =
+                self.hooks.lock().iter().zip(0..).filter_map(|(hook, number)| Some((due_at(hook)?, number))).min();
             match next {
                 Some((due, number)) if due <= Instant::now() => return number,
                 Some((due, _)) => {
@@ -215,7 +213,7 @@ mod tests {
         };
         (0..150).for_each(|_| hooks.observe(&drift));
         let serving = hooks.serve("web1", |_, report| {
-            calls.lock().unwrap().push((
+            calls.lock().push((
                 start.elapsed().as_secs(),
                 report["count"].as_u64().unwrap(),
                 report["events"].as_array().unwrap().len(),
@@ -224,6 +222,6 @@ mod tests {
             async { Err(Fault::new("a failing hook calls no hook")) }
         });
         tokio::time::timeout(Duration::from_secs(4300), serving).await.unwrap_err();
-        assert_eq!(*calls.lock().unwrap(), [(10, 150, 100), (310, 1, 1), (610, 1, 1), (4212, 1, 1)]);
+        assert_eq!(*calls.lock(), [(10, 150, 100), (310, 1, 1), (610, 1, 1), (4212, 1, 1)]);
     }
 }

@@ -3,7 +3,6 @@
 //! Such a difference shows only in a check, and maybe much later. So a graph stays covered until it is edited or replaced.
 
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 
 use mgmt_engine::Graph;
 use mgmt_engine::failed_repairs::DeclarationDigest;
@@ -11,6 +10,7 @@ use mgmt_host::safety::inherited::{Inheritance, MENDED_RULE};
 use mgmt_host::safety::removals::RemovalGuard;
 use mgmt_host::system::checksum::short_digest;
 use mgmt_site::assemble::GraphSite;
+use parking_lot::Mutex;
 
 use super::record::{FileDigests, GraphUpgrade, UpgradeRecord, digests_of, is_unedited};
 use crate::service::compiler::CodeCompiler;
@@ -53,7 +53,7 @@ impl MendedRuleHold {
         index: &mut HostIndex,
     ) -> Inheritance {
         let Some(directory) = &self.directory else { return Inheritance::default() };
-        let (mut ended, path) = (self.ended.lock().unwrap_or_else(PoisonError::into_inner), path_of(site));
+        let (mut ended, path) = (self.ended.lock(), path_of(site));
         if let Some((_, inheritance)) = ended.as_ref().filter(|(known, _)| *known == path) {
             return inheritance.clone();
         }

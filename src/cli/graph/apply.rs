@@ -2,8 +2,9 @@
 
 use std::collections::BTreeSet;
 use std::io::Write as _;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use serde::Serialize;
 use tokio::time::Instant;
 
@@ -112,7 +113,7 @@ fn apply<T>(
     };
     let outcome = mgmt_agent::run::run(settings, &host, start)?;
     batch::write_drawing(&outcome, args.common.graphviz.as_deref())?;
-    let events = std::mem::take(&mut *events.lock().unwrap_or_else(PoisonError::into_inner));
+    let events = std::mem::take(&mut *events.lock());
     let age = KnownExportsAge::describe(age, &outcome.exchange);
     let agent = if outcome.counters.changes() > 0 { other_agent(&agent_args, &outcome) } else { None };
     conclude(&ApplyReport { outcome: &outcome, events: &events, age, agent })
@@ -120,7 +121,7 @@ fn apply<T>(
 
 fn record_events(events: &Arc<Mutex<Vec<EventRecord>>>) -> EventListener {
     let events = Arc::clone(events);
-    Box::new(move |event| events.lock().unwrap_or_else(PoisonError::into_inner).push(event.clone()))
+    Box::new(move |event| events.lock().push(event.clone()))
 }
 
 /// Prints one line an event: `+` changed, `>` refreshed, `~` would change, `!` failed.

@@ -11,7 +11,7 @@ mod waves;
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
 use std::net::Ipv4Addr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use base64::Engine;
 use mgmt_agent::content_hash::ContentHash;
@@ -26,6 +26,7 @@ use mgmt_base::failure::{Exit, Failure, print_message};
 use mgmt_base::hex::hex;
 use mgmt_base::json::to_json;
 use mgmt_fleet::reach::{AgentReach, Subject};
+use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use sha2::{Digest, Sha256};
 
@@ -161,7 +162,7 @@ impl HostPage {
     }
 
     fn newest_deploy(&self, site: ContentHash) -> Result<(SiteSnapshot, VersionNote), Failure> {
-        let versions = || self.versions.lock().unwrap_or_else(PoisonError::into_inner);
+        let versions = || self.versions.lock();
         let known = versions().get(&site).cloned();
         if let Some(version) = known {
             let snapshot: SiteSnapshot = self.request(&OperatorRequest::Site { site, texts: false })?;

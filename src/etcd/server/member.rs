@@ -1,7 +1,7 @@
 //! The API on the present member of this host. Members follow one another, and there may be none.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -13,6 +13,7 @@ use mgmt_mesh::replica::{Recipient, StoreProposer, check_delay, send_request};
 use mgmt_mesh::state::MeshState;
 use mgmt_store::client::watch::WatchPosition;
 use mgmt_store::{LeaseId, Revision};
+use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 
 use crate::server::served_mesh::{ServedMesh, has_company, short_id};
@@ -124,7 +125,7 @@ impl CurrentMember {
     }
 
     fn serve(&self, node: Arc<Node>) -> ServingMember {
-        let mut serving = self.serving.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut serving = self.serving.lock();
         if let Some(member) = serving.as_ref().filter(|member| Arc::ptr_eq(&member.node, &node)) {
             return member.clone();
         }
@@ -136,9 +137,7 @@ impl CurrentMember {
         let (slot, ended) = (Arc::clone(&self.serving), member.clone());
         tokio::spawn(async move {
             ended.wait_for_end().await;
-            slot.lock()
-                .unwrap_or_else(PoisonError::into_inner)
-                .take_if(|member| Arc::ptr_eq(&member.node, &ended.node));
+            slot.lock().take_if(|member| Arc::ptr_eq(&member.node, &ended.node));
         });
         serving.insert(member).clone()
     }

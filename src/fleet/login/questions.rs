@@ -7,8 +7,8 @@
 use std::io;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use parking_lot::{Mutex, MutexGuard};
 use rustix::process::{Signal, getppid, kill_process};
 
 /// The name under which this program has to call [`interrupt_question`].
@@ -17,7 +17,7 @@ pub const ASKPASS_NAME: &str = "mgmt-askpass";
 /// Waits until no other login asks.
 pub(super) fn wait_for_turn() -> MutexGuard<'static, ()> {
     static TURN: Mutex<()> = Mutex::new(());
-    TURN.lock().unwrap_or_else(PoisonError::into_inner)
+    TURN.lock()
 }
 
 /// A link to this program, which the first question removes.

@@ -5,7 +5,6 @@
 
 use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
 use std::os::unix::net::UnixStream;
-use std::sync::{Mutex, PoisonError};
 
 use mgmt_base::control::ControlRequest;
 use mgmt_base::control::mesh::MeshControlReply;
@@ -15,6 +14,7 @@ use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::host_dir::HostDirArgs;
 use mgmt_base::json::to_json;
 use mgmt_host::shell::quoted;
+use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -114,7 +114,7 @@ impl RelayedAgent {
 
     /// The destination of ssh that was used last.
     pub fn destination(&self) -> Option<String> {
-        self.used.lock().unwrap_or_else(PoisonError::into_inner).as_ref().map(|target| target.destination.clone())
+        self.used.lock().as_ref().map(|target| target.destination.clone())
     }
 
     /// The host that answers and the login there, unless the key may only run the relay, or the host is too old to say.
@@ -125,7 +125,7 @@ impl RelayedAgent {
             Some(answer) => Some(AgentStatus::deserialize(answer?.0).map_err(|_| unknown_form())?),
         };
         let login = status.map(|status| (status.hostname, relay.target.clone()));
-        self.idle.lock().unwrap_or_else(PoisonError::into_inner).push(relay);
+        self.idle.lock().push(relay);
         Ok(login)
     }
 
@@ -165,20 +165,20 @@ impl RelayedAgent {
         let result = relay.exchange(request, has_lines);
         // After a failure of the host or of its agent, the next request chooses a host again.
         if !result.as_ref().is_err_and(|failure| failure.exit == Exit::Unavailable) {
-            self.idle.lock().unwrap_or_else(PoisonError::into_inner).push(relay);
+            self.idle.lock().push(relay);
         }
         result
     }
 
     fn take(&self) -> Result<Relay, Failure> {
-        let mut idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut idle = self.idle.lock();
         idle.retain_mut(|relay| !relay.login.has_ended());
         if let Some(relay) = idle.pop() {
             return Ok(relay);
         }
         drop(idle);
         let relay = self.choose()?;
-        let before = self.used.lock().unwrap_or_else(PoisonError::into_inner).replace(relay.target.clone());
+        let before = self.used.lock().replace(relay.target.clone());
         if let Some(site) = self.site.as_ref().filter(|_| before.as_ref() != Some(&relay.target)) {
             tracing::info!("{site}: through {}", Escaped(&relay.target.to_string()));
             if relay.target != self.routes[0].target

@@ -4,12 +4,13 @@ use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
 use std::net::IpAddr;
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::mpsc::{self, RecvTimeoutError};
-use std::sync::{Arc, Mutex, PoisonError};
 
 use mgmt_base::control::mesh::MeshControlReply;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::json::to_json;
+use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 
 use crate::login::{Greeting, Login, MARKER, Sharing, SshTarget, SudoCache, SudoPassword};
@@ -81,7 +82,7 @@ impl WorkerConnection {
             (BufReader::new(login.socket.try_clone()?), Arc::new(Mutex::new(login.socket.try_clone()?)));
         let ((alive, ended), shared) = (mpsc::channel(), Arc::clone(&writer));
         std::thread::Builder::new().spawn(move || {
-            let beat = || shared.lock().unwrap_or_else(PoisonError::into_inner).write_all(b"\n");
+            let beat = || shared.lock().write_all(b"\n");
             while ended.recv_timeout(HEARTBEAT_INTERVAL) == Err(RecvTimeoutError::Timeout) && beat().is_ok() {}
         })?;
         Ok(Self { login, reader, writer, _alive: alive, program, address })
@@ -103,7 +104,7 @@ impl WorkerConnection {
 
     fn exchange(&mut self, request: &WorkerRequest) -> io::Result<MeshControlReply> {
         let line = format!("{}\n", to_json(request));
-        self.writer.lock().unwrap_or_else(PoisonError::into_inner).write_all(line.as_bytes())?;
+        self.writer.lock().write_all(line.as_bytes())?;
         let mut input = self.reader.by_ref().take(LINE_BYTES_MAX);
         loop {
             let mut line = Vec::new();

@@ -17,9 +17,10 @@ mod store_copy;
 mod tokens;
 
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::net::UnixStream;
 use tokio::runtime::Handle;
@@ -378,7 +379,7 @@ impl MeshControl {
     /// What the pipes and watches of this node share.
     fn pipe_store(&self) -> Result<Arc<pipe::PipeStore<StoreProposer>>, Failure> {
         let (mesh, node) = (self.mesh()?, &self.node()?);
-        let mut pipes = self.pipes.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut pipes = self.pipes.lock();
         if let Some((owner, store)) = &*pipes
             && std::ptr::eq(owner.as_ptr(), Arc::as_ptr(node))
         {

@@ -7,7 +7,7 @@
 //! events are reported. This module must not depend on how events are shown.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use mgmt_base::control::EventLines;
@@ -15,6 +15,7 @@ use mgmt_base::control::event_lines::EventLine;
 use mgmt_base::event_log::{EventHistory, EventPage, EventPosition, EventRecord};
 use mgmt_consensus::RaftMember;
 use mgmt_consensus::identity::RaftId;
+use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::Instant;
@@ -98,10 +99,6 @@ impl MeshEventFollower {
         self.send_line(EventLine::Note { host: host.to_owned(), note: note.into() }).await
     }
 
-    fn positions(&self) -> MutexGuard<'_, BTreeMap<String, EventPosition>> {
-        self.positions.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// The other members, and the replica to ask them through.
     fn members(&self) -> Option<(StoreReplica, BTreeMap<RaftId, String>)> {
         let node = self.mesh.node()?;
@@ -129,7 +126,7 @@ impl MeshEventFollower {
         let Some(node) = self.mesh.node() else { return Vec::new() };
         let last = u32::try_from(self.last.min(HOST_EVENTS_MAX)).unwrap_or(u32::MAX);
         let query = |host: &str| {
-            PeerQuery::Events(EventSelection { after: self.positions().get(host).copied(), last, wait_ms: 0 })
+            PeerQuery::Events(EventSelection { after: self.positions.lock().get(host).copied(), last, wait_ms: 0 })
         };
         let queries = hosts.iter().map(|(member, _)| (member.clone(), query(&member.host))).collect();
         let results = query_attached(&node.replica, queries, PAST_TIMEOUT).await.into_iter().zip(hosts);
@@ -155,7 +152,7 @@ impl MeshEventFollower {
                             continue;
                         }
                     };
-                    self.positions().insert(host.clone(), page.next);
+                    self.positions.lock().insert(host.clone(), page.next);
                     all.extend(page.events.iter().map(|event| with_host_name(event, &host)));
                     let count = received.entry(host.clone()).or_default();
                     *count += page.events.len();
@@ -184,9 +181,9 @@ impl MeshEventFollower {
         loop {
             let hosts = self.attached();
             for (member, _) in hosts.iter().filter(|(member, _)| !first.contains(&member.host)) {
-                self.positions().entry(member.host.clone()).or_insert(BEFORE_ALL_EVENTS);
+                self.positions.lock().entry(member.host.clone()).or_insert(BEFORE_ALL_EVENTS);
             }
-            let asked = self.positions().clone();
+            let asked = self.positions.lock().clone();
             for (host, page) in self.pages_of(&hosts).await {
                 let sent = match page {
                     Ok(page) => self.handle_answer(&host, asked.get(&host).copied(), silent.remove(&host), page).await,
@@ -220,7 +217,7 @@ impl MeshEventFollower {
         while let Some(result) = queries.join_next().await {
             match result {
                 Ok((host, Ok((events, position)))) => {
-                    self.positions().insert(host.clone(), position);
+                    self.positions.lock().insert(host.clone(), position);
                     all.extend(events.iter().map(|event| with_host_name(event, &host)));
                 }
                 Ok((host, Err(why))) => self.send_note(&host, why.to_string()).await?,
@@ -242,14 +239,14 @@ impl MeshEventFollower {
             page = self.events.page(Some(page.next), 0);
             past.append(&mut page.events);
         }
-        self.positions().insert(self.own_name().to_owned(), page.next);
+        self.positions.lock().insert(self.own_name().to_owned(), page.next);
         past.iter().map(|event| with_host_name(event, self.own_name())).collect()
     }
 
     /// Sends new events of this host.
     async fn follow_own_events(self) {
         loop {
-            let position = self.positions().get(self.own_name()).copied().unwrap_or(BEFORE_ALL_EVENTS);
+            let position = self.positions.lock().get(self.own_name()).copied().unwrap_or(BEFORE_ALL_EVENTS);
             self.events.wait_for_event_after(position).await;
             if self.send_page(self.own_name(), self.events.page(Some(position), 0)).await.is_err() {
                 return;
@@ -259,7 +256,7 @@ impl MeshEventFollower {
 
     /// Sends a page of events and records its position.
     async fn send_page(&self, host: &str, page: EventPage) -> Result<(), ReaderGone> {
-        self.positions().insert(host.to_owned(), page.next);
+        self.positions.lock().insert(host.to_owned(), page.next);
         if page.missed > 0 {
             self.send_line(EventLine::Lost { host: host.to_owned(), missed: page.missed }).await?;
         }
@@ -324,7 +321,7 @@ impl MeshEventFollower {
             self.send_note(host, "is no longer a member").await?;
         }
         for host in current.difference(previous) {
-            self.positions().entry(host.clone()).or_insert(BEFORE_ALL_EVENTS);
+            self.positions.lock().entry(host.clone()).or_insert(BEFORE_ALL_EVENTS);
             self.send_note(host, "is a new member").await?;
         }
         Ok(())
@@ -334,7 +331,7 @@ impl MeshEventFollower {
     async fn follow_member(self, replica: StoreReplica, id: RaftId, host: String) {
         let mut is_silent = false;
         loop {
-            let position = self.positions().get(&host).copied();
+            let position = self.positions.lock().get(&host).copied();
             let wait = if position.is_some() { NEW_EVENT_WAIT } else { Duration::ZERO };
             let selection = EventSelection {
                 after: position,
@@ -373,7 +370,7 @@ impl MeshEventFollower {
         page: EventPage,
     ) -> Result<(), ReaderGone> {
         // A host that enters or leaves the Raft group may be asked in both ways for a moment.
-        if self.positions().get(host).copied() != position {
+        if self.positions.lock().get(host).copied() != position {
             return Ok(());
         }
         let was_restarted =

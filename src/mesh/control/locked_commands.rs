@@ -1,6 +1,6 @@
 //! The commands of this host that run under `mgmt lock`. They would end with the agent, so its handover waits for them.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use parking_lot::{Mutex, MutexGuard};
 
 #[derive(Debug, Default)]
 struct Commands {
@@ -21,7 +21,7 @@ pub(super) struct LockedCommand<'a> {
 
 impl LockedCommands {
     fn commands(&self) -> MutexGuard<'_, Commands> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// `None` once the handover has begun.

@@ -10,9 +10,10 @@ mod policy;
 mod rotation;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
 
@@ -187,8 +188,7 @@ impl CaKeyManager {
     /// Checks and answers a CA request of a member.
     async fn answer_request(&self, from: &RaftMember, request: CaRequest) -> CaResponse {
         if let Err(why) = policy::check_ca_request(&CaRequesterRights::of(&self.replica.status(), from), &request) {
-            let count =
-                self.rejection_log.lock().unwrap_or_else(PoisonError::into_inner).note(tokio::time::Instant::now());
+            let count = self.rejection_log.lock().note(tokio::time::Instant::now());
             if let Some(count) = count {
                 tracing::warn!(host = from.host, ?request, count, "mesh: rejected a CA request: {why}");
             }

@@ -5,10 +5,10 @@
 //! one to the transport. This module must not depend on who uses the credentials.
 
 use std::io;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use mgmt_consensus::pki::token::JoinToken;
 use mgmt_consensus::pki::{Certificate, CertificateAuthority, KeyPair, certificates_to_pem, key_to_pem};
+use parking_lot::Mutex;
 
 use crate::credentials::member_credentials::{self, MemberCredentials};
 use crate::state_dir::{MeshStateDir, StateFile};
@@ -66,26 +66,22 @@ impl Keyring {
         Self { mesh_dir, current: Mutex::new(state), change_lock: Mutex::new(()) }
     }
 
-    fn state(&self) -> MutexGuard<'_, KeyringState> {
-        self.current.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// The current credentials of this host.
     #[must_use]
     pub fn credentials(&self) -> MemberCredentials {
-        self.state().credentials.clone()
+        self.current.lock().credentials.clone()
     }
 
     /// The certificate authority, if this host has its key.
     #[must_use]
     pub fn ca(&self) -> Option<CertificateAuthority> {
-        self.state().ca.clone()
+        self.current.lock().ca.clone()
     }
 
     /// The key hash of the CA that signed this host's certificate, if that CA is still trusted.
     #[must_use]
     pub fn issuer_hash(&self) -> Option<[u8; 32]> {
-        self.state().issuer_hash
+        self.current.lock().issuer_hash
     }
 
     /// Saves the CA key and the trusted CAs. The first certificate must belong to the key. Blocks on disk access; the
@@ -94,7 +90,7 @@ impl Keyring {
     /// # Errors
     /// [`CaUpdateError`]; the credentials in memory are then unchanged.
     pub fn save_ca(&self, authorities: Vec<Certificate>, key: KeyPair) -> Result<(), CaUpdateError> {
-        let _lock = self.change_lock.lock().unwrap_or_else(PoisonError::into_inner);
+        let _lock = self.change_lock.lock();
         let foreign = |error: &dyn std::fmt::Display| CaUpdateError::Foreign(error.to_string());
         let first = authorities.first().cloned().ok_or_else(|| foreign(&"there is no certificate"))?;
         self.check_ca_certificates(&authorities)?;
@@ -107,7 +103,7 @@ impl Keyring {
         self.mesh_dir.save(StateFile::CaCertificates, &certificates_to_pem(&authorities))?;
         self.mesh_dir.save(StateFile::CaKey, &key_to_pem(ca.key()))?;
         let credentials = MemberCredentials { ca_certificates: authorities, ..self.credentials() };
-        let mut state = self.state();
+        let mut state = self.current.lock();
         state.set_credentials(credentials);
         state.ca = Some(ca);
         Ok(())
@@ -118,8 +114,8 @@ impl Keyring {
     /// # Errors
     /// The file cannot be removed. The key is no longer used all the same.
     pub fn delete_ca_key(&self) -> io::Result<bool> {
-        let _lock = self.change_lock.lock().unwrap_or_else(PoisonError::into_inner);
-        let had_key = self.state().ca.take().is_some();
+        let _lock = self.change_lock.lock();
+        let had_key = self.current.lock().ca.take().is_some();
         self.mesh_dir.remove(StateFile::CaKey)?;
         Ok(had_key)
     }
@@ -129,9 +125,9 @@ impl Keyring {
     /// # Errors
     /// The token file cannot be read or written.
     pub fn update_token(&self, file: StateFile) -> io::Result<()> {
-        let _lock = self.change_lock.lock().unwrap_or_else(PoisonError::into_inner);
+        let _lock = self.change_lock.lock();
         let Some(text) = self.mesh_dir.load(file)? else { return Ok(()) };
-        let newest_ca = self.state().credentials.ca_certificates.first().map(Certificate::key_hash);
+        let newest_ca = self.current.lock().credentials.ca_certificates.first().map(Certificate::key_hash);
         let (Ok(mut token), Some(newest_ca)) = (text.trim().parse::<JoinToken>(), newest_ca) else { return Ok(()) };
         if token.authority_key_hash != newest_ca {
             token.authority_key_hash = newest_ca;
@@ -149,14 +145,14 @@ impl Keyring {
         certificate: Certificate,
         authorities: Vec<Certificate>,
     ) -> Result<(), CaUpdateError> {
-        let _lock = self.change_lock.lock().unwrap_or_else(PoisonError::into_inner);
+        let _lock = self.change_lock.lock();
         self.check_ca_certificates(&authorities)?;
         let credentials = MemberCredentials { certificate, ca_certificates: authorities, ..self.credentials() };
         if find_issuer(&credentials).is_none() {
             return Err(CaUpdateError::Foreign("it has not signed the new certificate".to_owned()));
         }
         credentials.save(&self.mesh_dir)?;
-        self.state().set_credentials(credentials);
+        self.current.lock().set_credentials(credentials);
         Ok(())
     }
 
@@ -165,7 +161,7 @@ impl Keyring {
     /// # Errors
     /// [`CaUpdateError`].
     pub fn update_trusted_cas(&self, authorities: Vec<Certificate>) -> Result<bool, CaUpdateError> {
-        let _lock = self.change_lock.lock().unwrap_or_else(PoisonError::into_inner);
+        let _lock = self.change_lock.lock();
         let current = self.credentials();
         if authorities == current.ca_certificates {
             return Ok(false);
@@ -176,7 +172,7 @@ impl Keyring {
             return Ok(false);
         }
         self.mesh_dir.save(StateFile::CaCertificates, &certificates_to_pem(&authorities))?;
-        self.state().set_credentials(MemberCredentials { ca_certificates: authorities, ..current });
+        self.current.lock().set_credentials(MemberCredentials { ca_certificates: authorities, ..current });
         Ok(true)
     }
 

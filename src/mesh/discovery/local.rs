@@ -17,9 +17,10 @@ use std::fs::{File, OpenOptions};
 use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use rustix::fs::{FlockOperation, OFlags, flock};
 use rustix::io::Errno;
 
@@ -335,7 +336,7 @@ impl LocalDiscovery {
     }
 
     fn warn_once(&self, message: String) {
-        let mut logged = self.logged_warnings.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut logged = self.logged_warnings.lock();
         if logged.len() < NAMES_MAX && !logged.contains(&message) {
             tracing::warn!("{message}");
             logged.insert(message);

@@ -5,11 +5,12 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -57,13 +58,9 @@ impl CloneWatch {
         Self { process: mgmt_consensus::platform::random_u64(), state: Mutex::default(), has_hints: Notify::new() }
     }
 
-    fn state(&self) -> MutexGuard<'_, CloneWatchState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Notes an address at which a clone may run.
     pub(crate) fn suspect(&self, address: SocketAddr) {
-        let hints = &mut self.state().hints;
+        let hints = &mut self.state.lock().hints;
         if hints.len() < HINTS_MAX || hints.contains_key(&address) {
             hints.insert(address, Instant::now());
             self.has_hints.notify_one();
@@ -72,7 +69,7 @@ impl CloneWatch {
 
     /// The clone that runs now, with the remedy.
     pub(crate) fn problem(&self) -> Option<String> {
-        let (address, _) = self.state().sighting.filter(|(_, seen)| seen.elapsed() < SIGHTING_LIFE)?;
+        let (address, _) = self.state.lock().sighting.filter(|(_, seen)| seen.elapsed() < SIGHTING_LIFE)?;
         Some(format!(
             "another machine, at {address}, runs as this member of the mesh: one is a clone of the other. Stop mgmt on \
              the clone. To keep that machine, give it a name of its own, and run `mgmt join` there with a new token"
@@ -96,8 +93,8 @@ impl CloneWatch {
     /// Probes the suspected addresses until dropped.
     pub(crate) async fn run(self: Arc<Self>, own_peer: PeerId, endpoint: Endpoint, keyring: Arc<Keyring>) {
         loop {
-            self.state().hints.retain(|_, noted| noted.elapsed() < HINT_LIFE);
-            let addresses: Vec<_> = self.state().hints.keys().copied().collect();
+            self.state.lock().hints.retain(|_, noted| noted.elapsed() < HINT_LIFE);
+            let addresses: Vec<_> = self.state.lock().hints.keys().copied().collect();
             if addresses.is_empty() {
                 self.has_hints.notified().await;
                 continue;
@@ -106,7 +103,7 @@ impl CloneWatch {
             for address in join_all(probes).await.into_iter().flatten() {
                 let is_new = self.problem().is_none();
                 self.suspect(address);
-                self.state().sighting = Some((address, Instant::now()));
+                self.state.lock().sighting = Some((address, Instant::now()));
                 if is_new && let Some(problem) = self.problem() {
                     tracing::error!("mesh: {problem}");
                 }

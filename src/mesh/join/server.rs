@@ -12,10 +12,11 @@ mod tests;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use mgmt_consensus::PeerId;
@@ -131,7 +132,7 @@ impl<P: Proposer> JoinServer<P> {
 
     /// Rejects clients with too many failed attempts, and counts new failures.
     async fn limit_attempts(&self, from: SocketAddr, answer: impl Future<Output = JoinServerReply>) -> JoinServerReply {
-        let attempts = || self.attempts.lock().unwrap_or_else(PoisonError::into_inner);
+        let attempts = || self.attempts.lock();
         if let Some(wait) = attempts().wait_time(from.ip(), Instant::now()) {
             let why =
                 format!("too many attempts from {} have failed: try again in {} s", from.ip(), wait.as_secs() + 1);
@@ -141,13 +142,7 @@ impl<P: Proposer> JoinServer<P> {
         if let JoinServerReply::Refused { why, kind } = &reply
             && *kind != RejectionKind::TryAgain
         {
-            let count = self
-                .rejection_log
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner)
-                .entry(*kind)
-                .or_default()
-                .note(Instant::now());
+            let count = self.rejection_log.lock().entry(*kind).or_default().note(Instant::now());
             if let Some(count) = count {
                 tracing::info!(%from, count, "mesh: rejected a join request: {why}");
             }
@@ -284,18 +279,18 @@ impl<P: Proposer> JoinServer<P> {
         }
         let admit = CommandBody::PeerAdmit { host: host.clone(), peer, replace };
         self.client.call(admit, STEP_TIMEOUT).await?;
-        self.used_tokens.lock().unwrap_or_else(PoisonError::into_inner).remove(&token_use(request));
+        self.used_tokens.lock().remove(&token_use(request));
         Ok(())
     }
 
     /// Whether this request has already used its token here, but the host is not in the registry yet.
     fn has_used_token(&self, request: &JoinRequest) -> bool {
-        let used_tokens = self.used_tokens.lock().unwrap_or_else(PoisonError::into_inner);
+        let used_tokens = self.used_tokens.lock();
         used_tokens.get(&token_use(request)) == Some(&(request.peer.into(), request.public_key.0))
     }
 
     fn record_token_use(&self, request: &JoinRequest) {
-        let mut used_tokens = self.used_tokens.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut used_tokens = self.used_tokens.lock();
         if used_tokens.len() >= USED_TOKENS_MAX {
             used_tokens.pop_first();
         }

@@ -8,7 +8,7 @@ mod certificate_tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr, UdpSocket};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use mgmt_base::time::unix_ms;
@@ -18,6 +18,7 @@ use mgmt_consensus::types::LogId;
 use mgmt_consensus::{ClusterId, PeerId};
 use mgmt_store::{CommandBody, HostName, Revision, StoreHandle};
 use mgmt_store::{Key, Keyspace, PeerRole};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use crate::members::member_health::MemberHealthTable;
@@ -117,21 +118,17 @@ impl AddressBook {
         }
     }
 
-    fn state(&self) -> MutexGuard<'_, AddressBookState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// All peers in the address book.
     #[must_use]
     pub fn peers(&self) -> BTreeMap<PeerId, PeerAddresses> {
-        self.state().peers.clone()
+        self.state.lock().peers.clone()
     }
 
     /// The peers in the address book, and other ones that were found and may be masters.
     #[must_use]
     pub fn possible_feeders(&self) -> Vec<PeerId> {
         let peers: Vec<_> = {
-            let state = self.state();
+            let state = self.state.lock();
             state.peers.keys().chain(state.last_reached.keys()).copied().collect()
         };
         peers
@@ -142,19 +139,19 @@ impl AddressBook {
 
     /// Whether this host has seen the removal of a peer.
     pub(crate) fn is_removed(&self, peer: PeerId) -> bool {
-        self.state().removed.contains(peer)
+        self.state.lock().removed.contains(peer)
     }
 
     /// Applies the registry. Returns whether addresses have changed, and whether removals have.
     fn apply_registry(&self, registry: RegistryExtract) -> (bool, bool) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.last_reached.retain(|peer, _| registry.peers.contains(peer));
         let has_removals = state.removed.follow(registry.peers, registry.revision, unix_ms());
         (std::mem::replace(&mut state.peers, registry.addresses) != state.peers, has_removals)
     }
 
     fn save(&self, mesh_dir: &MeshStateDir, with_removals: bool) {
-        let removed = with_removals.then(|| self.state().removed.clone());
+        let removed = with_removals.then(|| self.state.lock().removed.clone());
         if let Some(Err(error)) = removed.map(|removed| removed.save(mesh_dir)) {
             tracing::warn!("cannot save the list of removed hosts: {error}");
         }
@@ -185,18 +182,18 @@ impl PeerAuthorizer for AddressBook {
     }
 
     fn addresses(&self, peer: PeerId) -> Vec<SocketAddr> {
-        let published = self.state().peers.get(&peer).map(|entry| entry.addresses.clone());
+        let published = self.state.lock().peers.get(&peer).map(|entry| entry.addresses.clone());
         // The address book follows the registry with a delay, but a new member must get its log entries at once: a
         // leader without an address tries again only after 200 ms.
         let published = published.unwrap_or_else(|| self.member_health.addresses(peer));
-        let state = self.state();
+        let state = self.state.lock();
         let last_reached = state.last_reached.get(&peer).copied();
         let others = published.iter().copied().filter(|address| Some(*address) != last_reached);
         last_reached.into_iter().chain(others).take(ADDRESSES_MAX).collect()
     }
 
     fn report_reached(&self, peer: PeerId, address: SocketAddr) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if state.peers.contains_key(&peer) || state.last_reached.len() <= mgmt_store::model::limits::PEERS_MAX {
             state.last_reached.insert(peer, address);
         }

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use mgmt_base::hex::hex;
 use mgmt_base::time::unix_ms;
@@ -15,6 +15,7 @@ use mgmt_consensus::types::RaftMember;
 use mgmt_consensus::{Incarnation, PeerId};
 use mgmt_store::model::record::PeerRecord;
 use mgmt_store::{HostName, Keyspace, StoreHandle};
+use parking_lot::Mutex;
 
 use crate::members::report_inbox::ReportInbox;
 use crate::messages::leader::{HealthReport, LeaderMemberView, LeaderRequest, LeaderResponse};
@@ -101,13 +102,9 @@ impl MemberHealthTable {
         Self { is_batch_founder, ..self }
     }
 
-    fn state(&self) -> MutexGuard<'_, MemberHealthState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Records the role in a certificate that a peer has shown.
     pub fn record_role(&self, peer: PeerId, role: PeerRole) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if state.roles.len() >= ROLES_REMEMBERED_MAX && !state.roles.contains_key(&peer) {
             state.roles.retain(|other, _| *other == self.own_peer);
         }
@@ -118,7 +115,7 @@ impl MemberHealthTable {
     /// registry may restrict it further.
     #[must_use]
     pub fn role(&self, peer: PeerId) -> PeerRole {
-        self.state().roles.get(&peer).copied().unwrap_or(PeerRole::Agent)
+        self.state.lock().roles.get(&peer).copied().unwrap_or(PeerRole::Agent)
     }
 
     /// The addresses of a peer in the registry.
@@ -136,26 +133,26 @@ impl MemberHealthTable {
 
     /// Sets the state of the attached hosts, for the list of members.
     pub fn set_attached_views(&self, views: Vec<LeaderMemberView>) {
-        self.state().attached_views = views;
+        self.state.lock().attached_views = views;
     }
 
     /// The latest view of the cluster, if this member leads.
     #[must_use]
     pub fn cluster_view(&self) -> Option<ClusterView> {
-        self.state().cluster_view.clone()
+        self.state.lock().cluster_view.clone()
     }
 
     /// Whether a peer has reported that the CA with this key hash signed its certificate.
     #[must_use]
     pub fn is_signed_by(&self, peer: PeerId, key_hash: &[u8; 32]) -> bool {
         let signer = hex(key_hash);
-        self.state().health.range((peer, false)..=(peer, true)).any(|(_, (_, health))| health.signer == signer)
+        self.state.lock().health.range((peer, false)..=(peer, true)).any(|(_, (_, health))| health.signer == signer)
     }
 
     /// Whether another registered host has reported to this member, in a run that does not end by itself.
     #[must_use]
     pub fn knows_lasting_peer(&self) -> bool {
-        let state = self.state();
+        let state = self.state.lock();
         let lasting = state.health.iter().filter(|(_, (_, health))| !health.transient);
         let peers: Vec<_> = lasting.map(|((peer, _), _)| *peer).filter(|peer| *peer != self.own_peer).collect();
         drop(state);
@@ -165,7 +162,7 @@ impl MemberHealthTable {
     /// How far the clock of a peer was ahead of this host's at its last report, in milliseconds.
     #[must_use]
     pub fn clock_offset_ms(&self, peer: PeerId) -> i64 {
-        self.state().clock_offsets.get(&peer).copied().unwrap_or_default()
+        self.state.lock().clock_offsets.get(&peer).copied().unwrap_or_default()
     }
 
     /// Whether the registry has another key for this member. Only a stolen CA key can have signed such a certificate.
@@ -180,13 +177,13 @@ impl MemberHealthTable {
 
     /// Drops the view of the cluster, because this member no longer leads.
     pub fn clear_cluster_view(&self) {
-        self.state().cluster_view = None;
+        self.state.lock().cluster_view = None;
     }
 
     /// The latest membership changes that this member has made.
     #[must_use]
     pub fn recent_changes(&self) -> Vec<MembershipChangeRecord> {
-        self.state().changes.iter().cloned().collect()
+        self.state.lock().changes.iter().cloned().collect()
     }
 
     /// The registry record of a member; `None` if the registry has no such host, or another peer under its name.
@@ -196,7 +193,7 @@ impl MemberHealthTable {
     }
 
     fn record_health(&self, from: &RaftMember, health: HealthReport) -> LeaderResponse {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if let Some(other_ms) = health.unix_ms {
             state.clock_offsets.insert(from.peer, other_ms.wrapping_sub(unix_ms()).cast_signed());
         }
@@ -243,7 +240,7 @@ impl MemberHealthTable {
             silent_ms: health.silent_ms,
             revision: health.behind.map(|behind| revision.saturating_sub(behind)),
         });
-        LeaderResponse::Seen(views.chain(self.state().attached_views.clone()).collect())
+        LeaderResponse::Seen(views.chain(self.state.lock().attached_views.clone()).collect())
     }
 
     fn request_transfer(&self, from: &RaftMember, target: Option<&str>) -> LeaderResponse {
@@ -279,10 +276,10 @@ impl MemberHealthTable {
         let revision = self.store.revision().0;
         let registry: BTreeSet<_> = self.store.read(|keyspace| keyspace.hosts().map(|(_, peer, _)| peer).collect());
         let is_known = |peer: &PeerId| registry.contains(peer) || members.values().any(|member| member.peer == *peer);
-        self.state().health.retain(|(peer, _), _| is_known(peer));
-        self.state().clock_offsets.retain(|peer, _| is_known(peer));
+        self.state.lock().health.retain(|(peer, _), _| is_known(peer));
+        self.state.lock().clock_offsets.retain(|peer, _| is_known(peer));
         let profile = |(id, member): (&RaftId, &RaftMember)| {
-            let last = self.state().health.get(&(member.peer, false)).cloned();
+            let last = self.state.lock().health.get(&(member.peer, false)).cloned();
             let report =
                 last.as_ref().filter(|(incarnation, _)| *incarnation == member.incarnation).map(|(_, report)| report);
             let Some(registered) = self.registered(member) else {
@@ -324,7 +321,7 @@ impl MemberHealthTable {
 
     /// Records the latest view of the cluster, and the change that follows from it.
     pub fn record_observation(&self, view: &ClusterView, change: Option<&MembershipChange>) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if let Some(change) = change {
             let record = MembershipChangeRecord { at_ms: unix_ms(), sentence: change.describe(view), result: None };
             state.changes.push_back(record);
@@ -337,7 +334,7 @@ impl MemberHealthTable {
 
     /// Records the result of the latest change.
     pub fn record_change_result(&self, result: &Result<(), MembershipError>) {
-        if let Some(last) = self.state().changes.back_mut() {
+        if let Some(last) = self.state.lock().changes.back_mut() {
             last.result = Some(result.clone().map_err(|error| error.to_string()));
         }
     }

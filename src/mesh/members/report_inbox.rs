@@ -4,10 +4,10 @@
 //! sends its report again if that is lost here.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use mgmt_consensus::PeerId;
 use mgmt_store::model::limits::PEERS_MAX;
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -27,12 +27,8 @@ struct WaitingReports {
 }
 
 impl ReportInbox {
-    fn waiting(&self) -> MutexGuard<'_, WaitingReports> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(super) fn add(&self, sender: PeerId, report: DeployReport) -> LeaderResponse {
-        let mut waiting = self.waiting();
+        let mut waiting = self.waiting.lock();
         if waiting.reports.len() >= PEERS_MAX {
             return LeaderResponse::No("too many reports are waiting".to_owned());
         }
@@ -45,7 +41,7 @@ impl ReportInbox {
     /// The arrival time of the oldest report; `None` if there is none.
     #[must_use]
     pub fn waiting_since(&self) -> Option<Instant> {
-        self.waiting().since
+        self.waiting.lock().since
     }
 
     /// Returns when there is a report. For one caller at a time. Cancel safe.
@@ -57,6 +53,6 @@ impl ReportInbox {
 
     /// Removes all reports, and returns them by their senders.
     pub fn drain(&self) -> BTreeMap<PeerId, DeployReport> {
-        std::mem::take(&mut *self.waiting()).reports
+        std::mem::take(&mut *self.waiting.lock()).reports
     }
 }

@@ -1,13 +1,14 @@
 //! Hands each request to the part of this member that answers it.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use mgmt_consensus::PeerId;
 use mgmt_consensus::replica::request_handler::HostRegistration;
 use mgmt_store::model::limits::LEVEL_ATTACHED;
 use mgmt_store::{PeerRole, StoreHandle};
+use parking_lot::Mutex;
 
 use mgmt_consensus::autopilot::{ClusterView, MasterProfile, MembershipChange};
 use mgmt_consensus::identity::RaftId;
@@ -51,7 +52,7 @@ impl MemberRequestRouter {
         match request {
             MemberRequest::Leader(request) => MemberResponse::Leader(self.member_health.answer_request(from, request)),
             MemberRequest::Votes(request) => {
-                let Some(group) = self.group.lock().unwrap_or_else(PoisonError::into_inner).upgrade() else {
+                let Some(group) = self.group.lock().upgrade() else {
                     return MemberResponse::Refused {
                         why: "this member is starting".to_owned(),
                         kind: RejectionKind::TryAgain,

@@ -1,6 +1,6 @@
 //! Starts the background tasks of a node.
 
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
 use mgmt_consensus::replica::autopilot::run_autopilot;
 use tokio::sync::mpsc;
@@ -26,7 +26,7 @@ impl Node {
         loop {
             let group = self.replica.wait_for_group().await;
             let answering = Arc::new(group.clone());
-            *router.group.lock().unwrap_or_else(PoisonError::into_inner) = Arc::downgrade(&answering);
+            *router.group.lock() = Arc::downgrade(&answering);
             let mut tasks = JoinSet::new();
             tasks.spawn(router.leader_service.clone().run(group.clone()));
             tasks.spawn(run_autopilot(group.clone(), router.clone(), self.setup.masters_policy()));

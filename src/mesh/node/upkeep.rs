@@ -1,7 +1,7 @@
 //! The periodic work of every node: it watches its own membership, reports its health, and looks for lost members.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use mgmt_base::hex::hex;
@@ -147,13 +147,13 @@ impl Node {
             // A host that a feeder serves has found the mesh, even if it lags.
             if !self.is_cut_off() || self.replica.feed().is_some_and(|feed| feed.is_current) {
                 delay = SEARCH_DELAY;
-                *self.rejection.lock().unwrap_or_else(PoisonError::into_inner) = None;
+                *self.rejection.lock() = None;
             } else if self.rejection().is_none() {
                 let rejection = search.search().await;
                 if rejection.is_none() && self.replica.feed().is_some() {
                     delay = (delay * 2).min(SEARCH_DELAY_MAX);
                 }
-                *self.rejection.lock().unwrap_or_else(PoisonError::into_inner) = rejection;
+                *self.rejection.lock() = rejection;
             }
             if std::mem::replace(&mut logged, self.rejection()).is_none()
                 && let Some(why) = &logged

@@ -10,11 +10,12 @@ mod tests;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use mgmt_consensus::Incarnation;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use mgmt_base::event_log::EventHistory;
@@ -151,20 +152,19 @@ impl PeerQueryServer {
         self.status_provider.get().and_then(Weak::upgrade).ok_or_else(no_agent)
     }
 
-    fn ended_members(&self) -> MutexGuard<'_, BTreeMap<PeerId, Incarnation>> {
-        self.ended_members.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Whether this member has announced the end of its run and was not seen again.
     #[must_use]
     pub fn has_ended(&self, member: &RaftMember) -> bool {
         // The incarnation of an attached host is not known here.
-        self.ended_members().get(&member.peer).is_some_and(|ended| member.is_relayed() || *ended == member.incarnation)
+        self.ended_members
+            .lock()
+            .get(&member.peer)
+            .is_some_and(|ended| member.is_relayed() || *ended == member.incarnation)
     }
 
     /// Records that the member runs again: a later run may continue with the same identity.
     pub fn clear_ended(&self, member: &RaftMember) {
-        self.ended_members().remove(&member.peer);
+        self.ended_members.lock().remove(&member.peer);
     }
 
     /// Records that this run is ending. Other hosts then stop waiting for its convergence.
@@ -185,7 +185,7 @@ impl PeerQueryServer {
 
     /// The store revision, and the revision of the last change of exports.
     fn exports(&self) -> (u64, u64) {
-        let mut cached = self.exports_revision.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cached = self.exports_revision.lock();
         if cached.0 != self.store.revision().0 {
             *cached = self.store.read(|keyspace| (keyspace.revision().0, last_exports_revision(keyspace)));
         }
@@ -240,7 +240,7 @@ impl PeerQueryServer {
                 Err(refusal) => refusal,
             },
             PeerQuery::Farewell {} => {
-                let mut ended_members = self.ended_members();
+                let mut ended_members = self.ended_members.lock();
                 if ended_members.len() < ENDED_MEMBERS_MAX {
                     ended_members.insert(from.peer, from.incarnation);
                 }

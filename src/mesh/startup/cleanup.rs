@@ -1,7 +1,6 @@
 //! Cleans up after a membership has ended: archives its log, or removes it together with the identity.
 
 use std::fs::{remove_dir_all, remove_file, rename};
-use std::sync::PoisonError;
 
 use mgmt_consensus::platform::NativePlatform;
 use mgmt_consensus::replica::startup::archive_old_state;
@@ -21,7 +20,7 @@ impl Mesh {
     /// Stops the node of this attempt, if it has started one, and removes what the next start must not find.
     pub(crate) async fn clean_up(&self, attempt: &MembershipAttempt) {
         let is_stop = matches!(attempt, MembershipAttempt::StopRequested);
-        let node = self.0.node.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let node = self.0.node.lock().take();
         let Some(node) = node else {
             if self.0.settings.transient && is_stop {
                 self.remove_unused_credentials();

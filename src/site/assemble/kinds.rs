@@ -6,11 +6,11 @@ pub(super) mod manifest;
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use mgmt_base::diagnostic::{GraphProblem, Printable, SourceLocation, closest_word};
 use mgmt_resources::KindInfo;
 use mgmt_resources::kinds::script::LIBRARY;
+use parking_lot::Mutex;
 
 use crate::assemble::foreign_words;
 
@@ -39,24 +39,20 @@ pub(super) struct FoundKinds {
 }
 
 impl FoundKinds {
-    fn all(&self) -> MutexGuard<'_, BTreeMap<String, (FoundKind, SourceLocation)>> {
-        self.by_name.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(super) fn add_directory(&self, directory: &Path) {
-        self.directories.lock().unwrap_or_else(PoisonError::into_inner).insert(directory.to_owned());
+        self.directories.lock().insert(directory.to_owned());
     }
 
     /// The kinds that the site has folders for, also those that no file uses.
     fn folder_names(&self) -> BTreeSet<String> {
-        let directories = self.directories.lock().unwrap_or_else(PoisonError::into_inner);
+        let directories = self.directories.lock();
         directories.iter().flat_map(|directory| folder::folder_names(directory)).collect()
     }
 
     /// # Errors
     /// The place at which the name has another meaning.
     pub(super) fn insert(&self, name: &str, found: FoundKind, place: SourceLocation) -> Result<(), SourceLocation> {
-        let (first, first_place) = *self.all().entry(name.to_owned()).or_insert((found, place));
+        let (first, first_place) = *self.by_name.lock().entry(name.to_owned()).or_insert((found, place));
         match (first, found) {
             (FoundKind::Own(first), FoundKind::Own(other)) if std::ptr::eq(first, other) => Ok(()),
             (FoundKind::Invalid, _) | (_, FoundKind::Invalid) | (FoundKind::NotInSite, FoundKind::NotInSite) => Ok(()),
@@ -65,11 +61,12 @@ impl FoundKinds {
     }
 
     pub(super) fn is_invalid(&self, name: &str) -> bool {
-        matches!(self.all().get(name), Some((FoundKind::Invalid, _)))
+        matches!(self.by_name.lock().get(name), Some((FoundKind::Invalid, _)))
     }
 
     pub(super) fn own(&self) -> Vec<&'static KindInfo> {
-        self.all()
+        self.by_name
+            .lock()
             .values()
             .filter_map(|(found, _)| if let FoundKind::Own(info) = found { Some(*info) } else { None })
             .collect()
@@ -133,7 +130,7 @@ impl KindTable<'_> {
 
     /// The kind with this canonical name.
     pub(super) fn get(&self, kind: &str) -> Option<&'static KindInfo> {
-        let found = self.found.all().get(kind).map(|(found, _)| *found);
+        let found = self.found.by_name.lock().get(kind).map(|(found, _)| *found);
         match found {
             Some(FoundKind::Own(info)) => Some(info),
             Some(FoundKind::Invalid) => None,

@@ -4,11 +4,12 @@
 //! deeper than the stack allows without being noticed.
 
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use indexmap::IndexMap;
 use minijinja::value::{Enumerator, Object, ObjectRepr, ValueKind};
 use minijinja::{Error, ErrorKind, State, Value};
+use parking_lot::{Mutex, MutexGuard};
 
 use super::data::{invalid, is_shared};
 use super::trace::{check_limits, with_trace};
@@ -35,7 +36,7 @@ impl<T: Default + Send + 'static> Mutable<T> {
     }
 
     fn members(&self) -> MutexGuard<'_, T> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -4,13 +4,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, LazyLock};
 
 use mgmt_base::diagnostic::SourceLocation;
 use mgmt_engine::reason::{Deferral, Reason};
 use mgmt_host::system::paths::normalize_path;
 use minijinja::value::{Enumerator, Object};
 use minijinja::{Error, ErrorKind, Value};
+use parking_lot::{Mutex, MutexGuard};
 
 use super::data::{DataEntry, Datum};
 use super::mutable::changeable_copy;
@@ -47,7 +48,7 @@ impl LazyFacts {
 
     /// The names of the facts that were used.
     pub(crate) fn used(&self) -> MutexGuard<'_, BTreeSet<String>> {
-        self.used.lock().unwrap_or_else(PoisonError::into_inner)
+        self.used.lock()
     }
 
     /// Whether a fact that was used has another value in `now`.
@@ -141,19 +142,15 @@ impl ValueScope {
         Arc::new(Self { file: Arc::clone(&self.file), variables, marks: self.marks | marks.only(Marks::OUTSIDE) })
     }
 
-    fn values(&self) -> MutexGuard<'_, BTreeMap<Box<str>, Binding>> {
-        self.file.values.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Sets a value for the whole graph file.
     pub(crate) fn bind(&self, name: &str, binding: Binding) {
-        self.values().insert(name.into(), binding);
+        self.file.values.lock().insert(name.into(), binding);
     }
 
     pub(crate) fn get(&self, name: &str) -> Option<Binding> {
         let variable = self.variables.iter().find(|(variable, _)| **variable == *name);
         variable.map(|(_, datum)| Ok(datum.clone())).or_else(|| {
-            if let Some(read) = self.read_names().as_mut().filter(|read| !read.contains(name)) {
+            if let Some(read) = self.file.read.lock().as_mut().filter(|read| !read.contains(name)) {
                 read.insert(name.into());
             }
             self.peek(name)
@@ -162,17 +159,13 @@ impl ValueScope {
 
     /// A value of the graph file. This does not count as reading it.
     pub(crate) fn peek(&self, name: &str) -> Option<Binding> {
-        self.values().get(name).cloned()
-    }
-
-    fn read_names(&self) -> MutexGuard<'_, Option<ReadNames>> {
-        self.file.read.lock().unwrap_or_else(PoisonError::into_inner)
+        self.file.values.lock().get(name).cloned()
     }
 
     /// Also returns the names of the graph file that the work has asked for, except within another recording.
     pub(crate) fn recording<T>(&self, work: impl FnOnce() -> T) -> (T, ReadNames) {
-        let outer = self.read_names().replace(ReadNames::default());
-        (work(), std::mem::replace(&mut *self.read_names(), outer).unwrap_or_default())
+        let outer = self.file.read.lock().replace(ReadNames::default());
+        (work(), std::mem::replace(&mut *self.file.read.lock(), outer).unwrap_or_default())
     }
 
     pub(super) fn facts(&self) -> &LazyFacts {
@@ -181,7 +174,7 @@ impl ValueScope {
 
     pub(super) fn names(&self) -> Vec<String> {
         let variables = self.variables.iter().map(|(name, _)| name.to_string());
-        variables.chain(self.values().keys().map(ToString::to_string)).chain(["facts".to_owned()]).collect()
+        variables.chain(self.file.values.lock().keys().map(ToString::to_string)).chain(["facts".to_owned()]).collect()
     }
 }
 

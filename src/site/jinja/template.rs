@@ -2,12 +2,13 @@
 
 use std::collections::HashMap;
 use std::path::Path;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 use mgmt_base::diagnostic::{SourceLocation, SourceText};
 use mgmt_host::system::paths::normalize_path;
 use minijinja::machinery::Token;
 use minijinja::{Environment, Error, ErrorKind, Value};
+use parking_lot::Mutex;
 
 use super::data::{Datum, fingerprint};
 use super::environment::new_environment;
@@ -61,7 +62,7 @@ impl RenderedTemplate {
 
 impl TemplateSources {
     fn get(&self, path: &str) -> Option<Arc<TemplateFile>> {
-        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.known.lock();
         if let Some(file) = known.get(path) {
             return file.clone();
         }
@@ -170,7 +171,7 @@ impl TemplateSet {
 
     /// Whether a template that has been read may have a `{% raw %}`.
     pub(crate) fn has_raw_block(&self) -> bool {
-        let known = self.sources.known.lock().unwrap_or_else(PoisonError::into_inner);
+        let known = self.sources.known.lock();
         known.values().flatten().any(|file| file.text.as_str().contains("endraw"))
     }
 

@@ -8,9 +8,9 @@ use std::path::PathBuf;
 use std::process::{Child, ChildStdin, Command, Stdio};
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
-use std::sync::{Mutex, PoisonError, TryLockError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -120,7 +120,7 @@ impl RubyProcess {
     /// Lets it serve the next requests, after it has compiled code with these modules.
     pub(super) fn offer(mut self, module_path: Vec<PathBuf>) {
         (self.module_path, self.started) = (module_path, None);
-        *SUCCESSOR.lock().unwrap_or_else(PoisonError::into_inner) = Some(self);
+        *SUCCESSOR.lock() = Some(self);
     }
 
     fn can_serve(&mut self, module_path: &[PathBuf]) -> bool {
@@ -180,8 +180,7 @@ impl Drop for RubyProcess {
 
 /// The process for a request: that of a new compilation, the one in `place`, or a new one.
 fn take_process(place: &mut Option<RubyProcess>, module_path: &[PathBuf]) -> Result<RubyProcess, String> {
-    let successor =
-        SUCCESSOR.lock().unwrap_or_else(PoisonError::into_inner).take_if(|process| process.can_serve(module_path));
+    let successor = SUCCESSOR.lock().take_if(|process| process.can_serve(module_path));
     let usable = place.take().and_then(|mut process| process.can_serve(module_path).then_some(process));
     successor.or(usable).map_or_else(|| RubyProcess::with_modules(module_path), Ok)
 }
@@ -192,7 +191,7 @@ pub(super) fn run_batch<T: DeserializeOwned>(
     (request, known): (&Value, &KnownResources),
     time_max: Duration,
 ) -> Result<T, String> {
-    let mut resident = RESIDENT.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut resident = RESIDENT.lock();
     let mut process = take_process(&mut resident, module_path)?;
     let mut request = request.to_string();
     if process.known.replace(known.digest.clone()).as_ref() != Some(&known.digest) {
@@ -208,7 +207,7 @@ pub(super) fn run_batch<T: DeserializeOwned>(
 
 /// Ends the process of the last compilation, unless a request has used it. It takes more than 100 MiB.
 pub fn release_compiler() {
-    SUCCESSOR.lock().unwrap_or_else(PoisonError::into_inner).take();
+    SUCCESSOR.lock().take();
 }
 
 /// Kills the process and its commands, if it works on a batch. That batch fails.
@@ -230,7 +229,7 @@ pub(super) fn describe(module_path: &[PathBuf], resources: &[Value]) -> Result<V
     let version = CODE_VERSION.load(Ordering::Relaxed);
     let request =
         json!({"action": "describe", "resources": resources, "code": [join_module_path(module_path), version]});
-    let mut last = LAST.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut last = LAST.lock();
     if let Some((_, answer)) = last.as_ref().filter(|(question, _)| *question == request) {
         return Ok(answer.clone());
     }
@@ -241,10 +240,9 @@ pub(super) fn describe(module_path: &[PathBuf], resources: &[Value]) -> Result<V
         answer
     };
     let answer: Vec<TypeDescription> = match RESIDENT.try_lock() {
-        Ok(mut resident) => ask(&mut resident),
-        Err(TryLockError::Poisoned(resident)) => ask(&mut resident.into_inner()),
+        Some(mut resident) => ask(&mut resident),
         // A batch may take minutes.
-        Err(TryLockError::WouldBlock) => ask(&mut None),
+        None => ask(&mut None),
     }?;
     if answer.len() != resources.len() {
         return Err("Puppet has not described all resources".to_owned());

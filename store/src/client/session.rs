@@ -8,11 +8,11 @@
 
 use std::fmt;
 use std::future::Future;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
 use mgmt_consensus::limits::transfer_time;
+use parking_lot::Mutex;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::command::{CommandBody, IdempotencyKey, StoreRequest};
@@ -177,9 +177,9 @@ impl SessionPool {
         Self { free_sessions: Mutex::new(sessions), permits: Semaphore::new(count) }
     }
 
-    fn lock_free_sessions(&self) -> std::sync::MutexGuard<'_, Vec<ClientSession>> {
+    fn lock_free_sessions(&self) -> parking_lot::MutexGuard<'_, Vec<ClientSession>> {
         // Taking a session and putting it back cannot panic in between.
-        self.free_sessions.lock().unwrap_or_else(PoisonError::into_inner)
+        self.free_sessions.lock()
     }
 
     /// Applies a command once.

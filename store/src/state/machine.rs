@@ -6,11 +6,12 @@
 
 use std::collections::VecDeque;
 use std::io;
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use mgmt_consensus::StateMachine;
 use mgmt_consensus::machine::ApplyError;
+use parking_lot::{RwLock, RwLockReadGuard};
 use tokio::sync::Notify;
 
 use crate::model::event::KeyEvent;
@@ -138,14 +139,10 @@ impl StoreHandle {
         Ok(reader(&mut events, state.settled))
     }
 
-    /// A poisoned lock means that a command has panicked in the middle. The thread that panicked reports this defect
-    /// and stops the replica. Readers continue with the present state, as they do without a quorum.
+    /// If a command panics halfway, its thread reports the defect and stops the replica.
+    /// Readers continue with the present state, as they do without a quorum.
     fn read_state(&self) -> RwLockReadGuard<'_, State> {
-        self.state.read().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn write_state(&self) -> RwLockWriteGuard<'_, State> {
-        self.state.write().unwrap_or_else(PoisonError::into_inner)
+        self.state.read()
     }
 }
 
@@ -171,7 +168,7 @@ impl StoreMachine {
     #[must_use]
     pub fn with_history(events_max: usize, bytes_max: usize) -> Self {
         let machine = Self::new();
-        machine.shared.write_state().history = History::new(events_max, bytes_max);
+        machine.shared.state.write().history = History::new(events_max, bytes_max);
         machine
     }
 
@@ -180,7 +177,7 @@ impl StoreMachine {
     #[must_use]
     pub fn restart(shared: Arc<StoreHandle>, versions: FeatureLevels) -> Self {
         {
-            let mut state = shared.write_state();
+            let mut state = shared.state.write();
             state.keyspace = Keyspace::default();
             state.history.restart(Revision(0));
             state.settled = Revision(0);
@@ -213,7 +210,7 @@ impl StateMachine for StoreMachine {
     type Frozen = FrozenStore;
 
     fn apply(&mut self, index: u64, command: &[u8]) -> Result<Bytes, ApplyError> {
-        let mut state = self.shared.write_state();
+        let mut state = self.shared.state.write();
         let before = state.keyspace.revision().0;
         let outcome = state.keyspace.apply_bytes(index, command, &mut self.events);
         let outcome = outcome.inspect_err(|error| state.unknown_data = (index > before).then(|| error.to_string()))?;
@@ -240,7 +237,7 @@ impl StateMachine for StoreMachine {
     }
 
     fn batch_applied(&mut self, applied: u64) {
-        let mut state = self.shared.write_state();
+        let mut state = self.shared.state.write();
         state.settled = state.settled.max(Revision(applied));
         drop(state);
         self.shared.settled.notify_waiters();
@@ -260,7 +257,7 @@ impl StateMachine for StoreMachine {
     fn restore(&mut self, applied: u64, chunks: &mut dyn Iterator<Item = io::Result<Bytes>>) -> io::Result<()> {
         let keyspace = crate::state::snapshot::restore(chunks).inspect_err(|error| {
             if error.kind() == io::ErrorKind::Unsupported {
-                self.shared.write_state().unknown_data = Some(error.to_string());
+                self.shared.state.write().unknown_data = Some(error.to_string());
             }
         })?;
         let revision = Revision(applied);
@@ -269,7 +266,7 @@ impl StateMachine for StoreMachine {
             return Err(io::Error::new(io::ErrorKind::InvalidData, why));
         }
         let level = keyspace.feature_level();
-        let mut state = self.shared.write_state();
+        let mut state = self.shared.state.write();
         if !self.versions.includes(level) {
             state.unsupported_level = Some(level);
             return Err(io::Error::new(io::ErrorKind::Unsupported, outdated_reason(level, self.versions)));

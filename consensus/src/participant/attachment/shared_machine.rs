@@ -4,11 +4,11 @@
 //! leader's log alone, and takes over when it has caught up. So a false entry from a feeder never reaches a master.
 
 use std::io;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 
-use crate::feeder::locked;
 use crate::machine::{ApplyError, FrozenState, StateMachine};
 use crate::mutant::{self, Mutant};
 
@@ -38,7 +38,7 @@ impl<M: StateMachine> SharedMachine<M> {
 
     /// A handle that is the only writer from now on.
     pub(crate) fn take_over(&self) -> Self {
-        let mut visible = locked(&self.visible);
+        let mut visible = self.visible.lock();
         visible.writer += 1;
         Self { visible: self.visible.clone(), number: visible.writer, shadow: None }
     }
@@ -50,14 +50,14 @@ impl<M: StateMachine> SharedMachine<M> {
 
     /// The last index that readers see; `None` if another handle has taken over.
     pub(crate) fn applied(&self) -> Option<u64> {
-        let visible = locked(&self.visible);
+        let visible = self.visible.lock();
         (visible.writer == self.number).then_some(visible.applied)
     }
 
     /// Takes over if the own state, which is complete up to this index, has all that readers have seen.
     fn catch_up(&mut self, complete: u64) -> io::Result<()> {
         let Some(shadow) = &self.shadow else { return Ok(()) };
-        let mut visible = locked(&self.visible);
+        let mut visible = self.visible.lock();
         let applied = visible.applied;
         if complete < applied || visible.writer != self.number {
             return Ok(());
@@ -76,7 +76,7 @@ impl<M: StateMachine> SharedMachine<M> {
         if let Some(shadow) = &mut self.shadow {
             return change(shadow);
         }
-        let mut visible = locked(&self.visible);
+        let mut visible = self.visible.lock();
         if visible.writer != self.number {
             return Err(io::Error::other("this host has changed its role"));
         }
@@ -97,7 +97,7 @@ impl<M: StateMachine> StateMachine for SharedMachine<M> {
     }
 
     fn may_wait(&self, command: &[u8]) -> bool {
-        self.shadow.is_none() && locked(&self.visible).machine.may_wait(command)
+        self.shadow.is_none() && self.visible.lock().machine.may_wait(command)
     }
 
     fn batch_applied(&mut self, applied: u64) {
@@ -113,11 +113,11 @@ impl<M: StateMachine> StateMachine for SharedMachine<M> {
     }
 
     fn bytes(&self) -> u64 {
-        self.shadow.as_ref().map_or_else(|| locked(&self.visible).machine.bytes(), M::bytes)
+        self.shadow.as_ref().map_or_else(|| self.visible.lock().machine.bytes(), M::bytes)
     }
 
     fn freeze(&self) -> Self::Frozen {
-        let visible = locked(&self.visible);
+        let visible = self.visible.lock();
         self.shadow.as_ref().or((visible.writer == self.number).then_some(&visible.machine)).map(M::freeze)
     }
 

@@ -1,9 +1,10 @@
 //! One peer of the in-memory network: its requests that wait to be accepted, and its calls that wait for an answer.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 
 use crate::identity::PeerId;
@@ -35,7 +36,7 @@ impl TransportEnd {
 
     /// The semaphore that limits calls in flight to one peer on one lane.
     pub(super) fn permits(&self, to: PeerId, lane: Lane) -> Arc<Semaphore> {
-        let mut permits = self.permits.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut permits = self.permits.lock();
         let closed = permits.closed;
         let way = permits.by_lane.entry((to, lane)).or_insert_with(|| Arc::new(Semaphore::new(CALLS_IN_FLIGHT_MAX)));
         if closed {
@@ -46,7 +47,7 @@ impl TransportEnd {
 
     /// Wakes all calls that wait to be sent, and the task that accepts messages.
     pub(super) fn close(&self) {
-        let mut permits = self.permits.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut permits = self.permits.lock();
         permits.closed = true;
         permits.by_lane.values().for_each(|way| way.close());
         drop(permits);

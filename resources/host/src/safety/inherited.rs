@@ -1,7 +1,9 @@
 //! What an earlier release has run on this host. The agent finds that out; gates and kinds only ask.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::{Mutex, MutexGuard};
 
 /// The released format of `held/` has no field for what is held. This beginning of the name tells, so it is part of that
 /// format. A graph or a resource follows it.
@@ -23,7 +25,7 @@ pub struct SharedInheritance(Mutex<Inheritance>);
 
 impl SharedInheritance {
     fn lock(&self) -> MutexGuard<'_, Inheritance> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Holds these resources too.

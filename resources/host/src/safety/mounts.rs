@@ -5,10 +5,11 @@ use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
 use rustix::io::Errno;
 use tokio::time::Instant;
@@ -52,7 +53,7 @@ impl ExpectedMounts {
 
     /// The mount points that should have a file system, and had none at most `age_max` ago.
     pub(crate) fn missing(&self, age_max: Duration) -> Vec<PathBuf> {
-        let last_look = || self.last_look.lock().unwrap_or_else(PoisonError::into_inner);
+        let last_look = || self.last_look.lock();
         let now = Instant::now();
         if let Some((_, missing)) = last_look().as_ref().filter(|(at, _)| now.saturating_duration_since(*at) < age_max)
         {
@@ -85,7 +86,7 @@ impl ExpectedMounts {
     fn points(&self) -> std::io::Result<Arc<[PathBuf]>> {
         let file = std::fs::metadata(&self.fstab)?;
         let version = (file.ino(), file.size(), file.ctime(), file.ctime_nsec());
-        let mut cache = self.cache.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cache = self.cache.lock();
         if cache.0 != version {
             *cache = (
                 version,

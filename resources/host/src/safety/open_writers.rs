@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use mgmt_engine::resource::Fault;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::system::blocking::run_blocking;
@@ -69,7 +70,7 @@ impl OpenWriters {
 
     async fn find_at(&self, step: EditStep, path: &Path) -> Result<Option<OpenWriter>, Fault> {
         let path = path.to_owned();
-        let last = Arc::clone(self.0.lock().unwrap_or_else(PoisonError::into_inner).entry(path.clone()).or_default());
+        let last = Arc::clone(self.0.lock().entry(path.clone()).or_default());
         let mut last = last.lock_owned().await;
         let is_remote = crate::system::paths::remote_mounts::is_remote(&path);
         if !is_remote && (recent_write(&path).is_none() || has_no_writer(&path)) {

@@ -6,10 +6,11 @@
 mod sign;
 
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use mgmt_engine::Id;
+use parking_lot::{Mutex, MutexGuard, RwLock};
 use tokio::time::Instant;
 
 use crate::machine::Machine;
@@ -79,27 +80,27 @@ impl YieldedPrograms {
 
     /// Replaces the programs. The time that repairs have waited for one still counts.
     pub fn set_rules(&self, rules: Vec<ProgramRule>) {
-        let mut table = self.table.write().unwrap_or_else(PoisonError::into_inner);
+        let mut table = self.table.write();
         let earlier = std::mem::take(&mut table.programs);
         table.programs.extend(rules.into_iter().map(|rule| {
             let same = earlier.iter().find(|old| old.rule.name == rule.name && old.rule.sign == rule.sign);
-            let run = same.and_then(|old| old.run().take()).map(|run| ObservedRun { coverage: None, ..run });
+            let run = same.and_then(|old| old.run.lock().take()).map(|run| ObservedRun { coverage: None, ..run });
             YieldedProgram { probe: SignProbe::new(&rule.sign, &self.machine), rule: rule.into(), run: run.into() }
         }));
     }
 
     /// Announces a new graph, with the way to find the resources that some targets mean in it.
     pub fn set_graph(&self, find_coverage: impl Fn(&[String]) -> ProgramCoverage + Send + Sync + 'static) {
-        let mut table = self.table.write().unwrap_or_else(PoisonError::into_inner);
+        let mut table = self.table.write();
         table.find_coverage = Some(Box::new(find_coverage));
         for program in &table.programs {
-            program.run().iter_mut().for_each(|run| run.coverage = None);
+            program.run.lock().iter_mut().for_each(|run| run.coverage = None);
         }
     }
 
     /// What a change of this resource has to wait for.
     pub(crate) fn wait_of(&self, id: &Id) -> Option<ProgramWait> {
-        let table = self.table.read().unwrap_or_else(PoisonError::into_inner);
+        let table = self.table.read();
         let find_coverage = table.find_coverage.as_ref()?;
         table.programs.iter().find_map(|program| {
             let mut run = program.present_run();
@@ -111,7 +112,7 @@ impl YieldedPrograms {
 
     /// False once the run has ended, its limit is over, or its settings have changed.
     pub(crate) fn continues(&self, wait: &ProgramWait) -> bool {
-        let table = self.table.read().unwrap_or_else(PoisonError::into_inner);
+        let table = self.table.read();
         let program = table.programs.iter().find(|program| program.rule == wait.rule);
         let patience = program.and_then(|program| Some(program.present_run().as_ref()?.patience));
         matches!(patience, Some(Patience::WaitingSince(start)) if start.elapsed() < wait.rule.limit)
@@ -119,12 +120,8 @@ impl YieldedPrograms {
 }
 
 impl YieldedProgram {
-    fn run(&self) -> MutexGuard<'_, Option<ObservedRun>> {
-        self.run.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn present_run(&self) -> MutexGuard<'_, Option<ObservedRun>> {
-        let (identity, mut run) = (self.probe.find_run(), self.run());
+        let (identity, mut run) = (self.probe.find_run(), self.run.lock());
         if run.as_ref().map(|run| &run.identity) != identity.as_ref() {
             *run = identity.map(|identity| ObservedRun { identity, coverage: None, patience: Patience::Unused });
         }

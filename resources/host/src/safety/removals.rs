@@ -6,9 +6,9 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 
 use mgmt_engine::reason::{Deferral, Reason};
+use parking_lot::Mutex;
 
 use crate::system::checksum::short_digest;
 use crate::system::files::state::{Damage, StateError, StateFile};
@@ -73,11 +73,11 @@ impl RemovalGuard {
 
     /// Sets the limit for resources without one of their own.
     pub fn set_limit(&self, limit: u32) {
-        *self.limit.lock().unwrap_or_else(PoisonError::into_inner) = Some(limit);
+        *self.limit.lock() = Some(limit);
     }
 
     pub fn limit_for(&self, owner: &RemovalOwner) -> Option<u32> {
-        owner.limit.or(*self.limit.lock().unwrap_or_else(PoisonError::into_inner))
+        owner.limit.or(*self.limit.lock())
     }
 
     /// The items whose removal an operator has accepted. A record that cannot be read accepts nothing.

@@ -22,9 +22,9 @@ use std::io::{self, Write};
 use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use mgmt_engine::resource::Fault;
+use parking_lot::Mutex;
 use rustix::fs::CWD;
 
 use crate::safety::undo::UndoStore;
@@ -97,10 +97,6 @@ struct OpenList {
 pub struct UntouchedPaths(Vec<PathBuf>);
 
 impl RestorePoint {
-    fn list(&self) -> MutexGuard<'_, Option<OpenList>> {
-        self.list.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Records in this directory from now on, after the entries that it has.
     ///
     /// # Errors
@@ -117,7 +113,7 @@ impl RestorePoint {
         let subjects = entries.iter().map(EarlierState::subject).collect();
         let (left, unsynced, secured) = (stamps::read_stamps(directory)?, Vec::new(), BTreeMap::new());
         let directory = directory.to_owned();
-        *self.list() = Some(OpenList { directory, file, length, subjects, next_copy, unsynced, left, secured });
+        *self.list.lock() = Some(OpenList { directory, file, length, subjects, next_copy, unsynced, left, secured });
         self.is_open.store(true, Ordering::Release);
         Ok(())
     }
@@ -125,7 +121,7 @@ impl RestorePoint {
     /// Records nothing more.
     pub fn close(&self) {
         self.is_open.store(false, Ordering::Release);
-        *self.list() = None;
+        *self.list.lock() = None;
     }
 
     pub fn is_open(&self) -> bool {
@@ -134,7 +130,7 @@ impl RestorePoint {
 
     /// Whether the earlier state of this path is recorded.
     pub fn has_path(&self, path: &Path) -> bool {
-        self.list().as_ref().is_some_and(|list| list.subjects.contains(&(entry::PATH_SUBJECT, path.to_owned())))
+        self.list.lock().as_ref().is_some_and(|list| list.subjects.contains(&(entry::PATH_SUBJECT, path.to_owned())))
     }
 
     /// Lets a kind write records of its own into the directory, one writer at a time.
@@ -192,7 +188,7 @@ impl RestorePoint {
         if stamps.is_empty() {
             return;
         }
-        let mut guard = self.list();
+        let mut guard = self.list.lock();
         let Some(list) = guard.as_mut() else { return };
         let lines: String = stamps.iter().map(|(stamp, path)| stamp.to_line(path)).collect();
         let path = list.directory.join(stamps::STAMPS_FILE);
@@ -220,7 +216,7 @@ impl RestorePoint {
         if !self.is_open() {
             return Ok(());
         }
-        let mut guard = self.list();
+        let mut guard = self.list.lock();
         let Some(list) = guard.as_mut() else { return Ok(()) };
         let mut entries = Vec::new();
         find(list, &mut entries).and_then(|()| list.write(&entries)).map_err(|error| {

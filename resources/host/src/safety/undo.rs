@@ -18,9 +18,9 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicBool;
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use parking_lot::Mutex;
 use rustix::fs::{self, FileType, Mode, OFlags};
 
 use crate::safety::undo::copy::copy_entry;
@@ -89,12 +89,12 @@ impl UndoStore {
 
     /// The present limits.
     pub fn limits(&self) -> UndoLimits {
-        *self.limits.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.limits.lock()
     }
 
     /// Sets the limits.
     pub fn set_limits(&self, limits: UndoLimits) {
-        *self.limits.lock().unwrap_or_else(PoisonError::into_inner) = limits;
+        *self.limits.lock() = limits;
     }
 
     /// All versions, the oldest first.

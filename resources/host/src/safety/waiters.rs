@@ -1,11 +1,12 @@
 //! The resources that wait at closed gates. All that wait for the same thing share one task, which ends with the wait.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use mgmt_engine::reason::Reason;
 use mgmt_engine::resource::{Signal, VertexTicket};
+use parking_lot::Mutex;
 
 /// After this time the resources ask again, so that no task stays behind for those that have left the graph.
 const TASK_TIME_MAX: Duration = Duration::from_secs(600);
@@ -24,7 +25,7 @@ impl GateWaiters {
         interval: Duration,
         is_closed: impl Fn() -> F + Send + 'static,
     ) {
-        let mut waiters = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut waiters = self.0.lock();
         let is_first = !waiters.contains_key(&cause);
         waiters.entry(cause.clone()).or_default().insert(signal.ticket(), signal.clone());
         if !is_first {
@@ -39,7 +40,7 @@ impl GateWaiters {
                     break;
                 }
             }
-            let signals = waiters.lock().unwrap_or_else(PoisonError::into_inner).remove(&cause);
+            let signals = waiters.lock().remove(&cause);
             signals.iter().flat_map(BTreeMap::values).for_each(Signal::reopen);
         });
     }

@@ -10,9 +10,9 @@ pub mod shadow;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
 use mgmt_engine::resource::{Fault, ResourceWatch, Signal, StopSignal, Urgency};
@@ -47,7 +47,7 @@ impl Accounts {
     /// # Errors
     /// The change has just failed: returns the same fault again.
     pub fn check_not_just_failed(&self, command: &AccountCommand) -> Result<(), Fault> {
-        let mut failures = self.recent_failures.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut failures = self.recent_failures.lock();
         failures.retain(|failure| failure.at.elapsed() < OWN_EVENTS_WINDOW);
         match failures.iter().find(|failure| failure.command == *command) {
             Some(failure) if failure.files == self.file_versions() => Err(failure.fault.clone()),
@@ -62,7 +62,7 @@ impl Accounts {
 
     fn record_failure(&self, command: &AccountCommand, fault: &Fault) {
         let (at, files) = (Instant::now(), self.file_versions());
-        let mut failures = self.recent_failures.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut failures = self.recent_failures.lock();
         failures.retain(|failure| failure.command != *command);
         failures.push(FailedCommand { at, command: command.clone(), fault: fault.clone(), files });
     }
@@ -391,7 +391,7 @@ impl Accounts {
             None => None,
         };
         let answer = answer.and_then(|lines| lines.lines().next().map(str::to_owned));
-        let mut answers = self.answers();
+        let mut answers = self.getent_cache.lock();
         if answers.len() >= CACHED_ANSWERS_MAX {
             answers.clear();
         }
@@ -404,14 +404,10 @@ impl Accounts {
         if self.getent.is_none() {
             return Some(None);
         }
-        let answers = self.answers();
+        let answers = self.getent_cache.lock();
         let (answered_at, answer) = answers.get(&(table, key.to_owned()))?;
         let ttl = if answer.is_some() { FOUND_TTL } else { NOT_FOUND_TTL };
         (answered_at.elapsed() < ttl).then(|| answer.clone())
-    }
-
-    fn answers(&self) -> MutexGuard<'_, GetentCache> {
-        self.getent_cache.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -489,7 +485,7 @@ mod tests {
         let (root, accounts) = accounts("", "");
         let accounts = Accounts { getent: Some(root.path().join("none")), ..accounts };
         let line = Some("ldap:*:7:8::/:/bin/sh".to_owned());
-        accounts.answers().insert((GetentTable::Users, "ldap".to_owned()), (Instant::now(), line));
+        accounts.getent_cache.lock().insert((GetentTable::Users, "ldap".to_owned()), (Instant::now(), line));
         // Its groups are not cached, and asking for them would fail here.
         assert_eq!(accounts.cached_uid("ldap"), Ok(Some(7)));
     }

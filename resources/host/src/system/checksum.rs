@@ -6,10 +6,10 @@
 
 use std::fs::File;
 use std::os::unix::fs::MetadataExt as _;
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, UNIX_EPOCH};
 use std::{fmt, io};
 
+use parking_lot::Mutex;
 use sha2::{Digest as _, Sha256};
 
 use mgmt_engine::Clock;
@@ -130,7 +130,7 @@ impl ChecksumCache {
     /// The checksum of an open file, if it is cached and the file is unchanged.
     pub fn cached(&self, file: &File) -> io::Result<Option<Checksum>> {
         let stamp = FileStamp::of(file)?;
-        let cached = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let cached = self.0.lock();
         Ok(cached.filter(|(cached_stamp, _)| *cached_stamp == stamp).map(|(_, checksum)| checksum))
     }
 
@@ -142,7 +142,7 @@ impl ChecksumCache {
         let before = FileStamp::of(file)?;
         let checksum = Checksum::read(file)?;
         if before.is_settled() && FileStamp::of(file)? == before {
-            *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some((before, checksum));
+            *self.0.lock() = Some((before, checksum));
         }
         Ok(checksum)
     }

@@ -12,10 +12,11 @@ pub mod running;
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::io;
+use std::sync::LazyLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{LazyLock, Mutex, PoisonError, RwLock};
 use std::time::Duration;
 
+use parking_lot::{Mutex, RwLock};
 use rustix::process::{Pid, RawPid, Signal, WaitId, WaitIdOptions, kill_process_group};
 use tokio::runtime::Handle;
 use tokio::sync::watch as latest;
@@ -58,7 +59,7 @@ pub async fn wait_for_stopping_groups() {
 /// without waiting.
 pub fn kill_all_commands() {
     cgroup::kill_all();
-    for pid in GROUP_LEADERS.lock().unwrap_or_else(PoisonError::into_inner).keys().copied().filter_map(Pid::from_raw) {
+    for pid in GROUP_LEADERS.lock().keys().copied().filter_map(Pid::from_raw) {
         // The group may already be gone. Other errors have no remedy at this point.
         kill_process_group(pid, Signal::KILL).ok();
     }
@@ -74,7 +75,7 @@ pub struct LeaderRegistration {
 
 impl Drop for LeaderRegistration {
     fn drop(&mut self) {
-        let mut leaders = GROUP_LEADERS.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut leaders = GROUP_LEADERS.lock();
         if leaders.get(&self.pid) == Some(&self.generation) {
             leaders.remove(&self.pid);
         }
@@ -87,11 +88,11 @@ pub fn spawn_registered<T>(
     spawn: impl FnOnce() -> io::Result<(T, Pid)>,
 ) -> io::Result<(T, Pid, LeaderRegistration)> {
     static GENERATIONS: AtomicU64 = AtomicU64::new(0);
-    let _guard = START_LOCK.read().unwrap_or_else(PoisonError::into_inner);
+    let _guard = START_LOCK.read();
     let (child, pid) = spawn()?;
     let generation = GENERATIONS.fetch_add(1, Ordering::Relaxed);
     let raw_pid = pid.as_raw_nonzero().get();
-    GROUP_LEADERS.lock().unwrap_or_else(PoisonError::into_inner).insert(raw_pid, generation);
+    GROUP_LEADERS.lock().insert(raw_pid, generation);
     let record = is_recorded.then_some(pid).and_then(running::RunningRecord::create);
     Ok((child, pid, LeaderRegistration { pid: raw_pid, generation, _record: record }))
 }
@@ -117,7 +118,7 @@ pub fn ensure_sweeper() {
     if !SUBREAPER.load(Ordering::Relaxed) {
         return;
     }
-    let mut sweeper = SWEEPER.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut sweeper = SWEEPER.lock();
     if sweeper.as_ref().is_none_or(JoinHandle::is_finished) {
         *sweeper = Handle::try_current().ok().map(|runtime| runtime.spawn(run_sweeper()));
     }
@@ -145,9 +146,8 @@ async fn run_sweeper() {
 
 /// Reaps those orphans that were already zombies in the previous sweep. Returns the present zombies.
 fn sweep(known_zombies: &BTreeSet<RawPid>) -> BTreeSet<RawPid> {
-    let _guard = START_LOCK.write().unwrap_or_else(PoisonError::into_inner);
-    let leaders: BTreeSet<RawPid> =
-        GROUP_LEADERS.lock().unwrap_or_else(PoisonError::into_inner).keys().copied().collect();
+    let _guard = START_LOCK.write();
+    let leaders: BTreeSet<RawPid> = GROUP_LEADERS.lock().keys().copied().collect();
     let mut zombies = BTreeSet::new();
     for raw_pid in list_children().into_iter().filter(|pid| !leaders.contains(pid)) {
         let Some(pid) = Pid::from_raw(raw_pid) else { continue };

@@ -8,9 +8,10 @@ mod file_contexts;
 use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, LazyLock, Mutex, PoisonError};
+use std::sync::{Arc, LazyLock};
 
 use mgmt_engine::resource::Fault;
+use parking_lot::Mutex;
 use rustix::fs::{FileType, XattrFlags, getxattr, lsetxattr};
 use rustix::io::Errno;
 
@@ -45,7 +46,7 @@ fn rules(policy: &str) -> io::Result<Arc<FileContexts>> {
     let paths = POLICY_FILES.map(|ending| PathBuf::from(format!("{policy}{ending}")));
     let version =
         paths.each_ref().map(|path| path.metadata().ok().map(|file| (file.ino(), file.ctime(), file.ctime_nsec())));
-    let mut cache = CACHE.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut cache = CACHE.lock();
     if let Some((_, rules)) = cache.as_ref().filter(|(known, _)| *known == version) {
         return Ok(Arc::clone(rules));
     }

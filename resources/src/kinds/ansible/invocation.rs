@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use mgmt_engine::redaction::blank_secrets;
@@ -11,6 +11,7 @@ use mgmt_engine::resource::{Fault, StopSignal, Urgency};
 use mgmt_host::HostRef;
 use mgmt_host::system::blocking::run_blocking;
 use mgmt_host::system::checksum::short_digest;
+use parking_lot::Mutex;
 
 use super::installation::Installation;
 use super::modules::replacing_kind;
@@ -80,7 +81,7 @@ impl Invocation {
     pub(super) async fn lock(&self, stop: &StopSignal) -> Result<impl Send, Fault> {
         static MODULES: Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<()>>>> = Mutex::new(BTreeMap::new());
         let name = self.module.rsplit('.').next().unwrap_or_default().to_owned();
-        let module = Arc::clone(MODULES.lock().unwrap_or_else(PoisonError::into_inner).entry(name).or_default());
+        let module = Arc::clone(MODULES.lock().entry(name).or_default());
         tokio::select! {
             locks = async { (module.lock_owned().await, lock_edits(&self.paths.written).await) } => Ok(locks),
             () = stop.wait_for(Urgency::Cancel) => Err(Fault::new("cancelled").untouched()),

@@ -5,12 +5,12 @@
 
 use std::collections::BTreeMap;
 use std::process::Stdio;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use mgmt_engine::resource::{Fault, StopSignal, Urgency};
 use mgmt_host::system::reaper::ensure_sweeper;
 use mgmt_host::system::tools::{PROXY_VARIABLES, TOOL_PATH};
+use parking_lot::{Mutex, MutexGuard};
 use rustix::process::{Pid, Signal, kill_process_group};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
@@ -47,7 +47,7 @@ static PROCESSES: Semaphore = Semaphore::const_new(PROCESSES_MAX);
 
 fn residents() -> MutexGuard<'static, Residents> {
     static RESIDENTS: Mutex<Residents> = Mutex::new(Residents { idle: BTreeMap::new(), idle_timer: None });
-    RESIDENTS.lock().unwrap_or_else(PoisonError::into_inner)
+    RESIDENTS.lock()
 }
 
 struct Residents {

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::fmt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use mgmt_engine::resource::{
@@ -15,6 +15,7 @@ use mgmt_engine::resource::{
 };
 use mgmt_host::system::blocking::run_blocking;
 use mgmt_host::system::watches::polls;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use super::invocation::{ACTION_REMEDY, CallMode, CheckAnswer, Invocation, differences_text};
@@ -32,7 +33,7 @@ const ECHO_TIME: Duration = Duration::from_millis(500);
 /// The digests of the calls that this process has had in force. A plan without guards may repeat their checks.
 fn trusted_calls() -> MutexGuard<'static, BTreeSet<String>> {
     static DIGESTS: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
-    DIGESTS.lock().unwrap_or_else(PoisonError::into_inner)
+    DIGESTS.lock()
 }
 
 #[derive(Debug, PartialEq)]
@@ -118,7 +119,7 @@ impl Resource for AnsibleTask {
         if context.purpose == Purpose::Converge {
             trusted_calls().insert(self.invocation.digest());
         }
-        let unconfirmed_at = self.history().unconfirmed_at.clone();
+        let unconfirmed_at = self.history.0.lock().unconfirmed_at.clone();
         if let Some((versions, ended_at)) = unconfirmed_at
             && (context.cause == Cause::Drift || ended_at.elapsed() < ECHO_TIME)
             && self.invocation.paths.has_watches()
@@ -128,7 +129,7 @@ impl Resource for AnsibleTask {
         }
         let call = self.record.load()?;
         let earlier_change = planned_change(&context.planned_effects, Path::new("/"));
-        let planned_fault = self.history().planned_fault.take().filter(|_| earlier_change.is_some());
+        let planned_fault = self.history.0.lock().planned_fault.take().filter(|_| earlier_change.is_some());
         let result = match (context.purpose, planned_fault) {
             (Purpose::PlanWithoutGuards, Some(fault)) => Err(fault),
             (Purpose::PlanWithoutGuards, None) if !trusted_calls().contains(&self.invocation.digest()) => {
@@ -136,7 +137,8 @@ impl Resource for AnsibleTask {
             }
             _ => self.ask_module(call).await,
         };
-        self.history().planned_fault = result.as_ref().err().filter(|_| context.purpose == Purpose::Plan).cloned();
+        self.history.0.lock().planned_fault =
+            result.as_ref().err().filter(|_| context.purpose == Purpose::Plan).cloned();
         let (answer, by_mended_rule) = match (result, earlier_change) {
             (Err(fault), Some(resource)) if fault.is_missing() => return unknown(resource),
             (result, _) => result?,
@@ -180,11 +182,11 @@ impl Resource for AnsibleTask {
             // If this call fails, the declaration before it needs a new one too.
             self.record.save(RealCall::Due).await.map_err(Fault::untouched)?;
         }
-        self.history().unconfirmed_at = None;
+        self.history.0.lock().unconfirmed_at = None;
         let is_overstated = before == RealCall::Unconfirmed || overstates_changes(module);
         // The check follows at once: a write in between would look like a module that never settles.
         let mut turn = CallTurn::default();
-        let attempts = if self.history().has_settled { ATTEMPTS_MAX } else { 1 };
+        let attempts = if self.history.0.lock().has_settled { ATTEMPTS_MAX } else { 1 };
         let mut applied = Applied::Unchanged;
         for _ in 0..attempts {
             let result = self.invocation.run(&mut turn, &context.stop).await?;
@@ -207,7 +209,7 @@ impl Resource for AnsibleTask {
             if call != before {
                 self.record.save(call).await?;
             }
-            self.history().unconfirmed_at = (call == RealCall::Unconfirmed).then(|| (versions, Instant::now()));
+            self.history.0.lock().unconfirmed_at = (call == RealCall::Unconfirmed).then(|| (versions, Instant::now()));
             return Ok(applied);
         }
         Err(self.unsettled_fault())
@@ -215,14 +217,10 @@ impl Resource for AnsibleTask {
 }
 
 impl AnsibleTask {
-    fn history(&self) -> MutexGuard<'_, CallHistory> {
-        self.history.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// The failure of a repair that has left a difference.
     fn unsettled_fault(&self) -> Fault {
         let module = &self.invocation.module;
-        if self.history().has_settled {
+        if self.history.0.lock().has_settled {
             return Fault::new(format!(
                 "{module} still reports a change after {ATTEMPTS_MAX} runs: look for a program that undoes its work"
             ));
@@ -238,7 +236,7 @@ impl AnsibleTask {
 
     async fn check_module(&self, turn: &mut CallTurn, mode: CallMode, stop: &StopSignal) -> Result<CheckAnswer, Fault> {
         let answer = self.invocation.check(turn, mode, stop).await?;
-        self.history().has_settled |= matches!(answer, CheckAnswer::Right);
+        self.history.0.lock().has_settled |= matches!(answer, CheckAnswer::Right);
         Ok(answer)
     }
 

@@ -13,9 +13,10 @@ mod stoppable;
 use std::fs::File;
 use std::io::{self, Read as _, Write as _};
 use std::path::PathBuf;
-use std::sync::{Arc, LazyLock, Mutex, PoisonError};
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use rustls::crypto::CryptoProvider;
 use tokio::time::Instant;
 use ureq::http::{StatusCode, header};
@@ -158,7 +159,7 @@ impl DownloadClient {
 
     /// An agent with the current CA certificates: it is replaced when their file changes.
     fn agent(&self, secure: bool) -> Result<Agent, String> {
-        let mut cached = self.cached_agent.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cached = self.cached_agent.lock();
         let bundle = self.ca_bundles.iter().find_map(|path| Some((path, File::open(path).ok()?)));
         if bundle.is_none() && secure {
             let paths: Vec<_> = self.ca_bundles.iter().map(|path| path.display().to_string()).collect();

@@ -9,12 +9,12 @@ use std::collections::HashMap;
 use std::fs::File;
 use std::io::Seek as _;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use mgmt_engine::Clock;
 use mgmt_engine::resource::Fault;
 use mgmt_host::system::watches::{FileWatches, PathRecorder};
+use parking_lot::{Mutex, MutexGuard};
 use rustix::fs::{Stat, fstat};
 
 use crate::kinds::file::contents::{CHUNK_BYTES, ContentStream};
@@ -84,7 +84,7 @@ impl ComparedContents {
     }
 
     fn files(&self) -> MutexGuard<'_, HashMap<PathBuf, EqualFile>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

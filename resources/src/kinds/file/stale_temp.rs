@@ -11,9 +11,10 @@ use std::ffi::{OsStr, OsString};
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
+use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{LazyLock, Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use rustix::fs::{AtFlags, Dir, FileType, FlockOperation, Mode, OFlags, flock, openat, statat, unlinkat};
 use rustix::io::Errno;
 use rustix::process::{Pid, geteuid, getpid, test_kill_process};
@@ -79,7 +80,7 @@ fn writer_pid(name: &OsStr) -> Option<Pid> {
 /// Removes leftover temporary files from a directory, once in the life of this process. `open` is called only if the
 /// directory has not been cleaned. A failure is logged and affects nothing else.
 pub(super) fn clean_directory<D: AsFd>(directory: &Path, open: impl FnOnce() -> Result<D, Errno>) {
-    let mut cleaned = CLEANED_DIRECTORIES.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut cleaned = CLEANED_DIRECTORIES.lock();
     if cleaned.contains(directory.as_os_str()) || cleaned.len() >= CLEANED_DIRECTORIES_MAX {
         return;
     }

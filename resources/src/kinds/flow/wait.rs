@@ -8,9 +8,10 @@ pub(crate) mod declaration;
 
 use std::fmt;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use mgmt_engine::resource::{
@@ -69,7 +70,7 @@ struct SharedReadiness(Arc<Mutex<Readiness>>);
 
 impl SharedReadiness {
     fn lock(&self) -> MutexGuard<'_, Readiness> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

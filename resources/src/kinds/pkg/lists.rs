@@ -2,7 +2,7 @@
 
 use std::fmt;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use mgmt_engine::Clock;
@@ -12,6 +12,7 @@ use mgmt_engine::resource::{
 };
 use mgmt_host::system::packages::model::Provider;
 use mgmt_host::{HostRef, HostServices};
+use parking_lot::Mutex;
 
 use crate::kind::{
     BuildContext, BuiltResource, DependencyKey, KindInfo, PackageStep, ParamProblem, ParamType, Params,
@@ -148,7 +149,7 @@ impl Resource for PkgLists {
         let age = age(&self.host, self.provider)?;
         let age = age.filter(|_| !context.refresh_pending && !packages.maintenance(self.provider).lacks_lists());
         let is_due = age.is_none_or(|age| age >= self.age_max);
-        *self.announcement.lock().unwrap_or_else(PoisonError::into_inner) = is_due.then(|| packages.announce_refresh());
+        *self.announcement.lock() = is_due.then(|| packages.announce_refresh());
         if is_due { drifted(OldLists(age)) } else { Ok(CheckResult::Converged) }
     }
 

@@ -3,12 +3,13 @@
 use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use mgmt_engine::redaction::add_secret;
 use mgmt_host::HostRef;
 use mgmt_host::gates::{MountExemption, runs_mount};
 use mgmt_host::system::paths::normalize_path;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Semaphore;
 
 use super::answer::Argument;
@@ -38,7 +39,7 @@ struct Registry {
 fn registry() -> MutexGuard<'static, Registry> {
     static REGISTRY: Mutex<Registry> =
         Mutex::new(Registry { by_digest: BTreeMap::new(), serial_turns: BTreeMap::new() });
-    REGISTRY.lock().unwrap_or_else(PoisonError::into_inner)
+    REGISTRY.lock()
 }
 
 /// The table entry of a folder. `manifest` is what its `kind.yaml` says. Equal folders get the same entry.

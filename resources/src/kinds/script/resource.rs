@@ -2,8 +2,8 @@
 
 use std::fmt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 
 use mgmt_engine::reason::{Deferral, Reason};
 use mgmt_engine::resource::{
@@ -16,13 +16,14 @@ use mgmt_host::gates::rights::is_unreadable;
 use mgmt_host::system::paths::normalize_path;
 use mgmt_host::system::systemd::SubscriberId;
 use mgmt_host::system::tools::is_installed;
+use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore, SemaphorePermit};
 use tokio::time::Instant;
 
 use super::answer::{Answer, Argument, Differences};
 use super::manifest::{Manifest, VARIABLE_PREFIX, ValueType, fill_in};
 use super::program::{READY_INTERVAL, Reply, ScriptCall, ScriptFolder};
-use super::shared::{Member, SharedWork, locked, run_watcher};
+use super::shared::{Member, SharedWork, run_watcher};
 use super::undo;
 
 /// One version of a kind. Equal folders share it.
@@ -182,7 +183,7 @@ impl ScriptResource {
     }
 
     fn log_new_notes(&self, notes: &[String]) {
-        let logged = std::mem::replace(&mut *locked(&self.memory.notes), notes.to_vec());
+        let logged = std::mem::replace(&mut *self.memory.notes.lock(), notes.to_vec());
         for note in notes.iter().filter(|note| !logged.contains(note)) {
             let note = if self.member.is_sensitive { "its warning is hidden: sensitive resource" } else { note };
             tracing::warn!(id = self.id, "{note}");
@@ -259,7 +260,7 @@ impl ScriptResource {
         if let Some(path) = self.changed_paths().iter().find(|path| is_unreadable(path)) {
             return Ok(CheckResult::Unknown(format!("reading {} may need root", path.display())));
         }
-        let failure = locked(&self.memory.planned_failure).take();
+        let failure = self.memory.planned_failure.lock().take();
         if let Some(fault) = failure.filter(|_| context.purpose == Purpose::PlanWithoutGuards) {
             return need.or_else(|| self.planned_change(planned)).map(comes_first).ok_or(fault);
         }
@@ -279,7 +280,7 @@ impl ScriptResource {
             (Err(fault), Some((_, _, resource))) => {
                 Ok(CheckResult::Unknown(format!("{resource} would change first; now this fails: {fault}")))
             }
-            (Err(fault), None) => Err(locked(&self.memory.planned_failure).insert(fault).clone()),
+            (Err(fault), None) => Err(self.memory.planned_failure.lock().insert(fault).clone()),
         }
     }
 
@@ -306,8 +307,8 @@ impl ScriptResource {
     }
 
     async fn compare(&self, context: &CheckContext) -> Result<CheckResult<ScriptDrift>, Fault> {
-        *locked(&self.memory.planned_failure) = None;
-        let since = locked(&self.memory.not_ready_since).take();
+        *self.memory.planned_failure.lock() = None;
+        let since = self.memory.not_ready_since.lock().take();
         self.require_needs()?;
         match self.ask(context).await? {
             Reply::State(answer, differences) => Ok(self.result(answer, differences)),
@@ -315,7 +316,7 @@ impl ScriptResource {
                 Err(self.call().never_ready(&what))
             }
             Reply::NotReady(what) => {
-                *locked(&self.memory.not_ready_since) = Some(since.unwrap_or_else(Instant::now));
+                *self.memory.not_ready_since.lock() = Some(since.unwrap_or_else(Instant::now));
                 Ok(CheckResult::not_ready_for(READY_INTERVAL, what))
             }
         }
@@ -323,7 +324,7 @@ impl ScriptResource {
 
     /// The events of a unit count from the time at which it is read.
     async fn read_units(&self) {
-        let (manager, units) = (self.host.systemd.system(), locked(&self.memory.units).clone());
+        let (manager, units) = (self.host.systemd.system(), self.memory.units.lock().clone());
         for (name, subscriber) in units {
             match manager.read_unit(&name).await {
                 Ok(unit) => manager.record_seen(subscriber, &unit),
@@ -389,7 +390,7 @@ impl Resource for ScriptResource {
         let mut units = [self.units(&watch.units), self.units(&needs.units)].concat();
         units.retain(|_| manager.missing().is_none());
         let subscriptions: Vec<_> = units.iter().map(|name| manager.subscribe(name, signal)).collect();
-        *locked(&self.memory.units) = units.into_iter().zip(subscriptions.iter().map(|it| it.subscriber())).collect();
+        *self.memory.units.lock() = units.into_iter().zip(subscriptions.iter().map(|it| it.subscriber())).collect();
         let (this, signal) = (self.clone(), signal.clone());
         let task = Box::pin(async move {
             let line = watch.command.as_deref();

@@ -2,10 +2,11 @@
 //!
 //! No task owns these. The resource that holds a lock works for all others, and if it is dropped, the next one takes over.
 
-use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, LazyLock, Weak};
 use std::time::Duration;
 
 use mgmt_engine::resource::{Signal, SignalReceiver, VertexTicket};
+use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -25,10 +26,6 @@ pub(super) const WATCHER_START_TIME: Duration = Duration::from_secs(1);
 /// The delays before a watch command is started again double up to this.
 const WATCHER_DELAY_MAX: Duration = Duration::from_secs(60);
 
-pub(super) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 /// A list from which an entry vanishes when its owner drops it.
 #[derive(Debug)]
 struct WeakList<T>(Mutex<Vec<Weak<T>>>);
@@ -41,14 +38,14 @@ impl<T> Default for WeakList<T> {
 
 impl<T> WeakList<T> {
     fn add(&self, entry: T) -> Arc<T> {
-        let (entry, mut list) = (Arc::new(entry), locked(&self.0));
+        let (entry, mut list) = (Arc::new(entry), self.0.lock());
         list.retain(|other| other.strong_count() > 0);
         list.push(Arc::downgrade(&entry));
         entry
     }
 
     fn entries(&self) -> Vec<Arc<T>> {
-        locked(&self.0).iter().filter_map(Weak::upgrade).collect()
+        self.0.lock().iter().filter_map(Weak::upgrade).collect()
     }
 }
 
@@ -77,12 +74,12 @@ impl Member {
     /// A difference is not kept: a resource before this one may end it without an event.
     pub(super) fn record(&self, start: Instant, reply: Option<&Reply>) {
         let right = reply.filter(|reply| matches!(reply, Reply::State(_, differences) if differences.is_empty()));
-        locked(&self.state).right = right.map(|reply| (start, reply.clone()));
+        self.state.lock().right = right.map(|reply| (start, reply.clone()));
     }
 
     /// Whether it was right, and the engine will check it when those before it are done.
     fn is_due(&self) -> bool {
-        let state = locked(&self.state);
+        let state = self.state.lock();
         state.right.as_ref().is_some_and(|(start, _)| state.due_at >= Some(*start))
     }
 }
@@ -98,13 +95,13 @@ struct Relay {
 impl SignalReceiver for Relay {
     fn raised(&self, _: &[VertexTicket]) {
         let now = Some(Instant::now());
-        *locked(&self.shared.event_at) = now;
-        locked(&self.member.state).due_at = now;
+        *self.shared.event_at.lock() = now;
+        self.member.state.lock().due_at = now;
         self.signal.raise();
     }
 
     fn polled(&self, _: VertexTicket) {
-        locked(&self.member.state).due_at = Some(Instant::now());
+        self.member.state.lock().due_at = Some(Instant::now());
         self.signal.poll();
     }
 
@@ -166,19 +163,19 @@ impl SharedWork {
 
     /// The repair of one member outdates the replies for all.
     pub(super) fn note_change(&self) {
-        *locked(&self.changed_at) = Some(Instant::now());
+        *self.changed_at.lock() = Some(Instant::now());
     }
 
     /// A reply without a difference that is newer than all reasons for a check.
     pub(super) fn recent_reply(&self, member: &Member, asked_at: Instant) -> Option<Reply> {
-        let (changed_at, state) = (*locked(&self.changed_at), locked(&member.state));
+        let (changed_at, state) = (*self.changed_at.lock(), member.state.lock());
         let (start, reply) = state.right.as_ref()?;
         (*start > asked_at && Some(*start) > state.due_at.max(changed_at)).then(|| reply.clone())
     }
 
     pub(super) async fn wait_for_quiet(&self) {
         let latest = Instant::now() + QUIET_WAIT_MAX;
-        let quiet_at = || locked(&self.event_at).map(|event_at| latest.min(event_at + QUIET_TIME));
+        let quiet_at = || self.event_at.lock().map(|event_at| latest.min(event_at + QUIET_TIME));
         while let Some(end) = quiet_at().filter(|end| *end > Instant::now()) {
             sleep_until(end).await;
         }

@@ -3,12 +3,12 @@
 use std::fs::Metadata;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 
 use mgmt_engine::resource::Fault;
 use mgmt_host::system::files::paths_in;
 use mgmt_host::system::paths::{glob, split_path};
 use mgmt_host::system::systemd::{ServiceManager, SystemdUnit};
+use parking_lot::Mutex;
 
 use crate::kinds::svc::files::UnitFiles;
 
@@ -32,7 +32,7 @@ impl EnvironmentFiles {
 
     pub(super) fn record(&self, files: &UnitFiles) {
         let present = files.settings().environment_files().flat_map(|pattern| existing(&pattern)).collect();
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = present;
+        *self.0.lock() = present;
     }
 
     /// A file that has changed or gone since the main process started.
@@ -48,7 +48,7 @@ impl EnvironmentFiles {
         let is_newer =
             |file: Metadata| (file.ctime(), file.ctime_nsec() / 1000) > (start / 1_000_000, start % 1_000_000);
         let has_changed = |path: &Path| path.symlink_metadata().into_iter().chain(path.metadata()).any(is_newer);
-        let known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let known = self.0.lock();
         let removed = known.iter().find(|path| !path.exists() && path.ancestors().any(has_changed)).cloned();
         Ok(patterns.iter().flat_map(|pattern| existing(Path::new(pattern))).find(|path| has_changed(path)).or(removed))
     }

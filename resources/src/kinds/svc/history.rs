@@ -2,11 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use mgmt_engine::resource::{Fault, Signal, SignalReceiver, VertexTicket};
 use mgmt_host::system::systemd::{ActiveState, SubscriberId, SystemdUnit};
 use mgmt_host::system::watches::{FileWatchGuard, FileWatches};
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::kinds::svc::crashes::RecentCrashes;
 use crate::kinds::svc::decide::{DesiredUnitState, StartupState};
@@ -105,8 +106,7 @@ fn generator_stamps() -> UnitFileStamps {
 
 impl UnitHistory {
     fn lock(&self) -> MutexGuard<'_, Inner> {
-        // A poisoned lock is fine, because each change below is complete in itself.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// The signal for watches of the unit's files. It raises `signal` for files that have changed since the unit was last

@@ -65,7 +65,7 @@ pub(super) fn would_edit(user: &AccountUser, keys: &dyn KeysEdit) -> Result<bool
 /// Writes the wanted keys, and makes directory and file private to the user.
 pub(super) fn write(user: &AccountUser, keys: &dyn KeysEdit, safety: &Safeguards, cause: Cause) -> Result<(), Fault> {
     // The resource of a user and the removals of its keys write the same file.
-    static TURNS: [std::sync::Mutex<()>; 16] = [const { std::sync::Mutex::new(()) }; 16];
+    static TURNS: [parking_lot::Mutex<()>; 16] = [const { parking_lot::Mutex::new(()) }; 16];
     let _turn = TURNS[user.uid as usize % TURNS.len()].lock();
     // This refuses the links of the user before anything is copied.
     read(user)?;

@@ -1,8 +1,8 @@
 //! The sessions of the commands that test their login on this host. Two operators may deploy at the same moment.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::content_hash::ContentHash;
@@ -19,22 +19,18 @@ impl LoginSessions {
         Self { start: Instant::now(), by_manifest: Mutex::default() }
     }
 
-    fn all(&self) -> MutexGuard<'_, BTreeMap<ContentHash, LoginSession>> {
-        self.by_manifest.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Also forgets the commands that have gone, except that of the version on trial.
     pub(crate) fn record(&self, manifest: ContentHash, signal: LoginSignal, on_trial: Option<ContentHash>) {
-        let (mut all, now) = (self.all(), self.start.elapsed());
+        let (mut all, now) = (self.by_manifest.lock(), self.start.elapsed());
         all.retain(|hash, session| session.is_present(now) || Some(*hash) == on_trial);
         all.entry(manifest).or_default().record(signal, now);
     }
 
     pub(crate) fn is_present(&self, manifest: ContentHash) -> bool {
-        self.all().get(&manifest).is_some_and(|session| session.is_present(self.start.elapsed()))
+        self.by_manifest.lock().get(&manifest).is_some_and(|session| session.is_present(self.start.elapsed()))
     }
 
     pub(crate) fn verdict(&self, manifest: ContentHash) -> LoginVerdict {
-        self.all().get(&manifest).unwrap_or(&LoginSession::default()).verdict(self.start.elapsed())
+        self.by_manifest.lock().get(&manifest).unwrap_or(&LoginSession::default()).verdict(self.start.elapsed())
     }
 }

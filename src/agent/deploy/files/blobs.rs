@@ -8,13 +8,13 @@ use std::fs::{self, File, OpenOptions, Permissions};
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::os::unix::fs::{FileExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use mgmt_engine::Clock;
 use mgmt_host::system::files::{create_private_directories, if_present, ignore_missing, paths_in, sync_directory};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use crate::content_hash::ContentHash;
@@ -92,10 +92,6 @@ impl BlobStore {
         Self { directory, changing: Mutex::default() }
     }
 
-    fn lock(&self) -> MutexGuard<'_, ()> {
-        self.changing.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn path(&self, hash: ContentHash) -> PathBuf {
         self.directory.join(hash.to_string())
     }
@@ -138,7 +134,7 @@ impl BlobStore {
     /// # Errors
     /// The disk fails, the list is invalid, or the parts are not what the list says.
     pub fn receive(&self, bundle: BundleId, parts: &[BlobPart]) -> io::Result<Vec<BlobPart>> {
-        let _changing = self.lock();
+        let _changing = self.changing.lock();
         create_private_directories(&self.directory)?;
         let mut sizes = self.sizes(bundle)?;
         for part in parts {
@@ -248,7 +244,7 @@ impl BlobStore {
     /// # Errors
     /// The disk fails.
     pub fn retain(&self, bundles: &BTreeSet<BundleId>) -> io::Result<()> {
-        let _changing = self.lock();
+        let _changing = self.changing.lock();
         let mut used = BTreeSet::new();
         for bundle in bundles {
             used.extend(self.sizes(*bundle)?.into_keys().map(|hash| self.path(hash)));

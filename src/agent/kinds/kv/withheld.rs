@@ -1,9 +1,10 @@
 //! The maps in which this host must have no entry with `while_healthy` now, and why.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use mgmt_host::HostServices;
+use parking_lot::{Mutex, MutexGuard};
 
 /// Why an entry is withdrawn.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -42,7 +43,7 @@ impl WithheldEntries {
     }
 
     fn state(&self) -> MutexGuard<'_, Withheld> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     pub(super) fn get(&self, map: &str) -> Option<Withdrawal> {

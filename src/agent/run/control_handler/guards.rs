@@ -2,7 +2,6 @@
 //! command would look right forever. The answer is only reported: no command runs because of it.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use mgmt_engine::dyn_resource::AnyResource;
@@ -14,6 +13,7 @@ use mgmt_engine::runner::core::EngineState;
 use mgmt_engine::{Graph, Id};
 use mgmt_host::HostServices;
 use mgmt_host::gates::system_work;
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until};
 
@@ -79,16 +79,12 @@ impl GuardAnswers {
                 // After the first run of a command, its guard shows whether it is ever content.
                 Ok(()) = state.changed(), if has_guards => {
                     if *state.borrow_and_update() == EngineState::Converged {
-                        let is_new = |details: &VertexDetails| details.changes > 0 && !self.answers().contains_key(&details.id);
+                        let is_new = |details: &VertexDetails| details.changes > 0 && !self.answers.lock().contains_key(&details.id);
                         self.ask(engine, host, is_new).await;
                     }
                 }
             }
         }
-    }
-
-    fn answers(&self) -> MutexGuard<'_, BTreeMap<Id, Answer>> {
-        self.answers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) async fn ask_all(&self, engine: &Engine, host: &HostServices) {
@@ -98,7 +94,7 @@ impl GuardAnswers {
     /// Asks the guards of the selected commands that count as right, one after the other.
     async fn ask(&self, engine: &Engine, host: &HostServices, selects: impl Fn(&VertexDetails) -> bool) {
         let graph = engine.graph();
-        self.answers().retain(|id, answer| answer.is_about(&graph, id));
+        self.answers.lock().retain(|id, answer| answer.is_about(&graph, id));
         for details in engine.snapshot().vertices.into_iter().filter(|it| it.state.is_right() && selects(it)) {
             let Some(number) = graph.number(&details.id).filter(|n| is_asked(&graph.vertices()[*n])) else { continue };
             // Guards test what packages bring.
@@ -112,7 +108,7 @@ impl GuardAnswers {
                 Ok(PlannedResult::WouldFail { fault }) => Some(format!("cannot be asked ({fault})")),
                 Err(_) => Some(format!("gives no answer in {} s", GUARD_TIMEOUT.as_secs())),
             };
-            let mut answers = self.answers();
+            let mut answers = self.answers.lock();
             let was_content = details.changes == 0
                 || objection.is_none()
                 || answers.get(&details.id).is_some_and(|it| it.was_content);
@@ -123,7 +119,7 @@ impl GuardAnswers {
 
     /// The objections that no run has answered yet.
     pub(super) fn objections(&self, engine: &Engine) -> GuardObjections {
-        let (answers, mut found) = (self.answers(), GuardObjections::default());
+        let (answers, mut found) = (self.answers.lock(), GuardObjections::default());
         if answers.values().all(|answer| answer.objection.is_none()) {
             return found;
         }

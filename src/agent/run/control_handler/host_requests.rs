@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 use std::path::Path;
-use std::sync::PoisonError;
 use std::time::Duration;
 
 use mgmt_base::control::host::{HostControlRequest, PendingWork};
@@ -166,7 +165,7 @@ impl AgentControlHandler {
             deploy: self.deploys.status().unwrap_or_default(),
             is_loaded: self.refusal().is_none(),
             started: self.started,
-            graph_started: *self.graph_started.lock().unwrap_or_else(PoisonError::into_inner),
+            graph_started: *self.graph_started.lock(),
             history_missed: self.records.history.missed(),
         };
         figures.render().map_err(|error| Failure::new(Exit::Failed, format!("cannot gather the metrics: {error}")))

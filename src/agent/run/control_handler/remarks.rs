@@ -6,8 +6,6 @@
 use mgmt_base::diagnostic::{Escaped, GraphProblems, Severity};
 use mgmt_base::plural::counted;
 
-use crate::deploy::agent_state::locked;
-
 use super::AgentControlHandler;
 
 const GRAPH_WARNINGS_MAX: usize = 5;
@@ -17,7 +15,7 @@ const POLLED_NAMES_MAX: usize = 20;
 impl AgentControlHandler {
     /// Sets or removes the warning about a topic. A new one is logged.
     pub(crate) fn set_warning(&self, topic: &'static str, warning: Option<String>) {
-        let mut warnings = locked(&self.warnings);
+        let mut warnings = self.warnings.lock();
         let before = warnings.remove(topic);
         if let Some(text) = warning {
             if before.as_ref() != Some(&text) {
@@ -39,12 +37,12 @@ impl AgentControlHandler {
         if let more @ 1.. = warnings.count() {
             lines.push(format!("the graph has {}; `mgmt validate` shows all", counted(more as u64, "further warning")));
         }
-        *locked(&self.graph_warnings) = lines;
+        *self.graph_warnings.lock() = lines;
     }
 
     /// Nothing watches such files, so they are looked for at each request.
     pub(super) fn unread_file_notes(&self) -> Vec<String> {
-        let mut notes = locked(&self.unread_files).find(&[]).to_vec();
+        let mut notes = self.unread_files.lock().find(&[]).to_vec();
         if let more @ 1.. = notes.len().saturating_sub(UNREAD_FILES_MAX) {
             notes.truncate(UNREAD_FILES_MAX);
             notes.push(format!("nothing reads {}; `mgmt validate` shows all", counted(more as u64, "further file")));
@@ -53,7 +51,7 @@ impl AgentControlHandler {
     }
 
     pub(super) fn etcd_url(&self) -> Option<String> {
-        Some(locked(&self.etcd_listener).as_ref()?.url())
+        Some(self.etcd_listener.lock().as_ref()?.url())
     }
 
     fn polled_note(&self) -> Option<String> {
@@ -70,11 +68,11 @@ impl AgentControlHandler {
     pub(super) fn remarks(&self) -> (Vec<String>, Vec<String>) {
         let objections = self.guards.objections(&self.engine);
         let mut warnings = self.records.hooks.warnings(&self.host);
-        warnings.extend(locked(&self.warnings).values().cloned());
+        warnings.extend(self.warnings.lock().values().cloned());
         warnings.extend(objections.warnings);
         warnings.extend(self.mesh.warning());
         warnings.extend(self.mesh.filling_store());
-        let etcd = locked(&self.etcd_listener).clone();
+        let etcd = self.etcd_listener.lock().clone();
         warnings.extend(etcd.as_ref().and_then(|listener| listener.warning(&self.host)));
         if self.host.noop {
             warnings.push("`noop` is on: drift is found, but not repaired".to_owned());
@@ -85,7 +83,7 @@ impl AgentControlHandler {
                 "the history has lost {lines} since the agent started, because the disk was full or slow"
             ));
         }
-        let mut notes = locked(&self.graph_warnings).clone();
+        let mut notes = self.graph_warnings.lock().clone();
         notes.extend(objections.notes);
         let remnants = self.pruner.remnants();
         warnings.extend(remnants.warnings());

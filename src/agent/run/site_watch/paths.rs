@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use mgmt_host::system::paths::{RealPaths, normalize_path, remote_mounts};
@@ -15,6 +15,7 @@ use notify::event::ModifyKind;
 use notify::{
     Config, Event, EventHandler, EventKind, EventKindMask, INotifyWatcher, PollWatcher, RecursiveMode, Watcher,
 };
+use parking_lot::Mutex;
 
 use crate::run::file_watches::ChangeSignal;
 
@@ -38,17 +39,11 @@ struct PathEventFilter {
     signals: [Arc<ChangeSignal>; 2],
 }
 
-impl PathEventFilter {
-    fn wanted(&self) -> MutexGuard<'_, WantedPaths> {
-        self.wanted.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
 impl EventHandler for PathEventFilter {
     fn handle_event(&mut self, event: notify::Result<Event>) {
         // Errors come from entries that vanish or cannot be read. Their directory reports that too.
         let Ok(event) = event.inspect_err(|error| tracing::trace!("watching the graph: {error}")) else { return };
-        let mut wanted = self.wanted();
+        let mut wanted = self.wanted.lock();
         let is_replaced =
             matches!(event.kind, EventKind::Create(_) | EventKind::Remove(_) | EventKind::Modify(ModifyKind::Name(_)));
         for (number, signal) in self.signals.iter().enumerate() {
@@ -116,7 +111,7 @@ impl PathWatcher {
                 .map(|found| (path.to_owned(), (found.dev(), found.ino())))
         };
         let directories: BTreeMap<_, _> = parents.into_iter().filter_map(identify).collect();
-        let mut current = self.filter.wanted();
+        let mut current = self.filter.wanted.lock();
         let before = std::mem::replace(&mut *current, wanted);
         let is_new = before != *current;
         drop(current);

@@ -1,7 +1,5 @@
 //! Makes an admin without an admin: the leader creates the token once a majority of the masters has approved it.
 
-use std::sync::PoisonError;
-
 use mgmt_base::time::unix_ms;
 use mgmt_consensus::RaftMember;
 use mgmt_store::model::limits::LEVEL_SHARES;
@@ -27,7 +25,7 @@ impl CaKeyManager {
         let host = HostName::parse(host).map_err(|error| error.to_string())?;
         let (masters, now_ms) = (self.registered_masters(), self.replica.now_ms());
         let others: Vec<String> = {
-            let mut approvals = self.approvals.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut approvals = self.approvals.lock();
             approvals.retain(|_, (_, at_ms)| now_ms.saturating_sub(*at_ms) < APPROVAL_MS);
             approvals.insert(from.peer, (host.clone(), now_ms));
             let has_approved = |master: &RaftMember| approvals.get(&master.peer).is_some_and(|(name, _)| *name == host);
@@ -42,7 +40,7 @@ impl CaKeyManager {
                 "this needs feature level 2: upgrade all hosts, or see `mgmt cluster recover --help`".to_owned()
             );
         }
-        self.approvals.lock().unwrap_or_else(PoisonError::into_inner).clear();
+        self.approvals.lock().clear();
         let token = TokenRecord {
             public_key,
             role: PeerRole::Admin,

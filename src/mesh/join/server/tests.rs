@@ -156,7 +156,7 @@ impl PreauthClient for TestMesh {
         let mut keying_material = [0; 32];
         keying_material[..8].copy_from_slice(&self.connections.fetch_add(1, Ordering::Relaxed).to_le_bytes());
         let message = make_request(&keying_material);
-        *self.last_request.lock().unwrap() = Some((keying_material, message.clone()));
+        *self.last_request.lock() = Some((keying_material, message.clone()));
         let answer =
             self.server.answer(&self.facts(), "10.0.0.9:1000".parse().unwrap(), &keying_material, &message).await;
         let lost = self.lost_answers.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |n| n.checked_sub(1)).is_ok();
@@ -317,7 +317,7 @@ async fn a_request_is_only_valid_on_its_own_connection() {
     let mesh = TestMesh::new().await;
     let token = mesh.token(|token| token.uses = None).await;
     mesh.join(&token, "web1", 7, &KeyPair::generate().unwrap()).await.unwrap();
-    let (_, message) = mesh.last_request.lock().unwrap().clone().unwrap();
+    let (_, message) = mesh.last_request.lock().clone().unwrap();
     let answer = mesh.server.answer(&mesh.facts(), "10.6.6.6:6".parse().unwrap(), &[9; 32], &message).await;
     let Ok(JoinServerReply::Refused { kind: RejectionKind::Signature, why }) = JoinServerReply::read(&answer) else {
         panic!("{answer:?}")
@@ -330,7 +330,7 @@ async fn a_changed_request_has_an_invalid_signature() {
     let mesh = TestMesh::new().await;
     let token = mesh.token(|token| token.uses = None).await;
     mesh.join(&token, "web1", 7, &KeyPair::generate().unwrap()).await.unwrap();
-    let (keying_material, message) = mesh.last_request.lock().unwrap().clone().unwrap();
+    let (keying_material, message) = mesh.last_request.lock().clone().unwrap();
     let text = String::from_utf8(message.to_vec()).unwrap();
     for (from, to) in [("web1", "web9"), (r#"\"replace\":true"#, r#"\"replace\":false"#)] {
         let changed = text.replace(from, to);

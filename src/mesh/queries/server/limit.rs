@@ -1,9 +1,10 @@
 //! Limits how many things happen at the same time, in total and for each member.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use mgmt_consensus::PeerId;
+use parking_lot::Mutex;
 
 /// A semaphore with a total limit and a limit for each member.
 #[derive(Debug)]
@@ -32,13 +33,9 @@ impl ConcurrencyLimit {
         Arc::new(Self { in_use: Mutex::default(), total_max, member_max })
     }
 
-    fn in_use(&self) -> MutexGuard<'_, PermitsInUse> {
-        self.in_use.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// A permit for this member, or `None` if a limit is reached.
     pub(super) fn acquire(self: &Arc<Self>, peer: PeerId) -> Option<ConcurrencyPermit> {
-        let mut in_use = self.in_use();
+        let mut in_use = self.in_use.lock();
         let count = in_use.by_member.get(&peer).copied().unwrap_or_default();
         if in_use.total >= self.total_max || count >= self.member_max {
             return None;
@@ -51,7 +48,7 @@ impl ConcurrencyLimit {
 
 impl Drop for ConcurrencyPermit {
     fn drop(&mut self) {
-        let mut in_use = self.limit.in_use();
+        let mut in_use = self.limit.in_use.lock();
         in_use.total -= 1;
         let count = in_use.by_member.remove(&self.peer).unwrap_or_default();
         if count > 1 {
@@ -75,6 +72,6 @@ mod tests {
         drop(first);
         assert!(limit.acquire(PeerId(3)).is_some());
         drop((second, third));
-        assert!(limit.in_use().by_member.is_empty() && limit.in_use().total == 0);
+        assert!(limit.in_use.lock().by_member.is_empty() && limit.in_use.lock().total == 0);
     }
 }

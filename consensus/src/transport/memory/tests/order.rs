@@ -21,8 +21,7 @@ fn trace(seed: u64) -> String {
             drop(SimRuntime::spawn(async move {
                 while let Some(InboundMessage { from, lane, message, reply, .. }) = end.accept().await {
                     let now = SimInstant::now().elapsed_since_start().as_nanos();
-                    writeln!(log.lock().unwrap(), "{now} {} {} {lane:?} {message:?}", from.0, end.local_peer().0)
-                        .unwrap();
+                    writeln!(log.lock(), "{now} {} {} {lane:?} {message:?}", from.0, end.local_peer().0).unwrap();
                     reply.send(message);
                 }
             }));
@@ -42,9 +41,9 @@ fn trace(seed: u64) -> String {
         network.clear_faults();
         for call in calls {
             let result = call.await.unwrap();
-            writeln!(log.lock().unwrap(), "{result:?}").unwrap();
+            writeln!(log.lock(), "{result:?}").unwrap();
         }
-        std::mem::take(&mut *log.lock().unwrap())
+        std::mem::take(&mut *log.lock())
     })
 }
 

@@ -8,12 +8,12 @@ use std::os::fd::{AsFd as _, BorrowedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::UNIX_EPOCH;
 
 use futures_util::future::try_join_all;
 use mgmt_engine::Clock;
 use mgmt_engine::resource::Cause;
+use parking_lot::Mutex;
 use rustix::fs::{self, AtFlags, CWD, FileType, Mode, OFlags, Stat, linkat, statat};
 
 use super::copy::copy_entry;
@@ -199,16 +199,12 @@ impl<'a> UndoChange<'a> {
         {
             return tracing::warn!("{:?} stays a link to the replaced file: cannot copy it: {error}", version.stored);
         }
-        self.unsynced().push(version);
-    }
-
-    fn unsynced(&self) -> MutexGuard<'_, Vec<NewVersion>> {
-        self.unsynced.lock().unwrap_or_else(PoisonError::into_inner)
+        self.unsynced.lock().push(version);
     }
 
     /// Syncs the copies that were made so far, and puts them into place. Blocks.
     pub fn finish(&self) {
-        let versions = std::mem::take(&mut *self.unsynced());
+        let versions = std::mem::take(&mut *self.unsynced.lock());
         let sync = |paths: Vec<PathBuf>| paths.iter().try_for_each(|path| File::open(path)?.sync_all());
         if !versions.is_empty() {
             self.report(sync(copies_of(&versions)).and_then(|()| sync(put_into_place(&versions)?)));
@@ -217,7 +213,7 @@ impl<'a> UndoChange<'a> {
 
     /// Like [`UndoChange::finish`], together with the syncs of other repairs.
     pub(in crate::safety) async fn finish_in_batch(&self, batcher: &FsyncBatcher) {
-        let versions = std::mem::take(&mut *self.unsynced());
+        let versions = std::mem::take(&mut *self.unsynced.lock());
         let sync = async |paths: Vec<PathBuf>| {
             if paths.len() > SINGLE_SYNCS_MAX {
                 return batcher.sync_file_system(File::open(&paths[0])?).await;

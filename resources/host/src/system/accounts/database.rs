@@ -6,9 +6,10 @@ use std::fs;
 use std::io::{ErrorKind, Read as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use mgmt_engine::resource::Fault;
+use parking_lot::Mutex;
 
 /// A user, with the groups it is a member of.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -68,7 +69,7 @@ impl<T: ParseLines> AccountFile<T> {
 
     /// The current contents; empty if the file does not exist.
     pub(super) fn read(&self) -> Result<ParsedFile<T>, Fault> {
-        let mut cache = self.cache.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cache = self.cache.lock();
         let fault = |error| Fault::path("read", &self.path, error);
         let version = self.version()?;
         if let Some((parsed_version, parsed)) = &*cache

@@ -4,9 +4,10 @@ use std::fs;
 use std::future::Future;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use mgmt_engine::resource::Fault;
+use parking_lot::Mutex;
 
 /// Identifies the version of some files: device, inode, size and modification time. The time of a status change is left
 /// out, because reading an SQLite database sets the owner of its journal again.
@@ -58,12 +59,12 @@ impl<T> FileCache<T> {
         }
         // Cached under the version seen before reading: a write in between makes the next caller read again.
         let value = Arc::new(read().await?);
-        *self.cached.lock().unwrap_or_else(PoisonError::into_inner) = Some((version, Arc::clone(&value)));
+        *self.cached.lock() = Some((version, Arc::clone(&value)));
         Ok(value)
     }
 
     fn cached_for(&self, version: &FileSetVersion) -> Option<Arc<T>> {
-        let cached = self.cached.lock().unwrap_or_else(PoisonError::into_inner);
+        let cached = self.cached.lock();
         cached.as_ref().filter(|(cached_version, _)| cached_version == version).map(|(_, value)| Arc::clone(value))
     }
 }

@@ -3,9 +3,10 @@
 //! Changes take turns with the transactions of the queue. If a future is dropped, a tool that has started runs to its end.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use mgmt_engine::resource::{Fault, Signal, SignalReceiver, VertexTicket};
+use parking_lot::Mutex;
 
 use crate::system::packages::apt::{self, AptBackend};
 use crate::system::packages::backend::PackageBackend;
@@ -184,7 +185,7 @@ struct NewLists {
 impl SignalReceiver for NewLists {
     fn raised(&self, _: &[VertexTicket]) {
         let present = lists_version(self.provider);
-        let known = std::mem::replace(&mut *self.known.lock().unwrap_or_else(PoisonError::into_inner), present.clone());
+        let known = std::mem::replace(&mut *self.known.lock(), present.clone());
         if known != present {
             self.signal.raise();
         }

@@ -9,9 +9,10 @@ mod daemon;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use mgmt_engine::resource::Fault;
+use parking_lot::Mutex;
 
 use crate::machine::Machine;
 use crate::system::bus::Bus;
@@ -186,7 +187,7 @@ impl PackageKitBackend {
         names: &[&str],
         with_updates: bool,
     ) -> Result<BTreeMap<String, (Vec<PackageKitPackage>, Option<PackageKitPackage>)>, Fault> {
-        let requested_names = || self.requested_names.lock().unwrap_or_else(PoisonError::into_inner);
+        let requested_names = || self.requested_names.lock();
         requested_names().extend(names.iter().map(|name| (*name).to_owned()));
         let mut cache = self.query_cache.lock().await;
         let notifications = self.notifier.notifications();

@@ -7,9 +7,10 @@
 mod files;
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot, watch as latest};
 use tokio::time::{Instant, interval_at, timeout, timeout_at};
 
@@ -87,17 +88,13 @@ impl Drop for WorkerGuard {
             return;
         }
         self.queue.running.send_replace(None);
-        let mut state = self.queue.state();
+        let mut state = self.queue.state.lock();
         state.has_worker = false;
         state.requests.clear();
     }
 }
 
 impl TransactionQueue {
-    fn state(&self) -> MutexGuard<'_, QueueState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// The number of the transaction that runs now.
     pub(super) fn running_transaction(&self) -> Option<u64> {
         *self.running.borrow()
@@ -128,7 +125,7 @@ impl TransactionQueue {
         let request =
             ChangeRequest { active_provider: active_provider.clone(), provider, member, alone, allowance, reply };
         let first = {
-            let mut state = self.state();
+            let mut state = self.state.lock();
             state.requests.push_back(request);
             !std::mem::replace(&mut state.has_worker, true)
         };
@@ -145,7 +142,7 @@ impl TransactionQueue {
         let has_companions = |request: &ChangeRequest| {
             !request.alone && !request.active_provider.wanted.other_files(request.provider, &request.member).is_empty()
         };
-        if self.state().requests.iter().any(has_companions) {
+        if self.state.lock().requests.iter().any(has_companions) {
             self.files.settle().await;
         }
     }
@@ -161,7 +158,7 @@ impl TransactionQueue {
     /// Removes the first request, and all requests that can be combined with it. Drops cancelled requests. `None`: the
     /// queue is empty, and the task has to end.
     fn next_batch(&self) -> Option<Vec<ChangeRequest>> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.requests.retain(|request| !request.reply.is_closed());
         let Some(first) = state.requests.pop_front() else {
             state.has_worker = false;

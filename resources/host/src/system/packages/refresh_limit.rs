@@ -3,9 +3,9 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::system::packages::file_cache::FileSetVersion;
@@ -41,7 +41,7 @@ impl ListRefreshLimit {
 
     /// The result of the last refresh, if it is too recent to refresh again.
     pub(super) fn recent_result(&self) -> Option<Option<String>> {
-        let last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        let last = self.last.lock();
         let is_recent = |last: &&LastRefresh| {
             let delay = if last.error.is_some() { RETRY_DELAY } else { REFRESH_DELAY };
             last.time.elapsed() < delay && last.sources == self.sources_version()
@@ -51,7 +51,7 @@ impl ListRefreshLimit {
 
     /// Allows a new refresh because the lists turned out to be outdated. Returns `false` if the last one was just now.
     pub(super) fn allow_refresh(&self) -> bool {
-        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.last.lock();
         let is_recent = last.as_ref().is_some_and(|last| last.time.elapsed() < RETRY_DELAY);
         if !is_recent {
             *last = None;
@@ -61,7 +61,7 @@ impl ListRefreshLimit {
 
     /// Allows a new refresh, however recent the last one is.
     pub(super) fn lift(&self) {
-        *self.last.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        *self.last.lock() = None;
     }
 
     /// The sources at this moment, for [`record`](Self::record).
@@ -78,7 +78,7 @@ impl ListRefreshLimit {
     /// Records a refresh with its error, and returns the error. `sources` is their version before the refresh.
     pub(super) fn record(&self, sources: FileSetVersion, error: Option<String>) -> Option<String> {
         let last = LastRefresh { time: Instant::now(), error: error.clone(), sources };
-        *self.last.lock().unwrap_or_else(PoisonError::into_inner) = Some(last);
+        *self.last.lock() = Some(last);
         error
     }
 }

@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use mgmt_engine::resource::Fault;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::system::packages::file_cache::FileSetVersion;
@@ -33,7 +33,7 @@ struct QueryResults {
 impl VersionCache {
     /// Adds a name to the next query, so that checks which run one after the other share it too.
     pub(super) fn announce(&self, name: &str) {
-        self.requested_names.lock().unwrap_or_else(PoisonError::into_inner).insert(name.to_owned());
+        self.requested_names.lock().insert(name.to_owned());
     }
 
     /// The available versions of these packages. Calls `query` with all names that were not looked up since one of the
@@ -44,7 +44,7 @@ impl VersionCache {
         lists: &[P],
         query: impl FnOnce(BTreeSet<String>) -> F,
     ) -> Result<VersionsByPackage, Fault> {
-        let requested = || self.requested_names.lock().unwrap_or_else(PoisonError::into_inner);
+        let requested = || self.requested_names.lock();
         requested().extend(names.iter().map(|name| (*name).to_owned()));
         let mut results = self.results.lock().await;
         let lists_version = FileSetVersion::of(lists);

@@ -2,7 +2,9 @@
 //! wants installed: the two would replace each other forever.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::system::packages::change::{PackageChange, PackageOrigin};
 use crate::system::packages::model::{DesiredPackageState, Provider};
@@ -39,7 +41,7 @@ impl Drop for WantedPackage {
 
 impl WantedPackages {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<(Provider, PackageChange), usize>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     pub(super) fn register(self: &Arc<Self>, provider: Provider, change: &PackageChange) -> WantedPackage {

@@ -7,8 +7,9 @@
 //! are recorded at its end, and count as known.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tokio::sync::watch as latest;
 use tokio::task::AbortHandle;
 
@@ -78,7 +79,7 @@ pub(super) struct PackageWatchGuard {
 
 impl Drop for PackageWatchGuard {
     fn drop(&mut self) {
-        let mut watchers = self.package_watchers.watchers();
+        let mut watchers = self.package_watchers.watchers.lock();
         let removed = watchers.by_number.remove(&self.number);
         let name = removed.as_ref().map(|removed| removed.name.as_str());
         if let Some(name) = name.filter(|name| watchers.by_number.values().all(|other| other.name != *name)) {
@@ -107,10 +108,6 @@ impl PackageWatchers {
         Self { provider, backend, running_transaction, watchers: Mutex::default(), notifier }
     }
 
-    fn watchers(&self) -> MutexGuard<'_, WatcherTable> {
-        self.watchers.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Raises the signal when this package may have changed. The watch is armed on return.
     pub(super) fn watch(
         self: &Arc<Self>,
@@ -119,7 +116,7 @@ impl PackageWatchers {
         interest: VersionInterest,
         signal: &Signal,
     ) -> Result<PackageWatchGuard, Fault> {
-        let mut watchers = self.watchers();
+        let mut watchers = self.watchers.lock();
         for (index, needed) in [true, interest != VersionInterest::None].into_iter().enumerate() {
             if needed && watchers.guards[index].is_empty() {
                 watchers.guards[index] = self.subscribe(watches, index == 1)?;
@@ -155,7 +152,7 @@ impl PackageWatchers {
 
     /// Records the results of a transaction as known, so that its members are not notified about them.
     pub(super) fn record_results(&self, results: impl IntoIterator<Item = (String, KnownPackageState)>) {
-        let mut watchers = self.watchers();
+        let mut watchers = self.watchers.lock();
         let mut signals = Vec::new();
         for (name, current) in results {
             let of_package = || watchers.by_number.values().filter(|watcher| watcher.name == name);
@@ -173,7 +170,7 @@ impl PackageWatchers {
 
     /// The packages for which available versions matter to a resource.
     fn needing_versions(&self, states: &BTreeMap<String, CurrentPackageState>) -> BTreeSet<String> {
-        let watchers = self.watchers();
+        let watchers = self.watchers.lock();
         let missing = |name: &str| states.get(name).is_none_or(|state| state.version.is_none());
         let interested = watchers.by_number.values().filter(|watcher| match watcher.interest {
             VersionInterest::None => false,
@@ -188,7 +185,7 @@ impl PackageWatchers {
         // Fails only if the queue is gone. Then no transaction runs.
         self.running_transaction.clone().wait_for(Option::is_none).await.ok();
         let names: Vec<_> = {
-            let watchers = self.watchers();
+            let watchers = self.watchers.lock();
             watchers.by_number.values().map(|watcher| watcher.name.clone()).collect::<BTreeSet<_>>()
         }
         .into_iter()
@@ -203,11 +200,11 @@ impl PackageWatchers {
         };
         let (Ok(mut states), Ok(available)) = (states, available) else {
             // The resources check by themselves then, and report the error.
-            let all: Vec<_> = self.watchers().by_number.values().map(|watcher| watcher.signal.clone()).collect();
+            let all: Vec<_> = self.watchers.lock().by_number.values().map(|watcher| watcher.signal.clone()).collect();
             Signal::raise_all(&all);
             return;
         };
-        let mut watchers = self.watchers();
+        let mut watchers = self.watchers.lock();
         let mut changed = BTreeSet::new();
         for name in names {
             let current = states.remove(&name).unwrap_or_default();
@@ -251,7 +248,7 @@ mod tests {
 
     impl SignalReceiver for Raised {
         fn raised(&self, tickets: &[VertexTicket]) {
-            self.0.lock().unwrap().extend(tickets);
+            self.0.lock().extend(tickets);
             self.1.notify_one();
         }
         fn ticked(&self, _: VertexTicket) {}
@@ -273,7 +270,7 @@ mod tests {
         let guards = [watch("a", 1), watch("b", 2)];
         let raised_count = async |limit: Duration| {
             timeout(limit, raised.1.notified()).await.ok();
-            std::mem::take(&mut *raised.0.lock().unwrap()).len()
+            std::mem::take(&mut *raised.0.lock()).len()
         };
         let (long, short) = (mgmt_testkit::wait::WAIT_MAX, Duration::from_millis(50));
         notifier.notify();
@@ -289,6 +286,6 @@ mod tests {
         notifier.notify();
         assert_eq!(raised_count(short).await, 0, "the result is known already");
         drop(guards);
-        assert!(watchers.watchers().task.is_none() && watchers.watchers().known_states.is_empty());
+        assert!(watchers.watchers.lock().task.is_none() && watchers.watchers.lock().known_states.is_empty());
     }
 }

@@ -5,9 +5,9 @@ use std::fs::File;
 use std::io;
 use std::os::fd::AsFd as _;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use tokio::time::Instant;
 
@@ -34,7 +34,7 @@ static MOUNTS: Mutex<Option<MountTableCache>> = Mutex::new(None);
 
 /// Whether one of these paths is on a remote mount. If the table cannot be read, all paths count as local.
 pub fn any_remote<'a>(paths: impl Iterator<Item = &'a Path>) -> bool {
-    let mut mounts = MOUNTS.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut mounts = MOUNTS.lock();
     if let Err(error) = refresh(&mut mounts) {
         tracing::debug!("cannot read the mount table: {error}");
         return false;

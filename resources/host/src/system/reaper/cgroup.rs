@@ -5,8 +5,8 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use rustix::process::{Pid, Signal, kill_process};
 
 /// The mount point of the cgroup file system.
@@ -32,7 +32,7 @@ impl CommandCgroup {
         if !directory.ends_with(name) || !directory.join("cgroup.events").exists() {
             return None;
         }
-        REGISTERED.lock().unwrap_or_else(PoisonError::into_inner).insert(directory.clone());
+        REGISTERED.lock().insert(directory.clone());
         Some(Self { directory })
     }
 
@@ -52,13 +52,13 @@ impl CommandCgroup {
 
 impl Drop for CommandCgroup {
     fn drop(&mut self) {
-        REGISTERED.lock().unwrap_or_else(PoisonError::into_inner).remove(&self.directory);
+        REGISTERED.lock().remove(&self.directory);
     }
 }
 
 /// Kills all processes in all registered cgroups.
 pub(crate) fn kill_all() {
-    let directories = REGISTERED.lock().unwrap_or_else(PoisonError::into_inner).clone();
+    let directories = REGISTERED.lock().clone();
     directories.iter().for_each(|directory| signal_all(directory, Signal::KILL));
 }
 

@@ -1,8 +1,9 @@
 //! Subscriptions to units, and callers that wait for jobs. Pure bookkeeping behind one lock.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 
 use mgmt_engine::resource::Signal;
@@ -148,8 +149,7 @@ impl PendingJobCall<'_> {
 
 impl UnitSubscriptions {
     fn lock(&self) -> MutexGuard<'_, Inner> {
-        // A poisoned lock is fine, because each change below is complete in itself.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Raises `signal` when the unit with this name changes.

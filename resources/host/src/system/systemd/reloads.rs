@@ -4,11 +4,12 @@
 //! reload that began after it, so its caller never starts a stale unit. A unit that systemd refuses fails alone.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
@@ -78,19 +79,15 @@ impl ReloadQueue {
             tokio::spawn(Arc::clone(self).serve());
             Vec::new()
         };
-        self.lock().get_or_insert_with(start_task).push(ReloadRequest { links, calls, answer });
+        self.waiting.lock().get_or_insert_with(start_task).push(ReloadRequest { links, calls, answer });
         answered.await.unwrap_or_else(|_| Err(Fault::new("cancelled while systemd reloaded its unit files")))
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Option<Vec<ReloadRequest>>> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Runs batches until the queue is empty.
     async fn serve(self: Arc<Self>) {
-        while self.lock().take_if(|waiting| waiting.is_empty()).is_none() {
+        while self.waiting.lock().take_if(|waiting| waiting.is_empty()).is_none() {
             self.gather().await;
-            let mut batch = self.lock().replace(Vec::new()).unwrap_or_default();
+            let mut batch = self.waiting.lock().replace(Vec::new()).unwrap_or_default();
             batch.retain(|request| !request.answer.is_closed());
             run_batch(batch).await;
         }
@@ -100,7 +97,7 @@ impl ReloadQueue {
         let began = Instant::now();
         let (mut count, mut last_activity) = (0, began);
         while began.elapsed() < GATHER_MAX {
-            let waiting = self.lock().as_ref().map_or(0, Vec::len);
+            let waiting = self.waiting.lock().as_ref().map_or(0, Vec::len);
             let quiet = QUIET_FOR_EACH_REQUEST.saturating_mul(u32::try_from(waiting).unwrap_or(u32::MAX));
             if waiting != count || self.reads.load(Ordering::Relaxed) > 0 {
                 (count, last_activity) = (waiting, Instant::now());

@@ -5,10 +5,11 @@ use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
+use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use inotify::Inotify;
+use parking_lot::{Mutex, MutexGuard};
 use rustix::event::{PollFd, PollFlags, Timespec};
 use tokio::time::Instant;
 
@@ -68,7 +69,7 @@ impl WatchShared {
 
     /// Locks the registry. A panic elsewhere does not matter, because each change leaves the registry usable.
     pub(super) fn registry(&self) -> MutexGuard<'_, WatchRegistry> {
-        self.registry.lock().unwrap_or_else(PoisonError::into_inner)
+        self.registry.lock()
     }
 
     /// Wakes the reader.
@@ -80,19 +81,15 @@ impl WatchShared {
     /// Waits until the registry has all events from before this call. Returns false if that is not certain.
     pub(super) fn catch_up(&self) -> bool {
         let (sender, receiver) = mpsc::sync_channel(1);
-        self.waiters().push(sender);
+        self.waiters.lock().push(sender);
         self.wake();
         !self.stop.load(Ordering::Acquire) && receiver.recv_timeout(CATCH_UP_TIME_MAX).is_ok()
-    }
-
-    fn waiters(&self) -> MutexGuard<'_, Vec<mpsc::SyncSender<()>>> {
-        self.waiters.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Tells the reader thread to end.
     pub(super) fn stop(&self) {
         self.stop.store(true, Ordering::Release);
-        self.waiters().clear();
+        self.waiters.lock().clear();
         self.wake();
     }
 }
@@ -164,7 +161,7 @@ impl EventReader {
             tracing::info!("the kernel reports changes of files again");
         }
         let (mut turn, overflows) = (WatchTurn::default(), registry.overflows());
-        let mut waiters = std::mem::take(&mut *self.shared.waiters());
+        let mut waiters = std::mem::take(&mut *self.shared.waiters.lock());
         if let Some(inotify) = &mut self.inotify {
             let reads = if waiters.is_empty() {
                 Ok(reasons.events.into())

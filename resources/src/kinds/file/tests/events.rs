@@ -168,7 +168,7 @@ fn first_wrong_check(seed: u64, mutant: Option<TreeMutant>) -> Option<String> {
     let (mut bench, mut random) = (Bench::new(), Random::new(seed));
     let mut tree = random_tree(&mut bench, &mut random);
     if let Some(mutant) = mutant {
-        tree.resource.flags.0.tree.lock().unwrap().upgrade().unwrap().mutant.set(mutant).unwrap();
+        tree.resource.flags.0.tree.lock().upgrade().unwrap().mutant.set(mutant).unwrap();
     }
     for round in 0..40 {
         for _ in 0..random.pick(&[0, 1, 1, 2, 3, 8]) {

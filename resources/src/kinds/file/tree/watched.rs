@@ -6,12 +6,12 @@
 
 use std::collections::HashSet;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 
 use mgmt_engine::resource::Fault;
 use mgmt_host::HostServices;
 use mgmt_host::system::watches::PathRecorder;
 use mgmt_host::system::watches::touched::{Touch, TouchedPaths};
+use parking_lot::Mutex;
 use rustix::fs::{FileType, Stat};
 
 use crate::kinds::file::attributes::{OwnerIds, file_type};
@@ -95,7 +95,7 @@ impl WatchedTree {
         premises: TreePremises,
         compare: impl Fn(&TreePremises, &MembersOfOthers, &TouchedPaths) -> Result<(T, DueMembers), Fault>,
     ) -> Result<T, Fault> {
-        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.known.lock();
         let touched = self.recorder.take();
         let valid = known.take().filter(|known| {
             (known.premises == premises || self.has(TreeMutant::RecheckIgnored))

@@ -15,7 +15,6 @@ use tokio::sync::watch;
 use tokio::task::block_in_place;
 
 use crate::deploy::agent_state::command_results::CommandResult;
-use crate::deploy::agent_state::locked;
 use crate::deploy::messages::{
     BriefPause, BriefStatus, FleetAnswer, FleetQuestion, HOST_ANSWER_BYTES_MAX, PausesBegun, PausesEnded,
 };
@@ -111,7 +110,7 @@ impl AgentControlHandler {
         };
         let by = trust.check_command(&command, unix_ms())?;
         let mut answer = {
-            let mut results = locked(&deploys.commands.0);
+            let mut results = deploys.commands.0.lock();
             results.retain(|_, result| still_counts(result.time_ms));
             if results.len() >= COMMANDS_MAX && !results.contains_key(&command.hash()) {
                 return Err(format!("it takes at most {COMMANDS_MAX} signed commands in 10 minutes"));

@@ -14,7 +14,7 @@ use tokio::time::sleep;
 
 use crate::content_hash::ContentHash;
 use crate::deploy::agent_state::graph_choice::SiteSwitch;
-use crate::deploy::agent_state::{HostDeploys, RetryRequest, locked};
+use crate::deploy::agent_state::{HostDeploys, RetryRequest};
 use crate::deploy::host::choice::SiteOffer;
 use crate::deploy::host::labels::PinnedLabels;
 use crate::deploy::host::machine::{DeployEvent, WAIT_DELAY};
@@ -103,13 +103,13 @@ impl SiteFollower {
         loop {
             self.retry_within(delay.take());
             self.wait_for_change().await;
-            if let Some(request @ RetryRequest::Made) = &mut *locked(&deploys.retry) {
+            if let Some(request @ RetryRequest::Made) = &mut *deploys.retry.lock() {
                 *request = RetryRequest::Begun;
                 return Ok(DeployEvent::Recheck);
             }
             let site = deploys.obedience().filter(|_| deploys.takes_versions);
             if deploys.takes_versions && site.is_none() && deploys.state() != HostDeployState::default() {
-                *locked(&deploys.offer) = None;
+                *deploys.offer.lock() = None;
                 return Ok(DeployEvent::NoSite);
             }
             self.retry_unrestored();
@@ -233,15 +233,16 @@ impl SiteFollower {
     /// Fetches the version that is to run again if its files are damaged. Returns when to try once more.
     async fn repair_files(&self, node: &Node) -> Option<Duration> {
         let deploys = &self.control.deploys;
-        let damaged = deploys.state().runs.filter(|_| locked(&deploys.damage).is_some());
+        let damaged = deploys.state().runs.filter(|_| deploys.damage.lock().is_some());
         if let Some(manifest) = damaged
             && fetch_bundle(node, &deploys.blobs, manifest.files).await.is_ok()
         {
             drop(deploys.switch(SiteSwitch::Load(Some((manifest.files, manifest.number)))).await);
         }
-        let warning = locked(&deploys.damage)
-            .as_ref()
-            .map(|why| format!("{why}; nothing is managed until a member sends the files, or a new version arrives"));
+        let warning =
+            deploys.damage.lock().as_ref().map(|why| {
+                format!("{why}; nothing is managed until a member sends the files, or a new version arrives")
+            });
         let delay = warning.as_ref().map(|_| 3 * WAIT_DELAY);
         self.control.set_warning("version", warning);
         delay
@@ -250,7 +251,7 @@ impl SiteFollower {
     /// Reports, with this about a version that the host has not tried.
     pub(super) async fn report_offer(&mut self, offer: Option<OfferReport>) {
         let deploys = &self.control.deploys;
-        let before = std::mem::replace(&mut *locked(&deploys.offer), offer.clone());
+        let before = std::mem::replace(&mut *deploys.offer.lock(), offer.clone());
         if let Some(report) = offer.as_ref().filter(|report| report.stage == HostStage::Waits && offer != before) {
             tracing::warn!("deploy: version {} waits: {}", report.number, Escaped(&report.why));
         }
@@ -295,7 +296,7 @@ impl SiteFollower {
             pinned: PinnedLabels { peer: node.host.peer.to_string(), ..self.pinned.clone() },
             lack: self.lack(),
         };
-        deploys.state().report(site, locked(&deploys.offer).clone(), standing)
+        deploys.state().report(site, deploys.offer.lock().clone(), standing)
     }
 
     /// Writes the report of this host, if it differs. Returns whether the store has it.

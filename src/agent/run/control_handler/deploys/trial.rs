@@ -23,8 +23,8 @@ use tokio::task::block_in_place;
 use tokio::time::{Instant, sleep};
 
 use crate::content_hash::ContentHash;
+use crate::deploy::agent_state::RetryRequest;
 use crate::deploy::agent_state::graph_choice::SiteSwitch;
-use crate::deploy::agent_state::{RetryRequest, locked};
 use crate::deploy::host::choice::SiteOffer;
 use crate::deploy::host::directory::RESTORE_POINT;
 use crate::deploy::host::machine::{DeployAction, DeployEvent, DeployMachine, DeployMoment, TrialSample};
@@ -121,7 +121,7 @@ impl TrialHost {
         match action {
             DeployAction::AwaitOffer(delay) => {
                 self.events = None;
-                locked(&deploys.retry).take_if(|it| *it == RetryRequest::Begun && delay != Some(Duration::ZERO));
+                deploys.retry.lock().take_if(|it| *it == RetryRequest::Begun && delay != Some(Duration::ZERO));
                 return self.follower.await_offer(delay).await;
             }
             DeployAction::Report(offer) => {
@@ -241,9 +241,9 @@ impl TrialHost {
             ports.extend(&manifest.policy.reach);
             self.reached = Some((manifest.hash(), reach_before(&node, ports).await));
         }
-        *locked(&deploys.offer) = Some(OfferReport { stage: HostStage::Takes, ..report.clone() });
+        *deploys.offer.lock() = Some(OfferReport { stage: HostStage::Takes, ..report.clone() });
         let is_claimed = self.follower.claim(&node, manifest.site, offer).await;
-        *locked(&deploys.offer) = None;
+        *deploys.offer.lock() = None;
         let baseline = deploys.state().baseline(control.health().resources.iter());
         let has_login = deploys.logins.is_present(manifest.hash());
         let reached = self.reached.take_if(|_| is_claimed);
@@ -313,7 +313,7 @@ impl TrialHost {
         let (start, index) = (Instant::now(), control.records.index());
         let facts = self.facts(&trial.baseline, &trial.manifest.removals);
         let refusal = verdict(&facts, Consumer::Trial).conditions_with(Grade::Critical).next().map(ToString::to_string);
-        sample.refusal = locked(&deploys.damage).clone().or(refusal);
+        sample.refusal = deploys.damage.lock().clone().or(refusal);
         sample.health = ResourceHealth::judge(&facts, self.has_changed()).filter(|_| !self.is_all_paused());
         // The graph may just have made a file that it reads.
         if let Some(health) = sample.health.as_mut().filter(|health| health.unsettled.is_none()) {
@@ -398,7 +398,7 @@ impl TrialHost {
         let deploys = &self.control.deploys;
         let why = deploys.state().tried.map(|offer| offer.why).unwrap_or_default();
         tracing::error!("deploy: going back from version {} {}", trial.manifest.number, Escaped(&why));
-        *locked(&deploys.offer) = None;
+        *deploys.offer.lock() = None;
         while self.is_all_paused() {
             sleep(STANDSTILL_POLL_INTERVAL).await;
         }

@@ -7,10 +7,11 @@ use std::collections::BTreeMap;
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::Path;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 use nix::errno::Errno;
 use nix::sys::fanotify::{EventFFlags, Fanotify, InitFlags, MarkFlags, MaskFlags};
+use parking_lot::Mutex;
 use rustix::fs::{AtFlags, CWD, MemfdFlags, Mode, OFlags, StatxFlags, memfd_create, open, statx};
 use rustix::thread::{SecureComputingMode, secure_computing_mode};
 
@@ -68,8 +69,8 @@ impl WriterProbe {
         let file = open(path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?;
         let stat = statx(&file, "", AtFlags::EMPTY_PATH | AtFlags::STATX_DONT_SYNC, StatxFlags::empty())?;
         let device = (stat.stx_dev_major, stat.stx_dev_minor);
-        let turn = Arc::clone(self.turns.lock().unwrap_or_else(PoisonError::into_inner).entry(device).or_default());
-        let _turn = turn.lock().unwrap_or_else(PoisonError::into_inner);
+        let turn = Arc::clone(self.turns.lock().entry(device).or_default());
+        let _turn = turn.lock();
         self.try_mark(&file)
     }
 

@@ -6,7 +6,9 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 /// Where packages install units. On machines where `/lib` is a link, both are the same directory.
 pub(super) const UNIT_DIRS: [&str; 2] = ["/usr/lib/systemd/system", "/lib/systemd/system"];
@@ -38,7 +40,7 @@ impl PackageUnits {
     }
 
     fn cached(&self, name: &str, version: &str) -> Option<Arc<[Box<Path>]>> {
-        let cache = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let cache = self.0.lock();
         cache.get(name).filter(|cached| cached.version == version).map(|cached| Arc::clone(&cached.units))
     }
 
@@ -48,7 +50,7 @@ impl PackageUnits {
         let units: Arc<[Box<Path>]> = files.into_iter().filter(|path| is_unit(path)).collect();
         if has_list {
             let cached = CachedUnits { version: version.to_owned(), units: Arc::clone(&units) };
-            self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(name.to_owned(), cached);
+            self.0.lock().insert(name.to_owned(), cached);
         }
         units
     }

@@ -5,10 +5,11 @@
 //! that. A transaction without progress for a long time is cancelled.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 use zbus::message::Type;
 use zbus::zvariant::{OwnedObjectPath, OwnedValue};
@@ -182,7 +183,7 @@ impl PackageKitDaemon {
     }
 
     fn remember_own(&self, path: &OwnedObjectPath) {
-        let mut own = self.own_transactions.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut own = self.own_transactions.lock();
         own.push_back(path.as_str().to_owned());
         let surplus = own.len().saturating_sub(OWN_TRANSACTIONS_MAX);
         own.drain(..surplus);
@@ -231,7 +232,7 @@ fn signals_change(signal: &Message, own: &Mutex<VecDeque<String>>, others: &mut 
         Some("UpdatesChanged" | "RepoListChanged") => true,
         Some("TransactionListChanged") => {
             let Ok(listed) = signal.body().deserialize::<Vec<String>>() else { return true };
-            let own = own.lock().unwrap_or_else(PoisonError::into_inner);
+            let own = own.lock();
             let now: BTreeSet<_> = listed.into_iter().filter(|path| !own.contains(path)).collect();
             let ended = !others.is_subset(&now);
             *others = now;

@@ -15,6 +15,7 @@ use mgmt_engine::resource::{
     ResourceWatch, Signal, SignalReceiver, VertexTicket,
 };
 use mgmt_host::HostServices;
+use mgmt_host::system::files::fsync::FsyncBatcher;
 use mgmt_host::system::watches::FileWatches;
 use mgmt_testkit::mount::TestMount;
 use rustix::thread::{CapabilitySet, CapabilitySets, set_capabilities};
@@ -46,6 +47,7 @@ mod trees;
 /// A scratch directory, and a host whose protected paths a test chooses.
 struct Bench {
     root: tempfile::TempDir,
+    fsync: FsyncBatcher,
     protected: Vec<PathBuf>,
     graph_paths: GraphPaths,
     original_format: bool,
@@ -59,6 +61,7 @@ impl Bench {
         let root = tempfile::tempdir().unwrap();
         Self {
             root,
+            fsync: FsyncBatcher::new(),
             protected: Vec::new(),
             graph_paths: GraphPaths::default(),
             original_format: false,
@@ -120,7 +123,11 @@ impl Bench {
     }
 
     fn build(&self, mut params: Params) -> Result<BuiltResource, Vec<ParamProblem>> {
-        let host = Arc::new(HostServices { protected_paths: self.protected.clone(), ..HostServices::for_tests() });
+        let host = Arc::new(HostServices {
+            protected_paths: self.protected.clone(),
+            fsync: self.fsync.clone(),
+            ..HostServices::for_tests()
+        });
         let graph_paths = Arc::new(self.graph_paths.clone());
         let confining_dir = self.confining_dir.map(|name| self.path(name));
         let context = BuildContext {

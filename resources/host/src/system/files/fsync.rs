@@ -132,6 +132,12 @@ impl FsyncBatcher {
         self.wait(SyncExtent::FileSystem(file))
     }
 
+    /// Keeps every sync from starting until the result is dropped, so that a test can inspect the state before it.
+    pub fn hold_for_tests(&self) -> impl Drop + '_ {
+        let all = u32::try_from(WAITING_SYNCS_MAX).expect("the limit is small");
+        self.0.slots.try_acquire_many(all).expect("the test has no sync in progress")
+    }
+
     fn wait(&self, extent: SyncExtent) -> impl Future<Output = io::Result<()>> + Send + use<> {
         let handle = Arc::clone(&self.0);
         async move {

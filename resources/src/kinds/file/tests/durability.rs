@@ -1,16 +1,15 @@
 //! Tests of when a new version becomes visible, and when it is on stable storage.
 
-use mgmt_testkit::wait::wait_until;
-
 use super::*;
 
-/// Polls a repair once, as a worker thread does. Returns whether it is finished. The thread that syncs may be done
-/// within that poll, so only some repairs are seen waiting for it.
+/// Polls a repair once, as a worker thread does, and returns whether that finished it. No sync starts until
+/// `after_poll` has returned.
 fn first_poll(bench: &Bench, cause: Cause, pairs: &[(&'static str, &str)], after_poll: impl FnOnce()) -> bool {
     let pending = bench.pending_repair(pairs);
     let runtime = runtime();
     let _entered = runtime.enter();
     let mut repair = pin!(pending.apply(ApplyContext::for_cause(cause)));
+    let held_syncs = bench.fsync.hold_for_tests();
     let finished = match repair.as_mut().poll(&mut TaskContext::from_waker(Waker::noop())) {
         Poll::Ready(result) => {
             result.unwrap();
@@ -19,6 +18,7 @@ fn first_poll(bench: &Bench, cause: Cause, pairs: &[(&'static str, &str)], after
         Poll::Pending => false,
     };
     after_poll();
+    drop(held_syncs);
     if !finished {
         runtime.block_on(repair).unwrap();
     }
@@ -36,12 +36,10 @@ fn drift_is_repaired_before_the_sync() {
 fn drift_of_a_small_copy_is_repaired_before_the_sync() {
     let bench = Bench::new();
     bench.write("from", "right");
-    wait_until("a repair waits for the sync", || {
-        bench.write("a", "wrong");
-        !first_poll(&bench, Cause::Drift, &[("path", "a"), ("source", "from")], || {
-            assert_eq!(bench.read("a"), "right");
-        })
-    });
+    bench.write("a", "wrong");
+    let file = [("path", "a"), ("source", "from")];
+    let finished = first_poll(&bench, Cause::Drift, &file, || assert_eq!(bench.read("a"), "right"));
+    assert!(!finished, "the repair waits for the sync");
 }
 
 #[test]
@@ -53,13 +51,12 @@ fn a_new_file_is_visible_before_the_sync() {
 
 #[test]
 fn a_good_version_is_replaced_only_after_the_sync() {
-    wait_until("the old version is seen while the new one is synced", || {
-        let (bench, mut seen) = (Bench::new(), String::new());
-        bench.write("a", "good");
-        first_poll(&bench, Cause::First, &[("path", "a"), ("content", "better")], || seen = bench.read("a"));
-        assert_eq!(bench.read("a"), "better");
-        seen == "good"
-    });
+    let bench = Bench::new();
+    bench.write("a", "good");
+    let file = [("path", "a"), ("content", "better")];
+    let finished = first_poll(&bench, Cause::First, &file, || assert_eq!(bench.read("a"), "good"));
+    assert!(!finished, "the repair waits for the sync");
+    assert_eq!(bench.read("a"), "better");
 }
 
 #[test]
@@ -91,18 +88,16 @@ fn a_file_that_could_not_be_synced_is_not_converged() {
     let runtime = runtime();
     let guard = runtime.enter();
     let mut repair = pin!(pending.apply(ApplyContext::for_cause(Cause::Drift)));
-    // The directory is removed while the file is written. The next check shows whether that was before or after the
-    // sync.
-    let polled = repair.as_mut().poll(&mut TaskContext::from_waker(Waker::noop()));
+    // The directory disappears between the write and the sync.
+    let held_syncs = bench.fsync.hold_for_tests();
+    assert!(repair.as_mut().poll(&mut TaskContext::from_waker(Waker::noop())).is_pending());
     fs::rename(bench.path("d"), bench.path("e")).unwrap();
-    let synced = match polled {
-        Poll::Ready(result) => result.is_ok(),
-        Poll::Pending => runtime.block_on(repair).is_ok(),
-    };
+    drop(held_syncs);
+    runtime.block_on(repair).unwrap_err();
     fs::rename(bench.path("e"), bench.path("d")).unwrap();
     drop(guard);
     let state = outcome_text(check(&resource, &CheckContext::for_cause(Cause::Drift)));
-    assert_eq!(state, if synced { "converged" } else { "not known to be on stable storage" });
+    assert_eq!(state, "not known to be on stable storage");
 }
 
 #[test]

@@ -1,4 +1,5 @@
-//! The costs of a fleet at several sizes, and a linear model of them. They are printed and not checked.
+//! The costs of a fleet at several sizes, and a linear model of them. This is the source of the estimates in
+//! docs/internals/large-meshes.md. It checks nothing, so it runs only with `MGMT_HOSTS`.
 
 use std::fs;
 use std::time::{Duration, Instant};
@@ -6,10 +7,9 @@ use std::time::{Duration, Instant};
 use mgmt_testkit::wait::delay_for;
 
 use crate::exchange_many_hosts::{cpu, private_kib};
-use crate::fleet::hosts::{ADMINS, Fleet, full_size};
+use crate::fleet::hosts::{ADMINS, Fleet};
 use crate::fleet::watchers::FleetWatchers;
 use crate::tools::requirements::print_result;
-use crate::tools::test_size::short_or_full;
 
 /// The parts of a [`Usage`].
 const PARTS: [&str; 5] =
@@ -54,18 +54,15 @@ pub(super) struct FleetCosts {
 
 impl FleetCosts {
     pub(super) fn measure(fleet: &Fleet) -> Self {
-        let (rest, writes) = if full_size().is_some() {
-            (Duration::from_secs(15), 100)
-        } else {
-            (Duration::from_millis(500), short_or_full(2, 5))
-        };
+        let rest = Duration::from_secs(15);
+        let writes = 100;
         let mut costs = Self { agents: fleet.agents().count() as f64, rows: Vec::new() };
         delay_for(rest);
         let idle = Usage::during(fleet, || delay_for(4 * rest));
         costs.add("an idle second", idle.0.map(|part| part / idle.1));
         costs.add_memory(fleet);
         costs.add_writes(fleet, writes, &idle);
-        costs.add_exports(fleet, (writes.min(20), rest / 15), &idle);
+        costs.add_exports(fleet, (20, rest / 15), &idle);
         costs
     }
 
@@ -116,16 +113,13 @@ impl FleetCosts {
     }
 
     fn add_exports(&mut self, fleet: &Fleet, (edits, pause): (u32, Duration), idle: &Usage) {
-        let changes = || fleet.agents().map(|host| fleet.status(host)["changes"].as_u64().unwrap()).sum::<u64>();
-        let (before, mut times) = (changes(), Vec::new());
+        let mut times = Vec::new();
         let usage = Usage::during(fleet, || {
             for number in 0..edits {
                 times.push(fleet.change_all(fleet.all(), &format!("{} {number}", fleet.hosts)));
                 delay_for(pause);
             }
         });
-        let wanted = before + (times.len() * fleet.agents().count()) as u64;
-        fleet.wait_for_each([1], "a change runs one resource on each host", |_| changes() == wanted);
         self.add_agent("an export for all", usage.of_each(edits, idle));
         self.print_times("from the edit of an export to the last file", times);
         let mut times = Vec::new();

@@ -72,6 +72,21 @@ fn check_batch_run(fleet: &Fleet) {
     assert_eq!((batch.wait_for_exit(), marker.exists()), (0, true), "{}", batch.log_tail());
 }
 
+fn grow_to(fleet: &mut Fleet, agents: usize) {
+    let more = agents - fleet.agents().count();
+    let took = fleet.grow(more);
+    print_result(&format!("{more} more agents have joined and have their files after {took:.1?}"));
+    fleet.wait_until_up(3);
+}
+
+fn check_one_repair_per_export(fleet: &Fleet) {
+    fleet.wait_for_each(fleet.agents(), "it has converged", |host| fleet.status(host)["converged"] == true);
+    let changes = || fleet.agents().map(|host| fleet.status(host)["changes"].as_u64().unwrap()).sum::<u64>();
+    let wanted = changes() + fleet.agents().count() as u64;
+    fleet.change_all(fleet.all(), "edited");
+    fleet.wait_for_each([1], "a change runs one resource on each host", |_| changes() == wanted);
+}
+
 #[test]
 fn hosts_join_with_one_token_and_all_verbs_cover_them() {
     needs!(HEAVY.long(), NETWORK_NEEDS);
@@ -79,14 +94,15 @@ fn hosts_join_with_one_token_and_all_verbs_cover_them() {
     let mut fleet = Fleet::new(agents + 1, None);
     // The verbs are checked on this agent.
     fleet.mesh.network().close_ports(ADMINS + agents);
-    let costs = [agents / 10, agents / 3, agents].map(|size| {
-        let more = size - fleet.agents().count();
-        let took = fleet.grow(more);
-        print_result(&format!("{more} more agents have joined and have their files after {took:.1?}"));
-        fleet.wait_until_up(3);
-        FleetCosts::measure(&fleet)
-    });
-    print_model(&costs);
+    if full_size().is_some() {
+        print_model(&[agents / 10, agents / 3, agents].map(|size| {
+            grow_to(&mut fleet, size);
+            FleetCosts::measure(&fleet)
+        }));
+    } else {
+        grow_to(&mut fleet, agents);
+    }
+    check_one_repair_per_export(&fleet);
     check_verbs(&fleet);
     check_batch_run(&fleet);
 }

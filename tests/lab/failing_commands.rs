@@ -16,8 +16,9 @@ use rustix::process::{Signal, kill_process};
 use crate::tools::agent::LabAgent;
 use crate::tools::directory::{LabDirectory, temporary_files};
 use crate::tools::requirements::{self, Requirement};
-use crate::tools::slots::{HEAVY, IDLE, test_time_max};
+use crate::tools::slots::{HEAVY, IDLE};
 use crate::tools::test_size::short_or_full;
+use crate::tools::watchdog::test_time_max;
 
 /// A graph of commands, each with a name and further fields.
 fn commands(list: &[(&str, &str)]) -> String {

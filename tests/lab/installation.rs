@@ -6,8 +6,9 @@ use std::sync::LazyLock;
 use mgmt_testkit::process::{MGMT, ProgramOutput};
 
 use crate::tools::requirements::{Requirement, print_result};
-use crate::tools::slots::{HEAVY, MEDIUM, test_time_max};
+use crate::tools::slots::{HEAVY, MEDIUM};
 use crate::tools::systemd_host::{REPOSITORY_NEEDS, SYSTEMD_NEEDS, SystemdHost, script};
+use crate::tools::watchdog::{SharedSetup, test_time_max};
 
 pub(crate) const PACKAGING_NEEDS: &[Requirement] =
     &[Requirement::Program("rpmbuild", "rpm"), Requirement::Program("lintian", "lintian")];
@@ -16,6 +17,7 @@ const MOTD: &str = "resources: {file: [{path: /etc/motd, content: hello}]}";
 
 /// A directory with the releases `1` and `2`.
 pub(crate) static PACKAGES: LazyLock<String> = LazyLock::new(|| {
+    let _setup = SharedSetup::begin();
     let directory = format!("{}/packages", env!("CARGO_TARGET_TMPDIR"));
     mgmt_host::system::files::ignore_missing(std::fs::remove_dir_all(&directory)).unwrap();
     for release in ["1", "2"] {

@@ -13,16 +13,18 @@ use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::process::Command;
 use std::sync::Mutex;
+use std::time::Duration;
 
 use mgmt_testkit::process::MGMT;
 use mgmt_testkit::random::first_seed;
 
 use self::case::{Case, CaseFile, DeclaredState, Law, all_files, kind_files, load_file};
 use self::host::LawHost;
+use self::roots::Root;
 use self::trial::Trial;
 use crate::debian_releases::RELEASE_NEEDS;
 use crate::tools::requirements::{Requirement, print_result, require};
-use crate::tools::slots::{ALONE, LIGHT, MEDIUM, TakenSlots};
+use crate::tools::slots::{HEAVY, LIGHT, MEDIUM, TakenSlots, raise_priority};
 use crate::tools::systemd_host::SYSTEMD_NEEDS;
 
 /// Each host keeps its disk in memory.
@@ -118,13 +120,20 @@ fn check_files(suite: &str, mut files: Vec<CaseFile>) -> Vec<String> {
     let work = || {
         while let Some(file) = next_file() {
             // Each case takes its own turn, and so has the lab's time limit to itself.
-            let share = match file.root {
-                // An emulated machine needs five minutes of a whole core for a case.
-                roots::Root::Kernel => ALONE,
-                root if root.is_large_download() => MEDIUM,
-                _ => LIGHT,
+            let (share, usual_minutes) = match file.root {
+                // An emulated machine needs a whole core.
+                Root::Kernel => (HEAVY, 10),
+                Root::Large => (MEDIUM, 8),
+                Root::Small | Root::Machine => (LIGHT, 3),
             };
-            let take_turn = |what: &str| TakenSlots::take(format!("laws: {}/{what}", file.name).leak(), share.long());
+            let take_turn = |what: &str| {
+                let usual = Duration::from_mins(usual_minutes);
+                let slots = TakenSlots::take_for(format!("laws: {}/{what}", file.name), share.long(), Some(usual));
+                if file.root == Root::Kernel {
+                    raise_priority();
+                }
+                slots
+            };
             let prepare = || (take_turn("prepare"), LawHost::prepare(file, suite)).1;
             let Some(host) = attempt(&failures, format!("{}: prepare", file.name), prepare) else { continue };
             for case in &file.cases {

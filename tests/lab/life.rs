@@ -34,7 +34,7 @@ fn a_fleet_keeps_data_access_and_service_through_random_events() {
     raise_priority();
     let (seed, began) = (first_seed(), Instant::now());
     let mut random = Random::new(seed);
-    let events = LifeEvent::draw(number_from("MGMT_EVENTS").unwrap_or(10), &mut random);
+    let events = LifeEvent::draw(number_from("MGMT_EVENTS").unwrap_or(100), &mut random);
     let machines = FleetMachines::boot();
     let operator = FleetOperator::found_with_last_release(&machines);
     let client = WritingClient::new(&machines);

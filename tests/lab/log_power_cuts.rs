@@ -18,11 +18,13 @@ use crate::tools::disk::{FileSystemKind, LabDisk};
 use crate::tools::requirements::{self, EXT4_NEEDS, XFS_NEEDS};
 use crate::tools::slots::MEDIUM;
 use crate::tools::test_size::short_or_full;
+use crate::tools::watchdog::SharedSetup;
 
 /// The example program that appends entries, built with the profile of the tests.
 static APPENDER: LazyLock<PathBuf> = LazyLock::new(build_appender);
 
 fn build_appender() -> PathBuf {
+    let _setup = SharedSetup::begin();
     let me = std::env::current_exe().unwrap();
     let program = me.ancestors().nth(2).unwrap();
     let mut command = Command::new(env!("CARGO"));

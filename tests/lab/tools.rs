@@ -14,3 +14,4 @@ pub(crate) mod slots;
 pub(crate) mod systemd_host;
 pub(crate) mod test_mesh;
 pub(crate) mod test_size;
+pub(crate) mod watchdog;

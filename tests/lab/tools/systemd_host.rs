@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use mgmt_testkit::process::{MGMT, ProgramOutput};
 
 use crate::tools::requirements::Requirement;
-use crate::tools::slots::test_time_max;
+use crate::tools::watchdog::{SharedSetup, test_time_max};
 
 /// The needs of every test that boots a host.
 pub(crate) const SYSTEMD_NEEDS: &[Requirement] = &[
@@ -217,6 +217,8 @@ pub(crate) fn scripts(name: &str) -> PathBuf {
 
 #[track_caller]
 pub(crate) fn script(name: &str, words: &[&str]) -> String {
+    let downloads = matches!((name, words), ("make-root", _) | ("packagekit-repo", ["debian", ..]));
+    let _setup = downloads.then(SharedSetup::begin);
     // Processes of the host keep inherited files open, so the output goes to a file and not to a pipe.
     let log = tempfile::NamedTempFile::new().unwrap();
     let Output { status, stdout, .. } =

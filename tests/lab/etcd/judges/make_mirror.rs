@@ -17,7 +17,8 @@ use super::{Cluster, ETCDCTL_NEEDS, next_host, print_version};
 use crate::etcd::endpoint::ADDRESS;
 use crate::tools::network::NETWORK_NEEDS;
 use crate::tools::requirements::{Requirement, print_result};
-use crate::tools::slots::{ALONE, test_time_max};
+use crate::tools::slots::ALONE;
+use crate::tools::watchdog::test_time_max;
 
 const ETCD_NEEDS: &[Requirement] = &[Requirement::Program("etcd", "etcd-server")];
 /// The address of the etcd beside an agent.

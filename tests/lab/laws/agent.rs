@@ -4,7 +4,6 @@ use std::fs;
 use std::process::Command;
 use std::time::Duration;
 
-use mgmt_testkit::is_slow_run;
 use mgmt_testkit::wait::WAIT_MAX;
 use rustix::process::{Pid, Signal, kill_process};
 use serde::Deserialize;
@@ -93,7 +92,6 @@ pub(super) fn check_damages(trial: &Trial<'_>) {
     for damage in &trial.case.damages {
         let (command, trigger) = match damage {
             Damage::WithEvent(run) => (run, Trigger::Event),
-            Damage::Detailed { run, noticed_by: Trigger::Poll } if !is_slow_run() => (run, Trigger::Recheck),
             Damage::Detailed { run, noticed_by } => (run, *noticed_by),
         };
         // Otherwise a check that the last repair has caused could find the damage.

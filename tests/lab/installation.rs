@@ -6,12 +6,13 @@ use std::sync::LazyLock;
 use mgmt_testkit::process::{MGMT, ProgramOutput};
 
 use crate::tools::requirements::{Requirement, print_result};
-use crate::tools::slots::{HEAVY, MEDIUM};
+use crate::tools::slots::{HEAVY, IDLE, MEDIUM};
 use crate::tools::systemd_host::{REPOSITORY_NEEDS, SYSTEMD_NEEDS, SystemdHost, script};
 use crate::tools::watchdog::{SharedSetup, test_time_max};
 
 pub(crate) const PACKAGING_NEEDS: &[Requirement] =
     &[Requirement::Program("rpmbuild", "rpm"), Requirement::Program("lintian", "lintian")];
+const BUILD_SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/.packaging/build");
 const MAIN_PID: &str = "systemctl show -P MainPID mgmt";
 const MOTD: &str = "resources: {file: [{path: /etc/motd, content: hello}]}";
 
@@ -27,9 +28,9 @@ pub(crate) static PACKAGES: LazyLock<String> = LazyLock::new(|| {
 });
 
 fn build_packages(release: &str, directory: &str) {
-    let mut build = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/.packaging/build"));
+    let mut build = Command::new(BUILD_SCRIPT);
     build.env("SOURCE_DATE_EPOCH", "1790000000");
-    build.args(["--binary", &MGMT, "--release", release, "--out", directory]);
+    build.args(["--quick", "--binary", &MGMT, "--release", release, "--out", directory]);
     ProgramOutput::run_within(test_time_max(), &mut build).expect_code(0);
 }
 
@@ -44,7 +45,7 @@ fn wait_for_starts(host: &SystemdHost, count: usize) {
 }
 
 #[test]
-#[ignore = "long: .ci/release lab"]
+#[ignore = "long: .ci/release manual"]
 fn packages_are_reproducible_and_pass_lintian() {
     needs!(HEAVY.long(), PACKAGING_NEEDS);
     build_packages("1", &format!("{}/again", *PACKAGES));
@@ -52,6 +53,28 @@ fn packages_are_reproducible_and_pass_lintian() {
     ProgramOutput::run(Command::new("sh").args(["-ec", line]).current_dir(&*PACKAGES))
         .expect_code(0)
         .expect_text("data.tar.xz");
+}
+
+#[test]
+fn the_release_build_is_the_default_unless_memory_is_short() {
+    needs!(IDLE, PACKAGING_NEEDS);
+    // A build takes many minutes, so this cargo only prints its arguments.
+    let script = r#"mount -t tmpfs none /sys/fs/cgroup; echo "$2" >/sys/fs/cgroup/memory.max
+        echo "MemAvailable: $1 kB" >meminfo; mount --bind meminfo /proc/meminfo
+        cargo() { echo "$*"; exit 9; }; export -f cargo; exec "$0" $3"#;
+    let directory = tempfile::tempdir().unwrap();
+    for (available_kib, cgroup_bytes, option, profile, warns) in [
+        ("8000000", "max", "", "dist", false),
+        ("8000000", "max", "--quick", "quick", false),
+        ("2000000", "max", "", "quick", true),
+        ("8000000", "2000000000", "", "quick", true),
+        ("2000000", "max", "--smallest", "dist", false),
+    ] {
+        let mut build = Command::new("unshare");
+        build.args(["--mount", "bash", "-ec", script, BUILD_SCRIPT, available_kib, cgroup_bytes, option]);
+        let output = ProgramOutput::run(build.current_dir(&directory)).shows(9, &[&format!("--profile {profile} ")]);
+        assert_eq!(output.err.contains("Making the quick build instead"), warns, "{output:?}");
+    }
 }
 
 #[test]

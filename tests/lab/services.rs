@@ -4,10 +4,10 @@ use std::time::{Duration, Instant};
 
 use mgmt_testkit::wait::{self, WAIT_MAX};
 
+use crate::tools::comparison::compare_with_last_release;
 use crate::tools::requirements;
-use crate::tools::slots::LIGHT;
+use crate::tools::slots::{ALONE, LIGHT};
 use crate::tools::systemd_host::{SYSTEMD_NEEDS, SystemdHost};
-use crate::tools::test_size::short_or_full;
 
 #[test]
 fn a_booted_host_runs_the_program() {
@@ -453,38 +453,33 @@ fn unit_timestamp_us(host: &SystemdHost, unit: &str, which: &str) -> u64 {
     host.run(&["systemctl", "show", "-P", &format!("{which}TimestampMonotonic"), unit]).trim().parse().unwrap()
 }
 
-#[test]
-fn a_stopped_service_runs_again_within_milliseconds() {
-    needs!(LIGHT, SYSTEMD_NEEDS);
+/// Stops a managed service repeatedly, and returns the median time until systemd starts it again.
+fn time_restarts(binary: &str, rounds: usize) -> Duration {
     let host = SystemdHost::boot();
+    host.control("put", &[binary, "/usr/local/bin/mgmt"]);
     host.write("/etc/systemd/system/sleeps.service", &format!("[Unit]\nStartLimitIntervalSec=0\n{IDLE_UNIT}"));
     let graph = "graph: g\nresources:\n  svc:\n  - {name: sleeps, state: running, startup: enabled, meta: {limit: 1000, burst: 1000}}\n";
     let agent = host.agent(graph);
     let sleeps = LabService(&host, "sleeps");
     sleeps.wait_for_state("active", "enabled", "the start");
-    let (mut repairs, mut jobs) = (Vec::new(), Vec::new());
-    let rounds: usize = short_or_full(5, 30);
+    let mut repairs = Vec::new();
     for _ in 0..rounds {
         let run = sleeps.property("InvocationID");
         host.run(&["systemctl", "stop", "sleeps"]);
         wait::wait_until("it runs again", || {
             sleeps.state().0 == "active" && ![run.as_str(), ""].contains(&sleeps.property("InvocationID").as_str())
         });
-        let (down, begins) =
-            (unit_timestamp_us(&host, "sleeps", "InactiveEnter"), unit_timestamp_us(&host, "sleeps", "InactiveExit"));
-        let job = unit_timestamp_us(&host, "sleeps", "ActiveEnter") - begins;
-        jobs.push(job);
-        repairs.push(begins - down);
+        let stopped = unit_timestamp_us(&host, "sleeps", "InactiveEnter");
+        repairs.push(unit_timestamp_us(&host, "sleeps", "InactiveExit") - stopped);
     }
-    repairs.sort_unstable();
-    jobs.sort_unstable();
-    let ms = |list: &[u64], at: usize| list[at] as f64 / 1000.0;
-    crate::tools::requirements::print_result(&format!(
-        "a stopped service, {rounds} times: from the stop to the next start p50 {:.1} ms, max {:.1} ms; systemd's own \
-         start p50 {:.1} ms",
-        ms(&repairs, rounds / 2),
-        ms(&repairs, rounds - 1),
-        ms(&jobs, rounds / 2)
-    ));
     assert_eq!(agent.stop(), Some(0), "{}", host.log());
+    repairs.sort_unstable();
+    Duration::from_micros(repairs[rounds / 2])
+}
+
+#[test]
+#[ignore = "long: .ci/release speed"]
+fn a_stopped_service_restarts_as_fast_as_with_the_last_release() {
+    needs!(ALONE, SYSTEMD_NEEDS);
+    compare_with_last_release(["a stopped service, until its next start"], |binary| [time_restarts(binary, 30)]);
 }

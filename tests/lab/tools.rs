@@ -1,6 +1,7 @@
 //! Tools of the lab: hosts, disks and networks that can fail, and checks of what the machine supports.
 
 pub(crate) mod agent;
+pub(crate) mod comparison;
 pub(crate) mod directory;
 pub(crate) mod disk;
 pub(crate) mod network;

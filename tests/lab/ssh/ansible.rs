@@ -2,6 +2,7 @@
 
 use std::time::Instant;
 
+use crate::tools::comparison::compare_with_last_release;
 use crate::tools::network::NETWORK_NEEDS;
 use crate::tools::requirements::print_result;
 use crate::tools::site_hosts::SITE_NEEDS;
@@ -132,7 +133,7 @@ fn equal_sites() -> (String, String) {
 }
 
 #[test]
-#[ignore = "long: .ci/release ssh"]
+#[ignore = "long: .ci/release benches"]
 fn six_hosts_are_timed_beside_ansible() {
     needs!(ALONE, SYSTEMD_NEEDS, NETWORK_NEEDS, SITE_NEEDS, SSH_NEEDS);
     let (hosts, list) =
@@ -163,4 +164,24 @@ fn six_hosts_are_timed_beside_ansible() {
     hosts.hosts.iter().for_each(|(_, host)| drop(host.sh("rm -r /var/lib/mgmt /srv/d?")));
     time("enroll", &format!("mgmt enroll {list}"), "1 master may fail");
     time("deploy with a soak of 1 s", "mgmt deploy /srv/site --soak 1s", "1 is done: 6 of 6 hosts");
+}
+
+#[test]
+#[ignore = "long: .ci/release speed"]
+fn new_hosts_are_set_up_as_fast_as_with_the_last_release() {
+    needs!(ALONE, SYSTEMD_NEEDS, NETWORK_NEEDS, SITE_NEEDS, SSH_NEEDS);
+    compare_with_last_release(["first apply --ssh", "second apply --ssh", "enroll", "first deploy"], |binary| {
+        let hosts = SshHosts::boot(&["a", "b", "c"], &[]);
+        hosts.laptop.control("put", &[binary, "/usr/local/bin/mgmt"]);
+        hosts.write_site(&equal_sites().0);
+        let time = |line: &str| {
+            let start = Instant::now();
+            hosts.expect(line, 0, &[]);
+            start.elapsed()
+        };
+        let first_apply = time("mgmt apply /srv/site --ssh a,b,c");
+        let second_apply = time("mgmt apply /srv/site --ssh a,b,c");
+        hosts.hosts.iter().for_each(|(_, host)| drop(host.sh("rm -r /var/lib/mgmt /srv/d?")));
+        [first_apply, second_apply, time("mgmt enroll a,b,c"), time("mgmt deploy /srv/site --soak 1s")]
+    });
 }

@@ -7,9 +7,9 @@ mod host;
 mod pruning;
 pub(crate) mod roots;
 mod runs;
+mod selection;
 mod trial;
 
-use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::process::Command;
 use std::sync::Mutex;
@@ -21,6 +21,7 @@ use mgmt_testkit::random::first_seed;
 use self::case::{Case, CaseFile, DeclaredState, Law, all_files, kind_files, load_file};
 use self::host::LawHost;
 use self::roots::Root;
+use self::selection::{DEBIAN_12, DEBIAN_13, ReleaseStage};
 use self::trial::Trial;
 use crate::debian_releases::RELEASE_NEEDS;
 use crate::tools::requirements::{Requirement, print_result, require};
@@ -146,19 +147,6 @@ fn check_files(suite: &str, mut files: Vec<CaseFile>) -> Vec<String> {
     failures.into_inner().unwrap()
 }
 
-/// All files, or the cases that `MGMT_CASES` names.
-fn selected_files() -> Vec<CaseFile> {
-    let Ok(list) = std::env::var("MGMT_CASES") else { return all_files().iter().map(|name| load_file(name)).collect() };
-    let wishes: Vec<_> = list.split(',').map(|wish| wish.split_once('/').unwrap_or((wish, ""))).collect();
-    let select = |name| {
-        let mut file = load_file(name);
-        file.cases.retain(|case| wishes.iter().any(|(wished, part)| *wished == name && case.name.contains(part)));
-        assert!(!file.cases.is_empty(), "{name} has no such case");
-        file
-    };
-    wishes.iter().map(|(name, _)| *name).collect::<BTreeSet<_>>().into_iter().map(select).collect()
-}
-
 #[test]
 fn each_kind_has_a_case_or_a_reason_for_each_law() {
     let output = Command::new(&*MGMT).args(["explain", "--json"]).output().unwrap();
@@ -181,34 +169,44 @@ fn each_kind_has_a_case_or_a_reason_for_each_law() {
 
 #[test]
 fn a_case_of_each_small_kind_keeps_the_laws() {
-    let mut files: Vec<_> = kind_files().iter().map(|name| load_file(name)).collect();
-    files.retain(|file| !file.root.is_large_download());
-    for file in &mut files {
-        let chosen = usize::try_from(first_seed()).unwrap() % file.cases.len();
-        file.cases = vec![file.cases.swap_remove(chosen)];
-    }
-    assert_eq!(check_files("bookworm", files), [""; 0], "MGMT_SEED={}", first_seed());
+    assert_eq!(check_files(DEBIAN_12, selection::sample()), [""; 0], "MGMT_SEED={}", first_seed());
+}
+
+fn check_stage(stage: ReleaseStage, suite: &str) {
+    assert_eq!(check_files(suite, selection::for_release(stage, suite)), [""; 0], "MGMT_SEED={}", first_seed());
 }
 
 #[test]
 #[ignore = "long: .ci/release setups"]
-fn all_cases_on_debian_12() {
-    assert_eq!(check_files("bookworm", selected_files()), [""; 0]);
+fn cases_on_debian_12() {
+    check_stage(ReleaseStage::Gate, DEBIAN_12);
 }
 
 #[test]
 #[ignore = "long: .ci/release setups"]
-fn all_cases_on_debian_13() {
-    assert_eq!(check_files("trixie", selected_files()), [""; 0]);
+fn cases_on_debian_13() {
+    check_stage(ReleaseStage::Gate, DEBIAN_13);
 }
 
 #[test]
-#[ignore = "long: .ci/release setups"]
+#[ignore = "long: .ci/release other-setups"]
+fn other_cases_on_debian_12() {
+    check_stage(ReleaseStage::Extended, DEBIAN_12);
+}
+
+#[test]
+#[ignore = "long: .ci/release other-setups"]
+fn other_cases_on_debian_13() {
+    check_stage(ReleaseStage::Extended, DEBIAN_13);
+}
+
+#[test]
+#[ignore = "long: .ci/release other-setups"]
 fn a_deliberate_defect_against_each_law_is_found() {
     let cases = || case::parse(include_str!("laws/flawed.yaml")).unwrap();
     // Most of them wait for a time limit, so each gets a host of its own.
     let files = cases().cases.into_iter().map(|case| CaseFile { name: "flawed".into(), cases: vec![case], ..cases() });
-    let failures = check_files("bookworm", files.collect());
+    let failures = check_files(DEBIAN_12, files.collect());
     for Case { name, .. } in cases().cases {
         let mut messages = failures.iter().filter_map(|failure| failure.strip_prefix(&format!("flawed/{name}: ")));
         assert!(messages.any(|message| message.contains(&name)), "no failure says {name:?}");

@@ -194,7 +194,7 @@ fn allow_login(reader: &mut PageReader, host: &str) {
 }
 
 #[test]
-#[ignore = "long: .ci/release ssh"]
+#[ignore = "long: .ci/release manual"]
 fn a_mesh_is_started_by_hand() {
     needs!(HEAVY.long(), SYSTEMD_NEEDS, NETWORK_NEEDS, SITE_NEEDS, READER_NEEDS);
     let mut reader = boot_with_laptop(&["web1", "web2", "db1", "laptop"]);

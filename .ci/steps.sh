@@ -15,6 +15,8 @@ die() {
   exit 1
 }
 
+[[ $MGMT_SEED =~ ^(0|[1-9][0-9]{0,17})$ ]] || die "MGMT_SEED must be a number of at most 18 digits, but is '$MGMT_SEED'"
+
 # `cargo test` succeeds when a filter selects nothing. This does not.
 run_tests() {
   local log
@@ -34,8 +36,9 @@ run_lab() {
   rm -r "${copy%/*}"
 }
 
+# build_last_release [--dist]
 build_last_release() {
-  MGMT_LAST_RELEASE=$(.ci/old-release last)
+  MGMT_LAST_RELEASE=$(.ci/old-release "$@" last)
   export MGMT_LAST_RELEASE
 }
 

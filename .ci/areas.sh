@@ -1,0 +1,45 @@
+# The areas of the product. A change in an area selects its long lab tests in .ci/run, and outdates its extended checks.
+# shellcheck shell=bash disable=SC2034
+
+# Git pathspecs. Together they cover everything that the binary is built from.
+declare -A AREA_PATHS=(
+  [build]='Cargo.toml Cargo.lock .cargo .packaging'
+  [cli]='src/cli* src/base src/lib.rs src/main.rs'
+  [agent]='engine src/agent'
+  [kinds]='resources src/agent/kinds*'
+  [site]='src/site examples'
+  [mesh]='consensus store src/mesh'
+  [etcd]='src/etcd store'
+  [exchange]='src/agent/exchange* src/agent/run/exchange* src/site/*export* src/site/mesh_values*'
+  [fleet]='src/fleet src/agent/deploy* src/agent/run/control_handler/deploys* src/cli/deploy* src/cli/ssh*'
+  [packages]='resources/src/kinds/pkg* resources/host/src/system/packages*'
+  [pruning]='src/agent/prune* resources/src/remnants* resources/src/things.rs'
+  [puppet]='src/site/puppet* src/site/translation.rs src/agent/kinds/puppet* docs/reference/puppet.md'
+  [ansible]='resources/src/kinds/ansible*'
+)
+
+# The modules of tests/lab whose long tests rotate. All other modules run on every commit, among them the upgrade, the
+# stored state, the tutorial and rollbacks.
+declare -A AREA_TESTS=(
+  [build]='installation'
+  [cli]='page'
+  [agent]='agent_growth busy_host event_floods failing_commands page reboots safeguards yield_to'
+  [kinds]='accounts debian_releases file_power_cuts git_clones killed_writes other_programs script_kinds services
+    services_together unmounted_disks waits whole_server'
+  [site]='site_tools sites'
+  [mesh]='batch_runs bootstrap endurance fleet hostile_peers leaving linearizability log_power_cuts master_disks masters
+    mesh_addresses mesh_forming partitions quorum_loss reboots semaphores'
+  [etcd]='etcd patroni'
+  [exchange]='exchange exchange_faults exchange_malicious_host exchange_many_hosts sites'
+  [fleet]='ssh'
+  [packages]='package_stories packages'
+  [pruning]='pruning'
+  [puppet]='puppet'
+  [ansible]='ansible'
+)
+
+# area_paths AREA...
+area_paths() {
+  local area
+  for area; do echo "${AREA_PATHS[$area]}"; done
+}

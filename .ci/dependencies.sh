@@ -1,0 +1,29 @@
+# Keeps compiled dependencies between clones. The workspace's own crates are never kept: Cargo judges them by file times,
+# and could mistake those of another clone for current.
+# shellcheck shell=bash
+
+dependency_cache() {
+  echo "$CACHE/dependencies/$({ rustc --version && cat Cargo.toml Cargo.lock .cargo/config.toml; } | sha256sum | cut -c 1-16)"
+}
+
+restore_dependencies() {
+  local kept
+  kept=$(dependency_cache)
+  [[ -d $kept && ! -d $TARGET/debug ]] || return 0
+  mkdir -p "$TARGET"
+  cp --archive "$kept/." "$TARGET"
+  echo "Restored the compiled dependencies from $kept."
+}
+
+save_dependencies() {
+  local kept copy
+  kept=$(dependency_cache)
+  [[ ! -d $kept ]] || return 0
+  # Only the latest set is kept, because each takes gigabytes.
+  rm -rf "${kept%/*}"
+  mkdir -p "${kept%/*}"
+  copy=$(mktemp --directory "$kept.XXXXXX")
+  (cd "$TARGET" && cp --archive --parents {.,"$(rustc --print host-tuple)"}/debug/{.fingerprint,build,deps} "$copy")
+  cargo clean --locked --quiet --workspace --target-dir "$copy"
+  mv --no-target-directory "$copy" "$kept"
+}

@@ -39,52 +39,55 @@ const PACKAGE_PATHS: [&str; 2] = ["/usr/bin/ansible", "/usr/bin/ansible-core"];
 pub static INFO: KindInfo = KindInfo {
     name: "ansible",
     traits: KindTraits { identity: Identity::Label, private_fields: &["args", "env"], ..KindTraits::CAUTIOUS },
-    summary: "keeps the state that a module of the installed Ansible describes",
+    summary: "runs an Ansible module and enforces its state",
     notes: "\
-For things that mgmt has no kind for. `module` and `args` are those of a task, and values mean what they mean in a
-playbook: `yes` is true, `0644` is an octal number, `'0644'` is a text. Expressions are those of mgmt. An argument
-such as `{{ x if x is defined }}` is left out if it has no value.
+Use an Ansible module when mgmt has no matching kind. Write `module` and `args` as in a playbook task: `yes` is true,
+`0644` is an octal number and `'0644'` is a string. mgmt evaluates the expressions, and omits an argument that has no
+value, such as `{{ x if x is defined }}`.
 
 ## Check mode
 
-A new or changed declaration gets one real call, as in a playbook, and so does one whose last call has failed. That is a
-repair: it waits for a pause, and `noop` makes none. It notifies only if the module reports a change. A plan says
-`unknown`, unless check mode finds a difference. After that call, the module runs only when its check mode finds one.
+mgmt runs the module for real once if the resource is new, was edited, or failed last time. This run respects pauses
+and `noop`, and notifies only if the module reports a change. A plan shows it as `unknown`, unless check mode finds a
+difference. Afterwards, the module runs only when check mode finds drift.
 
-Check mode makes no backups. Under root it sees the files read-only, except for `/tmp`, `/run`, `/dev`, `/proc` and
-`/sys`. `ufw`, `mount`, `zfs` and the modules of podman cannot work like that, and have `read_only: false`.
+Check mode makes no backups. As root, it sees a read-only file system, except for `/tmp`, `/run`, `/dev`, `/proc` and
+`/sys`. `ufw`, `mount`, `zfs` and the podman modules need write access, so they default to `read_only: false`.
 
-If check mode needs to write, or reports a change that the real call does not make, each `apply` and each poll makes the
-real call. If both report a change every time, as `file` does with `state: touch`, the resource fails. The module is then
-not run again until the resource or one before it changes, `mgmt recheck` is typed, or the agent restarts.
+If check mode needs to write, or predicts a change that does not happen, every `apply` and poll runs the module for
+real.
 
-A module that always reports a change, or has no check mode, needs one of `refreshonly`, `creates` and `always`. It is
-then like a command: a plan does not call it, its result is not checked, and no drift is found. With `refreshonly` or
-`creates`, each run counts as a change. With `always`, the module says whether it has changed something, as in a
-playbook, so a plan says `unknown`.
+## Modules that are not idempotent
 
-## Which modules work
+If both check mode and the real run always report a change, like `file` with `state: touch`, the resource fails. mgmt
+retries only when the resource or a dependency changes, on `mgmt recheck`, or after an agent restart.
 
-A module that needs an action plug-in, such as `copy` or `service`, is refused: the message names the kind to use.
-`uri` and `patch` work without their plug-ins, and read `src` on the host.
+Set `refreshonly`, `creates` or `always` for these modules, and for modules without check mode. mgmt then does not
+call the module in plans, check its result or detect drift. With `refreshonly` or `creates`, every run counts as a
+change. With `always`, the module reports whether it changed anything, so a plan shows `unknown`.
 
-Ansible has to be on the host, from a package, pip or pipx. mgmt uses the Python of the program `ansible` in
-`~/.local/bin`, `/usr/local/bin` or `/usr/bin`, and waits for a `pkg` of the same graph. Modules find the libraries of
-that Python, and those of the host's packages. Collections and your own modules are found in Ansible's usual places, or
-by `collections_path` and `library` in `~/.ansible.cfg` or `/etc/ansible/ansible.cfg`.
+## Supported modules
 
-## Calls
+Modules that need an action plugin, such as `copy` or `service`, are rejected, and the error suggests a kind. `uri`
+and `patch` work without their plugins, and read `src` on the host.
 
-Calls run one at a time, in the order of the edges. Once a call has taken five seconds, others run beside it, up to
-eight, except for changes by the same module or of the same known files. One Python process forks for each call, and
-ends after ten seconds without work.
+Install Ansible on the host from a package, pip or pipx. If the graph installs the package, the resource waits for it.
+mgmt uses the same Python as the `ansible` command in `~/.local/bin`, `/usr/local/bin` or `/usr/bin`. Modules can
+import that Python's libraries and the distribution's. Collections and custom modules come from Ansible's default
+locations, or from `collections_path` and `library` in `~/.ansible.cfg` or `/etc/ansible/ansible.cfg`.
 
-Arguments reach the module through a pipe, and it does not log them. Its errors and warnings may quote them, except for
-passwords and for secrets of the graph; `sensitive: true` hides those messages.",
+## Concurrency and logging
+
+Modules run one at a time, in dependency order. Once a call takes five seconds, up to eight run in parallel, except
+for changes that share a module or a known file. One Python process forks for each call, and exits after ten idle
+seconds.
+
+Arguments are passed through a pipe and are not logged. The module's errors and warnings may quote arguments other
+than passwords and the graph's secrets. `sensitive: true` hides those messages.",
     watches: "\
-Watches the arguments `path` and `dest`, the files of common modules such as `pamd`, and `watchfiles`. It always polls
-too, because no module says what it reads. A refresh only causes a check. With `creates` or `always`, it watches only
-`watchfiles`, and polls only if `poll` is given.",
+Watches the `path` and `dest` arguments, the files of common modules such as `pamd`, and `watchfiles`. mgmt also
+polls, because modules do not declare what they read. A refresh only triggers a check. With `creates` or `always`,
+mgmt watches only `watchfiles`, and polls only if `poll` is set.",
     undo: "",
     example: "\
 resources:
@@ -100,36 +103,31 @@ resources:
       value: '8192'
 ",
     fields: &[
-        field("module", ParamType::Text, "", "Required. A full name such as `community.general.pamd`, or a short one."),
-        field("args", ParamType::Nested, "", "The arguments of the module. A relative path in them starts at `/`."),
         field(
-            "refreshonly",
-            ParamType::Bool,
-            "false",
-            "Use no check mode, and run only on a refresh from a notify edge.",
+            "module",
+            ParamType::Text,
+            "",
+            "Required. The module's short or fully qualified name, such as `community.general.pamd`.",
         ),
-        field("creates", ParamType::Path, "", "Use no check mode, and run only if this path does not exist."),
-        field(
-            "always",
-            ParamType::Bool,
-            "false",
-            "Use no check mode, and run in each `apply`, at each start of an agent, and at each event.",
-        ),
+        field("args", ParamType::Nested, "", "The module's arguments. Relative paths start at `/`."),
+        field("refreshonly", ParamType::Bool, "false", "Skip check mode, and run only when notified."),
+        field("creates", ParamType::Path, "", "Skip check mode, and run only if this path does not exist."),
+        field("always", ParamType::Bool, "false", "Skip check mode, and run on every `apply`, agent start and event."),
         field("user", ParamType::Text, "the agent's user", "Run the module as this user, like `become_user`."),
         field("env", ParamType::TextMap, "", "Environment variables for the module and its commands."),
         field(
             "watchfiles",
             ParamType::Paths,
             "",
-            "Further files whose change leads to a check. A slash at the end includes the members of a directory.",
+            "Additional files to watch. A trailing slash includes a directory's entries.",
         ),
-        field("poll", ParamType::Seconds, "300", "The time between two checks without an event."),
+        field("poll", ParamType::Seconds, "300", "The polling interval."),
         field("timeout", ParamType::Seconds, "60 for a check, 600 for a change", "A call that takes longer is killed."),
         field(
             "python",
             ParamType::Path,
-            "that of the program `ansible`",
-            "The Python in which Ansible is installed, such as `/opt/ansible/bin/python`.",
+            "the Python that `ansible` uses",
+            "The Python interpreter that has Ansible installed, such as `/opt/ansible/bin/python`.",
         ),
         field("read_only", ParamType::Bool, "true for most modules", "Whether check mode sees the files read-only."),
     ],

@@ -53,35 +53,31 @@ pub static INFO: KindInfo = KindInfo {
     },
     summary: "downloads a file from a web server, and verifies its checksum",
     notes: "\
-Fetches `url` and keeps the file at `path`. While a file with the right checksum is there, the server is not contacted.
-If the file is missing or different, it is downloaded again: into a temporary file in the same directory, which is
-renamed over the old file only after its checksum was verified. An incomplete download is deleted.
+Downloads `url` to `path`. mgmt contacts the server only if the file is missing or has the wrong checksum. The
+download goes to a temporary file in the same directory, which replaces the old file only after its checksum is
+verified. Incomplete downloads are deleted.
 
-With http, `sha256` is required, because the connection is not encrypted. With https it is optional. Without it, mgmt
-remembers the checksum of the first download from this URL and keeps that version; a newer version on the server is not
-noticed. Change the URL or give `sha256` to update the file. If the file is lost or changed, or the resource gets another
-name, the host gets what the server has then.
+HTTP is unencrypted, so it requires `sha256`. With HTTPS and no `sha256`, mgmt remembers the checksum of the first
+download and does not notice newer versions on the server. To update the file, change the URL or set `sha256`. If the
+file is deleted or edited, or the resource is renamed, the host gets the server's current version.
 
 ## Certificates and proxies
 
-The server's certificate is verified with the CA certificates of this machine, or with those in the file that the
-environment variable SSL_CERT_FILE names. Up to 10 redirects are followed, but not from https to http. A user name and
-password in the URL are sent only to that server. Neither they nor the query (the part after `?`) appear in messages.
+TLS certificates are verified against the host's CA certificates, or the file in the `SSL_CERT_FILE` environment
+variable. mgmt follows up to 10 redirects, but never from HTTPS to HTTP. Credentials in the URL are sent only to that
+URL's server. Messages never show credentials or the query string.
 
-The proxy for http is in the environment variable http_proxy, the one for https in https_proxy; all_proxy is for both.
-The names can be in upper case, but mgmt ignores HTTP_PROXY when it runs as a CGI script, because a request could set
-that variable. no_proxy lists what is reached directly: hosts, domains with all names below them, addresses, networks
-such as 10.0.0.0/8, each with an optional port, or `*`.
+To use a proxy, set `http_proxy`, `https_proxy` or `all_proxy` in mgmt's environment, in lower or upper case.
+`no_proxy` lists the exceptions: hosts, domains (including subdomains), addresses and networks such as 10.0.0.0/8,
+each with an optional port, or `*`. When run as a CGI script, mgmt ignores `HTTP_PROXY`, because a request could set
+it.
 
-## Limits
+## Timeouts and limits
 
-A download fails if there is no connection after 20 seconds, if the server sends nothing for 60 seconds, if the response
-is not 200 OK, or if the file is larger than `bytes_max`. `retry` in `meta` sets how often mgmt tries again. At most 8
-downloads run at the same time.",
+A download fails if connecting takes over 20 seconds, the server sends nothing for 60 seconds, the response is not 200
+OK, or the file exceeds `bytes_max`. `meta.retry` sets the number of retries. At most 8 downloads run in parallel.",
     watches: "Watches the file. A refresh does nothing.",
-    undo: "\
-A deploy that goes back restores the earlier file, or removes a new one. `mgmt undo PATH` brings back an earlier
-version of the file.",
+    undo: "A rollback restores the previous file, or removes a new file. `mgmt undo PATH` restores an earlier version.",
     example: "\
 resources:
   download:
@@ -100,22 +96,22 @@ resources:
 };
 
 static FIELDS: &[ParamInfo] = &[
-    field("url", ParamType::Text, "", "Required. The address of the file: http or https."),
+    field("url", ParamType::Text, "", "Required. The HTTP or HTTPS URL."),
     field(
         "sha256",
         ParamType::Text,
-        "that of the first download, with https",
-        "The expected SHA-256 checksum, or the line that sha256sum prints for the file. Required with http.",
+        "with HTTPS, the first download's checksum",
+        "The expected SHA-256 checksum, or a line of `sha256sum` output. Required with HTTP.",
     ),
     field(
         "path",
         ParamType::Path,
-        "the name, if that is absolute",
-        "Where to store the file. Its directory has to exist.",
+        "the name, if an absolute path",
+        "Where to store the file. The directory must exist.",
     ),
     field("mode", ParamType::Text, "0644 for a new file; else unchanged", "Permission bits, as for a `file` resource."),
-    field("owner", ParamType::Text, "unchanged", "The owner of the file: a user name or number."),
-    field("group", ParamType::Text, "unchanged", "The group of the file: a group name or number."),
+    field("owner", ParamType::Text, "unchanged", "The file's owner, by name or UID."),
+    field("group", ParamType::Text, "unchanged", "The file's group, by name or GID."),
     field("timeout", ParamType::Seconds, "0 (none)", "The time limit for the whole download, in seconds."),
     field("bytes_max", ParamType::Count, "17179869184 (16 GiB)", "The size limit in bytes. A larger file is refused."),
 ];

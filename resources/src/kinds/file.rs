@@ -88,72 +88,86 @@ pub static INFO: KindInfo = KindInfo {
     },
     summary: "manages a file, directory or symbolic link: contents, mode and owner",
     notes: "\
-Keeps a file, a directory or a symbolic link at `path` as described. A `path` that ends with a slash is a directory.
-Parameters that are not given are not managed: without `content`, `template`, `source` or `fragments`, the contents
-stay as they are; without `mode`, an existing file keeps its mode.
+Manages the file, directory or symlink at `path`. A trailing slash means a directory. mgmt manages only what you
+specify: without `mode`, for example, an existing file keeps its mode.
 
-A missing file is created with `state: exists`. In a graph file without `graph: NAME`, `content`, `template`, `source`
-or `fragments` are enough. In a graph file with `graph: NAME`, contents alone only correct an existing file.
+A missing file is created if you set `state: exists`, or provide contents with `content`, `template`, `source` or
+`fragments`. In the legacy format (`graph: NAME`), contents alone only correct an existing file.
 
-## Writing and removing
+## Atomic writes
 
-A new version is written to a temporary file in the same directory. It gets its final owner and mode there, and is then
-renamed over the old version: readers see either the old or the new file, never a part of one. The access control list,
-SELinux label and user extended attributes of the old file are kept. Unless `durable` is false, the new version is on
-stable storage before the resource counts as repaired.
+mgmt writes a temporary file in the same directory, sets its owner and mode, and renames it over the old file. Readers
+never see a partial file. The old file's ACL, SELinux label and user extended attributes are preserved. Unless
+`durable` is false, mgmt syncs the file to disk before reporting success.
 
-A symbolic link to a directory serves as that directory. Any other link at `path` is not followed: a file with managed
-contents replaces it, a directory does so with `force`, and it is an error if only attributes are managed. Removing,
-purging and `force` never touch mount points, other file systems, the root directory, or the graph file and state
-directory of mgmt.
+## Symlinks
+
+To create a symlink, set `symlink: true` and put the target in `source`.
+
+An existing symlink to a directory is treated as that directory. Other symlinks at `path` are not followed. A file
+with managed contents replaces the symlink, and a directory replaces it only with `force`. A resource that manages
+only attributes fails.
 
 ## Permissions
 
-A new copy of a `source` gets its permission bits, so a copy of a private file is private, but the copy is never
-writable for all users. An existing copy keeps its bits, and becomes executable with its source. If all users could
-then read the contents of a private source, the plan and the log warn: set `mode` to decide. Contents that others may
-not read are not shown in plans.
+A new copy inherits the permissions of its `source`, but is never world-writable. An existing copy keeps its
+permissions, except that it becomes executable if the source is. If that leaves a private source's contents
+world-readable, the plan and the log warn you to set `mode`. Plans show only world-readable contents.
 
-`acl`, `default_acl`, `capabilities` and `selinux` apply to the path itself, also with `recurse`, and a new version has
-them before it appears. With `acl`, the group bits of `mode` are the rights of the owning group, and the mask lets each
-entry have its full effect. `ls -l` shows that mask: `mode: '0640'` with `user:anna:rw` appears as `-rw-rw----+`. The
-kernel clears capabilities at each write and change of owner or group, and mgmt sets those of `capabilities` again. So
-let only root write such a file and its directory, or manage its contents.
+## ACLs, capabilities and SELinux
 
-## Directories
+`acl`, `default_acl`, `capabilities` and `selinux` apply only to the path itself, even with `recurse`. They are set
+before a new file is renamed into place.
 
-With `recurse`, the members of the directory `source` are copied: files, directories and symbolic links, at most 200
-levels deep. New and existing copies get permission bits as above. `owner`, `group` and `mode` also apply to
-everything in the directory, whether it was copied or not. A symbolic mode does what `chmod -R` does: `u=rwX,go=rX`
-lets all users read, and makes no file executable. An octal mode is meant for directories: files get it without the
-executable bits, unless they are executable, and a member without any access for the group or for others gains none.
-With `directory_mode`, both modes apply as written. A member that another file resource manages is left to that
-resource, and so are homes of users and directories whose members another resource copies or gives an owner or mode.
+With `acl`, the group bits of `mode` are the owning group's permissions, and the ACL mask restricts no entry. `ls -l`
+shows the mask, so `mode: '0640'` with `user:anna:rw` appears as `-rw-rw----+`.
 
-With `purge`, other members are removed, except for what resources of the graph provide or use: a file that `line`
-edits, the home of a `user`, a mount point, the directory of an `archive`, what `exec` names in `creates`, sources and
-fragments, and the units, drop-ins and links of a `svc` or `cron`. These paths are recognised behind symbolic links as
-well. A purge inside such a directory does remove members, except for those that a resource names or copies there.
-Files that a package has shipped are purged like others, so that its default configuration can be removed.
+The kernel clears capabilities whenever a file's contents, owner or group change, but mgmt sets them again. When you
+use `capabilities`, either manage the contents too, or make the file and its directory writable only by root.
 
-`ignore` and `depth` limit copying, purging and attributes alike. A purge keeps a directory that contains an ignored
-member or anything beyond `depth`, and removes the other members from it.
+## Copying directories recursively
+
+With `recurse`, mgmt copies the files, directories and symlinks in `source`, up to 200 levels deep. `owner`, `group`
+and `mode` apply to everything in the destination, copied or not.
+
+A symbolic mode works like `chmod -R`: `u=rwX,go=rX` lets everyone read without making files executable. An octal mode
+is meant for directories: files get its execute bits only if they are already executable, and an entry that is closed
+to the group or to others stays closed. With `directory_mode`, both modes apply exactly as written.
+
+Recursion skips entries that have their own `file` resource, users' home directories, and directories in which another
+resource copies entries or sets their owner or mode.
+
+## Purging unmanaged files
+
+`purge` deletes entries that are not in `source`. This includes files installed by packages, so you can remove a
+default configuration.
+
+Paths that other resources provide or use are kept, even behind symlinks: files edited by `line`, a `user`'s home,
+mount points, `archive` directories, `creates` paths of `exec`, sources, fragments, and the units, drop-ins and links
+of `svc` and `cron`. Setting `purge` inside one of these directories does delete its entries, except those that a
+resource declares or copies there.
+
+`ignore` and `depth` limit copying, purging and attribute changes alike. If a directory contains an ignored entry or
+anything beyond `depth`, a purge keeps the directory and deletes its other entries.
+
+Removal, `purge` and `force` never touch mount points, other file systems, the root directory, or mgmt's graph file
+and state directory.
 
 ## Special cases
 
-With `replace: false`, contents are only a first version, which users and programs may change. With `any_type`, contents
-are kept in sync if the path is a regular file. With either, an entry of another type stays, and gets `owner`, `group`
-and `mode`. A symbolic link gets the owner and group itself, and has no mode.
+Use `replace: false` to write initial contents that users or programs may change later. With `any_type`, contents are
+managed only if the path is a regular file. With either setting, an entry of another type is kept and gets `owner`,
+`group` and `mode`. For a symlink, only the link's own owner and group are set.
 
-A file that was collected from another host below a `pattern` is confined to that directory. No symbolic link on the way
-is followed, and a missing directory is a failure that ends when the directory appears.",
+A file collected from another host is confined to the directory in `pattern`. Symlinks in its path are not followed,
+and the resource fails while the directory is missing.",
     watches: "\
-Watches `path`, `source` and `fragments`. After an event in a directory with `recurse`, only the touched members are
-compared. A refresh, a poll and `mgmt recheck` compare all of them; a refresh does nothing else.",
+Watches `path`, `source` and `fragments`. With `recurse`, an event checks only the affected entries, while a refresh,
+a poll or `mgmt recheck` checks them all. A refresh has no other effect.",
     undo: "\
-`mgmt undo PATH` brings back a file that a repair has replaced or removed, unless the resource is `sensitive` or the
-file exceeds the limits of undo, by default 1 MiB. A deploy that goes back restores entries of all types with
-their owners and modes, and removes those that it has added.",
+`mgmt undo PATH` restores a file that mgmt replaced or removed, unless the resource is `sensitive` or the file exceeds
+the undo limits (by default 1 MiB). A rollback restores entries of all types with their owners and modes, and removes
+entries that the deploy added.",
     example: "\
 resources:
   file:

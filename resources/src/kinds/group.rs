@@ -27,29 +27,37 @@ use crate::traits::{KindTraits, MadePaths};
 /// The kind's table entry.
 pub static INFO: KindInfo = KindInfo {
     name: "group",
-    traits: KindTraits { paths: MadePaths::Nowhere, is_reversible: false, is_merged: true, reports_removals: true, ..KindTraits::RESTORED },
+    traits: KindTraits {
+        paths: MadePaths::Nowhere,
+        is_reversible: false,
+        is_merged: true,
+        reports_removals: true,
+        ..KindTraits::RESTORED
+    },
     summary: "manages a local group",
     notes: "\
-Creates, changes or removes a group in /etc/group. The name of the resource is the name of the group. It adds no members:
-`user` resources list their groups.
+Creates, changes or removes a group in /etc/group. The resource name is the group name. To add members, set `groups`
+on their `user` resources.
 
-`only_members` takes access away: all other members are removed, also those that are added by hand later, under the
-limit on removals. So are all other administrators (`gpasswd -A`), who could join again. A `user` resource that puts
-another user into the group is an error. The resource fails while another user has the group as its primary one, or is in
-a second group with the same number. Running processes keep their groups until the next login. A password of the group
-stays: `gpasswd -r` removes it.
+mgmt uses groupadd, groupmod, groupdel and gpasswd, and waits up to a minute if the account files are locked.
 
-The changes are made with groupadd, groupmod, groupdel and gpasswd.
-If another process locks the account files, mgmt waits for up
-to a minute.
+The resource fails if another group already has the `gid`. When a GID changes, existing files keep the old GID;
+managed files are corrected at their next check. Without `gid`, a recreated group may get a different GID.
 
-If another group already has the number in `gid`, the resource fails. When the number of a group changes, existing files
-keep the old number, also those of a `file` resource until its next check. A group without `gid` may get another number
-when it is created again.
+## Restricting membership
 
-A group is not removed while it is the primary group of a user. The group root is never removed. A group that exists
-only in a directory service (found with getent) counts as existing. It is never changed, and `state: absent` ignores
-it.",
+`only_members: [anna, bela]` removes all other members, including any added by hand later, subject to the removal
+limit. It also removes other group administrators (`gpasswd -A`), who could otherwise rejoin. A `user` resource that
+adds an unlisted user is an error. The resource fails while an unlisted user has this group as their primary group, or
+belongs to another group with the same GID.
+
+Membership changes take effect at the next login, not in running processes. A group password is kept; remove it with
+`gpasswd -r`.
+
+## Protected groups
+
+mgmt never removes the root group or a user's primary group. A group that getent finds only in a directory service,
+such as LDAP, counts as existing, but is never changed or removed.",
     watches: "Watches /etc/group and /etc/passwd, and with `only_members` /etc/gshadow. A refresh does nothing.",
     undo: "",
     example: "\
@@ -67,20 +75,20 @@ resources:
         field(
             "gid",
             ParamType::Count,
-            "unchanged; a new group gets the next free number",
-            "The number of the group. Ignored with `state: absent`.",
+            "unchanged; a new group gets the next free GID",
+            "The group ID. Ignored with `state: absent`.",
         ),
         field(
             "system",
             ParamType::Bool,
             "false",
-            "Create the group as a system group, with a low number. An existing group keeps its number.",
+            "Create a system group, with a low GID. An existing group keeps its GID.",
         ),
         field(
             "only_members",
             ParamType::Texts,
             "any user",
-            "The only users that may be in the group. All others are removed from it, and nobody is added.",
+            "The only users allowed in the group. Removes all other members, but adds nobody.",
         ),
     ],
     rare_fields: &[],

@@ -33,18 +33,18 @@ const KERNEL_HOSTNAME: &str = "/proc/sys/kernel/hostname";
 pub static INFO: KindInfo = KindInfo {
     name: "hostname",
     traits: KindTraits { is_reversible: false, ..KindTraits::RESTORED },
-    summary: "sets the names of this machine",
+    summary: "sets the hostname",
     notes: "\
-A machine has three names: the transient name in the running kernel, the static name that it gets at boot (in
-/etc/hostname), and a pretty name for people (in /etc/machine-info). `hostname` sets the first two at once. A name that
-is not given is not managed. If none is given, the name of the resource is used as `hostname`.
+A host has three names: the transient hostname in the running kernel, the static hostname set at boot (/etc/hostname),
+and a descriptive pretty hostname (/etc/machine-info). `hostname` sets the first two. Names that you omit are not
+managed.
 
-A transient or static name has letters, digits and hyphens, in parts of at most 63 bytes between dots, and at most 64
-bytes in total. A pretty name is any line of at most 255 bytes.
+Transient and static hostnames consist of letters, digits and hyphens, in dot-separated labels of up to 63 bytes, and
+up to 64 bytes in total. A pretty hostname is any line of up to 255 bytes.
 
-Changes are made by systemd-hostnamed over the system bus. Without it, mgmt writes the files and sets the name of the
-kernel itself. hostnamed ignores a transient name while there is a static one, so mgmt sets the transient name in the
-kernel, too. Changes need root.",
+Changes require root. mgmt uses systemd-hostnamed over D-Bus if available, and otherwise writes the files itself. In
+both cases mgmt sets the kernel's hostname directly, because hostnamed ignores a transient hostname when a static one
+exists.",
     watches: "Watches /etc/hostname, /etc/machine-info and the name in the kernel. A refresh does nothing.",
     undo: "",
     example: "\
@@ -58,11 +58,11 @@ resources:
         field(
             "hostname",
             ParamType::Text,
-            "the name of the resource, if no other parameter is given",
+            "the resource name, if no other parameter is set",
             "The default for `static_hostname` and `transient_hostname`.",
         ),
-        field("pretty_hostname", ParamType::Text, "not managed", "The name for people."),
-        field("static_hostname", ParamType::Text, "`hostname`", "The name that the machine gets at boot."),
+        field("pretty_hostname", ParamType::Text, "not managed", "A human-readable name."),
+        field("static_hostname", ParamType::Text, "`hostname`", "The hostname set at boot."),
         field("transient_hostname", ParamType::Text, "`hostname`", "The name in the running kernel."),
     ],
     rare_fields: &["static_hostname", "transient_hostname"],

@@ -32,41 +32,45 @@ pub static INFO: KindInfo = KindInfo {
     },
     summary: "manages one setting in an INI file",
     notes: "\
-Manages one key in one section of a file, and leaves every other byte as it is. A section starts with a line such as
-`[main]`. Lines that start with `#` or `;` are comments. Upper and lower case differ in sections and keys.
+Manages one key in one section, such as `[main]`, and leaves the rest of the file untouched. Sections and keys are
+case-sensitive, and sections with the same name count as one. Lines starting with `#` or `;` are comments.
 
-A line has the key whatever its indentation and the blanks around the separator, and with `=` or `:`. The line keeps
-this layout when its value changes. The value is the rest of the line without the blanks around it, so quotes and a
-comment at its end belong to it, as they do for systemd. Such a comment stays and is not compared where the program is
-known to allow it: in `*.cnf` and the files of PostgreSQL and PHP, unless `repeated` is `all`. A key alone on its line has
-an empty value.
+A missing key is added below its commented-out form, such as `;port = 80`, or else after the section's last non-empty
+line. A missing section is appended to the file. Sections are never removed.
 
-The resource fails, and leaves the file alone, where one line is not the whole setting: if the value continues on the
-next line, after a backslash or by indentation, and if the key is in the section several times with different values,
-as in a list. With `repeated: all`, all lines of the key get the value. `state: absent` removes all of them; with a
-`value`, it fails on a list too. Use `line` to remove one entry of a list. Sections
-with the same name count as one. It also fails if a line has the key in another case (unless `repeated` is `all`), or
-with only blanks after it while `separator` is not set.
+As with `line`, the file keeps its encoding, line endings, mode and owner, and symlinks are not followed. Several
+resources can edit one file, but `mgmt validate` rejects two resources for the same key.
 
-A missing key is added below its commented-out form in the section, such as `;port = 80`. Without one, it is added at
-the end of the section, above the empty lines there. A missing section is added at the end of the file. No section is
-ever removed.
+## Whitespace, quotes and comments
 
-In `sshd_config`, `ssh_config`, their directories and `.ssh`, case does not matter in keys, and the settings end at
-the first `Match` or `Host` line. The blocks below it are never changed. In /etc/default, /etc/sysconfig,
-/etc/environment and /etc/locale.conf, a new line has no blanks around `=`, as a shell needs it, and `export` may
-stand before a key.
+mgmt recognizes a key followed by `=` or `:`, with any indentation or spacing, and preserves that layout. A key alone
+on its line has an empty value.
 
-Only this file is read. A setting that wins from an included file, or under another name, is not noticed: for sshd, test
-the result with `sshd -T`.
+As in systemd, the value is the rest of the line, trimmed, including quotes and any trailing comment. In `*.cnf`,
+PostgreSQL and PHP files, trailing comments are instead preserved and not compared, unless `repeated` is `all`.
 
-The file is written as by `line`: it keeps its encoding, line ends, mode and owner, and a symbolic link is not followed.
-Several resources can manage settings of the same file. `mgmt validate` refuses two resources for the same key.",
-    watches: "Watches the file. While the part is right, only a change of the lines that it depends on leads to a check. \
-              A refresh does nothing.",
+## Repeated keys and multi-line values
+
+If a key appears several times with different values, as in a list, the resource fails without editing the file.
+`repeated: all` sets every occurrence instead. `state: absent` removes every occurrence, but fails on a list if you
+also set `value`. To remove a single list entry, use `line`.
+
+The resource also fails if the value continues on the next line (by backslash or indentation), if the key appears in a
+different case (unless `repeated` is `all`), or if only whitespace separates key and value and `separator` is not set.
+
+## SSH and shell configuration files
+
+In `sshd_config`, `ssh_config`, their directories and `.ssh`, keys are case-insensitive, and nothing below the first
+`Match` or `Host` line is changed. In /etc/default, /etc/sysconfig, /etc/environment and /etc/locale.conf, new lines
+have no spaces around `=`, and `export` may precede a key.
+
+mgmt does not notice when an included file or another key overrides the setting. For sshd, check the result with `sshd
+-T`.",
+    watches: "\
+Watches the file. While the resource is OK, only changes to relevant lines trigger a check. A refresh does nothing.",
     undo: "\
-`mgmt undo PATH` brings back an earlier version of the whole file, unless a part of it is `sensitive` or the file
-exceeds the limits of undo, by default 1 MiB. A deploy that goes back restores the whole file too.",
+A rollback restores the whole file. So does `mgmt undo PATH`, unless part of the file is `sensitive` or the file
+exceeds the undo limits (by default 1 MiB).",
     example: "\
 resources:
   ini:
@@ -94,21 +98,21 @@ static FIELDS: &[ParamInfo] = &[
     field(
         "value",
         ParamType::Text,
-        "unchanged; a new key stands alone",
-        "The value, in one line. `state: absent` removes the key with any value.",
+        "unchanged; a new key has no value",
+        "A single-line value. `state: absent` removes the key regardless of its value.",
     ),
     field(
         "separator",
         ParamType::Text,
         "as in the other lines, or ' = '",
-        "The text between key and value in a new line. It may be only blanks, for lines such as `Port 22`.",
+        "The string between key and value in new lines. Use `' '` for lines such as `Port 22`.",
     ),
     field("state", ParamType::Choice(&["exists", "absent"]), "exists", "Whether the key exists."),
     field(
         "repeated",
         ParamType::Choice(&["refuse", "all"]),
         "refuse",
-        "What happens to a key that has several different values.",
+        "Whether to fail or set every occurrence when the key has several different values.",
     ),
     CREATE_FILE,
     FILE_CHECK,

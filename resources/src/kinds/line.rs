@@ -35,61 +35,66 @@ pub static INFO: KindInfo = KindInfo {
     },
     summary: "manages one line, or a marked block of lines, in a file",
     notes: "\
-Manages a part of a file, and leaves every other byte as it is. The part is either one `line` or a `block` of lines.
+Manages one `line` or a `block` of lines, and leaves the rest of the file untouched. Use it where you would use
+Ansible's `lineinfile`, `blockinfile` or `replace`.
 
-## Lines
+## Adding or replacing a line
 
-`line` is right if any line of the file is equal to it. With `starts`, every line that starts with this text counts as
-another version of `line`: the first one is replaced, the others are removed.
+`line` is added unless the file already contains it. To replace an existing line, select it with a prefix (`starts:
+'Port '`) or a regular expression (`match: '^#?Port '`). The first matching line is replaced, and other matching lines
+are removed.
 
-`match` finds other versions with a regular expression, such as `^#?Port `. Lines that start with `#` or `;` are
-comments: one of them is replaced if there is no other version, and all others stay. So `#Port 22` becomes `Port 2222`.
+`match` preserves comments (lines starting with `#` or `;`). If only comments match, one of them is replaced, so
+`#Port 22` becomes `Port 2222`.
 
-With `exact_match`, comments are versions like all other lines. The file is right if any line is equal to `line`.
-Otherwise each matching line is replaced by `line`, and none is removed.
+With `exact_match`, nothing changes if the file already contains `line`. Otherwise every matching line, including
+comments, is replaced, and none is removed.
 
-## Replacing text
+## Search and replace
 
-With `replace`, every match of `match` is replaced, and nothing is added: a file without a match is right. `^` and `$`
-match in each line, and a match may cover several lines. `below` and `above` limit it to the text between two lines. A
-missing `below` is a failure, and a missing `above` means the end of the file. If
-a second pass would change the result again, as with `match: quiet` and `replace: quiet splash`, the resource fails and
-writes nothing. Expressions work on bytes, and have no look-ahead or look-behind.
+`replace` substitutes every occurrence of `match`. A file without a match is OK. `^` and `$` match on each line, and a
+match may span lines. Regular expressions work on bytes, and do not support lookahead or lookbehind.
+
+`below` and `above` limit the search to the text between two lines. If the `below` line is not found, the resource
+fails. If the `above` line is not found, the search continues to the end of the file.
+
+The replacement must be idempotent. If a second pass would change the file again, as with `match: quiet` and `replace:
+quiet splash`, the resource fails without writing.
 
 ## Blocks
 
-A `block` is written between two marker lines, and only the lines between them are managed. If one of the markers is
-missing, doubled or in the wrong order, the resource fails and names the lines. It writes nothing until the markers are
-repaired or removed.
+A `block` is written between two marker lines. If one marker is missing, duplicated or out of order, the resource
+fails, reports the lines, and writes nothing until you fix or remove the markers.
 
-## Where a part is added
+## Where lines are inserted
 
-A missing part is added at the end of the file, or next to the line in `below` or `above`. An existing part is not
-moved. Only lines on that side of the named line count as versions of `line`. So `above: 'Match '` changes the general
-part of sshd_config and leaves its `Match` sections alone, and `below: '[mysqld]'` leaves the sections before that one
-alone. With `below_match`, all lines of the file count.
+A missing line or block is appended to the file, or inserted at `below` or `above`. Existing lines are not moved.
+
+`below` and `above` also restrict matching to that side of the given line. For example, `above: 'Match '` protects the
+`Match` sections of sshd_config, and `below: '[mysqld]'` protects earlier sections. `below_match` does not restrict
+matching.
 
 ## Writing the file
 
-If the file has CR LF line ends, new lines get them too. Byte-order marks and UTF-16 are kept.
+The file is replaced atomically. It keeps its mode, owner, ACL, extended attributes, CRLF line endings, byte-order
+mark and UTF-16 encoding. If the path is a symlink, the resource fails.
 
-A new version of the file is written to a temporary file, which is then renamed. It keeps the mode, owner, access
-control list and extended attributes. If the path is a symbolic link, the resource fails. If another program changes the
-file before the rename, the edit starts again from its version.
+Several resources can edit one file, but `mgmt validate` rejects a resource that removes or replaces another's line.
+Do not also manage the contents with `file`: the resources would undo each other's changes.
 
-While a program has the file open for writing, the edit waits, and fails after a minute. It does not wait if the file has
-been unchanged for 30 seconds, or for the program that has started mgmt. What such a program appends within 5 seconds
-after the rename is added to the new file. Later output is lost, and the log warns of that. The 5 seconds and the
-warning need fanotify, which most containers lack.
+## Files that other programs write
 
-Several resources can manage parts of the same file, unless they contradict each other: `mgmt validate` refuses two
-resources of which one removes or replaces a line that the other one wants. Do not combine them with a `file` resource
-that manages the contents of that file: the two would undo each other's changes.",
-    watches: "Watches the file. While the part is right, only a change of the lines that it depends on leads to a check. \
-              A refresh does nothing.",
+If another program changes the file during an edit, mgmt starts over from the new contents. While a program has the
+file open for writing, mgmt waits, and fails after a minute.
+
+mgmt does not wait if the file has been unchanged for 30 seconds, or if the writer is the program that started mgmt.
+Anything the writer appends within 5 seconds of the edit is copied to the new file. Later output is lost, with a
+warning. The 5-second grace period and the warning require fanotify, which most containers lack.",
+    watches: "\
+Watches the file. While the resource is OK, only changes to relevant lines trigger a check. A refresh does nothing.",
     undo: "\
-`mgmt undo PATH` brings back an earlier version of the whole file, unless a part of it is `sensitive` or the file
-exceeds the limits of undo, by default 1 MiB. A deploy that goes back restores the whole file too.",
+A rollback restores the whole file. So does `mgmt undo PATH`, unless part of the file is `sensitive` or the file
+exceeds the undo limits (by default 1 MiB).",
     example: "\
 resources:
   line:
@@ -115,67 +120,62 @@ resources:
 
 static FIELDS: &[ParamInfo] = &[
     field("path", ParamType::Path, "", "Required. The file to edit."),
-    field("line", ParamType::Text, "", "The wanted line, without its line end."),
+    field("line", ParamType::Text, "", "The desired line, without a line ending."),
     field(
         "starts",
         ParamType::Text,
         "",
-        "Lines that start with this text are other versions of `line`, and are replaced. With `state: absent` they are \
-         removed, also without `line`.",
+        "Replace lines that start with this string. With `state: absent`, remove them; `line` is then optional.",
     ),
-    field(
-        "match",
-        ParamType::Text,
-        "",
-        "A regular expression. Lines in which it matches are other versions of `line`, as with `starts`.",
-    ),
+    field("match", ParamType::Text, "", "Like `starts`, but selects lines with a regular expression."),
     field(
         "exact_match",
         ParamType::Bool,
         "false",
-        "With `match`: replace every matching line in place, also comments, unless a line is equal to `line` already.",
+        "With `match`: replace every matching line in place, including comments, unless the file already contains \
+         `line`.",
     ),
     field(
         "replace",
         ParamType::Text,
         "",
-        "With `match`, instead of `line`: the text for every match. `\\1` and `\\g<NAME>` are groups, `\\n` is a line \
-         end, and `\\\\` a backslash. `$1` is plain text. `''` removes the matches.",
+        "With `match`, instead of `line`: the replacement string. `\\1` and `\\g<NAME>` are capture groups, `\\n` is \
+         a newline, and `\\\\` a backslash. `$1` is literal. `''` deletes the matches.",
     ),
-    field("block", ParamType::Text, "", "The wanted lines between two marker lines. Give either `line` or `block`."),
+    field("block", ParamType::Text, "", "The lines to keep between the markers. Set either `line` or `block`."),
     field("marker", ParamType::Text, "# {} mgmt NAME", "The marker lines of the block. {} stands for BEGIN or END."),
     field(
         "below",
         ParamType::Text,
         "the end of the file",
-        "Add a missing part below the first line that equals this text. If no line does, the first one that starts with it \
-         counts.",
+        "Insert below the first line that equals this string or, failing that, starts with it.",
     ),
     field(
         "below_match",
         ParamType::Text,
         "",
-        "A regular expression. Add a missing part below the first line in which it matches, or else at the end.",
+        "Insert below the first line that matches this regular expression, or else at the end.",
     ),
     field(
         "above",
         ParamType::Text,
         "",
-        "Add a missing part above the first line that equals this text. If no line does, the first one that starts with it \
-         counts. In a file without such a line, the part is added at the end.",
+        "Insert above the first line that equals this string or, failing that, starts with it. If there is none, \
+         insert at the end.",
     ),
     field(
         "after",
         ParamType::Text,
         "",
-        "The former name of `below`. With it, all lines of the file count. A resource such as `pkg[sudo]` is an edge, as for every kind.",
+        "The old name for `below`; does not restrict matching. A resource reference such as `pkg[sudo]` is a \
+         dependency, as for every kind.",
     ),
-    field("before", ParamType::Text, "", "The former name of `above`. With it, all lines of the file count."),
+    field("before", ParamType::Text, "", "The old name for `above`; does not restrict matching."),
     field(
         "append",
         ParamType::Bool,
         "true",
-        "Add the part if it is missing. With `false`, only an existing block or version of `line` is changed.",
+        "Add the line or block if it is missing. If false, only change an existing block or matching line.",
     ),
     field("state", ParamType::Choice(&["exists", "absent"]), "exists", "Whether the line or block exists."),
     CREATE_FILE,

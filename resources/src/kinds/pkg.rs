@@ -52,85 +52,87 @@ pub static INFO: KindInfo = KindInfo {
     },
     summary: "installs, updates or removes a package",
     notes: "\
-The name of the resource is the name of the package. For another architecture than that of the machine, add it after a
-colon, as in `libc6:i386`. To remove a package, write `state: uninstalled`.
+The resource name is the package name. For a foreign architecture, add a suffix, as in `libc6:i386`. To remove a
+package, set `state: uninstalled`.
 
-## Versions
+## Pinning or upgrading a version
 
-With `state: newest` the package is updated as soon as the package lists of this machine have a newer version. A
-`pkg_lists` resource keeps these lists fresh. Without one, mgmt refreshes them if they lack a package or version, at
-most once an hour. `pkg_upgrade` upgrades all packages, and `pkg_source` adds a source.
+To pin a package to a specific version, put the full version in `state`, including the release: `state: 1.2-3`. An
+epoch of 0 may be omitted. With dnf, `1.2` matches any release of that version.
 
-With apt, a new or edited package source or key is read before a version is chosen; dnf does that by itself. While a
-source that has changed within the last day cannot be read, `newest` and the installation of a missing package fail,
-because that source may have another version. An exact version does not depend on it.
+`hold: true` stops other programs from upgrading the package, but mgmt still applies a new version in `state`. If you
+omit `hold`, mgmt respects holds set by hand.
 
-An exact version has to be complete, with its release, as in `1.2-3`; only an epoch of 0 may be left out. With dnf,
-`1.2` is any release of that version.
+`state: newest` upgrades the package as soon as the host's package lists have a newer version. Use `pkg_lists` to keep
+the lists current. Otherwise mgmt refreshes them only when a package or version is missing, at most once an hour.
+`pkg_upgrade` upgrades all packages, and `pkg_source` adds a repository.
+
+New or edited repositories and keys are read before a version is chosen. If a repository changed within the last day
+and cannot be read, `newest` and new installations fail, because the repository may offer a different version. Exact
+versions are unaffected.
 
 ## Resources that need a package
 
-While packages are installed, other resources that lack something wait for them instead of failing: a file to edit, a
-directory, a unit, an account or a program, whatever the package is called. A `line` with `create` waits too. Units and
-files that appear during the installation are left alone until its end. Only a resource that has to come before a
-package does not wait. With an edge, as in `after: [\"pkg[sudo]\"]`, a resource also waits if it lacks nothing.
+While mgmt installs packages, a resource that is missing a file, directory, unit, account or program automatically
+waits instead of failing, whichever package provides it. A `line` with `create` waits too. Resources ordered before a
+package do not wait. mgmt does not touch newly installed units and files until the installation ends. To make a
+resource always wait, add a dependency such as `after: [\"pkg[sudo]\"]`.
 
-## Package tools
+## Package managers and proxies
 
-mgmt uses the package tool of the distribution, apt-get or dnf. On other machines, or with `provider: packagekit`, it
-uses PackageKit over the system bus. apt-get and dnf get the variables `http_proxy`, `https_proxy`, `ftp_proxy`,
-`all_proxy` and `no_proxy` of mgmt, in lower or upper case. No questions are asked, and changed configuration files
-are kept. A removed package may leave configuration files behind. `state: purged` deletes them too, and some packages then
-delete their data. Only the named package is purged, not those that are removed with it.
+mgmt uses apt-get or dnf. On other distributions, or with `provider: packagekit`, it uses PackageKit over D-Bus.
+Installation is non-interactive and keeps modified configuration files. apt-get and dnf inherit mgmt's `http_proxy`,
+`https_proxy`, `ftp_proxy`, `all_proxy` and `no_proxy` variables, in lower or upper case.
 
-## Package files, holds and debconf
+`purged`, `hold` and `debconf` require apt. `source`, `url` and `recommends` require apt or dnf. A package collected
+from another host cannot use `source`, `url` or `debconf`.
 
-With `source` or `url`, the package is kept in the version of that file, and its dependencies come from the package
-sources. The file has to contain the package that the resource names. A download is not kept, and is repeated only for a
-repair. If `state` gives the version, the file is not needed while that version is installed.
+## Installing a .deb or .rpm file
 
-Files that need each other have to be in one transaction, so files that are due together wait for each other. Put no edge
-between them, and give them the same `recommends`. If other resources bring the files, give each package an `after` with
-all of those. A plan examines each file alone, so it may answer `unknown` for them.
+With `source` or `url`, mgmt keeps the package at the file's version, and installs dependencies from the repositories.
+The file's package name must match the resource. Downloads are not cached, and are repeated only for a repair. If
+`state` specifies the version, the file is not needed while that version is installed.
 
-`hold: true` keeps other programs from upgrading the package. mgmt itself still follows a new version in `state`. Without
-`hold`, a hold that was set by hand is respected.
+Package files that depend on each other must share a transaction, so mgmt batches files that are due together. Give
+them the same `recommends` and no edges between them. If other resources provide the files, list all of those
+resources in each package's `after`. A plan examines each file separately, so it may show `unknown`.
 
-The answers in `debconf` are stored before the package is installed or upgraded. They do not affect an installed package,
-unless `reconfigure` is set. Passwords are never compared, because packages erase them, and never shown.
+## Preseeding with debconf
 
-`purged`, `hold` and `debconf` need apt. `source`, `url` and `recommends` need apt or dnf. A collected package cannot
-have `source`, `url` or `debconf`.
+`debconf` answers are stored before an installation or upgrade. They affect an installed package only with
+`reconfigure`. Passwords are never shown. They are not compared either, because packages erase them.
 
-## Dependencies
+## Removal and dependencies
 
-Packages that depend on a removed one, or that an installed one excludes or makes obsolete, are removed too, with apt
-and with dnf. The log, the events and `mgmt plan` name them. If the graph wants such a package installed, nothing is
-removed, and the change fails and names both.
+An uninstalled package may leave configuration files behind. `state: purged` deletes them too, and some packages then
+delete their data. Other packages removed along with it are not purged.
 
-The name of a virtual package, such as `awk`, counts as installed if an installed package provides it. To install one,
-name the package that provides it.
+With apt and dnf, removing a package also removes its dependents, and installing a package removes those it conflicts
+with or obsoletes. The plan, log and events list them. If the graph declares one of them as installed, the change
+fails, reports both packages and removes nothing.
+
+A virtual package such as `awk` counts as installed if an installed package provides it. To install it, declare a
+providing package.
 
 ## Transactions
 
-Packages that have to change at the same time are changed in one transaction, and each one is reported separately. A
-package that is held, not available, or fails does not keep the others from being changed. `autogroup: false` in `meta`
-gives a package its own transaction. One transaction runs at a time.
+Packages that are due together share one transaction, but are reported separately. A held, unavailable or failing
+package does not block the others. `meta: {autogroup: false}` gives a package its own transaction. Transactions run
+one at a time.
 
-mgmt never kills a running transaction, not even when mgmt itself is stopped: the transaction runs to its end, and the
-next start finds the result. Only a PackageKit transaction without progress for 5 minutes is cancelled. If another
-package tool is running, mgmt waits for it. If dpkg was interrupted earlier, mgmt lets it finish first.
+A running transaction continues even if mgmt stops, and mgmt picks up the result when it next starts. Only a
+PackageKit transaction that stalls for 5 minutes is cancelled. mgmt waits for other package managers, and first
+completes any interrupted dpkg run.
 
-While any program changes packages, repairs of packages, services and jobs wait, and so do repairs of the files that
-this program touches. `mgmt status` names the program. An apt that only downloads or asks a question delays no
-service.",
+While any program changes packages, mgmt postpones repairs to packages, services, scheduled jobs and the files that
+the program touches. `mgmt status` shows the program. Service repairs are not delayed while apt is only downloading or
+prompting.",
     watches: "\
-Watches the package database, with `newest` also the package lists and the sources of apt, and with PackageKit its
-signals. A refresh does nothing.
+Watches the package database and, with PackageKit, its signals. With `newest`, also watches the package lists and
+apt's sources. A refresh does nothing.
 
-With apt, a package is reinstalled if a systemd unit that belongs to it was deleted. Other deleted files are not
-detected.",
-    undo: "To return to an earlier version of a package, write that version into `state`.",
+With apt, a package is reinstalled if one of its systemd units is deleted. Other deleted files are not detected.",
+    undo: "To downgrade a package, put the earlier version in `state`.",
     example: "\
 resources:
   pkg:
@@ -150,23 +152,34 @@ resources:
             "state",
             ParamType::Text,
             "installed",
-            "`installed` (any version), `uninstalled`, `purged`, `newest`, or an exact version, also an older one.",
+            "`installed` (any version), `uninstalled`, `purged`, `newest` (latest), or an exact version, which may be \
+             a downgrade.",
         ),
         field(
             "provider",
             ParamType::Choice(&["auto", "apt", "dnf", "packagekit"]),
             "auto",
-            "The package tool. `auto` is that of the distribution, or PackageKit if that tool is not supported.",
+            "The package manager. `auto` uses the distribution's own if supported, and otherwise PackageKit.",
         ),
         field("hold", ParamType::Bool, "not managed", "Whether the package is on hold, as with `apt-mark hold`."),
-        field("recommends", ParamType::Bool, "as the host is configured", "Whether the packages that it recommends are installed with it."),
+        field("recommends", ParamType::Bool, "the host's setting", "Whether to also install recommended packages."),
         field("source", ParamType::Path, "", "A .deb or .rpm file to install."),
-        field("url", ParamType::Text, "", "The address of such a file: http or https."),
-        field("sha256", ParamType::Text, "", "The checksum of that file. Required with `url`."),
-        field("debconf", ParamType::TextMap, "", "Answers by the name of their question, each as `TYPE VALUE`. The types are string, boolean, select, \
-             multiselect, note and password."),
-        field("reconfigure", ParamType::Bool, "false", "Run `dpkg-reconfigure` when the installed package has other answers than `debconf`. That may restart its \
-             service, and replace its configuration."),
+        field("url", ParamType::Text, "", "The HTTP or HTTPS URL of a .deb or .rpm file."),
+        field("sha256", ParamType::Text, "", "The package file's checksum. Required with `url`."),
+        field(
+            "debconf",
+            ParamType::TextMap,
+            "",
+            "Maps debconf questions to answers, written as `TYPE VALUE`. The types are string, boolean, select, \
+             multiselect, note and password.",
+        ),
+        field(
+            "reconfigure",
+            ParamType::Bool,
+            "false",
+            "Run `dpkg-reconfigure` if the installed package's answers differ from `debconf`. This may restart its \
+             service and replace its configuration.",
+        ),
     ],
     rare_fields: &["provider", "source", "url", "sha256", "debconf", "reconfigure"],
     build,

@@ -46,70 +46,69 @@ pub static INFO: KindInfo = KindInfo {
     traits: KindTraits { is_refreshable: true, subject: Subject::Unit, is_merged: true, ..KindTraits::RESTORED },
     summary: "manages a service or another systemd unit: running or stopped, enabled or disabled",
     notes: "\
-The name of the resource is the name of the unit. `nginx` stands for `nginx.service`; other types need their suffix
-(`fstrim.timer`, `getty@tty1.service`). Parameters that are not given are not managed. A unit and its alias (`ssh` and
-`sshd`) may both be in a graph, but only in the same state.
+The resource name is the unit name. `nginx` means `nginx.service`. Other unit types need their suffix
+(`fstrim.timer`), and templates need an instance (`getty@tty1.service`). Parameters that you omit are not managed. An
+alias refers to its unit, so a graph may declare both `ssh` and `sshd` only with the same state.
 
 ## Starting and stopping
 
-Changes are requested from systemd over D-Bus, and the resulting job is waited for. A unit that is already being
-started or stopped is waited for, too. A failed unit counts as stopped. If a start fails, the error contains the reason
-from systemd and the last lines of the unit's journal; the start is retried after the next change, or later. A start
-that hangs is cancelled after `meta.timeout`, or by the second ^C or SIGTERM to mgmt. `mgmt apply` checks a service
-again one second after its start, and reports it as failed if it has ended.
+mgmt calls systemd over D-Bus and waits for the job, or for a start or stop already in progress. A failed unit counts
+as stopped. If a start fails, the error includes systemd's reason and the unit's last journal lines, and mgmt retries
+after the next change or a delay. A hung start is cancelled after `meta.timeout`, or when mgmt gets a second Ctrl-C or
+SIGTERM. `mgmt apply` rechecks a service one second after starting it, and reports a failure if it has exited.
 
-A service that systemd restarts counts as failed after three failures within a minute. For `mgmt apply`, one failure
-within five seconds after such a restart is enough.
+A service in a systemd restart loop counts as failed after three failures within a minute. For `mgmt apply`, one
+failure within five seconds of an automatic restart is enough.
 
-A socket, timer or path unit can start a stopped unit again. The log names such a unit if it is active: stop that unit
-too.
+An active socket, timer or path unit can restart a stopped service. The log reports these units, so that you can stop
+them too.
 
-## Unit files
+## Reloading and restarting
 
-If the unit's file on disk has changed, systemd first reloads its unit files. That alone does not restart a
-running unit. Services that are due together share one reload, also after they are enabled, disabled or masked.
+When another resource changes and notifies the service (a refresh), mgmt reloads the unit, or restarts it if it does
+not support reloading. Units that are stopped or were just started are not refreshed. If a service ignores some
+settings on reload, set `refresh: restart` or `refreshcmd`.
 
-Starting or enabling a unit fails if its file is missing, unusable or masked, and works as soon as that is repaired.
-Before a unit counts as missing, systemd reloads once, so that a generator can make it, as podman does from a quadlet.
-A masked unit that already runs satisfies `state: running`. Stopping and disabling such units is no error. An alias
-stands for the unit behind it. A template needs an instance name.
+A reload cannot change a process's environment, so a refresh also restarts the unit if its unit file or an
+`EnvironmentFile` changed since it started. mgmt warns if `refresh: reload` or `refreshcmd` leaves the old environment
+in effect.
+
+## Unit files and daemon-reload
+
+A service automatically waits for the resources that provide its unit file, drop-ins and package. If the unit file
+changed, mgmt performs a daemon-reload first, which alone does not restart the unit. Services that are due together
+share one daemon-reload, including after enabling, disabling or masking.
+
+While a unit is missing, invalid or masked, starting or enabling it fails, but stopping or disabling it succeeds. The
+resource recovers as soon as the unit is fixed. Before reporting a missing unit, mgmt reloads systemd once so that
+generators, such as podman's Quadlet, can create it. A masked unit that is already running satisfies `state: running`.
 
 ## Enabling and masking
 
-`startup: masked` masks the unit, also one that is not installed yet, so that nothing can start it. A running unit keeps
-running without `state: stopped`. A unit whose file is in /etc/systemd/system cannot be masked. No value of `startup`
-removes a mask: use `systemctl unmask`.
+`startup: masked` prevents a unit from starting, even before it is installed. Add `state: stopped` to stop it too. A
+unit whose file is in /etc/systemd/system cannot be masked. No `startup` value removes a mask: use `systemctl unmask`.
 
-A unit without an install section (static, generated, transient) can be started but not enabled. That is logged once
-and is no failure. A generated unit starts at boot if the file that it is made from has `WantedBy=` in `[Install]`. An
-indirect or linked unit is enabled as far as systemd allows. A script in `/etc/init.d` is enabled and disabled as with
-`systemctl`. Other generated units cannot be disabled: mask them instead.
+A unit without an install section (static, generated or transient) can be started but not enabled. mgmt logs this once
+and does not fail. A generated unit starts at boot if its source file has `WantedBy=` in `[Install]`. Indirect and
+linked units are enabled as far as systemd allows. `/etc/init.d` scripts are enabled and disabled as with `systemctl`.
+Other generated units cannot be disabled: mask them instead.
 
-## Retiring a service
+## Removing a service
 
-Give it `state: stopped` and `startup: disabled`, and give its files and its user `state: absent`. It is stopped and
-disabled before its unit file and drop-ins go, and before what these name: user, group, environment files, working
-directory, and the paths in its commands. If the stop fails, the files stay.
+Set `state: stopped` and `startup: disabled` on the service, and `state: absent` on its files and user. mgmt stops and
+disables the service first. This ordering covers the unit file, the drop-ins and what they refer to: user, group,
+environment files, working directory and paths in commands. If the stop fails, the files are kept.
 
 ## Limits
 
-While a program changes packages, and during a shutdown, repairs and refreshes wait.
-
-On a host without systemd as its init process, the resource fails.",
+Repairs and refreshes are postponed during package operations and shutdown. The resource fails unless systemd is the
+host's init system.",
     watches: "\
-Watches the unit in systemd, its file, its drop-ins, and the links that enable it. The unit waits for the files of the
-graph that are its unit file or drop-ins, and for the package that ships it. While the connection to systemd is lost,
-a warning is logged; all units are checked again when it is back.
-
-A refresh (a notify edge whose source changed) reloads the unit if it supports that, and restarts it otherwise. It
-also restarts it if its unit file or an `EnvironmentFile` has changed since its start, because no reload changes the
-environment of a process. If `refresh: reload` or `refreshcmd` leaves the old environment in force, that is a warning.
-
-Some services ignore a part of their configuration in a reload: use `refresh: restart` for them, or give a command in
-`refreshcmd`. A stopped unit is left alone, and a unit that has just been started is not refreshed.",
+Watches the unit's state, file and drop-ins, and the links that enable it. If the connection to systemd is lost, mgmt
+warns, and rechecks all units after reconnecting. A refresh reloads or restarts the unit.",
     undo: "\
-A deploy that goes back restores whether the unit runs, and whether it is enabled or masked. A unit that the deploy
-has refreshed is reloaded or restarted with its old files.",
+A rollback restores whether the unit is running, enabled or masked. If the deploy refreshed the unit, it is reloaded
+or restarted with its old files.",
     example: "\
 resources:
   file:
@@ -134,29 +133,24 @@ resources:
             "startup",
             ParamType::Choice(&["enabled", "disabled", "masked", "undefined"]),
             "undefined (not managed)",
-            "Whether the unit starts at boot, or together with the units that its install section names. `masked` \
-             prevents every start.",
+            "Whether the unit starts at boot, or with the units listed in its install section. `masked` prevents any \
+             start.",
         ),
         field(
             "refresh",
             ParamType::Choice(&["reload", "restart"]),
             "reload if possible, or else restart",
-            "What a notify edge does to the running unit. `reload` fails if the unit does not support it.",
+            "What to do when notified. `reload` fails if the unit does not support it.",
         ),
         field(
             "refreshcmd",
             ParamType::Text,
             "",
-            "A command that a notify edge runs instead of a reload or restart, if the unit runs. It runs with /bin/sh, \
+            "A command to run instead of a reload or restart when the running unit is notified. Runs with /bin/sh, \
              for at most five minutes. Not allowed with `refresh`.",
         ),
         SERVICE_CHECK,
-        field(
-            "session",
-            ParamType::Bool,
-            "false",
-            "Manage a unit of the user that mgmt runs as, instead of a system unit.",
-        ),
+        field("session", ParamType::Bool, "false", "Manage a user unit (`systemctl --user`) of the agent's user."),
     ],
     rare_fields: &["refreshcmd", "session"],
     build,

@@ -47,26 +47,24 @@ pub static INFO: KindInfo = KindInfo {
     traits: KindTraits { identity: Identity::Parameter("key"), ..KindTraits::RESTORED },
     summary: "sets a kernel parameter, now and at boot",
     notes: "\
-Sets a parameter of the running kernel through /proc/sys. With `persist` it also writes the file
-/etc/sysctl.d/60-mgmt-KEY.conf, which sets the parameter again at boot. `persist: false` leaves an earlier file in
-place.
+Sets a kernel parameter through /proc/sys. With `persist`, mgmt also writes /etc/sysctl.d/60-mgmt-KEY.conf to set it
+at boot. `persist: false` does not remove an existing file.
 
-The parts of `key` are separated by dots, as in net.ipv4.ip_forward. Slashes allow names that contain a dot, as in
-net/ipv4/conf/eth0.5/forwarding.
+Write `key` with dots, as in `net.ipv4.ip_forward`. Use slashes if a component contains a dot, as in
+`net/ipv4/conf/eth0.5/forwarding`.
 
-Values are compared word by word, so the number of spaces between words does not matter. If the kernel stores another
-value than the given one, the resource fails and shows that value. It also fails if the parameter does not exist, for
-example because a kernel module is not loaded, and if /proc/sys is read-only, as in most containers.
+Differences in whitespace between words are ignored. If the kernel stores a different value, the resource fails and
+shows that value. It also fails if the parameter does not exist (for example, its kernel module is not loaded), or if
+/proc/sys is read-only, as in most containers.
 
-With `persist`, the value has to hold at boot too. The resource sets the value, and then fails if a file that is read
-later sets another one: a file in a sysctl.d directory with a later name, or /etc/sysctl.conf. The message names the
-file and the line. Later resources run all the same.",
+With `persist`, mgmt checks whether /etc/sysctl.conf or a later sysctl.d file would override the value at boot. If so,
+the resource sets the value, then fails and reports the conflicting file and line. Dependent resources still run.",
     watches: "\
-The kernel reports no event when a parameter changes, so mgmt checks it every 30 seconds. `poll` in `meta` sets
-another interval. The file in /etc/sysctl.d is watched. A refresh does nothing.",
+Kernel parameters cannot be watched, so mgmt polls them every 30 seconds. `meta.poll` changes the interval. The file
+in /etc/sysctl.d is watched. A refresh does nothing.",
     undo: "\
-A deploy that goes back restores the value in the kernel and the file in /etc/sysctl.d. `mgmt undo PATH` brings back
-an earlier version of the file.",
+A rollback restores the kernel's value and the file in /etc/sysctl.d. `mgmt undo PATH` restores an earlier version of
+the file.",
     example: "\
 resources:
   sysctl:
@@ -85,9 +83,9 @@ resources:
             "the name of the resource",
             "The name of the parameter, such as net.ipv4.ip_forward.",
         ),
-        field("value", ParamType::Text, "", "Required. The wanted value, in one line."),
+        field("value", ParamType::Text, "", "Required. The value, on one line."),
         field("persist", ParamType::Bool, "true", "Set the parameter at boot too."),
-        field("runtime", ParamType::Bool, "true", "Set the parameter of the running kernel too."),
+        field("runtime", ParamType::Bool, "true", "Set the parameter in the running kernel."),
     ],
     rare_fields: &["runtime"],
     build,

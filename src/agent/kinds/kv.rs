@@ -58,24 +58,24 @@ pub static INFO: KindInfo = KindInfo {
         foreign_fields: &["value"],
         ..KindTraits::RESTORED
     },
-    summary: "writes a key that all hosts of the mesh share",
+    summary: "sets a key in the mesh's shared key-value store",
     notes: "\
-The key has this value on all hosts. It is written if it differs, and again as soon as another writer has changed it.
-If two hosts want different values for a key, they overwrite each other again and again; this is reported as
-contested.
+Sets a key that all hosts can read, and restores the value as soon as someone changes it. If two hosts declare
+different values, they keep overwriting each other, and the resource is reported as contested (flapping).
 
-With `skiplessthan`, the key is a whole number that is only ever raised, even if several hosts raise it at once. With
-`mapped`, it is this host's entry in the map `key`; every host may write its own entry. Other keys can be written by
-admins, and by hosts with a permission: `mgmt cluster allow HOSTS PREFIX`. A refused write is repeated when the
-permissions change.
+With `skiplessthan`, the value is an integer that only increases, even with concurrent writers.
 
-With `while_healthy`, an entry in a map exists only while the mesh hears this host and no resource before it fails.
-The entry is gone within 15 seconds after the host falls silent or such a resource fails, and returns by itself. A
-restart of the agent within 10 seconds, a new leader and a lost quorum withdraw nothing. A `wait` counts as soon as
-its condition does not hold, whatever its `timeout`. A host withdraws its entries before the kind `reboot` reboots it.
+With `mapped`, the resource sets this host's entry in the map called `key`. Every host may write its own entry. Other
+keys are writable by admins, and by hosts that you authorize with `mgmt cluster allow HOSTS PREFIX`. A denied write is
+retried when permissions change.
 
-A graph with such a resource needs a mesh. Until this host is a member, the resource and those after it wait. Without
-a quorum, writes fail; they are repeated as soon as there is a quorum.",
+With `while_healthy`, the map entry is withdrawn within 15 seconds if the host becomes unreachable or one of the
+resource's dependencies fails. The entry returns automatically on recovery. A `wait` dependency counts as failed as
+soon as its test fails, regardless of `timeout`. Entries are also withdrawn before a `reboot` resource reboots the
+host. They survive leader changes, quorum loss, and agent restarts of up to 10 seconds.
+
+`kv` requires a mesh. The resource and its dependents wait until the host has joined. Without a quorum, writes fail,
+and are retried as soon as the quorum returns.",
     watches: "Watches the key in this host's copy of the store, without polling. A refresh does nothing.",
     undo: "",
     example: "\
@@ -91,14 +91,14 @@ resources:
 ",
     fields: &[
         field("key", ParamType::Text, "the name", "The key, as in `mgmt kv get`; with `mapped`, the name of the map."),
-        field("value", ParamType::Text, "", "The value, at most 256 KiB. Without it, the key is deleted."),
+        field("value", ParamType::Text, "", "The value, at most 256 KiB. If omitted, the key is deleted."),
         field("skiplessthan", ParamType::Bool, "false", "Only raise the number: an equal or higher value is kept."),
         field("mapped", ParamType::Bool, "false", "Write this host's entry in a map instead of a shared key."),
         field(
             "while_healthy",
             ParamType::Bool,
             "false",
-            "With `mapped`: withdraw the entry while this host is dead or a resource before it fails.",
+            "With `mapped`: withdraw the entry while this host is down or a dependency is failing.",
         ),
     ],
     rare_fields: &["skiplessthan"],

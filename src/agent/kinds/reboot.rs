@@ -44,31 +44,40 @@ pub(super) static INFO: KindInfo = KindInfo {
         sharing: Sharing::Never,
         ..KindTraits::RESTORED
     },
-    summary: "reboots the host when something asks for it, one host of the mesh at a time",
+    summary: "reboots the host when required, one host at a time in a mesh",
     notes: "\
-A notify edge, or a file of `if_exists`, asks for a reboot. The resource notes that in /run/mgmt-reboot-requested, which
-is its whole change: resources after it run before the reboot. Any reboot fulfils all requests. To withdraw them, remove
-the files of `if_exists`, and then that file. A graph has at most one such resource.
+Requests a reboot when the resource is notified or a file in `if_exists` exists. The resource only records the request
+in /run/mgmt-reboot-requested, so dependent resources run before the reboot. Any reboot satisfies all requests. To
+cancel, delete the `if_exists` files, then the request file. A graph can have only one `reboot` resource.
 
-A running agent asks for no reboot when it only undoes a change by hand, such as a `chmod` of a file. That also holds
-through the commands which this repair notifies. Where it cannot know that the state is the old one, it does ask: in the
-first run after its start, for contents from a `source`, for removed files, for packages, and for script kinds.
+Reverting a manual change, such as a `chmod`, does not request a reboot, even through commands that the repair
+notifies. The exceptions are cases where the agent cannot know that it restored the previous state: its first run
+after starting, contents from a `source`, removed files, packages and script kinds.
 
-Only the service (`mgmt setup`) reboots, because no other agent starts again after the boot. `mgmt apply` and `mgmt
-run` note the request and warn. The service runs `systemctl reboot` once the window is open, all resources are right,
-no pause is in force, no version is on trial, no package tool or `mgmt apply` is at work, and the host has its turn.
-Until then, `mgmt status` has a warning with the reason. With `noop` it never reboots. A failed `pkg_lists` or
-`pkg_source` holds no reboot back, unless it blocks another resource.
+## When the host reboots
 
-In a mesh, a host keeps its turn until it is back and all its resources are right again, including each `wait`. The
-turn never expires, so a host that stays away stops the others. `mgmt locks` shows it, and `mgmt locks --break NAME
---holder HOST --force` frees it. No turn begins without a quorum, or while `mgmt lock NAME` or a resource holds the
-semaphore. A turn blocks neither `mgmt lock` nor such a resource. A host without a mesh needs no turn.
+Only the agent installed by `mgmt setup` reboots, because only that agent starts again afterwards. `mgmt apply` and
+`mgmt run` record the request and warn. With `noop`, the host never reboots.
 
-A request that appears during the return from such a reboot, or in the `cooldown` after it, would probably appear after
-each boot. It causes a warning and no reboot, until it is withdrawn or you reboot by hand.",
-    watches: "Watches the files of `if_exists` and /run/mgmt-reboot-requested. A refresh asks for a reboot.",
-    undo: "A deploy that goes back withdraws the request that its notify edge has made.",
+The agent runs `systemctl reboot` once the window is open, all resources are OK, and it is the host's turn. It also
+waits for any pause, deploy verification, package manager or `mgmt apply` to finish. `mgmt status` shows the reason
+for waiting. A failed `pkg_lists` or `pkg_source` delays the reboot only if it blocks another resource.
+
+## Rolling reboots
+
+In a mesh, hosts take turns. A host keeps its turn until it is back up and all its resources, including `wait` checks,
+are OK. Turns never expire, so a host that stays down blocks the others. Find the host with `mgmt locks`, and release
+its turn with `mgmt locks --break NAME --holder HOST --force`.
+
+A turn cannot start without a quorum, or while `mgmt lock NAME` or a resource holds the semaphore. A turn in progress
+does not block those locks. Standalone hosts need no turn.
+
+## Reboot loop protection
+
+A request made while the host recovers from an automatic reboot, or during the following `cooldown`, would probably
+recur on every boot. mgmt warns instead of rebooting, until you cancel the request or reboot manually.",
+    watches: "Watches the `if_exists` files and /run/mgmt-reboot-requested. A refresh requests a reboot.",
+    undo: "A rollback cancels a request that the deploy made through `notify`.",
     example: "\
 resources:
   file:
@@ -87,26 +96,27 @@ resources:
             "if_exists",
             ParamType::Paths,
             DEFAULT_MARKER,
-            "Files that ask for a reboot. With `[]`, only notify edges do.",
+            "Files whose presence requests a reboot. With `[]`, only notifications do.",
         ),
         field(
             "window",
             ParamType::Texts,
             "any time",
-            "The local times in which a reboot may begin, such as `02:00-04:00` or `Mon-Fri 22:00-02:00`.",
+            "Maintenance windows in which a reboot may start, in local time, such as `02:00-04:00` or `Mon-Fri \
+             22:00-02:00`.",
         ),
         field(
             "sema",
             ParamType::Text,
             "`cluster/reboot`, if the host is in a mesh",
-            "The semaphore of the hosts that take turns: `cluster/NAME`, or `cluster/NAME:COUNT` for several at a time. \
-             With it, the graph needs a mesh.",
+            "The semaphore that hosts use to take turns: `cluster/NAME`, or `cluster/NAME:COUNT` for several at a \
+             time. Requires a mesh.",
         ),
         field(
             "cooldown",
             ParamType::Seconds,
             "600",
-            "For this many seconds after its return, a request counts as a loop.",
+            "How long after the host recovers a new request counts as a reboot loop.",
         ),
     ],
     rare_fields: &["cooldown"],

@@ -24,37 +24,39 @@ pub(crate) static INFO: KindInfo = KindInfo {
         private_fields: &["source"],
         ..KindTraits::RESTORED
     },
-    summary: "unpacks an archive into a directory",
+    summary: "extracts a tar or zip archive into a directory",
     notes: "\
-Unpacks an archive that is on this machine, for example one that a `download` has fetched. Tar archives (plain, or
-compressed with gzip, xz or zstd) and zip archives are supported. bzip2, sparse files and single compressed files are
-not. The format is detected from the first bytes, not from the name.
+Extracts a local archive; use `download` to fetch it first. Zip and tar (plain, gzip, xz or zstd) are supported, and
+are detected by content, not by file name. bzip2, sparse files and single compressed files are not supported.
 
-The archive is unpacked once. It is unpacked again when its contents change, when `strip`, `owner`, `group` or `setuid`
-change, and when the directory, or the path that `creates` names in it, is missing. Changes to other files in the
-directory are not detected. If the archive is deleted later, the directory stays as it is. A missing archive is a
-failure if `sha256`, or else its file name, is not that of the unpacked one.
+mgmt extracts the archive again if its contents, `strip`, `owner`, `group` or `setuid` change, or if the directory or
+the `creates` path is missing. Changes to other extracted files are not detected. You can delete the archive
+afterwards: the resource stays OK while `sha256` (or, without it, the file name) matches what was extracted.
 
-The directory belongs to this resource. A new version is unpacked beside it, synced to disk, and swapped in by one
-atomic rename. The old directory is then removed, with every file that was changed or added in it: keep data that has to
-survive somewhere else. The plan and the log name such files, as far as their times tell.
-A directory with files that did not come from an archive is replaced only with `force`. The file
-`.mgmt-archive` in the directory records what was unpacked.
+Permissions and modification times come from the archive. Zip timestamps without a time zone are read as UTC.
 
-The old directory also stays if the new version would lose files because of `strip`, lacks what `creates` names, or has
-no members. The resource then fails and names the cause.
+## Upgrades replace the whole directory
 
-The permission bits and modification times come from the archive. Most zip archives contain local times of an unknown
-place, which are taken as UTC. The owner is the user that mgmt runs as, unless `owner` and `group` are given.
+Keep your data outside the directory. mgmt extracts a new version next to the old one, syncs it to disk and swaps the
+two atomically. It then deletes the old directory, including files that you added or edited. The plan and the log list
+those files, judging by their timestamps.
 
-If one member is unsafe, nothing is unpacked, and the error names the member. Unsafe are absolute paths and paths with
-`..`, symbolic links that could lead out of the directory, devices, pipes, and set-user-id and set-group-id bits without
-`setuid`. Limits: 4096 bytes a path, 150 directories deep, 2,000,000 members, and `bytes_max` for the unpacked size.",
+Replacing a non-empty directory that did not come from an archive requires `force`. mgmt records what it extracted in
+the directory's `.mgmt-archive` file.
+
+The resource fails and keeps the old directory if the new archive is empty, lacks the `creates` path, or would lose
+files because of `strip`.
+
+## Unsafe archives and limits
+
+If any entry is unsafe, mgmt reports it and extracts nothing. Unsafe entries are absolute paths, paths with `..`,
+symlinks that could lead out of the directory, devices, pipes, and setuid or setgid bits without `setuid`. The limits
+are 4096 bytes per path, 150 directory levels, 2,000,000 entries, and `bytes_max`.",
     watches: "Watches the archive, the directory, and the path in `creates`. A refresh does nothing.",
     undo: "\
-A deploy that goes back restores the earlier directory. `mgmt undo PATH` brings back its files, and leaves those that
-only the new archive has. Undo keeps all of the directory or nothing: nothing if the resource is `sensitive`, or if the
-directory exceeds the limits of undo, by default 1 MiB for each file.",
+A rollback restores the previous directory. `mgmt undo PATH` restores the previous files, but leaves files that only
+the new archive contains. No part of the directory is backed up if the resource is `sensitive` or exceeds the undo
+limits (by default 1 MiB per file).",
     example: "\
 resources:
   download:
@@ -75,51 +77,41 @@ resources:
 };
 
 static FIELDS: &[ParamInfo] = &[
-    field("source", ParamType::Path, "", "The archive, a file on this machine."),
+    field("source", ParamType::Path, "", "The archive file on this host."),
     field(
         "path",
         ParamType::Path,
-        "the name, if that is absolute",
-        "The directory to unpack into. Its parent directory has to exist.",
+        "the name, if an absolute path",
+        "The destination directory. Its parent must exist.",
     ),
+    field("sha256", ParamType::Text, "any", "The expected SHA-256 checksum. On a mismatch, nothing is extracted."),
     field(
-        "sha256",
+        "creates",
         ParamType::Text,
-        "any",
-        "The expected SHA-256 checksum. An archive with another one is not unpacked.",
+        "",
+        "A path relative to the directory. If it is missing, mgmt extracts the archive again.",
     ),
-    field("creates", ParamType::Text, "", "A relative path in the directory. If it is missing, mgmt unpacks again."),
     field(
         "strip",
         ParamType::Count,
         "0",
-        "Remove this many leading names from each path, at most 100. Files with no name left are an error.",
+        "Remove this many leading path components, at most 100. A file with no components left is an error.",
     ),
-    field("drop", ParamType::Bool, "false", "Leave out files with no name left after `strip`."),
-    field(
-        "owner",
-        ParamType::Text,
-        "the user that mgmt runs as",
-        "The owner of all unpacked files, by name or number.",
-    ),
-    field(
-        "group",
-        ParamType::Text,
-        "the group that mgmt runs as",
-        "The group of all unpacked files, by name or number.",
-    ),
-    field("setuid", ParamType::Bool, "false", "Allow set-user-id and set-group-id bits. Otherwise they are refused."),
+    field("drop", ParamType::Bool, "false", "Skip files with no path components left after `strip`."),
+    field("owner", ParamType::Text, "the agent's user", "The owner of all extracted files, by name or UID."),
+    field("group", ParamType::Text, "the agent's group", "The group of all extracted files, by name or GID."),
+    field("setuid", ParamType::Bool, "false", "Allow setuid and setgid bits."),
     field(
         "force",
         ParamType::Bool,
         "false",
-        "Replace a directory with files that did not come from an archive. Deletes these files.",
+        "Replace a directory that did not come from an archive, deleting its files.",
     ),
     field(
         "bytes_max",
         ParamType::Count,
-        "1 GiB, or 100 times the size of the archive if that is more",
-        "The limit for the total unpacked size, in bytes.",
+        "1 GiB or 100 times the archive's size, whichever is larger",
+        "The maximum total extracted size, in bytes.",
     ),
 ];
 

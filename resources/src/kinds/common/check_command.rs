@@ -13,16 +13,16 @@ pub(crate) const FILE_CHECK: ParamInfo = field(
     "check",
     ParamType::Text,
     "",
-    "A command that must accept a new version before it replaces the old one, such as `visudo -cf %`. `%` is the new \
-     version, a hidden file in the same directory; `%%` is a percent sign. It runs without a shell, for at most a minute.",
+    "A command that validates the new file before it is installed, such as `visudo -cf %`. `%` is a hidden temporary \
+     file in the same directory; `%%` is a percent sign. Runs without a shell, for at most a minute.",
 );
 /// The parameter for `svc`.
 pub(crate) const SERVICE_CHECK: ParamInfo = field(
     "check",
     ParamType::Text,
     "",
-    "A command that must succeed before each start, reload or restart, such as `nginx -t`. Otherwise the unit is left \
-     as it is. It runs without a shell, for at most a minute.",
+    "A validation command to run before each start, reload or restart, such as `nginx -t`. If it fails, the unit is \
+     not touched. Runs without a shell, for at most a minute.",
 );
 
 /// Characters of the command's output that a failure shows.

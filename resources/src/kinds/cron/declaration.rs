@@ -34,56 +34,53 @@ pub static INFO: KindInfo = KindInfo {
     traits: KindTraits::RESTORED,
     summary: "runs a command on a schedule, with a systemd timer or in a crontab",
     notes: "\
-Runs `cmd` at the times in `schedule`, like a crontab: with /bin/sh, in the home directory of the user, and with HOME,
-LOGNAME, USER and SHELL. Only PATH is longer: it also has the sbin directories and those in /usr/local.
+By default, mgmt writes `mgmt-NAME.timer` and `mgmt-NAME.service` to /etc/systemd/system, then enables and starts the
+timer. The resource name may contain letters, digits, `-`, `_`, `.` and `:`. Hosts without systemd need `crontab:
+true`.
 
-mgmt writes a systemd timer, `mgmt-NAME.timer`, and the service that it starts, `mgmt-NAME.service`, into
-/etc/systemd/system. It enables and starts the timer. The name of the resource can have letters, digits, `-`, `_`, `.`
-and `:`.
+As with cron, `cmd` runs under /bin/sh in the user's home directory, with HOME, LOGNAME, USER and SHELL set. PATH
+additionally includes the sbin and /usr/local directories.
 
-`schedule` is a calendar event of systemd.time(7), such as `Mon..Fri 22:30` or `hourly`. The five fields of a crontab
-line, such as `*/15 8-18 * * mon-fri`, are accepted as well, and so are `@yearly`, `@monthly`, `@weekly`, `@daily`,
-`@hourly` and `@reboot`, which runs once after each boot. If a crontab line restricts both the day of the month and the
-day of the week, the command runs on days that match either, as with cron.
+Runs never overlap. `journalctl -u mgmt-NAME` shows the output, and `systemctl list-timers` shows the next run.
+`state: absent` stops the timer and removes both units, but lets a running command finish.
 
-A command with `\\%` is read as in a crontab: `\\%` is a percent sign, the first `%` without a backslash ends the command,
-and the text after it is the standard input, where each further `%` starts a new line. In a command without `\\%`, a
-percent sign is only itself, as in `date +%F`.
+## Schedule syntax
 
-When the clock goes forward, runs in the skipped hour are left out; cron would make them up afterwards. When it goes
-back, the repeated hour counts once; cron would run jobs with a `*` as the hour or minute in both. `mgmt plan` names the
-runs that this concerns.
+`schedule` accepts five crontab fields (`*/15 8-18 * * mon-fri`), a systemd.time(7) calendar event (`Mon..Fri 22:30`,
+`hourly`), or one of `@yearly`, `@monthly`, `@weekly`, `@daily`, `@hourly` and `@reboot` (once per boot). If crontab
+fields restrict both the day of the month and the weekday, the job runs when either matches, as in cron.
 
-The command never runs twice at the same time. `journalctl -u mgmt-NAME` shows its output, and `systemctl list-timers`
-the next run.
+Timers handle daylight saving time differently from cron. Runs in the skipped hour are dropped, whereas cron catches
+up. The repeated hour counts once, whereas cron repeats jobs whose hour or minute is `*`. `mgmt plan` lists the
+affected runs.
 
-With `state: absent` the timer is stopped and both units are removed; a command that is running ends normally.
+## Percent signs
 
-Without systemd the resource fails, unless it has `crontab: true`.
+A percent sign is normally literal, so `date +%F` works. If the command contains `\\%`, crontab rules apply instead:
+`\\%` is a percent sign, and the first unescaped `%` ends the command. The rest is standard input, in which each `%`
+is a newline.
 
 ## Jobs in a crontab
 
-With `crontab: true`, the job is an entry in the crontab of `user` instead, and cron runs it. The entry is the `marker`
-line, the lines of `crontab_env`, and a line with `schedule` and `cmd` as they are given. So `schedule` has to be five
-fields or a word with `@`, and a percent sign in `cmd` needs a backslash. The name of the resource can be any one line.
+With `crontab: true`, mgmt uses the `crontab` command to add the job to the user's crontab. The entry consists of the
+`marker` line, the `crontab_env` lines, and a line with `schedule` and `cmd` exactly as written. `schedule` must
+therefore use crontab syntax, and percent signs need a backslash. The resource name can be any single line.
 
-An existing entry is its marker, the `NAME=value` lines below it, and the job directly below those. All other lines
-stay. A line with the same schedule and command that has no marker is adopted: it gets the marker, and with
-`crontab_env` it moves to the end.
+mgmt manages the marker, the `NAME=value` lines below it, and the job directly below those. Other lines are preserved.
+An unmarked job with the same schedule and command is adopted: it gets the marker and, with `crontab_env`, moves to
+the end.
 
-If you delete the job by hand, delete its marker too. A running agent keeps the next job if both its schedule and its
-command differ. Otherwise that job counts as the entry and is replaced: the plan and the log name it, and `mgmt undo`
-has the earlier crontab.
+If you delete the job by hand, delete its marker too, or mgmt may mistake the next job for its own and replace it.
+Only a running agent avoids this, and only if both schedule and command differ. The plan and the log show the replaced
+job.
 
-The program `crontab` reads and writes the table. When `crontab`, `marker` or `user` changes, the former
-timer or entry stays until it is pruned.",
+If you change `crontab`, `marker` or `user`, the old timer or entry remains until it is pruned.",
     watches: "\
-Watches both unit files, the link that enables the timer, and the state of the timer. If one of them is changed,
-removed, disabled or stopped, it is restored. With `crontab: true`, the file of the crontab below /var/spool/cron is
-watched instead. A refresh does nothing.",
+Watches both unit files, and whether the timer is enabled and running. With `crontab: true`, watches the crontab under
+/var/spool/cron instead. A refresh does nothing.",
     undo: "\
-A deploy that goes back restores the timer or the crontab. The effects of a job that has run stay. `mgmt undo PATH`
-brings back an earlier unit file or crontab.",
+A rollback restores the timer or crontab, but does not undo what the job did. `mgmt undo PATH` restores an earlier
+unit file or crontab.",
     example: "\
 resources:
   cron:
@@ -103,11 +100,11 @@ static FIELDS: &[ParamInfo] = &[
         "schedule",
         ParamType::Text,
         "",
-        "Required. When to run: a calendar event of systemd, a crontab schedule, or a word such as `@daily`.",
+        "Required. When to run: a crontab schedule, a systemd calendar event, or a shortcut such as `@daily`.",
     ),
     field("cmd", ParamType::Text, "", "Required. The command, run by /bin/sh."),
-    field("stdin", ParamType::Text, "", "The text that the command gets as its standard input."),
-    field("user", ParamType::Text, "root", "The user that runs the command. It has to exist."),
+    field("stdin", ParamType::Text, "", "The command's standard input."),
+    field("user", ParamType::Text, "root", "The user to run the command as. Must exist."),
     field(
         "persistent",
         ParamType::Bool,
@@ -118,28 +115,27 @@ static FIELDS: &[ParamInfo] = &[
         "delay",
         ParamType::Seconds,
         "0",
-        "Delay each run by a random time up to this many seconds, so that not all machines start at once.",
+        "The maximum random delay (splay) for each run, so that hosts do not all start together.",
     ),
     field(
         "accuracy",
         ParamType::Seconds,
         "1",
-        "How late a run may start, in seconds. systemd combines timers within it.",
+        "How late a run may start. systemd coalesces timers within this window.",
     ),
     field("state", ParamType::Choice(&["exists", "absent"]), "exists", "Whether the timer or the entry exists."),
     field(
         "crontab",
         ParamType::Bool,
         "false",
-        "Keep the job in the crontab of `user` instead of a timer. Not allowed with `stdin`, `persistent`, `delay` or \
-         `accuracy`.",
+        "Use the user's crontab instead of a timer. Not allowed with `stdin`, `persistent`, `delay` or `accuracy`.",
     ),
     field("marker", ParamType::Text, "# mgmt NAME", "With `crontab`: the comment line that starts the entry."),
     field(
         "crontab_env",
         ParamType::Texts,
         "",
-        "With `crontab`: lines such as `MAILTO=ops` above the job. cron applies them to all later jobs of the crontab, too.",
+        "With `crontab`: lines such as `MAILTO=ops` above the job. cron applies them to all later jobs too.",
     ),
 ];
 

@@ -35,57 +35,65 @@ pub static INFO: KindInfo = KindInfo {
     },
     summary: "runs a command",
     notes: "\
-Runs `cmd` once in each `apply` or `run`, and under the service once after each boot.
-It runs again when you edit its parameters, and
-on every event: a change in `watchfiles` or `mtimes`, a line from
-`watchcmd`, a tick of a timer before it, or a refresh (a notify edge whose source changed). The guards `creates`,
-`ifcmd` and `nifcmd` can prevent a run, also after a refresh. They do not apply if a file in `mtimes` is newer than at
-the last success, or, before any success, than when a guard first prevented the run.
-With `refreshonly`, only a refresh causes a run. The log names a guard that has stopped a refresh.
+Runs `cmd` once per `mgmt apply` or `mgmt run`, or once per boot when mgmt runs as a service. The command runs again
+when you edit its parameters, a file in `watchfiles` or `mtimes` changes, `watchcmd` prints a line, a preceding
+`timer` ticks, or another resource notifies it (a refresh).
 
-With `refreshcmd`, a refresh runs that command instead of `cmd`, under the same guards. If `cmd` is due anyway, as in
-the first run without `refreshonly`, `cmd` runs first and `refreshcmd` after it. `donecmd` follows once, at the end.
+## Making a command idempotent
 
-## A command that fails
+Add a guard to skip the command when its work is already done: `creates: /opt/app/bin`, `ifcmd` (like Puppet's
+`onlyif`) or `nifcmd` (like `unless`). Guards also apply to refreshes, and the log shows which guard prevented a
+refresh.
 
-A command may make its `creates`, or satisfy its guard, and then fail. It is then unfinished: it does not run against
-its guard, and stays failed, also in later runs. Remove the path to run it again, or finish its work by hand and type
-`mgmt resume 'exec[NAME]' --accept`. Its notifications are sent then. So let a command make `creates` as its last step.
+`mtimes` overrides the guards: the command runs if a listed file is newer than it was at the last successful run.
+Until the first success, mgmt compares with the modification times it recorded when a guard first skipped the command.
+
+If mgmt crashes before recording a command's result, the command may run twice. Use a guard if that would be harmful.
+
+## Handlers
+
+With `refreshonly: true`, the command runs only when notified, like an Ansible handler.
+
+With `refreshcmd`, a refresh runs that command instead of `cmd`, under the same guards. If `cmd` is also due, as on
+the first run without `refreshonly`, the order is `cmd`, `refreshcmd`, then `donecmd` once.
+
+## Recovering from a failed command
+
+Have your command create the `creates` path as its last step. If a command satisfies its guard and then fails, the
+guard prevents a retry, and the resource stays failed in later runs. To retry, remove the path. Alternatively, finish
+the work by hand and run `mgmt resume 'exec[NAME]' --accept`, which also sends the pending notifications.
 
 ## Environment and output
 
-A command runs in its own process group, without a terminal and, unless `stdin` is given, without input. Its
-environment contains PATH, HOME, USER, LANG=C.UTF-8 and `env`, and MGMT_FENCE with the fencing token if the resource
-holds a semaphore that hosts share. The output goes to the log line by line, up to 1,000 lines or 256 KiB a run. The
-error of a failed command contains its last lines of output, and an earlier line that seems to name the cause.
+Commands run in their own process group, without a terminal. The environment contains PATH, HOME, USER, LANG=C.UTF-8
+and `env`. If the resource holds a mesh-wide semaphore, MGMT_FENCE contains the fencing token.
 
-## Stopping a command
+Output is logged line by line, up to 1,000 lines or 256 KiB per run. On failure, the error includes the last lines of
+output, and an earlier line if that looks like the cause.
 
-If mgmt stops the command, or it runs longer than `timeout`, its whole process group gets SIGTERM, and SIGKILL 10
-seconds later. Background processes of a command that ends by itself keep running and do not delay it. Redirect their
-output to a file, because the command's output is closed.
+## Timeouts and background processes
 
-With `isolate`, the command runs in a transient systemd scope, and `unit` sets properties of that scope. A stop or a
-timeout then also reaches processes that have left the process group. `donecmd` gets its own scope; guards and
-`watchcmd` run without one. `systemctl status 'mgmt-exec-*.scope'` shows the scopes. Without systemd, a warning is
-logged, and the command runs in its process group only; of `unit`, only `Nice` and `OOMScoreAdjust` apply then.
+When a command exceeds `timeout` or mgmt stops it, its process group gets SIGTERM, then SIGKILL 10 seconds later. When
+a command exits normally, its background processes keep running, and mgmt does not wait for them. Redirect their
+output to a file, because mgmt closes the command's output.
 
-If mgmt crashes after a command has ended and before its result is recorded, the command may run twice. Use a guard if
-that would do harm.",
+With `isolate`, the command runs in a transient systemd scope, so stopping it also kills processes that left the
+process group. Guards and `watchcmd` are not isolated. `systemctl status 'mgmt-exec-*.scope'` shows the scopes.
+Without systemd, mgmt warns, uses only the process group, and ignores all `unit` properties except `Nice` and
+`OOMScoreAdjust`.",
     watches: "\
 Watches `watchfiles`, `mtimes` and the output of `watchcmd`.
 
-In a graph file without `graph: NAME`, an agent watches `creates`: if the path has been gone for 3 seconds, the
-command runs again, unless it has `refreshonly`. That run waits while the resource is paused, while a program changes
-packages, during a shutdown, and while the file system of the path is not mounted. If the path keeps vanishing within
-ten minutes of the last time, the delay doubles from the seventh loss on, up to 51 minutes.
+The agent also watches `creates`, except in the legacy format (`graph: NAME`). If the path is missing for 3 seconds,
+the command runs again, unless it has `refreshonly`. The run is postponed during a pause, a package operation or a
+shutdown, and while the path's file system is unmounted. If the path keeps disappearing, each time within ten minutes,
+the delay starts doubling at the seventh time, up to 51 minutes.
 
-No event tells that a guard would answer differently. So an agent asks the guards again: after the first run of the
-command, every 30 minutes, and at `mgmt recheck`. If a guard then wants the command to run, `mgmt status` reports
-that, and the command does not run. To have it run, set `poll` in `meta`. Commands with `poll` or `refreshonly` are
-left out of these rounds.",
+`ifcmd` and `nifcmd` cannot be watched. The agent runs them after the command's first run, every 30 minutes, and on
+`mgmt recheck`. `mgmt status` reports any drift, but the command is not rerun. To rerun it automatically, set
+`meta.poll`. These report-only checks skip commands with `poll` or `refreshonly`.",
     undo: "\
-To reverse a command, name another one under `undo` in the `deploy` key of the graph file (`mgmt explain deploy`).",
+To reverse a command on rollback, list an undo command under `deploy.undo` in the graph file (`mgmt explain deploy`).",
     example: "\
 resources:
   exec:
@@ -135,36 +143,31 @@ const FIELDS: &[ParamInfo] = &[
         "cmd",
         ParamType::Text,
         "",
-        "Required. The command. Without `shell` it is split into words, with quotes as in a shell. `|`, `>`, `&&`, \
-         `$NAME`, `~` and `*` then have no effect: `mgmt validate` refuses most such words, unless they are quoted.",
+        "Required. The command. Without `shell`, it is split into words using shell quoting, but `|`, `>`, `&&`, \
+         `$NAME`, `~` and `*` are not interpreted. `mgmt validate` rejects most unquoted shell syntax.",
     ),
     field("args", ParamType::Texts, "", "More arguments, passed unchanged. Not allowed with `shell`."),
     field("shell", ParamType::Text, "", "The shell that runs `cmd`, as `SHELL -c CMD`. May have arguments: `bash -e`."),
+    field("stdin", ParamType::Text, "no input", "Standard input for `cmd`. Not allowed with `isolate`."),
     field(
-        "stdin",
-        ParamType::Text,
-        "no input",
-        "The text that `cmd` reads on its standard input. Not allowed with `isolate`.",
+        "cwd",
+        ParamType::Path,
+        "where mgmt was started",
+        "The working directory for all of the resource's commands.",
     ),
-    field("cwd", ParamType::Path, "where mgmt was started", "The working directory of all commands of the resource."),
-    field(
-        "env",
-        ParamType::TextMap,
-        "",
-        "Environment variables besides PATH, HOME, USER and LANG, or in place of them.",
-    ),
+    field("env", ParamType::TextMap, "", "Additional environment variables. Can override PATH, HOME, USER and LANG."),
     field(
         "user",
         ParamType::Text,
-        "the user of mgmt",
-        "The user that all commands of the resource run as. Needs root.",
+        "the agent's user",
+        "Run all of the resource's commands as this user. Requires root.",
     ),
-    field("group", ParamType::Text, "the user's", "The group that all commands of the resource run as. Needs root."),
+    field("group", ParamType::Text, "the user's", "Run all of the resource's commands with this group. Requires root."),
     field(
         "umask",
         ParamType::Text,
-        "the umask of mgmt",
-        "The umask of all commands of the resource, as an octal number such as `027`.",
+        "the agent's umask",
+        "The octal umask for all of the resource's commands, such as `027`.",
     ),
     field(
         "returns",
@@ -190,17 +193,17 @@ const FIELDS: &[ParamInfo] = &[
         "tries",
         ParamType::Count,
         "1",
-        "How often `cmd` is started until it succeeds or runs out of time. Unlike `retry` in `meta`, it does not ask \
-         the guards again.",
+        "The maximum number of attempts. A success or timeout ends the attempts. Unlike `meta.retry`, does not rerun \
+         the guards.",
     ),
-    field("try_sleep", ParamType::Seconds, "0", "The delay between two of these tries."),
+    field("try_sleep", ParamType::Seconds, "0", "The delay between attempts."),
     field(
         "log_output",
         ParamType::Choice(&["always", "on_failure", "never"]),
         "always",
-        "Whether output is logged. `on_failure`: only its last lines, in the error. `never`: not even those.",
+        "When to log output. `on_failure` shows only the last lines, in the error. `never` hides those too.",
     ),
-    field("refreshonly", ParamType::Bool, "false", "Run only on a refresh from a notify edge."),
+    field("refreshonly", ParamType::Bool, "false", "Run only when notified."),
     field(
         "refreshcmd",
         ParamType::Text,
@@ -211,15 +214,16 @@ const FIELDS: &[ParamInfo] = &[
         "once",
         ParamType::Text,
         "",
-        "One host of the mesh runs the command for this name and text, such as a version. The others wait for its success. \
-         If it fails, the next host tries. It needs an agent in a mesh: on one server, use `creates`.",
+        "Run on only one host in the mesh, once per resource name and value (such as a version). The other hosts wait \
+         for success; after a failure, the next host tries. Requires an agent in a mesh: on a standalone host, use \
+         `creates`.",
     ),
     field(
         "watchcmd",
         ParamType::Text,
         "",
-        "A command that keeps running; each line that it prints is an event. It is restarted \
-         with growing delays (1 to 60 seconds) when it fails, and not restarted when it exits with 0.",
+        "A long-running command. Each line it prints triggers the resource. Restarted with backoff (1 to 60 seconds) \
+         unless it exits with 0.",
     ),
     field("watchshell", ParamType::Text, "", "The shell that runs `watchcmd`."),
     field("watchcwd", ParamType::Path, "`cwd`", "The working directory of `watchcmd`."),
@@ -227,7 +231,7 @@ const FIELDS: &[ParamInfo] = &[
         "watchfiles",
         ParamType::Paths,
         "",
-        "Files to watch, or directories with their members; each change is an event.",
+        "Files, or directories and their entries, whose changes trigger the resource.",
     ),
     field(
         "ifcmd",
@@ -241,10 +245,10 @@ const FIELDS: &[ParamInfo] = &[
         "ifequals",
         ParamType::Text,
         "",
-        "Do not run `cmd` if `ifcmd` prints exactly this text, including the newline at its end: `\"done\\n\"`. An \
-         empty text stands for no output.",
+        "Skip `cmd` if `ifcmd` prints exactly this string, including the trailing newline: `\"done\\n\"`. An empty \
+         string means no output.",
     ),
-    field("nifcmd", ParamType::Text, "", "Run `cmd` only if this command exits with a status other than 0."),
+    field("nifcmd", ParamType::Text, "", "Run `cmd` only if this command exits with a non-zero status."),
     field("nifshell", ParamType::Text, "", "The shell that runs `nifcmd`."),
     field("nifcwd", ParamType::Path, "`cwd`", "The working directory of `nifcmd`."),
     field("guard_timeout", ParamType::Seconds, "0 (none)", "Fail if `ifcmd` or `nifcmd` runs longer than this."),
@@ -252,20 +256,21 @@ const FIELDS: &[ParamInfo] = &[
         "strict_guards",
         ParamType::Bool,
         "false",
-        "Fail if `ifcmd` or `nifcmd` exits with 127, as a shell does for a missing program. Otherwise that is an answer.",
+        "Fail if `ifcmd` or `nifcmd` exits with 127 (command not found), instead of treating that as an ordinary \
+         non-zero status.",
     ),
     field("creates", ParamType::Path, "", "Run `cmd` only if this path does not exist."),
     field(
         "mtimes",
         ParamType::Paths,
         "",
-        "Files. If one is newer than at the last success, `cmd` runs; `creates`, `ifcmd` and `nifcmd` do not apply.",
+        "Run `cmd`, regardless of guards, if any of these files is newer than it was at the last success.",
     ),
-    field("donecmd", ParamType::Text, "", "Runs after each success of `cmd`. If it fails, the resource fails."),
+    field("donecmd", ParamType::Text, "", "A command to run after `cmd` succeeds. If it fails, the resource fails."),
     field("doneshell", ParamType::Text, "", "The shell that runs `donecmd`."),
     field("donecwd", ParamType::Path, "`cwd`", "The working directory of `donecmd`."),
     field("state", ParamType::Ignored, "", "Has no effect."),
-    field("pollint", ParamType::Ignored, "", "The same as `poll` in `meta`."),
+    field("pollint", ParamType::Ignored, "", "The same as `meta.poll`."),
 ];
 
 pub(super) fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResource, Vec<ParamProblem>> {

@@ -37,10 +37,10 @@ pub static INFO: KindInfo = KindInfo {
     },
     summary: "sends a message to the journal or syslog",
     notes: "\
-Sends the message once after mgmt starts or after a new graph adds the resource, and again on each refresh (a notify
-edge whose source changed). If no journal is running, the message goes to the log of mgmt.",
+Logs the message once when mgmt starts or the resource is added, and again whenever another resource notifies it. If
+journald is not running, the message goes to mgmt's own log.",
     watches: "Nothing is watched. A refresh sends the message again.",
-    undo: "A message stays in the log when a deploy goes back.",
+    undo: "A rollback does not remove logged messages.",
     example: "\
 resources:
   file:
@@ -66,7 +66,7 @@ resources:
             "fields",
             ParamType::TextMap,
             "",
-            "More fields for the journal entry. Names have capitals, digits and underscores, and do not start \
+            "Additional journal fields. Names consist of uppercase letters, digits and underscores, and cannot start \
              with an underscore.",
         ),
         field("journal", ParamType::Bool, "true", "Send the message to the journal."),

@@ -25,12 +25,11 @@ pub static INFO: KindInfo = KindInfo {
         paths: MadePaths::Nowhere,
         ..KindTraits::RESTORED
     },
-    summary: "makes the resources after it run again at an interval",
+    summary: "triggers dependent resources at an interval",
     notes: "\
-Ticks every `interval` seconds. On each tick, the resources directly after the timer are checked again, over plain and
-notify edges alike; an `exec` there runs its command again. A tick is no refresh, so it never runs an `exec` with
-`refreshonly`. The first tick comes one interval after the start. Ticks that are missed while the machine sleeps are
-not made up for: only one tick follows. The timer itself is always in the desired state.",
+Ticks every `interval`, starting one interval after startup. Each tick rechecks the resources that directly depend on
+the timer, through either `after` or `notify`. A dependent `exec` runs again, unless it has `refreshonly`: a tick is
+not a refresh. Ticks missed while the host is suspended collapse into one. The timer itself is always OK.",
     watches: "Only the clock is watched. A refresh restarts the interval.",
     undo: "The resource changes nothing, so there is nothing to undo.",
     example: "\

@@ -31,43 +31,54 @@ pub(crate) static INFO: KindInfo = KindInfo {
         private_fields: &["url"],
         ..KindTraits::CAUTIOUS
     },
-    summary: "keeps a clone of a git repository at a commit, tag or branch",
+    summary: "clones a git repository and checks out a commit, tag or branch",
     notes: "\
-Clones `url` into `path`, and checks out `ref`. A commit or tag that the clone has needs no network, so a tag that moves
-in the source is not followed. For a branch, each check asks the source, and fails if that cannot be reached. Use a tag
-or a commit if later resources must not depend on the server.
+Clones `url` into `path` and checks out `ref`. For a branch, every check queries the remote, and fails if it is
+unreachable. To avoid depending on the server, use a tag or commit: once fetched, neither needs the network. A tag
+that moves on the remote is therefore not followed.
 
-Without `force`, no local work is lost. At the wanted commit, changed and deleted files stay so, with a warning. Only
-a clone that has lost all its files, as after `rm -r *`, gets them back. The move to another
-commit fails if there are changed files, an unfinished merge or rebase, commits that no other branch or tag keeps, or
-untracked or ignored files in the way. With `force`, all of these are discarded, and the log names them. That
-includes the files in a directory that the new commit turns into a file or link. Other untracked and ignored files
-always stay. An edit that `--skip-worktree` or `--assume-unchanged` hides is never discarded: a move that changes its
-file fails.
+An existing clone is adopted if its origin has the same host and path as `url`, over any protocol. A clone of another
+repository, or a directory with unmanaged files, requires `force`. The directory must belong to `owner`. A new clone
+appears only when complete, and the next run cleans up an interrupted clone.
 
-What a `file`, `line` or `ini` of the graph does to a file that it names in the clone is no local work. A checkout
-keeps the present contents, mode and owner, also if that resource is paused, blocked or has `noop`. With `line` and
-`ini`, the rest of the file follows the commit. Any further edit is local work, and so is a part that has no place in
-the new version. A new clone has the committed files at first, so give what it notifies an `after` for those resources.
+## Local changes
 
-A checkout that could not replace or remove some files, as in a directory of another user, fails and stays failed.
-Remove the cause, and run `git reset --hard` in the clone as its owner; with `force`, mgmt does that itself. The
-notifications follow when the checkout is whole.
+Without `force`, mgmt never discards local work. At the requested commit, modified or deleted files only cause a
+warning. Files are restored only if all are missing, as after `rm -r *`. Switching commits fails if there are modified
+files, an unfinished merge or rebase, commits on no other branch or tag, or untracked or ignored files in the way.
 
-An existing clone is adopted if its origin has the same host and path as `url`, in any protocol. A clone of another
-repository, or a directory with files that the graph does not manage, needs `force`.
-A directory that does not belong to `owner` is refused. A
-new clone appears when it is complete, and the next run clears up an interrupted one.
+`force` discards and logs all of these, including the contents of a directory that the new commit turns into a file or
+symlink. Other untracked and ignored files are always kept. Edits hidden by `--skip-worktree` or `--assume-unchanged`
+are never discarded: a checkout that would change those files fails.
 
-Git runs as the owner of the directory, so root never runs what another user has configured. Hooks do not run. A user
-name and password in `url` are sent only to that server. They are in no message, argument list or file, but the owner
-can read them from the environment of git while it runs. Proxies are set as for `download`.",
+## Managing files inside a clone
+
+Changes that a `file`, `line` or `ini` resource makes to its declared path do not count as local work. A checkout
+preserves the current contents, mode and owner, even if that resource is paused, blocked or `noop`. With `line` and
+`ini`, the rest of the file follows the commit. Other edits count as local work, as do managed lines that cannot be
+placed in the new version.
+
+A new clone starts with the committed files. If it notifies a service, list those `file`, `line` and `ini` resources
+in the service's `after`.
+
+## Recovering from a failed checkout
+
+If a checkout cannot replace or remove some files, for example in another user's directory, the resource stays failed.
+Fix the cause and run `git reset --hard` as the clone's owner. With `force`, mgmt resets automatically. Notifications
+are sent once the checkout is complete.
+
+## Credentials and security
+
+Git runs as the directory's owner, so root never runs commands that another user configured. Hooks are disabled.
+Credentials in `url` are sent only to that server, and never appear in messages, command lines or files. The owner can
+read them from git's environment while it runs. Proxies work as for `download`.",
     watches: "\
-Watches HEAD, the index and the local branches. Edited files, submodules and the source are checked every `interval`.
-A plan fetches nothing, so it can miss untracked files in the way, and a wrong `url` or `ref` of a new clone. With
-`force`, it names all untracked files that a commit could displace which the clone lacks. A
-refresh only causes a check.",
-    undo: "But the earlier graph then checks out its own `ref`.",
+Watches HEAD, the index and local branches. Working files, submodules and the remote are polled every `interval`. A
+refresh only triggers a check.
+
+A plan does not fetch, so it can miss untracked files in the way, or a wrong `url` or `ref` for a new clone. With
+`force`, the plan lists every untracked file that an unfetched commit might overwrite.",
+    undo: "However, the previous graph then checks out its own `ref`.",
     example: "\
 resources:
   pkg:
@@ -81,43 +92,54 @@ resources:
     owner: shop
 ",
     fields: &[
-        field("path", ParamType::Path, "the name, if that is absolute", "The directory. Missing parents are created."),
+        field("path", ParamType::Path, "the name, if an absolute path", "The directory. Missing parents are created."),
         field(
             "url",
             ParamType::Text,
             "",
-            "Required. The source: an https, http, ssh, git or file URL, `USER@HOST:PATH`, or an absolute path.",
+            "Required. The remote: an https, http, ssh, git or file URL, `USER@HOST:PATH`, or an absolute path.",
         ),
         field(
             "ref",
             ParamType::Text,
-            "the default branch of the source",
-            "A tag, a branch, or a commit with all its digits. For a branch with the name of a tag: `refs/heads/NAME`.",
+            "the remote's default branch",
+            "A tag, branch or full commit hash. If a branch and a tag share a name, `refs/heads/NAME` selects the \
+             branch.",
         ),
         field(
             "owner",
             ParamType::Text,
-            "that of the directory, or else the user of mgmt",
+            "the directory's owner, or else the agent's user",
             "The user that owns the files and runs git.",
         ),
         field("mode", ParamType::Text, "unchanged", "The octal mode of the directory itself, such as `0750`."),
-        field("force", ParamType::Bool, "false", "Discard changes of tracked files, and all local work in the way."),
-        field("depth", ParamType::Count, "0 (all)", "The number of commits to fetch. A complete clone stays complete."),
-        field("submodules", ParamType::Bool, "false", "Keep the submodules at their commits too, at every level."),
+        field(
+            "force",
+            ParamType::Bool,
+            "false",
+            "Discard changes to tracked files, and any local work that blocks a checkout.",
+        ),
+        field(
+            "depth",
+            ParamType::Count,
+            "0 (all)",
+            "The number of commits in a shallow clone. A full clone stays full.",
+        ),
+        field("submodules", ParamType::Bool, "false", "Also check out submodules, recursively."),
         field(
             "ssh_key",
             ParamType::Path,
-            "those of the owner",
-            "A private key without a passphrase that the owner can read.",
+            "the owner's keys",
+            "A private key without a passphrase, readable by the owner.",
         ),
         field(
             "known_hosts",
             ParamType::Path,
-            "that of the owner",
-            "A file with the SSH host key of the server. An unknown server is refused.",
+            "the owner's file",
+            "A file with the server's SSH host key. Unknown servers are rejected.",
         ),
-        field("interval", ParamType::Seconds, "300", "The seconds between the polls of an agent. 0: none."),
-        field("timeout", ParamType::Seconds, "1800", "The time limit for a clone or a fetch, in seconds."),
+        field("interval", ParamType::Seconds, "300", "The polling interval. 0 disables polling."),
+        field("timeout", ParamType::Seconds, "1800", "The time limit for a clone or fetch."),
     ],
     rare_fields: &["depth", "submodules", "known_hosts", "interval", "timeout"],
     build,

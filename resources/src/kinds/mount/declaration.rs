@@ -28,37 +28,38 @@ pub static INFO: KindInfo = KindInfo {
     },
     summary: "mounts a file system, now and at boot",
     notes: "\
-Mounts `device` at `path`, and with `persist` also keeps the entry in /etc/fstab. All other lines of /etc/fstab stay as
-they are, byte for byte. The directory has to exist. A `file` resource can create it, and is ordered before the mount.
-Resources below `path` are ordered after it.
+Mounts `device` at `path` and, with `persist`, manages its /etc/fstab entry. Other fstab lines are untouched, and
+systemd rereads the file after each change. The mount point must exist. A `file` resource that creates it
+automatically runs before the mount, and resources below `path` run after.
 
-The resource fails if something else is mounted at `path`: another device, image, directory, subvolume or share. Nothing
-is unmounted then. Symbolic links on the way to `path` are followed. An unused automount point counts as mounted if
-`options` has x-systemd.automount.
+If a different device, image, directory, subvolume or share is mounted at `path`, the resource fails without
+unmounting it. Symlinks leading to `path` are followed. An idle automount point counts as mounted if `options`
+includes `x-systemd.automount`.
 
-If the file system is mounted with other options, it is remounted. Only options that the kernel shows can be compared,
-and values that a server or driver negotiates are not. If the mount has a flag such as noexec that `options` does not
-list, the remount removes the flag, except for FUSE and `rbind`, and for /tmp, /run and /dev/shm. Other unlisted
-options stay until the file system is unmounted and mounted again.
+## Changing mount options
 
-mount and umount may take a minute each. After that the resource fails, for example because a server does not answer. A
-file system that is in use is not unmounted by force: the resource fails, names the processes that use it, and tries
-again. The root directory and directories that contain files of mgmt itself are refused.
+If the options differ, mgmt remounts the file system. It compares only options that the kernel shows, and skips values
+that a server or driver negotiates. A remount clears unlisted flags such as `noexec`, except on FUSE, `rbind`, /tmp,
+/run and /dev/shm. Other unlisted options remain until you unmount and mount again.
 
-With `state: unmounted` the entry in /etc/fstab is left as it is. With `state: absent` it is removed. systemd reads
-/etc/fstab again after each change.
+## Unmounting and fstab-only entries
 
-Swap has no mount point, and is refused. Use the kind `swap_file` for a file. For a swap partition, write the entry
-into /etc/fstab with `line`.
+`state: unmounted` leaves /etc/fstab unchanged, while `state: absent` also removes the entry. mgmt never forces a busy
+file system to unmount: the resource fails, lists the processes using it, and retries.
 
-`state: in_fstab` manages only the entry, and neither mounts nor unmounts. `state: only_in_fstab` also unmounts. Give
-such an entry the option noauto, or the next boot mounts it, and files below `path` are not written until it is
-mounted.",
+`state: in_fstab` manages only the entry, and `state: only_in_fstab` also unmounts. Add the `noauto` option to these
+entries. Otherwise the next boot mounts the file system, and mgmt writes no files below `path` until it is mounted.
+
+## Limits
+
+mount and umount each time out after a minute. `path` cannot be the root directory, or a directory that contains
+mgmt's own files.
+
+Swap is not supported. Use `swap_file`, or add a swap partition to /etc/fstab with `line`.",
     watches: "\
-Watches the kernel's table of mounts and /etc/fstab. A refresh does nothing, unless `refresh: remount` is given.",
+Watches the kernel's mount table and /etc/fstab. A refresh does nothing, unless you set `refresh: remount`.",
     undo: "\
-A deploy that goes back restores the mount, its options and /etc/fstab. `mgmt undo /etc/fstab` brings back an earlier
-version of that file.",
+A rollback restores the mount, its options and /etc/fstab. `mgmt undo /etc/fstab` restores an earlier fstab.",
     example: "\
 resources:
   file:
@@ -77,15 +78,15 @@ resources:
 };
 
 static FIELDS: &[ParamInfo] = &[
-    field("path", ParamType::Path, "the name, if that is absolute", "The directory to mount on."),
+    field("path", ParamType::Path, "the name, if an absolute path", "The mount point."),
     field(
         "device",
         ParamType::Text,
         "",
-        "What to mount: a device, an image, UUID=…, LABEL=…, SERVER:/PATH, or a word such as tmpfs. Required, except with \
-         `unmounted` and `absent`.",
+        "What to mount: a device, an image, UUID=…, LABEL=…, SERVER:/PATH, or a word such as tmpfs. Required, except \
+         with `unmounted` and `absent`.",
     ),
-    field("fstype", ParamType::Text, "auto", "The type of the file system, such as ext4 or nfs."),
+    field("fstype", ParamType::Text, "auto", "The file system type, such as ext4 or nfs."),
     field("options", ParamType::Texts, "defaults", "Mount options, as in mount(8)."),
     field(
         "state",
@@ -94,7 +95,7 @@ static FIELDS: &[ParamInfo] = &[
         "Whether the file system is mounted. `absent` also removes it from /etc/fstab. `in_fstab`: it has an entry \
          there, mounted or not. `only_in_fstab`: it has an entry and is not mounted.",
     ),
-    field("persist", ParamType::Bool, "true", "With `mounted`: mount it at boot too, by an entry in /etc/fstab."),
+    field("persist", ParamType::Bool, "true", "With `mounted`: also add an /etc/fstab entry, to mount at boot."),
     field("dump", ParamType::Count, "unchanged; 0 in a new entry", "The fifth field in /etc/fstab, for dump(8)."),
     field(
         "pass",
@@ -106,7 +107,7 @@ static FIELDS: &[ParamInfo] = &[
         "refresh",
         ParamType::Choice(&["remount"]),
         "nothing",
-        "What a notify edge does to the file system, if it is mounted and has not just been mounted or remounted.",
+        "What to do when notified. Skipped if the file system is unmounted, or was just mounted or remounted.",
     ),
 ];
 

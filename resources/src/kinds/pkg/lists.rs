@@ -36,17 +36,17 @@ pub static INFO: KindInfo = KindInfo {
     },
     summary: "refreshes the package lists when they are too old",
     notes: "\
-Runs `apt-get update` or `dnf makecache` when its last complete refresh is older than `max_age`. Use it with
-`state: newest` and with `pkg_upgrade`, which know only the versions in the lists. A missing package and a new source
-do not need it: they refresh the lists by themselves.
+Updates the package cache with `apt-get update` or `dnf makecache` when the last complete update is older than
+`max_age`. Use it with `state: newest` and `pkg_upgrade`, which see only cached versions. A missing package or a new
+repository updates the cache automatically.
 
-Refreshes by other programs do not count, because the tools keep no record of whether all sources have answered.
+Updates by other programs do not count, because package managers do not record whether every repository responded.
 
-This resource comes after each `pkg_source` and before the packages. If a source cannot be read, the resource fails,
-and the packages continue with the lists that the host has.",
+The resource runs after every `pkg_source` and before packages. If a repository cannot be read, the resource fails,
+and packages use the existing lists.",
     watches: "\
-Watches the time, and tries again every five minutes after a failure. A notify edge refreshes the lists at once.",
-    undo: "Refreshed lists stay when a deploy goes back. A refresh changes no installed package.",
+Watches the clock, and retries every five minutes after a failure. A notification updates the lists immediately.",
+    undo: "A rollback keeps the updated lists. Updating them changes no installed package.",
     example: "\
 resources:
   pkg_lists:
@@ -61,7 +61,7 @@ resources:
             "max_age",
             ParamType::WholeTime(TimeUnit::Seconds),
             "1d",
-            "The greatest age of the lists, at least a minute.",
+            "The maximum age of the lists, at least a minute.",
         ),
         NATIVE_PROVIDER,
     ],

@@ -49,62 +49,67 @@ use policy::AptView;
 pub static INFO: KindInfo = KindInfo {
     name: "pkg_source",
     traits: KindTraits { is_reversible: true, private_fields: &["key_url"], ..KindTraits::CAUTIOUS },
-    summary: "adds a source of packages for apt or dnf, with its key and pin",
+    summary: "adds an apt or dnf repository, with its signing key and pin",
     notes: "\
-With apt, it keeps /etc/apt/sources.list.d/mgmt-NAME.sources, /etc/apt/keyrings/mgmt-NAME.gpg and
-/etc/apt/preferences.d/zzzz-mgmt-NAME.pref. The key counts for this source alone. With dnf, it keeps
-/etc/yum.repos.d/mgmt-NAME.repo and /etc/pki/rpm-gpg/mgmt-NAME.asc. Without a key, the keys that the host already
-trusts are used.
+With apt, manages /etc/apt/sources.list.d/mgmt-NAME.sources, /etc/apt/keyrings/mgmt-NAME.gpg and
+/etc/apt/preferences.d/zzzz-mgmt-NAME.pref. The key is trusted only for this repository. With dnf, manages
+/etc/yum.repos.d/mgmt-NAME.repo and /etc/pki/rpm-gpg/mgmt-NAME.asc. Without a key, the host's trusted keys apply.
 
-The tool first reads a new or changed source in a scratch directory. If it cannot fetch or verify the lists, the resource
-fails and nothing is changed. Otherwise the files are written and the lists are refreshed. A plan does not try that.
-dnf verifies packages instead of lists, so a wrong key shows only at the installation, unless `options` has
-`repo_gpgcheck: 1`. rpm keeps a key that dnf has imported.
+mgmt tests a new or changed repository in a temporary directory before writing the files and refreshing the package
+lists. If the lists cannot be fetched or verified, the resource fails and changes nothing. Plans skip this test. dnf
+verifies packages rather than lists, so a wrong key fails only at installation, unless `options` includes
+`repo_gpgcheck: 1`. Keys that dnf imported remain in rpm's database.
 
-All packages to install wait for all sources. A source with https waits for `pkg[ca-certificates]` instead, if the graph
-has it. If a source needs another package or a file, such as a password in /etc/apt/auth.conf.d, give it an `after`.
+Package installations wait for all repositories. The exception is `pkg[ca-certificates]`, which runs before HTTPS
+repositories. Use `after` if a repository needs another package or a file, such as a password in /etc/apt/auth.conf.d.
 
-## Sources that the host already has
+## Existing repositories
 
-If another file has the same source, the resource takes it over: that entry becomes a comment. The format, the key, http
-or https, and a trailing slash make no difference. Further suites, components and `deb-src` of such an entry stay. With
-dnf, a section with the same name or `baseurl` is the same source. The entry comes back as it was when the resource is
-absent, or describes another source. Its source then stays active, with a warning. Delete the comment if it should not.
+If another file defines the same repository, mgmt takes over by commenting out that entry. The comparison ignores the
+file format, the key, HTTP versus HTTPS, and trailing slashes. The entry's other suites, components and `deb-src` stay
+active. With dnf, sections match by name or `baseurl`.
 
-apt has one key for all entries of a suite. A resource without a key uses the `Signed-By` of those that stay. One with a
-key shares it with entries that name the same keys, or none. Other combinations are refused, and so are `architectures`
-with which the host would lose one that it uses.
+If you set `state: absent` or point the resource at another repository, mgmt restores the original entry and warns
+that it is still active. To prevent that, delete the commented-out entry.
 
-## Pins
+apt requires the same key for all entries of a suite. A resource without a key uses the remaining entries'
+`Signed-By`. A resource with a key shares it with entries that specify the same keys or none. mgmt rejects other
+combinations, and an `architectures` list that would drop an architecture in use.
 
-Without `pin`, the pin selects the server of `url`. If that has other sources too, as with backports, it selects the
-origin, label, suite and components of this one. A new pin is refused if `apt-cache policy` shows that it changes the
-priority of another source. Only `pin: version` counts for all sources. On a shared server, a component without
-packages gets its pin at the first check after it has some.
+## apt pinning
 
-The pins of the host come first, but apt always prefers a pin that names packages to one for all. If the host's pins
-overrule that of the resource, that is a warning; a new pin below 500 for all packages is then refused.
-An overruled pin below 0 is an error, also for a single version.
-`APT::Default-Release` also overrules a pin for all packages, and is not examined.
+By default, `pin_priority` applies to the server in `url`. If the server hosts other repositories too, as with
+backports, the pin selects this repository's origin, label, suite and components. An empty component is then pinned at
+the first check after it gains packages.
+
+mgmt rejects a new pin if `apt-cache policy` shows that it changes another repository's priority. Only `pin: version`
+applies across repositories.
+
+The host's existing pins take precedence, except that apt always prefers a package-specific pin to a general pin. mgmt
+warns if the resource's pin is overridden. The warning becomes an error for a new general pin below 500, and for any
+pin below 0, even if only one version is affected. `APT::Default-Release` also overrides general pins, but mgmt does
+not check it.
 
 ## Renewed and expired keys
 
-With apt, each check of a source that is in place fetches its signature, also in a plan by root. If apt refuses it,
-`key_url` is fetched again, so a new subkey or a longer validity needs no action. If that does not help, the resource
-reports an error, which blocks no package. A server that does not answer is only logged. With dnf, delete the key file on
-the host to have it fetched again.
+With apt, every check of a configured repository fetches its signature, including plans run as root. If apt rejects
+the signature, mgmt downloads `key_url` again, so new subkeys and extended expiry dates are picked up automatically.
+If that does not help, the resource reports an error but blocks no packages. An unreachable server is only logged.
+With dnf, delete the host's key file to download it again.
 
 ## Removing and renaming
 
-`state: absent` removes the three files, and gives back what the resource has taken over. With `url`, it also disables
-the source in files from which it has taken nothing. Packages stay installed. After a rename, prune, or add the old name with
-`state: absent` and without `url`, or the pin of the old name stays in force.",
+`state: absent` removes the resource's files and restores the entries it took over. With `url`, it also disables the
+repository in files where it took nothing over. Packages stay installed.
+
+After you rename the resource, the old pin stays active. Prune it, or declare the old name with `state: absent` and no
+`url`.",
     watches: "\
-Watches its files, `key_file`, the other sources and pins, and each `apt-get update`. A refused signature is checked
-again every 15 minutes. A refresh does nothing.",
+Watches the resource's files, `key_file`, other repositories and pins, and each `apt-get update`. A rejected signature
+is rechecked every 15 minutes. A refresh does nothing.",
     undo: "\
-A deploy that goes back restores the files of the source, its key and its pin. Packages that were installed from the
-source stay. `mgmt undo PATH` brings back an earlier version of one of these files.",
+A rollback restores the repository, key and pin files, but leaves packages installed. `mgmt undo PATH` restores an
+earlier version of one file.",
     example: "\
 resources:
   pkg_source:

@@ -32,20 +32,20 @@ pub static INFO: KindInfo = KindInfo {
         paths: MadePaths::Nowhere,
         ..KindTraits::CAUTIOUS
     },
-    summary: "upgrades all packages, and removes those that no other one needs",
+    summary: "upgrades all packages, and can remove unused dependencies",
     notes: "\
-Upgrades every installed package of which the package lists have a newer version. `pkg_lists` keeps these lists fresh.
-Packages restart their services when they are upgraded, so consider a `window` in `meta`.
+Upgrades every installed package that has a newer version in the package lists. Use `pkg_lists` to keep the lists
+current. Upgrades restart services, so consider a maintenance window (`meta.window`).
 
-This resource comes after all `pkg` resources, and never works against them. A package keeps its version if the graph
-gives a version or a file for it, or if it is on hold. A package that the graph wants installed is not removed, and
-one that it wants uninstalled is not installed. Pins are respected, and changed configuration files are kept.
+The upgrade runs after all `pkg` resources and never overrides them. It skips held packages, and packages declared
+with a version or file. It never removes a package declared as installed, or installs one declared as uninstalled.
+Pins are respected, and modified configuration files are kept.
 
-The plan and the log name the packages. The limit on removals applies, and nothing is purged. If apt keeps a
-package back although it is not on hold, the plan and the log warn of it. The resource still counts as right.
+The plan and the log list the packages. The removal limit applies, and nothing is purged. If apt keeps back a package
+that is not on hold, both show a warning, but the resource is still OK.
 
-With apt, the resource is not right while dpkg has a package that is half installed or half configured. An upgrade that
-has failed halfway sends its notifications when that is mended, by mgmt or by hand.",
+With apt, the resource is not OK while any package is half-installed or half-configured. A partly failed upgrade sends
+its notifications once you or mgmt complete it.",
     watches: "Watches the package lists. A refresh does nothing.",
     undo: "",
     example: "\
@@ -61,13 +61,13 @@ resources:
             "upgrade",
             ParamType::Choice(&["safe", "full", "none"]),
             "safe",
-            "`safe` is `apt upgrade` or `dnf upgrade`. `full` also removes packages that are in the way of an upgrade.",
+            "`safe` is `apt upgrade` or `dnf upgrade`. `full` also removes packages that block an upgrade.",
         ),
         field(
             "autoremove",
             ParamType::Bool,
             "false",
-            "Remove packages that were installed only for others, and that none needs now.",
+            "Remove packages that were installed as dependencies and are no longer needed.",
         ),
         NATIVE_PROVIDER,
     ],

@@ -9,7 +9,7 @@ pub(super) const NATIVE_PROVIDER: ParamInfo = field(
     "provider",
     ParamType::Choice(&["auto", "apt", "dnf"]),
     "auto",
-    "The package tool. `auto` is that of the distribution.",
+    "The package manager. `auto` uses the distribution's own.",
 );
 
 /// Reports a drift, unless its repair cannot run.

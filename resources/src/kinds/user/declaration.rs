@@ -27,48 +27,48 @@ pub static INFO: KindInfo = KindInfo {
         private_fields: &["password", "authorized_keys"],
         ..KindTraits::RESTORED
     },
-    summary: "manages a local user: number, groups, home directory, shell, password and SSH keys",
+    summary: "manages a local user: UID, groups, home directory, shell, password and SSH keys",
     notes: "\
-Creates, changes or removes a user in /etc/passwd. The name of the resource is the name of the user. Parameters that are
-not given are not managed: a new user gets the defaults of the distribution, and an existing user keeps what it has.
+Creates, changes or removes a user in /etc/passwd. The resource name is the username. Parameters that you omit are not
+managed: new users get the distribution's defaults, and existing users keep their settings.
 
-Changes are made with useradd, usermod, userdel and chpasswd. If another process locks the account files, mgmt waits for
-up to a minute.
+mgmt uses useradd, usermod, userdel and chpasswd, and waits up to a minute if the account files are locked.
 
-`create_home` decides whether a new user gets a home directory. A
-directory that many users share, such as / or /srv, is not created, and neither is /nonexistent. When `homedir` changes
-later, only the entry in /etc/passwd changes: no directory is created or moved. When `uid` changes, the files in the
-home directory get the new owner, and other files do not.
+## Home directory and groups
 
-`groups` are the only groups of the user, unless `append` is set. With `removals` in `meta`, leaving more groups than
-that needs your consent. To keep all other users out of a group, give that `group` its `only_members`.
+`create_home` controls whether a new user gets a home directory. /nonexistent and shared directories such as / or /srv
+are never created. Changing `homedir` later only updates /etc/passwd: no directory is created or moved. Changing `uid`
+updates file ownership only inside the home directory.
+
+The user is removed from supplementary groups that are not in `groups`, unless you set `append`. If `meta.removals` is
+set, leaving more groups than that needs confirmation. To keep other users out of a group, set `only_members` on the
+`group` resource.
 
 ## Passwords and SSH keys
 
-`password` is a hash, never a plain password. It appears in no message, plan or process list.
+`password` takes a hash, never plain text. The hash never appears in messages, plans or the process list.
 
-`authorized_keys` are written into .ssh/authorized_keys in the home directory. Other keys there stay unless
-`exact_keys` is set. Other lines with a listed key are removed, because sshd tries each line, and an old line would
-bypass a new restriction. To give a key two lines, list it twice with different options, such as `from=`. The
-directory and the file belong to the user, with modes 0700 and 0600. Symbolic links below the home directory are not
-followed.
+`authorized_keys` are written to ~/.ssh/authorized_keys. Other keys are kept unless you set `exact_keys`. Other lines
+for a listed key are removed, because sshd tries every line and an old line would bypass a new restriction. To allow
+one key with two sets of options, such as `from=`, list it twice. The user owns the directory (mode 0700) and the file
+(0600). Symlinks inside the home directory are not followed.
 
-A damaged key, such as one that a mail program has wrapped, gets a warning and is not set. All else is repaired, but no
-key is removed, and the resource counts as failed. What depends on the user still runs.
+A malformed key, such as one wrapped by a mail client, is skipped with a warning. mgmt applies the other settings,
+removes no keys, and marks the resource as failed. Dependent resources still run.
 
 ## Removing a user
 
-A removed user leaves its home directory behind. A user that is logged in or has running processes is not removed, and
-its `uid` and `homedir` are not changed. The resource fails, and mgmt tries again.
+`state: absent` removes the account but keeps the home directory. While a user is logged in or has running processes,
+removing the account or changing `uid` or `homedir` fails, and mgmt retries.
 
-If the removal fails, access ends all the same: the user leaves its supplementary groups, and the account expires on
-1970-01-03. That stops new logins and sudo. Running processes keep the groups that they have. A `user` that should
-exist, and has no `expires`, replaces exactly this date with the one that the account had before, or with none.
+If removal fails, mgmt still blocks new logins and sudo: it removes the user's supplementary groups and sets the
+account's expiry date to 1970-01-03. Running processes keep their groups. If you declare the user again without
+`expires`, mgmt recognizes this date and restores the previous expiry setting.
 
-The user root is never removed. A user that exists only in a directory service (found with getent) counts as existing.
-It is never changed, and `state: absent` ignores it.",
+root is never removed. A user that getent finds only in a directory service, such as LDAP, counts as existing, but is
+never changed or removed.",
     watches: "Watches /etc/passwd, /etc/group, and the files with managed passwords and keys. A refresh does nothing.",
-    undo: "But it restores the authorized_keys file, and `mgmt undo PATH` brings back an earlier version of that.",
+    undo: "The exception is the authorized_keys file, which both a rollback and `mgmt undo PATH` restore.",
     example: "\
 resources:
   group:
@@ -93,65 +93,66 @@ resources:
 
 static FIELDS: &[ParamInfo] = &[
     field("state", ParamType::Choice(&["exists", "absent"]), "exists", "Whether the user exists."),
-    field("uid", ParamType::Count, "unchanged; a new user gets the next free number", "The number of the user."),
+    field("uid", ParamType::Count, "unchanged; a new user gets the next free UID", "The user ID."),
     field(
         "group",
         ParamType::Text,
-        "unchanged; a new user gets a group of its own name, or the default of the distribution",
-        "The primary group, by name or number.",
+        "unchanged; a new user gets a group with the same name, or the distribution's default",
+        "The primary group, by name or GID.",
     ),
-    field("gid", ParamType::Count, "", "The number of the primary group. Can be given instead of `group`."),
+    field("gid", ParamType::Count, "", "The primary group's ID, as an alternative to `group`."),
     field(
         "groups",
         ParamType::Texts,
         "unchanged",
-        "All other groups, by name or number. The user leaves groups that are not listed. They must be in /etc/group.",
+        "Supplementary groups, by name or GID, which must exist in /etc/group. The user is removed from unlisted \
+         groups.",
     ),
-    field("append", ParamType::Bool, "false", "Only add the user to `groups`. It stays in its other groups."),
+    field("append", ParamType::Bool, "false", "Add the user to `groups` without removing other memberships."),
     field(
         "homedir",
         ParamType::Path,
-        "unchanged; a new user gets the default of the distribution",
+        "unchanged; a new user gets the distribution's default",
         "The home directory. For a new user it is created and filled from /etc/skel.",
     ),
-    field("shell", ParamType::Text, "unchanged; a new user gets the default of the distribution", "The login shell."),
+    field("shell", ParamType::Text, "unchanged; a new user gets the distribution's default", "The login shell."),
     field(
         "comment",
         ParamType::Text,
         "unchanged; a new user has none",
-        "The comment in /etc/passwd (the GECOS field), usually the full name. An empty text removes it.",
+        "The comment in /etc/passwd (the GECOS field), usually the full name. An empty string removes it.",
     ),
     field("allowduplicateuid", ParamType::Bool, "false", "Allow a `uid` that another user already has."),
     field(
         "system",
         ParamType::Bool,
         "false",
-        "Create the user as a system user, with a low number. An existing user keeps its number.",
+        "Create a system user, with a low UID. An existing user's UID is unchanged.",
     ),
     field(
         "create_home",
         ParamType::Bool,
-        "true if `homedir` or `authorized_keys` is given, or else the default of the distribution",
+        "true if `homedir` or `authorized_keys` is set, or else the distribution's default",
         "Whether a new user gets a home directory.",
     ),
     field(
         "password",
         ParamType::Text,
         "unchanged; a new user has none",
-        "The password as a hash, as `mkpasswd` prints it. `'!'`, `'!!'`, `'*'` and `'!*'` allow no login with a \
-         password. A `!` before a hash locks that password.",
+        "The password hash, as printed by `mkpasswd`. `'!'`, `'!!'`, `'*'` and `'!*'` disable password login. A `!` \
+         before a hash locks the password.",
     ),
     field(
         "expires",
         ParamType::Text,
-        "unchanged; a new user gets the default of the distribution",
-        "The date on which the account ends, such as 2027-01-31, or `never`.",
+        "unchanged; a new user gets the distribution's default",
+        "The account's expiry date, such as 2027-01-31, or `never`.",
     ),
     field(
         "authorized_keys",
         ParamType::Texts,
         "unchanged",
-        "Public keys with which the user may log in over SSH, each as in a .pub file.",
+        "The user's SSH public keys, each written as in a .pub file.",
     ),
     field("exact_keys", ParamType::Bool, "false", "Remove all keys that are not in `authorized_keys`."),
 ];

@@ -33,21 +33,23 @@ pub(crate) static INFO: KindInfo = KindInfo {
     },
     summary: "waits until a port, URL, path or command is ready",
     notes: "\
-Give one of `port`, `url`, `path` and `command`. The resources after it run once the condition holds. Until then it is
-tested at least once a second, and after `timeout` the resource fails. It never counts as a change.
+Set one of `port`, `url`, `path` and `command`. Dependent resources run once the condition is met. mgmt tests it at
+least once a second, and the resource fails after `timeout`. Waiting never counts as a change.
 
-A plan tests the condition once, as it runs a guard, so a command must change nothing. If the condition does not hold,
-the answer is `unknown`; the resources after it are planned all the same. `--noop` does not wait either.
+`mgmt plan` tests the condition once, so `command` must have no side effects. If the test fails, the plan shows
+`unknown` and continues with the dependent resources. `--noop` does not wait either.
 
-A URL is requested with GET and without a proxy. Redirects are not followed. Its password and query appear in no
-message.",
+URLs are requested with GET, without a proxy and without following redirects. Messages never show a URL's password or
+query string.",
     watches: "\
-In an agent, the resource is a health check: the condition is tested again every `interval`, and whenever a resource
-directly before it has changed. If it no longer holds, `mgmt status` shows the resource as waiting, and after
-`timeout` as failed. It recovers by itself. A deploy tests all conditions at the start and the end of its soak, and
-goes back if a condition fails. A later `kv` with `while_healthy` is withdrawn without waiting for `timeout`.
+In a running agent, `wait` is a health check. The test repeats every `interval`, and whenever a direct dependency
+changes. If the test fails, `mgmt status` shows the resource as waiting, then as failed after `timeout`. It recovers
+automatically.
 
-A refresh is passed on over its own notify edges, once the condition holds.",
+A deploy tests all conditions at the start and end of its soak period, and rolls back if any fails. A dependent `kv`
+with `while_healthy` is withdrawn without waiting for `timeout`.
+
+Once the condition is met, a refresh is forwarded to the resources in `notify`.",
     undo: "The resource changes nothing, so there is nothing to undo.",
     example: "\
 resources:
@@ -62,22 +64,17 @@ resources:
     - svc[shop]
 ",
     fields: &[
-        field("port", ParamType::Count, "", "A TCP port that has to accept a connection."),
+        field("port", ParamType::Count, "", "A TCP port that must accept connections."),
         field("host", ParamType::Text, "127.0.0.1 or ::1", "With `port`: the name or address to connect to."),
-        field("url", ParamType::Text, "", "An http or https address that has to answer."),
+        field("url", ParamType::Text, "", "An HTTP or HTTPS URL that must respond."),
         field("status", ParamType::Texts, "200 to 399", "With `url`: the status codes that count as ready."),
         field("verify", ParamType::Bool, "true", "With `url`: verify the server's certificate, as `download` does."),
-        field("path", ParamType::Path, "", "A path that has to exist, such as a socket. Symbolic links are followed."),
-        field("command", ParamType::Text, "", "A line for `sh` that has to exit with 0, such as `pg_isready`."),
-        field("user", ParamType::Text, "the user of mgmt", "With `command`: the user that it runs as."),
-        field(
-            "timeout",
-            ParamType::Seconds,
-            "60",
-            "The seconds after which a failed test is final. With 0, the first test decides.",
-        ),
-        field("attempt_timeout", ParamType::Seconds, "10", "The time limit for one test, in seconds."),
-        field("interval", ParamType::Seconds, "10", "The seconds between the health checks of an agent. 0: none."),
+        field("path", ParamType::Path, "", "A path that must exist, such as a socket. Symlinks are followed."),
+        field("command", ParamType::Text, "", "An `sh` command that must exit with 0, such as `pg_isready`."),
+        field("user", ParamType::Text, "the agent's user", "With `command`: the user to run as."),
+        field("timeout", ParamType::Seconds, "60", "How long to keep trying. With 0, the first test decides."),
+        field("attempt_timeout", ParamType::Seconds, "10", "The time limit for one test."),
+        field("interval", ParamType::Seconds, "10", "The time between health checks. 0 disables them."),
     ],
     rare_fields: &["status", "verify", "attempt_timeout", "interval"],
     build,

@@ -12,44 +12,44 @@ use crate::kinds::pkg::source::definition::{Pin, SourceDefinition, Verification,
 use crate::kinds::pkg::source::key::SigningKey;
 
 pub(super) static FIELDS: &[ParamInfo] = &[
-    field("url", ParamType::Text, "", "Required, unless the source is absent. Its address, without a password."),
-    field("state", ParamType::Choice(&["exists", "absent"]), "exists", "Whether the host has the source."),
-    field("key", ParamType::Text, "", "The public OpenPGP key that signs it, as text."),
-    field("key_file", ParamType::Path, "", "A file with that key, as text or binary."),
-    field("key_url", ParamType::Text, "", "The address of such a file: http or https."),
+    field("url", ParamType::Text, "", "The repository URL, without a password. Required, except with `state: absent`."),
+    field("state", ParamType::Choice(&["exists", "absent"]), "exists", "Whether the repository is configured."),
+    field("key", ParamType::Text, "", "The repository's public OpenPGP (GPG) key, ASCII-armored."),
+    field("key_file", ParamType::Path, "", "A key file, ASCII-armored or binary."),
+    field("key_url", ParamType::Text, "", "The HTTP or HTTPS URL of a key file."),
     field(
         "fingerprint",
         ParamType::Texts,
-        "all keys of the file",
-        "The fingerprints of the primary keys to trust. Each has to be in the file, and other keys are left out. \
-         Required with `key_url`.",
+        "all keys in the file",
+        "The fingerprints of the primary keys to trust. Each must be in the file; other keys are dropped. Required \
+         with `key_url`.",
     ),
     field(
         "trusted",
         ParamType::Bool,
         "false",
-        "Verify no signature. An attacker who can change the source or the connection gets root.",
+        "Skip signature verification. An attacker who controls the repository or the connection gets root.",
     ),
     field(
         "suites",
         ParamType::Texts,
-        "the code name of the release",
-        "apt: the suites. That of a flat source ends with a slash, as in `./`.",
+        "the release's codename",
+        "apt: the suites. A flat repository's suite ends with a slash, as in `./`.",
     ),
-    field("components", ParamType::Texts, "main; none for a flat source", "apt: the components."),
-    field("architectures", ParamType::Texts, "those of the host", "apt: the architectures."),
+    field("components", ParamType::Texts, "main; none for a flat repository", "apt: the components."),
+    field("architectures", ParamType::Texts, "the host's architectures", "apt: the architectures."),
     field("types", ParamType::Texts, "deb", "apt: `deb`, `deb-src` or both."),
     field(
         "pin_priority",
         ParamType::Text,
         "no pin",
-        "apt: the priority of the pinned versions. Above 500 they win over newer ones, from 1000 also over an \
-         installed newer one. Below 0 they are forbidden.",
+        "apt: the pin priority. Above 500, pinned versions are preferred to newer ones. From 1000, apt also \
+         downgrades to them. Below 0, they are never installed.",
     ),
     field(
         "pin",
         ParamType::Text,
-        "the versions of this source",
+        "this repository's versions",
         "apt: the versions to pin, such as `version 2.*` or `release n=trixie-backports`.",
     ),
     field("pin_packages", ParamType::Texts, "all", "apt: the packages to pin, by name or pattern."),
@@ -63,7 +63,7 @@ pub(super) static FIELDS: &[ParamInfo] = &[
         "provider",
         ParamType::Choice(&["auto", "apt", "dnf"]),
         "auto",
-        "The package tool. `auto` is apt with a parameter for apt, and otherwise that of the distribution.",
+        "The package manager. `auto` uses apt if an apt-only parameter is set, and otherwise the distribution's own.",
     ),
 ];
 

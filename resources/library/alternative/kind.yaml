@@ -1,12 +1,12 @@
 protocol: 1
-summary: chooses the program behind a common name, such as editor
+summary: selects the program behind a generic name, such as editor
 notes: |
-  mgmt makes the choice with `update-alternatives` of Debian and Ubuntu, in manual mode, so a new package does not change it.
-  `/bin/nano` and `/usr/bin/nano` are the same where /bin is a link.
+  mgmt runs `update-alternatives` (Debian and Ubuntu) in manual mode, so installing a package does not change the
+  selection. Where /bin is a symlink, `/bin/nano` matches `/usr/bin/nano`.
 
-  Packages register their programs. For any other program, give `link`: mgmt then registers it with priority 0.
+  To select a program that no package has registered, set `link`. mgmt then registers the program with priority 0.
 
-  Links that follow the choice, such as that of the manual page, are set with it and are not compared.
+  Slave links, such as the man page, are updated with the selection but not checked for drift.
 example: |
   resources:
     alternative:
@@ -15,17 +15,17 @@ example: |
 parameters:
   name:
     type: text
-    doc: The name of the group, from `update-alternatives --get-selections`.
+    doc: The link group, from `update-alternatives --get-selections`.
     required: true
     key: true
     match: '[A-Za-z0-9][A-Za-z0-9_.+-]*'
   path:
     type: path
-    doc: The program to choose.
+    doc: The program to select.
     required: true
   link:
     type: path
-    doc: The common name as a path, such as /usr/bin/editor. Only used if `path` is not registered.
+    doc: The generic path, such as /usr/bin/editor. Only used if `path` is not registered.
     compare: never
 needs:
   programs: [update-alternatives]

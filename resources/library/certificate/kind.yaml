@@ -1,22 +1,31 @@
 protocol: 1
-summary: keeps a self-signed TLS certificate and its private key
+summary: manages a self-signed TLS certificate and its private key
 notes: |
-  Creates the key if it is missing, and signs the certificate again if it is missing, belongs to another key, lacks one of
-  `domains`, or expires within `renew_days`. An existing key is kept, whatever its type. An existing certificate keeps its
-  subject, its other names and its extensions: to drop a name, remove the file. Give the resource a `notify` edge to the service
-  that uses the certificate.
+  mgmt creates the key and parent directories if they are missing. It signs a new certificate if the current one is
+  missing, does not match the key, lacks one of `domains`, or expires within `renew_days`. Use `notify` to reload the
+  service that uses the certificate.
 
-  A certificate that an authority has issued is never replaced or removed. So a self-signed certificate can serve until the
-  real one is copied over it. Use `mgmt pause` while a slow command writes one of the files in place.
+  An existing key is kept, whatever its type. Renewal preserves the certificate's subject, other names and extensions.
+  To drop a name, delete the certificate file.
 
-  Such a copy, and each later renewal, counts as a change and notifies the service. For that, each repair by root notes a checksum in
-  /var/lib/mgmt-certificates. A certificate that has needed no repair yet has none: reload its service yourself.
+  ## CA-issued certificates
 
-  An issued certificate that expires within `renew_days` is a warning. One that has expired, or lacks one of `domains`, fails.
-  Neither blocks or notifies the service, which may have other sites. One that does not match the key blocks it.
+  mgmt never replaces or removes a certificate issued by a certificate authority (CA), so you can start with a
+  self-signed certificate and copy the real one over it later. Use `mgmt pause` while a slow command writes either file
+  in place.
 
-  Symbolic links, keys with a passphrase, and files with both a certificate and a key are not replaced either. A file
-  that openssl cannot read is kept beside the new one, as `NAME.~1~`. Missing directories are created. Needs OpenSSL 3.
+  Installing or renewing a CA-issued certificate notifies the service. This relies on a checksum that mgmt, running as
+  root, saves in /var/lib/mgmt-certificates on each repair. If mgmt has never repaired the certificate, reload the
+  service yourself.
+
+  mgmt warns if a CA-issued certificate expires within `renew_days`. The resource fails if the certificate has expired
+  or lacks one of `domains`. Neither case blocks or notifies the service, which may host other sites. A mismatched key
+  does block the service.
+
+  ## Limits and requirements
+
+  mgmt does not replace symlinks, passphrase-protected keys, or combined certificate and key files. A file that openssl
+  cannot read is backed up as `NAME.~1~` and replaced. OpenSSL must be version 3.
 example: |
   resources:
     certificate:
@@ -26,7 +35,7 @@ example: |
 parameters:
   path:
     type: path
-    doc: The certificate, in PEM format. All users may read a new one.
+    doc: The certificate, in PEM format. Created world-readable.
     required: true
     key: true
   key:
@@ -36,7 +45,7 @@ parameters:
     compare: script
   domains:
     type: set
-    doc: The host names and IP addresses for which it is valid. A name may start with `*.`.
+    doc: The hostnames and IP addresses that the certificate covers. A name may start with `*.`.
     required: true
     match: '(\*\.)?[A-Za-z0-9_:][A-Za-z0-9_.:-]*'
     compare: subset
@@ -51,25 +60,25 @@ parameters:
     compare: never
   renew_days:
     type: days
-    doc: How many days before its end the certificate is renewed, or an issued one is warned of. Less than `days`.
+    doc: How many days before expiry to renew, or to warn about a CA-issued certificate. Must be less than `days`.
     default: 30
     compare: script
   key_type:
     type: [ec, rsa]
-    doc: The type of a new key, P-256 or RSA with 3072 bits.
+    doc: The type of a new key, P-256 or 3072-bit RSA.
     default: ec
     compare: never
   key_owner:
     type: text
-    doc: The owner of the key, by name or number. A new key otherwise belongs to root.
+    doc: The key's owner, by name or UID. New keys default to root.
     match: '[A-Za-z0-9_][A-Za-z0-9_.@-]*'
   key_group:
     type: text
-    doc: The group of the key, by name or number.
+    doc: The key's group, by name or GID.
     match: '[A-Za-z0-9_][A-Za-z0-9_.@-]*'
   key_mode:
     type: text
-    doc: The permission bits of the key as four digits. A new key otherwise gets 0600.
+    doc: The key's permissions, as four octal digits. New keys default to 0600.
     match: '0[0-7]{3}'
 needs:
   programs: [openssl]

@@ -1,38 +1,49 @@
 protocol: 1
-summary: runs a container of podman as a service
+summary: runs a Podman container as a systemd service
 notes: |
-  mgmt keeps the quadlet /etc/containers/systemd/NAME.container, reloads systemd, and starts `NAME.service`. This needs podman 4.6
-  or later, as in Debian 13. A missing image is pulled, and podman checks the new file, before the running container is touched.
-  A tag is not pulled again: to upgrade, change `image`.
+  mgmt writes the quadlet /etc/containers/systemd/NAME.container, reloads systemd, and starts `NAME.service`. It pulls a
+  missing image and validates the quadlet before touching the running container. Tags are not pulled again: to upgrade,
+  change `image`.
 
-  The container is restarted only if it runs with other arguments than the file gives, or if `environment_file` has changed since
-  its start.
+  Parameters that you never set are unmanaged, so other lines in a handwritten quadlet are preserved. To remove all
+  ports, write `ports: []`. A comment in the quadlet records the parameters that mgmt set. Deleting one of those from a
+  resource with an `image` also deletes its lines.
 
-  **Each restart makes a new container.** Only the data in `volumes` stays. mgmt never deletes a named volume or an image, also not
-  with `absent`. If a container or a service of this name exists that is not from the quadlet, the resource fails and leaves it alone.
+  **Published ports bypass ufw's incoming rules.** mgmt warns about each published port that ufw does not open to
+  everyone. To keep a port local, write `127.0.0.1:8080:80`.
 
-  **If a replacement fails, the old container runs again.** The new one has to start, to run for 3 seconds, and not to turn unhealthy;
-  mgmt waits up to 2 minutes for its health check. What it has written to the volumes stays. If mgmt is killed meanwhile, the next
-  run takes over. An agent repeats the attempt after growing delays, and each one interrupts the service, so correct the graph or use
-  `mgmt pause`. A port that is taken fails the plan, and stops nothing. So two containers cannot swap their ports in one run.
+  ## Restarts
 
-  A container that is unhealthy, or has crashed twice in 5 minutes, fails, is left alone, and blocks nothing. A notification restarts
-  a running container, also straight after its creation.
+  mgmt restarts the container if its arguments differ from the quadlet, or if `environment_file` changed since it
+  started. A notification restarts a running container, even one that was just created.
 
-  **A published port bypasses the rules of ufw for incoming connections.** mgmt warns of each one that ufw does not allow to all.
-  `127.0.0.1:8080:80` keeps a port on this host.
+  **Each restart recreates the container**, and only data in `volumes` survives. mgmt never deletes named volumes or
+  images, even with `absent`.
 
-  A parameter that was never given is not managed, so the other lines of a quadlet that was written by hand stay. To remove all its
-  ports, write `ports: []`. A comment in the quadlet lists the parameters that mgmt has set. If you delete one of these from a resource
-  that has an `image`, its lines go too.
+  ## Failures and health checks
+
+  **If a new container fails, mgmt restores the old one.** The new container must run for 3 seconds and not become
+  unhealthy; mgmt waits up to 2 minutes for its health check. Writes to volumes are not reverted. If mgmt is killed
+  midway, the next run recovers. The agent retries with backoff, and each attempt interrupts the service, so fix the
+  graph or use `mgmt pause`.
+
+  A port conflict fails the plan before any container is stopped, so two containers cannot swap ports in one run.
+
+  A container that is unhealthy, or crashed twice in 5 minutes, is reported as failed. It is not repaired and does not
+  block other resources.
+
+  ## Requirements
+
+  Podman must be version 4.6 or later, as in Debian 13. If an unrelated container or service has the same name, the
+  resource fails without touching it.
 
   ## What can be undone
 
-  A deploy that goes back restores the quadlet, and starts or stops its service. The data in volumes does not go back.
+  A rollback restores the quadlet and starts or stops its service. Volume data is not restored.
 
   ## What is watched
 
-  Only the poll finds that a container has turned unhealthy.
+  An unhealthy container is detected only by polling.
 example: |
   resources:
     container:
@@ -43,13 +54,15 @@ example: |
 parameters:
   name:
     type: text
-    doc: The name of the container and of its service.
+    doc: The container and service name.
     required: true
     key: true
     match: '[A-Za-z0-9][A-Za-z0-9_.-]*'
   state:
     type: [running, stopped, absent]
-    doc: A `running` container also starts at boot, and a `stopped` one does not. `absent` stops it and deletes the quadlet.
+    doc: >-
+      A `running` container also starts at boot, and a `stopped` one does not. `absent` stops the container and deletes
+      the quadlet.
     default: running
   image:
     type: text
@@ -57,25 +70,27 @@ parameters:
     match: '[A-Za-z0-9][A-Za-z0-9_.:/@-]*'
   command:
     type: text
-    doc: The arguments after the image, in one line. Quotes group words; no variable is expanded.
+    doc: The arguments after the image, on one line. Quotes group words; variables are not expanded.
   ports:
     type: set
     doc: Published ports, such as `8080:80` or `127.0.0.1:5353:53/udp`.
   volumes:
     type: set
-    doc: Named volumes and paths of the host, such as `data:/var/lib/app` or `/srv/www:/www:ro`. Order the container `after` such a path.
+    doc: >-
+      Named volumes and bind mounts, such as `data:/var/lib/app` or `/srv/www:/www:ro`. Use `after` to create host paths
+      first.
   networks:
     type: set
     doc: The networks to join, or `host`.
   environment:
     type: set
-    doc: Variables as `NAME=value`. All users of the host can read them, so put secrets into `environment_file`.
+    doc: Environment variables as `NAME=value`. These are world-readable, so put secrets in `environment_file`.
   environment_file:
     type: path
-    doc: A file with lines `NAME=value`.
+    doc: A file of `NAME=value` lines.
   options:
     type: set
-    doc: All other lines of the section `[Container]`, such as `ReadOnly=true`. See podman-systemd.unit(5).
+    doc: All other lines of the `[Container]` section, such as `ReadOnly=true`. See podman-systemd.unit(5).
     match: '[A-Z][A-Za-z0-9]*=[ -~]*'
 needs:
   programs: [podman, systemctl]

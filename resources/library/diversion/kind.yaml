@@ -1,13 +1,13 @@
 protocol: 1
-summary: keeps packages from overwriting a file, with dpkg-divert
+summary: stops packages from overwriting a file, using dpkg-divert
 notes: |
-  On Debian and Ubuntu, packages then install their version of `path` under another name. mgmt copies the present file there and
-  leaves `path` in place, so it is never missing. To replace or remove it, add a `file` resource `after` this one. If a program
-  reads every file of the directory, choose a `to` outside of it.
+  A diversion makes Debian and Ubuntu packages install their version of `path` at `to` instead. mgmt copies the current
+  file rather than moving it, so `path` is never missing. To replace or remove the file, add a `file` resource `after`
+  the diversion. If a program reads every file in the directory, point `to` elsewhere.
 
-  `absent` moves the package's version back, if there is one. A file that is in the way, at `path` or at `to`, is kept as
-  `NAME.~1~`. A diversion that a package has made is never changed. A plan cannot judge the resources after a diversion that would
-  change.
+  `absent` moves the package's version back, if there is one. A conflicting file at `path` or `to` is backed up as
+  `NAME.~1~`. Diversions created by packages are never changed. If a diversion would change, a plan cannot predict the
+  resources that depend on it.
 example: |
   resources:
     diversion:
@@ -22,13 +22,13 @@ example: |
 parameters:
   path:
     type: path
-    doc: The file, as `dpkg --listfiles` spells it.
+    doc: The file, as `dpkg --listfiles` prints it.
     required: true
     key: true
     match: '[^*?\[\\\n]*[^*?\[\\\n/]'
   to:
     type: path
-    doc: The place for the package's version. Without it, that of an existing diversion, or `path` with `.distrib` at its end.
+    doc: Where the package's version goes. Defaults to the existing diversion's target, or `path` plus `.distrib`.
     compare: never
     match: '[^\n]*[^\n/]'
   state:

@@ -1,41 +1,51 @@
 protocol: 1
-summary: runs a container of Docker
+summary: runs a Docker container
 notes: |
-  Works with the Docker daemon of this host. For podman, use the kind `container`.
+  mgmt uses the local Docker daemon. For Podman, use the `container` kind.
 
-  Any difference except in `state` and `restart` **replaces the container, and only the data in its volumes stays**. The new
-  container gets the unnamed volumes of the old one. No volume or image is ever deleted, also not with `absent`. The image is
-  pulled and the new container is created before the old one stops. The old one is removed last.
+  **Published ports bypass ufw's incoming rules.** mgmt warns about each published port that ufw does not open to
+  everyone. To keep a port local, write `127.0.0.1:8080:80`.
 
-  The new container has only what the graph gives: without `ports`, it publishes none. A volume that the graph drops, or puts another
-  one in place of, is detached. The plan names it, and its data is not copied.
+  ## Updates and restarts
 
-  **If a replacement fails, the old container runs again.** The new one has to start, to run for 3 seconds, and not to turn unhealthy;
-  mgmt waits up to 2 minutes for its health check. What it has written to the volumes stays. If mgmt is killed meanwhile, the next
-  run takes over. An agent repeats the attempt after growing delays, and each one interrupts the service, so correct the graph or use
-  `mgmt pause`. A port that is taken fails the plan, and stops nothing. So two containers cannot swap their ports in one run.
+  Changing anything except `state` and `restart` **recreates the container, and only data in volumes survives**. mgmt
+  pulls the image and creates the new container before stopping the old one, which is removed last. Anonymous volumes
+  carry over. mgmt never deletes volumes or images, even with `absent`.
 
-  A container that is unhealthy, or has crashed twice in 5 minutes, fails, is left alone, and blocks nothing. A notification restarts
-  a running container, also straight after its creation.
+  The new container has only the declared settings: without `ports`, it publishes none. If you remove or replace a
+  volume in the graph, the plan reports that the volume will be detached. Its data is not copied.
 
-  **A published port bypasses the rules of ufw for incoming connections.** mgmt warns of each one that ufw does not allow to all.
-  `127.0.0.1:8080:80` keeps a port on this host.
+  A container created by mgmt tracks its local image tag, so `docker pull` upgrades it. Set `pull_interval` to pull
+  automatically. Each scheduled pull counts as a change, but only a new image recreates the container.
 
-  A container that was made by hand or by another tool counts as right if it matches the parameters that are given. It is started,
-  stopped and removed like any other. It is never replaced, because its other settings would be lost: the resource fails and names
-  the difference. Its `options` cannot be compared, so they count as a difference. An empty list counts as not given.
+  A notification restarts a running container, even one that was just created.
 
-  A container from mgmt follows the image that its tag names on this host. So `docker pull` upgrades it, and `pull_interval` does that
-  regularly. Each such pull counts as a change, but only a new image replaces the container.
+  ## Failures and health checks
+
+  **If a new container fails, mgmt restores the old one.** The new container must run for 3 seconds and not become
+  unhealthy; mgmt waits up to 2 minutes for its health check. Writes to volumes are not reverted. If mgmt is killed
+  midway, the next run recovers. The agent retries with backoff, and each attempt interrupts the service, so fix the
+  graph or use `mgmt pause`.
+
+  A port conflict fails the plan before any container is stopped, so two containers cannot swap ports in one run.
+
+  A container that is unhealthy, or crashed twice in 5 minutes, is reported as failed. It is not repaired and does not
+  block other resources.
+
+  ## Pre-existing containers
+
+  A container created outside mgmt is OK if it matches the parameters that you set; empty lists are ignored. mgmt can
+  start, stop and remove the container, but never recreates it, because undeclared settings would be lost. Instead, the
+  resource fails and reports the difference. `options` cannot be compared, so setting any counts as a difference.
 
   ## What can be undone
 
-  A deploy that goes back removes a container that it has added, and restores `state` and `restart` of others. It names one that it has
-  replaced or removed; the earlier version then makes a new one, if it declares it. The data in volumes does not go back.
+  A rollback removes containers that the deploy added, and restores `state` and `restart` on the others. Replaced or
+  removed containers are reported, then recreated if the previous version declares them. Volume data is not restored.
 
   ## What is watched
 
-  An agent runs one `docker events` for each container.
+  The agent runs one `docker events` process per container.
 example: |
   resources:
     docker_container:
@@ -49,7 +59,7 @@ example: |
 parameters:
   name:
     type: text
-    doc: The name of the container.
+    doc: The container name.
     required: true
     key: true
     match: '[A-Za-z0-9][A-Za-z0-9_.-]+'
@@ -64,12 +74,12 @@ parameters:
     compare: script
   pull_interval:
     type: seconds
-    doc: The time after which the image is pulled again, at least a minute. Without it, only a missing image is pulled.
+    doc: How often to pull the image; the minimum is one minute. By default, only a missing image is pulled.
     match: '[6-9][0-9]|[1-9][0-9]{2,9}'
     compare: script
   command:
     type: text
-    doc: The arguments after the image, in one line. Quotes group words; no variable is expanded.
+    doc: The arguments after the image, on one line. Quotes group words; variables are not expanded.
     match: '[^\n]+'
     compare: script
   ports:
@@ -80,8 +90,8 @@ parameters:
   volumes:
     type: set
     doc: >-
-      Named volumes and paths of the host, such as `data:/var/lib/app` or `/srv/www:/www:ro`. Order the container `after` such a path.
-      For an unnamed volume, put `--volume=/data` into `options`.
+      Named volumes and bind mounts, such as `data:/var/lib/app` or `/srv/www:/www:ro`. Use `after` to create host paths
+      first. For an anonymous volume, put `--volume=/data` in `options`.
     match: '[A-Za-z0-9/][^:]*:/[^:]+(:[A-Za-z,]+)?'
     compare: script
   networks:
@@ -91,12 +101,12 @@ parameters:
     compare: script
   environment:
     type: set
-    doc: Variables as `NAME=value`. Put secrets into `environment_file`.
+    doc: Environment variables as `NAME=value`. Put secrets in `environment_file`.
     match: '[A-Za-z_][A-Za-z0-9_.-]*=.*'
     compare: script
   environment_file:
     type: path
-    doc: A file with lines `NAME=value`. Quotes are part of the value. `environment` wins over it.
+    doc: A file of `NAME=value` lines. Quotes are part of the value. `environment` takes precedence.
     compare: script
   labels:
     type: set
@@ -105,15 +115,17 @@ parameters:
     compare: script
   restart:
     type: [always, unless-stopped, on-failure, 'no']
-    doc: When Docker itself starts the container again. A new one otherwise gets `unless-stopped`, and so starts at boot.
+    doc: Docker's restart policy. New containers default to `unless-stopped`, so they start at boot.
   memory:
     type: text
-    doc: The limit on its memory, such as `512m` or `2g`.
+    doc: The memory limit, such as `512m` or `2g`.
     match: '[1-9][0-9]{0,6}[mMgG]'
     compare: script
   options:
     type: set
-    doc: Other options of `docker create`, such as `--cap-add=NET_ADMIN`. A change in the graph is noticed, but not one by `docker update`.
+    doc: >-
+      Other `docker create` options, such as `--cap-add=NET_ADMIN`. mgmt detects edits to this list, but not changes
+      made with `docker update`.
     match: '--[a-z][a-z0-9-]*(=.*)?'
     compare: never
 needs:

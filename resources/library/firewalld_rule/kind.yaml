@@ -1,19 +1,19 @@
 protocol: 1
-summary: adds a service, port, source or rich rule to a zone of firewalld
+summary: adds a service, port, source or rich rule to a firewalld zone
 notes: |
-  Give exactly one of `service`, `port`, `source` and `rich_rule`. The entry is kept in the runtime and in the permanent
-  configuration. Both are changed directly, without a reload, so the runtime entries of other programs stay. firewalld must run.
-  It is reloaded only if its table is gone from the kernel, as after `nft flush ruleset`; the next poll finds that.
+  Set exactly one of `service`, `port`, `source` and `rich_rule`. firewalld must be running. mgmt updates both the
+  runtime and the permanent configuration without a reload, which preserves other programs' runtime entries. It reloads
+  firewalld only if a poll finds the kernel table missing, as after `nft flush ruleset`.
 
-  Networks are recognised in any spelling, also in rich rules: `192.0.2.9/24` is `192.0.2.0/24`.
+  Networks are normalized, including in rich rules: `192.0.2.9/24` matches `192.0.2.0/24`.
 
-  `absent` takes a port out of a range too. If a service of the zone still opens that port, or a port entry opens the port of an
-  absent service, the resource fails and names that entry, but blocks no other resource. Rich rules, policies and the target of
-  the zone are not searched for the port.
+  `absent` also removes a port from a range. If a service in the zone still opens an absent port, or a port entry opens
+  an absent service's port, the resource fails and reports that entry without blocking other resources. This check
+  ignores rich rules, policies and the zone's target.
 
   ## What is watched
 
-  The signals of firewalld on D-Bus report changes of the runtime configuration.
+  firewalld's D-Bus signals report runtime configuration changes.
 example: |
   resources:
     firewalld_rule:
@@ -24,7 +24,7 @@ example: |
 parameters:
   zone:
     type: text
-    doc: The zone, which must exist. Without it, the default zone.
+    doc: An existing zone. If omitted, the default zone.
     key: true
     match: '[A-Za-z0-9_-]+'
   service:
@@ -39,12 +39,12 @@ parameters:
     match: '[1-9][0-9]{0,4}(-[1-9][0-9]{0,4})?/(tcp|udp|sctp|dccp)'
   source:
     type: text
-    doc: An address, a network or `ipset:NAME`, whose packets belong to the zone.
+    doc: An address, network or `ipset:NAME` to bind to the zone.
     key: true
     match: '[A-Za-z0-9_.:/-]+'
   rich_rule:
     type: text
-    doc: A rule in the rich language of firewalld, in one line.
+    doc: A firewalld rich rule, on one line.
     key: true
     match: 'rule [ -~]+'
   state:

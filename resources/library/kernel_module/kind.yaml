@@ -1,15 +1,15 @@
 protocol: 1
-summary: loads or blocks a module of the kernel, now and at boot
+summary: loads or blocks (blacklists) a kernel module, now and at boot
 notes: |
-  `-` and `_` in the name are the same, and an alias stands for its module. A module that /etc/modules or a file in modules-load.d
-  lists already is not listed again. A module that is built into the kernel counts as loaded. mgmt's own files are
-  /etc/modules-load.d/mgmt-NAME.conf and /etc/modprobe.d/mgmt-NAME.conf.
+  mgmt writes /etc/modules-load.d/mgmt-NAME.conf and /etc/modprobe.d/mgmt-NAME.conf. A module already listed in
+  /etc/modules or modules-load.d is not listed twice. Built-in modules count as loaded.
 
-  `absent` and `blocked` unload the module, and fail while it is in use. They turn its lines in the lists below /etc into comments.
-  `loaded` fails, also in a plan, if a file of somebody else or the command line of the kernel blocks the module.
+  `absent` and `blocked` unload the module, and fail while it is in use. They also comment it out of the module lists
+  under /etc. `loaded` fails, even in a plan, if the kernel command line or a file that mgmt does not own blocks the
+  module.
 
-  A module is never unloaded to change its `options`, since it may drive the disk or the network: they apply when it is next
-  loaded. The initramfs is not rebuilt.
+  Changed `options` take effect the next time the module loads. mgmt does not reload the module, because it could be a
+  disk or network driver. The initramfs is not rebuilt.
 
   ## What is watched
 
@@ -23,17 +23,18 @@ example: |
 parameters:
   name:
     type: text
-    doc: The name of the module.
+    doc: The module name or an alias. `-` and `_` are interchangeable.
     required: true
     key: true
     match: '[A-Za-z0-9][A-Za-z0-9_-]*'
   state:
     type: [loaded, blocked, absent]
-    doc: With `blocked`, modprobe refuses the module. With `absent`, it is only kept unloaded.
+    doc: >-
+      `blocked` makes modprobe refuse the module. `absent` only keeps it unloaded.
     default: loaded
   options:
     type: set
-    doc: Options for the next load, such as `max_loop=16`. Those in other files of modprobe.d count too, and stay.
+    doc: Module options, such as `max_loop=16`. Options in other modprobe.d files are recognized and preserved.
     match: '[A-Za-z0-9_-]+(=[A-Za-z0-9_.,:/+=-]+)?'
 removal: {state: absent}
 needs:

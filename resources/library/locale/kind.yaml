@@ -1,10 +1,11 @@
 protocol: 1
-summary: generates a locale, and makes it the default
+summary: generates a locale, and optionally makes it the default
 notes: |
-  The locale is compiled, and listed in /etc/locale.gen so that it survives upgrades. Other locales are left alone. The spelling of the
-  character set does not matter: `en_US.utf8` is `en_US.UTF-8`.
+  mgmt compiles the locale and lists it in /etc/locale.gen so that it survives upgrades. Other locales are unaffected.
+  Character set names are normalized: `en_US.utf8` matches `en_US.UTF-8`.
 
-  This kind is for Debian and Ubuntu, and needs the package `locales`. On Fedora, locales are packages such as `glibc-langpack-de`.
+  This kind is for Debian and Ubuntu, and needs the `locales` package. On Fedora, install a package such as
+  `glibc-langpack-de` instead.
 example: |
   resources:
     locale:
@@ -20,11 +21,13 @@ parameters:
     match: '[A-Za-z][A-Za-z_]*(\.[A-Za-z0-9-]+)?(@[a-z]+)?'
   state:
     type: [present, absent]
-    doc: Whether programs can use the locale. A database that was created with a locale does not open without it.
+    doc: Whether the locale is available. A database cannot be opened once its locale is removed.
     default: present
   default:
     type: boolean
-    doc: Whether it is `LANG` in /etc/default/locale, for new logins. `LC_ALL` and other `LC_` lines there stay, and win. Set it for only one locale of a host.
+    doc: >-
+      Whether this locale is `LANG` in /etc/default/locale, for new logins. Existing `LC_ALL` and other `LC_` lines are
+      kept and take precedence. Set on only one locale per host.
 removal: {state: absent}
 needs:
   programs: [locale-gen]

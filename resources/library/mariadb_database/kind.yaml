@@ -1,19 +1,21 @@
 protocol: 1
-summary: keeps a database of MariaDB
+summary: manages a MariaDB database
 notes: |
-  Works on the server of this host, through its socket, as root. If that needs a password, put it into ~root/.my.cnf.
-  Parameters that are not given are not managed. Only `state: absent` drops a database, and the plan counts its
-  tables. Grants on it stay. `charset` and `collation` are the defaults for new tables: existing tables are not converted.
+  mgmt connects to the local server's socket as root. If root needs a password, put it in ~root/.my.cnf. Omitted
+  parameters are unmanaged. `charset` and `collation` set the defaults for new tables; existing tables are not
+  converted.
 
-  On a replica nothing is written, and a difference is a warning that blocks no other resource. So one graph serves the primary
-  and its replicas. A server counts as one if it has `read_only`, or a source, even a stopped one: run `RESET SLAVE ALL` after
-  a promotion. Two writable servers that replicate each other are both written.
+  Only `state: absent` drops a database. The plan shows how many tables would be lost. Grants on the database are kept.
 
-  A database that was dropped comes back empty: use `mgmt pause` while you restore a database.
+  mgmt recreates a dropped database empty, so use `mgmt pause` while restoring a backup.
+
+  On a replica, mgmt writes nothing and reports drift as a non-blocking warning, so the primary and replicas can share a
+  graph. A replica is any server with `read_only` or a replication source, even a stopped one: run `RESET SLAVE ALL`
+  after a promotion. If two writable servers replicate each other, mgmt writes to both.
 
   ## What is watched
 
-  If the name has other characters than ASCII letters, digits and `_`, only the poll finds a change.
+  If the name contains anything but ASCII letters, digits and `_`, drift is detected only by polling.
 example: |
   resources:
     mariadb_database:
@@ -22,7 +24,7 @@ example: |
 parameters:
   name:
     type: text
-    doc: The name of the database.
+    doc: The database name.
     required: true
     key: true
     match: '[\w\x80-\xff][\w\x80-\xff.-]{0,63}'
@@ -36,7 +38,7 @@ parameters:
     match: '[A-Za-z0-9]+'
   collation:
     type: text
-    doc: The full name of the collation, such as utf8mb4_unicode_ci.
+    doc: The full collation name, such as utf8mb4_unicode_ci.
     match: '[A-Za-z0-9_]+'
 needs:
   programs: [mariadb]

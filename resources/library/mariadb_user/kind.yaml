@@ -1,36 +1,47 @@
 protocol: 1
-summary: keeps an account of MariaDB, with its password and grants
+summary: manages a MariaDB account, its password and grants
 notes: |
-  Works on the server of this host, through its socket, as root. If that needs a password, put it into ~root/.my.cnf.
-  An account is a `user` and a `host`. A login gets the account with the most exact host, so a new `shop@localhost`
-  takes the local logins of an existing `shop@%`. Unless the graph declares both, the plan says so, and such an account without
-  a password is refused. Likewise, `absent` removes one account, and warns if the user can still log in by another.
+  mgmt connects to the local server's socket as root. If root needs a password, put it in ~root/.my.cnf.
 
-  `grants` and `revoked` have entries such as `ALL ON shop.*`, `SELECT, INSERT ON shop.orders` or `PROCESS ON *.*`. An underscore
-  in a name is no wildcard. By itself, `grants` only adds. A grant on a database hides a grant on a pattern such as `shop%`, so
-  the rights of that pattern are granted on the database too. The pattern applies again when the last of them is revoked.
+  An account is identified by `user` and `host`. MariaDB picks the most specific host, so creating `shop@localhost`
+  takes over local logins from an existing `shop@%`. Unless you declare both accounts, the plan reports this, and mgmt
+  refuses to create the new account without a password. `absent` removes one account, and warns if the user can still
+  log in through another.
 
-  With `purge: true`, the account has `grants` and nothing else. It loses other rights on databases, patterns, tables, columns and
-  routines, `GRANT OPTION`, proxies and all roles. Each object counts once under the limit on removals. If root is not an admin of
-  one of the roles, all rights are revoked and `grants` is given again, which leaves a moment without them. Rights of `PUBLIC`
-  stay, with a warning. The server also applies the grants of `shop@%` on databases and tables to `shop@localhost`: one that
-  exceeds `grants` is an error.
+  ## Granting and revoking privileges
 
-  `revoked` takes a right on the object and on all inside it, except where `grants` gives it. So `revoked: [ALL ON shop.*]` with
-  `grants: [SELECT ON shop.*]` leaves only reading there. It fails if the right stays in force by a wider grant, a role, `PUBLIC`
-  or an account with a wider host. Open connections are not ended, and may keep a right until they close.
+  `grants` and `revoked` take entries such as `ALL ON shop.*`, `SELECT, INSERT ON shop.orders` or `PROCESS ON *.*`.
+  Underscores are not wildcards. By default, `grants` only adds privileges. A database grant shadows a grant on a
+  pattern such as `shop%`, so mgmt copies the pattern's privileges to the database. The pattern applies again once they
+  are all revoked.
 
-  The server gets only the hash of a password, for `mysql_native_password`. A new account without a password is only for the
-  system user of its name, by `unix_socket`. That method stays when the account gets a password. Another method is an error. A
-  lock or an expired password stays, with a warning. `REQUIRE SSL` and limits are not managed.
+  `revoked` removes a privilege from an object and everything in it, except where `grants` allows it. For example,
+  `revoked: [ALL ON shop.*]` with `grants: [SELECT ON shop.*]` leaves read-only access. The resource fails if the
+  account keeps the privilege through a broader grant, a role, `PUBLIC` or a broader host pattern. Open connections may
+  keep a privilege until they close.
 
-  On a replica nothing is written, and a difference is a warning that blocks no other resource. So one graph serves the primary
-  and its replicas. A server counts as one if it has `read_only`, or a source, even a stopped one: run `RESET SLAVE ALL` after
-  a promotion. Two writable servers that replicate each other are both written.
+  `purge: true` revokes everything not in `grants`: privileges on databases, patterns, tables, columns and routines,
+  `GRANT OPTION`, proxies and all roles. Each object counts once toward the removal limit. If root does not administer
+  one of the roles, mgmt revokes everything and reapplies `grants`, briefly leaving the account without privileges.
+  `PUBLIC` privileges remain, with a warning. `shop@localhost` also inherits the database and table grants of `shop@%`;
+  the resource fails if these exceed `grants`.
+
+  ## Authentication
+
+  mgmt sends only the password's `mysql_native_password` hash to the server. An account created without a password uses
+  `unix_socket`, which admits only the system user of the same name. Adding a password keeps `unix_socket` enabled.
+  Other authentication methods are an error. Locked accounts and expired passwords only cause a warning. `REQUIRE SSL`
+  and resource limits are unmanaged.
+
+  ## Replication
+
+  On a replica, mgmt writes nothing and reports drift as a non-blocking warning, so the primary and replicas can share a
+  graph. A replica is any server with `read_only` or a replication source, even a stopped one: run `RESET SLAVE ALL`
+  after a promotion. If two writable servers replicate each other, mgmt writes to both.
 
   ## What is watched
 
-  The server reports no events, so only the poll finds a changed account.
+  MariaDB sends no events, so account drift is detected only by polling.
 example: |
   resources:
     password:
@@ -45,13 +56,13 @@ example: |
 parameters:
   user:
     type: text
-    doc: The name with which the account logs in. An empty one is the anonymous account, which can only be removed.
+    doc: The login name. An empty string means the anonymous account, which can only be removed.
     required: true
     key: true
     match: '[\w\x80-\xff.@-]{0,128}'
   host:
     type: text
-    doc: The host from which it logs in, in lower case. `%` is a wildcard.
+    doc: The client host, in lowercase. `%` is a wildcard.
     default: localhost
     key: true
     match: '[a-z0-9_.:/%-]{1,255}'
@@ -61,24 +72,26 @@ parameters:
     default: exists
   password:
     type: secret
-    doc: The password in plain text, in one line. A hash is refused.
+    doc: The plaintext password, on one line. Hashes are rejected.
   password_file:
     type: path
-    doc: A file on the host with the password, instead of `password`. A newline at its end is ignored.
+    doc: A file on the host to read instead of `password`. A trailing newline is ignored.
     compare: script
   grants:
     type: set
-    doc: Rights that it has, each as `PRIVILEGES ON DATABASE.TABLE` without backticks or quotes. `GRANT OPTION` is a privilege that `ALL` lacks.
+    doc: >-
+      Privileges to grant, each as `PRIVILEGES ON DATABASE.TABLE` without backticks or quotes. `ALL` does not include
+      `GRANT OPTION`.
     match: '[A-Za-z_]+((, ?| )[A-Za-z_]+)* (ON|on) (\*\.\*|[\w\x80-\xff.-]+\.(\*|[\w\x80-\xff-]+))'
     compare: script
   revoked:
     type: set
-    doc: Rights that are taken from it, each as `PRIVILEGES ON DATABASE.TABLE` without backticks or quotes.
+    doc: Privileges to revoke, in the same format as `grants`.
     match: '[A-Za-z_]+((, ?| )[A-Za-z_]+)* (ON|on) (\*\.\*|[\w\x80-\xff.-]+\.(\*|[\w\x80-\xff-]+))'
     compare: script
   purge:
     type: boolean
-    doc: Whether it loses all rights and roles that are not in `grants`.
+    doc: Whether to revoke all privileges and roles not in `grants`.
     compare: script
 needs:
   programs: [mariadb]

@@ -1,34 +1,44 @@
 protocol: 1
-summary: keeps one table of nftables loaded, also after a reboot
+summary: loads an nftables table, now and at boot
 notes: |
-  The table is replaced in one transaction, so there is no moment without rules. If nft refuses the rules, nothing changes. Other
-  tables, such as those of Docker or fail2ban, are never touched. Do not name a table in which another program writes rules.
+  mgmt replaces the table atomically, so the host is never without rules. If nft rejects the rules, nothing changes.
+  Other tables, such as Docker's or fail2ban's, are never touched. Do not manage a table to which another program adds
+  rules.
 
-  Spelling does not matter: each check loads the rules into an empty network namespace, and compares nft's listing of them with that
-  of the host. Write addresses, since host names cannot be resolved there. Rules with `iif`, `oif` or `device` need the program `ip`.
+  Formatting does not matter: each check loads the rules into an empty network namespace and compares nft's listing with
+  the host's. A plan shows a diff of the listings. Use IP addresses, because hostnames cannot be resolved in that
+  namespace.
 
-  The values of counters and quotas are not compared, nor are the elements that others add to a set with the flag `dynamic` or
-  `timeout`. These elements, and named counters and quotas, also survive a change of the rules. Give such a flag to each set that another
-  program fills. An element that `rules` gives for such a set is kept there unless it has a timeout, and is deleted when it leaves `rules`.
-  With `auto-merge`, the whole range that it has merged into is deleted. Without it, an element that overlaps one of another program
-  fails the resource, and the table stays as it is.
+  ## Dynamic sets and counters
 
-  A plan shows the change of an existing table as a diff, in the spelling of nft.
+  If another program fills a set, give the set the `dynamic` or `timeout` flag. mgmt then ignores the added elements, as
+  it ignores counter and quota values. Added elements, named counters and named quotas survive rule changes.
 
-  Write `iifname` and `oifname` for interfaces other than `lo`. nft refuses `iif wg0` while there is no such interface, so mgmt warns of
-  it. If that happens at boot, the table is loaded with `iifname` in its place.
+  mgmt still enforces the elements that you declare in a dynamic set, unless they have a timeout, and deletes those that
+  you remove from `rules`. With `auto-merge`, the whole merged range is deleted. Without `auto-merge`, an overlap with
+  another program's element fails the resource and leaves the table unchanged.
 
-  At boot, the unit `mgmt-nftables-FAMILY-TABLE.service` loads the table before the network starts. It runs after `nftables.service`,
-  which need not be enabled. /etc/nftables.conf is left alone, so remove a table there too if it is to stay `absent`.
+  ## Loading at boot
+
+  `mgmt-nftables-FAMILY-TABLE.service` loads the table before the network starts. The unit runs after
+  `nftables.service`, which need not be enabled. mgmt does not edit /etc/nftables.conf, so remove an `absent` table from
+  that file yourself.
+
+  Use `iifname` and `oifname` for interfaces other than `lo`. mgmt warns about `iif wg0`, because nft rejects it while
+  the interface is missing. If that happens at boot, the table is loaded with `iifname` instead.
+
+  ## Requirements
+
+  Rules with `iif`, `oif` or `device` need the `ip` command.
 
   ## What can be undone
 
-  Before a table is changed or deleted, it is copied to /var/backups/mgmt-nftables, under the version that the plan shows. A copy
-  stays for at least 30 days. A deploy that goes back loads the copy again, so rules that were made by hand come back too.
+  Before changing or deleting a table, mgmt backs it up to /var/backups/mgmt-nftables, under the version shown in the
+  plan. Backups are kept for at least 30 days. A rollback loads the backup, including manually added rules.
 
   ## What is watched
 
-  `nft monitor` reports changes of the rules in the kernel.
+  `nft monitor` reports rule changes in the kernel.
 example: |
   resources:
     nftables:
@@ -44,18 +54,18 @@ example: |
 parameters:
   family:
     type: [inet, ip, ip6, arp, bridge, netdev]
-    doc: The family of the table. `inet` covers IPv4 and IPv6.
+    doc: The address family. `inet` covers IPv4 and IPv6.
     default: inet
     key: true
   table:
     type: text
-    doc: The name of the table.
+    doc: The table name.
     required: true
     key: true
     match: '[A-Za-z][A-Za-z0-9_-]*'
   rules:
     type: text
-    doc: The chains, sets and other objects, as between the braces of a table. Needed to load the table.
+    doc: The table's chains, sets and other objects, without the outer braces. Needed to load the table.
     compare: never   # `state` tells a difference, with the version of the copy
   state:
     type: [present, absent]

@@ -1,17 +1,15 @@
 protocol: 1
-summary: generates a password once, and keeps it in a file on the host
+summary: generates a random password once, and stores it in a file on the host
 notes: |
-  Writes random letters and digits to `path`, without a newline, if the file is missing or empty. Missing directories are
-  created. A file with contents keeps them, whatever their length. The password is in no graph, plan or log, and each
-  host has its own.
+  If `path` is missing or empty, mgmt writes random letters and digits to it, without a newline, and creates missing
+  directories. Existing contents are kept, whatever their length. Each host has its own password, which never appears in
+  a graph, plan or log.
 
-  `postgresql_user` and `mariadb_user` read it with `password_file`, and a unit with `LoadCredential=`. To change the
-  password, remove the file: the accounts follow, and `notify` restarts the programs that have read the old one. So do
-  not use it as a key that encrypts data, unless the file is in your backup.
+  Read the password with `password_file` in `postgresql_user` and `mariadb_user`, or with `LoadCredential=` in a systemd
+  unit. Templates can read it as a secret with `file(PATH)`, even in the same run.
 
-  A template gets it with `file(PATH)` in the same run, as a secret.
-
-  A symbolic link at `path` is an error.
+  To rotate the password, delete the file. mgmt updates the accounts and refreshes the services in `notify`. Because a
+  lost file is regenerated, do not use it as an encryption key without a backup.
 example: |
   resources:
     password:
@@ -21,7 +19,7 @@ example: |
 parameters:
   path:
     type: path
-    doc: The file with the password.
+    doc: The password file. A symlink is an error.
     required: true
     key: true
   state:
@@ -30,21 +28,21 @@ parameters:
     default: exists
   length:
     type: count
-    doc: The number of characters of a new password, from 8 to 999.
+    doc: The length of a new password, from 8 to 999.
     default: 32
     match: '[89]|[1-9][0-9]{1,2}'
     compare: never
   owner:
     type: text
-    doc: The owner of the file, by name or number. A new file otherwise belongs to root.
+    doc: The file's owner, by name or UID. New files default to root.
     match: '[A-Za-z0-9_][A-Za-z0-9_.@-]*'
   group:
     type: text
-    doc: The group of the file, by name or number.
+    doc: The file's group, by name or GID.
     match: '[A-Za-z0-9_][A-Za-z0-9_.@-]*'
   mode:
     type: text
-    doc: The permission bits as four digits. A new file otherwise gets 0600.
+    doc: The permissions, as four octal digits. New files default to 0600.
     match: '0[0-7]{3}'
 needs:
   users: [$p_owner]

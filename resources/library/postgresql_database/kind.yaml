@@ -1,31 +1,34 @@
 protocol: 1
-summary: keeps a database of PostgreSQL, with its owner and extensions
+summary: manages a PostgreSQL database, its owner and extensions
 notes: |
-  Works on the server of this host, through its socket, as the user postgres. If that needs a password, put it into
-  ~postgres/.pgpass. Parameters that are not given are not managed. A
-  database waits for the `postgresql_user` of its owner and of each reader.
+  mgmt connects to the local server's socket as postgres. If postgres needs a password, put it in ~postgres/.pgpass.
+  Omitted parameters are unmanaged. The `postgresql_user` resources for the owner and readers are applied first.
 
-  `readers` may connect, and read the tables, views and sequences of all schemas. They are the members of the role
-  `mgmt_readers_NAME`, which mgmt creates and which holds the grants. A role that leaves the list loses that membership, under the
-  limit on removals. `readers: []` removes all of them and the role, while leaving the key out changes nothing. Rights that a role
-  has in another way stay, and row security still applies. A copied or renamed database keeps the
-  earlier readers until it has `readers` of its own.
+  Only `state: absent` drops a database, and dropping fails while a client is connected. Extensions are never dropped.
+  mgmt recreates a dropped database empty, so use `mgmt pause` while restoring a backup.
 
-  A new table or schema is readable at once if its creator is postgres, owns the database or a schema or table in it, or has been
-  granted `CREATE` there. The first table of any other role is readable after the next poll.
+  On a standby, mgmt writes nothing and reports drift as a non-blocking warning, so the primary and standbys can share a
+  graph.
 
-  Only `state: absent` drops a database, and that fails while a client is connected. Extensions are never dropped. The
-  encoding and locale of a database cannot change, so a difference is an error. The server may see a new locale only after a
-  restart, and a reload is not enough.
+  ## Read-only users
 
-  A database that was dropped comes back empty: use `mgmt pause` while you restore a database.
+  Roles in `readers` can connect and read the tables, views and sequences of all schemas. mgmt grants this access
+  through a role that it creates, `mgmt_readers_NAME`. Removing a reader from the list revokes its membership, subject
+  to the removal limit. `readers: []` removes all readers and the role; omitting `readers` changes nothing. Privileges
+  granted in other ways remain, and row security still applies. A copied or renamed database keeps its old readers until
+  you set its `readers`.
 
-  On a standby nothing is written, and a difference is a warning that blocks no other resource. So one graph serves the primary
-  and its standbys.
+  A new table or schema is readable immediately if its creator is postgres, owns the database or a schema or table in
+  it, or has `CREATE` there. The first table created by any other role becomes readable after the next poll.
+
+  ## Limits and requirements
+
+  A database's encoding and locale cannot be changed, so a mismatch is an error. PostgreSQL may need a restart, not just
+  a reload, to see a newly generated locale.
 
   ## What is watched
 
-  The server reports no events, so only the poll finds a changed database.
+  PostgreSQL sends no events, so database drift is detected only by polling.
 example: |
   resources:
     postgresql_database:
@@ -36,13 +39,13 @@ example: |
 parameters:
   name:
     type: text
-    doc: The name of the database. Upper and lower case differ.
+    doc: The database name (case-sensitive).
     required: true
     key: true
     match: '[ -~\x80-\xff]{1,63}'
   port:
     type: count
-    doc: The port of the server, which selects one of several on the host.
+    doc: The server's port, for hosts with several clusters.
     default: 5432
     key: true
   state:
@@ -59,16 +62,16 @@ parameters:
     match: '[A-Za-z0-9_-]+'
   locale:
     type: text
-    doc: The locale for sorting and for classes of characters, such as C.UTF-8.
+    doc: The locale for collation and character classes, such as C.UTF-8.
     match: '[A-Za-z0-9_.@-]+'
   extensions:
     type: set
-    doc: Extensions that the database has. New ones go into the schema `public`, with those that they require.
+    doc: Extensions to install. New extensions and their dependencies go into the `public` schema.
     match: '[A-Za-z0-9_-]+'
     compare: subset
   readers:
     type: set
-    doc: The roles that may read all its tables, also future ones. It is the whole list.
+    doc: The complete list of roles that may read all current and future tables.
     match: '[ -~\x80-\xff]{1,63}'
     compare: script
 needs:

@@ -1,27 +1,36 @@
 protocol: 1
-summary: keeps a role of PostgreSQL, with its password and rights
+summary: manages a PostgreSQL role, its password and privileges
 notes: |
-  Works on the server of this host, through its socket, as the user postgres. If that needs a password, put it into
-  ~postgres/.pgpass. Parameters that are not given are not managed. A role that still owns something is not dropped: put it
-  `after` its database.
+  mgmt connects to the local server's socket as postgres. If postgres needs a password, put it in ~postgres/.pgpass.
+  Omitted parameters are unmanaged. A role that still owns objects cannot be dropped, so order its removal `after` its
+  database.
 
-  With `purge: true`, `member_of` is the whole list: other memberships and each `ADMIN OPTION` end, under the limit on removals.
-  Attributes such as `superuser`, rights on tables, and what `readers` of a `postgresql_database` gives all stay. `not_member_of`
-  ends single memberships, and fails if one goes on through another role. Since PostgreSQL 16, a membership that the role has
-  passed on to others cannot end before theirs.
+  On a standby, mgmt writes nothing and reports drift as a non-blocking warning, so the primary and standbys can share a
+  graph.
 
-  The password is compared with the stored hash, without a login. It is in no statement, so the server does not log it. An MD5 hash
-  is replaced if `password_encryption` is `scram-sha-256`, or if pg_hba.conf takes passwords only by that method. A password that
-  changes under Unicode normalization, such as one with `²`, needs the encoding UTF8 in the database postgres.
+  ## Revoking memberships
 
-  An expired password is a warning. `INHERIT` is not compared, nor whether pg_hba.conf admits the role.
+  `purge: true` revokes every `ADMIN OPTION` and all memberships not in `member_of`, subject to the removal limit. It
+  does not affect attributes such as `superuser`, table privileges, or access through a `postgresql_database`'s
+  `readers`.
 
-  On a standby nothing is written, and a difference is a warning that blocks no other resource. So one graph serves the primary
-  and its standbys.
+  `not_member_of` revokes individual memberships, and fails if the role remains an indirect member. Since PostgreSQL 16,
+  if the role granted a membership to others, their memberships must be revoked first.
+
+  ## Passwords
+
+  mgmt compares the password with the stored hash, without logging in. The password never appears in an SQL statement,
+  so the server does not log it. An MD5 hash is replaced if `password_encryption` is `scram-sha-256`, or if pg_hba.conf
+  accepts passwords only by that method. An expired password causes a warning.
+
+  ## Limits and requirements
+
+  mgmt does not check `INHERIT`, or whether pg_hba.conf admits the role. If Unicode normalization changes the password
+  (for example, one containing `²`), the postgres database must use UTF8.
 
   ## What is watched
 
-  The server reports no events, so only the poll finds a changed role.
+  PostgreSQL sends no events, so role drift is detected only by polling.
 example: |
   resources:
     password:
@@ -33,13 +42,13 @@ example: |
 parameters:
   name:
     type: text
-    doc: The name of the role. Upper and lower case differ.
+    doc: The role name (case-sensitive).
     required: true
     key: true
     match: '[ -~\x80-\xff]{1,63}'
   port:
     type: count
-    doc: The port of the server, which selects one of several on the host.
+    doc: The server's port, for hosts with several clusters.
     default: 5432
     key: true
   state:
@@ -48,39 +57,39 @@ parameters:
     default: exists
   password:
     type: secret
-    doc: The password in plain text, in one line. A hash is refused.
+    doc: The plaintext password, on one line. Hashes are rejected.
   password_file:
     type: path
-    doc: A file on the host with the password, instead of `password`. A newline at its end is ignored.
+    doc: A file on the host to read instead of `password`. A trailing newline is ignored.
     compare: script
   login:
     type: boolean
-    doc: Whether it may log in. A new role may, unless this is false.
+    doc: Whether the role can log in. New roles default to true.
   superuser:
     type: boolean
-    doc: Whether it has all rights.
+    doc: Whether the role is a superuser.
   createdb:
     type: boolean
-    doc: Whether it may create databases.
+    doc: Whether the role can create databases.
   createrole:
     type: boolean
-    doc: Whether it may create roles.
+    doc: Whether the role can create roles.
   replication:
     type: boolean
-    doc: Whether it may copy the whole server, as a standby or a backup does.
+    doc: Whether the role can use replication, for standbys and backups.
   member_of:
     type: set
-    doc: Roles of which it is a member. It waits for those that the graph creates.
+    doc: Role memberships to grant. Roles declared in the graph are created first.
     match: '[ -~\x80-\xff]{1,63}'
     compare: subset
   not_member_of:
     type: set
-    doc: Roles of which it is no member.
+    doc: Role memberships to revoke.
     match: '[ -~\x80-\xff]{1,63}'
     compare: script
   purge:
     type: boolean
-    doc: Whether it leaves all roles that are not in `member_of`.
+    doc: Whether to revoke all memberships not in `member_of`.
     compare: script
 needs:
   resources: ['postgresql_user[$p_member_of $p_port]']

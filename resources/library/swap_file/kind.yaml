@@ -1,17 +1,18 @@
 protocol: 1
-summary: keeps a swap file in use, also after a reboot
+summary: creates a swap file and enables it, now and at boot
 notes: |
-  mgmt creates the file with mode 0600, turns it on, and adds a line to /etc/fstab, unless a line or an enabled swap unit names the
-  file already. **A file that is not swap is never overwritten or deleted**: the resource fails instead.
+  mgmt creates the file with mode 0600, enables it, and adds it to /etc/fstab unless an entry or an enabled swap unit
+  already exists. **A file that is not swap is never overwritten or deleted**: the resource fails instead.
 
-  A new or larger file has to leave 5 % of its disk free, or 1 GiB. Otherwise the resource fails, also in a plan.
+  Creating or growing the file must leave either 5% of the disk or 1 GiB free. Otherwise the resource fails, even in a
+  plan.
 
-  For another `size`, the new file is made beside the old one, so the disk needs room for both. Swap is turned off only if its
-  contents fit into the available memory. If the host hibernates into the file, update `resume_offset` afterwards.
+  When `size` changes, mgmt creates the new file next to the old one, so the disk needs room for both. Swap is disabled
+  only if its contents fit in available memory. If the host hibernates to the file, update `resume_offset` afterwards.
 
   ## What is watched
 
-  The signals of systemd on D-Bus report when swap is turned on or off.
+  systemd's D-Bus signals report when swap is enabled or disabled.
 example: |
   resources:
     swap_file:
@@ -30,7 +31,8 @@ parameters:
     match: '[1-9][0-9]{0,6}[MG]'
   state:
     type: [active, absent]
-    doc: With `absent`, the swap is turned off, and the file and its line are deleted.
+    doc: >-
+      `absent` disables the swap, and deletes the file and its fstab entry.
     default: active
 removal: {state: absent}
 needs:

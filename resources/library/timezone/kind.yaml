@@ -1,11 +1,11 @@
 protocol: 1
-summary: sets the time zone of the host
+summary: sets the host's time zone
 notes: |
-  mgmt keeps the link /etc/localtime, and /etc/timezone on hosts that have this file. Another name of the same zone counts as right,
-  such as `Etc/UTC` for `UTC`. The zone must be installed; on Debian it is in the package `tzdata`. A file in the place
-  of the link that equals no installed zone is kept as `/etc/localtime.~1~`.
+  mgmt manages the /etc/localtime symlink, and /etc/timezone if that file exists. Aliases, such as `Etc/UTC` for `UTC`,
+  do not count as drift. The zone must be installed (on Debian, from `tzdata`). If /etc/localtime is a regular file that
+  matches no installed zone, it is backed up as `/etc/localtime.~1~`.
 
-  Some services read the zone only when they start, such as cron. Add a `notify` for them.
+  Some services, such as cron, read the time zone only at startup. Add them to `notify`.
 example: |
   resources:
     timezone:
@@ -13,7 +13,7 @@ example: |
 parameters:
   zone:
     type: text
-    doc: The name of the zone, from `timedatectl list-timezones`.
+    doc: The zone name, from `timedatectl list-timezones`.
     required: true
     match: '[A-Za-z][A-Za-z0-9_+-]*(/[A-Za-z0-9_+-]+)*'
 needs:

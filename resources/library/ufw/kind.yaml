@@ -1,38 +1,46 @@
 protocol: 1
 summary: enables or disables ufw, and sets its default policies
 notes: |
-  This resource comes after every `ufw_rule` of the graph. So the rule for SSH exists before the firewall starts, and if an
-  allowing rule fails, the firewall is not enabled. mgmt adds no rule by itself: declare the ports of SSH and of the mesh. It warns
-  before it starts a firewall that closes one of them.
+  This resource runs after every `ufw_rule`, so your SSH rule exists before the firewall starts. If an allow rule fails,
+  the firewall is not enabled. **mgmt adds no rules automatically: declare the SSH and mesh ports yourself.** It warns
+  before enabling a firewall that closes either port.
 
-  `enabled` is checked in the kernel: the built-in chains have the policies and lead to the chains of ufw, and the loaded rules
-  are the saved ones. After `iptables -F`, `ufw status` still prints "active". mgmt reports `damaged` and loads the rules again.
+  mgmt verifies `enabled` in the kernel: the built-in chains must have the declared policies and jump to ufw's chains,
+  and the loaded rules must match the saved rules. For example, after `iptables -F`, `ufw status` still prints "active",
+  but mgmt reports `damaged` and reloads the rules.
 
-  Rules of other programs in the built-in chains stay, also those that let packets past ufw, as Docker's do. The contents of
-  before.rules and after.rules are not compared: let the resource that edits them `notify` this one, which runs `ufw reload`. If
-  iptables cannot read the files, the resource fails and the loaded rules stay.
+  ## Purging unmanaged rules
 
-  A reload does not empty the tables `*nat` and `*mangle`: a rule that has left these files stays loaded until the next boot, and the
-  others are added once more. Delete it with `iptables -t nat -D`, or keep such rules in an `nftables` resource.
+  `purge: true` deletes every `allow` and `limit` rule that no `ufw_rule` declares, for IPv4 and IPv6 in all directions,
+  including route and application profile rules. The plan lists the deletions, which count toward the removal limit. A
+  held purge does not delay other repairs.
 
-  `purge: true` deletes each `allow` and `limit` rule that no `ufw_rule` describes: for IPv4 and IPv6, in all directions, and also
-  route rules and those of profiles. The plan lists them, and they count under the limit on removals; a held purge delays
-  no other repair. `deny` and `reject` rules
-  stay, so a purge opens nothing and lifts no ban of fail2ban. Move rules that `ufw_rule` cannot describe, such as those with a
-  source port or for VRRP, to before.rules first.
+  `deny` and `reject` rules are kept, so a purge never opens a port or lifts a fail2ban ban. Before purging, move rules
+  that `ufw_rule` cannot express, such as source port or VRRP rules, to before.rules.
 
-  Nothing is purged while a rule of the graph waits for a value, or an allowing one is not on the host yet. A rule that opens a
-  port of sshd or mgmt stays unless the graph allows that port too. The resource then fails and names it, but keeps the firewall on.
+  Nothing is purged while a declared rule waits for a value, or a declared allow rule is missing from the host. If a
+  rule opens an sshd or mgmt port that the graph does not allow, mgmt keeps and reports the rule. The resource fails,
+  but the firewall stays enabled.
+
+  ## Limits and requirements
+
+  Other programs' rules in the built-in chains are kept, even if they bypass ufw, as Docker's do.
+
+  before.rules and after.rules are not checked for drift. The resource that edits them should `notify` the `ufw`
+  resource, which runs `ufw reload`. If iptables cannot parse the files, the resource fails and the loaded rules remain.
+
+  A reload does not flush the `*nat` and `*mangle` tables: deleted rules stay loaded until reboot, and the remaining
+  rules are duplicated. Delete stale rules with `iptables -t nat -D`, or use an `nftables` resource instead.
 
   ## What can be undone
 
-  A deploy that goes back restores the earlier settings and the purged rules. A stopped firewall is stopped again, and one that
-  `iptables -P INPUT ACCEPT` had opened is opened again. Other damage stays repaired, and the deploy names it as not restored.
+  A rollback restores the previous settings and purged rules. A firewall that was stopped, or opened with
+  `iptables -P INPUT ACCEPT`, returns to that state. Other repairs are kept, and reported as not restored.
 
   ## What is watched
 
-  `xtables-monitor` reports changes of the rules in the kernel. With iptables-legacy, the kernel sends no events, and the next
-  poll finds the damage. A check waits for a running command of ufw, so `ufw reload` is no drift.
+  `xtables-monitor` reports rule changes in the kernel. With iptables-legacy, only polling detects them. Checks wait for
+  running ufw commands, so `ufw reload` does not count as drift.
 example: |
   resources:
     ufw_rule:
@@ -56,10 +64,10 @@ parameters:
     doc: The policy for forwarded connections that match no rule.
   logging:
     type: ['off', low, medium, high, full]
-    doc: How much ufw logs.
+    doc: The log level.
   purge:
     type: boolean
-    doc: Deletes the allowing rules that are not in the graph.
+    doc: Whether to delete undeclared `allow` and `limit` rules.
     compare: script
 needs:
   programs: [ufw, unshare]

@@ -1,26 +1,32 @@
 protocol: 1
 summary: allows or denies connections in ufw
 notes: |
-  A rule is recognised by what it matches: `192.0.2.9/24` is `192.0.2.0/24`, `443,80` is `80,443`, and a rule for the profile
-  `OpenSSH` is one for port 22 of TCP. A rule without addresses must exist for IPv4 and for IPv6. Rules that the graph does not name stay,
-  unless `ufw` has `purge: true`.
+  This kind manages ufw's saved rules. Add a `ufw` resource to keep them loaded. Undeclared rules are kept unless `ufw`
+  has `purge: true`. When a rule changes, ufw may drop rules that were added to its chains with `iptables`.
 
-  In ufw the first matching rule decides, so mgmt puts the more specific rule first: the one with the smaller `from` network, then
-  with the smaller `to` network, with an interface, with fewer ports, with one protocol. So a `deny` for one network comes before an
-  `allow` for all. A rule is moved up if a less specific one with another action hides it. A new or changed rule does not
-  overrule a more specific one of the host, such as a ban: if their order leaves no place for it, the resource fails and names them.
+  mgmt recognizes equivalent rules: `192.0.2.9/24` matches `192.0.2.0/24`, `443,80` matches `80,443`, and the `OpenSSH`
+  profile matches TCP port 22. A rule without addresses must exist for both IPv4 and IPv6.
 
-  `absent` deletes the rule. If another rule still opens the port to the same addresses, such as a range of ports, the resource fails
-  and names it. Rules for other addresses do not count. To close a port in spite of wider rules, use `deny`.
+  ## Rule order
 
-  Such a port, or a `deny` or `reject` without a place, blocks no other resource: `ufw` keeps the firewall on.
+  ufw uses the first matching rule, so mgmt puts specific rules first. For example, a `deny` for one network precedes an
+  `allow` for everyone. The criteria, in order, are: smaller `from` network, smaller `to` network, an interface, fewer
+  ports, a single protocol.
 
-  This kind keeps the saved rules. Add a resource of the kind `ufw`, which keeps them loaded. At a change, ufw may drop rules that
-  `iptables` has put into its chains.
+  mgmt moves a rule up if a broader rule with a different action shadows it. A new or changed rule never overrides a
+  more specific existing rule, such as a ban. If no position works, the resource fails and lists the conflicting rules.
+
+  ## Closing a port
+
+  `action: absent` deletes the rule. If another rule, such as a port range, still opens the port to the same addresses,
+  the resource fails and reports that rule. To close a port despite broader rules, use `deny`.
+
+  A port that stays open, or a `deny` or `reject` rule that cannot be positioned, does not block other resources, so
+  `ufw` keeps the firewall enabled.
 
   ## What can be undone
 
-  When a deploy goes back, each rule gets its earlier action, place and comment.
+  A rollback restores each rule's action, position and comment.
 example: |
   resources:
     ufw_rule:
@@ -31,7 +37,9 @@ example: |
 parameters:
   port:
     type: text
-    doc: The number of the destination port, a range such as `6000:6007`, several of these with commas, or `any`. For `53/udp`, use `protocol`.
+    doc: >-
+      The destination port number, a range such as `6000:6007`, a comma-separated list of these, or `any`. For `53/udp`,
+      use `protocol`.
     required: true
     key: true
     match: 'any|[1-9][0-9]{0,4}(:[1-9][0-9]{0,4})?(,[1-9][0-9]{0,4}(:[1-9][0-9]{0,4})?)*'
@@ -59,21 +67,25 @@ parameters:
     key: true
   interface:
     type: text
-    doc: Limits the rule to one network interface. With `routed`, it is the one at which packets arrive.
+    doc: Limits the rule to one network interface. With `routed`, the inbound interface.
     key: true
     match: '[A-Za-z0-9][A-Za-z0-9_.-]*'
   out_interface:
     type: text
-    doc: Limits a `routed` rule to packets that leave by this interface.
+    doc: Limits a `routed` rule to this outbound interface.
     key: true
     match: '[A-Za-z0-9][A-Za-z0-9_.-]*'
   action:
     type: [allow, limit, deny, reject, absent]
-    doc: '`limit` allows, but refuses an address at its sixth connection in 30 seconds. `deny` drops packets, `reject` answers them.'
+    doc: >-
+      `limit` allows connections, but refuses an address's sixth within 30 seconds. `deny` drops packets silently;
+      `reject` returns an error.
     default: allow
   comment:
     type: text
-    doc: Shown by `ufw status`. It is written together with a rule that has none, and not compared. ufw allows no apostrophe.
+    doc: >-
+      Shown by `ufw status`. Added when mgmt writes a rule that has no comment; not checked for drift. Apostrophes are
+      not allowed.
     match: '[^''\n]*'
     compare: never
 needs:

@@ -1,23 +1,29 @@
 protocol: 1
-summary: keeps a Python virtual environment with its packages
+summary: manages a Python virtual environment (virtualenv) and its pip packages
 notes: |
-  Creates the environment with `python3 -m venv`, which is in the package python3-venv on Debian, and lets pip install
-  each package that is missing or has another version than required. Other packages stay, and none is upgraded without need. After an
-  upgrade of the system to a new Python, the packages are installed again.
+  mgmt runs `python3 -m venv` (from python3-venv on Debian), then uses pip to install packages that are missing or have
+  the wrong version. Other packages are kept, and nothing is upgraded unnecessarily. Packages are reinstalled when the
+  system moves to a new Python version. Configure a proxy or a password-protected index in /etc/pip.conf.
 
-  A check needs no network: it compares the requirements and their dependencies with the records of pip. It does not notice edited
-  or deleted files of a package. It needs Python 3.8. An environment without pip, as uv makes it, works too, and gets none. Put a
-  proxy, or an index with a password, into /etc/pip.conf.
+  Checks work offline, by comparing the requirements and their dependencies with pip's metadata. They do not detect
+  edited or deleted package files. Environments without pip, such as uv's, also work; mgmt does not add pip to them.
 
-  A requirement that is a URL or a path is installed again if pip has recorded another URL, revision or hash, even if the version
-  number is the same. New code behind the same URL is not noticed, so name a tag or a commit. If a plain name takes the place of the
-  URL, a package of a fitting version stays, with a warning. pip records no origin for `-e URL`, `-r URL` and `setup.py install`. These
-  are installed when their line changes, which mgmt notes in `.mgmt-sources` in the environment.
+  ## Installing from URLs and paths
 
-  An environment is neither created nor removed in a directory that has other entries than its own, such as a checkout.
+  A URL or path requirement is reinstalled if pip recorded a different URL, revision or hash, even for the same version.
+  New code at the same URL is not detected, so pin a tag or commit. If you replace the URL with a package name, an
+  installed version that matches is kept, with a warning.
 
-  Python and pip run as the owner, also in checks. An environment of root is refused if another user can write to it, to
-  `requirements` or to `wheels`, because that user could then run code as root.
+  pip records no origin for `-e URL`, `-r URL` and `setup.py install`. mgmt tracks these requirements in the
+  environment's `.mgmt-sources` file, and reinstalls them when their line changes.
+
+  ## Limits and requirements
+
+  Checks need Python 3.8 or later. mgmt never creates or removes an environment in a directory with unrelated files,
+  such as a checkout.
+
+  Python and pip run as the owner, even during checks. mgmt refuses a root-owned environment if another user can write
+  to it, to `requirements` or to `wheels`, because that user could run code as root.
 example: |
   resources:
     venv:
@@ -26,7 +32,7 @@ example: |
 parameters:
   path:
     type: path
-    doc: The directory of the environment.
+    doc: The environment's directory.
     required: true
     key: true
   state:
@@ -35,16 +41,16 @@ parameters:
     default: exists
   packages:
     type: set
-    doc: Requirements as pip reads them, such as `django>=5.2,<6`.
+    doc: pip requirements, such as `django>=5.2,<6`.
     match: '[A-Za-z0-9/][ -~]*'
     compare: script
   requirements:
     type: path
-    doc: A requirements file. Relative paths in it start at its directory.
+    doc: A requirements file. Paths in the file are relative to its directory.
     compare: script
   owner:
     type: text
-    doc: The user who owns the environment and runs pip. Without it, the owner of the directory, or root for a new one.
+    doc: The user who owns the environment and runs pip. Defaults to the directory's owner, or root for a new directory.
     match: '[A-Za-z0-9_][A-Za-z0-9_.@-]*'
     compare: never
   python:
@@ -54,12 +60,12 @@ parameters:
     compare: never
   index_url:
     type: text
-    doc: The package index, if not the one in the settings of pip.
+    doc: Overrides pip's configured package index.
     match: '(https?|file)://[!-?A-~]+'
     compare: never
   wheels:
     type: path
-    doc: A directory with packages. Without `index_url`, it is the only source.
+    doc: A local package directory. Without `index_url`, it is the only source.
     compare: never
 needs:
   programs: [python3, setpriv, $p_python]

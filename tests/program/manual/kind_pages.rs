@@ -33,25 +33,25 @@ const TASKS: [(&str, &str); 11] = [
     ("Set up databases", "postgresql_database postgresql_user mariadb_database mariadb_user"),
     ("Wait, order and report", "wait timer noop msg"),
     ("Share values between hosts", "kv"),
-    ("Use modules of other tools", "ansible puppet"),
+    ("Use Ansible and Puppet modules", "ansible puppet"),
 ];
 
 const INDEX_START: &str = "\
-A kind is a type of resource. A [graph file](../reference/graphs.md) lists resources below their kind. Each resource has the
-parameters of its kind, and the [keys of every resource](every-resource.md), such as `notify`, `when` and `meta`.
-`mgmt explain KIND` prints the page of a kind in the terminal.
+A kind is a resource type, like a Puppet type or an Ansible module. A [graph file](../reference/graphs.md) groups
+resources by kind. Each resource accepts its kind's parameters and the [common keys](every-resource.md), such as
+`notify`, `when` and `meta`. To read a kind's page in the terminal, run `mgmt explain KIND`.
 ";
 
 const INDEX_END: &str = "\
 ## The library
 
-The kinds that are marked *library* are [script kinds](../reference/script-kinds.md). They are part of the program, and are used
-like the built-in ones. Each needs only `sh`, util-linux and the tool that it manages. `mgmt kind new NAME --from KIND` gives your site a
-copy to change. If no kind fits, [write your own](../how-to/write-a-kind.md).
+Kinds marked *library* are [script kinds](../reference/script-kinds.md) that ship inside the mgmt binary. Use them like
+built-in kinds. Each needs only `sh`, util-linux and the tool that it manages. To customize one, copy it into your site
+with `mgmt kind new NAME --from KIND`. If no kind fits, [write your own](../how-to/write-a-kind.md).
 ";
 
 const EVERY_RESOURCE_START: &str = "\
-Resources of [all kinds](README.md) have these keys, besides the parameters of their kind.
+Every resource accepts these common keys in addition to the parameters of its [kind](README.md).
 
 ## Example
 
@@ -64,7 +64,7 @@ resources:
     content: |
       server { server_name {{ site }}.example.com; }
     notify:
-    - svc[nginx]                 # reload it after a change of this file
+    - svc[nginx]                 # reload nginx when this file changes
   svc:
   - name: nginx
     state: running
@@ -75,14 +75,14 @@ resources:
 ";
 
 const KEY_NOTES: &str = "\
-[Choosing hosts](../concepts/choosing-hosts.md) has the patterns of `hosts`. A file of the
-[first format](../reference/first-format.md) has neither `for` nor `when`. Resources of most built-in kinds can be
+See [Choosing hosts](../concepts/choosing-hosts.md) for `hosts` patterns. The
+[legacy format](../reference/first-format.md) does not support `for` or `when`. Resources of most built-in kinds can be
 [exported to other hosts](../reference/exchange.md).
 ";
 
 const SEE_ALSO: &str = "\
-See also: [keys of every resource](every-resource.md), [why it is not repaired](../concepts/not-repaired.md),
-[undo](../concepts/undo.md), [all kinds](README.md).
+See also: [common keys](every-resource.md), [troubleshooting](../concepts/not-repaired.md),
+[undo and rollback](../concepts/undo.md), [all kinds](README.md).
 ";
 
 fn is_in_library(info: &KindInfo) -> bool {
@@ -103,7 +103,7 @@ fn parameter(field: &ParamInfo) -> [String; 4] {
 
 fn kind_page(info: &KindInfo) -> String {
     let (first, rest) = info.summary.split_at(1);
-    let origin = if is_in_library(info) { " This kind is part of [the library](README.md#the-library)." } else { "" };
+    let origin = if is_in_library(info) { " This is a [library kind](README.md#the-library)." } else { "" };
     let mut parts = vec![format!("{}{rest}.{origin}\n", first.to_uppercase())];
     for KindSection { heading, blocks } in sections(info) {
         parts.push(format!("## {heading}\n"));

@@ -14,7 +14,8 @@ pub(super) struct Description {
 
 impl Description {
     pub(super) fn of(manifest: &Manifest) -> Self {
-        let (needs, declared) = (sentence(manifest, "Needs", &manifest.needs.programs), declared_watches(manifest));
+        let (needs, declared) =
+            (sentence(manifest, "This kind requires", &manifest.needs.programs), declared_watches(manifest));
         let (mut notes, mut watches, mut undo) = (Vec::new(), vec![&*declared], Vec::new());
         let mut section = &mut notes;
         for paragraph in manifest.notes.split("\n\n").map(str::trim) {
@@ -38,8 +39,8 @@ fn declared_watches(manifest: &Manifest) -> String {
     let watched = [&watch.paths, &needs.paths, owns, &watch.units, &needs.units];
     let sentences = [
         sentence(manifest, "Watches", watched.into_iter().flatten()),
-        watch.command.as_ref().map(|_| "A helper process of the agent listens for further changes.".to_owned()),
-        Some(format!("An agent polls every {} seconds.", watch.poll.as_secs_f64())),
+        watch.command.as_ref().map(|_| "A helper process listens for other changes.".to_owned()),
+        Some(format!("The agent polls every {} seconds.", watch.poll.as_secs_f64())),
     ];
     sentences.into_iter().flatten().collect::<Vec<_>>().join(" ")
 }

@@ -7,9 +7,9 @@ pub(super) const PROSE_TOPICS: [&ProseTopic; 11] =
     [&VALUES, &LAYERS, &LOOPS, &TEMPLATES, &MODULES, &FACTS, &WAITING, &SECRETS, &TESTS, &UPGRADE, &DEPLOY];
 
 const FOR_DOC: &str =
-    "Once for each entry: `NAME in LIST`, or `KEY, VALUE in MAP`. A list of these is a loop in a loop.";
-pub(super) const HOSTS_DOC: &str = "Only on hosts that match any of these names or labels: 'web*', role=web. They must also match \
-                         each '&env=prod', and no '!web1'.";
+    "Repeat for each entry: `NAME in LIST`, or `KEY, VALUE in MAP`. Use a list of these for nested loops.";
+pub(super) const HOSTS_DOC: &str = "Apply only on hosts that match any listed name or label, such as `web*` or \
+    `role=web`. `&env=prod` also requires a match, and `!web1` excludes a host.";
 
 /// The top-level keys that only the second format has.
 pub const TOP_KEY_DOCS: [KeyDoc; 8] = [
@@ -18,42 +18,43 @@ pub const TOP_KEY_DOCS: [KeyDoc; 8] = [
         "",
         "More resources, grouped by topic for readers: a list of maps with `name` and `resources`.",
     ),
-    key_doc("values", "", "Its parameters, with their defaults (`mgmt explain values`)."),
-    key_doc("entries", "", "What each entry of a list or map has, with defaults."),
-    key_doc("layers", "", "Other values for some hosts (`mgmt explain layers`)."),
-    key_doc("use", "", "The modules that it includes (`mgmt explain modules`)."),
-    key_doc("meta", "", "Defaults for `meta` of its resources and modules, such as `noop: true`."),
+    key_doc("values", "", "The graph's variables and their defaults (`mgmt explain values`)."),
+    key_doc("entries", "", "The keys and defaults for entries of a list or map value."),
+    key_doc("layers", "", "Value overrides for selected hosts (`mgmt explain layers`)."),
+    key_doc("use", "", "The modules to include (`mgmt explain modules`)."),
+    key_doc("meta", "", "`meta` defaults for this file's resources and modules, such as `noop: true`."),
     key_doc(
         "prune",
         "",
-        "A unique name of this site. With it, what leaves the graph leaves the host (`mgmt prune --help`).",
+        "A unique site name. Enables pruning: cleaning up resources that you remove from the graph (`mgmt prune \
+         --help`).",
     ),
-    key_doc("deploy", "", "How `mgmt deploy` tries a version (`mgmt explain deploy`)."),
+    key_doc("deploy", "", "Canary, health check and rollback settings (`mgmt explain deploy`)."),
 ];
 
 /// The keys of resources that only the second format has.
 pub const RESOURCE_KEY_DOCS: [KeyDoc; 3] = [
     key_doc("for", "", FOR_DOC),
-    key_doc("when", "", "Only if this expression is true. With a list, all must be."),
-    key_doc("template", "", "For a file: the Jinja file that makes its contents (`mgmt explain templates`)."),
+    key_doc("when", "", "Apply only if this expression, or every expression in a list, is true."),
+    key_doc("template", "", "The Jinja template for a `file` resource (`mgmt explain templates`)."),
 ];
 
 /// The topic `values`.
 pub const VALUES: ProseTopic = ProseTopic {
     names: &["values", "entries", "expressions"],
     paragraphs: &[
-        "values: the parameters of a graph file without `graph:`, with their defaults. An empty default means that \
-         the value must be given on each host that uses it. A default may use other values, and follows them \
-         through all layers.",
-        "Any text may contain {{ EXPRESSION }}, in the language of Jinja. A text that is one expression keeps the \
-         type of its result. YAML needs quotes around a text that begins with {{, and inside { } and [ ]. The tag \
-         !text keeps braces as they are. {% %} and {# #} are special only in templates.",
-        "A word without quotes prints as it is written, and equals that text: 1.10, 0644, no. It keeps its meaning: \
-         no, off and False are false in a condition, and 1.5 is a number in arithmetic and order. A quoted 'no' and \
-         the country NO are texts, and true. A value has the type of its default; a number also serves as a text. To \
-         compare a number with a text such as '12' is an error.",
-        "entries: what each entry of a list or map has, with defaults. An unknown key in an entry is an error, and \
-         so is a missing one without a default.",
+        "values: a graph file's variables and their defaults (not available in the legacy format). A value with an \
+         empty default must be set on each host that uses it. A default may refer to other values, and sees their \
+         overrides from all layers.",
+        "Any string may contain a Jinja {{ EXPRESSION }}. A string that is a single expression keeps the result's \
+         type. YAML needs quotes around a string that starts with {{, and around expressions inside { } and [ ]. The \
+         !text tag keeps braces literal. {% %} and {# #} are special only in templates.",
+        "Unquoted scalars such as 1.10, 0644 and no print exactly as written, and equal that string. They also keep \
+         their type: no, off and False are false in conditions, and 1.5 is a number in arithmetic and ordering. A \
+         quoted 'no' and the country code NO are strings, and count as true. A value has its default's type; numbers \
+         are also accepted as strings. Comparing a number with a string such as '12' is an error.",
+        "entries: the keys and defaults for entries of a list or map value. Unknown keys are errors, and keys without \
+         a default are required.",
         "`mgmt values FILE` shows each value and where it comes from. `mgmt expand FILE` prints the plain graph.",
     ],
     keys: &[],
@@ -78,24 +79,25 @@ resources:
 pub const DEPLOY: ProseTopic = ProseTopic {
     names: &["deploy", "deploys"],
     paragraphs: &[
-        "deploy: how `mgmt deploy` tries a version of this site. It counts in the graph file that is deployed, not in \
-         modules, and takes no expressions. Options of `mgmt deploy` win, but --site must agree with `site`.",
+        "deploy: the site's canary, health check and rollback settings. They are read from the deployed graph file, \
+         not from modules, and cannot contain expressions. `mgmt deploy` options take precedence, but --site must \
+         match `site`.",
     ],
     keys: &[
-        key_doc("site", "", "The name of the site. A folder that names it cannot go to another one by mistake."),
-        key_doc("first", "", "The hosts of which one goes first: names, patterns or labels."),
-        key_doc("soak", "2m", "How long a host must be well before others follow."),
-        key_doc("limit", "30m", "A host that is not good after this time goes back."),
+        key_doc("site", "", "The site name. Prevents deploying this directory to the wrong site."),
+        key_doc("first", "", "Canary candidates: names, patterns or labels."),
+        key_doc("soak", "2m", "How long a host must stay healthy before the rollout continues."),
+        key_doc("limit", "30m", "A host rolls back if it is not healthy after this time."),
         key_doc("failures", "0", "How many hosts may fail before the deploy stops."),
-        key_doc("reach", "", "TCP ports, besides that of SSH, which other hosts must still reach."),
+        key_doc("reach", "", "TCP ports, besides SSH, that must stay reachable from other hosts."),
         key_doc(
             "checks",
             "",
-            "Shell commands that must pass on each host, before and after the change. A map has `cmd`, `hosts` to \
-             choose hosts, and `before: false` for a check that counts only afterwards.",
+            "Health checks: shell commands that must pass on each host, before and after the change. An entry can be a \
+             map with `cmd`, `hosts`, and `before: false` to require success only afterwards.",
         ),
-        key_doc("undo", "", "Shell commands that run on a host when its old files are back."),
-        key_doc("agent", "", "The oldest version of mgmt that may take it."),
+        key_doc("undo", "", "Shell commands to run after a rollback restores a host's files."),
+        key_doc("agent", "", "The minimum mgmt version that a host needs for this deploy."),
     ],
     example: r#"deploy:
   site: prod
@@ -118,21 +120,21 @@ resources:
 pub const LAYERS: ProseTopic = ProseTopic {
     names: &["layers", "layer", "set"],
     paragraphs: &[
-        "layers: other values for some hosts. The order is: defaults, the layers as written, `with` of the file \
-         that uses this one, --set NAME=VALUE. The last one wins.",
-        "NAME: replaces the whole value. NAME+: adds to the end of a list, or key by key to a map. NAME-: removes the \
-         listed items or keys. Inside a map, KEY+: and KEY-: work at any depth, and an empty KEY-: removes that key. \
-         MODULE/NAME: sets a value of a module, above its `with`. An undeclared name or another type is an error.",
-        "`when` and `file` see the values so far, with those of `with` and --set on top. A value that has chosen a \
-         layer cannot change in a later one.",
+        "layers: value overrides for selected hosts. Precedence, from lowest to highest: defaults, layers in file \
+         order, the including file's `with`, --set NAME=VALUE.",
+        "NAME: replaces the whole value. NAME+: appends to a list or merges into a map. NAME-: removes the listed \
+         items or keys. Inside a map, KEY+: and KEY-: work at any depth, and an empty KEY-: removes that key. \
+         MODULE/NAME: sets a module's value, overriding `with`. Undeclared names and mismatched types are errors.",
+        "`when` and `file` see the values from earlier layers, overridden by `with` and --set. Once a value has \
+         selected a layer, later layers cannot change that value.",
     ],
     keys: &[
         key_doc("hosts", "", HOSTS_DOC),
-        key_doc("when", "", "Only if this expression is true. With a list, all must be."),
+        key_doc("when", "", "Apply only if this expression, or every expression in a list, is true."),
         key_doc("values", "", "The values, as a map."),
-        key_doc("file", "", "A file with such a map, relative to the graph file. One that ends in .age is a secret."),
-        key_doc("optional", "", "With true, the file may be missing."),
-        key_doc("as", "", "The value that gets all the text of `file`, such as a private key."),
+        key_doc("file", "", "A value file, relative to the graph file. Files ending in .age are secrets."),
+        key_doc("optional", "", "Whether the file may be missing."),
+        key_doc("as", "", "The value that receives the whole contents of `file`, such as a private key."),
     ],
     example: r#"values:
   port: 80
@@ -155,13 +157,13 @@ pub const LOOPS: ProseTopic = ProseTopic {
     names: &["loops", "for", "when", "hosts"],
     paragraphs: &[
         "for, when and hosts work on resources, edges and `use`. `for` and `when` are expressions without braces.",
-        "`when` takes only true or false, and sees the variables of `for`. One of them is `loop`, with index, index0, \
-         first, last and length. An empty `hosts` is no host. An edge to a resource that `when` or `hosts` leaves out \
-         is dropped.",
+        "`when` must evaluate to a boolean, and can use the `for` variables. These include `loop`, with index, index0, \
+         first, last and length. An empty `hosts` matches no host. Edges to resources skipped by `when` or `hosts` are \
+         dropped.",
     ],
     keys: &[
         key_doc("for", "", FOR_DOC),
-        key_doc("when", "", "Only if this expression is true. With a list, all must be."),
+        key_doc("when", "", "Apply only if this expression, or every expression in a list, is true."),
         key_doc("hosts", "", HOSTS_DOC),
     ],
     example: r#"values:
@@ -181,35 +183,35 @@ resources:
 pub const TEMPLATES: ProseTopic = ProseTopic {
     names: &["templates", "template", "jinja", "filters"],
     paragraphs: &[
-        "template: a Jinja file that makes the contents of a `file`. Its path is relative to the graph file. It \
-         sees the values of that file, the variables of `for`, `facts` and `host`. Besides most filters of Jinja and \
-         methods such as .items() and .split(), templates and expressions have:",
-        "An undefined name or key is an error; ask with `is defined` or |default(…). Nothing is escaped. A line with \
-         nothing but {% %} tags vanishes whole, and the last newline stays. A first line `#jinja2: lstrip_blocks: \
-         True` sets options. Lines end as in Unix. ${# would open a comment and is an error: put it between {% raw %} \
-         and {% endraw %}. {% include %} and {% import %} are relative to the template.",
+        "template: the Jinja template for a `file` resource, relative to the graph file. Templates can use that graph \
+         file's values, the `for` variables, `facts` and `host`. Templates and expressions support most Jinja filters, \
+         methods such as .items() and .split(), and the following:",
+        "An undefined name or key is an error; use `is defined` or |default(…). Output is not escaped. Lines \
+         containing only {% %} tags are removed, and the final newline is kept. Set options on the first line, as in \
+         `#jinja2: lstrip_blocks: True`. Output has Unix line endings. ${# would open a comment and is an error: put \
+         it between {% raw %} and {% endraw %}. {% include %} and {% import %} are relative to the template.",
     ],
     keys: &[
         key_doc(
             "file(PATH)",
             "",
-            "The text of a file on this host, without its last newline. It is watched, and sensitive unless all users \
-         may read it.",
+            "The contents of a file on this host, without the final newline. The file is watched, and sensitive unless \
+             world-readable.",
         ),
         key_doc("exists(PATH)", "", "Whether a path exists on this host. It is watched."),
-        key_doc("error(TEXT)", "", "Refuses the graph with this message."),
+        key_doc("error(TEXT)", "", "Rejects the graph with this message."),
         key_doc("json, yaml", "", "The value as one line of JSON, or as YAML."),
-        key_doc("quote", "", "The text as one word for a shell."),
-        key_doc("sha256", "", "The hash of the text."),
+        key_doc("quote", "", "The string, shell-quoted."),
+        key_doc("sha256", "", "The string's hash."),
         key_doc(
-            "of Ansible",
+            "from Ansible",
             "",
-            "b64decode, b64encode, basename, bool, checksum, combine, comment, dict2items, difference, dirname, extract, \
-             flatten, from_json, from_yaml, hash, intersect, items2dict, log, mandatory, path_join, pow, product, root, \
-             splitext, subelements, symmetric_difference, ternary, to_json, to_nice_json, to_nice_yaml, to_yaml, \
-             type_debug, union; random and shuffle with a seed",
+            "b64decode, b64encode, basename, bool, checksum, combine, comment, dict2items, difference, dirname, \
+             extract, flatten, from_json, from_yaml, hash, intersect, items2dict, log, mandatory, path_join, pow, \
+             product, root, splitext, subelements, symmetric_difference, ternary, to_json, to_nice_json, to_nice_yaml, \
+             to_yaml, type_debug, union; random and shuffle with a seed",
         ),
-        key_doc("patterns", "", "regex_replace, regex_search, regex_findall, regex_escape, with the syntax of Python."),
+        key_doc("patterns", "", "regex_replace, regex_search, regex_findall, regex_escape, with Python syntax."),
         key_doc(
             "tests",
             "",
@@ -225,25 +227,24 @@ server {{ backend.host }} {{ backend.address }}:{{ backend.value }}
 pub const MODULES: ProseTopic = ProseTopic {
     names: &["modules", "module", "use", "with"],
     paragraphs: &[
-        "use: includes other graph files as modules. A module sees its own values, `facts` and `host`, and nothing \
-         else. Its relative paths start at its own file.",
-        "Packages, units, files, users and keys have one name everywhere. Several resources for one of them are \
-         merged, unless they contradict each other. A resource with a `path` needs no name, and edges may use the path. A \
-         `name` beside a path, and the names of exec, noop, timer, msg and line, belong to the module: from outside \
-         they are exec[app/migrate].",
-        "A directory is a graph too. If its name ends in .d, its *.yaml files are one graph; each has its own \
-         values and format. Any other directory stands for its graph.yaml. Modules, templates and value files are \
+        "use: includes other graph files as modules. A module sees only its own values, `facts` and `host`. Paths are \
+         relative to the module's file.",
+        "Names of packages, units, files, users and keys are global. Duplicate declarations are merged unless they \
+         conflict. A resource with a `path` needs no name, and edges may use the path. A `name` given alongside a path \
+         is local to the module, as are exec, noop, timer, msg and line names. From outside, write exec[app/migrate].",
+        "A graph can also be a directory. If the directory name ends in .d, its *.yaml files form one graph, each with \
+         its own values and format. Otherwise, mgmt reads its graph.yaml. Modules, templates and value files are \
          watched like the graph file.",
     ],
     keys: &[
-        key_doc("module", "", "A NAME for modules/NAME/graph.yaml beside this file or above it, or a path."),
-        key_doc("name", "", "The name of this use. A second use of one module needs it."),
+        key_doc("module", "", "A path, or a NAME to load modules/NAME/graph.yaml from this or a parent directory."),
+        key_doc("name", "", "The instance name. Required to include a module again."),
         key_doc("with", "", "Values for the module: a map, or an expression that gives one."),
-        key_doc("after", "", "All its resources wait for these: module[NAME], or a resource such as pkg[curl]."),
-        key_doc("notify", "", "A change of any of its resources refreshes these."),
+        key_doc("after", "", "Dependencies of the whole module: module[NAME], or a resource such as pkg[curl]."),
+        key_doc("notify", "", "Resources to refresh when any resource in the module changes."),
         key_doc("hosts", "", HOSTS_DOC),
         key_doc("for", "", FOR_DOC),
-        key_doc("when", "", "Only if this expression is true. With a list, all must be."),
+        key_doc("when", "", "Apply only if this expression, or every expression in a list, is true."),
     ],
     example: r#"use:
 # Reads modules/nginx/graph.yaml.
@@ -257,21 +258,20 @@ pub const MODULES: ProseTopic = ProseTopic {
 pub const FACTS: ProseTopic = ProseTopic {
     names: &["facts", "labels", "host"],
     paragraphs: &[
-        "`host` is the name of this host in the mesh. `facts` has what `mgmt facts --format yaml` prints, such \
-         as:",
-        "A running agent follows addresses, mounts, the host name, the SSH keys and os-release. A change renders \
-         only the templates that use that fact. All other facts are read again with each new graph.",
+        "`host` is this host's name in the mesh. `facts` contains the output of `mgmt facts --format yaml`, including:",
+        "The agent watches addresses, mounts, the hostname, SSH keys and os-release. When a fact changes, only \
+         templates that use it are rendered again. Other facts are reread with each new graph.",
     ],
     keys: &[
         key_doc("address", "", "The address of the interface with the default route."),
         key_doc("addresses", "", "A list of addresses for each interface."),
-        key_doc("fqdn", "", "The name with its domain, from /etc/hosts."),
-        key_doc("os", "", "id (debian), family (Debian, RedHat), version (a text), major (a number), codename."),
-        key_doc("cpus, memory", "", "The number of processors, and bytes."),
-        key_doc("architecture", "", "As the kernel calls it: x86_64, aarch64."),
+        key_doc("fqdn", "", "The fully qualified domain name, from /etc/hosts."),
+        key_doc("os", "", "id (debian), family (Debian, RedHat), version (a string), major (a number), codename."),
+        key_doc("cpus, memory", "", "The CPU count, and memory in bytes."),
+        key_doc("architecture", "", "The kernel's architecture name: x86_64, aarch64."),
         key_doc("mounts", "", "device and fstype for each mount point."),
         key_doc("ssh_host_keys", "", "The public keys: ed25519, ecdsa, rsa."),
-        key_doc("labels", "", "Those of the settings, of the token, and of --label NAME=VALUE."),
+        key_doc("labels", "", "Labels from the agent settings, the join token and --label NAME=VALUE."),
     ],
     example: r#"values:
   workers: "{{ facts.cpus * 2 }}""#,
@@ -281,27 +281,26 @@ pub const FACTS: ProseTopic = ProseTopic {
 pub const COLLECT: ProseTopic = ProseTopic {
     names: &["collect"],
     paragraphs: &[
-        "collect: a list of items. An item without `kind` makes a value: a list of what hosts announce with `kv` \
-         and `mapped: true`, a list of the hosts themselves, or a key of the mesh.",
-        "What another host has written may be used in contents, in `env`, in `once` and in the `value` of a kv, \
-         and nowhere else. An entry that does not fit `entries`, or has a line break, is skipped and reported. \
-         `host` and `address` may be used anywhere. Use only these two in files that give rights, such as sudoers \
-         and pg_hba.conf.",
-        "An announcement goes when its resource leaves the graph, when its host is removed from the mesh, and with \
-         `mgmt exports --forget`.",
+        "collect: a list of items to read from the mesh. An item without `kind` defines a value: a list of \
+         announcements (values that hosts share with `kv` and `mapped: true`), a list of hosts, or a single mesh key.",
+        "Data from other hosts is allowed only in contents, `env`, `once` and a kv's `value`. Entries that do not \
+         match `entries`, or contain a line break, are skipped and reported. `host` and `address` are allowed \
+         anywhere. Use only these two in files that grant access, such as sudoers and pg_hba.conf.",
+        "An announcement is withdrawn when you remove its resource from the graph, remove its host from the mesh, or \
+         run `mgmt exports --forget`.",
     ],
     keys: &[
         key_doc(
             "map",
             "",
-            "The name of the kv, with `*` and `?`. Each entry is {host, address, map, value}. Without it, {host, \
-         address}.",
+            "The kv name, with `*` and `?` wildcards. Each entry is {host, address, map, value}, or {host, address} if \
+             `map` is omitted.",
         ),
         key_doc("hosts", "", "Only from these hosts: names, never labels."),
-        key_doc("min", "", "With fewer entries, the list is not there yet (`mgmt explain waiting`)."),
-        key_doc("key", "", "A key of the mesh, instead of a list."),
-        key_doc("default", "", "The value while that key is not set."),
-        key_doc("as", "", "The name of the value, if it is not that of the map."),
+        key_doc("min", "", "Wait until the list has this many entries (`mgmt explain waiting`)."),
+        key_doc("key", "", "A single mesh key to read, instead of a list."),
+        key_doc("default", "", "The value to use while `key` is unset."),
+        key_doc("as", "", "The value's name. Defaults to the map's name."),
     ],
     example: r#"entries:
   # Every announcement must be a number.
@@ -323,16 +322,16 @@ resources:
 pub const WAITING: ProseTopic = ProseTopic {
     names: &["waiting", "check", "once"],
     paragraphs: &[
-        "A value can be not there yet: a list below its `min`, a key without a default, anything from a mesh that \
-         has not answered, file(PATH) without such a file, or a secret that this host cannot open.",
-        "A resource that uses it keeps its last version, and what comes after it waits. A `for`, `when` or `use` \
-         keeps what it made last, and purges above that wait. All else continues. `plan` and `status` give the \
-         reason. A run that ends by itself exits with 1 if something still waits.",
-        "check: on a file or line, a command that must accept the new version, which is %. On a svc, it runs \
-         before each start, reload or restart. If it fails, the old file or the running service stays, and nothing \
-         is refreshed.",
-        "once: on an exec, a text such as a version. One host of the mesh runs the command for this name and text, \
-         and the others wait for its success.",
+        "Some values may not be available yet: a list shorter than its `min`, an unset key without a default, data \
+         from a mesh that has not responded, file(PATH) for a missing file, or a secret that this host cannot decrypt.",
+        "A resource that uses an unavailable value keeps its last version, and its dependents wait. A `for`, `when` or \
+         `use` keeps its previous resources, and purges of their parent directories wait. Everything else continues. \
+         `plan` and `status` show the reason. A one-shot run exits with 1 if anything is still waiting.",
+        "check: a validation command. On a file or line, % stands for the new version of the file. On a svc, the \
+         command runs before each start, reload or restart. If validation fails, the old file or running service is \
+         kept, and nothing is refreshed.",
+        "once: on an exec, a string such as a version. Only one host in the mesh runs the command for each resource \
+         name and string. The other hosts wait for it to succeed.",
     ],
     keys: &[],
     example: r#"resources:
@@ -352,20 +351,20 @@ pub const WAITING: ProseTopic = ProseTopic {
 pub const SECRETS: ProseTopic = ProseTopic {
     names: &["secrets", "secret", "age"],
     paragraphs: &[
-        "A secret is a value file whose name ends in .age. It is encrypted for the hosts that its layer names, by \
-         their ed25519 SSH host keys, and for the public keys in operators.pub beside the graph file. The commands \
-         of `mgmt secret` take the hosts from the mesh, or from --mesh FILE.",
-        "A resource that is made from a secret is sensitive. A secret is refused in an export, in a kv, and in a \
-         name or path. A host that has joined later waits, and `mgmt status` names it until the next rekey. The \
-         names of the values are not encrypted. The texts of secrets are blanked in all that tools print.",
+        "A secret is a value file whose name ends in .age. It is encrypted to the ed25519 SSH host keys of the hosts \
+         that its layer selects, and to the public keys in operators.pub next to the graph file. `mgmt secret` reads \
+         the host list from the mesh, or from --mesh FILE.",
+        "A resource that uses a secret is sensitive. Secrets are not allowed in exports, kv resources, names or paths. \
+         A newly joined host waits for the next rekey, and `mgmt status` reports this. Value names are not encrypted. \
+         Secrets are redacted from all tool output.",
         "For git, write `*.age diff=secret merge=secret` into .gitattributes. Then set diff.secret.textconv to \
          'mgmt secret show', and merge.secret.driver to 'mgmt secret merge %O %A %B %P --mesh fleet.yaml'.",
     ],
     keys: &[
-        key_doc("edit FILE", "", "Opens it in an editor, with your key in ~/.ssh or --identity."),
-        key_doc("encrypt FILE", "", "Replaces a value file, or a whole file such as a key, by FILE.age."),
-        key_doc("rekey", "", "Encrypts all secrets again, after hosts or operators have changed."),
-        key_doc("show FILE", "", "Prints its plain text."),
+        key_doc("edit FILE", "", "Opens the secret in an editor, using your key from ~/.ssh or --identity."),
+        key_doc("encrypt FILE", "", "Replaces a value file, or any other file such as a key, with FILE.age."),
+        key_doc("rekey", "", "Re-encrypts all secrets after hosts or operators change."),
+        key_doc("show FILE", "", "Prints the decrypted secret."),
     ],
     example: r#"values:
   # Without a default: the secret gives it.
@@ -380,23 +379,23 @@ layers:
 pub const TESTS: ProseTopic = ProseTopic {
     names: &["tests", "test"],
     paragraphs: &[
-        "`mgmt test` runs the files tests/*.yaml beside a graph file, and those of its modules. Each is a list of \
-         tests. A test expands the graph for an assumed host, and compares the result. Nothing is applied.",
+        "`mgmt test` runs the tests/*.yaml files next to a graph file and its modules. Each file is a list of tests. A \
+         test expands the graph for a simulated host and checks the result. Nothing is applied.",
     ],
     keys: &[
         key_doc("name", "", "The name of the test in the output."),
         key_doc("host", "host1", "The name of the host."),
-        key_doc("facts", "", "Facts that differ from those of a Debian 13 with 2 processors and 4 GiB."),
-        key_doc("values", "", "Values, above all layers."),
-        key_doc("files", "", "The files that file(PATH) and exists(PATH) find, each with its text."),
+        key_doc("facts", "", "Overrides for the default facts: Debian 13, 2 CPUs and 4 GiB."),
+        key_doc("values", "", "Values that override all layers."),
+        key_doc("files", "", "Simulated files and their contents, for file(PATH) and exists(PATH)."),
         key_doc(
             "expect",
             "",
-            "Resources that must be there, each with parameters that must be equal. `contains` and `lacks` look for \
-             texts in its contents.",
+            "Resources that must exist, with their expected parameters. `contains` and `lacks` search the contents for \
+             strings.",
         ),
-        key_doc("absent", "", "Resources that must not be there."),
-        key_doc("error", "", "A part of the error that the graph must have."),
+        key_doc("absent", "", "Resources that must not exist."),
+        key_doc("error", "", "A substring of the expected error."),
     ],
     example: r#"- name: TLS moves the port
   values:
@@ -414,14 +413,14 @@ pub const TESTS: ProseTopic = ProseTopic {
 pub const UPGRADE: ProseTopic = ProseTopic {
     names: &["upgrade"],
     paragraphs: &[
-        "Earlier releases read some graphs differently: `off` was true, 1.5 was a text, an empty `hosts` meant all \
-         hosts, and templates lost or kept other white space.",
-        "An upgrade alone changes no host. Where the result differs for a graph that a host has run, it holds those \
-         resources and the purges above them, and `mgmt status` names them. `mgmt validate` names them beforehand, and \
-         `mgmt plan` shows the changes. The hold ends with `mgmt resume --accept`, with an edit of the graph, and with \
-         the next deploy. A host that has never run the graph holds nothing.",
-        "Some kinds now find differences that earlier releases left alone. These are held in the same way. They depend \
-         on the host, so `mgmt plan` names them, and `mgmt validate` does not.",
+        "Earlier releases interpreted some graphs differently: `off` was true, 1.5 was a string, an empty `hosts` \
+         meant all hosts, and templates had different whitespace rules.",
+        "Upgrading mgmt does not change a host. If a graph that the host already ran now gives a different result, \
+         mgmt holds the affected resources and purges of their parent directories. `mgmt status` lists held resources, \
+         `mgmt validate` lists them in advance, and `mgmt plan` shows the changes. To release the hold, run `mgmt \
+         resume --accept`, edit the graph, or deploy. Nothing is held on a host that never ran the graph.",
+        "Some kinds now detect drift that earlier releases ignored. These repairs are also held. They depend on the \
+         host's state, so `mgmt plan` reports them but `mgmt validate` does not.",
     ],
     keys: &[],
     example: r#"values:

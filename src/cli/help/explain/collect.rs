@@ -8,45 +8,43 @@ use crate::cli::print::FORMAT_VERSION;
 /// Keys of an item of `collect`.
 pub const ITEM_KEY_DOCS: [KeyDoc; 7] = [
     key_doc("kind", "", "The kind of the resources to collect. The only required key."),
-    key_doc("res", "", "The same, in older files."),
-    key_doc("type", "", "The same, in older files."),
+    key_doc("res", "", "A legacy alias for `kind`."),
+    key_doc("type", "", "A legacy alias for `kind`."),
     key_doc(
         "pattern",
         "",
-        "For files: the directory to put them into, in place of the exporter's directory. No collected file can be \
-         written outside it, neither by its name nor through a link. The directory itself is not created.",
+        "The destination directory for collected files, replacing the exporter's directory. Files cannot escape it by \
+         name or through a symlink. The directory is not created automatically.",
     ),
     key_doc("name", "", "Collect only resources whose names match this pattern, with `*` and `?`."),
     key_doc("hosts", "", "Only from these hosts: a list of names, with `*` and `?`. Default: all, including this one."),
     key_doc(
         "allow",
         "[]",
-        "Further parameters to accept for files of those hosts: a list such as `[owner, group]`, or `setuid` for the \
-         set-uid, set-gid and sticky bits. Needs `hosts`.",
+        "Extra file parameters to accept, such as `[owner, group]`. `setuid` accepts the setuid, setgid and sticky \
+         bits. Requires `hosts`.",
     ),
 ];
 
 const RULES: [&str; 5] = [
-    "An item with `kind` collects resources that hosts export. A resource is exported if its name \
-     starts with @@. It is not created on the exporting host, but on every host that collects it; that may include the \
-     exporter. A graph that exports or collects makes its host create or join a mesh.",
-    "A resource f from host a is called f@a here. If two items collect it into two directories, the second one is \
-     called f@a#DIRECTORY. An edge that names f applies to every host's f, an edge that names f@a only to this one. \
-     While no host exports f, nothing waits for it.",
-    "A file from another host brings its path, contents, state and permission bits. Other parameters are dropped with \
-     a warning. If the file cannot work without one (symlink, source, fragments), it is skipped. Kinds other than \
-     file, noop and msg, and files without a pattern, are collected only by an item with hosts. Edges and meta \
-     parameters of an export are dropped.",
-    "Exports of other hosts never make this graph fail. If names or paths collide, this host's own resources win; \
-     between two hosts, the first in alphabetical order wins. Skipped resources are reported once, with the reason. \
-     See also: mgmt exports.",
-    "Collected resources stay in force while their exporter or the mesh is unavailable, even after a restart. When an \
-     export is withdrawn, the resource is no longer managed, but what it created stays, unless it is in a directory \
-     with purge. Such a purge waits until the exports of other hosts are known.",
+    "An item with `kind` collects exported resources. To export a resource, start its name with @@. The resource is \
+     then applied only on hosts that collect it, which may include the exporter. A host whose graph exports or \
+     collects automatically creates or joins a mesh.",
+    "Resource f from host a is collected as f@a. A second copy in another directory is called f@a#DIRECTORY. An edge \
+     to f applies to every host's f; an edge to f@a applies only to host a's. If no host exports f, nothing waits for \
+     it.",
+    "A collected file keeps its path, contents, state and permissions. Other parameters are dropped with a warning, \
+     and files that depend on symlink, source or fragments are skipped. An item must set hosts to collect files \
+     without a pattern, or kinds other than file, noop and msg. An export's edges and meta parameters are dropped.",
+    "Other hosts' exports never make this graph fail. If names or paths collide, local resources take precedence, then \
+     hosts in alphabetical order. Skipped resources are reported once, with the reason. See also: mgmt exports.",
+    "Collected resources stay active while their exporter or the mesh is unavailable, even after a restart. A \
+     withdrawn export is no longer managed, but whatever it created remains, except in a directory with purge. The \
+     purge waits until the other hosts' exports are known.",
 ];
 
-const EXPORTING: &str = "The source of an exported file is read and sent along, up to 256 KiB. Directories, fragments \
-    and recurse cannot be exported. A host can export 1,000 resources with 8 MiB in total.";
+const EXPORTING: &str = "An exported file includes the contents of its source, up to 256 KiB. Directories, fragments \
+    and recurse cannot be exported. Each host can export 1,000 resources, totalling 8 MiB.";
 
 const EXAMPLE: &str = "  resources:
     file:

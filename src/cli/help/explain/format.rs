@@ -8,36 +8,36 @@ use crate::cli::print::FORMAT_VERSION;
 
 /// Top-level keys.
 pub const TOP_KEY_DOCS: [KeyDoc; 9] = [
-    key_doc("graph", "", "The graph's name. Marks a file of the first format, with older rules."),
+    key_doc("graph", "", "The graph's name. Selects the legacy format and its rules."),
     key_doc("comment", "", "A note for readers of the file."),
     key_doc("resources", "", "A map from kind to a list of resources."),
-    key_doc("types", "", "Like `resources`, in the first dialect of the first format."),
+    key_doc("types", "", "The oldest spelling of `resources`."),
     key_doc("edges", "", "A list of edges, in addition to `after` and `notify` of the resources."),
     key_doc("collect", "", "Resources to collect from other hosts (`mgmt explain collect`)."),
     key_doc("hosts", "", HOSTS_DOC),
-    key_doc("remote", "", "Only in the first format; no effect, with a warning."),
-    key_doc("hostname", "", "Only in the first format; no effect, with a warning."),
+    key_doc("remote", "", "Legacy format only. Ignored with a warning."),
+    key_doc("hostname", "", "Legacy format only. Ignored with a warning."),
 ];
 
 /// Keys of every resource.
 pub const RESOURCE_KEY_DOCS: [KeyDoc; 8] = [
-    key_doc("name", "", "Its name. Kind and name identify a resource: `file[motd]`."),
-    key_doc("names", "", "A list of names: one resource for each. An edge to `name` then goes to all of them."),
-    key_doc("meta", "", "Meta parameters, such as retries and time limits (`mgmt explain meta`)."),
-    key_doc("after", "", "Resources that come before this one: a list such as `[\"file[motd]\"]`."),
+    key_doc("name", "", "The resource name. Kind and name identify a resource: `file[motd]`."),
+    key_doc("names", "", "Declares one resource per listed name. An edge to `name` applies to all of them."),
+    key_doc("meta", "", "Meta parameters, such as retries and timeouts (`mgmt explain meta`)."),
+    key_doc("after", "", "Dependencies that must succeed first, such as `[\"file[motd]\"]`."),
     key_doc(
         "order_after",
         "",
-        "Like `after`, but this resource also runs if the earlier ones fail. An entry is ignored if other edges demand \
-         the opposite order.",
+        "Like `after`, but this resource runs even if the listed resources fail. An entry is ignored if other edges \
+         require the opposite order.",
     ),
-    key_doc("notify", "", "Resources that come after this one, and are refreshed when it changed something."),
+    key_doc("notify", "", "Resources to run afterwards and refresh when this resource changes, like Ansible handlers."),
     key_doc("hosts", "", HOSTS_DOC),
     key_doc(
         "sensitive",
         "false",
-        "Never show its contents, commands and diffs. Diffs of files that are not readable for everyone are always \
-         hidden.",
+        "Hide the resource's contents, commands and diffs. Diffs are always hidden for files that are not \
+         world-readable.",
     ),
 ];
 
@@ -46,7 +46,7 @@ pub const EDGE_KEY_DOCS: [KeyDoc; 4] = [
     key_doc("name", "", "A note for readers of the file."),
     key_doc("from", "", "The resource that comes first: a map of kind and name."),
     key_doc("to", "", "The resource that waits: a map of kind and name."),
-    key_doc("notify", "false", "Refresh `to` once after `from` changed something. Otherwise, only define an order."),
+    key_doc("notify", "false", "Refresh `to` once after `from` changes. Otherwise, the edge only sets the order."),
 ];
 
 const EXAMPLE: &str = "  resources:
@@ -71,22 +71,22 @@ const EXAMPLE: &str = "  resources:
     notify: true
 ";
 
-const DIALECTS: &str = "Graph files of all releases of the original mgmt load unchanged, if this program supports \
-    their kinds. The first dialect uses types: instead of resources:, and type: instead of kind: in an edge; the \
-    second one uses res:. A file may mix all of them. service is another name of the kind svc.";
+const DIALECTS: &str = "Graph files from any release of the original mgmt load unchanged, if their kinds are \
+    supported. The oldest files use types: for resources:, and type: for kind: in edges; later files use res: in \
+    edges. You can mix these spellings. service is an alias for svc.";
 
-const FORMATS: &str = "A file that has the key graph is in the first format, that of the original mgmt. There, a file \
-    with contents needs state: exists to be created, and unknown keys are ignored with a warning, unless they resemble \
-    a known key or restrict something in another tool: then the resource fails. All other files are in the second \
-    format. They are named after their file or directory, contents create a file, and unknown keys are errors.";
+const FORMATS: &str = "A top-level graph key selects the legacy format of the original mgmt. In that format, a file \
+    resource is created only with state: exists. Unknown keys are ignored with a warning, but fail the resource if \
+    they resemble a known key or act as a restriction in another tool. In the current format, a graph is named after \
+    its file or directory, setting contents creates a file, and unknown keys are errors.";
 
 const RULES: [&str; 5] = [
-    "Relative paths start at the directory of the graph file.",
-    "Values keep their spelling where text is expected: mode: 0644 is 0644. Booleans follow YAML 1.1, so yes and on \
-     are true. An empty text in a parameter of exec means that it is not set.",
-    "--strict makes all unknown keys of the first format errors. validate is strict unless --no-strict is given.",
-    "Errors are: edges to unknown resources, cycles, and resources that contradict each other about one thing, such as \
-     a path. All problems of a file are reported together.",
+    "Paths are relative to the graph file's directory.",
+    "String parameters are read as written: mode: 0644 stays 0644. Booleans follow YAML 1.1, so yes and on are true. \
+     In exec parameters, an empty string means unset.",
+    "--strict rejects all unknown keys in the legacy format. validate is strict unless you pass --no-strict.",
+    "Edges to unknown resources, cycles, and conflicting declarations (of the same path, for example) are errors. All \
+     problems in a file are reported together.",
     "A resource whose name starts with @@ is not created here, but exported to all hosts that collect it. That may \
      include this host (mgmt explain collect).",
 ];

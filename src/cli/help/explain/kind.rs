@@ -18,12 +18,12 @@ static TEMPLATE: ParamInfo = field(
     "template",
     ParamType::Path,
     "",
-    "A Jinja file that makes the contents (`mgmt explain templates`). Not allowed with `content`, `source` or \
-     `fragments`, or in a graph file with `graph: NAME`.",
+    "A Jinja template for the contents (`mgmt explain templates`). Not allowed with `content`, `source` or \
+     `fragments`, or in the legacy format.",
 );
 
-const MERGED: &str = "Several resources may describe the same thing, for example in two modules. They are merged into \
-    one resource, and parameters that contradict each other are an error. A graph file with `graph: NAME` merges nothing.";
+const MERGED: &str = "Duplicate declarations, for example in two modules, are merged into one resource (except in the \
+    legacy format). Conflicting parameters are an error.";
 
 /// A part of the description of a kind.
 pub struct KindSection {
@@ -97,8 +97,8 @@ fn notes(info: &KindInfo) -> impl Iterator<Item = &'static str> {
 
 fn undo(info: &KindInfo) -> impl Iterator<Item = &'static str> {
     let rule = match info.traits.is_reversible {
-        true => info.undo.is_empty().then_some("A deploy that goes back undoes the changes of this kind."),
-        false => Some("A deploy that goes back does not undo the changes of this kind."),
+        true => info.undo.is_empty().then_some("A rollback undoes this resource's changes."),
+        false => Some("A rollback does not undo this resource's changes."),
     };
     rule.into_iter().chain(paragraphs(info.undo))
 }
@@ -138,17 +138,17 @@ fn parameter(field: &ParamInfo, width: usize) -> String {
 /// The values that a type accepts, for people.
 pub fn type_text(param_type: ParamType) -> String {
     match param_type {
-        ParamType::Text => "Text",
+        ParamType::Text => "String",
         ParamType::Path => "Path",
         ParamType::Bool => "Boolean",
         ParamType::Count => "Whole number",
-        ParamType::Seconds => "Time, or a number of seconds",
-        ParamType::WholeTime(unit) => return format!("Time, or a number of {}", unit.name()),
-        ParamType::Texts => "List of texts",
+        ParamType::Seconds => "Duration, or a number of seconds",
+        ParamType::WholeTime(unit) => return format!("Duration, or a number of {}", unit.name()),
+        ParamType::Texts => "List of strings",
         ParamType::Paths => "List of paths",
-        ParamType::TextMap => "Map of texts",
+        ParamType::TextMap => "Map of strings",
         ParamType::Nested => "Map of any values",
-        ParamType::Ignored => "Kept for old files",
+        ParamType::Ignored => "Legacy parameter",
         ParamType::Choice([words @ .., last]) if !words.is_empty() => return format!("{} or {last}", words.join(", ")),
         ParamType::Choice(words) => return words.concat(),
     }

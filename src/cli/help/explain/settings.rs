@@ -5,94 +5,91 @@ use super::topics::{ProseTopic, key_doc};
 pub(super) const SETTINGS: ProseTopic = ProseTopic {
     names: &["settings", "agent.yaml", "config"],
     paragraphs: &[
-        "settings: what the service reads from /etc/mgmt/agent.yaml, then from agent.d/*.yaml beside it, then from the \
-         options of `mgmt agent`. The later one wins, and every key is optional. A dot stands for a nested key.",
-        "An edit counts at once. While a setting is wrong, the agent checks and reports, but changes nothing. \
-         `mgmt agent --print-config` shows each value and where it comes from.",
-        "Without a file, `mgmt plan`, `validate`, `values` and `expand` mean the graph of the service, with its \
-         labels. `mgmt apply` and `mgmt run` use those labels for that graph too, but not `noop` or the limits.",
-        "`yield_to` names the programs that repairs wait for, also those of `apply` and `run`. Add one under a name of \
-         your choice, with `covers` and either `lock` or `unit`. `certbot: false` removes that entry.",
+        "settings: the agent reads /etc/mgmt/agent.yaml, then agent.d/*.yaml next to it, then the `mgmt agent` \
+         options. Later sources take precedence, and every key is optional. Dots indicate nested keys.",
+        "Edits take effect immediately. While a setting is invalid, the agent reports drift but changes nothing. `mgmt \
+         agent --print-config` shows each value and its source.",
+        "Without a file argument, `mgmt plan`, `validate`, `values` and `expand` use the agent's graph and labels. \
+         `mgmt apply` and `mgmt run` also use those labels for that graph, but ignore the agent's `noop` and limits.",
+        "`yield_to` delays repairs while certain programs run, including repairs by `apply` and `run`. To add a \
+         program, choose a name and set `covers` and either `lock` or `unit`. `certbot: false` removes the certbot \
+         entry.",
     ],
     keys: &[
         key_doc("graph", "/etc/mgmt/graph.d", "The graph: a file, a directory, or Puppet code."),
         key_doc(
             "hostname",
             "",
-            "The name of this host, if not that of the machine at the first start. Another name is another host.",
+            "This host's name. Defaults to the hostname at first start. A renamed host counts as a new host.",
         ),
-        key_doc("address", "", "`facts.address`, if not the address of the default route."),
+        key_doc("address", "", "Overrides `facts.address`, normally the address on the default route."),
         key_doc("labels", "", "A map of names and values, for `hosts` and `facts.labels`."),
-        key_doc("obey", "", "The site whose versions this host takes, as `mgmt deploy keys` prints it."),
-        key_doc("noop", "false", "Report drift, and change nothing."),
-        key_doc("mesh.seeds", "", "The addresses of members to join, or of the hosts that found a mesh together."),
+        key_doc("obey", "", "The site that this host accepts deploys from, as printed by `mgmt deploy keys`."),
+        key_doc("noop", "false", "Dry-run mode: report drift, but change nothing."),
+        key_doc("mesh.seeds", "", "Addresses of members to join, or of the hosts that bootstrap a mesh together."),
         key_doc("mesh.listen", "", "The address at which other hosts reach this one."),
         key_doc("mesh.token", "", "The token to join with, from `mgmt token create`."),
         key_doc(
             "mesh.token_file",
             "",
-            "A file with the token; with `expect`, with the secret that all founding hosts share.",
+            "A file containing the join token or, with `expect`, the bootstrap hosts' shared secret.",
         ),
-        key_doc("mesh.expect", "", "Found a mesh of this many hosts, as soon as a majority of them agrees."),
+        key_doc("mesh.expect", "", "Bootstrap a mesh of this many hosts, once a quorum agrees."),
         key_doc("mesh.zone", "", "The location, such as eu/dc1/rack7. Masters are spread over zones."),
         key_doc(
             "mesh.new_cluster",
             "false",
-            "Found a mesh with this host as its first master, unless it is in one. Set it on one host only.",
+            "Create a mesh with this host as its first master, unless already in a mesh. Set on one host only.",
         ),
-        key_doc("mesh.leave_on_exit", "false", "Leave the mesh when the agent ends."),
+        key_doc("mesh.leave_on_exit", "false", "Leave the mesh when the agent exits."),
         key_doc("mesh.mesh_converged", "false", "Count as converged only while all hosts of the mesh have converged."),
-        key_doc("mesh.no_network", "false", "Take no part in a mesh."),
-        key_doc("puppet.only", "", "With Puppet code: take only these classes or tags."),
+        key_doc("mesh.no_network", "false", "Run without a mesh."),
+        key_doc("puppet.only", "", "Apply only these Puppet classes or tags."),
         key_doc("puppet.except", "", "Leave these classes or tags to Puppet."),
         key_doc(
             "puppet.collect_from",
             "",
             "Collect exported resources only from these hosts, with * and ?, or `none`.",
         ),
-        key_doc("puppet.modulepath", "", "The directories of modules, if not those beside the code."),
+        key_doc("puppet.modulepath", "", "Puppet module directories. Defaults to those next to the code."),
         key_doc(
             "removals",
             "20",
-            "A purge or package change that removes more waits for `mgmt resume --accept`. .inf: no limit.",
+            "Removal limit: larger purges and package removals wait for `mgmt resume --accept`. .inf is unlimited.",
         ),
         key_doc(
             "yield_to.certbot.lock",
             "/etc/letsencrypt/.certbot.lock",
-            "The file that the program locks with fcntl, not flock. Only root may write it and its directories.",
+            "The program's lock file (fcntl, not flock). The file and its directories must be writable only by root.",
         ),
         key_doc(
             "yield_to.certbot.covers",
             "[/etc/nginx/, /etc/apache2/, /etc/httpd/, /etc/letsencrypt/, 'svc[*]']",
-            "The resources that wait while it runs, as for `mgmt pause`.",
+            "The resources that wait for the program, in `mgmt pause` syntax.",
         ),
-        key_doc("yield_to.certbot.limit", "15m", "After this wait for one run, repairs go on with a warning."),
+        key_doc("yield_to.certbot.limit", "15m", "The longest wait for one run. Repairs then resume with a warning."),
         key_doc("yield_to.logrotate.unit", "logrotate.service", "The service that is active while the program runs."),
         key_doc("yield_to.logrotate.covers", "[/var/log/]", "The resources that wait for logrotate."),
         key_doc("yield_to.logrotate.limit", "15m", "The longest wait for one run of logrotate."),
-        key_doc("undo.file_size", "1MiB", "A larger file is not kept for `mgmt undo`."),
-        key_doc("undo.versions", "20", "The most versions that are kept of one path."),
-        key_doc("undo.files", "10000", "The most files that are kept of one change."),
-        key_doc("undo.size", "256MiB", "The space for all kept versions."),
-        key_doc("undo.days", "7", "How long a version is kept."),
-        key_doc("history.size", "64MiB", "The space for the history that `mgmt events --since` reads."),
+        key_doc("undo.file_size", "1MiB", "The largest file to back up for `mgmt undo`."),
+        key_doc("undo.versions", "20", "Maximum backups per path."),
+        key_doc("undo.files", "10000", "Maximum files backed up per change."),
+        key_doc("undo.size", "256MiB", "Disk space limit for backups."),
+        key_doc("undo.days", "7", "How long backups are kept."),
+        key_doc("history.size", "64MiB", "Disk space limit for the history that `mgmt events --since` reads."),
         key_doc("history.days", "90", "How long the history is kept."),
-        key_doc("metrics.listen", "", "Serve the metrics for Prometheus at this address, such as 127.0.0.1:9233."),
-        key_doc("etcd.listen", "", "Offer etcd's v3 API at this loopback address, such as 127.0.0.1:2379."),
-        key_doc(
-            "etcd.single_host",
-            "false",
-            "Offer it although this host is alone in its mesh; found one if it has none.",
-        ),
-        key_doc("etcd.users", "", "The users besides root who may use it, with their prefixes: `mgmt explain etcd`."),
+        key_doc("metrics.listen", "", "Serve Prometheus metrics at this address, such as 127.0.0.1:9233."),
+        key_doc("etcd.listen", "", "Serve the etcd v3 API at this loopback address, such as 127.0.0.1:2379."),
+        key_doc("etcd.single_host", "false", "Serve the etcd API even on a single host, creating a mesh if needed."),
+        key_doc("etcd.users", "", "Non-root etcd API users and their key prefixes (`mgmt explain etcd`)."),
         key_doc(
             "on_failure.command",
             "",
-            "A program and its arguments, as a list. It runs after a failure, and reads a report in JSON.",
+            "A command to run after a failure, as a list of arguments. It receives a JSON report.",
         ),
-        key_doc("on_failure.user", "", "The user that it runs as."),
-        key_doc("on_drift.command", "", "The same, after drift."),
-        key_doc("on_drift.user", "", "The user that it runs as."),
+        key_doc("on_failure.user", "", "The user who runs the command."),
+        key_doc("on_drift.command", "", "Like `on_failure.command`, but runs after drift."),
+        key_doc("on_drift.user", "", "The user who runs the command."),
     ],
     example: "\
 graph: /srv/site
@@ -106,14 +103,14 @@ undo:
 pub(super) const ETCD: ProseTopic = ProseTopic {
     names: &["etcd", "etcdctl"],
     paragraphs: &[
-        "etcd: each agent can offer etcd's v3 API on loopback, by gRPC and JSON, on the keys of `mgmt kv`. Turn it on \
-         in /etc/mgmt/agent.yaml, or with `mgmt run --etcd-listen 127.0.0.1:2379`. The host must be in a mesh with \
-         others: see `mgmt join`. For one host on its own, set `etcd.single_host` or add --etcd-single-host.",
-        "Keys, transactions, watches and leases are offered, and so `etcdctl lock` and `elect` work. Passwords, TLS, \
-         changes of members, snapshots, the Lock and Election services and the v2 API are not.",
-        "Root may use all keys, and other users the prefixes in `etcd.users`. To write, a host that is no admin also \
-         needs `mgmt cluster allow HOSTS PREFIX`. The agent logs each refusal with its remedy. Every member of the \
-         mesh can read these keys, so store no secrets in them.",
+        "etcd: each agent can serve the `mgmt kv` store through the etcd v3 API (gRPC and JSON) on loopback. Enable \
+         the API in /etc/mgmt/agent.yaml, or with `mgmt run --etcd-listen 127.0.0.1:2379`. The host must be in a mesh \
+         with other hosts: see `mgmt join`. For a standalone host, set `etcd.single_host` or add --etcd-single-host.",
+        "Keys, transactions, watches and leases are supported, so `etcdctl lock` and `elect` work. Passwords, TLS, \
+         membership changes, snapshots, the Lock and Election services and the v2 API are not supported.",
+        "Root can access all keys; other users are limited to their prefixes in `etcd.users`. To write, a non-admin \
+         host also needs `mgmt cluster allow HOSTS PREFIX`. The agent logs each denied request with a fix. Every mesh \
+         member can read these keys, so do not store secrets in them.",
     ],
     keys: &[],
     example: "\

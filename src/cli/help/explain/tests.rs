@@ -87,7 +87,7 @@ fn a_kind_is_explained_from_its_table() {
                   comment: all users exist from here on
 
             Parameters:
-              comment         Text. A note for readers of the file.
+              comment         String. A note for readers of the file.
               pass            Boolean; default: false. Pass a refresh on
                               to the resources that this one notifies.
 

@@ -40,62 +40,67 @@ impl ProseTopic {
 
 /// The supported meta parameters.
 pub const META_KEY_DOCS: [KeyDoc; 15] = [
-    key_doc("noop", "false", "Check but never change; `--noop` sets it everywhere. Later resources are still checked."),
+    key_doc(
+        "noop",
+        "false",
+        "Dry run: report drift without repairing it. Dependents are still checked. `--noop` sets this for all \
+         resources.",
+    ),
     key_doc(
         "retry",
         "0",
-        "Attempts after a failure, for the watch and for each check and repair; -1: forever. Reset by a success.",
+        "How many times to retry a failed watch, check or repair; -1 retries forever. Success resets the count.",
     ),
-    key_doc("delay", "0", "The time between attempts, such as `2s`. A bare number is in milliseconds."),
+    key_doc("delay", "0", "The time between retries, such as `2s`. A bare number is in milliseconds."),
     key_doc(
         "timeout",
         "0",
-        "The time that one check or repair may take; 0: no limit. A bare number is in milliseconds.",
+        "The time limit for one check or repair; 0 is unlimited. A bare number is in milliseconds.",
     ),
     key_doc(
         "poll",
         "0",
-        "If above 0: check at this interval instead of watching for events. A bare number is in seconds.",
+        "If above 0, poll at this interval instead of watching for events. A bare number is in seconds.",
     ),
-    key_doc("limit", ".inf", "Events to handle a second, on average. A finite limit needs a `burst` of 1 or more."),
-    key_doc("burst", "0", "Events to handle at once, with a finite `limit`."),
+    key_doc("limit", ".inf", "Rate limit, in average events per second. A finite limit needs a `burst` of 1 or more."),
+    key_doc("burst", "0", "How many events may be handled in a burst before `limit` applies."),
     key_doc(
         "sema",
         "[]",
         "Semaphores to hold during checks and repairs: a list of `ID` or `ID:COUNT`. At most COUNT resources (default: \
-         1) with the same ID run at once. `--sema N` adds one semaphore to all resources. All hosts of the mesh share \
-         IDs that start with `cluster/`.",
+         1) with the same ID run concurrently. `--sema N` adds one semaphore to all resources. IDs starting with \
+         `cluster/` are shared across the mesh.",
     ),
     key_doc("autoedge", "true", "Use automatic edges for this resource (`mgmt explain edges`)."),
     key_doc(
         "autogroup",
         "true",
-        "Allow changes together with others of the same kind, if that saves work: packages in one transaction.",
+        "Allow batching with resources of the same kind, such as installing packages in one transaction.",
     ),
     key_doc("hidden", "false", "Do not apply the resource on this host. An exported resource is exported anyway."),
     key_doc(
         "window",
         "always",
-        "Local times at which the resource is checked and repaired, such as `02:00-04:00` or `Sat,Sun 22:00-02:00`. \
-         At other times it is not checked, and later resources run. A refresh waits for the next window.",
+        "Maintenance window in local time, such as `02:00-04:00` or `Sat,Sun 22:00-02:00`. Outside the window, the \
+         resource is not checked or repaired, but its dependents still run. Refreshes wait for the next window.",
     ),
     key_doc(
         "period",
         "0",
-        "If above 0: after a success, it counts as right for this time or number of seconds, also in later runs, and is then checked again. \
-         A refresh does not wait.",
+        "If above 0, skip checks for this long after a success, even across runs. A bare number is in seconds. \
+         Refreshes are not delayed.",
     ),
     key_doc(
         "pass_refresh",
         "false",
-        "Hand each refresh on over its own `notify` edges, also if it changes nothing, as when a guard prevents a \
+        "Forward each refresh to this resource's `notify` targets even if nothing changed, as when a guard skips a \
          command.",
     ),
     key_doc(
         "removals",
-        "20 in the service",
-        "The most files or packages that a purge or a package change may remove without the graph naming them. A \
-         larger removal is held until you accept it. `.inf`: no limit.",
+        "20 for mgmt agent",
+        "Removal limit: how many undeclared files or packages a purge or package change may remove. Larger removals \
+         are held until you confirm them. `.inf` is unlimited.",
     ),
 ];
 
@@ -120,19 +125,18 @@ pub(super) fn paragraph(text: &str, width: usize) -> String {
 
 const INTRODUCTION: &str = "meta: settings that every kind of resource has. Written as a map inside the resource.";
 
-const FAILED: &str = "A resource fails when no retries are left. Then the resources that wait for it are blocked; \
-    all others continue. The exit code is 1. The next attempt follows an event of its watch, a change of a resource \
-    before it, or a reload.";
+const FAILED: &str = "A resource fails when its retries run out. Its dependents are blocked, other resources continue, \
+    and the exit code is 1. mgmt tries again after a watch event, a change to a dependency, or a reload.";
 
-const CONTESTED: &str = "A resource is contested if it was repaired more than 20 times within 10 seconds and has no \
-    limit: something else keeps changing it. This is reported once. The delay between repairs then grows from 1 second \
-    to 5 minutes, until there was no change for a minute. If two resources of the graph undo each other, both are named: \
+const CONTESTED: &str = "A resource without a rate limit is contested (flapping) after more than 20 repairs in 10 \
+    seconds: something else keeps changing it. mgmt reports this once, and backs off from 1 second to 5 minutes \
+    between repairs, until a minute passes without changes. If two resources undo each other, mgmt reports both: \
     `apply` fails, and an agent repairs one of them at most once a minute.";
 
-const CLUSTER_SEMAPHORES: &str = "With `sema: ['cluster/backup:1']`, one host of the mesh at a time runs the resource. This \
-    is also the lock of `mgmt lock backup`. Without a mesh or a quorum, the resource waits. The semaphore of a crashed \
-    host is released after ten seconds. A command gets the fencing token MGMT_FENCE, which is higher for each holder, \
-    and is stopped if the semaphore is lost.";
+const CLUSTER_SEMAPHORES: &str = "With `sema: ['cluster/backup:1']`, only one host in the mesh runs the resource at a \
+    time. `mgmt lock backup` takes the same lock. Without a mesh or quorum, the resource waits. A crashed host's \
+    semaphore is released after ten seconds. Commands receive the fencing token MGMT_FENCE, which increases with each \
+    holder, and are stopped if the semaphore is lost.";
 
 const EXAMPLE: &str = "\
 Example:

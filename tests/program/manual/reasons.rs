@@ -8,46 +8,48 @@ const fn words(reason: Reason) -> (&'static str, &'static str) {
     match reason {
         Reason::UnknownKey => ("an [unknown key](../reference/first-format.md#unknown-keys)", "you correct the graph"),
         Reason::UpgradeHold => (
-            "an [upgrade of mgmt](../upgrades.md#resources-that-are-held) would change it",
+            "an [mgmt upgrade](../upgrades.md#resources-that-are-held) would change it",
             "`mgmt resume --accept`, or an edit",
         ),
         Reason::Value => (
-            "a [value](../reference/authoring.md#values-that-are-not-there-yet) of another host is missing",
-            "the value is there",
+            "a [value](../reference/authoring.md#values-that-are-not-there-yet) from another host is missing",
+            "the value arrives",
         ),
-        Reason::Secret => ("the host cannot open a [secret](../reference/secrets.md)", "`mgmt secret rekey`"),
-        Reason::HostFile => ("the file of a `file(PATH)` is missing", "the file is there"),
+        Reason::Secret => ("the host cannot decrypt a [secret](../reference/secrets.md)", "`mgmt secret rekey`"),
+        Reason::HostFile => ("a file read by `file(PATH)` is missing", "the file exists"),
         Reason::Window => ("[`meta.window`](../kinds/every-resource.md)", "the window opens"),
-        Reason::Period => ("[`meta.period`](../kinds/every-resource.md)", "the period ends, or a refresh comes"),
+        Reason::Period => ("[`meta.period`](../kinds/every-resource.md)", "the period ends, or a refresh arrives"),
         Reason::Mount => ("its [disk](#a-disk-is-not-mounted) is not mounted", "it is mounted"),
         Reason::AgentRestart => {
             ("the agent is [about to restart](../reference/service.md#upgrade-and-stop)", "the restart")
         }
         Reason::Semaphore => ("a semaphore in `meta.sema`", "it is free"),
-        Reason::ClusterSemaphore => ("a semaphore that hosts share", "it is free"),
+        Reason::ClusterSemaphore => ("a mesh-wide semaphore", "it is free"),
         Reason::NotReady => ("a [`wait`](../kinds/wait.md), or something that is starting", "it is ready"),
-        Reason::LeftAloneError => ("it is wrong, and mgmt must not repair it", "a check finds it right"),
-        Reason::LeftAloneWarning => ("the same, where that may be intended", "a check finds it right"),
-        Reason::Noop => ("[`noop`](#only-watching)", "you remove it"),
-        Reason::Unreadable => ("[unreadable settings or pauses](#only-watching)", "you correct the file"),
-        Reason::Pause => ("a [pause](../reference/pauses.md)", "`mgmt resume`, or its end"),
+        Reason::LeftAloneError => ("drift that mgmt must not repair", "a check passes"),
+        Reason::LeftAloneWarning => ("the same, but possibly intended", "a check passes"),
+        Reason::Noop => ("[`noop`](#drift-is-reported-but-not-repaired)", "you remove it"),
+        Reason::Unreadable => {
+            ("[unreadable settings or pauses](#drift-is-reported-but-not-repaired)", "you correct the file")
+        }
+        Reason::Pause => ("a [pause](../reference/pauses.md)", "`mgmt resume`, or expiry"),
         Reason::OwnPackages => (
-            "[packages of the graph](../reference/graphs.md#packages-that-are-not-installed-yet)",
+            "[packages that the graph installs](../reference/graphs.md#packages-that-are-not-installed-yet)",
             "they are installed",
         ),
-        Reason::PackageTool => ("a [package tool](#package-upgrades-and-shutdown) is at work", "it has finished"),
-        Reason::Program => ("a program of `yield_to` is at work", "it has finished, or its `limit`"),
+        Reason::PackageTool => ("a [package manager](#package-upgrades-and-shutdown) is running", "it finishes"),
+        Reason::Program => ("a `yield_to` program is running", "it finishes or reaches its `limit`"),
         Reason::Shutdown => ("a [shutdown](#package-upgrades-and-shutdown)", "the next boot, or it is cancelled"),
-        Reason::OpenWriter => ("a program is writing the file that it edits", "a close, or 30 s of silence"),
+        Reason::OpenWriter => ("another program is writing the file", "the file is closed, or idle for 30 s"),
         Reason::Removals => {
-            ("the [limit on removals](../reference/removals.md#limit-on-removals)", "`mgmt resume RESOURCE --accept`")
+            ("the [limit on removals](removing-resources.md#limit-on-removals)", "`mgmt resume RESOURCE --accept`")
         }
-        Reason::RunsLast => ("it is `pkg[mgmt]`", "no other resource is at work"),
-        Reason::Contest => ("it is [contested](#another-program-changes-it)", "1 s to 5 min have passed"),
-        Reason::Failed => ("a [failure](#failures)", "a repair succeeds, or a check finds it right"),
+        Reason::RunsLast => ("it is `pkg[mgmt]`", "other resources are idle"),
+        Reason::Contest => ("it is [contested](#a-resource-keeps-changing)", "the backoff ends"),
+        Reason::Failed => ("a [failure](#a-resource-failed)", "a repair or check succeeds"),
         Reason::Unfinished => (
-            "a [failure](#failures) that its check cannot see",
-            "a repair succeeds, an edit, or `mgmt resume RESOURCE --accept`",
+            "an [unfinished repair](#a-resource-stays-failed-after-an-unfinished-repair)",
+            "a successful repair, an edit, or `mgmt resume RESOURCE --accept`",
         ),
     }
 }
@@ -62,9 +64,9 @@ fn cell(reason: Reason, consumer: Consumer) -> &'static str {
         (Consumer::Check, Grade::Warning) => "WARNING",
         (Consumer::Check, Grade::Critical) => "CRITICAL",
         (Consumer::Trial, Grade::Ok) => "passes",
-        (Consumer::Trial, Grade::Untried) => "passes, as untried",
-        (Consumer::Trial, Grade::Unmet) => "is not good; the version stays",
-        (Consumer::Trial, Grade::Suspends) => "stands still, if a change is due",
+        (Consumer::Trial, Grade::Untried) => "passes, unverified",
+        (Consumer::Trial, Grade::Unmet) => "unhealthy, but no rollback",
+        (Consumer::Trial, Grade::Suspends) => "suspended if a change is pending",
         (Consumer::Trial, Grade::Critical) => "fails",
         other => panic!("{reason:?}: {other:?} has no meaning"),
     }
@@ -78,6 +80,6 @@ pub(super) fn table() -> String {
         let [run, check, trial] = [Consumer::Run, Consumer::Check, Consumer::Trial].map(|it| cell(reason, it));
         [&*super::code(reason.word()), meaning, until, later, refresh, run, check, trial].map(str::to_owned)
     };
-    let head = ["`reason`", "meaning", "until", "later resources", "refresh", "`apply`", "`--check`", "trial"];
+    let head = ["`reason`", "meaning", "until", "dependents", "refresh", "`apply`", "`--check`", "verification"];
     super::table(head, Reason::ALL.iter().map(row))
 }

@@ -30,7 +30,8 @@ use crate::tools::systemd_host::SYSTEMD_NEEDS;
 
 /// Each host keeps its disk in memory.
 const HOSTS_AT_ONCE: usize = 6;
-/// `docs/concepts/pruning.md` promises it. So it does for `svc`, whose unit file leaves with it in `tests/lab/pruning.rs`.
+/// `docs/concepts/removing-resources.md` promises it. So it does for `svc`,
+/// whose unit file leaves with it in `tests/lab/pruning.rs`.
 const PRUNED_KINDS: &str =
     "file download line ini cron user sysctl pkg_source diversion kernel_module locale swap_file";
 

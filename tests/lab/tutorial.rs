@@ -95,7 +95,7 @@ fn a_module_is_shared_as_a_submodule() {
         [protocol \"file\"]\nallow = always\n[url \"/srv/git/\"]\ninsteadOf = https://git.example.com/\n";
     reader.machine("laptop").write("/tmp/gitconfig", settings);
     reader.prepare("laptop", "mv /tmp/gitconfig .gitconfig && git init --bare /srv/git/motd.git");
-    reader.follow_with_event(&how_to("share-a-module"), "Take a newer version", |reader| {
+    reader.follow_with_event(&how_to("share-a-module"), "Update the module", |reader| {
         let edit = "sed -i 's/Questions go to/Write to/' graph.yaml && git commit -am 'Be brief'";
         reader.prepare("laptop", &format!("(cd ~/motd && {edit} && git push /srv/git/motd.git HEAD)"));
     });
@@ -153,7 +153,7 @@ fn a_colleague_leaves() {
     }
     let (pruning, deletion) = page.split_once("## Delete the account").unwrap();
     let with_own_key = "ssh -F none -o BatchMode=yes -i own bela@web1 true";
-    reader.follow_with_event(pruning, "End new logins", |reader| {
+    reader.follow_with_event(pruning, "Revoke access", |reader| {
         reader.prepare("desk", "ssh bela@web1 'cat >>.ssh/authorized_keys; nohup sleep 1d >/dev/null 2>&1 &' <own.pub");
         reader.prepare("desk", with_own_key);
     });
@@ -168,7 +168,7 @@ fn a_colleague_leaves() {
 fn a_service_is_retired() {
     needs!(LIGHT.long(), SYSTEMD_NEEDS, NETWORK_NEEDS, SITE_NEEDS, READER_NEEDS);
     let mut reader = boot_with_site(&["web1"], &[], &[]);
-    reader.follow_with_event(&how_to("retire-a-service"), "Take it out", |reader| {
+    reader.follow_with_event(&how_to("retire-a-service"), "Remove the service", |reader| {
         reader.prepare("web1", "! test -e /var/lib/queue/jobs");
     });
     let host = reader.machine("web1");
@@ -177,6 +177,8 @@ fn a_service_is_retired() {
 }
 
 const MEMBERS: [&str; 3] = ["web1", "web2", "db1"];
+/// Separates the two ways to start a mesh, each of which needs fresh hosts.
+const BY_HAND_HEADING: &str = "## Start a mesh by hand";
 
 /// The machines of the how-tos about a mesh. The user of `laptop` has a key.
 fn boot_with_laptop(names: &'static [&'static str]) -> PageReader {
@@ -202,7 +204,7 @@ fn a_mesh_is_started_by_hand() {
         reader.prepare(host, "mgmt setup");
     }
     allow_login(&mut reader, "web1");
-    reader.follow(&how_to("start-a-mesh-by-hand"));
+    reader.follow(how_to("start-a-mesh").split_once(BY_HAND_HEADING).unwrap().1);
     reader.prepare("laptop", "mgmt enroll root@web1 && mgmt deploy status");
 }
 
@@ -221,7 +223,7 @@ fn a_mesh_is_started_deployed_to_upgraded_repaired_and_restored() {
     MEMBERS.into_iter().for_each(|host| make_bare(&mut reader, host));
     // The copy is the new program of the upgrade. It has one more byte, because an equal one would not take over.
     reader.prepare("laptop", "strip /usr/local/bin/mgmt && cp /usr/local/bin/mgmt . && echo >>mgmt");
-    reader.follow(&how_to("start-a-mesh"));
+    reader.follow(how_to("start-a-mesh").split_once(BY_HAND_HEADING).unwrap().0);
 
     reader.follow_with_event(&how_to("deploy-from-ci"), "Write the job", |reader| {
         let key = reader.prepare("laptop", "cat ci");

@@ -76,12 +76,12 @@ resources:
 
 const KEY_NOTES: &str = "\
 See [Choosing hosts](../concepts/choosing-hosts.md) for `hosts` patterns. The
-[legacy format](../reference/first-format.md) does not support `for` or `when`. Resources of most built-in kinds can be
+[legacy format](../reference/legacy-format.md) does not support `for` or `when`. Resources of most built-in kinds can be
 [exported to other hosts](../reference/exchange.md).
 ";
 
 const SEE_ALSO: &str = "\
-See also: [common keys](every-resource.md), [troubleshooting](../concepts/not-repaired.md),
+See also: [common keys](every-resource.md), [troubleshooting](../concepts/troubleshooting.md),
 [undo and rollback](../concepts/undo.md), [all kinds](README.md).
 ";
 

@@ -6,13 +6,13 @@ use mgmt_engine::reason::Reason;
 /// What it means, and what ends it.
 const fn words(reason: Reason) -> (&'static str, &'static str) {
     match reason {
-        Reason::UnknownKey => ("an [unknown key](../reference/first-format.md#unknown-keys)", "you correct the graph"),
+        Reason::UnknownKey => ("an [unknown key](../reference/legacy-format.md#unknown-keys)", "you correct the graph"),
         Reason::UpgradeHold => (
             "an [mgmt upgrade](../upgrades.md#resources-that-are-held) would change it",
             "`mgmt resume --accept`, or an edit",
         ),
         Reason::Value => (
-            "a [value](../reference/authoring.md#values-that-are-not-there-yet) from another host is missing",
+            "a [value](../reference/authoring.md#waiting-for-unavailable-values) from another host is missing",
             "the value arrives",
         ),
         Reason::Secret => ("the host cannot decrypt a [secret](../reference/secrets.md)", "`mgmt secret rekey`"),

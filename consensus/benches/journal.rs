@@ -178,7 +178,9 @@ fn main() {
     while let Some(argument) = arguments.next() {
         match argument.as_str() {
             "--dir" => directory = arguments.next().expect("--dir DIRECTORY").into(),
-            _ => parts.push(argument),
+            "append" | "recover" => parts.push(argument),
+            // Cargo passes the options of the other benches too, such as `quick`.
+            _ => {}
         }
     }
     let scratch = tempfile::Builder::new().prefix("mgmt-journal-").tempdir_in(directory).unwrap();

@@ -1,5 +1,6 @@
 # What the result of each part of .ci/release depends on. A gate part depends on the binary, and an extended check on the
-# version and the sources of its areas. Both depend on their own tests, and on the pages that those tests read.
+# version, the lock file and the sources of its areas.
+# Both depend on their own tests, and on the pages that those tests read.
 # shellcheck shell=bash
 source .ci/areas.sh
 
@@ -57,7 +58,7 @@ areas_of() {
     earlier-releases | life-?) echo mesh fleet pruning ;;
     debian | selinux | roles | other-setups) echo kinds ;;
     ansible) echo ansible ;;
-    simulation) echo mesh etcd exchange ;;
+    simulation) echo mesh etcd agent site ;;
     crates | benches) echo mesh agent kinds ;;
     fuzz) echo mesh etcd exchange fleet kinds site ;;
     rustdoc) echo "${!AREA_PATHS[@]}" ;;
@@ -87,7 +88,7 @@ inputs_of() {
     areas=$(areas_of "$1")
     echo "$VERSION"
     # shellcheck disable=SC2086 # a list of words
-    code_id "$(area_paths $areas)"
+    code_id "Cargo.lock $(area_paths $areas)"
     # The sources say nothing about a binary from elsewhere.
     if [[ -v MGMT_BIN ]] && uses_binary "$1"; then binary_id; fi
   fi

@@ -29,19 +29,23 @@ has_passed() { grep -qs '^passed ' "$1"; }
 
 # Never call this in a condition: the shell would then ignore `set -e` in the part.
 run_part() {
-  local part=$1 record=$2 began=$SECONDS result=passed commit status
+  local part=$1 record=$2 began=$SECONDS result=passed commit status lock
   commit=$(git rev-parse --short=8 HEAD)
   [[ -z $(git status --porcelain) ]] || commit+=+edits
   mkdir -p "$RECORDS/$part"
+  # tee inherits the lock, so it also covers a part that outlives a killed run.
+  exec {lock}>"$RECORDS/$part/lock"
+  flock --nonblock "$lock" || die "another process is running the part $part: wait for it, or stop it"
   echo "UNFINISHED $commit 0" >"$record"
   ln -sf "${record##*/}" "$RECORDS/$part/latest"
   set +e
-  (set -e; "part_$part") 2>&1 | tee "$RECORDS/$part.log"
+  (set -e; "part_$part") 2>&1 {lock}>&- | tee "$record.log"
   status=${PIPESTATUS[0]}
   set -e
   [[ $(record_of "$part") == "$record" ]] || result=EDITED-DURING-RUN
   ((status == 0)) || result=FAILED
   echo "$result $commit $((SECONDS - began))" >"$record"
+  exec {lock}>&-
 }
 
 # run_parts resume|again PART...
@@ -60,7 +64,7 @@ run_parts() {
 
 # print_parts PART...: fails unless each part has passed with the present inputs.
 print_parts() {
-  local part record result commit seconds status=0 row='%-18s %-28s %-16s %s\n'
+  local part record result commit seconds status=0 failure_logs=() row='%-18s %-28s %-16s %s\n'
   # shellcheck disable=SC2059 # one format for all rows
   print_row() { printf "$row" "$@"; }
   echo
@@ -70,6 +74,7 @@ print_parts() {
     has_passed "$record" || status=1
     if [[ -f $record ]]; then
       read -r result commit seconds <"$record"
+      [[ $result == passed ]] || failure_logs+=("Log of $part: $record.log")
     elif [[ -f $RECORDS/$part/latest ]]; then
       read -r result commit seconds <"$RECORDS/$part/latest"
       result="outdated ($result)"
@@ -79,6 +84,6 @@ print_parts() {
     fi
     print_row "$part" "$result" "$commit" $(((seconds + 30) / 60))
   done
-  echo "MGMT_SEED=$MGMT_SEED. The logs are $RECORDS/PART.log."
+  printf '%s\n' "MGMT_SEED=$MGMT_SEED. The logs are below $RECORDS." "${failure_logs[@]}"
   return $status
 }

@@ -15,7 +15,7 @@ die() {
   exit 1
 }
 
-[[ $MGMT_SEED =~ ^(0|[1-9][0-9]{0,17})$ ]] || die "MGMT_SEED must be a number of at most 18 digits, but is '$MGMT_SEED'"
+[[ $MGMT_SEED =~ ^(0|[1-9][0-9]{0,17})$ ]] || die "MGMT_SEED must be up to 18 digits without a leading zero, but is '$MGMT_SEED'"
 
 # `cargo test` succeeds when a filter selects nothing. This does not.
 run_tests() {
@@ -28,13 +28,13 @@ run_tests() {
 
 # run_lab PROGRAM [ARGUMENTS OF THE TEST PROGRAM]
 # The lab gets a copy, because a build may replace the original while it runs.
-run_lab() {
-  local copy=$TARGET/ci/lab-$$/mgmt
+run_lab() (
+  copy=$TARGET/ci/lab-$$/mgmt
+  trap 'rm -rf "${copy%/*}"' EXIT
   install -D "$1" "$copy"
   # The tests take slots from one pool. A test that waits for them needs a thread, but no processor.
   MGMT_BIN=$copy run_tests --test lab -- --test-threads=200 "${@:2}"
-  rm -r "${copy%/*}"
-}
+)
 
 # build_last_release [--dist]
 build_last_release() {

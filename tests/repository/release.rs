@@ -60,6 +60,14 @@ fn parts_run_after_a_failure_and_only_the_failed_one_is_repeated() {
 }
 
 #[test]
+fn a_part_does_not_run_twice_at_the_same_time() {
+    let copy = RepositoryCopy::new();
+    copy.0.write("hook", ": >../hook; .ci/release ssh");
+    copy.shell(".ci/release ssh").shows(1, &["another process is running the part ssh"]);
+    assert_eq!(copy.ran(), "ssh");
+}
+
+#[test]
 fn a_change_repeats_only_the_parts_that_depend_on_it() {
     const PARTS: &str = "manual program life puppet simulation";
     let copy = RepositoryCopy::new();
@@ -70,6 +78,7 @@ fn a_change_repeats_only_the_parts_that_depend_on_it() {
         ("echo >>docs/how-to/write-a-kind.md", "manual program"),
         ("echo >tests/lab/life/untracked.rs", "life"),
         ("echo >>consensus/src/lib.rs", "simulation"),
+        ("echo >>Cargo.lock", "simulation"),
         ("cp /bin/false $MGMT_BIN", "manual program life puppet"),
         ("export MGMT_SEED=2", PARTS),
         ("export MGMT_CASES=file", PARTS),

@@ -69,21 +69,19 @@ fn a_file_that_a_script_owns_comes_back_unless_it_is_private() {
 
 #[test]
 fn a_file_with_a_sensitive_part_is_neither_shown_nor_kept() {
-    for (secret, ordinary, plan_code, apply_code) in [
-        ("line: hunter2", "path: ./d/a", 0, 0),
-        ("line: hunter2", "path: ./link/a", 0, 0),
-        ("line: hunter2", "path: ./d/a, check: 'grep -h hunter %s /nonexistent'", 0, 1),
-        ("line: \"{{ file('/nonexistent') }}\"", "path: ./d/a", 1, 1),
+    for (secret, ordinary, apply_code) in [
+        ("line: hunter2", "path: ./d/a", 0),
+        ("line: hunter2", "path: ./link/a", 0),
+        ("line: hunter2", "path: ./d/a, check: 'grep -h hunter %s /nonexistent'", 1),
+        ("line: \"{{ file('/nonexistent') }}\"", "path: ./d/a", 1),
     ] {
         let host = site(&format!(
             "resources:\n  line:\n  - {{name: o, line: plain, {ordinary}}}\n  \
              - {{name: s, path: ./d/a, sensitive: true, {secret}}}\n  - {{name: b, path: ./b, line: shown}}"
         ));
         host.shell("mkdir d; ln -s d link; echo hunter2 >d/a; echo old >b; chmod 644 d/a b");
-        assert_has(&host.ends(plan_code, "plan graph.yaml").out, &["+shown"]);
-        for (command, code) in
-            [("plan graph.yaml", plan_code), ("apply graph.yaml -v", apply_code), ("events --since 1h", 0)]
-        {
+        assert_has(&host.ends(0, "plan graph.yaml").out, &["+shown"]);
+        for (command, code) in [("plan graph.yaml", 0), ("apply graph.yaml -v", apply_code), ("events --since 1h", 0)] {
             let output = host.ends(code, command).expect_text("line[o]");
             assert!(!(output.out + &output.err).contains("hunter2"), "{command}: {secret}, {ordinary}");
         }

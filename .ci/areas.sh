@@ -16,26 +16,28 @@ declare -A AREA_PATHS=(
   [pruning]='src/agent/prune* resources/src/remnants* resources/src/things.rs'
   [puppet]='src/site/puppet* src/site/translation.rs src/agent/kinds/puppet* docs/reference/puppet.md'
   [ansible]='resources/src/kinds/ansible*'
+  [manual]='docs/how-to'
 )
 
 # The modules of tests/lab whose long tests rotate. All other modules run on every commit, among them the upgrade, the
-# stored state, the tutorial and rollbacks.
+# stored state and rollbacks.
 declare -A AREA_TESTS=(
   [build]='installation'
-  [cli]='page'
+  [cli]='page tutorial'
   [agent]='agent_growth busy_host event_floods failing_commands page reboots safeguards yield_to'
-  [kinds]='accounts debian_releases file_power_cuts git_clones killed_writes other_programs script_kinds services
+  [kinds]='accounts debian_releases file_power_cuts full_disks git_clones killed_writes other_programs script_kinds services
     services_together unmounted_disks waits whole_server'
   [site]='site_tools sites'
   [mesh]='batch_runs bootstrap endurance fleet hostile_peers leaving linearizability log_power_cuts master_disks masters
     mesh_addresses mesh_forming partitions quorum_loss reboots semaphores'
   [etcd]='etcd patroni'
   [exchange]='exchange exchange_faults exchange_malicious_host exchange_many_hosts sites'
-  [fleet]='ssh'
+  [fleet]='ssh tutorial'
   [packages]='package_stories packages'
-  [pruning]='pruning'
+  [pruning]='pruning tutorial'
   [puppet]='puppet'
   [ansible]='ansible'
+  [manual]='tutorial'
 )
 
 # area_paths AREA...

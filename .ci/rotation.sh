@@ -4,9 +4,11 @@
 source "$(dirname "${BASH_SOURCE[0]}")/areas.sh"
 
 # A test is long from this duration in tests/lab/durations.txt on. A test that is not listed there always runs.
-LONG_SECONDS=30
+LONG_SECONDS=15
 # Of the long tests in unchanged areas, one in this many runs.
-ROTATION=3
+ROTATION=4
+# These run on every commit, although the rest of their module rotates.
+ALWAYS='^tutorial::the_(tutorial|readme)_'
 
 # change_base PASSED_FILE: the commit that changes are counted from. That is MGMT_BASE, or the latest ancestor that passed
 # on this machine. A new machine cannot know what was tested, and counts the commits of the last six hours.
@@ -39,7 +41,7 @@ skipped_tests() {
   # Sorted by duration, so that every seed gets about the same load.
   while read -r seconds test; do
     module=${test%%::*}
-    [[ $seconds -ge $LONG_SECONDS && $test != *' (full)' && -v paths_of[$module] ]] || continue
+    [[ $seconds -ge $LONG_SECONDS && $test != *' (full)' && ! $test =~ $ALWAYS && -v paths_of[$module] ]] || continue
     position=$((position + 1))
     is_due $position || has_changed "$1" "tests/lab/$module.rs tests/lab/$module ${paths_of[$module]}" || echo "$test"
   done < <(LC_ALL=C sort --numeric-sort tests/lab/durations.txt)

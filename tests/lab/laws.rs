@@ -126,7 +126,7 @@ fn check_files(suite: &str, mut files: Vec<CaseFile>) -> Vec<String> {
                 // An emulated machine needs a whole core.
                 Root::Kernel => (HEAVY, 10),
                 Root::Large => (MEDIUM, 8),
-                Root::Small | Root::Machine => (LIGHT, 3),
+                Root::Small | Root::Machine => (LIGHT, 2),
             };
             let take_turn = |what: &str| {
                 let usual = Duration::from_mins(usual_minutes);

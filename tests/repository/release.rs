@@ -92,15 +92,17 @@ fn a_change_repeats_only_the_parts_that_depend_on_it() {
 #[test]
 fn long_lab_tests_rotate_unless_their_area_changed() {
     let copy = RepositoryCopy::new();
-    let runs = [0, 1, 2].map(|seed| copy.skipped(seed));
+    let runs = [0, 1, 2, 3].map(|seed| copy.skipped(seed));
     let rotating: BTreeSet<_> = runs.iter().flatten().collect();
     for name in &rotating {
         assert_eq!(runs.iter().filter(|skipped| !skipped.contains(*name)).count(), 1, "{name}");
-        assert!(!["rolling_upgrade::", "tutorial::", "deploys::"].iter().any(|always| name.starts_with(always)));
+        assert!(
+            !["rolling_upgrade::", "tutorial::the_tutorial", "deploys::"].iter().any(|always| name.starts_with(always))
+        );
     }
 
     copy.shell("echo >>src/site/puppet.rs; echo >resources/library/locale/untracked").expect_code(0);
-    let still_rotating: BTreeSet<_> = (0..3).flat_map(|seed| copy.skipped(seed)).collect();
+    let still_rotating: BTreeSet<_> = (0..4).flat_map(|seed| copy.skipped(seed)).collect();
     for (prefix, is_changed) in [("puppet::", true), ("locale", true), ("ssh::", false), ("cron", false)] {
         assert!(rotating.iter().any(|name| name.starts_with(prefix)), "{prefix}");
         assert_eq!(still_rotating.iter().any(|name| name.starts_with(prefix)), !is_changed, "{prefix}");

@@ -14,7 +14,7 @@ declare -A AREA_PATHS=(
   [fleet]='src/fleet src/agent/deploy* src/agent/run/control_handler/deploys* src/cli/deploy* src/cli/ssh*'
   [packages]='resources/src/kinds/pkg* resources/host/src/system/packages*'
   [pruning]='src/agent/prune* resources/src/remnants* resources/src/things.rs'
-  [puppet]='src/site/puppet* src/site/translation.rs src/agent/kinds/puppet* docs/reference/puppet.md'
+  [puppet]='src/site/puppet* src/site/translation.rs docs/reference/puppet.md'
   [ansible]='resources/src/kinds/ansible*'
   [manual]='docs/how-to'
 )

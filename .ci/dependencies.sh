@@ -16,14 +16,17 @@ restore_dependencies() {
 }
 
 save_dependencies() {
-  local kept copy
+  local kept copy tuple
   kept=$(dependency_cache)
   [[ ! -d $kept ]] || return 0
-  # Only the latest set is kept, because each takes gigabytes.
+  # Only the latest set is kept, because each takes over a gigabyte.
   rm -rf "${kept%/*}"
   mkdir -p "${kept%/*}"
   copy=$(mktemp --directory "$kept.XXXXXX")
-  (cd "$TARGET" && cp --archive --parents {.,"$(rustc --print host-tuple)"}/debug/{.fingerprint,build,deps} "$copy")
-  cargo clean --locked --quiet --workspace --target-dir "$copy"
+  tuple=$(rustc --print host-tuple)
+  (cd "$TARGET" && cp --archive --parents {.,"$tuple"}/debug/{.fingerprint,build,deps} "$copy")
+  # `cargo clean` does not take the target from .cargo/config.toml.
+  cargo clean --locked --quiet --workspace --target "$tuple" --target-dir "$copy"
+  [[ -z $(find "$copy" -path '*/.fingerprint/mgmt*' -print -quit) ]] || die "cargo clean left workspace crates in $copy"
   mv --no-target-directory "$copy" "$kept"
 }

@@ -35,7 +35,7 @@ run_part() {
   mkdir -p "$RECORDS/$part"
   # tee inherits the lock, so it also covers a part that outlives a killed run.
   exec {lock}>"$RECORDS/$part/lock"
-  flock --nonblock "$lock" || die "another process is running the part $part: wait for it, or stop it"
+  flock --nonblock "$lock" || die "another process is running the part $part: see \`fuser -v $RECORDS/$part/lock\`"
   echo "UNFINISHED $commit 0" >"$record"
   ln -sf "${record##*/}" "$RECORDS/$part/latest"
   set +e

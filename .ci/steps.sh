@@ -18,13 +18,12 @@ die() {
 [[ $MGMT_SEED =~ ^(0|[1-9][0-9]{0,17})$ ]] || die "MGMT_SEED must be up to 18 digits without a leading zero, but is '$MGMT_SEED'"
 
 # `cargo test` succeeds when a filter selects nothing. This does not.
-run_tests() {
-  local log
+run_tests() (
   log=$(mktemp)
+  trap 'rm "$log"' EXIT
   cargo test --locked --no-fail-fast "$@" 2>&1 | tee "$log"
   grep -qE '^test result: ok\. [1-9]' "$log" || die "no test has run: cargo test $*"
-  rm "$log"
-}
+)
 
 # run_lab PROGRAM [ARGUMENTS OF THE TEST PROGRAM]
 # The lab gets a copy, because a build may replace the original while it runs.

@@ -178,7 +178,8 @@ fn assemble_with_fallbacks(
     if alone.graph.is_none() {
         return assembled;
     }
-    let hint = "values of other hosts cause this, so all that they share is set aside until they change".to_owned();
+    let hint =
+        "caused by values from other hosts, so everything they share is ignored until those values change".to_owned();
     alone.problems.push(GraphProblem { severity: Severity::Warning, ..error.clone() }.hint(hint));
     alone.exchange.collected_kinds.extend(assembled.exchange.collected_kinds);
     alone.updater = GraphUpdater { outlines: Vec::new(), trail: None, ..assembled.updater };

@@ -54,7 +54,7 @@ impl SiteCheck {
                     }
                 }
                 key => {
-                    let remedy = "a check has cmd, hosts and before. Quote a command that has a colon";
+                    let remedy = "a check has the keys cmd, hosts and before. Quote a command that contains a colon";
                     return Err(format!("unknown key '{key}': {remedy}"));
                 }
             }
@@ -127,9 +127,9 @@ fn each<'d, T>(node: YamlNode<'d>, read: fn(YamlNode<'d>) -> Result<T, String>) 
 fn text(node: YamlNode<'_>) -> Result<String, String> {
     match node.value() {
         YamlValue::Scalar(scalar) if scalar.text.contains("{{") => {
-            Err("it is the same for all hosts, so it takes no {{ expression }}".to_owned())
+            Err("this setting is the same for all hosts, so it cannot contain an {{ expression }}".to_owned())
         }
         YamlValue::Scalar(scalar) if !scalar.is_null() => Ok(scalar.text.to_owned()),
-        _ => Err(format!("expected a text or a number, but this is {}", node.type_name())),
+        _ => Err(format!("expected a string or a number, but this is {}", node.type_name())),
     }
 }

@@ -232,9 +232,9 @@ impl<'d> YamlNode<'d> {
         match self.value() {
             YamlValue::Scalar(scalar) if scalar.is_null() => "nothing",
             YamlValue::Scalar(scalar) if scalar.plain && scalar.text.contains(':') && !scalar.text.contains(": ") => {
-                "a text (a colon needs an ordinary space after it)"
+                "a string (a colon needs an ordinary space after it)"
             }
-            YamlValue::Scalar(_) => "a text",
+            YamlValue::Scalar(_) => "a string",
             YamlValue::List(_) => "a list",
             YamlValue::Map(_) => "a map",
         }

@@ -76,7 +76,7 @@ impl Fleet {
                 login
                     .as_text()
                     .map(str::to_owned)
-                    .ok_or_else(|| problem("`ssh` is a text: [USER@]TARGET[:PORT]".to_owned()))
+                    .ok_or_else(|| problem("`ssh` must be a string: [USER@]TARGET[:PORT]".to_owned()))
             });
             fleet.logins.push((name.to_string(), login.transpose()?));
             if fleet.hosts.insert(name.to_string(), facts).is_some() {
@@ -178,7 +178,7 @@ pub(crate) fn complete_facts(host: &str, node: YamlNode<'_>, local: &Json) -> Re
                 facts["os"]["major"] = major;
             }
             (name, Json::String(_) | Json::Bool(_)) if local[name].is_number() => {
-                let hint = "write a whole number without quotes; memory counts bytes";
+                let hint = "write a whole number without quotes; memory is in bytes";
                 return Err(problem(fact.value.place(), format!("'{name}' must be a number"), hint.to_owned()));
             }
             ("labels", Json::Object(_)) => facts["labels"] = texts().collect(),

@@ -132,7 +132,7 @@ impl FromStr for HostSelector {
 
     fn from_str(text: &str) -> Result<Self, String> {
         if text.len() > SELECTOR_BYTES_MAX {
-            return Err(format!("a choice of hosts has at most {SELECTOR_BYTES_MAX} bytes"));
+            return Err(format!("a host selector is limited to {SELECTOR_BYTES_MAX} bytes"));
         }
         let is_name = |letter: char| letter.is_ascii_alphanumeric() || ".-_*?".contains(letter);
         let mut sets = BTreeMap::<_, BTreeSet<_>>::new();
@@ -141,8 +141,8 @@ impl FromStr for HostSelector {
                 Some(label) if !label.is_empty() && !label.ends_with('!') && !glob.starts_with('=') => glob,
                 None if !glob.is_empty() && glob.chars().all(is_name) => normalize_hostname(&glob),
                 _ => {
-                    let terms = "names of hosts, patterns such as 'web*', or labels such as role=web";
-                    return Err(format!("expected {terms}, with commas between them"));
+                    let terms = "host names, patterns such as 'web*', or labels such as role=web";
+                    return Err(format!("expected {terms}, separated by commas"));
                 }
             };
             sets.entry(label.clone()).or_default().insert(HostPattern { label, glob });
@@ -176,8 +176,8 @@ impl From<HostSelector> for String {
 pub(crate) fn difference_from_list(entries: &[String]) -> Option<(String, String)> {
     let terms = entries.join(",");
     if let Some(term) = terms.split(',').map(str::trim).find(|term| term.starts_with(['!', '&'])) {
-        let remedy = "write what must hold as in a command, such as 'role=web,env=prod'";
-        return Some((format!("'{term}' fits no host here: ! and & work only on resources"), remedy.to_owned()));
+        let remedy = "write the conditions as on the command line, such as 'role=web,env=prod'";
+        return Some((format!("'{term}' matches no host here: ! and & work only on resources"), remedy.to_owned()));
     }
     (entries.len() > 1 && terms.parse::<HostSelector>().ok()?.required.len() > 1).then(|| {
         let difference = format!("[{}] means \"and\" here, but \"or\" on a resource", entries.join(", "));

@@ -57,8 +57,7 @@ impl Importer<'_> {
             match pair.key {
                 "graph" | "remote" | "hostname" => self.remove_line(pair),
                 "types" if has_resources => {
-                    let message =
-                        "move these resources below `resources` first: there is no `types` in the second format";
+                    let message = "move these resources under `resources` first: the current format has no `types`";
                     self.problems.push(GraphProblem::error(pair.location, "", message));
                 }
                 "types" => {
@@ -105,7 +104,7 @@ impl Importer<'_> {
         if is_in_one_line {
             self.edits.push(TextEdit { start, end: start + length, text: String::new() });
         } else {
-            let message = format!("remove the key '{}' by hand: it is not in a line of its own", pair.key);
+            let message = format!("remove the key '{}' by hand: it is not on a line of its own", pair.key);
             self.problems.push(GraphProblem::error(pair.location, "", message));
         }
     }
@@ -133,7 +132,7 @@ impl Importer<'_> {
                 (start, format!("{addition}\n{}", " ".repeat(item.place().column as usize - 1)))
             }
             _ => {
-                let message = format!("write `{addition}` at the resource that this alias refers to");
+                let message = format!("write `{addition}` on the resource that this alias refers to");
                 return self.problems.push(GraphProblem::error(item.place(), "file", message));
             }
         };

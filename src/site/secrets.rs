@@ -147,7 +147,7 @@ impl OperatorIdentities {
                 let passphrase = passphrase().ok_or("it needs a passphrase, and there is no terminal to ask for it")?;
                 key.decrypt(passphrase.into()).map_err(|_| "the passphrase is wrong")?
             }
-            _ => return Err("it is no private key of the types ed25519, RSA or age"),
+            _ => return Err("it is not an ed25519, RSA or age private key"),
         };
         self.0.push(Arc::new(age::ssh::Identity::from(key)));
         Ok(())
@@ -349,12 +349,12 @@ pub fn value_names(plain: &[u8]) -> Result<Vec<String>, SecretError> {
     })?;
     if let Some((location, _)) = document.unknown_tags().iter().find(|(_, tag)| tag != document::TEXT_TAG) {
         let message =
-            format!("line {}: YAML reads a word that begins with ! as a tag: put the text in quotes", location.line);
+            format!("line {}: YAML reads a word that begins with ! as a tag: put the string in quotes", location.line);
         return Err(SecretError::NotValues(message));
     }
     match document.root().value() {
         YamlValue::Map(pairs) => Ok(pairs.map(|pair| pair.key.to_owned()).collect()),
-        _ => Err(SecretError::NotValues("it must be a map: write NAME: VALUE in each line".to_owned())),
+        _ => Err(SecretError::NotValues("it must be a map: write one NAME: VALUE per line".to_owned())),
     }
 }
 

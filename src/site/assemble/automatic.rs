@@ -194,7 +194,7 @@ pub(super) fn report_left_out(
         left_out.iter().filter(|edge| !is_from_lists(edge)).map(|edge| (edge.from, edge.to)).collect();
     for (from, to) in left_out {
         let id = |number: usize| &graph.vertices()[number].id;
-        let message = format!("does not wait for {}: that would close a cycle", id(from));
+        let message = format!("does not wait for {}: that would create a dependency cycle", id(from));
         problems.push(GraphProblem::warning(vertices.locations[to], id(to).to_string(), message));
     }
 }

@@ -231,7 +231,7 @@ impl Claims {
         for path in &relations.also_writes {
             let claim = self.paths.get(self.real_paths.of_entry(path).as_os_str());
             if let Some((owner, _)) = claim.filter(|(_, other)| other.decides_contents()) {
-                return Some(format!("{} decides all of {}", self.owners[*owner], path.display()));
+                return Some(format!("{} manages all of {}", self.owners[*owner], path.display()));
             }
         }
         let edited = relations.edited_file.as_ref().map(|file| self.real_paths.of_entry(&file.path));
@@ -241,7 +241,7 @@ impl Claims {
             .find_map(|directory| {
                 let (owner, other) = self.paths.get(directory.as_os_str())?;
                 let leaves_no_room = other.decides_contents() || other.replaces_directory;
-                leaves_no_room.then(|| format!("{} decides all of {}", self.owners[*owner], directory.display()))
+                leaves_no_room.then(|| format!("{} manages all of {}", self.owners[*owner], directory.display()))
             })
     }
 
@@ -265,7 +265,7 @@ impl Claims {
         if let Some((owner, other)) = self.paths.get(real.as_os_str())
             && self.written_contents(other).is_some_and(|contents| file.part.edit(&contents).is_some())
         {
-            return Some(format!("{} decides all of {path}", self.owners[*owner]));
+            return Some(format!("{} manages all of {path}", self.owners[*owner]));
         }
         let editors = self.edited_files.get_mut(real.as_os_str())?;
         // Parts of different kinds have no common description, so they are tried on an empty file.
@@ -289,11 +289,11 @@ impl Claims {
             relations.owns.as_ref().filter(|_| !self.homes.is_empty() && PathClaim::of(relations).empties())
             && let Some((_, user)) = first_below(&self.homes, path)
         {
-            return Some(format!("it would remove the home of {}", self.owners[*user]));
+            return Some(format!("it would remove the home directory of {}", self.owners[*user]));
         }
         let mut above_home = relations.home.as_ref()?.ancestors().skip(1);
         let (owner, _) = above_home.find_map(|path| self.paths.get(path.as_os_str()).filter(|(_, it)| it.empties()))?;
-        Some(format!("{} would remove its home", self.owners[*owner]))
+        Some(format!("{} would remove the user's home directory", self.owners[*owner]))
     }
 
     /// The whole contents that a resource gives to its path; empty if it removes the path. `None` if they are not known,

@@ -233,7 +233,7 @@ fn check_allow(
     problems: &mut GraphProblems,
 ) {
     if let Some((_, location)) = allow.first().filter(|_| !has_hosts) {
-        let message = "allow needs hosts: name the hosts that it applies to";
+        let message = "`allow` needs `hosts`: list the hosts that it applies to";
         problems.push(GraphProblem::error(*location, subject, message));
     }
     for (name, location) in allow {

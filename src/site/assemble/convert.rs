@@ -36,7 +36,10 @@ impl ValueError {
             YamlValue::Scalar(scalar) if !scalar.is_null() && !scalar.plain => {
                 return Self {
                     hint: Some("without quotes".to_owned()),
-                    ..Self::new(node.place(), format!("expected {wanted}, found the text '{}'", Printable(scalar.text)))
+                    ..Self::new(
+                        node.place(),
+                        format!("expected {wanted}, found the string '{}'", Printable(scalar.text)),
+                    )
                 };
             }
             YamlValue::Scalar(scalar) if !scalar.is_null() => format!("'{}'", Printable(scalar.text)),
@@ -103,7 +106,7 @@ fn scalar<'d>(node: YamlNode<'d>, wanted: &str) -> Result<YamlScalar<'d>, ValueE
 
 /// Any scalar, as spelled in the file.
 pub fn text(node: YamlNode<'_>) -> Result<&str, ValueError> {
-    Ok(scalar(node, "a text")?.text)
+    Ok(scalar(node, "a string")?.text)
 }
 
 /// A list of texts. A single text counts as a list of one, null as an empty list.
@@ -113,11 +116,11 @@ pub fn texts(node: YamlNode<'_>) -> Result<Vec<(&str, SourceLocation)>, ValueErr
         YamlValue::Scalar(scalar) => Ok(vec![(scalar.text, node.place())]),
         YamlValue::List(items) => items
             .map(|item| match item.is_null() {
-                true => Err(ValueError::expected(item, "a text")),
+                true => Err(ValueError::expected(item, "a string")),
                 false => Ok((text(item)?, item.place())),
             })
             .collect(),
-        YamlValue::Map(_) => Err(ValueError::expected(node, "a list of texts")),
+        YamlValue::Map(_) => Err(ValueError::expected(node, "a list of strings")),
     }
 }
 
@@ -137,10 +140,10 @@ fn nested_map(node: YamlNode<'_>) -> Result<String, ValueError> {
     if !matches!(node.value(), YamlValue::Map(_)) {
         // The text is not quoted, because `password=…` may be in it.
         let message = format!("expected a map, found {}", node.type_name());
-        return Err(ValueError::new(node.place(), message).hint("write one `key: value` in each line"));
+        return Err(ValueError::new(node.place(), message).hint("write one `key: value` per line"));
     }
     nested::as_json(node)
-        .map_err(|place| ValueError::new(place, "this number is out of range").hint("for a text, put it in quotes"))
+        .map_err(|place| ValueError::new(place, "this number is out of range").hint("for a string, put it in quotes"))
 }
 
 /// A boolean of YAML 1.1.
@@ -237,9 +240,11 @@ pub fn absolute(text: &str, location: SourceLocation, directory: &Path) -> Resul
     }
     if let Some(home) = home_prefix(text) {
         let message =
-            format!("'{}' starts with {home}, which mgmt does not replace by a home directory", Printable(text));
-        let hint =
-            format!("write the whole path of the home directory; a file that is named so is './{}'", Printable(text));
+            format!("'{}' starts with {home}, which mgmt does not expand to a home directory", Printable(text));
+        let hint = format!(
+            "write the full path of the home directory; for a file with this literal name, write './{}'",
+            Printable(text)
+        );
         return Err(ValueError::new(location, message).hint(&hint));
     }
     Ok(format!("{}/{text}", directory.display().to_string().trim_end_matches('/')))

@@ -87,7 +87,8 @@ pub(super) fn add_edges(
                     idle_notifications.entry(edge.location).or_insert_with(|| (edge.subject.clone(), edge.to.clone()));
                 }
                 if edge.notify && vertices.relations[from_number].ticks && vertices.relations[to_number].needs_refresh {
-                    let message = format!("a tick is no refresh, so {} never runs {}", edge.from, edge.to);
+                    let message =
+                        format!("a timer tick does not send a refresh, so {} never runs {}", edge.from, edge.to);
                     let hint = "remove `refreshonly`: the command then runs at the start and at each tick; \
                                 or use a `cron`, which does not run at the start";
                     problems.push(GraphProblem::warning(edge.location, &edge.subject, message).hint(hint.to_owned()));
@@ -254,7 +255,7 @@ fn key_owner<'a>(subject: &'a str, known: &'a [&'a str], options: &AssembleOptio
         known,
         notes: &["name"],
         place: " in an edge",
-        consequence: "the resource that waits is not applied",
+        consequence: "the dependent resource is not applied",
         strict: options.strict,
     }
 }
@@ -342,8 +343,8 @@ fn read_reference(
 impl EdgeLocations {
     pub(super) fn report_idle_notifications(&self, problems: &mut GraphProblems) {
         for (location, (subject, to)) in &self.idle_notifications {
-            let message = format!("notify: {to} has no refresh, so it is only checked again");
-            let hint = "for the order alone, write `after`; to reload something, notify its `svc` or an `exec`";
+            let message = format!("notify: {to} does not support refresh, so it is only checked again");
+            let hint = "to set only the order, write `after`; to reload something, notify its `svc` or an `exec`";
             problems.push(GraphProblem::warning(*location, subject, message).hint(hint.to_owned()));
         }
     }

@@ -28,16 +28,20 @@ const KEYS: &[ForeignKeys] = &[
     keys("enabled enable autostart boot onboot", &["startup", "persist"], "this kind has nothing to enable"),
     keys("mask masked", &["startup"], "only a svc can be masked"),
     keys("regexp regex pattern search search_string", &["match", "starts"], "this kind searches for nothing"),
-    keys("insertafter insert_after below", &["below", "after"], "this kind has no places in a file"),
-    keys("insertbefore insert_before above", &["above", "before"], "this kind has no places in a file"),
+    keys("insertafter insert_after below", &["below", "after"], "this kind has no position in a file"),
+    keys("insertbefore insert_before above", &["above", "before"], "this kind has no position in a file"),
     keys("backrefs replace", &[], "a `line` replaces text with `match` and `replace`, also with groups"),
-    keys("firstmatch", &[], "describe the wanted result, not the replacement"),
+    keys("firstmatch", &[], "declare the desired result, not the replacement"),
     keys(
         "perm perms permission permissions chmod file_mode directory_mode dir_mode umask",
         &["mode"],
         "this kind has no mode",
     ),
-    keys("become_user runas run_as run_user sudo_user become sudo", &["user", "owner"], "the agent's user applies it"),
+    keys(
+        "become_user runas run_as run_user sudo_user become sudo",
+        &["user", "owner"],
+        "this kind runs as the agent's user",
+    ),
     keys("command script", &["cmd"], "this kind runs no command"),
     keys("chdir workdir working_dir working_directory", &["cwd"], "this kind has no working directory"),
     keys("environment environ", &["env"], "this kind has no environment"),
@@ -50,7 +54,7 @@ const KEYS: &[ForeignKeys] = &[
     keys("dest destination target filename file", &["path", "key"], "this kind has no path"),
     keys("template erb epp", &["template"], "only a file has a template"),
     keys("src", &["source", "content"], "this kind has no source"),
-    keys("exclude excludes except ignore keep exclude_pat", &["ignore"], "this kind has no exceptions"),
+    keys("exclude excludes except ignore keep exclude_pat", &["ignore"], "this kind has no exclusions"),
     keys("maxdepth recurselimit", &["depth"], "this kind has no depth"),
     keys(WORDS_FOR_SENSITIVE, &["sensitive"], ""),
     keys("checksum sha256sum digest hash integrity", &["sha256"], "this kind compares no checksum"),
@@ -59,8 +63,8 @@ const KEYS: &[ForeignKeys] = &[
     keys("minute hour day weekday month dom dow special_time", &["schedule"], "this kind has no schedule"),
     keys("locked lock password_lock", &[], "lock the account with an exec"),
     keys("require requires depends_on depends dependencies needs wants", &["after"], ""),
-    keys("before required_by require_in", &[], "write `after` at the other resource"),
-    keys("subscribe listen watch onchanges", &[], "write `notify` at the other resource"),
+    keys("before required_by require_in", &[], "write `after` on the other resource"),
+    keys("subscribe listen watch onchanges", &[], "write `notify` on the other resource"),
     keys("notifies notify_service handler handlers watch_in", &["notify"], ""),
     keys("host node nodes only_on delegate_to servers", &["hosts"], ""),
     keys("loop foreach for for_each with_items with_dict", &["for"], "write one resource for each item"),
@@ -120,7 +124,7 @@ pub(super) fn means_sensitive(key: &str) -> bool {
 
 /// Top-level keys of other tools that decide what is applied, and the remedies.
 const TOP_LEVEL_KEYS: &[(&str, &str)] = &[
-    ("tasks pre_tasks post_tasks handlers states", "write the resources below `resources`, by kind"),
+    ("tasks pre_tasks post_tasks handlers states", "write the resources under `resources`, by kind"),
     (
         "roles include includes import imports include_tasks import_tasks",
         "a file without `graph:` includes modules with `use`",
@@ -142,7 +146,7 @@ const VALUES: &[(&str, &str, &str, &str)] = &[
         "svc",
         "state",
         "restarted restart reloaded reload",
-        "write 'running', and `notify` at the resources whose changes it needs",
+        "write 'running', and add `notify` to the resources whose changes should restart or reload it",
     ),
     ("svc", "startup", "true yes on enable automatic auto boot", "write 'enabled'"),
     ("svc", "startup", "false no off disable manual", "write 'disabled'"),
@@ -207,7 +211,7 @@ pub(super) fn host_pattern_remedy(pattern: &str) -> Option<&'static str> {
             Some("write several names as a list: [web1, web2]")
         }
         _ if pattern.starts_with(['!', '~', '^', '&']) || pattern.contains(['[', '(', '{', '|', '/']) => {
-            Some("a pattern has only * and ?")
+            Some("patterns support only * and ?")
         }
         _ => None,
     }

@@ -86,7 +86,7 @@ const UNSUPPORTED_KINDS: &[(&str, &str)] = &[
     ("consul:", ""),
     ("deploy:", ""),
     ("dhcp:", ""),
-    ("docker:", "`docker_container`, or `ansible` with a module for Docker"),
+    ("docker:", "`docker_container`, or `ansible` with a Docker module"),
     ("esphome", ""),
     ("exit", ""),
     ("firewalld", "`firewalld_rule`"),
@@ -160,7 +160,7 @@ impl KindTable<'_> {
                 .hint(format!("write '{here}'; `mgmt explain {here}` lists its parameters"));
         }
         if kind.split('.').count() >= 3 {
-            return GraphProblem::error(location, "", format!("'{printable}' is a module of Ansible, not a kind"))
+            return GraphProblem::error(location, "", format!("'{printable}' is an Ansible module, not a kind"))
                 .hint(format!("write the kind 'ansible' with `module: {printable}` and `args`"));
         }
         let own = self.found.folder_names();

@@ -215,7 +215,7 @@ fn read_meta_key(
         "poll" => meta.poll = Some(seconds()?).filter(|t| !t.is_zero()),
         "burst" => *burst = Some(read_u32(value)?),
         "limit" => {
-            let wanted = "a number of events a second above 0, or .inf";
+            let wanted = "a number of events per second above 0, or .inf";
             let number = convert::float(value, wanted)?;
             if number <= 0.0 || number.is_nan() {
                 return Err(ValueError::new(value.place(), format!("expected {wanted}, found {number}")));

@@ -153,7 +153,7 @@ impl<'d> DeclaredResource<'d> {
             return problem;
         }
         let reason = if self.meta.sensitive { "the reason is hidden: sensitive resource" } else { &problem.message };
-        self.note.waits_for = Some(Deferral::new(Reason::Value, format!("a value that fits: {reason}")));
+        self.note.waits_for = Some(Deferral::new(Reason::Value, format!("a valid value: {reason}")));
         self.note.is_incomplete = true;
         GraphProblem { severity: Severity::Warning, ..problem }
     }

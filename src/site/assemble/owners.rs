@@ -161,7 +161,7 @@ impl<'a> OwnerCheck<'a> {
             let Some(contents) = self.written_contents(relations) else { continue };
             for (number, _) in parts.iter().filter(|(_, part)| part.edit(&contents).is_some()) {
                 let id = &self.graph.vertices()[owner].id;
-                let message = format!("contradicts {id}, which decides all of {}", path.display());
+                let message = format!("contradicts {id}, which manages all of {}", path.display());
                 self.report(*number, owner, message);
             }
         }
@@ -184,7 +184,7 @@ impl<'a> OwnerCheck<'a> {
             let below = homes.range::<Path, _>((Bound::Excluded(path), Bound::Unbounded)).next();
             if let Some((home, user)) = below.filter(|(home, _)| home.starts_with(path)) {
                 let (path, user_id) = (path.display(), &self.graph.vertices()[*user].id);
-                let message = format!("{what} {path}, and with it {}, the home of {user_id}", home.display());
+                let message = format!("{what} {path}, including {}, the home directory of {user_id}", home.display());
                 self.report(number, *user, message);
             }
         }

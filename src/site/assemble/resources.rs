@@ -39,7 +39,7 @@ pub(super) fn kind_lists<'d>(
 ) -> Vec<(Kind, Option<&'static KindInfo>, YamlNode<'d>)> {
     let YamlValue::Map(pairs) = map.value() else {
         let message = format!("resources: expected a map of kinds, found {}", map.type_name());
-        let hint = "below `resources`, write a kind such as `file:` without a dash, and below that its resources";
+        let hint = "under `resources`, write a kind such as `file:` without a dash, and under that its resources";
         problems.push(GraphProblem::error(map.place(), "", message).hint(hint.to_owned()));
         return Vec::new();
     };

@@ -174,13 +174,13 @@ fn the_name_of_the_graph_is_mandatory() {
     check(
         "graph: [a]",
         expect![[r#"
-        g:1:8: the graph's name must be a text, but this is a list
+        g:1:8: the graph's name must be a string, but this is a list
     "#]],
     );
     check(
         "- graph",
         expect![[r#"
-            g:1:1: a graph file must be a map, but this is a list (write the resources below `resources`, by kind)
+            g:1:1: a graph file must be a map, but this is a list (write the resources under `resources`, by kind)
                  1 | - graph
                    | ^
         "#]],
@@ -188,7 +188,7 @@ fn the_name_of_the_graph_is_mandatory() {
     check(
         "just text",
         expect![[r#"
-            g:1:1: a graph file must be a map, but this is a text (write the resources below `resources`, by kind)
+            g:1:1: a graph file must be a map, but this is a string (write the resources under `resources`, by kind)
                  1 | just text
                    | ^^^^
         "#]],
@@ -196,7 +196,7 @@ fn the_name_of_the_graph_is_mandatory() {
     check(
         "---\n",
         expect![[r#"
-            g:2:1: a graph file must be a map, but this is nothing (write the resources below `resources`, by kind)
+            g:2:1: a graph file must be a map, but this is nothing (write the resources under `resources`, by kind)
         "#]],
     );
 }
@@ -207,8 +207,8 @@ fn old_top_level_keys_warn() {
         "graph: g\nremote: x\nhostname: y",
         expect![[r#"
             graph g
-            g:2:1: the key 'remote' of old files has no effect
-            g:3:1: the key 'hostname' of old files has no effect
+            g:2:1: the legacy key 'remote' has no effect
+            g:3:1: the legacy key 'hostname' has no effect
         "#]],
     );
 }
@@ -242,7 +242,7 @@ types:
             g:8:5: file[motd]: unknown key 'contents': the resource is not applied (did you mean 'content'?)
             g:10:7: file[motd]: unknown key 'retries' in meta ignored
             g:11:7: file[motd]: meta.rewatch is not supported and has no effect
-            g:13:13: edge[e]: unknown key 'frm' in an edge: the resource that waits is not applied (did you mean 'from'?)
+            g:13:13: edge[e]: unknown key 'frm' in an edge: the dependent resource is not applied (did you mean 'from'?)
             g:13:52: edge[e]: unknown key 'x' in an edge ignored
         "#]],
     );
@@ -278,7 +278,7 @@ edges:
             g:4:3: unknown kind 'flie' (did you mean 'file'? `mgmt explain` lists the kinds)
             g:5:3: the kind 'augeas' is not supported (use `file` or `line`)
             g:6:3: the kind 'aws:ec2' is not supported
-            g:7:3: the kind 'docker:container' is not supported (use `docker_container`, or `ansible` with a module for Docker)
+            g:7:3: the kind 'docker:container' is not supported (use `docker_container`, or `ansible` with a Docker module)
             g:8:3: unknown kind 'svc' (`mgmt explain` lists the kinds)
             g:9:3: the kind 'virt' is not supported
             g:10:3: unknown kind 'kaboom' (`mgmt explain` lists the kinds)
@@ -293,7 +293,7 @@ fn scalars_keep_their_source_text() {
         expect![[r#"
             graph g
             file[a] at 4:5 "content": Text("false"), "mode": Text("0741"), "owner": Text("1"), "path": Text("/a")
-            g:4:5: file[a]: without `state`, a missing file or directory is not created (write `state: exists`, or `create: false` if this is meant)
+            g:4:5: file[a]: without `state`, a missing file or directory is not created (write `state: exists`, or `create: false` if this is intended)
         "#]],
     );
     check_file(
@@ -301,7 +301,7 @@ fn scalars_keep_their_source_text() {
         expect![[r#"
             graph g
             file[a] at 4:5 "content": Text(".inf"), "path": Text("/a")
-            g:4:5: file[a]: without `state`, a missing file or directory is not created (write `state: exists`, or `create: false` if this is meant)
+            g:4:5: file[a]: without `state`, a missing file or directory is not created (write `state: exists`, or `create: false` if this is intended)
         "#]],
     );
     check_file(
@@ -309,7 +309,7 @@ fn scalars_keep_their_source_text() {
         expect![[r#"
             graph g
             file[a] at 4:5 "content": Text("hello\n"), "path": Text("/a")
-            g:4:5: file[a]: without `state`, a missing file or directory is not created (write `state: exists`, or `create: false` if this is meant)
+            g:4:5: file[a]: without `state`, a missing file or directory is not created (write `state: exists`, or `create: false` if this is intended)
         "#]],
     );
     check_file(
@@ -317,7 +317,7 @@ fn scalars_keep_their_source_text() {
         expect![[r#"
             graph g
             file[a] at 4:5 "content": Text(""), "path": Text("/a")
-            g:4:5: file[a]: without `state`, a missing file or directory is not created (write `state: exists`, or `create: false` if this is meant)
+            g:4:5: file[a]: without `state`, a missing file or directory is not created (write `state: exists`, or `create: false` if this is intended)
         "#]],
     );
     check_exec(
@@ -348,15 +348,15 @@ fn values_must_have_the_expected_type() {
         expect![[r#"
         g:6:14: file[a]: recurse: expected yes or no, found 'maybe'
         g:7:12: file[a]: state: expected one of exists, absent, found 'exist' (did you mean 'exists'?)
-        g:8:16: file[a]: fragments: expected a list of texts, found a map
-        g:9:11: file[a]: mode: expected a text, found a list
+        g:8:16: file[a]: fragments: expected a list of strings, found a map
+        g:9:11: file[a]: mode: expected a string, found a list
     "#]],
     );
     check_file(
         "recurse: 'true'\n    state: ''\n    fragments: [a, [b], ~]",
         expect![[r#"
-        g:6:14: file[a]: recurse: expected yes or no, found the text 'true' (without quotes)
-        g:8:20: file[a]: fragments: expected a text, found a list
+        g:6:14: file[a]: recurse: expected yes or no, found the string 'true' (without quotes)
+        g:8:20: file[a]: fragments: expected a string, found a list
     "#]],
     );
     check_exec(
@@ -380,13 +380,13 @@ fn values_must_have_the_expected_type() {
         expect![[r#"
             g:5:14: exec[a]: timeout: expected a time such as 30s, 5m, 2h or 7d, or a number of seconds, found '-2'
             g:6:12: exec[a]: tries: expected a whole number, not below 0, found '1.5'
-            g:7:14: exec[a]: env: expected a text, found a map
+            g:7:14: exec[a]: env: expected a string, found a map
         "#]],
     );
     check_exec(
         "tries: '5'",
         expect![[r#"
-        g:5:12: exec[a]: tries: expected a whole number, not below 0, found the text '5' (without quotes)
+        g:5:12: exec[a]: tries: expected a whole number, not below 0, found the string '5' (without quotes)
     "#]],
     );
     check_exec(
@@ -411,10 +411,10 @@ fn names_are_mandatory_and_valid() {
             g:6:9: noop: the name is empty
             g:8:11: noop: the name is longer than 1024 bytes
             g:9:11: noop: the name has control characters
-            g:10:5: noop: expected a map, found a text
+            g:10:5: noop: expected a map, found a string
             g:12:3: unknown kind 'noop2' (did you mean 'noop'? `mgmt explain` lists the kinds)
-            g:12:10: noop2: expected a list of resources, found a text (begin each resource with a dash: `- name: …`)
-            g:13:9: exec: expected a list of resources, found a text (begin each resource with a dash: `- name: …`)
+            g:12:10: noop2: expected a list of resources, found a string (begin each resource with a dash: `- name: …`)
+            g:13:9: exec: expected a list of resources, found a string (begin each resource with a dash: `- name: …`)
         "#]],
     );
 }
@@ -446,10 +446,10 @@ types:
   - {name: b, path: /b, content: y}
 ",
         expect![[r#"
-            g:5:5: file[a]: without `state`, a missing file or directory is not created (write `state: exists`, or `create: false` if this is meant)
-            g:6:5: file[a]: without `state`, a missing file or directory is not created (write `state: exists`, or `create: false` if this is meant)
+            g:5:5: file[a]: without `state`, a missing file or directory is not created (write `state: exists`, or `create: false` if this is intended)
+            g:6:5: file[a]: without `state`, a missing file or directory is not created (write `state: exists`, or `create: false` if this is intended)
             g:7:5: file[b]: is declared twice with different parameters (also at g:12:5)
-            g:7:5: file[b]: without `state`, a missing file or directory is not created (write `state: exists`, or `create: false` if this is meant)
+            g:7:5: file[b]: without `state`, a missing file or directory is not created (write `state: exists`, or `create: false` if this is intended)
             g:9:5: file[c]: is declared twice with different parameters (also at g:8:5)
         "#]],
     );
@@ -458,8 +458,8 @@ types:
         expect![[r#"
             graph g
             file[a] at 2:20 "content": Text("x"), "path": Text("/a")
-            g:2:20: file[a]: without `state`, a missing file or directory is not created (write `state: exists`, or `create: false` if this is meant)
-            g:2:53: file[a]: without `state`, a missing file or directory is not created (write `state: exists`, or `create: false` if this is meant)
+            g:2:20: file[a]: without `state`, a missing file or directory is not created (write `state: exists`, or `create: false` if this is intended)
+            g:2:53: file[a]: without `state`, a missing file or directory is not created (write `state: exists`, or `create: false` if this is intended)
         "#]],
     );
 }
@@ -470,7 +470,7 @@ fn a_path_has_one_owner() {
         "graph: g\nresources:\n  file:\n  - {name: a, path: /x/y}\n  - {name: b, path: /x//z/../y/}",
         expect![[r#"
             g:5:5: file[b]: its path /x/y already belongs to file[a] (also at g:4:5)
-            g:5:5: file[b]: without `state`, a missing file or directory is not created (write `state: exists`, or `create: false` if this is meant)
+            g:5:5: file[b]: without `state`, a missing file or directory is not created (write `state: exists`, or `create: false` if this is intended)
         "#]],
     );
 }
@@ -501,7 +501,7 @@ fn warnings_of_kinds_have_locations() {
         expect![[r#"
             graph g
             file[a] at 4:5
-            g:4:5: file[a]: without `state`, a missing file or directory is not created (write `state: exists`, or `create: false` if this is meant)
+            g:4:5: file[a]: without `state`, a missing file or directory is not created (write `state: exists`, or `create: false` if this is intended)
             g:7:5: file[a]: unknown key 'path2': the resource is not applied (did you mean 'path'?)
         "#]],
     );
@@ -510,7 +510,7 @@ fn warnings_of_kinds_have_locations() {
         expect![[r#"
             graph g
             file[d] at 4:5 "content": Text("x"), "path": Text("/d/")
-            g:4:5: file[d]: without `state`, a missing file or directory is not created (write `state: exists`, or `create: false` if this is meant)
+            g:4:5: file[d]: without `state`, a missing file or directory is not created (write `state: exists`, or `create: false` if this is intended)
             g:6:14: file[d]: content: a directory has none; ignored
         "#]],
     );
@@ -558,7 +558,7 @@ edges:
             g:2:6: the graph's name is empty
             g:3:1: unknown key 'resource' (did you mean 'resources'?) ignored
             g:6:5: file: the name is missing
-            g:9:11: file[b]: mode: expected a text, found a list
+            g:9:11: file[b]: mode: expected a string, found a list
             g:10:19: file[b]: meta.retry: expected a whole number, not below 0, found 'often' (-1 means "forever")
             g:13:5: file[c]: unknown key 'stat': the resource is not applied (did you mean 'state'?)
             g:14:5: file[c]: is declared twice with different parameters (also at g:11:5)

@@ -71,7 +71,7 @@ impl<'d> TopLevelKeys<'d> {
         };
         let YamlValue::Map(pairs) = root.value() else {
             let message = format!("a graph file must be a map, but this is {}", root.type_name());
-            let hint = "write the resources below `resources`, by kind".to_owned();
+            let hint = "write the resources under `resources`, by kind".to_owned();
             problems.push(GraphProblem::error(root.place(), "", message).hint(hint));
             return top;
         };
@@ -145,7 +145,7 @@ impl<'d> TopLevelKeys<'d> {
             "comment" => {}
             "types" if self.format == GraphFormat::First => self.types = value,
             "remote" | "hostname" if self.format == GraphFormat::First => {
-                let message = format!("the key '{}' of old files has no effect", pair.key);
+                let message = format!("the legacy key '{}' has no effect", pair.key);
                 problems.push(GraphProblem::warning(pair.location, "", message));
             }
             _ => self.report_unknown_key(pair, kinds, options, problems),
@@ -175,7 +175,7 @@ impl<'d> TopLevelKeys<'d> {
         let is_lost = has_contents && !pair.value.is_used_by_alias();
         if is_lost && is_kind {
             let hint = "indent it by two spaces more than `resources`";
-            return problems.push(error(format!("'{}' has to stand below `resources`", pair.key), hint));
+            return problems.push(error(format!("'{}' must be nested under `resources`", pair.key), hint));
         }
         if let Some(remedy) = foreign_words::top_level_remedy(pair.key) {
             return problems.push(error(format!("unknown key '{}'", pair.key), remedy));
@@ -207,7 +207,7 @@ fn read_graph_name<'d>(value: YamlNode<'d>, problems: &mut GraphProblems) -> &'d
         YamlValue::Scalar(scalar) if !scalar.is_null() && !scalar.text.trim().is_empty() => return scalar.text,
         YamlValue::Scalar(_) => problems.push(GraphProblem::error(value.place(), "", "the graph's name is empty")),
         _ => {
-            let message = format!("the graph's name must be a text, but this is {}", value.type_name());
+            let message = format!("the graph's name must be a string, but this is {}", value.type_name());
             problems.push(GraphProblem::error(value.place(), "", message));
         }
     }

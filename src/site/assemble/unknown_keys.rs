@@ -77,7 +77,7 @@ impl KeyOwner<'_> {
         }
         let is_in_meta = !self.place.is_empty();
         if !is_in_meta && (META_KEYS_SUPPORTED.contains(&key) || META_KEYS_UNSUPPORTED.contains(&key)) {
-            return (RESTRICTING_META_KEYS.contains(&key), Some(format!("it belongs into `meta`: {{{key}: …}}")));
+            return (RESTRICTING_META_KEYS.contains(&key), Some(format!("it belongs in `meta`: {{{key}: …}}")));
         }
         if let Some(remedy) = foreign_words::key_remedy(key, self.known) {
             return (true, Some(remedy).filter(|remedy| !remedy.is_empty()));

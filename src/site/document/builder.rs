@@ -213,7 +213,7 @@ impl DocumentBuilder {
         let Some(tag) = tag else { return Ok(()) };
         let written = match (tag.is_yaml_core_schema(), tag.suffix.as_str()) {
             (true, "binary") => {
-                let hint = "name a file with `source`".to_owned();
+                let hint = "refer to a file with `source`".to_owned();
                 return Err(GraphProblem::error(location, "", "`!!binary` is not supported").hint(hint));
             }
             (true, "str" | "int" | "float" | "bool" | "null" | "timestamp" | "map" | "seq" | "merge") => return Ok(()),
@@ -336,7 +336,7 @@ impl DocumentBuilder {
 }
 
 fn not_a_key(location: SourceLocation) -> GraphProblem {
-    GraphProblem::error(location, "", "a key must be a text, not a list or a map")
+    GraphProblem::error(location, "", "a key must be a string, not a list or a map")
 }
 
 fn is_text(tag: &Tag) -> bool {

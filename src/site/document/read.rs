@@ -11,7 +11,7 @@ use rustix::fs::OFlags;
 use crate::document::GRAPH_FILE_BYTES_MAX;
 
 /// The hint for files that are too large.
-pub(super) const LARGE_FILE_HINT: &str = "put long contents into a separate file, and name it with `source`";
+pub(super) const LARGE_FILE_HINT: &str = "put long contents into a separate file, and refer to it with `source`";
 
 /// Reads a graph file, or standard input if the path is `-`.
 ///

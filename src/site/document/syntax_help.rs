@@ -11,25 +11,25 @@ const ODD_SPACES: [char; 8] =
 const EXPLANATIONS: &[(&str, &str, &str)] = &[
     (
         "unknown anchor",
-        "a text that begins with * needs quotes",
-        "such as '*/5 * * * *'; without them it is an alias, and this one has no anchor",
+        "a string that begins with * needs quotes",
+        "such as '*/5 * * * *'; without quotes, YAML reads it as an alias of an undefined anchor",
     ),
-    ("anchor or alias", "a text that begins with * or & needs quotes", "such as '*/5 * * * *'"),
-    ("unexpected character", "a text that begins with @, ` or % needs quotes", "such as '@daily'"),
+    ("anchor or alias", "a string that begins with * or & needs quotes", "such as '*/5 * * * *'"),
+    ("unexpected character", "a string that begins with @, ` or % needs quotes", "such as '@daily'"),
     (
         "mapping values are not allowed",
-        "a second colon, or a wrong indentation",
-        "a text that contains a colon and a space needs quotes",
+        "a second colon, or incorrect indentation",
+        "a string that contains a colon and a space needs quotes",
     ),
     (
         "flow sequence",
-        "the list in [ ] is not closed, or a text in it needs quotes",
-        "inside [ ], a text with brackets or commas needs quotes: [\"file[motd]\"]",
+        "the list in [ ] is not closed, or a string in it needs quotes",
+        "inside [ ], a string with brackets or commas needs quotes: [\"file[motd]\"]",
     ),
     (
         "flow mapping",
-        "the map in { } is not closed, or a text in it needs quotes",
-        "inside { }, a text with brackets, braces or commas needs quotes: {after: \"file[motd]\"}",
+        "the map in { } is not closed, or a string in it needs quotes",
+        "inside { }, a string with brackets, braces or commas needs quotes: {after: \"file[motd]\"}",
     ),
     ("flow construct", "the [ ] or { } above is not closed, or is continued without indentation", ""),
     (
@@ -40,14 +40,22 @@ const EXPLANATIONS: &[(&str, &str, &str)] = &[
     (
         "trailing content after",
         "there is more text after the closing quote",
-        "put all of it into quotes, and write ' inside '…' twice: 'it''s'",
+        "put the whole string in quotes, and write ' inside '…' twice: 'it''s'",
     ),
-    ("quoted scalar", "a quoted text does not end where it should", "close it, and write ' inside '…' twice: 'it''s'"),
-    ("block scalar", "a text after | or > has a wrong indentation", "indent all its lines alike, with spaces"),
-    ("expected '-' indicator", "a wrong indentation", "the items of a list begin below each other"),
-    ("expected key", "a wrong indentation", "the keys of a map begin below each other"),
-    ("invalid indentation", "a wrong indentation", "the keys of a map begin below each other"),
-    ("sequence entries are not allowed", "a list begins in the line of its key", "begin it in the next line"),
+    (
+        "quoted scalar",
+        "a quoted string does not end where it should",
+        "close it, and write ' inside '…' twice: 'it''s'",
+    ),
+    ("block scalar", "the block after | or > is indented incorrectly", "indent all its lines alike, with spaces"),
+    ("expected '-' indicator", "incorrect indentation", "all items of a list must start in the same column"),
+    ("expected key", "incorrect indentation", "all keys of a map must start in the same column"),
+    ("invalid indentation", "incorrect indentation", "all keys of a map must start in the same column"),
+    (
+        "sequence entries are not allowed",
+        "a list starts on the same line as its key",
+        "start the list on the next line",
+    ),
 ];
 
 /// The problem to report for an error of the parser.
@@ -64,7 +72,7 @@ pub(super) fn explain(text: &str, info: &str, location: SourceLocation) -> Graph
         return GraphProblem::error(place, "", message).hint(hint.to_owned());
     }
     if text.lines().nth(location.line as usize - 1).is_some_and(|line| line.trim_start().starts_with("```")) {
-        return GraphProblem::error(location, "", "not YAML: this line marks code in Markdown")
+        return GraphProblem::error(location, "", "not YAML: this line is a Markdown code fence")
             .hint("delete the lines that begin with ```".to_owned());
     }
     if let Some(place) = lines.bare_expression().filter(|place| place.line == location.line) {
@@ -73,7 +81,7 @@ pub(super) fn explain(text: &str, info: &str, location: SourceLocation) -> Graph
     if info.contains("simple key") {
         let place = lines.without_colon().unwrap_or(location);
         return GraphProblem::error(place, "", "not YAML: this line has no key with a colon and a space after it")
-            .hint("write `key: value`; a text of several lines follows `key: |` and is indented".to_owned());
+            .hint("write `key: value`; a multi-line string follows `key: |` and is indented".to_owned());
     }
     match EXPLANATIONS.iter().find(|(part, ..)| info.contains(part)) {
         Some((_, message, hint)) => GraphProblem::error(location, "", format!("not YAML: {message}"))

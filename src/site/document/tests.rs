@@ -73,7 +73,7 @@ fn aliases_and_merge_keys_work() {
     check(
         "a: *x",
         expect![
-            "g:1:4: not YAML: a text that begins with * needs quotes (such as '*/5 * * * *'; without them it is an alias, and this one has no anchor)"
+            "g:1:4: not YAML: a string that begins with * needs quotes (such as '*/5 * * * *'; without quotes, YAML reads it as an alias of an undefined anchor)"
         ],
     );
 }
@@ -89,27 +89,27 @@ fn invalid_documents_are_rejected() {
     check(
         "a: \"unfinished",
         expect![
-            "g:1:4: not YAML: a quoted text does not end where it should (close it, and write ' inside '…' twice: 'it''s')"
+            "g:1:4: not YAML: a quoted string does not end where it should (close it, and write ' inside '…' twice: 'it''s')"
         ],
     );
     check(
         "a: [1, 2",
         expect![[
-            r#"g:2:1: not YAML: the list in [ ] is not closed, or a text in it needs quotes (inside [ ], a text with brackets or commas needs quotes: ["file[motd]"])"#
+            r#"g:2:1: not YAML: the list in [ ] is not closed, or a string in it needs quotes (inside [ ], a string with brackets or commas needs quotes: ["file[motd]"])"#
         ]],
     );
     check(
         "a: b\n  c: d",
         expect![
-            "g:2:4: not YAML: a second colon, or a wrong indentation (a text that contains a colon and a space needs quotes)"
+            "g:2:4: not YAML: a second colon, or incorrect indentation (a string that contains a colon and a space needs quotes)"
         ],
     );
-    check("? [a]\n: b", expect!["g:1:3: a key must be a text, not a list or a map"]);
-    check("a: !!binary aGVsbG8=", expect!["g:1:4: `!!binary` is not supported (name a file with `source`)"]);
+    check("? [a]\n: b", expect!["g:1:3: a key must be a string, not a list or a map"]);
+    check("a: !!binary aGVsbG8=", expect!["g:1:4: `!!binary` is not supported (refer to a file with `source`)"]);
     check(
         "after: [file[motd]]",
         expect![[
-            r#"g:1:13: not YAML: the list in [ ] is not closed, or a text in it needs quotes (inside [ ], a text with brackets or commas needs quotes: ["file[motd]"])"#
+            r#"g:1:13: not YAML: the list in [ ] is not closed, or a string in it needs quotes (inside [ ], a string with brackets or commas needs quotes: ["file[motd]"])"#
         ]],
     );
     check("a:\n\t- b", expect!["g:2:1: not YAML: a tab in the indentation (indent with spaces)"]);
@@ -135,12 +135,12 @@ fn limits_are_enforced() {
     check_rejected(
         format!("- [{}]", "x,".repeat(SYNTAX_CHARS_MAX)),
         expect![
-            "g: has more than 2000000 brackets, commas, colons and quotes (put long contents into a separate file, and name it with `source`)"
+            "g: has more than 2000000 brackets, commas, colons and quotes (put long contents into a separate file, and refer to it with `source`)"
         ],
     );
     check_rejected(
         vec![b' '; GRAPH_FILE_BYTES_MAX + 1],
-        expect!["g: is larger than 16 MiB (put long contents into a separate file, and name it with `source`)"],
+        expect!["g: is larger than 16 MiB (put long contents into a separate file, and refer to it with `source`)"],
     );
 }
 

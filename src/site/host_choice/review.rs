@@ -65,7 +65,7 @@ impl KnownHosts {
         let mut unmatched: Vec<_> = selector.patterns().filter_map(|it| self.review(place, "", it, "")).collect();
         let fits_none = !self.hosts.iter().any(|(host, labels)| selector.matches(host, labels));
         if unmatched.is_empty() && fits_none && !self.hosts.is_empty() {
-            let message = format!("{place}: '{selector}' fits no host, because its terms must hold together");
+            let message = format!("{place}: '{selector}' matches no host, because a host must match all of its terms");
             unmatched.push(UnmatchedPattern { severity: Severity::Warning, message });
         }
         unmatched
@@ -96,7 +96,7 @@ impl KnownHosts {
         if is_all || self.hosts.iter().any(|(host, labels)| pattern.matches(host, labels) == Some(true)) {
             return None;
         }
-        let message = format!("{place}: '{}' fits no host", Printable(&pattern.to_string()));
+        let message = format!("{place}: '{}' matches no host", Printable(&pattern.to_string()));
         let labels = self.hosts.values().flatten().filter(|(_, value)| value.eq_ignore_ascii_case("true"));
         let mut groups = labels.map(|(label, _)| label).chain(&self.groups).filter(|_| pattern.label.is_none());
         let Some(group) = groups.find(|group| name_matches(&pattern.glob, group)) else {
@@ -104,7 +104,7 @@ impl KnownHosts {
         };
         let remedy = match group.as_str() {
             "all" if self.groups.contains(group) => format!("write '{sign}*'"),
-            "ungrouped" if self.groups.contains(group) => "write the names of its hosts".to_owned(),
+            "ungrouped" if self.groups.contains(group) => "list its hosts by name".to_owned(),
             _ => format!("{first_step}write '{sign}{group}=true'"),
         };
         // A wildcard may be meant for hosts that are still to come. As an exclusion, it would leave the group unprotected.
@@ -134,17 +134,17 @@ mod tests {
         let mut found = known.review_site(&site.within("/site/", 1000));
         found.extend(known.review_selector("--on", &"pg1,all,DB_servers".parse().unwrap()));
         expect_test::expect![[r"
-            Error g:1: 'DB_servers' fits no host. For the group DB_servers, write '!DB_servers=true'
-            Error g:1: 'sp*' fits no host. For the group spare, write '!spare=true'
-            Error g:1: 'spare' fits no host. For the group spare, write '&spare=true'
-            Warning g:1: 'canary' fits no host
-            Warning g:1: 'db*' fits no host. For the group DB_servers, write 'DB_servers=true'
-            Warning g:1: 'role=web' fits no host
-            Error g:1: 'ungrouped' fits no host. For the group ungrouped, write the names of its hosts
-            Warning g:1: 'pg1=true' fits no host
-            Error g:1: 'spare' fits no host. For the group spare, convert the file with `mgmt import`, and write 'spare=true'
-            Error --on: 'all' fits no host. For the group all, write '*'
-            Error --on: 'db-servers' fits no host. For the group DB_servers, write 'DB_servers=true'"]]
+            Error g:1: 'DB_servers' matches no host. For the group DB_servers, write '!DB_servers=true'
+            Error g:1: 'sp*' matches no host. For the group spare, write '!spare=true'
+            Error g:1: 'spare' matches no host. For the group spare, write '&spare=true'
+            Warning g:1: 'canary' matches no host
+            Warning g:1: 'db*' matches no host. For the group DB_servers, write 'DB_servers=true'
+            Warning g:1: 'role=web' matches no host
+            Error g:1: 'ungrouped' matches no host. For the group ungrouped, list its hosts by name
+            Warning g:1: 'pg1=true' matches no host
+            Error g:1: 'spare' matches no host. For the group spare, convert the file with `mgmt import`, and write 'spare=true'
+            Error --on: 'all' matches no host. For the group all, write '*'
+            Error --on: 'db-servers' matches no host. For the group DB_servers, write 'DB_servers=true'"]]
         .assert_eq(&Vec::from_iter(found.iter().map(|it| format!("{:?} {}", it.severity, it.message))).join("\n"));
     }
 

@@ -79,7 +79,7 @@ impl fmt::Display for DataType {
             Self::Nothing => "nothing",
             Self::Boolean => "true or false",
             Self::Number => "a number",
-            Self::Text => "a text",
+            Self::Text => "a string",
             Self::List => "a list",
             Self::Map => "a map",
         })
@@ -213,7 +213,7 @@ impl Datum {
             }
             DataType::Nothing if value.is_undefined() => Err(ErrorKind::UndefinedError.into()),
             DataType::Nothing if !value.is_none() => {
-                Err(Error::new(ErrorKind::InvalidOperation, "a function is no value: call it"))
+                Err(Error::new(ErrorKind::InvalidOperation, "a function is not a value: call it"))
             }
             _ => Ok(datum.marked(add_marks(Marks::NONE))),
         }

@@ -13,11 +13,11 @@ const EQUIVALENTS: [(&str, &str); 5] = [
 const ADVICE: [(&str, &str); 4] = [
     (
         "lookup query q",
-        "file(PATH) reads a file of the host, {% include %} a template, and `values` hold all else: nothing runs on a \
-         control machine",
+        "use file(PATH) to read a file on the host, {% include %} for a template, and `values` for everything else: \
+         nothing runs on a control machine",
     ),
     ("now strftime to_datetime", "the result must be the same each time: put the date into a value"),
-    ("password_hash", "make the hash once, with `mkpasswd`, and put it into a secret"),
+    ("password_hash", "generate the hash once, with `mkpasswd`, and put it into a secret"),
     (
         "ipaddr ipv4 ipv6 ipwrap ipmath ipsubnet",
         "there are no filters for addresses: use .split('/'), `':' in address`, or a value for each part",
@@ -31,7 +31,7 @@ pub(super) fn equivalent(name: &str) -> Option<String> {
         table.iter().find(|(names, _)| names.split(' ').any(|known| known == short_name)).map(|(_, text)| *text)
     };
     let of_collection =
-        name.contains('.').then_some("filters of collections do not exist here: write a macro or a value");
+        name.contains('.').then_some("filters from Ansible collections are not available: write a macro or a value");
     let expression = find(&EQUIVALENTS).map(|expression| format!("write it like this: {expression}"));
     expression.or_else(|| find(&ADVICE).or(of_collection).map(str::to_owned))
 }

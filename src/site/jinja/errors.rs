@@ -59,7 +59,7 @@ impl JinjaError {
 
     /// The warning for a text that was used as a boolean. It does not quote the text, which may be a secret.
     pub(super) fn doubtful_condition(point: &SourcePoint, is_template: bool) -> Self {
-        let message = "this is a text such as 'no' or NO, and not a boolean: every text that is not empty is true";
+        let message = "this is a string such as 'no' or NO, not a boolean: every non-empty string is true";
         let hint = "write the value as true or false, without quotes, or convert it with |bool";
         let template = is_template.then(|| point.source_name.clone());
         Self { template, ..Self::mistake(point.offset..point.offset + 1, message, hint) }
@@ -73,7 +73,9 @@ impl JinjaError {
             error.range().map_or(0..0, |range| (header_length + range.start).min(last)..header_length + range.end);
         let hint = match error.kind() {
             ErrorKind::OutOfFuel => "divide it into several values",
-            _ if detail.contains("the first line") => "it takes trim_blocks, lstrip_blocks and the six delimiters",
+            _ if detail.contains("the first line") => {
+                "the supported settings are trim_blocks, lstrip_blocks and the six delimiters"
+            }
             _ if source.get(range.start..).is_some_and(|rest| rest.starts_with(['\u{a0}', '\u{202f}'])) => {
                 "this is a no-break space: type a normal one"
             }
@@ -92,12 +94,12 @@ impl JinjaError {
         let hint = match closest_word(name, names.iter().map(String::as_str)) {
             Some(word) => format!("did you mean '{word}'?"),
             None if name.starts_with("inventory_hostname") => "write 'host'".to_owned(),
-            None if name == "ansible_managed" => "write the comment itself".to_owned(),
+            None if name == "ansible_managed" => "write the comment as literal text".to_owned(),
             None if name.starts_with("ansible_") || name == "grains" => {
-                "facts are below 'facts': see `mgmt facts`".to_owned()
+                "facts are under 'facts': see `mgmt facts`".to_owned()
             }
             None if name == "item" => "name it in the loop: `for: item in LIST`".to_owned(),
-            None => "declare it below `values`; a module sees only its own values".to_owned(),
+            None => "declare it under `values`; a module sees only its own values".to_owned(),
         };
         Self::mistake(range, format!("'{name}' is undefined"), hint)
     }
@@ -136,12 +138,12 @@ impl FailedEvaluation<'_> {
             ),
             ErrorKind::OutOfFuel => {
                 let message = self.error.detail().map_or_else(
-                    || format!("it takes more than {STEPS_MAX} steps, or makes too much text"),
+                    || format!("rendering takes more than {STEPS_MAX} steps, or produces too much text"),
                     str::to_owned,
                 );
                 JinjaError {
                     exceeds_limit: true,
-                    ..uncertain(message, "check its loops; large contents belong into a `source`")
+                    ..uncertain(message, "check its loops; large contents belong in a `source`")
                 }
             }
             _ if detail.starts_with(MIXED_TYPES) => {
@@ -162,10 +164,10 @@ impl FailedEvaluation<'_> {
                 range,
                 format!("the function {detail}"),
                 equivalent(detail.split(' ').next().unwrap_or_default())
-                    .unwrap_or_else(|| "there are: file, exists, error, range, dict, namespace".to_owned()),
+                    .unwrap_or_else(|| "available functions: file, exists, error, range, dict, namespace".to_owned()),
             ),
             _ if marks.has(Marks::HIDDEN) && !self.source.contains(&detail) => uncertain(
-                "it fails, and the reason is hidden because it may contain a secret".to_owned(),
+                "evaluation failed; the reason is hidden because it may contain a secret".to_owned(),
                 "try it with a harmless value: --set NAME=VALUE",
             ),
             AUTHOR_ERROR => JinjaError { hint: None, ..uncertain(detail, "") },

@@ -112,7 +112,7 @@ pub(super) fn items(list: &Value) -> Result<Vec<Value>, Error> {
     match list.kind() {
         ValueKind::Seq | ValueKind::Iterable | ValueKind::Map => list.try_iter()?.checked().collect(),
         ValueKind::Undefined => Err(ErrorKind::UndefinedError.into()),
-        _ => Err(invalid(format!("this needs a list, and it is {}", super::data::DataType::of(list)))),
+        _ => Err(invalid(format!("this needs a list, but got {}", super::data::DataType::of(list)))),
     }
 }
 
@@ -171,7 +171,7 @@ pub(super) fn change(state: &mut State<'_, '_>, target: &Value, method: &str, ar
     }
     let Some(map) = target.downcast_object_ref::<MutableMap>() else {
         return Err(match target.kind() {
-            ValueKind::Seq | ValueKind::Map => invalid(format!("`{method}` changes only a variable of a template")),
+            ValueKind::Seq | ValueKind::Map => invalid(format!("`{method}` can only change a template variable")),
             _ => ErrorKind::UnknownMethod.into(),
         });
     };

@@ -78,7 +78,7 @@ impl TemplateSources {
                     let error = JinjaError::mistake(
                         0..0,
                         format!("the template {}", problem.message),
-                        "a template is a text in UTF-8; `source` copies any file",
+                        "a template must be UTF-8 text; use `source` to copy other files",
                     );
                     TemplateFile { text: Arc::default(), fingerprint: 1, rewritten: Err(error) }
                 }

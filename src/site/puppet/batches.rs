@@ -95,7 +95,7 @@ pub(super) async fn submit(
     position: u64,
 ) -> Result<PuppetOutcome, String> {
     let (reply, answer) = oneshot::channel();
-    let ended = "the thread for Puppet has ended";
+    let ended = "the Puppet thread exited";
     QUEUE.as_ref()?.send(Job { action, declaration, known, position, reply }).map_err(|_| ended)?;
     answer.await.map_err(|_| ended)?
 }
@@ -132,7 +132,7 @@ fn run_batch(batch: Vec<Job>) {
     }
     for (number, job) in batch.into_iter().enumerate() {
         let outcome = outcomes.as_ref().map_err(Clone::clone).and_then(|outcomes| {
-            outcomes.get(number).cloned().ok_or_else(|| "Puppet has not answered for it".to_owned())
+            outcomes.get(number).cloned().ok_or_else(|| "Puppet returned no result for this resource".to_owned())
         });
         // The resource may have left the graph.
         drop(job.reply.send(outcome));

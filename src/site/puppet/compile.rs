@@ -101,12 +101,12 @@ impl PuppetCode {
         group.0 = None;
         let compiled = answer.and_then(|answer| answer).map_err(|error| unlink(&error))?;
         let notes = std::fs::read_to_string(process.directory().join("notes.json")).unwrap_or_else(|error| {
-            tracing::warn!("Puppet has not used mgmt as its store, so nothing is exported or collected: {error}");
+            tracing::warn!("Puppet did not use mgmt as its store, so nothing is exported or collected: {error}");
             r#"{"collects":[]}"#.to_owned()
         });
         let (notes, catalog) = (unlink(&notes), unlink(&compiled.document));
         let read: CompileNotes =
-            serde_json::from_str(&notes).map_err(|error| format!("the notes of Puppet cannot be read: {error}"))?;
+            serde_json::from_str(&notes).map_err(|error| format!("cannot read Puppet's notes: {error}"))?;
         let (collected, code) = (fingerprint(collected, &read.collects), json!(self.path.to_string_lossy()));
         process.offer(read.module_path);
         let [notes, catalog] = [&notes, &catalog].map(|json| json.trim_start().trim_start_matches('{'));

@@ -159,7 +159,7 @@ impl Resource for TranslatedResource {
             if context.cause == Cause::Drift && !context.refresh_pending {
                 return Ok(CheckResult::Converged);
             }
-            Some(Difference::Harmless("the unit ends after its start".to_owned()))
+            Some(Difference::Harmless("the unit exits after starting".to_owned()))
         } else {
             self.difference(is_converged, context).await?
         };
@@ -180,7 +180,7 @@ impl Resource for TranslatedResource {
             (None, own) => own.map(|result| result.map(TranslatedDrift::Own)),
             (Some(reason), own) => match self.puppet().check(context).await {
                 Ok(CheckResult::Drifted(drift)) if context.cause == Cause::Drift && rounds >= ROUNDS_MAX => {
-                    let remedy = "give all of its properties, or look for a program that changes it back";
+                    let remedy = "declare all of its properties, or look for a program that changes it back";
                     Err(Fault::new(format!("still {drift} after {rounds} repairs by Puppet: {remedy}")))
                 }
                 Ok(CheckResult::Drifted(drift)) => {

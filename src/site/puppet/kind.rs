@@ -198,7 +198,7 @@ impl Resource for PuppetResource {
             PuppetOutcome::Changed { summary, .. } => {
                 CheckResult::Drifted(PuppetDrift(format!("differs in {summary}")))
             }
-            PuppetOutcome::TooEarly => CheckResult::Drifted(PuppetDrift("needs an earlier repair".to_owned())),
+            PuppetOutcome::TooEarly => CheckResult::Drifted(PuppetDrift("depends on an earlier repair".to_owned())),
             _ => CheckResult::Converged,
         })
     }

@@ -44,7 +44,7 @@ impl OpenedCatalog {
             None => Err(GraphProblem::error(
                 None,
                 "",
-                "is no Puppet catalog, so only `plan` and `apply` take --only and --except for it",
+                "is not a Puppet catalog, so --only and --except work only with `plan` and `apply`",
             )),
         }
     }

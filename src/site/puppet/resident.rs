@@ -151,11 +151,13 @@ impl RubyProcess {
         time_max: Duration,
     ) -> Result<Result<T, String>, String> {
         self.wait_until_ready()?;
-        let ended = "Puppet has ended without an answer";
+        let ended = "Puppet exited without a response";
         self.input.write_all(format!("{request}\n").as_bytes()).map_err(|error| format!("{ended}: {error}"))?;
         let answer = self.answers.recv_timeout(time_max).map_err(|error| match error {
-            RecvTimeoutError::Timeout => format!("Puppet has not answered within {} s", time_max.as_secs()),
-            RecvTimeoutError::Disconnected => format!("{ended}, or that has more than {} MiB", ANSWER_BYTES_MAX >> 20),
+            RecvTimeoutError::Timeout => format!("Puppet did not respond within {} s", time_max.as_secs()),
+            RecvTimeoutError::Disconnected => {
+                format!("{ended}, or the response exceeded {} MiB", ANSWER_BYTES_MAX >> 20)
+            }
         });
         if answer.is_err() && self.is_running() {
             kill_group(self.id());
@@ -245,7 +247,7 @@ pub(super) fn describe(module_path: &[PathBuf], resources: &[Value]) -> Result<V
         None => ask(&mut None),
     }?;
     if answer.len() != resources.len() {
-        return Err("Puppet has not described all resources".to_owned());
+        return Err("Puppet did not describe all resources".to_owned());
     }
     // A missing module may be installed before the next question.
     *last = answer.iter().all(|description| !description.unknown).then(|| (request, answer.clone()));

@@ -115,8 +115,8 @@ impl Gate for MountGate {
             if matches!(question.stage, Stage::BeforeChange(_)) {
                 tracing::warn!(
                     id = question.id.to_string(),
-                    "{shown} is not mounted, and the command does not wait, because it may mount it. With a `mount` \
-                     resource in its place, nothing is written to the disk beneath"
+                    "{shown} is not mounted, but the command runs anyway because it may mount the file system. Use \
+                     a `mount` resource instead, so that nothing is written to the underlying disk"
                 );
             }
             return GateAnswer::Open;

@@ -33,7 +33,7 @@ impl Gate for OpenWriterGate {
 }
 
 fn wait_for(open: OpenWriter, host: &HostRef, signal: &Signal) -> Deferral {
-    let text = format!("{}, which writes {}", open.writer.program(), open.writer.path.display());
+    let text = format!("{}, which is writing {}", open.writer.program(), open.writer.path.display());
     let asks_again_after = if open.is_named { WAIT_TIME_MAX } else { NAMED_AFTER };
     host.safety.waiters.add((Reason::OpenWriter, text.clone()), signal, POLL_INTERVAL, move || {
         let open = open.clone();

@@ -48,7 +48,10 @@ impl Gate for RemovalGate {
             (Some(why), _) => why.clone(),
             (None, Some(limit)) if loss > limit as usize => format!("the limit of `removals` is {limit}"),
             (None, None) if loss > DEFAULT_REMOVALS_MAX as usize => {
-                tracing::warn!(id = owner.resource, "the purge removes {amount}; `mgmt agent` would hold it");
+                tracing::warn!(
+                    id = owner.resource,
+                    "the purge removes {amount}; `mgmt agent` would hold it for confirmation"
+                );
                 return GateAnswer::Open;
             }
             _ => return GateAnswer::Open,

@@ -37,13 +37,16 @@ impl Gate for UpgradeGate {
             false => blank_secrets(&drift.to_string()).into_owned(),
         };
         let text = format!(
-            "the upgrade of mgmt {MENDED_RULE} ({difference}). See `mgmt plan`. To continue: mgmt resume --accept"
+            "the upgrade of mgmt found drift that the previous release ignored ({difference}). See `mgmt plan`. To \
+             continue: mgmt resume --accept"
         );
         let held = HeldRemoval { resource, reason: MENDED_RULE.to_owned(), items: [difference].into() };
         // A plan stores nothing.
         match question.signal.map_or(Ok(()), |_| guard.write(&held, "held")) {
             Ok(()) => GateAnswer::Closed(Deferral::new(Reason::UpgradeHold, text)),
-            Err(error) => GateAnswer::Failed(Fault::new(format!("cannot note that the upgrade holds it: {error}"))),
+            Err(error) => GateAnswer::Failed(Fault::new(format!(
+                "cannot record that the resource is held after the upgrade: {error}"
+            ))),
         }
     }
 

@@ -92,7 +92,7 @@ impl OpenWriters {
             if let Some(open) = found.as_mut().filter(|open| !open.is_named && open.since.elapsed() >= NAMED_AFTER) {
                 open.writer.find_name();
                 open.is_named = true;
-                tracing::warn!("{}; the edit waits for its end", open.writer);
+                tracing::warn!("{}; the edit waits for that program to finish", open.writer);
             }
             *last = Some(Search { written_at, ended_at: Instant::now(), found: found.clone() });
             found

@@ -139,15 +139,17 @@ impl YieldedProgram {
                     Patience::Over
                 }
                 None => {
-                    tracing::warn!("waiting for {text}, {limit:?} at most: repairs of what it covers come afterwards");
+                    tracing::warn!(
+                        "waiting for {text}, {limit:?} at most: repairs of the affected resources are postponed"
+                    );
                     Patience::WaitingSince(Instant::now())
                 }
             },
             Patience::WaitingSince(start) if start.elapsed() >= *limit => {
                 tracing::warn!(
                     id = id.to_string(),
-                    "{text} still runs after {limit:?}, so repairs no longer wait for it. If it needs longer, raise \
-                     yield_to.{name}.limit in the settings"
+                    "{text} is still running after {limit:?}, so repairs no longer wait for it. If it needs longer, \
+                     raise yield_to.{name}.limit in the settings"
                 );
                 Patience::Over
             }

@@ -40,7 +40,7 @@ impl HeldRemoval {
             let fields = [&removal.resource, &removal.reason].into_iter().chain(&removal.items);
             Ok(fields.map(String::as_bytes).collect::<Vec<_>>().join(&0))
         };
-        let on_damage = Damage::Refuse("Remove it: the next check holds the removal again");
+        let on_damage = Damage::Refuse("Delete the file: the next check holds the removal again");
         StateFile::with_layout(path, 1, on_damage, decode, encode).durability(Durability::Atomic)
     }
 }
@@ -160,7 +160,7 @@ impl RemovalGuard {
             false => std::fs::remove_file(&path),
         };
         if let Err(error) = result {
-            tracing::warn!("cannot note in {} whether the source of {directory:?} is empty: {error}", path.display());
+            tracing::warn!("cannot record in {} whether the source of {directory:?} is empty: {error}", path.display());
         }
     }
 

@@ -194,7 +194,7 @@ impl RestorePoint {
         let path = list.directory.join(stamps::STAMPS_FILE);
         let file = OpenOptions::new().append(true).create(true).mode(0o600).open(&path);
         if let Err(error) = file.and_then(|mut file| file.write_all(lines.as_bytes())) {
-            tracing::warn!("cannot write {}: {error}; going back will keep more files than needed", path.display());
+            tracing::warn!("cannot write {}: {error}; a rollback will keep more files than needed", path.display());
         }
         list.left.extend(stamps.into_iter().map(|(stamp, path)| (path, stamp)));
     }
@@ -220,7 +220,7 @@ impl RestorePoint {
         let Some(list) = guard.as_mut() else { return Ok(()) };
         let mut entries = Vec::new();
         find(list, &mut entries).and_then(|()| list.write(&entries)).map_err(|error| {
-            Fault::new(format!("not changed, because the state before the deploy cannot be kept: {error}"))
+            Fault::new(format!("not changed, because the state before the deploy cannot be saved: {error}"))
         })
     }
 }
@@ -314,13 +314,13 @@ impl OpenList {
         }
         let mut lacks = compare::other_attributes(path, &copy)?;
         if (file.is_file() || file.is_dir()) && compare::has_flags(path)? {
-            lacks.push("flags of chattr".to_owned());
+            lacks.push("chattr flags".to_owned());
         }
         // Only the node itself leads to the program that has it open.
         let has_names = !file.is_dir() && file.nlink() > 1;
         if (has_names || is_node) && std::fs::hard_link(path, copy.with_extension(ORIGINAL_ENDING)).is_err() {
             lacks.extend(has_names.then(|| "hard links".to_owned()));
-            lacks.extend(file.file_type().is_socket().then(|| "the program that listens".to_owned()));
+            lacks.extend(file.file_type().is_socket().then(|| "the listening process".to_owned()));
         }
         if !lacks.is_empty() {
             std::fs::write(copy.with_extension(DIFFERENCE_ENDING), lacks.join(", "))?;

@@ -193,7 +193,7 @@ fn open_trusted(mut directory: OwnedFd, path: &Path, links: &mut u32) -> io::Res
         if *links > FOLLOWED_LINKS_MAX {
             return Err(rustix::io::Errno::LOOP.into());
         } else if ![0, rustix::process::geteuid().as_raw()].contains(&stat.st_uid) {
-            return Err(io::Error::other(format!("{name:?} is a symbolic link of user {}", stat.st_uid)));
+            return Err(io::Error::other(format!("{name:?} is a symbolic link owned by user {}", stat.st_uid)));
         }
         let target: std::ffi::OsString =
             std::os::unix::ffi::OsStringExt::from_vec(fs::readlinkat(&entry, "", Vec::new())?.into_bytes());

@@ -105,11 +105,11 @@ impl Accounts {
                 );
                 return Err(Fault::new(why));
             }
-            tracing::debug!("{} waits for the lock of the account files", command.program);
+            tracing::debug!("{} is waiting for the lock on the account files", command.program);
             tokio::select! {
                 biased;
                 () = stop.wait_for(Urgency::Cancel) => {
-                    return Err(Fault::new("stopped while waiting for the lock of the account files"));
+                    return Err(Fault::new("stopped while waiting for the lock on the account files"));
                 }
                 () = sleep(LOCK_RETRY_DELAY) => {}
             }
@@ -412,7 +412,7 @@ impl Accounts {
 }
 
 fn unparsable_answer(table: GetentTable, line: &str) -> Fault {
-    Fault::new(format!("cannot parse the answer of getent {}: {line:?}", table.getent_name()))
+    Fault::new(format!("cannot parse the output of getent {}: {line:?}", table.getent_name()))
 }
 
 /// The number that a text of digits stands for; `None` for a name.

@@ -169,7 +169,7 @@ pub fn read_regular(path: &Path, bytes_max: u64) -> io::Result<Option<Vec<u8>>> 
     let damaged = |reason| Err(io::Error::new(io::ErrorKind::InvalidData, reason));
     // Without NONBLOCK, opening a pipe would wait for a writer.
     let mut file = match rustix::fs::open(path, OFlags::NONBLOCK | OFlags::NOCTTY | OFlags::CLOEXEC, Mode::empty()) {
-        Err(rustix::io::Errno::NOENT) if path.is_symlink() => return damaged("it is a link to nothing"),
+        Err(rustix::io::Errno::NOENT) if path.is_symlink() => return damaged("it is a dangling link"),
         Err(rustix::io::Errno::NOENT) => return Ok(None),
         file => File::from(file?),
     };

@@ -211,9 +211,9 @@ impl Keeper {
         self.kill_rounds += 1;
         if self.kill_rounds == KILL_ROUNDS_QUIET {
             let message =
-                "processes of the command survive SIGKILL: they belong to another user, or hang in the kernel";
+                "the command's processes survived SIGKILL: they belong to another user, or hang in the kernel";
             // The reader may be gone.
-            writeln!(io::stderr(), "mgmt: {message}. Waiting for their end").ok();
+            writeln!(io::stderr(), "mgmt: {message}. Waiting for them to exit").ok();
         }
         Some(if self.kill_rounds < KILL_ROUNDS_QUIET { KILL_INTERVAL_MS } else { 50 * KILL_INTERVAL_MS })
     }

@@ -61,9 +61,8 @@ impl SavedState {
 
     /// The file of a record, which also holds its name.
     pub fn file(&self, kind: &str, name: &str) -> StateFile<(String, Vec<u8>)> {
-        let on_damage = Damage::Discard("It counts as missing");
-        let decode =
-            |bytes: &[u8]| decode(bytes).ok_or_else(|| io::Error::other("it is a damaged record of a resource"));
+        let on_damage = Damage::Discard("The record is treated as missing");
+        let decode = |bytes: &[u8]| decode(bytes).ok_or_else(|| io::Error::other("the resource record is damaged"));
         StateFile::with_layout(self.record_path(kind, name), 1, on_damage, decode, |(name, record), _| {
             Ok(encode(name, record))
         })

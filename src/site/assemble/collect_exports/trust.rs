@@ -25,16 +25,16 @@ const PERMISSION_BITS: u32 = 0o777;
 pub(super) fn filter_parameters(item: &CollectItem, params: &Params) -> Result<(Params, Vec<String>), String> {
     let kind = item.info.name;
     if params.has("check") && !item.allow.contains("check") {
-        return Err("it has check, a command that this item does not allow".to_owned());
+        return Err("it has a `check` command, which this `collect` item does not allow".to_owned());
     }
     if item.info.traits.subject != Subject::File {
         if item.hosts.is_empty() && item.info.traits.sharing != Sharing::AnyHost {
-            return Err(format!("{kind} resources of other hosts are collected only by an item with `hosts`"));
+            return Err(format!("{kind} resources from other hosts are collected only by an item with `hosts`"));
         }
         return Ok((params.clone(), Vec::new()));
     }
     if item.pattern.is_none() && item.hosts.is_empty() {
-        return Err("without a pattern, files of other hosts are collected only by an item with `hosts`".into());
+        return Err("without a pattern, files from other hosts are collected only by an item with `hosts`".into());
     }
     filter_file_parameters(item, params)
 }
@@ -71,7 +71,7 @@ fn filter_file_parameters(item: &CollectItem, params: &Params) -> Result<(Params
             _ if ESSENTIAL_PARAMETERS.contains(&field) => {
                 // The parameter to allow is `symlink`, because the target comes with it.
                 let field = if is_link && field == "source" { "symlink" } else { field };
-                return Err(format!("it has {field}, which this item does not allow"));
+                return Err(format!("it has {field}, which this `collect` item does not allow"));
             }
             _ => dropped.push(format!("{field} is not allowed")),
         }

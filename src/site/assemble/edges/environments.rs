@@ -28,7 +28,8 @@ pub(in crate::assemble) fn report_unread(graph: &Graph, vertices: &mut VertexTab
         let senders = graph.edges().iter().filter(|edge| edge.notify && edge.to == number);
         let mut written = senders.flat_map(|edge| vertices.relations[edge.from].written_paths());
         if let Some(file) = written.find(|path| files.iter().any(|file| file == path)) {
-            let message = format!("its EnvironmentFile {} notifies it, but only a restart reads that", file.display());
+            let message =
+                format!("its EnvironmentFile {} notifies it, but only a restart rereads that file", file.display());
             let warning =
                 GraphProblem::warning(vertices.locations[number], graph.vertices()[number].id.to_string(), message);
             problems.push(warning.hint("leave out `refresh` and `refreshcmd`".to_owned()));

@@ -40,7 +40,7 @@ pub(in crate::assemble) fn finish(
             for edge in left_out {
                 let (from, to) = (&graph.vertices()[edge.from].id, &graph.vertices()[edge.to].id);
                 tracing::debug!(
-                    "{:?} does not wait for {:?}: a relation says otherwise",
+                    "{:?} does not wait for {:?}: an explicit relationship takes precedence",
                     to.to_string(),
                     from.to_string()
                 );

@@ -83,7 +83,7 @@ impl Expander<'_> {
             return Ok(sample(shape, item.place()));
         }
         let waits = |why: &str| {
-            Unavailable::Waiting(Deferral::new(Reason::Value, format!("the key {} of the mesh: {why}", Printable(key))))
+            Unavailable::Waiting(Deferral::new(Reason::Value, format!("the mesh key {}: {why}", Printable(key))))
         };
         let has_no_mesh = !self.input.options.site.follows_mesh && self.input.known_exports.mesh.is_none();
         if !self.follow(format!("{}{key}", Space::Keys.prefix())) && !has_no_mesh {
@@ -164,7 +164,7 @@ impl Expander<'_> {
         if entries.len() < minimum {
             return Err(Unavailable::Waiting(Deferral::new(
                 Reason::Value,
-                format!("'{name}': {} of at least {minimum} are there", entries.len()),
+                format!("'{name}': found {} of at least {minimum} entries", entries.len()),
             )));
         }
         Ok(Datum::list(entries, place))

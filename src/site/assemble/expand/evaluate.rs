@@ -81,8 +81,8 @@ impl Expander<'_> {
     pub(super) fn convert(&mut self, node: YamlNode<'_>, scope: Option<&Arc<ValueScope>>) -> Binding {
         let (place, scope) = (node.place(), scope.filter(|_| !node.is_literal()));
         if scope.is_some() && node.as_text().is_some_and(has_statements) && !self.marks_at(place).has(Marks::SECRET) {
-            let message = "{% %} works only in template files, so it stays in this text as it is";
-            let hint = "write {{ a if x else b }}, or use `template`; if this is meant, write !text before it";
+            let message = "{% %} works only in template files, so it is left unchanged in this string";
+            let hint = "write {{ a if x else b }}, or use `template`; if this is intended, put !text before the string";
             self.warn(
                 place,
                 JinjaError { message: message.to_owned(), hint: Some(hint.to_owned()), ..JinjaError::default() },
@@ -106,7 +106,7 @@ impl Expander<'_> {
             (YamlValue::Map(pairs), _) => self.convert_map(pairs, place, scope)?,
         };
         match datum.totals().exceeded_limit() {
-            Some(limit) => Err(self.refuse(&datum, limit, "check the values that it is made of")),
+            Some(limit) => Err(self.refuse(&datum, limit, "check the values that it uses")),
             None => Ok(datum),
         }
     }
@@ -159,7 +159,7 @@ impl Expander<'_> {
                     let Some(datum) = self.run(&placed, scope)? else { return Ok(()) };
                     marks = marks | datum.marks;
                     result += &datum.text().ok_or_else(|| {
-                        let message = format!("this is {}, and it is inside a text", datum.data_type());
+                        let message = format!("cannot insert {} into a string", datum.data_type());
                         let hint = match datum.data_type() {
                             DataType::List | DataType::Map => "convert it: |join(', ') or |json",
                             _ => "give it a value: |default('…', true)",
@@ -229,7 +229,7 @@ impl Expander<'_> {
 
     fn fail_expression(&mut self, placed: &PlacedExpression<'_>, mut error: JinjaError) -> Unavailable {
         if self.marks_at(placed.place).has(Marks::SECRET) && error.not_given.is_none() {
-            "this secret contains {{, and fails as an expression".clone_into(&mut error.message);
+            "this secret contains {{, but is not a valid expression".clone_into(&mut error.message);
             error.hint = Some("write !text before it".to_owned());
         }
         let place = self.locate(placed, error.range.start).unwrap_or(placed.place);
@@ -341,7 +341,7 @@ impl Expander<'_> {
         text.ok_or_else(|| {
             self.refuse(
                 datum,
-                format!("{what} needs a text, and this is {}", datum.data_type()),
+                format!("{what} must be a string, but is {}", datum.data_type()),
                 "give it a single value",
             )
         })

@@ -257,7 +257,7 @@ impl<'a> Expander<'a> {
             self.outside_failures
                 .entry(problem.location)
                 .or_insert(GraphProblem { severity: Severity::Warning, ..problem });
-            return Unavailable::Waiting(Deferral::new(Reason::Value, format!("a value that fits: {reason}")));
+            return Unavailable::Waiting(Deferral::new(Reason::Value, format!("a valid value: {reason}")));
         }
         if is_certain || !self.pass.is_dry_run {
             self.report(problem);
@@ -302,7 +302,7 @@ impl<'a> Expander<'a> {
         }
         self.mistake(
             node.place(),
-            format!("{key} must be a map, and this is {}", node.type_name()),
+            format!("{key} must be a map, but this is {}", node.type_name()),
             "write NAME: VALUE, without dashes",
         );
         Vec::new()

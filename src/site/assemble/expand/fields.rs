@@ -226,7 +226,8 @@ impl Expander<'_> {
         if !datum.totals().marks.has(Marks::FOREIGN) {
             return Ok(());
         }
-        let hint = "it may be in contents, in `env` and in the `value` of a kv; `host` and `address` may be anywhere";
+        let hint = "such values are allowed in file contents, in `env` and in the `value` of a kv; `host` and \
+                    `address` are allowed anywhere";
         Err(self.fail(
             self.problem(datum.place, format!("{what}: a value from another host cannot be used here"), hint),
             Marks::OUTSIDE,
@@ -239,7 +240,7 @@ impl Expander<'_> {
             return Ok(());
         }
         let hint = "keep names and paths out of secret files and private files; the keys of a map may be used";
-        Err(self.refuse(datum, format!("{what}: this is made from a secret, and would be shown in logs"), hint))
+        Err(self.refuse(datum, format!("{what}: this is derived from a secret, and would be shown in logs"), hint))
     }
 
     fn fill_template(
@@ -303,8 +304,7 @@ impl Expander<'_> {
                 "{}: a secret cannot be exported or announced, because every host of the mesh could read it",
                 field.name()
             );
-            let problem =
-                self.problem(field.datum.place, message, "name the hosts that need it in the layer of the secret");
+            let problem = self.problem(field.datum.place, message, "list the hosts that need the secret in its layer");
             return Err(self.fail(problem, marks, true));
         }
         Ok(())

@@ -70,7 +70,11 @@ impl Expander<'_> {
     fn check_layer(&mut self, layer: YamlNode<'_>) -> Result<(), Unavailable> {
         self.check_keys(layer, &LAYER_KEYS)?;
         if let Some(name) = layer.get("as").filter(|_| layer.get("file").is_none()) {
-            return Err(self.mistake(name.place(), "`as` needs a `file`", "it makes the text of that file a value"));
+            return Err(self.mistake(
+                name.place(),
+                "`as` needs a `file`",
+                "`as` loads the file's contents into a value",
+            ));
         }
         if layer.get("file").is_some() == layer.get("values").is_some() {
             return Err(self.mistake(
@@ -187,8 +191,8 @@ impl Expander<'_> {
             Ok(plain) => Ok(Ok(plain)),
             Err(SecretError::NoKey { names }) => {
                 let reason = match site.other_host {
-                    Some(_) => format!("the secret {shown}, which is not opened here: add --identity KEY"),
-                    None => format!("the secret {shown}, which this host cannot open: run `mgmt secret rekey`"),
+                    Some(_) => format!("the secret {shown}, which is not decrypted here: add --identity KEY"),
+                    None => format!("the secret {shown}, which this host cannot decrypt: run `mgmt secret rekey`"),
                 };
                 Ok(Err((names, Unavailable::Waiting(Deferral::new(Reason::Secret, reason)))))
             }
@@ -199,9 +203,9 @@ impl Expander<'_> {
     /// All of a file as one value, byte for byte.
     fn whole_text(&mut self, path: &Path, file: &SiteFile, named: &Datum) -> Result<Datum, Unavailable> {
         let bytes = file.bytes.as_ref().map_err(|problem| problem.message.clone());
-        match bytes.and_then(|bytes| std::str::from_utf8(bytes).map_err(|_| "it is no text in UTF-8".to_owned())) {
+        match bytes.and_then(|bytes| std::str::from_utf8(bytes).map_err(|_| "the file is not UTF-8 text".to_owned())) {
             Err(why) => {
-                Err(self.refuse(named, format!("{}: {why}", self.shown_path(path)), "keep binary data in base64"))
+                Err(self.refuse(named, format!("{}: {why}", self.shown_path(path)), "encode binary data as base64"))
             }
             Ok(text) if is_secret_file(path) => {
                 mgmt_engine::redaction::add_secret(text);

@@ -119,13 +119,14 @@ impl Expander<'_> {
         };
         let result = &mut self.pass.result;
         let (message, hint) = match (node.as_text().filter(|text| !node.is_null() && is_name(text)), &result.prune) {
-            _ if !prefix.is_empty() => ("a module cannot have `prune`", "move it to the top of the site"),
+            _ if !prefix.is_empty() => ("a module cannot have `prune`", "move `prune` to the site's main graph file"),
             (None, _) => (
                 "prune: has to be a name of letters, digits and -_.",
-                "choose one that no other site on these hosts has, as in `prune: shop-7f3a`; to prune nothing, leave it out",
+                "choose a name that no other site on these hosts uses, such as `prune: shop-7f3a`; to disable \
+                 pruning, omit the key",
             ),
             (Some(name), Some(first)) if first.name != name => {
-                ("prune: another file has another name", "write it once")
+                ("prune: another file sets a different name", "set `prune` in only one file")
             }
             (Some(name), _) => {
                 let is_noop = result.gaps.noop_sources.contains(&root.place().source);
@@ -191,7 +192,7 @@ impl Expander<'_> {
             let Some(entries) = map.entries().or(map.is_nothing().then_some(&[])) else {
                 return Err(self.refuse(
                     &map,
-                    format!("with must be a map, and this is {}", map.data_type()),
+                    format!("with must be a map, but this is {}", map.data_type()),
                     "write NAME: VALUE",
                 ));
             };
@@ -275,7 +276,7 @@ impl Expander<'_> {
                 _ = self.mistake(
                     hosts.place(),
                     "`hosts` of a whole file cannot wait for a value",
-                    "write it at a `use` or a resource",
+                    "set `hosts` on a `use` item or a resource instead",
                 )
             }
             _ => {}
@@ -320,7 +321,7 @@ impl Expander<'_> {
             return Err(self.refuse(
                 &named,
                 format!("modules are nested deeper than {MODULE_DEPTH_MAX}"),
-                "use them side by side",
+                "include them from one file instead of nesting them",
             ));
         }
         let prefix = format!("{}{name}/", user.prefix);
@@ -372,7 +373,7 @@ impl Expander<'_> {
             if !is_path && is_planted(folder, directory) {
                 let message =
                     format!("{} belongs to another user, in a directory that all users may write", folder.display());
-                return Err(self.refuse(named, message, "name the module by its path if you trust it"));
+                return Err(self.refuse(named, message, "if you trust the module, refer to it by its path"));
             }
             return Ok(path);
         }

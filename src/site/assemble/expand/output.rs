@@ -294,7 +294,7 @@ impl Expansion {
                 Ok(datum) => (serde_yaml::to_value(datum).expect("texts, numbers, lists and maps are YAML"), None),
                 Err(Unavailable::Waiting(reason)) => (serde_yaml::Value::Null, Some(format!("waits for {reason}"))),
                 Err(Unavailable::NotGiven(MissingValue { name, .. })) => {
-                    (serde_yaml::Value::Null, Some(format!("'{name}' is not given")))
+                    (serde_yaml::Value::Null, Some(format!("'{name}' is not set")))
                 }
                 Err(Unavailable::Reported) => (serde_yaml::Value::Null, Some("has an error".to_owned())),
             };
@@ -312,7 +312,7 @@ impl Expansion {
     pub(in crate::assemble) fn hide_secrets(&self, problems: &mut GraphProblems, expanded: usize) {
         for problem in problems.iter_mut().skip(expanded) {
             if problem.location.is_some_and(|location| self.secret_places.contains(&location)) {
-                "this value does not fit, and the reason is hidden because it may contain a secret"
+                "this value is invalid; the reason is hidden because it may contain a secret"
                     .clone_into(&mut problem.message);
                 problem.hint =
                     self.translation.is_none().then(|| "try it with a harmless value: --set NAME=VALUE".to_owned());

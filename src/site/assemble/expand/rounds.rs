@@ -32,7 +32,7 @@ pub(super) fn is_value_name(name: &str) -> bool {
 }
 
 /// The remedy for any other name.
-pub(super) const NAME_RULE: &str = "a name has letters, digits and _, and is not `host` or `facts`";
+pub(super) const NAME_RULE: &str = "a name may contain only letters, digits and _, and cannot be `host` or `facts`";
 
 impl Expander<'_> {
     /// The rounds of an item. There is at least one, so that an item that is never made is still checked.
@@ -94,7 +94,7 @@ impl Expander<'_> {
         let Some(datum) = self.run(list, scope)? else { return Ok(Vec::new()) };
         let values = loop_values(&datum, names.len()).ok_or_else(|| {
             let wanted = if names.len() == 1 { "a list" } else { "a map" };
-            let message = format!("'for' needs {wanted}, and this is {}", datum.data_type());
+            let message = format!("'for' needs {wanted}, but this is {}", datum.data_type());
             self.refuse_result(list, &datum, message, "write `for: NAME in LIST` or `for: KEY, VALUE in MAP`")
         })?;
         let length = values.len();
@@ -121,11 +121,11 @@ impl Expander<'_> {
             let result = self.run(&condition, scope)?.unwrap_or_else(|| Datum::new((), condition.place));
             round.applies = result.as_bool().ok_or_else(|| {
                 let found = match result.text().filter(|_| !result.marks.has(Marks::SENSITIVE)) {
-                    Some(text) if result.data_type() == DataType::Text => format!("the text '{}'", Printable(&text)),
+                    Some(text) if result.data_type() == DataType::Text => format!("the string '{}'", Printable(&text)),
                     Some(number) => number.into_owned(),
                     None => result.data_type().to_string(),
                 };
-                let message = format!("'when' needs true or false, and this is {found}");
+                let message = format!("'when' needs true or false, but this is {found}");
                 self.refuse_result(&condition, &result, message, "compare it: > 0, == \"x\", is defined")
             })?;
             if result.marks.has(Marks::OUTSIDE) {
@@ -144,7 +144,7 @@ impl Expander<'_> {
             Some(_) => self.bare_expression(node, 0),
             None => Err(self.mistake(
                 when.location,
-                format!("'when' needs a condition, and this is {}", node.type_name()),
+                format!("'when' needs a condition, but this is {}", node.type_name()),
                 "such as `when: port > 1024`",
             )),
         }))
@@ -195,7 +195,7 @@ impl Expander<'_> {
                 return Ok(None);
             }
             let problem =
-                self.problem(pair.location, "`hosts` is empty, so this is for no host", "for all hosts, leave it out");
+                self.problem(pair.location, "`hosts` is empty, so it matches no host", "for all hosts, leave it out");
             self.report(GraphProblem { severity: Severity::Warning, ..problem });
         }
         let (mut entries, mut names) = (Vec::new(), Vec::new());
@@ -205,7 +205,7 @@ impl Expander<'_> {
                 if has_earlier_rules() { (HostEffect::Adds, HostPattern::parse(&text)) } else { parse_entry(&text) };
             names.extend(pattern.label.is_none().then(|| (pattern.glob.clone(), entry.place)));
             if pattern.has_several_terms() {
-                let message = "hosts: this is one label here, but several terms in a command";
+                let message = "hosts: this is read as a single label; commas separate terms only on the command line";
                 let problem = self.problem(entry.place, message, "write a list, such as [role=web, '&env=prod']");
                 self.report(GraphProblem { severity: Severity::Warning, ..problem });
             }

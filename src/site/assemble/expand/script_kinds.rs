@@ -37,9 +37,15 @@ impl Expander<'_> {
             });
             if let Err(first) = self.input.kinds.found.insert(&name, found, pair.location) {
                 let first = self.problems.file_and_line(first);
-                let message =
-                    format!("this name stands for another kind at {first}, or only one file finds its folder");
-                self.report(error(message).hint("keep one folder for it, in `kinds` above both files".to_owned()));
+                let message = format!(
+                    "this name refers to a different kind at {first}, or only one of the two files finds the \
+                         kind's directory"
+                );
+                self.report(
+                    error(message).hint(
+                        "keep a single directory for the kind, in a `kinds` directory above both files".to_owned(),
+                    ),
+                );
             }
         }
     }
@@ -62,7 +68,7 @@ impl Expander<'_> {
         let parent = path.parent().unwrap_or(path);
         let is_script = |kind: &str| LIBRARY.iter().any(|it| it.name == kind) || has_folder(kind, parent);
         if let Some(kind) = manifest.sees.iter().find(|kind| !is_script(kind)) {
-            return Err(format!("`sees` in its {KIND_MANIFEST} names '{kind}', which is no script kind"));
+            return Err(format!("`sees` in its {KIND_MANIFEST} lists '{kind}', which is not a script kind"));
         }
         let is_unknown = |read: &&str| manifest.sees.is_empty() && declared().all(|known| known != *read);
         for unknown in folder.read_parameters().into_iter().filter(is_unknown) {

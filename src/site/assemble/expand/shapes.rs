@@ -126,9 +126,9 @@ pub(super) fn fit_type(datum: &Datum, wanted_type: WantedType, what: impl FnOnce
         (_, DataType::Number) => "write a number without quotes",
         (_, DataType::List) => "write a list: [a, b]",
         (_, DataType::Map) => "write a map: {key: value}",
-        _ => "write one text, in quotes",
+        _ => "write a single string, in quotes",
     };
-    Err(misfit(datum.place, format!("{} is {}, and has to be {wanted}", what(), datum.data_type()), hint))
+    Err(misfit(datum.place, format!("{} is {}, but must be {wanted}", what(), datum.data_type()), hint))
 }
 
 /// Checks each entry of a list or map, and adds the defaults.
@@ -272,7 +272,7 @@ pub(super) fn remove(old: &Datum, gone: &Datum, name: &str) -> Fitted {
     let stays = |datum: &Datum| !gone_items.contains(&identity(datum));
     let rest = match (old.items(), old.entries()) {
         _ if gone.items().is_none() => {
-            return Err(misfit(gone.place, format!("'{name}-' needs a list of what is removed"), "write [a, b]"));
+            return Err(misfit(gone.place, format!("'{name}-' needs a list of items to remove"), "write [a, b]"));
         }
         (Some(items), _) => Datum::list(items.iter().filter(|item| stays(item)).cloned().collect(), old.place),
         (_, Some(entries)) => {

@@ -101,7 +101,7 @@ fn explain_missing(path: &Path, file: Arc<SiteFile>) -> Arc<SiteFile> {
     let has_others = |directory| graph_path(directory) == path && members(directory).is_ok_and(|it| !it.is_empty());
     match &file.bytes {
         Err(problem) if file.is_missing && path.parent().is_some_and(has_others) => {
-            let hint = "write one that lists the other files under `use`, or let the name of the directory end in .d";
+            let hint = "create this file and list the other files under `use`, or rename the directory to end in .d";
             Arc::new(SiteFile::new(Err(problem.clone().hint(hint.to_owned()))))
         }
         _ => file,

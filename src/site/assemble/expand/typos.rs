@@ -69,10 +69,10 @@ impl Expander<'_> {
         };
         let may_be_folded = content.plain && content.text.contains(' ') && node.last_line() > place.line;
         if may_be_folded && after_first_line().is_some_and(|rest| !rest.is_empty()) {
-            let hint = "write `content: |` to keep the lines, or `content: >-` if this is meant";
+            let hint = "write `content: |` to keep the lines, or `content: >-` if this is intended";
             self.warn_of_typo((place, "content: YAML joins these lines into one".to_owned(), hint.to_owned()));
         } else if let Some(key) = swallowed_key(content.text, item) {
-            let hint = format!("indent `{key}` as far as `content`; if this is meant, give the file a `{key}` too");
+            let hint = format!("indent `{key}` as far as `content`; if this is intended, give the file a `{key}` too");
             self.warn_of_typo((place, format!("content: the `{key}:` at its end is written into the file"), hint));
         }
     }
@@ -125,8 +125,10 @@ fn is_set_to(item: &ExpandedItem, key: &str, words: &[&str]) -> bool {
 fn copied_template(item: &ExpandedItem) -> Option<Typo> {
     let source = item.get("source")?;
     let is_copied = source.text()?.ends_with(".j2") && item.path()?.extension().is_none_or(|ending| ending != "j2");
-    let (message, hint) =
-        ("source: this template is copied as it is", "to fill it in, write `template` in place of `source`");
+    let (message, hint) = (
+        "source: this template is copied without being rendered",
+        "to render it, write `template` instead of `source`",
+    );
     is_copied.then(|| (source.place, message.to_owned(), hint.to_owned()))
 }
 
@@ -174,8 +176,8 @@ impl TypoSearch<'_> {
         let path = self.relative(item, &text)?;
         let (first, _) = path.split_once('/')?;
         (SYSTEM_FOLDERS.contains(&first) && !self.is_made(&item.module.directory.join(first))).then(|| {
-            let hint = format!("write /{0}, or ./{0} if this is meant", Printable(path));
-            (datum.place, "path: this starts at the directory of the graph file".to_owned(), hint)
+            let hint = format!("write /{0}, or ./{0} if this is intended", Printable(path));
+            (datum.place, "path: this is relative to the graph file's directory".to_owned(), hint)
         })
     }
 

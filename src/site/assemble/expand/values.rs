@@ -125,7 +125,7 @@ impl Expander<'_> {
             false if name.contains('.') => {
                 format!("for a value of a module, write {}", Printable(&name.replace('.', "/")))
             }
-            false if table.declared.is_empty() => "declare it there below `values`".to_owned(),
+            false if table.declared.is_empty() => "declare it there under `values`".to_owned(),
             false => suggest_word(name, table.declared.iter().map(|value| value.name.as_str())),
         };
         self.mistake(place, format!("'{}' is not a value of {}", Printable(name), table.file), hint);
@@ -141,7 +141,7 @@ impl Expander<'_> {
         let value = &mut table.declared[table.numbers[assignment.name()]];
         if let Some(layer) = value.has_chosen.filter(|_| !value.given.iter().any(Assignment::replaces)) {
             let message = format!(
-                "'{}' has chosen the layer at {}, and cannot change after it",
+                "'{}' was used to select the layer at {}, so it cannot change after that layer",
                 value.name,
                 self.problems.file_and_line(layer)
             );

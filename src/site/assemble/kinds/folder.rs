@@ -28,7 +28,9 @@ pub(in crate::assemble) fn is_reserved(name: &str) -> bool {
 pub fn check_kind_name(name: &str) -> Result<(), &'static str> {
     match name {
         _ if is_reserved(name) => Err("this name is reserved for mgmt itself: choose another one"),
-        _ if !is_plain_name(name) => Err("the name of a kind has only a to z, digits and _, and begins with a letter"),
+        _ if !is_plain_name(name) => {
+            Err("a kind's name may contain only a to z, digits and _, and must begin with a letter")
+        }
         _ => Ok(()),
     }
 }

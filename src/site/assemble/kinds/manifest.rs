@@ -35,7 +35,7 @@ pub fn read_manifest(kind: &str, document: &Document, problems: &mut GraphProble
     match root.get("protocol") {
         Some(node) if node.as_text() == Some(PROTOCOL) => {}
         Some(node) => {
-            reader.report(node.place(), "this mgmt knows only protocol 1", "upgrade mgmt, or correct the number");
+            reader.report(node.place(), "this mgmt supports only protocol 1", "upgrade mgmt, or correct the number");
             return None;
         }
         None => reader.report(root.place(), "the key 'protocol' is missing", "begin the file with `protocol: 1`"),
@@ -90,7 +90,7 @@ impl ManifestReader<'_> {
     }
 
     fn text(&mut self, map: Section<'_>, key: &str) -> Option<String> {
-        self.scalar(map, key, "a text", |text| Some(text.to_owned()))
+        self.scalar(map, key, "a string", |text| Some(text.to_owned()))
     }
 
     fn flag(&mut self, map: Section<'_>, key: &str) -> Option<bool> {
@@ -133,7 +133,7 @@ impl ManifestReader<'_> {
             };
             match fill_in(text, |name| usable().any(|it| it.name == name).then_some("/")) {
                 Err(variable) => {
-                    let message = format!("{key}: ${} cannot be filled in", Printable(variable));
+                    let message = format!("{key}: ${} cannot be substituted", Printable(variable));
                     let name = variable.trim_start_matches(VARIABLE_PREFIX);
                     let hint = match closest_word(name, usable().map(|it| &*it.name)) {
                         Some(name) => format!("did you mean ${VARIABLE_PREFIX}{name}?"),
@@ -154,7 +154,7 @@ impl ManifestReader<'_> {
         let top = self.section(Some(root), TOP_KEYS);
         self.parameters = self.pairs(root.get("parameters")).into_iter().map(|pair| self.parameter(pair)).collect();
         if self.parameters.iter().all(|it| matches!(it.comparison, Comparison::Key | Comparison::Never)) {
-            let hint = "add one below `parameters`, such as `state: {type: [exists, absent], default: exists}`";
+            let hint = "add one under `parameters`, such as `state: {type: [exists, absent], default: exists}`";
             self.report(root.place(), "no parameter is compared, so nothing could ever differ", hint);
         }
         let needs = self.section(root.get("needs"), "programs paths units users groups resources");
@@ -234,16 +234,25 @@ impl ManifestReader<'_> {
                 let whole =
                     LinePattern::expression(&text).and_then(|_| LinePattern::expression(&format!("^(?:{text})$")));
                 let place = value.get("match").map_or(location, YamlNode::place);
-                Some((text, whole.map_err(|why| self.report(place, "match: this is no regular expression", why)).ok()?))
+                Some((
+                    text,
+                    whole
+                        .map_err(|why| self.report(place, "match: this is not a valid regular expression", why))
+                        .ok()?,
+                ))
             }),
             value_type,
         };
         let mistake = match &parameter.default {
-            _ if !is_plain_name(name) => "a name has only a to z, digits and _, and begins with a letter".to_owned(),
-            _ if TAKEN_NAMES.split(' ').any(|taken| taken == name) => {
-                "every resource has this key: rename it".to_owned()
+            _ if !is_plain_name(name) => {
+                "a name may contain only a to z, digits and _, and must begin with a letter".to_owned()
             }
-            _ if name == "name" && parameter.value_type != ValueType::Text => "a name has the type text".to_owned(),
+            _ if TAKEN_NAMES.split(' ').any(|taken| taken == name) => {
+                "this key is reserved for all resources: rename the parameter".to_owned()
+            }
+            _ if name == "name" && parameter.value_type != ValueType::Text => {
+                "the parameter `name` must have the type `text`".to_owned()
+            }
             Some(_) if parameter.is_required => "remove `required` or `default`".to_owned(),
             Some(default) if let Err(why) = parameter.check(default) => format!("its default {why}"),
             _ => return parameter,

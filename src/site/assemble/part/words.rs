@@ -98,7 +98,7 @@ impl<'a> WordMatcher<'a> {
                     Some(found) => found.into_iter().for_each(|number| of_declarations[number] = choice),
                     None => {
                         let message =
-                            format!("'{}' is no module, graph file or resource of this host", Printable(word));
+                            format!("'{}' is not a module, graph file or resource of this host", Printable(word));
                         problems.push(GraphProblem::error(None, option, message).hint(self.hint(word)));
                     }
                 }

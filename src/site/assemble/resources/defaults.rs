@@ -62,7 +62,7 @@ pub(in crate::assemble) fn link_target_warning(
         return None;
     }
     let message = format!(
-        "source: {} starts at the directory of the link, where it leads to nothing; to link to the file beside the \
+        "source: {} is relative to the link's directory, where it does not exist; to link to the file beside the \
          graph file, write {}",
         target.display(),
         from_graph.display()
@@ -84,7 +84,7 @@ fn set_default_state(declared: &mut DeclaredResource<'_>) -> Option<GraphProblem
         params.set("state", ParamValue::Text("exists".to_owned()));
     } else if create.is_none() && (has_contents || is_directory(params)) && !*first_dialect {
         let message = "without `state`, a missing file or directory is not created";
-        let hint = "write `state: exists`, or `create: false` if this is meant";
+        let hint = "write `state: exists`, or `create: false` if this is intended";
         return Some(GraphProblem::warning(None, "", message).hint(hint.to_owned()));
     }
     None

@@ -45,7 +45,7 @@ pub(super) fn translate(kind: &str, name: &str, item: YamlNode<'_>, directory: &
             reader.mount(find("type"), find("options"), find("state"));
             for key in ["freq", "passno"] {
                 let used = find(key).filter(|pair| convert::text(pair.value).is_ok_and(|text| text != "0"));
-                reader.without_effect(used, "/etc/fstab gets 0");
+                reader.without_effect(used, "mgmt writes 0 to /etc/fstab");
             }
         }
         "sysctl" if has_any(SYSCTL_KEYS) => {
@@ -85,7 +85,7 @@ impl Reader {
 
     fn without_effect(&mut self, pair: Option<YamlPair<'_>>, reason: &str) {
         if let Some(pair) = pair {
-            let message = format!("the key '{}' of the original has no effect: {reason}", pair.key);
+            let message = format!("the key '{}' from the original mgmt has no effect: {reason}", pair.key);
             self.result.problems.push(GraphProblem::warning(pair.location, &self.subject, message));
         }
     }

@@ -81,12 +81,12 @@ fn an_export_that_contradicts_an_earlier_resource_is_skipped() {
     let skipped: String = assembled.exchange.skipped.iter().map(|it| format!("{}: {}\n", it.host, it.reason)).collect();
     expect_test::expect![[r#"
         c: it contradicts line[vip@b]: each would undo the change of the other in /p/hosts
-        e: file[whole] decides all of /p/whole
+        e: file[whole] manages all of /p/whole
         f: it contradicts line[port]: each would undo the change of the other in /p/edited
         g: it contradicts ini[size]: each would undo the change of the other in /p/edited
         h: it would undo the change of line[port] in /p/edited
-        i: file[gone] decides all of /p/gone
-        j: it would remove the home of user[a]
+        i: file[gone] manages all of /p/gone
+        j: it would remove the home directory of user[a]
     "#]]
     .assert_eq(&skipped);
     assert_eq!(Vec::from_iter(assembled.exchange.collected.iter().map(|it| &it.host)), ["b", "d"]);

@@ -97,9 +97,9 @@ fn invalid_edges_and_cycles_are_reported() {
             g:6:3: edge[e1]: to: there is no file[b]
             g:7:3: edge[e2]: noop[a] would wait for itself
             g:8:20: edge[e3]: from: a kind and a name are needed
-            g:8:38: edge[e3]: to: expected a map of kind and name, found a text
+            g:8:38: edge[e3]: to: expected a map of kind and name, found a string
             g:9:3: edge: the key 'to' is missing
-            g:10:3: edge: expected a map, found a text
+            g:10:3: edge: expected a map, found a string
         "#]],
     );
     check(
@@ -150,10 +150,10 @@ edges:
             file[nearest] -> file[script] automatic
             user[bob] -> file[script] automatic
             file[script] -> file[parts] automatic
-            g:8:5: file[nearest]: without `state`, a missing file or directory is not created (write `state: exists`, or `create: false` if this is meant)
-            g:8:5: file[nearest]: does not wait for file[top]: that would close a cycle
-            g:9:5: file[top]: without `state`, a missing file or directory is not created (write `state: exists`, or `create: false` if this is meant)
-            g:11:5: file[parts]: without `state`, a missing file or directory is not created (write `state: exists`, or `create: false` if this is meant)
+            g:8:5: file[nearest]: without `state`, a missing file or directory is not created (write `state: exists`, or `create: false` if this is intended)
+            g:8:5: file[nearest]: does not wait for file[top]: that would create a dependency cycle
+            g:9:5: file[top]: without `state`, a missing file or directory is not created (write `state: exists`, or `create: false` if this is intended)
+            g:11:5: file[parts]: without `state`, a missing file or directory is not created (write `state: exists`, or `create: false` if this is intended)
         "#]],
     );
 }
@@ -176,10 +176,10 @@ resources:
             file[c] at 7:5 "fragments": Texts(["/a", "/a", "/c"]), "path": Text("/c")
             file[b] -> file[a] automatic
             file[c] -> file[b] automatic
-            g:5:5: file[a]: without `state`, a missing file or directory is not created (write `state: exists`, or `create: false` if this is meant)
-            g:6:5: file[b]: without `state`, a missing file or directory is not created (write `state: exists`, or `create: false` if this is meant)
-            g:7:5: file[c]: without `state`, a missing file or directory is not created (write `state: exists`, or `create: false` if this is meant)
-            g:7:5: file[c]: does not wait for file[a]: that would close a cycle
+            g:5:5: file[a]: without `state`, a missing file or directory is not created (write `state: exists`, or `create: false` if this is intended)
+            g:6:5: file[b]: without `state`, a missing file or directory is not created (write `state: exists`, or `create: false` if this is intended)
+            g:7:5: file[c]: without `state`, a missing file or directory is not created (write `state: exists`, or `create: false` if this is intended)
+            g:7:5: file[c]: does not wait for file[a]: that would create a dependency cycle
         "#]],
     );
 }

@@ -171,8 +171,8 @@ fn only_allowed_parameters_of_other_hosts_are_accepted() {
                 file[prefix@h3] at 3:3 path /p/prefix/f mode 6711 confined_to /p/prefix
                 file[symbolic@h4] at 3:3 path /p/symbolic/f confined_to /p/symbolic
                 file[link@h5] at 3:3 path /p/link/f confined_to /p/link
-                skips file[source] of h6 at 3:3: it has source, which this item does not allow
-                skips file[parts] of h7 at 3:3: it has fragments, which this item does not allow
+                skips file[source] of h6 at 3:3: it has source, which this `collect` item does not allow
+                skips file[parts] of h7 at 3:3: it has fragments, which this `collect` item does not allow
                 file[force@h8] at 3:3 path /p/force/f confined_to /p/force
             "#]]
         } else {
@@ -186,9 +186,9 @@ fn only_allowed_parameters_of_other_hosts_are_accepted() {
                 file[prefix@h3] without: mode 0o6711 is reduced to 0711
                 file[symbolic@h4] at 3:3 path /p/symbolic/f confined_to /p/symbolic
                 file[symbolic@h4] without: mode u+s is not allowed
-                skips file[link] of h5 at 3:3: it has symlink, which this item does not allow
-                skips file[source] of h6 at 3:3: it has source, which this item does not allow
-                skips file[parts] of h7 at 3:3: it has fragments, which this item does not allow
+                skips file[link] of h5 at 3:3: it has symlink, which this `collect` item does not allow
+                skips file[source] of h6 at 3:3: it has source, which this `collect` item does not allow
+                skips file[parts] of h7 at 3:3: it has fragments, which this `collect` item does not allow
                 file[force@h8] at 3:3 path /p/force/f confined_to /p/force
                 file[force@h8] without: force is not allowed
             "#]]
@@ -262,9 +262,9 @@ collect:
         expect![[r#"
             msg[m@bad] at 7:3
             noop[n@bad] at 6:3
-            skips exec[c] of bad at 4:3: exec resources of other hosts are collected only by an item with `hosts`
-            skips file[f] of bad at 5:3: without a pattern, files of other hosts are collected only by an item with `hosts`
-            skips exec[c] of good at 4:3: exec resources of other hosts are collected only by an item with `hosts`
+            skips exec[c] of bad at 4:3: exec resources from other hosts are collected only by an item with `hosts`
+            skips file[f] of bad at 5:3: without a pattern, files from other hosts are collected only by an item with `hosts`
+            skips exec[c] of good at 4:3: exec resources from other hosts are collected only by an item with `hosts`
         "#]],
     );
     check(
@@ -458,7 +458,7 @@ collect:
             exec[e] at 5:5
             file[one@b] at 10:3 path /p/one confined_to /p
             file[one@b] -> exec[e]
-            g:10:3: file[one@b]: does not wait for exec[e]: that would close a cycle
+            g:10:3: file[one@b]: does not wait for exec[e]: that would create a dependency cycle
         "#]],
     );
     check(
@@ -478,7 +478,7 @@ collect:
             g:5:36: exec[e]: after: file[exported] is exported, not run here
             g:5:54: exec[e]: after: there is no file[nowhere]
             g:5:71: exec[e]: after: there is no noop[x]
-            g:7:5: file[exported]: without `state`, a missing file or directory is not created (write `state: exists`, or `create: false` if this is meant)
+            g:7:5: file[exported]: without `state`, a missing file or directory is not created (write `state: exists`, or `create: false` if this is intended)
         "#]],
     );
 }
@@ -551,20 +551,20 @@ collect:
             exports file[edges]
             skips file[twice] of web1 at 16:3: its path /x already belongs to file[edges@web1]
             g:5:5: file[d]: a directory cannot be exported
-            g:5:5: file[d]: without `state`, a missing file or directory is not created (write `state: exists`, or `create: false` if this is meant)
+            g:5:5: file[d]: without `state`, a missing file or directory is not created (write `state: exists`, or `create: false` if this is intended)
             g:6:5: file[p]: a file with fragments cannot be exported
-            g:6:5: file[p]: without `state`, a missing file or directory is not created (write `state: exists`, or `create: false` if this is meant)
-            g:7:5: file[twice]: without `state`, a missing file or directory is not created (write `state: exists`, or `create: false` if this is meant)
+            g:6:5: file[p]: without `state`, a missing file or directory is not created (write `state: exists`, or `create: false` if this is intended)
+            g:7:5: file[twice]: without `state`, a missing file or directory is not created (write `state: exists`, or `create: false` if this is intended)
             g:8:5: file[twice]: is declared twice with different parameters (also at g:7:5)
-            g:8:5: file[twice]: without `state`, a missing file or directory is not created (write `state: exists`, or `create: false` if this is meant)
+            g:8:5: file[twice]: without `state`, a missing file or directory is not created (write `state: exists`, or `create: false` if this is intended)
             g:9:45: file[wrong]: mode: banana is not a mode such as 0644 or u+rwx,go-w
-            g:10:5: file[edges]: without `state`, a missing file or directory is not created (write `state: exists`, or `create: false` if this is meant)
+            g:10:5: file[edges]: without `state`, a missing file or directory is not created (write `state: exists`, or `create: false` if this is intended)
             g:10:5: file[edges]: edges of an export are dropped: write them where it is collected
-            g:12:3: collect: expected a map, found a text
+            g:12:3: collect: expected a map, found a string
             g:13:3: collect: the key 'kind' is missing
             g:14:10: unknown kind 'fil' (did you mean 'file'? `mgmt explain` lists the kinds)
             g:15:16: collect: unknown key 'patern': this item collects nothing (did you mean 'pattern'?)
-            g:16:24: collect of file: allow needs hosts: name the hosts that it applies to
+            g:16:24: collect of file: `allow` needs `hosts`: list the hosts that it applies to
             g:17:36: collect of file: allow: file has no 'ower' (did you mean 'owner'?)
             g:18:25: collect of noop: a pattern is for files only, and has no effect here
         "#]],

@@ -111,11 +111,11 @@ fn a_purge_spares_the_path_of_a_rejected_resource() {
 fn top_level_mistakes_refuse_the_file() {
     let item = "[{name: a, path: /a}]";
     for (text, expected) in [
-        (format!("graph: g\nresources:\nfile: {item}"), "'file' has to stand below `resources`"),
-        (format!("graph: g\nservice: {item}"), "below `resources`"),
-        (format!("graph: g\npackage: {item}"), "below `resources`"),
+        (format!("graph: g\nresources:\nfile: {item}"), "'file' must be nested under `resources`"),
+        (format!("graph: g\nservice: {item}"), "under `resources`"),
+        (format!("graph: g\npackage: {item}"), "under `resources`"),
         (format!("graph: g\nressources: {{file: {item}}}"), "did you mean 'resources'?"),
-        ("graph: g\ntasks: []".to_owned(), "below `resources`"),
+        ("graph: g\ntasks: []".to_owned(), "under `resources`"),
         ("graph: g\nhosts: all".to_owned(), "write '*'"),
         ("graph: g\nhosts: web1 web2".to_owned(), "as a list"),
         ("graph: g\nhost: web2".to_owned(), "'hosts'"),
@@ -124,7 +124,7 @@ fn top_level_mistakes_refuse_the_file() {
         (format!("graph: g\nresources: {{lineinfile: {item}}}"), "write 'line'"),
         ("graph: g\nresources: {svc: [{name: a, state: started}]}".to_owned(), "write 'running'"),
         ("graph: g\nresources: {file: [{name: /a, state: touch}]}".to_owned(), "write 'exists'"),
-        ("- hosts: all\n  tasks: []".to_owned(), "below `resources`"),
+        ("- hosts: all\n  tasks: []".to_owned(), "under `resources`"),
         ("Graph: g\nresources: {}".to_owned(), "did you mean 'graph'?"),
         (format!("resources: {{file: {{a: {item}}}}}"), "begin each resource with a dash"),
         (format!("resources: [{{file: {item}}}]"), "without a dash"),

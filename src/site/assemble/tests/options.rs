@@ -49,7 +49,7 @@ fn meta_parameters() {
     check_exec(
         &meta("{limit: 0, burst: 1}"),
         expect![[r#"
-        g:5:19: exec[a]: meta.limit: expected a number of events a second above 0, or .inf, found 0
+        g:5:19: exec[a]: meta.limit: expected a number of events per second above 0, or .inf, found 0
     "#]],
     );
     check_exec(
@@ -59,7 +59,7 @@ fn meta_parameters() {
             g:5:30: exec[a]: meta.delay: expected a time such as 30s, 5m, 2h or 7d, or a whole number of milliseconds, found 'x'
             g:5:39: exec[a]: meta.poll: expected a time such as 30s, 5m, 2h or 7d, or a whole number of seconds, found '1.5'
             g:5:50: exec[a]: meta.noop: expected yes or no, found '3'
-            g:5:59: exec[a]: meta.sema: expected a list of texts, found a map
+            g:5:59: exec[a]: meta.sema: expected a list of strings, found a map
         "#]],
     );
     check_exec(

@@ -54,7 +54,7 @@ fn contents_and_lines_of_a_file_have_to_agree() {
     assert_eq!(found("mode: '0600'", "line: port=2"), "");
     assert_eq!(
         found(contents, "line: port=2"),
-        "g:6:5: line[b]: contradicts file[a], which decides all of f (also at g:4:5)\n"
+        "g:6:5: line[b]: contradicts file[a], which manages all of f (also at g:4:5)\n"
     );
     assert!(found("state: absent", "line: port=2, create: true").contains("contradicts file[a]"));
     assert!(found("source: source, state: exists", "line: port=1").contains("contradicts file[a]"));
@@ -75,7 +75,7 @@ fn the_target_of_a_link_is_its_text() {
     assert_eq!(found("../available/site"), "");
     assert_eq!(found("/absolute"), "");
     let warning = found("beside");
-    assert!(warning.contains("starts at the directory of the link"), "{warning}");
+    assert!(warning.contains("is relative to the link's directory"), "{warning}");
 }
 
 #[test]
@@ -85,7 +85,7 @@ fn a_path_in_a_home_directory_is_written_out() {
         |path: &str| problems(scratch.path(), &format!("  exec:\n  - {{name: a, cmd: date, creates: '{path}'}}\n"));
     for path in ["~", "~/x", "~deploy/x", "$HOME/x", "${HOME}"] {
         let problem = found(path);
-        assert!(problem.contains("does not replace by a home directory") && problem.contains("'./"), "{problem}");
+        assert!(problem.contains("does not expand to a home directory") && problem.contains("'./"), "{problem}");
     }
     for path in ["./~", "x~", "~x.txt", "/srv/~", "$HOMES/x"] {
         assert_eq!(found(path), "", "{path}");
@@ -100,7 +100,7 @@ fn homes_are_neither_removed_nor_replaced() {
     };
     assert_eq!(
         found("  archive:\n  - {name: a, path: /srv/app, source: /a.tgz}\n"),
-        "g:6:5: archive[a]: replaces all of /srv/app, and with it /srv/app/home, the home of user[bob] (also at g:4:5)\n"
+        "g:6:5: archive[a]: replaces all of /srv/app, including /srv/app/home, the home directory of user[bob] (also at g:4:5)\n"
     );
     let removed = "path: /srv/, state: absent, recurse: true, force: true";
     assert!(found(&format!("  file:\n  - {{name: a, {removed}}}\n")).contains("removes /srv, and with it"));

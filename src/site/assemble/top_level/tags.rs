@@ -9,7 +9,7 @@ use crate::document::TEXT_TAG;
 /// Parts of the names of tags whose value only stands for the real one, and what to write instead.
 const REPLACING_TAGS: [(&[&str], &str); 3] = [
     (&["vault", "secret", "crypt", "sops", "gpg"], "keep it in a secret file: see `mgmt explain secrets`"),
-    (&["include", "import", "file", "binary", "base64"], "name a file with `source`, or write its contents here"),
+    (&["include", "import", "file", "binary", "base64"], "refer to a file with `source`, or write its contents here"),
     (&["env", "ref", "sub", "join", "lookup", "template"], "write the value itself"),
 ];
 
@@ -27,7 +27,7 @@ pub(super) fn report_tags(document: &Document, format: GraphFormat, strict: bool
         let hint = match tag.as_str() {
             "!unsafe" | "!raw" if format == GraphFormat::Second => "write !text",
             TEXT_TAG => "remove the tag: in a file with `graph:`, braces are plain text",
-            _ => "remove the tag, or put the whole text in quotes",
+            _ => "remove the tag, or put the whole string in quotes",
         };
         let (problem, hint) = match known {
             Some((_, remedy)) => {

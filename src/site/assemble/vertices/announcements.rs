@@ -33,7 +33,7 @@ impl MeshEntry {
         built: &mut BuiltResource,
         exchange: &mut GraphExchange,
     ) {
-        let label = if self.is_mapped { "the entry of this host in the map" } else { "the key" };
+        let label = if self.is_mapped { "this host's entry in the map" } else { "the key" };
         built.relations.exclusive_name = Some(format!("{label} {}", self.name));
         let entries =
             if self.is_mapped { exchange.announcements.get_or_insert_default() } else { &mut exchange.written_keys };

@@ -68,7 +68,8 @@ struct TimetableGate {
 pub(super) fn check_meta_applies(declared: &DeclaredResource<'_>, built: &BuiltResource, problems: &mut GraphProblems) {
     let is_shared = || declared.meta.sema.iter().any(|semaphore| semaphore.is_cluster_wide());
     if built.relations.acts_later && (declared.times != AllowedTimes::default() || is_shared()) {
-        let message = "`window`, `period` and cluster semaphores in `meta` would limit only its request";
+        let message = "`window`, `period` and cluster semaphores in `meta` would limit only the request, not the \
+                       action that follows";
         let problem = GraphProblem::error(declared.location, declared.id.to_string(), message);
         problems.push(problem.hint("write `window` and `sema` beside `name`".to_owned()));
     }

@@ -93,7 +93,7 @@ pub(super) fn charge_bytes(state: &State<'_, '_>, bytes: usize) -> Result<(), Er
 }
 
 fn null_error() -> Error {
-    invalid("this is nothing, which cannot be printed")
+    invalid("cannot print a null value")
 }
 
 /// A value as it is printed: lists and maps as JSON.

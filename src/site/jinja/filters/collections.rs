@@ -26,7 +26,7 @@ pub(super) const FILTERS: &[(&str, Filter)] = &[
     ("dict2items", |state, map, args| {
         let (key, value) = entry_keys(args)?;
         if map.kind() != ValueKind::Map && !map.is_undefined() {
-            return Err(invalid(format!("`dict2items` needs a map, and this is {}", DataType::of(map))));
+            return Err(invalid(format!("`dict2items` needs a map, but this is {}", DataType::of(map))));
         }
         pairs(map)?
             .into_iter()

@@ -31,15 +31,17 @@ pub(super) const FILTERS: &[(&str, Filter)] = &[
         state.consume_fuel(value.len().unwrap_or_default() as u64 / 2)?;
         changeable(
             state,
-            &serde_json::from_str(&text(value)?).map_err(|error| invalid(format!("this is no JSON: {error}")))?,
+            &serde_json::from_str(&text(value)?)
+                .map_err(|error| invalid(format!("this is not valid JSON: {error}")))?,
         )
     }),
     ("from_yaml", from_yaml),
     ("b64encode", |_, value, _| Ok(STANDARD.encode(&*text(value)?).into())),
     ("b64decode", |_, value, _| {
-        let bytes =
-            STANDARD.decode(text(value)?.replace(char::is_whitespace, "")).map_err(|_| invalid("this is no base64"))?;
-        String::from_utf8(bytes).map(Value::from).map_err(|_| invalid("the decoded bytes are no text in UTF-8"))
+        let bytes = STANDARD
+            .decode(text(value)?.replace(char::is_whitespace, ""))
+            .map_err(|_| invalid("this is not valid base64"))?;
+        String::from_utf8(bytes).map(Value::from).map_err(|_| invalid("the decoded bytes are not UTF-8 text"))
     }),
     ("sha256", |_, value, _| hash(value, "sha256")),
     ("hash checksum sha1", |_, value, args| hash(value, &bind(args, ["hashtype"])?[0].text_or("sha1")?)),
@@ -51,7 +53,7 @@ fn hash(value: &Value, name: &str) -> Result<Value, Error> {
         "sha256" => &digest::SHA256,
         "sha384" => &digest::SHA384,
         "sha512" => &digest::SHA512,
-        _ => return Err(invalid("`hash` knows sha1, sha256, sha384 and sha512")),
+        _ => return Err(invalid("`hash` supports sha1, sha256, sha384 and sha512")),
     };
     Ok(hex(digest::digest(algorithm, text(value)?.as_bytes()).as_ref()).into())
 }
@@ -91,7 +93,10 @@ fn from_yaml(state: &mut State<'_, '_>, value: &Value, _: &[Value]) -> Result<Va
         Some(text) if document::is_blank(text) => Ok(().into()),
         Some(text) => {
             let document = document::parse(text.as_bytes());
-            convert(state, document.map_err(|problem| invalid(format!("this is no YAML: {}", problem.message)))?.root())
+            convert(
+                state,
+                document.map_err(|problem| invalid(format!("this is not valid YAML: {}", problem.message)))?.root(),
+            )
         }
     }
 }

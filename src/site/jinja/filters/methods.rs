@@ -65,7 +65,7 @@ fn text_method(state: &mut State<'_, '_>, own: &str, method: &str, args: &[Value
         }
         ("rsplit", []) => Ok(own.split_whitespace().collect()),
         ("index", [part]) => {
-            let offset = own.find(&*text(part)?).ok_or_else(|| invalid("`index`: no such text"))?;
+            let offset = own.find(&*text(part)?).ok_or_else(|| invalid("`index`: substring not found"))?;
             Ok(own[..offset].chars().count().into())
         }
         _ => library_method(state, &own.into(), method, args),

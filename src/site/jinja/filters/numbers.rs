@@ -84,7 +84,7 @@ pub(super) const FILTERS: &[(&str, Filter)] = &[
 pub(in crate::jinja) fn operand(value: &Value) -> Result<Value, Error> {
     match words::as_word(value).filter(|_| words::number(value).is_none()) {
         Some(word) if word.starts_with(|c: char| c.is_ascii_digit()) => {
-            Err(invalid("a number with a leading zero or a colon is a text: convert it with |int"))
+            Err(invalid("a number with a leading zero or a colon is a string: convert it with |int"))
         }
         _ => Ok(words::meaning(value)),
     }

@@ -59,7 +59,7 @@ impl MersenneTwister {
         let number = match (text(&seed)?, seed.kind()) {
             (text, ValueKind::String) => [text.as_bytes(), &Sha512::digest(text.as_bytes())[..]].concat(),
             _ if seed.is_integer() => i128::try_from(seed.clone())?.unsigned_abs().to_be_bytes().to_vec(),
-            _ => return Err(invalid("a seed is a text or a whole number")),
+            _ => return Err(invalid("a seed is a string or a whole number")),
         };
         charge_bytes(state, number.len() + 4 * WORDS)?;
         let first = number.iter().position(|byte| *byte != 0).unwrap_or(number.len() - 1);

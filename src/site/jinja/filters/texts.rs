@@ -103,7 +103,7 @@ fn join(state: &mut State<'_, '_>, list: &Value, args: &[Value]) -> Result<Value
     let [separator, path] = bind(args, ["d", "attribute"])?;
     if !matches!(DataType::of(list), DataType::List | DataType::Map) && list.as_str() != Some("") {
         whole(list)?;
-        return Err(invalid(format!("`join` needs a list, and this is {}", DataType::of(list))));
+        return Err(invalid(format!("`join` needs a list, but this is {}", DataType::of(list))));
     }
     let (separator, mut joined) = (separator.text_or("")?, String::new());
     for (number, item) in list.try_iter()?.checked().enumerate() {

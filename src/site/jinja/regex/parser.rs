@@ -53,7 +53,7 @@ pub(super) fn compile(pattern: &str, flags: RegexFlags, steps: &mut u64) -> Resu
     let mut parser = Parser { pattern, rest: pattern, flags, program: Program::default(), steps };
     let mut instructions = parser.alternatives(0)?.code;
     if !parser.rest.is_empty() {
-        return parser.wrong("a ) has no (");
+        return parser.wrong("unmatched )");
     }
     instructions.push(Instruction::Match);
     Ok(Program { instructions, ..parser.program })
@@ -84,7 +84,7 @@ impl Parser<'_> {
     /// Counts instructions before they are made.
     fn reserve(&mut self, instructions: usize) -> Result<(), RegexError> {
         if instructions > INSTRUCTIONS_MAX {
-            self.wrong("it repeats too much")
+            self.wrong("too many repetitions")
         } else {
             spend(self.steps, instructions)
         }
@@ -103,7 +103,7 @@ impl Parser<'_> {
             all.width = all.width.filter(|width| next.width == Some(*width));
             all.code.extend(next.code);
             if all.code.len() > INSTRUCTIONS_MAX {
-                return self.wrong("it repeats too much");
+                return self.wrong("too many repetitions");
             }
         }
         for jump in jumps {
@@ -135,7 +135,7 @@ impl Parser<'_> {
             all.width = all.width.zip(part.width).map(|(a, b)| a.saturating_add(b));
             all.code.extend(part.code);
             if all.code.len() > INSTRUCTIONS_MAX {
-                return self.wrong("it repeats too much");
+                return self.wrong("too many repetitions");
             }
         }
         Ok(all)
@@ -165,7 +165,7 @@ impl Parser<'_> {
         let is_lazy = self.skip("?");
         let is_possessive = !is_lazy && self.skip("+");
         let Some(optional) = most.map_or(Some(1), |most| most.checked_sub(least)) else {
-            return self.wrong("the first count is above the second");
+            return self.wrong("the minimum count is greater than the maximum");
         };
         self.reserve(least.saturating_add(optional).saturating_mul(part.code.len() + 4))?;
         let (mut code, may_be_empty) = (part.code.repeat(least), part.width.is_none_or(|width| width == 0));
@@ -199,7 +199,7 @@ impl Parser<'_> {
             return self.wrong("there is nothing to repeat");
         }
         let flags = self.flags;
-        let assertion = match self.next_or("it ends too early")? {
+        let assertion = match self.next_or("unexpected end of pattern")? {
             '(' => return self.group(depth + 1),
             '[' => return self.brackets(),
             '.' if flags.dot_matches_newline => return Ok(self.set(Vec::new(), true)),
@@ -248,7 +248,7 @@ impl Parser<'_> {
                 let c = match "abfnrtv".find(letter) {
                     Some(number) => char::from(b"\x07\x08\x0c\n\r\t\x0b"[number]),
                     None if letter.is_ascii_alphanumeric() => {
-                        return self.wrong("this letter means nothing after a backslash");
+                        return self.wrong("unknown escape sequence");
                     }
                     None => letter,
                 };
@@ -259,7 +259,7 @@ impl Parser<'_> {
             .rest
             .get(..length)
             .and_then(|digits| digits.chars().try_fold(0, |code, c| Some(code * radix + c.to_digit(radix)?)));
-        let Some(c) = code.and_then(char::from_u32) else { return self.wrong("this needs the number of a character") };
+        let Some(c) = code.and_then(char::from_u32) else { return self.wrong("expected a character code") };
         self.rest = &self.rest[length..];
         Ok(SetMember::Range(c..=c))
     }
@@ -343,7 +343,7 @@ impl Parser<'_> {
                 '-' => is_on = false,
                 ')' => return Ok(Part::new([], Some(0))),
                 ':' => return self.inside(depth).inspect(|_| self.flags = outer),
-                _ => return self.wrong("this is no flag: there are i, m, s, x and a"),
+                _ => return self.wrong("unknown flag: use i, m, s, x or a"),
             }
         }
     }

@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 /// Why a pattern cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub(in crate::jinja) enum RegexError {
-    #[error("the pattern is wrong at character {}: {reason}", position + 1)]
+    #[error("the pattern is invalid at character {}: {reason}", position + 1)]
     Syntax { position: usize, reason: &'static str },
     #[error("the pattern takes too many steps for this text")]
     TooManySteps,

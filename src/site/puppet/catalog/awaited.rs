@@ -11,7 +11,7 @@ use crate::puppet::equivalence::{Equivalence, read_text};
 
 /// Stands for all types, where the code does not show which ones a collected resource brings.
 pub(in crate::puppet) const ANY_TYPE: &str = "*";
-const REMEDY: &str = "Run an agent in the mesh, or say `--collect-from none`";
+const REMEDY: &str = "Run an agent in the mesh, or pass `--collect-from none`";
 
 /// Whether a new version of a joined file lacks a line that the file has now.
 fn loses_lines(resource: &CatalogResource, item: &CatalogItem) -> bool {
@@ -52,8 +52,10 @@ pub(super) fn hold_removals(
         };
         if is_held {
             item.meta.insert("noop".to_owned(), true.into());
-            let message =
-                format!("is not applied: it could remove what other hosts export, which is unknown. {REMEDY}");
+            let message = format!(
+                "is not applied: it could remove resources that other hosts export, and their exports are \
+                     unknown. {REMEDY}"
+            );
             problems.push(CatalogProblem::warning(index.subject(number), message));
         }
     }

@@ -44,10 +44,10 @@ pub fn collectable(
         let mut params = decode_export(bytes, info)?.params;
         let reference = params.text("resource").unwrap_or_else(|| name.to_owned());
         let parts = reference.strip_suffix(']').and_then(|rest| rest.split_once('['));
-        let (type_name, title) = parts.ok_or("it names no type and title")?;
+        let (type_name, title) = parts.ok_or("it has no type and title")?;
         let parameters = Value::from(from_parameters(params.map("parameters")));
         if any_part(&parameters, &is_code) {
-            return Err("it has a deferred value, or another one that is more than data".to_owned());
+            return Err("it has a deferred value, or another value that is not plain data".to_owned());
         }
         Ok(
             json!({"host": host, "type": type_name, "title": title, "parameters": parameters, "tags": params.texts("tags")}),

@@ -52,8 +52,8 @@ pub(super) fn leave_to_puppet(
         let (resource, description) = (&index.resources[number], descriptions.as_ref().map(|all| &all[position]));
         let searches = options.is_for_import && reason.is_none() && description.is_ok_and(|it| it.searches);
         if searches && searching_types.insert(&resource.type_name) {
-            let message = "its type searches the catalog. In a graph file it finds no tags and no classes, and of mgmt's \
-                           own kinds only the names. Check `mgmt plan` before the first run";
+            let message = "its type searches the catalog. In a graph file, the search finds no tags or classes, and \
+                           only the names of native mgmt resources. Check `mgmt plan` before the first run";
             problems.push(CatalogProblem::warning(index.subject(number), message));
         }
         problems.extend(judge(index, number, reason, description));
@@ -130,11 +130,11 @@ fn judge(
     match description {
         Err(why) => refusal(why),
         Ok(TypeDescription { unknown: true, .. }) => {
-            refusal("No module here has it: name its directory with --modulepath")
+            refusal("No installed module provides the type: pass the module's directory with --modulepath")
         }
         Ok(TypeDescription { error: Some(_), .. }) if has_secret(resource) => Some(CatalogProblem::error(
             subject,
-            "Puppet refuses it; the reason is hidden because it may contain a secret",
+            "Puppet rejected it; the reason is hidden because it may contain a secret",
         )),
         Ok(TypeDescription { error: Some(error), .. }) => Some(CatalogProblem::error(subject, error)),
         Ok(_) => {

@@ -86,7 +86,7 @@ impl<'c> ParameterReader<'c> {
     }
 
     pub(super) fn number(&mut self, name: &'static str) -> Result<Option<u64>, Unsupported> {
-        self.text(name)?.map(|text| text.parse().map_err(|_| format!("`{name}` is no whole number"))).transpose()
+        self.text(name)?.map(|text| text.parse().map_err(|_| format!("`{name}` is not a whole number"))).transpose()
     }
 
     /// The meaning of one of several words.
@@ -98,7 +98,7 @@ impl<'c> ParameterReader<'c> {
         let Some(text) = self.text(name)? else { return Ok(None) };
         let meaning = words.iter().find(|(word, _)| *word == text).map(|(_, meaning)| Some(*meaning));
         let shown = || if has_secret(self.resource) { "this value" } else { &text };
-        meaning.ok_or_else(|| format!("no kind of mgmt has `{name} => {}`", shown()))
+        meaning.ok_or_else(|| format!("no mgmt kind supports `{name} => {}`", shown()))
     }
 
     /// Checks that a parameter is missing or one of these words.
@@ -121,6 +121,6 @@ impl<'c> ParameterReader<'c> {
         let is_known =
             |name: &str| [&self.read[..], &RELATIONS, &METAPARAMETERS].iter().any(|names| names.contains(&name));
         let unread = self.resource.parameters.iter().find(|(name, value)| !value.is_null() && !is_known(name));
-        unread.filter(|_| !is_known("*")).map_or(Ok(()), |(name, _)| Err(format!("no kind of mgmt has `{name}`")))
+        unread.filter(|_| !is_known("*")).map_or(Ok(()), |(name, _)| Err(format!("no mgmt kind supports `{name}`")))
     }
 }

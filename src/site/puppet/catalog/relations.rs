@@ -99,8 +99,9 @@ fn declared_relations(index: &CatalogIndex<'_>, problems: &mut Vec<CatalogProble
                 match reference.as_str().and_then(|reference| index.find(reference)) {
                     Some(other) => relations.push(Relation::new(number, word, other)),
                     None => {
-                        let shown = Some(reference).and_then(Value::as_str).unwrap_or("a value that is no reference");
-                        let message = format!("`{word}` names {}, which is not in the catalog", Printable(shown));
+                        let shown =
+                            Some(reference).and_then(Value::as_str).unwrap_or("a value that is not a reference");
+                        let message = format!("`{word}` refers to {}, which is not in the catalog", Printable(shown));
                         problems.push(CatalogProblem::error(index.subject(number), message));
                     }
                 }
@@ -200,7 +201,7 @@ fn report_lost_refreshes(
             let resource = vertex / 2;
             let is_refreshable = matches!(&*index.resources[resource].type_name, "Service" | "Exec" | "Mount");
             if is_refreshable && is_left(resource) != sources_are_left {
-                let message = format!("{text}, such as that of {}", index.resources[source / 2].reference());
+                let message = format!("{text}, such as a change to {}", index.resources[source / 2].reference());
                 problems.push(CatalogProblem::warning(index.subject(resource), message));
             }
         }

@@ -59,14 +59,15 @@ impl ModuleFiles {
         let (chosen, path) = (choose(&paths), paths.get(choose(&paths)).cloned());
         if paths.len() > 1 {
             equivalence.sources.extend(paths.clone());
-            equivalence.always(move |_| demand(choose(&paths) == chosen, "another one of its sources comes first now"));
+            equivalence
+                .always(move |_| demand(choose(&paths) == chosen, "a different `source` entry now takes precedence"));
         }
         Ok(path)
     }
 
     fn path_of(&self, source: &str) -> Result<PathBuf, Unsupported> {
         if source.contains(['%', '?', '#']) {
-            return Err("`source` has a character that means something in a URL".to_owned());
+            return Err("`source` contains a character that is special in URLs".to_owned());
         }
         let local = source.strip_prefix("file://").or_else(|| source.strip_prefix("file:")).unwrap_or(source);
         if local.starts_with('/') {
@@ -74,7 +75,7 @@ impl ModuleFiles {
         }
         let in_module = source.strip_prefix("puppet:///modules/").ok_or("`source` is not on this host")?;
         if !Path::new(in_module).components().all(|part| matches!(part, Component::Normal(_))) {
-            return Err("`source` leads out of its module".to_owned());
+            return Err("`source` points outside its module".to_owned());
         }
         let (module, file) = in_module.split_once('/').unwrap_or((in_module, ""));
         let mut places = self.0.iter().map(PathBuf::as_path).chain(BASE_MODULE_PATH.map(Path::new));

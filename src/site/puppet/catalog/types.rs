@@ -113,7 +113,8 @@ fn report_problems(index: &CatalogIndex<'_>, chosen: &[bool], problems: &mut Vec
     for (number, resource) in index.resources.iter().enumerate().filter(|(number, _)| !index.is_container[*number]) {
         if let Some((name, _)) = resource.parameters.iter().find(|(_, value)| any_part(value, &is_deferred_text)) {
             let message = format!(
-                "`{name}` is a deferred value that has become text: compile the catalog with --render-as rich_data_json"
+                "`{name}` is a deferred value that was converted to a string: compile the catalog with --render-as \
+                 rich_data_json"
             );
             problems.push(CatalogProblem::error(index.subject(number), message));
         }

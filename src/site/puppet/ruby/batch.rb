@@ -129,7 +129,7 @@ module PuppetMgmt
       errors = report.logs.select { |log| log.level == :err }
       own_errors = errors.select { |log| log.source.to_s.include?(resource.ref) }
       if statuses.empty? || statuses.any? { |status| status.failed || status.skipped } || own_errors.any?
-        reason = (own_errors.first || errors.first)&.message || 'Puppet has skipped it'
+        reason = (own_errors.first || errors.first)&.message || 'Puppet skipped this resource'
         return failure(reason, reason.match?(/suitable provider|is not functional/))
       end
       events = statuses.flat_map(&:events)

@@ -34,22 +34,22 @@ pub fn lock_refusal(lock: &Path, machine: &Machine) -> Option<String> {
     let (mut real, own) = (RealPaths::default(), rustix::process::geteuid().as_raw());
     let (root, target) = (real.of_target(&machine.path("/")), real.of_target(&machine.path(lock)));
     if is_remote(&target) {
-        return Some(format!("{lock:?} is on a file system that may hang. Name the `unit` of the program instead"));
+        return Some(format!("{lock:?} is on a file system that may hang. Specify the program's `unit` instead"));
     }
     let link_directories = real.followed().iter().flat_map(|link| link.ancestors().skip(1));
     target.ancestors().chain(link_directories).filter(|path| path.starts_with(&root)).find_map(|path| {
         let entry = path.symlink_metadata().ok()?;
         let who = match entry.uid() {
             _ if path == target && !entry.is_file() => {
-                return Some(format!("{lock:?} is no regular file. Name the file that the program locks"));
+                return Some(format!("{lock:?} is not a regular file. Specify the file that the program locks"));
             }
             owner if ![0, own].contains(&owner) => format!("user {owner}"),
             _ if entry.mode() & 0o022 != 0 => "other users".to_owned(),
             _ => return None,
         };
         Some(format!(
-            "{who} may write {path:?}, and could delay repairs with this lock. Keep the lock where only root writes, \
-             or name the `unit` of the program instead"
+            "{who} may write {path:?}, and could delay repairs with this lock. Keep the lock where only root can \
+             write, or specify the program's `unit` instead"
         ))
     })
 }

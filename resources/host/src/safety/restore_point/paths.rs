@@ -92,7 +92,7 @@ impl PathRestorer {
 
     fn put_back(&self, path: &Path, copy: &Path) -> io::Result<Vec<String>> {
         if if_present(copy.symlink_metadata())?.is_none() {
-            return Err(io::Error::other("no copy of it could be kept"));
+            return Err(io::Error::other("no backup copy could be saved"));
         } else if is_node_copy(copy) && has_same_contents(copy, path) {
             // A program may have made it anew, and listen there.
             return other_attributes(copy, path);

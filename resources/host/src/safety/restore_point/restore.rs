@@ -97,7 +97,7 @@ pub async fn restore(directory: &Path, paused: &[PathBuf]) -> RestoreOutcome {
             || (matches!(entry, EarlierState::Absent(_)) && !path.is_dir());
         failed.extend((result.is_err() && has_retry).then_some(number));
         if let Some(names) = result.as_ref().ok().filter(|names| !names.is_empty()) {
-            result = Err(Fault::new(format!("{} is back, but differs in: {}", path.display(), names.join(", "))));
+            result = Err(Fault::new(format!("{} was restored, but differs in: {}", path.display(), names.join(", "))));
         }
         results.push(result.map(drop));
     }

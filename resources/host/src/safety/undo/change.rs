@@ -88,14 +88,14 @@ impl<'a> UndoChange<'a> {
     pub fn refusal(&self, size: u64) -> Option<&'static str> {
         let Some(limits) = self.store.map(UndoStore::limits) else { return Some("sensitive contents are never kept") };
         if limits.versions == 0 {
-            return Some("undo is switched off");
+            return Some("undo is disabled");
         } else if size > limits.file_size {
             return Some("the old version is too large to keep");
         }
         let counted = size.max(VERSION_BYTES_MIN);
         let bytes = self.bytes.fetch_add(counted, Ordering::Relaxed) + counted;
         if self.files.fetch_add(1, Ordering::Relaxed) >= limits.files || bytes > limits.size {
-            return Some("it replaces more than undo keeps of one change");
+            return Some("the change exceeds undo's limit for a single change");
         }
         (bytes > self.room).then_some("the disk has no room to keep the old version")
     }

@@ -131,7 +131,7 @@ impl UndoStore {
     pub fn shortage_warning(&self) -> Option<String> {
         let (disk, directory) = (self.disk_space().ok()?, self.directory.display());
         match disk.available < REPAIR_OVERHEAD_BYTES {
-            true => Some(format!("the disk of {directory} is full: replaced files may have no undo")),
+            true => Some(format!("the disk of {directory} is full: undo may be unable to restore replaced files")),
             false => (disk.shortage > 0).then(|| {
                 format!("the disk of {directory} is nearly full: undo keeps only the newest {} KiB", disk.floor >> 10)
             }),
@@ -184,7 +184,10 @@ fn forget_oldest(mut versions: Vec<(&KeptVersion, u64)>, bytes: u64, has_time: &
         (freed, count) = (freed + size, count + 1);
     }
     if count > 0 {
-        tracing::warn!("the disk is nearly full: undo has given up its oldest versions ({count}, {} KiB)", freed >> 10);
+        tracing::warn!(
+            "the disk is nearly full: undo deleted its oldest copies (count: {count}, size: {} KiB)",
+            freed >> 10
+        );
     }
     Ok(())
 }

@@ -34,7 +34,7 @@ pub enum StateError {
     Io { operation: &'static str, path: PathBuf, error: io::Error },
     #[error("cannot read {}: {error}. {advice}", path.display())]
     Damaged { path: PathBuf, error: io::Error, advice: &'static str },
-    #[error("{}: a newer mgmt has written it", .0.display())]
+    #[error("{}: it was written by a newer mgmt", .0.display())]
     TooNew(PathBuf),
 }
 

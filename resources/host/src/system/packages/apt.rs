@@ -246,7 +246,7 @@ impl AptBackend {
     /// Runs `apt-get`. Repairs problems that mgmt can solve, each kind once, and tries again.
     pub(super) async fn run_apt_get(&self, arguments: &[String]) -> Result<(), TransactionError> {
         if let [Some(holder), _] = self.dpkg.lock_holders() {
-            tracing::warn!("waiting for {holder}, which holds the lock of the package database");
+            tracing::warn!("waiting for {holder}, which holds the lock on the package database");
         }
         let mut repaired = Vec::new();
         let deadline = Instant::now() + LOCK_TIMEOUT;

@@ -111,7 +111,7 @@ impl<'a> PackageMaintenance<'a> {
             if contested.iter().all(|name| kept.contains_key(name)) {
                 let names = list_packages(&contested);
                 return Err(Fault::new(format!(
-                    "it would change {names} against the graph: change those pkg resources first"
+                    "it would change {names}, which conflicts with the graph: change those pkg resources first"
                 )));
             }
             let names: Vec<_> = contested.iter().map(String::as_str).collect();

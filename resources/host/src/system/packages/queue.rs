@@ -227,7 +227,10 @@ async fn warn_while_long<T>(members: &[PackageChange], transaction: impl Future<
             _ = warning_interval.tick() => {
                 minutes += LONG_WARNING_INTERVAL.as_secs() / 60;
                 let others = members.len() - 1;
-                tracing::warn!("transaction of {} and {others} others still runs after {minutes} min", members[0].name);
+                tracing::warn!(
+                    "the transaction for {} and {others} other packages is still running after {minutes} min",
+                    members[0].name
+                );
             }
         }
     }

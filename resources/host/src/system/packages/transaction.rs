@@ -181,7 +181,7 @@ impl<'t> PackageTransaction<'t> {
             refresh_error.map(|error| format!(" (refreshing the package lists failed: {error})")).unwrap_or_default();
         if let Some(providers) = self.providers.get(&member.name).filter(|providers| !providers.is_empty()) {
             let providers = list_packages(providers);
-            let message = format!("it is a virtual package: name one of those that provide it: {providers}");
+            let message = format!("it is a virtual package: specify one of the packages that provide it: {providers}");
             return Some(Exclusion::temporary(format!("{message}{refresh_message}")));
         }
         let Some(AvailableVersions { newest, versions, partial }) = self.available.get(&member.name) else {
@@ -231,7 +231,7 @@ impl<'t> PackageTransaction<'t> {
                 Some(allowance) => {
                     let count = allowance.held.get_or_init(|| unnamed).len();
                     return TransactionImpact::Refuse(format!(
-                        "would remove {count} packages that no resource names, which cannot be undone"
+                        "would remove {count} packages that no resource declares, which cannot be undone"
                     ));
                 }
                 None => {}
@@ -259,7 +259,7 @@ impl<'t> PackageTransaction<'t> {
                 }
                 TransactionImpact::Split => {
                     let fault =
-                        || Fault::new("it was left out: too many packages of this transaction exclude each other");
+                        || Fault::new("it was skipped: too many packages in this transaction conflict with each other");
                     self.outcomes.extend(group.iter().map(|member| (member.name.clone(), Err(fault()))));
                     continue;
                 }
@@ -290,7 +290,7 @@ impl<'t> PackageTransaction<'t> {
             let remaining = self.record_outcomes(&group, &states, error.as_ref(), removed);
             let Some(error) = error else { continue };
             if names.iter().all(|name| matches!(self.outcomes.get(*name), Some(Ok(_)))) {
-                tracing::warn!("the package tool has changed {}, and then failed: {}", names.join(", "), error.message);
+                tracing::warn!("the package tool changed {}, and then failed: {}", names.join(", "), error.message);
             }
             groups.extend(self.retry_groups(remaining, group.len(), &error));
         }
@@ -418,11 +418,11 @@ fn judge(
             let (endangered, name) = (list_packages(&endangered), &group[0].name);
             TransactionImpact::Refuse(match action {
                 PackageAction::Install => format!(
-                    "{name} and {endangered} exclude each other, and the graph wants both: installing {name} would remove \
+                    "{name} and {endangered} conflict, but the graph declares both: installing {name} would remove \
                      {endangered}"
                 ),
                 PackageAction::Remove => format!(
-                    "removing {name} would also remove {endangered}, which the graph wants installed and which needs it"
+                    "removing {name} would also remove {endangered}, which depends on it and is declared as installed"
                 ),
             })
         }

@@ -74,9 +74,11 @@ impl PackageWork {
 
     fn wait_for(&self, worker: &OtherProcess) -> Deferral {
         if self.logged_pid.swap(worker.pid, Ordering::Relaxed) != worker.pid {
-            tracing::warn!("waiting for {worker}, which changes packages: repairs of what it touches come afterwards");
+            tracing::warn!(
+                "waiting for {worker}, which is changing packages: repairs of the affected resources are postponed"
+            );
         }
-        Deferral::new(Reason::PackageTool, format!("{worker}, which changes packages"))
+        Deferral::new(Reason::PackageTool, format!("{worker}, which is changing packages"))
     }
 }
 

@@ -34,7 +34,7 @@ pub async fn take_over_commands(directory: PathBuf) -> io::Result<()> {
     let leftovers: Vec<_> = records.iter().filter_map(still_running).collect();
     for pid in &leftovers {
         tracing::warn!(
-            "ending process group {}, a command that the agent left behind when it died",
+            "terminating process group {}, a command that the agent left behind when it died",
             pid.as_raw_nonzero()
         );
     }

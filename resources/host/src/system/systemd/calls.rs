@@ -127,7 +127,7 @@ impl ManagerCalls {
 }
 
 pub(super) fn unreadable_reply(error: &zbus::Error) -> Fault {
-    Fault::new(format!("cannot read the answer of systemd: {error}"))
+    Fault::new(format!("cannot read systemd's response: {error}"))
 }
 
 /// Whether this error means that the unit has no file.

@@ -87,7 +87,7 @@ impl SignalListener {
     async fn follow(&self, connection: &Connection, mut streams: SelectAll<MessageStream>) -> Fault {
         let mut subscribed = match is_on_bus(connection).await {
             Ok(true) => self.subscribe(connection).await,
-            Ok(false) => Err(Fault::new("systemd is not on its bus")),
+            Ok(false) => Err(Fault::new("systemd is not connected to D-Bus")),
             Err(error) => return bus_fault(&error),
         };
         let mut delay: Option<std::pin::Pin<Box<Sleep>>> = None;
@@ -136,7 +136,7 @@ impl SignalListener {
             match effect {
                 SignalEffect::Nothing => {}
                 SignalEffect::AllUnits => comparison_due = true,
-                SignalEffect::SystemdLeft => self.set_disconnected(Fault::new("systemd has left its bus")),
+                SignalEffect::SystemdLeft => self.set_disconnected(Fault::new("systemd disconnected from D-Bus")),
                 SignalEffect::SystemdBack => {
                     subscribed = self.subscribe(connection).await;
                     continue;
@@ -190,7 +190,7 @@ impl SignalListener {
         self.bus_state.send_if_modified(|state| {
             let is_new = !matches!(state, BusState::Disconnected(_));
             if is_new && was_connected {
-                tracing::warn!("lost systemd; units are not watched until it is back: {fault}");
+                tracing::warn!("lost the connection to systemd; units are not watched until it is back: {fault}");
             }
             *state = BusState::Disconnected(fault);
             true

@@ -158,7 +158,7 @@ impl EventReader {
         if let Some(inotify) = new_inotify {
             registry.connect(&inotify);
             self.inotify = Some(inotify);
-            tracing::info!("the kernel reports changes of files again");
+            tracing::info!("inotify is reporting file changes again");
         }
         let (mut turn, overflows) = (WatchTurn::default(), registry.overflows());
         let mut waiters = std::mem::take(&mut *self.shared.waiters.lock());

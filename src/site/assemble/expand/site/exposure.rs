@@ -50,13 +50,13 @@ pub(super) fn exposed_secrets(items: &[Arc<ExpandedItem>], is_here: bool) -> Vec
                 }
                 None => {
                     let message = format!(
-                        "{}: every user can read this secret, in the list of processes or in a file of the system",
+                        "{}: every user can read this secret, in the process list or in a system file",
                         field.name()
                     );
                     let hint = if item.section.is_about(Subject::Command) {
                         "pass it in `env` or `stdin`"
                     } else {
-                        "put it into a `file` with a `mode`, and name that file here"
+                        "put it into a `file` with a `mode`, and refer to that file here"
                     };
                     (field.datum.place, message, hint)
                 }

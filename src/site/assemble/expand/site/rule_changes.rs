@@ -99,7 +99,8 @@ pub(super) fn hold(earlier: &mut ExpansionPass, current: &ExpansionPass, changes
         let is_announced = item.section.is_about(Subject::MeshKey) && !item.note.is_incomplete;
         let Some(difference) = differences.get(&label(item)).filter(|_| !is_announced) else { continue };
         let reason = format!(
-            "the upgrade of mgmt has changed its result ({difference}). See `mgmt plan`. To continue: mgmt resume --accept"
+            "the upgrade of mgmt changed how this resource is evaluated ({difference}). See `mgmt plan`. To \
+             continue: mgmt resume --accept"
         );
         earlier.result.gaps.unknown_directories.extend(item.path());
         Arc::make_mut(item).note.waits_for = Some(Deferral::new(Reason::UpgradeHold, reason));

@@ -123,11 +123,11 @@ impl UnreadFiles {
 
     fn describe(&self, path: &Path) -> String {
         let remedy = if self.is_in_service_directory(path) {
-            format!("the service runs {}; make the file a part of that site", self.root.display())
+            format!("the agent runs {}; add the file to that site", self.root.display())
         } else if self.is_directory {
-            format!("move it directly into {}, name it in `use`", self.root.display())
+            format!("move it directly into {}, list it under `use`", self.root.display())
         } else {
-            format!("name it as a `module` in `use` of {USUAL_GRAPH_FILE}")
+            format!("list it as a `module` under `use` in {USUAL_GRAPH_FILE}")
         };
         format!("nothing reads {}: {remedy}, or remove it", path.display())
     }

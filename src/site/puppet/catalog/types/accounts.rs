@@ -34,7 +34,7 @@ pub(super) fn user(reader: &mut ParameterReader<'_>) -> Result<CatalogItem, Unsu
     let manages_home = reader.is_set("managehome")?;
     reader.only("purge_ssh_keys", &["false"])?;
     if is_complete && manages_home && item.get("state").is_some() {
-        return Err("no kind of mgmt removes the home of a user".to_owned());
+        return Err("no mgmt kind removes a user's home directory".to_owned());
     }
     if is_complete {
         return Ok(item);
@@ -54,9 +54,9 @@ pub(super) fn user(reader: &mut ParameterReader<'_>) -> Result<CatalogItem, Unsu
     item.equivalence.for_repair(move |state| {
         let present = state.host.accounts.local_user(&name).ok().flatten();
         let moves = present.zip(home.as_ref()).is_some_and(|(user, home)| manages_home && user.home != Path::new(home));
-        prefer(!moves, "`managehome` moves its home")?;
+        prefer(!moves, "`managehome` moves the home directory")?;
         let is_program = |shell: &String| Path::new(shell).metadata().is_ok_and(|file| file.mode() & 0o111 != 0);
-        prefer(shell.as_ref().is_none_or(is_program), "its shell is no program")
+        prefer(shell.as_ref().is_none_or(is_program), "its shell is not an executable")
     });
     for name in ["shell", "comment", "password"] {
         item.set(name, reader.text(name)?);

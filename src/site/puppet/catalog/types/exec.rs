@@ -67,7 +67,7 @@ pub(super) fn translate(reader: &mut ParameterReader<'_>) -> Result<CatalogItem,
 }
 
 fn seconds(name: &str, text: &str) -> Result<f64, Unsupported> {
-    text.parse().ok().filter(|seconds: &f64| seconds.is_finite()).ok_or_else(|| format!("`{name}` is no number"))
+    text.parse().ok().filter(|seconds: &f64| seconds.is_finite()).ok_or_else(|| format!("`{name}` is not a number"))
 }
 
 /// Puppet fails if a program is missing. In a pipe, the shell would continue with the next one.
@@ -93,7 +93,7 @@ fn add_conditions(
         }
         demand(guards.iter().all(&is_found), "the program of a guard is missing")?;
         prefer(!state.needs_repair || command.iter().all(&is_found), "its program is missing")?;
-        prefer(created.iter().all(|path| entry_type(path).is_none()), "`creates` names a link that leads nowhere")
+        prefer(created.iter().all(|path| entry_type(path).is_none()), "`creates` refers to a dangling link")
     });
     Ok(())
 }
@@ -114,7 +114,7 @@ fn command_line(name: &str, value: &Value, has_shell: bool) -> Result<ShellLine,
         Some(words @ [program, ..]) if !has_shell => {
             (words.iter().map(|word| quoted_if_needed(word)).collect::<Vec<_>>().join(" "), *program, true)
         }
-        _ => return Err(format!("`{name}` is no plain text")),
+        _ => return Err(format!("`{name}` is not a plain string")),
     };
     let text = if is_direct && BUILTINS.contains(&program) { format!("exec {text}") } else { text };
     Ok(ShellLine { text, program: Some(program.to_owned()) })

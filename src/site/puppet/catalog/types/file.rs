@@ -34,7 +34,8 @@ pub(super) fn translate(reader: &mut ParameterReader<'_>, modules: &ModuleFiles)
         let has_source = move || source.as_ref().is_ok_and(|it| it.as_ref().is_none_or(|it| entry_type(it).is_some()));
         item.equivalence.for_repair(move |_| prefer(has_source(), "its source is not on this host"));
         if purges && !force {
-            item.equivalence.always(move |_| prefer(!is(&path, FileType::is_dir), "it purges a directory that stays"));
+            item.equivalence
+                .always(move |_| prefer(!is(&path, FileType::is_dir), "it purges a directory that is not removed"));
         }
         return Ok(item);
     }
@@ -71,16 +72,16 @@ pub(super) fn translate(reader: &mut ParameterReader<'_>, modules: &ModuleFiles)
             let item = regular(reader, &path, ensure.as_deref(), content, source)?;
             let keeps_type = ["content", "source", "any_type"].iter().any(|name| item.get(name).is_some());
             equivalence.always(move |_| match entry_type(&path) {
-                Some(found) if found.is_dir() => prefer(!recurses, "a directory is there, and it has `recurse`"),
-                Some(found) => prefer(keeps_type || found.is_file(), "something other than a file is there"),
+                Some(found) if found.is_dir() => prefer(!recurses, "the path is a directory, and `recurse` is set"),
+                Some(found) => prefer(keeps_type || found.is_file(), "the path is not a regular file"),
                 None => Ok(()),
             });
             item
         }
-        _ => return Err("no kind of mgmt has this combination of `ensure`, `target` and contents".to_owned()),
+        _ => return Err("no mgmt kind supports this combination of `ensure`, `target` and contents".to_owned()),
     };
     let is_usual = |found: FileType| found.is_file() || found.is_dir() || found.is_symlink();
-    equivalence.for_repair(move |_| prefer(entry_type(&path).is_none_or(is_usual), "a special file is there"));
+    equivalence.for_repair(move |_| prefer(entry_type(&path).is_none_or(is_usual), "the path is a special file"));
     item.equivalence = equivalence;
     set_common(reader, &mut item)?;
     Ok(item)
@@ -141,7 +142,7 @@ pub(super) fn regular(
     let has_contents = content.is_some() || source.is_some();
     let is_checksum = |bytes: &[u8]| [&b"{md5}"[..], b"{sha256}"].iter().any(|start| bytes.starts_with(start));
     if content.as_deref().is_some_and(is_checksum) {
-        return Err("`content` names a file in a bucket".to_owned());
+        return Err("`content` refers to a file in a bucket".to_owned());
     }
     if let Some((text, encoding)) = content.map(encode_contents) {
         item.set("content", text);
@@ -178,7 +179,7 @@ fn directory(
     let has_attributes = mode.is_some() || reader.value("owner").or(reader.value("group")).is_some();
     let is_remote = recurse.as_deref() == Some("remote");
     if is_remote && has_attributes {
-        return Err("no kind of mgmt sets an owner or mode only on what `recurse => remote` copies".to_owned());
+        return Err("no mgmt kind sets an owner or mode only on what `recurse => remote` copies".to_owned());
     }
     // Without `ensure` and `source`, Puppet creates nothing.
     match reader.value("ensure").is_some() || source.is_some() {
@@ -189,16 +190,18 @@ fn directory(
     let (path, recurses, is_ensured) = (PathBuf::from(path), recurse.is_some(), item.get("state").is_some());
     let replaces = reader.boolean("replace")? != Some(false);
     if recurses && !replaces {
-        return Err("`replace => false` keeps more of a tree than any kind of mgmt".to_owned());
+        return Err("`replace => false` keeps more of a tree than any mgmt kind".to_owned());
     }
     let has_mode = mode.is_some();
     equivalence.always(move |_| match entry_type(&path) {
         Some(found) if found.is_dir() => Ok(()),
         Some(found) if found.is_symlink() && recurses => {
-            demand(false, "a link is there, which `recurse` must not follow")
+            demand(false, "the path is a link, which `recurse` must not follow")
         }
-        Some(found) if found.is_symlink() => prefer(path.is_dir(), "a link is there that leads to no directory"),
-        Some(_) => demand(is_ensured && replaces, "no directory is there, and what is there stays"),
+        Some(found) if found.is_symlink() => {
+            prefer(path.is_dir(), "the path is a link that does not point to a directory")
+        }
+        Some(_) => demand(is_ensured && replaces, "the path is not a directory, and must not be replaced"),
         None => match path.parent().map(Path::metadata) {
             Some(Ok(parent)) => {
                 prefer(has_mode || parent.permissions().mode() & 0o2000 == 0, "it inherits a set-id bit")
@@ -290,7 +293,7 @@ fn check_command(command: &str, token: &str) -> Result<String, Unsupported> {
             || (number + 1 < parts.len() && part.ends_with('%'))
     };
     if token.is_empty() || parts.iter().enumerate().any(is_ambiguous) {
-        return Err("`validate_cmd` has a percent sign that `check` would read in another way".to_owned());
+        return Err("`validate_cmd` has a percent sign that `check` would interpret differently".to_owned());
     }
     let command = parts.join("%");
     let is_plain =

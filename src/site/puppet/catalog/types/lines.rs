@@ -12,14 +12,14 @@ use crate::puppet::equivalence::{Difference, Refusals, demand, prefer, read_text
 /// The text of a file that both tools edit alike. Puppet writes into the file, and our kinds replace it.
 fn plain_text(path: &str) -> Result<String, Difference> {
     let Ok(file) = std::fs::symlink_metadata(path) else { return Ok(String::new()) };
-    prefer(file.is_file() && file.nlink() == 1, "its file is a link, or has a second name")?;
+    prefer(file.is_file() && file.nlink() == 1, "its file is a symbolic link, or has hard links")?;
     let text = read_text(path).unwrap_or_default();
     prefer(!text.contains(['\r', '\0', '\u{feff}', '\u{fffd}']), "its file is not plain UTF-8 with LF").map(|()| text)
 }
 
 /// A regular expression of Ruby in our syntax, if it has only what means the same in both.
 fn expression(name: &str, ruby: &str) -> Result<String, Unsupported> {
-    let differs = || format!("`{name}` has syntax of Ruby that is not known to mean the same in mgmt");
+    let differs = || format!("`{name}` uses Ruby syntax that may behave differently in mgmt");
     let (mut ours, mut rest, mut is_in_class) = (String::new(), ruby.chars(), false);
     while let Some(c) = rest.next() {
         let next = rest.as_str();
@@ -86,8 +86,11 @@ pub(super) fn file_line(reader: &mut ParameterReader<'_>) -> Result<CatalogItem,
             return Ok(());
         }
         demand(matches < 2 || is_multiple, "several lines match, and `multiple` is not given")?;
-        prefer(places < 2 && matches.min(places) == 0, "`after` matches several lines, or beside `match`")?;
-        prefer(text.is_empty() || text.ends_with('\n'), "its file has no line end at its end")
+        prefer(
+            places < 2 && matches.min(places) == 0,
+            "`after` matches several lines, or both `after` and `match` match a line",
+        )?;
+        prefer(text.is_empty() || text.ends_with('\n'), "its file does not end with a newline")
     });
     Ok(item)
 }
@@ -141,7 +144,7 @@ struct IniSetting {
 impl IniSetting {
     /// Both tools read a section alike if it has only comments and lines of the form `key = value`, each key once.
     fn compare(&self, text: &str, needs_repair: bool) -> Result<(), Difference> {
-        prefer(self.has_equals_sign, "its separator is no `=`")?;
+        prefer(self.has_equals_sign, "its separator is not `=`")?;
         let (mut section, mut sections, mut own) = ("", HashSet::new(), Vec::new());
         for line in text.lines() {
             match line.trim().strip_prefix('[') {
@@ -157,7 +160,7 @@ impl IniSetting {
         let settings: Vec<_> = own.iter().filter(|line| !line.trim_start().starts_with(['#', ';'])).collect();
         let is_plain =
             |line: &&&str| line.contains('=') && !line.starts_with([' ', '\t']) && !line.ends_with([' ', '\t']);
-        prefer(settings.iter().all(is_plain), "its section has a line in another form than `key = value`")?;
+        prefer(settings.iter().all(is_plain), "its section has a line that is not of the form `key = value`")?;
         let key_of = |line: &&&str| line.split('=').next().unwrap_or_default().trim().to_owned();
         let keys: Vec<_> =
             settings.iter().map(key_of).filter(|key| key.to_lowercase().contains(&self.key.to_lowercase())).collect();
@@ -166,13 +169,13 @@ impl IniSetting {
         let count = keys.iter().filter(|key| **key == self.key).count();
         prefer(
             count < 2 && !keys.iter().any(|key| is_other_spelling(&key)),
-            "its key is there twice, or in another spelling",
+            "its key appears twice, or with a different spelling",
         )?;
         if !needs_repair {
             return Ok(());
         }
         prefer(!self.is_absent || own.len() > 1, "Puppet removes a section with its last line")?;
-        prefer(text.is_empty() || text.ends_with('\n'), "its file has no line end at its end")
+        prefer(text.is_empty() || text.ends_with('\n'), "its file does not end with a newline")
     }
 }
 

@@ -13,7 +13,7 @@ pub(super) fn package(reader: &mut ParameterReader<'_>) -> Result<CatalogItem, U
     reader.only("provider", &["apt", "aptitude", "dnf", "yum"])?;
     reader.only("configfiles", &["keep"])?;
     if reader.texts("install_options")?.len() + reader.texts("uninstall_options")?.len() > 0 {
-        return Err("no kind of mgmt has `install_options` or `uninstall_options`".to_owned());
+        return Err("no mgmt kind supports `install_options` or `uninstall_options`".to_owned());
     }
     let ensure = reader.text("ensure")?;
     let state = match ensure.as_deref() {
@@ -23,7 +23,7 @@ pub(super) fn package(reader: &mut ParameterReader<'_>) -> Result<CatalogItem, U
         Some(version) if version.starts_with(|c: char| c.is_ascii_digit()) && !version.contains([' ', '*']) => {
             Some(version)
         }
-        Some(other) => return Err(format!("no kind of mgmt has `ensure => {other}`")),
+        Some(other) => return Err(format!("no mgmt kind supports `ensure => {other}`")),
     };
     if reader.is_set("allow_virtual")? && state == Some("uninstalled") {
         return Err("`allow_virtual` removes the package that provides it".to_owned());
@@ -202,7 +202,7 @@ impl CronJob {
     fn compare(&self, crontabs: &[(String, String)]) -> Verdict {
         let is_elsewhere =
             |(user, text): &(String, String)| *user != self.owner && text.lines().any(|line| line == self.marker);
-        demand(!crontabs.iter().any(is_elsewhere), "the crontab of another user has it")?;
+        demand(!crontabs.iter().any(is_elsewhere), "it is in another user's crontab")?;
         let own = crontabs.iter().find(|(user, _)| *user == self.owner).map_or("", |(_, text)| text);
         let is_text = |line: &&str| !line.is_empty() && !line.starts_with('#');
         let mut entry = own.lines().map(str::trim).skip_while(|line| *line != self.marker).filter(is_text).peekable();
@@ -214,7 +214,7 @@ impl CronJob {
         demand(self.has_environment || variables == 0, "its entry has variables, and `environment` is not given")?;
         let keeps_times = line.split_whitespace().zip(self.given_times).all(|(time, is_given)| is_given || time == "*");
         demand(self.has_special || (keeps_times && !line.starts_with('@')), "its entry has a time that is not given")?;
-        prefer(!line.contains('\t') && !line.contains("  "), "its entry has other spacing")
+        prefer(!line.contains('\t') && !line.contains("  "), "its entry has different spacing")
     }
 }
 

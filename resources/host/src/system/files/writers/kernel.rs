@@ -51,7 +51,7 @@ impl WriterProbe {
     fn open() -> io::Result<Self> {
         // `SystemCallFilter=@system-service` of systemd does so.
         if secure_computing_mode() == Ok(SecureComputingMode::Filter) {
-            return Err(io::Error::other("a filter of system calls might kill this process for it"));
+            return Err(io::Error::other("a system call filter might kill this process for using fanotify"));
         }
         let init = |flags| Fanotify::init(InitFlags::FAN_CLOEXEC | flags, EventFFlags::O_RDONLY);
         let probe = Self { group: init(InitFlags::empty()).or_else(|_| init(UNPRIVILEGED))?, turns: Mutex::default() };
@@ -60,7 +60,7 @@ impl WriterProbe {
         let writer = open(link_to(&sample), OFlags::WRONLY | OFlags::CLOEXEC, Mode::empty())?;
         match probe.try_mark(&writer)? {
             KernelAnswer::Written => Ok(probe),
-            _ => Err(io::Error::other("it overlooks a writer")),
+            _ => Err(io::Error::other("fanotify missed a writer in a self-test")),
         }
     }
 

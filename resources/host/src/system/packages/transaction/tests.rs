@@ -170,7 +170,8 @@ async fn members_that_cannot_succeed_are_sorted_out_first() {
         [
             "installed 2, with one other package of the graph",
             "no package source has a package with this name (refreshing the package lists failed: no route)",
-            "it is a virtual package: name one of those that provide it: one, two (refreshing the package lists failed: \
+            "it is a virtual package: specify one of the packages that provide it: one, two \
+             (refreshing the package lists failed: \
              no route)",
             "it is 1, the newest is 2, but is held at 1 (unhold held)",
             "nothing",
@@ -238,7 +239,7 @@ async fn packages_that_exclude_each_other_are_named() {
     };
     let (results, runs) = run(&both, script(&["two"])).await;
     assert_eq!(results[0], "nothing");
-    let expected = "one and two exclude each other, and the graph wants both: installing one would remove two";
+    let expected = "one and two conflict, but the graph declares both: installing one would remove two";
     assert_eq!((results[1].as_str(), runs.len()), (expected, 0));
 
     let one = [("one", DesiredPackageState::Installed)];
@@ -286,6 +287,6 @@ async fn a_package_that_a_wanted_one_needs_is_not_removed() {
     };
     let (results, runs) = run(&wanted, script).await;
     let expected =
-        "removing library would also remove program, which the graph wants installed and which needs it".to_owned();
+        "removing library would also remove program, which depends on it and is declared as installed".to_owned();
     assert_eq!((&results[0], runs.len()), (&expected, 0));
 }

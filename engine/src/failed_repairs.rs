@@ -46,9 +46,9 @@ impl FailedRepair {
     pub fn unfinished_text(&self, id: &Id) -> String {
         let quoted = id.to_string().replace('\'', r"'\''");
         format!(
-            "unfinished: its last repair has failed ({}), and its check cannot see what is missing. To repeat the \
-             repair, remove what it has made (for a command: its `creates`). If the host is right as it is: \
-             mgmt resume '{quoted}' --accept",
+            "unfinished: the last repair failed ({}), and the check cannot detect what is missing. To repeat the \
+             repair, remove what it created (for a command: the `creates` path). To accept the current state: mgmt \
+             resume '{quoted}' --accept",
             self.fault
         )
     }

@@ -155,7 +155,7 @@ impl Deferral {
     #[must_use]
     pub fn redacted(self, hides_faults: bool) -> Self {
         let text = match hides_faults && self.reason.is_left_alone() {
-            true => "it is wrong; the reason is hidden: sensitive resource".into(),
+            true => "drift detected; the reason is hidden: sensitive resource".into(),
             false => blank_secrets(&self.text).into(),
         };
         Self { text, ..self }

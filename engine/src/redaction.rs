@@ -43,7 +43,7 @@ impl SecretTexts {
         if self.parts.is_empty() {
             return text.into();
         } else if self.parts.len() >= PARTS_MAX {
-            return "(hidden: there are too many secrets to blank them)".into();
+            return "(hidden: too many secrets to redact)".into();
         }
         let (lower, mut is_secret) = (text.to_ascii_lowercase(), vec![false; text.len()]);
         for length in (BYTES_MIN..=PART_BYTES).filter(|length| self.lengths & (1 << length) != 0) {

@@ -115,7 +115,8 @@ async fn write_cache(
     let result = tokio::task::spawn_blocking(move || write(&file, exports.version, &exports.known)).await;
     if let Err(error) = result.unwrap_or_else(|panic| Err(panic.into())) {
         tracing::warn!(
-            "cannot cache the exports of other hosts: {error}; a restart without the mesh would not know them"
+            "cannot cache the exports of other hosts: {error}; after a restart they will be unavailable until the \
+             mesh is reachable"
         );
     }
 }

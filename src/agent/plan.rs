@@ -174,9 +174,9 @@ fn blocking_reason(
         let id = &graph.vertices()[*from].id;
         match results[*from].answer() {
             _ if results[*from].is_quiet() => None,
-            PlanAnswer::WouldFail => Some(format!("{id} would fail, which blocks this")),
+            PlanAnswer::WouldFail => Some(format!("{id} would fail, which blocks this resource")),
             PlanAnswer::Unknown if packages.awaits(*from) => None,
-            PlanAnswer::Unknown => Some(format!("{id} comes first and is unknown too")),
+            PlanAnswer::Unknown => Some(format!("it depends on {id}, whose result is also unknown")),
             PlanAnswer::Ok | PlanAnswer::WouldChange => None,
         }
     })

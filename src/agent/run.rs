@@ -430,7 +430,7 @@ impl Agent {
                     SignalRequest::Reload => has_hangup = true,
                 },
                 () = &mut runtime_limit, if self.settings.max_runtime.is_some() => {
-                    tracing::warn!("--max-runtime passed");
+                    tracing::warn!("--max-runtime exceeded");
                     self.timed_out = true;
                     return;
                 }
@@ -565,7 +565,7 @@ impl Agent {
         let mut remarks = String::new();
         for (reason, words) in [
             (Reason::Noop, "would change without noop"),
-            (Reason::LeftAloneWarning, "left alone"),
+            (Reason::LeftAloneWarning, "reported only"),
             (Reason::Window, "waiting for a window"),
         ] {
             if let count @ 1.. = health.resources.iter().filter(|resource| resource.reason == Some(reason)).count() {

@@ -67,13 +67,13 @@ impl ServiceView {
     /// There is no service, or it refuses its settings.
     pub fn graph(&self) -> Result<PathBuf, Failure> {
         let Some((record, settings)) = &self.service else {
-            let remedy = "name a file or a directory. `mgmt init DIR` writes a first graph, and `mgmt setup` installs the \
-                service, which reads /etc/mgmt/graph.d";
-            return Err(Failure::new(Exit::Usage, format!("no graph given, and no service is set up here: {remedy}")));
+            let remedy = "specify a file or directory. `mgmt init DIR` creates a starter graph, and `mgmt setup` \
+                 installs the agent, which reads /etc/mgmt/graph.d";
+            return Err(Failure::new(Exit::Usage, format!("no graph given, and no agent is set up here: {remedy}")));
         };
         if !self.problems.is_empty() {
             let problems = self.problems.join("\n");
-            return Err(Failure::new(Exit::Graph, format!("the settings of the service cannot be used:\n{problems}")));
+            return Err(Failure::new(Exit::Graph, format!("cannot use the agent's settings:\n{problems}")));
         }
         Ok(record.deployed.clone().unwrap_or_else(|| settings.graph.clone()))
     }
@@ -130,7 +130,7 @@ impl ServiceView {
         let given = std::mem::take(&mut options.facts.labels);
         if let Some((record, settings)) = graph.map_or(self.service.as_ref(), |graph| self.running(graph)) {
             if let Some(problem) = self.problems.first() {
-                tracing::warn!("labels of the service may be missing: {}", Escaped(problem));
+                tracing::warn!("some of the agent's labels may be missing: {}", Escaped(problem));
             }
             options.facts.labels.clone_from(&settings.labels);
             options.facts.address = settings.address;
@@ -139,7 +139,7 @@ impl ServiceView {
             options.set.splice(..0, record.set.iter().cloned());
         }
         if !self.token_labels.is_empty() {
-            tracing::info!("the mesh has given this host labels: {}", Escaped(&label_list(&self.token_labels)));
+            tracing::info!("labels assigned to this host by the mesh: {}", Escaped(&label_list(&self.token_labels)));
         }
         options.facts.labels.extend(self.token_labels.clone().into_iter().chain(given));
     }

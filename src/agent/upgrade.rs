@@ -70,7 +70,7 @@ impl UpgradeHold {
         if let Some(record) = record.as_ref().filter(|record| record.language_hold() == EarlierRules::HoldRawBlocks)
             && let Err(error) = UpgradeRecord::file(host_directory, RuleSet::Language).save_if_changed(record)
         {
-            tracing::warn!("cannot note the upgrade: {error}");
+            tracing::warn!("cannot record the upgrade: {error}");
         }
         let directory = record.is_some().then(|| host_directory.to_owned());
         Self { directory, state: Mutex::default() }
@@ -142,7 +142,7 @@ impl UpgradeHold {
             }
             // The list of resources then tells the next run of the upgrade.
             Err(error) => {
-                tracing::warn!("cannot note the upgrade: {error}");
+                tracing::warn!("cannot record the upgrade: {error}");
                 (assembled, if state.held.is_some() { held_rules } else { IndexRules::Current })
             }
         }
@@ -168,7 +168,7 @@ impl GraphHold {
         let reason = match problems.iter().find(|problem| problem.severity == Severity::Error) {
             Some(error) => format!("{NEEDS_EDIT}{}", problems.headline(error)),
             None if items.is_subset(&self.guard.accepted(&self.name)) => return false,
-            None => "has changed what these resources come to".to_owned(),
+            None => "changed how these resources are interpreted".to_owned(),
         };
         drop(self.guard.hold(&HeldRemoval { resource: self.name.clone(), reason, items }));
         true

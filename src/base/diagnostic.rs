@@ -28,6 +28,19 @@ pub enum Severity {
     Error,
     /// The file loads anyway.
     Warning,
+    /// Valid, but possibly not what was meant. `--fail-on-warnings` ignores it.
+    Note,
+}
+
+impl Severity {
+    /// The word in front of a message for people.
+    fn label(self) -> &'static str {
+        match self {
+            Self::Error => "error",
+            Self::Warning => "warning",
+            Self::Note => "note",
+        }
+    }
 }
 
 /// A problem in a graph file.
@@ -79,6 +92,15 @@ impl GraphProblem {
         Self { severity: Severity::Warning, ..Self::error(location, subject, message) }
     }
 
+    /// A note.
+    pub fn note(
+        location: impl Into<Option<SourceLocation>>,
+        subject: impl Into<String>,
+        message: impl Into<String>,
+    ) -> Self {
+        Self { severity: Severity::Note, ..Self::error(location, subject, message) }
+    }
+
     /// Adds a hint, if there is one.
     #[must_use]
     pub fn hint(mut self, hint: impl Into<Option<String>>) -> Self {
@@ -88,13 +110,14 @@ impl GraphProblem {
 
     /// Formats one line: `graph.yaml:12:5: file[motd]: unknown key 'contents' (did you mean 'content'?) ignored`.
     pub fn line<'a>(&'a self, file: &'a str) -> impl fmt::Display + 'a {
-        ProblemLine { file, problem: self }
+        ProblemLine { file, problem: self, label: None }
     }
 }
 
 struct ProblemLine<'a> {
     file: &'a str,
     problem: &'a GraphProblem,
+    label: Option<&'static str>,
 }
 
 impl fmt::Display for ProblemLine<'_> {
@@ -102,6 +125,9 @@ impl fmt::Display for ProblemLine<'_> {
         f.write_str(self.file)?;
         if let Some(location) = self.problem.location {
             write!(f, ":{location}")?;
+        }
+        if let Some(label) = self.label {
+            write!(f, ": {label}")?;
         }
         if !self.problem.subject.is_empty() {
             write!(f, ": {}", Printable(&self.problem.subject))?;
@@ -158,6 +184,7 @@ pub struct GraphProblems {
     file: String,
     list: Vec<GraphProblem>,
     errors: usize,
+    warnings: usize,
     dropped: usize,
     /// The files that positions refer to, by number.
     sources: Vec<ProblemSource>,
@@ -172,6 +199,7 @@ impl GraphProblems {
     /// Adds a problem.
     pub fn push(&mut self, problem: GraphProblem) {
         self.errors += usize::from(problem.severity == Severity::Error);
+        self.warnings += usize::from(problem.severity == Severity::Warning);
         if self.list.len() < PROBLEMS_STORED_MAX { self.list.push(problem) } else { self.dropped += 1 }
     }
 
@@ -240,6 +268,23 @@ impl GraphProblems {
         std::iter::once(self.headline(problem)).chain(excerpt).chain(via).collect()
     }
 
+    /// Like [`Self::lines`], with the severity after the position. For output that has no label of its own.
+    pub fn labelled_lines(&self, problem: &GraphProblem) -> Vec<String> {
+        let headline =
+            ProblemLine { file: self.file_of(problem.location), problem, label: Some(problem.severity.label()) };
+        std::iter::once(headline.to_string()).chain(self.lines(problem).into_iter().skip(1)).collect()
+    }
+
+    /// All shown problems with their severities, as a command prints them.
+    pub fn labelled(&self) -> String {
+        self.text(Self::labelled_lines)
+    }
+
+    fn text(&self, lines: fn(&Self, &GraphProblem) -> Vec<String>) -> String {
+        let more = (self.hidden_count() > 0).then(|| format!("{}: and {} more", self.file, self.hidden_count()));
+        self.shown().iter().flat_map(|problem| lines(self, problem)).chain(more).map(|line| line + "\n").collect()
+    }
+
     fn excerpt(&self, problem: &GraphProblem) -> Option<[String; 2]> {
         let location = problem.location.filter(|_| problem.severity == Severity::Error)?;
         self.source(location)?.excerpt(location, problem.width.into())
@@ -270,7 +315,12 @@ impl GraphProblems {
         self.errors
     }
 
-    /// Whether there are neither errors nor warnings.
+    /// Whether there are problems other than notes.
+    pub fn has_errors_or_warnings(&self) -> bool {
+        self.errors + self.warnings > 0
+    }
+
+    /// Whether there are no problems of any severity.
     pub fn is_empty(&self) -> bool {
         self.list.is_empty()
     }
@@ -288,13 +338,7 @@ impl GraphProblems {
 
 impl fmt::Display for GraphProblems {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for problem in self.shown() {
-            self.lines(problem).iter().try_for_each(|line| writeln!(f, "{line}"))?;
-        }
-        match self.hidden_count() {
-            0 => Ok(()),
-            more => writeln!(f, "{}: and {more} more", self.file),
-        }
+        f.write_str(&self.text(Self::lines))
     }
 }
 
@@ -380,6 +424,17 @@ mod tests {
         let problem = GraphProblem::error(at(1, 1), "", "unknown key 'zzz'");
         assert_eq!(problem.line("g").to_string(), "g:1:1: unknown key 'zzz'");
         assert_eq!(GraphProblem::error(None, "", "empty").line("g").to_string(), "g: empty");
+    }
+
+    #[test]
+    fn severities_follow_the_position_and_notes_are_not_warnings() {
+        let mut problems = GraphProblems::for_file("g");
+        problems.push(GraphProblem::note(at(1, 2), "exec[a]", "short"));
+        assert!(!problems.has_errors_or_warnings());
+        problems.push(GraphProblem::warning(at(3, 4), "", "odd"));
+        assert!(problems.has_errors_or_warnings());
+        problems.push(GraphProblem::error(None, "", "bad"));
+        assert_eq!(problems.labelled(), "g:1:2: note: exec[a]: short\ng:3:4: warning: odd\ng: error: bad\n");
     }
 
     #[test]

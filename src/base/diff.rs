@@ -12,7 +12,7 @@ pub const DIFF_LINES_MAX: usize = 200;
 /// Contents before and after: a unified diff of texts, size and hash of binary data, nothing of hidden files.
 pub fn format_diff(change: &ContentChange, lines_max: usize) -> String {
     if change.hidden {
-        return "(contents hidden: not everyone may read the file)".to_owned();
+        return "(contents hidden: the file is not world-readable)".to_owned();
     }
     let (before, after) = (change.before.as_deref(), change.after.as_deref());
     let text = |bytes: Option<&[u8]>| match bytes {
@@ -60,7 +60,7 @@ mod tests {
             +zwei"]]
         .assert_eq(&diff(Some(b"one\ntwo\n"), Some(b"one\nzwei\n"), false));
         expect!["binary: 2 bytes, sha256 06eb7d6a69ee19e5… → nothing"].assert_eq(&diff(Some(b"\0\xff"), None, false));
-        expect!["(contents hidden: not everyone may read the file)"].assert_eq(&diff(Some(b"secret"), None, true));
+        expect!["(contents hidden: the file is not world-readable)"].assert_eq(&diff(Some(b"secret"), None, true));
         assert!(diff(None, Some(b"\x1b[2J"), false).contains("\\u{1b}[2J"), "a diff must not move the cursor");
         let wide = "x".repeat(500);
         assert!(diff(None, Some(wide.as_bytes()), false).contains(&wide), "a line of a diff is shown whole");

@@ -128,7 +128,7 @@ impl fmt::Display for EventRecord {
             }
             EventKind::Refreshed => write!(f, "refreshed: {text}"),
             EventKind::WouldChange => write!(f, "{} ({})", describe_planned(drift), cause.label()),
-            EventKind::Deferred => write!(f, "left alone while it is paused: {}", describe_drift(drift)),
+            EventKind::Deferred => write!(f, "not repaired while paused: {}", describe_drift(drift)),
             EventKind::Failed => write!(f, "failed: {text}"),
             EventKind::Retrying => write!(f, "failed: {text}; retrying in {:.0} ms", self.took_ms.unwrap_or_default()),
             EventKind::Recovered => f.write_str("recovered"),

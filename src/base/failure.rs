@@ -90,33 +90,34 @@ impl Exit {
             Self::Done => exit_doc("success", ""),
             Self::Failed => exit_doc(
                 "a resource failed, the graph did not converge, or a key, host or token does not exist",
-                "Read the message. For a graph, `mgmt status` and the log name the resource and the reason.",
+                "Read the message. For a graph, `mgmt status` and the log show the resource and the reason.",
             ),
             Self::Changes => exit_doc("with --detailed-exitcode: changes were made or are pending", ""),
             Self::TimedOut => {
-                exit_doc("--max-runtime passed", "Allow more time, or find the slow resource with `mgmt run -v`.")
+                exit_doc("--max-runtime exceeded", "Allow more time, or find the slow resource with `mgmt run -v`.")
             }
             Self::Failures => exit_doc("with --detailed-exitcode: a resource failed", "As for 1."),
             Self::DeployStopped => exit_doc(
-                "a deploy has stopped; with --require-all: not all hosts run it",
-                "`mgmt deploy status` names the host and the reason.",
+                "a deploy stopped; with --require-all: not all hosts run the new version",
+                "`mgmt deploy status` shows the host and the reason.",
             ),
             Self::ChangesAndFailures => exit_doc("with --detailed-exitcode: both 2 and 4", "As for 1."),
-            Self::Usage => exit_doc("the arguments are wrong", "Compare them with `mgmt VERB --help`."),
+            Self::Usage => exit_doc("invalid arguments", "See `mgmt VERB --help`."),
             Self::Graph => exit_doc(
-                "the graph file is wrong",
-                "Correct it. `mgmt validate FILE` lists all errors with their places.",
+                "invalid graph file",
+                "Fix the graph. `mgmt validate FILE` lists all errors with their line numbers.",
             ),
             Self::Unavailable => exit_doc(
-                "no agent runs, it is not in a mesh, or it did not reach the mesh",
-                "Start the agent, or let it join with `mgmt join`. Give the command the same `--hostname` and `--prefix`.",
+                "the agent is not running, is not in a mesh, or cannot reach the mesh",
+                "Start the agent, or join a mesh with `mgmt join`. Use the same `--hostname` and `--prefix` as the \
+                 agent.",
             ),
             Self::Bug => exit_doc(
                 "a bug in mgmt",
                 "Report it to the maintainers, with all messages, the command, and `mgmt --version`.",
             ),
             Self::CannotCreate => exit_doc(
-                "the state directory or another file cannot be created; `cluster init`: this host is a member already",
+                "the state directory or another file cannot be created; `cluster init`: this host is already a member",
                 "Check the path in the message and its permissions, or use another `--prefix`.",
             ),
             Self::Disk => exit_doc(
@@ -124,7 +125,7 @@ impl Exit {
                 "Free some space, or replace the disk. For a member of a mesh, run `mgmt doctor`.",
             ),
             Self::TryAgain => exit_doc(
-                "try again: there is no quorum now, another deploy is under way, or the lock or host name is in use",
+                "try again: there is no quorum now, another deploy is in progress, or the lock or host name is in use",
                 "Repeat the command later. `mgmt members` shows which hosts are down.",
             ),
             Self::Outdated => {
@@ -132,7 +133,7 @@ impl Exit {
             }
             Self::NotAllowed => exit_doc(
                 "not allowed",
-                "Run the command as root or as the user of the agent, or on a host with the role that the message names.",
+                "Run the command as root or as the agent's user, or on a host with the role given in the message.",
             ),
         }
     }
@@ -179,7 +180,7 @@ impl Failure {
     pub fn too_new(what: impl std::fmt::Display) -> Self {
         Self::new(
             Exit::Outdated,
-            format!("{what}: a newer mgmt has written it. Upgrade mgmt on this host; its data is unchanged"),
+            format!("{what}: written by a newer mgmt. Upgrade mgmt on this host; its data is unchanged"),
         )
     }
 
@@ -222,7 +223,7 @@ impl Failure {
             return Exit::Done;
         }
         let priority = Priority::Error.prefix_on(std::io::stderr());
-        print_message(format_args!("{priority}mgmt: {}\n", self.message));
+        print_message(format_args!("{priority}error: {}\n", self.message));
         self.exit
     }
 }

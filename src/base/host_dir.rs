@@ -45,7 +45,7 @@ impl HostDir {
         let prefix = match &args.prefix {
             Some(prefix) => prefix.clone(),
             None => implicit_prefix().ok_or_else(|| {
-                Failure::new(Exit::CannotCreate, "no directory for state: use --prefix, or set HOME or XDG_STATE_HOME")
+                Failure::new(Exit::CannotCreate, "no state directory: use --prefix, or set HOME or XDG_STATE_HOME")
             })?,
         };
         let prefix = std::path::absolute(&prefix)
@@ -205,13 +205,17 @@ fn already_running(hostname: &str, subdirectory: Option<&str>, lock: &mut File) 
     let is_read = lock.rewind().and_then(|()| lock.take(32).read_to_string(&mut pid)).is_ok();
     let process = if is_read && !pid.trim().is_empty() { format!(" as process {}", pid.trim()) } else { String::new() };
     let message = match subdirectory {
-        Some(verb) => format!("`mgmt {verb}` already runs for host name '{hostname}'{process}: wait until it ends"),
+        Some(verb) => format!("`mgmt {verb}` is already running for host '{hostname}'{process}: wait for it to finish"),
         None if is_service(pid.trim()) => format!(
-            "host name '{hostname}' already runs{process}, which is the service. Give it the graph: copy the file into \
-             /etc/mgmt/graph.d, or see `graph` in `mgmt explain settings`. To try a graph once, use `mgmt apply FILE`"
+            "the agent is already running for host '{hostname}'{process}. To have the agent manage this graph, copy \
+             the file into /etc/mgmt/graph.d, or see `graph` in `mgmt explain settings`. To apply a graph once, use \
+             `mgmt apply FILE`"
         ),
         None => {
-            format!("host name '{hostname}' already runs{process}: stop it, or run another host with --hostname NAME")
+            format!(
+                "mgmt is already running for host '{hostname}'{process}: stop it, or run another host with --hostname \
+                 NAME"
+            )
         }
     };
     Failure::new(Exit::TryAgain, message)

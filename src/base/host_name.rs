@@ -97,7 +97,7 @@ pub fn remember(prefix: &Path, name: &str) -> io::Result<()> {
     let (path, text) = (prefix.join(NAME_FILE), format!("{name}\n{}\n", machine_id()));
     if name != machine_name() {
         tracing::info!(
-            "this machine is now called {}, but the host keeps the name {name} from {}",
+            "this machine is now called {}, but mgmt keeps using the host name {name} from {}",
             machine_name(),
             path.display()
         );

@@ -74,7 +74,7 @@ pub fn parse_seconds(text: &str) -> Result<Duration, String> {
     if (0.0..=TIMEOUT_SECONDS_MAX).contains(&time) {
         Ok(Duration::from_secs_f64(time))
     } else {
-        Err("expected a time from 0 to one year".to_owned())
+        Err("expected a duration between 0 and one year".to_owned())
     }
 }
 

@@ -34,7 +34,7 @@ impl WaitGroup {
     pub async fn wait(&self) {
         let mut count = self.0.subscribe();
         if tokio::time::timeout(RELEASE_TIMEOUT, count.wait_for(|count| *count == 0)).await.is_err() {
-            tracing::warn!("mesh: this host has not released everything in time; its leases will expire");
+            tracing::warn!("mesh: this host did not release all its leases in time; they will expire");
         }
     }
 }

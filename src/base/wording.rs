@@ -9,7 +9,11 @@ pub use events::{EventCause, EventKind};
 
 /// The name of a state for people, from its word in JSON.
 pub fn state_label(word: &str) -> &str {
-    if word == "held back" { "blocked" } else { word }
+    match word {
+        "held back" => "blocked",
+        "clean" => "ok",
+        _ => word,
+    }
 }
 
 /// Describes a difference that is still there.
@@ -70,6 +74,11 @@ fn command_reason(drift: &str, be: &str) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn states_are_shown_by_their_usual_names() {
+        assert_eq!(["clean", "held back", "held"].map(state_label), ["ok", "blocked", "held"]);
+    }
 
     #[test]
     fn commands_and_other_resources_are_described_in_each_tense() {

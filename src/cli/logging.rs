@@ -116,7 +116,7 @@ impl FormatTime for UtcTimer {
     }
 }
 
-/// Formats `2026-11-22T14:00:00.123Z warn text`.
+/// Formats `2026-11-22T14:00:00.123Z warning: text`.
 struct TextFormat {
     colour: bool,
 }
@@ -128,11 +128,11 @@ where
 {
     fn format_event(&self, _: &FmtContext<'_, S, N>, mut w: Writer<'_>, event: &tracing::Event<'_>) -> fmt::Result {
         let (level, colour_code) = match *event.metadata().level() {
-            Level::ERROR => ("error ", "31"),
-            Level::WARN => ("warn  ", "33"),
+            Level::ERROR => ("error: ", "31"),
+            Level::WARN => ("warning: ", "33"),
             Level::INFO => ("", ""),
-            Level::DEBUG => ("debug ", "2"),
-            Level::TRACE => ("trace ", "2"),
+            Level::DEBUG => ("debug: ", "2"),
+            Level::TRACE => ("trace: ", "2"),
         };
         w.write_str(&rfc3339(Clock::wall()))?;
         w.write_char(' ')?;

@@ -100,7 +100,7 @@ impl Schedule {
     /// The failure of a contested vertex. Repairs that overlap form no chain, so it names the most likely rival.
     pub(super) fn contested_fault(&self, ticket: VertexTicket) -> Fault {
         let rival = self.recent_repairs.most_frequent_other(ticket).and_then(|rival| self.id_of(rival));
-        let hint = rival.map(|id| format!("; {id} is repaired again and again too, and may contradict it"));
+        let hint = rival.map(|id| format!("; {id} is also being repaired repeatedly, and may conflict with it"));
         Fault::new(format!("something else changes it back after each repair{}", hint.unwrap_or_default()))
     }
 

@@ -132,9 +132,10 @@ impl Schedule {
             return MissingOutcome::Fail(fault.clone());
         }
         // Nothing says that a failed package has to do with it, so that is only named as a fact.
-        let failed =
-            self.package_in_state(LastCheck::Failed).map(|id| format!(" ({id} has failed)")).unwrap_or_default();
-        MissingOutcome::Fail(Fault::missing(format!("{fault}; if a package brings it{failed}: after: [\"pkg[NAME]\"]")))
+        let failed = self.package_in_state(LastCheck::Failed).map(|id| format!(" ({id} failed)")).unwrap_or_default();
+        MissingOutcome::Fail(Fault::missing(format!(
+            "{fault}; if a package provides it{failed}, add after: [\"pkg[NAME]\"]"
+        )))
     }
 
     /// What a repair has to wait for: `None` if it may run.
@@ -158,7 +159,7 @@ impl Schedule {
             return Some(MissingOutcome::Wait);
         }
         let package = self.package_in_state(LastCheck::WouldChange).filter(|_| self.options.noop)?;
-        Some(MissingOutcome::WouldWait(format!("{drift}, unless {package} brings it")))
+        Some(MissingOutcome::WouldWait(format!("{drift}, unless {package} provides it")))
     }
 
     /// The first package whose last check had this result.

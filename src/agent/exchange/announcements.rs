@@ -32,7 +32,7 @@ pub(super) async fn publish<P: Proposer>(
         .collect();
     let wanted = if *is_partial { maps | &listed } else { maps.clone() };
     for entry in listed.difference(&wanted).flat_map(|map| client.map_entry(map)) {
-        tracing::info!("withdrawing {entry}: its resource has left the graph");
+        tracing::info!("withdrawing {entry}: its resource was removed from the graph");
         client.delete(entry, CALL_TIMEOUT).await?;
     }
     if wanted.is_empty() && stored.is_some() {

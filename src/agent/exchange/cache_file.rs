@@ -140,7 +140,7 @@ impl CacheSection {
             checksum.update(&line);
             line.clear();
             if file.read_line(&mut line)? == 0 {
-                return Err(damaged("its end is missing"));
+                return Err(damaged("the file is truncated"));
             }
             match serde_json::from_str(&line)? {
                 CacheLine::Checksum { sum } if sum == hex(&checksum.clone().finalize()) => {

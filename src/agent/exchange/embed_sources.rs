@@ -59,7 +59,7 @@ fn embed_source(params: &Params) -> Result<Params, String> {
     file.take(VALUE_BYTES_MAX as u64 + 1).read_to_end(&mut bytes).map_err(cannot_read)?;
     if bytes.len() > VALUE_BYTES_MAX {
         let source = source.display();
-        return Err(format!("source {source} has more than the {VALUE_BYTES_MAX} bytes that can be exported"));
+        return Err(format!("source {source} exceeds the export limit of {VALUE_BYTES_MAX} bytes"));
     }
     let mut embedded = Params::default();
     for (field, value) in params.iter().filter(|(field, _)| *field != "source") {

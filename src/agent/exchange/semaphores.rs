@@ -166,7 +166,7 @@ impl MeshSemaphoreTask {
             if let Some(error) = state.lost
                 && let Some(sender) = loss_sender.take()
             {
-                let why = format!("{} goes to another host: {error}", self.semaphore_names());
+                let why = format!("lost {} to another host: {error}", self.semaphore_names());
                 tracing::error!("{}: {why}", self.vertex);
                 // The guard may have been dropped meanwhile.
                 drop(sender.send(Fault::new(why)));
@@ -175,7 +175,7 @@ impl MeshSemaphoreTask {
         let _guard_is_dropped = lock.hold_during(released, notify).await;
         if let Err(error) = lock.release().await {
             tracing::info!(
-                "{}: {} was not released and expires by itself: {error}",
+                "{}: {} was not released and will expire automatically: {error}",
                 self.vertex,
                 self.semaphore_names()
             );

@@ -149,7 +149,7 @@ impl Resource for KvResource {
         let node = match self.store.mesh_handle.current_member() {
             Ok(Some(node)) => node,
             _ if is_plan => {
-                let why = "the contents of the mesh are unknown here. A key needs an agent: `mgmt apply` would fail";
+                let why = "the mesh's store is not available here. `kv` needs a running agent: `mgmt apply` would fail";
                 return Ok(CheckResult::Unknown(why.to_owned()));
             }
             Ok(None) => return Ok(CheckResult::not_ready("this host to join the mesh")),
@@ -162,7 +162,7 @@ impl Resource for KvResource {
             return match withdrawal {
                 Withdrawal::Failure => Err(Fault::new(format!("withdrawn while {}", withdrawal.reason()))),
                 // A slow start is no failure, which a trial would count.
-                Withdrawal::UnmetCondition => Ok(CheckResult::not_ready("the conditions before it to hold")),
+                Withdrawal::UnmetCondition => Ok(CheckResult::not_ready("its `wait` dependencies to pass")),
                 // A host that is not right would give up its reboot.
                 Withdrawal::Reboot => Ok(CheckResult::Converged),
             };
@@ -184,8 +184,9 @@ impl Resource for KvResource {
 
     async fn apply(&self, _: KvDrift, context: &ApplyContext) -> Result<Applied, Fault> {
         // The watch waits for the next membership.
-        let not_a_member =
-            || Fault::new("this host is not in the mesh at the moment; the key is written when it is back");
+        let not_a_member = || {
+            Fault::new("this host is not in the mesh at the moment; the key will be written when the host reconnects")
+        };
         let node =
             self.store.mesh_handle.current_member().map_err(|error| no_mesh(&error))?.ok_or_else(not_a_member)?;
         let key = self.target.key(&node)?;
@@ -193,7 +194,9 @@ impl Resource for KvResource {
         let result = tokio::select! {
             biased;
             result = self.write(&node, &key) => result,
-            () = context.stop.wait_for(Urgency::Cancel) => return Err(Fault::new("cancelled: it may have been written")),
+            () = context.stop.wait_for(Urgency::Cancel) => {
+                return Err(Fault::new("cancelled: the key may have been written"));
+            }
         };
         result.map_err(|error| match error {
             WriteFailure::Call(error) => {

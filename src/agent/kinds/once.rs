@@ -55,12 +55,12 @@ fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResourc
     if let Some(other) = ["watchcmd", "watchfiles", "mtimes"].into_iter().find(|field| params.has(field)) {
         return Err(vec![ParamProblem::new(
             "once",
-            format!("cannot be combined with {other}: change the text to run it again"),
+            format!("cannot be combined with {other}: change the value of `once` to run the command again"),
         )]);
     } else if ["", "false", "no"].contains(&&*text) {
         return Err(vec![ParamProblem::new(
             "once",
-            "needs a text, such as a version: leave it out to run the command on every host",
+            "needs a string, such as a version: omit `once` to run the command on every host",
         )]);
     }
     let mut built = (INFO.build)(params, context)?;
@@ -118,7 +118,7 @@ impl Resource for OnceExec {
             .host
             .saved_state
             .get(SAVED_KIND, &self.prefix)
-            .map_err(|error| Fault::new(format!("cannot read its record: {error}")))?
+            .map_err(|error| Fault::new(format!("cannot read the `once` record: {error}")))?
             .is_some();
         let may_write = context.purpose == Purpose::Converge && !self.host.noop;
         let node = match MeshHandle::from_host_extensions(&self.host).current_member() {
@@ -131,8 +131,8 @@ impl Resource for OnceExec {
             }
             Ok(None) => return Ok(CheckResult::not_ready("this host to join the mesh")),
             Err(error) => {
-                let remedy = "use the service, or `mgmt run` without --no-network. On a single host, use `creates`";
-                return Err(Fault::new(format!("{error}, but `once` needs one: {remedy}")));
+                let remedy = "use the agent, or `mgmt run` without --no-network. On a single host, use `creates`";
+                return Err(Fault::new(format!("{error}, but `once` needs a mesh: {remedy}")));
             }
         };
         match (is_remembered, node.store.read(|keyspace| has_succeeded(keyspace, &self.prefix))) {
@@ -158,10 +158,10 @@ impl Resource for OnceExec {
             match node.client.lock_all(&locks, LOCK_TTL_S, LOCK_WAIT, context.stop.wait_for(Urgency::Cancel)).await {
                 Ok(lock) => break lock,
                 _ if context.stop.urgency() >= Urgency::Cancel => {
-                    return Err(Fault::new("cancelled while it waited for its turn").untouched());
+                    return Err(Fault::new("cancelled while waiting for the `once` lock").untouched());
                 }
                 Err(LockError::Call(error)) if !error.is_transient() || error == StoreCallError::Stopped => {
-                    return Err(Fault::new(format!("cannot take its lock: {error}")).untouched());
+                    return Err(Fault::new(format!("cannot acquire the `once` lock: {error}")).untouched());
                 }
                 Err(error) => tracing::debug!("once: {error}; trying again"),
             }
@@ -192,10 +192,12 @@ impl Resource for OnceExec {
         };
         let lost = lock.state().lost;
         if let Err(error) = lock.release().await {
-            tracing::info!("once: the lock was not released and expires by itself: {error}");
+            tracing::info!("once: the lock was not released and will expire automatically: {error}");
         }
         result.map_err(|fault| {
-            lost.map_or(fault, |error| Fault::new(format!("stopped, because another host may run it now: {error}")))
+            lost.map_or(fault, |error| {
+                Fault::new(format!("stopped, because another host may now run the command: {error}"))
+            })
         })
     }
 }
@@ -216,7 +218,9 @@ impl OnceExec {
             .read(ReadConsistency::Linearizable(CALL_TIMEOUT), |keyspace| has_succeeded(keyspace, &self.prefix))
             .await;
         if read
-            .map_err(|error| Fault::new(format!("cannot read whether another host has run it: {error}")).untouched())?
+            .map_err(|error| {
+                Fault::new(format!("cannot check whether another host already ran the command: {error}")).untouched()
+            })?
             .value
         {
             return self.remember().map(|()| Applied::Unchanged);
@@ -230,7 +234,7 @@ impl OnceExec {
         self.host
             .saved_state
             .save(SAVED_KIND, &self.prefix, &[])
-            .map_err(|error| Fault::new(format!("cannot save its success: {error}")))
+            .map_err(|error| Fault::new(format!("cannot record that the command succeeded: {error}")))
     }
 
     async fn record(&self, node: &Node) -> Result<(), Fault> {

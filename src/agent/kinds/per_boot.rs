@@ -45,7 +45,7 @@ impl BootRecords {
 fn warn_unless_written(path: &Path, result: io::Result<()>) {
     if let Err(error) = result {
         tracing::warn!(
-            "cannot write {}: {error}; the next start does not know which commands have run",
+            "cannot write {}: {error}; after a restart, the agent will not know which commands already ran",
             path.display()
         );
     }

@@ -183,7 +183,8 @@ impl RebootResource {
             CheckedReboot::of(&self.host).0.send_replace(Some(self.clone()));
         } else if let Some(request) = request {
             static WARNING: std::sync::Once = std::sync::Once::new();
-            let remedy = "Only a service with a reboot resource does that; otherwise run `systemctl reboot`";
+            let remedy = "Only the installed agent reboots automatically, if its graph has a reboot resource; \
+                 otherwise run `systemctl reboot`";
             WARNING.call_once(|| tracing::warn!("this host needs a reboot: {request}. {remedy}"));
         }
     }
@@ -225,7 +226,7 @@ impl Resource for RebootResource {
                 rights::require_writable(&self.host.machine.path(REQUEST_FILE))?;
                 CheckResult::Drifted(RequestDrift(wanted))
             }
-            Some(cause) if present.is_none() => CheckResult::Unknown(format!("{cause} may ask for a reboot")),
+            Some(cause) if present.is_none() => CheckResult::Unknown(format!("{cause} may request a reboot")),
             _ => match present.filter(|_| context.purpose != Purpose::Converge) {
                 // As with a closed window, a run would change nothing now and block nothing.
                 Some(request) => CheckResult::Deferred(Deferral::new(Reason::Window, format!("a reboot: {request}"))),

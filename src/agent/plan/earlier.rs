@@ -54,9 +54,9 @@ impl EarlierRuns {
                 let quoted = mgmt_host::shell::quoted(&old.to_string());
                 let [id, fault, quoted] = [&id.to_string(), &entry.fault, &quoted].map(|text| printable(text));
                 let text = format!(
-                    "{id} counts as right and will not run, but an earlier declaration has failed halfway ({fault}). \
-                     Only if no run has succeeded since, remove what that has left, such as the path in `creates`. \
-                     If the host is right, `mgmt resume {quoted} --accept` on it ends this warning"
+                    "{id} counts as ok and will not run, but an earlier declaration failed halfway ({fault}). If no \
+                     run has succeeded since, remove what the failed run left behind, such as the `creates` path. To \
+                     accept the current state and clear this warning, run `mgmt resume {quoted} --accept` on the host"
                 );
                 warnings.insert(old, text);
             }

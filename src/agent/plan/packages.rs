@@ -90,7 +90,7 @@ impl PlannedPackages {
         let Some(first) = notifiers.map(|(from, _)| &graph.vertices()[*from].id).next() else { return };
         match &mut prediction.result {
             PlannedResult::WouldChange { drift, .. } if prediction.forecast == Some(Forecast::Refresh) => {
-                drift.push_str(", unless nothing that notifies it changes");
+                drift.push_str(", if a resource that notifies it changes");
                 prediction.forecast = Some(Forecast::LikelyChange);
             }
             PlannedResult::Ok if graph.vertices()[number].resource.traits().planned_refresh.is_some() => {
@@ -172,7 +172,7 @@ impl PlannedPackages {
             PlannedResult::WouldChange { drift, change, noop }
                 if lacks_something || creates(change.as_ref(), &effects) =>
             {
-                PlannedResult::WouldChange { drift: format!("{drift}, unless {package} brings it"), change, noop }
+                PlannedResult::WouldChange { drift: format!("{drift}, unless {package} provides it"), change, noop }
             }
             result => result,
         };

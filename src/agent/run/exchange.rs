@@ -140,7 +140,7 @@ impl AgentExchange {
             if self.log_limit.allow(tokio::time::Instant::now()) {
                 let id = id.to_string();
                 tracing::info!(
-                    "{}: {host} no longer exports it: no longer managed here, but its files stay",
+                    "{}: no longer exported by {host}, so no longer managed here; its files were not removed",
                     Escaped(&id)
                 );
             }

@@ -144,10 +144,14 @@ pub(super) fn invalid_graph(problems: &GraphProblems) -> Failure {
 
 fn log_problems(problems: &GraphProblems) {
     for problem in problems.shown() {
-        for line in problems.lines(problem) {
+        // The log labels only errors and warnings.
+        let is_note = problem.severity == Severity::Note;
+        let lines = if is_note { problems.labelled_lines(problem) } else { problems.lines(problem) };
+        for line in lines {
             match problem.severity {
                 Severity::Error => tracing::error!("{line}"),
                 Severity::Warning => tracing::warn!("{line}"),
+                Severity::Note => tracing::info!("{line}"),
             }
         }
     }

@@ -58,8 +58,11 @@ impl Agent {
 
     /// Starts the mesh of a run that has none, for `mgmt join`.
     pub(super) fn join_mesh(&mut self, instruction: JoinInstruction) -> Result<(), Failure> {
-        let mut settings =
-            self.settings.mesh.clone().ok_or_else(|| Failure::new(Exit::TryAgain, "the agent is joining already"))?;
+        let mut settings = self
+            .settings
+            .mesh
+            .clone()
+            .ok_or_else(|| Failure::new(Exit::TryAgain, "the agent is already joining a mesh"))?;
         if settings.flags.no_network {
             return Err(Failure::new(Exit::Usage, "the agent runs with --no-network: restart it without that option"));
         }
@@ -85,8 +88,8 @@ impl Agent {
         let is_alone = matches!(decision, StartDecision::FoundMesh | StartDecision::Wait { .. });
         if settings.isolated && is_alone && settings.graph == GraphMeshUse::UsesMesh {
             tracing::warn!(
-                "--tmp-prefix separates this run from the other hosts on this machine, so it exchanges nothing with them. \
-                 To meet them, use --hostname NAME instead of --tmp-prefix, or add --seeds 127.0.0.1:PORT"
+                "--tmp-prefix isolates this run from the other hosts on this machine, so it exchanges nothing with \
+                 them. To connect to them, use --hostname NAME instead of --tmp-prefix, or add --seeds 127.0.0.1:PORT"
             );
         }
         // A run starts at most one mesh.

@@ -161,13 +161,14 @@ impl AgentPauses {
             tracing::info!("{}: {}", target(pause), Escaped(&pause.to_string()));
         }
         for pause in state.in_force.iter().filter(|old| pauses.iter().all(|new| !new.is_same(old))) {
-            tracing::info!("{}: the pause has ended", target(pause));
+            tracing::info!("{}: the pause ended", target(pause));
         }
         let ending: Vec<_> = pauses.iter().filter(|pause| pause.time_left(now) <= WARNING_TIME).cloned().collect();
         for pause in ending.iter().filter(|pause| !state.ending.contains(pause)) {
             let seconds = pause.time_left(now).as_millis().div_ceil(1000);
             tracing::warn!(
-                "{}: the pause ends in {seconds} s, and changes by hand are then replaced; `mgmt pause` extends it",
+                "{}: the pause ends in {seconds} s, and manual changes will then be reverted; `mgmt pause` extends \
+                 the pause",
                 target(pause)
             );
         }
@@ -175,7 +176,7 @@ impl AgentPauses {
             self.records.history.push(HistoryEntry {
                 resource: Some(pause.target.to_string()),
                 paths: Some(pause.paths()),
-                ..HistoryEntry::note("resumed", "the time of the pause is over")
+                ..HistoryEntry::note("resumed", "the pause expired")
             });
         }
         if ended != state.ended
@@ -191,7 +192,7 @@ impl AgentPauses {
         match &problem {
             _ if problem == *known => {}
             Some(why) => {
-                tracing::error!("checking only, changing nothing: {}", Escaped(why));
+                tracing::error!("repairs are disabled: {}", Escaped(why));
                 self.records.note_refusal(subject, why);
             }
             None => tracing::info!("the {subject} can be read again"),

@@ -144,7 +144,7 @@ fn refresh_file(path: &Path) -> StateFile<Vec<StoredRefresh>> {
         let parsed: Vec<_> =
             str::from_utf8(bytes).map_err(io::Error::other)?.lines().map(StoredRefresh::parse).collect();
         if parsed.contains(&None) {
-            tracing::warn!("ignoring a line of the state file `owed` that names no resource");
+            tracing::warn!("ignoring a line without a valid resource in the state file `owed`");
         }
         Ok(parsed.into_iter().flatten().collect::<Vec<_>>())
     };

@@ -110,15 +110,15 @@ impl Agent {
             let old_name = file.with_extension("yaml");
             !old_name.exists() && self.recorded_files().contains(&old_name)
         });
-        let renamed =
-            renamed.map(|file| format!("{} is no longer read: end its name in .yaml, or remove it", file.display()));
+        let renamed = renamed
+            .map(|file| format!("{} is no longer read: rename it to end in .yaml, or remove it", file.display()));
         match (result, renamed) {
             (Ok(_), Some(why)) => self.reject(site, why),
             (Ok(_), _) if is_empty && self.has_graph && !self.site.paths().is_empty() => {
                 self.reject(
                     site,
                     format!(
-                        "{} has become empty: to manage nothing, put a file without resources there",
+                        "{} is now empty: to manage nothing, put a graph file without resources there",
                         self.settings.options.file
                     ),
                 );
@@ -212,8 +212,8 @@ impl Agent {
 
     pub(super) fn warn_of_upgrade(&self, loaded: &LoadedGraph) {
         let warning = format!(
-            "held, because this release of mgmt reads the graph differently: {}. `mgmt validate` names the places \
-             in its files, `mgmt plan` shows the changes, and `mgmt resume --accept` makes them",
+            "held for confirmation, because this mgmt release interprets the graph differently: {}. `mgmt validate` \
+             lists the affected lines, `mgmt plan` shows the changes, and `mgmt resume --accept` applies them",
             some_of(&loaded.held)
         );
         self.control.set_warning("upgrade", (!loaded.held.is_empty()).then_some(warning));
@@ -287,7 +287,7 @@ impl Agent {
         });
         let status = self.exchange.state.status();
         let remark = match status.exports.known.may_be_old && !status.live {
-            true => ". No majority of the masters ran: the last known exports are applied, and none was purged",
+            true => ". The mesh had no quorum: the last known exports were applied, and none were purged",
             false => "",
         };
         self.exchange_problem = Some(incomplete.reason + remark);

@@ -162,7 +162,7 @@ async fn wait_for_children(signals: &mut ProcessSignals) {
             biased;
             all_exited = &mut all_exited => {
                 if all_exited.is_err() {
-                    tracing::warn!("some child processes did not end in time");
+                    tracing::warn!("some child processes did not exit in time");
                 }
                 return;
             }

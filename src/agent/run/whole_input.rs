@@ -130,7 +130,7 @@ impl InputGate {
     /// The warning about a writer that takes long. `subject` is what waits for it.
     pub(super) fn warning(&self, subject: &str) -> Option<String> {
         let (writer, _) = self.writer.as_ref().filter(|_| self.is_named && self.retry_at.is_some())?;
-        Some(format!("{writer}; no change of {subject} takes effect until it closes the file"))
+        Some(format!("{writer}; changes to {subject} take effect when the file is closed"))
     }
 }
 
@@ -145,11 +145,11 @@ pub(super) async fn wait_for_writer(site: &GraphSite) -> Result<bool, Failure> {
         let is_pipe = |path: &PathBuf| path.exists() && !path.is_file();
         return Ok(!paths.is_empty() && !paths.iter().any(is_pipe) && site.is_outdated());
     };
-    tracing::warn!("{writer}; waiting for its end");
+    tracing::warn!("{writer}; waiting for it to finish");
     let deadline = Instant::now() + START_PATIENCE;
     while writer.delays_start() {
         if Instant::now() >= deadline {
-            return Err(Failure::new(Exit::TryAgain, format!("{writer}: try again when it has ended")));
+            return Err(Failure::new(Exit::TryAgain, format!("{writer}: try again when it has finished")));
         }
         sleep(WRITER_POLL_INTERVAL).await;
     }

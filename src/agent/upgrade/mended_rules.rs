@@ -136,13 +136,13 @@ fn decide(
 
 fn save(record: &UpgradeRecord, directory: &Path) -> bool {
     let saved = UpgradeRecord::file(directory, RuleSet::Kinds).save_if_changed(record);
-    saved.inspect_err(|error| tracing::warn!("cannot note the upgrade: {error}")).is_ok()
+    saved.inspect_err(|error| tracing::warn!("cannot record the upgrade: {error}")).is_ok()
 }
 
 /// The next check of a resource that is still held writes its record again.
 fn withdraw_all(guard: &RemovalGuard) {
     match guard.held() {
         Ok(all) => all.iter().filter(|held| held.reason == MENDED_RULE).for_each(|held| guard.withdraw(&held.resource)),
-        Err(error) => tracing::warn!("cannot read what the upgrade holds: {error}"),
+        Err(error) => tracing::warn!("cannot read which resources are held after the upgrade: {error}"),
     }
 }

@@ -85,14 +85,14 @@ impl UpgradeRecord {
             RuleSet::Language => "upgrade",
             RuleSet::Kinds => "upgrade-kinds",
         };
-        StateFile::bare(host_directory.join(name), Damage::Refuse("It is written anew"))
+        StateFile::bare(host_directory.join(name), Damage::Refuse("The file will be recreated"))
     }
 
     /// The saved record, or a new one if an earlier release has run since. `None` on a host that never had one.
     pub(super) fn load(host_directory: &Path, rules: RuleSet) -> Option<Self> {
         let saved = Self::file(host_directory, rules).load().unwrap_or_else(|error| {
             // Nothing tells which holds have ended, so the earlier release may have run any graph that exists now.
-            tracing::warn!("{error}; what the upgrade has changed is held again");
+            tracing::warn!("{error}; resources affected by the upgrade need confirmation again");
             Some(Self::new(Clock::wall(), BTreeSet::new()))
         });
         let lists = EarlierList::find(host_directory);

@@ -44,7 +44,7 @@ pub fn connect_to_agent(args: &HostDirArgs) -> Result<ControlClient, Failure> {
         let mut names: Vec<_> = agents.into_iter().map(|(name, _)| name).collect();
         names.sort();
         let message = format!(
-            "several agents run under {}: name one with --hostname: {}",
+            "several agents are running under {}: select one with --hostname: {}",
             host_dir.prefix.display(),
             names.join(", ")
         );
@@ -57,7 +57,7 @@ pub fn connect_to_agent(args: &HostDirArgs) -> Result<ControlClient, Failure> {
             && failure.exit == Exit::Unavailable
             && let Some(agent) = find_agent_of_other_user()
         {
-            failure.message = format!("no agent of this user runs, but {agent}");
+            failure.message = format!("no agent is running for this user, but {agent}");
         }
         failure
     })
@@ -70,8 +70,8 @@ fn no_agent(host_dir: &HostDir, error: &io::Error) -> Failure {
             Failure::new(Exit::NotAllowed, format!("no access to the agent under {prefix}: it belongs to another user"))
         }
         io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused => {
-            let remedy = "start one with `systemctl start mgmt`, or without the service with `mgmt run FILE`";
-            Failure::new(Exit::Unavailable, format!("no agent runs under {prefix}; {remedy}"))
+            let remedy = "start one with `systemctl start mgmt`, or in the foreground with `mgmt run FILE`";
+            Failure::new(Exit::Unavailable, format!("no agent is running under {prefix}; {remedy}"))
         }
         _ => Failure::new(Exit::Unavailable, format!("cannot connect to the agent under {prefix}: {error}")),
     }
@@ -102,12 +102,12 @@ fn is_agent(command: &[u8]) -> bool {
 }
 
 fn connection_failure(error: &dyn std::fmt::Display) -> Failure {
-    Failure::new(Exit::Unavailable, format!("the connection to the agent broke: {error}"))
+    Failure::new(Exit::Unavailable, format!("lost the connection to the agent: {error}"))
 }
 
 fn decode<T: DeserializeOwned>(answer: Value) -> Result<T, Failure> {
     serde_json::from_value(answer)
-        .map_err(|error| Failure::new(Exit::Unavailable, format!("cannot read the answer of the agent: {error}")))
+        .map_err(|error| Failure::new(Exit::Unavailable, format!("cannot read the agent's response: {error}")))
 }
 
 /// Sends a request to an agent on another machine, and returns the stream of its answer.

@@ -125,7 +125,7 @@ impl PeerStatus {
             // Those that are left alone are listed, each with its reason.
             let listed = self.resources.iter().filter(|problem| problem.standing == state.word()).count();
             let count = self.counts.get(state.word())?.saturating_sub(listed as u64);
-            (count > 0).then(|| format!("{count} of {all} {words}"))
+            (count > 0).then(|| format!("{count} of {all} resources {words}"))
         };
         let parts = [(VertexState::Paused, "paused"), (VertexState::WouldChange, "would change without noop")];
         let parts: Vec<_> = parts.into_iter().filter_map(describe).collect();

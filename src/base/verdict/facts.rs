@@ -6,6 +6,7 @@ use mgmt_engine::reason::Reason;
 use mgmt_engine::report::{VertexDetails, VertexState};
 
 use crate::control::status::{AgentStatus, ResourceStatus};
+use crate::wording::state_label;
 
 #[derive(Debug, Clone, Default)]
 pub struct HealthFacts {
@@ -82,10 +83,15 @@ impl fmt::Display for HostCondition {
             | Self::Warning(text) => f.write_str(text),
             Self::NoVersion { done } => write!(
                 f,
-                "version {done} is done, and this host runs no version: it tries again by itself, or at `mgmt recheck`"
+                "version {done} was deployed, but this host runs no version. The agent retries automatically; run \
+                 `mgmt recheck` to retry now"
             ),
             Self::OlderVersion { done, runs } => {
-                write!(f, "version {done} is done, and this host went back to {runs}: `mgmt recheck` tries it again")
+                write!(
+                    f,
+                    "version {done} was deployed, but this host rolled back to version {runs}. Run `mgmt recheck` to \
+                     retry"
+                )
             }
             Self::NoQuorum => f.write_str("the mesh has no quorum, or this host is not in it"),
         }
@@ -216,7 +222,7 @@ impl ResourceFacts {
     }
 
     pub fn description(&self) -> &str {
-        self.text.as_deref().unwrap_or(self.state.word())
+        self.text.as_deref().unwrap_or(state_label(self.state.word()))
     }
 }
 

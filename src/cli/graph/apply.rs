@@ -221,10 +221,13 @@ impl OtherAgent {
     fn describe(&self) -> String {
         let agent = format!("an agent (process {}) also manages this host with {}", self.pid, self.file);
         match self.common_resources.as_slice() {
-            [] => format!("{agent}: it undoes changes that contradict that file"),
+            [] => format!("{agent}: the agent will revert changes that conflict with that file"),
             [first, rest @ ..] => {
                 let more = if rest.is_empty() { String::new() } else { format!(" and {} more", rest.len()) };
-                format!("{agent}, which has {first}{more} too: it undoes what differs. Edit that file instead")
+                format!(
+                    "{agent}, which also declares {first}{more}: the agent will revert any differences. Edit that \
+                     file instead"
+                )
             }
         }
     }
@@ -315,7 +318,7 @@ impl ApplyReport<'_> {
         let verdict = self.outcome.verdict();
         let (left_alone, postponed): (Vec<_>, Vec<_>) =
             verdict.resources_with(Grade::Note).partition(|it| it.reason.is_some_and(Reason::is_left_alone));
-        for (title, resources) in [("left alone: ", &left_alone), ("waiting for a window: ", &postponed)] {
+        for (title, resources) in [("reported only: ", &left_alone), ("waiting for a window: ", &postponed)] {
             if !resources.is_empty() {
                 let names = mgmt_base::plural::some_of(resources.iter().map(|resource| Escaped(&resource.name)));
                 write!(out, "{}", style.line(Colour::Yellow, title, &names))?;
@@ -334,7 +337,7 @@ impl ApplyReport<'_> {
         for (count, label) in [
             (self.count(&[VertexState::Changed]), "changed"),
             (would_change, "would change"),
-            (left_alone.len(), "left alone"),
+            (left_alone.len(), "reported only"),
             (failed, "failed"),
             (self.count(&[VertexState::Held]), "held"),
             (self.count(&[VertexState::Paused]), "paused"),

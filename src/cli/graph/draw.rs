@@ -45,7 +45,7 @@ fn draw(
     problems: &mut dyn Write,
 ) -> Result<Exit, Failure> {
     // As for all messages: if they cannot be printed, the result does not change.
-    write!(problems, "{}", assembled.problems).ok();
+    write!(problems, "{}", assembled.problems.labelled()).ok();
     let Some(graph) = &assembled.graph else {
         let errors = assembled.problems.errors();
         let errors = counted(errors as u64, "error");
@@ -122,7 +122,7 @@ mod tests {
         let failure =
             draw(&args(DrawingFormat::Dot, None), &invalid, &mut out, &mut problems).expect_err("it is broken");
         assert_eq!(failure, Failure::new(Exit::Graph, "g.yaml: 1 error, so there is nothing to draw"));
-        assert_eq!(String::from_utf8_lossy(&problems), "g.yaml:3:1: bad\n");
+        assert_eq!(String::from_utf8_lossy(&problems), "g.yaml:3:1: error: bad\n");
         assert!(out.is_empty());
     }
 
@@ -135,7 +135,7 @@ mod tests {
             let (mut out, mut problems) = (Vec::new(), Vec::new());
             assert_eq!(draw(&args(format, None), &with_warning, &mut out, &mut problems), Ok(Exit::Done));
             assert!(String::from_utf8_lossy(&out).starts_with(start));
-            assert_eq!(String::from_utf8_lossy(&problems), "g.yaml: odd\n");
+            assert_eq!(String::from_utf8_lossy(&problems), "g.yaml: warning: odd\n");
         }
     }
 

@@ -142,7 +142,8 @@ impl OpenedSite {
         Err(Failure::new(
             Exit::Graph,
             format!(
-                "{file}: hosts still announce new values after {ROUNDS_MAX} rounds: a kv depends on what it announces itself"
+                "{file}: announced values still change after {ROUNDS_MAX} rounds: a kv resource depends on its own \
+                 value"
             ),
         ))
     }
@@ -166,7 +167,7 @@ pub fn load_fleet(args: &FleetArgs) -> Result<Fleet, Failure> {
         }
         Failure::new(
             failure.exit,
-            format!("the hosts are unknown: {}. Or list them in a file: --mesh fleet.yaml", failure.message),
+            format!("cannot list the hosts: {}. You can also list them in a file: --mesh fleet.yaml", failure.message),
         )
     })?;
     let mut fleet = Fleet::default();
@@ -200,7 +201,10 @@ pub fn check_member(fleet: &Fleet, host: &str) -> Result<(), Failure> {
         return Ok(());
     }
     let hint = suggest_word(host, fleet.hosts.keys().map(String::as_str));
-    Err(Failure::new(Exit::Usage, format!("'{host}' is not a host of --mesh: name one with --hostname ({hint})")))
+    Err(Failure::new(
+        Exit::Usage,
+        format!("'{host}' is not listed in the --mesh file: select a host with --hostname ({hint})"),
+    ))
 }
 
 /// Reads private keys, and asks for their passphrases.

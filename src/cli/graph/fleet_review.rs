@@ -40,8 +40,10 @@ impl FleetReview {
         if has_all_hosts {
             warnings.extend(fleet.known_hosts().review_site(&self.patterns).into_iter().map(|it| it.message));
             for file in self.unread_value_files(site) {
-                warnings
-                    .push(format!("{} is read for no host: check its name, its ending and its capitals", shown(&file)));
+                warnings.push(format!(
+                    "{} is not used by any host: check its name, extension and capitalization",
+                    shown(&file)
+                ));
             }
         }
         let operators = match self.secrets.is_empty() {
@@ -64,11 +66,11 @@ impl FleetReview {
                 host_keys.iter().filter(|(_, key)| header.lacks(key)).map(|(host, _)| host.clone()).collect();
             let new_operators = operators.iter().filter(|key| header.lacks(key)).count();
             lacking.extend(
-                (new_operators > 0).then(|| format!("{} of {OPERATORS_FILE}", counted(new_operators as u64, "key"))),
+                (new_operators > 0).then(|| format!("{} in {OPERATORS_FILE}", counted(new_operators as u64, "key"))),
             );
             if !lacking.is_empty() {
                 warnings.push(format!(
-                    "{} cannot be opened by {}: run `mgmt secret rekey`",
+                    "{} cannot be decrypted by {}: run `mgmt secret rekey`",
                     shown(file),
                     some_of(&lacking)
                 ));
@@ -77,7 +79,8 @@ impl FleetReview {
             let keys: Vec<_> = host_keys.into_iter().map(|(_, key)| key).chain(operators.iter().cloned()).collect();
             if let (others @ 1.., true) = (header.others(&keys), are_all_known) {
                 warnings.push(format!(
-                    "{} is still encrypted for {} of no present host or operator: run `mgmt secret rekey`, and change the secret",
+                    "{} is still encrypted for {} that no current host or operator owns: run `mgmt secret rekey`, and \
+                     rotate the secret",
                     shown(file),
                     counted(others as u64, "key")
                 ));

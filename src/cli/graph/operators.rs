@@ -24,7 +24,7 @@ pub fn read_operators(directory: &Path) -> Result<Option<Vec<SecretRecipient>>, 
     let lines =
         text.split(['\n', '\r']).map(str::trim).zip(1..).filter(|(line, _)| !line.is_empty() && !line.starts_with('#'));
     let key = |(line, number): (&str, u32)| {
-        let why = "this is no public key of the types ssh-ed25519, ssh-rsa or age";
+        let why = "not an ssh-ed25519, ssh-rsa or age public key";
         SecretRecipient::parse(line).ok_or_else(|| failure(format!(":{number}"), why))
     };
     lines.map(key).collect::<Result<_, _>>().map(Some)

@@ -94,7 +94,7 @@ pub(in crate::cli) fn make(
     let code = (args.source.puppet.puppet.is_some(), args.host_dir.hostname.as_deref());
     let _catalog = source_code::compile_for_now(&mut source, &mut options, code, &known_exports, &host)?;
     let path =
-        source.file().ok_or_else(|| Failure::new(Exit::Usage, "an empty graph has no plan: name a graph file"))?;
+        source.file().ok_or_else(|| Failure::new(Exit::Usage, "an empty graph has no plan: specify a graph file"))?;
     let mut site = assemble::GraphSite::open(path);
     let mut assembled = assemble::assemble(&mut site, &options, &known_exports, KINDS, &host);
     source::warn_of_writers(&site);
@@ -173,7 +173,7 @@ fn planned_host(
         let services = std::sync::Arc::get_mut(&mut host).expect("nothing else uses the host yet");
         services.extensions = std::mem::take(&mut services.extensions).with(BootRecords::read_only(&host_dir.path()));
         if service.is_noop() {
-            tracing::warn!("the settings of the service say `noop`: it makes none of these changes");
+            tracing::warn!("`noop` is on in the agent's settings: the agent will not make these changes");
         }
     }
     Ok(host)
@@ -195,7 +195,7 @@ fn print(out: &mut impl Write, plan: &GraphPlan, args: &args::PlanArgs, style: R
         match &results[number] {
             PlannedResult::Ok => {}
             PlannedResult::WouldChange { drift, change, noop } => {
-                let noop = if *noop { " (but is left alone because of meta.noop)" } else { "" };
+                let noop = if *noop { " (reported only, because of meta.noop)" } else { "" };
                 let text = format!(": {}{noop}", Escaped(&describe_planned(drift)));
                 let is_pruned = is_removal(&graph.vertices()[number].resource);
                 write!(
@@ -214,7 +214,7 @@ fn print(out: &mut impl Write, plan: &GraphPlan, args: &args::PlanArgs, style: R
             result => {
                 let (colour, sign, text) = match result.answer() {
                     PlanAnswer::Ok => (Colour::Cyan, '?', format!("not checked, because {}", result.text())),
-                    PlanAnswer::WouldChange => (Colour::Yellow, '!', format!("left alone: {}", result.text())),
+                    PlanAnswer::WouldChange => (Colour::Yellow, '!', format!("reported only: {}", result.text())),
                     PlanAnswer::Unknown => (Colour::Cyan, '?', format!("unknown, because {}", result.text())),
                     PlanAnswer::WouldFail => (Colour::Red, '!', format!("would fail: {}", result.text())),
                 };

@@ -132,7 +132,8 @@ pub(crate) fn mesh_settings(
 
 fn etcd_settings(args: &args::RunArgs, transient: bool) -> Result<EtcdSettings, Failure> {
     if args.etcd_listen.is_some() && (transient || args.no_network) {
-        let why = "--etcd-listen needs a member of a mesh that stays: leave out --converged-timeout, --max-runtime and --no-network";
+        let why =
+            "--etcd-listen needs a long-running mesh member: omit --converged-timeout, --max-runtime and --no-network";
         return Err(Failure::new(Exit::Usage, why));
     }
     Ok(EtcdSettings { listen: args.etcd_listen, single_host: args.etcd_single_host, ..EtcdSettings::default() })

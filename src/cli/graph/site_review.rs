@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use mgmt_agent::service_view::ServiceView;
-use mgmt_base::diagnostic::{GraphProblem, Severity};
+use mgmt_base::diagnostic::Severity;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_host::system::paths::normalize_path;
 use mgmt_site::assemble::expand::{NamedFiles, UnreadFiles};
@@ -53,9 +53,8 @@ pub(super) fn review_site(
             ));
         }
         // The caller marks each line as a warning.
-        let unmarked = |problem: &GraphProblem| GraphProblem { severity: Severity::Error, ..problem.clone() };
-        warnings
-            .extend(assembled.problems.shown().iter().map(|problem| assembled.problems.headline(&unmarked(problem))));
+        let problems = assembled.problems.shown().iter().filter(|problem| problem.severity != Severity::Note);
+        warnings.extend(problems.map(|problem| assembled.problems.headline(problem)));
     }
     let given: Vec<PathBuf> =
         given.iter().filter(|file| *file != "-").map(|file| graph_path(&here.join(file))).collect();

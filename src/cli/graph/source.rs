@@ -39,7 +39,7 @@ impl args::GraphSourceArgs {
             (Some(code), None | Some("puppet"), None) if self.yaml_file.is_none() => {
                 return Ok(GraphSource::File(code.clone()));
             }
-            (Some(_), ..) => return usage("more than one graph given: name a file, or use --puppet"),
+            (Some(_), ..) => return usage("more than one graph given: specify either a file or --puppet"),
             (None, Some(code), None) if SourceCode::is_at(code.as_ref()) => {
                 return Ok(GraphSource::File(code.into()));
             }
@@ -56,10 +56,10 @@ impl args::GraphSourceArgs {
             | (Some(file), None, None)
             | (None, None, Some(file)) => Ok(GraphSource::File(graph_path(file.as_ref()))),
             (None, None, None) => usage(
-                "no graph given: name a file or a directory, such as /etc/mgmt/graph.d, which the service reads. \
-                 `mgmt init DIR` writes a first graph, and `mgmt run empty` runs without one",
+                "no graph given: specify a file or directory, such as /etc/mgmt/graph.d, which the agent reads. `mgmt \
+                 init DIR` creates a starter graph, and `mgmt run empty` runs without a graph",
             ),
-            _ => usage("more than one graph given: name a single file"),
+            _ => usage("more than one graph given: specify a single file"),
         }
     }
 
@@ -87,8 +87,8 @@ fn is_mcl(file: &str) -> bool {
 /// The failure for a program in the language of the original mgmt.
 fn other_language(file: &str) -> Failure {
     let message = format!(
-        "{}: the languages of the original mgmt are not part of this program: write the graph in YAML. \
-         `mgmt explain graph` describes it, `mgmt init DIR` creates a first one. For Puppet code, use --puppet PATH",
+        "{}: the languages of the original mgmt are not supported: write the graph in YAML. `mgmt explain graph` \
+         describes the format, and `mgmt init DIR` creates a starter graph. For Puppet code, use --puppet PATH",
         Printable(file)
     );
     Failure::new(Exit::Usage, message)
@@ -202,7 +202,7 @@ impl KnownExportsAge {
         };
         let elapsed = Clock::wall().duration_since(written_at).unwrap_or_default();
         let text = match live {
-            true => "other hosts' exports: as the running agent knows them".to_owned(),
+            true => "other hosts' exports: from the running agent".to_owned(),
             false => {
                 format!("other hosts' exports: cached {} s ago, may be out of date", elapsed.as_secs())
             }
@@ -246,6 +246,6 @@ pub fn local_host(host_dir: &HostDir, source: &GraphSource, noop: bool) -> Resul
 /// Warns if a graph that was just read may be only a part.
 pub fn warn_of_writers(site: &GraphSite) {
     for writer in writers_at_start(&site.paths()) {
-        tracing::warn!("{writer}, so this may be only a part of the graph");
+        tracing::warn!("{writer}, so the graph may be incomplete");
     }
 }

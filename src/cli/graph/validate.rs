@@ -76,9 +76,9 @@ pub fn run(args: &args::ValidateArgs) -> Result<Exit, Failure> {
     let silent = fleet.iter().flat_map(|fleet| &fleet.silent);
     let silent =
         silent.inspect(|(host, why)| tracing::warn!("not validated for {}: {}", Escaped(host), Escaped(why))).count();
-    let has_warnings = !warnings.is_empty() || reports.iter().any(|report| !report.problems.is_empty());
+    let has_warnings = !warnings.is_empty() || reports.iter().any(|report| report.problems.has_errors_or_warnings());
     if all_valid && has_warnings && args.fail_on_warnings {
-        return Err(Failure::new(Exit::Graph, "there are warnings, and --fail-on-warnings is given"));
+        return Err(Failure::new(Exit::Graph, "there are warnings, and --fail-on-warnings is set"));
     }
     Ok(match (all_valid, silent) {
         (false, _) => Exit::Graph,
@@ -176,7 +176,8 @@ impl<'a> ValidationReport<'a> {
         if !self.upgrade_holds.is_empty() {
             writeln!(
                 out,
-                "  a host that has run it with an earlier release holds these after its upgrade (`mgmt explain upgrade`):"
+                "  hosts upgraded from an earlier mgmt release will hold these resources for confirmation (`mgmt \
+                 explain upgrade`):"
             )?;
         }
         self.upgrade_holds.iter().try_for_each(|change| writeln!(out, "    {}", Escaped(&change.to_string())))
@@ -189,7 +190,7 @@ fn print_by_host(reports: &[ValidationReport<'_>]) {
     for ValidationReport { problems, host, .. } in reports {
         let more =
             (problems.hidden_count() > 0).then(|| format!("{}: and {} more", problems.file(), problems.hidden_count()));
-        for text in problems.shown().iter().map(|problem| problems.lines(problem).join("\n")).chain(more) {
+        for text in problems.shown().iter().map(|problem| problems.labelled_lines(problem).join("\n")).chain(more) {
             hosts
                 .entry(text)
                 .or_insert_with_key(|text| {

@@ -61,15 +61,18 @@ pub fn run(args: &mesh::DoctorArgs, out: &mut dyn Write) -> Result<Exit, Failure
     if args.output.is_data() {
         args.output.print(&print::versioned(DoctorRecord { ok: !has_problem, findings: &findings }), out)?;
     } else {
+        const TEXT_COLUMN: usize = 19;
+        let style = print::ResultStyle::for_stdout(crate::cli::logging::ColorMode::Never);
+        let row = |text: String| style.fold_to_column(&text, TEXT_COLUMN);
         for ShownFinding { check, ok, found, remedy } in &findings {
             let mark = match (ok, remedy) {
                 (true, None) => "ok   ",
                 (true, Some(_)) => "warn ",
-                (false, _) => "WRONG",
+                (false, _) => "error",
             };
-            let mut line = format!("{mark} {:<12} {}\n", Escaped(check).to_string(), Escaped(found));
+            let mut line = row(format!("{mark} {:<12} {}", Escaped(check).to_string(), Escaped(found)));
             if let Some(remedy) = remedy {
-                line += &format!("{:19}{}\n", "", Escaped(remedy));
+                line += &row(format!("{:TEXT_COLUMN$}{}", "", Escaped(remedy)));
             }
             print::text(&line, out)?;
         }

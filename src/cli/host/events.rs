@@ -34,7 +34,7 @@ pub fn run(args: &args::EventsArgs) -> Result<Exit, Failure> {
         Ok(true)
     })?;
     match agent.remote().filter(|_| args.follow) {
-        Some(_) => Err(Failure::new(Exit::Unavailable, "the agent has stopped, or the connection to its host broke")),
+        Some(_) => Err(Failure::new(Exit::Unavailable, "the agent stopped, or the connection to its host was lost")),
         None => Ok(Exit::Done),
     }
 }

@@ -14,6 +14,7 @@ use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::host_dir::HostDirArgs;
 use mgmt_base::plural::some_of;
 use mgmt_base::verdict::{Consumer, Grade, HealthFacts, HostCondition, Verdict, verdict};
+use mgmt_base::wording::state_label;
 use mgmt_engine::report::VertexState;
 use mgmt_fleet::options::ReachArgs;
 
@@ -45,7 +46,7 @@ pub(in crate::cli) fn is_check(arguments: &[OsString]) -> bool {
 
 /// A monitoring system knows four exit codes, and reads standard output.
 pub(in crate::cli) fn refuse_usage() -> ExitCode {
-    drop(writeln!(std::io::stdout(), "MGMT UNKNOWN: the command line is wrong; see mgmt status --help"));
+    drop(writeln!(std::io::stdout(), "MGMT UNKNOWN: invalid arguments; see mgmt status --help"));
     ExitCode::from(PluginResult::Unknown as u8)
 }
 
@@ -55,10 +56,10 @@ pub(super) fn notes(args: &HostDirArgs, status: &AgentStatus) -> Vec<String> {
     let is_master = status.mesh.as_ref().is_some_and(|mesh| mesh.quorum && mesh.role == Some(MemberRole::Master));
     let hosts = match is_master.then(|| connect_to_agent(args).and_then(ControlClient::mesh_status)) {
         None => Vec::new(),
-        Some(Err(failure)) => vec![format!("the other hosts are not known: {}", failure.message)],
+        Some(Err(failure)) => vec![format!("cannot query the other hosts: {}", failure.message)],
         Some(Ok(mesh)) => {
             let others = mesh.peers.iter().flatten().filter(|peer| peer.member.host != status.hostname);
-            others.filter_map(|peer| Some(format!("{} has {}", peer.member.host, peer.standstill()?))).collect()
+            others.filter_map(|peer| Some(format!("{}: {}", peer.member.host, peer.standstill()?))).collect()
         }
     };
     let (facts, mut waits) = (HealthFacts::of_status(status), BTreeMap::<_, Vec<_>>::new());
@@ -78,7 +79,7 @@ pub(in crate::cli) fn check(reach: &ReachArgs, out: &mut dyn Write) -> ExitCode 
             let rule = format!("USER ALL=(root) NOPASSWD: {} status --check", program.display());
             (
                 PluginResult::Unknown,
-                format!("{}. This line of sudoers allows it: {rule}", failure.message),
+                format!("{}. To allow the check, add this line to sudoers: {rule}", failure.message),
                 String::new(),
             )
         }
@@ -97,7 +98,7 @@ pub(in crate::cli) fn check(reach: &ReachArgs, out: &mut dyn Write) -> ExitCode 
                 Grade::Warning => PluginResult::Warning,
                 _ => PluginResult::Ok,
             };
-            let texts = problem_lines(&verdict).into_iter().chain([format!("{right} of {all} right")]);
+            let texts = problem_lines(&verdict).into_iter().chain([format!("{right} of {all} ok")]);
             let texts: Vec<_> = texts.chain(notes(args, &status).iter().map(|note| format!("note: {note}"))).collect();
             let figures = [VertexState::Failed, VertexState::Held, VertexState::Paused, VertexState::Contested]
                 .map(|state| format!(" {}={}", state.word(), status.count(state)))
@@ -118,7 +119,7 @@ pub(super) fn problem_lines(verdict: &Verdict<'_>) -> Vec<String> {
         VertexState::ALL.into_iter().filter_map(move |state| {
             let resources = verdict.resources_with(grade).filter(|resource| resource.lasting_state() == state);
             let names: Vec<_> = resources.map(|resource| &resource.name).collect();
-            (!names.is_empty()).then(|| format!("{} {}: {}", names.len(), state.word(), some_of(&names)))
+            (!names.is_empty()).then(|| format!("{} {}: {}", names.len(), state_label(state.word()), some_of(&names)))
         })
     };
     let critical = of_host(Grade::Critical).chain(of_resources(Grade::Critical));

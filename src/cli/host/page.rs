@@ -81,7 +81,7 @@ pub(in crate::cli) fn run(args: &PageArgs, out: &mut dyn Write) -> Result<Exit, 
         };
         let page = Arc::new(HostPage { agent, port, secret: hex(&secret), versions: Mutex::default() });
         print::text(&format!("http://localhost:{port}/{}/\n", page.secret), out)?;
-        print_message("The address is the password. ^C ends the page.\n");
+        print_message("Keep this URL private: it works as the password. Press Ctrl-C to stop.\n");
         loop {
             let page = Arc::clone(&page);
             let answer = |request| async move { tokio::task::block_in_place(|| page.answer(&request)) };
@@ -124,7 +124,7 @@ impl HostPage {
             },
             Some((_, "state")) => json_answer(self.fleet()),
             Some((_, path)) if let Some(host) = path.strip_prefix("hosts/") => json_answer(self.details(host)),
-            _ => HttpAnswer::plain(StatusCode::NOT_FOUND, "use the address that `mgmt page` has printed"),
+            _ => HttpAnswer::plain(StatusCode::NOT_FOUND, "use the URL that `mgmt page` printed"),
         }
     }
 
@@ -149,13 +149,13 @@ impl HostPage {
 
     fn add_deploys(&self, view: &mut FleetView, sites: Vec<ObeyedSite>) {
         if sites.len() > SITES_MAX {
-            view.notices.push(format!("The deploys of only {SITES_MAX} of {} sites are shown.", sites.len()));
+            view.notices.push(format!("Showing deploys for only {SITES_MAX} of {} sites.", sites.len()));
         }
         for site in sites.into_iter().take(SITES_MAX) {
             match self.newest_deploy(site.id) {
                 Ok((snapshot, version)) => view.add_site(site.name, snapshot, version),
                 Err(failure) => {
-                    view.notices.push(format!("The deploy of {} is unknown: {}", site.name, failure.message))
+                    view.notices.push(format!("Cannot load the deploy status of {}: {}", site.name, failure.message))
                 }
             }
         }
@@ -180,12 +180,12 @@ impl HostPage {
         self.request(&OperatorRequest::Details { host: host.to_owned() }).map_err(|failure| {
             let reason = match failure.exit {
                 Exit::Outdated => {
-                    "that host, or the agent that the page asks, runs an older release of mgmt. Upgrade it, or run \
-                     `mgmt status --all` there"
+                    "that host, or the agent that this page queries, runs an older mgmt release. Upgrade it, or run \
+                     `mgmt status --all` on the host"
                 }
                 _ => &failure.message,
             };
-            Failure::new(failure.exit, format!("The details of {host} are unknown: {reason}"))
+            Failure::new(failure.exit, format!("Cannot load the details of {host}: {reason}"))
         })
     }
 }

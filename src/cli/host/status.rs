@@ -16,6 +16,7 @@ use mgmt_base::plural::counted;
 use mgmt_base::verdict::{Consumer, Grade, HealthFacts, HostCondition, ResourceFacts, verdict};
 use mgmt_base::wording::{describe_drift, state_label};
 use mgmt_engine::reason::Reason;
+use mgmt_engine::report::VertexState;
 use mgmt_fleet::reach::Subject;
 
 use crate::cli::args;
@@ -37,7 +38,7 @@ pub fn run(args: &args::StatusArgs, style: ResultStyle) -> Result<Exit, Failure>
 /// There is no agent, or output cannot be written.
 pub fn recheck(args: &args::RecheckArgs, style: ResultStyle) -> Result<Exit, Failure> {
     let agent = connect_to_agent(&args.host_dir)?;
-    tracing::info!("checking everything; the agent continues after ^C");
+    tracing::info!("rechecking all resources; Ctrl-C stops waiting, and the agent continues");
     agent.request_host::<()>(HostControlRequest::Recheck)?;
     let status: Verbatim<AgentStatus> = connect_to_agent(&args.host_dir)?.status(false, true)?;
     print_status(&status, &args.output, false, style)?;
@@ -83,8 +84,8 @@ fn text(status: &AgentStatus, all: bool, style: ResultStyle) -> String {
         )),
     ];
     if let Some(error) = &graph.error {
-        let error = Escaped(error).to_string();
-        lines.push(style.line(Colour::Red, "the graph file cannot be loaded any more: ", &error));
+        let error = format!("cannot reload the graph: {}", Escaped(error));
+        lines.push(style.line(Colour::Red, "error: ", &error));
     }
     let deploy = status.deploy.iter().flat_map(crate::cli::deploy::obey::status_lines);
     lines.extend(deploy.map(|line| style.fold(&Escaped(&line).to_string())));
@@ -110,7 +111,8 @@ fn text(status: &AgentStatus, all: bool, style: ResultStyle) -> String {
 /// Why nothing is changed, the warnings and notes of the agent, and the pauses.
 fn pause_lines(status: &AgentStatus, style: ResultStyle) -> Vec<String> {
     let line = |colour, mark: &str, text: &str| style.line(colour, mark, &Escaped(text).to_string());
-    let refusal = status.checks_only.iter().map(|why| line(Colour::Red, "checking only, changing nothing: ", why));
+    let refusal =
+        status.checks_only.iter().map(|why| line(Colour::Red, "error: ", &format!("repairs are disabled: {why}")));
     let full_store = status.store_problem.iter().map(|problem| line(Colour::Red, "critical: ", problem));
     let warnings = status.warnings.iter().map(|warning| line(Colour::Yellow, "warning: ", warning));
     let pauses =
@@ -126,14 +128,16 @@ fn resource_line(resource: &ResourceStatus, style: ResultStyle) -> String {
         text += &format!(" for {:.1} s", std::time::Duration::from_millis(ms).as_secs_f64());
     }
     if !resource.waits_for.is_empty() {
-        text += &format!(", after {}", printable_list(&resource.waits_for));
+        text += &format!(", depends on {}", printable_list(&resource.waits_for));
     }
     if let Some(condition) = &resource.awaits {
         text += &format!(", waits for {}", Escaped(condition));
     }
     let facts = ResourceFacts::of_status(resource);
     if facts.reason.is_some_and(Reason::is_left_alone) {
-        text += ", left alone";
+        text += ", reported only";
+    } else if facts.state == VertexState::Held {
+        text += ", needs confirmation";
     }
     if let Some(fault) = &resource.fault {
         text += &format!(": {}", Escaped(fault));
@@ -165,7 +169,9 @@ fn members_table(peers: &[PeerStatus], all: bool, style: ResultStyle) -> String 
     if !all && peers.len() > MEMBERS_SHOWN_MAX {
         for (peer, problems) in shown.iter_mut().filter(|(_, problems)| problems.is_empty()) {
             let warnings = peer.summary.as_ref().map(|summary| summary.warnings).filter(|count| *count > 0);
-            problems.extend(warnings.map(|count| format!("{} in its own status", counted(count, "warning"))));
+            problems.extend(
+                warnings.map(|count| format!("{} (run `mgmt status` on that host)", counted(count, "warning"))),
+            );
         }
         shown.retain(|(_, problems)| !problems.is_empty());
         // Many hosts that only warn or are off must not hide a master, or a host on which something fails.
@@ -193,7 +199,7 @@ fn member_row(peer: &PeerStatus) -> Vec<String> {
     let is_working = peer.answered && peer.converged != Some(true);
     vec![
         member.host.clone(),
-        if peer.leads { "master, leads" } else { member.role.word() }.to_owned(),
+        if peer.leads { "leader" } else { member.role.word() }.to_owned(),
         if peer.answered || member.state == MemberState::Down { member.state.word() } else { "no answer" }.to_owned(),
         cell(member.revision),
         cell(graph.map(|graph| &graph.name)),
@@ -208,7 +214,7 @@ fn member_row(peer: &PeerStatus) -> Vec<String> {
 fn member_problems(peer: &PeerStatus) -> Vec<String> {
     let mut problems = Vec::from_iter(peer.why.as_ref().map(|why| Escaped(why).to_string()));
     if let Some(error) = peer.graph.as_ref().and_then(|graph| graph.error.as_ref()) {
-        problems.push(format!("the graph file cannot be loaded any more: {}", Escaped(error)));
+        problems.push(format!("cannot reload the graph: {}", Escaped(error)));
     } else if let Some(why) = peer.summary.as_ref().and_then(|summary| summary.refusal.as_ref()) {
         problems.push(Escaped(why).to_string());
     } else if let Some((done, runs)) = peer.summary.as_ref().and_then(|it| it.lacks.zip(it.deployed)) {
@@ -271,7 +277,7 @@ fn usage_line(usage: &StoreUsage) -> Option<String> {
 fn watches_line(watches: &WatchStatus) -> Option<String> {
     let shortage = watches.shortage.as_ref()?;
     let (polled, all) = (watches.polled, watches.subscriptions);
-    Some(format!("files: {polled} of {all} watches are checked at intervals: {}", Printable(shortage)))
+    Some(format!("files: {polled} of {all} watches fell back to polling: {}", Printable(shortage)))
 }
 
 /// The state of the mesh in one line.
@@ -279,24 +285,24 @@ fn mesh_line(mesh: &MeshStatus) -> String {
     let why = mesh.why.as_ref().map(|why| format!(": {}", Escaped(why))).unwrap_or_default();
     match mesh.stage {
         MeshStage::Joining => return format!("mesh: joining{why}"),
-        MeshStage::Left => return "mesh: this host has left it".to_owned(),
+        MeshStage::Left => return "mesh: this host left the mesh".to_owned(),
         MeshStage::Member | MeshStage::Unknown if !mesh.is_removed() => {}
         _ => return format!("mesh: this host is not a member{why}"),
     }
     let leader = match &mesh.leader {
-        Some(_) if mesh.leads => "leads".to_owned(),
-        Some(leader) => format!("follows {}", Printable(leader)),
-        None => "knows no leader".to_owned(),
+        Some(_) if mesh.leads => "leader".to_owned(),
+        Some(leader) => format!("following {}", Printable(leader)),
+        None => "no known leader".to_owned(),
     };
     let feeder = mesh.feed().and_then(|feed| feed.from.as_ref());
     let feeder = feeder.filter(|feeder| mesh.leader.as_ref().is_some_and(|leader| leader != *feeder));
     let leader = feeder.map_or(leader.clone(), |feeder| format!("{leader} through {}", Printable(feeder)));
     let quorum = match (mesh.quorum, mesh.age_ms) {
-        (true, _) => "quorum".to_owned(),
+        (true, _) => "quorum ok".to_owned(),
         (_, Some(age)) => {
-            format!("NO QUORUM for {:.1} s, writes wait", std::time::Duration::from_millis(age).as_secs_f64())
+            format!("NO QUORUM for {:.1} s, writes are waiting", std::time::Duration::from_millis(age).as_secs_f64())
         }
-        (_, None) => "NO QUORUM yet, writes wait".to_owned(),
+        (_, None) => "NO QUORUM yet, writes are waiting".to_owned(),
     };
     format!(
         "mesh: {}, {leader}, {quorum}; revision {}; masters: {} (target: {}); learners: {}{why}",
@@ -323,14 +329,14 @@ mod tests {
         let mut status = json!({"stage": "member", "why": null, "role": "master", "leader": "b", "leads": false,
             "quorum": true, "age_ms": 20, "revision": 9, "ideal": 5, "masters": ["a", "b", "c"], "learners": 1});
         let line = mesh_line(&read(&status));
-        assert_eq!(line, "mesh: master, follows b, quorum; revision 9; masters: a, b, c (target: 5); learners: 1");
+        assert_eq!(line, "mesh: master, following b, quorum ok; revision 9; masters: a, b, c (target: 5); learners: 1");
         status["quorum"] = false.into();
         status["age_ms"] = 61_000.into();
         status["leader"] = Value::Null;
         let line = mesh_line(&read(&status));
-        assert!(line.starts_with("mesh: master, knows no leader, NO QUORUM for 61.0 s, writes wait"), "{line}");
+        assert!(line.starts_with("mesh: master, no known leader, NO QUORUM for 61.0 s, writes are waiting"), "{line}");
         assert_eq!(mesh_line(&read(&json!({"stage": "coming", "why": "waits"}))), "mesh: joining: waits");
-        assert_eq!(mesh_line(&read(&json!({"stage": "left", "why": null}))), "mesh: this host has left it");
+        assert_eq!(mesh_line(&read(&json!({"stage": "left", "why": null}))), "mesh: this host left the mesh");
     }
 
     #[test]
@@ -372,10 +378,10 @@ mod tests {
             members_table(&[up, silent, down].each_ref().map(read::<PeerStatus>), false, ResultStyle::default());
         expect_test::expect![[r#"
 
-            HOST  ROLE           STATE      REVISION  GRAPH  RESOURCES  IDLE SINCE                CHANGES  FAILURES
-            a     master, leads  up         9         site   12         2026-07-24T12:00:00.123Z  4        1
-            b     learner        no answer  -         -      -          -                         -        -
-            c     learner        down       7         -      -          -                         -        -
+            HOST  ROLE     STATE      REVISION  GRAPH  RESOURCES  IDLE SINCE                CHANGES  FAILURES
+            a     leader   up         9         site   12         2026-07-24T12:00:00.123Z  4        1
+            b     learner  no answer  -         -      -          -                         -        -
+            c     learner  down       7         -      -          -                         -        -
               a: failed file[x\u{1b}[2J]: no such user\nx
               a: and 2 more
               b: b cannot be reached
@@ -393,7 +399,7 @@ mod tests {
         assert_eq!(table(&peers[..MEMBERS_SHOWN_MAX], false), table(&peers[..MEMBERS_SHOWN_MAX], true));
         assert_eq!(table(&peers, false), "\nnot listed: 100 hosts without problems; `mgmt status --all` lists all\n");
         peers[0].summary = read(&json!({"warnings": 2}));
-        assert!(table(&peers, false).contains("h0: 2 warnings in its own status\nnot listed: 99 hosts"));
+        assert!(table(&peers, false).contains("h0: 2 warnings (run `mgmt status` on that host)\nnot listed: 99 hosts"));
         peers[0].summary = None;
         peers[99].resources = read(&json!([{"resource": "file[x]", "standing": "failed"}]));
         let silence = |peer: &mut PeerStatus| (peer.answered, peer.why) = (false, Some("no answer".to_owned()));

@@ -46,8 +46,8 @@ pub(super) fn accept_all(
     if !accept_unfinished(host, resources, targets, yes)? && held.is_empty() {
         return Err(Failure::new(
             Exit::Failed,
-            "no such removal is held, and no unfinished resource is named: `mgmt status` lists both. To end a pause, \
-             omit --accept",
+            "nothing to accept: no held removal matches, and no unfinished resource was specified; `mgmt status` \
+             lists both. To end a pause, omit --accept",
         ));
     }
     for removal in &held {
@@ -77,10 +77,10 @@ fn accept_unfinished(
         // After a deploy has gone back, the resource is in no graph.
         if selected.contains(&name) || targets.iter().any(|target| target.names(&name, &[], &mut RealPaths::default()))
         {
-            print_line(format!("{name} has failed: {}", failure.fault))?;
-            confirm("Count it as done, unless its check finds a difference?", yes)?;
+            print_line(format!("{name} failed: {}", failure.fault))?;
+            confirm("Mark it as done, unless its check finds drift?", yes)?;
             file.accept(&failure)?;
-            host.record("accepted", &name, Vec::new(), format!("counts as done after: {}", failure.fault))?;
+            host.record("accepted", &name, Vec::new(), format!("marked as done after: {}", failure.fault))?;
             announce(host, &name)?;
             has_accepted = true;
         }
@@ -99,7 +99,7 @@ pub(super) fn refuse_without_consent(host: &OperatedHost, resources: &[&IndexedR
         let mut meant = unfinished.filter(|((id, _), _)| selected.contains(&id.to_string()));
         meant.try_for_each(|((id, _), entry)| print_line(format!("{id} is {}", entry.unfinished_text(id))))
     } else {
-        Err(Failure::new(Exit::Failed, "this is held: add --accept to let it go ahead"))
+        Err(Failure::new(Exit::Failed, "this change is held for confirmation: add --accept to apply it"))
     }
 }
 
@@ -138,6 +138,6 @@ fn accept(host: &OperatedHost, removal: &HeldRemoval, yes: bool) -> Result<(), F
     show(removal)?;
     confirm(if is_upgrade(removal) { "Make these changes?" } else { "Remove them?" }, yes)?;
     let result = RemovalGuard::in_directory(&host.directory).accept(removal);
-    result.map_err(|error| Failure::path("save the consent in", &host.directory, &error))?;
+    result.map_err(|error| Failure::path("save the confirmation in", &host.directory, &error))?;
     host.record("accepted", &removal.resource, Vec::new(), &removal.reason)
 }

@@ -34,7 +34,7 @@ pub(in crate::cli) fn confirm_current(
     let Some(shown) = find()? else { return Ok(()) };
     shown.confirm(yes)?;
     if asks(yes) && find()?.is_some_and(|now| now != shown) {
-        let message = "nothing was changed: what was shown is out of date. Run the command again, or add --yes";
+        let message = "nothing was changed: the preview is out of date. Run the command again, or add --yes";
         return Err(Failure::new(Exit::TryAgain, message));
     }
     Ok(())

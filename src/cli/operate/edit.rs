@@ -43,8 +43,8 @@ pub(in crate::cli) fn run(args: &EditArgs, style: ResultStyle) -> Result<Exit, F
     let (resources, before) = (target.select(&index), ShownFile::read(&path)?);
     let has_check = resources.iter().any(|resource| resource.has_check);
     if has_check && !host.runs(&resources)? {
-        let why = "has a `check`, which only an agent that runs its graph can run";
-        let remedy = "see `mgmt status`, or use `mgmt pause`, and edit and check the file by hand";
+        let why = "has a `check` command, which needs a running agent that manages the file";
+        let remedy = "see `mgmt status`, or use `mgmt pause`, and edit and check the file manually";
         return Err(Failure::new(Exit::Unavailable, format!("{} {why}: {remedy}", path.display())));
     }
     let message = args.terms.message.clone().or_else(|| Some("mgmt edit".to_owned()));
@@ -83,7 +83,7 @@ pub(in crate::cli) fn run(args: &EditArgs, style: ResultStyle) -> Result<Exit, F
     refresh_services(&host, &resources)?;
     let is_whole_file = resources.iter().all(|resource| resource.members.is_none());
     if host.runs(&resources)? && pending.is_empty() && earlier.is_none() && is_whole_file {
-        return print_line(format!("the graph agrees with your version; {}", resume(pause)?)).map(|()| exit);
+        return print_line(format!("your version matches the graph; {}", resume(pause)?)).map(|()| exit);
     }
     print_graph_reminder(&resources, pause.time_left(&BootMoment::now())).map(|()| exit)
 }
@@ -100,7 +100,7 @@ fn edit_draft(
     let name = PathBuf::from(format!("{DRAFT_PREFIX}{}-{}{ending}", unix_ms(), std::process::id()));
     let (draft, before) = (path.with_file_name(&name), ShownFile::read(path)?);
     if before.contents.is_some() {
-        copy_beside(path, &name).map_err(|error| Failure::path("make a draft beside", path, &error))?;
+        copy_beside(path, &name).map_err(|error| Failure::path("create a draft next to", path, &error))?;
     }
     let (copied, is_unchanged) =
         (ShownFile::read(&draft)?, |file: &Path, old: &ShownFile| ShownFile::read(file).map(|now| now == *old));
@@ -119,7 +119,12 @@ fn edit_draft(
         }
         match edited.and_then(|()| check_draft(host, resources, &draft)) {
             Ok(()) if is_unchanged(path, &before)? => break,
-            Ok(()) => return Err(keep(Failure::new(Exit::TryAgain, "another program has changed the file meanwhile"))),
+            Ok(()) => {
+                return Err(keep(Failure::new(
+                    Exit::TryAgain,
+                    "another program changed the file while you were editing",
+                )));
+            }
             Err(failure) if io::stdin().is_terminal() => {
                 print_line(&failure.message)?;
                 confirm("Edit it again?", false).map_err(keep)?;
@@ -144,7 +149,10 @@ fn check_draft(host: &OperatedHost, resources: &[&IndexedResource], draft: &Path
     match refused.iter().find_map(|work| Some((&work.resource, work.refusal.as_ref()?))) {
         Some((resource, refusal)) => Err(Failure::new(Exit::Failed, format!("{resource}: {refusal}"))),
         None if host.runs(resources)? => Ok(()),
-        None => Err(Failure::new(Exit::Unavailable, "the agent no longer runs its graph, so the check has not run")),
+        None => Err(Failure::new(
+            Exit::Unavailable,
+            "the check did not run, because the agent no longer runs the file's graph",
+        )),
     }
 }
 
@@ -157,7 +165,7 @@ fn single_file(target: &ResourceSelector, resources: &[&IndexedResource]) -> Res
     let is_file = |path: &&PathBuf| path.symlink_metadata().map_or(true, |entry| entry.is_file());
     path.filter(is_file)
         .cloned()
-        .ok_or_else(|| Failure::new(Exit::Usage, "name one regular file; for other resources, use `mgmt pause`"))
+        .ok_or_else(|| Failure::new(Exit::Usage, "specify one regular file; for other resources, use `mgmt pause`"))
 }
 
 fn run_editor(path: &Path, interval: Duration, renew: impl Fn() -> Result<(), Failure>) -> Result<(), Failure> {
@@ -169,10 +177,10 @@ fn run_editor(path: &Path, interval: Duration, renew: impl Fn() -> Result<(), Fa
         loop {
             if let Ok(status) = tokio::time::timeout(interval, editor.wait()).await {
                 let status = status.map_err(failure)?;
-                let why = || format!("the editor ended with {status}; set EDITOR to choose another one");
+                let why = || format!("the editor failed ({status}); set EDITOR to use another editor");
                 return if status.success() { Ok(()) } else { Err(Failure::new(Exit::Failed, why())) };
             } else if let Err(failure) = renew() {
-                tracing::warn!("the pause is not renewed: {}", failure.message);
+                tracing::warn!("cannot renew the pause: {}", failure.message);
             }
         }
     })
@@ -198,7 +206,7 @@ impl ShownFile {
             if entry.is_symlink() {
                 contents = format!("(a symbolic link to {})\n", path.read_link()?.display()).into_bytes();
             } else if !entry.is_file() {
-                contents = b"(no regular file)\n".to_vec();
+                contents = b"(not a regular file)\n".to_vec();
             } else if entry.len() > COMPARED_BYTES_MAX {
                 contents =
                     format!("({} bytes, written {})\n", entry.len(), mgmt_base::time::rfc3339(entry.modified()?))

@@ -52,7 +52,7 @@ impl HistoryQuery<'_> {
             if is_chosen { visit(entry) } else { Ok(()) }
         })?;
         if damaged > 0 {
-            tracing::warn!("{damaged} damaged lines of the history are left out; `mgmt audit verify` names the first");
+            tracing::warn!("skipped {damaged} damaged lines of the history; `mgmt audit verify` shows the first");
         }
         Ok(())
     }
@@ -136,7 +136,8 @@ pub(in crate::cli) fn who(args: &WhoArgs) -> Result<Exit, Failure> {
     changes.iter().try_for_each(|entry| print_line(format!("  {entry}")))?;
     if let ResourceSelector::Path(_) = target {
         print_line(format!(
-            "mgmt does not know which other process wrote there. With an audit rule: ausearch -f {target}"
+            "mgmt cannot tell which other process changed the file. If you have an audit rule, run: ausearch -f \
+             {target}"
         ))?;
     }
     Ok(Exit::Done)
@@ -170,11 +171,11 @@ pub(in crate::cli) fn verify(args: &VerifyArgs) -> Result<Exit, Failure> {
     let chain = result?;
     match &args.head {
         Some(outside) => {
-            print_line(format!("the history is intact, and agrees with the given head up to entry {}", outside.seq))?;
+            print_line(format!("the history is intact, and matches the given head up to entry {}", outside.seq))?;
         }
-        None => print_line("the history is intact in itself; --head compares it with a copy from outside")?,
+        None => print_line("the history is intact; use --head to also compare it with a head saved elsewhere")?,
     }
-    chain.losses().into_iter().try_for_each(|losses| print_line(format!("but it is not complete: {losses}")))?;
+    chain.losses().into_iter().try_for_each(|losses| print_line(format!("but the history is incomplete: {losses}")))?;
     print_line(format!("entries {} to {}, head {}", chain.lines.start(), chain.lines.end(), chain.head))
         .map(|()| Exit::Done)
 }

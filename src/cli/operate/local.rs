@@ -60,7 +60,7 @@ impl OperatedHost {
         {
             return Err(Failure::new(
                 Exit::NotAllowed,
-                format!("no agent of this user runs, but {agent}, or give --prefix"),
+                format!("no agent is running for this user, but {agent}, or use --prefix"),
             ));
         }
         let mut hosts = if running.is_empty() { stopped } else { running };
@@ -71,7 +71,7 @@ impl OperatedHost {
                 Err(Failure::new(
                     Exit::Usage,
                     format!(
-                        "there are several hosts under {}: name one with --hostname: {names}",
+                        "there are several hosts under {}: select one with --hostname: {names}",
                         own.prefix.display()
                     ),
                 ))
@@ -234,9 +234,7 @@ pub(super) fn no_such_resource(target: &ResourceSelector, index: &HostIndex) -> 
 /// The last line of `edit` and `undo`.
 pub(super) fn print_graph_reminder(resources: &[&IndexedResource], left: Duration) -> Result<(), Failure> {
     let (places, time) = (some_of(resources.iter().map(|resource| &resource.at)), mgmt_base::time::time_after(left));
-    print_line(format!(
-        "The graph still wants the other version ({places}). It comes back at {time} unless you change that line."
-    ))
+    print_line(format!("Your change will be reverted at {time} unless you update the graph ({places})."))
 }
 
 /// Lets the services read a file that was changed by hand.
@@ -252,6 +250,6 @@ pub(super) fn refresh_services(host: &OperatedHost, resources: &[&IndexedResourc
     if others.is_empty() {
         Ok(())
     } else {
-        print_line(format!("not refreshed, do it by hand if needed: {}", some_of(others)))
+        print_line(format!("not refreshed (refresh manually if needed): {}", some_of(others)))
     }
 }

@@ -65,7 +65,7 @@ pub(in crate::cli) fn pause(args: &PauseArgs) -> Result<Exit, Failure> {
         }
     }
     for old in earlier.iter().filter(|old| pauses.iter().any(|new| new.target == old.target)) {
-        let fate = if pauses.iter().any(|new| new.is_same(old)) { "this replaces" } else { "this leaves in force" };
+        let fate = if pauses.iter().any(|new| new.is_same(old)) { "this replaces" } else { "this does not end" };
         print_line(format!("{fate} the earlier pause of {}: {old}", old.target))?;
     }
     let paused = paused_vertices(&host.pauses.in_force()?, &index);
@@ -79,9 +79,10 @@ pub(in crate::cli) fn pause(args: &PauseArgs) -> Result<Exit, Failure> {
         print_line(format!("still enforced: {}", some_of(enforced)))?;
     }
     match begun {
-        None => {
-            print_line(format!("no agent runs for {}: the next run there obeys the pause", host.directory.display()))?
-        }
+        None => print_line(format!(
+            "no agent is running for {}: the pause applies to the next run",
+            host.directory.display()
+        ))?,
         Some(begun) if !begun.is_empty() => print_line(format!("still running, not interrupted: {}", some_of(begun)))?,
         Some(_) => {}
     }
@@ -147,7 +148,7 @@ pub(in crate::cli) fn resume(args: &ResumeArgs, style: ResultStyle) -> Result<Ex
     }
     if !ending.is_empty() {
         for pause in ending.iter().filter(|pause| !is_own(pause)) {
-            print_line(format!("this ends the pause of another operator: {}, {pause}", pause.target))?;
+            print_line(format!("this ends another operator's pause: {}, {pause}", pause.target))?;
         }
         let (before, after) = (paused_vertices(&ending, &index), paused_vertices(&staying, &index));
         let freed: Vec<_> = index
@@ -162,7 +163,7 @@ pub(in crate::cli) fn resume(args: &ResumeArgs, style: ResultStyle) -> Result<Ex
     if let Some(wider) =
         staying.iter().find(|pause| pause.covered(&index).iter().any(|resource| ids.contains(&resource.id)))
     {
-        let text = format!("another pause still covers it: {}, {wider}", wider.target);
+        let text = format!("still covered by another pause: {}, {wider}", wider.target);
         if ending.is_empty() {
             return Err(Failure::new(Exit::Failed, Escaped(&text)));
         }
@@ -184,7 +185,7 @@ fn show_and_confirm(
     style: ResultStyle,
 ) -> Result<(), Failure> {
     if !host.has_agent() {
-        print_line("no agent runs: `mgmt plan FILE` shows what the next run replaces")?;
+        print_line("no agent is running: `mgmt plan FILE` shows what the next run will change")?;
         return confirm("End the pause?", yes);
     }
     let pending = host.preview(freed, None)?;
@@ -202,7 +203,7 @@ fn show_and_confirm(
 pub(super) fn end_pauses(host: &OperatedHost, ending: &[HostPause]) -> Result<(), Failure> {
     host.pauses.change(|pauses| pauses.retain(|pause| ending.iter().all(|ended| !ended.is_same(pause))))?;
     for pause in ending {
-        host.record("resumed", &pause.target, pause.paths(), format!("the pause of {}", pause.by))?;
+        host.record("resumed", &pause.target, pause.paths(), format!("pause set by {}", pause.by))?;
     }
     host.notify_agent().map(drop)
 }
@@ -211,7 +212,7 @@ fn remove_damaged(host: &OperatedHost, yes: bool) -> Result<Exit, Failure> {
     let path = &host.pauses.0;
     confirm(&format!("{} cannot be read. Remove it, and enforce the whole graph?", path.display()), yes)?;
     std::fs::remove_file(path).map_err(|error| Failure::path("remove", path, &error))?;
-    host.record("resumed", ResourceSelector::Everything, Vec::new(), "the damaged file of pauses was removed")?;
+    host.record("resumed", ResourceSelector::Everything, Vec::new(), "the damaged pause file was removed")?;
     host.notify_agent()?;
-    print_line(format!("resumed: everything; {} was damaged, and is removed", path.display())).map(|()| Exit::Done)
+    print_line(format!("resumed: everything; removed the damaged file {}", path.display())).map(|()| Exit::Done)
 }

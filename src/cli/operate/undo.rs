@@ -48,7 +48,7 @@ pub(in crate::cli) fn run(args: &UndoArgs, style: ResultStyle) -> Result<Exit, F
         return Err(Failure::new(Exit::Usage, "--json and --format need --list"));
     } else if args.forget {
         let count = counted(versions.len() as u64, "version");
-        confirm(&format!("Delete {count} for good?"), args.yes || versions.is_empty())?;
+        confirm(&format!("Permanently delete {count}?"), args.yes || versions.is_empty())?;
         versions.iter().try_for_each(|version| {
             version.forget().map_err(|error| Failure::path("remove", &version.stored, &error))
         })?;
@@ -59,7 +59,7 @@ pub(in crate::cli) fn run(args: &UndoArgs, style: ResultStyle) -> Result<Exit, F
         let rule = format!(
             "replaced files of up to {size} KiB are kept for {days} days, unless they are sensitive; a nearly full disk keeps only the newest"
         );
-        return Err(Failure::new(Exit::Failed, format!("no earlier version of {path:?} is kept: {rule}")));
+        return Err(Failure::new(Exit::Failed, format!("no saved version of {path:?}: {rule}")));
     } else {
         let (chosen, is_complete) = choose(&versions, args.to, store.limits())?;
         let exit = match chosen.is_empty() {
@@ -69,7 +69,8 @@ pub(in crate::cli) fn run(args: &UndoArgs, style: ResultStyle) -> Result<Exit, F
         if chosen.iter().any(|version| version.stored.is_dir()) {
             let size = store.limits().file_size >> 10;
             print_line(format!(
-                "a directory comes back with its kept files only: none above {size} KiB, and no sensitive one"
+                "only saved files are restored with a directory: files over {size} KiB and sensitive files are not \
+                 saved"
             ))?;
         }
         return Ok(if is_complete { exit } else { Exit::Failed });
@@ -112,7 +113,7 @@ fn list(versions: &[KeptVersion], args: &UndoArgs) -> Result<(), Failure> {
     }
     match args.output.is_data() {
         true => args.output.print(&print::versioned(VersionListRecord { versions: records }), &mut std::io::stdout()),
-        false if versions.is_empty() => print_line("no earlier version is kept"),
+        false if versions.is_empty() => print_line("no saved versions"),
         false => Ok(()),
     }
 }
@@ -136,7 +137,10 @@ fn choose(
             VersionAt::Kept(version) => chosen.push(version),
             // The limits may have removed a version that would tell otherwise.
             VersionAt::Present if later.len() as u64 >= limits.versions || is_expired => unknown.push(path.display()),
-            VersionAt::Present => print_line(format!("{}: only repaired edits came since that time", path.display()))?,
+            VersionAt::Present => print_line(format!(
+                "{}: nothing to restore: all edits since that time were already reverted",
+                path.display()
+            ))?,
             VersionAt::Later(version) => {
                 later_ones.push(path.display());
                 chosen.push(version);
@@ -145,15 +149,12 @@ fn choose(
         }
     }
     if !later_ones.is_empty() {
-        print_line(format!(
-            "{}: written after that time; this is the oldest version that is kept",
-            some_of(later_ones)
-        ))?;
+        print_line(format!("{}: written after that time; using the oldest saved version", some_of(later_ones)))?;
     }
     if !unknown.is_empty() {
         print_line(format!(
-            "{}: no version of that time is kept: another program has overwritten it, or the limits have removed it. --list shows the later \
-             ones, and --to with a time from there restores one",
+            "{}: no saved version from that time: another program overwrote it, or it exceeded the retention limits. \
+             Use --list to show later versions, and --to TIME to restore one",
             some_of(&unknown)
         ))?;
     }
@@ -200,7 +201,7 @@ fn restore(
     let room = UndoChange::preview(Some(store).filter(|_| !is_sensitive));
     for version in chosen {
         let refusal = version.path.symlink_metadata().ok().and_then(|present| room.refusal(present.len()));
-        let loss = refusal.map(|why| format!("; the present one cannot be kept: {why}")).unwrap_or_default();
+        let loss = refusal.map(|why| format!("; the current version cannot be saved: {why}")).unwrap_or_default();
         print_line(format!(
             "{}: the version replaced at {}{loss}",
             version.path.display(),
@@ -264,7 +265,7 @@ fn wait_for_repairs(host: &OperatedHost, resources: &[&IndexedResource]) -> Resu
         }
         Err(Failure::new(
             Exit::TryAgain,
-            "the path is paused now, but an earlier repair still runs: repeat the command",
+            "the path is now paused, but an earlier repair is still running: run the command again",
         ))
     })
 }

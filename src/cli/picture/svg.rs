@@ -20,8 +20,8 @@ const PADDING: f64 = 10.0;
 /// The graph is too large for an SVG drawing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "the graph has {vertices} vertices and {edges} edges, too many for a readable drawing: \
-     use the dot format and Graphviz instead"
+    "the graph has {vertices} resources and {edges} edges, too many for a readable drawing: use the dot format and \
+     Graphviz instead"
 )]
 pub struct DrawingTooLarge {
     /// Number of vertices.

@@ -95,7 +95,7 @@ fn graphviz() {
         	rankdir=LR;
         	node [shape=box, style="rounded,filled", fillcolor=white, fontname="sans-serif"];
         	edge [fontname="sans-serif", fontsize=10];
-        	v0 [label="file[/srv/]", fillcolor="#d5f0d5", tooltip="clean"];
+        	v0 [label="file[/srv/]", fillcolor="#d5f0d5", tooltip="ok"];
         	v1 [label="file[config]", fillcolor="#8fd694", tooltip="changed"];
         	v2 [label="exec[reload]", fillcolor="#f28b82", tooltip="failed"];
         	v1 -> v2 [label="notify", style=bold];
@@ -168,7 +168,7 @@ fn svg_pictures() {
         <text x="310.5" y="29.5" text-anchor="middle" font-size="10" fill="#555">notify</text>
         <path d="M116.5 39.0 C172.0 39.0 172.0 60.0 227.5 60.0 C283.0 60.0 283.0 39.0 338.5 39.0" fill="none" stroke="#555" marker-end="url(#tip)"/>
         <path d="M116.5 39.0 C144.5 39.0 144.5 28.0 172.5 28.0" fill="none" stroke="#555" stroke-dasharray="5 4" marker-end="url(#tip)"/>
-        <g><title>clean</title><rect x="14.0" y="25.0" width="102.5" height="28" rx="5" fill="#d5f0d5" stroke="#333"/><text x="24.0" y="43.0" textLength="82.5" lengthAdjust="spacingAndGlyphs">file[/srv/]</text></g>
+        <g><title>ok</title><rect x="14.0" y="25.0" width="102.5" height="28" rx="5" fill="#d5f0d5" stroke="#333"/><text x="24.0" y="43.0" textLength="82.5" lengthAdjust="spacingAndGlyphs">file[/srv/]</text></g>
         <g><title>changed</title><rect x="172.5" y="14.0" width="110.0" height="28" rx="5" fill="#8fd694" stroke="#333"/><text x="182.5" y="32.0" textLength="90.0" lengthAdjust="spacingAndGlyphs">file[config]</text></g>
         <g><title>failed</title><rect x="338.5" y="25.0" width="110.0" height="28" rx="5" fill="#f28b82" stroke="#333"/><text x="348.5" y="43.0" textLength="90.0" lengthAdjust="spacingAndGlyphs">exec[reload]</text></g>
         </svg>

@@ -18,9 +18,9 @@ pub(crate) enum Withdrawal {
 impl Withdrawal {
     pub(crate) const fn reason(self) -> &'static str {
         match self {
-            Self::Failure => "a resource before it fails",
-            Self::UnmetCondition => "the condition of a `wait` before it does not hold",
-            Self::Reboot => "this host reboots",
+            Self::Failure => "a dependency is failing",
+            Self::UnmetCondition => "a `wait` dependency is not met",
+            Self::Reboot => "this host is rebooting",
         }
     }
 }

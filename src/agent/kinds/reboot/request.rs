@@ -57,7 +57,7 @@ impl fmt::Display for RebootRequest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.marker {
             Some(path) => write!(f, "{} exists", path.display()),
-            None => f.write_str("a resource has notified it"),
+            None => f.write_str("notified by a resource"),
         }
     }
 }

@@ -104,9 +104,9 @@ impl GuardAnswers {
             let objection = match tokio::time::timeout(GUARD_TIMEOUT, ask_guard(&graph, number)).await {
                 Ok(PlannedResult::Ok) => None,
                 Ok(PlannedResult::Unknown { .. } | PlannedResult::Deferred(_)) => continue,
-                Ok(PlannedResult::WouldChange { .. }) => Some("says that the command has to run".to_owned()),
-                Ok(PlannedResult::WouldFail { fault }) => Some(format!("cannot be asked ({fault})")),
-                Err(_) => Some(format!("gives no answer in {} s", GUARD_TIMEOUT.as_secs())),
+                Ok(PlannedResult::WouldChange { .. }) => Some("says that the command needs to run".to_owned()),
+                Ok(PlannedResult::WouldFail { fault }) => Some(format!("cannot be run ({fault})")),
+                Err(_) => Some(format!("times out after {} s", GUARD_TIMEOUT.as_secs())),
             };
             let mut answers = self.answers.lock();
             let was_content = details.changes == 0
@@ -130,8 +130,8 @@ impl GuardAnswers {
             let Some(Answer { was_content, objection: Some(objection), .. }) = answer else { continue };
             let (list, when) = if *was_content { (&mut found.warnings, "now") } else { (&mut found.notes, "still") };
             list.push(format!(
-                "{}: its guard {when} {objection}, and nothing starts it. Give it `meta.poll`, or correct the \
-                 guard, `creates` or the host, and run `mgmt recheck`",
+                "{}: its guard {when} {objection}, but the command is not rerun automatically. Set `meta.poll`, or \
+                 fix the guard, `creates` or the host and run `mgmt recheck`",
                 details.id
             ));
         }

@@ -181,7 +181,7 @@ impl AgentControlHandler {
             "/healthz" => {
                 HttpAnswer::plain(StatusCode::OK, if self.engine.convergence().1 { "ok: idle" } else { "ok: working" })
             }
-            _ => HttpAnswer::plain(StatusCode::NOT_FOUND, "there are /metrics and /healthz"),
+            _ => HttpAnswer::plain(StatusCode::NOT_FOUND, "not found: use /metrics or /healthz"),
         }
     }
 }

@@ -41,7 +41,10 @@ impl AgentControlHandler {
         let unfinished =
             all.iter().filter(|it| (vertices.contains(&it.id) || notified.contains(&&it.id)) && !it.state.is_right());
         let describe = |it| {
-            ResourceFacts::of_vertex(it).map_or_else(|| format!("{}: {}", it.id, it.state.word()), |it| it.to_string())
+            ResourceFacts::of_vertex(it).map_or_else(
+                || format!("{}: {}", it.id, mgmt_base::wording::state_label(it.state.word())),
+                |it| it.to_string(),
+            )
         };
         let problems = unfinished.map(describe).collect();
         read_ledger().await?;

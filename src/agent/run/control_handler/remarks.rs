@@ -35,7 +35,7 @@ impl AgentControlHandler {
         let mut lines: Vec<_> =
             warnings.by_ref().take(GRAPH_WARNINGS_MAX).map(|problem| problems.headline(problem)).collect();
         if let more @ 1.. = warnings.count() {
-            lines.push(format!("the graph has {}; `mgmt validate` shows all", counted(more as u64, "further warning")));
+            lines.push(format!("the graph has {}; `mgmt validate` shows all", counted(more as u64, "more warning")));
         }
         *self.graph_warnings.lock() = lines;
     }
@@ -45,7 +45,10 @@ impl AgentControlHandler {
         let mut notes = self.unread_files.lock().find(&[]).to_vec();
         if let more @ 1.. = notes.len().saturating_sub(UNREAD_FILES_MAX) {
             notes.truncate(UNREAD_FILES_MAX);
-            notes.push(format!("nothing reads {}; `mgmt validate` shows all", counted(more as u64, "further file")));
+            notes.push(format!(
+                "the graph does not use {}; `mgmt validate` shows all",
+                counted(more as u64, "more file")
+            ));
         }
         notes
     }
@@ -61,7 +64,7 @@ impl AgentControlHandler {
         if let more @ 1.. = polled.count() {
             names.push(format!("and {more} more"));
         }
-        (!names.is_empty()).then(|| format!("only polled, because no event tells of a change: {}", names.join(", ")))
+        (!names.is_empty()).then(|| format!("polled, because changes cannot be watched: {}", names.join(", ")))
     }
 
     /// The warnings and the notes.
@@ -75,7 +78,7 @@ impl AgentControlHandler {
         let etcd = self.etcd_listener.lock().clone();
         warnings.extend(etcd.as_ref().and_then(|listener| listener.warning(&self.host)));
         if self.host.noop {
-            warnings.push("`noop` is on: drift is found, but not repaired".to_owned());
+            warnings.push("`noop` is on: drift is reported, but not repaired".to_owned());
         }
         if let lost @ 1.. = self.records.history.missed() {
             let lines = counted(lost, "line");

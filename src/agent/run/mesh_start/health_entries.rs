@@ -99,7 +99,10 @@ async fn renew_or_withdraw(node: &Node, id: &Id, map: &str, withdrawal: Option<W
         return;
     };
     match node.client.revoke(lease, ROUND).await {
-        Ok(_) => tracing::warn!("{id}: withdrawn, because {}; it returns by itself", withdrawal.reason()),
+        Ok(_) => tracing::warn!(
+            "{id}: withdrawn, because {}; the entry returns automatically on recovery",
+            withdrawal.reason()
+        ),
         Err(error) => tracing::debug!("{id}: cannot withdraw its entry, which will expire: {error}"),
     }
 }

@@ -63,7 +63,7 @@ fn own_turn(node: &Node) -> Option<RebootTurn> {
 }
 
 fn store_fault(error: StoreCallError) -> Fault {
-    Fault::new(format!("cannot take or end its turn: {error}"))
+    Fault::new(format!("cannot acquire or release this host's turn to reboot: {error}"))
 }
 
 fn record_fault(error: impl std::fmt::Display) -> Fault {
@@ -189,21 +189,21 @@ impl RebootTask {
             return Some(wait.to_string());
         }
         let is_locked = |lock: File| matches!(lock.try_lock_shared(), Err(TryLockError::WouldBlock));
-        File::open(&self.apply_lock).is_ok_and(is_locked).then(|| "the end of `mgmt apply`".to_owned())
+        File::open(&self.apply_lock).is_ok_and(is_locked).then(|| "`mgmt apply` to finish".to_owned())
     }
 
     fn unready_graph(&self, request: Option<&RebootRequest>) -> Option<String> {
         let (control, health) = (&self.control, self.control.health());
         let verdict = verdict(&health, Consumer::Reboot);
         if control.deploys.state().trial.is_some() {
-            return Some("the end of the trial of a deploy".to_owned());
+            return Some("deploy verification to finish".to_owned());
         } else if control.engine.graph_size().1 == 0
             || !verdict.conditions.is_empty()
             || control.is_compiling.load(Ordering::Relaxed)
         {
             return Some("a graph and settings without errors".to_owned());
         } else if control.pauses.state().awaits_restart {
-            return Some("the restart of the agent".to_owned());
+            return Some("the agent to restart".to_owned());
         }
         let graph = control.engine.graph();
         let sources = graph.vertices().iter().filter(|it| it.resource.traits().only_supplies_packages);
@@ -231,7 +231,7 @@ impl RebootTask {
             (Some(turn), _) => TurnState::Own { boot: turn.boot },
             (None, Ok(place)) => TurnState::Free(place),
             (None, Err(holders)) => TurnState::Unavailable(format!(
-                "its turn, after {}. If a host stays away: `mgmt locks --break {} --holder HOST --force`",
+                "its turn, after {}. If a host stays down, run `mgmt locks --break {} --holder HOST --force`",
                 some_of(&holders),
                 semaphore.name()
             )),
@@ -261,7 +261,7 @@ impl RebootTask {
         let record = LastReboot::Begun { boot: boot_id().to_owned() };
         if self.last_reboot()?.as_ref() != Some(&record) {
             self.save(&record)?;
-            self.announce(&format!("the host reboots: {reason}"));
+            self.announce(&format!("rebooting the host: {reason}"));
         }
         let host = &self.control.host;
         if let Some(node) = self.mesh.node() {

@@ -35,7 +35,7 @@ impl Agent {
     pub(in crate::run) async fn start_service(&mut self) -> Result<(), Failure> {
         let directory = self.settings.host_directory.join("running");
         if let Err(error) = take_over_commands(directory.clone()).await {
-            tracing::warn!("cannot end the commands that {} names: {error}", directory.display());
+            tracing::warn!("cannot stop the commands recorded in {}: {error}", directory.display());
         }
         let files = self
             .settings
@@ -89,7 +89,7 @@ impl Agent {
             files,
         };
         let failure = tokio::task::block_in_place(|| record.save(&self.settings.host_directory)).err();
-        let consequence = "without a file, `mgmt plan` may mean another graph";
+        let consequence = "`mgmt plan` without a file argument may use a different graph than the agent";
         self.control.set_warning("record", failure.map(|failure| format!("{}; {consequence}", failure.message)));
     }
 
@@ -101,7 +101,7 @@ impl Agent {
             Err(fault) => (
                 None,
                 Some(format!(
-                    "staying with {}, because the installed program is not usable: {fault}",
+                    "staying on mgmt {}, because the installed binary is not usable: {fault}",
                     env!("CARGO_PKG_VERSION")
                 )),
             ),
@@ -161,7 +161,7 @@ impl Agent {
         if let Some(problem) = loaded.problems.first()
             && !loaded.files.iter().chain([&source.drop_in_directory()]).any(is_closed)
         {
-            tracing::warn!("programs of `yield_to` may be missing: {}", Escaped(problem));
+            tracing::warn!("the `yield_to` list may be incomplete: {}", Escaped(problem));
         }
         self.host.safety.programs.set_rules(loaded.settings().yield_to.rules());
     }
@@ -174,7 +174,7 @@ impl Agent {
         let result = RetentionLimits { undo: new.undo, history: new.history }.save(&self.settings.host_directory);
         self.control.set_warning(
             "limits",
-            result.err().map(|error| format!("cannot save the limits of undo and history: {error}")),
+            result.err().map(|error| format!("cannot save the undo and history limits: {error}")),
         );
     }
 
@@ -220,7 +220,7 @@ impl Agent {
     fn restart_if_quiet(&mut self) -> ControlFlow<()> {
         let restart = &mut self.operator.restart;
         let reason = match &restart.installed_version {
-            Some(version) => format!("{version} is installed, {} runs", env!("CARGO_PKG_VERSION")),
+            Some(version) => format!("mgmt {version} is installed, but {} is running", env!("CARGO_PKG_VERSION")),
             None if restart.has_other_settings || restart.is_certain => "new settings need a restart".to_owned(),
             None => {
                 restart.waiting_since = None;
@@ -233,7 +233,7 @@ impl Agent {
         let working = match self.control.mesh.locked_commands.close_unless(drain) {
             Ok(Some(working)) => working,
             Ok(None) => {
-                tracing::info!("{reason}: starting again in this process");
+                tracing::info!("{reason}: restarting the agent in place");
                 restart.is_certain = true;
                 return ControlFlow::Break(());
             }
@@ -242,13 +242,14 @@ impl Agent {
                 let remedy =
                     format!("mgmt locks --break {} --holder {}", quoted_if_needed(&lock), self.control.hostname);
                 let warning = format!(
-                    "{reason}: waits for the command under the lock '{lock}'. To stop that command: `{remedy}`"
+                    "{reason}: the restart waits for the command that holds the lock '{lock}'. To stop that command: \
+                     `{remedy}`"
                 );
                 self.control.set_warning("restart", Some(warning));
                 return ControlFlow::Continue(());
             }
         };
-        self.control.set_warning("restart", Some(format!("{reason}: waits for {working}")));
+        self.control.set_warning("restart", Some(format!("{reason}: the restart waits for {working}")));
         if restart.waiting_since.get_or_insert_with(Instant::now).elapsed() >= RESTART_PATIENCE {
             restart.is_certain = true;
             self.host.safety.announce_restart();
@@ -275,7 +276,7 @@ impl Agent {
         }
         let kinds = self.engine.counts();
         let mut status =
-            format!("{} of {} right", count_in_state(&kinds, VertexState::is_right), count_in_state(&kinds, |_| true));
+            format!("{} of {} ok", count_in_state(&kinds, VertexState::is_right), count_in_state(&kinds, |_| true));
         for state in VertexState::ALL.into_iter().filter(|state| !state.is_right()) {
             if let count @ 1.. = count_in_state(&kinds, |other| other == state) {
                 status += &format!(", {count} {}", state_label(state.word()));

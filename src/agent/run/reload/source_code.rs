@@ -58,7 +58,7 @@ impl Agent {
             front_end::NAME,
             failure.map(|why| match self.awaits_first_catalog() {
                 true => why,
-                false => format!("{why}; the last good catalog stays in force"),
+                false => format!("{why}; the last valid catalog stays active"),
             }),
         );
     }

@@ -48,7 +48,7 @@ impl FactEvents {
         for source in &self.sources {
             match listen(*source, Arc::clone(signal)) {
                 Ok(task) => _ = self.tasks.spawn(task),
-                Err(error) => tracing::warn!("cannot follow the facts of this host: {error}; send HUP after a change"),
+                Err(error) => tracing::warn!("cannot watch this host's facts: {error}; send HUP after a change"),
             }
         }
         true

@@ -58,7 +58,9 @@ pub(super) fn run(
     let (text, side_files) = write_graph(catalog, graph, &edges, Some(&written_as));
     store(&directory, &side_files)?;
     if assembled.needs_mesh {
-        tracing::warn!("exports and collectors are not converted: the graph has what was collected at the compilation");
+        tracing::warn!(
+            "exports and collectors are not converted: the graph contains the resources collected at compile time"
+        );
     }
     print::text(&text, out).map(|()| Exit::Done)
 }
@@ -98,7 +100,7 @@ fn store(directory: &Path, files: &[SideFile]) -> Result<(), Failure> {
         let path = directory.join(&file.name);
         if path.symlink_metadata().is_ok() && std::fs::read(&path).ok().as_ref() != Some(&file.bytes) {
             let message = format!(
-                "{} exists with other contents: remove it, or choose another place with --files DIR",
+                "{} exists with different contents: remove it, or choose another directory with --files DIR",
                 path.display()
             );
             return Err(Failure::new(Exit::CannotCreate, message));

@@ -40,7 +40,7 @@ pub(super) fn check_service(args: &HostDirArgs, status: Option<&AgentStatus>) ->
         findings.extend(
             result
                 .err()
-                .map(|failure| Finding::warning(check, failure.message, "correct that, and run mgmt doctor again")),
+                .map(|failure| Finding::warning(check, failure.message, "fix the problem, and run mgmt doctor again")),
         );
     }
     findings
@@ -62,15 +62,15 @@ fn check_unit(findings: &mut Vec<Finding>) -> Result<(), Failure> {
             .map_err(|error| Failure::path("read", path, &error))
     };
     findings.push(match outdated_directives(&read(&unit)?).join(", ") {
-        keys if keys.is_empty() => Finding::good("unit", format!("{} fits this program", unit.display())),
+        keys if keys.is_empty() => Finding::good("unit", format!("{} matches this mgmt version", unit.display())),
         keys => Finding::warning(
             "unit",
-            format!("{} is older than this program, or edited: it differs in {keys}", unit.display()),
-            "use the unit of the package or of mgmt setup, with your changes in a drop-in",
+            format!("{} is outdated or was edited: it differs in {keys}", unit.display()),
+            "use the unit from the package or from mgmt setup, and put your changes in a drop-in",
         ),
     });
     if !mgmt_agent::service::unit::is_enabled() {
-        findings.push(Finding::warning("unit", "the service does not start at boot", "systemctl enable mgmt"));
+        findings.push(Finding::warning("unit", "the agent does not start at boot", "systemctl enable mgmt"));
     }
     let mut files = vec![unit];
     for top in ["/etc", "/run", "/usr/lib"] {
@@ -82,8 +82,8 @@ fn check_unit(findings: &mut Vec<Finding>) -> Result<(), Failure> {
     for file in files {
         let keys = sandbox_directives(&read(&file)?).join(", ");
         if !keys.is_empty() {
-            let remedy =
-                "remove that: commands and package tools inherit it, and the host may not see the agent's changes";
+            let remedy = "remove these settings: commands and package managers inherit them, and the host may not \
+                 see the agent's changes";
             findings.push(Finding::bad(
                 "sandbox",
                 format!("{} confines the agent with {keys}", file.display()),
@@ -98,16 +98,18 @@ fn check_files(status: Option<&AgentStatus>, findings: &mut Vec<Finding>) -> Res
     let loaded = SettingsSource { file: Machine::of_process().path(SETTINGS_FILE), options: Vec::new() }.load();
     if status.is_none() {
         findings.extend(
-            loaded.problems.iter().map(|problem| {
-                Finding::bad("settings", problem, "the service changes nothing until this is corrected")
-            }),
+            loaded
+                .problems
+                .iter()
+                .map(|problem| Finding::bad("settings", problem, "the agent changes nothing until this is fixed")),
         );
     }
     let graph = status.map_or(loaded.settings().graph, |status| PathBuf::from(&status.graph.file));
     let files = if graph.is_dir() { members(&graph)? } else { Vec::new() };
     let files = std::iter::once(&graph).chain(files.iter().filter(|path| is_graph_member(path)));
-    findings
-        .extend(untrusted_file(files).map(|why| Finding::warning("graph", why, "the service refuses such a graph")));
+    findings.extend(
+        untrusted_file(files).map(|why| Finding::warning("graph", why, "the agent will refuse to load this graph")),
+    );
     Ok(())
 }
 
@@ -132,13 +134,15 @@ fn check_state(args: &HostDirArgs, findings: &mut Vec<Finding>) -> Result<(), Fa
     if history.0.exists() {
         findings.push(match verify_history(&history, None) {
             Ok(chain) => match chain.losses() {
-                None => Finding::good("history", format!("it is complete up to entry {}", chain.head.seq)),
-                Some(losses) => Finding::warning("history", losses, "the journal has these lines: mgmt logs"),
+                None => Finding::good("history", format!("complete up to entry {}", chain.head.seq)),
+                Some(losses) => {
+                    Finding::warning("history", losses, "the missing entries are in the journal: mgmt logs")
+                }
             },
             Err(failure) => Finding::warning(
                 "history",
                 failure.message,
-                "compare it with the journal; to begin a new one, move its directory away",
+                "compare the history with the journal; to start a new history, move its directory away",
             ),
         });
     }

@@ -144,7 +144,7 @@ function drawingSection(details, found) {
     : opened.map(name => html("a", { href: linkTo({ open: opened.filter(other => other !== name) }), "data-key": name }, `▾ Fold ${name}`));
   return section("graph", "Graph", html("p", { class: "folds" }, folds),
     html("div", { id: "drawing" }, svg("svg", size, arrow, svg("g", {}, withoutImplied(edges).map(edgePath)), shapes)),
-    remark("An arrow points to what runs later; a dashed one refreshes it. A click opens a module, or shows the neighbours of a resource.",
+    remark("Arrows show the order; dashed arrows also notify. Click a module to open it, or a resource to see its neighbours.",
       omitted > 0 && ` ${omitted} more boxes do not fit: search to find them.`,
-      details.more_edges > 0 && ` The host has left out ${counted(details.more_edges, "edge")}.`));
+      details.more_edges > 0 && ` ${counted(details.more_edges, "edge")} not shown.`));
 }

@@ -16,7 +16,11 @@ const byId = id => document.getElementById(id);
 const tone = word => TONES.get(word) ?? "warn";
 const rank = word => RANKS.indexOf(word);
 // The name of a state for people, from its word in JSON.
-const named = word => (word === "held back" ? "blocked" : word);
+const LABELS = new Map(Object.entries({
+  "held back": "blocked", clean: "ok", good: "healthy", "on trial": "verifying", changing: "applying",
+  "going back": "rolling back", "went back": "rolled back", "not begun": "not started",
+}));
+const named = word => LABELS.get(word) ?? word;
 const counted = (count, noun) => `${count} ${noun}${count === 1 ? "" : "s"}`;
 const compareNames = new Intl.Collator("en", { numeric: true }).compare;
 

@@ -1,8 +1,8 @@
 // The view of the fleet: totals, problems, deploys, and one row for each host.
 
 const PROBLEMS_SHOWN = 6, PROBLEMS_MAX = 200;
-const WAVES = [["first", "First host"], ["tenth", "A tenth"], ["rest", "The rest"], [null, "Not yet in a wave"]];
-const DEPLOY_STATES = { open: "is under way", held: "is halted", stopped: "has stopped", done: "is done" };
+const WAVES = [["first", "Canary"], ["tenth", "10% of hosts"], ["rest", "Remaining hosts"], [null, "Not yet in a wave"]];
+const DEPLOY_STATES = { open: "is in progress", held: "is halted", stopped: "stopped", done: "is deployed" };
 const fleetName = fleet => fleet.sites.join(", ") || `Fleet of ${fleet.via}`;
 const labelsOf = row => Object.entries(row.labels).map(([name, value]) => `${name}=${value}`).join(" ");
 // `value` sorts. The first click on a column of counts or times puts the largest first.
@@ -40,14 +40,14 @@ function problemsSection(fleet) {
   const rest = entries.splice(PROBLEMS_SHOWN);
   const namesOf = isMeant => fleet.hosts.filter(row => chosen.has(row.host) && isMeant(row)).map(row => [row.host]);
   const incomplete = namesOf(row => row.more_problems > 0), older = namesOf(row => row.is_older);
-  return section("problems", "What is wrong",
-    entries.length ? html("ul", { class: "entries" }, entries) : nothing("Every host below has answered, and no resource has failed."),
+  return section("problems", "Problems",
+    entries.length ? html("ul", { class: "entries" }, entries) : nothing("All hosts below answered, and no resources failed."),
     rest.length > 0 && html("details", {}, html("summary", {}, `${found.length - PROBLEMS_SHOWN} more`),
       html("ul", { class: "entries" }, rest),
       found.length > PROBLEMS_MAX && remark(`Search to find the last ${found.length - PROBLEMS_MAX}.`)),
-    incomplete.length > 0 && html("div", {}, html("small", {}, "Open these hosts for their further problems: "), hostNames(incomplete)),
+    incomplete.length > 0 && html("div", {}, html("small", {}, "Open these hosts to see more problems: "), hostNames(incomplete)),
     older.length > 0 && html("div", {},
-      html("small", {}, "An older release reports no times, places or warnings, and no details: "), hostNames(older)));
+      html("small", {}, "These hosts run an older mgmt, which reports no times, source lines, warnings or details: "), hostNames(older)));
 }
 
 function waveItem(deploy, wave, title) {
@@ -72,13 +72,13 @@ function waveItem(deploy, wave, title) {
 function deploySection(deploy, number) {
   const good = deploy.hosts.filter(host => host.progress === "good").length;
   const title = `Version ${deploy.number} of ${deploy.site} ${DEPLOY_STATES[deploy.state]}`;
-  const facts = [deploy.message, `passed its trial on ${good} of ${counted(deploy.hosts.length, "host")}`, deploy.signed && ["signed ", time(deploy.signed)]];
+  const facts = [deploy.message, `verified on ${good} of ${counted(deploy.hosts.length, "host")}`, deploy.signed && ["signed ", time(deploy.signed)]];
   const waves = html("ol", { class: "waves" }, WAVES.map(([wave, name]) => waveItem(deploy, wave, name)));
   // A host that is silent is among the problems already.
   const isSettled = deploy.state === "done" && deploy.hosts.every(host => ["good", "no answer"].includes(host.progress));
   return section(`deploy-${number}`, title, remark(facts.filter(Boolean).map((fact, place) => [place > 0 && " · ", fact])),
     deploy.why && notice("bad", deploy.why),
-    deploy.is_unconfirmed && notice("warn", "No majority of the masters answers, so this is the last known state."),
+    deploy.is_unconfirmed && notice("warn", "The mesh has no quorum, so this is the last known state."),
     isSettled ? html("details", {}, html("summary", {}, "Waves"), waves) : waves);
 }
 
@@ -130,7 +130,7 @@ function showFleet(fleet) {
   document.title = `${troubled ? `(${troubled}) ` : ""}${fleetName(fleet)} · mgmt`;
   show("title", fleetName(fleet));
   show("summary", `${counted(sum("resources"), "resource")}, ${sum("failed")} failed and ${sum("paused")} paused`,
-    fleet.hosts.some(row => row.state === "no answer") && " on the hosts that answer", ` · seen from ${fleet.via}`);
+    fleet.hosts.some(row => row.state === "no answer") && " on reachable hosts", ` · seen from ${fleet.via}`);
   show("view", fleet.notices.map(text => notice("bad", text)), totals("host", counts), problemsSection(fleet),
     fleet.deploys.map(deploySection), hostsSection(fleet));
 }

@@ -133,8 +133,8 @@ fn mesh_notice(status: &AgentStatus) -> Option<String> {
     let why = mesh.why.as_ref().map(|why| format!(": {why}")).unwrap_or_default();
     match mesh.stage {
         MeshStage::Member if mesh.quorum => None,
-        MeshStage::Member => Some(format!("The mesh has no quorum, as {host} sees it{why}. See `mgmt doctor`.")),
-        _ => Some(format!("{host} takes no part in the mesh now, so the other hosts are unknown{why}.")),
+        MeshStage::Member => Some(format!("{host} reports that the mesh has no quorum{why}. See `mgmt doctor`.")),
+        _ => Some(format!("{host} is not connected to the mesh, so the other hosts cannot be shown{why}.")),
     }
 }
 
@@ -247,8 +247,8 @@ fn problems_of(peer: &PeerStatus) -> Vec<ProblemGroup> {
     if !peer.answered {
         let text = match &peer.member.state {
             _ if peer.member.away => "The host is away from the mesh.",
-            MemberState::Down => "The host is down, as the mesh sees it.",
-            _ => "The host has not answered in time, so its state is unknown.",
+            MemberState::Down => "The mesh reports the host as down.",
+            _ => "The host did not answer in time, so its state is unknown.",
         };
         let since = peer.member.last_seen.clone().filter(|_| peer.member.state != MemberState::Up);
         return vec![ProblemGroup { since, ..group(HostState::Silent, String::new(), text.to_owned()) }];
@@ -259,7 +259,7 @@ fn problems_of(peer: &PeerStatus) -> Vec<ProblemGroup> {
         let kind = problem_kind(&standing);
         ProblemGroup { standing: Some(standing), since, at, ..group(kind, resource, fault.unwrap_or_default()) }
     }));
-    let warning = || group(HostState::Warning, String::new(), "The status of the host has warnings.".to_owned());
+    let warning = || group(HostState::Warning, String::new(), "The host has warnings.".to_owned());
     groups.extend((summary.warnings > 0).then(warning));
     groups.extend(summary.pauses.into_iter().map(|pause| ProblemGroup {
         since: Some(pause.since),
@@ -360,7 +360,7 @@ mod tests {
             format!("{hosts:?} {} {:?} {:?}\n", group.problem.text, group.since, group.at)
         };
         expect_test::expect![[r#"
-            ["f"] The host is down, as the mesh sees it. Some("1") None
+            ["f"] The mesh reports the host as down. Some("1") None
             ["a", "b", "db"] cannot reach db Some("2") Some("graph.yaml:3")
             ["c", "d"] no /srv/* Some("4") Some("graph.yaml:3")
             ["e"] e is full Some("6") Some("graph.yaml:3")

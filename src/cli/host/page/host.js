@@ -39,19 +39,19 @@ function detailSections(details) {
   for (const [word, count] of details.modules.flatMap(module => Object.entries(module.counts))) counts.set(word, (counts.get(word) ?? 0) + count);
   const pauses = details.pauses.map(pause => notice("calm", html("code", {}, pause.target), ` is paused by ${pause.by} until `,
     time(pause.until), pause.message && `: ${pause.message}`));
-  const restriction = "The page asks through a host that is no admin of the mesh. It gets the failures, the differences and the " +
-    "events of this run. Open the page on an admin for all resources, the graph, diffs, warnings and the history.";
+  const restriction = "This page is connected to a host without the admin role, so it shows only failures, drift and the " +
+    "events of this run. Open the page on an admin host for all resources, the graph, diffs, warnings and the history.";
   return [
     details.is_restricted ? notice("idle", restriction) : totals("resource", [...counts]),
     details.warnings.map(text => notice("warn", text)), pauses, details.notes.map(text => notice("idle", text)),
-    wrong.length > 0 && section("wrong", "What is wrong", resourceList(wrong, details)),
-    differing.length > 0 && section("differences", "Differences that it would repair", resourceList(differing, details)),
+    wrong.length > 0 && section("wrong", "Resource problems", resourceList(wrong, details)),
+    differing.length > 0 && section("differences", "Pending changes", resourceList(differing, details)),
     !details.is_restricted && details.resources.length > 0 && drawingSection(details, found),
     historySection(details),
     others.length > 0 && section("resources", others.length < found.length ? "Other resources" : "Resources", resourceList(others, details)),
     !found.length && !details.is_restricted && section("resources", "Resources", nothing("The graph has no resources.")),
     details.more_resources > 0 && notice("idle",
-      `The host has left out ${counted(details.more_resources, "resource")}, the best ones. \`mgmt status --all\` there lists all.`),
+      `${counted(details.more_resources, "resource")} not shown; problems are listed first. Run \`mgmt status --all\` on the host to list all.`),
   ];
 }
 
@@ -71,6 +71,6 @@ function showHost(name, fleet, answer) {
   show("title", html("a", { href: "#" }, fleetName(fleet)), " / ", name);
   show("summary", row && [badge(row.state), " "], facts.filter(Boolean).map((fact, place) => [place > 0 && " · ", fact]));
   show("view", fleet.notices.map(text => notice("bad", text)), answer?.error && notice("bad", answer.error),
-    problems.length > 0 && section("reported", "Problems of the host", html("ul", { class: "entries" }, problems)),
-    answer?.details ? detailSections(answer.details) : !answer && notice("idle", "Asking the host…"));
+    problems.length > 0 && section("reported", "Host problems", html("ul", { class: "entries" }, problems)),
+    answer?.details ? detailSections(answer.details) : !answer && notice("idle", "Loading…"));
 }

@@ -87,14 +87,14 @@ fn step_for_request(facts: &RebootFacts) -> RebootStep {
         && request.uptime_s <= uptime_s.saturating_add(facts.cooldown_s)
     {
         return RebootStep::RefuseLoop(format!(
-            "a reboot was requested right after the last one ({request}), and is refused as a loop. Remove the cause \
-             and {REQUEST_FILE}, or reboot by hand"
+            "reboot loop detected: not rebooting, because the request ({request}) came right after the last reboot. \
+             Remove the cause and {REQUEST_FILE}, or reboot manually"
         ));
     }
     let waits_for = |what: &str| format!("a reboot is needed ({request}), and waits for {what}");
     match (&facts.turn, facts.unready.as_ref().or(facts.vote_needed_until.as_ref())) {
-        _ if !facts.is_in_window => RebootStep::AwaitWindow(waits_for("its window")),
-        _ if facts.is_paused => RebootStep::Wait(waits_for("the end of all pauses")),
+        _ if !facts.is_in_window => RebootStep::AwaitWindow(waits_for("the maintenance window")),
+        _ if facts.is_paused => RebootStep::Wait(waits_for("all pauses to end")),
         (TurnState::Unavailable(what), _) | (_, Some(what)) => RebootStep::Wait(waits_for(what)),
         (TurnState::Free(place), None) => RebootStep::AcquireTurn(*place),
         (TurnState::NotNeeded | TurnState::Own { .. }, None) => RebootStep::Reboot(request.to_string()),

@@ -92,7 +92,7 @@ pub enum HostNameError {
     #[error("the host name is too long: {0} bytes, at most {HOST_NAME_BYTES_MAX} are allowed")]
     TooLong(usize),
     /// The name has a character that is not allowed at its position.
-    #[error("invalid character {0:?} in a host name: allowed are a-z, 0-9, '.' and '-', with a letter or digit first")]
+    #[error("invalid character {0:?} in a host name: use only a-z, 0-9, '.' and '-', with a letter or digit first")]
     InvalidCharacter(char),
 }
 
@@ -221,16 +221,16 @@ mod tests {
         }
         expect![[r#"
             "": a host name needs at least one letter or digit
-            "-a": invalid character '-' in a host name: allowed are a-z, 0-9, '.' and '-', with a letter or digit first
-            ".a": invalid character '.' in a host name: allowed are a-z, 0-9, '.' and '-', with a letter or digit first
-            "Web": invalid character 'W' in a host name: allowed are a-z, 0-9, '.' and '-', with a letter or digit first
-            "a_b": invalid character '_' in a host name: allowed are a-z, 0-9, '.' and '-', with a letter or digit first
-            "a b": invalid character ' ' in a host name: allowed are a-z, 0-9, '.' and '-', with a letter or digit first
-            "ä": invalid character 'ä' in a host name: allowed are a-z, 0-9, '.' and '-', with a letter or digit first
-            "aä": invalid character 'ä' in a host name: allowed are a-z, 0-9, '.' and '-', with a letter or digit first
-            "a\0": invalid character '\0' in a host name: allowed are a-z, 0-9, '.' and '-', with a letter or digit first
-            "a/b": invalid character '/' in a host name: allowed are a-z, 0-9, '.' and '-', with a letter or digit first
-            "..": invalid character '.' in a host name: allowed are a-z, 0-9, '.' and '-', with a letter or digit first
+            "-a": invalid character '-' in a host name: use only a-z, 0-9, '.' and '-', with a letter or digit first
+            ".a": invalid character '.' in a host name: use only a-z, 0-9, '.' and '-', with a letter or digit first
+            "Web": invalid character 'W' in a host name: use only a-z, 0-9, '.' and '-', with a letter or digit first
+            "a_b": invalid character '_' in a host name: use only a-z, 0-9, '.' and '-', with a letter or digit first
+            "a b": invalid character ' ' in a host name: use only a-z, 0-9, '.' and '-', with a letter or digit first
+            "ä": invalid character 'ä' in a host name: use only a-z, 0-9, '.' and '-', with a letter or digit first
+            "aä": invalid character 'ä' in a host name: use only a-z, 0-9, '.' and '-', with a letter or digit first
+            "a\0": invalid character '\0' in a host name: use only a-z, 0-9, '.' and '-', with a letter or digit first
+            "a/b": invalid character '/' in a host name: use only a-z, 0-9, '.' and '-', with a letter or digit first
+            "..": invalid character '.' in a host name: use only a-z, 0-9, '.' and '-', with a letter or digit first
             "aaaaaaaaa": the host name is too long: 254 bytes, at most 253 are allowed
         "#]]
         .assert_eq(&out);

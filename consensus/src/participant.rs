@@ -288,7 +288,7 @@ impl<G: Platform, M: StateMachine> Participant<G, M> {
             ParticipantRole::Member(replica)
                 if mutant::is(Mutant::LockLostOnPromotion) && replica.now_ms() < self.now_ms() =>
             {
-                Err(ProposeError::Stopped("this host has entered the group".to_owned()))
+                Err(ProposeError::Stopped("this host joined the Raft group".to_owned()))
             }
             ParticipantRole::Member(replica) => replica.request_leader(message, deadline).await,
             ParticipantRole::Attached(attachment) => Box::pin(attachment.request_leader(message, deadline)).await,
@@ -394,7 +394,7 @@ impl<G: Platform, M: StateMachine> Participant<G, M> {
             biased;
             () = self.0.stop_requested.notified() => {}
             fault = self.change_roles(&shadow) => {
-                tracing::error!(%fault, "this host no longer follows the log");
+                tracing::error!(%fault, "this host stopped replicating the log");
                 *self.0.fault.lock() = Some(fault);
                 self.0.changed.notify_waiters();
             }

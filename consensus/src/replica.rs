@@ -371,7 +371,7 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
             Ok(Ok(response)) => WireAnswer::Proposed { index: response.log_id.index, outcome: response.data.0 },
             Ok(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(forward)))) => not_leader_answer(&forward),
             Ok(Err(error)) => WireAnswer::unknown(error.to_string()),
-            Err(_) => WireAnswer::unknown("the leader has not finished the command in time"),
+            Err(_) => WireAnswer::unknown("the leader did not finish the command in time"),
         }
     }
 

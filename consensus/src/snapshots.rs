@@ -158,7 +158,7 @@ impl<G: Platform> SnapshotStore<G> {
                 Ok(snapshot) if covers(&snapshot) => return Ok(Some(snapshot)),
                 Ok(_) => damaged.push(format!("{name} is older")),
                 Err(error) => {
-                    tracing::error!(snapshot = name, %error, "cannot use a snapshot; trying the one before");
+                    tracing::error!(snapshot = name, %error, "cannot use a snapshot; trying the previous snapshot");
                     damaged.push(format!("{name}: {error}"));
                 }
             }

@@ -99,7 +99,7 @@ impl Mesh {
         let Some((task, _runtime)) = task else { return };
         match tokio::time::timeout(MESH_STOP_TIMEOUT, task).await {
             Ok(Ok(())) => {}
-            Ok(Err(error)) => tracing::error!(%error, "mesh: the membership task has failed"),
+            Ok(Err(error)) => tracing::error!(%error, "mesh: the membership task failed"),
             Err(_) => tracing::warn!("mesh: not stopped within {} s; exiting anyway", MESH_STOP_TIMEOUT.as_secs()),
         }
     }
@@ -170,7 +170,7 @@ impl Mesh {
         let mut is_logged = false;
         while let Err(failure) = self.use_token(instruction.clone(), JOIN_TIMEOUT).await {
             if !std::mem::replace(&mut is_logged, true) {
-                tracing::warn!("mesh: keeping the present membership, and not using the token: {}", failure.message);
+                tracing::warn!("mesh: ignoring the token and keeping the current membership: {}", failure.message);
             }
             if failure.exit != Exit::TryAgain {
                 return;
@@ -217,11 +217,11 @@ impl Mesh {
             NodeEnd::Failed(why) => {
                 let event = EventRecord::new(format!("host[{}]", node.host.name), EventKind::Reset, Clock::wall());
                 self.0.query_server.record_event(EventRecord { text: Some(why.clone()), ..event });
-                let why = format!("the member has failed: {why}; this host joins again under a new id");
+                let why = format!("this member failed: {why}; rejoining with a new ID");
                 self.unsupported_level_attempt().unwrap_or(MembershipAttempt::Retry(why))
             }
             NodeEnd::Removed => {
-                MembershipAttempt::Retry("this host was removed from the Raft group; it tries to join again".to_owned())
+                MembershipAttempt::Retry("this host was removed from the Raft group; trying to rejoin".to_owned())
             }
             NodeEnd::AddressGone => MembershipAttempt::Restart(format!(
                 "this machine has lost the address {}",

@@ -50,8 +50,8 @@ impl MembershipMark {
             && let Err(error) = self.write(cluster)
         {
             tracing::warn!(
-                "mesh: cannot write {}: {error}. Create that file, or this host may found another mesh if it loses its \
-                 state",
+                "mesh: cannot write {}: {error}. Create that file, or this host may bootstrap another mesh if it \
+                 loses its state",
                 self.file.display()
             );
         }
@@ -74,8 +74,8 @@ impl MembershipMark {
         let (former, own) = (self.cluster()?, stored_identity(&self.host_dir.path())?);
         (own.raft == Some(FOUNDER_ID) && own.cluster.to_string() != former).then(|| {
             format!(
-                "this host has been a member of cluster {former}, but `mgmt run` has founded another one here. {}. \
-                 To keep the new one, remove {}",
+                "this host was a member of cluster {former}, but `mgmt run` created a new mesh here. {}. To keep the \
+                 new mesh, remove {}",
                 way_back(&self.host_dir.hostname),
                 self.file.display()
             )
@@ -97,8 +97,9 @@ impl MembershipMark {
     pub fn lost_membership(&self) -> Option<String> {
         (self.is_set() && !self.has_identity()).then(|| {
             format!(
-                "this host has been a member of a mesh, but {} has no membership, so it waits. {}. If that mesh is \
-                 gone, run `mgmt cluster leave` and restart the service, or stop it and run `mgmt cluster init`",
+                "this host is waiting to rejoin its former mesh, because {} contains no membership data. {}. If that \
+                 mesh no longer exists, run `mgmt cluster leave` and restart the agent, or stop the agent and run \
+                 `mgmt cluster init`",
                 self.host_dir.path().display(),
                 way_back(&self.host_dir.hostname)
             )
@@ -109,8 +110,8 @@ impl MembershipMark {
 /// How a host without its state gets its place in the mesh again.
 pub(crate) fn way_back(host: &str) -> String {
     format!(
-        "To return, run `mgmt token create --replace {host} --role ROLE` on an admin of that mesh and its `mgmt join` \
-         line here, with --obey if it had a site. `mgmt enroll` does both"
+        "To rejoin, run `mgmt token create --replace {host} --role ROLE` on an admin of that mesh, then run the \
+         printed `mgmt join` command here (with --obey if this host obeyed a site). `mgmt enroll` does both"
     )
 }
 

@@ -304,7 +304,7 @@ impl Node {
             }
         };
         if tokio::time::timeout(FIRST_FEED_WAIT, fed).await.is_err() {
-            tracing::info!("mesh: no master with a quorum feeds this host yet");
+            tracing::info!("mesh: this host is not yet receiving updates from a master with quorum");
         }
     }
 
@@ -335,7 +335,8 @@ impl Node {
         match self.replica.feed().and_then(|feed| feed.refusal) {
             Some(FeedRefusal::Removed) => Some(self.removal_message()),
             Some(FeedRefusal::Duplicate) => Some(format!(
-                "another machine runs as {host}, and this one is a copy: give it a name of its own, and join with a token"
+                "this machine is a clone of {host}, which is already running: give the clone a unique host name, and \
+                 join with a token"
             )),
             None => self.rejection.lock().clone(),
         }
@@ -360,7 +361,7 @@ impl Node {
         match send_request(&self.replica, Recipient::Leader, &MemberRequest::Leader(request), HEALTH_INTERVAL).await {
             Ok(MemberResponse::Leader(response)) => response,
             Ok(MemberResponse::Refused { why, .. }) => LeaderResponse::No(why),
-            Ok(_) => LeaderResponse::No("the answer of the leader is of the wrong kind".to_owned()),
+            Ok(_) => LeaderResponse::No("unexpected response type from the leader".to_owned()),
             Err(error) => LeaderResponse::No(error.to_string()),
         }
     }
@@ -418,7 +419,7 @@ impl Node {
                 }
             };
             if tokio::time::timeout(LEADER_TRANSFER_TIMEOUT, has_new_leader).await.is_err() {
-                tracing::warn!("mesh: no other master leads yet; stopping anyway");
+                tracing::warn!("mesh: no other master has become the leader yet; stopping anyway");
             }
         }
         if self.setup.transient && !self.setup.is_batch_founder() {

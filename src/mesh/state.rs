@@ -140,7 +140,9 @@ impl Mesh {
     pub async fn use_token(&self, instruction: JoinInstruction, timeout: Duration) -> Result<(), Failure> {
         let (effect, labels) = instruction.confirm(self.settings(), timeout).await?;
         if !labels.is_empty() {
-            tracing::warn!("mesh: a member does not take the labels of a token, {labels:?}: use `mgmt label`");
+            tracing::warn!(
+                "mesh: ignoring the token's labels {labels:?}, because this host is already a member: use `mgmt label`"
+            );
         }
         self.apply_token(instruction, effect).await
     }

@@ -80,7 +80,7 @@ impl MembershipChange {
             ChangeKind::Grow { enter } => format!("{} become masters", names(enter)),
             ChangeKind::Shrink { leave } if leave.len() == 1 => format!("{} becomes a learner", names(leave)),
             ChangeKind::Shrink { leave } => format!("{} become learners", names(leave)),
-            ChangeKind::Transfer { to } => format!("{} is asked to lead", name(to)),
+            ChangeKind::Transfer { to } => format!("leadership is transferred to {}", name(to)),
             ChangeKind::RemoveLearners { leave } if leave.len() == 1 => {
                 format!("{} leaves the Raft group", names(leave))
             }

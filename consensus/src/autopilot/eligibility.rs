@@ -166,8 +166,10 @@ impl fmt::Display for CandidateProblem {
             Self::NotEligible => f.write_str("is not allowed to be a master"),
             Self::DiskLow => f.write_str("its disk is nearly full"),
             Self::DiskSlow => f.write_str("its disk is slow"),
-            Self::Silent(ms) => write!(f, "silent for {}", DisplayMillis(*ms)),
-            Self::NotStable(ms, wanted) => write!(f, "alive for {} of {}", DisplayMillis(*ms), DisplayMillis(*wanted)),
+            Self::Silent(ms) => write!(f, "unreachable for {}", DisplayMillis(*ms)),
+            Self::NotStable(ms, wanted) => {
+                write!(f, "up for {} of the required {}", DisplayMillis(*ms), DisplayMillis(*wanted))
+            }
             Self::Behind(Some(entries)) => write!(f, "{entries} entries behind"),
             Self::Behind(None) => f.write_str("its progress is unknown"),
             Self::JustCaughtUp => f.write_str("has only just caught up"),
@@ -180,7 +182,7 @@ impl fmt::Display for MasterProblem {
         match self {
             Self::Draining => f.write_str("is leaving"),
             Self::LostData => f.write_str("its log is lost"),
-            Self::SilentTooLong(Reverse(ms)) => write!(f, "silent for {}", DisplayMillis(*ms)),
+            Self::SilentTooLong(Reverse(ms)) => write!(f, "unreachable for {}", DisplayMillis(*ms)),
             Self::NotEligible => f.write_str("is not allowed to be a master"),
         }
     }

@@ -15,7 +15,7 @@ pub enum LeaveRefusal {
     #[error("there is no member {0}")]
     NotAMember(RaftId),
     /// The cluster would end without it.
-    #[error("{0} is the last member, and the cluster would end with it")]
+    #[error("{0} is the last member, so removing it would delete the cluster")]
     LastMember(String),
     /// No change is possible now.
     #[error("{0}: try again")]

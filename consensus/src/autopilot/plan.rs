@@ -30,7 +30,7 @@ pub enum WaitReason {
     #[error("the leader has no recent answer from a quorum")]
     NoQuorum,
     /// The leader is new and does not know the members well enough yet.
-    #[error("the leader has led for only {} of {}", DisplayMillis(*.0), DisplayMillis(*.1))]
+    #[error("the leader was elected only {} ago, and must wait {}", DisplayMillis(*.0), DisplayMillis(*.1))]
     NewLeader(u64, u64),
     /// The last change may still have effects.
     #[error("the last change was {} ago, and the delay is {}", DisplayMillis(*.0), DisplayMillis(*.1))]
@@ -268,7 +268,7 @@ impl<'a> ChangePlanner<'a> {
                 .filter(|id| self.member(**id).is_some_and(|health| health.profile.draining))
                 .collect();
             return Some(match leaving.len() {
-                0 => (target, format!("{now} masters tolerate no more failures than {target}")),
+                0 => (target, format!("{now} masters tolerate no more failures than {target} would")),
                 1 => (target, format!("{} is leaving, and no learner can replace it", self.view.names(leaving))),
                 _ => (target, format!("{} are leaving, and no learner can replace them", self.view.names(leaving))),
             });
@@ -284,7 +284,7 @@ impl<'a> ChangePlanner<'a> {
             (
                 goal,
                 format!(
-                    "silent for {}, and no learner can replace them: {names}",
+                    "unreachable for {}, and no learner can replace them: {names}",
                     DisplayMillis(self.policy.shrink_ms)
                 ),
             )
@@ -339,7 +339,7 @@ impl<'a> ChangePlanner<'a> {
         self.safe_change(
             ChangeKind::Spread { leave, enter },
             voters,
-            "masters should be in different places".to_owned(),
+            "masters should be spread across failure domains".to_owned(),
         )
     }
 
@@ -354,7 +354,7 @@ impl<'a> ChangePlanner<'a> {
         if leave.is_empty() {
             return None;
         }
-        let why = format!("silent for {}, or without their log", DisplayMillis(self.policy.learner_dead_ms));
+        let why = format!("unreachable for {}, or their log is lost", DisplayMillis(self.policy.learner_dead_ms));
         self.safe_change(ChangeKind::RemoveLearners { leave }, self.voters.clone(), why)
     }
 }
@@ -365,7 +365,7 @@ impl MasterProblem {
         match self {
             Self::Draining => "is leaving".to_owned(),
             Self::LostData => "has lost its log".to_owned(),
-            Self::SilentTooLong(silent) => format!("has been silent for {}", DisplayMillis(silent.0)),
+            Self::SilentTooLong(silent) => format!("has been unreachable for {}", DisplayMillis(silent.0)),
             Self::NotEligible => "is not allowed to be a master".to_owned(),
         }
     }

@@ -21,13 +21,13 @@ const LIVE_MASTERS_MIN: usize = 2;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum UnsafeChange {
     /// Another change has not finished.
-    #[error("another change is under way")]
+    #[error("another change is in progress")]
     InFlight,
     /// A group needs at least one master.
     #[error("no master would be left")]
     NoMasters,
     /// Each set of voters needs a quorum, before and after the change.
-    #[error("of {} masters only {live} are alive and caught up, and {needed} are needed", .set.len())]
+    #[error("of {} masters, only {live} are alive and caught up, and {needed} are needed", .set.len())]
     NoQuorum {
         /// The set without a quorum.
         set: BTreeSet<RaftId>,

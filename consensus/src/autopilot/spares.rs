@@ -49,7 +49,7 @@ pub fn release_learner(
     let reason = |health: &MemberHealth| match () {
         () if health.profile.eligible == Some(false) => Some((0, "it cannot become a master")),
         () if health.silent_ms >= policy.failed_ms && waiting().next().is_some() => {
-            Some((1, "it is silent, and another host can be a spare"))
+            Some((1, "it is unreachable, and another host can be a spare"))
         }
         // Masters that are about to become learners do not push the spares out.
         () if view.members.len() > size_max && view.voters().len() <= view.target_masters => {

@@ -212,7 +212,7 @@ impl<G: Platform, M: StateMachine> Attachment<G, M> {
         let request = WireRequest::Attached { host: self.identity.host.clone(), request };
         match self.network.request((NO_RAFT_ID, to), lane, &request, deadline).await {
             Ok(answer) if self.handler.may_feed(to) => answer,
-            Ok(_) => WireAnswer::unknown(format!("the certificate of {to} does not allow it to feed")),
+            Ok(_) => WireAnswer::unknown(format!("the certificate of {to} does not allow it to be a feeder")),
             Err(error) => error.into_answer(),
         }
     }
@@ -318,7 +318,7 @@ impl<G: Platform, M: StateMachine> Attachment<G, M> {
 
     /// Starts the search for another feeder, and gives it time.
     async fn give_up(&self, feeder: PeerId, why: &str) {
-        tracing::warn!(%feeder, "cannot follow this feeder: {why}");
+        tracing::warn!(%feeder, "cannot replicate from this feeder: {why}");
         self.update(|state| state.quality = FeederQuality::Silent);
         Runtime::<G>::sleep(2 * RETRY_DELAY).await;
     }
@@ -563,7 +563,7 @@ impl<G: Platform, M: StateMachine> Attachment<G, M> {
         let is_agreed = |news| all().filter(|quality| *quality == news).count() > usize::from(has_current);
         if is_agreed(FeederQuality::WentBack) {
             return Err(format!(
-                "the mesh went back in time: its masters no longer have revision {}",
+                "the mesh reverted to an earlier state: its masters no longer have revision {}",
                 self.state().index()
             ));
         }
@@ -668,7 +668,7 @@ impl<G: Platform, M: StateMachine> Attachment<G, M> {
         tokio::select! {
             biased;
             answer = self.send(to, Lane::Client, request, deadline) => answer,
-            () = replaced => WireAnswer::unknown("the way to the leader has changed"),
+            () = replaced => WireAnswer::unknown("the route to the leader changed"),
         }
     }
 
@@ -739,7 +739,7 @@ impl<G: Platform, M: StateMachine> Attachment<G, M> {
             let PeerIdentity { peer, incarnation, host, .. } = self.identity.clone();
             let own = RaftMember { peer, incarnation, host };
             let answer = Runtime::<G>::timeout(deadline, self.answer(&own, &message)).await;
-            return answer.map_err(|_| ProposeError::Unknown("this host has not answered in time".to_owned()));
+            return answer.map_err(|_| ProposeError::Unknown("this host did not answer in time".to_owned()));
         }
         let peer = self.state().peer_of(to).ok_or_else(|| ProposeError::Refused(format!("{to} is not a member")))?;
         match self.send(peer, Lane::Client, FeedRequest::AskMember(message), deadline).await {

@@ -156,9 +156,9 @@ fn an_authority_rejects_other_clusters_and_invalid_host_names() {
     expect![[r#"
         the CA of cluster 000000000000000000000000000000c1 cannot sign certificates for cluster 00000000000000000000000000000002
         a host name needs at least one letter or digit
-        invalid character '/' in a host name: allowed are a-z, 0-9, '.' and '-', with a letter or digit first
-        invalid character 'W' in a host name: allowed are a-z, 0-9, '.' and '-', with a letter or digit first
-        invalid character '/' in a host name: allowed are a-z, 0-9, '.' and '-', with a letter or digit first
+        invalid character '/' in a host name: use only a-z, 0-9, '.' and '-', with a letter or digit first
+        invalid character 'W' in a host name: use only a-z, 0-9, '.' and '-', with a letter or digit first
+        invalid character '/' in a host name: use only a-z, 0-9, '.' and '-', with a letter or digit first
         cannot issue a certificate: the clock is at 18446744073709551615 s since 1970. Correct the clock of this host"#]]
     .assert_eq(&messages.join("\n"));
 }
@@ -348,6 +348,6 @@ fn messages_for_invalid_tokens() {
         the token has 100 characters instead of 156. Copy all of it and nothing else
         the token has 157 characters instead of 156. Copy all of it and nothing else
         the token is damaged: its checksum does not match. Copy it again from the host that created it
-        invalid character 'A' at position 7 of the token: it has only a-z, 2-7 and '_'. Copy it again"#]]
+        invalid character 'A' at position 7 of the token: tokens contain only a-z, 2-7 and '_'. Copy it again"#]]
     .assert_eq(&messages.join("\n"));
 }

@@ -67,7 +67,10 @@ pub enum JoinTokenError {
     #[error("the token has {0} characters instead of {LENGTH}. Copy all of it and nothing else")]
     WrongLength(usize),
     /// A character that tokens never contain.
-    #[error("invalid character {found:?} at position {at} of the token: it has only a-z, 2-7 and '_'. Copy it again")]
+    #[error(
+        "invalid character {found:?} at position {at} of the token: tokens contain only a-z, 2-7 and '_'. Copy it \
+         again"
+    )]
     InvalidCharacter {
         /// Its position, counted from 1.
         at: usize,

@@ -56,7 +56,7 @@ pub(super) async fn serve_member(shared: Arc<QuicTransportInner>, connection: qu
         Ok(Ok(first)) => first,
         Ok(Err(ConnectionEnd(None))) => return,
         Ok(Err(ConnectionEnd(Some(why)))) => return shared.close_for_violation(&connection, &why),
-        Err(_elapsed) => return CloseReason::Idle.close(&connection, "no message came"),
+        Err(_elapsed) => return CloseReason::Idle.close(&connection, "no message received"),
     };
     if shared.is_closed() || !shared.inbound.insert(&inbound) {
         return CloseReason::Busy.close(&connection, "too many connections");

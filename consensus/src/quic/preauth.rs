@@ -129,7 +129,7 @@ impl PreauthServer {
         let (from, exporter) = (connection.remote_address(), tls_exporter(connection));
         let request = PreauthRequest { protocol, from, exporter, message: message.into(), respond: answer };
         self.preauth_requests.send(request).await.map_err(|_closed| "this host accepts no requests")?;
-        let answer = answered.await.map_err(|_dropped| "it has no response")?;
+        let answer = answered.await.map_err(|_dropped| "no response was produced")?;
         if sender.write_all(&answer).await.is_err() || sender.finish().is_err() {
             tracing::debug!(%from, "a pre-auth client has not waited for its answer");
             return Ok(());

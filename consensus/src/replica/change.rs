@@ -39,7 +39,7 @@ pub enum MembershipError {
     #[error("this replica is not the leader")]
     NotLeader,
     /// Another change has not finished.
-    #[error("another membership change is under way")]
+    #[error("another membership change is in progress")]
     Busy,
     /// The change was decided on an outdated membership.
     #[error("the membership has changed meanwhile: {0}")]
@@ -199,7 +199,7 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
     /// stays until it is replaced.
     fn make_room(&self, member: &RaftMember) -> Result<BTreeSet<RaftId>, String> {
         if !self.0.shares.allow_join(member.peer, self.now_ms()) {
-            return Err("this host has asked to join too often".to_owned());
+            return Err("this host sent too many join requests".to_owned());
         }
         let members = self.members();
         let own: BTreeSet<RaftId> = members
@@ -260,7 +260,9 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
         let standing = self.status();
         let behind = standing.membership.log_id().as_ref().is_some_and(|id| id.index > raft_id);
         if !mutant::is(Mutant::IdReused) && (behind || standing.last.is_none_or(|last| last < raft_id)) {
-            return WireAnswer::refused(format!("the reservation of id {raft_id} is void; reserve another one"));
+            return WireAnswer::refused(format!(
+                "the reservation of id {raft_id} is no longer valid; reserve another one"
+            ));
         }
         if self.belongs_outside(member) {
             return WireAnswer::refused("the group has filled up meanwhile");

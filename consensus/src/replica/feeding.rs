@@ -53,7 +53,7 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
     async fn refusal_for(&self, host: &RaftMember) -> Option<WireAnswer> {
         let own = self.0.request_handler.registration(self.0.identity.peer);
         if self.has_stopped() || own.is_none_or(|own| !own.may_lead) {
-            return Some(WireAnswer::unavailable("this host feeds no others"));
+            return Some(WireAnswer::unavailable("this host is not a feeder"));
         }
         if !self.is_registered(host) && !mutant::is(Mutant::BehindMeansRemoved) {
             // The host may have been admitted by an entry that is not applied here yet.
@@ -489,7 +489,7 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
 
     pub(super) async fn answer_relayed(&self, feeder: RaftMember, host: RaftMember, call: LeaderCall) -> WireAnswer {
         if !self.is_registered(&feeder) || !self.is_registered(&host) || self.voter_peers().contains(&host.peer) {
-            return WireAnswer::unavailable("this feeder cannot speak for that host");
+            return WireAnswer::unavailable("this feeder cannot act on behalf of that host");
         }
         self.answer_call(if mutant::is(Mutant::RelayAsFeeder) { &feeder } else { &host }, call).await
     }

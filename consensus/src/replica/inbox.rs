@@ -86,7 +86,7 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
         };
         if !may_lead && is_leader_request(&request) {
             self.log_unauthorized_leader(sender, envelope.from);
-            return Some(encode(&WireAnswer::unavailable("you may not lead")));
+            return Some(encode(&WireAnswer::unavailable("the sender is not allowed to be the leader")));
         }
         if let Err(why) = self.check_vote(envelope.from, &request) {
             self.0.shared.log_rejected_vote(sender, &why);
@@ -95,7 +95,7 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
         let acts_as_leader =
             matches!(request, WireRequest::Append(_) | WireRequest::SnapshotOffer { .. } | WireRequest::Transfer(_));
         if acts_as_leader && !self.accepts_leader(envelope.from, sender).await {
-            return Some(encode(&WireAnswer::unavailable("no known voter names this leader")));
+            return Some(encode(&WireAnswer::unavailable("no known voter recognizes this leader")));
         }
         let answer = match request {
             // These wait for long, and have limits of their own.

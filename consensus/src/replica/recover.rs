@@ -55,10 +55,10 @@ pub enum SalvageError {
     #[error(transparent)]
     Load(#[from] LoadError),
     /// There is no identity of a member.
-    #[error("there is no member of a mesh here: {0}")]
+    #[error("no mesh membership found: {0}")]
     NoIdentity(String),
     /// The identity is damaged.
-    #[error("there is no member of a mesh here: {0}")]
+    #[error("no mesh membership found: {0}")]
     DamagedIdentity(String),
     /// The log cannot be opened.
     #[error(transparent)]

@@ -84,7 +84,7 @@ pub enum VoteRejected {
     #[error("the answer has a vote for this replica itself")]
     ReceiversVote,
     /// The term is forged, or the group has been running for very long without this replica.
-    #[error("member {from} is in term {term}, far ahead of the own term {own}")]
+    #[error("member {from} is in term {term}, far ahead of this host's term {own}")]
     TermTooHigh {
         /// The sender.
         from: RaftId,

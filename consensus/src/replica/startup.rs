@@ -107,10 +107,10 @@ pub enum StartupError {
     #[error("this directory belongs to cluster {0}")]
     OtherCluster(ClusterId),
     /// This host is to be attached instead.
-    #[error("this host has no place in the Raft group")]
+    #[error("this host is not in the Raft group")]
     OutsideGroup,
     /// No member has admitted this host in time.
-    #[error("no member has admitted {host} within {timeout:?}; the last answer was: {last}")]
+    #[error("no member admitted {host} within {timeout:?}; the last answer was: {last}")]
     NotAdmitted {
         /// The host name.
         host: String,

@@ -29,10 +29,10 @@ pub enum WireError {
         is: usize,
     },
     /// It does not start with the magic bytes.
-    #[error("not a message of this program")]
+    #[error("not an mgmt message")]
     Magic,
     /// Its version is unknown to this program.
-    #[error("wire version {0} is unknown to this program")]
+    #[error("this mgmt does not support wire version {0}")]
     Version(u8),
     /// It is another kind of frame, for example an answer instead of a request.
     #[error("unexpected kind of frame: {0}")]

@@ -98,7 +98,7 @@ pub enum BackupError {
         why: String,
     },
     /// The file was written by a newer program.
-    #[error("{path} has version {version} of a newer mgmt: upgrade mgmt on this host")]
+    #[error("{path} uses format version {version}, written by a newer mgmt: upgrade mgmt on this host")]
     Newer {
         /// Its path.
         path: PathBuf,
@@ -270,7 +270,7 @@ fn read_backup(path: &Path) -> Result<(BackupHeader, Keyspace), BackupError> {
     let damaged = |why: String| BackupError::Damaged { path: path.to_owned(), why };
     let read_error = |source: io::Error| match source.kind() {
         io::ErrorKind::InvalidData => damaged(source.to_string()),
-        io::ErrorKind::UnexpectedEof => damaged("it ends too early".to_owned()),
+        io::ErrorKind::UnexpectedEof => damaged("it is truncated".to_owned()),
         _ => BackupError::File { path: path.to_owned(), source },
     };
     let mut chunks = ChunkReader {
@@ -365,8 +365,8 @@ pub fn backup_failure(error: &BackupError) -> Failure {
         BackupError::State(_) | BackupError::Decode(_) => Exit::Disk,
     };
     let hint = match exit {
-        Exit::Unavailable => "; found a mesh first with `mgmt cluster init`",
-        Exit::CannotCreate => ", or put keys back into this one with `mgmt kv restore`",
+        Exit::Unavailable => "; create a mesh first with `mgmt cluster init`",
+        Exit::CannotCreate => ", or restore keys into this mesh with `mgmt kv restore`",
         _ => "",
     };
     Failure::new(exit, format!("{error}{hint}"))

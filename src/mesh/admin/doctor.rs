@@ -135,12 +135,12 @@ pub fn diagnose(address: SocketAddr, result: &ConnectionResult, trusted: &Truste
     match result {
         ConnectionResult::NoHandshake(ProbeResult::NoAnswer) => vec![Finding::bad(
             "network",
-            format!("no answer from {address}: UDP is blocked on the way, or the host is down"),
+            format!("no answer from {address}: UDP is blocked, or the host is down"),
             format!("allow UDP port {port} in both directions, and check that mgmt runs there: mgmt status"),
         )],
         ConnectionResult::NoHandshake(ProbeResult::Closed) => vec![Finding::bad(
             "network",
-            format!("{} answers, but no program listens on UDP port {port} there", address.ip()),
+            format!("{} is reachable, but nothing is listening on UDP port {port}", address.ip()),
             "start mgmt there, or use the port that mgmt status shows there".to_owned(),
         )],
         ConnectionResult::NoHandshake(ProbeResult::Answered) => vec![
@@ -153,7 +153,7 @@ pub fn diagnose(address: SocketAddr, result: &ConnectionResult, trusted: &Truste
         ],
         ConnectionResult::UnexpectedAnswer(why) => vec![Finding::bad(
             "mesh",
-            format!("{address} answers, but not like a member of a mesh: {why}"),
+            format!("{address} answers, but not like a mesh member: {why}"),
             "check mgmt status there".to_owned(),
         )],
         ConnectionResult::CannotSend(why) => vec![Finding::bad(
@@ -164,7 +164,7 @@ pub fn diagnose(address: SocketAddr, result: &ConnectionResult, trusted: &Truste
         ConnectionResult::Answered { who: member, chain, expires_s, latency_ms, now_ms } => {
             let mut findings = vec![Finding::good(
                 "network",
-                format!("{address} answers after {} ms: {} with mgmt {}", 2 * latency_ms, member.host, member.version),
+                format!("{address} answered in {} ms: {} with mgmt {}", 2 * latency_ms, member.host, member.version),
             )];
             findings.push(ca_finding(member, chain, trusted));
             findings.push(clock_finding(member.unix_ms.saturating_sub(*latency_ms), *now_ms, &member.host));
@@ -176,7 +176,7 @@ pub fn diagnose(address: SocketAddr, result: &ConnectionResult, trusted: &Truste
                         member.host,
                         (now_ms / 1000 - expires_s) / 86_400
                     ),
-                    "run mgmt doctor there; if only the clock of this host is wrong, set it".to_owned(),
+                    "run mgmt doctor on that host; if this host's clock is wrong, correct the clock".to_owned(),
                 ));
             }
             findings
@@ -188,25 +188,24 @@ fn ca_finding(member: &MemberInfo, chain: &[[u8; 32]], trusted: &TrustedCluster)
     let (other_cluster, source) = (ClusterId::from(member.cluster), trusted.source);
     let is_trusted = chain.iter().any(|hash| trusted.ca_hashes.contains(hash));
     match trusted.cluster {
-        None => {
-            Finding::good("authority", format!("{} is in cluster {other_cluster}; this host is in none", member.host))
-        }
+        None => Finding::good(
+            "authority",
+            format!("{} is in cluster {other_cluster}; this host is not in a mesh", member.host),
+        ),
         Some(trusted_cluster) if trusted_cluster != other_cluster => Finding::bad(
             "authority",
             format!(
-                "{} is in cluster {other_cluster}, but {source} is of {trusted_cluster}: clusters cannot merge",
+                "{} is in cluster {other_cluster}, but {source} belongs to cluster {trusted_cluster}: clusters cannot \
+                 merge",
                 member.host
             ),
-            format!(
-                "let one host leave its mesh and join the other: mgmt join --help; or use another host than {}",
-                member.host
-            ),
+            format!("move one host to the other mesh (see mgmt join --help), or use a host other than {}", member.host),
         ),
         Some(_) if is_trusted => Finding::good("authority", format!("{} and {source} trust the same CA", member.host)),
         Some(_) => Finding::bad(
             "authority",
             format!("{} claims to be in the same cluster, but {source} does not trust its CA", member.host),
-            "create a new token there and join again; if the CA was not replaced, the host may be an impostor"
+            "create a new token there and join again; if the CA was not rotated, the host may be an impostor"
                 .to_owned(),
         ),
     }
@@ -220,7 +219,11 @@ fn clock_finding(other_ms: u64, own_ms: u64, host: &str) -> Finding {
     }
     let direction = if other_ms > own_ms { "ahead of" } else { "behind" };
     let found = format!("the clock of {host} is {} {direction} this host's", rough_duration(difference_ms));
-    Finding::bad("clock", found, "use NTP on both hosts: timedatectl set-ntp true; tokens and certificates need it")
+    Finding::bad(
+        "clock",
+        found,
+        "use NTP on both hosts: timedatectl set-ntp true; tokens and certificates need accurate clocks",
+    )
 }
 
 /// Tries to connect to another host. Sends no token, and changes nothing there.
@@ -258,7 +261,7 @@ async fn request_member_info(endpoint: &Endpoint, address: SocketAddr) -> Result
             latency_ms,
             now_ms: unix_ms(),
         },
-        Ok(_) => ConnectionResult::UnexpectedAnswer("the answer is of the wrong kind".to_owned()),
+        Ok(_) => ConnectionResult::UnexpectedAnswer("unexpected response type".to_owned()),
         Err(error) => ConnectionResult::UnexpectedAnswer(error.to_string()),
     })
 }
@@ -299,23 +302,23 @@ pub async fn check_token(address: SocketAddr, token: &JoinToken, member: &str) -
     match token_rejection(address, token, member).await {
         Ok(RejectionKind::Level) => Finding::good("token", format!("{member} accepts the token")),
         Ok(RejectionKind::Expired) => {
-            Finding::bad("token", "the token has expired", "create another one on a member: mgmt token create")
+            Finding::bad("token", "the token has expired", "create a new token on a member: mgmt token create")
         }
         Ok(RejectionKind::UsedUp) => {
-            Finding::bad("token", "the token has no uses left", "create another one on a member: mgmt token create")
+            Finding::bad("token", "the token has no uses left", "create a new token on a member: mgmt token create")
         }
         Ok(RejectionKind::NoToken) => Finding::bad(
             "token",
-            "the token was revoked, or has expired long ago",
-            "create another one on a member: mgmt token create",
+            "the token was revoked, or expired long ago",
+            "create a new token on a member: mgmt token create",
         ),
         Ok(RejectionKind::Signature) => {
-            Finding::bad("token", "the token was changed on the way", "copy it again from its source")
+            Finding::bad("token", "the token was altered", "copy the token again from its source")
         }
         Ok(RejectionKind::OtherHost) => {
             Finding::good("token", "the token is for one host only; only that host can learn whether it has expired")
         }
-        Ok(kind) => Finding::bad("token", format!("the token is not accepted now: {kind:?}"), "try again in a minute"),
+        Ok(kind) => Finding::bad("token", format!("the token was rejected: {kind:?}"), "try again in a minute"),
         Err(why) => Finding::bad("token", format!("cannot check the token: {why}"), "check mgmt status there"),
     }
 }
@@ -358,7 +361,7 @@ async fn token_rejection(address: SocketAddr, token: &JoinToken, member: &str) -
         JoinServerReply::Elsewhere { .. } => {
             Err("this member is not a master and cannot check tokens: ask a master".to_owned())
         }
-        _ => Err("the answer is of the wrong kind".to_owned()),
+        _ => Err("unexpected response type".to_owned()),
     }
 }
 

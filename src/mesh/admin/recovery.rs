@@ -68,9 +68,13 @@ impl fmt::Display for RecoveryReport {
         if old_cluster == new_cluster {
             writeln!(
                 f,
-                "cluster {new_cluster} continues with this host as its only master; its attached hosts return by themselves"
+                "cluster {new_cluster} continues with this host as its only master; its attached hosts reconnect \
+                 automatically"
             )?;
-            writeln!(f, "the former masters have the CA key: run `mgmt cluster rotate-ca` when the hosts are back")?;
+            writeln!(
+                f,
+                "the former masters still have the CA key: run `mgmt cluster rotate-ca` when the hosts are back"
+            )?;
         } else {
             writeln!(
                 f,
@@ -91,7 +95,7 @@ impl fmt::Display for RecoveryReport {
         writeln!(f, "lost: everything acknowledged after index {last_index}; leases, locks and tokens")?;
         writeln!(f, "revisions continue at {first_revision}")?;
         if !hosts.is_empty() {
-            writeln!(f, "let these hosts join again, with a new token: {}", hosts.join(", "))?;
+            writeln!(f, "rejoin these hosts with a new token: {}", hosts.join(", "))?;
         }
         write!(f, "the old files are in {}", old_files.display())
     }
@@ -113,7 +117,9 @@ pub enum RecoveryError {
     #[error(transparent)]
     Credentials(#[from] CredentialsError),
     /// The hosts would not trust this one.
-    #[error("--keep-hosts needs the CA key, which only masters have: run it on a master, or leave it out")]
+    #[error(
+        "--keep-hosts needs the CA key, which only masters have: run the command on a master, or omit --keep-hosts"
+    )]
     NoCaKey,
     /// A file or directory cannot be used.
     #[error("cannot use {path}: {source}")]

@@ -166,7 +166,7 @@ impl FounderElection {
             ElectionEvent::WrongSecret { address } => {
                 self.peers.end_request(address);
                 self.report_once(
-                    format!("{} uses another secret: use one --token-file on all hosts", address.ip()),
+                    format!("{} uses a different secret: use the same --token-file on all hosts", address.ip()),
                     actions,
                 );
             }
@@ -392,24 +392,27 @@ impl FounderElection {
                         && now.since(self.candidate_heard) > PRESENT_SILENCE_MAX =>
                 {
                     format!(
-                        "this host has voted for {} to found the mesh, but that host does not answer: start it again. If \
-                     it is lost for good and no mesh was founded, stop all these hosts, remove {} on each, and start \
-                     them again",
+                        "this host voted for {} to bootstrap the mesh, but that host does not answer: restart it. If \
+                         that host is permanently lost and no mesh was created, stop all bootstrapping hosts, remove \
+                         {} on each, and start them again",
                         candidate.host, self.vote_path
                     )
                 }
                 Some(candidate) if candidate.peer != self.own_host.peer => {
-                    format!("waiting for {} to found the mesh", candidate.host)
+                    format!("waiting for {} to bootstrap the mesh", candidate.host)
                 }
                 Some(_) => {
                     let other_voters = list(self.peers.names(|other| other.voted_for_me));
                     format!(
-                        "founding a mesh of {expect} hosts: votes from this host{other_voters}; a majority is needed"
+                        "bootstrapping a mesh of {expect} hosts: votes from this host{other_voters}; waiting for \
+                         quorum"
                     )
                 }
                 None => {
                     let other_hosts = list(self.peers.names(|other| other.is_present(now)));
-                    format!("founding a mesh: {present_hosts} of {expect} hosts are present: this host{other_hosts}")
+                    format!(
+                        "bootstrapping a mesh: {present_hosts} of {expect} hosts are present: this host{other_hosts}"
+                    )
                 }
             }
         };

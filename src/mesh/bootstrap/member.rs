@@ -84,7 +84,7 @@ fn check_same_cluster(
     if own.cluster != other.cluster && reported.insert(address) {
         tracing::error!(
             "mesh: {address} has the same bootstrap secret but is in another cluster ({}) than this host ({}). \
-             Clusters cannot merge: let the hosts of one cluster leave (`mgmt cluster leave`) and join the other",
+             Clusters cannot merge: run `mgmt cluster leave` on the hosts of one cluster, then join them to the other",
             mgmt_consensus::ClusterId(other.cluster.0),
             mgmt_consensus::ClusterId(own.cluster.0)
         );

@@ -46,7 +46,7 @@ impl BootstrapListener for PreauthRequests {
             }
             let refusal = JoinServerReply::refused(
                 RejectionKind::TryAgain,
-                "this host is still founding a mesh: try again".to_owned(),
+                "this host is still bootstrapping a mesh: try again".to_owned(),
             );
             match refusal.write() {
                 Ok(answer) => request.answer(answer),

@@ -159,5 +159,5 @@ async fn a_vote_survives_restarts_and_does_not_count_under_another_secret() {
     assert_ne!(under_other_secret.own_host("a"), vote_file.own_host("a"));
     std::fs::write(mesh_dir.path(crate::state_dir::StateFile::BootstrapVote), "?").unwrap();
     let error = VoteFile::open(&mesh_dir, &secret).await.unwrap_err().to_string();
-    assert!(error.contains("remove it if no mesh is being founded"), "{error}");
+    assert!(error.contains("remove it if no mesh is being bootstrapped"), "{error}");
 }

@@ -82,7 +82,7 @@ fn read_vote(mesh_dir: &MeshStateDir) -> io::Result<Option<VoteRecord>> {
     let Some(text) = mesh_dir.load(StateFile::BootstrapVote)? else { return Ok(None) };
     let invalid = |why: String| {
         let file = mesh_dir.path(StateFile::BootstrapVote);
-        let why = format!("cannot read {} ({why}): remove it if no mesh is being founded", file.display());
+        let why = format!("cannot read {} ({why}): remove it if no mesh is being bootstrapped", file.display());
         io::Error::new(io::ErrorKind::InvalidData, why)
     };
     let record: VoteRecord = serde_json::from_str(&text).map_err(|error| invalid(error.to_string()))?;

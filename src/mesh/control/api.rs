@@ -286,7 +286,7 @@ impl MeshControl {
             | MeshControlRequest::List { .. }
             | MeshControlRequest::Lock { .. }
             | MeshControlRequest::PassPipes
-            | MeshControlRequest::Pipe => Err(Failure::new(Exit::Bug, "this request needs several answers")),
+            | MeshControlRequest::Pipe => Err(Failure::new(Exit::Bug, "this request needs a streaming connection")),
         }
     }
 
@@ -320,7 +320,8 @@ impl MeshControl {
     }
 
     fn started_mesh(&self) -> Result<Mesh, Failure> {
-        let none = "this host is in no mesh: start it with `mgmt run empty` or with --seeds, or see `mgmt join --help`";
+        let none = "this host is not in a mesh: start the agent with `mgmt run empty` or with --seeds, or see `mgmt \
+            join --help`";
         let failure = || Failure::new(Exit::Unavailable, self.lost_membership().as_deref().unwrap_or(none));
         self.mesh_handle.mesh().ok_or_else(failure)
     }
@@ -341,7 +342,7 @@ impl MeshControl {
         mesh.node().filter(|node| store_copy::has_copy(node)).ok_or_else(|| match mesh.state() {
             MeshState::Joining(why) => Failure::new(Exit::TryAgain, format!("this host is joining the mesh: {why}")),
             MeshState::Left => Failure::new(Exit::Unavailable, "this host has left the mesh"),
-            MeshState::Stopped(why) => Failure::new(Exit::Unavailable, format!("this host is in no mesh: {why}")),
+            MeshState::Stopped(why) => Failure::new(Exit::Unavailable, format!("this host is not in a mesh: {why}")),
             MeshState::Outdated(why) => Failure::new(Exit::Outdated, why),
             MeshState::Member => {
                 Failure::new(Exit::TryAgain, "this host has no copy of the store yet: try again, or see `mgmt status`")

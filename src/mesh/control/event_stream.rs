@@ -221,7 +221,7 @@ impl MeshEventFollower {
                     all.extend(events.iter().map(|event| with_host_name(event, &host)));
                 }
                 Ok((host, Err(why))) => self.send_note(&host, why.to_string()).await?,
-                Err(error) => tracing::error!(%error, "mesh: the task that queries a member has failed"),
+                Err(error) => tracing::error!(%error, "mesh: the task that queries a member failed"),
             }
         }
         self.add_attached_past(&mut all).await?;
@@ -378,7 +378,7 @@ impl MeshEventFollower {
         if was_restarted {
             self.send_note(host, "was restarted").await?;
         } else if was_silent {
-            self.send_note(host, "answers again").await?;
+            self.send_note(host, "is reachable again").await?;
         }
         self.send_page(host, page).await
     }

@@ -63,8 +63,9 @@ pub fn check_no_identity(settings: &MeshSettings) -> Result<(), Failure> {
         IdentityFile::Valid(identity) => Err(Failure::new(
             Exit::CannotCreate,
             format!(
-                "{host} is already a member of cluster {}: start it with `mgmt run`, or run `mgmt cluster leave`. If its \
-                 settings have just founded that mesh, `mgmt snapshot restore` can fill it as it is",
+                "{host} is already a member of cluster {}: start the agent with `mgmt run`, or run `mgmt cluster \
+                 leave`. If the agent's settings just created that mesh, you can restore into it directly with `mgmt \
+                 snapshot restore`",
                 identity.cluster
             ),
         )),

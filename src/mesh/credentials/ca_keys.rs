@@ -54,7 +54,7 @@ const KEY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a host without a vote may keep the key. It counts as a candidate until then.
 const CANDIDATE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The message about an answer that does not fit to its request.
-const WRONG_KIND: &str = "the answer is of the wrong kind";
+const WRONG_KIND: &str = "unexpected response type";
 
 /// A task for the CA key manager.
 #[derive(Debug)]
@@ -89,7 +89,7 @@ impl CaKeySender {
         let (reply, answer) = oneshot::channel();
         self.0
             .try_send(CaKeyTask::Prepare(candidates, reply))
-            .map_err(|_| "too many CA requests at once".to_owned())?;
+            .map_err(|_| "too many concurrent CA requests".to_owned())?;
         answer.await.unwrap_or_else(|_| Err("this host is stopping".to_owned()))
     }
 
@@ -97,7 +97,7 @@ impl CaKeySender {
     pub async fn request(&self, from: &RaftMember, request: CaRequest) -> CaResponse {
         let (reply, answer) = oneshot::channel();
         if self.0.try_send(CaKeyTask::Request(from.clone(), request, reply)).is_err() {
-            return CaResponse::refused(RejectionKind::TryAgain, "too many CA requests at once: try again");
+            return CaResponse::refused(RejectionKind::TryAgain, "too many concurrent CA requests: try again");
         }
         let stopping = |_| CaResponse::refused(RejectionKind::TryAgain, "this host is stopping: try another");
         answer.await.unwrap_or_else(stopping)
@@ -226,7 +226,7 @@ impl CaKeyManager {
         let (reply, result) = oneshot::channel();
         // A full queue drops the request, which ends the wait.
         drop(self.renewals.try_send(reply));
-        match result.await.unwrap_or_else(|_| Err("another renewal is under way".to_owned())) {
+        match result.await.unwrap_or_else(|_| Err("another renewal is in progress".to_owned())) {
             Ok(()) => CaResponse::Kept,
             Err(why) => CaResponse::refused(RejectionKind::TryAgain, why),
         }

@@ -149,7 +149,7 @@ impl Keyring {
         self.check_ca_certificates(&authorities)?;
         let credentials = MemberCredentials { certificate, ca_certificates: authorities, ..self.credentials() };
         if find_issuer(&credentials).is_none() {
-            return Err(CaUpdateError::Foreign("it has not signed the new certificate".to_owned()));
+            return Err(CaUpdateError::Foreign("it did not sign the new certificate".to_owned()));
         }
         credentials.save(&self.mesh_dir)?;
         self.current.lock().set_credentials(credentials);
@@ -181,12 +181,12 @@ impl Keyring {
         let foreign = |error: &dyn std::fmt::Display| CaUpdateError::Foreign(error.to_string());
         let cluster = self.credentials().claims().map_err(|error| foreign(&error))?.cluster;
         if authorities.is_empty() || authorities.len() > mgmt_consensus::limits::AUTHORITIES_MAX {
-            return Err(foreign(&format!("{} certificates at once", authorities.len())));
+            return Err(foreign(&format!("too many certificates ({})", authorities.len())));
         }
         for ca in authorities {
             let ca_cluster = ca.ca_cluster().map_err(|error| foreign(&error))?;
             if ca_cluster != cluster {
-                return Err(foreign(&format!("it is of cluster {ca_cluster}")));
+                return Err(foreign(&format!("it belongs to cluster {ca_cluster}")));
             }
         }
         Ok(())

@@ -16,7 +16,7 @@ use crate::state_dir::{MeshStateDir, StateFile};
 /// Decodes received CA certificates.
 pub(crate) fn decode_ca_certificates(received: &[HexBlob]) -> Result<Vec<Certificate>, String> {
     if received.len() > mgmt_consensus::limits::AUTHORITIES_MAX {
-        return Err(format!("{} CA certificates at once", received.len()));
+        return Err(format!("too many CA certificates ({})", received.len()));
     }
     received.iter().map(decode_certificate).collect()
 }
@@ -119,7 +119,7 @@ impl MemberCredentials {
         let authorities = certificates_from_pem(authorities.as_bytes())
             .map_err(|error| damaged(StateFile::CaCertificates, error.to_string()))?;
         if *certificate.public_key() != key.public_key() {
-            return Err(damaged(StateFile::Certificate, "it does not belong to the key of this host".to_owned()));
+            return Err(damaged(StateFile::Certificate, "it does not match this host's key".to_owned()));
         }
         Ok(Some(Self { key, certificate, ca_certificates: authorities }))
     }
@@ -171,6 +171,6 @@ pub fn load_ca(
         Some(certificate) => {
             CertificateAuthority::from_parts(certificate, key).map(Some).map_err(|e| damaged(e.to_string()))
         }
-        None => Err(damaged("it does not belong to a CA that this host trusts".to_owned())),
+        None => Err(damaged("it was not issued by a CA that this host trusts".to_owned())),
     }
 }

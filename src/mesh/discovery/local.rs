@@ -116,7 +116,7 @@ impl LocalDiscovery {
         let directory = OpenOptions::new().read(true).custom_flags(flags).open(&self.dir)?;
         let metadata = directory.metadata()?;
         let problem = if metadata.uid() != rustix::process::geteuid().as_raw() {
-            format!("{path} belongs to another user: remove it, or give another --prefix")
+            format!("{path} belongs to another user: remove it, or use another --prefix")
         } else if metadata.mode() & 0o077 != 0 {
             format!("other users can access the tokens in {path}: chmod 700 it if you trust its content, or remove it")
         } else {
@@ -204,7 +204,7 @@ impl LocalDiscovery {
         }
         match Announcement::parse(&text) {
             Ok(announcement) if announcement.host == name => Ok(Some(announcement)),
-            Ok(_) => invalid("it names another host"),
+            Ok(_) => invalid("it refers to another host"),
             Err(why) => invalid(&why),
         }
     }
@@ -326,7 +326,7 @@ impl LocalDiscovery {
         let mut names = Vec::new();
         for entry in std::fs::read_dir(directory)? {
             if names.len() == NAMES_MAX {
-                self.warn_once(format!("{} has more than {NAMES_MAX} names: ignoring the rest", directory.display()));
+                self.warn_once(format!("{} has more than {NAMES_MAX} entries: ignoring the rest", directory.display()));
                 break;
             }
             names.extend(entry?.file_name().into_string().ok());
@@ -351,7 +351,7 @@ impl AnnouncementGuard {
     /// The file cannot be written; the old one then stays.
     pub fn update(&mut self, announcement: &Announcement) -> io::Result<()> {
         if announcement.host != self.host {
-            return Err(io::Error::new(io::ErrorKind::InvalidInput, "an update must name the same host"));
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, "an update must be for the same host"));
         }
         self.locked_file = self.local.write_announcement(announcement)?;
         Ok(())

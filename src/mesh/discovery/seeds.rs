@@ -74,7 +74,7 @@ pub enum SeedError {
         why: &'static str,
     },
     /// More seeds than [`SEEDS_MAX`].
-    #[error("more than {SEEDS_MAX} seeds: name a few hosts that are always up")]
+    #[error("more than {SEEDS_MAX} seeds: list a few hosts that are always up")]
     TooMany,
 }
 
@@ -117,10 +117,12 @@ fn parse_seed(text: &str) -> Result<Seed, &'static str> {
     };
     let port = match port {
         None => DEFAULT_PORT,
-        Some(port) if port.bytes().all(|b| b.is_ascii_digit()) => port.parse().map_err(|_| "a port is 1 to 65535")?,
-        Some(_) => return Err("a port is a number"),
+        Some(port) if port.bytes().all(|b| b.is_ascii_digit()) => {
+            port.parse().map_err(|_| "the port must be between 1 and 65535")?
+        }
+        Some(_) => return Err("the port must be a number"),
     };
-    if port == 0 { Err("a port is 1 to 65535") } else { Ok(Seed { host, port }) }
+    if port == 0 { Err("the port must be between 1 and 65535") } else { Ok(Seed { host, port }) }
 }
 
 fn parse_seed_host(host: &str) -> Result<SeedHost, &'static str> {
@@ -134,7 +136,7 @@ fn parse_seed_host(host: &str) -> Result<SeedHost, &'static str> {
     } else if name.len() > NAME_BYTES_MAX {
         Err("the name is too long")
     } else if !name.bytes().all(is_allowed) || name.starts_with(['-', '.']) {
-        Err("a host name has letters, digits, '_', '.' and '-', and starts with none of the last two")
+        Err("a host name may contain only letters, digits, '_', '.' and '-', and must not start with '.' or '-'")
     } else if name.bytes().all(|b| b.is_ascii_digit() || b == b'.') {
         Err("it looks like an IPv4 address but is not valid")
     } else {
@@ -258,21 +260,21 @@ mod tests {
             "a, b:2,,a": a:6468 b:2
             "": 
             ",": 
-            "a:0": 'a:0' is not a valid seed: a port is 1 to 65535. Use HOST, HOST:PORT or [IPV6]:PORT
-            "a:65536": 'a:65536' is not a valid seed: a port is 1 to 65535. Use HOST, HOST:PORT or [IPV6]:PORT
-            "a:x": 'a:x' is not a valid seed: a port is a number. Use HOST, HOST:PORT or [IPV6]:PORT
-            "a:": 'a:' is not a valid seed: a port is 1 to 65535. Use HOST, HOST:PORT or [IPV6]:PORT
+            "a:0": 'a:0' is not a valid seed: the port must be between 1 and 65535. Use HOST, HOST:PORT or [IPV6]:PORT
+            "a:65536": 'a:65536' is not a valid seed: the port must be between 1 and 65535. Use HOST, HOST:PORT or [IPV6]:PORT
+            "a:x": 'a:x' is not a valid seed: the port must be a number. Use HOST, HOST:PORT or [IPV6]:PORT
+            "a:": 'a:' is not a valid seed: the port must be between 1 and 65535. Use HOST, HOST:PORT or [IPV6]:PORT
             ":1": ':1' is not a valid seed: the host is missing. Use HOST, HOST:PORT or [IPV6]:PORT
             "[::1": '[::1' is not a valid seed: the bracket is not closed. Use HOST, HOST:PORT or [IPV6]:PORT
             "[::1]7": '[::1]7' is not a valid seed: only a colon and a port may follow the bracket. Use HOST, HOST:PORT or [IPV6]:PORT
             "[fe80::1%eth0]:7": '[fe80::1%eth0]:7' is not a valid seed: brackets need an IPv6 address without a zone. Use HOST, HOST:PORT or [IPV6]:PORT
             "1:2:3": '1:2:3' is not a valid seed: it has several colons but is not an IPv6 address. Use HOST, HOST:PORT or [IPV6]:PORT
             "10.0.0.256": '10.0.0.256' is not a valid seed: it looks like an IPv4 address but is not valid. Use HOST, HOST:PORT or [IPV6]:PORT
-            "a b": 'a b' is not a valid seed: a host name has letters, digits, '_', '.' and '-', and starts with none of the last two. Use HOST, HOST:PORT or [IPV6]:PORT
-            "-a": '-a' is not a valid seed: a host name has letters, digits, '_', '.' and '-', and starts with none of the last two. Use HOST, HOST:PORT or [IPV6]:PORT
-            "ftp://a": 'ftp://a' is not a valid seed: a port is a number. Use HOST, HOST:PORT or [IPV6]:PORT
+            "a b": 'a b' is not a valid seed: a host name may contain only letters, digits, '_', '.' and '-', and must not start with '.' or '-'. Use HOST, HOST:PORT or [IPV6]:PORT
+            "-a": '-a' is not a valid seed: a host name may contain only letters, digits, '_', '.' and '-', and must not start with '.' or '-'. Use HOST, HOST:PORT or [IPV6]:PORT
+            "ftp://a": 'ftp://a' is not a valid seed: the port must be a number. Use HOST, HOST:PORT or [IPV6]:PORT
             "[a]:1": '[a]:1' is not a valid seed: brackets need an IPv6 address without a zone. Use HOST, HOST:PORT or [IPV6]:PORT
-            "a:+1": 'a:+1' is not a valid seed: a port is a number. Use HOST, HOST:PORT or [IPV6]:PORT
+            "a:+1": 'a:+1' is not a valid seed: the port must be a number. Use HOST, HOST:PORT or [IPV6]:PORT
         "#]].assert_eq(&out);
         let many: Vec<_> = (0..100).map(|n| format!("h{n}")).collect();
         assert_eq!(parse_seeds(&many), Err(SeedError::TooMany));

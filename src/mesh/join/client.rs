@@ -64,7 +64,7 @@ pub enum JoinError {
         why: String,
     },
     /// The time limit is over.
-    #[error("no member has admitted this host within {:.0} s: {}", .timeout.as_secs_f64(), describe_attempts(.attempts))]
+    #[error("no member admitted this host within {:.0} s: {}", .timeout.as_secs_f64(), describe_attempts(.attempts))]
     Timeout {
         /// The time limit.
         timeout: Duration,
@@ -72,10 +72,10 @@ pub enum JoinError {
         attempts: BTreeMap<SocketAddr, String>,
     },
     /// There is no address to ask.
-    #[error("no address of a member is known: give one with --seeds")]
+    #[error("no member address is known: specify one with --seeds")]
     NoSeeds,
     /// A member has sent invalid credentials.
-    #[error("the member at {address} has sent invalid credentials: {why}")]
+    #[error("the member at {address} sent invalid credentials: {why}")]
     InvalidCredentials {
         /// Its address.
         address: SocketAddr,
@@ -99,7 +99,7 @@ impl JoinError {
 fn describe_attempts(attempts: &BTreeMap<SocketAddr, String>) -> String {
     let parts: Vec<String> = attempts.iter().map(|(address, why)| format!("{address}: {why}")).collect();
     match attempts.keys().next() {
-        None => "none was reached".to_owned(),
+        None => "no member was reachable".to_owned(),
         Some(first) => format!("{}; `mgmt doctor {first}` checks firewall, MTU and clocks", parts.join("; ")),
     }
 }
@@ -247,7 +247,7 @@ async fn ask_members(
             {
                 MemberAnswer::Joined(joined) => return Ok(*joined),
                 MemberAnswer::Referral(referrals) => {
-                    attempts.insert(address, "it is not a master, and has named others".to_owned());
+                    attempts.insert(address, "it is not a master, and redirected to other members".to_owned());
                     for referral in referrals.into_iter().rev().filter(|referral| !asked.contains(referral)) {
                         referral_count += 1;
                         if referral_count <= REFERRALS_MAX {
@@ -315,7 +315,7 @@ fn interpret_answer(
             Ok(MemberAnswer::Failed(printable(&why)))
         }
         Ok(JoinServerReply::Refused { why, kind }) => Err(JoinError::Refused { kind, why: printable(&why) }),
-        Ok(JoinServerReply::Who(_)) => Ok(MemberAnswer::Failed("the answer is of the wrong kind".to_owned())),
+        Ok(JoinServerReply::Who(_)) => Ok(MemberAnswer::Failed("unexpected response type".to_owned())),
         Err(error) => Ok(MemberAnswer::Failed(error.to_string())),
     }
 }
@@ -334,7 +334,7 @@ pub(super) fn check_credentials(
     }
     let cluster = certificate.claims().map_err(|error| error.to_string())?.cluster;
     if authorities.iter().any(|authority| authority.ca_cluster() != Ok(cluster)) {
-        return Err("one of the CAs is of another cluster".to_owned());
+        return Err("one of the CAs belongs to another cluster".to_owned());
     }
     let is_trusted = |hash: [u8; 32]| trusted_ca_hashes.is_none_or(|hashes| hashes.contains(&hash));
     // A new CA also counts if a known one has cross-signed it.
@@ -346,7 +346,7 @@ pub(super) fn check_credentials(
     let is_accepted =
         |authority: &&Certificate| is_trusted(authority.key_hash()) || is_cross_signed(authority.key_hash());
     if !authorities.iter().filter(is_accepted).any(|authority| certificate.signed_by(authority)) {
-        return Err("no CA that this host trusts has signed the certificate".to_owned());
+        return Err("the certificate is not signed by a CA that this host trusts".to_owned());
     }
     let credentials = MemberCredentials { key: key.clone(), certificate, ca_certificates: authorities };
     Ok(JoinResult { credentials, members: issued.members.clone(), level: issued.level, labels: issued.labels.clone() })

@@ -71,8 +71,8 @@ impl CloneWatch {
     pub(crate) fn problem(&self) -> Option<String> {
         let (address, _) = self.state.lock().sighting.filter(|(_, seen)| seen.elapsed() < SIGHTING_LIFE)?;
         Some(format!(
-            "another machine, at {address}, runs as this member of the mesh: one is a clone of the other. Stop mgmt on \
-             the clone. To keep that machine, give it a name of its own, and run `mgmt join` there with a new token"
+            "another machine, at {address}, has this host's mesh identity: one is a clone of the other. Stop mgmt on \
+             the clone. To keep the clone, give it a unique host name, and run `mgmt join` on it with a new token"
         ))
     }
 

@@ -140,9 +140,10 @@ impl JoinInstruction {
     pub fn other_mesh_warning(&self, state_dir: &Path) -> Option<String> {
         let cluster = stored_identity(state_dir).filter(|identity| identity.cluster != self.token.cluster)?.cluster;
         let has_served = MeshStateDir::open(state_dir).is_ok_and(|files| files.path(StateFile::EtcdMesh).exists());
-        let clients = if has_served { ". Restart the clients of its etcd API" } else { "" };
+        let clients = if has_served { ". Restart this host's etcd clients" } else { "" };
         Some(format!(
-            "this host has left cluster {cluster}, whose keys and leases are not carried over; its files are in {}{clients}",
+            "this host has left cluster {cluster}, whose keys and leases are not carried over; the old files are in \
+             {}{clients}",
             former_membership(state_dir, 1).display()
         ))
     }

@@ -91,7 +91,9 @@ pub async fn run_renewal(member: &RenewalContext, mut requests: mpsc::Receiver<R
                     tracing::warn!("mesh: cannot replace this host's certificate, which is not valid yet: {why}");
                 }
                 Err(why) if days_left < RENEW_AFTER_DAYS => {
-                    tracing::warn!("mesh: cannot renew this host's certificate, which ends in {days_left} days: {why}");
+                    tracing::warn!(
+                        "mesh: cannot renew this host's certificate, which expires in {days_left} days: {why}"
+                    );
                 }
                 Err(why) => tracing::debug!(why, "cannot renew the certificate yet"),
             }
@@ -163,7 +165,7 @@ impl RenewalContext {
         let why = match self.ask_masters(&request).await {
             // The transport has proved that the sender is a master.
             Ok(CaResponse::Papers(issued)) => return client::check_credentials(&issued, &credentials.key, None),
-            Ok(_) => "the answer of a master is of the wrong kind".to_owned(),
+            Ok(_) => "unexpected response type from a master".to_owned(),
             Err(why) => why,
         };
         if credentials.certificate.is_valid_at(unix_ms() / 1000) {
@@ -185,7 +187,7 @@ impl RenewalContext {
                     .into_iter()
                     .try_for_each(|file| self.keyring.update_token(file))
                 {
-                    tracing::warn!("mesh: cannot update the local token, which still names the old CA: {error}");
+                    tracing::warn!("mesh: cannot update the local token, which still refers to the old CA: {error}");
                 }
             }
             Err(error) => tracing::error!(%error, "mesh: cannot switch to the new certificate"),

@@ -134,8 +134,7 @@ impl<P: Proposer> JoinServer<P> {
     async fn limit_attempts(&self, from: SocketAddr, answer: impl Future<Output = JoinServerReply>) -> JoinServerReply {
         let attempts = || self.attempts.lock();
         if let Some(wait) = attempts().wait_time(from.ip(), Instant::now()) {
-            let why =
-                format!("too many attempts from {} have failed: try again in {} s", from.ip(), wait.as_secs() + 1);
+            let why = format!("too many failed attempts from {}: try again in {} s", from.ip(), wait.as_secs() + 1);
             return JoinServerReply::refused(RejectionKind::Slow, why);
         }
         let reply = answer.await;
@@ -359,7 +358,7 @@ impl<P: Proposer> JoinServer<P> {
         if addresses.is_empty() {
             return JoinServerReply::refused(
                 RejectionKind::TryAgain,
-                "this member knows no master that it could name: try again",
+                "this member knows no master to redirect to: try again",
             );
         }
         JoinServerReply::Elsewhere { addresses }

@@ -167,7 +167,7 @@ impl PeerAuthorizer for AddressBook {
         let CertificateClaims { cluster, peer, role, host } =
             certificate.claims().map_err(|error| error.to_string())?;
         if cluster != self.cluster {
-            return Err(format!("{host} is of cluster {cluster}, this is {}", self.cluster));
+            return Err(format!("{host} belongs to cluster {cluster}, but this is cluster {}", self.cluster));
         }
         // A peer that is missing in the local registry may have been admitted while this host was away. It must be able
         // to connect, because it may even be the leader. Only peers whose removal was seen are rejected.
@@ -175,7 +175,7 @@ impl PeerAuthorizer for AddressBook {
             return Err(format!("{host} was removed from the mesh"));
         }
         if self.member_health.has_other_key(&host, peer, certificate.key_hash()) {
-            return Err(format!("the certificate of {host} has another key than the registry"));
+            return Err(format!("the certificate of {host} does not match its registered key"));
         }
         self.member_health.record_role(peer, role);
         Ok(AuthenticatedPeer { peer, may_lead: role >= PeerRole::Master })
@@ -267,7 +267,7 @@ pub async fn run_registry_follower(
                 if let Err(error) =
                     tokio::task::spawn_blocking(move || address_book.save(&mesh_dir, has_removals)).await
                 {
-                    tracing::warn!("the task that saves the addresses of the members has failed: {error}");
+                    tracing::warn!("the task that saves the addresses of the members failed: {error}");
                 }
             }
         }

@@ -209,7 +209,7 @@ impl MemberHealthTable {
             LeaderRequest::Health(health) => self.record_health(from, health),
             LeaderRequest::MayLeave { host } => {
                 let Some(view) = self.cluster_view() else {
-                    return LeaderResponse::No("the members are not checked yet".into());
+                    return LeaderResponse::No("member health has not been checked yet".into());
                 };
                 let id_of_host = |(id, health): (&RaftId, &mgmt_consensus::autopilot::MemberHealth)| {
                     (health.member.host == host).then_some(*id)
@@ -232,7 +232,7 @@ impl MemberHealthTable {
 
     fn member_views_response(&self) -> LeaderResponse {
         let Some(view) = self.cluster_view() else {
-            return LeaderResponse::No("the members are not checked yet".into());
+            return LeaderResponse::No("member health has not been checked yet".into());
         };
         let revision = self.store.revision().0;
         let views = view.members.values().map(|health| LeaderMemberView {
@@ -248,7 +248,7 @@ impl MemberHealthTable {
             return LeaderResponse::No("only an admin may transfer leadership".into());
         }
         let Some(view) = self.cluster_view() else {
-            return LeaderResponse::No("the members are not checked yet".into());
+            return LeaderResponse::No("member health has not been checked yet".into());
         };
         let can_lead = |id: &&RaftId| {
             let health = &view.members[*id];
@@ -259,7 +259,7 @@ impl MemberHealthTable {
         match (best, target) {
             (Some(best), _) => match self.transfers.try_send(LeaderTransferRequest(*best)) {
                 Ok(()) => LeaderResponse::Yes,
-                Err(_) => LeaderResponse::No("another transfer is under way".into()),
+                Err(_) => LeaderResponse::No("another transfer is in progress".into()),
             },
             (None, Some(target))
                 if view.members.get(&view.leader).is_some_and(|health| health.member.host == target) =>

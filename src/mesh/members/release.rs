@@ -36,8 +36,8 @@ pub enum ReleaseError {
     NoMajority,
     /// The reason of the leader.
     #[error(
-        "{0}. See `mgmt members`: start the masters that are down, add a host with the role master, \
-         or take the other hosts out first"
+        "{0}. See `mgmt members`: start the masters that are down, add a host with the role master, or remove the \
+         other hosts first"
     )]
     Refused(String),
     /// The leader has begun, and not finished.
@@ -139,12 +139,12 @@ impl<G: Platform, M: StateMachine> ReleaseClient<'_, G, M> {
         if !shares_vote || mutant::is(Mutant::RebootIgnoresVotes) {
             return None;
         }
-        let Some(count) = self.count_votes().await else { return Some("a leader of the mesh".to_owned()) };
+        let Some(count) = self.count_votes().await else { return Some("the mesh to elect a leader".to_owned()) };
         let awaited = count.awaited_by(&self.0.identity().host, rebooting);
         let names = some_of(awaited.iter().copied().map(printable));
         (!awaited.is_empty()).then(|| {
             format!(
-                "the return of {names}: the mesh needs the vote of this master. If a host is gone for good: \
+                "{names} to come back up: the mesh needs this master for quorum. If a host is permanently lost, run \
                  `mgmt cluster remove HOST`"
             )
         })

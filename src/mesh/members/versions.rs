@@ -23,7 +23,8 @@ pub fn unsupported_level_message(level: u32, versions: FeatureLevels) -> String 
     let remedy = if level > max {
         "upgrade mgmt on this host; its data is unchanged"
     } else {
-        "install a version in between on this host first, so that the mesh can raise its level; its data is unchanged"
+        "install an intermediate mgmt version on this host first, so that the mesh can raise its feature level; the \
+         host's data is unchanged"
     };
     format!("the mesh uses feature level {level}, but this mgmt supports {min} to {max}: {remedy}")
 }
@@ -35,7 +36,7 @@ pub fn level_rejection_message(host: &str, level: u32, versions: FeatureLevels) 
     let remedy = if level > max {
         format!("upgrade mgmt on {host}, and join again")
     } else {
-        format!("upgrade the mesh first, or install a version in between on {host}")
+        format!("upgrade the mesh first, or install an intermediate mgmt version on {host}")
     };
     format!("this mesh uses feature level {level}, but mgmt on {host} supports {min} to {max}: {remedy}")
 }
@@ -111,8 +112,8 @@ mod tests {
             "this mesh uses feature level 2, but mgmt on web1 supports 0 to 1: upgrade mgmt on web1, and join again"
         );
         let new = FeatureLevels { min: 3, max: 4 };
-        assert!(unsupported_level_message(2, new).contains("a version in between"));
-        assert!(level_rejection_message("web1", 2, new).contains("a version in between on web1"));
+        assert!(unsupported_level_message(2, new).contains("an intermediate mgmt version"));
+        assert!(level_rejection_message("web1", 2, new).contains("an intermediate mgmt version on web1"));
     }
 
     #[test]

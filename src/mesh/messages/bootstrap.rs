@@ -128,7 +128,7 @@ pub enum SealError {
     #[error(transparent)]
     Message(#[from] MessageError),
     /// Its proof is for another secret.
-    #[error("the other host has another bootstrap secret")]
+    #[error("the other host has a different bootstrap secret")]
     WrongSecret,
     /// Its content is invalid.
     #[error("{0}")]

@@ -35,14 +35,14 @@ const DRAINING_MS: u64 = 120_000;
 pub enum LeaveError {
     /// The mesh would end with this host.
     #[error(
-        "{0} is the last host of this mesh: when it leaves, the mesh and all its data are gone. Save the data with \
-         `mgmt snapshot save`, then leave with --yes"
+        "{0} is the last host of this mesh: leaving deletes the mesh and all its data. Save the data with `mgmt \
+         snapshot save`, then leave with --yes"
     )]
     LastHost(String),
     /// No admin would remain.
     #[error(
-        "{0} is the only admin of this mesh, and other hosts remain. Make one of them an admin first: let it join \
-         again with a token of `mgmt token create --role admin --host NAME`"
+        "{0} is the only admin of this mesh, and other hosts remain. Make one of them an admin first: rejoin that \
+         host with a token from `mgmt token create --role admin --host NAME`"
     )]
     OnlyAdmin(String),
     /// The leader does not permit it, or it has failed; in words.
@@ -68,7 +68,7 @@ impl Node {
             if !even_last {
                 return Err(LeaveError::LastHost(host));
             }
-            tracing::warn!("mesh: {host} is the last host of cluster {}; the mesh ends", self.host.cluster);
+            tracing::warn!("mesh: {host} is the last host of cluster {}; deleting the mesh", self.host.cluster);
             self.set_left();
             return Ok(());
         }
@@ -96,7 +96,10 @@ impl Node {
         match self.give_up_vote(ReleaseClient(&self.replica).before_stopping()).await {
             Err(ReleaseError::Refused(_)) if !self.is_another_host_running().await => Ok(()),
             result => result.map_err(|why| {
-                Failure::new(Exit::TryAgain, format!("cannot take the master {} from its mesh: {why}", self.host.name))
+                Failure::new(
+                    Exit::TryAgain,
+                    format!("cannot remove the master {} from its mesh: {why}", self.host.name),
+                )
             }),
         }
     }
@@ -206,7 +209,7 @@ impl Node {
             tokio::time::sleep(ANNOUNCE_END_TIMEOUT).await;
         };
         if tokio::time::timeout(FIRST_MASTERS_TIMEOUT, promoted).await.is_err() {
-            tracing::info!("mesh: it has fewer than three masters until three of its hosts run at the same time");
+            tracing::info!("mesh: running with fewer than three masters until three hosts are up at the same time");
         }
     }
 
@@ -236,7 +239,7 @@ impl Node {
     pub(super) async fn release_membership(&self) {
         if self.is_master() {
             if self.is_disposable_mesh() {
-                tracing::info!("mesh: no other host has joined the mesh that this run founded; the mesh ends");
+                tracing::info!("mesh: deleting the mesh that this run created, because no other host joined");
                 self.set_left();
             }
             return;
@@ -244,7 +247,7 @@ impl Node {
         if self.joined_by_this_run.load(Ordering::Relaxed) {
             match self.unregister(LEADER_TRANSFER_TIMEOUT).await {
                 Ok(()) => return self.set_left(),
-                Err(error) => tracing::info!(%error, "mesh: this run stays in the registry"),
+                Err(error) => tracing::info!(%error, "mesh: this host stays registered after the run"),
             }
         }
         if self.replica.group().is_some() {

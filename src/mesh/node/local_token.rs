@@ -111,7 +111,7 @@ impl LocalTokenKeeper {
                 }
             }
             LocalTokenAction::WarnExpiry(days) => self.warn_once(&format!(
-                "the local token expires in {days} days: start the host that founded this mesh, which renews it"
+                "the local token expires in {days} days: start the mesh's bootstrap host to renew it"
             )),
         }
     }

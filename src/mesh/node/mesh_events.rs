@@ -70,7 +70,7 @@ fn follow_registry(node: &Node, hosts: &mut BTreeMap<PeerId, ReportedHost>) {
     // The first registry that a node sees is not news, unless it has just founded the mesh.
     let is_news = !hosts.is_empty() || node.founded_by_this_run.load(std::sync::atomic::Ordering::Relaxed);
     for (_, host) in hosts.extract_if(.., |peer, _| !registry.contains_key(peer)) {
-        report(node, &host.name, EventKind::Removed, "it is no longer a member".to_owned());
+        report(node, &host.name, EventKind::Removed, "no longer a member".to_owned());
     }
     for (peer, (name, role)) in registry {
         if hosts.get(&peer).is_none_or(|host| host.role != role) {
@@ -89,7 +89,7 @@ fn follow_health(node: &Node, (silent_ms, is_up): (u64, bool), peer: PeerId, hos
         report(node, &host.name, EventKind::Down, format!("no answer since {since}"));
     } else if host.is_down && is_up {
         host.is_down = false;
-        report(node, &host.name, EventKind::Up, "it answers again".to_owned());
+        report(node, &host.name, EventKind::Up, "reachable again".to_owned());
     }
     let (offset_ms, now_ms) = (node.member_health.clock_offset_ms(peer), node.replica.now_ms());
     if offset_ms.unsigned_abs() > CLOCK_SKEW_MS_MAX && now_ms >= host.next_clock_event_ms {

@@ -149,7 +149,7 @@ pub async fn query_members(
             Ok(more) => {
                 results.extend(more.into_iter().map(|result| ((result.member.host.clone(), result.id), result)))
             }
-            Err(error) => tracing::error!(%error, "mesh: the task that queries a member has failed"),
+            Err(error) => tracing::error!(%error, "mesh: the task that queries a member failed"),
         }
     }
     results.into_values().collect()

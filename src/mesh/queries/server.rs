@@ -148,7 +148,7 @@ impl PeerQueryServer {
     }
 
     fn agent(&self) -> Result<Arc<dyn StatusProvider>, PeerQueryAnswer> {
-        let no_agent = || PeerQueryAnswer::refused(RejectionKind::TryAgain, "no agent runs on that host now");
+        let no_agent = || PeerQueryAnswer::refused(RejectionKind::TryAgain, "no agent is running on that host");
         self.status_provider.get().and_then(Weak::upgrade).ok_or_else(no_agent)
     }
 
@@ -195,7 +195,7 @@ impl PeerQueryServer {
     /// Answers a query of a member.
     pub async fn answer(&self, from: &RaftMember, query: PeerQuery) -> PeerQueryAnswer {
         let Some(permit) = self.running_queries.acquire(from.peer) else {
-            return PeerQueryAnswer::refused(RejectionKind::TryAgain, "too many queries at once");
+            return PeerQueryAnswer::refused(RejectionKind::TryAgain, "too many concurrent queries");
         };
         match query {
             PeerQuery::Status {} => {
@@ -203,7 +203,7 @@ impl PeerQueryServer {
             }
             PeerQuery::Standing {} => match self.convergence_report() {
                 Some(report) => PeerQueryAnswer::Standing(report),
-                None => PeerQueryAnswer::refused(RejectionKind::TryAgain, "no agent runs on that host now"),
+                None => PeerQueryAnswer::refused(RejectionKind::TryAgain, "no agent is running on that host"),
             },
             PeerQuery::Events(selection) => {
                 drop(permit);
@@ -230,7 +230,7 @@ impl PeerQueryServer {
                     Some(respond) => respond(from.clone(), text).await,
                     None => None,
                 };
-                let no_agent = || PeerQueryAnswer::refused(RejectionKind::TryAgain, "no agent runs on that host now");
+                let no_agent = || PeerQueryAnswer::refused(RejectionKind::TryAgain, "no agent is running on that host");
                 answer.map_or_else(no_agent, |text| PeerQueryAnswer::Fleet { text })
             }
             PeerQuery::Facts {} => match self.agent() {

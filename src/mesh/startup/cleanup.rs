@@ -31,7 +31,7 @@ impl Mesh {
             && self.0.settings.leave_on_exit
             && let Err(why) = node.leave(false).await
         {
-            tracing::warn!("mesh: this host has not left: {why}");
+            tracing::warn!("mesh: this host could not leave the mesh: {why}");
         }
         node.stop().await;
         node.setup.endpoint.close().await;
@@ -109,7 +109,7 @@ impl Mesh {
 /// Lets the service found a mesh again, and lets it tell then whether that is a second one.
 fn record_departure(mark: &MembershipMark, node: &Node) {
     if let Err(failure) = mark.clear() {
-        tracing::warn!("mesh: {}. Remove it, or the service waits for its former mesh", failure.message);
+        tracing::warn!("mesh: {}. Remove the file, or the agent will wait for its former mesh", failure.message);
     }
     if node.store.read(|keyspace| keyspace.hosts().any(|(_, peer, _)| peer != node.host.peer))
         && let Err(error) = node.setup.mesh_dir.save(StateFile::LeftMesh, &node.host.cluster.to_string())

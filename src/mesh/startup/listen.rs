@@ -36,8 +36,8 @@ pub(super) async fn bind(
     };
     let is_gone = is_address_gone(listen);
     if is_gone && settings.listen.is_some() {
-        let remedy = "this machine does not have that address; give --listen one that it has, or only the port";
-        return Err(MembershipAttempt::cannot(&format!("listen at {listen}"), remedy));
+        let remedy = "this machine does not have that address; pass --listen a local address, or only a port";
+        return Err(MembershipAttempt::cannot(&format!("listen on {listen}"), remedy));
     } else if is_gone {
         tracing::warn!(
             "mesh: this machine no longer has the address {}: listening on all addresses; choose one with --listen",
@@ -57,7 +57,7 @@ pub(super) async fn bind(
         Some(endpoint) => endpoint,
         None => bind_with_retries(|| Endpoint::bind(options(listen)))
             .await
-            .map_err(|e| MembershipAttempt::cannot(&format!("listen at {listen}"), e))?,
+            .map_err(|e| MembershipAttempt::cannot(&format!("listen on {listen}"), e))?,
     };
     // The address may be back at the next start.
     if is_gone {

@@ -140,7 +140,7 @@ impl MemberStart<'_> {
             NodeError::Rejected(why) => MembershipAttempt::Rejected(why),
             other => MembershipAttempt::cannot("resume as a member", other),
         })?;
-        tracing::info!("mesh: {} resumes as a member of cluster {}", node.host.name, node.host.cluster);
+        tracing::info!("mesh: {} resumed as a member of cluster {}", node.host.name, node.host.cluster);
         // A founder that was stopped early has not finished its first commands.
         if node.role == PeerRole::Admin
             && node.replica.group().is_some()
@@ -222,7 +222,7 @@ impl MemberStart<'_> {
 
     /// Founds a mesh.
     async fn found_mesh(self) -> Result<StartedMember, MembershipAttempt> {
-        let founding_error = |e: &dyn std::fmt::Display| MembershipAttempt::cannot("found a mesh", e);
+        let founding_error = |e: &dyn std::fmt::Display| MembershipAttempt::cannot("create a mesh", e);
         if self.mesh.settings().flags.is_of_command {
             self.setup.mesh_dir.forget_left_mesh().map_err(state_dir_error)?;
         }
@@ -236,7 +236,7 @@ impl MemberStart<'_> {
         let node = self.start_node(host, credentials, BTreeMap::new(), NewMemberMode::Bootstrap(cluster)).await;
         let node = node.map_err(|e| founding_error(&e))?;
         register_founder(&node).await.map_err(|e| MembershipAttempt::cannot("add this host to the registry", e))?;
-        tracing::info!("mesh: {name} has founded cluster {cluster}");
+        tracing::info!("mesh: {name} created cluster {cluster}");
         node.set_founded();
         Ok(self.announce(node))
     }
@@ -255,7 +255,10 @@ impl MemberStart<'_> {
             tracing::warn!("mesh: {missing}");
         }
         if resolved.addresses.is_empty() {
-            return Err(MembershipAttempt::Retry(format!("no seed has an address: {}", resolved.missing.join("; "))));
+            return Err(MembershipAttempt::Retry(format!(
+                "no seed could be resolved: {}",
+                resolved.missing.join("; ")
+            )));
         }
         self.join(&resolved.addresses, &instruction.token, |dir| instruction.record_use(dir)).await
     }
@@ -305,7 +308,7 @@ impl MemberStart<'_> {
         let asked: Vec<String> = addresses.iter().map(ToString::to_string).collect();
         let first = asked.first().map_or("SEED", String::as_str);
         self.mesh.set_state(MeshState::Joining(format!(
-            "asking {} to join; if there is no answer, see `mgmt doctor {first}`",
+            "sending a join request to {}; if there is no answer, see `mgmt doctor {first}`",
             asked.join(", ")
         )));
         let join = |timeout| client::join(&self.setup.endpoint, addresses, token, (host, key), timeout);

@@ -158,8 +158,8 @@ pub fn decide_start(facts: &StartFacts) -> StartDecision {
             StartDecision::Refuse(Failure::new(
                 Exit::NotAllowed,
                 format!(
-                    "this host has voted for {host} to found a mesh: start it with --seeds and --expect as before. If that \
-                 mesh was never founded, remove {file}"
+                    "this host voted for {host} to bootstrap a mesh: start this host with --seeds and --expect as \
+                     before. If that mesh was never created, remove {file}"
                 ),
             ))
         }
@@ -177,7 +177,7 @@ fn usage_failure(message: impl std::fmt::Display) -> Failure {
 
 fn damaged_identity_error(why: &str) -> StartDecision {
     let message = format!(
-        "cannot read the identity of this host in peer.toml: {why}. If it was in a mesh, join again with --seeds and \
+        "cannot read this host's identity in peer.toml: {why}. If the host was in a mesh, join again with --seeds and \
          --token; otherwise remove the file"
     );
     StartDecision::Refuse(Failure::new(Exit::Disk, message))
@@ -201,8 +201,8 @@ fn resume_member(flags: &MeshFlags, cluster: ClusterId, own_name: &str) -> Start
         Some(token) => StartDecision::Refuse(Failure::new(
             Exit::NotAllowed,
             format!(
-                "{own_name} is a member of cluster {cluster}, but the token is of cluster {}: meshes cannot merge. Remove \
-                 --token to stay, or add --seeds to move this host to the other mesh",
+                "{own_name} is a member of cluster {cluster}, but the token is for cluster {}: meshes cannot merge. \
+                 Remove --token to stay, or add --seeds to move this host to the other mesh",
                 token.cluster
             ),
         )),
@@ -227,7 +227,7 @@ fn check_bootstrap_flags(flags: &MeshFlags, expect: u16) -> Result<BootstrapConf
         Some(Ok(text)) => text,
     };
     if text.parse::<JoinToken>().is_ok() {
-        return Err(usage_failure("this is a token of an existing mesh: remove --expect to join it"));
+        return Err(usage_failure("this token is for an existing mesh: remove --expect to join that mesh"));
     }
     let secret = SharedSecret::new(text).map_err(usage_failure)?;
     Ok(BootstrapConfig { seeds: flags.seeds.clone(), expect, secret })
@@ -244,8 +244,9 @@ fn decide_seed_join(facts: &StartFacts) -> StartDecision {
         None => match local_seed_member(facts) {
             Some(member) => StartDecision::JoinLocal(member.clone()),
             None if seeds.iter().all(Seed::is_loopback) => usage_error(
-                "--seeds needs a token, because no host of this user listens there. Hosts on one machine find each other \
-                 without --seeds and --tmp-prefix: give each another --hostname",
+                "--seeds needs a token, because none of this user's agents listens at that address. Agents on the \
+                 same machine find each other automatically: omit --seeds and --tmp-prefix, and give each a \
+                 different --hostname",
             ),
             None => usage_error(
                 "--seeds needs a token: use --token or --token-file (create one with `mgmt token create` on a member). \

@@ -84,7 +84,7 @@ pub enum StoreCallError {
     #[error("the replica on this host has stopped; nothing was done")]
     Stopped,
     /// The outcome has a form that this version does not know.
-    #[error("the answer has an unknown form: the leader may run a newer mgmt")]
+    #[error("the response has an unknown format: the leader may run a newer mgmt")]
     UnknownAnswer,
 }
 

@@ -85,19 +85,19 @@ pub struct WatchBatch {
 pub enum WatchError {
     /// The next events are no longer in the history, or this member started from a snapshot. Read the state, and watch
     /// from its revision.
-    #[error("cannot follow changes from here, because the history begins at revision {}", oldest.0)]
+    #[error("cannot watch from that revision, because the history begins at revision {}", oldest.0)]
     Compacted {
         /// The first revision in the history.
         oldest: Revision,
     },
     /// The mesh has not reached the start, so that is a revision of another store.
-    #[error("cannot follow changes from here, because the mesh is only at revision {}", newest.0)]
+    #[error("cannot watch from that revision, because the mesh is only at revision {}", newest.0)]
     Future {
         /// The present revision.
         newest: Revision,
     },
     /// This member has as many watches as allowed.
-    #[error("cannot follow changes: {WATCHES_MAX} watches are open on this host, and no more are allowed")]
+    #[error("cannot start a watch: this host has reached the limit of {WATCHES_MAX} open watches")]
     TooMany,
 }
 

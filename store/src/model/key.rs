@@ -58,7 +58,7 @@ pub enum InvalidKey {
     #[error("a key must begin with k/, m/, x/, l/, d/ or _/")]
     UnknownSpace,
     /// It does not have the form that its space requires.
-    #[error("this is not a valid key of the space {0:?}")]
+    #[error("invalid key for the namespace {0:?}")]
     InvalidForm(Space),
     /// It contains a control character, which could mislead a reader or control a terminal.
     #[error("a key must not contain control characters")]

@@ -127,11 +127,11 @@ numbered! {
         /// The sender is not in the registry, or is registered under another name.
         Member = 1 "this peer is not in the registry",
         /// The command requires another role.
-        Role = 2 "this role may not do that",
+        Role = 2 "this role lacks the required permission",
         /// The object belongs to another host.
-        Owner = 3 "it belongs to another host",
+        Owner = 3 "the data belongs to another host",
         /// No rule allows this host to write the key.
-        Prefix = 4 "no rule allows this host this key",
+        Prefix = 4 "no rule allows this host to write this key",
         /// This space is written by its own commands only.
         Space = 5 "only mgmt itself writes this part of the store",
     }
@@ -199,7 +199,7 @@ numbered! {
         /// The last admin would be gone, and no host could administer the mesh.
         LastAdmin = 3 "the mesh needs at least one admin",
         /// A token with this name exists.
-        TokenTaken = 4 "a token with this name exists already",
+        TokenTaken = 4 "a token with this name already exists",
         /// The token is used up, or another host has used it meanwhile.
         TokenUsed = 5 "the token is used up, or was used meanwhile",
         /// The token is for another host.
@@ -207,15 +207,15 @@ numbered! {
         /// The token has expired.
         TokenExpired = 7 "the token has expired",
         /// A member does not support the level, or the level would fall.
-        FeatureLevel = 8 "the feature level must not fall, and every member must support it",
+        FeatureLevel = 8 "the feature level cannot be lowered, and every member must support it",
         /// The lock is held, and the caller did not want to wait.
         Held = 9 "the lock is held",
         /// The semaphore is in use with another count.
-        LockCount = 10 "the semaphore is in use with another count",
+        LockCount = 10 "the semaphore is in use with a different count",
         /// The exports are no longer those that the change is based on.
         Exports = 11 "the exports have changed meanwhile",
         /// A newer generation exists.
-        Generation = 12 "a newer generation of the exports exists already",
+        Generation = 12 "a newer generation of the exports already exists",
         /// A later command of the session was applied.
         Sequence = 13 "a later command of this session was already applied",
     }

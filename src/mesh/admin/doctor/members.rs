@@ -21,18 +21,18 @@ fn names(members: &[&Member]) -> String {
 
 fn hosts_finding(members: &[&Member], may_fail: Option<u64>) -> Finding {
     let margin = match may_fail {
-        None => "writes wait for more masters".to_owned(),
-        Some(0) => "one more master lost ends all writes".to_owned(),
-        Some(count) => format!("{} may fail", counted(count, "master")),
+        None => "writes are blocked until more masters are up".to_owned(),
+        Some(0) => "failure tolerance: 0 masters (losing any master stops writes)".to_owned(),
+        Some(count) => format!("failure tolerance: {}", counted(count, "master")),
     };
     let down: Vec<_> = members.iter().copied().filter(|member| member.state != MemberState::Up).collect();
     if down.is_empty() {
-        return Finding::good("hosts", format!("all {} are up; {margin}", members.len()));
+        return Finding::good("hosts", format!("all {} hosts are up; {margin}", members.len()));
     }
     let last_seen = down.iter().filter_map(|member| member.last_seen.as_deref()).min();
     let since = last_seen.map(|time| format!(" since {time}")).unwrap_or_default();
     let found = format!("{} of {} hosts down{since}: {}; {margin}", down.len(), members.len(), names(&down));
-    let remedy = "see mgmt doctor HOST; for a host that is lost for good: mgmt cluster remove HOST";
+    let remedy = "run mgmt doctor HOST; to remove a permanently lost host: mgmt cluster remove HOST";
     // Learners that the leader does not expect may be hosts between two batch runs.
     if last_seen.is_none() && down.iter().all(|member| member.role != MemberRole::Master) {
         return Finding::warning("hosts", found, remedy);
@@ -43,10 +43,10 @@ fn hosts_finding(members: &[&Member], may_fail: Option<u64>) -> Finding {
 fn admins_finding(members: &[&Member]) -> Finding {
     let admins: Vec<_> = members.iter().copied().filter(|member| member.admin).collect();
     if admins.iter().all(|admin| admin.state != MemberState::Up) {
-        let remedy = "start one, or run on most masters: mgmt cluster grant-admin HOST";
+        let remedy = "start an admin host, or run on a quorum of masters: mgmt cluster grant-admin HOST";
         Finding::warning("admins", format!("no admin is up: {}", names(&admins)), remedy)
     } else if admins.len() == 1 {
-        let remedy = "make a second one: mgmt token create --role admin --host HOST, then mgmt join there";
+        let remedy = "add a second admin: mgmt token create --role admin --host HOST, then mgmt join on that host";
         Finding::warning("admins", format!("only one admin: {}", names(&admins)), remedy)
     } else {
         Finding::good("admins", names(&admins))

@@ -36,14 +36,16 @@ fn state_dir_finding(state_dir: &Path) -> Finding {
     match std::fs::metadata(state_dir) {
         Ok(metadata) if metadata.permissions().mode() & 0o077 != 0 => Finding::bad(
             "state",
-            format!("other users can read {path}, which has the private key of this host"),
+            format!("other users can read {path}, which contains this host's private key"),
             format!("chmod 700 {path}"),
         ),
         Ok(_) => Finding::good("state", format!("{path} exists, and other users cannot read it")),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
             Finding::good("state", format!("{path} does not exist: mgmt has never run here under this name"))
         }
-        Err(error) => Finding::bad("state", format!("{path}: {error}"), "run this command as the user of the agent"),
+        Err(error) => {
+            Finding::bad("state", format!("{path}: {error}"), "run this command as the user that runs the agent")
+        }
     }
 }
 
@@ -59,7 +61,8 @@ fn disk_finding(state_dir: &Path) -> Finding {
                 Finding::bad(
                     "disk",
                     found,
-                    "free some space: a master gives up its role before its disk is full, and stops when it is",
+                    "free some space: a master steps down when its disk is nearly full, and stops when the disk is \
+                     full",
                 )
             }
         }
@@ -76,7 +79,7 @@ fn certificate_finding(state_dir: &Path) -> Option<Finding> {
     let now_s = unix_ms() / 1000;
     Some(match credentials {
         Err(why) => Finding::bad("certificate", why, "join again with a token: mgmt join --help"),
-        Ok(None) => Finding::good("certificate", "this host has none, and needs none while it is alone"),
+        Ok(None) => Finding::good("certificate", "none, and none is needed outside a mesh"),
         Ok(Some(credentials)) => {
             let expires_s = credentials.certificate.not_after_s();
             let days_left = expires_s.saturating_sub(now_s) / 86_400;
@@ -91,7 +94,7 @@ fn certificate_finding(state_dir: &Path) -> Option<Finding> {
                 Finding::bad(
                     "certificate",
                     "it is not valid yet",
-                    "check the clock of this host; if it is right, a running agent replaces the certificate",
+                    "check this host's clock; if the clock is correct, the running agent replaces the certificate",
                 )
             } else if expires_s - now_s < CERTIFICATE_LEFT_S_MIN {
                 let found = format!("it expires in {days_left} days, and was not renewed");
@@ -109,7 +112,7 @@ fn local_clock_finding() -> Finding {
     if now_ms >= CLOCK_MS_MIN {
         Finding::good("clock", time)
     } else {
-        Finding::bad("clock", format!("{time} is wrong"), "set it: timedatectl set-ntp true")
+        Finding::bad("clock", format!("{time} is wrong"), "set the clock: timedatectl set-ntp true")
     }
 }
 
@@ -127,7 +130,7 @@ fn inotify_finding() -> Finding {
             format!("only {watches} watches: resources without a watch are polled"),
             format!("sysctl fs.inotify.max_user_watches={}", 8 * INOTIFY_WATCHES_MIN),
         ),
-        _ => Finding::bad("inotify", "cannot read its limits", "mount /proc"),
+        _ => Finding::bad("inotify", "cannot read the inotify limits", "mount /proc"),
     }
 }
 
@@ -141,7 +144,7 @@ fn agent_findings(status: &Result<AgentStatus, String>) -> Vec<Finding> {
         }
     };
     let agent = Finding::good("agent", format!("process {} runs mgmt {}", status.pid, status.version));
-    let mesh = status.mesh.as_ref().map_or_else(|| Finding::good("mesh", "this host takes part in none"), mesh_finding);
+    let mesh = status.mesh.as_ref().map_or_else(|| Finding::good("mesh", "this host is not in a mesh"), mesh_finding);
     // The problem itself is reported with the other conditions of the host.
     if mesh.ok && status.mesh_problem.is_some() { vec![agent] } else { vec![agent, mesh] }
 }
@@ -150,13 +153,13 @@ fn mesh_finding(mesh: &MeshStatus) -> Finding {
     let why = mesh.why.as_deref().unwrap_or("?");
     match mesh.stage {
         MeshStage::Joining => {
-            Finding::bad("mesh", format!("this host is joining: {why}"), "run mgmt doctor SEED to find the obstacle")
+            Finding::bad("mesh", format!("this host is joining: {why}"), "run mgmt doctor SEED to find the cause")
         }
-        MeshStage::Left => Finding::good("mesh", "this host has left it"),
+        MeshStage::Left => Finding::good("mesh", "this host has left the mesh"),
         _ if mesh.is_removed() => Finding::bad(
             "mesh",
             mesh.why.as_deref().unwrap_or("this host was removed from the mesh"),
-            "run mgmt token create on an admin, and the line that it prints here",
+            "run mgmt token create on an admin host, then run the printed join command on this host",
         ),
         MeshStage::Stopped => Finding::bad("mesh", why, "see the manual: docs/reference/mesh-repair.md"),
         _ if mesh.why.is_some() && mesh.feed().is_some() => {
@@ -167,13 +170,13 @@ fn mesh_finding(mesh: &MeshStatus) -> Finding {
         }
         _ if !mesh.quorum => Finding::bad(
             "mesh",
-            "there is no quorum: most masters are down or cannot be reached",
-            "see mgmt members and mgmt doctor HOST; if most are lost for good: mgmt cluster recover",
+            "there is no quorum: too many masters are down or unreachable",
+            "see mgmt members and mgmt doctor HOST; if quorum is permanently lost: mgmt cluster recover",
         ),
         _ => {
             let role = mesh.role.as_ref().map_or("?", MemberRole::word);
             let cluster = mesh.node.as_ref().map_or("?", |node| node.cluster.as_str());
-            Finding::good("mesh", format!("{role} of cluster {cluster}, with a quorum"))
+            Finding::good("mesh", format!("{role} of cluster {cluster}, which has quorum"))
         }
     }
 }

@@ -56,37 +56,37 @@ fn every_problem_has_a_finding_with_a_remedy() {
     }
     expect![[r#"
         blocked
-          BAD network: no answer from 192.0.2.1:6468: UDP is blocked on the way, or the host is down -> allow UDP port 6468 in both directions, and check that mgmt runs there: mgmt status
+          BAD network: no answer from 192.0.2.1:6468: UDP is blocked, or the host is down -> allow UDP port 6468 in both directions, and check that mgmt runs there: mgmt status
         closed
-          BAD network: 192.0.2.1 answers, but no program listens on UDP port 6468 there -> start mgmt there, or use the port that mgmt status shows there
+          BAD network: 192.0.2.1 is reachable, but nothing is listening on UDP port 6468 -> start mgmt there, or use the port that mgmt status shows there
         small
           ok network: 192.0.2.1:6468 answers small packets
           BAD mtu: packets of 1,200 bytes are lost -> raise the MTU of the links or tunnels between the two hosts to 1,280 or more
         strange
-          BAD mesh: 192.0.2.1:6468 answers, but not like a member of a mesh: no -> check mgmt status there
+          BAD mesh: 192.0.2.1:6468 answers, but not like a mesh member: no -> check mgmt status there
         impossible
           BAD network: cannot send to 192.0.2.1:6468: no route -> check the routes of this host: ip route
         good
-          ok network: 192.0.2.1:6468 answers after 2 ms: b with mgmt 0.1.0
+          ok network: 192.0.2.1:6468 answered in 2 ms: b with mgmt 0.1.0
           ok authority: b and this host trust the same CA
           ok clock: the clocks differ by 0.5 s
         other cluster
-          ok network: 192.0.2.1:6468 answers after 2 ms: b with mgmt 0.1.0
-          BAD authority: b is in cluster 00000000000000000000000000000008, but this host is of 00000000000000000000000000000007: clusters cannot merge -> let one host leave its mesh and join the other: mgmt join --help; or use another host than b
+          ok network: 192.0.2.1:6468 answered in 2 ms: b with mgmt 0.1.0
+          BAD authority: b is in cluster 00000000000000000000000000000008, but this host belongs to cluster 00000000000000000000000000000007: clusters cannot merge -> move one host to the other mesh (see mgmt join --help), or use a host other than b
           ok clock: the clocks differ by 0.0 s
         other authority
-          ok network: 192.0.2.1:6468 answers after 2 ms: b with mgmt 0.1.0
-          BAD authority: b claims to be in the same cluster, but this host does not trust its CA -> create a new token there and join again; if the CA was not replaced, the host may be an impostor
+          ok network: 192.0.2.1:6468 answered in 2 ms: b with mgmt 0.1.0
+          BAD authority: b claims to be in the same cluster, but this host does not trust its CA -> create a new token there and join again; if the CA was not rotated, the host may be an impostor
           ok clock: the clocks differ by 0.0 s
         clock ahead
-          ok network: 192.0.2.1:6468 answers after 2 ms: b with mgmt 0.1.0
+          ok network: 192.0.2.1:6468 answered in 2 ms: b with mgmt 0.1.0
           ok authority: b and this host trust the same CA
-          BAD clock: the clock of b is 600 s ahead of this host's -> use NTP on both hosts: timedatectl set-ntp true; tokens and certificates need it
+          BAD clock: the clock of b is 600 s ahead of this host's -> use NTP on both hosts: timedatectl set-ntp true; tokens and certificates need accurate clocks
         expired
-          ok network: 192.0.2.1:6468 answers after 2 ms: b with mgmt 0.1.0
+          ok network: 192.0.2.1:6468 answered in 2 ms: b with mgmt 0.1.0
           ok authority: b and this host trust the same CA
           ok clock: the clocks differ by 0.0 s
-          BAD certificate: the certificate of b expired 3 days ago -> run mgmt doctor there; if only the clock of this host is wrong, set it
+          BAD certificate: the certificate of b expired 3 days ago -> run mgmt doctor on that host; if this host's clock is wrong, correct the clock
     "#]].assert_eq(&output);
 }
 

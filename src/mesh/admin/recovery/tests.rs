@@ -110,7 +110,7 @@ async fn a_recovered_host_keeps_the_data_in_a_new_cluster() {
     let old_credentials = MemberCredentials::load(&MeshStateDir::open(&recovered.old_files).unwrap()).unwrap().unwrap();
     assert_eq!(old_credentials.claims().unwrap().cluster, before.cluster, "the old files must remain");
     let text = recovered.to_string();
-    assert!(text.contains("join again, with a new token: b"), "{text}");
+    assert!(text.contains("rejoin these hosts with a new token: b"), "{text}");
     // A second recovery uses another directory for the old files.
     let second = recover(state_dir).await.unwrap();
     assert!(second.first_revision > recovered.first_revision && second.old_files != recovered.old_files);

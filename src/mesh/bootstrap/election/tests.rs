@@ -523,8 +523,8 @@ fn another_expected_number_and_a_used_name_are_refused_and_reported_once() {
     }
     expect_test::expect![[r#"
         h2 was started with --expect 5, this host with 3: use the same number on all hosts
-        founding a mesh: 1 of 3 hosts are present: this host
+        bootstrapping a mesh: 1 of 3 hosts are present: this host
         another host at 10.0.0.3 is also named h1: start one of them with another --hostname
-        10.0.0.4 uses another secret: use one --token-file on all hosts"#]]
+        10.0.0.4 uses a different secret: use the same --token-file on all hosts"#]]
     .assert_eq(&messages.join("\n"));
 }

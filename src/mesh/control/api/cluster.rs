@@ -58,7 +58,7 @@ pub(super) async fn remove(node: &Node, name: &str) -> Result<StoreChanged, Fail
     let exports = node.store.read(|keyspace| keyspace.prefix(&format!("{}/", Key::manifest_of(&host))).count());
     if exports > 0 {
         let exports = counted(exports as u64, "export");
-        advice.insert(0, format!("still in force: {exports}; withdraw with `mgmt exports --forget {host}`"));
+        advice.insert(0, format!("still active: {exports}; withdraw with `mgmt exports --forget {host}`"));
     }
     Ok(StoreChanged { revision, advice: (!advice.is_empty()).then(|| advice.join("\n")) })
 }
@@ -70,7 +70,7 @@ pub(super) async fn remove_member(node: &Node, host: HostName) -> Result<(u64, V
         return Err(Failure::new(Exit::Failed, format!("there is no host '{host}' in the mesh: see `mgmt members`")));
     }
     if host == node.host.name {
-        return Err(Failure::new(Exit::Usage, "cannot remove this host itself: use `mgmt cluster leave`"));
+        return Err(Failure::new(Exit::Usage, "cannot remove the local host: use `mgmt cluster leave`"));
     }
     check_admin(node)?;
     let cannot = |why: &dyn std::fmt::Display| Failure::new(Exit::TryAgain, format!("cannot remove '{host}': {why}"));
@@ -93,18 +93,18 @@ fn remains_of(keyspace: &Keyspace, host: &HostName) -> Vec<String> {
     let mut remains = Vec::new();
     for (_, prefix) in keyspace.rules().filter(|(hosts, _)| *hosts == host.as_str()) {
         remains.push(format!(
-            "still in force: a rule; withdraw with `mgmt cluster disallow {host} {}`",
+            "still active: a write rule; remove with `mgmt cluster disallow {host} {}`",
             quoted_if_needed(prefix)
         ));
     }
     for (id, token) in keyspace.tokens() {
         let has_uses = token.uses.is_some_and(|uses| token.used < uses) && token.expires_ms > unix_ms();
         if has_uses && token.host.map_or(token.used > 0, |only_host| only_host == *host) {
-            remains.push(format!("still valid: a token that {host} may know; withdraw with `mgmt token revoke {id}`"));
+            remains.push(format!("still valid: a token that {host} may know; revoke with `mgmt token revoke {id}`"));
         }
     }
     if let Some(share) = keyspace.shares().get(host).filter(|share| share.bytes > 0) {
-        remains.push(format!("still stored: {} of keys that {host} has written", counted(share.bytes, "byte")));
+        remains.push(format!("still stored: {} of keys written by {host}", counted(share.bytes, "byte")));
     }
     remains
 }
@@ -118,7 +118,7 @@ pub(super) async fn transfer(node: &Node, to: Option<String>) -> Result<(), Fail
 pub(super) async fn rotate_ca(node: &Node) -> Result<(), Failure> {
     check_admin(node)?;
     let result = node.rotate_ca().await;
-    result.map_err(|why| Failure::new(Exit::TryAgain, format!("cannot replace the CA: {why}")))
+    result.map_err(|why| Failure::new(Exit::TryAgain, format!("cannot rotate the CA: {why}")))
 }
 
 pub(super) async fn set_master_count(node: &Node, masters: u8) -> Result<MasterTarget, Failure> {
@@ -147,7 +147,7 @@ pub(super) async fn save(node: Arc<Node>, file: PathBuf) -> Result<BackupSummary
         let cluster = node.host.cluster.to_string();
         backup::save(&node.store, &cluster, node.host.name.as_str(), unix_ms(), &file)
     });
-    let saved = saved.await.map_err(|e| Failure::new(Exit::Bug, format!("the task that saves has failed: {e}")))?;
+    let saved = saved.await.map_err(|e| Failure::new(Exit::Bug, format!("the backup task failed: {e}")))?;
     Ok(backup::header_output(saved.map_err(|e| backup::backup_failure(&e))?))
 }
 

@@ -54,10 +54,14 @@ fn denial_message(denied: Denied, host: &str, role: PeerRole, key: Option<&str>)
         (Denied::Prefix, Some(key)) => {
             format!("ask an admin to run `mgmt cluster allow {host} {}`", quoted_if_needed(key))
         }
-        (Denied::Role | Denied::Prefix, _) => "run the command on a host with the role admin (`mgmt members`; if all are lost: `mgmt cluster grant-admin`)".to_owned(),
-        (Denied::Owner, _) => "run the command on that host, or on a host with the role admin".to_owned(),
+        (Denied::Role | Denied::Prefix, _) => {
+            "run the command on an admin host (see `mgmt members`; if all admins are lost, use `mgmt cluster \
+             grant-admin`)"
+                .to_owned()
+        }
+        (Denied::Owner, _) => "run the command on that host, or on an admin host".to_owned(),
         (Denied::Member, _) => "this host was removed, or another peer has its name: see `mgmt members`".to_owned(),
-        (Denied::Space, _) => "use the command for this kind of data".to_owned(),
+        (Denied::Space, _) => "use the dedicated mgmt command for this kind of data".to_owned(),
     };
     format!("not allowed: {denied}, and {host} is {}; {remedy}", with_article(role))
 }
@@ -102,11 +106,11 @@ mod tests {
             format!("{} {}\n", failure.exit as u8, failure.message)
         };
         expect![[r#"
-            77 not allowed: no rule allows this host this key, and web1 is an agent; ask an admin to run `mgmt cluster allow web1 'app/x y'`
-            77 not allowed: this role may not do that, and web1 is an agent; run the command on a host with the role admin (`mgmt members`; if all are lost: `mgmt cluster grant-admin`)
-            77 not allowed: it belongs to another host, and web1 is an agent; run the command on that host, or on a host with the role admin
+            77 not allowed: no rule allows this host to write this key, and web1 is an agent; ask an admin to run `mgmt cluster allow web1 'app/x y'`
+            77 not allowed: this role lacks the required permission, and web1 is an agent; run the command on an admin host (see `mgmt members`; if all admins are lost, use `mgmt cluster grant-admin`)
+            77 not allowed: the data belongs to another host, and web1 is an agent; run the command on that host, or on an admin host
             77 not allowed: this peer is not in the registry, and web1 is an agent; this host was removed, or another peer has its name: see `mgmt members`
-            77 not allowed: only mgmt itself writes this part of the store, and web1 is an agent; use the command for this kind of data
+            77 not allowed: only mgmt itself writes this part of the store, and web1 is an agent; use the dedicated mgmt command for this kind of data
             64 the command has invalid arguments
             64 the value is too large
             1 no such host
@@ -117,7 +121,7 @@ mod tests {
             75 no leader could be reached; nothing was done; there is no quorum now: see `mgmt members`
             75 the outcome is unknown: the command may have been applied; check the result before you try again
             69 the replica on this host has stopped; nothing was done; see `mgmt status`
-            70 the answer has an unknown form: the leader may run a newer mgmt
+            70 the response has an unknown format: the leader may run a newer mgmt
         "#]]
         .assert_eq(&errors.map(describe).concat());
     }

@@ -148,10 +148,10 @@ pub(super) async fn remove_with_exports(mesh: &Mesh, node: &Node, name: &str) ->
     // An announcement may end with its lease at any moment, so finding nothing is no failure.
     let forgotten = forget_if_any(mesh, node, &host).await.map_err(|Failure { exit, message: why, .. }| {
         let remedy = format!("Run `mgmt exports --forget {host}`");
-        Failure::new(exit, format!("{host} is removed, but its exports stay: {why}. {remedy}"))
+        Failure::new(exit, format!("{host} was removed, but its exports were not withdrawn: {why}. {remedy}"))
     })?;
     if let Some(answer) = forgotten.filter(|answer| !answer.here) {
-        advice.insert(0, format!("{} of {host} withdrawn", counted(answer.forgotten, "export")));
+        advice.insert(0, format!("withdrew {} from {host}", counted(answer.forgotten, "export")));
     }
     Ok(StoreChanged { revision, advice: (!advice.is_empty()).then(|| advice.join("\n")) })
 }

@@ -195,7 +195,7 @@ pub(super) async fn put_unchanged(node: &Node, puts: Vec<ConditionalPut>, limit:
     }
     match node.client.txn(txn, limit).await {
         Ok((_, true)) => Ok(()),
-        Ok((_, false)) => Err(Failure::new(Exit::TryAgain, "another writer has changed one of them meanwhile")),
+        Ok((_, false)) => Err(Failure::new(Exit::TryAgain, "another writer changed one of the keys in the meantime")),
         Err(error) => Err(errors::store_failure(error, request_caller(node, None))),
     }
 }
@@ -205,7 +205,7 @@ pub(super) async fn delete(node: &Node, name: &str, all: bool, limit: Duration) 
     let (revision, count) = if all {
         check_text_prefix(&node.store, name)?;
         let prefix = Prefix::parse(&format!("{USER_KEY_PREFIX}{name}"));
-        let prefix = prefix.ok_or_else(|| Failure::new(Exit::Usage, "this is not a valid prefix of a key"))?;
+        let prefix = prefix.ok_or_else(|| Failure::new(Exit::Usage, "invalid key prefix"))?;
         node.client.delete_prefix(prefix, limit).await.map_err(failure)?
     } else {
         let (revision, existed) =
@@ -228,8 +228,8 @@ pub(super) async fn watch(
             confirmed = watches.confirm(PIPE_REQUEST_TIMEOUT) => confirmed,
         };
         if confirmed.is_err() {
-            let why = "cannot tell new changes from old ones: this host has reached no majority since its start. Try \
-                again later, or name a revision with --from";
+            let why = "cannot determine the current revision: this host has not reached quorum since it started. \
+                Try again later, or specify a revision with --from";
             return connection.reply(Err(Failure::new(Exit::TryAgain, why))).await;
         }
     }

@@ -88,7 +88,7 @@ pub(super) async fn hold(
     match command {
         // The end of the connection tells the client that the lock is free.
         Some(_) => Ok(()),
-        None => connection.reply(Err(Failure::new(Exit::TryAgain, "the agent is starting again: use --wait"))).await,
+        None => connection.reply(Err(Failure::new(Exit::TryAgain, "the agent is restarting: use --wait"))).await,
     }
 }
 
@@ -216,8 +216,10 @@ pub(super) async fn break_lock(
     };
     if tokio::time::timeout(BREAK_TIMEOUT, released).await.is_err() {
         let (silent, name) = (hosts(&node.store.read(remaining)).join(", "), quoted_if_needed(name));
-        let remedy = format!("If its command cannot be running, use `mgmt locks --break {name} --force`");
-        let message = format!("{silent} has not released the lock; it is free when its lease ends. {remedy}");
+        let remedy = format!(
+            "If you are sure that the holder's command is not running, use `mgmt locks --break {name} --force`"
+        );
+        let message = format!("{silent} has not released the lock, which stays held until its lease expires. {remedy}");
         return Err(Failure::new(Exit::TryAgain, message));
     }
     Ok(LockBroken { hosts: hosts(&claims).into_iter().chain(turns.into_iter().map(|turn| turn.host)).collect() })

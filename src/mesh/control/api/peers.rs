@@ -32,7 +32,7 @@ pub(super) async fn list_facts(mesh: &Mesh, node: &Node) -> MeshFacts {
     let results =
         query_members(mesh.runtime(), node.members(), is_registered, &PeerQuery::Facts {}, 3 * STATUS_TIMEOUT).await;
     let mut silent: BTreeMap<_, _> = node.store.read(|keyspace| {
-        keyspace.peers().map(|(host, _)| (host.to_string(), "it takes no part in the mesh now".to_owned())).collect()
+        keyspace.peers().map(|(host, _)| (host.to_string(), "it is not active in the mesh".to_owned())).collect()
     });
     let mut hosts = BTreeMap::new();
     for MemberQueryResult { member, answer, .. } in results {

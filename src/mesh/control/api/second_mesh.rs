@@ -13,8 +13,9 @@ pub(super) fn called_by_former_members(node: &Node) -> Option<String> {
         node.store.read(|keyspace| keyspace.peers().map(|(_, peer)| peer).min_by_key(|peer| peer.admitted))?;
     (founder.peer == node.host.peer).then(|| {
         format!(
-            "this host has founded a mesh, but {caller} of another mesh keeps calling a member at its address: it may \
-             have been reinstalled. {}. If two meshes are intended, run `mgmt cluster remove` for that member there",
+            "this host created a new mesh, but {caller} from another mesh keeps contacting a member at this address: \
+             this host may have been reinstalled. {}. If you intend to run two meshes, run `mgmt cluster remove` for \
+             that member in the other mesh",
             way_back(node.host.name.as_str())
         )
     })
@@ -29,8 +30,8 @@ pub(super) fn founded_after_leaving(mesh: &Mesh) -> Option<String> {
     let cluster = node.setup.mesh_dir.load_or_empty(StateFile::LeftMesh);
     (!cluster.is_empty()).then(|| {
         format!(
-            "this host has left cluster {cluster}, and its settings have founded a second mesh, in which it is alone. \
-             Remove `mesh.new_cluster` and `mesh.listen`; `mgmt cluster leave --yes` then ends that mesh"
+            "this host left cluster {cluster}, and then created a second, single-host mesh because of its settings. \
+             Remove `mesh.new_cluster` and `mesh.listen`, then delete the second mesh with `mgmt cluster leave --yes`"
         )
     })
 }

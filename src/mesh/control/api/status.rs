@@ -112,14 +112,14 @@ fn with_node(status: MeshStatus, node: &Node) -> MeshStatus {
 pub(super) fn full_disk(node: &Node) -> Option<String> {
     let space = node.replica.group().filter(|_| node.is_master() && !node.setup.transient)?.disk_health().disk_space;
     (space == Some(DiskSpace::None)).then(|| {
-        "the disk of this master is full, so it accepts no writes of the mesh: free some space for its state".to_owned()
+        "this master cannot accept writes because its disk is full: free some space for its state directory".to_owned()
     })
 }
 
 /// What an operator should know of a store or a share that is filling or full, with the remedy.
 pub(super) fn describe_fill(StoreFill { is_share, bytes, bytes_max, is_full }: StoreFill) -> String {
-    let what = if is_share { "this host's share of the store" } else { "the store of the mesh" };
-    let state = if is_full { "is full, and refuses writes" } else { "is filling" };
+    let what = if is_share { "this host's share of the store" } else { "the mesh's store" };
+    let state = if is_full { "is full, and refuses writes" } else { "is filling up" };
     format!(
         "{what} {state}: {} of {} MiB are used. Delete keys with `mgmt kv delete --starting-with PREFIX`",
         bytes >> 20,

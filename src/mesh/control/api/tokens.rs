@@ -123,7 +123,7 @@ pub(super) async fn grant_admin(node: &Node, name: &str) -> Result<AdminApproval
         let masters = super::members::masters(&status).join(", ");
         return Err(Failure::new(
             Exit::NotAllowed,
-            format!("only masters approve an admin: run this on most of {masters}"),
+            format!("only masters can approve an admin: run this command on more than half of {masters}"),
         ));
     }
     let failure = |why: &str| Failure::new(Exit::TryAgain, format!("cannot approve {host}: {why}"));
@@ -136,7 +136,7 @@ pub(super) async fn grant_admin(node: &Node, name: &str) -> Result<AdminApproval
             Ok(AdminApproval::Complete { token: token.to_string(), seeds: seeds(node) })
         }
         CaResponse::Approved { missing, others } => Ok(AdminApproval::Partial { missing, others: others.join(", ") }),
-        _ => Err(failure("the answer of the leader is of the wrong kind")),
+        _ => Err(failure("unexpected response type from the leader")),
     }
 }
 

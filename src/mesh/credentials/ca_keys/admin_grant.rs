@@ -52,7 +52,7 @@ impl CaKeyManager {
         };
         let grant = CommandBody::TokenGrant { id: id.into(), token };
         self.client.call(grant, MEMBER_REQUEST_TIMEOUT).await.map_err(|error| error.to_string())?;
-        tracing::warn!("mesh: a majority of the masters has approved {host} as an admin");
+        tracing::warn!("mesh: a quorum of masters approved {host} as an admin");
         Ok(CaResponse::Approved { missing, others })
     }
 }

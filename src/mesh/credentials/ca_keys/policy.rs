@@ -39,7 +39,7 @@ pub(super) fn check_ca_request(sender: &CaRequesterRights, request: &CaRequest) 
         // The role is checked later, against the registry.
         CaRequest::Rotate => Ok(()),
         CaRequest::Authority { .. } | CaRequest::Refresh | CaRequest::GrantAdmin { .. } if sender.votes => Ok(()),
-        CaRequest::Refresh | CaRequest::GrantAdmin { .. } => Err("only a master may ask for this".to_owned()),
+        CaRequest::Refresh | CaRequest::GrantAdmin { .. } => Err("only a master may make this request".to_owned()),
         CaRequest::Authority { .. } => Err("only a master may send the CA key".to_owned()),
         CaRequest::Fetch if sender.votes && sender.votes_committed => Ok(()),
         CaRequest::Fetch => Err("only a master may get the CA key".to_owned()),

@@ -40,7 +40,7 @@ impl CaKeyManager {
             keyspace.peer(&host).is_some_and(|entry| entry.peer == peer && entry.role == PeerRole::Admin)
         });
         if !is_admin.await.map_err(|error| error.to_string())?.value {
-            return Err(format!("only an admin may replace the CA, and {host} is not one"));
+            return Err(format!("only an admin may rotate the CA, and {host} is not an admin"));
         }
         let old_ca = self.keyring.ca().ok_or("this host does not have the CA key")?;
         self.drop_old_ca().await;
@@ -49,9 +49,7 @@ impl CaKeyManager {
             let hosts = self.hosts_with_old_ca(&old_ca).join(", ");
             // An earlier leader may have begun it.
             self.request_renewals().await;
-            return Err(format!(
-                "the last CA rotation is not finished: it waits for {hosts}. Start or remove these hosts"
-            ));
+            return Err(format!("the previous CA rotation is still waiting for {hosts}. Start or remove these hosts"));
         }
         // This changes nothing, and finds a missing master before another one has the new CA.
         self.distribute_ca(old_ca.clone(), trusted_cas).await?;
@@ -170,7 +168,7 @@ impl CaKeyManager {
         }
         let remaining_cas = vec![authority.certificate().clone()];
         match self.distribute_ca(authority, remaining_cas).await {
-            Ok(()) => tracing::info!("mesh: no member has a certificate of the old CA any more; dropped it"),
+            Ok(()) => tracing::info!("mesh: dropped the old CA, because no member's certificate uses it any more"),
             Err(why) => tracing::debug!(why, "cannot drop the old CA yet"),
         }
     }

@@ -118,7 +118,7 @@ fn untrusted_cas_are_rejected() {
     errors.push(member.save_ca(Vec::new(), other_key).unwrap_err().to_string());
     expect_test::expect![[r#"
         not a certificate authority of this cluster: this host trusts none of these certificates yet
-        not a certificate authority of this cluster: it is of cluster 00000000000000000000000000000002
+        not a certificate authority of this cluster: it belongs to cluster 00000000000000000000000000000002
         not a certificate authority of this cluster: the key does not match the CA certificate
         not a certificate authority of this cluster: there is no certificate"#]]
     .assert_eq(&errors.join("\n"));

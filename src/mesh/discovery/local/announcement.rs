@@ -71,9 +71,9 @@ impl Announcement {
     /// # Errors
     /// The reason why the line is invalid.
     pub fn parse(text: &str) -> Result<Self, String> {
-        const WRONG_ID: &str = "an identifier has 32 digits of 0-9 and a-f";
+        const WRONG_ID: &str = "an identifier must have 32 hexadecimal digits (0-9, a-f)";
         let line: AnnouncementLine =
-            serde_json::from_str(text).map_err(|error| format!("it is no valid announcement: {error}"))?;
+            serde_json::from_str(text).map_err(|error| format!("invalid announcement: {error}"))?;
         if line.v != VERSION {
             return Err(format!("it has version {}, but this mgmt reads version {VERSION}", line.v));
         }
@@ -82,7 +82,7 @@ impl Announcement {
             return Err("its token is empty or too long".to_owned());
         }
         if line.address.port() == 0 || line.address.ip().is_unspecified() {
-            return Err(format!("{} is not an address to connect to", line.address));
+            return Err(format!("{} is not a connectable address", line.address));
         }
         Ok(Self {
             cluster: ClusterId::from_hex(&line.cluster).ok_or(WRONG_ID)?,

@@ -67,15 +67,15 @@ pub fn decide_admission(
     let id = printable(&request.token);
     let Some((_, token)) = keyspace.tokens().find(|(name, _)| *name == request.token) else {
         let why = format!(
-            "there is no token {id}: it was revoked, or has expired long ago; create another one with `mgmt token \
-             create` on a member"
+            "there is no token {id}: it was revoked, or expired long ago; create a new token with `mgmt token create` \
+             on a member"
         );
         return Err((RejectionKind::NoToken, why));
     };
     if !signed.verify_join(&token.public_key, keying_material) {
         let why = format!(
-            "the signature does not match token {id} and this connection: the token was changed, or another host has \
-             repeated an old message; copy the token again, then join again"
+            "the signature does not match token {id} and this connection: the token was altered, or another host \
+             replayed an old message; copy the token again, then join again"
         );
         return Err((RejectionKind::Signature, why));
     }
@@ -111,7 +111,7 @@ pub fn decide_admission(
     }
     // The doctor and `mgmt join` test a token with this level, which must not use it up.
     if request.level_min == u32::MAX {
-        return Err((RejectionKind::Level, format!("{host} has only tested its token, which is valid")));
+        return Err((RejectionKind::Level, format!("{host} only tested its token, which is valid")));
     }
     check_level(RejectionKind::Level, supported_levels(request))?;
     check_place(keyspace, facts, &host, &token)?;
@@ -128,8 +128,8 @@ fn check_token(
 ) -> Result<(), JoinRejection> {
     if let Some(only_host) = token.host.as_ref().filter(|only_host| *only_host != host) {
         let why = format!(
-            "token {id} is for host {only_host}, not for {host}: run with `--hostname {only_host}`, or create another \
-             one with `mgmt token create --host {host}` on a member"
+            "token {id} is for host {only_host}, not for {host}: run with `--hostname {only_host}`, or create a new \
+             token with `mgmt token create --host {host}` on a member"
         );
         return Err((RejectionKind::OtherHost, why));
     }
@@ -144,7 +144,7 @@ fn check_token(
         return Err((RejectionKind::Expired, expired_message(id)));
     }
     if !token_is_used && token.uses.is_some_and(|uses| token.used >= uses) {
-        let why = format!("token {id} has no uses left: create another one with `mgmt token create` on a member");
+        let why = format!("token {id} has no uses left: create a new token with `mgmt token create` on a member");
         return Err((RejectionKind::UsedUp, why));
     }
     Ok(())
@@ -169,7 +169,8 @@ fn check_place(
     if keyspace.feature_level() < LEVEL_ATTACHED
         && others().filter(|other| facts.members.contains(&other.peer)).count() >= RAFT_MEMBERS_MAX
     {
-        let why = "this mesh has no room until all of its hosts are upgraded; the token stays valid".to_owned();
+        let why =
+            "this mesh cannot accept more hosts until all of its hosts are upgraded; the token stays valid".to_owned();
         return Err((RejectionKind::Other, why));
     }
     Ok(())
@@ -189,9 +190,9 @@ pub fn decide_renewal(
 ) -> Result<CertificateClaims, JoinRejection> {
     let foreign = |why: String| (RejectionKind::Unknown, why);
     let claims = certificate.claims().map_err(|error| foreign(error.to_string()))?;
-    check_cluster(cluster, claims.cluster, "the certificate is of")?;
+    check_cluster(cluster, claims.cluster, "the certificate is for")?;
     if !trusted_cas.iter().any(|authority| certificate.signed_by(authority)) {
-        return Err(foreign("no CA of this cluster has signed this certificate: join with a token".to_owned()));
+        return Err(foreign("the certificate is not signed by this cluster's CA: join with a token".to_owned()));
     }
     if !signed.verify_renewal(certificate.public_key(), keying_material) {
         let why = "the signature does not match the certificate and this connection".to_owned();
@@ -211,20 +212,20 @@ fn check_cluster(own_cluster: ClusterId, other_cluster: ClusterId, subject: &str
         return Ok(());
     }
     let why = format!(
-        "this is cluster {own_cluster}, but {subject} cluster {other_cluster}: clusters cannot merge; use \
-         addresses of that cluster, or a token of this one"
+        "this is cluster {own_cluster}, but {subject} cluster {other_cluster}: clusters cannot merge; use that \
+         cluster's addresses, or a token for this cluster"
     );
     Err((RejectionKind::OtherCluster, why))
 }
 
 fn expired_message(id: &str) -> String {
-    format!("token {id} has expired: create another one with `mgmt token create` on a member")
+    format!("token {id} has expired: create a new token with `mgmt token create` on a member")
 }
 
 fn name_taken_message(host: &HostName) -> String {
     format!(
-        "the name {host} belongs to another peer of this mesh: choose another one with `--hostname`. If this is the \
-         same host, reinstalled, use a token of `mgmt token create --replace {host}`"
+        "the name {host} belongs to another peer of this mesh: choose another name with `--hostname`. If you \
+         reinstalled this host, use a token from `mgmt token create --replace {host}`"
     )
 }
 

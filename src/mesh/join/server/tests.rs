@@ -271,15 +271,15 @@ async fn every_refusal_has_its_own_message() {
     let replacing = mesh.token(|token| token.replace = true).await;
     messages.push(mesh.refusal(&replacing, "founder", 9).await);
     expect![[r#"
-        there is no token ID: it was revoked, or has expired long ago; create another one with `mgmt token create` on a member
-        token ID is for host web1, not for web2: run with `--hostname web1`, or create another one with `mgmt token create --host web2` on a member
-        token ID has no uses left: create another one with `mgmt token create` on a member
-        the name web1 belongs to another peer of this mesh: choose another one with `--hostname`. If this is the same host, reinstalled, use a token of `mgmt token create --replace web1`
+        there is no token ID: it was revoked, or expired long ago; create a new token with `mgmt token create` on a member
+        token ID is for host web1, not for web2: run with `--hostname web1`, or create a new token with `mgmt token create --host web2` on a member
+        token ID has no uses left: create a new token with `mgmt token create` on a member
+        the name web1 belongs to another peer of this mesh: choose another name with `--hostname`. If you reinstalled this host, use a token from `mgmt token create --replace web1`
         peer 00000000000000000000000000000007 of web1 is a member with another key: run `mgmt cluster remove web1` first
         this peer is a member under another name, not web2: start web2 with another state directory
         "web_2" is not a valid host name: use 1 to 253 of a-z, 0-9, '.' and '-', beginning with a letter or digit
-        token ID has expired: create another one with `mgmt token create` on a member
-        there is no token ID: it was revoked, or has expired long ago; create another one with `mgmt token create` on a member
+        token ID has expired: create a new token with `mgmt token create` on a member
+        there is no token ID: it was revoked, or expired long ago; create a new token with `mgmt token create` on a member
         founder is the last admin of this mesh: make another host an admin first, or use a `--role admin` token"#]].assert_eq(&messages.join("\n"));
 }
 
@@ -302,14 +302,14 @@ async fn client_and_server_refuse_another_cluster() {
     assert_eq!(
         error,
         format!(
-            "no member has admitted this host within 0 s: {SEED}: the host at {SEED} is not trusted: it has another CA; `mgmt doctor {SEED}` checks firewall, MTU and clocks"
+            "no member admitted this host within 0 s: {SEED}: the host at {SEED} is not trusted: it has another CA; `mgmt doctor {SEED}` checks firewall, MTU and clocks"
         )
     );
     // If the token names the wrong CA, the server notices it.
     let mut changed_token = token;
     changed_token.authority_key_hash = mesh.authority.certificate().key_hash();
     let error = mesh.refusal(&changed_token, "web1", 7).await;
-    expect!["this is cluster 000000000000000000000000000000c1, but the token is for cluster 000000000000000000000000000000c2: clusters cannot merge; use addresses of that cluster, or a token of this one"].assert_eq(&error);
+    expect!["this is cluster 000000000000000000000000000000c1, but the token is for cluster 000000000000000000000000000000c2: clusters cannot merge; use that cluster's addresses, or a token for this cluster"].assert_eq(&error);
 }
 
 #[tokio::test(start_paused = true)]
@@ -322,7 +322,7 @@ async fn a_request_is_only_valid_on_its_own_connection() {
     let Ok(JoinServerReply::Refused { kind: RejectionKind::Signature, why }) = JoinServerReply::read(&answer) else {
         panic!("{answer:?}")
     };
-    expect!["the signature does not match token ID and this connection: the token was changed, or another host has repeated an old message; copy the token again, then join again"].assert_eq(&why.replace(&token.id, "ID"));
+    expect!["the signature does not match token ID and this connection: the token was altered, or another host replayed an old message; copy the token again, then join again"].assert_eq(&why.replace(&token.id, "ID"));
 }
 
 #[tokio::test(start_paused = true)]
@@ -359,7 +359,7 @@ async fn a_client_with_too_many_failures_must_wait() {
         assert!(matches!(error, JoinError::Refused { kind: RejectionKind::NoToken, .. }));
     }
     let error = mesh.join(&token, "web1", 7, &key).await.unwrap_err().to_string();
-    let expected = "no member has admitted this host within 0 s: 10.0.0.1:6468: too many attempts from 10.0.0.9 have failed: try again in 60 s; `mgmt doctor 10.0.0.1:6468` checks firewall, MTU and clocks";
+    let expected = "no member admitted this host within 0 s: 10.0.0.1:6468: too many failed attempts from 10.0.0.9: try again in 60 s; `mgmt doctor 10.0.0.1:6468` checks firewall, MTU and clocks";
     assert_eq!(error, expected);
     advance(Duration::from_secs(60)).await;
     mesh.join(&token, "web1", 7, &key).await.unwrap();
@@ -540,7 +540,7 @@ async fn credentials_of_an_untrusted_ca_are_rejected() {
     let seeds = [SEED.parse().unwrap()];
     let joined =
         client::join(&untrusted, &seeds, &token, (&joining_host("web1", 7), &key), Duration::from_secs(1)).await;
-    expect!["the member at 10.0.0.1:6468 has sent invalid credentials: no CA that this host trusts has signed the certificate"].assert_eq(&joined.unwrap_err().to_string());
+    expect!["the member at 10.0.0.1:6468 sent invalid credentials: the certificate is not signed by a CA that this host trusts"].assert_eq(&joined.unwrap_err().to_string());
 }
 
 #[tokio::test(start_paused = true)]
@@ -550,7 +550,11 @@ async fn a_full_mesh_of_an_older_version_uses_up_no_token() {
     for number in 2..=32 {
         mesh.join(&token, &format!("web{number}"), 100 + number, &key).await.unwrap();
     }
-    assert!(mesh.refusal(&token, "web33", 133).await.contains("no room until all of its hosts are upgraded"));
+    assert!(
+        mesh.refusal(&token, "web33", 133)
+            .await
+            .contains("cannot accept more hosts until all of its hosts are upgraded")
+    );
     assert_eq!(mesh.uses(&token), 31);
     let replacement = mesh.token(|token| token.replace = true).await;
     mesh.join(&replacement, "web2", 134, &key).await.unwrap();

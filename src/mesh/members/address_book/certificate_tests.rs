@@ -43,7 +43,7 @@ fn only_peers_with_a_master_certificate_may_lead() {
 fn certificates_of_another_cluster_are_rejected() {
     let other = CertificateClaims { cluster: ClusterId(2), ..claims(7, PeerRole::Admin) };
     let error = book().authorize(&issue(&other)).unwrap_err();
-    assert!(error.starts_with("web7 is of cluster") && error.contains(&CLUSTER.to_string()), "{error}");
+    assert!(error.starts_with("web7 belongs to cluster") && error.contains(&CLUSTER.to_string()), "{error}");
 }
 
 #[test]

@@ -114,7 +114,7 @@ fn decisions_without_seeds() {
         no graph: found
         a running host: join a with its token
         a stopped host: wait: waiting for a member of the mesh under this prefix (a): start `mgmt run --hostname a`, or create another mesh with --new-cluster
-        an earlier vote: exit 77: this host has voted for web1 to found a mesh: start it with --seeds and --expect as before. If that mesh was never founded, remove mesh/promise.json
+        an earlier vote: exit 77: this host voted for web1 to bootstrap a mesh: start this host with --seeds and --expect as before. If that mesh was never created, remove mesh/promise.json
         two clusters: exit 77: hosts of different clusters run under this prefix: a of cluster 00000000000000000000000000000001; b of cluster 00000000000000000000000000000002. Stop those of one cluster, use another --prefix, or choose a cluster with --seeds and --token
     "#]].assert_eq(&table);
 }
@@ -176,7 +176,7 @@ fn decisions_with_seeds() {
         an invalid token: exit 64: not a join token: tokens begin with mgmt1_. Create one with `mgmt token create` on a member
         no token: exit 64: --seeds needs a token: use --token or --token-file (create one with `mgmt token create` on a member). To bootstrap a new mesh, add --expect N
         no token, a port of this user: join a with its token
-        no token, another port: exit 64: --seeds needs a token, because no host of this user listens there. Hosts on one machine find each other without --seeds and --tmp-prefix: give each another --hostname
+        no token, another port: exit 64: --seeds needs a token, because none of this user's agents listens at that address. Agents on the same machine find each other automatically: omit --seeds and --tmp-prefix, and give each a different --hostname
         a token alone: exit 64: --token needs --seeds: the address of a member of that mesh
         a token of a running host: join a with mgmt1_aaa
         an earlier member: resume
@@ -214,7 +214,7 @@ fn decisions_with_expect() {
         a secret: found together: 5, at a:6468
         no secret: exit 64: --expect needs --token-file: a file with a secret of at least 16 characters, the same on all hosts (create one with `openssl rand -hex 16`)
         a short secret: exit 64: the secret has 8 bytes, but needs at least 16. Create one with `openssl rand -hex 16`
-        a token: exit 64: this is a token of an existing mesh: remove --expect to join it
+        a token: exit 64: this token is for an existing mesh: remove --expect to join that mesh
         no seeds: exit 64: --expect needs --seeds: the addresses of the hosts that bootstrap the mesh
         none: exit 64: --expect needs the number of hosts that bootstrap the mesh: 1 to 64
         very many: exit 64: --expect needs the number of hosts that bootstrap the mesh: 1 to 64
@@ -248,12 +248,12 @@ fn decisions_with_a_damaged_identity() {
         ("no network", StartFacts { prior_identity: damaged(), ..changed(|f| f.flags.no_network = true) }),
     ]);
     expect![[r#"
-        alone: exit 74: cannot read the identity of this host in peer.toml: its checksum is wrong. If it was in a mesh, join again with --seeds and --token; otherwise remove the file
-        a graph that needs no mesh: exit 74: cannot read the identity of this host in peer.toml: its checksum is wrong. If it was in a mesh, join again with --seeds and --token; otherwise remove the file
+        alone: exit 74: cannot read this host's identity in peer.toml: its checksum is wrong. If the host was in a mesh, join again with --seeds and --token; otherwise remove the file
+        a graph that needs no mesh: exit 74: cannot read this host's identity in peer.toml: its checksum is wrong. If the host was in a mesh, join again with --seeds and --token; otherwise remove the file
         a running host: join a with its token
-        a stopped host: exit 74: cannot read the identity of this host in peer.toml: its checksum is wrong. If it was in a mesh, join again with --seeds and --token; otherwise remove the file
+        a stopped host: exit 74: cannot read this host's identity in peer.toml: its checksum is wrong. If the host was in a mesh, join again with --seeds and --token; otherwise remove the file
         seeds and a token: join cluster 1 at a:6468
-        seeds and a secret: exit 74: cannot read the identity of this host in peer.toml: its checksum is wrong. If it was in a mesh, join again with --seeds and --token; otherwise remove the file
+        seeds and a secret: exit 74: cannot read this host's identity in peer.toml: its checksum is wrong. If the host was in a mesh, join again with --seeds and --token; otherwise remove the file
         no network: no mesh: --no-network is given
     "#]].assert_eq(&table);
 }

@@ -161,12 +161,14 @@ impl Caller {
             return Ok(());
         }
         let line = format!("etcd: {{users: {{{}: {{read: [PREFIX], write: [PREFIX]}}}}}}", self.name);
-        Err(Status::PERMISSION_DENIED.because(format_args!("the settings do not name this user; add {line}")))
+        Err(Status::PERMISSION_DENIED
+            .because(format_args!("this user is not listed in the agent's settings; add {line}")))
     }
 
     fn refusal(&self, verb: &str, prefix: &str) -> Status {
         let line = format!("etcd: {{users: {{{}: {{{verb}: [{prefix:?}]}}}}}}", self.name);
-        Status::PERMISSION_DENIED.because(format_args!("this in the settings would allow it: {line}"))
+        Status::PERMISSION_DENIED
+            .because(format_args!("to allow the request, add this to the agent's settings: {line}"))
     }
 }
 

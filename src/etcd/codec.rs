@@ -49,13 +49,13 @@ impl Codec {
                 return Ok(values.next().transpose().map_err(malformed)?.map(|_| values.byte_offset()));
             }
             (Self::Grpc, Some([0, length @ ..])) => u32::from_be_bytes(*length) as usize,
-            (Self::Grpc, Some(_)) => return Err(Status::new(Code::Unimplemented, "compression is not offered")),
+            (Self::Grpc, Some(_)) => return Err(Status::new(Code::Unimplemented, "compression is not supported")),
             (Self::Grpc, None) => 0,
         };
         match PREFIX_BYTES.saturating_add(length) {
             _ if length > REQUEST_BYTES_MAX => Err(Status::TOO_LARGE),
             end if end <= bytes.len() => Ok(Some(end)),
-            _ if is_whole_body && !bytes.is_empty() => Err(malformed("it is cut off")),
+            _ if is_whole_body && !bytes.is_empty() => Err(malformed("it is truncated")),
             _ => Ok(None),
         }
     }
@@ -123,7 +123,7 @@ fn next_field<'a>(bytes: &mut &'a [u8]) -> Result<Option<(u32, &'a [u8])>, Statu
         let (number, wire_type) = decode_key(bytes).map_err(malformed)?;
         if wire_type == WireType::LengthDelimited {
             let length = usize::try_from(decode_varint(bytes).map_err(malformed)?).map_err(malformed)?;
-            return Ok(Some((number, bytes.split_off(..length).ok_or_else(|| malformed("it is cut off"))?)));
+            return Ok(Some((number, bytes.split_off(..length).ok_or_else(|| malformed("it is truncated"))?)));
         }
         skip_field(wire_type, number, bytes, DecodeContext::default()).map_err(malformed)?;
     }

@@ -81,7 +81,7 @@ long_numbers!(i64: as_i64, u64: as_u64);
 
 impl Json for u32 {
     fn read(value: &Value, names: EnumNames) -> Result<Self, String> {
-        u64::read(value, names)?.try_into().map_err(|_| "expected a number of 32 bits".to_owned())
+        u64::read(value, names)?.try_into().map_err(|_| "expected a 32-bit integer".to_owned())
     }
 
     fn write(&self, out: &mut String, _: EnumNames) {
@@ -129,7 +129,7 @@ impl Json for Bytes {
         // The command `base64` breaks its lines. Text without its padding is mostly a key that was not encoded at all.
         let text = value.as_str().map(|text| text.replace(['\r', '\n'], ""));
         let bytes = text.and_then(|text| STANDARD.decode(&text).or_else(|_| URL_SAFE.decode(&text)).ok());
-        Ok(bytes.ok_or("expected a string in base 64")?.into())
+        Ok(bytes.ok_or("expected a base64 string")?.into())
     }
 
     fn write(&self, out: &mut String, _: EnumNames) {

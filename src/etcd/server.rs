@@ -130,7 +130,7 @@ async fn accept_all(
                 users.configure(named).await;
             }
             Some(ended) = connections.join_next() => if let Err(error) = ended {
-                tracing::error!("etcd API: a connection has failed: {error}");
+                tracing::error!("etcd API: a connection failed: {error}");
             },
             accepted = listener.accept() => match accepted {
                 Ok((stream, _)) => if let Some((user, permit)) = users.admit(&stream).await {

@@ -86,19 +86,23 @@ impl From<CommandError> for Status {
             CommandError::NotFound(Missing::Key) => Self::KEY_NOT_FOUND,
             CommandError::TooLarge(Large::Ops) => Self::TOO_MANY_OPS,
             CommandError::TooLarge(Large::Answer) => Self::TOO_LARGE.because(format_args!(
-                "an answer has at most {} MiB, or {} MiB if the request can write: ask for fewer keys",
+                "a response is limited to {} MiB, or {} MiB if the request can write: request fewer keys",
                 READ_ANSWER_BYTES_MAX >> 20,
                 LevelLimits::LATEST.answer_bytes >> 20
             )),
             CommandError::TooLarge(Large::Changes) => Self::TOO_LARGE.because(format_args!(
-                "a transaction changes at most {CHANGES_MAX} keys and reads at most {TXN_READS_MAX} for that, where each KiB of \
-                 compared or sorted values counts as a key: use smaller ranges"
+                "a transaction can change at most {CHANGES_MAX} keys and read at most {TXN_READS_MAX} keys to do so \
+                 (each KiB of compared or sorted values counts as a key): use smaller ranges"
             )),
             CommandError::TooLarge(_) => Self::TOO_LARGE.because(error),
-            CommandError::NoSpace | CommandError::QuotaExceeded(Quota::HostBytes) => Self::NO_SPACE.because(format_args!("{error}: see `mgmt status`")),
+            CommandError::NoSpace | CommandError::QuotaExceeded(Quota::HostBytes) => {
+                Self::NO_SPACE.because(format_args!("{error}: see `mgmt status`"))
+            }
             CommandError::QuotaExceeded(_) | CommandError::Busy { .. } => Self::TOO_MANY_REQUESTS.because(error),
             CommandError::NotAllowed(_) => Self::PERMISSION_DENIED.because(error),
-            CommandError::Malformed | CommandError::NotFound(_) | CommandError::Conflict(_) => Self::new(Code::Internal, error),
+            CommandError::Malformed | CommandError::NotFound(_) | CommandError::Conflict(_) => {
+                Self::new(Code::Internal, error)
+            }
         }
     }
 }

@@ -61,7 +61,7 @@ impl Requests {
     {
         let request = tokio::time::timeout(REQUEST_TIMEOUT, self.next()).await;
         let request =
-            request.map_err(|_| Status::new(Code::DeadlineExceeded, "the request has not arrived in time"))??;
+            request.map_err(|_| Status::new(Code::DeadlineExceeded, "timed out waiting for the request"))??;
         let message = answer(request.unwrap_or_default()).await?;
         let bytes = match message.encoded_len() {
             ..=LARGE_ANSWER_BYTES => self.answers.charged(self.answers.codec.encode(&message))?,
@@ -138,7 +138,7 @@ impl Answers {
         let _waiting = self.user.charge(LARGE_ANSWER_BYTES);
         let place =
             tokio::time::timeout(LARGE_ANSWER_TIMEOUT, Arc::clone(&self.user.large_answer).acquire_owned()).await;
-        let place = place.map_err(|_| Status::TIMED_OUT.because("it has not read an earlier large answer"))?;
+        let place = place.map_err(|_| Status::TIMED_OUT.because("the user has not read an earlier large response"))?;
         // The calls of all users share this thread.
         let codec = self.codec;
         let bytes = tokio::task::spawn_blocking(move || codec.encode(&message)).await.map_err(|_| Status::STOPPED)?;

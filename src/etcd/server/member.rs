@@ -22,9 +22,9 @@ use crate::status::{Code, Status};
 
 /// Why calls are refused on a host without a mesh, and the remedy.
 const NO_MESH: &str =
-    "this host is in no mesh; use `mgmt join`. If it is the only host, set etcd.single_host or --etcd-single-host";
-const GROWN: &str = "etcd.single_host is set, but the mesh has other hosts: remove it, or this host serves an empty store \
-    if it loses its mesh";
+    "this host is not in a mesh; use `mgmt join`. If it is the only host, set etcd.single_host or --etcd-single-host";
+const GROWN: &str = "etcd.single_host is set, but the mesh has other hosts: remove the setting, or this host will \
+    serve an empty store if it loses its mesh";
 /// A call waits this long for a member that starts. Clients give up after 5 s, and should hear the reason before.
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often a stream checks whether its host was removed.
@@ -78,7 +78,7 @@ fn describe_no_member(mesh: &MeshHandle) -> String {
         None => NO_MESH.to_owned(),
         Some(MeshState::Left) => "this host has left its mesh; use `mgmt join`".to_owned(),
         Some(MeshState::Joining(why)) => format!("this host is not in a mesh yet: {why}"),
-        Some(MeshState::Member) => "this host is between two memberships".to_owned(),
+        Some(MeshState::Member) => "this host is changing its mesh membership".to_owned(),
         Some(MeshState::Stopped(why) | MeshState::Outdated(why)) => why,
     }
 }

@@ -26,21 +26,17 @@ pub(super) enum ApiMethod {
 
 /// The beginnings of paths in gRPC and in JSON, with the remedy.
 const REMEDIES: [(&str, &str, &str); 11] = [
-    ("Auth/", "auth/", "name the users of this host in the setting etcd.users, and use `mgmt cluster allow`"),
+    ("Auth/", "auth/", "list local users in the etcd.users setting, and use `mgmt cluster allow`"),
     ("Cluster/MemberAdd", "cluster/member/add", "use `mgmt token create`, and `mgmt join` on the new host"),
     ("Cluster/MemberRemove", "cluster/member/remove", "use `mgmt cluster remove HOST`"),
     ("Cluster/MemberUpdate", "cluster/member/update", "hosts report their addresses themselves; see `mgmt members`"),
     ("Cluster/MemberPromote", "cluster/member/promote", "the leader chooses the masters; see `mgmt cluster size`"),
     ("Maintenance/MoveLeader", "maintenance/transfer-leadership", "use `mgmt cluster transfer`"),
     ("Maintenance/Snapshot", "maintenance/snapshot", "use `mgmt snapshot save`"),
-    ("Maintenance/Downgrade", "maintenance/downgrade", "the feature level in `mgmt status` never falls"),
+    ("Maintenance/Downgrade", "maintenance/downgrade", "the feature level in `mgmt status` cannot be lowered"),
     ("KV/RangeStream", "kv/rangestream", "use Range with a limit, or `mgmt kv list`"),
-    ("Lock/", "lock/", "use `mgmt lock`, or a lock that the client makes of keys, as `etcdctl lock` does"),
-    (
-        "Election/",
-        "election/",
-        "use `mgmt lock`, or an election that the client makes of keys, as `etcdctl elect` does",
-    ),
+    ("Lock/", "lock/", "use `mgmt lock`, or a client-side lock built on keys, as `etcdctl lock` does"),
+    ("Election/", "election/", "use `mgmt lock`, or a client-side election built on keys, as `etcdctl elect` does"),
 ];
 
 impl ApiMethod {
@@ -76,7 +72,7 @@ impl ApiMethod {
 }
 
 fn refusal(codec: Codec, name: &str) -> Status {
-    let general = "the etcd API has keys, watches and leases; see `mgmt explain etcd`";
+    let general = "the etcd API supports keys, watches and leases; see `mgmt explain etcd`";
     match REMEDIES.iter().find(|(grpc, json, _)| name.starts_with(grpc) || name.starts_with(json)) {
         Some((_, _, remedy)) => not_offered(name, remedy),
         None if name.starts_with("/v2/") => not_offered("the v2 API", "set the client to v3, or use `mgmt kv`"),
@@ -87,5 +83,5 @@ fn refusal(codec: Codec, name: &str) -> Status {
 }
 
 fn not_offered(name: &str, remedy: &str) -> Status {
-    Status::new(Code::Unimplemented, format_args!("{name:.100} is not offered: {remedy}"))
+    Status::new(Code::Unimplemented, format_args!("{name:.100} is not supported: {remedy}"))
 }

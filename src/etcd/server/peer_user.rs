@@ -32,7 +32,7 @@ pub(super) fn peer_uid(stream: &TcpStream) -> io::Result<u32> {
 pub(super) fn check_support(listener: SocketAddr) -> io::Result<()> {
     find_socket(listener, SocketAddr::new(listener.ip(), 0)).map(drop).map_err(|error| {
         io::Error::other(format!(
-            "the kernel does not tell the users of connections ({error}): run `modprobe tcp_diag`"
+            "the kernel does not report which user owns a connection ({error}): run `modprobe tcp_diag`"
         ))
     })
 }

@@ -68,7 +68,7 @@ impl Router {
         }
         let method = ApiMethod::find(answers.codec, head.uri.path())?;
         if head.method != Method::POST {
-            return Err(Status::new(Code::Unimplemented, "the calls of the etcd API need the method POST"));
+            return Err(Status::new(Code::Unimplemented, "etcd API calls must use the POST method"));
         }
         let needs_leader = needs_leader(&head);
         drop(head);
@@ -177,13 +177,16 @@ fn refuse_web_pages(head: &Parts) -> Result<(), Status> {
     };
     let mut hosts = head.headers.get_all(HOST).iter().map(|host| Authority::try_from(host.as_bytes()));
     if head.headers.contains_key(ORIGIN) {
-        Err(Status::new(Code::PermissionDenied, "web pages may not use the etcd API, and this request has an Origin"))
+        Err(Status::new(
+            Code::PermissionDenied,
+            "web pages may not use the etcd API, and this request has an Origin header",
+        ))
     } else if hosts.all(|host| host.is_ok_and(is_loopback)) {
         Ok(())
     } else {
         Err(Status::new(
             Code::PermissionDenied,
-            "web pages may not use the etcd API: call it as 127.0.0.1 or localhost",
+            "web pages may not use the etcd API: connect to 127.0.0.1 or localhost",
         ))
     }
 }

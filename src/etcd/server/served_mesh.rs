@@ -11,8 +11,8 @@ use mgmt_store::Revision;
 use serde::{Deserialize, Serialize};
 
 /// Why a founder refuses calls, and the remedies.
-const ALONE: &str = "this host is alone in a mesh that it has founded. If it has lost an earlier mesh, `mgmt join` that \
-    one, with `mgmt token create --replace` on a member. A new mesh is served when a second host runs in it, or with \
+const ALONE: &str = "this host is the only member of a mesh that it created. To rejoin an earlier mesh, run `mgmt \
+    token create --replace` on a member, then `mgmt join` here. To serve the new mesh, add a second host, or set \
     etcd.single_host or --etcd-single-host";
 const FORMAT: u32 = 1;
 

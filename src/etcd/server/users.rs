@@ -44,7 +44,7 @@ impl User {
             return Ok(());
         }
         Err(Status::TOO_MANY_REQUESTS
-            .because(format_args!("its calls and unread answers take {} MiB", USER_BYTES_MAX >> 20)))
+            .because(format_args!("the user's calls and unread responses take up {} MiB", USER_BYTES_MAX >> 20)))
     }
 
     pub(super) fn charge(self: &Arc<Self>, bytes: usize) -> Charge {
@@ -90,7 +90,8 @@ impl Users {
             peer_uid(stream).inspect_err(|error| tracing::debug!("etcd API: a client has no user: {error}")).ok()?;
         let user = self.user(uid).await?;
         let Ok(permit) = Arc::clone(&user.connections).try_acquire_owned() else {
-            let too_many = Status::TOO_MANY_REQUESTS.because(format_args!("it has {USER_CONNECTIONS_MAX} connections"));
+            let too_many = Status::TOO_MANY_REQUESTS
+                .because(format_args!("the user already has {USER_CONNECTIONS_MAX} connections"));
             user.caller.log_refusal(&user.caller.check_named().err().unwrap_or(too_many));
             return None;
         };

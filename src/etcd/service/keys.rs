@@ -98,7 +98,7 @@ impl<P: Proposer> Service<P> {
         for op in txn.all_ops() {
             match op {
                 RangeOp::Read(RangeRead { at: Some(_), .. }) => {
-                    let why = "a transaction that writes cannot read a past revision: read it in a request of its own";
+                    let why = "a transaction that writes cannot read a past revision: read it in a separate request";
                     return Err(Status::new(Code::Unimplemented, why));
                 }
                 RangeOp::Put(RangePut { lease: PutLease::Shared(lease), .. }) if leases.insert(lease) => {
@@ -161,7 +161,7 @@ impl<P: Proposer> Service<P> {
         let prefix = all.as_ref().map(enclosing_prefix).unwrap_or_default();
         let command = format!("mgmt cluster allow {} {}", self.member.host, quoted(&prefix));
         Status::PERMISSION_DENIED
-            .because(format_args!("this host may not write there; on an admin host, run: {command}"))
+            .because(format_args!("this host may not write these keys; on an admin host, run: {command}"))
     }
 }
 

@@ -34,7 +34,7 @@ impl<P: Proposer> Service<P> {
         if request.id != 0 {
             return Err(Status::new(
                 Code::Unimplemented,
-                "a chosen lease id is not offered: send 0, and use the id of the answer",
+                "choosing a lease ID is not supported: send 0, and use the ID in the response",
             ));
         }
         if request.ttl > TTL_S_MAX {
@@ -51,7 +51,7 @@ impl<P: Proposer> Service<P> {
             let own = scarce.insert(caller.scarce_leases.lock().await);
             self.view(|view| own.retain(|lease| view.keyspace.lease(*lease).is_some()))?;
             if own.len() >= USER_SCARCE_LEASES_MAX {
-                return Err(Status::TOO_MANY_REQUESTS.because("the last leases are kept for other users"));
+                return Err(Status::TOO_MANY_REQUESTS.because("the remaining leases are reserved for other users"));
             }
         }
         match self.write(caller, CommandBody::SharedLeaseGrant { ttl_s }).await? {

@@ -50,7 +50,10 @@ impl<P: Proposer> Service<P> {
     /// The alarm follows the state, so clearing it does nothing: it ends when there is room.
     pub(crate) fn alarm(&self, AlarmRequest { action }: AlarmRequest) -> Result<AlarmResponse, Status> {
         if action == RAISE_ALARM {
-            return Err(Status::new(Code::Unimplemented, "raising an alarm is not offered: only a full store has one"));
+            return Err(Status::new(
+                Code::Unimplemented,
+                "raising an alarm is not supported: only a full store raises an alarm",
+            ));
         }
         let alarm = Alarm { member_id: self.member.id, alarm: NO_SPACE_ALARM };
         let alarms = (action == LIST_ALARMS && self.is_full()?).then_some(alarm).into_iter().collect();

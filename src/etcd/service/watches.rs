@@ -202,7 +202,7 @@ impl<P: Proposer> WatchStream<P> {
             return Err("mvcc: duplicate watch ID provided on the WatchStream".to_owned());
         }
         let permit = Arc::clone(&self.caller.watches).try_acquire_owned();
-        let permit = permit.map_err(|_| format!("mgmt: a user has at most {USER_WATCHES_MAX} watches"))?;
+        let permit = permit.map_err(|_| format!("mgmt: a user can have at most {USER_WATCHES_MAX} watches"))?;
         let mut id = request.watch_id;
         if id == 0 {
             id = (self.next_id..)

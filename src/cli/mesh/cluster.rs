@@ -114,19 +114,19 @@ fn confirm_leaving(agent: &AgentReach, yes: bool) -> Result<(), Failure> {
     }
     let host = agent.connect()?.local_status()?.hostname;
     let mut items =
-        vec![format!("the membership of {host}: it goes on repairing its last graph, and needs a token to return")];
+        vec![format!("the membership of {host}: the host keeps enforcing its last graph, and needs a token to rejoin")];
     items.extend(losses::of_departure(&list, &[&host]));
-    Loss { headline: "Leaving gives up".to_owned(), items, question: "Leave the mesh?".to_owned() }.confirm(yes)
+    Loss { headline: "By leaving, you lose".to_owned(), items, question: "Leave the mesh?".to_owned() }.confirm(yes)
 }
 
 fn confirm_rotation(agent: &AgentReach, yes: bool) -> Result<(), Failure> {
     let list = members(agent)?;
     let down = some_of(list.members.iter().filter(|it| it.state != MemberState::Up).map(|it| &it.host));
     let hosts = counted(list.members.len() as u64, "host");
-    let headline = format!("This ends the present certificate authority, and replaces the certificates of {hosts}");
-    let waits = format!("it stays trusted until these hosts return or are removed: {down}");
+    let headline = format!("This replaces the current certificate authority (CA) and the certificates of {hosts}");
+    let waits = format!("the old CA stays trusted until these hosts are back up or removed: {down}");
     let items = Vec::from_iter((!down.is_empty()).then_some(waits));
-    Loss { headline, items, question: "Replace it?".to_owned() }.confirm(yes)
+    Loss { headline, items, question: "Rotate the CA?".to_owned() }.confirm(yes)
 }
 
 /// Creates a mesh with this host as its only member. No agent may be running.
@@ -165,8 +165,8 @@ fn init(args: &mesh::ClusterInitArgs, out: &mut dyn Write, versions: FeatureLeve
     }
     let InitRecord { token, cluster, .. } = record;
     let message = format!(
-        "{} has created cluster {cluster} and is its admin; start its agent with: mgmt run FILE, or mgmt run empty\n\
-         {} may join with the role {role} until {} with:\n{}",
+        "{} created cluster {cluster} and is its admin; start its agent with: mgmt run FILE, or mgmt run empty\n{} \
+         may join with the role {role} until {} with:\n{}",
         host_dir.hostname,
         counted(args.uses.into(), "host"),
         token.expires,
@@ -184,7 +184,7 @@ fn clear_membership_mark(args: &HostDirArgs) {
         None => Ok(()),
     };
     if let Err(failure) = clear() {
-        tracing::warn!("the service still knows of its former mesh: {}", failure.message);
+        tracing::warn!("the agent still has a record of its former mesh: {}", failure.message);
     }
 }
 
@@ -194,11 +194,14 @@ fn grant_admin(args: &mesh::ClusterHostArgs, out: &mut dyn Write) -> Result<Exit
     let answer = master.request_mesh(MeshControlRequest::GrantAdmin { host: args.host.clone() })?;
     let message = match answer {
         AdminApproval::Partial { missing, others } => {
-            format!("approved; within ten minutes, run the same command on {missing} of: {}\n", printable(&others))
+            format!(
+                "approved; within ten minutes, run the same command on {missing} more of these masters: {}\n",
+                printable(&others)
+            )
         }
         AdminApproval::Complete { token, seeds } => {
             let line = join_line(&token, &seeds, None);
-            format!("most masters have approved; within an hour, run on {}:\n{line}", args.host)
+            format!("approved by a quorum of masters; within an hour, run on {}:\n{line}", args.host)
         }
     };
     print::text(&message, out)?;
@@ -208,9 +211,9 @@ fn grant_admin(args: &mesh::ClusterHostArgs, out: &mut dyn Write) -> Result<Exit
 /// Creates a new mesh from this host's data. No agent may be running.
 fn recover(args: &mesh::ClusterRecoverArgs, out: &mut dyn Write) -> Result<Exit, Failure> {
     if !args.yes {
-        let why = "this creates another mesh from this host's data. The old mesh must never run again, and its other \
-                   hosts have to join the new one (but see --keep-hosts). If most masters can still be started, start them instead. If they \
-                   are lost for good, confirm with --yes";
+        let why = "this creates a new mesh from this host's data. The old mesh must never run again, and its other \
+            hosts must join the new mesh (but see --keep-hosts). If a quorum of masters can still be started, start \
+            them instead. If they are permanently lost, confirm with --yes";
         return Err(Failure::new(Exit::Usage, why));
     }
     let host_dir = HostDir::from_args(&args.host_dir)?;
@@ -266,7 +269,7 @@ fn rules(args: &mesh::AgentQueryArgs, out: &mut dyn Write) -> Result<Exit, Failu
     }
     let mut rows = vec![["hosts", "keys"].map(str::to_owned).to_vec()];
     rows.extend(list.rules.iter().map(|rule| vec![rule.hosts.clone(), format!("{}*", rule.prefix)]));
-    let no_rules = "There are no rules: only admins write keys.\n";
+    let no_rules = "There are no rules: only admins can write keys.\n";
     let output = if rows.len() == 1 { no_rules.to_owned() } else { print::table(&rows) };
     print::text(&output, out)?;
     Ok(Exit::Done)

@@ -13,8 +13,9 @@ use mgmt_base::plural::{counted, some_of};
 use serde::Serialize;
 
 use crate::cli::args::mesh;
+use crate::cli::logging::ColorMode;
 use crate::cli::operate::dialog::Loss;
-use crate::cli::print;
+use crate::cli::print::{self, ResultStyle};
 
 /// Runs `mgmt exports`.
 ///
@@ -26,19 +27,23 @@ pub fn run(args: &mesh::ExportsArgs, out: &mut dyn Write) -> Result<Exit, Failur
         forgetting(&agent.connect()?.request_mesh(MeshControlRequest::Exports)?, host).confirm(args.yes)?;
         let answer: Verbatim<ExportsForgotten> =
             agent.connect()?.request_mesh(MeshControlRequest::Forget { host: host.clone() })?;
-        show(args, &answer, &format!("{} of {} withdrawn\n", counted(answer.forgotten, "export"), Escaped(host)), out)
+        show(args, &answer, &format!("withdrew {} from {}\n", counted(answer.forgotten, "export"), Escaped(host)), out)
     } else if args.none {
         let status = agent.connect()?.local_status()?;
-        let waiting =
-            status.exchange.purges_waiting.iter().map(|purge| format!("{purge} waits on {}", status.hostname));
+        let waiting = status
+            .exchange
+            .purges_waiting
+            .iter()
+            .map(|purge| format!("{purge} is waiting on host {}", status.hostname));
         let headline =
-            "purges on all hosts stop waiting, and remove the files that no host exports in this mesh".to_owned();
-        Loss { headline, items: waiting.collect(), question: "Let them purge?".to_owned() }.confirm(args.yes)?;
+            "Purges on all hosts will stop waiting for exports, and delete the files that no host in this mesh exports"
+                .to_owned();
+        Loss { headline, items: waiting.collect(), question: "Allow the purges?".to_owned() }.confirm(args.yes)?;
         let answer: Verbatim<StoreChanged> = agent.connect()?.request_mesh(MeshControlRequest::NoOtherExports)?;
         show(args, &answer, "purges in this mesh no longer wait for exports of other hosts\n", out)
     } else {
         let answer: Verbatim<ExportList> = agent.connect()?.request_mesh(MeshControlRequest::Exports)?;
-        show(args, &answer, &text(&answer), out)
+        show(args, &answer, &text(&answer, ResultStyle::for_stdout(ColorMode::Never)), out)
     }
 }
 
@@ -57,10 +62,12 @@ fn forgetting(list: &ExportList, host: &str) -> Loss {
         exports.iter().copied().map(item).chain(maps.map(|map| format!("its value in the map {map}"))).collect();
     let member = if exports.iter().any(|export| !export.gone) { ", which is still a member," } else { "" };
     let headline = match items.is_empty() {
-        true => format!("no export of {host} is known"),
-        false => format!("what {host}{member} shares is withdrawn, and purges remove the copies"),
+        true => format!("No exports from {host} were found"),
+        false => format!(
+            "Everything that {host}{member} shares will be withdrawn, and purges will delete the collected copies"
+        ),
     };
-    Loss { headline, items, question: format!("Withdraw all that {host} shares?") }
+    Loss { headline, items, question: format!("Withdraw everything that {host} shares?") }
 }
 
 fn show(args: &mesh::ExportsArgs, answer: impl Serialize, text: &str, out: &mut dyn Write) -> Result<Exit, Failure> {
@@ -71,7 +78,7 @@ fn show(args: &mesh::ExportsArgs, answer: impl Serialize, text: &str, out: &mut 
     Ok(Exit::Done)
 }
 
-fn text(list: &ExportList) -> String {
+fn text(list: &ExportList, style: ResultStyle) -> String {
     let resource = |export: &ListedExport| format!("{}[{}]", Escaped(&export.kind), Escaped(&export.name));
     let row = |export: &ListedExport, bytes: String, revision: String| {
         let exporter = format!("{}{}", Escaped(&export.host), if export.gone { " (gone)" } else { "" });
@@ -94,9 +101,13 @@ fn text(list: &ExportList) -> String {
     rows.extend(list.not_in_the_store.iter().map(|export| row(export, "-".into(), "-".into())));
     notes.extend(list.silent.iter().map(|host| note(host, "did not report what it collects")));
     if list.more > 0 {
-        notes += &format!("and {} more that are collected or skipped\n", list.more);
+        notes += &format!("and {} more exports that are collected or skipped\n", list.more);
     }
-    if rows.len() == 1 { format!("No resources are exported.\n{notes}") } else { print::table(&rows) + &notes }
+    if rows.len() == 1 {
+        return format!("No resources are exported.\n{notes}");
+    }
+    // The list of collectors grows with the mesh, so it is wrapped.
+    (style.table(rows, &["revision", "bytes"]) + &notes).lines().map(|line| style.fold(line)).collect()
 }
 
 #[cfg(test)]
@@ -127,9 +138,9 @@ mod tests {
             a collects file[motd] of a only in part: owner is not allowed
             a skips exec[x] of b: no
             c did not report what it collects: gone
-            and 3 more that are collected or skipped
+            and 3 more exports that are collected or skipped
         "#]]
-        .assert_eq(&text(&serde_json::from_value(answer).unwrap()));
-        assert_eq!(text(&ExportList::default()), "No resources are exported.\n");
+        .assert_eq(&text(&serde_json::from_value(answer).unwrap(), ResultStyle::default()));
+        assert_eq!(text(&ExportList::default(), ResultStyle::default()), "No resources are exported.\n");
     }
 }

@@ -58,7 +58,7 @@ pub fn run(args: &args_mesh::JoinArgs, out: &mut dyn Write, versions: FeatureLev
         if listen.is_some() {
             return Err(Failure::new(
                 Exit::Usage,
-                "an agent runs, so --listen has no effect: stop it, or set `mesh.listen`",
+                "--listen has no effect while the agent is running: stop the agent, or set `mesh.listen`",
             ));
         }
         let Joined { role, unused_labels } = join_through_agent(&instruction, &host_dir, args)?;
@@ -80,7 +80,7 @@ pub fn run(args: &args_mesh::JoinArgs, out: &mut dyn Write, versions: FeatureLev
     host_dir.remember_name(&args.host_dir);
     let next_step = match &args.obey {
         Some(site) => mgmt_fleet::deploy::obey::set(&host_dir, Some(site))
-            .map(|()| format!("it obeys {}; {next_step}", site.name))?,
+            .map(|()| format!("it obeys site {}; {next_step}", site.name))?,
         None => next_step,
     };
     print::text(
@@ -129,8 +129,8 @@ fn label_warning(own: &HostDir, unused: &HostLabels) -> Option<String> {
     let has_them = matches!(DeployDirectory::new(&own.path()).labels(), Ok(Some(pinned)) if pinned.labels == *unused);
     (!unused.is_empty() && !has_them).then(|| {
         format!(
-            "the labels of the token, {}, are not applied: {host} was a member already, and keeps its own. Change them \
-             with `mgmt label {host} NAME=VALUE`, or join with a token that has --replace {host}",
+            "the token's labels ({}) were not applied: {host} was already a member, and keeps its labels. Change them \
+             with `mgmt label {host} NAME=VALUE`, or join with a token created with --replace {host}",
             Escaped(&label_list(unused)),
             host = own.hostname
         )
@@ -151,7 +151,10 @@ fn join_through_agent(
         Some(JoinAttempt::WouldLose(loss)) => Some(loss),
         // An agent of an earlier release ends the connection.
         None => {
-            tracing::warn!("an earlier mgmt runs here: it hands over no vote, and a member takes no labels of a token");
+            tracing::warn!(
+                "the agent runs an older mgmt version: a master will not hand over its vote, and an existing member \
+                 will ignore the token's labels"
+            );
             let node = agent()?.local_status()?.mesh.and_then(|mesh| mesh.node);
             let stays = node.is_some() && instruction.is_of_mesh_in(&own.path()) && {
                 let list: TokenList = agent()?.request_mesh(MeshControlRequest::TokenList)?;
@@ -177,7 +180,7 @@ fn refuse_beside_other_agent(instruction: &JoinInstruction, own: &HostDir, earli
         let own = &own.hostname;
         let why = format!(
             "an agent runs as {name}, but this command would join as {own}: add --hostname {name} to let that agent \
-             join, or --hostname {own} for a further host"
+             join, or --hostname {own} to join as an additional host"
         );
         Err(Failure::new(Exit::Usage, why))
     })

@@ -108,7 +108,7 @@ fn put(args: &keys::KvPutArgs, out: &mut dyn Write) -> Result<Exit, Failure> {
 /// A time in whole seconds, rounded up.
 pub(super) fn whole_seconds(time: Duration) -> Result<u32, Failure> {
     let seconds = time.as_secs() + u64::from(time.subsec_nanos() > 0);
-    u32::try_from(seconds).map_err(|_| Failure::new(Exit::Usage, "the time is too long"))
+    u32::try_from(seconds).map_err(|_| Failure::new(Exit::Usage, "the duration is too long"))
 }
 
 fn read_value() -> Result<Vec<u8>, Failure> {
@@ -182,7 +182,7 @@ fn watch(args: &keys::KvWatchArgs, out: &mut dyn Write) -> Result<Exit, Failure>
         match &*event {
             WatchLine::Mark { revision, cut_off } if *cut_off != was_cut_off => {
                 was_cut_off = *cut_off;
-                let state = if was_cut_off { "is cut off from the majority" } else { "reaches the majority again" };
+                let state = if was_cut_off { "lost quorum" } else { "regained quorum" };
                 let message = format!("this host {state}; the watch has all changes up to revision {revision}");
                 if args.latest {
                     return Err(Failure::new(

@@ -54,7 +54,8 @@ fn acquire_all_spellings(args: &LockArgs) -> Result<(Vec<ControlStream>, LockLin
     let (lock, start) = (LockName::parse(&args.name), Instant::now());
     let count = lock.count.unwrap_or(args.count);
     if args.count != 1 && args.count != count {
-        let message = format!("'{}' has another count than --count {}: give only one", Escaped(&args.name), args.count);
+        let message =
+            format!("the count in '{}' conflicts with --count {}: specify only one", Escaped(&args.name), args.count);
         return Err(Failure::new(Exit::Usage, message));
     }
     let (mut stream, granted) = acquire(args, (&args.name, count), start)?;
@@ -101,7 +102,7 @@ async fn start_keeper() -> std::io::Result<ExitCode> {
         process::kill_process(pid, signal)?;
     };
     if status.signal() == Some(Signal::KILL.as_raw()) {
-        tracing::error!("the keeper of the command was killed; killing the command");
+        tracing::error!("the command's supervisor process was killed; killing the command");
     }
     let code = status.code().or(status.signal().map(|signal| 128 + signal)).unwrap_or(1);
     while status.signal().is_some() {
@@ -163,7 +164,7 @@ async fn run_locked(args: &LockArgs, streams: Vec<ControlStream>, granted: &Lock
         return Err(Failure::new(Exit::TryAgain, format!("{why}; the command was stopped")));
     }
     if is_released.is_err() {
-        tracing::warn!("the lock was not released in time: it expires by itself");
+        tracing::warn!("the lock was not released in time: it will expire automatically");
     }
     Ok(ExitCode::from(exit.code))
 }

@@ -9,9 +9,10 @@ use mgmt_base::failure::{Exit, Failure};
 use mgmt_mesh::control::lock_name::LockName;
 
 use crate::cli::args::keys::LocksArgs;
+use crate::cli::logging::ColorMode;
 use crate::cli::mesh::kv::print_age;
 use crate::cli::operate::dialog::{Loss, confirm_current};
-use crate::cli::print;
+use crate::cli::print::{self, ResultStyle};
 
 /// Runs `mgmt locks`.
 ///
@@ -26,12 +27,12 @@ pub fn run(args: &LocksArgs, out: &mut dyn Write) -> Result<Exit, Failure> {
         let request =
             MeshControlRequest::BreakLock { name: name.clone(), holder: args.holder.clone(), force: args.force };
         let broken: LockBroken = agent.connect()?.request_mesh(request)?;
-        let text = format!("the lock '{}' was taken from {}\n", Escaped(name), broken.hosts.join(", "));
+        let text = format!("broke the lock '{}', held by {}\n", Escaped(name), broken.hosts.join(", "));
         (print::versioned(broken), text)
     } else {
         let list: LockList = agent.connect()?.request_mesh(MeshControlRequest::Locks)?;
         print_age(&list.position);
-        (print::versioned(&list), table(&list))
+        (print::versioned(&list), table(&list, ResultStyle::for_stdout(ColorMode::Never)))
     };
     if args.output.is_data() { args.output.print(&data, out) } else { print::text(&text, out) }.map(|()| Exit::Done)
 }
@@ -41,9 +42,10 @@ fn breaking(list: &LockList, name: &str, args: &LocksArgs) -> Option<Loss> {
     let bare = |name| LockName::parse(name).name;
     let holders = list.locks.iter().filter(|lock| bare(&lock.name) == bare(name)).flat_map(|lock| &lock.holders);
     let meant = holders.filter(|claim| args.holder.as_ref().is_none_or(|host| host.eq_ignore_ascii_case(&claim.host)));
-    let items: Vec<_> = meant.map(|claim| format!("{}, with fence {}", claim.host, print::cell(claim.fence))).collect();
+    let items: Vec<_> =
+        meant.map(|claim| format!("{}, with fencing token {}", claim.host, print::cell(claim.fence))).collect();
     let question = match args.force {
-        true => "Let the next holder begin, although their work may still run?",
+        true => "Release the lock to the next holder, even though these holders' commands may still be running?",
         false => "Stop their commands?",
     };
     (!items.is_empty()).then(|| Loss {
@@ -53,7 +55,7 @@ fn breaking(list: &LockList, name: &str, args: &LocksArgs) -> Option<Loss> {
     })
 }
 
-fn table(list: &LockList) -> String {
+fn table(list: &LockList, style: ResultStyle) -> String {
     if list.locks.is_empty() {
         return "no lock is held\n".to_owned();
     }
@@ -75,5 +77,5 @@ fn table(list: &LockList) -> String {
             ]
         }));
     }
-    print::table(&rows)
+    style.table(rows, &["fence", "ttl"])
 }

@@ -9,8 +9,8 @@ fn masters(list: &MemberList) -> impl Iterator<Item = &Member> {
 
 fn tolerance(masters: usize) -> String {
     match masters / 2 {
-        0 => "1 master, and writes stop whenever it is down".to_owned(),
-        may_fail => format!("{masters} masters, of which {may_fail} may fail"),
+        0 => "1 master (failure tolerance: 0)".to_owned(),
+        may_fail => format!("{masters} masters (failure tolerance: {may_fail})"),
     }
 }
 
@@ -23,7 +23,7 @@ pub(in crate::cli) fn of_departure(list: &MemberList, hosts: &[&str]) -> Vec<Str
     let votes = counted((going.len() + staying.len()) as u64, "vote");
     let mut lines = vec![format!("{} of {votes}: {}", going.len(), some_of(going.iter().map(|master| &master.host)))];
     lines.push(match staying.len() {
-        0 => "the mesh cannot write afterwards, unless another host can become its master".to_owned(),
+        0 => "the mesh will not accept writes, unless another host can become a master".to_owned(),
         count => format!("unless a learner takes over, the mesh is left with {}", tolerance(count - 1 + count % 2)),
     });
     let down = some_of(staying.iter().filter(|master| master.state != MemberState::Up).map(|master| &master.host));

@@ -9,7 +9,8 @@ use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::json::Verbatim;
 
 use crate::cli::args::mesh;
-use crate::cli::print::{self, cell};
+use crate::cli::logging::ColorMode;
+use crate::cli::print::{self, ResultStyle, cell};
 
 /// Runs `mgmt members`.
 ///
@@ -20,12 +21,12 @@ pub fn run(args: &mesh::AgentQueryArgs, out: &mut dyn Write) -> Result<Exit, Fai
     if args.output.is_data() {
         args.output.print(&print::versioned(members), out)?;
     } else {
-        print::text(&text(&members), out)?;
+        print::text(&text(&members, ResultStyle::for_stdout(ColorMode::Never)), out)?;
     }
     Ok(Exit::Done)
 }
 
-fn text(list: &MemberList) -> String {
+fn text(list: &MemberList, style: ResultStyle) -> String {
     let header = ["host", "role", "state", "address", "zone", "revision", "peer", "admin", "last seen"];
     let mut rows = vec![header.map(str::to_owned).to_vec()];
     for member in &list.members {
@@ -42,18 +43,18 @@ fn text(list: &MemberList) -> String {
             if member.state == MemberState::Up { "now".to_owned() } else { cell(member.last_seen.as_ref()) },
         ]);
     }
-    let mut text = print::table(&rows);
+    let mut text = style.table(rows, &["peer", "revision", "zone", "last seen"]);
     if let Some(why) = &list.removed {
         text += &format!("This list is out of date, because {}.\n", Escaped(why));
     } else if list.leader.is_none() {
-        text += "No leader is known: the hosts that are up have answered this one.\n";
+        text += "No leader is known. Hosts are shown as up if they answered this host.\n";
     } else if let Some(count) = list.may_fail {
-        text += &format!("{} may fail before writes stop.\n", mgmt_base::plural::counted(count, "master"));
+        text += &format!("Failure tolerance: {}.\n", mgmt_base::plural::counted(count, "master"));
     } else {
         text += "The leader has not confirmed that it can write: run `mgmt status --check` on the masters.\n";
     }
     let admins = list.members.iter().filter(|member| member.admin);
-    if admins.count() == 1 && rows.len() > 2 {
+    if admins.count() == 1 && list.members.len() > 1 {
         text += "There is only one admin: see `mgmt doctor`.\n";
     }
     text
@@ -76,11 +77,11 @@ mod tests {
             HOST  ROLE           STATE       ADDRESS        ZONE  REVISION  PEER  ADMIN  LAST SEEN
             a     master, leads  up          10.0.0.1:6468  eu/1  7         0f    admin  now
             b     learner        down, away  -              -     -         1e    -      -
-            0 masters may fail before writes stop.
+            Failure tolerance: 0 masters.
             There is only one admin: see `mgmt doctor`.
         "#]]
-        .assert_eq(&text(&serde_json::from_value(members).unwrap()));
-        let alone = text(&MemberList::default());
+        .assert_eq(&text(&serde_json::from_value(members).unwrap(), ResultStyle::default()));
+        let alone = text(&MemberList::default(), ResultStyle::default());
         assert!(alone.contains("No leader is known"), "{alone}");
     }
 }

@@ -25,10 +25,14 @@ pub(super) fn run(args: &ClusterRemoveArgs, out: &mut dyn Write) -> Result<Exit,
     let hosts: Vec<_> = members.iter().map(|member| member.host.as_str()).collect();
     let own = agent.connect()?.local_status()?.hostname;
     if hosts.contains(&own.as_str()) {
-        let others = if hosts.len() > 1 { format!(". Leave out {own}, or ask another admin") } else { String::new() };
+        let others = if hosts.len() > 1 {
+            format!(". Omit {own}, or run the command on another admin host")
+        } else {
+            String::new()
+        };
         return Err(Failure::new(
             Exit::Usage,
-            format!("cannot remove this host itself: use `mgmt cluster leave`{others}"),
+            format!("cannot remove the local host: use `mgmt cluster leave`{others}"),
         ));
     }
     let describe = |member: &&Member| format!("{} ({}, {})", member.host, member.role.word(), member.state.word());
@@ -41,7 +45,7 @@ pub(super) fn run(args: &ClusterRemoveArgs, out: &mut dyn Write) -> Result<Exit,
         lost.extend(exports.map(|export| format!("the export {}[{}] of {}", export.kind, export.name, export.host)));
     }
     if !lost.is_empty() {
-        print_list("The mesh loses", &lost);
+        print_list("The mesh will lose", &lost);
     }
     confirm(&format!("Remove {count}?"), args.yes)?;
     if asks(args.yes) {
@@ -58,14 +62,18 @@ pub(super) fn run(args: &ClusterRemoveArgs, out: &mut dyn Write) -> Result<Exit,
         };
         let answer: StoreChanged = agent.connect().and_then(|agent| agent.request_mesh(request)).inspect_err(|_| {
             if done + 1 < hosts.len() {
-                tracing::warn!("not tried, and still members: {}", some_of(&hosts[done + 1..]));
+                tracing::warn!("these hosts were skipped, and are still members: {}", some_of(&hosts[done + 1..]));
             }
         })?;
         let advice = answer.advice.map(|advice| advice + "\n").unwrap_or_default();
         let host = Escaped(host);
-        let remedy = format!("end that with `mgmt enroll --remove {host}`, or there with `mgmt obey --none`");
+        let remedy =
+            format!("to stop managing it, run `mgmt enroll --remove {host}`, or `mgmt obey --none` on that host");
         print::text(
-            &format!("{host} is removed. If it still runs, it goes on repairing its last graph: {remedy}\n{advice}"),
+            &format!(
+                "{host} was removed. If the host is still running, it keeps enforcing its last graph; \
+                 {remedy}\n{advice}"
+            ),
             out,
         )?;
     }
@@ -85,12 +93,12 @@ fn choose<'a>(list: &'a MemberList, words: &[String]) -> Result<Vec<&'a Member>,
     for term in &terms {
         // Otherwise `!db*` would be a pattern that fits nothing, and not protect anything.
         if HostName::parse(&term.replace(['*', '?'], "x")).is_err() {
-            let why = format!("'{}' is not the name of a host, or a pattern such as 'web*'", Escaped(term));
+            let why = format!("'{}' is not a host name or a pattern such as 'web*'", Escaped(term));
             return Err(Failure::new(Exit::Usage, why));
         }
         match list.members.iter().any(|member| glob::matches(term, &member.host)) {
             true => {}
-            false if term.contains(['*', '?']) => tracing::warn!("'{term}' fits no host of the mesh"),
+            false if term.contains(['*', '?']) => tracing::warn!("'{term}' matches no host in the mesh"),
             false => return Err(missing(&format!("there is no host '{term}' in the mesh"))),
         }
     }

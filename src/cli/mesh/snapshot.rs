@@ -18,8 +18,8 @@ use mgmt_store::{Key, ValueBytes};
 use crate::cli::args::mesh;
 use crate::cli::print;
 
-const AGENT_RUNS: &str = "cannot restore: an agent already runs. Stop it to fill a new, empty mesh. To put keys back \
-    into the running one: `mgmt kv restore FILE --starting-with PREFIX`";
+const AGENT_RUNS: &str = "cannot restore: the agent is running. Stop the agent to restore into a new, empty mesh. \
+    To restore keys into the running mesh, use `mgmt kv restore FILE --starting-with PREFIX`";
 
 /// Runs a `mgmt snapshot` command.
 ///
@@ -84,7 +84,7 @@ fn fetch(agent: &RelayedAgent, file: &Path) -> Result<Verbatim<BackupSummary>, F
     let mut draft = tempfile::NamedTempFile::new_in(directory).map_err(unwritable)?;
     let (summary, text) = agent.ask(&RelayRequest::Snapshot)?;
     let bytes = str::from_utf8(text.trim_ascii_end()).ok().and_then(mgmt_base::hex::unhex);
-    let bytes = bytes.ok_or_else(|| Failure::new(Exit::Unavailable, "the host has sent no backup"))?;
+    let bytes = bytes.ok_or_else(|| Failure::new(Exit::Unavailable, "the host did not send a backup"))?;
     draft.write_all(&bytes).and_then(|()| draft.as_file().sync_all()).map_err(unwritable)?;
     backup::inspect(draft.path()).map_err(|error| backup::backup_failure(&error))?;
     draft.persist_noclobber(file).map_err(|error| unwritable(error.error))?;

@@ -12,7 +12,8 @@ use mgmt_consensus::pki::token::JoinToken;
 use serde::{Deserialize as _, Serialize};
 
 use crate::cli::args::mesh;
-use crate::cli::print;
+use crate::cli::logging::ColorMode;
+use crate::cli::print::{self, ResultStyle};
 
 const LABEL_BYTES_MAX: usize = 2048;
 
@@ -37,7 +38,7 @@ pub fn run(verb: &mesh::TokenCommand, out: &mut dyn Write) -> Result<Exit, Failu
             if args.output.is_data() {
                 args.output.print(&print::versioned(tokens), out)?;
             } else {
-                print::text(&table(&tokens), out)?;
+                print::text(&table(&tokens, ResultStyle::for_stdout(ColorMode::Never)), out)?;
             }
             Ok(Exit::Done)
         }
@@ -70,7 +71,7 @@ fn create(args: &mesh::TokenCreateArgs, out: &mut dyn Write) -> Result<Exit, Fai
         labels: args.label.iter().cloned().collect(),
     };
     if args.label.iter().map(|(name, value)| name.len() + value.len() + 6).sum::<usize>() > LABEL_BYTES_MAX {
-        return Err(Failure::new(Exit::Usage, format!("the labels of a token have at most {LABEL_BYTES_MAX} bytes")));
+        return Err(Failure::new(Exit::Usage, format!("a token's labels must not exceed {LABEL_BYTES_MAX} bytes")));
     }
     let (link, site) = mgmt_fleet::deploy::link_for_token(&args.via, &args.host_dir)?;
     let answer = link.request(&ControlRequest::Mesh { question: request })?;
@@ -82,7 +83,7 @@ fn create(args: &mesh::TokenCreateArgs, out: &mut dyn Write) -> Result<Exit, Fai
     let Some(token) = Verbatim::deserialize(answer).ok().filter(is_valid) else {
         return Err(Failure::new(
             Exit::Outdated,
-            "the agent has answered with no valid token: compare the versions of mgmt",
+            "the agent did not return a valid token: check that it runs the same mgmt version",
         ));
     };
     if args.output.is_data() {
@@ -92,7 +93,7 @@ fn create(args: &mesh::TokenCreateArgs, out: &mut dyn Write) -> Result<Exit, Fai
         print::text(&format!("{}\n", token.token), out)?;
         // Scripts read the token from standard output, and their standard error may be a log.
         let line = join_line(if may_repeat_secret() { &token.token } else { "TOKEN" }, &token.seeds, site.as_ref());
-        print::text(&format!("Run on the host that joins:\n{line}"), &mut std::io::stderr())?;
+        print::text(&format!("Run on the joining host:\n{line}"), &mut std::io::stderr())?;
         warn_if_only_local(&token.seeds);
     }
     Ok(Exit::Done)
@@ -119,12 +120,13 @@ pub(super) fn join_line(token: &str, seeds: &[String], obey: Option<&ObeyedSite>
 pub(super) fn warn_if_only_local(seeds: &[String]) {
     if seeds.iter().all(|seed| seed.parse().is_ok_and(|seed: std::net::SocketAddr| seed.ip().is_loopback())) {
         tracing::warn!(
-            "only this machine can reach the mesh: for others, start the agent with --listen 0.0.0.0 or --listen ::"
+            "only this machine can reach the mesh: to let other machines join, start the agent with --listen 0.0.0.0 \
+             or --listen ::"
         );
     }
 }
 
-fn table(list: &TokenList) -> String {
+fn table(list: &TokenList, style: ResultStyle) -> String {
     let mut rows = vec![["id", "role", "host", "used", "expires", "state"].map(str::to_owned).to_vec()];
     for token in &list.tokens {
         let host =
@@ -132,7 +134,7 @@ fn table(list: &TokenList) -> String {
         let used = format!("{}{}", token.used, token.uses.map_or_else(String::new, |uses| format!(" of {uses}")));
         rows.push(vec![token.id.clone(), token.role.clone(), host, used, token.expires.clone(), token.state.clone()]);
     }
-    if rows.len() == 1 { "There are no tokens.\n".to_owned() } else { print::table(&rows) }
+    if rows.len() == 1 { "There are no tokens.\n".to_owned() } else { style.table(rows, &["used"]) }
 }
 
 #[cfg(test)]
@@ -153,7 +155,7 @@ mod tests {
             abc  agent   any           1 of 3  2026-11-22T22:00:00.000Z  good
             xyz  master  b (replaces)  1 of 1  2026-11-22T22:00:00.000Z  used up
         "#]]
-        .assert_eq(&table(&serde_json::from_value(tokens).unwrap()));
-        assert_eq!(table(&TokenList::default()), "There are no tokens.\n");
+        .assert_eq(&table(&serde_json::from_value(tokens).unwrap(), ResultStyle::default()));
+        assert_eq!(table(&TokenList::default(), ResultStyle::default()), "There are no tokens.\n");
     }
 }

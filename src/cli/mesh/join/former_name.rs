@@ -49,7 +49,7 @@ impl NameChange<'_> {
         let site = if self.has_site { None } else { deploys.obedience()? };
         let obstacles = [
             (self.is_running && is_member).then(|| ("runs as a member".to_owned(), "stop the agent".to_owned())),
-            site.map(|site| (format!("obeys {}", site.name), format!("add --obey {site}"))),
+            site.map(|site| (format!("obeys site {}", site.name), format!("add --obey {site}"))),
         ];
         let (reasons, steps): (Vec<_>, Vec<_>) = obstacles.into_iter().flatten().unzip();
         if !reasons.is_empty() {
@@ -61,7 +61,7 @@ impl NameChange<'_> {
             return Err(Failure::new(Exit::Usage, why));
         }
         let labels = label_list_of(&deploys)?.map(|labels| {
-            format!("the labels {} stay with the name {old}: set those of {name} with `mgmt label`", Escaped(&labels))
+            format!("the labels {} stay with the name {old}: set labels for {name} with `mgmt label`", Escaped(&labels))
         });
         let member = is_member.then(|| {
             format!("{old} is still a member: unless this machine is a clone of it, run `mgmt cluster remove {old}`")

@@ -11,8 +11,8 @@ use crate::cli::operate::dialog::Loss;
 pub(super) fn confirm_loss(host: &str, loss: &JoinLoss, next: ClusterId, yes: bool) -> Result<(), Failure> {
     let (cluster, moves) = (&loss.cluster, loss.cluster != next.to_string());
     let headline = match moves {
-        true => format!("{host} leaves cluster {cluster} for cluster {next}, and gives up"),
-        false => format!("{host} joins cluster {cluster} as a new member, and gives up"),
+        true => format!("{host} will leave cluster {cluster}, join cluster {next}, and lose"),
+        false => format!("{host} will rejoin cluster {cluster} as a new member, and lose"),
     };
     Loss { headline, items: lost_things(host, loss, moves), question: "Join?".to_owned() }.confirm(yes)
 }
@@ -24,14 +24,21 @@ fn lost_things(host: &str, loss: &JoinLoss, moves: bool) -> Vec<String> {
     let keys = counted(share.keys, "key");
     if moves && share.other_hosts == 0 {
         return vec![format!(
-            "that whole mesh, whose only host it is: {keys}, and the records of `once`. `mgmt snapshot save FILE` saves them"
+            "the entire old mesh, which has no other host: {keys} and the `once` records. Back them up with `mgmt \
+             snapshot save FILE`"
         )];
     }
     let things = [
-        (share.is_master, "its vote as a master, so fewer masters may fail: see `mgmt members`".to_owned()),
-        (moves && share.is_only_admin, "the only admin role of that mesh".to_owned()),
-        (moves, format!("its locks, and its copy of {keys}. That mesh lists it until `mgmt cluster remove {host}`")),
-        (!moves, "its key, its locks and its role: it gets the role of the token".to_owned()),
+        (share.is_master, "its vote as a master, which lowers the failure tolerance: see `mgmt members`".to_owned()),
+        (moves && share.is_only_admin, "its admin role, which leaves the old mesh without an admin".to_owned()),
+        (
+            moves,
+            format!(
+                "its locks, and its copy of {keys}. The old mesh lists the host until you run `mgmt cluster remove \
+                 {host}`"
+            ),
+        ),
+        (!moves, "its key, its locks and its role (replaced by the token's role)".to_owned()),
     ];
     things.into_iter().filter_map(|(is_lost, thing)| is_lost.then_some(thing)).collect()
 }

@@ -25,7 +25,7 @@ const BATCH_BYTES_MAX: usize = KEY_BYTES_MAX + VALUE_BYTES_MAX;
 fn check_prefix(prefix: &str, yes: bool) -> Result<(), Failure> {
     if prefix.is_empty() && !yes {
         let message =
-            "nothing was changed: the prefix is empty, as from an unset variable. If you mean all keys, add --yes";
+            "nothing was changed: the prefix is empty (is a shell variable unset?). If you mean all keys, add --yes";
         return Err(Failure::new(Exit::Usage, message));
     }
     Ok(())
@@ -38,13 +38,13 @@ type KeyRecords = BTreeMap<(String, bool), KeyRecord>;
 fn read_keys(agent: &AgentReach, list: MeshControlRequest) -> Result<KeyRecords, Failure> {
     // The agent's advice is about the options of `kv list`.
     let reworded = |failure: Failure| match failure.exit {
-        Exit::TryAgain => Failure::new(failure.exit, "nothing was changed: no majority answers. See `mgmt members`"),
+        Exit::TryAgain => Failure::new(failure.exit, "nothing was changed: there is no quorum. See `mgmt members`"),
         _ => failure,
     };
     let (mut stream, mut keys) = (agent.connect()?.open_mesh_stream(list)?, BTreeMap::new());
     let mut page = stream.next::<KeyPage<KeyRecord>>().map_err(reworded)?;
     if page.is_none() {
-        return Err(Failure::new(Exit::Unavailable, "nothing was changed: the agent has not answered. Try again"));
+        return Err(Failure::new(Exit::Unavailable, "nothing was changed: the agent did not answer. Try again"));
     }
     while let Some(KeyPage { keys: records, .. }) = page {
         keys.extend(records.into_iter().map(|record| ((record.key.clone(), record.binary), record)));
@@ -123,7 +123,7 @@ impl KeyRestore {
         let items = items.chain(new.iter().map(|put| format!("+ {}", put.key))).collect();
         let replacing = match replaced.len() {
             0 => String::new(),
-            count => format!(", and lose the present value of {count}"),
+            count => format!(", overwriting {count} of them"),
         };
         Loss { headline, items, question: format!("Restore {}{replacing}?", counted(self.restored, "key")) }
     }
@@ -136,9 +136,9 @@ impl KeyRestore {
                 |Failure { exit, message }| {
                     let remedy = match exit {
                         Exit::Unavailable => "If the agent runs an older mgmt, upgrade it. Then run the command again",
-                        _ => "The same command restores the rest",
+                        _ => "Run the command again to restore the rest",
                     };
-                    Failure::new(exit, format!("the restore has stopped after {written} of {all}: {message}. {remedy}"))
+                    Failure::new(exit, format!("the restore stopped after {written} of {all}: {message}. {remedy}"))
                 },
             )?;
             written += count;
@@ -152,20 +152,23 @@ pub(super) fn restore(args: &KvRestoreArgs, limit_ms: u64) -> Result<KeyRestore,
     check_prefix(prefix, args.yes)?;
     let (header, saved) = backup::read_keys(&args.file, prefix).map_err(|error| backup::backup_failure(&error))?;
     if saved.is_empty() {
-        let remedy = "`mgmt snapshot inspect FILE --keys` lists them";
-        let message = format!("nothing was restored: no key of the backup starts with '{}'. {remedy}", Escaped(prefix));
+        let remedy = "`mgmt snapshot inspect FILE --keys` lists the keys";
+        let message = format!("nothing was restored: no key in the backup starts with '{}'. {remedy}", Escaped(prefix));
         return Err(Failure::new(Exit::Failed, message));
     }
     let (agent, backup) = (args.agent.reach()?, backup::header_output(header));
     let list = MeshControlRequest::List { start: prefix.clone(), latest_ms: Some(limit_ms), values: true };
     let mut plan = KeyRestore::plan(saved, &read_keys(&agent, list)?, args.overwrite);
     if !plan.kept.is_empty() {
-        print_list("keys that have another value or a lease now, and keep it without --overwrite", &plan.kept);
+        print_list(
+            "Skipping keys that now have a different value or a lease (use --overwrite to replace them)",
+            &plan.kept,
+        );
     }
     if plan.restored > 0 {
         let node = agent.connect()?.local_status()?.mesh.and_then(|mesh| mesh.node);
         let mesh = if node.is_some_and(|node| node.cluster == backup.cluster) { "" } else { " in ANOTHER mesh" };
-        plan.loss(format!("keys as {} saved them{mesh} at {}", backup.host, backup.at)).confirm(args.yes)?;
+        plan.loss(format!("Keys from the backup saved by {}{mesh} at {}", backup.host, backup.at)).confirm(args.yes)?;
         plan.write(&agent, limit_ms)?;
     }
     let KeyRestore { restored, unchanged, kept, .. } = &plan;

@@ -413,7 +413,7 @@ impl Agent {
         let (mut exchange_deadline, mut has_hangup) = (None, false);
         loop {
             let state = *engine_state.borrow_and_update();
-            if state == EngineState::Converged && !convergence_logged && !self.awaits_first_catalog() {
+            if state == EngineState::Converged && !convergence_logged && !self.lacks_first_catalog() {
                 convergence_logged = true;
                 self.log_converged();
             }

@@ -23,6 +23,11 @@ impl Agent {
         !self.has_graph && self.site_watch.compiled_file.as_ref().is_some_and(|file| !file.exists())
     }
 
+    /// Also true after the compiler has written the first catalog, until the agent has loaded it.
+    pub(in crate::run) fn lacks_first_catalog(&self) -> bool {
+        self.awaits_first_catalog() || self.control.is_compiling.load(Ordering::Relaxed)
+    }
+
     /// Returns whether a new graph runs now.
     pub(in crate::run) async fn handle_code_event(&mut self, event: CodeEvent) -> bool {
         let (Some(follower), known) = (&mut self.source_code, self.exchange.state.status().exports.known) else {

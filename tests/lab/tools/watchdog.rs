@@ -122,13 +122,19 @@ fn outlasts(limit: Duration, ended: &Receiver<()>) -> bool {
 /// A thread cannot be killed, but a hung test almost always waits for a process. If the test does not end without its
 /// processes either, the whole lab ends.
 fn stop(test: &str, thread: &Path, ended: &Receiver<()>) {
-    let children = fs::read_to_string(thread.join("children")).unwrap_or_default();
-    for child in children.split_whitespace().filter_map(|pid| Pid::from_raw(pid.parse().ok()?)) {
-        let _gone = kill_process(child, Signal::KILL);
-    }
+    kill_descendants(thread);
     if ended.recv_timeout(CLEANUP_TIME_MAX) == Err(RecvTimeoutError::Timeout) {
         print_result(&format!("FAILED: {test} still hangs: ending the lab"));
         std::process::exit(101);
+    }
+}
+
+/// Any descendant may hold the pipe that the test reads.
+fn kill_descendants(thread: &Path) {
+    let children = fs::read_to_string(thread.join("children")).unwrap_or_default();
+    for child in children.split_whitespace() {
+        kill_descendants(Path::new(&format!("/proc/{child}/task/{child}")));
+        let _gone = kill_process(Pid::from_raw(child.parse().unwrap()).unwrap(), Signal::KILL);
     }
 }
 
@@ -136,5 +142,5 @@ fn stop(test: &str, thread: &Path, ended: &Receiver<()>) {
 #[should_panic(expected = "the deliberately hung test timed out")]
 fn a_hung_test_is_named_and_stopped() {
     let _watchdog = Watchdog::with_limit("the deliberately hung test".to_owned(), Duration::ZERO);
-    Command::new("sleep").arg("infinity").status().unwrap();
+    Command::new("sh").args(["-c", "sleep infinity; exit"]).output().unwrap();
 }

@@ -47,6 +47,15 @@ pub const fn transfer_time(bytes: usize) -> Duration {
     Duration::from_millis(250 * (bytes >> 15) as u64)
 }
 
+/// The longest wait for a message of this size to a peer that keeps responding: its time at 32 kbit/s.
+#[must_use]
+pub const fn slow_transfer_time(bytes: usize) -> Duration {
+    Duration::from_millis(bytes as u64 / 4)
+}
+
+/// The longest round trip between two masters that is supported.
+pub const MASTER_ROUND_TRIP_MAX: Duration = Duration::from_millis(250);
+
 /// Bytes of the readable reason for a rejection.
 pub const REASON_BYTES_MAX: usize = 1024;
 /// Parts of a zone, as in `continent/city/room/rack`.
@@ -92,8 +101,8 @@ pub const INDEX_ENTRIES_MAX: u64 = 16_384;
 /// size in memory and on disk. They take one read of the journal anyway.
 pub const INDEX_ENTRY_BYTES_MAX: u32 = 1 << 10;
 /// The index is not updated while that many entries come in less than this time. Most of them would be purged within
-/// seconds, and the update would take a fifth of the CPU time of a write.
-pub const INDEX_BURST_TIME: Duration = Duration::from_millis(500);
+/// two minutes, and sled would write five times as many bytes as the journal.
+pub const INDEX_BURST_TIME: Duration = Duration::from_secs(5);
 /// Concurrent handshakes above which a client must first prove its source address. A flood from forged addresses then
 /// costs only packets.
 pub const HANDSHAKES_WITHOUT_RETRY_MAX: usize = 128;

@@ -151,11 +151,17 @@ pub enum Mutant {
     RebootIgnoresVotes,
     /// A new leader counts on a voter that it has never heard.
     UnheardVoterCounted,
+    /// A failed snapshot stops the replica, and every fault costs a member its log.
+    IntactLogSetAside,
+    /// A heartbeat must be answered before the next one is due.
+    HeartbeatDeadlineShort,
+    /// A transfer times out although it is making progress.
+    TransferTimesOut,
 }
 
 impl Mutant {
     /// The defects that random faults must reveal. Each of the others has a scripted test.
-    pub const ALL: [Self; 25] = [
+    pub const ALL: [Self; 26] = [
         Self::AcknowledgeBeforeSync,
         Self::VoteNotSynced,
         Self::IncarnationNotChecked,
@@ -181,6 +187,7 @@ impl Mutant {
         Self::EntryRepeated,
         Self::EntryAltered,
         Self::ReadRoundShared,
+        Self::IntactLogSetAside,
     ];
 
     /// Those of them that only attached hosts can show.

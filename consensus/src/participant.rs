@@ -23,6 +23,7 @@ use crate::mutant::{self, Mutant};
 use crate::participant::attachment::Attachment;
 use crate::platform::Platform;
 use crate::replica::network::encode_mismatch;
+use crate::replica::restart::{FaultCause, ReplicaFault};
 use crate::replica::startup::{NewMemberMode, ReplicaStartup, StartupError};
 use crate::replica::stored_state::find_newer_file;
 use crate::replica::{Deadline, ProposalResult, ProposeError, Replica, ReplicaStartError, ReplicaStatus, Runtime, ms};
@@ -37,7 +38,7 @@ mod attachment;
 
 pub use crate::feeder::census::AttachedHost;
 pub use crate::participant::attachment::shared_machine::SharedMachine;
-pub use crate::participant::attachment::{AttachOptions, FeedRefusal};
+pub use crate::participant::attachment::{AttachOptions, FeedRefusal, SnapshotDownload};
 
 /// The delay before a request is repeated. It doubles from the first value to the second.
 const RETRY_DELAY_MIN: Duration = Duration::from_millis(20);
@@ -73,7 +74,7 @@ struct ParticipantInner<G: Platform, M: StateMachine> {
     started: Stopwatch<G>,
     /// Notified when the role, the feeder or the health of the feed has changed.
     changed: Arc<Notify>,
-    fault: Mutex<Option<String>>,
+    fault: Mutex<Option<ReplicaFault>>,
     stop_requested: Notify,
     /// Held by the task that changes the roles, until it has stopped.
     running: Arc<tokio::sync::Mutex<()>>,
@@ -94,6 +95,10 @@ pub struct FeedStatus {
     pub moves: u64,
     /// How many snapshots it has fetched.
     pub snapshots_fetched: u64,
+    /// A quorum confirms its feeder, whether or not this host has caught up.
+    pub has_current_feeder: bool,
+    /// The snapshot that it is fetching.
+    pub download: Option<SnapshotDownload>,
 }
 
 impl<G: Platform, M: StateMachine> Participant<G, M> {
@@ -136,6 +141,8 @@ impl<G: Platform, M: StateMachine> Participant<G, M> {
             refusal: state.refusal,
             moves: state.moves,
             snapshots_fetched: state.snapshots_fetched,
+            has_current_feeder: state.has_current_feeder(),
+            download: state.download,
         })
     }
 
@@ -212,7 +219,7 @@ impl<G: Platform, M: StateMachine> Participant<G, M> {
 
     /// Why it has stopped because of a fault, if it has.
     #[must_use]
-    pub fn fault(&self) -> Option<String> {
+    pub fn fault(&self) -> Option<ReplicaFault> {
         self.0.fault.lock().clone().or_else(|| self.group()?.fault())
     }
 
@@ -269,7 +276,7 @@ impl<G: Platform, M: StateMachine> Participant<G, M> {
                 result => return result,
             }
             if let Some(fault) = self.fault() {
-                return Err(ProposeError::Stopped(fault));
+                return Err(ProposeError::Stopped(fault.message));
             }
             if until.remaining() <= delay {
                 return Err(ProposeError::NoLeader);
@@ -417,7 +424,7 @@ impl<G: Platform, M: StateMachine> Participant<G, M> {
     }
 
     /// Returns only with a fault.
-    async fn change_roles(&self, shadow: &impl Fn() -> M) -> String {
+    async fn change_roles(&self, shadow: &impl Fn() -> M) -> ReplicaFault {
         loop {
             match self.role() {
                 ParticipantRole::Member(replica) => self.leave_group_when_released(replica).await,
@@ -425,7 +432,7 @@ impl<G: Platform, M: StateMachine> Participant<G, M> {
                     let entered = tokio::select! {
                         biased;
                         entered = self.enter_group_when_invited(&attachment, shadow) => entered,
-                        fault = attachment.run() => Err(fault),
+                        fault = attachment.run() => Err(FaultCause::Diverged.fault(fault)),
                     };
                     match entered {
                         Ok(replica) => self.set_role(ParticipantRole::Member(replica)),
@@ -484,7 +491,7 @@ impl<G: Platform, M: StateMachine> Participant<G, M> {
         &self,
         attachment: &Attachment<G, M>,
         shadow: &impl Fn() -> M,
-    ) -> Result<GroupReplica<G, M>, String> {
+    ) -> Result<GroupReplica<G, M>, ReplicaFault> {
         let (startup, cluster) = (&self.0.startup, attachment.identity.cluster);
         let mut delay = Duration::ZERO;
         loop {
@@ -495,19 +502,21 @@ impl<G: Platform, M: StateMachine> Participant<G, M> {
                     attachment.save().await;
                 }
                 *self.0.passing.lock() = None;
-                discard_member_files(startup, &attachment.identity).await.map_err(|error| error.to_string())?;
+                discard_member_files(startup, &attachment.identity)
+                    .await
+                    .map_err(|error| FaultCause::Other.fault(error))?;
                 self.sleep(std::mem::replace(&mut delay, ENTER_DELAY)).await;
                 attachment
                     .wait_for(|state| {
                         (state.is_invited && state.is_current() && self.0.options.is_candidate).then_some(())
                     })
                     .await;
-                Ok::<_, String>(())
+                Ok::<_, ReplicaFault>(())
             };
             tokio::select! {
                 biased;
                 invited = invited => invited?,
-                () = self.refuse_requests(&attachment.identity) => return Err("the transport is closed".to_owned()),
+                () = self.refuse_requests(&attachment.identity) => return Err(FaultCause::Other.fault("the transport is closed")),
             }
             let seeds: Vec<_> = attachment.status().members().map(|(_, member)| member.peer).collect();
             let successor = || attachment.state().machine.successor(shadow());
@@ -529,7 +538,7 @@ impl<G: Platform, M: StateMachine> Participant<G, M> {
         &self,
         attachment: &Attachment<G, M>,
         replica: &GroupReplica<G, M>,
-    ) -> Result<bool, String> {
+    ) -> Result<bool, ReplicaFault> {
         loop {
             replica.fault().map_or(Ok(()), Err)?;
             {

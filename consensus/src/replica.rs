@@ -5,6 +5,7 @@
 //! This module uses openraft and reports the results.
 
 pub mod applier;
+pub mod archive;
 pub mod autopilot;
 mod change;
 mod compaction;
@@ -15,6 +16,7 @@ mod pacing;
 pub mod recover;
 mod release;
 pub mod request_handler;
+pub mod restart;
 mod rollback_detector;
 pub mod sender_check;
 pub mod settings;
@@ -46,6 +48,7 @@ use crate::platform::Platform;
 use crate::replica::applier::{Applier, RestoreError};
 use crate::replica::network::{MemberRequestError, ReplicaNetwork};
 use crate::replica::request_handler::{Rejected, RequestHandler};
+use crate::replica::restart::{FaultCause, ReplicaFault};
 use crate::replica::settings::RaftSettings;
 use crate::snapshots::SnapshotStore;
 use crate::snapshots::incoming::IncomingSnapshot;
@@ -108,7 +111,7 @@ struct ReplicaInner<G: Platform, M: StateMachine> {
     /// Notified when the replica stops.
     stopped: Notify,
     stopping: AtomicBool,
-    fault: Mutex<Option<String>>,
+    fault: Mutex<Option<ReplicaFault>>,
     /// When a leader was last heard, by [`Replica::now_ms`].
     leader_heard_ms: AtomicU64,
     /// Whether a leader was heard since the start. Until then, the leader that the log names may be outdated.
@@ -117,8 +120,8 @@ struct ReplicaInner<G: Platform, M: StateMachine> {
     leader_contact: Notify,
     /// Whether the disk is full.
     disk_full: AtomicBool,
-    /// Notified when the replica has stopped because of a fault.
-    failed: Notify,
+    /// Set while this leader sends no heartbeats, because no quorum answers it.
+    is_muted: AtomicBool,
     /// Set when the entry before the leader's new entries was missing here. That happens to a member that lags, and to
     /// one that has lost entries.
     missed_entries: AtomicBool,
@@ -128,7 +131,7 @@ struct ReplicaInner<G: Platform, M: StateMachine> {
     removed_by_seed: AtomicBool,
 }
 
-/// Why a replica does not start. The host must not continue with this id.
+/// Why a replica does not start.
 #[derive(Debug, thiserror::Error)]
 pub enum ReplicaStartError {
     /// The identity has no id yet.
@@ -282,7 +285,7 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
     /// Waits before the next attempt, or fails if there is no time for one.
     async fn delay_before_retry(&self, until: &Deadline<G>) -> Result<(), ProposeError> {
         if let Some(fault) = self.fault() {
-            return Err(ProposeError::Stopped(fault));
+            return Err(ProposeError::Stopped(fault.message));
         }
         if self.has_stopped() || until.remaining() <= LEADER_RETRY_DELAY {
             return Err(ProposeError::NoLeader);
@@ -377,6 +380,10 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
 
     /// Determines the read index, if this replica is the leader.
     async fn read_here(&self, deadline: Duration) -> WireAnswer {
+        // A read sends a heartbeat.
+        if self.0.is_muted.load(Ordering::Relaxed) {
+            return WireAnswer::unavailable("no quorum has answered");
+        }
         let read = self.0.raft.get_read_log_id(ReadPolicy::ReadIndex);
         match Runtime::<G>::timeout(deadline, read).await {
             Ok(Ok((at, _))) => WireAnswer::ReadAt { index: at.index() },
@@ -394,6 +401,12 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
     /// [`ProposeError::Stopped`].
     pub async fn snapshot(&self) -> Result<(), ProposeError> {
         self.0.raft.trigger().snapshot().await.map_err(|fatal| self.stopped_error(&fatal.to_string()))
+    }
+
+    /// Why the last snapshot could not be written, until another attempt succeeds.
+    #[must_use]
+    pub fn snapshot_failure(&self) -> Option<String> {
+        self.0.applied.snapshot_failure()
     }
 
     /// Purges the log up to this index, as far as a snapshot covers it.
@@ -414,7 +427,7 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
 
     /// Why this replica has stopped because of a fault, if it has.
     #[must_use]
-    pub fn fault(&self) -> Option<String> {
+    pub fn fault(&self) -> Option<ReplicaFault> {
         self.0.fault.lock().clone()
     }
 
@@ -425,7 +438,7 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
     }
 
     fn stopped_error(&self, why: &str) -> ProposeError {
-        ProposeError::Stopped(self.fault().unwrap_or_else(|| why.to_owned()))
+        ProposeError::Stopped(self.fault().map_or_else(|| why.to_owned(), |fault| fault.message))
     }
 }
 
@@ -482,7 +495,7 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
             WireAnswer::LeaderAnswer { answer } => Ok(answer),
             WireAnswer::Unknown { why } => Err(ProposeError::Unknown(why)),
             WireAnswer::Refused { why } => Err(ProposeError::Refused(why)),
-            _ => Err(self.fault().map_or(ProposeError::NoLeader, ProposeError::Stopped)),
+            _ => Err(self.fault().map_or(ProposeError::NoLeader, |fault| ProposeError::Stopped(fault.message))),
         }
     }
 
@@ -573,7 +586,6 @@ async fn housekeep<G: Platform, M: StateMachine>(replica: Replica<G, M>) {
             tracing::error!(%fault, "this replica has stopped because of a fault");
             *replica.0.fault.lock() = Some(fault);
             replica.stop().await;
-            replica.0.failed.notify_waiters();
             return;
         }
         let full = matches!(replica.0.log.disk_space(), Ok(DiskSpace::None));
@@ -583,6 +595,11 @@ async fn housekeep<G: Platform, M: StateMachine>(replica: Replica<G, M>) {
             } else {
                 tracing::info!("the disk has free space again");
             }
+        }
+        if replica.snapshot_failure().is_some()
+            && let Err(error) = replica.snapshot().await
+        {
+            tracing::debug!(%error, "cannot retry the snapshot");
         }
         if replica.0.missed_entries.swap(false, Ordering::Relaxed)
             && let Some((_, leader)) = replica.leader()
@@ -606,6 +623,11 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
         self.0.shared.transport.close();
         self.stop_raft().await;
         self.stop_log().await;
+        if self.fault().is_some() {
+            // The next replica of this process may use the same files.
+            drop(self.0.applied.writing.lock().await);
+            self.0.incoming_snapshot.lock().await.take();
+        }
     }
 
     /// Stops all but the log and the transport. Returns how far the log was applied.
@@ -638,24 +660,11 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
         }
     }
 
-    /// Waits until this replica has stopped because of a fault, and returns the fault. Never returns after a normal
-    /// stop. Cancel safe.
-    pub async fn wait_for_fault(&self) -> String {
-        loop {
-            let failed = pin!(self.0.failed.notified());
-            if let Some(fault) = self.fault()
-                && self.has_stopped()
-            {
-                return fault;
-            }
-            failed.await;
-        }
-    }
-
     /// The permanent fault of the log or of openraft, if there is one.
-    fn find_fault(&self) -> Option<String> {
+    fn find_fault(&self) -> Option<ReplicaFault> {
         let metrics = self.0.raft.metrics();
         let state = metrics.borrow_watched().running_state.clone();
-        self.0.log.fault().map(|fault| fault.to_string()).or_else(|| state.err().map(|fatal| fatal.to_string()))
+        let of_log = self.0.log.fault().map(|fault| fault.cause.fault(&fault));
+        of_log.or_else(|| state.err().map(|fatal| FaultCause::Other.fault(fatal)))
     }
 }

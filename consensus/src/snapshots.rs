@@ -135,6 +135,11 @@ impl<G: Platform> SnapshotStore<G> {
         format!("{}/{name}", self.folder)
     }
 
+    /// Whether the disk is known to be too full for a snapshot of this size.
+    pub(crate) fn lacks_room_for(&self, bytes: u64) -> bool {
+        self.disk.free_bytes().is_ok_and(|free| free < bytes)
+    }
+
     /// Deletes all snapshots.
     pub(crate) async fn discard(&self) -> io::Result<()> {
         crate::disk::empty_folder(&self.disk, self.folder).await
@@ -148,6 +153,7 @@ impl<G: Platform> SnapshotStore<G> {
     /// state.
     pub fn newest(&self, purged: Option<&LogId>) -> Result<Option<SnapshotFile<G::Disk>>, UnusableSnapshot> {
         let mut damaged = Vec::new();
+        let mut unreadable = None;
         for name in self.disk.list(self.folder)?.iter().rev() {
             if !is_finished(name) {
                 self.disk.remove(&self.path(name))?;
@@ -159,11 +165,15 @@ impl<G: Platform> SnapshotStore<G> {
                 Ok(_) => damaged.push(format!("{name} is older")),
                 Err(error) => {
                     tracing::error!(snapshot = name, %error, "cannot use a snapshot; trying the previous snapshot");
-                    damaged.push(format!("{name}: {error}"));
+                    match error.kind() {
+                        io::ErrorKind::InvalidData => damaged.push(format!("{name}: {error}")),
+                        kind => unreadable = Some(io::Error::new(kind, format!("cannot read {name}: {error}"))),
+                    }
                 }
             }
         }
         match purged {
+            Some(_) if let Some(error) = unreadable => Err(error.into()),
             Some(purged) => Err(UnusableSnapshot::Missing { needed: purged.index, damaged }),
             None => Ok(None),
         }
@@ -206,14 +216,14 @@ impl<G: Platform> SnapshotStore<G> {
         let temporary = self.path("new.part");
         self.disk.remove(&temporary)?;
         let file = self.disk.create(&temporary, 0)?;
-        let written = file::write_snapshot::<G::Disk>(&file, &meta, &mut frozen);
-        match written {
+        let written = match file::write_snapshot::<G::Disk>(&file, &meta, &mut frozen) {
             Ok(()) => self.finish(file, &temporary, meta).await,
-            Err(error) => {
-                self.disk.remove(&temporary)?;
-                Err(error)
-            }
+            Err(error) => Err(error),
+        };
+        if written.is_err() {
+            self.disk.remove(&temporary)?;
         }
+        written
     }
 
     /// Gives a complete file its final name, and removes snapshots that are no longer kept.

@@ -28,6 +28,7 @@ use mgmt_base::event_log::EventRecord;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::wording::EventKind;
 use mgmt_consensus::identity;
+use mgmt_consensus::replica::restart::LogAction;
 use mgmt_engine::Clock;
 use mgmt_store::{StoreHandle, StoreMachine};
 use parking_lot::Mutex;
@@ -73,6 +74,7 @@ impl Mesh {
             settings,
             state: watch::Sender::new(MeshState::Joining("starting".to_owned())),
             node: Mutex::new(None),
+            fault: Mutex::new(None),
             store,
             stop: watch::Sender::new(false),
             confirmed_tokens,
@@ -142,7 +144,9 @@ impl Mesh {
             let state;
             (state, delay) = match attempt {
                 MembershipAttempt::StopRequested => return,
-                MembershipAttempt::Retry(why) => (MeshState::Joining(why), Some(backoff)),
+                MembershipAttempt::Retry(why) | MembershipAttempt::Reopen(why) | MembershipAttempt::Rejoin(why) => {
+                    (MeshState::Joining(why), Some(backoff))
+                }
                 MembershipAttempt::Restart(why) => (MeshState::Joining(why), Some(DELAY_MIN)),
                 MembershipAttempt::Rejected(why) => (MeshState::Stopped(why), Some(REJECTED_DELAY)),
                 MembershipAttempt::NameTaken(why) => {
@@ -206,7 +210,8 @@ impl Mesh {
         *self.0.node.lock() = Some(node.clone());
         node.wait_for_first_feed().await;
         self.set_state(MeshState::Member);
-        *backoff = DELAY_MIN;
+        *self.0.fault.lock() = None;
+        let former_backoff = std::mem::replace(backoff, DELAY_MIN);
         let local_token = LocalTokenKeeper::new(node.setup.mesh_dir.clone(), announcement);
         let end = tokio::select! {
             biased;
@@ -214,14 +219,25 @@ impl Mesh {
             never = local_token.run(&node.store, &node.client, node.role) => match never {},
         };
         match end {
+            NodeEnd::Failed(fault) if fault.cause.log_action() == LogAction::Reopen => {
+                // Each start loads the whole store, and a disk may stay full for hours.
+                if Duration::from_millis(node.replica.now_ms()) < DELAY_MAX {
+                    *backoff = former_backoff;
+                }
+                let why = format!(
+                    "this host stopped replicating the store: {fault}. Its data is kept, and it retries automatically"
+                );
+                *self.0.fault.lock() = Some(why.clone());
+                self.unsupported_level_attempt().unwrap_or(MembershipAttempt::Reopen(why))
+            }
             NodeEnd::Failed(why) => {
                 let event = EventRecord::new(format!("host[{}]", node.host.name), EventKind::Reset, Clock::wall());
-                self.0.query_server.record_event(EventRecord { text: Some(why.clone()), ..event });
+                self.0.query_server.record_event(EventRecord { text: Some(why.to_string()), ..event });
                 let why = format!("this member failed: {why}; rejoining with a new ID");
-                self.unsupported_level_attempt().unwrap_or(MembershipAttempt::Retry(why))
+                self.unsupported_level_attempt().unwrap_or(MembershipAttempt::Rejoin(why))
             }
             NodeEnd::Removed => {
-                MembershipAttempt::Retry("this host was removed from the Raft group; trying to rejoin".to_owned())
+                MembershipAttempt::Rejoin("this host was removed from the Raft group; trying to rejoin".to_owned())
             }
             NodeEnd::AddressGone => MembershipAttempt::Restart(format!(
                 "this machine has lost the address {}",

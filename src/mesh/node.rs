@@ -22,6 +22,7 @@ use mgmt_consensus::log_store::index::sled_index::SledIndexOpener;
 use mgmt_consensus::participant::{AttachOptions, FeedRefusal};
 use mgmt_consensus::platform::NativePlatform;
 use mgmt_consensus::quic::{Endpoint, QuicTransport};
+use mgmt_consensus::replica::restart::{FaultCause, ReplicaFault};
 use mgmt_consensus::replica::startup::{NewMemberMode, ReplicaStartup, StartupError};
 use mgmt_consensus::{PeerId, RaftMember, RaftSettings};
 use mgmt_store::leader::LeaderService;
@@ -220,7 +221,7 @@ pub struct Node {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum NodeEnd {
     /// The log or the state has failed.
-    Failed(String),
+    Failed(ReplicaFault),
     /// Another member has removed this host.
     Removed,
     /// This machine no longer has the address that the node listens at.
@@ -324,7 +325,7 @@ impl Node {
         tokio::select! {
             biased;
             end = self.watch_replica() => end,
-            why = digests::wait_for_difference(&self.replica, &self.store) => NodeEnd::Failed(why),
+            why = digests::wait_for_difference(&self.replica, &self.store) => NodeEnd::Failed(FaultCause::Diverged.fault(why)),
         }
     }
 

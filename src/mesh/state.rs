@@ -54,6 +54,8 @@ pub(crate) struct Inner {
     pub(crate) settings: MeshSettings,
     pub(crate) state: watch::Sender<MeshState>,
     pub(crate) node: Mutex<Option<Arc<Node>>>,
+    /// Why the last node stopped, until its log is open again.
+    pub(crate) fault: Mutex<Option<String>>,
     pub(crate) store: Arc<StoreHandle>,
     pub(crate) query_server: Arc<PeerQueryServer>,
     pub(crate) clones: Arc<CloneWatch>,
@@ -273,6 +275,10 @@ pub(crate) enum MembershipAttempt {
     StopRequested,
     /// The attempt failed; another one may succeed.
     Retry(String),
+    /// The node stopped with a fault that may last. It starts again with the same log, after a growing delay.
+    Reopen(String),
+    /// The log is proven bad, or its Raft id was removed. The host sets the log aside, and joins as a new member.
+    Rejoin(String),
     /// The node has to start again, with the same log.
     Restart(String),
     /// A member says that the mesh no longer accepts this host. That proves nothing, so attempts continue.

@@ -12,7 +12,7 @@ use crate::identity::{Incarnation, PeerId};
 use crate::limits::{FEEDER_HOSTS_MAX, HOST_QUESTIONS_MAX, HOST_STARTS_MAX, SNAPSHOT_CHUNK_BYTES_MAX};
 use crate::snapshots::SnapshotFile;
 use crate::types::RaftMember;
-use crate::wire::feed::{FeedPoll, FeederInstructions, HostQuestion, HostSighting};
+use crate::wire::feed::{FeedPoll, FeederInstructions, HostQuestion, HostSighting, PollPurpose};
 
 /// A silent host is reported for this long, so that a new leader learns of it.
 const REMEMBERED_MS: u64 = 60_000;
@@ -20,7 +20,7 @@ const REMEMBERED_MS: u64 = 60_000;
 const GRACE_MS: u64 = 1_000;
 /// Hosts that fetch a snapshot of several pieces at once.
 const TRANSFERS_MAX: usize = 4;
-/// A transfer ends after this time without a request for a piece.
+/// After this time without a request for a piece, a transfer no longer counts towards that limit.
 const TRANSFER_IDLE_MS: u64 = 10_000;
 /// A feeder has too many hosts for this long before it sends any away: the leader's count lags.
 const CROWDED_MS: u64 = 4_000;
@@ -62,6 +62,8 @@ struct FedHost<D: Disk> {
     questions: Vec<OpenQuestion>,
     /// The snapshot that it fetches, and when it last asked. The open file outlives its removal.
     transfer: Option<(SnapshotFile<D>, u64)>,
+    /// Until its next regular poll. Meanwhile it polls for the entries after the snapshot, which it has not applied.
+    is_downloading: bool,
 }
 
 impl<D: Disk> FedHost<D> {
@@ -130,11 +132,15 @@ impl<D: Disk> FedHosts<D> {
             has_ended: false,
             questions: Vec::new(),
             transfer: None,
+            is_downloading: false,
         };
         if let Some(before) = self.hosts.remove(&start) {
             host.awaited_end = before.awaited_end;
             before.wake.notify_one();
-            (host.questions, host.transfer, host.arrived_ms) = (before.questions, before.transfer, before.arrived_ms);
+            (host.questions, host.arrived_ms) = (before.questions, before.arrived_ms);
+            if poll.purpose == PollPurpose::CatchUp {
+                (host.transfer, host.is_downloading) = (before.transfer, before.is_downloading);
+            }
         } else {
             self.followers += 1;
             let others = || self.hosts.range(starts_of(start.0));
@@ -205,17 +211,14 @@ impl<D: Disk> FedHosts<D> {
 
     /// Forgets old hosts and transfers, and returns the report for the leader.
     pub(crate) fn report(&mut self, now_ms: u64) -> Vec<HostSighting> {
-        self.hosts.retain(|_, host| {
-            host.transfer.take_if(|(_, asked_ms)| *asked_ms + TRANSFER_IDLE_MS < now_ms);
-            now_ms < host.polled_ms + REMEMBERED_MS
-        });
+        self.hosts.retain(|_, host| now_ms < host.polled_ms + REMEMBERED_MS);
         self.followers = self.hosts.values().filter(|host| self.follows(host, now_ms)).count() as u64;
         let sighting = |(&(peer, start), host): (&HostStart, &FedHost<D>)| HostSighting {
             peer,
             start,
             silent_ms: now_ms.saturating_sub(host.polled_ms),
             uptime_ms: host.poll.uptime_ms,
-            applied: host.poll.position.map_or(0, |id| id.index),
+            applied: host.poll.position.filter(|_| !host.is_downloading).map_or(0, |id| id.index),
             is_candidate: host.poll.is_candidate,
             has_ended: host.has_ended,
         };
@@ -260,11 +263,17 @@ impl<D: Disk> FedHosts<D> {
 
     /// Keeps a snapshot open for a host. `false`: too many others fetch one.
     pub(crate) fn begin_transfer(&mut self, start: HostStart, snapshot: SnapshotFile<D>, now_ms: u64) -> bool {
-        let others = self.hosts.iter().filter(|(other, host)| other.0 != start.0 && host.transfer.is_some());
+        let is_active = |host: &FedHost<D>| {
+            host.transfer.as_ref().is_some_and(|(_, asked_ms)| now_ms <= asked_ms + TRANSFER_IDLE_MS)
+        };
+        let others = self.hosts.iter().filter(|(other, host)| other.0 != start.0 && is_active(host));
         if snapshot.bytes() > SNAPSHOT_CHUNK_BYTES_MAX as u64 && others.count() >= TRANSFERS_MAX {
             return false;
         }
-        self.hosts.entry(start).and_modify(|host| host.transfer = Some((snapshot, now_ms)));
+        self.hosts.entry(start).and_modify(|host| {
+            host.transfer = Some((snapshot, now_ms));
+            host.is_downloading = true;
+        });
         true
     }
 
@@ -331,7 +340,6 @@ impl<D: Disk> FedHosts<D> {
 mod tests {
     use super::*;
     use crate::disk::files::FsDisk;
-    use crate::wire::feed::PollPurpose;
 
     #[test]
     fn entries_that_may_wait_wake_only_hosts_that_are_new_or_wait_for_them() {

@@ -1,15 +1,17 @@
-//! The error that stops a log for good.
+//! The error that stops a log until it is opened again.
 
 use std::fmt::Display;
 use std::io;
 use std::sync::Arc;
+
+use crate::replica::restart::FaultCause;
 
 /// The failure that stopped a log. After it the log writes nothing and acknowledges nothing.
 ///
 /// After a failed write or sync it is unknown which bytes are on the disk. A second sync may succeed although the
 /// kernel has dropped the pages, so there is no retry.
 #[derive(Debug, Clone, thiserror::Error)]
-#[error("{operation} {file}: {source}")]
+#[error("cannot {operation} {file}: {source}")]
 pub struct LogFault {
     /// The operation that failed: `write`, `sync`, …
     pub operation: &'static str,
@@ -18,16 +20,28 @@ pub struct LogFault {
     /// The error from the disk.
     #[source]
     pub source: Arc<io::Error>,
+    /// What the failure proves about the journal.
+    pub cause: FaultCause,
 }
 
 impl LogFault {
-    pub(super) fn new(operation: &'static str, file: &str, error: &io::Error) -> Self {
+    pub(crate) fn new(operation: &'static str, file: &str, error: &io::Error) -> Self {
         // Keep the number of a system error: it says more than the kind.
         let source = match error.raw_os_error() {
             Some(number) => io::Error::from_raw_os_error(number),
             None => io::Error::new(error.kind(), error.to_string()),
         };
-        Self { operation, file: file.to_owned(), source: Arc::new(source) }
+        Self { operation, file: file.to_owned(), source: Arc::new(source), cause: FaultCause::Other }
+    }
+
+    /// A failed sync of a segment in use. Some file systems report a full disk only now. That affects only the last
+    /// frame, which was not acknowledged, and which opening the journal writes again.
+    pub(crate) fn of_sync(file: &str, error: &io::Error) -> Self {
+        let cause = match error.kind() {
+            io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => FaultCause::Other,
+            _ => FaultCause::FailedSync,
+        };
+        Self { cause, ..Self::new("sync", file, error) }
     }
 
     /// A record that contradicts the log was about to be written.

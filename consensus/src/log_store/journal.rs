@@ -260,7 +260,7 @@ impl<G: Platform> Journal<G> {
 
     /// Makes everything written durable, and frees the segments that are no longer needed.
     pub(super) async fn sync(&mut self) -> Result<(), LogFault> {
-        self.file.sync().await.map_err(self.fault("sync"))?;
+        self.file.sync().await.map_err(|error| LogFault::of_sync(&self.current.slot, &error))?;
         self.free_segments();
         Ok(())
     }
@@ -298,7 +298,7 @@ impl<G: Platform> Journal<G> {
         let file = Arc::new(self.slot_creator.disk().open(&slot).map_err(failed("open"))?);
         let header = self.slot_creator.header(self.next_number, self.sequence);
         file.write_at(&header.encode(), 0).map_err(failed("write"))?;
-        file.sync().await.map_err(failed("sync"))?;
+        file.sync().await.map_err(|error| LogFault::of_sync(&slot, &error))?;
         if let Some(last) = self.sequence.checked_sub(1) {
             let mark = frame::encode_mark(JournalFrameKind::Continued, last, self.frame_key);
             self.file.write_at(&mark, self.offset as u64).map_err(self.fault("write"))?;

@@ -58,6 +58,15 @@ pub enum FeedRefusal {
     Duplicate,
 }
 
+/// The progress of a snapshot that an attached host is fetching, in bytes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct SnapshotDownload {
+    /// What has arrived.
+    pub received: u64,
+    /// The size of the snapshot.
+    pub total: u64,
+}
+
 /// How useful a feeder is, the best first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum FeederQuality {
@@ -91,6 +100,7 @@ pub(crate) struct AttachmentState<G: Platform, M> {
     pub(crate) refusal: Option<FeedRefusal>,
     pub(crate) moves: u64,
     pub(crate) snapshots_fetched: u64,
+    pub(crate) download: Option<SnapshotDownload>,
     /// The index of the newest snapshot on disk.
     saved: Option<u64>,
     /// The commands since then.
@@ -106,6 +116,7 @@ pub(crate) struct Attachment<G: Platform, M> {
     settings: RaftSettings,
     network: ReplicaNetwork<G::Transport>,
     handler: Arc<dyn RequestHandler>,
+    disk: G::Disk,
     snapshots: SnapshotStore<G>,
     /// Held while a snapshot is written.
     saving: Arc<tokio::sync::Mutex<()>>,
@@ -148,6 +159,7 @@ impl<G: Platform, M: StateMachine> Attachment<G, M> {
             refusal: None,
             moves: 0,
             snapshots_fetched: 0,
+            download: None,
             saved: None,
             unsaved: UnsavedLog::default(),
             next_save: Deadline::of(Duration::ZERO),
@@ -158,6 +170,7 @@ impl<G: Platform, M: StateMachine> Attachment<G, M> {
             settings: startup.settings.clone(),
             network: ReplicaNetwork::new(startup.transport.clone(), me, Duration::ZERO),
             handler: startup.request_handler.clone(),
+            disk: startup.disk.clone(),
             snapshots: SnapshotStore::attached(startup.disk.clone()),
             saving: Arc::default(),
             answering: Arc::new(tokio::sync::Semaphore::new(crate::limits::HOST_QUESTIONS_MAX)),
@@ -168,7 +181,7 @@ impl<G: Platform, M: StateMachine> Attachment<G, M> {
         })
     }
 
-    /// Follows the log until a fault, and returns the fault.
+    /// Follows the log until the copy of this host cannot be continued, and returns the reason.
     pub(crate) async fn run(self: &Arc<Self>) -> String {
         let fault = tokio::select! {
             biased;
@@ -240,7 +253,11 @@ impl<G: Platform, M: StateMachine> Attachment<G, M> {
 impl<G: Platform, M> AttachmentState<G, M> {
     /// Whether this host has caught up once, and its feeder is current.
     pub(crate) fn is_current(&self) -> bool {
-        self.mark.is_some() && self.quality <= FeederQuality::Crowded && self.refusal.is_none()
+        self.mark.is_some() && self.has_current_feeder()
+    }
+
+    pub(crate) fn has_current_feeder(&self) -> bool {
+        self.quality <= FeederQuality::Crowded && self.refusal.is_none()
     }
 
     fn index(&self) -> u64 {
@@ -259,9 +276,9 @@ fn random<G: Platform>() -> u64 {
 /// Time limit for an answer that is not held.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time limit for an answer that keeps arriving …
-const SLOW_ANSWER_TIMEOUT: Duration = Duration::from_secs(120);
+const SLOW_ANSWER_TIMEOUT: Duration = Duration::from_secs(300);
 /// … with at least this many bytes in the time of a usual one.
-const SLOW_ANSWER_BYTES_MIN: u64 = 16 << 10;
+const SLOW_ANSWER_BYTES_MIN: u64 = 4 << 10;
 /// The delay after a poll that has failed.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
@@ -373,6 +390,7 @@ impl<G: Platform, M: StateMachine> Attachment<G, M> {
             let before = received();
             match Runtime::<G>::timeout(limit, answer.as_mut()).await {
                 Ok(answer) => return Some(answer),
+                Err(_) if mutant::is(Mutant::TransferTimesOut) => return None,
                 Err(_) if received().saturating_sub(before) < SLOW_ANSWER_BYTES_MIN => return None,
                 Err(_) => {}
             }
@@ -569,6 +587,9 @@ impl<G: Platform, M: StateMachine> Attachment<G, M> {
         }
         if is_agreed(FeederQuality::Rejecting) {
             self.update(|state| state.refusal = Some(FeedRefusal::Removed));
+        } else if self.state().download.is_some() {
+            // Another feeder would start at byte 0. The download itself gives up when nothing arrives.
+            return Ok(());
         } else if let Some(&(quality, feeder)) =
             found.iter().min_by_key(|(quality, _)| quality).filter(|(quality, _)| *quality < present)
         {

@@ -3,6 +3,7 @@
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _};
@@ -13,11 +14,20 @@ use parking_lot::{Mutex, MutexGuard};
 
 use crate::limits::APPLY_ENTRIES_MAX;
 use crate::machine::StateMachine;
+use crate::mutant::{self, Mutant};
 use crate::platform::Platform;
+use crate::replica::Deadline;
+use crate::replica::restart::FaultCause;
 use crate::replica::settings::RaftSettings;
 use crate::replica::snapshot_schedule::Compaction;
 use crate::snapshots::{SnapshotFile, SnapshotStore, UnusableSnapshot};
 use crate::types::{LogId, OpaqueBytes, RaftTypes, SnapshotMeta, StoredMembership};
+
+/// The delay after a snapshot could not be written.
+const SNAPSHOT_RETRY_DELAY: Duration = Duration::from_secs(5);
+
+/// A snapshot as openraft passes it on. Only the result of a failed attempt has no file, and openraft drops that.
+pub(super) type RaftSnapshotData<G> = Option<SnapshotFile<<G as Platform>::Disk>>;
 
 /// The state machine, and how far it has applied the log.
 pub struct Applier<G: Platform, M: StateMachine> {
@@ -38,12 +48,24 @@ pub(crate) struct AppliedLog<G: Platform> {
     /// Notified after each batch.
     pub(crate) changed: tokio::sync::Notify,
     pub(super) compaction: Compaction,
+    /// Held while a snapshot is written.
+    pub(super) writing: tokio::sync::Mutex<()>,
+    failed_snapshot: Mutex<Option<FailedSnapshot<G>>>,
+}
+
+struct FailedSnapshot<G: Platform> {
+    why: String,
+    retry: Deadline<G>,
 }
 
 impl<G: Platform> AppliedLog<G> {
     /// The last applied entry, and the membership at that point.
     pub(crate) fn meta(&self) -> MutexGuard<'_, SnapshotMeta> {
         self.meta.lock()
+    }
+
+    pub(super) fn snapshot_failure(&self) -> Option<String> {
+        self.failed_snapshot.lock().as_ref().map(|failed| failed.why.clone())
     }
 
     pub(crate) fn snapshot(&self) -> Option<SnapshotFile<G::Disk>> {
@@ -92,10 +114,13 @@ pub enum RestoreError {
 }
 
 impl RestoreError {
-    /// Whether the snapshot is intact, but needs a newer program.
-    #[must_use]
-    pub fn is_outdated(&self) -> bool {
-        matches!(self, Self::Machine { source, .. } if source.kind() == io::ErrorKind::Unsupported)
+    /// What the error proves about the stored state.
+    pub(super) fn cause(&self) -> FaultCause {
+        match self {
+            Self::Unusable(UnusableSnapshot::Missing { .. }) => FaultCause::Corrupt,
+            Self::Machine { source, .. } if source.kind() == io::ErrorKind::InvalidData => FaultCause::Corrupt,
+            Self::Unusable(UnusableSnapshot::Disk(_)) | Self::Machine { .. } => FaultCause::Other,
+        }
     }
 }
 
@@ -104,7 +129,7 @@ impl<G: Platform, M: StateMachine> Applier<G, M> {
     /// purged entry of the log.
     ///
     /// # Errors
-    /// [`RestoreError`]: this replica cannot continue under its id.
+    /// [`RestoreError`].
     pub fn open(
         snapshots: SnapshotStore<G>,
         mut machine: M,
@@ -125,7 +150,15 @@ impl<G: Platform, M: StateMachine> Applier<G, M> {
         let meta = Mutex::new(SnapshotMeta { last_log_id: applied, last_membership: membership.clone() });
         let urgent_end = AtomicU64::new(applied.map_or(0, |id| id.index + 1));
         let (changed, compaction) = (tokio::sync::Notify::new(), Compaction::new(settings.clone()));
-        let progress = Arc::new(AppliedLog { meta, urgent_end, snapshot: current.clone(), changed, compaction });
+        let progress = Arc::new(AppliedLog {
+            meta,
+            urgent_end,
+            snapshot: current.clone(),
+            changed,
+            compaction,
+            writing: tokio::sync::Mutex::default(),
+            failed_snapshot: Mutex::new(None),
+        });
         Ok(Self { machine, snapshots, applied, membership, current, progress })
     }
 
@@ -172,7 +205,7 @@ impl<G: Platform, M: StateMachine> Applier<G, M> {
 }
 
 impl<G: Platform, M: StateMachine> RaftStateMachine<RaftTypes<G>> for Applier<G, M> {
-    type SnapshotData = SnapshotFile<G::Disk>;
+    type SnapshotData = RaftSnapshotData<G>;
     type SnapshotBuilder = SnapshotFileBuilder<G, M>;
 
     async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
@@ -201,14 +234,23 @@ impl<G: Platform, M: StateMachine> RaftStateMachine<RaftTypes<G>> for Applier<G,
         Ok(())
     }
 
+    /// After a failure, waits for room: each hopeless attempt would fill the disk for all other programs.
+    async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<Self::SnapshotBuilder> {
+        let must_wait = self.progress.failed_snapshot.lock().as_ref().is_some_and(|failed| {
+            !failed.retry.remaining().is_zero() || self.snapshots.lacks_room_for(self.machine.bytes())
+        });
+        if must_wait && !force { None } else { Some(self.get_snapshot_builder().await) }
+    }
+
     async fn get_snapshot_builder(&mut self) -> Self::SnapshotBuilder {
         let meta = SnapshotMeta { last_log_id: self.applied, last_membership: self.membership.clone() };
         self.progress.compaction.record_snapshot();
         let frozen = Some(self.machine.freeze());
-        SnapshotFileBuilder { meta, frozen, snapshots: self.snapshots.clone(), current: self.current.clone() }
+        SnapshotFileBuilder { meta, frozen, snapshots: self.snapshots.clone(), progress: self.progress() }
     }
 
-    async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: SnapshotFile<G::Disk>) -> io::Result<()> {
+    async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: Self::SnapshotData) -> io::Result<()> {
+        let snapshot = snapshot.expect("a received snapshot has a file");
         let index = meta.last_log_id.as_ref().map_or(0, |id| id.index);
         self.machine.restore(index, &mut snapshot.chunks())?;
         self.progress.urgent_end.store(index + 1, Ordering::Relaxed);
@@ -219,9 +261,10 @@ impl<G: Platform, M: StateMachine> RaftStateMachine<RaftTypes<G>> for Applier<G,
         Ok(())
     }
 
-    async fn get_current_snapshot(&mut self) -> io::Result<Option<SnapshotOf<RaftTypes<G>, SnapshotFile<G::Disk>>>> {
+    async fn get_current_snapshot(&mut self) -> io::Result<Option<SnapshotOf<RaftTypes<G>, Self::SnapshotData>>> {
         let current = self.current.get().clone();
-        Ok(current.map(|snapshot| openraft::storage::Snapshot { meta: snapshot.meta().clone(), snapshot }))
+        Ok(current
+            .map(|snapshot| openraft::storage::Snapshot { meta: snapshot.meta().clone(), snapshot: Some(snapshot) }))
     }
 }
 
@@ -230,16 +273,32 @@ pub struct SnapshotFileBuilder<G: Platform, M: StateMachine> {
     meta: SnapshotMeta,
     frozen: Option<M::Frozen>,
     snapshots: SnapshotStore<G>,
-    current: NewestSnapshot<G>,
+    progress: Arc<AppliedLog<G>>,
 }
 
 impl<G: Platform, M: StateMachine> RaftSnapshotBuilder<RaftTypes<G>> for SnapshotFileBuilder<G, M> {
-    type SnapshotData = SnapshotFile<G::Disk>;
+    type SnapshotData = RaftSnapshotData<G>;
 
-    async fn build_snapshot(&mut self) -> io::Result<SnapshotOf<RaftTypes<G>, SnapshotFile<G::Disk>>> {
+    async fn build_snapshot(&mut self) -> io::Result<SnapshotOf<RaftTypes<G>, Self::SnapshotData>> {
         let frozen = self.frozen.take().ok_or_else(|| io::Error::other("a snapshot builder can be used only once"))?;
-        let snapshot = self.snapshots.write(self.meta.clone(), frozen).await?;
-        self.current.replace_if_newer(snapshot.clone());
-        Ok(openraft::storage::Snapshot { meta: self.meta.clone(), snapshot })
+        let _writing = self.progress.writing.lock().await;
+        match self.snapshots.write(self.meta.clone(), frozen).await {
+            Ok(snapshot) => {
+                if self.progress.failed_snapshot.lock().take().is_some() {
+                    tracing::info!("mesh: snapshots of the store can be written again");
+                }
+                self.progress.snapshot.replace_if_newer(snapshot.clone());
+                Ok(openraft::storage::Snapshot { meta: self.meta.clone(), snapshot: Some(snapshot) })
+            }
+            Err(error) if mutant::is(Mutant::IntactLogSetAside) => Err(error),
+            // openraft would stop at an error. It ignores a snapshot that covers nothing, and keeps the whole log.
+            Err(error) => {
+                let failed = FailedSnapshot { why: error.to_string(), retry: Deadline::of(SNAPSHOT_RETRY_DELAY) };
+                if self.progress.failed_snapshot.lock().replace(failed).is_none() {
+                    tracing::warn!("mesh: cannot write a snapshot of the store: {error}; retrying later");
+                }
+                Ok(openraft::storage::Snapshot { meta: SnapshotMeta::default(), snapshot: None })
+            }
+        }
     }
 }

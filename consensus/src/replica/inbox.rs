@@ -30,6 +30,8 @@ use crate::wire::{
 
 /// A rejected leader is logged once, and then not again for this long.
 const LEADER_WARNING_INTERVAL: Duration = Duration::from_secs(60);
+/// Limits how often the leader repeats a piece of a snapshot that cannot be stored.
+const FAILED_PIECE_DELAY: Duration = Duration::from_secs(5);
 
 /// Answers requests until the transport is closed.
 ///
@@ -194,7 +196,14 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
                 self.handle_snapshot_offer(from, transfer, vote, meta, bytes).await?
             }
             WireRequest::SnapshotChunk { transfer, offset, piece } => {
-                self.handle_snapshot_piece(from, transfer, offset, &piece).await?
+                match self.handle_snapshot_piece(from, transfer, offset, &piece).await {
+                    Some(answer) => answer,
+                    // The leader would take silence for a slow link.
+                    None => {
+                        self.sleep(FAILED_PIECE_DELAY).await;
+                        WireAnswer::unavailable("cannot store the snapshot")
+                    }
+                }
             }
             WireRequest::SnapshotEnd { transfer, .. } => self.handle_snapshot_end(from, transfer).await?,
             WireRequest::Propose { command, deadline } => match self.find_member(from) {
@@ -332,13 +341,13 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
             }
             Err(error) => return self.log_disk_error(Err(error)),
         };
-        let snapshot = openraft::storage::Snapshot { meta, snapshot };
+        let snapshot = openraft::storage::Snapshot { meta, snapshot: Some(snapshot) };
         let installed = self.0.raft.install_full_snapshot(vote, snapshot).await.ok()?;
         self.record_leader_contact();
         Some(WireAnswer::SnapshotDone { vote: installed.vote })
     }
 
-    /// Logs a disk error. The sender gets no answer, and will try again.
+    /// Logs a disk error. The sender will try again.
     fn log_disk_error<T>(&self, result: std::io::Result<T>) -> Option<T> {
         result.inspect_err(|error| tracing::error!(%error, "cannot receive a snapshot")).ok()
     }

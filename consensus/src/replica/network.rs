@@ -12,6 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::Stream;
 use futures_util::future::{Either, select};
+use openraft::AsyncRuntime as _;
 use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2, stream_append_sequential};
@@ -23,13 +24,14 @@ use openraft::type_config::alias::SnapshotOf;
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::identity::{PeerId, RaftId};
-use crate::limits::{APPEND_BYTES_MAX, MEMBERS_MAX, SNAPSHOT_CHUNK_BYTES_MAX, transfer_time};
+use crate::limits::{APPEND_BYTES_MAX, MEMBERS_MAX, SNAPSHOT_CHUNK_BYTES_MAX, slow_transfer_time, transfer_time};
 use crate::mutant::{self, Mutant};
 use crate::platform::Platform;
+use crate::replica::applier::RaftSnapshotData;
 use crate::replica::rollback_detector::RollbackDetector;
 use crate::replica::sender_check::{self, VoteRejected};
 use crate::snapshots::SnapshotFile;
-use crate::transport::{Lane, TransportError};
+use crate::transport::{Lane, Transport as _, TransportError};
 use crate::types::{LogEntry, LogId, Payload, RaftMember, RaftTypes, Vote};
 use crate::wire::envelope::{self, Envelope};
 use crate::wire::{
@@ -43,6 +45,10 @@ use commit_notices::merge_notices;
 const SNAPSHOT_PIECE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often a snapshot is offered before the transfer counts as failed. openraft then tries again.
 const SNAPSHOT_OFFERS_MAX: usize = 3;
+/// A smaller message fits into one packet.
+const LARGE_MESSAGE_BYTES: usize = 1 << 10;
+/// About the size of an entry without its command.
+const ENTRY_HEADER_BYTES: usize = 32;
 
 /// The state that all connections of a replica share.
 #[derive(Debug)]
@@ -215,13 +221,35 @@ fn rpc_error<G: Platform>(error: &MemberRequestError) -> RaftRpcError<G> {
 }
 
 impl<G: Platform> MemberConnection<G> {
+    /// A large message gets more time than `deadline` while packets keep arriving from the member.
     async fn request(
         &self,
         lane: Lane,
         request: &WireRequest,
         deadline: Duration,
     ) -> Result<WireAnswer, MemberRequestError> {
-        self.shared.request((self.target, self.member.peer), lane, request, deadline).await
+        let peer = self.member.peer;
+        let bytes = match request {
+            WireRequest::Append(append) => {
+                append.entries.iter().map(|entry| ENTRY_HEADER_BYTES + command_bytes(entry)).sum()
+            }
+            WireRequest::SnapshotChunk { piece, .. } => piece.len(),
+            _ => 0,
+        };
+        if bytes < LARGE_MESSAGE_BYTES || mutant::is(Mutant::TransferTimesOut) {
+            return self.shared.request((self.target, peer), lane, request, deadline).await;
+        }
+        let longest = deadline + slow_transfer_time(bytes);
+        let mut answer = pin!(self.shared.request((self.target, peer), lane, request, longest));
+        loop {
+            let before = self.shared.transport.received_bytes(peer);
+            if let Ok(answer) = G::Runtime::timeout(deadline, answer.as_mut()).await {
+                return answer;
+            }
+            if self.shared.transport.received_bytes(peer) == before {
+                return Err(TransportError::Timeout(peer, deadline).into());
+            }
+        }
     }
 
     /// Fails for a member that is far behind. openraft purges nothing while it sends old entries to any member, and only
@@ -312,7 +340,7 @@ fn entries_that_fit(entries: &[LogEntry]) -> usize {
 }
 
 impl<G: Platform> RaftNetworkV2<RaftTypes<G>> for MemberConnection<G> {
-    type SnapshotData = SnapshotFile<G::Disk>;
+    type SnapshotData = RaftSnapshotData<G>;
 
     async fn append_entries(
         &mut self,
@@ -409,11 +437,12 @@ impl<G: Platform> RaftNetworkV2<RaftTypes<G>> for MemberConnection<G> {
     async fn full_snapshot(
         &mut self,
         vote: Vote,
-        snapshot: SnapshotOf<RaftTypes<G>, SnapshotFile<G::Disk>>,
+        snapshot: SnapshotOf<RaftTypes<G>, Self::SnapshotData>,
         cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
         _: RPCOption,
     ) -> Result<SnapshotResponse<RaftTypes<G>>, StreamingError<RaftTypes<G>>> {
-        match select(pin!(cancel), pin!(self.send_snapshot(vote, &snapshot.snapshot))).await {
+        let snapshot = snapshot.snapshot.expect("the current snapshot has a file");
+        match select(pin!(cancel), pin!(self.send_snapshot(vote, &snapshot))).await {
             Either::Left((closed, _)) => Err(StreamingError::Closed(closed)),
             Either::Right((vote, _)) => Ok(SnapshotResponse::new(vote?)),
         }

@@ -4,6 +4,7 @@
 //! own timer runs only while an election may be due. Only times are decided here: safety does not depend on them.
 
 mod heartbeats;
+mod quorum_loss;
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -18,6 +19,8 @@ use crate::identity::RaftId;
 use crate::machine::StateMachine;
 use crate::platform::Platform;
 use crate::replica::pacing::heartbeats::{GroupActivity, HeartbeatPace};
+use crate::replica::pacing::quorum_loss::QuorumContact;
+use crate::replica::status::quorum_ack_age;
 use crate::replica::{Replica, Runtime, ms};
 use crate::transport::Lane;
 use crate::types::LogId;
@@ -55,11 +58,19 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
     pub(super) async fn run_timers(self) {
         let mut metrics = self.0.raft.server_metrics();
         let mut pace = HeartbeatPace::default();
+        let mut contact = None;
         loop {
             let state = metrics.borrow_and_update().state;
+            if state != ServerState::Leader {
+                contact = None;
+                self.0.is_muted.store(false, Ordering::Relaxed);
+            }
             let step = async {
                 match state {
-                    ServerState::Leader => self.send_heartbeat(&mut pace).await,
+                    ServerState::Leader => {
+                        let contact = contact.get_or_insert_with(|| QuorumContact::new(self.now_ms()));
+                        self.send_heartbeat(&mut pace, contact).await;
+                    }
                     _ => self.watch_leader(state).await,
                 }
             };
@@ -71,13 +82,22 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
     }
 
     /// Sends a heartbeat, and waits until the next one is due.
-    async fn send_heartbeat(&self, pace: &mut HeartbeatPace) {
+    async fn send_heartbeat(&self, pace: &mut HeartbeatPace, contact: &mut QuorumContact) {
         self.0.raft.runtime_config().tick(false);
         let interval = pace.interval(&self.0.settings, self.now_ms(), self.group_activity());
-        if let Err(error) = self.0.raft.trigger().heartbeat().await {
+        let answer_age = quorum_ack_age(&self.0.raft.metrics().borrow_watched());
+        self.0.is_muted.store(contact.is_muted(&self.0.settings, self.now_ms(), answer_age), Ordering::Relaxed);
+        self.trigger_heartbeat().await;
+        self.sleep_until_beat(interval).await;
+    }
+
+    /// Sends a heartbeat now, unless this leader must be silent.
+    pub(super) async fn trigger_heartbeat(&self) {
+        if !self.0.is_muted.load(Ordering::Relaxed)
+            && let Err(error) = self.0.raft.trigger().heartbeat().await
+        {
             tracing::debug!(%error, "cannot send a heartbeat");
         }
-        self.sleep_until_beat(interval).await;
     }
 
     fn group_activity(&self) -> GroupActivity {

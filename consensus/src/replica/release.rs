@@ -46,7 +46,7 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
             return None;
         }
         let start_ms = self.now_ms();
-        self.0.raft.trigger().heartbeat().await.ok()?;
+        self.trigger_heartbeat().await;
         loop {
             let seen = self.leader_observation()?;
             let waited_ms = self.now_ms() - start_ms;

@@ -5,19 +5,21 @@ use std::time::Duration;
 use openraft::{Config, SnapshotPolicy};
 
 use crate::limits::{APPEND_ENTRIES_MAX, RAFT_MEMBERS_MAX};
+use crate::mutant::{self, Mutant};
 
 /// Timing and size settings.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RaftSettings {
-    /// Interval between heartbeats of the leader, unless the group is idle. Longer than a round trip with a slow disk sync.
+    /// Interval between heartbeats of the leader, unless the group is idle.
     pub heartbeat: Duration,
     /// A follower that hears nothing stands for election after `election_max` plus a random time between `election_min`
-    /// and `election_max`. This is the time that it takes to replace a leader.
+    /// and `election_max`. This is the time that it takes to replace a leader. `election_min` is also the deadline of
+    /// votes and heartbeats, so it limits the round trip between masters.
     pub election_min: Duration,
     /// See `election_min`. For this time after it last heard its leader, a follower also refuses to vote for others.
     pub election_max: Duration,
-    /// How long a leader without a quorum continues before it lets others stand for election. At least twice
-    /// `election_max`.
+    /// How long a leader without a quorum stays silent, so that others can elect a leader, and then tries to reach them
+    /// again. At least twice `election_max`.
     pub quorum_probe: Duration,
     /// The fewest entries between two snapshots …
     pub snapshot_entries: u64,
@@ -30,10 +32,10 @@ pub struct RaftSettings {
 }
 
 impl RaftSettings {
-    /// Settings for hosts in one network. They prefer few elections over a fast one.
+    /// The settings of every mesh. They prefer few elections over a fast one.
     pub const LAN: Self = Self {
         heartbeat: Duration::from_millis(100),
-        election_min: Duration::from_millis(300),
+        election_min: Duration::from_millis(350),
         election_max: Duration::from_millis(500),
         quorum_probe: Duration::from_secs(1),
         snapshot_entries: 5_000,
@@ -61,12 +63,18 @@ impl RaftSettings {
     /// These settings as openraft's configuration.
     pub(crate) fn to_openraft(&self) -> Config {
         let ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
+        let heartbeat_deadline = match mutant::is(Mutant::HeartbeatDeadlineShort) {
+            true => ms(self.heartbeat),
+            false => ms(self.election_min) - 1,
+        };
         Config {
             cluster_name: "mgmt".to_owned(),
-            heartbeat_interval: ms(self.heartbeat),
+            // openraft uses this as the deadline of each heartbeat, and allows no more. `pacing` decides when to send one.
+            heartbeat_interval: heartbeat_deadline,
             election_timeout_min: ms(self.election_min),
             election_timeout_max: ms(self.election_max),
-            quorum_loss_probe_interval: Some(ms(self.quorum_probe)),
+            // It would silence a leader whose quorum is 200 ms away. `pacing` allows for the round trip.
+            quorum_loss_probe_interval: None,
             enable_pre_vote: Some(true),
             // A leader that resumed after a restart without an election would not notice that its log was rolled back.
             enable_leader_restore: Some(false),

@@ -1,8 +1,7 @@
 //! Starts a replica: continues with the identity on disk, creates a group, or joins one.
 //!
 //! A host never continues under an id whose log is missing, damaged, or of another incarnation. It then joins as a new
-//! member, and names the id that it replaces. The old files are moved aside for analysis. Only a few old states are
-//! kept: at the limit, all earlier ones are deleted first.
+//! member, and names the id that it replaces. The old files are [archived](super::archive).
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -22,17 +21,19 @@ use crate::identity::life::{LogCondition, ResumeDecision};
 use crate::identity::{
     ClusterId, IdentityFile, Incarnation, LoadError, PeerId, PeerIdentity, RaftId, SaveError, load, save,
 };
-use crate::log_store::{self, LogOpenError, LogStore, LogStoreOptions};
+use crate::log_store::{LogOpenError, LogStore, LogStoreOptions};
 use crate::machine::StateMachine;
 use crate::platform::Platform;
 use crate::replica::applier::Applier;
+use crate::replica::archive::{archive_old_state, prune_archives};
 use crate::replica::network::{MemberConnections, ReplicaNetwork};
 use crate::replica::request_handler::RequestHandler;
+use crate::replica::restart::LogAction;
 use crate::replica::settings::RaftSettings;
 use crate::replica::shares::MemberShares;
 use crate::replica::stored_state::{cut_conflicting_tail, find_newer_file};
 use crate::replica::{Replica, ReplicaInner, ReplicaStartError, Runtime, housekeep, inbox, pacing, sender_check};
-use crate::snapshots::{ATTACHED_FOLDER, SnapshotStore};
+use crate::snapshots::SnapshotStore;
 use crate::transport::{Lane, Transport as _};
 use crate::wire::envelope::Envelope;
 use crate::wire::feed::FeedAnswer;
@@ -46,8 +47,6 @@ const SEED_TIMEOUT: Duration = Duration::from_millis(500);
 const SEED_REQUESTS_MAX: usize = 16;
 /// The delay between two rounds of questions.
 const JOIN_RETRY_DELAY: Duration = Duration::from_millis(200);
-/// How many old states are kept for analysis.
-const OLD_STATES_MAX: u32 = 3;
 /// The id of the member that creates a group. Other ids are indices of later entries, so none can be 1.
 pub const FOUNDER_ID: RaftId = 1;
 
@@ -231,7 +230,7 @@ impl<G: Platform> ReplicaStartup<G> {
                 }
                 Ok(Ok(replica))
             }
-            Err(ReplicaStartError::Restore(error)) if !error.is_outdated() => {
+            Err(ReplicaStartError::Restore(error)) if error.cause().log_action() == LogAction::SetAside => {
                 tracing::error!(%error, "cannot continue with the former identity; joining as a new member");
                 stop_log(log).await;
                 self.archive_state(true).await?;
@@ -262,7 +261,7 @@ impl<G: Platform> ReplicaStartup<G> {
 
     async fn archive_state(&self, keep: bool) -> Result<(), StartupError> {
         let folder = archive_old_state::<G>(&self.disk, keep).await.map_err(ReplicaStartError::Disk)?;
-        if keep {
+        if !self.disk.list(&folder).map_err(ReplicaStartError::Disk)?.is_empty() {
             tracing::warn!(folder, "moved the former log and snapshots aside");
         }
         Ok(())
@@ -310,6 +309,7 @@ impl<G: Platform> ReplicaStartup<G> {
                     let left = until.max(now::<G>()) - now::<G>();
                     let entered = self.enter_until(&identity, raft_id, seeds, left).await;
                     if matches!(entered, Ok(true)) {
+                        prune_archives(&self.disk).await;
                         return Ok(self.start_replica(identity, log, machine).await?);
                     }
                     stop_log(log).await;
@@ -389,30 +389,6 @@ impl<G: Platform> ReplicaStartup<G> {
         }
         None
     }
-}
-
-/// Moves the journal and the snapshots of a former identity into a folder for later analysis, and returns the folder's
-/// name. Without `keep` they are deleted, for an identity that never held any data. The files must not be open.
-///
-/// # Errors
-/// An error from the disk.
-pub async fn archive_old_state<G: Platform>(disk: &G::Disk, keep: bool) -> std::io::Result<String> {
-    let empty = |folder: &str| disk.list(folder)?.iter().try_for_each(|file| disk.remove(&format!("{folder}/{file}")));
-    if (1..=OLD_STATES_MAX)
-        .all(|number| disk.list(&log_store::quarantine_folder(number)).is_ok_and(|files| !files.is_empty()))
-    {
-        tracing::warn!("deleting the {OLD_STATES_MAX} former states that were moved aside earlier");
-        (1..=OLD_STATES_MAX).try_for_each(|number| empty(&log_store::quarantine_folder(number)))?;
-    }
-    let folder = log_store::quarantine(disk).await?;
-    SnapshotStore::<G>::new(disk.clone()).archive(&folder).await?;
-    if keep && !disk.list(ATTACHED_FOLDER)?.is_empty() {
-        SnapshotStore::<G>::attached(disk.clone()).archive(&folder).await?;
-    }
-    if !keep {
-        empty(&folder)?;
-    }
-    Ok(folder)
 }
 
 fn answer_text(answer: WireAnswer) -> String {
@@ -498,7 +474,7 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
             heard_leader: AtomicBool::new(false),
             leader_contact: Notify::new(),
             disk_full: AtomicBool::new(false),
-            failed: Notify::new(),
+            is_muted: AtomicBool::new(false),
             missed_entries: AtomicBool::new(false),
             unauthorized_leader_logged_ms: AtomicU64::new(0),
             removed_by_seed: AtomicBool::new(false),

@@ -13,6 +13,7 @@ use crate::log_store::DiskSpace;
 use crate::machine::StateMachine;
 use crate::platform::Platform;
 use crate::replica::request_handler::LeaderTime;
+use crate::replica::restart::ReplicaFault;
 use crate::replica::{Replica, Runtime};
 use crate::types::{RaftMember, RaftTypes, StoredMembership};
 use crate::wire::{self, LeaderAddress, RaftRole};
@@ -44,7 +45,7 @@ pub struct ReplicaStatus {
     /// was rolled back.
     pub removed: bool,
     /// Why it has stopped because of a fault.
-    pub fault: Option<String>,
+    pub fault: Option<ReplicaFault>,
 }
 
 impl ReplicaStatus {
@@ -148,7 +149,7 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
     /// The status in the form that is sent to other members.
     pub(super) fn member_status(&self) -> wire::MemberStatus {
         let leader = self.leader().map(|(raft_id, member)| LeaderAddress { raft_id, peer: member.peer });
-        let fault = self.fault();
+        let fault = self.fault().map(|fault| fault.message);
         let last = self.0.raft.data_metrics().borrow_watched().last_log;
         let metrics = self.0.raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -218,7 +219,7 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
 }
 
 /// How long ago a quorum answered this leader; `None` if none has answered yet.
-fn quorum_ack_age<G: Platform>(metrics: &RaftMetrics<RaftTypes<G>>) -> Option<Duration> {
+pub(super) fn quorum_ack_age<G: Platform>(metrics: &RaftMetrics<RaftTypes<G>>) -> Option<Duration> {
     // openraft updates this time when a member answers. A leader that is the quorum alone may get no answers.
     let alone = |set: &BTreeSet<RaftId>| set.len() == 1 && set.contains(&metrics.id);
     if metrics.membership_config.membership().get_joint_config().iter().all(alone) {

@@ -285,6 +285,10 @@ impl<R: AsyncRuntime> Transport for MemoryTransport<R> {
         }
     }
 
+    fn received_bytes(&self, from: PeerId) -> u64 {
+        self.shared.lock().transferred(self.end.peer, from, R::Instant::now())
+    }
+
     fn close(&self) {
         self.shared.update(|switch, now| switch.close(&self.end, now));
     }

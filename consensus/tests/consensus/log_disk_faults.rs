@@ -65,7 +65,7 @@ async fn failed_sync(k: u64) {
     }
     assert!(broken.is_some(), "sync {k} did not fail");
     let fault = log.wait_for_fault().await;
-    assert!(["sync", "make"].contains(&fault.operation), "{fault}");
+    assert!(["sync", "create"].contains(&fault.operation), "{fault}");
     assert_eq!((fault.file.starts_with("journal/"), fault.source.raw_os_error()), (true, Some(5)), "{fault}");
     // This also waits for a spare segment that is being created.
     assert!(log.stop().await.is_err());

@@ -34,8 +34,18 @@ pub struct Member {
     pub admin: bool,
     pub attached: bool,
     pub away: bool,
+    /// It is still receiving the store, or a backlog of changes.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub catching_up: bool,
     /// In RFC 3339.
     pub last_seen: Option<String>,
+}
+
+impl Member {
+    /// The state for people.
+    pub fn shown_state(&self) -> &str {
+        if self.catching_up { "catching up" } else { self.state.word() }
+    }
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -197,6 +197,9 @@ pub struct MeshStatus {
     pub leader: Option<String>,
     pub term: Option<u64>,
     pub quorum: bool,
+    /// The progress of a host that is still receiving the store. `quorum` is false meanwhile.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub catching_up: Option<String>,
     /// How old the local state may be; `None` if no host with a quorum was ever heard.
     pub age_ms: Option<u64>,
     pub masters: Vec<String>,

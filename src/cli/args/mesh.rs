@@ -307,6 +307,9 @@ pub struct ClusterRecoverArgs {
     /// Keep the CA and the attached hosts, which return by themselves; only on a master
     #[arg(long)]
     pub keep_hosts: bool,
+    /// Create no new mesh: put back this host's log if it was set aside but is intact
+    #[arg(long, conflicts_with = "keep_hosts")]
+    pub reopen: bool,
     /// The host whose data is used.
     #[command(flatten)]
     pub host_dir: HostDirArgs,

@@ -99,9 +99,14 @@ fn diagnose_own_host(args: &HostDirArgs, host_dir: &HostDir) -> Result<Vec<Findi
     let status = connect_to_agent(args).and_then(ControlClient::local_status).map_err(|failure| failure.message);
     let mut findings = doctor::check_own_host(&host_dir.path(), &status);
     findings.extend(service::check_service(args, status.as_ref().ok()));
-    if status.ok().and_then(|status| status.mesh?.node).is_some_and(|node| !node.removed) {
+    if let Ok(status) = status
+        && status.mesh.and_then(|mesh| mesh.node).is_some_and(|node| !node.removed)
+    {
         match connect_to_agent(args)?.request_mesh(MeshControlRequest::Members) {
-            Ok(members) => findings.extend(doctor::check_members(&members)),
+            Ok(members) => {
+                findings.extend(runtime()?.block_on(doctor::check_latencies(&members, &status.hostname)));
+                findings.extend(doctor::check_members(&members));
+            }
             Err(failure) => findings.push(Finding::bad("hosts", failure.message, "see mgmt status")),
         }
     }
@@ -125,9 +130,7 @@ fn diagnose_host(
         (None, Some(credentials)) => TrustedCluster::of_member(credentials),
         (None, None) => TrustedCluster::default(),
     };
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.map_err(|e| Failure::new(Exit::Unavailable, format!("cannot start: {e}")))?;
-    runtime.block_on(async {
+    runtime()?.block_on(async {
         let addresses = host_addresses(args, host, state_dir.as_ref()).await?;
         let attempts = addresses.iter().map(|address| async { (*address, doctor::try_connection(*address).await) });
         let results = futures_util::future::join_all(attempts).await;
@@ -140,11 +143,19 @@ fn diagnose_host(
                 .collect());
         };
         let mut findings = doctor::diagnose(*address, result, &trusted);
+        if let Some(latency) = doctor::excessive_latency(*address).await {
+            findings.push(Finding::good("latency", format!("these two hosts cannot both be masters: {latency}")));
+        }
         if let (Some(token), ConnectionResult::Answered { who, .. }) = (&token, result) {
             findings.push(doctor::check_token(*address, token, &who.host).await);
         }
         Ok(findings)
     })
+}
+
+fn runtime() -> Result<tokio::runtime::Runtime, Failure> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    runtime.map_err(|e| Failure::new(Exit::Unavailable, format!("cannot start: {e}")))
 }
 
 /// The addresses of a host: from the agent's member list, from the saved address book, or by name lookup.

@@ -90,6 +90,7 @@ pub(in crate::cli) fn check(reach: &ReachArgs, out: &mut dyn Write) -> ExitCode 
             let mut facts = HealthFacts::of_status(&status);
             if let Some(mesh) = status.mesh.as_ref().filter(|mesh| !mesh.quorum && mesh.stage != MeshStage::Left) {
                 let why = mesh.why.clone().filter(|_| mesh.is_removed() || mesh.stage == MeshStage::Stopped);
+                let why = why.or_else(|| Some(format!("catching up with the mesh: {}", mesh.catching_up.as_ref()?)));
                 facts.conditions.push(why.map_or(HostCondition::NoQuorum, HostCondition::OutsideItsMesh));
             }
             let verdict = verdict(&facts, Consumer::Check);

@@ -200,7 +200,7 @@ fn member_row(peer: &PeerStatus) -> Vec<String> {
     vec![
         member.host.clone(),
         if peer.leads { "leader" } else { member.role.word() }.to_owned(),
-        if peer.answered || member.state == MemberState::Down { member.state.word() } else { "no answer" }.to_owned(),
+        if peer.answered || member.state == MemberState::Down { member.shown_state() } else { "no answer" }.to_owned(),
         cell(member.revision),
         cell(graph.map(|graph| &graph.name)),
         cell(graph.map(|graph| graph.vertices)),
@@ -299,6 +299,7 @@ fn mesh_line(mesh: &MeshStatus) -> String {
     let leader = feeder.map_or(leader.clone(), |feeder| format!("{leader} through {}", Printable(feeder)));
     let quorum = match (mesh.quorum, mesh.age_ms) {
         (true, _) => "quorum ok".to_owned(),
+        _ if let Some(progress) = &mesh.catching_up => format!("catching up: {}", Printable(progress)),
         (_, Some(age)) => {
             format!("NO QUORUM for {:.1} s, writes are waiting", std::time::Duration::from_millis(age).as_secs_f64())
         }

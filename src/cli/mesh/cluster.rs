@@ -210,15 +210,31 @@ fn grant_admin(args: &mesh::ClusterHostArgs, out: &mut dyn Write) -> Result<Exit
 
 /// Creates a new mesh from this host's data. No agent may be running.
 fn recover(args: &mesh::ClusterRecoverArgs, out: &mut dyn Write) -> Result<Exit, Failure> {
-    if !args.yes {
+    let host_dir = HostDir::from_args(&args.host_dir)?;
+    if !args.yes && !args.reopen {
+        // An unreadable directory is reported when the command is confirmed.
+        if let Some(archive) = recovery::archived_logs(&host_dir.path()).unwrap_or_default().first() {
+            let offer = format!(
+                "this host's log was set aside in {}, and may be intact. To verify it and continue in the same mesh, \
+                 stop the agent and run `mgmt cluster recover --reopen`. To create a new mesh from it, use --yes",
+                archive.display()
+            );
+            return Err(Failure::new(Exit::Usage, offer));
+        }
         let why = "this creates a new mesh from this host's data. The old mesh must never run again, and its other \
             hosts must join the new mesh (but see --keep-hosts). If a quorum of masters can still be started, start \
             them instead. If they are permanently lost, confirm with --yes";
         return Err(Failure::new(Exit::Usage, why));
     }
-    let host_dir = HostDir::from_args(&args.host_dir)?;
     let state = LockedHostDir::acquire(&host_dir, None)?;
     check_formats(state.directory())?;
+    let reopened = block_on(recovery::reopen_archived_log(state.directory()))?;
+    let reopened = reopened.map_err(|error| Failure::new(Exit::Disk, error))?;
+    if args.reopen {
+        return report_reopened(args, reopened, out);
+    } else if let Some(archive) = reopened {
+        tracing::info!("using the intact log that was set aside in {}", archive.display());
+    }
     let report = match args.keep_hosts {
         true => block_on(recovery::recover_with_hosts(state.directory()))?,
         false => block_on(recovery::recover(state.directory()))?,
@@ -240,6 +256,28 @@ fn recover(args: &mesh::ClusterRecoverArgs, out: &mut dyn Write) -> Result<Exit,
         args.output.print(&print::versioned(record), out)?;
     } else {
         print::text(&format!("{report}\n"), out)?;
+    }
+    Ok(Exit::Done)
+}
+
+fn report_reopened(
+    args: &mesh::ClusterRecoverArgs,
+    archive: Option<std::path::PathBuf>,
+    out: &mut dyn Write,
+) -> Result<Exit, Failure> {
+    #[derive(Serialize)]
+    struct ReopenedRecord {
+        reopened: String,
+    }
+    let nothing = || Failure::new(Exit::Unavailable, "nothing to reopen: this host's current log was not set aside");
+    let reopened = archive.ok_or_else(nothing)?.display().to_string();
+    if args.output.is_data() {
+        args.output.print(&print::versioned(ReopenedRecord { reopened }), out)?;
+    } else {
+        print::text(
+            &format!("Restored the intact log from {reopened}. Start the agent to continue in the same mesh.\n"),
+            out,
+        )?;
     }
     Ok(Exit::Done)
 }

@@ -34,7 +34,7 @@ fn text(list: &MemberList, style: ResultStyle) -> String {
         rows.push(vec![
             member.host.clone(),
             if leads { "master, leads" } else { member.role.word() }.to_owned(),
-            format!("{}{}", member.state.word(), if member.away { ", away" } else { "" }),
+            format!("{}{}", member.shown_state(), if member.away { ", away" } else { "" }),
             cell(member.address.as_ref()),
             cell(Some(&member.zone)),
             cell(member.revision),

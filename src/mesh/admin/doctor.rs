@@ -3,6 +3,7 @@
 //! [`try_connection`] tries a connection, within a time limit and without changes on either side. [`diagnose`] turns
 //! the observations into findings.
 
+mod latency;
 mod members;
 mod own;
 
@@ -24,6 +25,7 @@ use crate::members::member_health::CLOCK_SKEW_MS_MAX;
 use crate::messages::HexBytes;
 use crate::messages::join::{JoinRequest, JoinServerReply, JoinServerRequest, MemberInfo, RejectionKind};
 
+pub use latency::{check_latencies, excessive_latency};
 pub use members::check_members;
 pub use own::check_own_host;
 
@@ -269,6 +271,10 @@ async fn request_member_info(endpoint: &Endpoint, address: SocketAddr) -> Result
 /// Sends a small packet of an unknown connection. A member answers that it does not know the connection. A real
 /// handshake cannot be used for this, because its packets must have at least 1,200 bytes.
 pub async fn probe_network(address: SocketAddr) -> ProbeResult {
+    send_probes(address, PROBE_COUNT).await
+}
+
+async fn send_probes(address: SocketAddr, count: u32) -> ProbeResult {
     let local_address: SocketAddr = if address.is_ipv4() { ([0, 0, 0, 0], 0).into() } else { ([0_u16; 8], 0).into() };
     let Ok(socket) = UdpSocket::bind(local_address).await else { return ProbeResult::NoAnswer };
     if socket.connect(address).await.is_err() {
@@ -278,7 +284,7 @@ pub async fn probe_network(address: SocketAddr) -> ProbeResult {
     let mut packet = [0xA5; PROBE_BYTES];
     packet[0] = 0x40;
     let mut buffer = [0_u8; 64];
-    for _ in 0..PROBE_COUNT {
+    for _ in 0..count {
         if let Err(error) = socket.send(&packet).await {
             return if error.kind() == std::io::ErrorKind::ConnectionRefused {
                 ProbeResult::Closed
@@ -286,7 +292,7 @@ pub async fn probe_network(address: SocketAddr) -> ProbeResult {
                 ProbeResult::NoAnswer
             };
         }
-        match tokio::time::timeout(PROBE_TIMEOUT / PROBE_COUNT, socket.recv(&mut buffer)).await {
+        match tokio::time::timeout(PROBE_TIMEOUT / count, socket.recv(&mut buffer)).await {
             Ok(Ok(_)) => return ProbeResult::Answered,
             Ok(Err(error)) if error.kind() == std::io::ErrorKind::ConnectionRefused => return ProbeResult::Closed,
             Ok(Err(_)) => return ProbeResult::NoAnswer,

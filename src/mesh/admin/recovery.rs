@@ -4,6 +4,8 @@
 //! has changed. After it, [`finish_recovery`] moves the files to their places, and can be repeated after any
 //! interruption. Each start calls it first. The old files are moved aside, never deleted.
 
+mod archived_log;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
@@ -29,6 +31,8 @@ use mgmt_store::{PeerRole, Revision, StoreMachine};
 use crate::credentials::member_credentials::{CredentialsError, MemberCredentials, load_ca};
 use crate::members::removed_peers::RemovedPeers;
 use crate::state_dir::{MeshStateDir, StateFile};
+
+pub use archived_log::{archived_logs, reopen_archived_log};
 
 /// The directory in which files are prepared. It is ignored until it is renamed.
 const PREPARING_DIR: &str = "recovered.new";
@@ -121,6 +125,9 @@ pub enum RecoveryError {
         "--keep-hosts needs the CA key, which only masters have: run the command on a master, or omit --keep-hosts"
     )]
     NoCaKey,
+    /// The log was set aside, and is not intact.
+    #[error("this host has no usable log: {}. Recover another host, or restore a backup", .0.join("; "))]
+    UnusableArchives(Vec<String>),
     /// A file or directory cannot be used.
     #[error("cannot use {path}: {source}")]
     Disk {
@@ -317,13 +324,17 @@ pub(super) async fn replace_log(
         // An empty one, so that the snapshots of the attached host are moved aside.
         create_private_directory(preparing.join(ATTACHED_FOLDER)).map_err(disk_error(&preparing))?;
     }
+    Ok((first_revision, commit_prepared_files(state_dir)?))
+}
+
+/// Returns the directory with the old files.
+fn commit_prepared_files(state_dir: &Path) -> Result<PathBuf, RecoveryError> {
     let commit = || {
-        fs::rename(&preparing, state_dir.join(PREPARED_DIR))?;
-        sync_directory(state_dir)
+        fs::rename(state_dir.join(PREPARING_DIR), state_dir.join(PREPARED_DIR))?;
+        sync_directory(state_dir)?;
+        install_prepared_files(state_dir)
     };
-    commit().map_err(disk_error(state_dir))?;
-    let old_files = install_prepared_files(state_dir).map_err(disk_error(state_dir))?;
-    Ok((first_revision, old_files))
+    commit().map_err(disk_error(state_dir))
 }
 
 /// Completes an interrupted recovery, if there is one, and returns the directory with the old files. Must be called

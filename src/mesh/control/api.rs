@@ -117,14 +117,15 @@ impl MeshControl {
                 .and_then(MembershipMark::accidental_mesh)
                 .or_else(|| second_mesh::called_by_former_members(&node))
                 .or_else(|| status::full_disk(&node)),
-            None => self.lost_membership(),
+            None => self.lost_membership().or_else(|| self.mesh_handle.mesh()?.0.fault.lock().clone()),
         }
     }
 
-    /// Why the mesh of this host may not be intended.
+    /// Why the mesh of this host may not be intended, or may soon stop.
     #[must_use]
     pub fn warning(&self) -> Option<String> {
-        second_mesh::founded_after_leaving(&self.mesh_handle.mesh()?)
+        let mesh = self.mesh_handle.mesh()?;
+        second_mesh::founded_after_leaving(&mesh).or_else(|| status::failed_snapshot(&*mesh.node()?))
     }
 
     /// The fill of the store, and of this host's share if it has one.

@@ -25,6 +25,8 @@ pub(crate) const UP_MS: u64 = 2_000;
 
 /// A member is down if the leader has not heard from it for longer. A master is replaced by then.
 pub(crate) const DOWN_MS: u64 = 30_000;
+/// A member that is further behind is shown as catching up. A busy leader has fewer entries in flight.
+const BEHIND_ENTRIES_MAX: u64 = 1_000;
 
 /// A larger difference of two clocks is reported, because tokens and certificates depend on the time.
 pub(crate) const CLOCK_SKEW_MS_MAX: u64 = 30_000;
@@ -239,6 +241,9 @@ impl MemberHealthTable {
             host: health.member.host.clone(),
             silent_ms: health.silent_ms,
             revision: health.behind.map(|behind| revision.saturating_sub(behind)),
+            catching_up: health.known_ms > UP_MS
+                && health.alive_ms.is_some()
+                && health.behind.is_none_or(|behind| behind > BEHIND_ENTRIES_MAX),
         });
         LeaderResponse::Seen(views.chain(self.state.lock().attached_views.clone()).collect())
     }

@@ -48,6 +48,9 @@ pub struct LeaderMemberView {
     pub silent_ms: u64,
     /// The store revision that it has reached.
     pub revision: Option<u64>,
+    /// It is still receiving the store, or a backlog of changes.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub catching_up: bool,
 }
 
 /// The health of a member as it reports it.

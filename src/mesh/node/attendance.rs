@@ -12,6 +12,7 @@ use mgmt_store::model::record::PeerAbsence;
 use mgmt_store::{CommandBody, HostName};
 use tokio::task::JoinSet;
 
+use crate::members::member_health::UP_MS;
 use crate::members::member_health::{DOWN_MS, UP_MS};
 use crate::messages::leader::LeaderMemberView;
 use crate::node::Node;
@@ -27,12 +28,18 @@ const CALLS_MAX: usize = 20;
 const WRITES_MAX: usize = 50;
 /// Time limit for a call or a write.
 const STEP_TIMEOUT: Duration = Duration::from_secs(2);
+/// A host is shown as catching up if it lacks a change that is at least this old. Routine delays are shorter.
+const BEHIND_MS: u64 = 20_000;
 
 /// The knowledge of one leader.
 #[derive(Default)]
 pub(super) struct HostAttendance {
     /// For each attached host: since when this leader expects it, and when it was last called.
     times_ms: BTreeMap<PeerId, (u64, u64)>,
+    /// The revision of the store at a recent time, and that time.
+    sample: (u64, u64),
+    /// The sample before, which every host should have reached.
+    due_revision: u64,
     calls: JoinSet<()>,
     writes: JoinSet<()>,
 }
@@ -41,6 +48,9 @@ impl HostAttendance {
     /// Checks all attached hosts, and returns those that are expected to run.
     pub(super) fn check(&mut self, node: &Node, group: &StoreGroupReplica) -> BTreeMap<PeerId, LeaderMemberView> {
         let (seen, now_ms, wall_ms) = (group.attached_hosts(), group.now_ms(), unix_ms());
+        if now_ms >= self.sample.1 + BEHIND_MS {
+            (self.due_revision, _) = std::mem::replace(&mut self.sample, (node.store.revision().0, now_ms));
+        }
         let (before, mut views, mut changes, mut to_call) =
             (std::mem::take(&mut self.times_ms), BTreeMap::new(), Vec::new(), Vec::new());
         for (host, peer, recorded) in attached_hosts(&node.replica, &node.store) {
@@ -54,6 +64,9 @@ impl HostAttendance {
                         host: host.to_string(),
                         silent_ms,
                         revision: seen.get(&peer).map(|seen| seen.applied),
+                        catching_up: seen
+                            .get(&peer)
+                            .is_some_and(|seen| is_catching_up(seen, self.due_revision, now_ms - expected_ms)),
                     },
                 );
                 to_call.extend((silent_ms.min(now_ms - called_ms) >= CALL_AFTER_MS).then_some((called_ms, peer)));
@@ -121,6 +134,11 @@ fn judge(
         if has_run_again { 0 } else { silent_ms.max(UP_MS + 1) },
         is_absent.then_some(PeerAbsence { since_ms, is_planned, is_away: silent_ms >= AWAY_MS }),
     )
+}
+
+/// A host reports revision 0 while it fetches a snapshot, which a new host usually does within a moment.
+fn is_catching_up(host: &AttachedHost, due_revision: u64, known_ms: u64) -> bool {
+    host.applied < due_revision.max(1) && host.silent_ms < BEHIND_MS / 2 && known_ms > UP_MS
 }
 
 #[cfg(test)]

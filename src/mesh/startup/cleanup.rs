@@ -3,7 +3,7 @@
 use std::fs::{remove_dir_all, remove_file, rename};
 
 use mgmt_consensus::platform::NativePlatform;
-use mgmt_consensus::replica::startup::archive_old_state;
+use mgmt_consensus::replica::archive::archive_old_state;
 use mgmt_consensus::snapshots::ATTACHED_FOLDER;
 use mgmt_consensus::{disk, identity};
 use mgmt_host::system::files::ignore_missing;
@@ -40,15 +40,12 @@ impl Mesh {
         if node.has_left() {
             self.remove_identity(&node);
         }
-        if node.has_left()
-            || !(is_stop || matches!(attempt, MembershipAttempt::Outdated(_) | MembershipAttempt::Restart(_)))
-        {
+        if node.has_left() || matches!(attempt, MembershipAttempt::Rejoin(_)) {
             self.archive_log(&node).await;
         }
     }
 
-    /// Moves the log of an ended membership aside. A host that has failed or was removed joins again as a new member. A
-    /// transient run that has left keeps no copy.
+    /// Moves the log of an ended membership aside. A transient run that has left keeps no copy.
     async fn archive_log(&self, node: &Node) {
         let state_dir = &node.setup.state_dir;
         let keep_archive = !(self.0.settings.transient && node.has_left());

@@ -14,6 +14,7 @@ use mgmt_consensus::replica::startup::{FOUNDER_ID, NewMemberMode};
 use mgmt_consensus::{ClusterId, PeerId};
 use mgmt_store::PeerRole;
 
+use crate::admin::recovery::archived_logs;
 use crate::bootstrap::{self, Bootstrap, BootstrapConfig, ElectionResult, VoteFile};
 use crate::credentials::host_key::{load_or_create_key, peer_id_of_key};
 use crate::credentials::keyring::Keyring;
@@ -138,6 +139,10 @@ impl MemberStart<'_> {
         let node = self.start_node(host, credentials, members, mode).await;
         let node = node.map_err(|error| match error {
             NodeError::Rejected(why) => MembershipAttempt::Rejected(why),
+            other if archived_logs(&self.setup.state_dir).is_ok_and(|logs| !logs.is_empty()) => {
+                let advice = "This host's log was set aside. If the mesh has no quorum, see `mgmt cluster recover`";
+                MembershipAttempt::cannot("rejoin", format!("{other}. {advice}"))
+            }
             other => MembershipAttempt::cannot("resume as a member", other),
         })?;
         tracing::info!("mesh: {} resumed as a member of cluster {}", node.host.name, node.host.cluster);

@@ -173,12 +173,12 @@ impl<G: Platform> SlotCreator<G> {
                     tracing::warn!("the disk is too full for a spare journal segment");
                 }
                 // Every failed sync stops the log, also one for a spare slot.
-                Some(Err(error)) => return Err(LogFault::new("make", &slot, &error)),
-                None => return Err(LogFault::new("make", &slot, &io::Error::other("the task panicked"))),
+                Some(Err(error)) => return Err(LogFault::new("create", &slot, &error)),
+                None => return Err(LogFault::new("create", &slot, &io::Error::other("the task panicked"))),
             }
         }
         let slot = self.next_slot().map_err(|error| LogFault::new("list", FOLDER, &error))?;
-        let failed = |error: io::Error| LogFault::new("make", &slot, &error);
+        let failed = |error: io::Error| LogFault::new("create", &slot, &error);
         match self.create_slot(&slot, 0, false).await {
             Err(error) if error.kind() == io::ErrorKind::StorageFull => {
                 tracing::warn!("the disk is full; releasing the space that is reserved for the journal");

@@ -2,22 +2,27 @@
 //! state readable without a feeder.
 
 use std::io;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use openraft::AsyncRuntime as _;
 
 use crate::identity::PeerId;
 use crate::limits::SNAPSHOT_BYTES_MAX;
 use crate::machine::StateMachine;
 use crate::mutant::{self, Mutant};
-use crate::participant::attachment::{ANSWER_TIMEOUT, Attachment, decode_after, random};
+use crate::participant::attachment::{
+    ANSWER_TIMEOUT, Attachment, SLOW_ANSWER_TIMEOUT, SnapshotDownload, decode_after, random,
+};
 use crate::platform::Platform;
+use crate::replica::archive::prune_archives;
 use crate::replica::snapshot_schedule::UnsavedLog;
 use crate::replica::{Deadline, Runtime};
 use crate::snapshots::{IncomingSnapshot, SnapshotFile};
 use crate::transport::Lane;
-use crate::types::{LogEntry, SnapshotMeta};
+use crate::types::{LogEntry, LogId, SnapshotMeta};
 use crate::wire::WireAnswer;
 use crate::wire::feed::{FedLog, FeedAnswer, FeedRequest, PollPurpose};
 
@@ -25,6 +30,15 @@ use crate::wire::feed::{FedLog, FeedAnswer, FeedRequest, PollPurpose};
 const BACKLOG_BYTES_MAX: usize = 64 << 20;
 /// A host saves a changed state in an idle moment, but not more often than this.
 const SAVE_INTERVAL_S: u64 = 60;
+/// While a piece is arriving, the host polls at this interval, so that it still counts as up.
+const DOWNLOAD_POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The entries after a snapshot that is being fetched.
+struct EntryBacklog {
+    entries: Vec<LogEntry>,
+    bytes: usize,
+    position: Option<LogId>,
+}
 
 impl<G: Platform, M: StateMachine> Attachment<G, M> {
     /// Replaces the state by a snapshot of a feeder. An error is a fault of the state machine.
@@ -34,10 +48,13 @@ impl<G: Platform, M: StateMachine> Attachment<G, M> {
         meta: SnapshotMeta,
         bytes: u64,
     ) -> Result<(), String> {
-        match self.fetch(feeder, meta, bytes).await {
+        let fetched = self.fetch(feeder, meta, bytes).await;
+        self.state().download = None;
+        match fetched {
             Ok((snapshot, backlog)) => {
                 self.restore(&snapshot).map_err(|error| format!("cannot restore the snapshot of a feeder: {error}"))?;
                 self.state().snapshots_fetched += 1;
+                prune_archives(&self.disk).await;
                 self.apply(backlog)
             }
             Err(error) => {
@@ -54,30 +71,28 @@ impl<G: Platform, M: StateMachine> Attachment<G, M> {
         meta: SnapshotMeta,
         bytes: u64,
     ) -> io::Result<(SnapshotFile<G::Disk>, Vec<LogEntry>)> {
-        let mut position = meta.last_log_id;
+        let position = meta.last_log_id;
         if position.map(|id| id.index) < self.state().machine.applied() && !mutant::is(Mutant::OlderSnapshotTaken) {
             return Err(io::Error::other("it is older than the state of this host"));
         }
         let saving = self.saving.clone().lock_owned().await;
         let mut incoming = IncomingSnapshot::begin(&self.snapshots, meta, bytes, SNAPSHOT_BYTES_MAX)?;
-        let (mut backlog, mut backlog_bytes) = (Vec::new(), 0);
+        let mut backlog = EntryBacklog { entries: Vec::new(), bytes: 0, position };
         while incoming.received() < bytes {
             let offset = incoming.received();
-            if let WireAnswer::Feed(FeedAnswer::Piece(piece)) =
-                self.send(feeder, Lane::Snapshot, FeedRequest::Piece { offset }, ANSWER_TIMEOUT).await
-            {
-                incoming.write_piece(offset, &piece)?;
-            }
+            self.state().download = Some(SnapshotDownload { received: offset, total: bytes });
+            let mut arriving = pin!(self.fetch_piece(feeder, offset));
+            let piece = loop {
+                match Runtime::<G>::timeout(DOWNLOAD_POLL_INTERVAL, arriving.as_mut()).await {
+                    Ok(piece) => break piece,
+                    Err(_still_arriving) => self.extend_backlog(feeder, &mut backlog).await?,
+                }
+            };
+            incoming.write_piece(offset, &piece.unwrap_or_default())?;
             if incoming.received() == offset {
-                return Err(io::Error::other(format!("it has sent {offset} of {bytes} bytes")));
+                return Err(io::Error::other(format!("the transfer stopped after {offset} of {bytes} bytes")));
             }
-            if let Some(FedLog::Entries(block)) = self.next_log(feeder, position, PollPurpose::CatchUp).await
-                && backlog_bytes < BACKLOG_BYTES_MAX
-            {
-                backlog_bytes += block.len();
-                backlog.extend(decode_after(position, &block).map_err(io::Error::other)?);
-                position = backlog.last().map(|entry| entry.log_id);
-            }
+            self.extend_backlog(feeder, &mut backlog).await?;
         }
         // In a task, so that the lock lasts as long as the work on the file, also if this host moves.
         let finished = Runtime::<G>::spawn(async move {
@@ -85,7 +100,27 @@ impl<G: Platform, M: StateMachine> Attachment<G, M> {
             drop(saving);
             snapshot
         });
-        Ok((finished.await.map_err(|error| io::Error::other(error.to_string()))??, backlog))
+        Ok((finished.await.map_err(|error| io::Error::other(error.to_string()))??, backlog.entries))
+    }
+
+    /// Waits for a piece as long as it keeps arriving.
+    async fn fetch_piece(&self, feeder: PeerId, offset: u64) -> Option<Bytes> {
+        let answer = pin!(self.send(feeder, Lane::Snapshot, FeedRequest::Piece { offset }, SLOW_ANSWER_TIMEOUT));
+        match self.unless_silent(feeder, ANSWER_TIMEOUT, answer).await? {
+            WireAnswer::Feed(FeedAnswer::Piece(piece)) => Some(piece),
+            _ => None,
+        }
+    }
+
+    async fn extend_backlog(self: &Arc<Self>, feeder: PeerId, backlog: &mut EntryBacklog) -> io::Result<()> {
+        if let Some(FedLog::Entries(block)) = self.next_log(feeder, backlog.position, PollPurpose::CatchUp).await
+            && backlog.bytes < BACKLOG_BYTES_MAX
+        {
+            backlog.bytes += block.len();
+            backlog.entries.extend(decode_after(backlog.position, &block).map_err(io::Error::other)?);
+            backlog.position = backlog.entries.last().map(|entry| entry.log_id);
+        }
+        Ok(())
     }
 
     fn restore(&self, snapshot: &SnapshotFile<G::Disk>) -> io::Result<()> {

@@ -16,6 +16,8 @@ pub struct PathProperties {
     pub lost_per_million: u32,
     /// Duplicated requests per million. The second answer is dropped.
     pub duplicated_per_million: u32,
+    /// The bandwidth of each lane, if it is limited. 48 is 384 kbit/s.
+    pub bytes_per_ms: Option<u64>,
 }
 
 /// All paths of a network.

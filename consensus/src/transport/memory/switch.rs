@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use openraft::async_runtime::Instant;
@@ -34,6 +35,15 @@ pub struct LaneCounts {
 /// A channel that keeps its order: sender, receiver, lane, and whether it is for answers.
 type ChannelKey = (PeerId, PeerId, Lane, bool);
 
+/// What was sent on a channel with limited bandwidth.
+#[derive(Debug)]
+struct SlowChannel<I> {
+    /// When the last of these bytes leaves.
+    busy_until: I,
+    bytes: u64,
+    bytes_per_ms: u64,
+}
+
 /// The state of the network.
 #[derive(Debug)]
 pub(super) struct NetworkSwitch<I> {
@@ -44,6 +54,7 @@ pub(super) struct NetworkSwitch<I> {
     in_transit: BTreeMap<(I, u64), Packet>,
     /// The latest due time on each channel.
     last: BTreeMap<ChannelKey, I>,
+    slow: BTreeMap<ChannelKey, SlowChannel<I>>,
     counts: [LaneCounts; Lane::ALL.len()],
     /// Last number given to a message, a call or a transport instance. Each number is used once.
     numbers: u64,
@@ -57,6 +68,7 @@ impl<I: Instant> NetworkSwitch<I> {
             stations: BTreeMap::new(),
             in_transit: BTreeMap::new(),
             last: BTreeMap::new(),
+            slow: BTreeMap::new(),
             counts: Default::default(),
             numbers: 0,
         }
@@ -175,12 +187,31 @@ impl<I: Instant> NetworkSwitch<I> {
     /// Schedules a message at a random time, but not before earlier messages on the same channel.
     fn schedule(&mut self, packet: Packet, now: I) {
         let path = self.paths.get(packet.from, packet.to);
-        let own = now + path.delay + self.random.up_to(path.jitter);
         let way = (packet.from, packet.to, packet.lane, matches!(packet.contents, PacketContents::Answer { .. }));
+        let mut sent = now;
+        if let Some(bytes_per_ms) = path.bytes_per_ms {
+            let bytes = packet.contents.bytes() as u64;
+            let channel = self.slow.entry(way).or_insert(SlowChannel { busy_until: now, bytes: 0, bytes_per_ms });
+            sent = channel.busy_until.max(now) + Duration::from_micros(1_000 * bytes / bytes_per_ms);
+            *channel = SlowChannel { busy_until: sent, bytes: channel.bytes + bytes, bytes_per_ms };
+        }
+        let own = sent + path.delay + self.random.up_to(path.jitter);
         let due = self.last.get(&way).map_or(own, |last| own.max(*last));
         self.last.insert(way, due);
         let number = self.number();
         self.in_transit.insert((due, number), packet);
+    }
+
+    /// The bytes of a caller's large requests and answers that have crossed slow paths. Requests count because a real
+    /// peer acknowledges them.
+    pub(super) fn transferred(&self, caller: PeerId, peer: PeerId, now: I) -> u64 {
+        let ways = [Lane::Append, Lane::Snapshot].map(|lane| [(caller, peer, lane, false), (peer, caller, lane, true)]);
+        let channels = ways.iter().flatten().filter_map(|way| self.slow.get(way));
+        let crossed = |channel: &SlowChannel<I>| {
+            let queued_ms = channel.busy_until.saturating_duration_since(now).as_millis() as u64;
+            channel.bytes.saturating_sub(queued_ms * channel.bytes_per_ms)
+        };
+        channels.map(crossed).sum()
     }
 
     /// When the next message is due.

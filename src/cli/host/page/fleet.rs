@@ -133,6 +133,7 @@ fn mesh_notice(status: &AgentStatus) -> Option<String> {
     let why = mesh.why.as_ref().map(|why| format!(": {why}")).unwrap_or_default();
     match mesh.stage {
         MeshStage::Member if mesh.quorum => None,
+        _ if let Some(progress) = &mesh.catching_up => Some(format!("{host} is catching up: {progress}.")),
         MeshStage::Member => Some(format!("{host} reports that the mesh has no quorum{why}. See `mgmt doctor`.")),
         _ => Some(format!("{host} is not connected to the mesh, so the other hosts cannot be shown{why}.")),
     }

@@ -168,6 +168,11 @@ fn mesh_finding(mesh: &MeshStatus) -> Finding {
         _ if mesh.why.is_some() => {
             Finding::bad("mesh", why, "check the disk, and see the manual: docs/reference/mesh-repair.md")
         }
+        _ if let Some(progress) = &mesh.catching_up => Finding::warning(
+            "mesh",
+            format!("this host is catching up: {progress}"),
+            "wait, and follow the progress with `mgmt status`",
+        ),
         _ if !mesh.quorum => Finding::bad(
             "mesh",
             "there is no quorum: too many masters are down or unreachable",

@@ -196,3 +196,26 @@ async fn an_interrupted_recovery_changes_nothing_or_is_completed() {
     assert_eq!(identity(state_dir.path()), before);
     recover(state_dir.path()).await.unwrap();
 }
+
+#[tokio::test]
+async fn an_archived_log_is_reopened_only_if_it_is_intact() {
+    let scratch = tempfile::tempdir().unwrap();
+    let state_dir = scratch.path();
+    member(state_dir, vec![put("k/x", "1")]).await;
+    let before = identity(state_dir);
+    assert_eq!(reopen_archived_log(state_dir).await.unwrap(), None);
+    let disk = FsDisk::open(state_dir).unwrap();
+    mgmt_consensus::replica::archive::archive_old_state::<NativePlatform>(&disk, true).await.unwrap();
+    let archive = state_dir.join("damaged-1");
+    let mut files = fs::read_dir(&archive).unwrap().map(|entry| entry.unwrap().path());
+    let snapshot = files.find(|path| path.extension().is_some()).unwrap();
+    let intact = fs::read(&snapshot).unwrap();
+
+    fs::write(&snapshot, &intact[..intact.len() - 1]).unwrap();
+    assert!(matches!(reopen_archived_log(state_dir).await, Err(RecoveryError::UnusableArchives(_))));
+
+    fs::write(&snapshot, intact).unwrap();
+    assert_eq!(reopen_archived_log(state_dir).await.unwrap(), Some(archive));
+    assert_eq!((identity(state_dir), value(state_dir, "k/x").await.as_deref()), (before, Some("1")));
+    assert_eq!(reopen_archived_log(state_dir).await.unwrap(), None);
+}

@@ -127,9 +127,12 @@ pub(super) async fn list_members(mesh: &Mesh, node: Option<Arc<Node>>) -> Member
 async fn answering_members(mesh: &Mesh, node: &Node) -> Vec<LeaderMemberView> {
     let results = query_all_members(mesh.runtime(), node.members(), &PeerQuery::Status {}, DIRECT_QUERY_TIMEOUT).await;
     let views = results.into_iter().filter_map(|result| match result.answer {
-        Ok(PeerQueryAnswer::Status(status)) => {
-            Some(LeaderMemberView { host: result.member.host, silent_ms: 0, revision: Some(status.revision) })
-        }
+        Ok(PeerQueryAnswer::Status(status)) => Some(LeaderMemberView {
+            host: result.member.host,
+            silent_ms: 0,
+            revision: Some(status.revision),
+            catching_up: false,
+        }),
         _ => None,
     });
     views.collect()
@@ -203,6 +206,7 @@ fn members_output(
             admin: member.is_admin,
             attached: member.is_attached,
             away: member.is_away,
+            catching_up: view.is_some_and(|view| view.catching_up),
             last_seen: silent_ms.map(|ms| rfc3339_of_ms(unix_ms().saturating_sub(ms))),
         }
     };
@@ -239,7 +243,10 @@ mod tests {
     fn states_come_from_the_leader() {
         let members: Vec<_> = ["a", "b", "c", "d"].map(|host| member(host, host != "d")).to_vec();
         let view = |host: &str, silent_ms| {
-            (host.to_owned(), LeaderMemberView { host: host.to_owned(), silent_ms, revision: Some(7) })
+            (
+                host.to_owned(),
+                LeaderMemberView { host: host.to_owned(), silent_ms, revision: Some(7), catching_up: false },
+            )
         };
         let views = BTreeMap::from([view("b", 100), view("c", 0), view("d", 40_000)]);
         let own = OwnHost::in_test(ClusterId(1), PeerId(1), "a");

@@ -87,25 +87,51 @@ fn with_node(status: MeshStatus, node: &Node) -> MeshStatus {
         usage: node.store.read(store_usage),
         steps: steps.collect(),
     };
+    let hears_quorum = replica_status.leader.is_some()
+        && age_ms.is_some_and(|ms| ms <= QUORUM_LOSS_MS)
+        && replica_status.fault.is_none();
+    // A new member hears the leader long before it has fetched a large store.
+    let quorum = hears_quorum && has_copy(node);
     MeshStatus {
         // Looks for this member's own Raft id: an earlier id of this host may still be a voter.
         role: Some(MemberRole::new(node.is_master())),
         leads: node.replica.leading_term().is_some(),
         leader: members::leader(&replica_status),
         term: Some(replica_status.term),
-        quorum: replica_status.leader.is_some()
-            && age_ms.is_some_and(|ms| ms <= QUORUM_LOSS_MS)
-            && replica_status.fault.is_none()
-            // A new member hears the leader long before it has fetched a large store.
-            && has_copy(node),
+        quorum,
+        catching_up: catch_up_progress(node, hears_quorum).filter(|_| !quorum),
         age_ms: feed.map_or(age_ms, |feed| u64::try_from(feed.age?.as_millis()).ok()),
         learners: replica_status.members().count().saturating_sub(masters.len()) + attached,
         masters,
         changing: replica_status.voters().len() > 1,
-        why: replica_status.fault.or_else(|| node.rejection()).or_else(|| node.removal()),
+        why: replica_status.fault.map(|fault| fault.message).or_else(|| node.rejection()).or_else(|| node.removal()),
         node: Some(node_status),
         ..status
     }
+}
+
+/// The progress of a host whose copy is not current, if the mesh is sending it the rest.
+fn catch_up_progress(node: &Node, hears_quorum: bool) -> Option<String> {
+    let feed = node.replica.feed();
+    if let Some(download) = feed.and_then(|feed| feed.download) {
+        return Some(format!(
+            "received {} of {} KiB of the store",
+            download.received >> 10,
+            download.total.div_ceil(1024)
+        ));
+    }
+    let is_receiving = feed.map_or(hears_quorum, |feed| feed.has_current_feeder);
+    is_receiving.then(|| format!("reached revision {} of the store", node.store.revision().0))
+}
+
+pub(super) fn failed_snapshot(node: &Node) -> Option<String> {
+    let why = node.replica.group()?.snapshot_failure()?;
+    let needed_mib = node.store.read(Keyspace::bytes).div_ceil(1 << 20);
+    Some(format!(
+        "cannot write a snapshot of the store, so the log keeps growing: {why}. mgmt retries automatically, and needs \
+         {needed_mib} MiB free in {}",
+        node.setup.state_dir.display()
+    ))
 }
 
 /// Such a master still answers, so the mesh seems to have its quorum.

@@ -13,6 +13,7 @@ fn trace(seed: u64) -> String {
             jitter: 5 * DELAY,
             lost_per_million: 50_000,
             duplicated_per_million: 50_000,
+            bytes_per_ms: None,
         });
         let ends = [A, B, C].map(|peer| network.join(peer));
         let log = Arc::new(Mutex::new(String::new()));

@@ -73,6 +73,42 @@ fn a_full_disk_stops_no_mesh() {
     drop(std::mem::take(&mut field.peers));
 }
 
+#[test]
+fn the_only_master_keeps_its_log_when_it_cannot_create_files() {
+    needs!(LIGHT);
+    let mut field = TestMesh::machine();
+    let host = field.local("p1");
+    field.peers.start(host.clone());
+    field.peers.wait_until_formed(1, 0);
+    expect_success(&host.run_command(["kv", "put", "lab/precious", "kept"]));
+    let identity = || fs::read_to_string(host.state_dir().join("peer.toml")).unwrap();
+    let before = identity();
+
+    // Directories in place of the temporary files fail like a disk that fills up between two checks of its space.
+    let obstacles = ["snapshots/new.part", "journal/new"].map(|name| host.state_dir().join(name));
+    fs::create_dir_all(&obstacles[0]).unwrap();
+    let mut write_until = |text: &str| {
+        wait_until(text, || {
+            let request = format!("PUT lab/large {}", "x".repeat(60_000));
+            if let Some(mut pipe) = host.pipe() {
+                let _until_refused = (0..50).all(|_| matches!(pipe.request(&request), KvPipeAnswer::Ok(_)));
+            }
+            field.peers.get("p1").log().contains(text)
+        });
+    };
+    write_until("cannot write a snapshot");
+    host.run_command(["status", "--check"]).shows(1, &["cannot write a snapshot"]);
+    wait_until("no segment is being created", || fs::create_dir(&obstacles[1]).is_ok());
+    write_until("stopped replicating");
+
+    obstacles.iter().for_each(|path| fs::remove_dir(path).unwrap());
+    wait_until("the host has recovered", || {
+        host.run_command(["kv", "put", "lab/new", "1"]).code == 0 && host.run_command(["status", "--check"]).code == 0
+    });
+    host.run_command(["kv", "get", "lab/precious"]).shows(0, &["kept"]);
+    assert_eq!(identity(), before);
+}
+
 /// Runs a host under strace. With `-D` the agent is the child, and not strace, so it ends with the test.
 fn with_injection(recipe: HostRecipe, inject: &str) -> HostRecipe {
     recipe.with_launcher(&["strace", "-D", "-f", "-qq", "-o", "/dev/null", "-e", "trace=fdatasync", "-e", inject])

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use mgmt_testkit::clients::{self, ClientLoad};
 use mgmt_testkit::host_process::HostRecipe;
-use mgmt_testkit::wait::{WAIT_MAX, delay_for, wait_within};
+use mgmt_testkit::wait::{WAIT_MAX, delay_for, wait_until, wait_within};
 use rustix::process::Signal;
 
 use crate::tools::network::NETWORK_NEEDS;
@@ -143,6 +143,48 @@ fn delayed_packets_keep_the_mesh_linearizable() {
     check_outcome("packets that are 20 to 40 ms late and overtake each other", &outcome);
     drop(late);
     field.peers.wait_until_formed(3, 0);
+}
+
+#[test]
+fn distant_masters_work_and_doctor_reports_excessive_latency() {
+    needs!(MEDIUM, NETWORK_NEEDS, DELAY_NEEDS);
+    let mut field = TestMesh::formed_on_network(3, 3);
+    let down = field.remote(3).host;
+    field.peers.get(&down).kill();
+    let hosts = [field.remote(1), field.remote(2)];
+    let with_round_trip = |ms: u64| {
+        let one_way = Duration::from_millis(ms / 2);
+        [1, 2].map(|host| PacketDelay::new(field.network(), host, one_way, one_way + Duration::from_millis(1)))
+    };
+    let supported = with_round_trip(200);
+    for host in &hosts {
+        wait_for_write(host, WAIT_MAX);
+        expect_success(&host.run_command(["kv", "put", "lab/far", &host.host]));
+        host.run_command(["kv", "get", "--latest", "lab/far"]).shows(0, &[&host.host]);
+    }
+    drop(supported);
+    let _excessive = with_round_trip(600);
+    wait_until("doctor reports the latency", || hosts[0].run_command(["doctor"]).out.contains("is too far away"));
+}
+
+#[test]
+fn a_host_behind_a_slow_link_is_shown_as_catching_up_until_it_has_the_store() {
+    needs!(LIGHT, NETWORK_NEEDS);
+    let mut field = TestMesh::hosts(2);
+    let first = field.remote(1).with_args(&["--listen", &field.listen(1)]);
+    field.peers.start(first.clone());
+    field.peers.wait_until_formed(1, 0);
+    for key in 0..16 {
+        expect_success(&first.run_command(["kv", "put", &format!("lab/{key}"), &"x".repeat(60_000)]));
+    }
+    let token = field.token(&[]);
+    field.network().limit_rate(1, "384kbit");
+    let slow = field.remote(2).with_args(&["--seeds", &field.listen(1), "--token", &token]);
+    field.peers.start(slow.clone());
+    wait_until("the host reports its progress", || slow.run_command(["status"]).out.contains("catching up"));
+    wait_until("the leader shows it", || first.run_command(["members"]).out.contains("catching up"));
+    wait_until("the host has the store", || slow.run_command(["kv", "get", "lab/15"]).code == 0);
+    wait_until("the host is up", || !first.run_command(["members"]).out.contains("catching up"));
 }
 
 #[test]

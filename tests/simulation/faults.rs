@@ -52,6 +52,8 @@ enum ScheduledStep {
 enum PathFault {
     Loss(u32),
     Delay(Duration),
+    Distance(Duration),
+    BytesPerMs(u64),
     Duplicates(u32),
 }
 
@@ -180,6 +182,8 @@ impl FaultInjector {
                 ScheduledStep::Cuts(more) => cuts.extend(more.iter().copied()),
                 ScheduledStep::Path(PathFault::Loss(loss)) => path.lost_per_million = *loss,
                 ScheduledStep::Path(PathFault::Delay(delay)) => path.jitter = *delay,
+                ScheduledStep::Path(PathFault::Distance(delay)) => path.delay = *delay,
+                ScheduledStep::Path(PathFault::BytesPerMs(rate)) => path.bytes_per_ms = Some(*rate),
                 ScheduledStep::Path(PathFault::Duplicates(doubled)) => path.duplicated_per_million = *doubled,
                 _ => {}
             }
@@ -201,7 +205,8 @@ impl FaultInjector {
             FaultKind::Partition | FaultKind::OneWay | FaultKind::LeaderIsolated | FaultKind::Bridge => self.cut(fault),
             FaultKind::Loss | FaultKind::Delay | FaultKind::Duplicates => self.paths(fault),
             FaultKind::SlowSync => self.slow(),
-            FaultKind::FailedSync | FaultKind::DiskFull => self.fail(fault),
+            FaultKind::FailedSync => self.fail_sync(),
+            FaultKind::DiskFull => self.fill_disks(),
             FaultKind::BitFlip | FaultKind::LostLog | FaultKind::LostDisk => self.destroy(fault),
             FaultKind::RestoredDisk => self.old_disk(),
             FaultKind::Join => self.join(),
@@ -293,7 +298,11 @@ impl FaultInjector {
     fn paths(&mut self, fault: FaultKind) -> bool {
         let fault = match fault {
             FaultKind::Loss => PathFault::Loss(self.random.range(10_000..300_000) as u32),
-            FaultKind::Delay => PathFault::Delay(self.random.millis(5, 200)),
+            FaultKind::Delay => match self.random.below(3) {
+                0 => PathFault::Delay(self.random.millis(5, 200)),
+                1 => PathFault::Distance(self.random.millis(20, 200)),
+                _ => PathFault::BytesPerMs(self.random.range(24..250)),
+            },
             _ => PathFault::Duplicates(self.random.range(10_000..300_000) as u32),
         };
         self.say(None, format_args!("{fault:?}"));
@@ -333,23 +342,37 @@ impl FaultInjector {
         true
     }
 
-    fn fail(&mut self, fault: FaultKind) -> bool {
+    /// A full disk destroys nothing, so it may strike a majority, or the only master.
+    fn fill_disks(&mut self) -> bool {
+        let Some(first) = self.pick(SimHost::is_running) else { return false };
+        let percent = self.random.pick(&[0, 50, 100]);
+        for host in 0..self.stage.hosts() {
+            if host != first && !self.random.chance(percent) {
+                continue;
+            }
+            self.say(Some(host), "disk full");
+            let disk = self.stage.all()[host].disk.reopen();
+            let used = disk.total_bytes().expect("it is there") - disk.free_bytes().expect("it is there");
+            // With 0, another program also takes all space that the log releases.
+            disk.set_capacity(self.random.pick(&[0, used]));
+            self.schedule(ScheduledStep::Capacity(host));
+            if let Some(asked) = self.stage.running_host(host) {
+                drop(asked.life.run(async move { Some(asked.replica.group()?.snapshot().await) }));
+            }
+        }
+        true
+    }
+
+    fn fail_sync(&mut self) -> bool {
         let Some(host) = self.pick(SimHost::is_running) else { return false };
         if !self.may_destroy_log(host) {
             return false;
         }
         let disk = self.stage.all()[host].disk.clone();
-        if fault == FaultKind::DiskFull {
-            self.say(Some(host), "disk full");
-            // The disk has no free space now, but the log can reuse space that it releases.
-            disk.set_capacity(CAPACITY - disk.reopen().free_bytes().expect("it is there"));
-            self.schedule(ScheduledStep::Capacity(host));
-        } else {
-            let nth = self.random.range(0..6);
-            self.say(Some(host), format_args!("sync {nth} from now fails"));
-            disk.fail_sync(nth);
-            self.undos.push((self.stage.now() + FAILING_SYNC_TIME, ScheduledStep::Disarm(host)));
-        }
+        let nth = self.random.range(0..6);
+        self.say(Some(host), format_args!("sync {nth} from now fails"));
+        disk.fail_sync(nth);
+        self.undos.push((self.stage.now() + FAILING_SYNC_TIME, ScheduledStep::Disarm(host)));
         true
     }
 

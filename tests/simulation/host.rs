@@ -11,12 +11,14 @@ use mgmt_agent::exchange::ExchangeState;
 use mgmt_consensus::autopilot::{ChangeKind, ClusterView, MasterProfile, MastersPolicy, MembershipChange, check_ready};
 use mgmt_consensus::disk::simulated::DiskImage;
 use mgmt_consensus::identity::RaftId;
+use mgmt_consensus::log_store::LogStoreOptions;
 use mgmt_consensus::log_store::index::unreliable::UnreliableIndexOpener;
-use mgmt_consensus::log_store::{self, LogStoreOptions};
 use mgmt_consensus::participant::AttachOptions;
 use mgmt_consensus::replica::MembershipError;
+use mgmt_consensus::replica::archive::archive_old_state;
 use mgmt_consensus::replica::autopilot::{AutopilotHooks, run_autopilot};
 use mgmt_consensus::replica::request_handler::{HostRegistration, LeaderTime, Rejected, RequestHandler};
+use mgmt_consensus::replica::restart::{FaultCause, LogAction};
 use mgmt_consensus::replica::settings::RaftSettings;
 use mgmt_consensus::replica::startup::{NewMemberMode, ReplicaStartup, StartupError};
 use mgmt_consensus::transport::memory::MemoryNetwork;
@@ -351,8 +353,7 @@ impl SimProcess {
         LogStoreOptions { segment_bytes: SEGMENT_BYTES, reserved_bytes: RESERVE_BYTES, low_space_bytes: 0, index }
     }
 
-    /// Serves until the replica stops or is removed. Then its log is moved aside, and the host can join as a new
-    /// member.
+    /// Serves until the replica stops or is removed. The program's own decision says whether the host keeps its log.
     async fn serve(&self, replica: SimReplica, shared: Arc<StoreHandle>, board: Option<&ExchangeState>) {
         *self.face.lock().expect("held for a moment only") =
             HostHandles { replica: Some(replica.clone()), shared: Some(shared.clone()) };
@@ -366,15 +367,19 @@ impl SimProcess {
             board.set_offline();
         }
         let id = replica.id();
-        if why.contains("went back") {
+        let cause = replica.fault().map(|fault| fault.cause);
+        if cause == Some(FaultCause::Diverged) {
             self.site.book.report_violation(Violation { rule: "a host never goes back", evidence: why.clone() });
         }
         self.say(format_args!("stops as {id}: {why}"));
         *self.face.lock().expect("held for a moment only") = HostHandles::default();
         self.site.parts().remove(&id);
         replica.stop().await;
+        if cause.is_some_and(|cause| cause.log_action() == LogAction::Reopen) {
+            return self.say("reopens its log");
+        }
         self.site.names().lost.insert(id);
-        match log_store::quarantine(&self.disk).await {
+        match archive_old_state::<SimHostPlatform>(&self.disk, true).await {
             Ok(folder) => self.say(format_args!("its log was moved to {folder}")),
             Err(error) => self.say(format_args!("its log cannot be moved: {error}")),
         }
@@ -421,7 +426,7 @@ impl SimProcess {
             SimHostRuntime::sleep(RETRY).await;
             let standing = replica.status();
             if let Some(fault) = standing.fault {
-                return fault;
+                return fault.message;
             }
             if standing.removed {
                 return "removed".to_owned();

@@ -96,6 +96,10 @@ impl<T: Transport> Transport for ObservedTransport<T> {
         Some(InboundMessage { from, may_lead, lane, message, reply })
     }
 
+    fn received_bytes(&self, from: PeerId) -> u64 {
+        self.end.received_bytes(from)
+    }
+
     fn close(&self) {
         self.end.close();
     }

@@ -203,8 +203,9 @@ async fn run_phases(stage: &SimulationRun, random: &mut Random) -> Result<u64, V
     let mut nemesis = FaultInjector::new(stage.clone(), random.fork());
     nemesis.run().await;
     nemesis.end_all();
+    // No fault has destroyed a majority of logs. The final checks of the history find any acknowledged write that is lost.
     if !stage.wait(STABLE_TIME_MAX, is_stable).await {
-        return Err(not_reached("a healed group comes to rest", stage));
+        return Err(not_reached("a healed group recovers without an operator", stage));
     }
     stage.end_workload();
     let begun = stage.now();
@@ -220,6 +221,10 @@ async fn run_phases(stage: &SimulationRun, random: &mut Random) -> Result<u64, V
     // Clients that still wait get an answer or give up.
     if !stage.wait(SERVE_TIME_MAX, |stage| stage.clients_ended() && logs_are_equal(stage)).await {
         return Err(not_reached("a healed group converges", stage));
+    }
+    let has_retried = |host: &SimHost| host.replica().and_then(|part| part.group()?.snapshot_failure()).is_none();
+    if !stage.wait(SERVE_TIME_MAX, |stage| stage.all().iter().all(has_retried) && logs_are_equal(stage)).await {
+        return Err(not_reached("a failed snapshot is retried", stage));
     }
     compare_states(stage).await?;
     let until = stage.book().highest();

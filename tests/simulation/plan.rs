@@ -25,7 +25,7 @@ pub(crate) enum FaultKind {
     Bridge,
     /// Messages are lost.
     Loss,
-    /// Messages are late and overtake each other.
+    /// Messages overtake each other, travel a long distance, or have little bandwidth.
     Delay,
     /// Messages arrive twice.
     Duplicates,
@@ -33,7 +33,7 @@ pub(crate) enum FaultKind {
     SlowSync,
     /// A sync fails, and its writes are lost.
     FailedSync,
-    /// The disk is full for a while.
+    /// The disks of any number of hosts are full for a while, and their snapshots are due.
     DiskFull,
     /// A bit of the log is flipped before a restart.
     BitFlip,

@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use mgmt_consensus::mutant::Mutant;
 use mgmt_consensus::participant::FeedRefusal;
+use mgmt_consensus::replica::restart::FaultCause;
 use mgmt_consensus::wire::feed::PeerMessage;
 use mgmt_store::client::watch::Filter;
 use mgmt_store::{CommandBody, Keyspace};
@@ -22,6 +23,7 @@ use crate::scripts::etcd::{
     an_etcd_watch_resumes_on_any_host, an_etcd_watch_starts_after_the_writes_of_its_host,
     an_etcd_write_names_its_own_revision, the_etcd_api_shows_no_old_state_after_a_crash,
 };
+use crate::scripts::links::{distant_masters_keep_their_leader, hosts_behind_slow_links_catch_up};
 use crate::scripts::mesh::{AGENT, PATIENCE, ScriptHost, ScriptMesh, name, pause, peer, within};
 use crate::scripts::watches::{
     a_new_watch_shows_no_old_change_after_a_crash, a_watch_resumes_after_a_restart_of_its_host,
@@ -30,6 +32,7 @@ use crate::scripts::watches::{
 
 mod commands;
 mod etcd;
+mod links;
 mod mesh;
 mod watches;
 
@@ -88,6 +91,8 @@ pub(crate) const SCRIPTS: &[Script] = scripts! {
         RemovedWhileVoting, LeftWhileVoting, StoppedWhileVoting, ReplacedWhileVoting, RebootIgnoresVotes, UnheardVoterCounted
     ],
     a_mesh_shrinks_to_one_host: [],
+    distant_masters_keep_their_leader: [HeartbeatDeadlineShort],
+    hosts_behind_slow_links_catch_up: [TransferTimesOut],
 };
 
 fn require<T: PartialEq + std::fmt::Debug>(rule: &'static str, is: T, wanted: T) -> RuleResult {
@@ -152,7 +157,7 @@ async fn masters_from_old_images_are_noticed(seed: u64) -> RuleResult {
         mesh.disks[&master].restore(image);
         mesh.start(master).await;
     }
-    let has_noticed = |host: usize| mesh[host].replica.fault().is_some_and(|fault| fault.contains("went back"));
+    let has_noticed = |host: usize| mesh[host].replica.fault().is_some_and(|fault| fault.cause == FaultCause::Diverged);
     within(PATIENCE, "a shorter log is noticed", || has_noticed(AGENT)).await?;
     for _ in 0..20 {
         mesh[0].put("k/b", "new").await?;

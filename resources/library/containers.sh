@@ -80,17 +80,17 @@ note_ufw_bypass() {
       if (!is_open && ++found <= 6) printf "%s%s", (found > 1 ? ", " : ""), (found == 6 ? "..." : ($3 ? $3 : "random") "/" $4)
     }')
   [ -z "$bypassing" ] || echo "!note=published port $bypassing bypasses the rules of ufw for incoming connections, so other hosts" \
-    'may reach it. Put `127.0.0.1:` before it, since no `deny` of ufw closes it.' \
-    'If it is meant for all, ufw should allow it and deny it to nobody'
+    'may reach it. A ufw `deny` rule cannot close the port: to keep it local, prefix it with `127.0.0.1:`.' \
+    'If the port is meant to be public, allow it for everyone in ufw'
 }
 
-report_loss() { echo '!loses=the files in the container that are in no volume'; }
+report_loss() { echo '!loses=the files in the container that are not in a volume'; }
 
 # report_condition CRASHES LOG_COMMAND: for a container that runs as declared, which a new one would not cure.
 report_condition() {
   if [ "$1" -gt 1 ]; then echo "!error=the container keeps crashing: see \`$2\`"
   elif [ "$(health)" = unhealthy ]; then echo "!error=the container is unhealthy: see \`$2\`"
-  elif [ "$1" = 1 ]; then echo "!note=the container has crashed, and runs again: see \`$2\`"
+  elif [ "$1" = 1 ]; then echo "!note=the container crashed and was restarted: see \`$2\`"
   fi
 }
 
@@ -99,7 +99,7 @@ report_condition() {
 verify_start() {
   deadline=$(($(date +%s) + HEALTH_SECONDS_MAX))
   while sleep $START_SECONDS; do
-    is_up || fail "the container ends right after its start: $($2)"
+    is_up || fail "the container exited immediately after starting: $($2)"
     $1 || return 0
     case $(health) in
       unhealthy) fail "the new container is unhealthy: $($2)" ;;

@@ -18,7 +18,7 @@ open_session() {
 # Fails if the client has, and sets `errors`. A client may repeat a statement, so they lose the hashes of passwords.
 close_session() {
   local pid="$client"
-  client='' errors='the client has ended without an answer'
+  client='' errors='the database client exited without a response'
   exec 3>&- 4<&-
   [ -z "$pid" ] || wait "$pid" || { errors=$(sed -E '/^-*$/d; s/\*[0-9A-F]{40}/(hidden)/g' "$session.errors"); false; }
 }
@@ -48,14 +48,14 @@ read_password() {
   fi <"$p_password$p_password_file"
   case $password in *[[:cntrl:]]*) rest=$rest$(printf %s "$password" | tr -cd '\r') ;; esac
   if [ -z "$password" ] || [ -n "$rest" ]; then fail "$subject must be one line, and not empty"; fi
-  ! is_hash "$password" || fail "$subject is a hash: give it in plain text, or leave it out to keep the present one"
+  ! is_hash "$password" || fail "$subject is a hash: give it in plain text, or leave it out to keep the current password"
 }
 
 # is_hex TEXT LENGTH
 is_hex() { case $1 in *[!0-9A-Fa-f]*) false ;; *) [ "${#1}" = "$2" ] ;; esac; }
 
 report_password() { echo "password${p_password_file:+_file}=$1"; }
-report_lost_password() { echo '!loses=the present password'; }
+report_lost_password() { echo '!loses=the current password'; }
 
 # Whether a `password` resource is about to fill the file, so that it certainly differs from the present password.
 will_generate_password() {

@@ -233,7 +233,7 @@ find_lacking() {
       else
         # The new grant hides the pattern, so it takes over its rights.
         for right in $kept; do case $right in *"|$pattern|*") names="$names, ${right%%|*}" ;; esac; done
-        lacking="$lacking with a copy of its rights on $pattern"
+        lacking="$lacking with a copy of its privileges on $pattern"
       fi
     fi
     additions="$additions GRANT $names ON $target TO $account;"
@@ -269,7 +269,7 @@ find_irrevocable() {
         [ "$holder" != own ] || has_line "$kept" "$privilege|$its_pattern|*" || continue
       fi
       if [ "$holder" = own ]; then source='a wider grant'; else source="a grant to $holder"; fi
-      obstacle="cannot revoke $privilege ON $scope, because $source gives it $object: revoke that"
+      obstacle="cannot revoke $privilege ON $scope, because $source gives it $object: revoke that grant"
     done
   done
 }
@@ -281,8 +281,8 @@ find_unpurgeable() {
     read_row "$row"
     if [ "$holder" = own ] || is_hidden || is_excepted; then continue; fi
     case $holder in
-      "'$p_user'@"*) obstacle="the grant of $privilege $object to $holder also serves $account: revoke it, or add it to \`grants\`" ;;
-      *) remark="$account keeps the rights of $holder, such as $privilege $object" ;;
+      "'$p_user'@"*) obstacle="the grant of $privilege $object to $holder also applies to $account: revoke it, or add it to \`grants\`" ;;
+      *) remark="$account keeps the privileges of $holder, such as $privilege $object" ;;
     esac
   done
 }

@@ -13,7 +13,7 @@ lock_for_get() {
   UFW_IS_LOCKED=1 exec python3 -ISc '
 import fcntl, os, signal, sys
 def give_up(*_):
-    print("a command of ufw holds /run/ufw.lock: it may be waiting for an answer", file=sys.stderr)
+    print("another ufw command holds /run/ufw.lock: it may be waiting at a prompt", file=sys.stderr)
     sys.exit(75)
 signal.signal(signal.SIGALRM, give_up)
 signal.signal(signal.SIGPIPE, signal.SIG_DFL)
@@ -212,5 +212,5 @@ restore_records() {
   done <<END
 $1
 END
-  [ -z "$misplaced" ] || fail "the rule \"$misplaced\" is back, but ufw refuses its old place: check \`ufw status numbered\`"
+  [ -z "$misplaced" ] || fail "the rule \"$misplaced\" was restored, but ufw rejected its old position: check \`ufw status numbered\`"
 }

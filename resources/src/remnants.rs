@@ -179,7 +179,7 @@ fn build(
             _ => false,
         };
         let field = info.fields.iter().find(|field| field.name == name && fits(field.param_type));
-        params.set(field.ok_or_else(|| format!("its kind no longer takes its `{name}`"))?.name, value);
+        params.set(field.ok_or_else(|| format!("its kind no longer has the parameter `{name}`"))?.name, value);
     }
     let context =
         BuildContext { kind: Some(info), name: &declaration.name, original_name: &declaration.name, ..*context };
@@ -208,7 +208,7 @@ pub fn removal(
 ) -> Result<BuiltResource, String> {
     let mut built = match (&thing.removal, thing.sign.account()) {
         (Some(declaration), _) => {
-            let info = find_kind(&declaration.kind).ok_or("the folder of its kind has gone")?;
+            let info = find_kind(&declaration.kind).ok_or("its script kind's directory no longer exists")?;
             build(declaration, Aim::End, info, context)?
         }
         (None, Some(account)) => user::things::removal(account, &thing.sign, context.host),

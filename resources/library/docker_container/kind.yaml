@@ -9,14 +9,16 @@ notes: |
   ## Updates and restarts
 
   Changing anything except `state` and `restart` **recreates the container, and only data in volumes survives**. mgmt
-  pulls the image and creates the new container before stopping the old one, which is removed last. Anonymous volumes
-  carry over. mgmt never deletes volumes or images, even with `absent`.
+  pulls the image and creates the new container before stopping the old one, and removes the old container last. The new
+  container reuses the old container's anonymous volumes. mgmt never deletes volumes or images, even with `absent`.
 
   The new container has only the declared settings: without `ports`, it publishes none. If you remove or replace a
-  volume in the graph, the plan reports that the volume will be detached. Its data is not copied.
+  volume in the graph, the plan reports that the volume will be detached. mgmt does not copy data from the old volume to
+  a new one.
 
-  A container created by mgmt tracks its local image tag, so `docker pull` upgrades it. Set `pull_interval` to pull
-  automatically. Each scheduled pull counts as a change, but only a new image recreates the container.
+  If `docker pull` fetches a new image for the tag, mgmt recreates the container from that image, provided that mgmt
+  created the container. Set `pull_interval` to pull automatically. Each scheduled pull is reported as a change, but the
+  container is recreated only if the image changed.
 
   A notification restarts a running container, even one that was just created.
 
@@ -27,7 +29,8 @@ notes: |
   midway, the next run recovers. The agent retries with backoff, and each attempt interrupts the service, so fix the
   graph or use `mgmt pause`.
 
-  A port conflict fails the plan before any container is stopped, so two containers cannot swap ports in one run.
+  If a published port is already in use, the resource fails, also in a plan, and no container is stopped. Two containers
+  therefore cannot swap ports in one run.
 
   A container that is unhealthy, or crashed twice in 5 minutes, is reported as failed. It is not repaired and does not
   block other resources.
@@ -36,12 +39,14 @@ notes: |
 
   A container created outside mgmt is OK if it matches the parameters that you set; empty lists are ignored. mgmt can
   start, stop and remove the container, but never recreates it, because undeclared settings would be lost. Instead, the
-  resource fails and reports the difference. `options` cannot be compared, so setting any counts as a difference.
+  resource fails and reports the difference. mgmt cannot compare `options` with a pre-existing container, so the
+  resource also fails if you set `options`.
 
   ## What can be undone
 
-  A rollback removes containers that the deploy added, and restores `state` and `restart` on the others. Replaced or
-  removed containers are reported, then recreated if the previous version declares them. Volume data is not restored.
+  A rollback removes containers that the deploy added, and restores `state` and `restart` on the others. If the deploy
+  replaced or removed a container, the rollback reports that the original is gone, and mgmt creates a new container if
+  the previous version declares it. Volume data is not restored.
 
   ## What is watched
 

@@ -144,11 +144,14 @@ fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResourc
         serde_json::from_str(&args).map_err(|error| vec![ParamProblem::new("args", error.to_string())])?;
     arguments.retain(|_, value| value.as_str() != Some(OMITTED));
     if arguments.keys().any(|key| key.starts_with("_ansible_")) {
-        problems.push(ParamProblem::new("args", "a key that starts with _ansible_ is set by mgmt: remove it"));
+        problems.push(ParamProblem::new("args", "keys that start with _ansible_ are set by mgmt: remove the key"));
     }
     let env = params.map("env");
     if env.iter().any(|(name, value)| name.is_empty() || name.contains(['=', '\0']) || value.contains('\0')) {
-        problems.push(ParamProblem::new("env", "a name is empty or contains =, or a text contains a zero byte"));
+        problems.push(ParamProblem::new(
+            "env",
+            "a variable name is empty or contains =, or a name or value contains a zero byte",
+        ));
     }
     let trigger = parse_trigger(params, &mut problems);
     let poll = parse_time(params, "poll", &mut problems);
@@ -209,7 +212,7 @@ fn module_problem(module: &str) -> Option<String> {
     match module.split('.').count() {
         _ if module.is_empty() => Some("is required: a name such as community.general.pamd".to_owned()),
         1 | 3.. if module.split('.').all(is_word) => modules::replacing_kind(module).map(|_| plugin_refusal(module)),
-        _ => Some("expected a name such as community.general.pamd; its arguments belong into `args`".to_owned()),
+        _ => Some("expected a name such as community.general.pamd; its arguments belong in `args`".to_owned()),
     }
 }
 

@@ -102,9 +102,9 @@ impl fmt::Display for UnpackReason {
             Self::ChecksumDiffers { actual, wanted } => {
                 write!(f, "unpacked from {}, the archive is now {}", short(actual), short(wanted))
             }
-            Self::OptionsDiffer => f.write_str("unpacked with other options"),
+            Self::OptionsDiffer => f.write_str("unpacked with different options"),
             Self::CreatesMissing(path) => write!(f, "{} is missing", path.display()),
-            Self::Leftovers => f.write_str("an interrupted run left files beside it"),
+            Self::Leftovers => f.write_str("an interrupted run left temporary files next to the directory"),
         }
     }
 }
@@ -212,10 +212,10 @@ impl Archive {
         if !is_link || !self.path.is_dir() {
             return Ok(self.clone());
         }
-        let path = self.path.canonicalize().map_err(|error| Fault::path("look at", &self.path, error))?;
+        let path = self.path.canonicalize().map_err(|error| Fault::path("inspect", &self.path, error))?;
         let source = self.source.canonicalize().unwrap_or_else(|_| self.source.clone());
         if path.parent().is_none() || source.starts_with(&path) {
-            let why = format!("it leads to {}, which is the root directory or contains the archive", path.display());
+            let why = format!("it resolves to {}, which is the root directory or contains the archive", path.display());
             return Err(Fault::path("unpack to", &self.path, why));
         }
         Ok(Self { path, ..self.clone() })
@@ -233,7 +233,7 @@ impl Archive {
         match file.metadata() {
             Ok(metadata) if metadata.is_file() => Ok(Some(file)),
             Ok(_) => Err(Fault::path("read the archive", &self.source, "it is not a regular file")),
-            Err(error) => Err(Fault::path("look at", &self.source, error)),
+            Err(error) => Err(Fault::path("inspect", &self.source, error)),
         }
     }
 
@@ -391,13 +391,15 @@ impl Archive {
     fn check_unpacked(&self, directory: &Path, is_empty: bool, old: &TargetState) -> Result<(), Fault> {
         if is_empty && (self.strip > 0 || !matches!(old, TargetState::Missing | TargetState::Empty)) {
             return Err(Fault::new(match self.strip {
-                0 => "the archive has no members, and would replace the directory by an empty one".to_owned(),
+                0 => "the archive has no members, so unpacking would empty the directory".to_owned(),
                 strip => format!("strip {strip} leaves no member to unpack. Lower strip"),
             }));
         }
         let Some(UnpackReason::CreatesMissing(creates)) = self.missing_creates(directory) else { return Ok(()) };
         let creates = creates.display();
-        Err(Fault::new(format!("unpacked, it has no {creates}, which creates names. Correct creates or strip")))
+        Err(Fault::new(format!(
+            "the unpacked archive does not contain {creates}, the path in `creates`. Correct `creates` or `strip`"
+        )))
     }
 
     fn ids(&self, user: Option<&str>, group: Option<&str>) -> Result<(Option<u32>, Option<u32>), Fault> {

@@ -296,7 +296,7 @@ impl Resource for Cron {
             return Err(Fault::new(format!("the timer is masked. Run: systemctl unmask {}", timer_unit.id)));
         }
         if timer_unit.load == LoadState::Bad && !changed && !timer_unit.needs_reload {
-            return Err(Fault::new(format!("systemd refuses {}: {}", timer_unit.id, timer_unit.load_error)));
+            return Err(Fault::new(format!("systemd rejects {}: {}", timer_unit.id, timer_unit.load_error)));
         }
         let schedule = self.job.as_ref().map(|job| &job.schedule);
         let changes = unit_changes(schedule, changed, &timer_unit, &service_unit);
@@ -304,9 +304,7 @@ impl Resource for Cron {
             return Ok(CheckResult::Converged);
         }
         if context.purpose != Purpose::Converge && !rights::is_root() {
-            return Ok(CheckResult::Unknown(
-                "its timer differs, and changing it needs root or a rule of polkit".into(),
-            ));
+            return Ok(CheckResult::Unknown("the timer differs, and changing it needs root or a polkit rule".into()));
         }
         let difference = (context.purpose != Purpose::Converge).then(|| self.difference_from_cron()).flatten();
         Ok(CheckResult::Drifted(Drift { timer, service, changes, difference }))

@@ -196,7 +196,7 @@ impl ContentProducer for DownloadSource {
             None => {
                 if self.expected_checksum()?.is_some_and(|first| first != summary.checksum) {
                     tracing::warn!(
-                        "{} has changed since its last download; `sha256` would refuse that",
+                        "{} has changed since its last download; set `sha256` to reject such changes",
                         self.display_url()
                     );
                 }
@@ -267,7 +267,7 @@ fn build_with(
         }
         Some(Ok(checksum)) => Some(checksum),
         None if url.as_ref().is_some_and(|url| !url.is_secure()) => {
-            report("sha256", &"is required with http: without encryption, the file could be replaced on the way");
+            report("sha256", &"is required with http: without encryption, the file could be replaced in transit");
             None
         }
         None => None,

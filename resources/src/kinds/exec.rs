@@ -217,7 +217,7 @@ impl Exec {
             let is_in_time = || self.timeout.is_none_or(|limit| began.elapsed() < limit);
             match start(&self.command, self.returns.as_slice()).await {
                 Err(fault) if tries_left > 0 && is_in_time() && context.stop.urgency() == Urgency::None => {
-                    tracing::debug!(target: "exec", id = &self.settings.id, "{tries_left} of its tries are left");
+                    tracing::debug!(target: "exec", id = &self.settings.id, "failed; tries left: {tries_left}");
                     tokio::select! {
                         () = tokio::time::sleep(delay) => {}
                         () = context.stop.wait_for(Urgency::Cancel) => return Err(fault.into()),
@@ -337,7 +337,8 @@ impl Resource for Exec {
             self.creates.as_ref().filter(|path| creates::path_exists(path) == Ok(false) && !self.settings.sensitive)
         {
             let id = &self.settings.id;
-            tracing::warn!(target: "exec", id, "the command has not made {path:?}, so it runs each time; correct `creates`");
+            tracing::warn!(target: "exec", id, "the command did not create {path:?}, so it runs each time; \
+                correct `creates`");
         }
         Ok(Applied::Changed { summary: summary.into(), refreshed: true })
     }

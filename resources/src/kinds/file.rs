@@ -452,8 +452,8 @@ pub(crate) fn check_no_mounts(path: &Path) -> Result<(), Fault> {
     let directory = std::fs::File::open(parent).map_err(|error| Fault::path("open", parent, error))?;
     match remove::contains_mount(&directory, name, 0) {
         Ok(false) => Ok(()),
-        Ok(true) => Err(Fault::path("replace", path, "something is mounted there or below")),
-        Err(error) => Err(Fault::path("look below", path, error)),
+        Ok(true) => Err(Fault::path("replace", path, "it is or contains a mount point")),
+        Err(error) => Err(Fault::path("scan", path, error)),
     }
 }
 
@@ -644,10 +644,10 @@ impl FileResource {
                 let is_node = !(file.is_file() || file.is_symlink());
                 refusal = refusal
                     .or_else(|| change.refusal(file.len()))
-                    .or(is_node.then_some("pipes, sockets and devices are not kept"));
+                    .or(is_node.then_some("pipes, sockets and devices are not backed up"));
                 if refusal.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
             });
-            refusal = refusal.or(visited.err().map(|_| "not all of it can be read"));
+            refusal = refusal.or(visited.err().map(|_| "some files cannot be read"));
         }
         refusal
     }

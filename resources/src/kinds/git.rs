@@ -93,7 +93,8 @@ impl Checkout {
         let found = run_blocking(move || directory::inspect(&path, &managed)).await?;
         let (contents, present_owner) = found.map_err(|error| Fault::path("use", &self.path, error))?;
         if contents == Contents::OtherFiles && self.local_work == LocalWork::Keep {
-            let why = "it has files, and is no clone. Move them away, or set `force` to overwrite those in the way";
+            let why = "the directory is not empty and is not a git clone. Move the files away, or set `force` to \
+                 overwrite conflicting files";
             return Err(Fault::path("clone into", &self.path, why));
         }
         let other_user = present_owner.filter(|owner| *owner != rustix::process::geteuid().as_raw());
@@ -160,7 +161,7 @@ impl Checkout {
         context: &CheckContext,
     ) -> Result<CheckResult<CheckoutDrift>, Fault> {
         if work_tree::is_in_use(&self.path) {
-            let what = format!("another git in {}", self.path.display());
+            let what = format!("another git process in {}", self.path.display());
             return Ok(CheckResult::not_ready_for(directory::LOCK_POLL, what));
         }
         let tree = WorkTree::open(git).await?;
@@ -169,12 +170,14 @@ impl Checkout {
         let target = match tree.known_tag(&self.reference).await?.filter(|_| origin.is_none()) {
             Some(target) => target,
             None if context.purpose == Purpose::PlanWithoutGuards && !remote::is_commit(&self.reference) => {
-                return Ok(CheckResult::Unknown(format!("the source was not asked for {}", self.reference)));
+                return Ok(CheckResult::Unknown(format!("the remote was not queried for {}", self.reference)));
             }
             None => match (remote::resolve(&tree.git, &self.reference).await, earlier_change) {
                 // It may bring the key, or the source itself.
                 (Err(fault), Some((_, _, resource))) => {
-                    return Ok(CheckResult::Unknown(format!("{resource} would change first; now this fails: {fault}")));
+                    return Ok(CheckResult::Unknown(format!(
+                        "{resource} would change first; the check currently fails: {fault}"
+                    )));
                 }
                 (target, _) => target?,
             },
@@ -191,11 +194,11 @@ impl Checkout {
         let mut differences: Vec<_> = [origin, mode, checkout].into_iter().flatten().collect();
         if differences.is_empty() && context.is_unfinished && self.is_clean(&tree).await? {
             // Its repair finds nothing to do, and so ends the failure.
-            differences.push("its failed checkout has been completed".to_owned());
+            differences.push("the previously failed checkout is now complete".to_owned());
         }
         if differences.is_empty() {
             if let (Some(edits), Cause::First | Cause::Reload) = (&tree.edits, context.cause) {
-                tracing::warn!("{}: the {edits} are kept, and will stop the next update", self.id);
+                tracing::warn!("{}: the {edits} are kept, but will block the next update", self.id);
             }
             return Ok(CheckResult::Converged);
         }

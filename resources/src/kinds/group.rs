@@ -146,7 +146,7 @@ impl fmt::Display for Drift {
             GroupProblem::Present => "exists, wanted absent".to_owned(),
             GroupProblem::Number { actual, wanted } => format!("gid is {actual}, wanted {wanted}"),
         });
-        f.write_str(&self.describe(group, "has other members"))
+        f.write_str(&self.describe(group, "has extra members"))
     }
 }
 
@@ -242,7 +242,7 @@ impl Resource for Group {
             Some(GroupProblem::Number { wanted, .. }) => Some(format!("gid set to {wanted}")),
             Some(GroupProblem::Missing) => match self.host.accounts.local_group(&self.name)? {
                 Some(gid) => Some(format!("created, gid {gid}")),
-                None => return Err(Fault::new("the group was created, but another process has removed it again")),
+                None => return Err(Fault::new("the group was created, but another process removed it again")),
             },
         };
         let summary = drift.describe(group, "members removed");
@@ -334,7 +334,7 @@ fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResourc
     let absent = params.text("state").as_deref() == Some("absent");
     let gid = account_fields::take_account_number(params, "gid", &mut problems);
     if let Some(why) = account_fields::account_name_problem(context.original_name) {
-        problems.push(ParamProblem::new("", format!("the name of the resource is the name of the group, and {why}")));
+        problems.push(ParamProblem::new("", format!("the resource name is not a valid group name: {why}")));
     }
     if absent && context.original_name == "root" {
         problems.push(ParamProblem::new("state", "the group root is never removed"));
@@ -411,7 +411,7 @@ mod tests {
             "the group root is never removed"
         );
         assert_eq!(problem_of("a", &[("gid", ParamValue::Count(1 << 32))]), "has to be less than 4294967295");
-        assert!(problem_of("12", &[]).ends_with("has digits only, so it would be taken for a number"));
+        assert!(problem_of("12", &[]).ends_with("contains only digits, so it would be mistaken for a numeric ID"));
     }
 
     #[test]

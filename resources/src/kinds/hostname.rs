@@ -129,7 +129,7 @@ impl Resource for Hostname {
         if differences.is_empty() {
             return Ok(CheckResult::Converged);
         }
-        rights::require_root("changing the names of this machine")?;
+        rights::require_root("changing the hostname")?;
         Ok(CheckResult::Drifted(Drift(differences)))
     }
 
@@ -137,7 +137,7 @@ impl Resource for Hostname {
         let bus = match connect_hostnamed(&self.host.bus).await {
             Ok(bus) => Some(bus),
             Err(why) => {
-                tracing::info!("systemd-hostnamed is not available ({why}): mgmt sets the names itself");
+                tracing::info!("systemd-hostnamed is not available ({why}): mgmt sets the hostname directly");
                 None
             }
         };
@@ -169,7 +169,7 @@ impl Hostname {
     async fn set(&self, kind: HostnameKind, wanted: &str, context: &ApplyContext) -> Result<(), Fault> {
         let Some(path) = kind.file() else {
             let result = rustix::system::sethostname(wanted.as_bytes());
-            return result.map_err(|error| Fault::new(format!("cannot set the host name of the kernel: {error}")));
+            return result.map_err(|error| Fault::new(format!("cannot set the kernel hostname: {error}")));
         };
         let file = PartlyManagedFile::new(
             Path::new(path),

@@ -140,7 +140,8 @@ fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResourc
     let things = part_things(thing.unwanted_if(setting.absent), setting.create && !setting.absent, context);
     let mut built = build_resource(&path, setting, params, context)?;
     built.relations.things = things;
-    let remedy = "has blanks, so a shell that reads this file runs the rest as a command: put quotes into the value";
+    let remedy =
+        "contains spaces, so a shell that reads this file runs the rest as a command: put quotes into the value";
     built.warnings.extend(needs_quotes.then(|| ParamProblem::new("value", remedy)));
     let remedy = "ignored: `state: absent` removes the key with any value. To remove one entry of a list, use `line`";
     built.warnings.extend(has_idle_value.then(|| ParamProblem::new("value", remedy)));
@@ -152,7 +153,7 @@ fn parse_setting(params: &mut Params, path: Option<&Path>, problems: &mut Vec<Pa
     let mut one_line = |field| {
         let text = params.text(field)?;
         if text.contains(['\n', '\r', '\0']) {
-            problems.push(ParamProblem::new(field, "contains a line end or a NUL, but has to be one line"));
+            problems.push(ParamProblem::new(field, "contains a line break or a NUL, but has to be one line"));
         }
         Some(text)
     };
@@ -183,7 +184,7 @@ fn syntax_problem(IniSetting { section, key, separator, .. }: &IniSetting) -> Op
         symbol => key.contains(symbol),
     };
     let (field, message) = if separator.is_empty() {
-        ("separator", "is empty: give a text such as '=' or ' '")
+        ("separator", "is empty: give a string such as '=' or ' '")
     } else if key.is_empty() {
         ("key", "is required: the name of the setting")
     } else if key.starts_with(['#', ';', '[']) {

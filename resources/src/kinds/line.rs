@@ -260,7 +260,9 @@ fn parse_replacement(params: &mut Params, replacement: &str, problems: &mut Vec<
 /// Why `append: false` makes no sense for a part that should exist.
 fn problem_without_append(part: &ManagedPart, create: bool) -> Option<ParamProblem> {
     let message = match part {
-        ManagedPart::Line { versions: None, .. } => "false needs starts, match or block: no line would ever change",
+        ManagedPart::Line { versions: None, .. } => {
+            "can only be false with starts, match or block: otherwise no line would ever change"
+        }
         _ if create => "false contradicts create: a new file would stay empty",
         _ => return None,
     };
@@ -296,7 +298,7 @@ fn parse_part(params: &mut Params, name: &str, absent: bool, problems: &mut Vec<
     if has_match && line.as_ref().is_some_and(has_reference) {
         problems.push(ParamProblem::new(
             "line",
-            "contains a reference such as \\1: only `replace` fills in the groups of `match`",
+            "contains a backreference such as \\1: only `replace` expands the groups of `match`",
         ));
     }
     let (block, marker) = (params.text("block"), take_line(params, "marker", problems));
@@ -395,7 +397,7 @@ mod tests {
             ),
             (
                 &[("line", "a"), ("append", "false")],
-                "append: false needs starts, match or block: no line would ever change",
+                "append: can only be false with starts, match or block: otherwise no line would ever change",
             ),
             (
                 &[("block", "a"), ("append", "false"), ("create", "true")],
@@ -428,10 +430,10 @@ mod tests {
             (r"^x\n", "", &[], "\u{feff}x\ny\nx\n", Ok("\u{feff}y\n")),
             ("k", "K", section, "[a]\nk\n[b]\nk\n[c]\nk\n", Ok("[a]\nk\n[b]\nK\n[c]\nk\n")),
             ("none", "x", &[], "a\n", Ok("a\n")),
-            ("k", "K", section, "k\n", Err("does not have the line")),
-            ("quiet", "quiet splash", &[], "quiet\n", Err("never settle")),
-            ("^.", "", &[], "data\n", Err("never settle")),
-            (r"(\w) (\w)", r"\2 \1", &[], "a b\n", Err("never settle")),
+            ("k", "K", section, "k\n", Err("does not contain the line")),
+            ("quiet", "quiet splash", &[], "quiet\n", Err("not idempotent")),
+            ("^.", "", &[], "data\n", Err("not idempotent")),
+            (r"(\w) (\w)", r"\2 \1", &[], "a b\n", Err("not idempotent")),
             ("a.", "b", &[], "aä", Err("split a character")),
             ("(a)", r"\10", &[], "a", Err("names the group 10")),
             ("a", r"\d", &[], "a", Err("unknown escape")),

@@ -171,13 +171,13 @@ impl Resource for Mount {
                 // With `nofail` or `bg`, mount(8) exits with 0 although the device or server is missing.
                 if self.top_mount()?.is_none() {
                     let remedy = "If it may be missing, use `state: in_fstab`";
-                    return Err(Fault::new(format!("nothing was mounted: is {} there? {remedy}", spec.device)));
+                    return Err(Fault::new(format!("nothing was mounted: does {} exist? {remedy}", spec.device)));
                 }
                 summaries.push("mounted".to_owned());
             }
             (Some(MountProblem::OtherOptions(difference, source)), WantedMount::Mounted(spec)) => {
                 self.remount(spec, &difference, &source).await?;
-                summaries.push("remounted with other options".to_owned());
+                summaries.push("remounted with new options".to_owned());
             }
             (Some(MountProblem::Present), _) => {
                 self.unmount().await?;
@@ -221,9 +221,9 @@ impl Mount {
         let has_files = || path.read_dir().is_ok_and(|mut entries| entries.next().is_some());
         let is_in_memory = |mount: &MountTableEntry| mount.fstype == "tmpfs" && table.path_shown_by(mount).is_none();
         Ok(match problem {
-            Some(MountProblem::Missing) if has_files() => Some("the mount hides the files that are there"),
+            Some(MountProblem::Missing) if has_files() => Some("the mount hides existing files"),
             Some(MountProblem::Present) if table.is_stacked(&path) => {
-                Some("several times: going back restores only the top mount")
+                Some("several mounts are stacked here: a rollback restores only the top mount")
             }
             Some(MountProblem::Present) if table.mount_at(&path).is_some_and(is_in_memory) && has_files() => {
                 Some("the files in this tmpfs are lost")
@@ -288,7 +288,7 @@ impl Mount {
         let path = table.resolve(&self.path);
         if path != self.path && is_protected(&path, &self.host) {
             let why =
-                format!("leads to {}, the root directory or one that contains files of mgmt itself", path.display());
+                format!("resolves to {}, which is the root directory or contains mgmt's own files", path.display());
             return Err(Fault::new(why));
         }
         Ok(path)
@@ -371,8 +371,11 @@ impl Mount {
         let path = MountTable::read()?.resolve(&self.path);
         let users = run_blocking(move || processes_using(&path)).await?;
         let users = if users.is_empty() { "is something mounted below it?".to_owned() } else { users.join(", ") };
-        Err(Fault::new(format!("{} is busy ({users}). End what uses it; mgmt tries again", self.path.display()))
-            .untouched())
+        Err(Fault::new(format!(
+            "{} is busy ({users}). Stop the processes that use it; mgmt will retry",
+            self.path.display()
+        ))
+        .untouched())
     }
 }
 
@@ -387,8 +390,8 @@ impl MountSpec {
             return Ok(());
         }
         let why = format!(
-            "an automounter waits at {}. Add the option x-systemd.automount if systemd should mount it on first use; \
-             otherwise stop the automounter (systemctl list-units --type=automount)",
+            "an automounter is active at {}. Add the option x-systemd.automount if systemd should mount it on first \
+             use; otherwise stop the automounter (systemctl list-units --type=automount)",
             path.display()
         );
         Err(Fault::new(why))

@@ -306,7 +306,7 @@ impl Pkg {
         let mut differences =
             self.settings.describe(change, &packages.maintenance(self.provider), context.is_unfinished).await?;
         if lacks_version(change) {
-            let words = "the version in its file is not known yet".to_owned();
+            let words = "the package file's version is not known yet".to_owned();
             if is_plan && differences.is_empty() {
                 return Ok(CheckResult::Unknown(words));
             }
@@ -346,7 +346,8 @@ impl Pkg {
         if result.is_err() && !others.is_empty() {
             let (resource, others) = (&self.removal_owner.resource, list_packages(&others));
             tracing::warn!(
-                "{resource}: if it has to change together with {others}, no edge may order them: see `mgmt explain pkg`"
+                "{resource}: if this package must change in one transaction with {others}, remove any edges between \
+                 them: see `mgmt explain pkg`"
             );
         }
         result
@@ -396,7 +397,7 @@ impl Pkg {
         parts.extend(self.settings.purges().then(|| "would be purged".to_owned()));
         parts.extend((change.hold == Some(true)).then(|| "would be put on hold".to_owned()));
         if change.origin == PackageOrigin::UnreadFile {
-            parts.push("its file and its dependencies are checked in the run".to_owned());
+            parts.push("the package file and its dependencies are only checked when applying".to_owned());
             return Ok(CheckResult::Drifted(PkgDrift(parts)));
         }
         let gets_new_lists = packages.expects_other_versions(planned)
@@ -406,17 +407,20 @@ impl Pkg {
             Ok(removed) if removed.is_empty() => {}
             Ok(removed) => parts.push(format!("would also remove {}", list_packages(&removed))),
             Err(error) if gets_new_lists && (error.depends_on_sources || self.file.is_some()) => {
-                parts.push("that needs new package lists, which a run fetches first".to_owned());
+                parts.push("this needs new package lists, which mgmt fetches before applying".to_owned());
             }
             Err(error) if packages.expects_other_versions(planned) => {
                 let why = format!(
-                    "the package lists would change first; with the present ones it would fail: {}",
+                    "the package lists would change first; with the current lists it would fail: {}",
                     error.fault
                 );
                 return Ok(CheckResult::Unknown(why));
             }
             Err(error) if self.grouped && !packages.other_files(self.provider, change).is_empty() => {
-                let why = format!("it {difference}, and would fail unless another package file helps: {}", error.fault);
+                let why = format!(
+                    "it {difference}, and would fail unless another package file resolves the problem: {}",
+                    error.fault
+                );
                 return Ok(CheckResult::Unknown(why));
             }
             Err(error) => return Err(error.fault),
@@ -471,7 +475,10 @@ fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResourc
     if context.name != name {
         let fields = ["source", "url", "debconf"].into_iter().filter(|field| params.has(field));
         problems.extend(fields.map(|field| {
-            ParamProblem::new(field, "would let another host run code here: put it into the graph of this host")
+            ParamProblem::new(
+                field,
+                "would let another host run code here: declare the package in this host's own graph",
+            )
         }));
     }
     let unsupported = unsupported(params, &state, provider);
@@ -523,7 +530,7 @@ fn unknown_tool(machine: &SystemInfo) -> Option<String> {
     match machine.package_manager {
         Some("apt" | "dnf") => None,
         Some(other) => Some(format!("{other} is not supported (apt and dnf are)")),
-        None => Some("this machine has no package tool (apt, dnf)".to_owned()),
+        None => Some("this machine has no package manager (apt, dnf)".to_owned()),
     }
 }
 
@@ -542,7 +549,7 @@ fn package_name_problem(name: &str) -> Option<&'static str> {
         return Some("is not a package name: for several packages, write a list such as `names: [git, curl]`");
     }
     if !name.chars().all(is_allowed) {
-        return Some("is not a package name: use letters, digits, and + - . _ (a version belongs into state)");
+        return Some("is not a package name: use letters, digits, and + - . _ (a version belongs in state)");
     }
     let has_bad_ends = !name.starts_with(|c: char| c.is_ascii_alphanumeric()) || name.ends_with(['-', '.', '_', ':']);
     has_bad_ends.then_some("is not a package name: it has to start with a letter or digit, and cannot end with - . _")

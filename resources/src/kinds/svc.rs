@@ -228,9 +228,9 @@ impl Resource for Svc {
             result = unit.forecast(result, context);
         }
         match result {
-            Err(_) if self.manager().is_disconnected() => Ok(CheckResult::not_ready("systemd to be back on its bus")),
+            Err(_) if self.manager().is_disconnected() => Ok(CheckResult::not_ready("systemd to reconnect to D-Bus")),
             Ok(CheckResult::Drifted(drift)) if is_plan && !self.may_change() => {
-                Ok(CheckResult::Unknown(format!("it {drift}, and changing it needs root or a rule of polkit")))
+                Ok(CheckResult::Unknown(format!("it {drift}, and changing it needs root or a polkit rule")))
             }
             result => result,
         }
@@ -407,7 +407,8 @@ impl Svc {
             UnitDecision::Wait(_) if self.history.is_given_up(unit) => {
                 let action = if unit.active == ActiveState::Activating { "start" } else { "stop" };
                 return Err(Fault::new(format!(
-                    "its {action} hangs and was given up; nothing is changed until it ends"
+                    "the unit's {action} is hanging and mgmt stopped waiting; the unit is not changed until that job \
+                     finishes"
                 )));
             }
             UnitDecision::Drifted(mut drift) => {
@@ -499,7 +500,7 @@ fn parse_refreshcmd(
 ) -> Result<Option<String>, ParamProblem> {
     let problem = match params.non_empty_text("refreshcmd") {
         Some(_) if on_refresh.is_some() => "cannot be combined with refresh: give only one of them",
-        Some(_) if is_own_unit => "is not allowed for the unit of the agent, which a refresh always reloads",
+        Some(_) if is_own_unit => "is not allowed for the agent's own unit, which a refresh always reloads",
         Some(text) if text.contains('\0') => "contains a zero byte, which no command accepts",
         text => return Ok(text),
     };

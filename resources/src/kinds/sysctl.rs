@@ -259,11 +259,12 @@ impl Sysctl {
 
     fn write_fault(&self, error: Errno) -> Fault {
         match error {
-            Errno::ROFS => {
-                Fault::new(format!("{PROC_SYS} is read-only, as in containers: set {} outside of it", self.key))
-            }
+            Errno::ROFS => Fault::new(format!(
+                "{PROC_SYS} is read-only, as in containers: set {} on the container's host",
+                self.key
+            )),
             Errno::ACCESS | Errno::PERM => Fault::path("write", &self.proc_path, format!("{error} (this needs root)")),
-            Errno::INVAL => Fault::new(format!("the kernel refuses the value {} for {}", self.value, self.key)),
+            Errno::INVAL => Fault::new(format!("the kernel rejects the value {} for {}", self.value, self.key)),
             error => Fault::path("write", &self.proc_path, error),
         }
     }
@@ -299,7 +300,8 @@ fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResourc
     let text = params.non_empty_text("key").unwrap_or_else(|| context.original_name.to_owned());
     let key = SysctlKey::parse(&text);
     if key.is_none() {
-        problems.push(ParamProblem::new("key", format!("'{}' is not the name of a parameter", text.escape_debug())));
+        problems
+            .push(ParamProblem::new("key", format!("'{}' is not a valid kernel parameter name", text.escape_debug())));
     }
     let value = params.text("value").map(|value| value.trim().to_owned());
     match &value {
@@ -310,7 +312,7 @@ fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResourc
     let persist = params.bool("persist").unwrap_or(true);
     let runtime = params.bool("runtime").unwrap_or(true);
     if !persist && !runtime {
-        problems.push(ParamProblem::new("runtime", "nothing is left to do: persist is false as well"));
+        problems.push(ParamProblem::new("runtime", "the resource would do nothing, because persist is also false"));
     }
     let (Some(key), Some(value), true) = (key, value, problems.is_empty()) else { return Err(problems) };
     let proc_path = key.0.iter().fold(PathBuf::from(PROC_SYS), |path, part| path.join(part));

@@ -298,8 +298,8 @@ impl User {
         let arguments = ["-e", &ACCESS_ENDED_DAY.to_string(), "-G", "", "--", &self.name];
         let command = arguments.iter().fold(AccountCommand::new("usermod"), AccountCommand::arg);
         Ok(Fault::new(match self.host.accounts.run_command(&command, &context.stop, Ok).await {
-            Ok(_) => format!("{removal}. Its account has expired, and it has left its groups"),
-            Err(fault) => format!("{removal}. It can still log in: {fault}"),
+            Ok(_) => format!("{removal}. mgmt expired the account and removed the user from all supplementary groups"),
+            Err(fault) => format!("{removal}. The user can still log in: {fault}"),
         }))
     }
 
@@ -400,7 +400,7 @@ impl User {
         if entry.is_none_or(|entry| entry.password.reveal() == "x" || entry.password == *wanted) {
             return Ok(None);
         }
-        let why = "its password is not in force: /etc/passwd has another one, or an empty one. Run `pwconv`";
+        let why = "the password is not in effect: /etc/passwd has a different or empty password field. Run `pwconv`";
         Ok(Some(why.to_owned()))
     }
 
@@ -442,7 +442,7 @@ impl User {
         }
         let message = output.last_lines();
         let message = message.split_once(": ").map_or(message.as_str(), |(_, message)| message);
-        let remedy = format!("End its processes (pkill -u {0}, or loginctl terminate-user {0})", self.name);
-        Err(Fault::new(format!("{message}. {remedy}; mgmt tries again")))
+        let remedy = format!("Stop the user's processes (pkill -u {0}, or loginctl terminate-user {0})", self.name);
+        Err(Fault::new(format!("{message}. {remedy}; mgmt will retry")))
     }
 }

@@ -59,13 +59,13 @@ impl AnsibleAction {
                 None if path_exists(path)? => Ok(CheckResult::Converged),
                 None => due(&format!("{} is missing", path.display())),
             },
-            Trigger::EachCheck if context.purpose != Purpose::Converge => {
-                Ok(CheckResult::Unknown(format!("{module} would run, and only then tells whether that is a change")))
-            }
+            Trigger::EachCheck if context.purpose != Purpose::Converge => Ok(CheckResult::Unknown(format!(
+                "{module} would run; whether it changes anything is only known afterwards"
+            ))),
             Trigger::EachCheck if is_first && !context.refresh_pending && host.safety.repeats_no_commands() => {
                 Ok(CheckResult::Converged)
             }
-            Trigger::EachCheck => due("it always does"),
+            Trigger::EachCheck => due("`always` is set"),
         }
     }
 }
@@ -116,7 +116,7 @@ impl Resource for AnsibleAction {
         match &self.trigger {
             Trigger::EachCheck if !result.changed => return Ok(Applied::Unchanged),
             Trigger::MissingPath(path) if path_exists(path) == Ok(false) && !self.invocation.sensitive => {
-                tracing::warn!("{module} has not made {path:?}, so it runs each time; correct `creates`");
+                tracing::warn!("{module} did not create {path:?}, so it runs each time; correct `creates`");
             }
             _ => {}
         }

@@ -31,7 +31,8 @@ impl Installation {
         let own = PROGRAMS.iter().map(|name| home.join(".local/bin").join(name)).filter(|path| path.is_file());
         let Some(program) = own.chain(PROGRAMS.into_iter().filter_map(find_tool)).next() else {
             return Err(Fault::missing(
-                "Ansible is not installed: add a pkg for ansible, or name the `python` of its virtual environment",
+                "Ansible is not installed: add a pkg for ansible, or set `python` to the interpreter in Ansible's \
+                 virtual environment",
             ));
         };
         Ok(Self { python: python_of(&program)?, home })

@@ -22,7 +22,7 @@ use crate::kinds::file::edited::lock_edits;
 
 const CHECK_TIME_MAX: Duration = Duration::from_secs(60);
 const CHANGE_TIME_MAX: Duration = Duration::from_secs(600);
-pub(super) const ACTION_REMEDY: &str = "say when it runs, with `refreshonly`, `creates` or `always`";
+pub(super) const ACTION_REMEDY: &str = "set `refreshonly`, `creates` or `always` to control when the module runs";
 
 #[derive(PartialEq)]
 pub(super) struct Invocation {
@@ -168,10 +168,10 @@ fn result_of(module: &str, mode: CallMode, outcome: CallOutcome) -> Result<Modul
             Fault::new(format!("{module}: {}", one_line(&reason)))
         }
         CallOutcome::Skipped(reason) if mode == CallMode::Change => {
-            Fault::new(format!("{module} has skipped its work: {}", one_line(&reason)))
+            Fault::new(format!("{module} was skipped: {}", one_line(&reason)))
         }
         CallOutcome::Skipped(reason) => Fault::new(format!(
-            "{module} cannot be checked, because it skips its work ({}): {ACTION_REMEDY}",
+            "{module} cannot be checked, because it is skipped in check mode ({}): {ACTION_REMEDY}",
             one_line(&reason)
         )),
         CallOutcome::NoCollection(name) => Fault::missing(format!(
@@ -186,7 +186,7 @@ fn result_of(module: &str, mode: CallMode, outcome: CallOutcome) -> Result<Modul
         }
         CallOutcome::NeedsPlugin(name) => Fault::new(plugin_refusal(&name)),
         CallOutcome::NotPython => Fault::new(format!(
-            "{module} cannot be called, because it is no Python program with Ansible's library: use an exec"
+            "{module} cannot be called, because it is not a Python module that uses Ansible's library: use an exec"
         )),
     })
 }

@@ -39,7 +39,7 @@ impl PartialEq for CallRecord {
 
 impl CallRecord {
     pub(super) fn load(&self) -> Result<RealCall, Fault> {
-        let fault = |error| Fault::new(format!("cannot read whether its module has run: {error}")).untouched();
+        let fault = |error| Fault::new(format!("cannot read the record of the module's last run: {error}")).untouched();
         let Some(bytes) = self.host.saved_state.get(KIND, &self.name).map_err(fault)? else {
             let has_run =
                 self.host.safety.inherited.has_run(&format!("{KIND}[{}]", self.name), &self.declaration_digest);
@@ -52,6 +52,6 @@ impl CallRecord {
     pub(super) async fn save(&self, call: RealCall) -> Result<(), Fault> {
         let (this, bytes) = (self.clone(), serde_json::json!([self.call_digest, call]).to_string());
         let saved = run_blocking(move || this.host.saved_state.save(KIND, &this.name, bytes.as_bytes())).await?;
-        saved.map_err(|error| Fault::new(format!("cannot note whether its module has run: {error}")))
+        saved.map_err(|error| Fault::new(format!("cannot record the module's run: {error}")))
     }
 }

@@ -159,7 +159,7 @@ impl ModuleCall<'_> {
         stop: &StopSignal,
         has_started: &mut bool,
     ) -> Result<CallOutcome, Fault> {
-        let too_slow = |_| Fault::new(format!("Python has not loaded the module in {} s", LOAD_TIME_MAX.as_secs()));
+        let too_slow = |_| Fault::new(format!("Python did not load the module within {} s", LOAD_TIME_MAX.as_secs()));
         let (mut process, answer) = tokio::select! {
             biased;
             () = stop.wait_for(Urgency::Cancel) => return Err(Fault::new("cancelled")),
@@ -169,7 +169,7 @@ impl ModuleCall<'_> {
         let outcome = match answer {
             Some(PythonMessage::Started(group)) => process.run_fork(group, self, stop).await,
             Some(PythonMessage::Ended(outcome)) => outcome,
-            _ => return Err(Fault::missing("Python has ended, or its libraries have changed, during its start")),
+            _ => return Err(Fault::missing("Python exited during startup, or its libraries changed")),
         };
         if !matches!(outcome, CallOutcome::Broken(_)) {
             process.fork = None;
@@ -233,7 +233,7 @@ impl PythonProcess {
             return Ok(process);
         }
         let text = read.map_or_else(|error| error.to_string(), |_| String::from_utf8_lossy(&text).into_owned());
-        let reason = text.lines().last().unwrap_or("it has ended");
+        let reason = text.lines().last().unwrap_or("the process exited");
         Err(Fault::missing(format!("{} cannot load Ansible: {reason}", python.display())))
     }
 
@@ -253,7 +253,7 @@ impl PythonProcess {
         let reason = tokio::select! {
             answer = &mut answer => return match answer {
                 Some(PythonMessage::Ended(outcome)) => outcome,
-                _ => CallOutcome::Broken("its Python process has ended during the call".to_owned()),
+                _ => CallOutcome::Broken("the Python process exited during the call".to_owned()),
             },
             () = sleep(call.time_max) => {
                 format!("it took longer than {} s and was killed; `timeout` sets the limit", call.time_max.as_secs_f64())

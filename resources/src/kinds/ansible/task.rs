@@ -133,7 +133,9 @@ impl Resource for AnsibleTask {
         let result = match (context.purpose, planned_fault) {
             (Purpose::PlanWithoutGuards, Some(fault)) => Err(fault),
             (Purpose::PlanWithoutGuards, None) if !trusted_calls().contains(&self.invocation.digest()) => {
-                return Ok(CheckResult::Unknown("its module was not asked, because that counts as a guard".to_owned()));
+                return Ok(CheckResult::Unknown(
+                    "the module's check mode was not run, because it counts as a guard".to_owned(),
+                ));
             }
             _ => self.ask_module(call).await,
         };
@@ -149,7 +151,7 @@ impl Resource for AnsibleTask {
         let module = &self.invocation.module;
         let doubt = match answer {
             CheckAnswer::Differs(result) if call != RealCall::Unconfirmed => {
-                let text = format!("{module} finds a difference{}", differences_text(&result));
+                let text = format!("{module} reports a difference{}", differences_text(&result));
                 return Ok(CheckResult::Drifted(ModuleDrift {
                     by_mended_rule,
                     ..self.drift(text, result.contents).await?
@@ -161,14 +163,12 @@ impl Resource for AnsibleTask {
                 format!("it has not run with these arguments, and its check mode fails ({fault})")
             }
             // A module that describes a state can be called again.
-            CheckAnswer::Right if context.is_unfinished => "it has not finished its last run".to_owned(),
+            CheckAnswer::Right if context.is_unfinished => "its last run did not finish".to_owned(),
             CheckAnswer::Right if call == RealCall::Due => "it has not run with these arguments".to_owned(),
             CheckAnswer::Right => return Ok(CheckResult::Converged),
         };
         if context.purpose != Purpose::Converge {
-            return Ok(CheckResult::Unknown(format!(
-                "{module} would run, and only then tells whether that is a change: {doubt}"
-            )));
+            return Ok(CheckResult::Unknown(format!("{module} would run, and may change the host: {doubt}")));
         }
         // The module may need a library or a program of any package.
         let drift = self.drift(format!("{module} has to run: {doubt}"), None).await?;
@@ -201,8 +201,8 @@ impl Resource for AnsibleTask {
                 CheckAnswer::Fails(fault) => {
                     self.record.save(RealCall::Done).await?;
                     return Err(Fault::new(format!(
-                        "it has run, but its check mode fails: {fault}. If that has to write, set `read_only: false`; or \
-                         {ACTION_REMEDY}"
+                        "the module ran, but its check mode fails: {fault}. If check mode needs to write files, set \
+                         `read_only: false`; otherwise {ACTION_REMEDY}"
                     )));
                 }
             };
@@ -227,9 +227,9 @@ impl AnsibleTask {
         }
         // Each further call could add the same line again.
         let message = format!(
-            "{module} reports a change every time. It has run once, and may have changed the host; so would each \
-             further start of mgmt. Look for a resource that undoes its work, give it arguments that describe a \
-             state, or {ACTION_REMEDY}"
+            "{module} reports a change every time (it is not idempotent). The module ran once and may have changed \
+             the host, and would run again whenever mgmt starts. Look for a resource that undoes its work, use \
+             arguments that describe a state, or {ACTION_REMEDY}"
         );
         Fault::new(message).with_effect(FaultEffect::Futile)
     }

@@ -126,8 +126,8 @@ impl MemberChecker {
         };
         let (strip, names) = (self.strip, self.skipped_names.join(", "));
         Err(Fault::new(format!(
-            "strip {strip} leaves no name for {names}{more}, which would be lost. Lower strip, or set drop to leave such \
-             files out"
+            "strip {strip} removes the whole path of {names}{more}, which would be lost. Lower `strip`, or set \
+             `drop` to skip such files"
         )))
     }
 
@@ -142,7 +142,7 @@ impl MemberChecker {
             return Ok(None);
         }
         if path == Path::new(MARKER_FILE) {
-            return Err("this name is reserved for the marker file of mgmt".to_owned());
+            return Err("this name is reserved for mgmt's marker file".to_owned());
         }
         let entry = match raw.member_type {
             MemberType::File if raw.mode & 0o6000 != 0 && !self.setuid => {
@@ -192,7 +192,7 @@ fn relative_names(path: &[u8]) -> Result<Vec<&OsStr>, String> {
         return Err(format!("a name in its path has more than {NAME_BYTES_MAX} bytes"));
     }
     if names.len() > DEPTH_MAX {
-        return Err(format!("it lies deeper than {DEPTH_MAX} directories"));
+        return Err(format!("it is nested more than {DEPTH_MAX} directories deep"));
     }
     Ok(names.into_iter().map(OsStr::from_bytes).collect())
 }
@@ -267,8 +267,8 @@ mod tests {
         assert_eq!(file("/etc/passwd"), "its path is absolute");
         assert_eq!(file("a\0b"), "its path contains a NUL byte");
         assert_eq!(file("./"), "it has no name");
-        assert_eq!(file(MARKER_FILE), "this name is reserved for the marker file of mgmt");
-        assert_eq!(file(&"x/".repeat(DEPTH_MAX + 1)), "it lies deeper than 150 directories");
+        assert_eq!(file(MARKER_FILE), "this name is reserved for mgmt's marker file");
+        assert_eq!(file(&"x/".repeat(DEPTH_MAX + 1)), "it is nested more than 150 directories deep");
         assert_eq!(file(&"x".repeat(256)), "a name in its path has more than 255 bytes");
         assert_eq!(file(&"x/".repeat(PATH_BYTES_MAX)), "its path has more than 4096 bytes");
     }

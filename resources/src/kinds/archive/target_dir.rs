@@ -83,7 +83,7 @@ pub(super) fn target_state(path: &Path) -> Result<TargetState, Fault> {
         Ok(metadata) if metadata.is_dir() => {}
         Ok(_) => return Ok(TargetState::NotADirectory),
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(TargetState::Missing),
-        Err(error) => return Err(Fault::path("look at", path, error)),
+        Err(error) => return Err(Fault::path("inspect", path, error)),
     }
     let marker_path = path.join(MARKER_FILE);
     match fs::symlink_metadata(&marker_path) {
@@ -96,7 +96,7 @@ pub(super) fn target_state(path: &Path) -> Result<TargetState, Fault> {
             let mut names = fs::read_dir(path).map_err(|error| Fault::path("read", path, error))?;
             Ok(if names.next().is_none() { TargetState::Empty } else { TargetState::ForeignFiles })
         }
-        Err(error) => Err(Fault::path("look at", &marker_path, error)),
+        Err(error) => Err(Fault::path("inspect", &marker_path, error)),
     }
 }
 
@@ -168,9 +168,11 @@ impl StagingDir {
             .map_err(|error| Fault::path("write", &self.path.join(MARKER_FILE), error))?;
         let flags = if replaces { RenameFlags::EXCHANGE } else { RenameFlags::NOREPLACE };
         renameat_with(CWD, &self.path, CWD, path, flags).map_err(|error| match error {
-            Errno::INVAL | Errno::NOSYS if replaces => {
-                Fault::path("replace", path, "this file system cannot exchange two directories; remove the old one")
-            }
+            Errno::INVAL | Errno::NOSYS if replaces => Fault::path(
+                "replace",
+                path,
+                "this file system cannot swap two directories atomically; remove the old directory",
+            ),
             Errno::BUSY | Errno::XDEV => Fault::path("replace", path, format!("is it a mount point? ({error})")),
             error => Fault::path("replace", path, error),
         })

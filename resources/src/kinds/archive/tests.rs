@@ -160,7 +160,7 @@ async fn an_archive_is_unpacked_once_and_again_when_it_changed() {
     fs::remove_file(rig.0.path("to/bin/tool")).unwrap();
     assert_eq!(rig.check_text(&pairs).await, "bin/tool is missing");
     assert_eq!(rig.converge(&pairs).await.unwrap(), "unpacked, 1 member");
-    assert_eq!(rig.check_text(&[("strip", "0")]).await, "unpacked with other options");
+    assert_eq!(rig.check_text(&[("strip", "0")]).await, "unpacked with different options");
     fs::remove_dir_all(rig.0.path("to")).unwrap();
     assert_eq!(rig.converge(&pairs).await.unwrap(), "unpacked, 1 member");
     fs::remove_file(rig.0.path("from")).unwrap();
@@ -211,8 +211,8 @@ async fn a_version_that_loses_files_does_not_replace_the_old_one() {
     rig.converge(&pairs).await.unwrap();
     let lost = |names: &str, strip: u8| {
         format!(
-            "from: strip {strip} leaves no name for {names}, which would be lost. Lower strip, or set drop to leave \
-             such files out"
+            "from: strip {strip} removes the whole path of {names}, which would be lost. Lower `strip`, or set \
+             `drop` to skip such files"
         )
     };
     let flat = ["tool", "a", "b", "c", "d"].map(|name| TestMember(name, "2", plain));
@@ -223,13 +223,14 @@ async fn a_version_that_loses_files_does_not_replace_the_old_one() {
         (
             &[TestMember("t/other", "2", plain)],
             pairs,
-            "from: unpacked, it has no bin/tool, which creates names. Correct creates or strip".to_owned(),
+            "from: the unpacked archive does not contain bin/tool, the path in `creates`. Correct `creates` or `strip`"
+                .to_owned(),
         ),
         (&[TestMember("t/", "", plain)], pairs, "from: strip 1 leaves no member to unpack. Lower strip".to_owned()),
         (
             &[],
             [("strip", "0"), ("setuid", "true")],
-            "from: the archive has no members, and would replace the directory by an empty one".to_owned(),
+            "from: the archive has no members, so unpacking would empty the directory".to_owned(),
         ),
     ] {
         rig.write(&gzipped(&tar_of(members)));
@@ -373,7 +374,7 @@ async fn unsafe_members_are_refused_by_name_and_nothing_is_left() {
         ("null", tar_of(&[TestMember("null", "", |h| h.set_entry_type(EntryType::Char))]), "it is a device"),
         ("p", tar_of(&[TestMember("p", "", |h| h.set_entry_type(EntryType::Fifo))]), "it is a pipe"),
         ("su", tar_of(&[TestMember("su", "x", |h| h.set_mode(0o4755))]), "it has the mode 4755, and setuid is not set"),
-        (".mgmt-archive", tar_of(&[TestMember(".mgmt-archive", "x", plain)]), "reserved for the marker file"),
+        (".mgmt-archive", tar_of(&[TestMember(".mgmt-archive", "x", plain)]), "mgmt's marker file"),
         (
             "a",
             tar_of(&[TestMember("a/b", "", plain), TestMember("a", "", plain)]),
@@ -412,11 +413,11 @@ async fn huge_and_inconsistent_archives_are_refused() {
     let archive = sample_tar();
     for end in [600, 1536, 2048, archive.len() - 1024] {
         let why = ArchiveRig::of(&archive[..end]).fails(&[]).await;
-        assert!(why.contains("cut short"), "{end}: {why}");
+        assert!(why.contains("truncated"), "{end}: {why}");
     }
     let packed = gzipped(&archive);
     let why = ArchiveRig::of(&packed[..packed.len() - 4]).fails(&[]).await;
-    assert!(why.contains("cut short"), "{why}");
+    assert!(why.contains("truncated"), "{why}");
     let size = tar_of(&[
         TestMember("x", "15 size=1\n", |header| header.set_entry_type(EntryType::XHeader)),
         TestMember("a", "ab", plain),
@@ -493,7 +494,7 @@ async fn leftovers_of_an_interrupted_run_are_removed() {
     rig.converge(&[]).await.unwrap();
     assert_eq!(rig.0.names(), ["from", "to"]);
     create_leftovers();
-    assert_eq!(rig.check_text(&[]).await, "an interrupted run left files beside it");
+    assert_eq!(rig.check_text(&[]).await, "an interrupted run left temporary files next to the directory");
     let lock = fs::File::open(&staging).unwrap();
     lock.lock().unwrap();
     assert!(rig.converge(&[]).await.unwrap_err().ends_with("another process is unpacking there"));

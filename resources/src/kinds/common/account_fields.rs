@@ -27,7 +27,7 @@ pub(crate) fn account_name_problem(name: &str) -> Option<String> {
     let is_invalid = |c: char| c.is_whitespace() || c.is_control() || matches!(c, ':' | ',' | '/');
     let why = match name {
         "" => "is empty".to_owned(),
-        _ if only_digits => "has digits only, so it would be taken for a number".to_owned(),
+        _ if only_digits => "contains only digits, so it would be mistaken for a numeric ID".to_owned(),
         _ if name.starts_with(['-', '+', '~']) => format!("'{name}' starts with '{}'", &name[..1]),
         _ if name.contains(is_invalid) => format!("'{}' has a space, a colon, a comma or a slash", name.escape_debug()),
         _ if name.len() > NAME_BYTES_MAX => format!("'{name}' is longer than {NAME_BYTES_MAX} bytes"),

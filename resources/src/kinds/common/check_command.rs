@@ -42,10 +42,11 @@ impl CheckCommand {
         };
         let problem = match shlex::split(&text) {
             None => "has an unclosed quote",
-            Some(words) if words.is_empty() => "names no program",
+            Some(words) if words.is_empty() => "does not specify a program",
             Some(words) if words.iter().any(is_shell_word) => "runs without a shell: write sh -c '…'",
             Some(_) if is_for_file && !text.replace("%%", "").contains('%') => {
-                "has no %, so it would not see the new version: write % for its path, or put `check` on the svc"
+                "has no %, so it would not check the new file: write % for the new file's path, or put `check` on \
+                 the svc"
             }
             Some(words) => return Ok(Some(Self(words.into()))),
         };
@@ -69,13 +70,13 @@ impl CheckCommand {
         }
         let lines = output.stderr.lines().chain(output.stdout.lines()).map(str::trim).filter(|line| !line.is_empty());
         let mut words: String = lines.flat_map(|line| ["; ", line]).collect::<String>().replacen(';', ":", 1);
-        let mut kept = "the unit is left as it is";
+        let mut kept = "the unit was not changed";
         if let Some((new, own)) = &paths {
-            (words, kept) = (words.replace(&**new, own), "the file is left as it is");
+            (words, kept) = (words.replace(&**new, own), "the file was not changed");
         }
         let words: String = blank_secrets(&words).chars().take(SHOWN_CHARS_MAX).collect();
         Err(Fault::new(format!(
-            "its check has failed, and {kept}: {} ended with {}{words}",
+            "the check failed, so {kept}: {} ended with {}{words}",
             self.0[0],
             format_status(output.status)
         ))

@@ -57,12 +57,12 @@ impl ClockChanges {
         let clock = |minute: u32| format!("{:02}:{:02}", minute / MINUTES_PER_HOUR % 24, minute % MINUTES_PER_HOUR);
         Some(if is_frequent {
             format!(
-                "when the clock goes back, it runs only once between {} and {}, where cron runs it twice",
+                "when daylight saving time ends, the job runs only once between {} and {}; cron would run it twice",
                 clock(range.start),
                 clock(range.end)
             )
         } else {
-            format!("when the clock goes forward, the run at {} is left out, which cron makes up", clock(time))
+            format!("when daylight saving time starts, the run at {} is skipped; cron would run it late", clock(time))
         })
     }
 }
@@ -103,11 +103,11 @@ mod tests {
             berlin.difference(schedule, &events).unwrap_or_default()
         };
         for schedule in ["30 2 * * *", "0 1,2 * * *"] {
-            assert!(difference(schedule).starts_with("when the clock goes forward, the run at 02:"), "{schedule}");
+            assert!(difference(schedule).starts_with("when daylight saving time starts, the run at 02:"), "{schedule}");
         }
         for schedule in ["*/5 * * * *", "7 * * * *", "@hourly", "* 2 * * *"] {
-            let wanted =
-                "when the clock goes back, it runs only once between 02:00 and 03:00, where cron runs it twice";
+            let wanted = "when daylight saving time ends, the job runs only once between 02:00 and 03:00; \
+                          cron would run it twice";
             assert_eq!(difference(schedule), wanted, "{schedule}");
         }
         for schedule in ["0 3 * * *", "@daily", "*/5 4 * * *", "*-*-* 02:30:00", "hourly"] {

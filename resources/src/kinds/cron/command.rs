@@ -41,7 +41,7 @@ impl CronCommand {
 
     fn checked(self) -> Result<Self, &'static str> {
         let ends_early = self.input.as_ref().is_some_and(|input| input.lines().any(|line| line == INPUT_END));
-        if ends_early { Err("has the mark that mgmt writes after the standard input") } else { Ok(self) }
+        if ends_early { Err("contains the line that mgmt uses to mark the end of standard input") } else { Ok(self) }
     }
 }
 

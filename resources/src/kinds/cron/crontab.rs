@@ -147,7 +147,7 @@ impl Crontab {
     fn with_lost_jobs(&self, text: &str, jobs: &[String]) -> String {
         match jobs.is_empty() || self.sensitive {
             true => text.to_owned(),
-            false => format!("{text}; this ends the job {}", jobs.join(" and ")),
+            false => format!("{text}; this removes the job {}", jobs.join(" and ")),
         }
     }
 
@@ -160,7 +160,7 @@ impl Crontab {
         let before = self.read().await?;
         let refusal = |why: &str| Err(Fault::new(format!("cannot edit the crontab of {}: {why}", self.user)));
         if before.len() >= CRONTAB_BYTES_MAX {
-            return refusal(&format!("it has {} MiB or more", CRONTAB_BYTES_MAX >> 20));
+            return refusal(&format!("it is {} MiB or larger", CRONTAB_BYTES_MAX >> 20));
         }
         match self.entry.edit(&before, cause) {
             // The output of a program has this character in place of invalid bytes, which would be lost.
@@ -228,7 +228,7 @@ esac
         for name in ["a", "b", "c", "d"] {
             assert_eq!(
                 bed::converge(&job(&bed, "root", name, false)).await.unwrap(),
-                format!("removed from the crontab; this ends the job `@daily {name}`")
+                format!("removed from the crontab; this removes the job `@daily {name}`")
             );
         }
         assert_eq!(bed.read("table").unwrap(), "");

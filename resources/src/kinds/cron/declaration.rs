@@ -50,9 +50,9 @@ Runs never overlap. `journalctl -u mgmt-NAME` shows the output, and `systemctl l
 `hourly`), or one of `@yearly`, `@monthly`, `@weekly`, `@daily`, `@hourly` and `@reboot` (once per boot). If crontab
 fields restrict both the day of the month and the weekday, the job runs when either matches, as in cron.
 
-Timers handle daylight saving time differently from cron. Runs in the skipped hour are dropped, whereas cron catches
-up. The repeated hour counts once, whereas cron repeats jobs whose hour or minute is `*`. `mgmt plan` lists the
-affected runs.
+Timers handle daylight saving time differently from cron. When clocks go forward, a timer skips the runs in the
+missing hour; cron runs them late. When clocks go back, a timer does not run again in the repeated hour; cron does, if
+the job's hour or minute is `*`. `mgmt plan` lists the affected runs.
 
 ## Percent signs
 
@@ -67,12 +67,12 @@ With `crontab: true`, mgmt uses the `crontab` command to add the job to the user
 therefore use crontab syntax, and percent signs need a backslash. The resource name can be any single line.
 
 mgmt manages the marker, the `NAME=value` lines below it, and the job directly below those. Other lines are preserved.
-An unmarked job with the same schedule and command is adopted: it gets the marker and, with `crontab_env`, moves to
-the end.
+If the crontab already has a job with the same schedule and command but no marker, mgmt adds the marker instead of a
+duplicate job. If `crontab_env` is set, mgmt also moves that job to the end of the crontab.
 
 If you delete the job by hand, delete its marker too, or mgmt may mistake the next job for its own and replace it.
-Only a running agent avoids this, and only if both schedule and command differ. The plan and the log show the replaced
-job.
+The next job is safe only if the agent is running when you edit the crontab, and that job's schedule and command both
+differ from the deleted job's. The plan and the log show any job that mgmt replaces.
 
 If you change `crontab`, `marker` or `user`, the old timer or entry remains until it is pruned.",
     watches: "\
@@ -121,7 +121,7 @@ static FIELDS: &[ParamInfo] = &[
         "accuracy",
         ParamType::Seconds,
         "1",
-        "How late a run may start. systemd coalesces timers within this window.",
+        "How late a run may start. systemd uses this margin to start several timers together.",
     ),
     field("state", ParamType::Choice(&["exists", "absent"]), "exists", "Whether the timer or the entry exists."),
     field(
@@ -130,7 +130,12 @@ static FIELDS: &[ParamInfo] = &[
         "false",
         "Use the user's crontab instead of a timer. Not allowed with `stdin`, `persistent`, `delay` or `accuracy`.",
     ),
-    field("marker", ParamType::Text, "# mgmt NAME", "With `crontab`: the comment line that starts the entry."),
+    field(
+        "marker",
+        ParamType::Text,
+        "# mgmt NAME",
+        "With `crontab`: the comment line above the job, which mgmt uses to find the entry.",
+    ),
     field(
         "crontab_env",
         ParamType::Texts,
@@ -239,10 +244,11 @@ fn parse_job(
     let schedule_text = schedule.unwrap_or_default();
     let schedule = Schedule::parse(&schedule_text).map_err(|why| report("schedule", &why)).ok();
     if schedule.as_ref().is_some_and(Schedule::never_comes) {
-        warnings.push(ParamProblem::new("schedule", "names a day that no year has, so the job never runs"));
+        warnings.push(ParamProblem::new("schedule", "specifies a date that does not exist, so the job never runs"));
     }
     if input.is_none() && cmd.as_ref().is_some_and(|cmd| command::may_expect_input(cmd)) {
-        let message = "a % is only a percent sign here. Put text for the standard input into stdin, or quote the word";
+        let message =
+            "% is a literal percent sign here, unlike in a crontab. Put standard input in `stdin`, or quote the word";
         warnings.push(ParamProblem::new("cmd", message));
     }
     let command = cmd.ok_or("is required").and_then(|cmd| CronCommand::parse(&cmd, input));

@@ -124,7 +124,7 @@ fn parse_crontab(fields: &[&str]) -> Result<Vec<String>, String> {
     let allowed: Result<Vec<AllowedValues>, String> =
         CRON_FIELDS.iter().zip(fields).map(|(field, text)| field.parse(text)).collect();
     let [minute, hour, day, month, mut weekday] =
-        <[AllowedValues; 5]>::try_from(allowed?).map_err(|_| "has no five fields")?;
+        <[AllowedValues; 5]>::try_from(allowed?).map_err(|_| "does not have five fields")?;
     for value in &mut weekday.values {
         *value %= 7;
     }

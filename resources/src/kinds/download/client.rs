@@ -129,7 +129,7 @@ impl DownloadClient {
         let length = response.headers().get(header::CONTENT_LENGTH);
         let length = length.and_then(|length| length.to_str().ok()?.parse::<u64>().ok());
         if let Some(length) = length.filter(|length| *length > request.bytes_max) {
-            return Err(format!("it has {length} bytes, and bytes_max is {}", request.bytes_max));
+            return Err(format!("the file is {length} bytes, but bytes_max is {}", request.bytes_max));
         }
         write_response(response.into_body().into_reader(), length, request, file, stop)
     }
@@ -152,7 +152,7 @@ impl DownloadClient {
         }
         match config.build().call() {
             Ok(response) => Ok(response.status().as_u16()),
-            Err(Error::Timeout(_)) => Err("no answer in time".to_owned()),
+            Err(Error::Timeout(_)) => Err("timed out".to_owned()),
             Err(error) => Err(error_text(&error)),
         }
     }
@@ -247,7 +247,7 @@ fn write_response(
         };
         bytes += count as u64;
         if bytes > request.bytes_max {
-            return Err(format!("it has more than bytes_max ({} bytes)", request.bytes_max));
+            return Err(format!("the file is larger than bytes_max ({} bytes)", request.bytes_max));
         }
         hasher.update(&buffer[..count]);
         file.write_all(&buffer[..count]).map_err(|error| format!("cannot write the file: {error}"))?;
@@ -263,7 +263,9 @@ fn error_text(error: &Error) -> String {
     match error {
         Error::StatusCode(code) => format!("the server answered {code}"),
         Error::BadUri(_) | Error::Http(_) => "the URL, or the target of a redirect, is not valid".to_owned(),
-        Error::Io(error) if error.kind() == io::ErrorKind::UnexpectedEof => "the server hung up".to_owned(),
+        Error::Io(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
+            "the server closed the connection".to_owned()
+        }
         Error::Io(error) => error.to_string(),
         Error::Timeout(Timeout::Global) => "the time limit (timeout) was reached".to_owned(),
         Error::Timeout(Timeout::PerRead | Timeout::PerWrite) => "the server stopped responding".to_owned(),

@@ -136,16 +136,16 @@ async fn invalid_responses_are_discarded() {
     assert!(wrong.contains("the 6 bytes received have the checksum ") && wrong.contains("not 5891b5b"), "{wrong}");
     assert!(wrong.starts_with("cannot fetch http://127.0.0.1:") && wrong.contains("/x?…: "), "{wrong}");
     let truncated = rig.fails(&url_of(&format!("{head}Content-Length: 60\r\n\r\nhello\n")), &[]).await;
-    assert!(truncated.ends_with("the server hung up after 6 of 60 bytes"), "{truncated}");
+    assert!(truncated.ends_with("the server closed the connection after 6 of 60 bytes"), "{truncated}");
     let too_long = rig.fails(&url_of(&format!("{head}Content-Length: 6000\r\n\r\n")), &[("bytes_max", "10")]).await;
-    assert!(too_long.ends_with("it has 6000 bytes, and bytes_max is 10"), "{too_long}");
+    assert!(too_long.ends_with("the file is 6000 bytes, but bytes_max is 10"), "{too_long}");
     let endless = Server::handling(move |_, stream| {
         drop(stream.write_all(head.as_bytes()));
         drop(stream.write_all(b"\r\n"));
         while stream.write_all(&[b'x'; 4096]).is_ok() {}
     });
     let endless = rig.fails(&endless.url("/"), &[("bytes_max", "1000000")]).await;
-    assert!(endless.ends_with("it has more than bytes_max (1000000 bytes)"), "{endless}");
+    assert!(endless.ends_with("the file is larger than bytes_max (1000000 bytes)"), "{endless}");
     let not_found = rig.fails(&url_of("HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\n\r\n"), &[]).await;
     assert!(not_found.ends_with("the server answered 404 Not Found"), "{not_found}");
     let invalid = rig.fails(&url_of("SSH-2.0-OpenSSH_9\r\n"), &[]).await;
@@ -323,7 +323,7 @@ async fn a_directory_at_the_path_is_reported_with_a_remedy_that_exists() {
     let rig = Rig::new();
     std::fs::create_dir(rig.bed.path("got")).unwrap();
     let why = rig.converge(&[("url", "https://localhost/x")]).await.unwrap_err();
-    assert!(why.ends_with("there is a directory, but path has to name a file. Change path, or remove what is there"));
+    assert!(why.ends_with("it is a directory, but `path` must be a file. Change `path`, or remove the existing entry"));
 }
 
 #[tokio::test]
@@ -338,7 +338,7 @@ fn invalid_parameters_are_refused() {
     let problems_of = |pairs: &[(&str, &str)]| rig.built(pairs).unwrap_err();
     assert_eq!(problems_of(&[]), "url: is required");
     let message = problems_of(&[("url", "http://h/x")]);
-    assert_eq!(message, "sha256: is required with http: without encryption, the file could be replaced on the way");
+    assert_eq!(message, "sha256: is required with http: without encryption, the file could be replaced in transit");
     let message = problems_of(&[("url", "ftp://h/x"), ("sha256", "12"), ("mode", "rwx"), ("timeout", "1e30")]);
     let fields: Vec<_> = message.lines().map(|line| line.split(':').next().unwrap()).collect();
     assert_eq!(fields, ["url", "sha256", "timeout", "mode"], "{message}");

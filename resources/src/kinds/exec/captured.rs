@@ -124,7 +124,7 @@ impl CapturedCommand {
             sleep(EVENT_INTERVAL).await;
         };
         output.finish();
-        let status = status.map_err(|error| Fault::new(format!("cannot wait for it: {error}")))?;
+        let status = status.map_err(|error| Fault::new(format!("cannot wait for the command: {error}")))?;
         Ok(format!("{}{}", describe_exit(status), self.settings.shown_lines(&mut output)))
     }
 }

@@ -90,7 +90,7 @@ pub(super) fn find_program(line: &CommandLine, path: &str, directory: &Path) -> 
         None if [&SHELL_COMMANDS[..], &SHELL_TOOLS].concat().contains(&line.program.as_str())
             || line.program.contains('=') =>
         {
-            Fault::new(format!("'{}' is for a shell: add `shell: /bin/sh`", line.program))
+            Fault::new(format!("'{}' needs a shell: add `shell: /bin/sh`", line.program))
         }
         None => Fault::missing(format!("program '{}' not found in PATH ({path})", line.program)),
     })
@@ -159,7 +159,7 @@ mod tests {
         assert_eq!(find("./folder").unwrap_err(), "cannot run D/./folder: it is not a file");
         assert_eq!(find("./none").unwrap_err(), "cannot run D/./none: no such file or directory");
         assert_eq!(find("none-such").unwrap_err(), "program 'none-such' not found in PATH (/usr/bin:/bin:)");
-        assert_eq!(find("source x").unwrap_err(), "'source' is for a shell: add `shell: /bin/sh`");
-        assert_eq!(find("A=1 make").unwrap_err(), "'A=1' is for a shell: add `shell: /bin/sh`");
+        assert_eq!(find("source x").unwrap_err(), "'source' needs a shell: add `shell: /bin/sh`");
+        assert_eq!(find("A=1 make").unwrap_err(), "'A=1' needs a shell: add `shell: /bin/sh`");
     }
 }

@@ -80,7 +80,7 @@ pub(crate) fn path_exists(path: &Path) -> Result<bool, Fault> {
         Err(error) if matches!(error.kind(), std::io::ErrorKind::NotFound | std::io::ErrorKind::NotADirectory) => {
             Ok(false)
         }
-        Err(error) => Err(Fault::path("look at", path, error)),
+        Err(error) => Err(Fault::path("inspect", path, error)),
     }
 }
 

@@ -444,7 +444,9 @@ fn command_line(
     };
     match problem {
         None => {}
-        Some(CommandLineError::Empty) => issues.problems.push(ParamProblem::new(faulty_field, "names no program")),
+        Some(CommandLineError::Empty) => {
+            issues.problems.push(ParamProblem::new(faulty_field, "does not specify a program"))
+        }
         Some(CommandLineError::UnclosedQuote) => {
             issues
                 .warnings
@@ -461,13 +463,13 @@ fn shell_syntax_problem(text: &str, fields: &CommandFields) -> Option<ParamProbl
     let CommandFields { command, shell: shell_field, .. } = fields;
     if let Some(ShellSyntax { symbol, shell }) = find_shell_syntax(text) {
         let message = format!(
-            "`{symbol}` has no effect without a shell: add `{shell_field}: {shell}`, or put it in single quotes if it is \
-             meant as text"
+            "`{symbol}` has no effect without a shell: add `{shell_field}: {shell}`, or put it in single quotes if \
+             it is meant literally"
         );
         return Some(ParamProblem::mistake(command, message));
     }
     has_several_commands(text).then(|| {
-        let message = format!("runs all its lines as one command: if they are several, add `{shell_field}: /bin/sh`");
+        let message = format!("runs all its lines as one command: for separate commands, add `{shell_field}: /bin/sh`");
         ParamProblem::mistake(command, message)
     })
 }
@@ -483,7 +485,7 @@ fn reject_zero_bytes<'a>(field: &'static str, mut texts: impl Iterator<Item = &'
 fn environment(params: &mut Params, issues: &mut ExecProblems) -> std::collections::BTreeMap<String, String> {
     let env = params.map("env");
     if let Some(key) = env.keys().find(|key| key.is_empty() || key.contains('=')) {
-        issues.problems.push(ParamProblem::new("env", format!("'{key}' is not a valid name of a variable")));
+        issues.problems.push(ParamProblem::new("env", format!("'{key}' is not a valid variable name")));
     }
     reject_zero_bytes("env", env.iter().flat_map(|(key, value)| [key, value]), issues);
     env

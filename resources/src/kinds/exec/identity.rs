@@ -59,7 +59,7 @@ impl CommandIdentity {
         // A name that is missing in the account files is looked up by a child process.
         let lookup_task =
             tokio::task::spawn_blocking(move || look_up(user.as_deref(), group.as_deref(), &host.accounts));
-        lookup_task.await.map_err(|error| Fault::new(format!("the lookup of a user failed: {error}")))?
+        lookup_task.await.map_err(|error| Fault::new(format!("user lookup failed: {error}")))?
     }
 
     /// The numbers of the user and the group.
@@ -235,7 +235,8 @@ fn look_up(user: Option<&str>, group: Option<&str>, accounts: &Accounts) -> Resu
 }
 
 fn current_groups() -> Result<Vec<u32>, Fault> {
-    let groups = getgroups().map_err(|error| Fault::new(format!("cannot read the groups of mgmt: {error}")))?;
+    let groups =
+        getgroups().map_err(|error| Fault::new(format!("cannot read the groups of the mgmt process: {error}")))?;
     Ok(groups.into_iter().map(Gid::as_raw).collect())
 }
 

@@ -32,7 +32,7 @@ impl FileMtimes {
             match std::fs::metadata(path) {
                 Ok(metadata) => _ = times.insert(path.clone(), (metadata.mtime(), metadata.mtime_nsec())),
                 Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {}
-                Err(error) => return Err(Fault::path("look at", path, error)),
+                Err(error) => return Err(Fault::path("inspect", path, error)),
             }
         }
         Ok(Self(times))

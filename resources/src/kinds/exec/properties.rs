@@ -109,9 +109,9 @@ pub(super) fn parse(name: &str, value: &str) -> Result<ScopeSetting, String> {
 impl ValueFormat {
     const fn description(self) -> &'static str {
         match self {
-            Self::Bytes => "a number of bytes (512M, 2G), a share of all memory (25%), or infinity",
-            Self::Tasks => "a number, a share of all tasks (25%), or infinity",
-            Self::Quota => "a share of the time of one CPU (50%, 200%)",
+            Self::Bytes => "a number of bytes (512M, 2G), a percentage of total memory (25%), or infinity",
+            Self::Tasks => "a number, a percentage of the task limit (25%), or infinity",
+            Self::Quota => "a percentage of one CPU (50%, 200%)",
             Self::Weight { idle: true } => "a number from 1 to 10000, or idle",
             Self::Weight { idle: false } => "a number from 1 to 10000",
             Self::Set => "numbers and ranges (0-3,6)",
@@ -201,7 +201,7 @@ fn unknown_property_message(name: &str) -> String {
         Some((_, known)) => format!("unknown property '{name}' (did you mean '{known}'?)"),
         None => {
             let names: Vec<_> = SCOPE_PROPERTIES.iter().map(|(known, _)| *known).collect();
-            format!("unknown property '{name}'; known are: {}", names.join(", "))
+            format!("unknown property '{name}'; valid properties: {}", names.join(", "))
         }
     }
 }
@@ -279,6 +279,6 @@ mod tests {
         }
         assert_eq!(parsed_text("memorymax", "1"), "unknown property 'memorymax' (did you mean 'MemoryMax'?)");
         assert_eq!(parsed_text("CPUQuotas", "1"), "unknown property 'CPUQuotas' (did you mean 'CPUQuota'?)");
-        assert!(parsed_text("User", "root").starts_with("unknown property 'User'; known are: AllowedCPUs, "));
+        assert!(parsed_text("User", "root").starts_with("unknown property 'User'; valid properties: AllowedCPUs, "));
     }
 }

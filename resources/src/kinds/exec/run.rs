@@ -65,11 +65,11 @@ pub(super) async fn run_guard(
     output.finish();
     let status = result.map_err(|why| Fault::new(format!("{name}: {why}")))?;
     if let Some(code @ (126 | 127)) = status.code() {
-        let why = "which a shell gives for a program that it cannot find or start";
+        let why = "which usually means that the shell could not find or execute a program";
         if rules.is_strict && code == COMMAND_NOT_FOUND {
             return Err(Fault::missing(format!("{name}: exit {code}, {why}{}", settings.shown_lines(&mut output))));
         }
-        tracing::warn!(target: "exec", id = &settings.id, "`{name}` has ended with {code}, {why}");
+        tracing::warn!(target: "exec", id = &settings.id, "`{name}` exited with {code}, {why}");
     }
     match status.code() {
         Some(code) => Ok(code == 0 && unprinted != Some(b"")),

@@ -13,7 +13,7 @@ pub(super) fn explain_start_error(program: &Path, error: &io::Error) -> String {
     match error.raw_os_error() {
         Some(libc::ENOENT) => {}
         Some(libc::ENOEXEC) if !header.starts_with(b"#!") && !header.starts_with(b"\x7fELF") => {
-            return "it is neither a program nor a script with an interpreter: begin it with `#!/bin/sh`".to_owned();
+            return "it is neither a binary nor a script with a shebang line: begin it with `#!/bin/sh`".to_owned();
         }
         _ => return error.to_string(),
     }

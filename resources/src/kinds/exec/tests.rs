@@ -174,7 +174,7 @@ fn a_command_is_required_and_empty_values_count_as_unset() {
     let directory = Path::new("/nonexistent");
     assert_eq!(built("x", directory, &[]).unwrap_err(), ["cmd: is required"]);
     assert_eq!(built("x", directory, &[("cmd", text(""))]).unwrap_err(), ["cmd: is required"]);
-    assert_eq!(built("x", directory, &[("cmd", text("  "))]).unwrap_err(), ["cmd: names no program"]);
+    assert_eq!(built("x", directory, &[("cmd", text("  "))]).unwrap_err(), ["cmd: does not specify a program"]);
     let empty = ["shell", "cwd", "user", "group", "watchcmd", "watchshell", "ifcmd", "nifcmd", "creates", "donecmd"];
     let mut set: Vec<(&str, ParamValue)> = empty.into_iter().map(|field| (field, text(""))).collect();
     set.push(("cmd", text("true")));

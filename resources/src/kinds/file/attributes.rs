@@ -93,7 +93,7 @@ pub(super) fn check_chown(path: &Path, ids: OwnerIds, stat: Option<&Stat>) -> Re
 pub(super) fn check_repairable(entry: EntryRef<'_>, ids: OwnerIds, stat: &Stat) -> Result<(), Fault> {
     check_chown(entry.path, ids, Some(stat))?;
     if stat.st_uid != geteuid().as_raw() && !has_capability(CapabilitySet::FOWNER) {
-        return Err(Fault::path("change the mode of", entry.path, "only its owner or root may"));
+        return Err(Fault::path("change the mode of", entry.path, "only its owner or root can do that"));
     }
     check_single_link(entry.confined, entry.path, stat)?;
     check_changeable(entry, stat)
@@ -158,7 +158,7 @@ fn set_attributes(
     extra_flags: OFlags,
 ) -> Result<Option<File>, Fault> {
     let path_fd = entry.open_path(extra_flags)?;
-    let stat = fstat(&path_fd).map_err(|error| Fault::path("look at", entry.path, error))?;
+    let stat = fstat(&path_fd).map_err(|error| Fault::path("inspect", entry.path, error))?;
     check_single_link(entry.confined, entry.path, &stat)?;
     let readable_file = match file_type(&stat) {
         FileType::RegularFile | FileType::Directory => {
@@ -201,7 +201,7 @@ fn set_attributes(
 
 /// Copies the ACL, SELinux label and user attributes of the present file to its next version.
 pub(super) fn copy_extended_attributes(entry: EntryRef<'_>, new_file: &File) -> Result<(), Fault> {
-    let fault = |error: Errno| Fault::path("keep the extended attributes of", entry.path, error);
+    let fault = |error: Errno| Fault::path("preserve the extended attributes of", entry.path, error);
     let is_tolerated =
         |error: &Errno| matches!(*error, Errno::NOTSUP | Errno::PERM | Errno::NODATA | Errno::NOENT | Errno::ACCESS);
     let path = descriptor_path(entry);

@@ -122,7 +122,7 @@ impl FileCheck<'_> {
     fn check_security_possible(&self, drift: &FileDrift) -> Result<(), Fault> {
         let (Some(spec), Some(security)) = (&self.desired.options.security, &self.security) else { return Ok(()) };
         if spec.grants_capabilities() && !rights::has_capability(CapabilitySet::SETFCAP) {
-            return Err(Fault::path("set the capabilities of", self.path(), "only root may"));
+            return Err(Fault::path("set the capabilities of", self.path(), "only root can do that"));
         }
         if matches!(drift.repair, FileRepair::Attributes | FileRepair::Members) {
             return Ok(());
@@ -163,7 +163,7 @@ impl FileCheck<'_> {
         match self.parent_dir.entry(self.desired).and_then(EntryRef::stat) {
             Ok(stat) => Ok(Some(stat)),
             Err(Errno::NOENT | Errno::NOTDIR) => Ok(None),
-            Err(error) => Err(Fault::path("look at", self.path(), error)),
+            Err(error) => Err(Fault::path("inspect", self.path(), error)),
         }
     }
 
@@ -174,7 +174,7 @@ impl FileCheck<'_> {
         }
         match self.parent_dir.entry(self.desired).and_then(|entry| entry.open(OFlags::empty())) {
             Ok(fd) => {
-                let stat = fstat(&fd).map_err(|error| Fault::path("look at", self.path(), error))?;
+                let stat = fstat(&fd).map_err(|error| Fault::path("inspect", self.path(), error))?;
                 Ok(Some((stat, Ok(fd.into()))))
             }
             Err(Errno::NOENT | Errno::NOTDIR) => Ok(None),
@@ -203,7 +203,7 @@ impl FileCheck<'_> {
             FileType::RegularFile => {}
             _ if options.any_type => return self.check_attributes(stat, Vec::new()),
             FileType::Symlink if !managed => {
-                let why = "it is a symbolic link, which is never followed; manage what it points to";
+                let why = "it is a symbolic link, which is never followed; manage the link's target instead";
                 return Err(Fault::path("manage", self.path(), why).into());
             }
             // No type is desired, so only the attributes are managed.
@@ -347,7 +347,7 @@ impl FileCheck<'_> {
             && drift.becomes_inaccessible()
         {
             let why = format!("mode {:04o} would make it inaccessible to mgmt", drift.final_bits());
-            return Err(Fault::path("manage the members of", self.path(), why).into());
+            return Err(Fault::path("manage the contents of", self.path(), why).into());
         }
         let will_be_created =
             matches!(&check, CheckResult::Drifted(FileDrift { repair: FileRepair::Directory { .. }, .. }));
@@ -420,8 +420,9 @@ impl FileCheck<'_> {
         if !steps.is_empty() {
             let names: Vec<_> = steps.iter().take(NAMES_SHOWN_MAX).map(|step| &step.path).collect();
             tracing::warn!(
-                "the purge of {:?} waits until exports of other hosts are known; {} would go now: {names:?}. If no other \
-                 host exports anything, run `mgmt exports --none` on an admin",
+                "the purge of {:?} is postponed until other hosts' exports are known; it would currently delete {} \
+                 of the entries: {names:?}. If no other host exports anything, run `mgmt exports --none` on an admin \
+                 host",
                 self.path(),
                 steps.len()
             );
@@ -438,8 +439,8 @@ impl FileCheck<'_> {
         let parent = parent.map_err(|error| Fault::path("open", self.desired.parent(), error))?;
         match contains_mount(&parent, &self.desired.name(), 0) {
             Ok(false) => Ok(()),
-            Ok(true) => Err(Fault::path("remove", self.path(), "something is mounted there or below").into()),
-            Err(error) => Err(Fault::path("look below", self.path(), error).into()),
+            Ok(true) => Err(Fault::path("remove", self.path(), "it is or contains a mount point").into()),
+            Err(error) => Err(Fault::path("scan", self.path(), error).into()),
         }
     }
 
@@ -456,12 +457,12 @@ impl FileCheck<'_> {
         let renameable =
             matches!(file_type(stat), FileType::RegularFile | FileType::Symlink) && wanted != "a directory";
         if !renameable && matches!(self.desired.entry_type, DesiredType::File(DesiredContents::Produced(_))) {
-            let why = format!("there is {actual}, but path has to name a file. Change path, or remove what is there");
+            let why = format!("it is {actual}, but `path` must be a file. Change `path`, or remove the existing entry");
             return Err(Fault::path("manage", self.path(), why).into());
         }
         if !renameable && !self.desired.force {
             let hint = if file_type(stat) == FileType::Directory { ", or end path with a slash" } else { "" };
-            let why = format!("there is {actual} where {wanted} is wanted; set force to replace it{hint}");
+            let why = format!("it is {actual}, but should be {wanted}; set force to replace it{hint}");
             return Err(Fault::path("manage", self.path(), why).into());
         }
         if !renameable {
@@ -548,7 +549,10 @@ impl FileCheck<'_> {
         match protected_paths.relation(&ParentDir::resolved_path(self.desired)) {
             PathRelation::Unrelated => Ok(()),
             PathRelation::ContainsProtected(protected) | PathRelation::InProtected(protected) => {
-                let why = format!("mgmt needs {}, and another host has chosen this path", protected.display());
+                let why = format!(
+                    "mgmt needs {}, so a resource exported by another host cannot change this path",
+                    protected.display()
+                );
                 Err(Fault::path("change", self.path(), why))
             }
         }

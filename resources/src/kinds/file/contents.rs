@@ -226,7 +226,7 @@ impl ContentStream<'_> {
             let path = &part.path;
             let metadata = fs::metadata(path).map_err(|error| Fault::path("read source", path, error))?;
             if metadata.is_dir() {
-                let remedy = "it is a directory: end `path` with a slash to copy its members";
+                let remedy = "it is a directory: end `path` with a slash to copy its contents";
                 return Err(Fault::path("read source", path, remedy));
             }
             if !metadata.is_file() {

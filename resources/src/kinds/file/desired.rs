@@ -181,7 +181,7 @@ fn contradicting_option(options: &FileOptions, entry_type: &DesiredType, force: 
             ("any_type", "contradicts the slash at the end of path, which asks for a directory: remove one of them")
         }
         DesiredType::Link(_) if options.any_type => {
-            ("any_type", "contradicts symlink: to keep an entry that exists, set replace to false")
+            ("any_type", "contradicts symlink: to keep an existing entry, set replace to false")
         }
         DesiredType::Absent { is_directory } if options.keep_directories && (*is_directory || force) => (
             "keep_directories",
@@ -209,11 +209,15 @@ fn useless_options(desired: &FileSpec, purge: bool) -> Vec<ParamProblem> {
         return Vec::new();
     }
     let is_directory = matches!(entry_type, DesiredType::Directory(_));
-    let (recurses, no_members) = (is_directory && desired.recurse, "only a directory with recurse has managed members");
+    let (recurses, no_members) = (is_directory && desired.recurse, "it only applies to a directory with `recurse`");
     let is_attributes_only = *entry_type == DesiredType::File(DesiredContents::Unmanaged) && !desired.create;
     let may_be_directory = is_directory || options.keeps_type() || is_attributes_only;
     let candidates = [
-        ("force", desired.force && options.keeps_type(), "with any_type or `replace: false`, every type stays"),
+        (
+            "force",
+            desired.force && options.keeps_type(),
+            "with any_type or `replace: false`, an existing entry of another type is never replaced",
+        ),
         ("directory_mode", options.directory_mode.is_some() && !may_be_directory, "path is not a directory"),
         ("keep_directories", options.keep_directories && !purge, "it needs purge or `state: absent`"),
         ("ignore", !options.ignore.is_empty() && !recurses, no_members),
@@ -225,14 +229,14 @@ fn useless_options(desired: &FileSpec, purge: bool) -> Vec<ParamProblem> {
     let useless = useless.map(|(field, _, why)| ParamProblem::new(field, format!("ignored: {why}")));
     // Without any other work for `recurse`, its author expects these to reach the members.
     let is_misread = recurses && !desired.is_tree() && options.security.is_some();
-    let why = "ACLs and labels are set on the directory alone; for missing directories, write `parents`";
+    let why = "ACLs and labels are not applied recursively; to create missing parent directories, use `parents`";
     useless.chain(is_misread.then(|| ParamProblem::new("recurse", why))).collect()
 }
 
 fn parse_check(params: &mut Params, entry_type: &DesiredType) -> Result<Option<CheckCommand>, Vec<ParamProblem>> {
     match (CheckCommand::parse(params, true)?, entry_type) {
         (Some(_), DesiredType::Directory(_) | DesiredType::Link(_)) => {
-            Err(vec![ParamProblem::new("check", "works only for a regular file: put it on the svc")])
+            Err(vec![ParamProblem::new("check", "works only for a regular file: put `check` on the svc instead")])
         }
         (check, _) => Ok(check),
     }
@@ -343,7 +347,7 @@ fn directory_source(params: &FileParams, recurse: bool, warnings: &mut Vec<Param
         return None;
     }
     if !recurse {
-        warnings.push(ParamProblem::new("source", "ignored: a directory's members are copied only with recurse"));
+        warnings.push(ParamProblem::new("source", "ignored: a directory's contents are copied only with recurse"));
         return None;
     }
     Some(path)

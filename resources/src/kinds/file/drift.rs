@@ -138,7 +138,7 @@ impl fmt::Display for FileDifference {
             Self::Missing => write!(f, "missing"),
             Self::Unwanted => write!(f, "exists, wanted absent"),
             Self::Contents => write!(f, "content differs"),
-            Self::Unsynced => write!(f, "not known to be on stable storage"),
+            Self::Unsynced => write!(f, "may not be synced to disk"),
             Self::Type { actual, wanted } => write!(f, "is {actual}, wanted {wanted}"),
             Self::Target { actual, wanted } => write!(f, "points to {}, wanted {}", actual.display(), wanted.display()),
             Self::Mode { actual, wanted } => write!(f, "mode is {actual:04o}, wanted {wanted:04o}"),
@@ -235,7 +235,7 @@ impl FileDrift {
             }
             _ => return None,
         };
-        Some(format!("all users may read {}, but not its source; set mode, such as '0600'", path.display()))
+        Some(format!("{} is world-readable, although its source is not; set mode, such as '0600'", path.display()))
     }
 
     /// The paths that the repair changes.

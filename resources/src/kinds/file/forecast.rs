@@ -42,8 +42,8 @@ pub(super) fn after_package(
         // The path is right only because its directory is missing too.
         CheckResult::Converged if package.is_predecessor && !desired.parent().exists() => {
             let words = match desired.entry_type {
-                DesiredType::Absent { .. } => format!("would be removed, unless {package} comes without it"),
-                _ => format!("would be changed if {package} brings it, unless it is as wanted"),
+                DesiredType::Absent { .. } => format!("would be removed if {package} provides it"),
+                _ => format!("would be changed if {package} provides it and it differs"),
             };
             return Err(Fault::with_forecast(Forecast::LikelyChange, words));
         }

@@ -76,7 +76,7 @@ impl FileMode {
         // Special bits are never copied, so they need no test.
         match constant || (0..=0o777).all(|bits| is_stable(bits, false) && is_stable(bits, true)) {
             true => Ok(mode),
-            false => Err(format!("{text} gives another result each time it is applied; use an octal mode")),
+            false => Err(format!("{text} gives a different result each time it is applied; use an octal mode")),
         }
     }
 
@@ -254,6 +254,6 @@ mod tests {
         // Testing each clause with each set of bits would take too long.
         let long = vec!["u+r"; 60_000].join(",");
         assert!(FileMode::parse(&long).unwrap_err().contains("at most 64 bytes"));
-        assert!(FileMode::parse("u=g,g=o").unwrap_err().contains("another result each time"));
+        assert!(FileMode::parse("u=g,g=o").unwrap_err().contains("a different result each time"));
     }
 }

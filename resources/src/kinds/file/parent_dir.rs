@@ -193,7 +193,7 @@ fn count_missing_by_name(desired: &FileSpec) -> Result<usize, Fault> {
             }
             Ok(_) => return Err(not_a_directory_fault(desired, ancestor)),
             Err(Errno::NOENT) if EntryRef::absolute(ancestor).stat().is_ok() => {
-                let why = format!("{} is a symbolic link to nothing", ancestor.display());
+                let why = format!("{} is a dangling symbolic link", ancestor.display());
                 return Err(Fault::path("create", &desired.path, why));
             }
             Err(Errno::NOENT) => {}
@@ -251,7 +251,7 @@ fn unreachable_fault(desired: &FileSpec, error: Errno) -> Fault {
             // Looked up by name, only for the message. The link may be gone by now.
             let ancestors = desired.path.ancestors().skip(1).take_while(|ancestor| *ancestor != confining_dir);
             let link = ancestors.filter(|ancestor| ancestor.is_symlink()).last();
-            let link = link.map_or("something on the way".to_owned(), |link| link.display().to_string());
+            let link = link.map_or("a parent directory".to_owned(), |link| link.display().to_string());
             format!(
                 "{link} is a symbolic link, which could lead out of {}; put a directory in its place",
                 confining_dir.display()

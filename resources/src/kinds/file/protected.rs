@@ -59,7 +59,7 @@ impl ProtectedPaths {
             match self.relation(spelling) {
                 PathRelation::Unrelated => {}
                 PathRelation::ContainsProtected(protected) | PathRelation::InProtected(protected) => {
-                    let why = format!("mgmt needs {}, which must stay", protected.display());
+                    let why = format!("it would affect {}, which mgmt needs", protected.display());
                     return Err(Fault::path("remove", path, why));
                 }
             }
@@ -67,7 +67,7 @@ impl ProtectedPaths {
         match is_mount_point(entry.dir, entry.name.as_os_str()) {
             Ok(false) | Err(Errno::NOENT) => Ok(()),
             Ok(true) => Err(Fault::path("remove", path, "it is a mount point")),
-            Err(error) => Err(Fault::path("look at", path, error)),
+            Err(error) => Err(Fault::path("inspect", path, error)),
         }
     }
 }

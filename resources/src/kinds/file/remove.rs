@@ -81,7 +81,7 @@ pub(crate) fn remove(
 ) -> Result<(), Fault> {
     match contains_mount(&parent, name, 0) {
         Ok(false) => remove_recursively(&parent, name, path, change, stop, 0),
-        Ok(true) => Err(Fault::path("remove", path, "something is mounted there or below")),
+        Ok(true) => Err(Fault::path("remove", path, "it is or contains a mount point")),
         Err(Errno::NOENT) => Ok(()),
         Err(error) => Err(Fault::path("remove", path, error)),
     }

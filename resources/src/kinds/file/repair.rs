@@ -365,8 +365,8 @@ fn attributes_change_text(drift: &FileDrift) -> Cow<'static, str> {
 fn members_change_text(change: &'static str, members: usize) -> Cow<'static, str> {
     match (change, members) {
         (change, 0) => change.into(),
-        ("", members) => format!("{members} members repaired").into(),
-        (change, members) => format!("{change}, {members} members repaired").into(),
+        ("", members) => format!("{members} entries repaired").into(),
+        (change, members) => format!("{change}, {members} entries repaired").into(),
     }
 }
 

@@ -69,7 +69,7 @@ impl SecuritySpec {
     pub(super) fn type_problem(&self, file_type: FileType) -> Option<ParamProblem> {
         let has_rules = |rules: &Option<Vec<AclRule>>| rules.as_ref().is_some_and(|rules| !rules.is_empty());
         if has_rules(&self.acl) && file_type == FileType::Symlink {
-            Some(ParamProblem::new("acl", "a symbolic link has no ACL: manage what it points to"))
+            Some(ParamProblem::new("acl", "a symbolic link has no ACL: manage the link's target instead"))
         } else if has_rules(&self.default_acl) && file_type != FileType::Directory {
             Some(ParamProblem::new("default_acl", "only a directory has a default ACL: end path with a slash"))
         } else {
@@ -119,7 +119,8 @@ fn parse_acl(texts: &[String]) -> Result<Vec<AclRule>, String> {
 
 fn parse_access_acl(texts: &[String]) -> Result<Vec<AclRule>, String> {
     let rules = Some(parse_acl(texts)?).filter(|rules| rules.iter().all(|rule| rule.account().is_some()));
-    rules.ok_or_else(|| "has an entry without a name: `mode` sets the rights of owner, group and others".to_owned())
+    rules
+        .ok_or_else(|| "has an entry without a name: `mode` sets the permissions of owner, group and others".to_owned())
 }
 
 /// The parameters, with numbers for users and groups.
@@ -170,7 +171,10 @@ impl SecuredEntry<'_> {
             && !attribute.is_empty()
         {
             let (path, lost) = (self.path, capabilities::describe(&attribute));
-            tracing::warn!("{path:?} loses {lost} with its owner or group: to keep that, write it in `capabilities`");
+            tracing::warn!(
+                "changing the owner or group of {path:?} clears its capabilities ({lost}): to keep them, \
+                 list them in `capabilities`"
+            );
         }
     }
 

@@ -69,10 +69,10 @@ impl TreeStep {
 impl fmt::Display for TreeStep {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let state = match &self.action {
-            _ if self.remove_first => "is of another type",
+            _ if self.remove_first => "has a different file type",
             TreeAction::Directory(_) | TreeAction::Copy { replaces: None, .. } => "missing",
             TreeAction::Copy { .. } | TreeAction::Link(_) => "differs",
-            TreeAction::SetAttributes(_) => "has another owner, group or mode",
+            TreeAction::SetAttributes(_) => "has a different owner, group or mode",
             TreeAction::Remove => "will be deleted",
         };
         write!(f, "{} {state}", self.path.display())
@@ -228,7 +228,7 @@ impl TreeComparison<'_> {
         let present = match target_dir.map(|directory| statat(directory, name, AtFlags::SYMLINK_NOFOLLOW)) {
             None | Some(Err(Errno::NOENT)) => None,
             Some(Ok(stat)) => Some(stat),
-            Some(Err(error)) => return Err(Fault::path("look at", &path, error)),
+            Some(Err(error)) => return Err(Fault::path("inspect", &path, error)),
         };
         present.iter().chain([&wanted]).for_each(|stat| self.still_due.add_if_linked(relative, stat));
         if let (false, Some(present), Some(target_dir)) = (self.options.replace, &present, target_dir)
@@ -397,17 +397,21 @@ impl TreeComparison<'_> {
             return Ok(false);
         }
         if !self.force {
-            return Err(Fault::path("replace", &path, "something of another type is there; set force to replace it"));
+            return Err(Fault::path(
+                "replace",
+                &path,
+                "an entry of a different type exists there; set force to replace it",
+            ));
         }
         let entry = EntryRef { dir: target_dir.as_fd(), name: Path::new(name), path: &path, confined: self.confined };
         self.protected.check_removable(entry, &self.resolved.join(relative))?;
         if self.others.need(relative)
-            || contains_mount(target_dir, name, 0).map_err(|error| Fault::path("look below", &path, error))?
+            || contains_mount(target_dir, name, 0).map_err(|error| Fault::path("scan", &path, error))?
         {
             return Err(Fault::path("replace", &path, "it contains a mount point or another resource's path"));
         }
         if self.contains_spared(relative, name, target_dir)? {
-            return Err(Fault::path("replace", &path, "it contains members that ignore or depth leaves alone"));
+            return Err(Fault::path("replace", &path, "it contains entries that are excluded by `ignore` or `depth`"));
         }
         Ok(true)
     }
@@ -418,7 +422,7 @@ impl TreeComparison<'_> {
             return Ok(true);
         }
         contains_spared(self.options, target_dir, name, relative.iter().count())
-            .map_err(|error| Fault::path("look below", &self.root.join(relative), error))
+            .map_err(|error| Fault::path("scan", &self.root.join(relative), error))
     }
 
     /// Handles a member that the source does not have.
@@ -430,7 +434,7 @@ impl TreeComparison<'_> {
         depth: usize,
     ) -> Result<(), Fault> {
         let path = self.root.join(relative);
-        let fault = |error| Fault::path("look at", &path, error);
+        let fault = |error| Fault::path("inspect", &path, error);
         let contains_protected = match self.protected.relation(&self.resolved.join(relative)) {
             PathRelation::InProtected(_) => return Ok(()),
             PathRelation::ContainsProtected(_) => true,

@@ -45,7 +45,7 @@ impl NewFileVersion<'_> {
         let length = self.stream.map_or(Ok(0), |stream| stream.write(file, entry.path, stop))?;
         // The owner comes first, because changing the owner clears the set-uid bit.
         if !self.ids.is_empty() {
-            let stat = fstat(file).map_err(|e| Fault::path("look at", entry.path, e))?;
+            let stat = fstat(file).map_err(|e| Fault::path("inspect", entry.path, e))?;
             let differing_ids = self.ids.differing_from(&stat);
             if !differing_ids.is_empty() {
                 fchown(file, differing_ids.uid(), differing_ids.gid())
@@ -175,7 +175,7 @@ impl<'a> TempFile<'a> {
         }
         passed_on
             .map(|()| true)
-            .map_err(|error| Fault::path("keep what another program has appended to", entry.path, error))
+            .map_err(|error| Fault::path("preserve the data that another program appended to", entry.path, error))
     }
 
     fn note_renamed(&mut self, entry: EntryRef<'_>) {
@@ -223,7 +223,7 @@ impl Drop for TempFile<'_> {
 fn rename_fault(path: &Path, error: Errno) -> Fault {
     match error {
         Errno::ISDIR | Errno::NOTEMPTY | Errno::EXIST => {
-            Fault::path("replace", path, "there is a directory; set force to replace it")
+            Fault::path("replace", path, "it is a directory; set force to replace it")
         }
         Errno::XDEV => {
             Fault::path("replace", path, "it is a mount point, or on another file system than its directory")

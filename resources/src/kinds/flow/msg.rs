@@ -199,7 +199,8 @@ fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResourc
     }
     let fields = params.map("fields");
     for key in fields.keys().filter(|key| !is_field(key)) {
-        let rule = "must consist of at most 64 capitals, digits and underscores, and not start with an underscore";
+        let rule =
+            "must consist of at most 64 uppercase letters, digits and underscores, and not start with an underscore";
         problems.push(ParamProblem::new("fields", format!("'{key}' {rule}")));
     }
     let (journal, syslog) = (params.bool("journal").unwrap_or(true), params.bool("syslog").unwrap_or(false));

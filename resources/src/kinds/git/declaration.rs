@@ -174,7 +174,7 @@ fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResourc
     };
     let mode = params.non_empty_text("mode").map(parse_mode);
     if mode == Some(None) {
-        report("mode", "has to be an octal mode with all rights for the owner, such as 0750");
+        report("mode", "has to be an octal mode with full permissions for the owner, such as 0750");
     }
     let (Some(path), Ok(url), true) = (path, url, problems.is_empty()) else { return Err(problems) };
     let checkout = Checkout {

@@ -57,7 +57,9 @@ pub(super) fn inspect(path: &Path, managed: &ManagedFiles) -> io::Result<(Conten
     let Some(entry) = if_present(path.symlink_metadata())? else { return Ok((Contents::Nothing, None)) };
     let owner = path.metadata()?.uid();
     if ![0, owner].contains(&entry.uid()) {
-        return Err(io::Error::other("it is a link of one user to the directory of another. Give the real path"));
+        return Err(io::Error::other(
+            "it is a symbolic link whose owner differs from its target's owner. Use the real path",
+        ));
     }
     let contents = if if_present(path.join(".git").symlink_metadata())?.is_some() {
         Contents::Clone
@@ -128,7 +130,7 @@ impl LockedDirectory {
         entries.sort_by_key(|entry| entry.ends_with(".git"));
         for name in entries.iter().filter_map(|entry| entry.file_name()) {
             if statat(&self.handle, name, AtFlags::SYMLINK_NOFOLLOW).is_ok() {
-                return Err(io::Error::other(format!("{name:?} has appeared there meanwhile. Move it away")));
+                return Err(io::Error::other(format!("{name:?} was created there in the meantime. Move it away")));
             }
             match renameat_with(&clone, name, &self.handle, name, RenameFlags::NOREPLACE) {
                 // NFS does not have the flag.

@@ -78,9 +78,7 @@ pub(super) async fn resolve(git: &GitProgram<'_>, reference: &str) -> Result<Tar
             Fault::new(format!("{url} has no branch or tag {reference}: write `ref: {branch}`"))
         }
         "HEAD" => Fault::new(format!("{url} has no default branch: set `ref`")),
-        _ => {
-            Fault::new(format!("{url} has no branch or tag {reference}: correct `ref`; a commit needs all its digits"))
-        }
+        _ => Fault::new(format!("{url} has no branch or tag {reference}: correct `ref`; a commit needs its full hash")),
     })
 }
 

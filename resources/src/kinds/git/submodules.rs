@@ -66,7 +66,11 @@ pub(super) async fn update(top: &GitProgram<'_>, local_work: LocalWork) -> Resul
 async fn create(parent: &GitProgram<'_>, path: &str, local_work: LocalWork) -> Result<(), Fault> {
     let directory = parent.directory.join(path);
     if local_work == LocalWork::Keep && directory.read_dir().is_ok_and(|mut entries| entries.next().is_some()) {
-        return Err(Fault::path("make the submodule", &directory, "other files are there. Move them away"));
+        return Err(Fault::path(
+            "create the submodule",
+            &directory,
+            "the directory contains other files. Move them away",
+        ));
     }
     parent.run(&["submodule", "--quiet", "update", "--init", "--checkout", "--", path]).await.map(drop)
 }

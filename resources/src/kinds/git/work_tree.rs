@@ -56,8 +56,10 @@ fn require_owner(git: &GitProgram<'_>, git_directory: &Path) -> Result<(), Fault
     for path in [&*git.directory, git_directory].into_iter().chain(config.as_deref()) {
         let metadata = if_present(path.metadata()).map_err(|error| Fault::path("read", path, error))?;
         if let Some(other) = metadata.map(|metadata| metadata.uid()).filter(|owner| ![0, user].contains(owner)) {
-            let why =
-                format!("it belongs to user {other}, and the clone to user {user}. Give all of it to one: chown -R");
+            let why = format!(
+                "it belongs to user {other}, but the clone belongs to user {user}. Run `chown -R` so that \
+                     one user owns the whole clone"
+            );
             return Err(Fault::path("use", path, why));
         }
     }
@@ -136,7 +138,7 @@ impl<'a> WorkTree<'a> {
         Ok(match origin.as_deref().map(GitUrl::parse) {
             Some(Ok(url)) if url.is_same_repository(&self.git.source.url) => None,
             Some(Ok(url)) => Some(url.text),
-            Some(Err(_)) => Some("an address of an unknown form".to_owned()),
+            Some(Err(_)) => Some("a URL in an unknown format".to_owned()),
             None => Some("not set".to_owned()),
         })
     }
@@ -205,10 +207,10 @@ impl<'a> WorkTree<'a> {
             LocalWork::Discard => self.untracked_at_risk().await?,
             LocalWork::Keep => None,
         };
-        all.extend(untracked.map(|files| (files, "Move that away")));
+        all.extend(untracked.map(|files| (files, "Move the untracked files away")));
         if has_commit && self.head.as_ref() != Some(&target.commit) {
             let conflicts = Box::pin(CarriedFiles::find(&self.git, &target.commit, local_work)).await?.conflicts;
-            let work = list_names(&conflicts).map(|names| format!("changes in {names} that do not fit that commit"));
+            let work = list_names(&conflicts).map(|names| format!("changes in {names} that conflict with that commit"));
             all.extend(work.map(|work| (work, "Run `git stash --all -- PATH` there")));
         }
         // HEAD and the branch of the target move. All other references keep their commits.
@@ -279,7 +281,7 @@ impl<'a> WorkTree<'a> {
             files = files.iter().filter_map(|name| name.split_inclusive('/').next()).map(str::to_owned).collect();
             files.dedup();
         }
-        Ok(list_names(&files).map(|names| format!("untracked files only if that commit needs their place: {names}")))
+        Ok(list_names(&files).map(|names| format!("untracked files if they conflict with that commit: {names}")))
     }
 
     async fn untracked(&self, arguments: &[&str]) -> Result<Vec<String>, Fault> {

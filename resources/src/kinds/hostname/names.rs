@@ -133,7 +133,7 @@ impl FileEdit for HostnameFile {
             }
             _ => format!("{}\n", self.wanted).into_bytes(),
         };
-        Ok(Some(EditedVersion { after, difference: "another name", change: "name set" }))
+        Ok(Some(EditedVersion { after, difference: "name differs", change: "name set" }))
     }
 }
 
@@ -149,7 +149,8 @@ pub(super) fn hostname_problem(name: &str) -> Option<&'static str> {
     if name.len() > NAME_BYTES_MAX {
         return Some("is longer than 64 bytes");
     }
-    (!name.split('.').all(is_valid_part)).then_some("has to be letters, digits and hyphens, in parts between dots")
+    (!name.split('.').all(is_valid_part))
+        .then_some("has to consist of letters, digits and hyphens, in labels separated by dots")
 }
 
 /// Why a text cannot be a pretty name; `None` if it can.

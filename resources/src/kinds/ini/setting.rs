@@ -114,7 +114,7 @@ impl FileEdit for IniSetting {
         match edited(Some(&version.after))? {
             None => Ok(Some(version)),
             Some(_) => {
-                Err(Fault::new("the new line would not count as this setting. Use `line` or `file` for this file"))
+                Err(Fault::new("the new line would not be parsed as this setting. Use `line` or `file` for this file"))
             }
         }
     }
@@ -190,11 +190,12 @@ impl IniSetting {
         let why = if self.syntax != FileSyntax::Ini || self.parse(line).is_some() {
             return Ok(());
         } else if text.starts_with(b"[") && text.windows(2).any(|pair| pair == b"] ") && section_name(line).is_none() {
-            "has more than the header of a section. Put the rest into a line of its own"
+            "has text after the section header. Move that text to its own line"
         } else if !self.sets_all && split_setting(line).is_some_and(has_other_case) {
-            "has the key in another case, which many programs ignore. Spell it as the file does"
+            "has the key in a different letter case, which many programs treat as the same key. Spell the key as the \
+             file does"
         } else if self.follows_file && has_only_blanks {
-            "has only blanks after the key. Set `separator: ' '`"
+            "separates the key and value with whitespace only. Set `separator: ' '`"
         } else {
             return Ok(());
         };

@@ -75,8 +75,8 @@ fn what_is_more_than_one_line_is_refused() {
         ("[s]\nother = a \\\nk = b\n", "line 2 continues"),
         ("[s]\nopts =\n    k = 1\n    b\n", "line 2 continues"),
         ("[s]\nother = a\\", "line 2 continues"),
-        ("[s]\nK = a\n", "line 2 has the key in another case"),
-        ("[s]\n[t] other = a\nk = a\n", "line 2 has more than the header"),
+        ("[s]\nK = a\n", "line 2 has the key in a different letter case"),
+        ("[s]\n[t] other = a\nk = a\n", "line 2 has text after the section header"),
         ("[s]\nk = a\nk = b\n", "different values in lines 2 and 3"),
     ] {
         let fault = setting().new_version(Some(before.as_bytes())).unwrap_err().to_string();
@@ -113,7 +113,7 @@ fn the_syntax_of_the_file_counts() {
     assert_edits(&shell, &[("export k=1\n", "export k=v\n"), ("k=\"a b\" # it's\n", "k=v\n")]);
     assert!(refusal(&shell, "k=\"a\nb\"\n").contains("continues"));
     let in_block = IniSetting { section: Some("Match User a".into()), syntax: setting::FileSyntax::Ssh, ..setting() };
-    assert!(refusal(&in_block, "Port 22\nMatch User a\n k a\n").contains("would not count"));
+    assert!(refusal(&in_block, "Port 22\nMatch User a\n k a\n").contains("would not be parsed"));
     let ssh = IniSetting { section: None, separator: " ".into(), syntax: setting::FileSyntax::Ssh, ..setting() };
     assert_edits(
         &ssh,
@@ -153,13 +153,13 @@ fn invalid_parameters_are_refused() {
     let bed = TestBed::new();
     for (pairs, message) in [
         (&[("key", " ")][..], "key: is required: the name of the setting"),
-        (&[("value", "a\n")], "value: contains a line end or a NUL, but has to be one line"),
+        (&[("value", "a\n")], "value: contains a line break or a NUL, but has to be one line"),
         (&[("key", "a=b")], "key: contains the separator"),
         (&[("key", "a b"), ("separator", "\t")], "key: contains the separator"),
         (&[("key", ";a")], "key: starts with #, ; or [, so its line would be a comment or a section"),
         (&[("section", "[s]")], "section: has to be a name without brackets"),
         (&[("section", "s] #")], "section: has to be a name without brackets"),
-        (&[("separator", "")], "separator: is empty: give a text such as '=' or ' '"),
+        (&[("separator", "")], "separator: is empty: give a string such as '=' or ' '"),
     ] {
         assert_eq!(bed.build(&INFO, &build, &[&[("path", "f"), ("key", "k")], pairs].concat()).unwrap_err(), message);
     }
@@ -179,7 +179,7 @@ async fn settings_of_one_file_are_written_together() {
     let results = tokio::join!(bed::converge(&first.resource), bed::converge(&second.resource));
     assert_eq!(results, (Ok("key added".to_owned()), Ok("value set".to_owned())));
     let checked = built(&[("value", "3"), ("check", "grep -q never %")]);
-    assert!(bed::converge(&checked.resource).await.unwrap_err().contains("its check has failed"));
+    assert!(bed::converge(&checked.resource).await.unwrap_err().contains("the check failed"));
     assert_eq!(bed.read("f").unwrap(), "k=1\n[s]\nk=2\n");
 }
 

@@ -34,7 +34,7 @@ impl FileEdit for ReplaceEdit {
         }
         if self.replace(&after).as_ref() != Ok(&after) {
             return Err(Fault::new(
-                "the replacement would never settle, because it changes its own result again; nothing was written. \
+                "the replacement is not idempotent, because it changes its own result again; nothing was written. \
                  Let `match` cover the whole value, such as '^Port .*$'",
             ));
         }
@@ -75,7 +75,7 @@ impl ReplaceEdit {
 
     /// The bytes between the line `below` and the next line `above`.
     fn region(&self, text: &[u8]) -> Result<Range<usize>, Fault> {
-        let missing = || Fault::new("the file does not have the line that `below` names");
+        let missing = || Fault::new("the file does not contain the line given in `below`");
         let below = self.below.as_ref().map(|line| find_line(text, line).ok_or_else(missing)).transpose()?;
         let start = below.map_or(0, |line| line.end);
         let above = self.above.as_ref().and_then(|line| find_line(&text[start..], line));

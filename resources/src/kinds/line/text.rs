@@ -220,7 +220,7 @@ impl PartEdit {
             InsertPosition::Below(text) | InsertPosition::After(text) => {
                 self.find_place(lines, text).map(|number| number + 1).ok_or_else(|| {
                     let text = if self.sensitive { "(hidden)" } else { text };
-                    Fault::new(format!("cannot add the part: the file has no line '{text}' to put it below"))
+                    Fault::new(format!("cannot add the text: the file has no line '{text}' to insert it below"))
                 })
             }
         }
@@ -362,7 +362,7 @@ mod tests {
         assert_eq!(edited(&after("[s]"), "[s] x\n[s]\n"), "[s] x\n[s]\nb\n", "an equal line comes first");
         assert_eq!(edited(&after("z"), "b\nz\n"), "=", "an existing line is not moved");
         let hidden = PartEdit { sensitive: true, ..after("y") };
-        assert_eq!(edited(&hidden, "z\n"), "cannot add the part: the file has no line '(hidden)' to put it below");
+        assert_eq!(edited(&hidden, "z\n"), "cannot add the text: the file has no line '(hidden)' to insert it below");
     }
 
     #[test]

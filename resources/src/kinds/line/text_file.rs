@@ -53,10 +53,10 @@ impl<E: FileEdit + PartScope> Resource for TextPartResource<E> {
         let Some(package) = context.planned_effects.package() else { return result };
         let words = match &result {
             Err(fault) if fault.is_missing() && fault.directory().is_none() => {
-                format!("would be edited if {package} brings the file, unless that is as wanted")
+                format!("would be edited if {package} provides the file and it differs")
             }
             Ok(CheckResult::Converged) if package.is_predecessor && !self.0.edited_file().path.exists() => {
-                format!("would be removed, unless {package} comes without it")
+                format!("would be removed if {package} provides it")
             }
             _ => return result,
         };

@@ -159,7 +159,7 @@ fn parse_path(params: &mut Params, context: &BuildContext<'_>, problems: &mut Ve
     if !path.starts_with('/') || path.contains('\0') {
         problems.push(ParamProblem::new("path", format!("{} is not an absolute path", path.escape_debug())));
     } else if is_protected(&normalized, context.host) {
-        problems.push(ParamProblem::new("path", "is the root directory, or contains files of mgmt itself"));
+        problems.push(ParamProblem::new("path", "is the root directory, or contains mgmt's own files"));
     }
     normalized
 }

@@ -98,7 +98,7 @@ impl fmt::Display for OldLists {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.0 {
             Some(age) => write!(f, "the lists are {} min old", age.as_secs() / 60),
-            None => f.write_str("the lists are not known to be fresh"),
+            None => f.write_str("the lists may be outdated"),
         }
     }
 }

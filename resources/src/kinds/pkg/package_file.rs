@@ -156,7 +156,7 @@ impl PackageFile {
                 run_blocking(move || Checksum::read(file)).await?.map_err(|error| Fault::path("read", path, error))?;
             if found != wanted {
                 return Err(Fault::new(format!(
-                    "its file has the checksum {found}, not {wanted}: check the file and `sha256`"
+                    "the package file has the checksum {found}, not {wanted}: check the file and `sha256`"
                 )));
             }
         }
@@ -174,11 +174,13 @@ impl PackageFile {
         let (name, version) = text.split_once(' ').unwrap_or_default();
         let version = version.strip_prefix("0:").unwrap_or(version).to_owned();
         if name != plain_name(package) {
-            return Err(Fault::new(format!("its file contains the package {name}: give the resource that name")));
+            return Err(Fault::new(format!(
+                "the package file contains the package {name}: give the resource that name"
+            )));
         }
         let contained = CurrentPackageState { version: Some(version.clone()), ..CurrentPackageState::default() };
         if let Some(difference) = package.wanted.difference(&contained, None) {
-            return Err(Fault::new(format!("the version in its file {difference}: correct `state`")));
+            return Err(Fault::new(format!("the version in the package file {difference}: correct `state`")));
         }
         let mut change = PackageChange { wanted: DesiredPackageState::Version(version.clone()), ..package.clone() };
         if path.extension().is_some_and(|ending| ending == self.ending()) {

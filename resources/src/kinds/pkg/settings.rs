@@ -29,11 +29,11 @@ enum SettingDifference {
 impl fmt::Display for SettingDifference {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Leftovers => f.write_str("has left configuration files, wanted purged"),
+            Self::Leftovers => f.write_str("has leftover configuration files, wanted purged"),
             Self::Hold { wanted: true } => f.write_str("is not on hold"),
             Self::Hold { wanted: false } => f.write_str("is on hold"),
-            Self::Unconfigured => f.write_str("has not been configured with its answers"),
-            Self::Answers(questions) => write!(f, "has another answer to {}", questions.join(", ")),
+            Self::Unconfigured => f.write_str("has not been configured with its debconf answers"),
+            Self::Answers(questions) => write!(f, "has a different debconf answer to {}", questions.join(", ")),
         }
     }
 }
@@ -89,7 +89,7 @@ impl PackageSettings {
         if self.purge || package.hold.is_some() {
             let state = tool.state(&package.name).await?;
             if let (Some(true), Some(provider)) = (package.hold, &state.provided_by) {
-                return Err(Fault::new(format!("a virtual package cannot be put on hold: name {provider} instead")));
+                return Err(Fault::new(format!("a virtual package cannot be put on hold: hold {provider} instead")));
             }
             found.extend(
                 package.hold.filter(|wanted| *wanted != state.held).map(|wanted| SettingDifference::Hold { wanted }),
@@ -141,12 +141,12 @@ impl PackageSettings {
         match self.differences(package, tool, false).await?.first() {
             // Each further try would restart its service.
             Some(SettingDifference::Answers(questions)) => Err(Fault::new(format!(
-                "the package sets its answer to {} back: correct the answer, or manage the configuration file from \
-                 which the package takes it",
+                "the package resets the debconf answer for {}: correct the answer, or manage the configuration file \
+                 that the package reads it from",
                 questions.join(", ")
             ))
             .with_effect(FaultEffect::Futile)),
-            Some(difference) => Err(Fault::new(format!("it {difference}, although the package tool succeeded"))),
+            Some(difference) => Err(Fault::new(format!("it {difference}, although the package manager succeeded"))),
             None => Ok(done),
         }
     }

@@ -211,7 +211,7 @@ impl SourceDrift {
             (None, _) => ("is missing", PlannedEffect::File),
             (Some(present), WantedFile::Contents(wanted)) if present == *wanted => match has_right_mode() {
                 true => return Ok(()),
-                false => ("has another owner or mode", PlannedEffect::File),
+                false => ("has a different owner or mode", PlannedEffect::File),
             },
             (Some(_), _) => ("differs", PlannedEffect::File),
         };
@@ -234,7 +234,7 @@ impl SourceDrift {
         for (OtherFile { path, .. }, version) in &sources.edits {
             self.differences.push(format!("{} {}", path.display(), version.difference));
             let pins = writer_of(path).into_iter().flat_map(pin_paths_of).filter(|pin| pin.exists());
-            self.differences.extend(pins.map(|pin| format!("its pin {} stays in force", pin.display())));
+            self.differences.extend(pins.map(|pin| format!("its pin {} stays in effect", pin.display())));
             self.effects.push((path.clone(), PlannedEffect::File));
         }
         if !self.differences.is_empty() {
@@ -450,14 +450,16 @@ impl PkgSource {
         let remedy = match self.renewed_key(&installed, &StopSignal::never()).await {
             Ok(Some(key)) if dry_run::signature_problem(source, &key).await?.is_none() => {
                 return Ok(Some(CheckResult::Drifted(SourceDrift {
-                    differences: vec!["key no longer verifies the source, and its maker has renewed it".to_owned()],
+                    differences: vec![
+                        "key no longer verifies the source, and the vendor has published a renewed key".to_owned(),
+                    ],
                     effects: vec![(source.key_path(), PlannedEffect::File)],
                     change: None,
                     needs_dry_run: true,
                     by_mended_rule: true,
                 })));
             }
-            Ok(_) => "Ask its maker for the present key".to_owned(),
+            Ok(_) => "Get the current key from the vendor".to_owned(),
             Err(fault) => format!("Its key cannot be renewed: {fault}"),
         };
         let deferral = Deferral::new(Reason::LeftAloneError, format!("apt cannot verify this source: {why}. {remedy}"));
@@ -554,7 +556,7 @@ impl PkgSource {
             && let Err(fault) = tool.refresh_lists().await
         {
             tracing::warn!(
-                "the pin of {} is compared only with the sources that have lists: {fault}",
+                "the pin of {} is only checked against sources whose package lists are available: {fault}",
                 self.source.name
             );
         }
@@ -636,7 +638,7 @@ impl PkgSource {
         match file.check(CheckContext::for_cause(context.cause)).await? {
             CheckResult::Converged => Ok(false),
             CheckResult::Drifted(repair) => Ok(repair.apply(context.clone()).await? != Applied::Unchanged),
-            CheckResult::Deferred(wait) => Err(Fault::path("write", path, format!("it waits for {wait}"))),
+            CheckResult::Deferred(wait) => Err(Fault::path("write", path, format!("waiting for {wait}"))),
             CheckResult::Unknown(why) => Err(Fault::path("write", path, why)),
         }
     }

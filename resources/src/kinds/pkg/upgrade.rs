@@ -173,7 +173,7 @@ impl Resource for PkgUpgrade {
             }
         }
         if let Some(unfinished) = self.unfinished().await? {
-            let fault = Fault::new(format!("{unfinished}, which apt does not mend: see `dpkg --audit`"));
+            let fault = Fault::new(format!("{unfinished}, which apt does not repair: see `dpkg --audit`"));
             return Err(fault.untouched_if(parts.is_empty()));
         }
         Ok(if parts.is_empty() { Applied::Unchanged } else { Applied::changed(parts.join("; ")) })
@@ -192,7 +192,7 @@ impl PkgUpgrade {
         if (RemovalAllowance { limit, accepted, ..RemovalAllowance::default() }).covers(&items) {
             return None;
         }
-        let reason = format!("would remove {} packages that no resource names, which cannot be undone", items.len());
+        let reason = format!("would remove {} packages that no resource declares, which cannot be undone", items.len());
         Some(guard.hold(&HeldRemoval { resource: owner.resource.clone(), reason, items }))
     }
 }

@@ -95,7 +95,7 @@ impl Differences {
 
     /// For callers that only have to bring the values about: going back, and a test.
     pub(super) fn require_wanted_values(&self) -> Result<(), Fault> {
-        if self.has_wanted_values { Ok(()) } else { Err(Fault::new(format!("it is left alone: {self}"))) }
+        if self.has_wanted_values { Ok(()) } else { Err(Fault::new(format!("reported only, not repaired: {self}"))) }
     }
 
     pub(super) fn summary(&self) -> String {
@@ -176,7 +176,7 @@ impl Answer {
                 ));
             };
             if name == AMONG && value.parse::<usize>().is_err() {
-                return Err(format!("printed {}, which is no whole number", shown(line)));
+                return Err(format!("printed {}, which is not an integer", shown(line)));
             } else if REMARKS.contains(&name) {
                 remarks.push((name.to_owned(), value.to_owned()));
                 continue;
@@ -278,7 +278,7 @@ impl Answer {
     fn compare_values(&self, arguments: &[Argument]) -> Result<Differences, String> {
         let compared = || arguments.iter().filter(|argument| argument.is_compared());
         if compared().next().is_none() {
-            return Err("has nothing to report, because no parameter is given that is compared".to_owned());
+            return Err("has nothing to report, because none of the given parameters is compared".to_owned());
         }
         let deciding = compared().find(|argument| argument.wants_absence() || self.reports_absence(argument));
         let mut found =
@@ -307,7 +307,7 @@ impl Answer {
                 ValueType::Boolean => "true, false".to_owned(),
                 _ => "whole numbers".to_owned(),
             };
-            Some(format!(". The type of {name} has only {values}"))
+            Some(format!(". The type of {name} allows only {values}"))
         })
     }
 
@@ -427,7 +427,7 @@ mod tests {
                 "state is on, wanted absent; removes b; loses a [state]",
             ),
             ("absent", "state=absent|!loses=a|!note=b|!mended_rule=c", " []"),
-            ("absent", "state=on|!among=few", "printed !among=few, which is no whole number"),
+            ("absent", "state=on|!among=few", "printed !among=few, which is not an integer"),
             ("absent", "state=absent", " []"),
             ("absent", "", "did not report state: it has to print `state=…`"),
             ("absent", "state=absent|state=on", "reported 2 different values of state"),

@@ -127,7 +127,7 @@ fn argument(parameter: &'static Parameter, params: &mut Params, resource: &str) 
         ValueType::Set => {
             let (mut members, mut seen) = (params.texts(name), BTreeSet::new());
             if members.iter().any(|member| member.is_empty() || member.contains(['\n', '\r'])) {
-                return Err(ParamProblem::new(name, "a member is empty, or has a line break"));
+                return Err(ParamProblem::new(name, "a list item is empty, or contains a line break"));
             }
             members.retain(|member| seen.insert(member.clone()));
             Some(members.join("\n"))

@@ -232,7 +232,7 @@ impl KindTest<'_> {
     }
 
     async fn try_spellings(&mut self, spellings: &[(&str, ScriptCall<'_>)]) {
-        let (call, advice) = (self.call, "The script has to bring its keys into the form that the host uses");
+        let (call, advice) = (self.call, "The script must normalize its keys to the form that the host uses");
         if spellings.is_empty() {
             self.skip("others: give another spelling with --spelling");
         }
@@ -281,7 +281,11 @@ impl KindTest<'_> {
         for pair in [[own, other], [other, own]] {
             for (reply, (_, alone)) in self.call.get_many(&pair.map(|it| it.0)).await.into_iter().zip(pair) {
                 let is_same = matches!(reply, Some(Reply::State(answer, _)) if answer.has_values_of(alone));
-                require(is_same, "a thing gets another answer than alone. Read its state within `each_resource`")?;
+                require(
+                    is_same,
+                    "`get` reports a different state in a batch than for the resource alone. Read the \
+                     state within `each_resource`",
+                )?;
             }
         }
         Ok(true)
@@ -300,7 +304,10 @@ impl KindTest<'_> {
                     converge(to).await?;
                     differs |= !from.get_when_ready().await?.1.is_empty();
                     converge(from).await?;
-                    require(differs, "`get` calls both right at once. It has to read the values from the host")
+                    require(
+                        differs,
+                        "`get` reports both states as ok at the same time. It must read the values from the host",
+                    )
                 };
                 self.step(&format!("transitions: from {start} to {words}, and back"), Box::pin(steps).await);
             }
@@ -322,16 +329,16 @@ impl KindTest<'_> {
                 return Ok(());
             }
         }
-        Err(Fault::new("each `get` is followed by an event. Open watched files only for reading, or watch less"))
+        Err(Fault::new("each `get` triggers a watch event. Open watched files only for reading, or watch less"))
     }
 
     async fn try_damage(&self) -> Result<(), Fault> {
         self.reset().await?;
         let is_noticed =
             self.resource.is_only_polled() || timeout(EVENT_WAIT_MAX, self.events.0.notified()).await.is_ok();
-        require(!self.call.get_when_ready().await?.1.is_empty(), "`get` does not see it")?;
+        require(!self.call.get_when_ready().await?.1.is_empty(), "`get` does not detect the change")?;
         converge(self.call).await?;
-        require(is_noticed, "no watch has seen it. Add what `set` changes to `watch` in kind.yaml")
+        require(is_noticed, "no watch detected the change. Add what `set` changes to `watch` in kind.yaml")
     }
 
     /// Stops `set` at its first event. Returns whether it was still running then.
@@ -357,30 +364,33 @@ impl KindTest<'_> {
     async fn try_mishaps(&mut self, may_interrupt: bool) {
         let manifest = &self.resource.kind.manifest;
         if !self.can_reset() {
-            return self.skip("damage, interruption: `get` does not tell the earlier state");
+            return self.skip("damage, interruption: `get` does not report the earlier state");
         } else if self.resource.is_only_polled() {
             let name =
-                format!("damage: seen by the poll, within {} s, and repaired", manifest.watch.poll.as_secs_f64());
+                format!("damage: detected by polling within {} s, and repaired", manifest.watch.poll.as_secs_f64());
             self.step(&name, Box::pin(self.try_damage()).await);
-            return self.skip("interruption: no watch tells when `set` has begun to write");
+            return self.skip("interruption: no watch detects when `set` starts to write");
         }
-        self.step("damage: seen by a watch, and repaired", Box::pin(self.try_damage()).await);
+        self.step("damage: detected by a watch, and repaired", Box::pin(self.try_damage()).await);
         let writes_only_own = !manifest.owns.is_empty() && manifest.writes.as_ref().is_some_and(Vec::is_empty);
         if !(may_interrupt || (writes_only_own && removal(self.call).is_some())) {
-            return self.skip("interruption: it may damage what the host has; allow that with --interrupt");
+            return self
+                .skip("interruption: this test may damage existing data on the host; allow it with --interrupt");
         }
         match Box::pin(self.interrupt()).await {
-            Ok(false) => self.skip("interruption: `set` had ended before it could be stopped"),
+            Ok(false) => self.skip("interruption: `set` finished before it could be stopped"),
             result => _ = self.step("interruption: stop set, and run again", result.map(drop)),
         }
     }
 
     async fn try_absence(&mut self) {
-        let Some(arguments) = &removal(self.call) else { return self.skip("absent: no parameter has this word") };
+        let Some(arguments) = &removal(self.call) else {
+            return self.skip("absent: no parameter accepts the value `absent`");
+        };
         let call = self.call;
         let steps = async {
             converge(ScriptCall { arguments, ..call }).await?;
-            require(!call.get_when_ready().await?.1.is_empty(), "`get` still finds it")?;
+            require(!call.get_when_ready().await?.1.is_empty(), "`get` still reports the resource as present")?;
             // Going back needs something to take back.
             converge(call).await
         };
@@ -390,14 +400,14 @@ impl KindTest<'_> {
     async fn try_going_back(&mut self) {
         let has_undo = self.resource.kind.manifest.undo;
         if !has_undo || !self.can_reset() {
-            self.skip("going back: a failed deploy only names the change");
+            self.skip("rollback: a failed deploy reports the change, but does not undo it");
         }
         if self.can_reset() {
-            let name = if has_undo { "going back: restore the earlier state, and get" } else { "clean up" };
+            let name = if has_undo { "rollback: restore the earlier state, and get" } else { "clean up" };
             self.step(name, self.reset().await);
         }
         for name in self.before.as_wanted(self.call.arguments).1.iter().filter(|_| !self.undoes_by_data()) {
-            tracing::warn!("{name} stays as the test has set it, because `get` does not report its value");
+            tracing::warn!("{name} keeps the value set by the test, because `get` does not report its value");
         }
     }
 }
@@ -407,12 +417,13 @@ async fn require_harmless(call: ScriptCall<'_>, variants: &TestVariants) -> Resu
     for (words, other) in calls_of(&variants.states)? {
         let mut pairs = call.arguments.iter().zip(other.arguments);
         let is_same = pairs.all(|(own, other)| own.comparison != Comparison::Key || own == other);
-        require(is_same, format!("--state {words} changes a key, and so names another thing"))?;
+        require(is_same, format!("--state {words} changes a key, so it refers to a different resource"))?;
     }
     for call in calls_of(&variants.spellings)?.into_iter().map(|(_, other)| other).chain([call]) {
         if let Some(arguments) = &removal(call) {
             let (_, differences) = ScriptCall { arguments, ..call }.get_when_ready().await?;
-            let why = format!("{} exists, and the test would remove it: name one that does not", call.id);
+            let why =
+                format!("{} exists, and the test would remove it: choose a resource that does not exist yet", call.id);
             require(differences.has_wanted_values, why)?;
         }
     }
@@ -431,19 +442,19 @@ pub async fn exercise(resource: &AnyResource, variants: &TestVariants, report: S
     let (before, found) = call.get_when_ready().await?;
     require(
         found.left_alone.is_none(),
-        format!("`get` leaves it alone ({found}): choose a thing that `set` may change"),
+        format!("`get` does not allow a repair ({found}): choose a resource that `set` may change"),
     )?;
     require_harmless(call, variants).await?;
     require(
         !found.is_empty(),
-        "`get` says that the host is like this already: choose values that `set` has to change",
+        "`get` reports that the host is already in this state: choose values that `set` has to change",
     )?;
     let is_harmless = found.losses.is_empty() && found.removals.is_none();
-    require(is_harmless, format!("`set` would destroy something ({found}): choose another thing"))?;
+    require(is_harmless, format!("`set` would destroy something ({found}): choose another resource"))?;
     let (_, again) = call.get_when_ready().await?;
     let purity = match stamps(resource).into_iter().find(|stamp| !first_stamps.contains(stamp)) {
-        Some((path, _)) => Err(Fault::new(format!("it has changed {}", path.display()))),
-        None => require(again.names == found.names, "the second `get` finds other differences than the first"),
+        Some((path, _)) => Err(Fault::new(format!("it changed {}", path.display()))),
+        None => require(again.names == found.names, "the second `get` reports different drift from the first"),
     };
     let shared = SharedFile::all_of(resource)?;
     let events = Arc::new(Events::default());
@@ -458,17 +469,17 @@ pub async fn exercise(resource: &AnyResource, variants: &TestVariants, report: S
     if is_set {
         if call.rules.batch {
             match Box::pin(test.ask_for_two()).await {
-                Ok(false) => test.skip("others: no second thing was found for a batch"),
+                Ok(false) => test.skip("others: no second resource was found for a batch"),
                 result => _ = test.step("others: get for a batch of two", result.map(drop)),
             }
         }
         Box::pin(test.try_spellings(&spellings)).await;
         Box::pin(test.try_transitions(&states)).await;
-        test.step("rest: get wakes no watch", Box::pin(test.try_rest()).await);
+        test.step("rest: get triggers no watch", Box::pin(test.try_rest()).await);
         Box::pin(test.try_mishaps(variants.may_interrupt)).await;
         Box::pin(test.try_absence()).await;
     } else {
-        test.skip("others, transitions, rest, damage, interruption, absent: `set` has not made the thing right");
+        test.skip("others, transitions, rest, damage, interruption, absent: `set` did not reach the desired state");
     }
     Box::pin(test.try_going_back()).await;
     if test.can_reset() {
@@ -477,7 +488,7 @@ pub async fn exercise(resource: &AnyResource, variants: &TestVariants, report: S
     if kept.is_err() || (test.can_reset() && !shared.is_empty()) {
         test.step("others: the files in `writes` keep their lines", kept);
     } else if resource.kind.manifest.writes.as_ref().is_some_and(|paths| !paths.is_empty()) {
-        test.skip("others: no lines of others in `writes` can be compared");
+        test.skip("others: the files in `writes` have no unrelated lines to compare");
     }
     tasks.shutdown().await;
     Ok(())

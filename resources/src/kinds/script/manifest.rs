@@ -198,7 +198,7 @@ impl Parameter {
         } else if let Some((written, _)) = mismatch {
             let doc = self.doc.split_whitespace().collect::<Vec<_>>().join(" ");
             let doc = if doc.is_empty() { doc } else { format!(" {}.", doc.trim_end_matches('.')) };
-            format!("{}has the wrong form.{doc} It has to match {written}", if is_set { "a member " } else { "" })
+            format!("{}has an invalid format.{doc} It has to match {written}", if is_set { "a list item " } else { "" })
         } else {
             return Ok(());
         })

@@ -72,18 +72,18 @@ impl ScriptFolder {
     /// Why `run` cannot be started, with the remedy.
     pub fn interpreter(&self) -> Result<Vec<String>, String> {
         let path = format!("{}/{RUN_FILE}", self.shown());
-        let run = self.files.get(Path::new(RUN_FILE)).ok_or_else(|| format!("{path} is missing: write it"))?;
+        let run = self.files.get(Path::new(RUN_FILE)).ok_or_else(|| format!("{path} is missing: create it"))?;
         let why = match run.bytes.split(|byte| *byte == b'\n').next().unwrap_or_default() {
-            _ if !run.is_executable => &format!("is not executable. Type: chmod +x {path}"),
+            _ if !run.is_executable => &format!("is not executable. Run: chmod +x {path}"),
             [0x7f, b'E', b'L', b'F', ..] => return Ok(Vec::new()),
             [0xef, 0xbb, 0xbf, ..] => "begins with a byte-order mark: save it as UTF-8 without one",
             [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => "is saved as UTF-16: save it as UTF-8",
-            line if line.contains(&b'\r') => "has the line ends of Windows (CRLF): save it with those of Unix",
+            line if line.contains(&b'\r') => "has Windows line endings (CRLF): save it with Unix line endings (LF)",
             [b'#', b'!', line @ ..] if !line.trim_ascii().is_empty() => {
                 let line = String::from_utf8_lossy(line.trim_ascii());
                 return Ok(line.splitn(2, [' ', '\t']).map(|word| word.trim().to_owned()).collect());
             }
-            _ => "names no interpreter: begin it with a line such as #!/bin/sh",
+            _ => "has no shebang line: begin it with a line such as #!/bin/sh",
         };
         Err(format!("{path} {why}"))
     }
@@ -276,8 +276,8 @@ impl ScriptCall<'_> {
             output if output.code == Some(NOT_FOUND) => Fault::missing(output.ending + &output.last_lines),
             output if is_question && self.rules.read_only && output.last_lines.contains(READ_ONLY_ERROR) => {
                 Fault::new(format!(
-                    "{}{}. `{verb}` sees the files read-only: write only below /tmp, or set `read_only: false` in \
-                     kind.yaml",
+                    "{}{}. `{verb}` runs on a read-only file system: write only below /tmp, or set `read_only: \
+                     false` in kind.yaml",
                     output.ending, output.last_lines
                 ))
             }
@@ -354,7 +354,9 @@ impl ScriptCall<'_> {
     }
 
     pub(super) fn never_ready(&self, what: &str) -> Fault {
-        Fault::new(self.message("get", format!("has waited {} s for {what}", self.rules.get.as_secs_f64())))
+        Fault::new(
+            self.message("get", format!("timed out after {} s waiting for {what}", self.rules.get.as_secs_f64())),
+        )
     }
 
     /// What `get` will answer when the needs are there; `None` if the script does not know.

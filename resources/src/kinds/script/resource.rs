@@ -278,7 +278,7 @@ impl ScriptResource {
             (Ok(Reply::State(answer, differences)), _) => Ok(self.result(answer, differences)),
             (Ok(Reply::NotReady(what)), _) => Ok(CheckResult::not_ready(what)),
             (Err(fault), Some((_, _, resource))) => {
-                Ok(CheckResult::Unknown(format!("{resource} would change first; now this fails: {fault}")))
+                Ok(CheckResult::Unknown(format!("{resource} would change first; the check currently fails: {fault}")))
             }
             (Err(fault), None) => Err(self.memory.planned_failure.lock().insert(fault).clone()),
         }
@@ -329,7 +329,10 @@ impl ScriptResource {
             match manager.read_unit(&name).await {
                 Ok(unit) => manager.record_seen(subscriber, &unit),
                 Err(fault) => {
-                    tracing::warn!(id = self.id, "cannot watch {name}, so only the poll finds a change: {fault}")
+                    tracing::warn!(
+                        id = self.id,
+                        "cannot watch {name}, so changes are only detected by polling: {fault}"
+                    )
                 }
             }
         }

@@ -244,7 +244,7 @@ pub(super) async fn run_watcher(command: Option<&str>, call: ScriptCall<'_>, has
         let ending = ending.unwrap_or_else(|fault| fault.to_string());
         let ending = if call.is_sensitive { "the reason is hidden: sensitive resource" } else { &ending };
         if delay == WATCHER_START_TIME {
-            tracing::warn!(id = call.id, "its watch command has ended, and is started again: {ending}");
+            tracing::warn!(id = call.id, "the watch command exited and will be restarted: {ending}");
         }
         sleep(delay).await;
         delay = (delay * 2).min(WATCHER_DELAY_MAX);

@@ -58,7 +58,7 @@ struct EarlierAnswer {
     is_refresh: bool,
 }
 
-const ON_DAMAGE: Damage = Damage::Refuse("Take the change back by hand");
+const ON_DAMAGE: Damage = Damage::Refuse("Undo the change by hand");
 
 fn write_once<T: Serialize + DeserializeOwned>(path: &Path, value: &T) -> io::Result<()> {
     if path.exists() { Ok(()) } else { Ok(StateFile::bare(path.to_owned(), ON_DAMAGE).save(value)?) }

@@ -69,7 +69,7 @@ pub(super) enum UnitDecision {
 pub(super) enum UnreachableState {
     #[error("there is no unit {0} on this host")]
     Missing(String),
-    #[error("{0} is masked, and nothing can {1} it; run `systemctl unmask {0}` first")]
+    #[error("{0} is masked, so mgmt cannot {1} it; run `systemctl unmask {0}` first")]
     Masked(String, &'static str),
     #[error("cannot use the unit file of {0}: {1}")]
     Bad(String, String),
@@ -213,9 +213,9 @@ fn decide_run_state(
     match (state, unit.active) {
         // A start may hang forever. The job that stops the unit replaces it.
         (RunState::Stopped, ActiveState::Activating) if unit.can_stop => drift.stop = true,
-        (_, ActiveState::Activating) if !unit.awaits_restart() => return Ok(Some("its start to end")),
-        (_, ActiveState::Deactivating) => return Ok(Some("its stop to end")),
-        _ if unit.job.is_some() => return Ok(Some("its job to end")),
+        (_, ActiveState::Activating) if !unit.awaits_restart() => return Ok(Some("the unit to finish starting")),
+        (_, ActiveState::Deactivating) => return Ok(Some("the unit to finish stopping")),
+        _ if unit.job.is_some() => return Ok(Some("the unit's job to finish")),
         (RunState::Running, ActiveState::Active | ActiveState::Reloading) => {}
         (RunState::Running, ActiveState::Activating) => return Ok(Some("systemd to restart it")),
         (RunState::Running, ActiveState::Inactive | ActiveState::Failed) => {

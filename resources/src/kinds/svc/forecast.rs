@@ -49,7 +49,7 @@ impl PlannedUnit<'_> {
             }
             if planned.effect_below(Path::new(QUADLETS)).is_some() {
                 return Ok(CheckResult::Unknown(format!(
-                    "{fault}, unless a generator makes it from an earlier change"
+                    "{fault}, unless a systemd generator creates the unit after an earlier change"
                 )));
             }
         }
@@ -87,7 +87,7 @@ impl PlannedUnit<'_> {
         let package = planned.package().filter(|_| context.refresh_pending)?;
         Some(Fault::with_forecast(
             Forecast::Refresh,
-            format!("would be started or refreshed if {package} brings its unit"),
+            format!("would be started or refreshed if {package} provides its unit"),
         ))
     }
 }

@@ -287,9 +287,10 @@ impl UnitHistory {
             let state = &unit.file_state;
             let why = match state.as_str() {
                 "generated" => {
-                    "it does not start at boot, unless the file that it is made from gets `[Install]` and `WantedBy=`"
+                    "it does not start at boot, unless the file that it is generated from has `[Install]` and \
+                     `WantedBy=`"
                 }
-                _ => "it has no install section of its own, so there is nothing to enable",
+                _ => "it has no [Install] section of its own, so there is nothing to enable",
             };
             tracing::warn!("svc: {name} is {state}: {why}");
         }

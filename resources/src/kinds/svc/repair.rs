@@ -195,12 +195,12 @@ impl Svc {
         let unmet = self.manager().unmet_conditions(&self.unit).await?;
         Ok(Fault::new(if unmet.is_empty() {
             format!(
-                "{} started and exited at once without an error. A oneshot service needs RemainAfterExit=yes, and one \
-                 that forks into the background needs Type=forking",
+                "{} started and exited immediately without an error. A oneshot service needs RemainAfterExit=yes, \
+                 and one that forks into the background needs Type=forking",
                 self.unit
             )
         } else {
-            format!("systemd does not start {}: {} is not met", self.unit, unmet.join(", "))
+            format!("systemd did not start {}: {} is not met", self.unit, unmet.join(", "))
         }))
     }
 
@@ -229,7 +229,7 @@ impl Svc {
             return Ok(());
         }
         self.history.set_unstable(true);
-        Err(self.explain(format!("{} ended within a second after its {action}", self.unit), &before).await)
+        Err(self.explain(format!("{} exited within a second after its {action}", self.unit), &before).await)
     }
 
     /// Fails if the service keeps failing, although systemd restarts it each time.
@@ -338,7 +338,7 @@ impl Svc {
         let Some(file) = self.environment.changed(self.manager(), unit).await? else {
             return Ok(Applied::changed(done));
         };
-        let problem = format!("its changed EnvironmentFile {} is not in force", file.display());
+        let problem = format!("its changed EnvironmentFile {} is not in effect", file.display());
         tracing::warn!("svc: {}: {problem}. Restart it, and use `refresh: restart`", self.unit);
         Ok(Applied::changed(format!("{done}, but {problem}")))
     }
@@ -400,7 +400,7 @@ impl Svc {
             text.push_str(&format!(": {} is not met", unmet.join(", ")));
         }
         if result == "dependency" {
-            text.push_str(&format!(": a dependency has failed (see `systemctl list-dependencies {}`)", self.unit));
+            text.push_str(&format!(": a dependency failed (see `systemctl list-dependencies {}`)", self.unit));
         }
         self.explain(text, unit).await
     }

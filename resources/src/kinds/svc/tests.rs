@@ -90,13 +90,29 @@ fn running_jobs_are_waited_for() {
         |job| SystemdUnit { active: ActiveState::Activating, sub_state: "auto-restart".into(), job, ..unit() };
     let desired_state = |state| DesiredUnitState { state: Some(state), startup: None };
     for (unit, running, stopped) in [
-        (unit_with(ActiveState::Activating, Some(1)), "waits for its start to end", "is running, wanted stopped"),
-        (unit_with(ActiveState::Deactivating, Some(1)), "waits for its stop to end", "waits for its stop to end"),
-        (unit_with(ActiveState::Active, Some(1)), "waits for its job to end", "waits for its job to end"),
-        (unit_with(ActiveState::Inactive, Some(1)), "waits for its job to end", "waits for its job to end"),
+        (
+            unit_with(ActiveState::Activating, Some(1)),
+            "waits for the unit to finish starting",
+            "is running, wanted stopped",
+        ),
+        (
+            unit_with(ActiveState::Deactivating, Some(1)),
+            "waits for the unit to finish stopping",
+            "waits for the unit to finish stopping",
+        ),
+        (
+            unit_with(ActiveState::Active, Some(1)),
+            "waits for the unit's job to finish",
+            "waits for the unit's job to finish",
+        ),
+        (
+            unit_with(ActiveState::Inactive, Some(1)),
+            "waits for the unit's job to finish",
+            "waits for the unit's job to finish",
+        ),
         // systemd restarts the unit later by itself. Stopping it does not have to wait for that.
         (awaiting_restart(None), "waits for systemd to restart it", "is running, wanted stopped"),
-        (awaiting_restart(Some(1)), "waits for its start to end", "is running, wanted stopped"),
+        (awaiting_restart(Some(1)), "waits for the unit to finish starting", "is running, wanted stopped"),
     ] {
         assert_eq!(decision_text(&desired_state(RunState::Running), &unit), running, "{unit:?}");
         assert_eq!(decision_text(&desired_state(RunState::Stopped), &unit), stopped, "{unit:?}");
@@ -114,7 +130,7 @@ fn units_that_cannot_be_started_or_enabled_are_failures() {
         load_error: "Line 1".into(),
         ..unit()
     };
-    let masked = "fails: u.service is masked, and nothing can enable it; run `systemctl unmask u.service` first";
+    let masked = "fails: u.service is masked, so mgmt cannot enable it; run `systemctl unmask u.service` first";
     assert_decisions(&[
         (unit_with(LoadState::Missing, ""), "fails: there is no unit u.service on this host", "fine"),
         (unit_with(LoadState::Masked, "masked"), masked, "fine"),
@@ -128,7 +144,7 @@ fn units_that_cannot_be_started_or_enabled_are_failures() {
     assert_eq!(decision_text(&BOTH, &busy), "its unit file has changed on disk");
     let start = DesiredUnitState { startup: None, ..BOTH };
     let message = decision_text(&start, &unit_with(LoadState::Masked, "masked"));
-    assert!(message.contains("nothing can start it"), "{message}");
+    assert!(message.contains("mgmt cannot start it"), "{message}");
     let running = SystemdUnit { load: LoadState::Masked, file_state: "masked".into(), ..unit() };
     assert_eq!(decision_text(&start, &running), "fine", "it runs: there is nothing to start");
     assert_eq!(decision_text(&NEITHER, &running), "is running, wanted stopped");
@@ -188,7 +204,7 @@ fn a_start_that_was_given_up_is_a_failure_until_it_ends() {
     let hanging = SystemdUnit { active: ActiveState::Activating, ..unit() };
     assert!(matches!(svc.decide(&hanging), Ok(UnitDecision::Wait(_))));
     svc.history.record_given_up(&hanging);
-    assert!(svc.decide(&hanging).unwrap_err().to_string().starts_with("its start hangs and was given up"));
+    assert!(svc.decide(&hanging).unwrap_err().to_string().starts_with("the unit's start is hanging"));
     let failed = SystemdUnit { active: ActiveState::Failed, ..unit() };
     assert!(matches!(svc.decide(&failed), Ok(UnitDecision::Drifted(_))));
 }

@@ -85,7 +85,7 @@ impl GroupNumbers {
             && actual != given
         {
             return Err(Fault::new(format!(
-                "group {group} has the number {actual}, but gid is {given}: give only one of them"
+                "group {group} has GID {actual}, but gid is {given}: give only one of them"
             )));
         }
         let member_gid = |group: &String| {
@@ -94,7 +94,9 @@ impl GroupNumbers {
                 Ok(number) => accounts.group_name(number).map(|_| number),
                 Err(_) => accounts.local_group(group)?,
             };
-            gid.ok_or_else(|| Fault::missing(format!("group {group} is not in /etc/group, so it cannot get members")))
+            gid.ok_or_else(|| {
+                Fault::missing(format!("group {group} is not in /etc/group, so mgmt cannot add members to it"))
+            })
         };
         let supplementary = match &desired.groups {
             None => None,
@@ -161,9 +163,9 @@ impl fmt::Display for UserDifference {
             }
             Self::Comment { actual, wanted } => write!(f, "comment is {actual:?}, wanted {wanted:?}"),
             Self::NotInGroups(groups) => write!(f, "not in groups {}", groups.join(" ")),
-            Self::Expiry(wanted) => write!(f, "another expiry date, wanted {}", wanted.shown()),
+            Self::Expiry(wanted) => write!(f, "expiry date differs, wanted {}", wanted.shown()),
             Self::AccessEnded(_) => f.write_str("expired on 1970-01-03, which marks a removed user"),
-            Self::Password(_) => f.write_str("another password"),
+            Self::Password(_) => f.write_str("password differs"),
             Self::AuthorizedKeys(change) => write!(f, "authorized keys: {change}"),
         }
     }
@@ -221,7 +223,7 @@ impl UserDifference {
             Self::Comment { wanted, .. } => format!("comment set to {wanted:?}"),
             Self::NotInGroups(groups) => format!("added to groups {}", groups.join(" ")),
             Self::Expiry(wanted) => format!("expiry date set to {}", wanted.shown()),
-            Self::AccessEnded(None) => "expiry date lifted".to_owned(),
+            Self::AccessEnded(None) => "expiry date removed".to_owned(),
             Self::AccessEnded(Some(_)) => "earlier expiry date restored".to_owned(),
             Self::Password(_) => "password set".to_owned(),
             Self::AuthorizedKeys(_) => "authorized keys set".to_owned(),

@@ -163,7 +163,7 @@ pub(super) fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<B
     let absent = params.text("state").as_deref() == Some("absent");
     let desired = parse_desired(params, &mut problems);
     if let Some(why) = account_fields::account_name_problem(&name) {
-        problems.push(ParamProblem::new("", format!("the name of the resource is the name of the user, and {why}")));
+        problems.push(ParamProblem::new("", format!("the resource name is not a valid user name: {why}")));
     }
     if absent && name == "root" {
         problems.push(ParamProblem::new("state", "the user root is never removed"));
@@ -252,7 +252,7 @@ fn check_group(field: &'static str, group: &str, problems: &mut Vec<ParamProblem
     let is_number = !group.is_empty() && group.bytes().all(|byte| byte.is_ascii_digit());
     let problem = match (is_number, group.parse::<u32>()) {
         (true, Ok(number)) if number != u32::MAX => None,
-        (true, _) => Some(format!("{group} is not a group number")),
+        (true, _) => Some(format!("{group} is not a numeric GID")),
         (false, _) if group.contains([',', ' ']) => Some(format!(
             "'{}' is not one group: for several, write a list such as `groups: [adm, sudo]`",
             group.escape_debug()

@@ -147,7 +147,7 @@ fn read(user: &AccountUser) -> Result<(OwnedFd, PresentKeys), Fault> {
     let stat = fstat(&file).map_err(fault)?;
     // A user could link a file of root here, and would get a copy of it.
     if FileType::from_raw_mode(stat.st_mode) != FileType::RegularFile || stat.st_nlink != 1 {
-        return Err(Fault::path("read", &path, "it is not a regular file with a single name"));
+        return Err(Fault::path("read", &path, "it is not a regular file, or has other hard links"));
     }
     check_owner(&stat, user, &path)?;
     let mut text = Vec::new();
@@ -171,7 +171,11 @@ fn open_directory(home: std::os::fd::BorrowedFd<'_>, path: &Path) -> Result<Opti
 }
 
 fn symbolic_link(path: &Path) -> Fault {
-    Fault::path("use", path, "it is a symbolic link or no directory. mgmt follows no link that a user can change")
+    Fault::path(
+        "use",
+        path,
+        "it is a symbolic link or not a directory. mgmt does not follow links that a user can change",
+    )
 }
 
 /// Fails if a directory or file belongs to another user: it was put there, and its contents are not for this one.
@@ -268,7 +272,7 @@ mod tests {
         assert!(write(&user, &keys).unwrap_err().to_string().contains("symbolic link"));
         fs::remove_file(&file).unwrap();
         fs::hard_link(elsewhere.path().join("secret"), &file).unwrap();
-        assert!(write(&user, &keys).unwrap_err().to_string().contains("single name"));
+        assert!(write(&user, &keys).unwrap_err().to_string().contains("hard links"));
         assert_eq!(fs::read_to_string(elsewhere.path().join("secret")).unwrap(), "x");
     }
 

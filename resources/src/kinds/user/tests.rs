@@ -68,7 +68,7 @@ fn account_command(program: &'static str, args: &str) -> AccountCommand {
 #[test]
 fn bad_values_are_refused_with_their_field() {
     assert_eq!(refused("root", &[("state", text("absent"))]), "state: the user root is never removed");
-    assert!(refused("a:b", &[]).contains("the name of the resource is the name of the user, and 'a:b' has a space"));
+    assert!(refused("a:b", &[]).contains("the resource name is not a valid user name: 'a:b' has a space"));
     assert!(refused("a", &[("uid", ParamValue::Count(4_294_967_295))]).starts_with("uid: has to be less than"));
     let both = [("group", text("7")), ("gid", ParamValue::Count(8))];
     assert_eq!(refused("a", &both), "gid: contradicts group (7): give only one of them");
@@ -169,9 +169,9 @@ fn missing_groups_are_reported() {
     let group = |name: &str| Some(name.to_owned());
     assert_eq!(fault(Desired { group: group("none"), ..Desired::default() }), "group none does not exist");
     let both = Desired { group: group("www"), gid: Some(35), ..Desired::default() };
-    assert_eq!(fault(both), "group www has the number 34, but gid is 35: give only one of them");
+    assert_eq!(fault(both), "group www has GID 34, but gid is 35: give only one of them");
     let unlisted = Desired { groups: set(&["none"]), ..Desired::default() };
-    assert_eq!(fault(unlisted), "group none is not in /etc/group, so it cannot get members");
+    assert_eq!(fault(unlisted), "group none is not in /etc/group, so mgmt cannot add members to it");
 }
 
 #[test]

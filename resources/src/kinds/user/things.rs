@@ -78,7 +78,8 @@ pub(super) fn save_present_expiry(name: &str, host: &HostServices) -> Result<(),
 /// The day on which an account was to end before mgmt ended its access.
 pub(super) fn earlier_expiry(name: &str, host: &HostServices) -> Result<Option<i64>, Fault> {
     let saved = host.saved_state.get(EARLIER_EXPIRY, name);
-    let saved = saved.map_err(|error| Fault::new(format!("cannot read its earlier expiry date: {error}")))?;
+    let saved =
+        saved.map_err(|error| Fault::new(format!("cannot read the account's previous expiry date: {error}")))?;
     Ok(saved.and_then(|day| String::from_utf8_lossy(&day).parse().ok()))
 }
 
@@ -87,7 +88,7 @@ pub(super) fn keep_earlier_expiry(name: &str, day: Option<i64>, host: &HostServi
         Some(day) => host.saved_state.save(EARLIER_EXPIRY, name, day.to_string().as_bytes()),
         None => host.saved_state.remove(EARLIER_EXPIRY, name),
     };
-    saved.map_err(|error| Fault::new(format!("cannot keep its expiry date: {error}")))
+    saved.map_err(|error| Fault::new(format!("cannot save the account's expiry date: {error}")))
 }
 
 fn group_name(group: &str, host: &HostServices) -> String {
@@ -152,7 +153,7 @@ struct OpenAccess;
 
 impl fmt::Display for OpenAccess {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("is in force")
+        f.write_str("is active")
     }
 }
 

@@ -12,7 +12,7 @@ pub(super) type MemberVisitor<'a> = &'a mut dyn FnMut(&RawMember, &mut dyn Read)
 /// A readable fault for a read error.
 pub(super) fn read_fault(error: &io::Error) -> Fault {
     match error.kind() {
-        io::ErrorKind::UnexpectedEof => Fault::new("the archive ends too early: it was cut short"),
+        io::ErrorKind::UnexpectedEof => Fault::new("the archive is truncated"),
         _ => Fault::new(format!("cannot read the archive: {error}")),
     }
 }

@@ -63,7 +63,7 @@ pub(super) fn read_tar_members(mut stream: impl Read, visit: MemberVisitor<'_>) 
 }
 
 fn truncated() -> Fault {
-    Fault::new("the archive ends without an end mark: it was cut short")
+    Fault::new("the archive is truncated: its end marker is missing")
 }
 
 /// Whether these are the first bytes of a tar without a magic number, as in very old archives: its checksum is right.
@@ -140,7 +140,7 @@ impl PendingHeaders {
         let size = header.entry_size().map_err(|error| fault(&error))?;
         // Programs that trust different headers would see different archives.
         if self.size.is_some_and(|other_size| other_size != size) {
-            return Err(fault(&"its two headers disagree about its size, or it has 8 GiB or more"));
+            return Err(fault(&"its two headers disagree about its size, or it is 8 GiB or larger"));
         }
         let target = self.target.or_else(|| header.link_name_bytes().map(std::borrow::Cow::into_owned));
         let member_type = match header.entry_type() {

@@ -22,16 +22,18 @@ pub(super) fn confined_path_problem(text: &str, confining_dir: &Path, protected:
     // A slash at the end is allowed: it means a directory.
     let parts: Vec<&str> = text.strip_suffix('/').unwrap_or(text).split('/').collect();
     if parts.contains(&"..") {
-        return Some(format!("{text} contains \"..\", but must stay below {root}: write it without"));
+        return Some(format!("{text} contains \"..\", but must stay below {root}: remove the \"..\""));
     }
     if !text.starts_with('/') || !is_within(&path, confining_dir) || is_within(confining_dir, &path) {
-        return Some(format!("{text} is outside of {root}, where it has to stay"));
+        return Some(format!("{text} is outside of the allowed directory {root}"));
     }
     if parts.last() == Some(&"") || parts.contains(&".") {
-        return Some(format!("{text} has an empty part or a part \".\": write it without"));
+        return Some(format!("{text} has an empty or \".\" path component: remove that component"));
     }
     if parts.iter().any(|part| part.len() > NAME_BYTES_MAX) || text.len() >= PATH_BYTES_MAX {
-        return Some(format!("a name has more than {NAME_BYTES_MAX} bytes, or the path {PATH_BYTES_MAX} or more"));
+        return Some(format!(
+            "a file name is longer than {NAME_BYTES_MAX} bytes, or the path is {PATH_BYTES_MAX} bytes or longer"
+        ));
     }
     if parts.iter().any(|part| stale_temp::is_temporary(part.as_ref())) {
         return Some(format!("{text} has a name that mgmt uses for its temporary files"));

@@ -18,7 +18,8 @@ pub(super) fn parse_content(params: &mut Params, problems: &mut Vec<ParamProblem
         return content;
     }
     let Some(mut text) = content else {
-        problems.push(ParamProblem::new("encoding", "base64 works only with content: give content, or remove it"));
+        problems
+            .push(ParamProblem::new("encoding", "base64 works only with content: give content, or remove `encoding`"));
         return None;
     };
     text.retain(|byte| !byte.is_ascii_whitespace());

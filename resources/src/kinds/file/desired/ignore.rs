@@ -32,12 +32,14 @@ impl IgnoredMembers {
             if item.starts_with('/') {
                 let path = normalize_path(Path::new(item));
                 match path.strip_prefix(root) {
-                    _ if root.starts_with(&path) => refuse("covers the whole directory: name members of it"),
+                    _ if root.starts_with(&path) => {
+                        refuse("covers the whole directory: list entries inside it instead")
+                    }
                     Ok(member) => ignored.paths.extend([member.to_path_buf()]),
                     Err(_) => first_outside = first_outside.or(Some(item)),
                 }
             } else if item.is_empty() || item.contains('/') {
-                refuse("matches no name: write a pattern without a slash, or an absolute path");
+                refuse("can never match: write a pattern without a slash, or an absolute path");
             } else if let Some(glob) = NameGlob::parse(item) {
                 ignored.globs.push(glob);
             } else {

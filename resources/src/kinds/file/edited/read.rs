@@ -22,7 +22,7 @@ pub(super) fn read_bounded(path: &Path, bytes_max: u64) -> Result<Option<Option<
         Ok(file) => file,
         Err(Errno::NOENT | Errno::NOTDIR) => return Ok(Some(None)),
         Err(Errno::LOOP) => {
-            let why = "it is a symbolic link, which is never followed; manage what it points to";
+            let why = "it is a symbolic link, which is never followed; manage the link's target instead";
             return Err(Fault::path("edit", path, why));
         }
         Err(error) => return Err(fault(error)),

@@ -52,7 +52,11 @@ pub(super) fn apply_steps(
     let (mut done, mut lacks_copy) = (0, false);
     for step in &drift.steps {
         if stop.urgency() != Urgency::None {
-            return Err(Fault::path("repair", root, "cancelled; the remaining members follow after the next start"));
+            return Err(Fault::path(
+                "repair",
+                root,
+                "cancelled; the remaining entries are repaired after the next start",
+            ));
         }
         // The limit on removals has assumed that all copies are made. The next check counts again.
         if lacks_copy && matches!(step.action, TreeAction::Remove) {

@@ -38,7 +38,9 @@ impl AclRule {
         let invalid = || format!("{text:?} is not an entry such as user:anna:rw or group:web:rx");
         let (tag, name, letters) = match text.split(':').collect::<Vec<_>>()[..] {
             ["d" | "default", ..] => return Err(format!("{text:?}: write it in default_acl, without its first word")),
-            ["m" | "mask", ..] => return Err(format!("{text:?}: remove it, the mask follows from the other entries")),
+            ["m" | "mask", ..] => {
+                return Err(format!("{text:?}: remove this entry; the mask is calculated from the other entries"));
+            }
             ["u" | "user", "", letters] => (OWNER.0, "", letters),
             ["g" | "group", "", letters] => (OWNING_GROUP.0, "", letters),
             ["o" | "other", "", letters] | ["o" | "other", letters] => (OTHERS.0, "", letters),

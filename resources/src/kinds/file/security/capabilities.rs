@@ -27,7 +27,9 @@ pub(super) fn encode(clauses: &[String]) -> Result<Vec<u8>, String> {
     let [effective, inheritable, permitted] = sets;
     match permitted | inheritable {
         0 => Ok(Vec::new()),
-        all if effective != 0 && effective != all => Err("a file has the flag e for all of them or for none".into()),
+        all if effective != 0 && effective != all => {
+            Err("the flag e must be set for all of a file's capabilities, or for none".into())
+        }
         _ => {
             let header = (REVISION | u32::from(effective != 0)).to_le_bytes();
             let (permitted, inheritable) = (permitted.to_le_bytes(), inheritable.to_le_bytes());

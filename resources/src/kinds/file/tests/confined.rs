@@ -54,7 +54,7 @@ fn the_path_has_to_be_below_the_confining_directory() {
         assert!(problems.iter().all(|problem| problem.field == "path"), "{path}: {problems:?}");
     }
     let long = format!("p/{}", "x".repeat(256));
-    assert!(problems(&bench, &long)[0].message.contains("more than 255"));
+    assert!(problems(&bench, &long)[0].message.contains("longer than 255"));
     assert!(problems(&bench, "p/a\0b")[0].message.contains("a zero byte"));
     let split = [("dirname", "p/"), ("basename", "../"), ("content", "x")];
     assert!(bench.built(&split).is_err());
@@ -93,7 +93,7 @@ fn confined_paths_support_all_repairs() {
     assert_eq!(bench.converge(&link).1, "linked to /x, which does not exist");
     assert_eq!(bench.converge(&[("path", "p/n/m/"), ("state", "exists"), ("recurse", "true")]).1, "created");
     let tree = [("path", "p/n/"), ("source", "from/"), ("recurse", "true"), ("purge", "true")];
-    assert_eq!(bench.converge(&tree).1, "4 members repaired");
+    assert_eq!(bench.converge(&tree).1, "4 entries repaired");
     assert_eq!(bench.tree("p"), "a a/f a/l n n/d n/d/f n/f");
     assert_eq!(bench.converge(&[("path", "p/a/f"), ("state", "absent")]).1, "removed");
     let all = [("path", "p/n/"), ("state", "absent"), ("recurse", "true"), ("force", "true")];
@@ -239,7 +239,7 @@ fn a_link_at_the_path_is_replaced_or_refused() {
     assert_eq!(bench.converge(&[("path", "p/a/f"), ("content", "x")]).0, "is a symbolic link, wanted a file");
     symlink("../../out/d", bench.path("p/a/d")).unwrap();
     let directory = [("path", "p/a/d/"), ("state", "exists"), ("mode", "0700")];
-    assert!(bench.check(&directory).contains("there is a symbolic link where a directory is wanted"));
+    assert!(bench.check(&directory).contains("it is a symbolic link, but should be a directory"));
     let removal = [("path", "p/a/d/"), ("state", "absent"), ("recurse", "true"), ("force", "true")];
     assert_eq!(bench.converge(&removal).1, "removed");
     assert_eq!(outside(&bench), before);

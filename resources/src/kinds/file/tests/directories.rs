@@ -32,7 +32,7 @@ fn a_directory_replaces_a_file_only_with_force() {
     let bench = Bench::new();
     bench.write("a", "x");
     let plain = [("path", "a/"), ("state", "exists")];
-    assert!(bench.check(&plain).contains("there is a file where a directory is wanted; set force"));
+    assert!(bench.check(&plain).contains("it is a file, but should be a directory; set force"));
     let force = [("path", "a/"), ("state", "exists"), ("force", "true")];
     assert_eq!(bench.converge(&force), ok("is a file, wanted a directory", "created"));
 }

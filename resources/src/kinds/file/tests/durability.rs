@@ -97,7 +97,7 @@ fn a_file_that_could_not_be_synced_is_not_converged() {
     fs::rename(bench.path("e"), bench.path("d")).unwrap();
     drop(guard);
     let state = outcome_text(check(&resource, &CheckContext::for_cause(Cause::Drift)));
-    assert_eq!(state, "not known to be on stable storage");
+    assert_eq!(state, "may not be synced to disk");
 }
 
 #[test]

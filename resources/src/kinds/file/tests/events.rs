@@ -280,7 +280,7 @@ fn an_upload_that_is_renamed_before_its_repair_is_no_failure() {
     };
     assert!(repair_after_move("from/draft", "from/draft", "from/b"));
     assert!(repair_after_move("to/draft", "to/draft", "to/c"));
-    assert_eq!(tree.converge().0, "c has another owner, group or mode");
+    assert_eq!(tree.converge().0, "c has a different owner, group or mode");
     assert!(repair_after_move("from/drafts/deep/a", "from/drafts", "from/d"));
     assert!(repair_after_move("to/uploads/deep/a", "to/uploads", "to/e"));
     tree.converge();

@@ -103,7 +103,7 @@ fn a_source_is_copied() {
     fs::create_dir(bench.path("from")).unwrap();
     assert_eq!(
         bench.check(&file),
-        "fault: cannot read source from: it is a directory: end `path` with a slash to copy its members"
+        "fault: cannot read source from: it is a directory: end `path` with a slash to copy its contents"
     );
 }
 
@@ -176,9 +176,7 @@ fn a_file_replaces_a_directory_only_with_force() {
     bench.write("a/b/c", "x");
     let file = [("path", "a"), ("content", "x"), ("state", "exists")];
     assert!(
-        bench
-            .check(&file)
-            .starts_with("fault: cannot manage a: there is a directory where a file is wanted; set force")
+        bench.check(&file).starts_with("fault: cannot manage a: it is a directory, but should be a file; set force")
     );
     let result = bench.converge(&[("path", "a"), ("content", "x"), ("state", "exists"), ("force", "true")]);
     assert_eq!(result, ok("is a directory, wanted a file", "content replaced, 1 bytes"));
@@ -196,7 +194,7 @@ fn attributes_of_a_directory_can_be_corrected_without_a_slash() {
 fn replacing_a_pipe_needs_force() {
     let bench = Bench::new();
     rustix::fs::mkfifoat(rustix::fs::CWD, bench.path("a"), rustix::fs::Mode::RWXU).unwrap();
-    assert!(bench.check(&[("path", "a"), ("content", "x")]).contains("there is a pipe where a file is wanted"));
+    assert!(bench.check(&[("path", "a"), ("content", "x")]).contains("it is a pipe, but should be a file"));
     let result = bench.converge(&[("path", "a"), ("content", "x"), ("force", "true")]);
     assert_eq!(result.0, "is a pipe, wanted a file");
 }

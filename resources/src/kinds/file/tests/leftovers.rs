@@ -58,7 +58,7 @@ fn a_failed_write_leaves_no_temporary_file() {
     // A directory appears between check and apply, so the rename is refused.
     fs::create_dir(bench.path("d")).unwrap();
     let fault = runtime().block_on(repair.apply(ApplyContext::for_cause(Cause::First))).unwrap_err();
-    assert!(fault.to_string().contains("there is a directory"), "{fault}");
+    assert!(fault.to_string().contains("it is a directory"), "{fault}");
     assert_eq!(bench.tree(""), "d from");
 }
 

@@ -58,7 +58,7 @@ fn force_does_not_replace_a_directory_with_spared_members() {
     let bench = bench_with("from/d to/d/x");
     let exact = bench.text("to/d/x");
     for limit in [("ignore", "x"), ("ignore", &*exact), ("depth", "1")] {
-        assert!(bench.check(&[TO, FROM, RECURSE, ("force", "true"), limit]).contains("ignore or depth leaves alone"));
+        assert!(bench.check(&[TO, FROM, RECURSE, ("force", "true"), limit]).contains("excluded by `ignore`"));
     }
 }
 

@@ -15,7 +15,7 @@ fn a_link_is_created_and_replaced() {
     assert_eq!(bench.converge(&link("one")).0, "is a file, wanted a symbolic link");
     fs::remove_file(bench.path("a")).unwrap();
     bench.write("a/x", "x");
-    assert!(bench.check(&link("one")).contains("there is a directory where a symbolic link is wanted"));
+    assert!(bench.check(&link("one")).contains("it is a directory, but should be a symbolic link"));
     let force = [("path", "a"), ("source", "one"), ("symlink", "true"), ("force", "true")];
     assert_eq!(bench.converge(&force).1, "linked to one, which does not exist");
 }
@@ -54,5 +54,5 @@ fn a_link_to_a_directory_serves_as_that_directory() {
     assert_eq!(bench.converge(&tree).0, "new missing, old will be deleted");
     assert_eq!((bench.tree("run"), bench.path("var-run").is_symlink()), ("new".to_owned(), true));
     fs::remove_dir_all(bench.path("run")).unwrap();
-    assert!(bench.check(&directory).contains("there is a symbolic link where a directory is wanted"));
+    assert!(bench.check(&directory).contains("it is a symbolic link, but should be a directory"));
 }

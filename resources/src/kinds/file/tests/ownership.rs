@@ -46,7 +46,7 @@ fn directories_links_and_members_get_owners_as_root() {
     bench.converge(&tree);
     assert_eq!((owner(&bench, "to").0, owner(&bench, "to/x").0, owner(&bench, "to/x/y").0), (12, 12, 12));
     std::os::unix::fs::chown(bench.path("to/x/y"), Some(0), None).unwrap();
-    assert_eq!(bench.converge(&tree).0, "x/y has another owner, group or mode");
+    assert_eq!(bench.converge(&tree).0, "x/y has a different owner, group or mode");
     symlink("from", bench.path("link")).unwrap();
     bench.converge(&[("path", "link"), ("source", "from"), ("symlink", "true"), ("owner", "12")]);
     assert_eq!((owner(&bench, "link").0, owner(&bench, "from").0), (12, 0), "the link itself, not its target");
@@ -58,8 +58,8 @@ fn the_check_reports_missing_privileges() {
     let other = (rustix::process::geteuid().as_raw() + 1).to_string();
     bench.write("a", "x");
     without_privileges(|| {
-        assert!(bench.check(&[("path", "a"), ("owner", &other)]).contains("only root may"));
-        assert!(bench.check(&[("path", "b"), ("owner", &other), ("state", "exists")]).contains("only root may"));
+        assert!(bench.check(&[("path", "a"), ("owner", &other)]).contains("only root"));
+        assert!(bench.check(&[("path", "b"), ("owner", &other), ("state", "exists")]).contains("only root"));
     });
 }
 
@@ -146,6 +146,6 @@ fn a_copy_is_as_private_and_executable_as_its_source() {
     bench.write("from/run", "x");
     bench.converge(&tree);
     bench.set_mode("from/run", 0o755);
-    assert_eq!(bench.converge(&tree).0, "run has another owner, group or mode");
+    assert_eq!(bench.converge(&tree).0, "run has a different owner, group or mode");
     assert_eq!(bench.mode("to/run"), 0o755);
 }

@@ -69,7 +69,7 @@ fn options_that_contradict_other_parameters_are_refused() {
     assert!(problems(&bench, &[("path", "a"), absent, keep, ("force", "true")]).starts_with("keep_directories: "));
     assert!(problems(&bench, &[("path", "a/"), ("directory_mode", "9")]).starts_with("directory_mode: 9 is not"));
     let ignoring = |item: &str| problems(&bench, &[("path", "a/"), ("recurse", "true"), ("ignore", item)]);
-    assert!(ignoring("b/c").starts_with("ignore: 'b/c' matches no name"));
+    assert!(ignoring("b/c").starts_with("ignore: 'b/c' can never match"));
     assert!(ignoring("[a").contains("has a [ without a ]"));
     assert!(ignoring(&bench.text("a")).contains("covers the whole directory"));
 }

@@ -79,5 +79,5 @@ fn a_directory_below_a_dangling_link_is_refused() {
     let bench = Bench::new();
     std::os::unix::fs::symlink("nowhere", bench.path("l")).unwrap();
     let below = [("path", "l/d/"), ("state", "exists"), ("recurse", "true")];
-    assert!(bench.plan(&[], &below).contains("l is a symbolic link to nothing"));
+    assert!(bench.plan(&[], &below).contains("l is a dangling symbolic link"));
 }

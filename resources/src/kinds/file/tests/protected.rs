@@ -11,11 +11,11 @@ fn protected_paths_and_their_parents_are_never_removed() {
     let removal = |path| [("path", path), ("state", "absent"), ("recurse", "true"), ("force", "true")];
     for path in ["var/", "var/lib/", "var/lib/state/", "var/lib/state/log"] {
         let result = bench.check(&removal(path));
-        assert!(result.contains("which must stay"), "{path}: {result}");
+        assert!(result.contains("which mgmt needs"), "{path}: {result}");
     }
-    assert!(bench.check(&[("path", "var"), ("content", "x"), ("force", "true")]).contains("must stay"));
+    assert!(bench.check(&[("path", "var"), ("content", "x"), ("force", "true")]).contains("mgmt needs"));
     symlink("var", bench.path("alias")).unwrap();
-    assert!(bench.check(&removal("alias/lib/")).contains("must stay"), "another name of the path changes nothing");
+    assert!(bench.check(&removal("alias/lib/")).contains("mgmt needs"), "another name of the path changes nothing");
     let purge = [("path", "var/"), ("recurse", "true"), ("purge", "true")];
     assert_eq!(bench.converge(&purge).0, "lib/other will be deleted");
     assert_eq!(bench.tree("var"), "lib lib/state lib/state/log");
@@ -28,7 +28,7 @@ fn a_source_does_not_replace_protected_paths() {
     let state = bench.write("to/state/log", "x");
     bench.protected.push(state.parent().unwrap().to_path_buf());
     let tree = [("path", "to/"), ("source", "from/"), ("recurse", "true"), ("force", "true")];
-    assert!(bench.check(&tree).contains("must stay"));
+    assert!(bench.check(&tree).contains("mgmt needs"));
 }
 
 #[test]
@@ -41,8 +41,8 @@ fn mount_points_and_other_file_systems_are_never_removed_as_root() {
     bench.write("d/deep/y", "x");
     let removal = |path| [("path", path), ("state", "absent"), ("recurse", "true"), ("force", "true")];
     assert_eq!(bench.check(&removal("d/deep/mount/")), "fault: cannot remove d/deep/mount: it is a mount point");
-    assert!(bench.check(&removal("d/")).contains("something is mounted there or below"));
-    assert!(bench.check(&[("path", "d"), ("content", "x"), ("force", "true")]).contains("something is mounted"));
+    assert!(bench.check(&removal("d/")).contains("it is or contains a mount point"));
+    assert!(bench.check(&[("path", "d"), ("content", "x"), ("force", "true")]).contains("a mount point"));
     bench.converge(&[("path", "d/"), ("recurse", "true"), ("purge", "true")]);
     assert_eq!(bench.tree("d"), "deep deep/mount deep/mount/data");
     bench.write("from/deep/mount/new", "x");

@@ -17,7 +17,7 @@ fn a_tree_is_copied() {
     bench.set_mode("from/d", 0o700);
     symlink("../nowhere", bench.path("from/d/link")).unwrap();
     rustix::fs::mkfifoat(rustix::fs::CWD, bench.path("from/pipe"), rustix::fs::Mode::RWXU).unwrap();
-    assert_eq!(bench.converge(&TREE), ok("missing", "created, 4 members repaired"));
+    assert_eq!(bench.converge(&TREE), ok("missing", "created, 4 entries repaired"));
     assert_eq!(bench.tree("to"), "a d d/b d/link");
     assert_eq!((bench.mode("to/d/b"), bench.mode("to/d")), (0o750, 0o700));
     assert_eq!(fs::read_link(bench.path("to/d/link")).unwrap(), Path::new("../nowhere"));
@@ -25,7 +25,7 @@ fn a_tree_is_copied() {
     bench.set_mode("to/d/b", 0o600);
     fs::remove_file(bench.path("to/a")).unwrap();
     bench.write("to/extra", "x");
-    assert_eq!(bench.converge(&TREE), ok("a missing, d/b differs", "2 members repaired"));
+    assert_eq!(bench.converge(&TREE), ok("a missing, d/b differs", "2 entries repaired"));
     assert_eq!(bench.mode("to/d/b"), 0o700, "an existing copy only becomes executable with its source");
     assert!(bench.exists("to/extra"), "nothing is removed without purge");
 }
@@ -47,7 +47,7 @@ fn links_in_the_target_are_not_followed() {
     fs::create_dir(bench.path("to")).unwrap();
     symlink("../outside", bench.path("to/d")).unwrap();
     symlink("../outside/a", bench.path("to/f")).unwrap();
-    assert!(bench.check(&TREE).contains("cannot replace to/d: something of another type"));
+    assert!(bench.check(&TREE).contains("cannot replace to/d: an entry of a different type"));
     bench.converge(&with(&[("force", "true")]));
     assert_eq!(bench.read("outside/a"), "precious");
     assert!(fs::symlink_metadata(bench.path("to/d")).unwrap().is_dir());
@@ -59,8 +59,8 @@ fn members_of_another_type_take_force() {
     let bench = Bench::new();
     bench.write("from/a", "file");
     bench.write("to/a/b/c", "x");
-    assert!(bench.check(&TREE).contains("something of another type is there; set force to replace it"));
-    assert_eq!(bench.converge(&with(&[("force", "true")])).0, "a is of another type");
+    assert!(bench.check(&TREE).contains("an entry of a different type exists there; set force to replace it"));
+    assert_eq!(bench.converge(&with(&[("force", "true")])).0, "a has a different file type");
     assert_eq!(bench.read("to/a"), "file");
 }
 

@@ -32,8 +32,7 @@ impl PlannedPurge<'_> {
         is_plan: bool,
     ) -> Result<Option<Removals>, Fault> {
         let Some(guard) = &safety.removals else { return Ok(None) };
-        let (items, unkept) =
-            self.removed_files(safety).map_err(|error| Fault::path("look below", self.root, error))?;
+        let (items, unkept) = self.removed_files(safety).map_err(|error| Fault::path("scan", self.root, error))?;
         let has_files = match self.source {
             Some(source) => has_files(source, 0).map_err(|error| Fault::path("read source", source, error))?,
             None => false,

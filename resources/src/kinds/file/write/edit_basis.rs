@@ -62,7 +62,7 @@ impl EditBasis {
         match self.contents.len() as u64 {
             length if length < length_max => Ok(()),
             _ => Err(io::Error::other(format!(
-                "it is more than {} MiB: append the rest again",
+                "more than {} MiB was appended: append the rest again",
                 APPENDED_BYTES_MAX >> 20
             ))),
         }
@@ -81,7 +81,7 @@ impl EditBasis {
         }
         if has_writer(&self.file) == Some(true) {
             tracing::warn!(
-                "another program still has the version of {} from before the edit open: what it writes is lost until it opens the file again",
+                "another program still has the old version of {} open: its writes are lost until it reopens the file",
                 path.display()
             );
         }

@@ -55,7 +55,7 @@ impl fmt::Display for Condition {
 impl Condition {
     /// Fails with the reason if the condition does not hold.
     pub(super) async fn test(&self, services: &HostRef, limit: Duration) -> Result<(), Fault> {
-        let late = |_| Fault::new("no answer in time");
+        let late = |_| Fault::new("timed out");
         match self.clone() {
             Self::Port { host, port } => tokio::time::timeout(limit, connect(host, port, limit)).await.map_err(late)?,
             Self::Url { probe, statuses } => {

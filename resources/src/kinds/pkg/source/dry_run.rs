@@ -107,7 +107,7 @@ impl StagedSources {
         let Some(why) = apt_failure(&output) else { return Ok(staged) };
         let why = why.trim_end_matches('.').replace(&root, "");
         Err(Fault::new(format!(
-            "apt refuses it beside the other sources, so nothing was changed: {why}. Correct the other source"
+            "apt reports a conflict with another source, so nothing was changed: {why}. Correct the other source"
         )))
     }
 

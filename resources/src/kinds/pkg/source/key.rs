@@ -115,7 +115,7 @@ impl SigningKey {
         if let Some(missing) = self.fingerprints.iter().find(|wanted| !found.contains(wanted)) {
             let found = found.join(", ");
             return Err(format!(
-                "has no key with the fingerprint {missing}, only {found}: ask its maker which one is right"
+                "has no key with the fingerprint {missing}, only {found}: confirm the fingerprint with the vendor"
             ));
         }
         keys.retain(|key| self.fingerprints.is_empty() || self.fingerprints.contains(&key.fingerprint));

@@ -55,10 +55,10 @@ impl OtherFile {
         } else {
             !back.is_empty()
         };
-        let how = if back.iter().any(Entry::is_trusted) { ", without any check of signatures" } else { "" };
+        let how = if back.iter().any(Entry::is_trusted) { ", without signature verification" } else { "" };
         is_back.then(|| {
             format!(
-                "the entry that {} gets back keeps its source active{how}. To end that, delete the entry there",
+                "the entry restored in {} keeps the source active{how}. To disable the source, delete that entry",
                 path.display()
             )
         })
@@ -85,11 +85,11 @@ impl FileEdit for OtherFile {
             (None, _) => self.without(&text.replace(&mark, "")),
         };
         let (difference, change) = if disabled == text {
-            ("has entries that were taken over, wanted back", "given back to")
+            ("has entries that mgmt disabled, wanted restored", "entries restored in")
         } else if source.is_dnf() || entries(&self.path, &text).iter().any(|entry| entry.overlaps(source)) {
             ("has the same source, wanted disabled there", "disabled in")
         } else {
-            ("has more of the same suite, for which apt needs the same key", "key shared with")
+            ("has other entries for the same suite, for which apt needs the same key", "key shared with")
         };
         let bytes = || after.chars().filter_map(|c| u8::try_from(c).ok()).collect();
         Ok((after != text).then(|| EditedVersion { after: bytes(), difference, change }))
@@ -178,7 +178,8 @@ impl Surroundings<'_> {
                 None => file.without(&text) != text,
             };
             if is_contested && self.managed_files.contains(path) {
-                let remedy = "another resource manages that file: keep the source in only one of them, and give this one an `after` if the other removes it";
+                let remedy = "another resource manages that file: declare the source in only one resource. If the \
+                     other resource removes the source, order this resource `after` it";
                 return Err(Fault::new(format!("{} has the same source, and {remedy}", path.display())));
             }
             bytes.clone_from(&version.after);
@@ -201,13 +202,13 @@ impl Surroundings<'_> {
             (Verification::OwnKey, _, Some(key)) if self.is_own_key(key)? => {
                 return Ok(self.managed_files.contains(path).then_some(key));
             }
-            (Verification::OwnKey, ..) => "with other keys. Leave out the key, so that those are used",
-            (Verification::KeysOfHost, ..) => "without verifying it. Give the key of the source",
-            (Verification::None, ..) => "and verifies it. Leave out `trusted`",
+            (Verification::OwnKey, ..) => "with different keys. Omit the key to use those keys",
+            (Verification::KeysOfHost, ..) => "without verification. Specify the source's key",
+            (Verification::None, ..) => "with verification. Omit `trusted`",
         };
         Err(Fault::new(format!(
-            "apt verifies a suite in one way only, and {} has more of this one {remedy}, or take that entry over with \
-             `components` and `types`",
+            "apt requires the same verification for all entries of a suite, but {} has an entry for this suite \
+             {remedy}, or take over that entry with `components` and `types`",
             path.display()
         )))
     }

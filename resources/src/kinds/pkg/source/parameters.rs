@@ -103,17 +103,22 @@ impl ParamReader<'_> {
 
     fn url(&mut self, is_absent: bool) -> String {
         let Some(url) = self.params.non_empty_text("url") else {
-            self.require(is_absent, "url", "is required: the address of the source");
+            self.require(is_absent, "url", "is required: the repository URL");
             return String::new();
         };
         self.require(
             is_word(&url) && url.contains(":/"),
             "url",
-            "has to be one address, such as https://example.com/debian",
+            "has to be a single URL, such as https://example.com/debian",
         );
         let has_user =
             url.split_once("://").and_then(|(_, rest)| rest.split('/').next()).is_some_and(|host| host.contains('@'));
-        self.require(!has_user, "url", "contains a login, which all users could read: put it into a file in /etc/apt/auth.conf.d, or into dnf.conf");
+        self.require(
+            !has_user,
+            "url",
+            "contains credentials, which all users could read: put them into a file in \
+             /etc/apt/auth.conf.d, or into dnf.conf",
+        );
         url
     }
 
@@ -126,7 +131,7 @@ impl ParamReader<'_> {
                 &format!("{name:?} needs a plain name, and a value of one line"),
             );
             let is_own = OWN_FIELDS.split(' ').any(|own| name.eq_ignore_ascii_case(own));
-            self.require(!is_own, "options", &format!("{name} follows from other parameters: use those"));
+            self.require(!is_own, "options", &format!("{name} is derived from other parameters: use those"));
         }
         options
     }
@@ -159,7 +164,7 @@ impl ParamReader<'_> {
         self.require(
             pin_type != "version" || packages != "*",
             "pin_packages",
-            "is required: apt ignores the pin of a version for all packages",
+            "is required: apt ignores a version pin that applies to all packages",
         );
         Some(Pin { packages, selector: Some(pin), priority })
     }
@@ -182,7 +187,7 @@ pub(super) fn parse(
     reader.require(
         provider != Provider::Dnf || name != "main",
         "name",
-        "is that of the settings of dnf: choose another one",
+        "is reserved for dnf's own settings: choose another name",
     );
     if let Some(field) = for_apt {
         reader.require(

@@ -84,7 +84,7 @@ impl<'a> PinChoice<'a> {
             .into_iter()
             .chain(self.others.range(..own).map(|(name, _)| format!("{PINS_DIRECTORY}/{name}")))
             .collect();
-        (!files.is_empty()).then(|| format!("the pins in {} come first", files.join(", ")))
+        (!files.is_empty()).then(|| format!("the pins in {} take precedence", files.join(", ")))
     }
 
     /// A pin of a version means that version from any source.
@@ -208,7 +208,7 @@ impl<'a> PinChoice<'a> {
             .peekable();
         let is_useless =
             overruled.peek().is_some() || (!alone.pinned.is_empty() && alone.pinned.is_disjoint(&after.pinned));
-        let why = format!("its pin is overruled, because {precedence}: change or remove one of them");
+        let why = format!("its pin is overridden, because {precedence}: change or remove one of them");
         let is_forbidden =
             |it: &[String; 3]| after.pinned.iter().any(|now| now[..2] == it[..2] && now[2].starts_with('-'));
         if self.forbids() && (overruled.any(|(_, found)| found.priority >= 0) || !alone.pinned.iter().all(is_forbidden))

@@ -93,7 +93,7 @@ pub(super) fn charge_bytes(state: &State<'_, '_>, bytes: usize) -> Result<(), Er
 }
 
 fn null_error() -> Error {
-    invalid("cannot print a null value")
+    invalid("a null value cannot be printed")
 }
 
 /// A value as it is printed: lists and maps as JSON.

@@ -19,9 +19,9 @@ const FOLDERS: [&str; 11] = [
     "tests/",
 ];
 /// The pages whose tables name the test for each promise, by the beginning of their paths.
-const PAGES_OF_TESTS: [&str; 2] = ["docs/internals/faults", "docs/internals/simulation.md"];
+const PAGES_OF_TESTS: [&str; 2] = ["docs/internals/faults.md", "docs/internals/simulation.md"];
 /// The page with a row for each main folder.
-const MAP: &str = "docs/internals/folders.md";
+const MAP: &str = "docs/internals/architecture.md";
 
 /// All text files by their path in the repository. Those of git and of builds are left out.
 fn texts() -> BTreeMap<String, String> {

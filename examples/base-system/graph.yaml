@@ -1,4 +1,4 @@
-# The settings that most Debian servers get first.
+# Common initial settings for a Debian server.
 resources:
   pkg:
   - name: locales
@@ -25,7 +25,7 @@ resources:
     content: |
       * soft nofile 4096
 
-  # The rest changes the kernel. Leave it out in a container.
+  # The remaining resources configure the kernel. Omit them in a container.
   kernel_module:
   - name: br_netfilter
   - name: sctp

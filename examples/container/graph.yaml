@@ -1,9 +1,9 @@
-# A web server in a container, as a service of systemd.
+# A web server in a Podman container, run as a systemd service.
 resources:
   pkg:
   - name: podman
     state: installed
-  # podman publishes ports with it.
+  # Podman needs nftables to publish ports.
   - name: nftables
     state: installed
 
@@ -22,7 +22,7 @@ resources:
     image: docker.io/library/busybox:1.37
     command: httpd -f -p 80 -h /www
     ports:
-    # Without the address, other hosts may reach the port, even if ufw denies it.
+    # Without the loopback address, other hosts may be able to reach the port even if ufw denies it.
     - 127.0.0.1:8080:80
     volumes:
     - /srv/www:/www:ro
@@ -31,7 +31,7 @@ resources:
     environment:
     - TZ=UTC
     options:
-    # This server ignores the usual signal when it is the first process.
+    # This server ignores SIGTERM when it runs as PID 1.
     - StopSignal=SIGKILL
     after:
     - file[page]

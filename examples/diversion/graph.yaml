@@ -1,4 +1,4 @@
-# Replaces a file of a package, so that upgrades leave it alone.
+# Replaces a packaged file, and diverts it so that upgrades do not overwrite the replacement.
 resources:
   diversion:
   - name: issue

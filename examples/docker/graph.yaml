@@ -1,9 +1,9 @@
-# A web server in a container of Docker.
+# A web server in a Docker container.
 resources:
   pkg:
   - name: docker.io
     state: installed
-  # On Debian 12, docker.io has the client too.
+  # On Debian 12, docker.io includes the client.
   - name: docker-cli
     when: facts.os.major >= 13
     state: installed
@@ -28,7 +28,7 @@ resources:
     command: httpd -f -p 80 -h /www
     restart: always
     ports:
-    # Without the address, other hosts may reach the port, even if ufw denies it.
+    # Without the loopback address, other hosts may be able to reach the port even if ufw denies it.
     - 127.0.0.1:8080:80
     volumes:
     - /srv/www:/www:ro

@@ -1,4 +1,4 @@
-# One of three hosts. Each makes four files, two of which it exports, and collects what all of them export.
+# One of three hosts. Each host declares four files, exports two of them, and collects all hosts' exports.
 graph: exchange
 
 resources:

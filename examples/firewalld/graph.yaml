@@ -1,4 +1,4 @@
-# A firewall for a web server, with firewalld. Entries without a zone are for the default zone.
+# A firewall for a web server, with firewalld. Rules without a zone apply to the default zone.
 resources:
   pkg:
   - name: firewalld

@@ -1,5 +1,5 @@
 ---
-# The first dialect of the original mgmt: `types` for `resources`, and `type` for `kind`.
+# The original mgmt's earliest syntax: `types` instead of `resources`, and `type` instead of `kind`.
 graph: mygraph
 types:
   noop:

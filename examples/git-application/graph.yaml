@@ -1,4 +1,4 @@
-# A Python application from a tag of its repository, with its own user, environment and unit.
+# A Python application from a git tag, with its own user, virtual environment and systemd unit.
 values:
   repository: https://git.example.com/shop.git
   version: v1.0
@@ -52,7 +52,7 @@ resources:
     state: running
     startup: enabled
 
-  # The run succeeds only when the application answers.
+  # The run succeeds only once the application responds.
   wait:
   - name: shop
     url: http://127.0.0.1:8000/

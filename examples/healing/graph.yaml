@@ -5,7 +5,7 @@ comment: three files that are there, and one that is not
 resources:
   file:
   - name: dir1
-    # A path that ends with a slash is a directory. The files in it wait for it without an edge.
+    # A trailing slash means a directory. mgmt automatically creates the directory before the files in it.
     path: "/tmp/mgmt/"
     state: exists
   - name: file1
@@ -25,5 +25,5 @@ resources:
     state: exists
   - name: file4
     path: "/tmp/mgmt/f4"
-    # Whatever appears at this path is removed.
+    # mgmt removes this file whenever it appears.
     state: absent

@@ -1,4 +1,4 @@
-# MariaDB with a database for an application, its account, and one that only reads.
+# MariaDB with an application database, the application's account, and a read-only account.
 resources:
   pkg:
   - name: mariadb-server
@@ -40,7 +40,7 @@ resources:
     password_file: /etc/shop/database-password
     grants:
     - ALL ON shop.*
-  # Without a password, it is for the system user of that name.
+  # An account without a password is for the system user of the same name.
   - name: backup
     user: backup
     grants:

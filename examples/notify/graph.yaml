@@ -1,4 +1,4 @@
-# A command that runs after a file was changed, and at no other time.
+# A command that runs only when a file changes, like an Ansible handler.
 graph: notify
 comment: a configuration file, and the command that loads it
 
@@ -12,12 +12,12 @@ resources:
     content: |
       answer = 42
     state: exists
-    # Orders the command after this file, and runs it whenever the file was written.
+    # Runs the command each time mgmt changes this file.
     notify:
     - exec[reload]
 
   exec:
   - name: reload
     cmd: cp /tmp/mgmt-notify/app.conf /tmp/mgmt-notify/app.loaded
-    # Without this, it would also run at every start.
+    # Without `refreshonly`, the command would also run every time mgmt starts.
     refreshonly: true

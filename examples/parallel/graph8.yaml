@@ -1,5 +1,5 @@
 ---
-# Written as the original mgmt spells it: an empty text means that a parameter is not set.
+# Legacy format, as in the original mgmt: an empty string means that a parameter is not set.
 graph: mygraph
 comment: three commands in a chain, and one beside them
 resources:
@@ -44,7 +44,7 @@ resources:
     ifshell: ''
     pollint: 0
     state: present
-# No edge leads to exec4, so it starts at once, beside exec1.
+# exec4 has no dependencies, so it starts immediately, in parallel with exec1.
 edges:
 - name: e1
   from:

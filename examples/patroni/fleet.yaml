@@ -1,4 +1,4 @@
-# Stands in for a running mesh: with `--mesh fleet.yaml`, mgmt shows what each of these hosts would get.
+# A mock mesh: pass `--mesh fleet.yaml` to preview each host's configuration without running agents.
 hosts:
   db1:
     address: 10.0.0.21

@@ -1,9 +1,9 @@
-# PostgreSQL with automatic failover on the hosts db*, for Debian 13. Patroni keeps its lock in the mesh, so there is no etcd.
+# PostgreSQL with automatic failover on the db* hosts (Debian 13). Patroni keeps its lock in the mesh instead of etcd.
 values:
-  # Another name is another, empty database.
+  # Changing the name creates a new, empty database cluster.
   name: shop
   version: 17
-  # Debian's own clusters count up from 5432, and keep their ports.
+  # Avoids the ports of Debian's own clusters, which count up from 5432.
   port: 5440
   api_port: 8008
   # The networks from which applications may log in with a password, such as 10.0.0.0/24.
@@ -11,7 +11,7 @@ values:
   replication_password:
   rewind_password:
   api_password:
-  # Names the unit, its file and its directory, apart from those of any PostgreSQL or Patroni that the host has.
+  # The name of the unit, configuration file and directory. The prefix avoids clashes with existing installations.
   instance: mgmt-{{ name }}
 
 entries:
@@ -24,7 +24,7 @@ layers:
 collect:
 - hosts: ['db*']
   as: peers
-  # A primary without a standby would acknowledge no write.
+  # Waits for two hosts, because a primary without a standby cannot acknowledge writes.
   min: 2
 
 resources:
@@ -36,7 +36,7 @@ resources:
     recommends: false
 
   file:
-  # The agent opens the port as soon as this file is there.
+  # The agent opens the etcd API port as soon as this file exists.
   - hosts: ['db*']
     path: /etc/mgmt/agent.d/patroni.yaml
     content: |
@@ -51,7 +51,7 @@ resources:
   - hosts: ['db*']
     path: /etc/patroni/{{ instance }}.yml
     template: patroni.yml.j2
-    # It contains the passwords.
+    # This file contains passwords.
     group: postgres
     mode: '0640'
     after:
@@ -59,7 +59,7 @@ resources:
     - pkg[postgresql-{{ version }}]
     notify:
     - svc[patroni@{{ instance }}]
-  # At a shutdown, Patroni stops before the agent, so it can give up its lock and another host takes over at once.
+  # At shutdown, Patroni stops before the agent, so it can release its lock and another host takes over immediately.
   - hosts: ['db*']
     path: /etc/systemd/system/patroni@{{ instance }}.service.d/mgmt.conf
     content: |
@@ -72,13 +72,13 @@ resources:
     path: "{{ directory }}"
     state: exists
 
-  # Only Patroni starts and stops this PostgreSQL, and writes to its directory.
+  # Only Patroni starts and stops this PostgreSQL cluster, and writes to its data directory.
   svc:
   - hosts: ['db*']
     name: patroni@{{ instance }}
     state: running
     startup: enabled
-    # A restart would be a failover.
+    # A restart would cause a failover.
     refresh: reload
     after:
     - pkg[python3-etcd]

@@ -1,6 +1,6 @@
-# PostgreSQL with a database for an application, its owner, and a role that only reads.
+# PostgreSQL with an application database, its owner, and a read-only role.
 values:
-  # The one that the release of Debian has.
+  # The PostgreSQL version that the Debian release ships.
   version: "{{ 17 if facts.os.major >= 13 else 15 }}"
 
 resources:
@@ -8,7 +8,7 @@ resources:
   - name: postgresql
 
   svc:
-  # postgresql.service only groups the servers, and stays active when one of them ends.
+  # Manages the cluster's own unit, because postgresql.service stays active when a cluster stops.
   - name: postgresql@{{ version }}-main
     state: running
     after:
@@ -37,6 +37,6 @@ resources:
     encoding: UTF8
     extensions:
     - citext
-    # They read all tables of this database, also future ones.
+    # These roles can read all tables in the database, including future tables.
     readers:
     - backup

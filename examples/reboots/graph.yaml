@@ -1,4 +1,4 @@
-# Installs updates, and reboots the hosts of a mesh one at a time when an update asks for it.
+# Installs updates, and reboots the mesh's hosts one at a time when an update requires a reboot.
 resources:
   pkg_lists:
   - name: daily
@@ -8,7 +8,7 @@ resources:
     after:
     - file[/etc/kernel/postinst.d/ask-for-reboot]
 
-  # On Debian, a new kernel asks for a reboot only with a hook like this one.
+  # On Debian, a new kernel needs a hook like this to request a reboot.
   file:
   - path: /etc/kernel/postinst.d/ask-for-reboot
     mode: '0755'
@@ -16,7 +16,7 @@ resources:
       #!/bin/sh
       touch /run/reboot-required
 
-  # The next host reboots only when this one serves again.
+  # The next host reboots only after this host's web server responds again.
   wait:
   - name: application
     url: http://localhost/

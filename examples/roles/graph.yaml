@@ -1,6 +1,6 @@
-# Chooses the roles of each host. A module without `hosts` applies to all of them.
+# Assigns roles to hosts. A module without `hosts` applies to all hosts.
 values:
-  # Each database with its password. In a real site, this comes from a secret file (`mgmt explain secrets`).
+  # Database names and passwords. In a real site, keep these in a secret file (`mgmt explain secrets`).
   databases:
     shop: correct horse
 
@@ -43,7 +43,7 @@ use:
     - deploy
 
 resources:
-  # The package of nginx listens on port 80 until it is configured, so the balancer waits for this announcement.
+  # nginx listens on port 80 until it is configured, so the load balancer waits for this announcement.
   kv:
   - hosts: ['web*']
     name: backends

@@ -1,5 +1,5 @@
-# A web server, from its package to its running service. The order in this file does not matter: mgmt finds that
-# the package comes before the service, and the user before its files.
+# A web server, from package to running service. The order in this file does not matter: mgmt automatically applies
+# the package before the service, and the user before the user's files.
 graph: server
 
 resources:
@@ -17,7 +17,7 @@ resources:
         listen 8080;
         root /srv/hello;
       }
-    # The only edge that has to be written: nginx reads its configuration again when this file has changed.
+    # The only explicit edge: reloads nginx when this file changes.
     notify:
     - svc[nginx]
   - name: root

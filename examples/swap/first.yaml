@@ -3,11 +3,11 @@ graph: swap
 comment: the graph before the swap
 resources:
   file:
-  # A relative path starts at the directory of this file.
+  # Relative paths are resolved from this file's directory.
   - name: files
     path: files/
     state: exists
-  # The same in both graphs, so the swap does not touch it.
+  # This resource is identical in both graphs, so the swap does not touch it.
   - name: shared
     path: files/shared
     content: |
@@ -18,7 +18,7 @@ resources:
     content: |
       i am of the first graph
     state: exists
-  # Not in the second graph. After the swap it is not managed, and its file stays.
+  # The second graph omits this resource. After the swap, the file remains but is no longer managed.
   - name: removed
     path: files/removed
     content: |

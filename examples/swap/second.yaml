@@ -3,11 +3,11 @@ graph: swap
 comment: the graph after the swap
 resources:
   file:
-  # A relative path starts at the directory of this file.
+  # Relative paths are resolved from this file's directory.
   - name: files
     path: files/
     state: exists
-  # The same in both graphs, so the swap does not touch it.
+  # This resource is identical in both graphs, so the swap does not touch it.
   - name: shared
     path: files/shared
     content: |

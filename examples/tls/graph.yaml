@@ -28,7 +28,7 @@ resources:
           ssl_certificate_key /etc/ssl/private/shop.key;
           root /var/www/html;
       }
-    # nginx does not start with a configuration whose certificate is missing.
+    # nginx fails to start if the configured certificate is missing.
     after:
     - certificate[shop]
     notify:

@@ -1,4 +1,4 @@
-# A firewall for a web server, with ufw. No order is written: the rules come after the package, and the firewall
+# A firewall for a web server, with ufw. The order is automatic: the rules come after the package, and the firewall
 # is enabled after all rules.
 resources:
   pkg:
@@ -14,13 +14,13 @@ resources:
     port: 5432
     from: 198.51.100.0/24
     comment: application servers
-  # This rule is more specific than those for all addresses, so it gets a place before them.
+  # This rule is more specific than the rules for all addresses, so mgmt inserts it before them.
   - name: scanners
     port: any
     protocol: any
     from: 203.0.113.0/24
     action: deny
-  # A rule that only leaves the graph stays on the host. This deletes one.
+  # By default, a rule that you remove from the graph stays on the host. `absent` deletes the rule.
   - name: old-admin-page
     port: 8080
     action: absent
@@ -30,5 +30,5 @@ resources:
     state: enabled
     incoming: deny
     outgoing: allow
-    # With `true`, all other allowing rules are deleted. Read the plan first.
+    # With `true`, all undeclared allow rules are deleted. Review the plan first.
     purge: false

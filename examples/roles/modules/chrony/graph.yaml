@@ -1,14 +1,14 @@
-# The time zone, and chrony to keep the clock right.
+# Sets the time zone, and synchronizes the clock with chrony.
 values:
   zone: Etc/UTC
   pool: de.pool.ntp.org
-  # The addresses that may ask this host for the time.
+  # The addresses that may use this host as an NTP server.
   allow:
   - 127.0.0.1
   - '::1'
 
 resources:
-  # The package chrony replaces systemd-timesyncd.
+  # The chrony package replaces systemd-timesyncd.
   pkg:
   - names:
     - chrony
@@ -19,7 +19,7 @@ resources:
   - path: /etc/localtime
     source: "/usr/share/zoneinfo/{{ zone }}"
     symlink: true
-    # Replaces a plain file in the place of the link.
+    # If the path is a regular file, replaces it with the symlink.
     force: true
     # cron reads the time zone only when it starts.
     notify:
@@ -37,5 +37,5 @@ resources:
   - name: chrony
     state: running
     startup: enabled
-  # Without a state, it is only refreshed.
+  # Without `state`, mgmt only refreshes the service when notified.
   - name: cron

@@ -1,4 +1,4 @@
-# Docker from its makers' repository, in place of Debian's packages.
+# Docker from the official repository, instead of Debian's packages.
 values:
   repository: https://download.docker.com/linux/{{ facts.os.id }}
   packages:
@@ -7,13 +7,13 @@ values:
   - containerd.io
   - docker-buildx-plugin
   - docker-compose-plugin
-  # Becomes /etc/docker/daemon.json. By default, the logs of containers grow without a limit.
+  # Written to /etc/docker/daemon.json. With Docker's defaults, container logs grow without limit.
   daemon:
     log-driver: json-file
     log-opts:
       max-size: 100m
       max-file: '3'
-  # The users who may use Docker. That is as much as root can do.
+  # The users who may use Docker. This is equivalent to root access.
   users: []
 
 resources:
@@ -48,7 +48,7 @@ resources:
     - /etc/docker/
     state: exists
     mode: '0755'
-  # Older instructions used these files, and apt refuses one repository with two keys.
+  # Older install instructions used these files, and apt rejects a repository that is listed with two keys.
   - name: former-repository
     names:
     - /etc/apt/trusted.gpg.d/docker.asc
@@ -82,7 +82,7 @@ resources:
   - names: "{{ users }}"
     groups:
     - docker
-    # Keeps their other groups. The package creates the group docker.
+    # Keeps the user's other groups. The package creates the docker group.
     append: true
     after:
     - pkg[engine]

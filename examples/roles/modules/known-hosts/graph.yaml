@@ -1,4 +1,4 @@
-# Every host announces its SSH host key and knows those of the others, so ssh never has to ask.
+# Every host announces its SSH host key and collects the other hosts' keys, so ssh never prompts about them.
 values:
   # The hosts whose keys are trusted.
   from: ['*']
@@ -18,7 +18,7 @@ resources:
   kv:
   - name: ssh_keys
     mapped: true
-    # The type and the key, without the comment.
+    # The key type and the key, without the comment.
     value: "{{ file(key).split()[:2]|join(' ') }}"
 
   file:

@@ -2,7 +2,7 @@
 values:
   workers: "{{ facts.cpus }}"
   connections: 1024
-  # Directives of the http block.
+  # Directives for the http block.
   settings:
     default_type: application/octet-stream
     server_names_hash_bucket_size: 64
@@ -13,7 +13,7 @@ values:
     keepalive_timeout: 75
     keepalive_requests: 600
     server_tokens: on
-  # The name of each upstream, with the list of its servers.
+  # Maps each upstream's name to its list of servers.
   upstreams: {}
   sites: []
 
@@ -36,7 +36,7 @@ resources:
     template: nginx.conf.j2
     notify:
     - svc[nginx]
-  # Sites of the package, and of an earlier setup, would compete for the same ports.
+  # The package's default site and leftover sites would compete for the same ports.
   - names:
     - /etc/nginx/sites-enabled/default
     - /etc/nginx/sites-enabled/vhosts.conf
@@ -53,5 +53,5 @@ resources:
   - name: nginx
     state: running
     startup: enabled
-    # Runs before each start or reload. If it fails, the running nginx is left alone.
+    # Validates the configuration before each start or reload. On failure, nginx keeps running unchanged.
     check: nginx -t

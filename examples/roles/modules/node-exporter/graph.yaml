@@ -1,7 +1,7 @@
-# The node exporter of Prometheus, from its release archive, as a service without privileges.
+# The Prometheus node exporter, installed from its release archive and run as an unprivileged service.
 values:
   version: 1.8.2
-  # Change it together with the version.
+  # Update the checksum whenever you change the version.
   sha256: 6809dd0b3ec45fd6e992c19071d6b5253aed3ead7bf0686885a51d85c6643c66
   mirror: https://github.com/prometheus/node_exporter/releases/download
   release: node_exporter-{{ version }}.linux-amd64.tar.gz
@@ -9,7 +9,7 @@ values:
   - collector.systemd
   - collector.textfile.directory=/var/lib/node_exporter
   - 'web.listen-address=0.0.0.0:9100'
-  # Further settings of the systemd unit.
+  # Additional settings for the systemd unit.
   unit:
     Restart: always
     RestartSec: 1
@@ -32,7 +32,7 @@ resources:
   - path: "/var/cache/{{ release }}"
     url: "{{ mirror }}/v{{ version }}/{{ release }}"
     sha256: "{{ sha256 }}"
-    # A download can fail for a moment: five more attempts, two seconds apart.
+    # Retries a failed download five times, two seconds apart.
     meta:
       retry: 5
       delay: 2s
@@ -48,7 +48,7 @@ resources:
   - path: /usr/local/bin/node_exporter
     source: /opt/node_exporter/node_exporter
     symlink: true
-  # Other programs can put metrics of their own here.
+  # Other programs can write their own metrics here.
   - path: /var/lib/node_exporter/
     state: exists
     owner: node-exp

@@ -1,9 +1,9 @@
 # PostgreSQL with its locale, its access rules, and a role for each database.
 values:
-  # The one that the release of Debian has.
+  # The PostgreSQL version that the Debian release ships.
   version: "{{ 17 if facts.os.major >= 13 else 15 }}"
   locale: en_US.UTF-8
-  # Lines of postgresql.conf. All other lines stay as the package wrote them.
+  # Settings for postgresql.conf. The rest of the file is unchanged.
   settings:
     log_directory: log
     unix_socket_directories: /var/run/postgresql
@@ -12,7 +12,7 @@ values:
   - local all all peer
   - host all all 127.0.0.1/32 scram-sha-256
   - 'host all all ::1/128 scram-sha-256'
-  # Each database is owned by a role of its name, with this password.
+  # Each database is owned by a role of the same name, with this password.
   databases: {}
   etc: /etc/postgresql/{{ version }}/main
   data: /var/lib/postgresql/{{ version }}/main
@@ -73,7 +73,7 @@ resources:
   - name: "{{ unit }}"
     state: running
     startup: enabled
-    # Some settings, and a new locale, need more than a reload.
+    # Some settings and a new locale require a restart instead of a reload.
     refresh: restart
 
   postgresql_user:

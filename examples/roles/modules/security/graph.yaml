@@ -1,9 +1,9 @@
-# Basic protection of a server: logins only with keys, fail2ban, and automatic security updates.
+# Basic server hardening: key-only SSH logins, fail2ban, and automatic security updates.
 values:
-  # The users who may log in, and use sudo. There is no default, because all others are locked out.
+  # The users who may log in and use sudo. There is no default, because all other users are locked out.
   admins:
   port: 22
-  # Whether an update may restart the machine at night.
+  # Whether an update may reboot the host at night.
   reboot: false
   sshd:
     PasswordAuthentication: no
@@ -26,13 +26,13 @@ resources:
     - unattended-upgrades
     - sudo
 
-  # Sets single lines, so the rest of the package's file stays.
+  # Edits individual lines, and keeps the rest of the packaged file.
   line:
   - for: "key, value in sshd"
     name: "{{ key }}"
     path: /etc/ssh/sshd_config
     match: "^#?{{ key }} "
-    # Below a Match line, a setting would count only for that block.
+    # Below a Match line, a setting would apply only to that block.
     above: 'Match '
     line: "{{ key }} {{ value }}"
     check: sshd -t -f %
@@ -44,7 +44,7 @@ resources:
     - svc[ssh]
 
   file:
-  # `sshd -t` needs it, also while the service is stopped.
+  # `sshd -t` needs this directory, even while the service is stopped.
   - path: /run/sshd/
     state: exists
   - path: /etc/sudoers.d/admins
@@ -82,8 +82,8 @@ resources:
     - pkg[tools]
 
   svc:
-  # While the socket is active, it decides the port. It stops only after all settings are accepted, so that a mistake
-  # in them does not lock you out.
+  # An active ssh.socket overrides the configured port. The socket is stopped only after all settings pass validation,
+  # so that a mistake cannot lock you out.
   - name: ssh.socket
     state: stopped
     startup: disabled
@@ -92,7 +92,7 @@ resources:
   - name: ssh
     state: running
     startup: enabled
-    # An sshd that got its port from the socket dies of a reload. Open sessions survive a restart.
+    # A socket-activated sshd exits on reload. Open sessions survive a restart.
     refresh: restart
   - name: fail2ban
     state: running

@@ -1,8 +1,8 @@
-# Strict settings for the SSH server and the client. It replaces both configuration files.
+# Strict settings for the SSH server and client. This module replaces both configuration files.
 values:
   port: 22
   revoked_keys: []
-  # Settings of the server and of the client.
+  # Settings for both the server and the client.
   both:
     Ciphers: chacha20-poly1305@openssh.com,aes256-gcm@openssh.com,aes128-gcm@openssh.com,aes256-ctr,aes192-ctr,aes128-ctr
     MACs: hmac-sha2-512-etm@openssh.com,hmac-sha2-256-etm@openssh.com,umac-128-etm@openssh.com,hmac-sha2-512,hmac-sha2-256
@@ -64,7 +64,7 @@ resources:
   - name: openssh-client
 
   file:
-  # `sshd -t` needs it, also while the service is stopped.
+  # `sshd -t` needs this directory, even while the service is stopped.
   - path: /run/sshd/
     state: exists
     after:
@@ -75,12 +75,12 @@ resources:
     notify:
     - svc[ssh.socket]
     - svc[ssh]
-  # A loop over one entry gives it a name, `own`. So one template serves both files.
+  # The single-item loop passes the settings as `own`, so both files can share one template.
   - for: "own in [server]"
     path: /etc/ssh/sshd_config
     template: settings.j2
     mode: '0600'
-    # sshd must accept the new file, which is %. Otherwise a mistake could lock you out.
+    # Validates the new file (%) first, because a mistake could lock you out.
     check: sshd -t -f %
     after:
     - file[/run/sshd/]
@@ -108,7 +108,7 @@ resources:
     cmd: awk '$5 >= 2048' moduli > moduli.new && test -s moduli.new && mv moduli.new moduli
     shell: sh
     cwd: /etc/ssh
-    # The command runs only while the file has a prime below 2048 bits.
+    # The command runs only if the file contains a prime shorter than 2048 bits.
     ifcmd: awk '$1 !~ /^#/ && $5 < 2048 { found = 1 } END { exit !found }' /etc/ssh/moduli
     after:
     - pkg[openssh-server]
@@ -117,8 +117,8 @@ resources:
     - svc[ssh]
 
   svc:
-  # While the socket is active, it decides the port. It stops only after all settings are accepted, so that a mistake
-  # in them does not lock you out.
+  # An active ssh.socket overrides the configured port. The socket is stopped only after all settings pass validation,
+  # so that a mistake cannot lock you out.
   - name: ssh.socket
     state: stopped
     startup: disabled
@@ -127,5 +127,5 @@ resources:
   - name: ssh
     state: running
     startup: enabled
-    # An sshd that got its port from the socket dies of a reload. Open sessions survive a restart.
+    # A socket-activated sshd exits on reload. Open sessions survive a restart.
     refresh: restart

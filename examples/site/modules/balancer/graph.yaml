@@ -1,17 +1,17 @@
-# A balancer for all hosts that announce a port in the map `backends`.
+# A load balancer for all hosts that announce a port in the `backends` map.
 values:
   port: 80
-  # Only these hosts may announce one.
+  # Only these hosts may announce a backend.
   from: ['web*']
 
 entries:
-  # Every announcement must be a number: the port.
+  # Every announced value must be a number (the port).
   backends: 0
 
 collect:
 - map: backends
   hosts: "{{ from }}"
-  # Without a backend, the configuration keeps its last version.
+  # If there are no backends, the last configuration stays in effect.
   min: 1
 
 resources:
@@ -22,7 +22,7 @@ resources:
   file:
   - path: /etc/haproxy/haproxy.cfg
     template: haproxy.cfg.j2
-    # haproxy must accept the new file, which is %, before it replaces the old one.
+    # Validates the new file (%) before it replaces the old one.
     check: haproxy -c -f %
     notify:
     - svc[haproxy]

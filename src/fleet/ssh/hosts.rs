@@ -2,6 +2,7 @@
 
 mod ansible_config;
 mod ansible_login;
+mod decoded_copy;
 pub(super) mod entry;
 mod inventory;
 
@@ -97,9 +98,9 @@ mod tests {
         expect_test::expect![[r#"
             "web-1" Web_1 {}; "db" ops@10.0.0.1 port 2222 {}; "-" ::1 {}; "v6" fe80::1 port 22 {}
             a is in the list twice, for a and A
-            localhost is no name for a host of a fleet: write NAME=localhost
-            '-oProxyCommand=x' is no host: write [NAME=][USER@]TARGET[:PORT]
-            'a;reboot' is no host: write [NAME=][USER@]TARGET[:PORT]
+            localhost cannot be used as a host name: write NAME=localhost
+            '-oProxyCommand=x' is not a valid host: write [NAME=][USER@]TARGET[:PORT]
+            'a;reboot' is not a valid host: write [NAME=][USER@]TARGET[:PORT]
             'a:b' has no valid port
             the list ',' has no hosts
             missing.yaml: there is no such file"#]]

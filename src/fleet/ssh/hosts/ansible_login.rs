@@ -40,19 +40,21 @@ impl Unused {
     pub(super) const fn remedy(self) -> &'static str {
         match self {
             Self::Unreadable => {
-                "mgmt cannot read a template, a vault or an open quote: write the plain value, or IdentityFile and \
-                 ProxyJump in ~/.ssh/config"
+                "mgmt cannot read templates, vault values or unclosed quotes: write the plain value, or \
+                 set IdentityFile and ProxyJump in ~/.ssh/config"
             }
             Self::HostKeys => {
-                "Secrets are encrypted for host keys, so only StrictHostKeyChecking in ~/.ssh/config counts"
+                "Secrets are encrypted for host keys, so only StrictHostKeyChecking in ~/.ssh/config applies"
             }
-            Self::Password => "ssh asks on the terminal; without one, use ssh-agent, or IdentityFile in ~/.ssh/config",
+            Self::Password => {
+                "ssh prompts for passwords; without a terminal, use ssh-agent, or IdentityFile in ~/.ssh/config"
+            }
             Self::Become => {
                 "mgmt always becomes root, with sudo; it asks for the password, or reads --sudo-password-file"
             }
-            Self::Transport => "mgmt logs in with ssh; leave other hosts out with --on",
-            Self::Other => "If the login needs that, set it in ~/.ssh/config",
-            Self::Variable => "Values belong into the site",
+            Self::Transport => "mgmt only connects over SSH; exclude other hosts with --on",
+            Self::Other => "If they are needed to log in, set them in ~/.ssh/config",
+            Self::Variable => "Declare them as `values` in the site",
         }
     }
 }

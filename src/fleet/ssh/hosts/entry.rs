@@ -51,13 +51,13 @@ impl ListedHost {
         };
         let destination = user.map_or_else(|| host.to_owned(), |user| format!("{user}@{host}"));
         if !is_word(host) || !user.is_none_or(is_word) {
-            return Err(format!("'{destination}' is no host: write [NAME=][USER@]TARGET[:PORT]"));
+            return Err(format!("'{destination}' is not a valid host: write [NAME=][USER@]TARGET[:PORT]"));
         }
         let name = name.or(Some(host)).filter(|name| name.parse::<IpAddr>().is_err());
         let name =
             name.map(|name| host_name::resolve(Some(name), None)).transpose().map_err(|failure| failure.message)?;
         if name.as_deref().is_some_and(|name| host_name::is_same_host(name, "localhost")) {
-            return Err("localhost is no name for a host of a fleet: write NAME=localhost".to_owned());
+            return Err("localhost cannot be used as a host name: write NAME=localhost".to_owned());
         }
         Ok(Self {
             name,

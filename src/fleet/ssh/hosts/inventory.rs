@@ -13,6 +13,7 @@ use crate::login::SshOptions;
 
 use super::ansible_config;
 use super::ansible_login::{AnsibleLogin, Unused};
+use super::decoded_copy::DecodedCopy;
 use super::entry::{HostList, ListedHost};
 
 #[derive(Deserialize)]
@@ -36,21 +37,30 @@ struct Group {
 }
 
 pub(super) fn read(path: &Path) -> Result<HostList, String> {
+    let copy = DecodedCopy::of(path).map_err(|error| {
+        format!("cannot make a temporary copy of {} without its byte-order mark: {error}", path.display())
+    })?;
+    let source = copy.as_ref().map_or(path, |copy| &copy.path);
     let mut command = Command::new("ansible-inventory");
     // Otherwise a file that it cannot parse is only a warning.
     command.env("ANSIBLE_INVENTORY_ANY_UNPARSED_IS_FAILED", "true").env("ANSIBLE_INVENTORY_UNPARSED_FAILED", "true");
-    let output = command.arg("--list").arg("-i").arg(Path::new(".").join(path)).stdin(Stdio::null()).output();
+    let output = command.arg("--list").arg("-i").arg(Path::new(".").join(source)).stdin(Stdio::null()).output();
     let failed = |why: &dyn std::fmt::Display| {
-        format!("{} is no fleet.yaml with the key `hosts`, and ansible-inventory cannot read it: {why}", path.display())
+        format!(
+            "{} is not a fleet.yaml with a `hosts` key, and ansible-inventory cannot read it: {why}",
+            path.display()
+        )
     };
-    let output = output.map_err(|error| failed(&format_args!("it does not run ({error})")))?;
+    let output = output.map_err(|error| failed(&format_args!("the command failed to start ({error})")))?;
     if !output.status.success() {
-        return Err(failed(&String::from_utf8_lossy(&output.stderr).split_whitespace().collect::<Vec<_>>().join(" ")));
+        let errors =
+            String::from_utf8_lossy(&output.stderr).replace(&*source.to_string_lossy(), &path.to_string_lossy());
+        return Err(failed(&errors.split_whitespace().collect::<Vec<_>>().join(" ")));
     }
     let inventory: Inventory = serde_json::from_slice(&output.stdout).map_err(|error| failed(&error))?;
     let config = ansible_config::read().unwrap_or_else(|why| {
         let remedy = "Set remote_user, private_key_file and the like in the inventory or in ~/.ssh/config";
-        tracing::warn!("ansible.cfg is not used, because ansible-config has failed: {}. {remedy}", Escaped(&why));
+        tracing::warn!("ansible.cfg is ignored, because ansible-config failed: {}. {remedy}", Escaped(&why));
         BTreeMap::new()
     });
     let mut unused = BTreeSet::new();
@@ -68,15 +78,15 @@ fn warn_of_unused(sorted: &[(Unused, String)]) {
     for alike in sorted.chunk_by(|one, other| one.0 == other.0) {
         let (why, names) = (alike[0].0, Vec::from_iter(alike.iter().map(|(_, name)| name.as_str())));
         let (what, names) = match why {
-            Unused::Variable => ("variables of the inventory", some_of(names)),
-            _ => ("settings of Ansible", names.join(", ")),
+            Unused::Variable => ("inventory variables", some_of(names)),
+            _ => ("Ansible settings", names.join(", ")),
         };
         tracing::warn!("these {what} are ignored: {}. {}", Escaped(&names), why.remedy());
     }
 }
 
 fn listed_host(name: &str, login: AnsibleLogin) -> Result<ListedHost, String> {
-    let port = login.port.map(|port| port.parse().map_err(|_| format!("'{port}' is no port"))).transpose()?;
+    let port = login.port.map(|port| port.parse().map_err(|_| format!("'{port}' is not a valid port"))).transpose()?;
     let mut host = ListedHost::new(Some(name), login.user.as_deref(), login.host.as_deref().unwrap_or(name), port)?;
     if !login.arguments.is_empty() {
         let directory = std::env::current_dir().map_err(|error| format!("there is no current directory: {error}"))?;

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use mgmt_agent::run::signals::ProcessSignals;
 use mgmt_base::failure::{Exit, Failure, print_message};
 use mgmt_host::system::files::{Durability, replace_file};
-use mgmt_site::document;
+use mgmt_site::document::{self, YamlNode, YamlValue};
 use mgmt_site::secrets::merge::merge_values;
 use mgmt_site::secrets::{self, OperatorIdentities, SecretError, SecretHeader, is_secret_file};
 
@@ -68,7 +68,8 @@ impl OwnKeys {
         loop {
             match secrets::decrypt(bytes, self.host_key.as_deref(), &self.identities) {
                 Err(error @ SecretError::NoKey { .. }) => {
-                    let remedy = "name yours with --identity, or ask an operator to add it and rekey";
+                    let remedy = "specify your key with --identity, or ask an operator to add your key and run \
+                     `mgmt secret rekey`";
                     let key = self
                         .untried
                         .next()
@@ -117,6 +118,20 @@ fn names(site: &SiteSecrets, file: &Path, plain: &[u8]) -> Result<Option<Vec<Str
     }
 }
 
+/// The lines with a key or list item but no value. An explicit `''` or `null` is deliberate.
+fn lines_with_empty_values(plain: &[u8]) -> Vec<u32> {
+    fn visit(node: YamlNode<'_>, line: Option<u32>, lines: &mut Vec<u32>) {
+        match node.value() {
+            YamlValue::Scalar(scalar) => lines.extend(line.filter(|_| scalar.plain && scalar.text.is_empty())),
+            YamlValue::List(items) => items.for_each(|item| visit(item, Some(item.place().line), lines)),
+            YamlValue::Map(pairs) => pairs.for_each(|pair| visit(pair.value, Some(pair.location.line), lines)),
+        }
+    }
+    let mut lines = Vec::new();
+    document::parse(plain).iter().for_each(|document| visit(document.root(), None, &mut lines));
+    lines
+}
+
 impl<'a> SecretTool<'a> {
     fn new(args: &'a RecipientArgs, out: &'a mut dyn Write) -> Result<Self, Failure> {
         let reader = SiteReader::new(&args.fleet)?;
@@ -128,18 +143,26 @@ impl<'a> SecretTool<'a> {
     fn check(&self, site: &mut SiteSecrets, file: &Path, before: &[u8], plain: &[u8]) -> Result<(), String> {
         names(site, file, plain)?;
         if is_whole(site, file) && std::str::from_utf8(plain).is_err() {
-            return Err("it is no text in UTF-8: keep binary data in base64".to_owned());
+            return Err("not valid UTF-8: encode binary data as base64".to_owned());
+        }
+        // This comes first, because it may explain why the graph does not load.
+        for line in lines_with_empty_values(plain).into_iter().filter(|_| !is_whole(site, file)) {
+            tracing::warn!(
+                "{}:{line}: this value is empty. If the secret starts with # or &, put it in quotes",
+                file.display()
+            );
         }
         let errors = if self.args.force { Vec::new() } else { site.new_errors(file, before, plain) };
         if !errors.is_empty() {
             return Err(format!(
-                "the graph would not load: {}. To store it all the same, add --force",
+                "the graph would not load: {}. To save the secret anyway, add --force",
                 errors.join("; ")
             ));
         }
         for line in secrets::lines_with_expressions(plain).into_iter().filter(|_| !is_whole(site, file)) {
             tracing::warn!(
-                "{}:{line}: this value has {{{{, so it is evaluated as an expression: for a password, write !text before it",
+                "{}:{line}: this value has {{{{, so it is evaluated as an expression: for a password, \
+                 write !text before it",
                 file.display()
             );
         }
@@ -155,7 +178,7 @@ impl<'a> SecretTool<'a> {
             return Err(failure(
                 Exit::Failed,
                 file,
-                format_args!("unchanged, because {keys} could no longer open it: {remedy}"),
+                format_args!("unchanged, because {keys} could no longer decrypt it: {remedy}"),
             ));
         }
         let sample = secrets::encrypt(b"", None, &audience.keys).map_err(|error| failure(Exit::Graph, file, error))?;
@@ -165,7 +188,7 @@ impl<'a> SecretTool<'a> {
                 Err(failure(
                     Exit::NotAllowed,
                     file,
-                    format_args!("unchanged, because you could not open it afterwards: {remedy}"),
+                    format_args!("unchanged, because you could not decrypt it afterwards: {remedy}"),
                 ))
             }
             _ => Ok(()),
@@ -181,7 +204,7 @@ impl<'a> SecretTool<'a> {
             return Err(failure(
                 Exit::Usage,
                 file,
-                "the name of a secret file ends in .age; `mgmt secret encrypt` converts a plain file",
+                "a secret file's name must end in .age; to encrypt a plaintext file, use `mgmt secret encrypt`",
             ));
         }
         let mut site = self.site_of(file)?;
@@ -209,7 +232,7 @@ impl<'a> SecretTool<'a> {
             return Err(failure(
                 Exit::TryAgain,
                 file,
-                format_args!("it was changed meanwhile; your version is in {}", other.display()),
+                format_args!("the file changed while you were editing it; your version is in {}", other.display()),
             ));
         }
         self.write(&site, (file, file), &edited, &audience)
@@ -220,14 +243,14 @@ impl<'a> SecretTool<'a> {
             return Err(failure(
                 Exit::Usage,
                 file,
-                "name the plain file; a secret file is changed with `mgmt secret edit`",
+                "expected a plaintext file; to change an encrypted file, use `mgmt secret edit`",
             ));
         }
         let (plain, mut site, secret) = (read(file)?, self.site_of(file)?, file.with_added_extension("age"));
         if secret.symlink_metadata().is_ok() && !self.args.force {
             let remedy =
                 format!("add values with `mgmt secret edit {}`, or replace all of them with --force", secret.display());
-            return Err(failure(Exit::CannotCreate, &secret, format_args!("it exists already: {remedy}")));
+            return Err(failure(Exit::CannotCreate, &secret, format_args!("already exists: {remedy}")));
         }
         self.check(&mut site, &secret, b"", &plain).map_err(|why| failure(Exit::Graph, file, why))?;
         self.write(&site, (&secret, &secret), &plain, &site.audience(&secret)?)?;
@@ -257,7 +280,11 @@ impl<'a> SecretTool<'a> {
                 .collect();
         }
         if files.is_empty() {
-            return Err(failure(Exit::Failed, path, "no layer names a secret file for a known host: name the files"));
+            return Err(failure(
+                Exit::Failed,
+                path,
+                "no layer uses a secret file for a known host: specify the files to rekey",
+            ));
         }
         // No file is written before all can be.
         let mut opened = Vec::new();
@@ -286,7 +313,7 @@ impl<'a> SecretTool<'a> {
             let bytes = read(version)?;
             // Both sides may have added the file.
             let plain = if bytes.is_empty() { bytes } else { self.keys.decrypt(file, &bytes)? };
-            let text = String::from_utf8(plain).map_err(|_| failure(Exit::Graph, file, "it is no text in UTF-8"))?;
+            let text = String::from_utf8(plain).map_err(|_| failure(Exit::Graph, file, "not valid UTF-8"))?;
             Ok::<_, Failure>(if is_whole(&site, file) || text.is_empty() || text.ends_with('\n') {
                 text
             } else {
@@ -299,7 +326,7 @@ impl<'a> SecretTool<'a> {
                 "`git show :3:{0} | mgmt secret show -` prints theirs, and `mgmt secret edit {0}` changes ours",
                 file.display()
             );
-            failure(Exit::Failed, file, format_args!("both sides have changed {what}: {remedy}"))
+            failure(Exit::Failed, file, format_args!("both sides changed {what}: {remedy}"))
         })?;
         let audience = site.audience(file)?;
         versions[1..].iter().try_for_each(|version| site.check_no_host_loses(file, version, &audience.keys))?;
@@ -362,5 +389,18 @@ fn run_editor(
         if answer.is_empty() || answer.starts_with(['n', 'N']) {
             return Err(failure(Exit::Graph, file, format_args!("unchanged: {error}")));
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_accidentally_empty_values_are_reported() {
+        let text = b"a: #Xk9\nb: &Xk9\nc: '#Xk9'\nd: ''\ne: null\nf:\n  g:\nh: x#y\n";
+        assert_eq!(lines_with_empty_values(text), [1, 2, 7]);
+        assert_eq!(lines_with_empty_values(b"a:\n- #Xk9\n- b\n").len(), 1);
+        assert!(lines_with_empty_values(NEW_SECRET).is_empty());
     }
 }

@@ -8,9 +8,9 @@ has_other_unit() {
 }
 
 explain_other_unit() {
-  echo "mgmt: /etc/systemd/system/mgmt.service stays in force, and nothing was started. To change over:"
+  echo "mgmt: /etc/systemd/system/mgmt.service overrides the packaged unit, so nothing was started. To switch:"
   echo "  1. move the graph into /etc/mgmt/graph.d, and the options into /etc/mgmt/agent.yaml"
-  echo "  2. systemctl disable --now mgmt; remove that unit and the program that it starts"
+  echo "  2. systemctl disable --now mgmt; remove that unit and the binary that it starts"
   echo "  3. systemctl daemon-reload; systemctl enable --now mgmt"
 }
 

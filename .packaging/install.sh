@@ -10,7 +10,7 @@ usage() {
 fetch() {
   case $1 in
     https://*) curl --fail --silent --show-error --location --proto '=https' --output "$2" "$1" ;;
-    *://*) die "$1: only https is safe enough for a program that runs as root" ;;
+    *://*) die "$1: only https URLs are allowed, because the binary runs as root" ;;
     *) cp -- "$1" "$2" ;;
   esac || die "cannot get $1"
 }
@@ -38,15 +38,15 @@ main() {
   fetch "$tarball" "$work/tarball"
   fetch "$tarball.sha256" "$work/sum"
   sum=$(sha256sum <"$work/tarball" | cut -c1-64)
-  grep -qi "$sum" "$work/sum" || die "$tarball does not match its checksum: get it again"
-  echo "checksum is right: $sum"
+  grep -qi "$sum" "$work/sum" || die "$tarball does not match its checksum: download it again"
+  echo "checksum verified: $sum"
   if $dry_run; then
     echo "would unpack it and run 'mgmt setup', which writes /usr/local/bin/mgmt, /etc/mgmt and"
     echo "/etc/systemd/system/mgmt.service, and starts the service. Nothing was changed."
     return
   fi
   tar -xJf "$work/tarball" -C "$work" --strip-components=1 --no-same-owner
-  "$work/mgmt" --version || die "the program does not run: is it for $(uname -m)? If $work is noexec, set TMPDIR"
+  "$work/mgmt" --version || die "cannot run mgmt: is it built for $(uname -m)? If $work is noexec, set TMPDIR"
   "$work/mgmt" setup
 }
 main "$@"

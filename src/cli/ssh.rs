@@ -23,7 +23,8 @@ pub(super) fn plan(args: &PlanArgs, style: ResultStyle) -> Result<Exit, Failure>
 pub(super) fn apply(args: &ApplyArgs) -> Result<Exit, Failure> {
     let common = &args.common;
     if common.noop || common.tmp_prefix || common.graphviz.is_some() {
-        let message = "--ssh cannot be used with --noop, --tmp-prefix or --graphviz. `mgmt plan --ssh` changes nothing";
+        let message =
+            "--ssh cannot be used with --noop, --tmp-prefix or --graphviz. For a dry run, use `mgmt plan --ssh`";
         return Err(Failure::new(Exit::Usage, message));
     }
     let site = read_site(&args.source, &args.host_dir, &args.remote)?;
@@ -40,16 +41,16 @@ pub(super) fn prune(args: &PruneArgs) -> Result<Exit, Failure> {
 }
 
 fn refuse_host_dir(args: &HostDirArgs) -> Result<(), Failure> {
-    let message = "--ssh cannot be used with --hostname or --prefix: name a host in the list, as NAME=TARGET";
+    let message = "--ssh cannot be used with --hostname or --prefix: to set a host's name, list it as NAME=TARGET";
     if args.hostname.is_some() || args.prefix.is_some() { Err(Failure::new(Exit::Usage, message)) } else { Ok(()) }
 }
 
 fn read_site(source: &GraphSourceArgs, host_dir: &HostDirArgs, remote: &SshRunArgs) -> Result<SentSite, Failure> {
     let usage = |message: &str| Err(Failure::new(Exit::Usage, message));
     let graph = source.resolve()?;
-    let Some(path) = graph.file() else { return usage("--ssh needs a site: name its folder or its graph file") };
+    let Some(path) = graph.file() else { return usage("--ssh needs a site: specify its directory or graph file") };
     if source.puppet.puppet.is_some() || SourceCode::is_at(path) {
-        return usage("--ssh takes no Puppet code: convert it with `mgmt import`, or run it on the host");
+        return usage("--ssh does not support Puppet code: convert it with `mgmt import`, or run it on the host");
     }
     refuse_host_dir(host_dir)?;
     let given =

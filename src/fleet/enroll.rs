@@ -27,6 +27,9 @@ use decide::{MeshChoice, Situation};
 use mesh::EnrolledMesh;
 use site::{EnrolledSite, SiteInMesh};
 
+const TABLE_WIDTH_MAX: usize = 80;
+const LABELS_COLUMN: usize = 3;
+
 pub fn run(args: &EnrollArgs, console: &dyn Console) -> Result<Exit, Failure> {
     if args.remove {
         return removal::run(args, console);
@@ -119,10 +122,12 @@ fn remember_only(
     if !is_plan {
         mesh.remember(hosts.iter(), members)?;
         mesh.warn_of_unknown_admins(members);
-        console.line(&format!("The way to {site} is remembered, and no host was changed. Next: mgmt status"))?;
+        console
+            .line(&format!("Saved the connection details for site {site}. No host was changed. Next: mgmt status"))?;
     }
-    console
-        .line(&format!("You have no key of {site}. To deploy, give your public key to someone who has one, for:"))?;
+    console.line(&format!(
+        "You have no signing key for {site}. To deploy, send your public key to an operator, who then runs:"
+    ))?;
     console.line(&format!("  mgmt deploy keys add YOUR_NAME=id_ed25519.pub --site {site}"))?;
     Ok(setbacks.exit())
 }
@@ -130,5 +135,36 @@ fn remember_only(
 fn show_steps(candidates: &[Candidate], console: &dyn Console) -> Result<(), Failure> {
     let mut rows = vec![["host", "address", "role", "labels", "steps"].map(str::to_owned).to_vec()];
     rows.extend(candidates.iter().map(|Candidate { host, steps }| steps.row(&host.survey)));
-    if candidates.is_empty() { Ok(()) } else { console.table(&rows) }
+    let mut notes = take_wide_labels(&mut rows);
+    for Candidate { host, steps } in candidates {
+        notes.extend(steps.notes(&host.survey).iter().map(|note| format!("{}: {note}", host.survey.name)));
+    }
+    if candidates.is_empty() { Ok(()) } else { console.table(&rows).and_then(|()| console.lines(notes)) }
+}
+
+/// Turns the labels of a table that is too wide into lines of their own.
+fn take_wide_labels(rows: &mut [Vec<String>]) -> Vec<String> {
+    const GAP: usize = 2;
+    let width = |column: usize| rows.iter().map(|row| row[column].chars().count() + GAP).max();
+    if (0..rows[0].len()).filter_map(width).sum::<usize>() <= TABLE_WIDTH_MAX + GAP {
+        return Vec::new();
+    }
+    let labels: Vec<_> = rows.iter_mut().map(|row| row.remove(LABELS_COLUMN)).collect();
+    let labelled = rows.iter().zip(labels).skip(1).filter(|(_, labels)| labels != "-");
+    labelled.map(|(row, labels)| format!("{}: labels {labels}", row[0])).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn labels_move_below_a_table_that_is_too_wide() {
+        let row = |labels: &str| ["a", "b", "c", labels, "e"].map(str::to_owned).to_vec();
+        assert!(take_wide_labels(&mut [row("labels"), row(&"x".repeat(68))]).is_empty());
+        let long = "x".repeat(69);
+        let mut rows = [row("labels"), row(&long), row("-")];
+        assert_eq!(take_wide_labels(&mut rows), [format!("a: labels {long}")]);
+        assert!(rows.iter().all(|row| row.concat() == "abce"));
+    }
 }

@@ -185,7 +185,7 @@ impl Login {
     ) -> Result<(Self, Greeting), Failure> {
         let can_ask = terminal::open().is_ok() || std::env::var_os("SSH_ASKPASS").is_some();
         let trap = can_ask.then(QuestionTrap::new).transpose().unwrap_or_else(|error| {
-            tracing::debug!("a jump host may ask for several hosts at once: {error}");
+            tracing::debug!("a jump host may prompt for several hosts at the same time: {error}");
             None
         });
         let says = |failure: &Failure, texts: [&str; 2]| texts.iter().any(|words| failure.message.contains(words));
@@ -303,7 +303,7 @@ impl Login {
                     None => self.skipped = text,
                 }
             }
-            Err(io::Error::other("the login prints text without end"))
+            Err(io::Error::other("the login shell printed too much output"))
         };
         read().map_err(|error| self.failure(&error))
     }
@@ -330,10 +330,10 @@ impl Login {
             (_, Some(refusal)) => refusal.clone(),
             (io::ErrorKind::WouldBlock, _) => format!("no answer for {} s", SILENCE_MAX.as_secs()),
             (io::ErrorKind::Other | io::ErrorKind::InvalidData, _) => error.to_string(),
-            _ if words.contains(ANSWERABLE[0]) => format!("{words} Log in once with ssh, and check its key"),
+            _ if words.contains(ANSWERABLE[0]) => format!("{words} Log in once with ssh, and verify the host key"),
             _ if !words.is_empty() => words.trim_end_matches('.').to_owned(),
-            _ if !self.skipped.is_empty() => format!("the login has ended after '{:.200}'", self.skipped),
-            _ => "ssh has ended".to_owned(),
+            _ if !self.skipped.is_empty() => format!("the SSH session closed after printing '{:.200}'", self.skipped),
+            _ => "ssh exited unexpectedly".to_owned(),
         };
         Failure::new(Exit::Unavailable, Escaped(&why))
     }
@@ -362,7 +362,7 @@ fn follow_messages(mut errors: ChildStderr, shared: &Mutex<Messages>, mut input:
         messages.text.clear();
         drop(messages);
         let answer = match std::mem::replace(&mut has_answered, true) {
-            true => Err("sudo has refused the password".to_owned()),
+            true => Err("sudo rejected the password".to_owned()),
             false => password.get(),
         };
         let sent = answer.and_then(|password| {

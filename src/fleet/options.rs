@@ -13,10 +13,10 @@ const HEADING: &str = "Other hosts";
 /// Hosts to log in to.
 #[derive(Debug, Clone, Default, Args)]
 pub struct SshArgs {
-    /// Log in to HOSTS: `[NAME=][USER@]TARGET[:PORT]` with commas between them, a fleet.yaml, or an inventory of Ansible
+    /// Log in to HOSTS: `[NAME=][USER@]TARGET[:PORT]` separated by commas, a fleet.yaml, or an Ansible inventory
     #[arg(long, value_name = "HOSTS", help_heading = HEADING)]
     pub ssh: Option<String>,
-    /// Use the mgmt in FILE on the hosts for whose processor it is built
+    /// Use the mgmt binary FILE on hosts with a matching architecture
     #[arg(long, value_name = "FILE", requires = "ssh", help_heading = HEADING)]
     pub program: Vec<PathBuf>,
 }
@@ -27,7 +27,7 @@ pub struct SshRunArgs {
     /// The hosts.
     #[command(flatten)]
     pub choice: SshChoiceArgs,
-    /// Send all of DIR with the graph file in it
+    /// Upload all of DIR, which must contain the graph file
     #[arg(long, value_name = "DIR", requires = "ssh", help_heading = HEADING)]
     pub root: Option<PathBuf>,
 }
@@ -38,58 +38,56 @@ pub struct SshChoiceArgs {
     /// The list.
     #[command(flatten)]
     pub hosts: SshArgs,
-    /// Take only some of the list: names, patterns such as 'web*', or labels
+    /// Limit to these hosts: names, patterns such as 'web*', or labels
     #[arg(long, value_name = "HOSTS", requires = "ssh", help_heading = HEADING)]
     pub on: Option<HostSelector>,
-    /// Read the password for sudo from FILE [default: ask]
+    /// Read the sudo password from FILE [default: ask]
     #[arg(long, value_name = "FILE", requires = "ssh", help_heading = HEADING)]
     pub sudo_password_file: Option<PathBuf>,
 }
 
 /// `mgmt enroll`
 #[derive(Debug, Args)]
-#[command(
-    after_help = "It compares the hosts with the list, and does what is missing: run it again to add hosts, or after \
-    an interruption.\n\nExample:\n  mgmt enroll web1,web2,db1=ops@10.0.0.3\n  mgmt deploy site/"
-)]
+#[command(after_help = "Enrolling is idempotent: run the command again to add hosts, or to resume after an \
+     interruption.\n\nExample:\n  mgmt enroll web1,web2,db1=ops@10.0.0.3\n  mgmt deploy site/")]
 pub struct EnrollArgs {
-    /// `[NAME=][USER@]TARGET[:PORT]` with commas between them, a fleet.yaml, or an inventory of Ansible
+    /// `[NAME=][USER@]TARGET[:PORT]` separated by commas, a fleet.yaml, or an Ansible inventory
     #[arg(value_name = "HOSTS")]
     pub hosts: String,
-    /// Take only some of the list: names, patterns such as 'web*', or labels
+    /// Limit to these hosts: names, patterns such as 'web*', or labels
     #[arg(long, value_name = "HOSTS")]
     pub on: Option<HostSelector>,
-    /// The site that the hosts obey; NAME:SHA256:HASH for that of another operator [default: the only known one, or prod]
+    /// The site to enroll in; NAME:SHA256:HASH for another operator's site [default: the only known site, or prod]
     #[arg(long, value_name = "SITE")]
     pub site: Option<String>,
     /// Sign with this SSH key [default: ~/.ssh/id_ed25519, or another key there or in ssh-agent]
     #[arg(short, long, value_name = "FILE")]
     pub identity: Vec<PathBuf>,
-    /// A further public key for a new site, as FILE or NAME=FILE. Add a spare, and keep it offline
+    /// An additional public key for a new site, as FILE or NAME=FILE. Add a spare, and keep it offline
     #[arg(long, value_name = "FILE")]
     pub key: Vec<String>,
     /// Make these hosts the admins, which also vote [default: the first three that reach each other]
     #[arg(long, value_name = "HOSTS")]
     pub admins: Option<HostSelector>,
-    /// Give members exactly the labels of the list, as `mgmt label` does
+    /// Replace members' labels with those in the host list, as `mgmt label` does
     #[arg(long)]
     pub relabel: bool,
-    /// Bring this program to members that run another one, one host at a time
+    /// Upgrade members to this mgmt binary, one host at a time
     #[arg(long)]
     pub upgrade: bool,
-    /// Take the hosts out of the mesh, with their exports and their service. What the site has made on them stays
+    /// Remove the hosts from the mesh, along with their exports and agents. Managed resources stay on the hosts
     #[arg(long, conflicts_with_all = ["key", "admins", "relabel", "upgrade"])]
     pub remove: bool,
-    /// Show what would be done, and stop there
+    /// Show what would be done (dry run)
     #[arg(long)]
     pub plan: bool,
-    /// Do not ask
+    /// Do not ask for confirmation
     #[arg(short, long)]
     pub yes: bool,
-    /// Use the mgmt in FILE on the hosts for whose processor it is built
+    /// Use the mgmt binary FILE on hosts with a matching architecture
     #[arg(long, value_name = "FILE")]
     pub program: Vec<PathBuf>,
-    /// Read the password for sudo from FILE [default: ask]
+    /// Read the sudo password from FILE [default: ask]
     #[arg(long, value_name = "FILE")]
     pub sudo_password_file: Option<PathBuf>,
 }
@@ -100,17 +98,17 @@ const REACH: &str = "Mesh, site and keys";
 /// The way to an agent on another machine.
 #[derive(Debug, Clone, Default, Args)]
 pub struct ViaArgs {
-    /// Reach the mesh through ssh to HOST or USER@HOST. Keys stay here [default: $MGMT_VIA, else the agent of this machine,
-    /// else a host of `mgmt enroll`]
+    /// Reach the mesh over SSH to HOST or USER@HOST. Keys stay local [default: $MGMT_VIA, else the local agent,
+    /// else an enrolled host]
     #[arg(long, value_name = "HOST", help_heading = REACH)]
     pub via: Option<String>,
-    /// Run COMMAND there [default: mgmt, through sudo if that is needed]
+    /// The command that runs mgmt on the --via host [default: mgmt, with sudo if needed]
     #[arg(long, value_name = "COMMAND", help_heading = REACH)]
     pub via_command: Option<String>,
-    /// Read the password for sudo from FILE [default: ask]
+    /// Read the sudo password from FILE [default: ask]
     #[arg(long, value_name = "FILE", help_heading = REACH)]
     pub sudo_password_file: Option<PathBuf>,
-    /// The site: its name, or the first time NAME:SHA256:HASH [default: the only one that is known here]
+    /// The site's name, or NAME:SHA256:HASH on first use [default: the only known site]
     #[arg(long, value_name = "SITE", help_heading = REACH)]
     pub site: Option<String>,
 }
@@ -132,7 +130,7 @@ pub struct OperatorArgs {
     /// The way to the agent.
     #[command(flatten)]
     pub via: ViaArgs,
-    /// Sign with this SSH key; repeat it if several must sign [default: the last one used, else those of ~/.ssh and ssh-agent]
+    /// Sign with this SSH key; repeat for several signatures [default: the last key used, else ~/.ssh and ssh-agent]
     #[arg(short, long, value_name = "FILE", help_heading = REACH)]
     pub identity: Vec<PathBuf>,
     /// The agent.
@@ -143,52 +141,52 @@ pub struct OperatorArgs {
 /// How a new version is tried.
 #[derive(Debug, Clone, Args)]
 pub struct TrialArgs {
-    /// Show what each host would change, and stop there
+    /// Show what each host would change (dry run)
     #[arg(long)]
     pub plan: bool,
     /// Let the plan run new guards, as root on all hosts
     #[arg(long)]
     pub guards: bool,
-    /// Say what the version is for
+    /// Describe the version, like a commit message
     #[arg(short, long, value_name = "TEXT", default_value = "", hide_default_value = true)]
     pub message: String,
-    /// Do not ask
+    /// Do not ask for confirmation
     #[arg(short, long)]
     pub yes: bool,
-    /// Start with one of HOSTS: names, patterns or labels
+    /// Choose the canary from HOSTS: names, patterns or labels
     #[arg(long, value_name = "HOSTS")]
     pub first: Option<HostSelector>,
-    /// A host must be well for TIME [default: 2m]
+    /// Require each host to stay healthy for TIME [default: 2m]
     #[arg(long, value_name = "TIME", value_parser = parse_seconds)]
     pub soak: Option<Duration>,
-    /// A host that is not good after TIME goes back [default: 30m]
+    /// Roll back a host that has not passed verification after TIME [default: 30m]
     #[arg(long, value_name = "TIME", value_parser = parse_seconds)]
     pub limit: Option<Duration>,
     /// Continue while at most N hosts have failed [default: 0]
     #[arg(long, value_name = "N")]
     pub failures: Option<usize>,
-    /// Other hosts must still reach PORT, as they must that of SSH
+    /// Require PORT to stay reachable from other hosts, like the SSH port
     #[arg(long, value_name = "PORT", value_delimiter = ',', value_parser = clap::value_parser!(u16).range(1..))]
     pub reach: Vec<u16>,
     /// COMMAND must pass on each host, before and after the change
     #[arg(long, value_name = "COMMAND")]
     pub check: Vec<String>,
-    /// Run none of the site's checks
+    /// Skip the site's checks
     #[arg(long, conflicts_with = "check")]
     pub no_checks: bool,
-    /// Accept the removals that the plan shows as beyond the limit
+    /// Confirm planned removals that exceed the removal limit
     #[arg(long)]
     pub accept_removals: bool,
-    /// Keep the version also if it ends your login or closes the port of SSH
+    /// Keep the version even if it locks you out or closes the SSH port
     #[arg(long)]
     pub accept_lockout: bool,
-    /// Replace a deploy that is under way
+    /// Replace a deploy that is in progress
     #[arg(long)]
     pub instead: bool,
     /// Return when the mesh has accepted the version
     #[arg(long)]
     pub no_wait: bool,
-    /// Exit with 5 unless all hosts run the version; with --plan, unless all could take it now
+    /// Exit with 5 unless all hosts run the version; with --plan, unless all could apply it now
     #[arg(long, conflicts_with = "no_wait")]
     pub require_all: bool,
 }
@@ -198,10 +196,10 @@ pub struct PruneChoice {
     /// A resource such as `cron[backup]`, a path, or a pattern with * and ? [default: all remnants]
     #[arg(value_name = "PATTERN")]
     pub patterns: Vec<String>,
-    /// Leave them on the host, and forget them
+    /// Keep the remnants on the host, and stop tracking them
     #[arg(long)]
     pub keep: bool,
-    /// Do not ask. Without this and without a terminal, they are only listed
+    /// Do not ask for confirmation. Without a terminal, remnants are only listed unless you pass this flag
     #[arg(short, long)]
     pub yes: bool,
 }
@@ -209,7 +207,7 @@ pub struct PruneChoice {
 /// What every change of the keys takes.
 #[derive(Debug, Args)]
 pub struct KeyChangeArgs {
-    /// From now on, N keys must sign
+    /// Require signatures from N keys from now on
     #[arg(long, value_name = "N")]
     pub need: Option<usize>,
     /// The agent, the site and the keys.

@@ -24,8 +24,8 @@ pub(crate) fn check_site(known: &KnownHosts, found: impl Iterator<Item = Option<
     }
     if all.is_partial {
         tracing::warn!(
-            "not every entry of `hosts` is checked: a host runs an older mgmt, or there are too many. \
-             Run `mgmt validate FOLDER --all-hosts`"
+            "some `hosts` entries were not checked: a host runs an older mgmt, or there are too many \
+             entries. Run `mgmt validate FOLDER --all-hosts`"
         );
     }
     report(known.review_site(&all), Exit::Graph)

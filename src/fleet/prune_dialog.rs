@@ -33,7 +33,7 @@ pub fn run(
     let has_none = answers.values().all(|it| it.remnants.is_empty());
     let is_unmatched = has_none && !choice.patterns.is_empty();
     if is_unmatched && setbacks.is_empty() && answers.values().all(|it| it.of_other_graphs == 0) {
-        return Err(Failure::new(Exit::Failed, "no remnant matches: `mgmt prune` lists them"));
+        return Err(Failure::new(Exit::Failed, "no remnant matches: run `mgmt prune` to list all remnants"));
     }
     console.lines([grouped(&answers, |_, answer| list_lines(answer, keep)), setbacks].concat())?;
     let mut shown = answers.clone();
@@ -41,14 +41,17 @@ pub fn run(
     let count = counted(shown.values().flat_map(|it| it.meant(keep)).count() as u64, "remnant");
     let place = if shown.contains_key("") { String::new() } else { format!(" on {}", some_of(shown.keys())) };
     if shown.is_empty() {
-        console.lines(Vec::from_iter((!has_none).then(|| "nothing to prune; --keep forgets these".to_owned())))?;
+        console.lines(Vec::from_iter(
+            (!has_none).then(|| "nothing to prune; to stop tracking these remnants, add --keep".to_owned()),
+        ))?;
     } else if !choice.yes && (console.wants_records() || !console.can_ask()) {
         console.lines(vec![format!(
             "nothing was changed: add --yes to {} {count}{place}",
             if keep { "forget" } else { "remove" }
         )])?;
     } else {
-        let question = if keep { format!("Leave {count}{place} for good?") } else { format!("Remove {count}{place}?") };
+        let question =
+            if keep { format!("Keep and stop tracking {count}{place}?") } else { format!("Remove {count}{place}?") };
         console.confirm(&question, choice.yes)?;
         let mut results = hosts.prune(&shown, choice)?;
         results.retain(|host, _| shown.contains_key(host));
@@ -77,11 +80,14 @@ fn list_lines(answer: &PruneAnswer, keep: bool) -> Vec<String> {
     let sign = |standing| if standing == RemnantStanding::Pruning && !keep { '-' } else { ' ' };
     let mut lines: Vec<_> = answer.remnants.iter().map(|it| format!("{} {it}", sign(it.standing))).collect();
     if answer.unlisted > 0 {
-        lines.push(format!("and {} more, which stay this time: run it again, or give a pattern", answer.unlisted));
+        lines.push(format!(
+            "{} skipped: run the command again, or give a pattern",
+            counted(answer.unlisted as u64, "more remnant")
+        ));
     }
     if answer.of_other_graphs > 0 {
         let count = counted(answer.of_other_graphs as u64, "remnant");
-        lines.push(format!("{count} of graphs that the agent does not run: use `mgmt prune --ssh`"));
+        lines.push(format!("{count} from graphs that the agent does not run: use `mgmt prune --ssh`"));
     }
     if lines.is_empty() { vec!["no remnants".to_owned()] } else { lines }
 }

@@ -83,7 +83,8 @@ impl AgentReach {
             (Some(site), _) => site,
             (None, [only]) => only,
             (None, _) => {
-                let message = format!("several sites are known here: name one of {} with --site", sites.join(", "));
+                let message =
+                    format!("this machine knows several sites ({}): choose one with --site", sites.join(", "));
                 return Err(Failure::new(Exit::Usage, message));
             }
         };
@@ -91,7 +92,8 @@ impl AgentReach {
         Ok(match KnownMesh::load(site)?.filter(|mesh| Some(&mesh.cluster) != cluster.as_ref()) {
             Some(mesh) => Self::Remote(Arc::new(RelayedAgent::remembered(site, &mesh, password))),
             None if status.hostname.is_empty() && !needs_site => {
-                let message = format!("no mesh of the site {site} is known here, only that of {}", sites.join(", "));
+                let message =
+                    format!("no mesh is saved on this machine for the site {site}, only for {}", sites.join(", "));
                 return Err(Failure::new(Exit::Usage, message));
             }
             None => local,

@@ -71,7 +71,7 @@ impl SurveyedHost {
         };
         let lacking = send(BTreeSet::new())?;
         if !lacking.is_empty() && !send(lacking)?.is_empty() {
-            return Err(SetbackKind::Busy.because("its copy of the site has changed meanwhile: try again"));
+            return Err(SetbackKind::Busy.because("the host's copy of the site changed during the upload: try again"));
         }
         Ok(())
     }
@@ -114,7 +114,7 @@ pub(crate) fn survey(access: &Access, list: &str, choice: Option<&HostSelector>)
     choice.into_iter().try_for_each(|choice| patterns::check_selector(&known, "--on", choice, Exit::Usage))?;
     if hosts.is_empty() && setbacks.is_empty() {
         let choice = choice.map(ToString::to_string).unwrap_or_default();
-        return Err(Failure::new(Exit::Usage, format!("no host of the list matches '{choice}'")));
+        return Err(Failure::new(Exit::Usage, format!("no listed host matches '{choice}'")));
     }
     check_distinct(&hosts).map(|()| ListSurvey { hosts, setbacks, known })
 }
@@ -140,7 +140,7 @@ fn survey_one(access: &Access, listed: ListedHost) -> Result<(SurveyedHost, bool
     // A host must not pass for another one, whose secrets would be encrypted for it.
     let is_valid = host_name::resolve(Some(&survey.name), None).is_ok_and(|valid| valid == survey.name);
     if !is_valid || name.is_some_and(|name| name != survey.name) {
-        return Err(SetbackKind::Refused.because(format!("it answers under the name {}", survey.name)));
+        return Err(SetbackKind::Refused.because(format!("the host reports an unexpected name, {}", survey.name)));
     }
     Ok((SurveyedHost { target, labels, states_labels, survey, worker }, is_named))
 }

@@ -50,7 +50,7 @@ impl PruneAnswer {
     pub fn result(before: &[RemnantRecord], left: &[RemnantRecord], mut problems: Vec<String>) -> Self {
         let staying: BTreeSet<_> = left.iter().map(|it| &it.thing).collect();
         let done = before.iter().map(|it| &it.thing).filter(|it| !staying.contains(it)).cloned().collect();
-        problems.extend(left.iter().map(|it| format!("{}: {} is still there", it.resource, it.thing)));
+        problems.extend(left.iter().map(|it| format!("{}: {} is still present", it.resource, it.thing)));
         Self { done, problems, ..Self::default() }
     }
 
@@ -65,7 +65,10 @@ impl PruneAnswer {
             let is_named = |it: &RemnantRecord| it.resource == **name || Path::new(&it.thing) == Path::new(name);
             self.remnants.iter().any(is_named) && !self.meant(false).any(is_named)
         };
-        patterns.iter().filter(is_refused).map(|name| format!("{name} was not removed: the list has the reason"))
+        patterns
+            .iter()
+            .filter(is_refused)
+            .map(|name| format!("{name} was not removed: see the list of remnants for the reason"))
     }
 
     /// The request for exactly the remnants that are meant.
@@ -91,7 +94,11 @@ impl PruneRequest {
 
     /// What the history says about the consent of an operator.
     pub fn history_entry(&self, remnant: &RemnantRecord, by: &str) -> HistoryEntry {
-        let text = if self.step == PruneStep::Keep { "stays on the host, and is forgotten" } else { "may be pruned" };
+        let text = if self.step == PruneStep::Keep {
+            "is kept on the host and no longer tracked"
+        } else {
+            "was confirmed for pruning"
+        };
         HistoryEntry {
             resource: Some(remnant.resource.clone()),
             paths: Some(Vec::new()),

@@ -306,7 +306,7 @@ impl HostView for LocalView<'_> {
 
     fn shipped(&self, paths: &[&Path]) -> Vec<PathBuf> {
         self.host.packages.shipped_among(paths).unwrap_or_else(|error| {
-            tracing::warn!("no file is pruned, because the files of the packages cannot be listed: {error}");
+            tracing::warn!("no files are pruned: cannot list the files that belong to packages: {error}");
             paths.iter().map(PathBuf::from).collect()
         })
     }

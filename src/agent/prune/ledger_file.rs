@@ -30,7 +30,8 @@ impl LedgerFile {
     }
 
     pub(crate) fn file(&self) -> StateFile<DecodedLedger> {
-        let damage = Damage::Discard("All things count as found now, and earlier remnants are no longer named");
+        let damage =
+            Damage::Discard("Everything now counts as pre-existing, and earlier remnants are no longer reported");
         StateFile::with_layout(self.path.clone(), FORMAT_VERSION, damage, layout::decode, |it, _| {
             Ok(layout::encode(&it.ledger, it.ledger.entries.values(), Vec::new(), 0)?.0)
         })

@@ -327,7 +327,7 @@ impl Pruner {
         if !sightings.is_empty()
             && let Err(failure) = self.file.change_part(note_all)
         {
-            running.problem = Some(format!("the ledger is behind: {}", failure.message));
+            running.problem = Some(format!("cannot update the ledger: {}", failure.message));
             running.due_ms = running.due_ms.or(Some(self.retry_time()));
             self.witness.observations().sightings.splice(..0, sightings);
         }
@@ -347,7 +347,7 @@ impl Pruner {
             .filter(|it| it.verdict == Verdict::Prune && !self.host.noop)
         {
             remnant.verdict = Verdict::Stay(Stay::NoRemoval(
-                "its removal is paused, has failed, or waits for a new resource that has".to_owned(),
+                "its removal is paused, failed, or is blocked by a new resource that failed".to_owned(),
             ));
         }
         self.remnants()

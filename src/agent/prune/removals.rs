@@ -99,7 +99,7 @@ pub(super) fn add(input: &mut PruneInput<'_>, remnants: &mut [Remnant], around: 
             true => resource.0.clone(),
             false => Id::new(resource.0.kind.as_str(), &thing.name),
         };
-        let mut text = format!("{} has left the graph", title(thing, &id));
+        let mut text = format!("{} is no longer declared", title(thing, &id));
         for lost in notifies.iter().filter(|it| !is_own(input, &it.0) && subject_of(&it.0) != Subject::Unit) {
             text += &format!(" ({} is not notified: run it by hand if needed)", lost.0);
             if own_count == 0 {

@@ -65,15 +65,15 @@ pub(super) fn title(thing: &Thing, resource: &Id) -> String {
 
 const fn doubt_text(doubt: Doubt) -> &'static str {
     match doubt {
-        Doubt::NoSwitch => "its graph had no `prune:`, or another name there",
-        Doubt::Incomplete => "the graph is incomplete: it waits for a value, or only a part runs",
-        Doubt::EmptyGraph => "the graph has become empty",
-        Doubt::TooMany => "more resources have left at once than `removals` allows",
-        Doubt::NoEdit => "it has left without an edit, through a fact, a file of the host or a value of the mesh",
-        Doubt::OtherOptions => "it has left in a run with other labels or another --set",
-        Doubt::OtherCheckout => "a site at another path has the same `prune:` name, and lacks most of its things",
-        Doubt::OwnAccess => "it may be the operator's own way in",
-        Doubt::LastAccess => "when it left, the graph had no other key, or no other sudo rule",
+        Doubt::NoSwitch => "its graph had no `prune:` key, or a different `prune:` name",
+        Doubt::Incomplete => "the graph is incomplete (waiting for a value, or only partly applied)",
+        Doubt::EmptyGraph => "the graph is now empty",
+        Doubt::TooMany => "more resources were removed from the graph than the `removals` limit allows",
+        Doubt::NoEdit => "it was dropped by a changed fact, host file or mesh value, not by an edit",
+        Doubt::OtherOptions => "it was dropped in a run with different labels or --set values",
+        Doubt::OtherCheckout => "a site at another path uses the same `prune:` name but lacks most of the resources",
+        Doubt::OwnAccess => "removing it could lock you out",
+        Doubt::LastAccess => "the graph had no other SSH key or sudo rule to replace it",
     }
 }
 
@@ -83,23 +83,30 @@ fn stay_text(why: &Stay, thing: &Thing) -> String {
         (Stay::Rule, PruneRule::ByName(why)) => by_name(why),
         (Stay::Rule, PruneRule::Never(remedy)) => format!("to remove it, {remedy}"),
         (Stay::Found | Stay::Changed, _) if thing.sign.edited_file().is_some() => {
-            "it was there before, has replaced a line, or was edited. Correct the file by hand".to_owned()
+            "it was pre-existing, replaced another line, or was edited. Correct the file by hand".to_owned()
         }
-        (Stay::Found, _) if thing.sign == Sign::Unseen => by_name("its kind did not report it as absent before"),
-        (Stay::Rule | Stay::Found, _) => by_name("it was there before"),
+        (Stay::Found, _) if thing.sign == Sign::Unseen => by_name(
+            "it may be pre-existing, since its kind never \
+             reported it as absent",
+        ),
+        (Stay::Rule | Stay::Found, _) => by_name("it existed before mgmt managed it"),
         (Stay::Changed, _) => by_name("it has changed since mgmt wrote it"),
         (Stay::Shipped, _) => by_name("it belongs to a package"),
-        (Stay::Shared(graph), _) => by_name(&format!("the graph {graph} describes it too")),
-        (Stay::Together(other), _) => by_name(&format!("{other} stays, and may need it")),
+        (Stay::Shared(graph), _) => by_name(&format!("the graph {graph} also declares it")),
+        (Stay::Together(other), _) => by_name(&format!("{other} is kept and may need it")),
         (Stay::Unreadable, _) => "it cannot be read, or is on a remote or unmounted disk".to_owned(),
         (Stay::Needed(user), _) => format!("{user} uses it"),
         (Stay::Linked(link), _) => format!("the link {link} uses it"),
         (Stay::NotEmpty, _) => "it is not empty".to_owned(),
-        (Stay::ForeignUnit, _) => "its unit file stays. To end it, describe it as stopped and disabled".to_owned(),
-        (Stay::Dropped, _) if thing.sign == Sign::Directory && thing.path().is_some_and(|it| it.is_symlink()) => {
-            "for a real directory, remove the link by hand".to_owned()
+        (Stay::ForeignUnit, _) => {
+            "its unit file is not being removed. To stop the unit, declare it with `state: stopped` and \
+             `startup: disabled`"
+                .to_owned()
         }
-        (Stay::Dropped, _) => "describe the value that you want".to_owned(),
+        (Stay::Dropped, _) if thing.sign == Sign::Directory && thing.path().is_some_and(|it| it.is_symlink()) => {
+            "to get a real directory, remove the link by hand".to_owned()
+        }
+        (Stay::Dropped, _) => "declare the value that you want".to_owned(),
         (Stay::NoRemoval(why), _) => why.clone(),
     }
 }
@@ -116,29 +123,30 @@ impl RemnantRecord {
                     .and_then(|it| it.doubt)
                     .filter(|it| matches!(it, Doubt::OwnAccess | Doubt::LastAccess));
                 let risk = doubt.map_or_else(String::new, |it| format!(", but {}", doubt_text(it)));
-                (RemnantStanding::Pruning, format!("has left the graph{risk}"))
+                (RemnantStanding::Pruning, format!("is no longer declared{risk}"))
             }
             Verdict::Wait(due_ms) => {
                 let time = time_after(Duration::from_millis(due_ms.saturating_sub(unix_ms())));
-                (RemnantStanding::Waiting, format!("is pruned at {time}, unless another save describes it again"))
+                (RemnantStanding::Waiting, format!("will be pruned at {time}, unless you declare it again"))
             }
             Verdict::Doubtful(doubt) => {
                 let standing =
                     if *doubt == Doubt::NoSwitch { RemnantStanding::Prunable } else { RemnantStanding::Doubtful };
-                (standing, format!("is still in force, because {}", doubt_text(*doubt)))
+                (standing, format!("is kept until you confirm its removal, because {}", doubt_text(*doubt)))
             }
             Verdict::Stay(why) => {
                 let state = match (&thing.sign, why) {
                     (_, Stay::Dropped) => {
-                        format!("keeps its {}, which the graph no longer has", entry.dropped.join(", "))
+                        format!("keeps its {}, which the graph no longer sets", entry.dropped.join(", "))
                     }
                     (Sign::User(name), _) if let Some(count) = process_count(name, host) => {
                         format!(
-                            "stays with its home, and its processes still run ({count}; `pkill -u {name}` ends them)"
+                            "is kept with its home directory and running processes ({count}; stop them \
+                             with `pkill -u {name}`)"
                         )
                     }
-                    (Sign::User(_), _) => "stays with its home".to_owned(),
-                    _ => "stays".to_owned(),
+                    (Sign::User(_), _) => "is kept with its home directory".to_owned(),
+                    _ => "is kept".to_owned(),
                 };
                 // Access that stays open is worth a warning.
                 let is_open = thing.sign.account().is_some()
@@ -185,7 +193,7 @@ impl RemnantList {
         let mut chosen = self.left().filter(|it| (it.standing == RemnantStanding::Doubtful) == are_doubtful);
         let mut lines: Vec<_> = chosen.by_ref().take(LINES_MAX).map(|record| format!("remnant {record}")).collect();
         if let more @ 1.. = chosen.count() {
-            lines.push(format!("and {}", counted(more as u64, "further remnant")));
+            lines.push(format!("and {}", counted(more as u64, "more remnant")));
         }
         lines
     }
@@ -208,9 +216,10 @@ impl RemnantList {
     /// For a reader who prunes with this command.
     pub fn notes_for(&self, command: &str) -> Vec<String> {
         let remedy = &*format!(
-            "remnants have left the graph: `{command}` lists them and asks, and `{command} --keep` forgets them"
+            "remnants are orphaned resources: review and remove them with `{command}`, or stop tracking \
+             them with `{command} --keep`"
         );
-        let taken = "this run prunes nothing, because the service has the same `prune:` name";
+        let taken = "this run prunes nothing, because the agent's graph has the same `prune:` name";
         let more = self.left().next().map(|_| remedy).into_iter().chain(self.is_name_taken.then_some(taken));
         self.lines(false).into_iter().chain(more.map(str::to_owned)).collect()
     }

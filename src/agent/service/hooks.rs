@@ -195,7 +195,7 @@ impl AgentHooks {
 }
 
 fn off_message(name: &str) -> String {
-    format!("the hook {name} is off for an hour: a resource drifted at each of its last {ECHOES_MAX} calls")
+    format!("the hook {name} is disabled for an hour: a resource drifted during each of its last {ECHOES_MAX} calls")
 }
 
 #[cfg(test)]

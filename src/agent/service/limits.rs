@@ -31,7 +31,7 @@ pub(super) struct UndoKeys {
 
 impl RetentionLimits {
     pub(crate) fn file(directory: &Path) -> StateFile<Self> {
-        StateFile::bare(directory.join("limits"), Damage::Discard("The built-in limits count"))
+        StateFile::bare(directory.join("limits"), Damage::Discard("The default limits apply"))
     }
 
     /// Reads them from the directory of a host. Without a usable file, they are the defaults.

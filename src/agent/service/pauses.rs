@@ -187,7 +187,7 @@ impl PauseFile {
             let text = document::decode(bytes).map_err(|problem| io::Error::other(problem.message))?;
             Ok(Vec::deserialize(&serde_json::from_str::<Value>(&text)?["pauses"])?)
         };
-        let on_damage = Damage::Refuse("`mgmt resume` removes it, which ends all pauses");
+        let on_damage = Damage::Refuse("Run `mgmt resume` to remove the file and end all pauses");
         StateFile::with_layout(self.0.clone(), 1, on_damage, decode, |pauses, version| {
             Ok(format!("{}\n", json!({"format_version": version, "pauses": serde_json::to_value(pauses)?})).into())
         })
@@ -220,7 +220,7 @@ impl PauseFile {
             let limits = format!("{PAUSES_MAX} pauses in {} MiB", GRAPH_FILE_BYTES_MAX >> 20);
             return Err(Failure::new(
                 Exit::Usage,
-                format!("a host has at most {limits}: pause a directory, or everything"),
+                format!("too many pauses (the limit is {limits}): pause a directory or the whole host instead"),
             ));
         }
         // Replacing a file that was a spare would give its room away, and the disk may be full again at the next change.

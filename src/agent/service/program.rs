@@ -63,7 +63,8 @@ impl InstalledProgram {
         let program = || Tool::new(self.0.to_string_lossy().into_owned()).within(VERSION_TIMEOUT);
         let output = program().arg("--version").run_successfully().await?.stdout;
         let version = output.strip_prefix("mgmt ").and_then(|rest| rest.split_whitespace().next());
-        let version = version.ok_or_else(|| Fault::path("use", &self.0, "it prints no version of mgmt"))?;
+        let version =
+            version.ok_or_else(|| Fault::path("use", &self.0, "its --version output is not an mgmt version"))?;
         // The first release has no such command.
         program().args(["agent", "--help"]).run_successfully().await?;
         Ok(Some(version.to_owned()))
@@ -79,7 +80,7 @@ impl InstalledProgram {
             |program: &Path| std::process::Command::new(program).arg0(&self.0).args(std::env::args_os().skip(1)).exec();
         if is_usable {
             let error = exec(&self.0);
-            tracing::error!("cannot run {}: {error}; the old program starts again", self.0.display());
+            tracing::error!("cannot run {}: {error}; restarting the old binary", self.0.display());
         }
         exec(Path::new(RUNNING_PROGRAM))
     }

@@ -31,7 +31,7 @@ impl ServiceRecord {
         StateFile::new(
             directory.join("service"),
             1,
-            Damage::Refuse("Remove it: the service writes it at its next start"),
+            Damage::Refuse("Remove the file: the agent recreates it at its next start"),
         )
     }
 

@@ -253,7 +253,11 @@ impl LoadedSettings {
         }
         let document = document::parse(&bytes)?;
         if let Some((location, _)) = document.unknown_tags().first() {
-            return Err(GraphProblem::error(*location, "", "settings have no tags: quote a text that begins with !"));
+            return Err(GraphProblem::error(
+                *location,
+                "",
+                "YAML tags are not supported in settings: quote a string that begins with !",
+            ));
         }
         self.read_map(file, "", document.root());
         Ok(())

@@ -24,7 +24,8 @@ fn write_access(path: &Path, is_parent: bool) -> Option<String> {
     let is_sticky = is_parent && file.mode() & 0o1000 != 0;
     if ![0, own].contains(&file.uid()) {
         let owner = if own == 0 { "root".to_owned() } else { own.to_string() };
-        return Some(format!("{name} belongs to user {}, who could change it. Type: chown {owner} {word}", file.uid()));
+        return Some(format!("{name} belongs to user {}, who could change it. Run: chown {owner} {word}", file.uid()));
     }
-    (file.mode() & 0o022 != 0 && !is_sticky).then(|| format!("other users may write {name}. Type: chmod go-w {word}"))
+    (file.mode() & 0o022 != 0 && !is_sticky)
+        .then(|| format!("{name} is writable by other users. Run: chmod go-w {word}"))
 }

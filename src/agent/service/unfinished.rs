@@ -68,8 +68,7 @@ impl UnfinishedFile {
     }
 
     pub(crate) fn file(&self) -> StateFile<Vec<StoredFailure>> {
-        let advice =
-            "It lists repairs that have failed halfway. Look for those in `mgmt history`, then remove the file";
+        let advice = "The file lists repairs that failed partway. Look them up in `mgmt history`, then remove the file";
         StateFile::new(self.directory.join("unfinished"), 1, Damage::Refuse(advice))
     }
 
@@ -124,7 +123,7 @@ pub fn warn_of_edits(failures: &FailedRepairs, graph: &Graph) {
     for (id, entry, number) in edited_failures(failures, graph).filter(|(_, entry, _)| entry.owes_refreshes) {
         tracing::warn!(
             id = graph.vertices()[number].id.to_string(),
-            "an earlier declaration, {id}, has failed halfway ({}). What that has left may now count as success",
+            "an earlier declaration, {id}, failed partway ({}). Its partial result may now be mistaken for success",
             Escaped(&entry.fault)
         );
     }
@@ -141,7 +140,7 @@ impl FailedRepairStore for UnfinishedFile {
             entries.retain(|entry| !keys.contains(&entry.key()));
             entries.extend(changes.iter().filter_map(|(key, entry)| Some(StoredFailure::new(key, entry.as_ref()?))));
         };
-        let warn = |error: &StateError| tracing::error!("{error}; the next run would not know of a failed repair");
+        let warn = |error: &StateError| tracing::error!("{error}; cannot record failed repairs for the next run");
         self.is_read_only || self.change(apply).inspect_err(warn).is_ok()
     }
 }

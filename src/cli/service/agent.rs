@@ -84,7 +84,7 @@ pub(in crate::cli) fn run(
     let outcome = mgmt_agent::run::run(run_settings, &host, start)?;
     match outcome.restart {
         Some(is_usable) => {
-            Err(Failure::new(Exit::Unavailable, format!("cannot start again: {}", program.restart(is_usable))))
+            Err(Failure::new(Exit::Unavailable, format!("cannot restart: {}", program.restart(is_usable))))
         }
         // A failed resource is no failure of the unit.
         None => Ok(if outcome.outdated { Exit::Outdated } else { Exit::Done }),

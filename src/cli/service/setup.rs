@@ -70,15 +70,15 @@ fn plan_steps(removes: bool) -> Result<(Vec<SetupStep>, &'static str), Failure> 
                 Systemctl("daemon-reload"),
                 ForgetService,
             ];
-            return Ok((steps, "The service is removed. /etc/mgmt and /var/lib/mgmt stay."));
+            return Ok((steps, "Removed the mgmt service. /etc/mgmt and /var/lib/mgmt were kept."));
         }
-        (_, Some(unit)) => format!("a package has installed {unit}: upgrade or remove mgmt with the package manager"),
+        (_, Some(unit)) => format!("{unit} belongs to a package: upgrade or remove mgmt with the package manager"),
         (Some(false), _) => format!(
-            "{LOCAL_UNIT} is not from `mgmt setup`: run `systemctl disable --now mgmt`, and move that file away"
+            "{LOCAL_UNIT} was not written by `mgmt setup`: run `systemctl disable --now mgmt`, and move that file away"
         ),
-        (None, _) if removes => return Ok((Vec::new(), "The service is not installed.")),
+        (None, _) if removes => return Ok((Vec::new(), "The mgmt service is not installed.")),
         _ if !matches!(sd_notify::booted(), Ok(true)) => {
-            "systemd does not run here: let your init system start `mgmt agent`".to_owned()
+            "systemd is not running: configure your init system to start `mgmt agent`".to_owned()
         }
         _ => {
             let mut steps =
@@ -90,7 +90,10 @@ fn plan_steps(removes: bool) -> Result<(Vec<SetupStep>, &'static str), Failure> 
                 Systemctl("enable mgmt"),
                 Systemctl("reload-or-restart mgmt"),
             ]);
-            return Ok((steps, "The service runs. `mgmt init DIR` writes a first site, and says how to hand it over."));
+            return Ok((
+                steps,
+                "The agent is running. Next, run `mgmt init DIR` to create a site and see how to install it.",
+            ));
         }
     };
     Err(Failure::new(Exit::Failed, refusal))
@@ -100,9 +103,9 @@ impl SetupStep {
     fn describe(&self) -> String {
         match self {
             Self::CreateDirectory(path) => format!("create {path}"),
-            Self::CopyProgram => format!("copy this program to {SETUP_PROGRAM}"),
+            Self::CopyProgram => format!("copy this binary to {SETUP_PROGRAM}"),
             Self::WriteUnit => format!("write {LOCAL_UNIT}"),
-            Self::ForgetService => "note in the ledger that the service has gone".to_owned(),
+            Self::ForgetService => "record in the ledger that the agent was removed".to_owned(),
             Self::Remove(path) => format!("remove {path}"),
             Self::Systemctl(arguments) => format!("run systemctl {arguments}"),
         }

@@ -31,12 +31,15 @@ pub(super) fn hand_over(args: &SetupArgs) -> Result<(), Failure> {
 
 fn hand_over_as(host: &str, agent: &HostDirArgs, args: &SetupArgs) -> Result<(), Failure> {
     let confirm = |items| {
-        let headline = format!("{host} stays a member until `mgmt cluster remove {host}`, and its mesh loses");
-        Loss { headline, items, question: "Remove the service?".to_owned() }.confirm(args.yes || args.dry_run)
+        let headline =
+            format!("{host} remains a member until you run `mgmt cluster remove {host}`, and its mesh loses");
+        Loss { headline, items, question: "Remove the agent?".to_owned() }.confirm(args.yes || args.dry_run)
     };
     let list: MemberList = match connect_to_agent(agent).and_then(|it| it.request_mesh(MeshControlRequest::Members)) {
         Err(failure) if failure.exit == Exit::Unavailable => {
-            return confirm(vec!["the vote of this master, which only its running service can hand over".to_owned()]);
+            return confirm(vec![
+                "this master's vote, which can only be transferred while the agent is running".to_owned(),
+            ]);
         }
         list => list?,
     };
@@ -51,7 +54,8 @@ fn hand_over_as(host: &str, agent: &HostDirArgs, args: &SetupArgs) -> Result<(),
         // An older agent does not know the request.
         Err(failure) if failure.exit == Exit::Unavailable && list.may_fail != Some(0) => Ok(()),
         result => result.map_err(|failure| {
-            let remedy = "To remove the service although writes stop, run `systemctl stop mgmt` first";
+            let remedy =
+                "To remove the agent even though the mesh will stop accepting writes, run `systemctl stop mgmt` first";
             Failure::new(failure.exit, format!("{}. {remedy}", failure.message))
         }),
     }

@@ -50,7 +50,7 @@ fn usage(message: String) -> Failure {
 }
 
 fn write_new(name: &str, from: Option<&str>, site: &Path, out: &mut dyn Write) -> Result<Exit, Failure> {
-    check_kind_name(name).map_err(|why| usage(format!("cannot call a kind '{}': {why}", Printable(name))))?;
+    check_kind_name(name).map_err(|why| usage(format!("invalid kind name '{}': {why}", Printable(name))))?;
     let source = from.map_or(Ok(&EXAMPLE), |from| {
         let hint = suggest_word(from, LIBRARY.iter().map(|kind| kind.name));
         let found = LIBRARY.iter().find(|kind| kind.name == from);
@@ -76,7 +76,7 @@ fn write_new(name: &str, from: Option<&str>, site: &Path, out: &mut dyn Write) -
     };
     write().map_err(|error| {
         let why = match error.kind() {
-            io::ErrorKind::AlreadyExists => "it exists already, and was left alone".to_owned(),
+            io::ErrorKind::AlreadyExists => "it already exists, and was not changed".to_owned(),
             _ => error.to_string(),
         };
         Failure::new(Exit::CannotCreate, format!("cannot create {}: {why}", folder.display()))
@@ -117,7 +117,11 @@ fn build<'a>(
     resource.ok_or_else(|| {
         let errors = assembled.problems.iter().filter(|problem| problem.severity == Severity::Error);
         let errors: Vec<_> = errors.map(|problem| &*problem.message).collect();
-        usage(format!("{}. Write PARAMETER=VALUE for those of `mgmt explain {}`", errors.join("; "), info.name))
+        usage(format!(
+            "{}. Pass parameters as PARAMETER=VALUE; `mgmt explain {}` lists them",
+            errors.join("; "),
+            info.name
+        ))
     })
 }
 
@@ -130,7 +134,10 @@ fn assignments(info: &KindInfo, text: &str) -> Result<Vec<(String, String)>, Fai
             (Some((name, value)), _) => all.push((name.to_owned(), value.to_owned())),
             (None, Some((_, value))) => value.extend([" ", word]),
             (None, None) => {
-                return Err(usage(format!("--state needs PARAMETER=VALUE, for one of `mgmt explain {}`", info.name)));
+                return Err(usage(format!(
+                    "--state needs PARAMETER=VALUE; `mgmt explain {}` lists the parameters",
+                    info.name
+                )));
             }
         }
     }
@@ -141,7 +148,7 @@ fn test(args: &KindTestArgs, out: &mut dyn Write) -> Result<Exit, Failure> {
     let (kinds, site) = (args.site.kinds(Some(&args.name))?, args.site.path()?);
     let Some(info) = kinds.iter().find(|info| info.name == args.name) else {
         let place = format!("{KINDS_FOLDER}/{} in {} or above it", Printable(&args.name), site.display());
-        return Err(usage(format!("there is no {place}: name the directory of the site with --site")));
+        return Err(usage(format!("there is no {place}: specify the site directory with --site")));
     };
     let watches = FileWatches::start().map_err(|error| Failure::new(Exit::Unavailable, error.to_string()))?;
     let host = Arc::new(HostServices::new(Machine::of_process(), watches));
@@ -157,7 +164,7 @@ fn test(args: &KindTestArgs, out: &mut dyn Write) -> Result<Exit, Failure> {
         states.push((words.clone(), build(info, kept.chain(&changed), &site, &host)?));
     }
     let variants = TestVariants { spellings, states, may_interrupt: args.interrupt };
-    confirm("The test changes this host, and then takes the change back. Continue?", args.yes)?;
+    confirm("The test changes this host, and then reverts the change. Continue?", args.yes)?;
     crate::cli::graph::run::prepare_process()?;
     let (mut failures, mut printed) = (0, Ok(()));
     let mut report = |step: &str, result: StepResult| {
@@ -165,7 +172,7 @@ fn test(args: &KindTestArgs, out: &mut dyn Write) -> Result<Exit, Failure> {
         let line = match result {
             StepResult::Held => format!("ok      {step}\n"),
             StepResult::Failed(fault) => format!("FAILED  {step}: {fault}\n"),
-            StepResult::Untried => format!("untried {step}\n"),
+            StepResult::Untried => format!("skipped {step}\n"),
         };
         // The host is cleaned up also when the output is closed.
         if let Err(failure) = print::text(&blank_secrets(&line), out) {
@@ -176,7 +183,7 @@ fn test(args: &KindTestArgs, out: &mut dyn Write) -> Result<Exit, Failure> {
         .block_on(async {
             tokio::select! {
                 biased;
-                Ok(()) = tokio::signal::ctrl_c() => Err("interrupted: what the test has set so far stays".to_owned()),
+                Ok(()) = tokio::signal::ctrl_c() => Err("interrupted: changes were not reverted".to_owned()),
                 result = Box::pin(exercise(&resource, &variants, &mut report)) => {
                     result.map_err(|fault| format!("nothing was tested: {}", blank_secrets(&fault.to_string())))
                 }

@@ -24,7 +24,7 @@ use crate::cli::graph::problems;
 /// More hosts than this are only counted.
 const NAMED_HOSTS_MAX: usize = 20;
 
-const OTHER_HOSTS_REMEDY: &str = "name the other hosts with --ssh HOSTS or --mesh FILE";
+const OTHER_HOSTS_REMEDY: &str = "specify the other hosts with --ssh HOSTS or --mesh FILE";
 
 /// The secrets of one graph.
 pub(super) struct SiteSecrets {
@@ -75,7 +75,7 @@ pub(super) fn find_graph(path: &Path) -> Result<PathBuf, Failure> {
     found.ok_or_else(|| {
         Failure::new(
             Exit::Usage,
-            format!("there is no graph file at or above {}: name it with --graph", path.display()),
+            format!("there is no graph file at or above {}: specify one with --graph", path.display()),
         )
     })
 }
@@ -92,8 +92,11 @@ impl SiteSecrets {
             fleet.hosts.insert(host, local_facts.clone());
             assumes_single_host = true;
         } else {
-            let other_way =
-                if args.fleet.mesh.is_none() { ". Or ask them: --ssh HOSTS. For this host alone: --local" } else { "" };
+            let other_way = if args.fleet.mesh.is_none() {
+                ". Or query the hosts with --ssh HOSTS, or use --local for this host only"
+            } else {
+                ""
+            };
             fleet =
                 load_fleet(&args.fleet).map_err(|failure| Failure::new(failure.exit, failure.message + other_way))?;
         }
@@ -122,7 +125,7 @@ impl SiteSecrets {
         let operators = read_operators(&site.options.directory)?.unwrap_or_else(|| {
             let path = site.options.directory.join(OPERATORS_FILE);
             tracing::warn!(
-                "there is no {}, so only hosts can open the secrets: put your public SSH key there",
+                "there is no {}, so only hosts can decrypt the secrets: put your public SSH key there",
                 path.display()
             );
             Vec::new()
@@ -170,7 +173,7 @@ impl SiteSecrets {
         if hosts.is_empty() {
             let other_way = if self.assumes_single_host { format!(" or {OTHER_HOSTS_REMEDY}") } else { String::new() };
             tracing::warn!(
-                "no layer of {} names {shown} for a known host: add one{other_way}, then run `mgmt secret rekey`",
+                "no layer of {} uses {shown} for a known host: add a layer{other_way}, then run `mgmt secret rekey`",
                 self.site.options.file
             );
         }
@@ -179,7 +182,8 @@ impl SiteSecrets {
             match (self.fleet.silent.get(host).map(|why| Printable(why)), key) {
                 (Some(why), _) if !self.skips_silent => {
                     let message = format!(
-                        "{shown} is unchanged: {host} needs it, and its key is unknown ({why}). Try again, or use --mesh FILE or --skip-silent"
+                        "{shown} is unchanged: {host} needs this secret, but the host's key is unknown \
+                         ({why}). Try again, or use --mesh FILE or --skip-silent"
                     );
                     return Err(Failure::new(Exit::TryAgain, message));
                 }
@@ -188,7 +192,8 @@ impl SiteSecrets {
                     names.push(host.clone());
                 }
                 _ => tracing::warn!(
-                    "{host} cannot open {shown}: it reports no ed25519 SSH host key; run `ssh-keygen -A` there, and then `mgmt secret rekey`"
+                    "{host} cannot decrypt {shown}: the host reports no ed25519 SSH host key. Run \
+                     `ssh-keygen -A` there, and then `mgmt secret rekey`"
                 ),
             }
         }
@@ -226,7 +231,7 @@ impl SiteSecrets {
         // No key opens a damaged file.
         let Ok(lost @ 1..) = SecretHeader::read(&bytes).map(|header| header.others(keys)) else { return Ok(()) };
         let message = format!(
-            "{}: unchanged, because {} of another host or a former operator could no longer open it: \
+            "{}: unchanged, because {} of another host or a former operator could no longer decrypt it: \
              {OTHER_HOSTS_REMEDY}, or add --local if this host is the only one",
             secret.display(),
             counted(lost as u64, "key")

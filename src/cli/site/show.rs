@@ -86,7 +86,7 @@ pub fn expand(args: &ShowSiteArgs, out: &mut dyn Write) -> Result<Exit, Failure>
         return Ok(Exit::Done);
     }
     for (id, reason) in waiting {
-        print::text(&format!("# {} is left out: it waits for {}\n", Escaped(&id), Escaped(reason)), out)?;
+        print::text(&format!("# {} is omitted: waiting for {}\n", Escaped(&id), Escaped(reason)), out)?;
     }
     for (number, document) in expansion.plain_documents(true).iter().enumerate() {
         print::text(if number > 0 { "---\n" } else { "" }, out)?;

@@ -111,7 +111,7 @@ pub fn run(args: &TestArgs, out: &mut dyn Write) -> Result<Exit, Failure> {
         }
         if results.len() == before {
             let message = format!(
-                "{} has no tests: they are in tests/*.yaml beside a graph file. See `mgmt explain tests`",
+                "{} has no tests: put them in tests/*.yaml beside a graph file. See `mgmt explain tests`",
                 path.display()
             );
             return Err(Failure::new(Exit::Failed, message));

@@ -115,7 +115,7 @@ fn choose_founder(
     let problems: Vec<_> = problems.iter().map(|problem| mgmt_base::diagnostic::Escaped(problem).to_string()).collect();
     Err(Failure::new(
         Exit::Unavailable,
-        format!("nothing was changed: no host can found the mesh:\n  {}", problems.join("\n  ")),
+        format!("nothing was changed: cannot create the mesh on any host:\n  {}", problems.join("\n  ")),
     ))
 }
 
@@ -123,7 +123,7 @@ fn try_as_founder(hosts: &mut [Candidate], number: usize, counts: &AddressCounts
     let own: Vec<_> = counts.own(&hosts[number]).into_iter().take(TRIES_MAX).collect();
     hosts[number].echo(&own)?;
     let (others, mut best, mut problem) =
-        (hosts.len() - 1, None::<(usize, IpAddr)>, "it has no address of its own".to_owned());
+        (hosts.len() - 1, None::<(usize, IpAddr)>, "the host has no unique IP address".to_owned());
     for address in own {
         let askers = hosts.iter_mut().enumerate().filter(|(other, _)| *other != number);
         let probes: Vec<_> =
@@ -154,13 +154,12 @@ fn find_address(host: &mut Candidate, admins: &[SocketAddr], counts: &AddressCou
             problem = problem.or(probe.problem);
         }
     }
-    Err(refused(problem.unwrap_or_else(|| "no admin of the mesh is up".to_owned())))
+    Err(refused(problem.unwrap_or_else(|| "no admin host is up".to_owned())))
 }
 
 /// Masters have to reach each other in both directions.
 fn try_as_admin(hosts: &mut [Candidate], number: usize, admins: &[SocketAddr]) -> Result<SocketAddr, Setback> {
-    let address =
-        hosts[number].steps.address.ok_or_else(|| refused("an admin needs an address that no other host has"))?;
+    let address = hosts[number].steps.address.ok_or_else(|| refused("an admin host needs a unique IP address"))?;
     hosts[number].echo(&[address])?;
     let mut probes = hosts[number].probe(admins)?;
     let others = hosts.iter_mut().filter(|host| host.steps.is_admin);

@@ -99,21 +99,27 @@ pub(super) fn choose_mesh(
     let other_site = hosts.iter().find_map(|host| Some((&host.name, host.cluster.as_ref().and(host.obeys.as_ref())?)));
     match (remembered, &Vec::from_iter(ours)[..], &Vec::from_iter(all)[..]) {
         (Some(cluster), ..) | (None, &[cluster], _) => Ok(MeshChoice::Use(cluster.to_owned())),
-        (None, [_, _, ..], _) => refusal(format!("{members} are in different meshes: list the hosts of one")),
+        (None, [_, _, ..], _) => refusal(format!("{members} are in different meshes: list hosts from only one mesh")),
         _ if let Some((host, other)) = other_site => refusal(format!(
-            "{host} obeys a site that is not this one. To work on that site, check its id with its operator, and add --site {}",
+            "{host} is enrolled in a different site. To work on that site, verify its ID with its \
+             operator, and add --site {}",
             other.label()
         )),
         (None, [], &[Some(cluster)]) => Ok(MeshChoice::Use(cluster.to_owned())),
         _ if !members.is_empty() => refusal(format!(
-            "a mesh without this site exists on {members}. To use it, enroll its members alone first. Otherwise leave them out"
+            "a mesh without this site already exists on {members}. To use that mesh, enroll only its \
+             members first. Otherwise remove them from the host list"
         )),
-        _ if !have_all_answered => {
-            refusal("a new mesh needs an answer from all hosts, since one may have a mesh already".to_owned())
-        }
-        _ if is_in_use => {
-            refusal("the site is in use, and no listed host is in its mesh: list one of its admins too. If that mesh is gone for good, name a new site with --site".to_owned())
-        }
+        _ if !have_all_answered => refusal(
+            "cannot create a mesh until all listed hosts respond, because one of them may \
+             already be in a mesh"
+                .to_owned(),
+        ),
+        _ if is_in_use => refusal(
+            "the site already has a mesh, but no listed host is a member: add one of its admins to the \
+             host list. If that mesh no longer exists, create a new site with --site"
+                .to_owned(),
+        ),
         _ => Ok(MeshChoice::Found),
     }
 }
@@ -127,16 +133,19 @@ pub(super) fn steps_for(
 ) -> Result<HostSteps, String> {
     if !host.has_systemd {
         return Err(
-            "systemd does not run there: use `mgmt apply --ssh`, or let its init system start `mgmt agent`".to_owned()
+            "systemd is not running on the host: use `mgmt apply --ssh`, or start `mgmt agent` another way".to_owned()
         );
     } else if let Some(obstacle) = &host.obstacle {
         return Err(obstacle.clone());
     } else if host.cluster.is_some() && host.cluster.as_deref() != situation.cluster {
-        return Err("it is a member of another mesh: run `mgmt cluster leave` there first".to_owned());
+        return Err("the host is a member of another mesh: run `mgmt cluster leave` there first".to_owned());
     } else if let Some(other) = other_site(host, situation.site) {
-        return Err(format!("it obeys another site, {}: run `mgmt obey --none` there first", other.name));
+        return Err(format!(
+            "the host is enrolled in another site, {}: run `mgmt obey --none` there first",
+            other.name
+        ));
     } else if host.agent.is_some() && host.service.is_none() {
-        return Err("an agent runs there that is not the service: stop it first".to_owned());
+        return Err("an agent is running outside of mgmt.service: stop that agent first".to_owned());
     }
     let member = situation.members.members.iter().find(|member| member.host == host.name);
     let address = member.and_then(member_address).map(|address| address.ip());
@@ -148,7 +157,9 @@ pub(super) fn steps_for(
         (_, None) => Entry::Join,
         (None, Some(member)) if may_replace(host, member) => Entry::Replace,
         (None, Some(_)) => {
-            return Err("another machine is a member under this name, and runs: give this one another name".to_owned());
+            return Err(
+                "a running mesh member already has this name: choose a different name with NAME=TARGET".to_owned()
+            );
         }
     };
     let stays = matches!(entry, Entry::None | Entry::Promote);
@@ -180,13 +191,13 @@ fn service_step(host: &Survey, upgrades: bool) -> Result<ServiceStep, String> {
     let Some(service) = &host.service else { return Ok(ServiceStep::Install) };
     match (service.is_current, upgrades) {
         (false, true) if service.is_packaged => {
-            Err("a package has installed its mgmt: upgrade that with the package manager".to_owned())
+            Err("mgmt was installed from a package: upgrade it with the package manager".to_owned())
         }
         (false, true) if host.is_newer => {
-            Err("it runs a newer mgmt, and there is no way back: use that one here".to_owned())
+            Err("the host runs a newer mgmt and cannot be downgraded: upgrade mgmt on this machine".to_owned())
         }
         (false, true) if host.agent.is_none() => {
-            Err("its agent does not run, so its mgmt may be newer: enroll it without --upgrade first".to_owned())
+            Err("the agent is stopped, so its version is unknown: enroll the host without --upgrade first".to_owned())
         }
         (false, true) => Ok(ServiceStep::Upgrade),
         _ if host.agent.is_none() || !service.is_enabled => Ok(ServiceStep::Start),
@@ -206,7 +217,10 @@ fn label_changes(present: &HostLabels, listed: &HostLabels, relabels: bool) -> R
         // The operator may keep labels with `mgmt label` alone.
         Ok(LabelChanges::new())
     } else {
-        Err(format!("it has other labels than the list ({}): to change them, add --relabel", label_list(present)))
+        Err(format!(
+            "the current labels ({}) differ from the host list: to change them, add --relabel",
+            label_list(present)
+        ))
     }
 }
 
@@ -235,38 +249,46 @@ impl HostSteps {
             ServiceStep::Upgrade => Some("upgrade"),
         };
         let entry = match self.entry {
-            Entry::None => self.begins_to_obey.then_some("obey"),
-            Entry::Found => Some("found the mesh"),
+            Entry::None => self.begins_to_obey.then_some("trust site"),
+            Entry::Found => Some("create mesh"),
             Entry::Join => Some("join"),
-            Entry::Replace => Some("join, in place of the member of its name"),
-            Entry::Promote => Some("become an admin"),
+            Entry::Replace => Some("replace member"),
+            Entry::Promote => Some("promote to admin"),
         };
         let steps: Vec<_> =
             [service, entry, (!self.relabel.is_empty()).then_some("relabel")].into_iter().flatten().collect();
-        let mut parts = vec![if steps.is_empty() { "nothing".to_owned() } else { steps.join(", ") }];
-        if self.service == ServiceStep::KeepOther {
-            parts.push("runs another mgmt: see --upgrade".to_owned());
-        }
-        if self.is_new() && !mgmt_base::host_name::is_same_host(&host.name, &host.machine_name) {
-            parts.push(format!("calls itself {}", host.machine_name));
-        }
-        if self.begins_to_obey && !host.graph_files.is_empty() {
-            parts.push(format!("runs its {} until a version replaces that", some_of(&host.graph_files)));
-        }
-        let (own, given): (HostLabels, HostLabels) =
-            self.unlisted.clone().into_iter().partition(|(name, value)| host.own_labels.get(name) == Some(value));
-        for (labels, remedy) in [(given, "see --relabel"), (own, "see its settings")] {
-            parts.extend((!labels.is_empty()).then(|| format!("the list lacks {}: {remedy}", label_list(&labels))));
-        }
         let labels = Some(&self.labels).filter(|labels| !labels.is_empty());
         let cells = [
             host.name.clone(),
             self.address.map_or("-".to_owned(), |address| address.to_string()),
             if self.is_admin { "admin" } else { "agent" }.to_owned(),
             labels.map_or("-".to_owned(), label_list),
-            parts.join("; "),
+            if steps.is_empty() { "nothing".to_owned() } else { steps.join(", ") },
         ];
         cells.into()
+    }
+
+    /// Shown below the table, to keep it narrow.
+    pub(super) fn notes(&self, host: &Survey) -> Vec<String> {
+        let mut notes = Vec::new();
+        if self.service == ServiceStep::KeepOther {
+            notes.push("runs a different mgmt binary: see --upgrade".to_owned());
+        }
+        if self.is_new() && !mgmt_base::host_name::is_same_host(&host.name, &host.machine_name) {
+            notes.push(format!("its system hostname is {}", host.machine_name));
+        }
+        if self.begins_to_obey && !host.graph_files.is_empty() {
+            notes.push(format!("keeps applying {} until its first deploy", some_of(&host.graph_files)));
+        }
+        let (own, given): (HostLabels, HostLabels) =
+            self.unlisted.clone().into_iter().partition(|(name, value)| host.own_labels.get(name) == Some(value));
+        for (labels, remedy) in [(given, "remove with --relabel"), (own, "set in the agent's settings")] {
+            notes.extend(
+                (!labels.is_empty())
+                    .then(|| format!("has labels that are not in the host list ({}): {remedy}", label_list(&labels))),
+            );
+        }
+        notes
     }
 }
 
@@ -326,7 +348,8 @@ mod tests {
                 inherited: &BTreeMap::new(),
                 args: &args,
             };
-            steps_for(host, Some(&labels), &situation).map_or_else(|why| why, |steps| steps.row(host).remove(4))
+            steps_for(host, Some(&labels), &situation)
+                .map_or_else(|why| why, |steps| [steps.row(host).split_off(4), steps.notes(host)].concat().join("; "))
         };
         let (bare, up) = (host(None, None), || Some(MemberState::Up));
         let running = |is_packaged, is_current| Survey {
@@ -368,28 +391,28 @@ mod tests {
         ];
         expect_test::expect![[r#"
             install, join
-            systemd does not run there: use `mgmt apply --ssh`, or let its init system start `mgmt agent`
-            it is a member of another mesh: run `mgmt cluster leave` there first
-            it obeys another site, test: run `mgmt obey --none` there first
-            install, join; calls itself debian; runs its a.yaml until a version replaces that
-            another machine is a member under this name, and runs: give this one another name
-            install, join, in place of the member of its name
-            install, join, in place of the member of its name
-            install, obey
+            systemd is not running on the host: use `mgmt apply --ssh`, or start `mgmt agent` another way
+            the host is a member of another mesh: run `mgmt cluster leave` there first
+            the host is enrolled in another site, test: run `mgmt obey --none` there first
+            install, join; its system hostname is debian; keeps applying a.yaml until its first deploy
+            a running mesh member already has this name: choose a different name with NAME=TARGET
+            install, replace member
+            install, replace member
+            install, trust site
             nothing
             join
-            become an admin
-            it has other labels than the list (none): to change them, add --relabel
+            promote to admin
+            the current labels (none) differ from the host list: to change them, add --relabel
             relabel
-            it has other labels than the list (canary=true, role=db): to change them, add --relabel
-            nothing; the list lacks canary=true, role=db: see --relabel
+            the current labels (canary=true, role=db) differ from the host list: to change them, add --relabel
+            nothing; has labels that are not in the host list (canary=true, role=db): remove with --relabel
             relabel
-            nothing; the list lacks canary=true, role=db: see its settings
-            nothing; runs another mgmt: see --upgrade
+            nothing; has labels that are not in the host list (canary=true, role=db): set in the agent's settings
+            nothing; runs a different mgmt binary: see --upgrade
             upgrade
-            its agent does not run, so its mgmt may be newer: enroll it without --upgrade first
-            a package has installed its mgmt: upgrade that with the package manager
-            it runs a newer mgmt, and there is no way back: use that one here"#]]
+            the agent is stopped, so its version is unknown: enroll the host without --upgrade first
+            mgmt was installed from a package: upgrade it with the package manager
+            the host runs a newer mgmt and cannot be downgraded: upgrade mgmt on this machine"#]]
         .assert_eq(&results.join("\n"));
     }
 }

@@ -38,25 +38,31 @@ pub(super) fn show(
     let files = match site.files(&version) {
         Ok(files) => files,
         Err(Failure { message, .. }) => {
-            return console.line(&format!("version {number} may be applied without a plan on {names}: {message}"));
+            return console
+                .line(&format!("Cannot preview version {number}, which may still be applied on {names}: {message}"));
         }
     };
-    console.line(&format!("version {number} is applied at once on {names}:"))?;
+    console.line(&format!("Version {number} will be applied immediately on {names}:"))?;
     let (mut plans, mut remarks) = (BTreeMap::new(), Vec::new());
     for (name, result) in in_parallel(new, |candidate| (candidate.name().to_owned(), plan(candidate, &files, mesh))) {
         match result {
             Ok(plan) => _ = plans.insert(name, plan),
-            Err(setback) => remarks.extend(setback.why.lines().map(|why| format!("{name} has made no plan: {why}"))),
+            Err(setback) => remarks.extend(setback.why.lines().map(|why| format!("Cannot plan on {name}: {why}"))),
         }
     }
     let secrets = some_of(files.list.entries.keys().filter(|path| is_secret_file(path.as_ref())));
     if !secrets.is_empty() {
-        remarks.push(format!("what needs {secrets} waits there for `mgmt secret rekey` and a deploy"));
+        remarks.push(format!(
+            "Resources that need {secrets} will wait until you run `mgmt secret rekey` and deploy again."
+        ));
     }
-    remarks.push("no login is tested after it, and only `mgmt deploy status` shows whether it is good".to_owned());
+    remarks.push("SSH logins are not tested afterwards. Check the result with `mgmt deploy status`.".to_owned());
     console.lines([grouped_plan_lines(&plans), remarks].concat())?;
     patterns::check_site(&known, plans.into_values().map(|plan| plan.patterns)).map_err(|Failure { exit, message }| {
-        Failure::new(exit, format!("no host was enrolled: deploy a correction of version {number} first\n{message}"))
+        Failure::new(
+            exit,
+            format!("no host was enrolled: fix the errors in version {number} and deploy again first\n{message}"),
+        )
     })
 }
 
@@ -84,11 +90,11 @@ fn plan(
                 (member.shared, round) = (shared, round + 1);
                 continue;
             }
-            Ok(_) => "it depends on itself".to_owned(),
+            Ok(_) => "the collected resources depend on themselves".to_owned(),
             Err(Failure { exit: Exit::Outdated, .. }) => "the admin runs an older mgmt. See --upgrade".to_owned(),
             Err(failure) => failure.message,
         };
-        plan.warnings.push(format!("this plan lacks what the host collects from others: {why}"));
+        plan.warnings.push(format!("this plan omits the resources collected from other hosts: {why}"));
         return Ok(plan);
     }
 }

@@ -105,9 +105,10 @@ impl EnrolledMesh {
         let ask = |request| self.agent.connect()?.request_mesh::<StoreChanged>(request);
         match ask(MeshControlRequest::RemoveWithExports { host: member.host.clone() }) {
             // An agent of 0.1.0 answers before the vote has ended, so the host could not be stopped safely.
-            Err(Failure { exit: Exit::Outdated, .. }) if member.role == MemberRole::Master => {
-                Err(Failure::new(Exit::Outdated, "the admins are too old to release a master: use --upgrade first"))
-            }
+            Err(Failure { exit: Exit::Outdated, .. }) if member.role == MemberRole::Master => Err(Failure::new(
+                Exit::Outdated,
+                "mgmt on the admin hosts is too old to remove a master: use --upgrade first",
+            )),
             Err(Failure { exit: Exit::Outdated, .. }) => {
                 ask(MeshControlRequest::Remove { host: member.host.clone() })?;
                 if has_exports {
@@ -139,7 +140,8 @@ impl EnrolledMesh {
         let unknown = some_of(unknown.map(|member| &member.host));
         if !unknown.is_empty() {
             tracing::warn!(
-                "no way is remembered to the admins {}: list them too, in case one fails",
+                "no SSH login is saved for these admins: {}. Add them to the host list, so that mgmt can \
+                 fail over to them",
                 Escaped(&unknown)
             );
         }
@@ -155,7 +157,10 @@ impl EnrolledMesh {
         let listed: Vec<_> = listed.map(|host| (host.survey.name.clone(), host.target.clone())).collect();
         for (name, target) in &listed {
             if let Some(before) = self.known.login(name).filter(|before| before.to_string() != target.to_string()) {
-                tracing::warn!("{}", Escaped(&format!("the login of {name} is now {target}, instead of {before}")));
+                tracing::warn!(
+                    "{}",
+                    Escaped(&format!("the saved SSH login for {name} changed from {before} to {target}"))
+                );
             }
         }
         let KnownMesh { admins, agents, .. } = &mut self.known;

@@ -68,10 +68,13 @@ pub(super) fn run(args: &EnrollArgs, console: &dyn Console) -> Result<Exit, Fail
     if args.plan || (count == 0 && !has_ended) {
         return Ok(removal.setbacks.exit());
     } else if future == MeshFuture::Ends && !args.yes && !console.can_ask() {
-        return Err(unchanged(Failure::new(Exit::Usage, "this ends the mesh. If that is meant, add --yes")));
+        return Err(unchanged(Failure::new(
+            Exit::Usage,
+            "removing these hosts deletes the mesh. To confirm, add --yes",
+        )));
     }
     let total = counted(count as u64, "host");
-    console.confirm(&format!("Take {total} out of the site {name}?"), args.yes)?;
+    console.confirm(&format!("Remove {total} from the site {name}?"), args.yes)?;
     let result = match future {
         MeshFuture::Continues => removal.shrink_mesh(),
         MeshFuture::Ends => removal.end_mesh(),
@@ -95,8 +98,9 @@ fn without_mesh(
 ) -> Result<Exit, Failure> {
     for SurveyedHost { survey, .. } in hosts {
         if survey.cluster.is_some() || survey.obeys.is_some() {
-            let why =
-                format!("no mesh of the site {site} is known here: check --site, or run `mgmt enroll ADMIN` first");
+            let why = format!(
+                "no mesh is saved on this machine for the site {site}: check --site, or run `mgmt enroll ADMIN` first"
+            );
             setbacks.add(&survey.name, SetbackKind::Refused.because(why));
         } else {
             console.line(&format!("{} is not enrolled: nothing to do", survey.name))?;
@@ -124,7 +128,11 @@ impl Removal<'_> {
                 let steps = RemovalSteps { leaves: member.is_some(), service: ServiceEnd::NotReached };
                 self.hosts.push(LeavingHost { name: name.clone(), host: None, steps, exports: Vec::new() });
             } else {
-                tracing::warn!("{} stays a member: it is up in the mesh, and would go on repairing", Escaped(name));
+                tracing::warn!(
+                    "{} is not removed: the host is unreachable over SSH but still up in the mesh, so its \
+                     agent would keep making repairs",
+                    Escaped(name)
+                );
             }
         }
         for mut host in hosts {
@@ -158,7 +166,11 @@ impl Removal<'_> {
             }
             rows.push(vec![host.name.clone(), host.steps.describe(!host.exports.is_empty())]);
             if !host.exports.is_empty() {
-                lines.push(format!("other hosts no longer collect from {}: {}", host.name, some_of(&host.exports)));
+                lines.push(format!(
+                    "Other hosts will stop collecting these exports from {}: {}",
+                    host.name,
+                    some_of(&host.exports)
+                ));
             }
         }
         let leaving = self.leaving();
@@ -166,17 +178,17 @@ impl Removal<'_> {
         let (lost, kept): (Vec<_>, Vec<_>) =
             masters.map(|member| &*member.host).partition(|host| leaving.contains(host));
         if future == MeshFuture::Ends {
-            lines.push("The mesh ends with all its data, and this machine forgets the site.".to_owned());
+            lines.push("The mesh and all its data will be deleted, and this machine will forget the site.".to_owned());
         } else if !lost.is_empty() {
             lines.push(format!(
-                "the mesh loses {} of {} masters: {}",
+                "The mesh will lose {} of {} masters: {}",
                 lost.len(),
                 lost.len() + kept.len(),
                 some_of(&lost)
             ));
         }
         if self.hosts.iter().any(|host| host.steps.changes_host()) {
-            lines.push("What the site has made on the hosts stays, and is no longer repaired.".to_owned());
+            lines.push("Managed resources will stay on the hosts, but drift will no longer be repaired.".to_owned());
         }
         if !self.hosts.is_empty() {
             self.console.table(&rows)?;
@@ -212,12 +224,15 @@ impl Removal<'_> {
     fn release(&self, host: &LeavingHost, present: &MemberList) -> Result<(), Failure> {
         let [planned, present] = [&self.members, present].map(|members| member(members, &host.name));
         if planned.map(|member| &member.peer) != present.map(|member| &member.peer) {
-            return Err(Failure::new(Exit::TryAgain, "its membership has changed meanwhile: run the command again"));
+            return Err(Failure::new(
+                Exit::TryAgain,
+                "the host's membership changed since the plan: run the command again",
+            ));
         }
         match present.filter(|_| host.steps.leaves) {
             Some(member) => {
                 let advice = self.mesh.remove(member, !host.exports.is_empty())?;
-                self.console.line(&format!("{} has left the mesh", host.name))?;
+                self.console.line(&format!("{} left the mesh", host.name))?;
                 advice.lines().try_for_each(|line| self.console.line(&format!("  {line}")))
             }
             None if host.exports.is_empty() => Ok(()),
@@ -230,7 +245,7 @@ impl Removal<'_> {
         let mut known = self.mesh.known().clone();
         if !known.has_ended {
             if self.future(&self.mesh.members().map_err(unchanged)?)? != MeshFuture::Ends {
-                return Err(unchanged(Failure::new(Exit::TryAgain, "a host has joined meanwhile")));
+                return Err(unchanged(Failure::new(Exit::TryAgain, "another host joined the mesh since the plan")));
             }
             self.mesh.remember(self.hosts.iter().filter_map(|host| host.host.as_ref()), &self.members)?;
             known = KnownMesh { has_ended: true, ..self.mesh.known().clone() };
@@ -249,7 +264,7 @@ impl Removal<'_> {
         for path in [&self.site.path, &KnownMesh::path(&self.site.name)?] {
             ignore_missing(std::fs::remove_file(path)).map_err(|error| Failure::path("remove", path, &error))?;
         }
-        Ok("the mesh has ended".to_owned())
+        Ok("the mesh was deleted".to_owned())
     }
 
     /// Hosts that fail are taken out of the list.

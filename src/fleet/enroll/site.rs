@@ -59,7 +59,7 @@ impl EnrolledSite {
             (None, [only]) => Ok(only.clone()),
             (None, []) => Ok(USUAL_NAME.to_owned()),
             (None, names) => {
-                let message = format!("several sites are known here: name one of {} with --site", some_of(names));
+                let message = format!("this machine knows several sites ({}): choose one with --site", some_of(names));
                 Err(Failure::new(Exit::Usage, message))
             }
         }
@@ -76,7 +76,7 @@ impl EnrolledSite {
         let (state, is_in_use) = match (KnownSite::load(&name)?, given) {
             (Some(known), Some(given)) if known.site.id != given.id => {
                 return Err(usage(format!(
-                    "{name} has another id here: if the new one is right, remove {}",
+                    "the ID given for site {name} differs from the saved ID. If the new ID is correct, remove {}",
                     path.display()
                 )));
             }
@@ -87,14 +87,14 @@ impl EnrolledSite {
             (None, Some(given)) => (SiteState::Known(given), true),
             (None, None) => {
                 if let others @ [_, ..] = &SITES.sites()?[..] {
-                    tracing::warn!("{name} is a new site, beside {}", some_of(others));
+                    tracing::warn!("{name} is a new site; this machine already knows {}", some_of(others));
                 }
                 let own = args.identity.first().map_or_else(SigningKey::preferred, |path| SigningKey::of_file(path))?;
                 (SiteState::New(SiteDraft::signed_by(own, &name, &args.key)?), false)
             }
         };
         if matches!(state, SiteState::Known(_)) && !args.key.is_empty() {
-            tracing::warn!("{name} exists, so --key has no effect: `mgmt deploy keys add` adds a key");
+            tracing::warn!("--key is ignored because the site {name} already exists: use `mgmt deploy keys add`");
         }
         Ok(Self { name, path, state, is_in_use, identities: args.identity.clone() })
     }
@@ -109,7 +109,7 @@ impl EnrolledSite {
         let SiteState::New(SiteDraft { list, .. }) = &self.state else { return format!("the site {}", self.name) };
         let names: Vec<_> = list.keys.iter().map(|key| &*key.name).collect();
         format!(
-            "the new site {}, with the key{} {}",
+            "the new site {}, with signing key{} {}",
             self.name,
             if names.len() > 1 { "s" } else { "" },
             names.join(" and ")
@@ -119,7 +119,8 @@ impl EnrolledSite {
     /// What is left to do for a mesh that `--remove` has ended.
     pub(super) fn describe_end(&self, mesh: &KnownMesh) -> Result<String, Failure> {
         Ok(format!(
-            "the mesh has ended, and `mgmt enroll --remove` is still due for {}. If they are gone for good, remove {} and {}",
+            "the mesh was deleted, but you still need to run `mgmt enroll --remove` for {}. If those hosts \
+             no longer exist, remove {} and {}",
             some_of(mesh.admins.iter().map(|(name, _)| name).chain(mesh.agents.keys())),
             KnownMesh::path(&self.name)?.display(),
             self.path.display()
@@ -174,7 +175,7 @@ impl SiteInMesh {
     pub(super) fn check_same_version(&mut self) -> Result<(), Failure> {
         let planned = self.0.snapshot.turn.done;
         self.refresh()?;
-        let message = "nothing was changed: a deploy has finished since the plan. Run the command again";
+        let message = "nothing was changed: a deploy finished after the plan was made. Run the command again";
         if self.0.snapshot.turn.done == planned { Ok(()) } else { Err(Failure::new(Exit::TryAgain, message)) }
     }
 

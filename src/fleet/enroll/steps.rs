@@ -62,16 +62,18 @@ pub(super) fn reach_or_start(
     if stopped.is_empty() || args.plan {
         let remedy = match stopped.is_empty() {
             true => format!(
-                "List an admin that runs. If the mesh is gone for good, remove {} and {}",
+                "Add a running admin to the host list. If the mesh no longer exists, remove {} and {}",
                 KnownMesh::path(&site.name)?.display(),
                 site.path.display()
             ),
-            false => format!("Without --plan, the service is started on {names}"),
+            false => format!("Run without --plan to start the agent on {names}"),
         };
         return Err(Failure::new(failure.exit, format!("nothing was changed: {}\n{remedy}", failure.message)));
     }
-    console
-        .confirm(&format!("No admin answers. Start the service on {names}, in {}?", site.description()), args.yes)?;
+    console.confirm(
+        &format!("No admin is responding. Start the agent on {names}, in {}?", site.description()),
+        args.yes,
+    )?;
     let site = site.create()?;
     let request = WorkerRequest::Enroll(Enrollment { membership: Membership::Keep, address: None, site });
     in_parallel(stopped, |host| change(host, &request).map_err(|setback| fatal(host, &setback)))
@@ -121,9 +123,9 @@ pub(super) fn carry_out(
     let (total, others) = (hosts.len() + setbacks.iter().count(), setbacks.counts().collect::<Vec<_>>().join(", "));
     let (total, site) = (counted(total as u64, "host"), obeyed.label());
     Ok(match others.is_empty() {
-        true => format!("{} of {total} obey {site}; {masters}{next}", hosts.len()),
+        true => format!("{} of {total} enrolled in {site}; {masters}{next}", hosts.len()),
         false => format!(
-            "{} of {total} are confirmed to obey {site}, {others}; {masters}. Run it again for the others",
+            "{} of {total} enrolled in {site}, {others}; {masters}. Run the command again for the remaining hosts",
             hosts.len()
         ),
     })
@@ -131,8 +133,8 @@ pub(super) fn carry_out(
 
 pub(super) fn describe_reserve(members: &MemberList) -> String {
     match members.may_fail {
-        Some(count) => format!("{} may fail", counted(count, "master")),
-        None => "too few masters are up".to_owned(),
+        Some(count) => format!("failure tolerance: {}", counted(count, "master")),
+        None => "no quorum: too few masters are up".to_owned(),
     }
 }
 
@@ -150,9 +152,9 @@ fn found(hosts: &mut [Candidate], site: ObeyedSite, access: &Access) -> Result<E
     let request = WorkerRequest::Enroll(Enrollment { membership, address: steps.address, site });
     change(host, &request).map_err(|setback| fatal(host, &setback))?;
     let cluster = host.survey.cluster.clone();
-    let cluster =
-        cluster.ok_or_else(|| fatal(host, &SetbackKind::Failed.because("it has no mesh after founding one")))?;
-    tracing::info!("{} has founded the mesh", host.survey.name);
+    let cluster = cluster
+        .ok_or_else(|| fatal(host, &SetbackKind::Failed.because("the host reports no mesh after creating one")))?;
+    tracing::info!("created the mesh on {}", host.survey.name);
     let mut mesh = EnrolledMesh::new(&name, cluster, None, access);
     mesh.use_admins([&*host].into_iter());
     Ok(mesh)
@@ -166,7 +168,7 @@ fn enroll(Candidate { host, steps }: &mut Candidate, mesh: &EnrolledMesh, site: 
             .map_err(failed)?,
     };
     change(host, &WorkerRequest::Enroll(Enrollment { membership, address: steps.address, site: site.clone() }))?;
-    tracing::info!("{} is a member", host.survey.name);
+    tracing::info!("{} is enrolled", host.survey.name);
     Ok(())
 }
 
@@ -183,16 +185,18 @@ fn upgrade(hosts: &mut [Candidate], mesh: &EnrolledMesh) -> Result<HostResults, 
     for Candidate { host, .. } in pending {
         let name = host.survey.name.clone();
         let result = match &stopped_at {
-            Some(first) => Err(SetbackKind::NotStarted.because(format!("the upgrade has stopped at {first}"))),
+            Some(first) => {
+                Err(SetbackKind::NotStarted.because(format!("the upgrade stopped after failing on {first}")))
+            }
             None => change(host, &WorkerRequest::Upgrade).and_then(|()| {
                 let is_back = wait_until(|| mesh.members().is_ok_and(|members| is_up(&members, &name)));
                 is_back
                     .then_some(())
-                    .ok_or_else(|| SetbackKind::Failed.because("it is not up in the mesh after the upgrade"))
+                    .ok_or_else(|| SetbackKind::Failed.because("the host did not rejoin the mesh after the upgrade"))
             }),
         };
         match &result {
-            Ok(()) => tracing::info!("{name} runs the new program"),
+            Ok(()) => tracing::info!("upgraded mgmt on {name}"),
             Err(_) => stopped_at = stopped_at.or(Some(name.clone())),
         }
         results.push((name, result));
@@ -214,11 +218,14 @@ fn read_back(
     let check = |host: &Candidate, members: &MemberList, site: &SiteInMesh| {
         let is_admin = members.members.iter().any(|member| member.host == host.name() && member.admin);
         let problem = match site.labels(host.name()) {
-            _ if !is_up(members, host.name()) => "it is not up in the mesh: run `mgmt doctor` there".to_owned(),
-            _ if host.steps.is_admin && !is_admin => "it has not become an admin".to_owned(),
-            None => "it has not reported that it obeys the site: run `mgmt status` there".to_owned(),
+            _ if !is_up(members, host.name()) => "the host is not up in the mesh: run `mgmt doctor` there".to_owned(),
+            _ if host.steps.is_admin && !is_admin => "the host was not promoted to admin".to_owned(),
+            None => "the host did not confirm its enrollment: run `mgmt status` there".to_owned(),
             Some(labels) if host.host.labels.iter().any(|(name, value)| labels.get(name) != Some(value)) => {
-                format!("it has other labels than the list ({}): to change them, add --relabel", label_list(labels))
+                format!(
+                    "the current labels ({}) differ from the host list: to change them, add --relabel",
+                    label_list(labels)
+                )
             }
             Some(_) => return Ok(()),
         };

@@ -34,7 +34,7 @@ impl LoginCheck {
         }?;
         let cache = if self.password.is_at_hand() { SudoCache::Ignored } else { SudoCache::Used };
         match greeting {
-            Greeting::Relay => Err(Failure::new(Exit::NotAllowed, "the key may only run `mgmt deploy relay` there")),
+            Greeting::Relay => Err(Failure::new(Exit::NotAllowed, "the SSH key is restricted to `mgmt deploy relay`")),
             Greeting::Shell { is_root: true, .. } => Ok(login),
             Greeting::Shell { is_root: false, .. } => login.become_root(cache).map(|()| login),
         }

@@ -43,7 +43,7 @@ impl SiteMemory {
 
     pub(crate) fn path(self, site: &str) -> Result<PathBuf, Failure> {
         check_name(site).map_err(|why| Failure::new(Exit::Usage, why))?;
-        let remedy = "there is no directory to remember sites in: set HOME or XDG_CONFIG_HOME";
+        let remedy = "cannot find a configuration directory for saved sites: set HOME or XDG_CONFIG_HOME";
         Ok(self.directory().ok_or_else(|| Failure::new(Exit::CannotCreate, remedy))?.join(site))
     }
 }

@@ -67,7 +67,7 @@ fn answer(line: &str, host_dir: &HostDirArgs, diagnose: Diagnose) -> Result<(Val
             if request.is_lasting() {
                 return Ok((Value::Null, Sequel::Stream(agent)));
             } else if agent.read_to_end(&mut lines).is_err() || lines.last().is_some_and(|last| *last != b'\n') {
-                return Err(Failure::new(Exit::Unavailable, "the agent has stopped during its answer"));
+                return Err(Failure::new(Exit::Unavailable, "the agent stopped before completing its response"));
             }
             (Value::Null, Sequel::Lines(lines))
         }

@@ -180,7 +180,7 @@ impl RelayedAgent {
         let relay = self.choose()?;
         let before = self.used.lock().replace(relay.target.clone());
         if let Some(site) = self.site.as_ref().filter(|_| before.as_ref() != Some(&relay.target)) {
-            tracing::info!("{site}: through {}", Escaped(&relay.target.to_string()));
+            tracing::info!("{site}: connected through {}", Escaped(&relay.target.to_string()));
             if relay.target != self.routes[0].target
                 && let Err(failure) = KnownMesh::prefer(site, &relay.target)
             {
@@ -204,8 +204,8 @@ impl RelayedAgent {
         let remedy = self
             .site
             .as_ref()
-            .map_or("", |_| "\nName another member with --via, or bring the hosts back with `mgmt enroll`");
-        let message = format!("no admin of the mesh answers{}{remedy}", failures.concat());
+            .map_or("", |_| "\nTry another member with --via, or restart the agents with `mgmt enroll`");
+        let message = format!("no admin host is responding{}{remedy}", failures.concat());
         isolated.ok_or_else(|| Failure::new(Exit::Unavailable, message))
     }
 }
@@ -235,7 +235,9 @@ impl Relay {
         let mesh = AgentStatus::deserialize(status).map_err(|_| unknown_form())?.mesh.unwrap_or_default();
         match mesh.node {
             Some(node) if node.cluster == cluster && !node.removed => Ok(mesh.quorum),
-            _ => Err(Failure::new(Exit::Unavailable, format!("{} is no member of cluster {cluster}", Escaped(&host)))),
+            _ => {
+                Err(Failure::new(Exit::Unavailable, format!("{} is not a member of cluster {cluster}", Escaped(&host))))
+            }
         }
     }
 
@@ -271,12 +273,12 @@ fn unreachable(target: &SshTarget, failure: &Failure) -> Failure {
 }
 
 pub(super) fn unknown_form() -> Failure {
-    Failure::new(Exit::Outdated, "the answer of the agent has an unknown form: compare the versions of mgmt")
+    Failure::new(Exit::Outdated, "cannot parse the agent's response: check that the mgmt versions match")
 }
 
 /// The host may be in the wrong hands, so its failure is neither a success nor free to steer the terminal.
 pub(crate) fn decode_reply(line: &[u8]) -> Result<Value, Failure> {
-    let not_ours = |_| Failure::new(Exit::Unavailable, "the answer through ssh is not from mgmt");
+    let not_ours = |_| Failure::new(Exit::Unavailable, "the response received over SSH is not from mgmt");
     serde_json::from_slice::<MeshControlReply>(line).map_err(not_ours)?.into_result().map_err(|failure| {
         Failure::new(if failure.exit == Exit::Done { Exit::Bug } else { failure.exit }, Escaped(&failure.message))
     })

@@ -50,8 +50,10 @@ pub(super) fn check(agent: &AgentReach, site: &str, subject: Subject) -> Result<
     let given = site.contains(':').then(|| site.parse::<ObeyedSite>()).transpose();
     let (given, known) = (given.map_err(|why| Failure::new(Exit::Usage, format!("--site: {why}")))?, known_site(name)?);
     if given.as_ref().zip(known.as_ref()).is_some_and(|(given, known)| given.id != known.id) {
-        let message =
-            format!("{name} has another id here: if the new one is right, remove {}", SITES.path(name)?.display());
+        let message = format!(
+            "the ID given for site {name} differs from the saved ID. If the new ID is correct, remove {}",
+            SITES.path(name)?.display()
+        );
         return Err(Failure::new(Exit::Usage, message));
     }
     let remembered = if KnownMesh::sites()?.iter().any(|it| it == name) { KnownMesh::load(name)? } else { None };
@@ -77,18 +79,19 @@ pub(super) fn check(agent: &AgentReach, site: &str, subject: Subject) -> Result<
     let host = agent.remote().and_then(|remote| remote.destination()).unwrap_or_else(|| "this machine".to_owned());
     if evidence.may_answer(subject) {
         if remembered.is_some() {
-            tracing::warn!("{} is in another mesh than the one that is remembered for {name}", Escaped(&host));
+            tracing::warn!("{} is not in the mesh that is saved for the site {name}", Escaped(&host));
         }
         return Ok(());
     }
     let reason = match other {
-        Some(other) if other.name == name => "it belongs to another site of that name".to_owned(),
+        Some(other) if other.name == name => "it belongs to a different site with the same name".to_owned(),
         Some(other) => format!("it belongs to the site {}", other.name),
-        None => "no host of its mesh is known to obey that site".to_owned(),
+        None => "no host in its mesh is known to be enrolled in that site".to_owned(),
     };
-    let or_remembered = if remembered.is_some() { ", or leave out --via, MGMT_VIA, --prefix and --local" } else { "" };
-    let message =
-        format!("{host} cannot answer for {name}: {reason}. Name a host that obeys {name} with --via{or_remembered}");
+    let or_remembered = if remembered.is_some() { ", or omit --via, MGMT_VIA, --prefix and --local" } else { "" };
+    let message = format!(
+        "cannot reach the site {name} through {host}: {reason}. Use --via with a host enrolled in {name}{or_remembered}"
+    );
     Err(Failure::new(Exit::Usage, Escaped(&message)))
 }
 

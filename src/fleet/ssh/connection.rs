@@ -53,9 +53,8 @@ impl WorkerConnection {
             .map_err(|failure| SetbackKind::NotReached.because(failure.message))?;
         let refused = |failure: Failure| SetbackKind::Refused.because(failure.message);
         let Greeting::Shell { is_root, address } = greeting else {
-            return Err(
-                SetbackKind::Refused.because("the key may only run `mgmt deploy relay` there: use one with a shell")
-            );
+            return Err(SetbackKind::Refused
+                .because("the SSH key is restricted to `mgmt deploy relay`: use a key with shell access"));
         };
         if !is_root {
             login.become_root(SudoCache::Used).map_err(refused)?;
@@ -65,13 +64,12 @@ impl WorkerConnection {
             Ok(greeting) if greeting == WORKER_GREETING => {}
             Ok(_) => {
                 return Err(
-                    SetbackKind::Refused.because("the program of --program is of another release than this one")
+                    SetbackKind::Refused.because("the --program binary is a different mgmt version than this one")
                 );
             }
             Err(failure) => {
-                return Err(
-                    SetbackKind::Refused.because(format!("the program does not run there: {}", failure.message))
-                );
+                return Err(SetbackKind::Refused
+                    .because(format!("the mgmt binary does not run on the host: {}", failure.message)));
             }
         }
         Self::start(login, program, address).map_err(|error| SetbackKind::NotReached.because(error))
@@ -99,7 +97,7 @@ impl WorkerConnection {
             _ => SetbackKind::Refused.because(message),
         })?;
         serde_json::from_value(value)
-            .map_err(|error| SetbackKind::Unknown.because(format!("its answer is not valid: {error}")))
+            .map_err(|error| SetbackKind::Unknown.because(format!("invalid response from the host: {error}")))
     }
 
     fn exchange(&mut self, request: &WorkerRequest) -> io::Result<MeshControlReply> {

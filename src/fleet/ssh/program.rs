@@ -31,7 +31,7 @@ impl Program {
         let Some((_, processor)) = PROCESSORS.into_iter().find(|(known, _)| number == Some(&known.to_le_bytes()))
         else {
             let message =
-                format!("{} is no program for Linux: give the file `mgmt` itself, not its package", path.display());
+                format!("{} is not a Linux binary: specify the `mgmt` binary itself, not its package", path.display());
             return Err(Failure::new(Exit::Usage, message));
         };
         Ok(Self { hash: ContentHash::of(&bytes), bytes, processor })
@@ -45,19 +45,20 @@ impl Program {
         match &*login.run(&format!("why=$( {prepare}); {test}"))? {
             "ready" => {}
             "" => return Ok(false),
-            why => return Err(refusal(format!("cannot store the program: {why}"))),
+            why => return Err(refusal(format!("cannot store the mgmt binary: {why}"))),
         }
         // All bytes are read also when the disk is full. The shell would run the rest as commands.
         let receive = format!("head -c {} | {{ cat 2>&1 >{draft}; cat >/dev/null; }}", bytes.len());
         let store = format!(r#"[ "$(sha256sum <{draft})" = "{hash}  -" ] && mv {draft} {directory}/{hash}"#);
         login.run(&format!(
-            "echo {MARKER}; why=$({receive}); if {store}; then echo {MARKER}stored; else rm -f {draft}; echo {MARKER}$why; exit; fi"
+            "echo {MARKER}; why=$({receive}); if {store}; then echo {MARKER}stored; else rm -f {draft}; \
+             echo {MARKER}$why; exit; fi"
         ))?;
         (&login.socket).write_all(bytes).map_err(|error| login.failure(&error))?;
         match &*login.answer()? {
             "stored" => Ok(true),
-            "" => Err(refusal("the program has not arrived whole, or the host lacks sha256sum".to_owned())),
-            why => Err(refusal(format!("cannot store the program in {directory}: {why}"))),
+            "" => Err(refusal("the uploaded mgmt binary is incomplete, or the host lacks sha256sum".to_owned())),
+            why => Err(refusal(format!("cannot store the mgmt binary in {directory}: {why}"))),
         }
     }
 }
@@ -84,12 +85,14 @@ impl Programs {
             let mut parts = answer.split(',').map(str::trim);
             let [processor, open, present] = [(); 3].map(|()| parts.next().unwrap_or_default());
             let Some(program) = self.0.iter().find(|program| program.processor == processor) else {
-                return Err(refusal(format!("its processor is {processor}: give an mgmt for it with --program FILE")));
+                return Err(refusal(format!(
+                    "the host's architecture is {processor}: provide a matching mgmt binary with --program FILE"
+                )));
             };
             if !open.is_empty() {
-                let remedy = format!("Type there: chown root {open}; chmod go-w {open}");
+                let remedy = format!("Run on the host: chown root {open}; chmod go-w {open}");
                 return Err(refusal(format!(
-                    "other users than root could replace the program in {directory}. {remedy}"
+                    "users other than root could replace the mgmt binary in {directory}. {remedy}"
                 )));
             }
             let path = format!("{directory}/{}", program.hash);

@@ -126,13 +126,13 @@ pub fn apply(
     console.lines(lines)?;
     if let Some(first) = rollout::next_alone(&run.hosts, &BTreeSet::new()) {
         let first = &run.hosts[first].host.survey.name;
-        console.confirm(&format!("Apply, {first} first? Nothing goes back by itself."), yes)?;
+        console.confirm(&format!("Apply, starting with {first}? There is no automatic rollback."), yes)?;
     }
     rollout::apply_all(&mut run.hosts, &run.access, &[options, limits].concat(), &mut run.setbacks, console)?;
     console.host_records(run.records())?;
     let paused = run.hosts.iter().filter(|host| host.applied.as_ref().is_some_and(|applied| applied.paused > 0));
     let paused = Some(some_of(paused.map(|host| &host.host.survey.name))).filter(|names| !names.is_empty());
-    let paused = Vec::from_iter(paused.map(|names| format!("paused resources were left alone on {names}")));
+    let paused = Vec::from_iter(paused.map(|names| format!("paused resources were skipped on {names}")));
     console.lines([run.unplanned_lines(), paused, run.setbacks.take_lines(), vec![run.totals()]].concat())?;
     let has_changes = run.hosts.iter().any(|host| host.applied.as_ref().is_some_and(|applied| applied.changed > 0));
     Ok(RunOutcome { of_setbacks: run.setbacks.exit(), would_fail: false, has_changes })
@@ -147,12 +147,13 @@ fn check_unmanaged(survey: &Survey) -> Result<(), Setback> {
         survey.obeys.as_ref().filter(|_| survey.service.is_some() || survey.agent.is_some()),
         has_graph.or(runs_graph),
     ) {
-        (Some(site), _) => {
-            Err(format!("its service obeys the site {}: use `mgmt deploy`, or run `mgmt obey --none` there", site.name))
-        }
-        (None, Some(files)) => {
-            Err(format!("its agent runs {files}, and would undo the changes: use `mgmt enroll` and `mgmt deploy`"))
-        }
+        (Some(site), _) => Err(format!(
+            "the host is enrolled in the site {}: use `mgmt deploy`, or run `mgmt obey --none` there",
+            site.name
+        )),
+        (None, Some(files)) => Err(format!(
+            "the host's agent applies {files}, and would undo the changes: use `mgmt enroll` and `mgmt deploy`"
+        )),
         (None, None) => Ok(()),
     }
     .map_err(|why| SetbackKind::Refused.because(why))
@@ -239,7 +240,7 @@ impl SshRun {
         let lines = self.hosts.iter().flat_map(|PlannedHost { host, plan, applied, .. }| {
             let repairs = applied.iter().flat_map(|applied| &applied.repairs);
             let unplanned = repairs.filter(|(resource, _)| !plan.pending.contains(resource));
-            unplanned.map(|(_, repair)| format!("{}, beyond its plan: {repair}", host.survey.name))
+            unplanned.map(|(_, repair)| format!("unplanned change on {}: {repair}", host.survey.name))
         });
         let remnants = self.remnant_lines(|host| {
             let planned = remarks(&host.plan.remnants);

@@ -53,7 +53,7 @@ pub fn serve(job: Option<&Path>, commands: &dyn HostCommands, out: &mut dyn Writ
         |text: &dyn std::fmt::Display| writeln!(out, "{MARKER}{text}").map_err(|error| Failure::output(&error));
     say(&WORKER_GREETING)?;
     if let Err(error) = remove_old_programs() {
-        tracing::warn!("cannot remove older programs: {error}");
+        tracing::warn!("cannot remove older mgmt binaries: {error}");
     }
     let (mut worker, lines) = (Worker::default(), read_lines());
     while let Ok(line) = lines.recv_timeout(HEARTBEAT_INTERVAL * SILENT_BEATS_MAX) {

@@ -54,7 +54,7 @@ impl DecodedLedger {
         let line = line.ok_or_else(|| io::Error::other("it is empty"))?;
         let (first, start) = (serde_json::from_slice::<FirstLine>(line)?, self.bytes + line.len());
         let rest = file[start..].get(..first.bytes).filter(|_| line.ends_with(b"\n"));
-        let rest = rest.ok_or_else(|| io::Error::other("its end is missing"))?;
+        let rest = rest.ok_or_else(|| io::Error::other("it is truncated"))?;
         let mut stream = serde_json::Deserializer::from_slice(rest).into_iter::<Entry>();
         let (mut entries, mut position) = (Vec::new(), start as u32);
         while let Some(entry) = stream.next() {

@@ -25,7 +25,8 @@ impl IntactChain {
     /// A sentence about the missed lines, if there are any.
     pub fn losses(&self) -> Option<String> {
         let (lines, entry) = (counted(self.missed, "line"), self.last_gap);
-        (self.missed > 0).then(|| format!("a full or slow disk has lost {lines}, the last before entry {entry}"))
+        (self.missed > 0)
+            .then(|| format!("{lines} could not be written to a full or slow disk, most recently before entry {entry}"))
     }
 }
 
@@ -39,7 +40,7 @@ pub fn verify_history(files: &HistoryFiles, outside: Option<&HistoryHead>) -> Re
     files.for_each_line(|path, number, line| {
         let broken = |why: String| Failure::new(Exit::Failed, format!("broken at {}:{number}: {why}", path.display()));
         let entry: HistoryEntry =
-            serde_json::from_slice(line).map_err(|error| broken(format!("not a line of the history: {error}")))?;
+            serde_json::from_slice(line).map_err(|error| broken(format!("not a valid history entry: {error}")))?;
         if first.is_none() {
             let hash = entry.previous.ok_or_else(|| broken("the first lines of this file are missing".to_owned()))?;
             (first, head) = (Some(entry.seq), HistoryHead { seq: entry.seq.saturating_sub(1), hash });
@@ -55,7 +56,7 @@ pub fn verify_history(files: &HistoryFiles, outside: Option<&HistoryHead>) -> Re
         }
         match outside {
             Some(outside) if outside.seq == head.seq && *outside != head => Err(broken(format!(
-                "entry {} has another hash than --head: it or an earlier one was rewritten",
+                "the hash of entry {} does not match --head: this entry or an earlier one was rewritten",
                 head.seq
             ))),
             _ => Ok(()),
@@ -64,7 +65,10 @@ pub fn verify_history(files: &HistoryFiles, outside: Option<&HistoryHead>) -> Re
     let problem = match (first, outside.map(|outside| outside.seq)) {
         (None, _) => format!("there is no history in {}", files.0.display()),
         (_, Some(seq)) if seq > head.seq => {
-            format!("broken: the history ends at entry {}, but --head names {seq}: its end was cut", head.seq)
+            format!(
+                "broken: the history was truncated: it ends at entry {}, but --head refers to entry {seq}",
+                head.seq
+            )
         }
         (Some(first), Some(seq)) if seq < first => {
             format!("cannot compare: the history begins at entry {first}, after --head. Use a later head")

@@ -99,7 +99,7 @@ impl HistoryWriter {
         self.queue().is_closing = true;
         self.changed.notify_all();
         if !self.wait_until(CLOSE_TIMEOUT, |queue| queue.is_closed).is_closed {
-            tracing::warn!("the last lines of the history are not written: the disk does not answer");
+            tracing::warn!("cannot write the last history entries: the disk is not responding");
         }
     }
 }

@@ -64,7 +64,9 @@ pub(super) fn convert_setting(key: &str, node: YamlNode<'_>, directory: &Path) -
             json!(paths.map(|path| convert::absolute(path, node.place(), directory)).collect::<Result<Vec<_>, _>>()?)
         }
         "on_failure.command" | "on_drift.command" if node.as_text().is_some_and(|line| line.contains(' ')) => {
-            return Err(invalid("no shell reads it: write a list, such as [/usr/local/bin/tell, ops]".to_owned()));
+            return Err(invalid(
+                "the command is not run by a shell: write a list, such as [/usr/local/bin/tell, ops]".to_owned(),
+            ));
         }
         "on_failure.command" | "on_drift.command" => json!(texts()?),
         _ => json!(text()?),
@@ -86,7 +88,7 @@ pub(super) fn etcd_rights(node: YamlNode<'_>) -> Result<Rights, ValueError> {
             if prefix.ends_with('*') {
                 return Err(ValueError::new(
                     place,
-                    "a prefix is no pattern: leave out the *, and write '' for all keys",
+                    "a prefix cannot contain wildcards: remove the *, or write '' for all keys",
                 ));
             }
             if prefix.contains(", ") && pair.value.as_text().is_some() {

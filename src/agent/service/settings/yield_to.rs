@@ -63,7 +63,7 @@ impl YieldSettings {
     pub(super) fn read_entry(&mut self, name: &str, node: YamlNode<'_>) -> Result<(), ValueError> {
         let invalid = |message: &str| Err(ValueError::new(node.place(), message));
         if name.is_empty() || !name.chars().all(|c| c.is_alphanumeric() || "-_.".contains(c)) {
-            return invalid("write the name of the program with letters, digits and '-_.'");
+            return invalid("a program name may only contain letters, digits and '-_.'");
         } else if ["lock", "unit", "covers", "limit"].contains(&name) {
             return invalid("this key belongs below the name of a program, such as certbot");
         }
@@ -76,7 +76,9 @@ impl YieldSettings {
                 if keys.lock.is_none() && keys.unit.is_none() {
                     return invalid(&format!("a new program needs `lock` or `unit`, and {}", unknown()));
                 } else if keys.covers.is_empty() {
-                    return invalid(&format!("`covers` has to name what waits for the program, as in {EXAMPLE}"));
+                    return invalid(&format!(
+                        "`covers` must list the paths or resources that wait for the program, as in {EXAMPLE}"
+                    ));
                 }
                 Some(keys)
             }
@@ -127,7 +129,7 @@ impl ProgramKeys {
 
 fn parse_lock(text: &str) -> Result<String, String> {
     if !text.starts_with('/') || text.contains(['*', '\0']) {
-        return Err("expected the whole path of one file, such as /run/backup.lock".to_owned());
+        return Err("expected the absolute path of one file, such as /run/backup.lock".to_owned());
     }
     let lock = normalize_path(Path::new(text));
     lock_refusal(&lock, &Machine::of_process()).map_or_else(|| Ok(lock.display().to_string()), Err)
@@ -137,7 +139,7 @@ fn parse_unit(text: &str) -> Result<String, String> {
     let unit = unit_name(text)?;
     match unit.rsplit_once('.') {
         Some((name, kind)) if kind != "service" => {
-            Err(format!("a {kind} is active between the runs too: name the service, such as {name}.service"))
+            Err(format!("a {kind} stays active between runs: specify the service, such as {name}.service"))
         }
         _ => Ok(unit),
     }
@@ -146,9 +148,11 @@ fn parse_unit(text: &str) -> Result<String, String> {
 /// A bare number is refused, because it could mean seconds or minutes.
 fn parse_limit(text: &str) -> Result<String, String> {
     match parse_seconds(text) {
-        Ok(limit) if limit.is_zero() => Err("to wait for no time, set the whole entry to false".to_owned()),
+        Ok(limit) if limit.is_zero() => {
+            Err("must not be zero: to disable waiting, set the whole entry to false".to_owned())
+        }
         Ok(_) if text.ends_with(char::is_alphabetic) => Ok(text.to_owned()),
-        _ => Err("expected a time of up to a year with its unit, such as 90s, 15m or 2h".to_owned()),
+        _ => Err("expected a duration of up to a year with its unit, such as 90s, 15m or 2h".to_owned()),
     }
 }
 

@@ -50,15 +50,15 @@ pub(super) fn steps_for(
         _ => ServiceEnd::Remove,
     };
     if host.cluster.as_ref().is_some_and(|own| own != cluster) {
-        Err("it is a member of another mesh: check the list and --site".to_owned())
+        Err("the host is a member of another mesh: check the host list and --site".to_owned())
     } else if let Some(other) = other_site(host, site) {
-        Err(format!("it obeys another site, {}: check the list and --site", other.name))
+        Err(format!("the host is enrolled in another site, {}: check the host list and --site", other.name))
     } else if !is_enrolled && member.is_some() {
-        Err("another machine is the member of this name, and runs: list that one".to_owned())
+        Err("the running mesh member with this name is a different machine: list that machine instead".to_owned())
     } else if is_enrolled && host.agent.is_some() && host.service.is_none() {
-        Err("an agent runs there that is not the service: stop it first".to_owned())
+        Err("an agent is running outside of mgmt.service: stop that agent first".to_owned())
     } else if host.is_newer {
-        Err("it runs a newer mgmt: use that one here".to_owned())
+        Err("the host runs a newer mgmt: upgrade mgmt on this machine".to_owned())
     } else {
         Ok(RemovalSteps { leaves, service })
     }
@@ -75,9 +75,12 @@ pub(super) fn future_of(
     match admins.first() {
         _ if staying.is_empty() => Ok(MeshFuture::Ends),
         _ if leaving.is_empty() || admins.iter().any(|admin| has_login(&admin.host)) => Ok(MeshFuture::Continues),
-        Some(admin) => Err(format!("no login is known to an admin that stays. Run `mgmt enroll {}` first", admin.host)),
+        Some(admin) => {
+            Err(format!("no SSH login is saved for any remaining admin. Run `mgmt enroll {}` first", admin.host))
+        }
         None => Err(format!(
-            "{} would stay without an admin that is up. Make one with `mgmt enroll HOST --admins HOST`, or list all hosts",
+            "{} would be left without an admin that is up. Promote a host with `mgmt enroll HOST --admins \
+             HOST`, or remove all hosts",
             some_of(staying.iter().map(|member| &member.host))
         )),
     }
@@ -90,13 +93,13 @@ impl RemovalSteps {
 
     pub(super) fn describe(self, has_exports: bool) -> String {
         let steps = [
-            (self.leaves, "leave the mesh"),
-            (has_exports, "withdraw its exports"),
-            (self.service == ServiceEnd::Remove, "remove the service"),
-            (self.service == ServiceEnd::Disable, "disable the service; its package stays"),
+            (self.leaves, "leave mesh"),
+            (has_exports, "withdraw exports"),
+            (self.service == ServiceEnd::Remove, "remove agent"),
+            (self.service == ServiceEnd::Disable, "disable agent, keep package"),
         ];
         let steps: Vec<_> = steps.into_iter().filter_map(|(is_due, step)| is_due.then_some(step)).collect();
-        let remark = if self.service == ServiceEnd::NotReached { "; not reached, so its service stays" } else { "" };
+        let remark = if self.service == ServiceEnd::NotReached { "; unreachable, so agent kept" } else { "" };
         format!("{}{remark}", if steps.is_empty() { "nothing".to_owned() } else { steps.join(", ") })
     }
 }
@@ -129,13 +132,13 @@ mod tests {
             decide(&alone, Some(MemberState::Up)),
         ];
         expect_test::expect![[r#"
-            leave the mesh, remove the service
-            disable the service; its package stays
-            remove the service
-            it is a member of another mesh: check the list and --site
+            leave mesh, remove agent
+            disable agent, keep package
+            remove agent
+            the host is a member of another mesh: check the host list and --site
             nothing
-            leave the mesh, remove the service
-            another machine is the member of this name, and runs: list that one"#]]
+            leave mesh, remove agent
+            the running mesh member with this name is a different machine: list that machine instead"#]]
         .assert_eq(&results.join("\n"));
     }
 

@@ -86,9 +86,8 @@ pub(super) fn apply_all(
         rest.filter(|(number, host)| host.applied.is_none() && stopped_at.as_ref().is_none_or(|(at, _)| at != number));
     let results = in_parallel(rest, |(_, host)| {
         let result = match &stopped_at {
-            Some((_, first)) if STOPS.load(Ordering::Relaxed) == 0 => {
-                Err(SetbackKind::NotStarted.because(format!("{first} went first. To leave it out, use --on")))
-            }
+            Some((_, first)) if STOPS.load(Ordering::Relaxed) == 0 => Err(SetbackKind::NotStarted
+                .because(format!("the rollout stopped at the canary {first}. To exclude that host, use --on"))),
             _ => apply_host(host, access, options, console),
         };
         (host.host.survey.name.clone(), result)
@@ -107,9 +106,9 @@ fn count_signals() -> std::io::Result<()> {
         loop {
             runtime.block_on(signals.next());
             let effect = match STOPS.fetch_add(1, Ordering::Relaxed) {
-                0 => "running resources finish, and no others start. Another ^C cancels them",
-                1 => "running resources are cancelled. Another ^C kills them",
-                _ => "running resources are killed. Another ^C ends the wait for the hosts",
+                0 => "waiting for running resources to finish; no others will start. Press ^C again to cancel them",
+                1 => "cancelling running resources. Press ^C again to kill them",
+                _ => "killing running resources. Press ^C again to stop waiting for the hosts",
             };
             tracing::warn!("{effect}");
         }
@@ -118,7 +117,7 @@ fn count_signals() -> std::io::Result<()> {
 }
 
 fn connect_again(host: &SurveyedHost, access: &Access, time: Duration) -> Result<WorkerConnection, Setback> {
-    let mut result = Err(SetbackKind::NotReached.because("the wait was ended"));
+    let mut result = Err(SetbackKind::NotReached.because("interrupted while waiting"));
     for () in attempts(time, RECONNECT_INTERVAL).take_while(|()| STOPS.load(Ordering::Relaxed) <= STOPS_MAX) {
         result = WorkerConnection::open(&host.target, access, Sharing::NewConnection);
         if result.is_ok() {
@@ -131,7 +130,8 @@ fn connect_again(host: &SurveyedHost, access: &Access, time: Duration) -> Result
 fn check_login(host: &SurveyedHost, access: &Access) -> Result<(), Setback> {
     let check = LoginCheck { target: host.target.clone(), password: access.password.clone() };
     check.run(Some(RATE_LIMIT_WINDOW), |_| ()).map(drop).map_err(|failure| {
-        SetbackKind::Failed.because(format!("it has converged, but a new login does not work: {}", failure.message))
+        SetbackKind::Failed
+            .because(format!("the changes were applied, but a new SSH login failed: {}", failure.message))
     })
 }
 
@@ -167,24 +167,24 @@ fn await_result(
     loop {
         let stops = STOPS.load(Ordering::Relaxed);
         if stops > STOPS_MAX {
-            return Err(unknown("the wait was ended"));
+            return Err(unknown("interrupted while waiting"));
         }
         match host.worker.ask(&WorkerRequest::Await { run: run.to_owned(), stops }) {
             Ok(JobState::Ended(result)) => return result.map_err(|why| SetbackKind::Failed.because(why)),
             Ok(JobState::Running) => (heard_at, running_at) = (Instant::now(), Instant::now()),
             Ok(JobState::Absent) if running_at.elapsed() > START_TIME => {
-                return Err(unknown("the apply has left no result: it was killed, or the host has rebooted"));
+                return Err(unknown("the apply left no result: the process was killed, or the host rebooted"));
             }
             Ok(JobState::Absent) => {}
             Err(lost) if lost.kind != SetbackKind::NotReached => return Err(unknown(&lost.why)),
             Err(lost) => {
                 // ^C on a terminal ends ssh too.
                 if STOPS.load(Ordering::Relaxed) == 0 {
-                    tracing::warn!("{}: the connection is lost; trying again", host.survey.name);
+                    tracing::warn!("{}: connection lost; reconnecting", host.survey.name);
                 }
                 let time = RECONNECT_TIME.checked_sub(heard_at.elapsed()).ok_or(lost);
                 host.worker = time.and_then(|time| connect_again(host, access, time)).map_err(|lost| {
-                    unknown(&format!("the apply was started, and the connection is lost: {}", lost.why))
+                    unknown(&format!("the connection was lost after the apply started: {}", lost.why))
                 })?;
                 running_at = Instant::now();
             }

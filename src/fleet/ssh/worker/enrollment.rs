@@ -59,7 +59,7 @@ fn run(program: &str, arguments: &[&str], input: &str) -> Result<(), Failure> {
 }
 
 fn own_program() -> Result<String, Failure> {
-    let path = std::env::current_exe().map_err(|error| failed(format!("cannot find the program: {error}")))?;
+    let path = std::env::current_exe().map_err(|error| failed(format!("cannot find the mgmt binary: {error}")))?;
     Ok(path.to_string_lossy().into_owned())
 }
 
@@ -91,7 +91,7 @@ pub(super) fn enroll(host_dir: &HostDir, enrollment: &Enrollment) -> Result<Surv
         None => Ok(()),
     };
     changed.and(started)?;
-    await_agent(host_dir, "its agent does not run as a member", |agent| {
+    await_agent(host_dir, "the agent is still not running as a mesh member", |agent| {
         agent.mesh.as_ref().is_some_and(|mesh| mesh.node.is_some())
     })
 }
@@ -131,7 +131,7 @@ fn write_settings(settings: &str) -> std::io::Result<()> {
 /// `setup` returns while the old program still runs.
 pub(super) fn upgrade(host_dir: &HostDir) -> Result<Survey, Failure> {
     run(&own_program()?, &["setup"], "")?;
-    await_agent(host_dir, "the new program does not run as a member", |agent| {
+    await_agent(host_dir, "the upgraded agent is still not running as a mesh member", |agent| {
         agent.mesh.as_ref().is_some_and(|mesh| mesh.stage == MeshStage::Member && mesh.quorum)
             && is_this_program(format!("/proc/{}/exe", agent.pid))
     })
@@ -146,7 +146,8 @@ pub(super) fn check_withdrawal(host_dir: &HostDir) -> Result<(), Failure> {
     }
     // The timer that guards a trial would take the end of the service for a fault of the version.
     let Some(trial) = DeployDirectory::new(&directory).state()?.trial else { return Ok(()) };
-    let why = format!("version {} is on trial there: try again when that has ended", trial.manifest.number);
+    let why =
+        format!("the host is verifying version {}: try again when verification has finished", trial.manifest.number);
     Err(Failure::new(Exit::TryAgain, why))
 }
 

@@ -21,7 +21,10 @@ const RUN_LOCK: &str = "run.lock";
 pub(super) struct HostLock(File);
 
 fn busy() -> Failure {
-    Failure::new(Exit::TryAgain, "another `mgmt apply --ssh` or `mgmt enroll` works there: try again when it has ended")
+    Failure::new(
+        Exit::TryAgain,
+        "another `mgmt apply --ssh` or `mgmt enroll` is running on the host: try again when it has finished",
+    )
 }
 
 impl HostLock {

@@ -29,13 +29,13 @@ impl Echoes {
     /// Replaces the addresses.
     pub(super) fn listen_at(&mut self, addresses: &[IpAddr]) -> Result<(), Failure> {
         for thread in std::mem::take(self).into_threads() {
-            thread.join().map_err(|_| Failure::new(Exit::Bug, "an echo has failed"))?;
+            thread.join().map_err(|_| Failure::new(Exit::Bug, "the UDP connectivity test crashed"))?;
         }
         for address in addresses.iter().map(|address| SocketAddr::new(*address, DEFAULT_PORT)) {
             let socket =
                 UdpSocket::bind(address).and_then(|socket| socket.set_read_timeout(Some(ECHO_TICK)).map(|()| socket));
             let socket = socket
-                .map_err(|error| Failure::new(Exit::Unavailable, format!("cannot listen at UDP {address}: {error}")))?;
+                .map_err(|error| Failure::new(Exit::Unavailable, format!("cannot listen on UDP {address}: {error}")))?;
             let wanted = Arc::downgrade(&self.wanted);
             self.threads.push(std::thread::spawn(move || {
                 while wanted.strong_count() > 0 {

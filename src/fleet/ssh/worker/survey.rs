@@ -35,31 +35,36 @@ pub(super) fn choose_name(listed: Option<String>) -> Result<String, Failure> {
     let own = service_view()?.hostname().or_else(|| host_name::name_in_use(Path::new(PREFIX)));
     let name = match (listed, own) {
         (Some(listed), Some(own)) if listed != own => {
-            let remedy =
-                format!("write {own}=TARGET in the list. To rename it, stop its agent, and move {PREFIX} away");
-            return Err(Failure::new(Exit::Usage, format!("it has state under the name {own}: {remedy}")));
+            let remedy = format!("list it as {own}=TARGET. To rename the host, stop its agent, and move {PREFIX} away");
+            return Err(Failure::new(
+                Exit::Usage,
+                format!("the host already has mgmt state under the name {own}: {remedy}"),
+            ));
         }
         (listed, own) => own.or(listed).unwrap_or_else(host_name::machine_name),
     };
     match host_name::resolve(Some(&name), None) {
         Ok(name) if !host_name::is_same_host(&name, "localhost") => Ok(name),
-        _ => Err(Failure::new(Exit::Usage, format!("it calls itself '{name}': give it a name, as NAME=TARGET"))),
+        _ => Err(Failure::new(
+            Exit::Usage,
+            format!("the hostname '{name}' cannot be used: give the host a name with NAME=TARGET"),
+        )),
     }
 }
 
 /// The program of the service, and whether a package has installed it. Fails where its name belongs to something else.
 pub(super) fn installed_program() -> Result<Option<(&'static str, bool)>, String> {
     let text = |unit: &str| std::fs::read(unit).ok().map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
-    let foreign = |unit: &str| Err(format!("{unit} is masked, or is not the unit of this program: move it away first"));
+    let foreign = |unit: &str| Err(format!("{unit} is masked, or belongs to a different program: move it away first"));
     let packaged = PACKAGED_UNITS.into_iter().find_map(|unit| Some((unit, text(unit)?)));
     match (text(LOCAL_UNIT), packaged) {
         (Some(local), _) if local.starts_with(UNIT_MARK) => Ok(Some((SETUP_PROGRAM, false))),
         (Some(local), packaged) if packaged.is_none() || !local.contains("mgmt agent") => foreign(LOCAL_UNIT),
         (_, Some((_, text))) if text.contains("mgmt agent") => Ok(Some((PACKAGED_PROGRAM, true))),
         (_, Some((unit, _))) => foreign(unit),
-        _ if Path::new(SETUP_PROGRAM).symlink_metadata().is_ok() && !is_this_program(SETUP_PROGRAM) => {
-            Err(format!("{SETUP_PROGRAM} is another program, which the service would replace: move it away first"))
-        }
+        _ if Path::new(SETUP_PROGRAM).symlink_metadata().is_ok() && !is_this_program(SETUP_PROGRAM) => Err(format!(
+            "installing the agent would overwrite a different binary at {SETUP_PROGRAM}: move it away first"
+        )),
         _ => Ok(None),
     }
 }

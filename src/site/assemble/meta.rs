@@ -17,6 +17,9 @@ use crate::assemble::options::AssembleOptions;
 use crate::assemble::unknown_keys::{KeyOwner, META_KEYS_SUPPORTED, META_KEYS_UNSUPPORTED, NOT_APPLIED};
 use crate::document::{YamlNode, YamlPair, YamlValue};
 
+/// A `timeout` without a unit that is below one second was probably meant as seconds, as in the parameters of kinds.
+const PLAUSIBLE_TIMEOUT_MS_MIN: u64 = 1000;
+
 /// What `meta` says besides the settings of the engine.
 #[derive(Default)]
 pub(super) struct MetaKeys {
@@ -143,6 +146,12 @@ pub(super) fn read_meta(
             keys.semaphores = read_semaphores(pair.value, subject, problems);
         } else if let Err(error) = read_meta_key(pair, meta, &mut rate, &mut burst, &mut keys) {
             problems.push(error.into_problem(subject, format_args!("meta.{}", pair.key)));
+        } else if pair.key == "timeout"
+            && let Some(note) = tiny_timeout_note(pair.value, subject)
+            // A loop repeats the same line, and its notes would crowd out warnings.
+            && !problems.iter().any(|earlier| earlier.location == note.location)
+        {
+            problems.push(note);
         }
     }
     meta.noop |= options.noop;
@@ -159,6 +168,13 @@ pub(super) fn read_meta(
         }
     }
     keys
+}
+
+fn tiny_timeout_note(node: YamlNode<'_>, subject: &str) -> Option<GraphProblem> {
+    let number = convert::count(node).ok().filter(|number| (1..PLAUSIBLE_TIMEOUT_MS_MIN).contains(number))?;
+    let message = format!("meta.timeout: {number} without a unit means {number} ms");
+    let hint = format!("write {number}s for seconds, or {number}ms if this is intended");
+    Some(GraphProblem::note(node.place(), subject, message).hint(hint))
 }
 
 fn read_windows(node: YamlNode<'_>) -> Result<Vec<TimeWindow>, ValueError> {

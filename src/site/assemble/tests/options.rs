@@ -132,3 +132,29 @@ fn options_follow_from_the_path() {
     assert_eq!(file_and_directory("sub/g.yaml"), ("sub/g.yaml".into(), current_directory.join("sub")));
     assert_eq!(file_and_directory("-"), ("<stdin>".into(), current_directory));
 }
+
+#[test]
+fn a_tiny_timeout_without_a_unit_gets_a_note() {
+    for format in ["", "graph: g\n"] {
+        let severities = |timeout: &str| {
+            let text = format!("{format}resources:\n  exec:\n  - name: a\n    meta:\n      timeout: {timeout}\n");
+            let assembled = assemble_text(&text, &AssembleOptions { strict: true, ..options() });
+            assert!(assembled.graph.is_some() && assembled.rejected == 0, "{}", assembled.problems);
+            assembled.problems.iter().map(|problem| problem.severity).collect::<Vec<_>>()
+        };
+        for timeout in ["1", "30", "999"] {
+            assert_eq!(severities(timeout), [Severity::Note], "{timeout}");
+        }
+        for timeout in ["0", "1000", "30ms", "30s", "null"] {
+            assert!(severities(timeout).is_empty(), "{timeout}");
+        }
+    }
+}
+
+#[test]
+fn a_tiny_timeout_in_a_loop_gets_one_note() {
+    let text = "resources:\n  exec:\n  - name: a{{ n }}\n    for: n in [1, 2]\n    meta: {timeout: 30}\n";
+    let problems = assemble_text(text, &options()).problems;
+    let messages: Vec<_> = problems.iter().map(|problem| problem.message.as_str()).collect();
+    assert_eq!(messages, ["meta.timeout: 30 without a unit means 30 ms"]);
+}

@@ -4,11 +4,14 @@ use std::io::{self, IsTerminal as _, Write as _};
 
 use mgmt_base::diagnostic::Escaped;
 use mgmt_base::failure::{Failure, print_message};
-use mgmt_fleet::console::Console;
+use mgmt_fleet::console::{Console, StatusLine, Tone};
 use serde_json::Value;
 
 use crate::cli::operate::dialog::{confirm, print_diff, print_line};
-use crate::cli::print::{self, OutputArgs, ResultStyle};
+use crate::cli::print::{self, Colour, OutputArgs, ResultStyle};
+
+/// Rows and columns of a terminal that does not report its size.
+const USUAL_SIZE: (usize, usize) = (24, 80);
 
 /// The default prints text without colours.
 #[derive(Default)]
@@ -21,11 +24,73 @@ impl StandardStreams {
     pub(super) fn new(output: OutputArgs) -> Self {
         Self { output, ..Self::default() }
     }
+
+    fn painted(&self, line: &StatusLine, mut columns: usize) -> String {
+        let colour = match line.tone {
+            Tone::Success => Colour::Green,
+            Tone::Failure => Colour::Red,
+            Tone::Warning => Colour::Yellow,
+            Tone::Active => Colour::Cyan,
+        };
+        let [prefix, mark, text] = [&line.prefix, &line.mark, &line.text].map(|part| {
+            let part: String = Escaped(part).to_string().chars().take(columns).collect();
+            columns -= part.chars().count();
+            part
+        });
+        format!("{prefix}{}{text}", self.style.paint(colour, &mark))
+    }
+
+    /// Erases the screen below the cursor, draws the lines, and returns the cursor to the first of them.
+    fn live_frame(&self, lines: &[StatusLine], (rows, columns): (usize, usize)) -> String {
+        let mut shown: Vec<_> = lines.iter().take(rows / 2).map(|line| self.painted(line, columns)).collect();
+        if let more @ 1.. = lines.len() - shown.len() {
+            shown.push(format!("  and {more} more"));
+        }
+        match shown.len() {
+            0 => "\r\x1b[J".to_owned(),
+            // Wrapping is off meanwhile, because wide characters could add a row.
+            count => format!("\r\x1b[J\x1b[?7l{}\x1b[?7h\n\x1b[{count}A", shown.join("\n")),
+        }
+    }
 }
 
 impl Console for StandardStreams {
     fn line(&self, text: &str) -> Result<(), Failure> {
         if self.wants_records() { Ok(()) } else { print_line(text) }
+    }
+
+    fn status(&self, line: &StatusLine) -> Result<(), Failure> {
+        if self.wants_records() {
+            return Ok(());
+        }
+        Failure::unless_closed(writeln!(io::stdout(), "{}", self.painted(line, usize::MAX)))
+    }
+
+    fn marked_lines(&self, texts: Vec<String>) -> Result<(), Failure> {
+        texts.iter().try_for_each(|line| {
+            let tone = match line.split_whitespace().next() {
+                Some("!" | "-") => Tone::Failure,
+                Some("~" | "warning:") => Tone::Warning,
+                Some("?") => Tone::Active,
+                _ => return self.line(line),
+            };
+            let (mark, text) = line.split_at(line.find(": ").unwrap_or(line.len()));
+            self.status(&StatusLine::new(tone, mark, text.to_owned()))
+        })
+    }
+
+    fn is_live(&self) -> bool {
+        !self.wants_records() && io::stdout().is_terminal() && std::env::var_os("TERM").is_none_or(|it| it != "dumb")
+    }
+
+    fn live(&self, lines: &[StatusLine]) -> Result<(), Failure> {
+        if !self.is_live() {
+            return Ok(());
+        }
+        let size = rustix::termios::tcgetwinsize(rustix::stdio::stdout()).ok();
+        let size = size.filter(|it| it.ws_row > 0 && it.ws_col > 0).map(|it| (it.ws_row.into(), it.ws_col.into()));
+        let (frame, mut out) = (self.live_frame(lines, size.unwrap_or(USUAL_SIZE)), io::stdout().lock());
+        Failure::unless_closed(out.write_all(frame.as_bytes()).and_then(|()| out.flush()))
     }
 
     fn table(&self, rows: &[Vec<String>]) -> Result<(), Failure> {
@@ -67,5 +132,17 @@ impl Console for StandardStreams {
 
     fn confirm(&self, question: &str, yes: bool) -> Result<(), Failure> {
         confirm(question, yes)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn live_lines_fit_the_terminal() {
+        let lines = vec![StatusLine::new(Tone::Active, "waiting", " for a long time".to_owned()); 3];
+        let frame = StandardStreams::default().live_frame(&lines, (3, 13));
+        assert_eq!(frame, "\r\x1b[J\x1b[?7lwaiting for a\n  and 2 more\x1b[?7h\n\x1b[2A");
     }
 }

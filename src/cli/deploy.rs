@@ -15,29 +15,30 @@ use mgmt_fleet::deploy::{label, progress, release};
 
 use crate::cli::args::{DeployArgs, DeployCommand, LabelArgs, OperatorArgs, VersionArgs};
 use crate::cli::console::StandardStreams;
-use crate::cli::print::ResultStyle;
+use crate::cli::print::{OutputArgs, ResultStyle};
 
 pub(super) fn run(args: &DeployArgs, style: ResultStyle) -> Result<Exit, Failure> {
+    let console = |output| StandardStreams { output, style };
     let Some(verb) = &args.verb else {
         let (VersionArgs { trial, output, operator }, path) =
             (&args.version, args.path.as_deref().expect("the path is required"));
         let source = release::VersionSource { path, root: args.root.as_deref(), may_be_empty: args.empty };
-        return release::deploy(source, operator, trial, &StandardStreams::new(*output));
+        return release::deploy(source, operator, trial, &console(*output));
     };
     let decide = |operator: &OperatorArgs, decision| {
-        progress::decide(SiteSession::open(operator, None)?, decision, &StandardStreams::default())
+        progress::decide(SiteSession::open(operator, None)?, decision, &console(OutputArgs::default()))
     };
     match verb {
-        DeployCommand::Keys { verb, query } => keys::run(verb.as_deref(), query),
-        DeployCommand::Status { follow, require_all, query } => status::run(query, *follow, *require_all),
-        DeployCommand::List(query) => history::list(query),
+        DeployCommand::Keys { verb, query } => keys::run(verb.as_deref(), query, style),
+        DeployCommand::Status { follow, require_all, query } => status::run(query, *follow, *require_all, style),
+        DeployCommand::List(query) => history::list(query, style),
         DeployCommand::Show { number, query } => history::show(*number, query),
         DeployCommand::Diff { number, from, operator } => history::diff(*number, *from, operator, style),
         DeployCommand::Stop(operator) => decide(operator, DeployDecision::Stop),
         DeployCommand::Continue(operator) => decide(operator, DeployDecision::Continue),
-        DeployCommand::Back { yes, operator } => progress::back(operator, *yes, &StandardStreams::default()),
+        DeployCommand::Back { yes, operator } => progress::back(operator, *yes, &console(OutputArgs::default())),
         DeployCommand::Rollback { number, version } => {
-            release::rollback(*number, &version.operator, &version.trial, &StandardStreams::new(version.output))
+            release::rollback(*number, &version.operator, &version.trial, &console(version.output))
         }
         DeployCommand::Relay(_) => unreachable!("the relay serves all commands, and is started before"),
         DeployCommand::Rescue { unit, program, host_dir } => {

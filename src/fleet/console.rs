@@ -1,7 +1,39 @@
 //! What a command needs of the operator who waits for it. The command line decides where and how it is shown.
 
+use std::fmt;
+
 use mgmt_base::failure::Failure;
 use serde_json::Value;
+
+/// The kind of news in a line, in the order in which simultaneous lines are printed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Tone {
+    Success,
+    Failure,
+    Warning,
+    Active,
+}
+
+/// A line whose `mark` may be coloured.
+#[derive(Debug, Clone)]
+pub struct StatusLine {
+    pub tone: Tone,
+    pub prefix: String,
+    pub mark: String,
+    pub text: String,
+}
+
+impl StatusLine {
+    pub fn new(tone: Tone, mark: &str, text: String) -> Self {
+        Self { tone, prefix: String::new(), mark: mark.to_owned(), text }
+    }
+}
+
+impl fmt::Display for StatusLine {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(out, "{}{}{}", self.prefix, self.mark, self.text)
+    }
+}
 
 /// Texts may come from other hosts, so an implementation escapes their control characters.
 pub trait Console: Sync {
@@ -11,6 +43,17 @@ pub trait Console: Sync {
     fn lines(&self, texts: Vec<String>) -> Result<(), Failure> {
         texts.iter().try_for_each(|text| self.line(text))
     }
+
+    fn status(&self, line: &StatusLine) -> Result<(), Failure>;
+
+    /// Lines that may begin with the marks of a plan, such as `~` and `!`.
+    fn marked_lines(&self, texts: Vec<String>) -> Result<(), Failure>;
+
+    /// Whether lines can be updated in place.
+    fn is_live(&self) -> bool;
+
+    /// Replaces the lines that are updated in place. Clear them with an empty list before printing anything else.
+    fn live(&self, lines: &[StatusLine]) -> Result<(), Failure>;
 
     /// The first row has the headings.
     fn table(&self, rows: &[Vec<String>]) -> Result<(), Failure>;

@@ -212,7 +212,7 @@ impl HostDeploys {
         let leftovers = self.directory.leftovers();
         let (unrestored, mut kept) = match leftovers.unrestored().and_then(|paths| Ok((paths, leftovers.versions()?))) {
             Ok(both) => both,
-            Err(error) => return (Some(format!("cannot read what going back has kept: {error}")), None),
+            Err(error) => return (Some(format!("cannot read the copies saved during rollback: {error}")), None),
         };
         kept.retain(|version| !unrestored.contains(&version.path) && !version.stored.is_dir());
         let remedy = "`mgmt undo PATH` restores a copy, and `mgmt undo --forget PATH` drops it";
@@ -221,7 +221,7 @@ impl HostDeploys {
                 .then(|| format!("{title} {}: {remedy}", some_of(paths.iter().map(|path| path.display()))))
         };
         let kept = kept.into_iter().map(|version| version.path).collect();
-        (remark("going back has not restored", unrestored), remark("going back has kept", kept))
+        (remark("the rollback did not restore", unrestored), remark("the rollback saved a copy of", kept))
     }
 
     /// Says so if the host lacks the version that is done.

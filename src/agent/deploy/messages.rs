@@ -21,7 +21,7 @@ use crate::content_hash::ContentHash;
 /// The longest answer of a host to a question.
 pub const HOST_ANSWER_BYTES_MAX: usize = 64 << 10;
 /// About a host whose agent keeps no ledger.
-pub const TOO_OLD_TO_PRUNE: &str = "its mgmt is older than 0.2.0, and knows no remnants: upgrade it";
+pub const TOO_OLD_TO_PRUNE: &str = "the host's mgmt is older than 0.2.0, and does not track remnants: upgrade it";
 
 /// A signed text for the store.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -289,6 +289,18 @@ pub struct PlannedLine {
     pub is_removal: bool,
 }
 
+/// The parts of a [`HostPlan`] that do not already hold for the graph that runs.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct PlanAdditions {
+    /// The first new remnants.
+    pub released: BTreeSet<String>,
+    /// The number of all new remnants.
+    pub released_count: usize,
+    /// What the host would begin to read from the mesh.
+    pub collects: BTreeSet<String>,
+}
+
 /// The plan of one host.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HostPlan {
@@ -331,6 +343,9 @@ pub struct HostPlan {
     /// The number of all of them.
     #[serde(default)]
     pub released_count: usize,
+    /// `None` from an older host, and for the graph that runs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub additions: Option<PlanAdditions>,
     /// False for an older host, whose trial does not wait for the operator's login.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub awaits_login: bool,
@@ -357,7 +372,7 @@ impl HostPlan {
         match self.errors.first() {
             Some(error) => Some(format!("the graph has {} here: {error}", counted(self.errors.len() as u64, "error"))),
             None if !held.is_empty() => {
-                Some(format!("{} would remove too much: deploy with --accept-removals", some_of(held)))
+                Some(format!("{} would exceed the removal limit: deploy with --accept-removals", some_of(held)))
             }
             None => self.waits.clone(),
         }

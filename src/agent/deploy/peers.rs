@@ -173,7 +173,7 @@ pub async fn fetch_bundle(node: &Node, blobs: &Arc<BlobStore>, bundle: BundleId)
                 let parts: Vec<BlobPart> = call_member(node, source, &FleetRequest::Fetch(wanted), false).await?;
                 wanted = with_blobs(blobs, move |blobs| blobs.receive(bundle, &parts)).await?;
             }
-            Err(Failure::new(Exit::Unavailable, "a member sends other files than were asked for"))
+            Err(Failure::new(Exit::Unavailable, "a member sent files that were not requested"))
         };
         match transfer(missing().await?).await {
             Ok(()) => return Ok(()),
@@ -204,7 +204,7 @@ pub async fn distribute_bundle(
             }
             parts = with_blobs(blobs, move |blobs| blobs.serve(wanted)).await?;
         }
-        Err(Failure::new(Exit::Unavailable, "a master asks for files without end"))
+        Err(Failure::new(Exit::Unavailable, "the upload did not finish: a master keeps requesting files"))
     };
     let mut transfers: FuturesUnordered<_> = masters.iter().copied().map(send).collect();
     let (mut complete, mut failure) = (0, Failure::new(Exit::Unavailable, "the mesh has no masters"));

@@ -50,7 +50,7 @@ fn source(manifest: &DeployManifest) -> String {
     format!("{}{}", manifest.source, if manifest.dirty { " (edited)" } else { "" })
 }
 
-pub(super) fn list(query: &SiteQueryArgs) -> Result<Exit, Failure> {
+pub(super) fn list(query: &SiteQueryArgs, style: ResultStyle) -> Result<Exit, Failure> {
     let session = SiteSession::open(&query.operator, None)?;
     let (snapshot, out) = (&session.snapshot, &mut std::io::stdout());
     let hosts = |manifest: &Signed<DeployManifest>| {
@@ -95,13 +95,13 @@ pub(super) fn list(query: &SiteQueryArgs) -> Result<Exit, Failure> {
         ];
         cells.map(|cell| Printable(&cell).to_string()).to_vec()
     };
-    let header = ["number", "time", "by", "state", "hosts", "source", "message"].map(str::to_owned).to_vec();
-    print::text(&print::table(&[header].into_iter().chain(snapshot.manifests.iter().map(row)).collect::<Vec<_>>()), out)
-        .map(|()| Exit::Done)
+    let header = ["version", "time", "by", "state", "hosts", "source", "message"].map(str::to_owned).to_vec();
+    let table = style.table([header].into_iter().chain(snapshot.manifests.iter().map(row)).collect(), &["source"]);
+    table.lines().try_for_each(|line| print::text(&style.fold(line), out)).map(|()| Exit::Done)
 }
 
 fn limited_check(check: &LimitedCheck) -> String {
-    format!("{} (on {}{})", check.cmd, check.hosts, if check.before { "" } else { ", afterwards" })
+    format!("{} (on {}{})", check.cmd, check.hosts, if check.before { "" } else { ", only after the change" })
 }
 
 pub(super) fn show(number: Option<u64>, query: &SiteQueryArgs) -> Result<Exit, Failure> {
@@ -114,7 +114,7 @@ pub(super) fn show(number: Option<u64>, query: &SiteQueryArgs) -> Result<Exit, F
     }
     let (policy, changes) = (&manifest.policy, list.changes_from(old.as_ref()));
     print_line(format!(
-        "{} by {author}, {}, after {}, from {}",
+        "version {} by {author}, {}, previous version {}, from {}",
         manifest.number,
         rfc3339_of_ms(manifest.time_ms),
         manifest.previous,
@@ -129,7 +129,7 @@ pub(super) fn show(number: Option<u64>, query: &SiteQueryArgs) -> Result<Exit, F
     let details = [
         ("message", manifest.message.clone()),
         ("rules", times),
-        ("first", some_of(&manifest.first)),
+        ("canary", some_of(&manifest.first)),
         ("reach", some_of(&policy.reach)),
     ];
     let lists = [
@@ -172,7 +172,29 @@ pub(super) fn diff(
         };
         let change = ContentChange { before: content(old.as_ref())?, after: content(Some(&new))?, hidden: false };
         print_line(format!("{mark} {path}"))?;
-        print_diff(&format_diff(&change, usize::MAX), style)?;
+        print_diff(&file_diff(&change), style)?;
     }
     Ok(Exit::Done)
+}
+
+/// A diff of cipher text says nothing, since every line changes.
+fn file_diff(change: &ContentChange) -> String {
+    const AGE_HEADERS: [&[u8]; 2] = [b"-----BEGIN AGE ENCRYPTED FILE-----", b"age-encryption.org/"];
+    let mut sides = change.before.iter().chain(&change.after).peekable();
+    if sides.peek().is_some() && sides.all(|bytes| AGE_HEADERS.iter().any(|header| bytes.starts_with(header))) {
+        return "(encrypted secret, content not shown)\n".to_owned();
+    }
+    format_diff(change, usize::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_cipher_text_is_left_out_of_a_diff() {
+        let diff = |text: &str| file_diff(&ContentChange { before: None, after: Some(text.into()), hidden: false });
+        assert!(!diff("-----BEGIN AGE ENCRYPTED FILE-----\nabc\n").contains("abc"));
+        assert!(diff("abc\n").contains("abc"));
+    }
 }

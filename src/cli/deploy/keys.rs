@@ -13,12 +13,16 @@ use serde::Serialize;
 use crate::cli::args::{DeployKeysCommand, SiteQueryArgs};
 use crate::cli::console::StandardStreams;
 use crate::cli::operate::dialog::print_line;
-use crate::cli::print;
+use crate::cli::print::{self, ResultStyle};
 
-pub(super) fn run(verb: Option<&DeployKeysCommand>, query: &SiteQueryArgs) -> Result<Exit, Failure> {
+pub(super) fn run(
+    verb: Option<&DeployKeysCommand>,
+    query: &SiteQueryArgs,
+    style: ResultStyle,
+) -> Result<Exit, Failure> {
     let console = &StandardStreams::default();
     match verb {
-        None => show(query),
+        None => show(query, style),
         Some(DeployKeysCommand::Init { name, key, need, operator }) => keys::init(name, key, *need, operator, console),
         Some(DeployKeysCommand::Add { key, may, change }) => keys::add(key, may, change, console),
         Some(DeployKeysCommand::Remove { name, stolen, yes, change }) => {
@@ -37,7 +41,7 @@ struct KeysRecord<'a> {
     signed: &'a Signed<KeyList>,
 }
 
-fn show(query: &SiteQueryArgs) -> Result<(), Failure> {
+fn show(query: &SiteQueryArgs, style: ResultStyle) -> Result<(), Failure> {
     let session = SiteSession::open(&query.operator, None)?;
     let (list, out) = (session.trust.list(), &mut std::io::stdout());
     if query.output.is_data() {
@@ -45,7 +49,7 @@ fn show(query: &SiteQueryArgs) -> Result<(), Failure> {
     }
     print_line(session.obeyed().to_string())?;
     print_line(format!(
-        "list {}, until {:.10}; {} must sign",
+        "key list {}, expires {:.10}; {} must sign",
         list.version,
         rfc3339_of_ms(list.ends * 1000),
         counted(list.need as u64, "key")
@@ -57,7 +61,9 @@ fn show(query: &SiteQueryArgs) -> Result<(), Failure> {
             key.key.fingerprint(),
         ]
     };
-    let rows: Vec<_> =
-        [["name", "may", "key"].map(str::to_owned).to_vec()].into_iter().chain(list.keys.iter().map(row)).collect();
-    print::text(&print::table(&rows), out)
+    let rows: Vec<_> = [["name", "permissions", "key"].map(str::to_owned).to_vec()]
+        .into_iter()
+        .chain(list.keys.iter().map(row))
+        .collect();
+    print::table(&rows).lines().try_for_each(|line| print::text(&style.fold(line), out))
 }

@@ -26,7 +26,8 @@ pub(in crate::cli) fn run(args: &ObeyArgs) -> Result<Exit, Failure> {
         let (host, version) =
             (&host_dir.hostname, version.map_or_else(|| "any version".to_owned(), |it| format!("version {it}")));
         let headline = format!(
-            "{host} no longer enforces {version} of {}, and runs only its own graph. To return: mgmt obey {site}",
+            "{host} will stop enforcing {version} of {}, and run only its local graph. To undo this, run: mgmt \
+             obey {site}",
             site.name
         );
         Loss { headline, items: Vec::new(), question: format!("Stop obeying {}?", site.name) }.confirm(args.yes)?;
@@ -54,7 +55,7 @@ pub(in crate::cli) fn status_lines(deploy: &DeployStatus) -> Vec<String> {
         return Vec::from_iter(offer.map(|offer| format!("deploys: {}", offer.why)));
     };
     let runs = match deploy.runs {
-        _ if !deploy.takes_versions => "this run takes no versions".to_owned(),
+        _ if !deploy.takes_versions => "this run does not accept deploys".to_owned(),
         Some(number) => format!("runs version {number}"),
         None => "runs no version yet".to_owned(),
     };
@@ -63,6 +64,6 @@ pub(in crate::cli) fn status_lines(deploy: &DeployStatus) -> Vec<String> {
         format!("obeys {name}: {runs}{}", offer.map_or(String::new(), |offer| format!("; {}", describe_offer(&offer))));
     [first]
         .into_iter()
-        .chain((!unread.is_empty()).then(|| format!("not read while a version is deployed: {unread}")))
+        .chain((!unread.is_empty()).then(|| format!("ignored while a version is deployed: {unread}")))
         .collect()
 }

@@ -111,7 +111,7 @@ fn json_line(host: &str, answer: &FleetAnswer) -> Value {
         FleetAnswer::Answer(value) => (value, None, false),
         FleetAnswer::Refused(why) => (&Value::Null, Some(why.as_str()), false),
         FleetAnswer::Silent(why) => (&Value::Null, Some(why.as_str()), true),
-        FleetAnswer::Pending | FleetAnswer::NotMeant => (&Value::Null, Some("it is still at work"), true),
+        FleetAnswer::Pending | FleetAnswer::NotMeant => (&Value::Null, Some("the host is still working"), true),
     };
     print::versioned(AnswerRecord { host, answered: !is_silent, answer: value, error })
 }
@@ -146,7 +146,7 @@ fn describe(verb: &OnQuestion, answer: &FleetAnswer) -> Vec<String> {
         OnQuestion::Status => BriefStatus::deserialize(value).map(status_lines),
         OnQuestion::Plan => HostPlan::deserialize(value).map(|plan| {
             let remnants =
-                released_names(&plan).map(|names| format!("remnants, for `mgmt on HOSTS -- prune`: {names}"));
+                released_names(&plan).map(|names| format!("remnants (remove with `mgmt on HOSTS -- prune`): {names}"));
             [counted(plan.changes as u64, "change")].into_iter().chain(plan_lines(&plan)).chain(remnants).collect()
         }),
         OnQuestion::Prune(_) => unreachable!("it has a dialog of its own"),
@@ -167,7 +167,7 @@ fn describe(verb: &OnQuestion, answer: &FleetAnswer) -> Vec<String> {
             pause_lines(summary, &kept)
         }),
     };
-    lines.unwrap_or_else(|_| vec!["its answer has an unknown form".to_owned()])
+    lines.unwrap_or_else(|_| vec!["cannot parse the host's response".to_owned()])
 }
 
 fn fact_lines(name: Option<&str>, value: &Value) -> Vec<String> {
@@ -181,7 +181,7 @@ fn fact_lines(name: Option<&str>, value: &Value) -> Vec<String> {
 }
 
 fn pause_lines(summary: String, kept: &[String]) -> Vec<String> {
-    let kept = kept.iter().map(|pause| format!("paused on the host itself, and left so: {pause}"));
+    let kept = kept.iter().map(|pause| format!("local pause left unchanged: {pause}"));
     [summary].into_iter().chain(kept).collect()
 }
 

@@ -7,16 +7,22 @@ use mgmt_base::plural::{counted, some_of};
 use mgmt_fleet::console::Console as _;
 use mgmt_fleet::deploy::findings::AccessFindings;
 use mgmt_fleet::deploy::progress::{
-    NO_MAJORITY, deploy_record, exit_for_all, follow, headline, remark, runs, show_missing,
+    NO_MAJORITY, deploy_record, exit_for_all, follow, remark, runs, show_missing, site_headline,
 };
 use mgmt_fleet::deploy::session::SiteSession;
 
 use crate::cli::args::SiteQueryArgs;
 use crate::cli::console::StandardStreams;
 use crate::cli::operate::dialog::print_line;
+use crate::cli::print::ResultStyle;
 
-pub(super) fn run(query: &SiteQueryArgs, follows: bool, requires_all: bool) -> Result<Exit, Failure> {
-    let console = &StandardStreams::new(query.output);
+pub(super) fn run(
+    query: &SiteQueryArgs,
+    follows: bool,
+    requires_all: bool,
+    style: ResultStyle,
+) -> Result<Exit, Failure> {
+    let console = &StandardStreams { output: query.output, style };
     let mut session = SiteSession::open(&query.operator, None)?;
     let (snapshot, number) = (&session.snapshot, session.snapshot.turn.number);
     let exit = if requires_all { exit_for_all(snapshot) } else { Exit::Done };
@@ -25,14 +31,14 @@ pub(super) fn run(query: &SiteQueryArgs, follows: bool, requires_all: bool) -> R
     } else if query.output.is_data() {
         return console.record(deploy_record(&session)).map(|()| exit);
     }
-    print_line(format!("{}: {}", session.known.site.name, headline(snapshot)))?;
+    console.status(&site_headline(&session))?;
     snapshot.is_unconfirmed.then_some(NO_MAJORITY).into_iter().try_for_each(print_line)?;
     let mut versions = BTreeMap::<_, Vec<_>>::new();
     snapshot.hosts.iter().for_each(|(name, host)| versions.entry(runs(host)).or_default().push(name));
     for (version, hosts) in versions.into_iter().rev() {
         print_line(format!(
             "{}: {} ({})",
-            version.map_or_else(|| "no version".to_owned(), |number| number.to_string()),
+            version.map_or_else(|| "no version".to_owned(), |number| format!("version {number}")),
             counted(hosts.len() as u64, "host"),
             some_of(hosts)
         ))?;
@@ -42,12 +48,12 @@ pub(super) fn run(query: &SiteQueryArgs, follows: bool, requires_all: bool) -> R
         let twin =
             host.report.runs.filter(|(number, hash)| stored(*number).is_some_and(|manifest| manifest.hash() != *hash));
         let twin = twin.map(|(number, _)| {
-            format!("runs another version {number} than the mesh has: a master or a key may be in the wrong hands")
+            format!("runs a version {number} that differs from the mesh's copy: a master or a key may be compromised")
         });
         let keys = (host.report.keys < session.trust.list().version)
-            .then(|| format!("still obeys list {} of the keys", host.report.keys));
+            .then(|| format!("still trusts the old key list {}", host.report.keys));
         [remark(host), twin, keys].into_iter().flatten().try_for_each(|text| print_line(format!("{name} {text}")))?;
     }
-    console.lines(AccessFindings::of(snapshot).lines())?;
+    console.marked_lines(AccessFindings::of(snapshot).lines())?;
     show_missing(snapshot, console).map(|()| exit)
 }

@@ -18,8 +18,9 @@ pub fn untried_line<'u>(hosts: impl Iterator<Item = (&'u String, &'u Untried)>) 
     let hosts: BTreeMap<_, _> = hosts.filter(|(_, untried)| !untried.names.is_empty()).collect();
     let names = some_of(hosts.values().flat_map(|untried| &untried.names).collect::<BTreeSet<_>>());
     let more = if hosts.values().any(|untried| untried.more.is_some()) { ", and others" } else { "" };
-    (!hosts.is_empty())
-        .then(|| format!("untried on {}, and applied later without a way back: {names}{more}", some_of(hosts.keys())))
+    (!hosts.is_empty()).then(|| {
+        format!("unverified on {} (applied later, without automatic rollback): {names}{more}", some_of(hosts.keys()))
+    })
 }
 
 /// Only hosts that run the version count.
@@ -39,7 +40,7 @@ struct LoginFindings<'s> {
 }
 
 pub(super) fn closed_port_text(port: u16) -> String {
-    format!("the version closes UDP port {port} of the mesh")
+    format!("the version blocks the mesh's UDP port {port}")
 }
 
 impl<'s> AccessFindings<'s> {
@@ -74,13 +75,13 @@ impl<'s> AccessFindings<'s> {
     pub fn lines(&self) -> Vec<String> {
         let LoginFindings { tested, untested, lost } = &self.login;
         let logins = [
-            ("a new login has worked on", tested),
-            ("the login was not tested on", untested),
-            ("! the version has locked you out, and still runs on", lost),
+            ("SSH login test passed on", tested),
+            ("SSH login was not tested on", untested),
+            ("! the version locked you out, and is still active on", lost),
         ];
         let logins = logins.into_iter().filter(|(_, hosts)| !hosts.is_empty());
         let ports = self.closed_mesh_ports.iter().map(|(port, hosts)| {
-            let remedy = "no host can join or connect anew there. Allow that port, and deploy again";
+            let remedy = "other hosts cannot join or reconnect there. Allow that port, and deploy again";
             format!("! {} on {}: {remedy}", closed_port_text(*port), some_of(hosts))
         });
         logins.map(|(text, hosts)| format!("{text} {}", some_of(hosts))).chain(ports).collect()

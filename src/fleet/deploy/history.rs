@@ -36,7 +36,7 @@ pub(crate) fn read_contents(
     if contents.iter().all(|(hash, bytes)| ContentHash::of(bytes) == *hash) {
         Ok(contents)
     } else {
-        Err(Failure::new(Exit::NotAllowed, "the agent has sent another file than was signed"))
+        Err(Failure::new(Exit::NotAllowed, "the agent sent a file that does not match the signed version"))
     }
 }
 

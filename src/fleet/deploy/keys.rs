@@ -109,7 +109,7 @@ pub fn init(
 ) -> Result<(), Failure> {
     if let Some(known) = KnownSite::load(name)? {
         let message = format!(
-            "{} exists already: `mgmt deploy keys add` changes its keys. To start a new site, remove {}",
+            "site {} already exists: use `mgmt deploy keys add` to add a key. To start a new site, remove {}",
             known.site.label(),
             KnownSite::path(name)?.display()
         );
@@ -120,14 +120,16 @@ pub fn init(
     console.line(&site.label())?;
     let advice = match list.keys.get(need) {
         Some(spare) => format!("keep '{}' offline", spare.name),
-        None => "without a spare, a lost key means `mgmt obey` on every host: add one with `mgmt deploy keys add`"
-            .to_owned(),
+        None => {
+            "add a spare key with `mgmt deploy keys add`, or losing a key will mean running `mgmt obey` on every host"
+                .to_owned()
+        }
     };
     console.note(&format!("{}; {advice}", counted(list.keys.len() as u64, "key")));
-    console.note(&format!("On each host that is a member already, run: mgmt obey {site}"));
+    console.note(&format!("On each host that is already in the mesh, run: mgmt obey {site}"));
     let agent = AgentReach::for_new_site(&operator.via, &operator.host_dir, name);
     if let Err(failure) = agent.and_then(|agent| SiteSession::through(agent, Some(name), &operator.identity)) {
-        tracing::info!("the mesh gets the keys with the next command that reaches it ({})", failure.message);
+        tracing::info!("the keys will be uploaded by the next command that reaches the mesh ({})", failure.message);
     }
     Ok(())
 }
@@ -135,7 +137,7 @@ pub fn init(
 pub fn add(key: &str, may: &[KeyRight], args: &KeyChangeArgs, console: &dyn Console) -> Result<(), Failure> {
     let key = listed_key(key, if may.is_empty() { &ALL_RIGHTS } else { may })?.0;
     let site = change(SiteSession::open(&args.operator, None)?, args, console, |list| list.keys.push(key.clone()))?;
-    console.line(&format!("{} adds this to the first command: --site {}", key.name, site.label()))
+    console.line(&format!("{} must add this option to their first command: --site {}", key.name, site.label()))
 }
 
 pub fn remove(name: &str, stolen: bool, args: &KeyChangeArgs, yes: bool, console: &dyn Console) -> Result<(), Failure> {
@@ -145,10 +147,10 @@ pub fn remove(name: &str, stolen: bool, args: &KeyChangeArgs, yes: bool, console
     let unknown = || Failure::new(Exit::Failed, format!("{} has no key {name}: its keys are {others}", list.name));
     let ListedKey { key, may, .. } = list.keys.iter().find(|key| key.name == name).ok_or_else(unknown)?;
     let rights = some_of(may.iter().map(|right| right.word()));
-    console.note(&format!("{name} ({}) loses its rights: {rights}", key.fingerprint()));
+    console.note(&format!("{name} ({}) will lose these permissions: {rights}", key.fingerprint()));
     console.note(&format!("keys that remain: {}", if others.is_empty() { "none" } else { &others }));
     if session.snapshot.turn.state.is_under_way() {
-        console.note(&format!("version {} is under way, and stops", session.snapshot.turn.number));
+        console.note(&format!("the running deploy of version {} will be stopped", session.snapshot.turn.number));
     }
     console.confirm(&format!("Remove the key {name} from {}?", list.name), yes)?;
     // The new list confirms the version that is done, which may be another one by now.
@@ -196,17 +198,20 @@ fn change(
     let behind: Vec<_> =
         session.snapshot.hosts.iter().filter(|(_, host)| host.report.keys < version).map(|(name, _)| name).collect();
     let (hosts, by) = (session.snapshot.hosts.len(), list.signers(&signed, KeyRight::Keys).join(" and "));
-    let confirmed = done.map_or_else(|| "no version confirmed".to_owned(), |done| format!("{} confirmed", done.number));
+    let confirmed =
+        done.map_or_else(|| "no version re-approved".to_owned(), |done| format!("version {} re-approved", done.number));
     console.line(&format!(
-        "keys {version} by {by}; {confirmed}; {} of {} know it",
+        "key list {version} signed by {by}; {confirmed}; received by {} of {}",
         hosts - behind.len(),
         counted(hosts as u64, "host")
     ))?;
     if !behind.is_empty() {
-        console.line(&format!("the old keys count on {} until the new list arrives there", some_of(behind)))?;
+        console
+            .line(&format!("the old keys remain valid on {} until the new key list arrives there", some_of(behind)))?;
     }
     if was_under_way {
-        console.line(&format!("{} was under way and has stopped: deploy it again", session.snapshot.turn.number))?;
+        console
+            .line(&format!("the deploy of version {} was stopped: deploy it again", session.snapshot.turn.number))?;
     }
     Ok(session.obeyed())
 }

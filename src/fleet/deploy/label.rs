@@ -35,9 +35,9 @@ pub fn checked_changes(given: &[(String, Option<String>)]) -> Result<LabelChange
     let changes: LabelChanges = given.iter().cloned().collect();
     let size = |(name, value): (&String, &Option<String>)| name.len() + value.as_ref().map_or(0, String::len) + 8;
     if changes.len() < given.len() {
-        return Err(Failure::new(Exit::Usage, "a label is named twice: it has one value"));
+        return Err(Failure::new(Exit::Usage, "a label is given twice: each label can have only one value"));
     } else if changes.iter().map(size).sum::<usize>() > CHANGES_BYTES_MAX {
-        return Err(Failure::new(Exit::Usage, format!("the changes have at most {CHANGES_BYTES_MAX} bytes")));
+        return Err(Failure::new(Exit::Usage, format!("label changes are limited to {CHANGES_BYTES_MAX} bytes")));
     }
     Ok(changes)
 }
@@ -48,7 +48,7 @@ pub fn change(session: &mut SiteSession, args: &Relabelling, console: &dyn Conso
     hosts.retain(|name, host| args.hosts.matches(name, &host.labels));
     if hosts.is_empty() {
         let (site, remedy) = (&session.known.site.name, "`mgmt label '*'` lists the hosts that do");
-        return Err(Failure::new(Exit::Failed, format!("no host of '{}' obeys {site}: {remedy}", args.hosts)));
+        return Err(Failure::new(Exit::Failed, format!("no host matching '{}' obeys {site}: {remedy}", args.hosts)));
     }
     show_labels(&hosts, changes, console)?;
     if changes.is_empty() {
@@ -59,7 +59,7 @@ pub fn change(session: &mut SiteSession, args: &Relabelling, console: &dyn Conso
         return Ok(Exit::Done);
     }
     let count = counted(hosts.len() as u64, "host");
-    console.confirm(&format!("Change the labels of {count} at once, without a trial?"), args.yes)?;
+    console.confirm(&format!("Change the labels of {count} immediately, without a canary or rollback?"), args.yes)?;
     // By their names, because the change may alter which hosts a label selects.
     let names: Vec<_> = hosts.into_keys().collect();
     let longest = names.iter().map(String::len).max().unwrap_or(0);
@@ -70,7 +70,10 @@ pub fn change(session: &mut SiteSession, args: &Relabelling, console: &dyn Conso
             session.sign_command(selector, OperatorAction::Label { changes: changes.clone(), plan: false })?;
         session.publish(Publication::Labels(command)).map_err(|failure| match changed {
             0 => failure,
-            _ => Failure::new(failure.exit, format!("{}. Only {changed} of {count} are changed", failure.message)),
+            _ => Failure::new(
+                failure.exit,
+                format!("{}. Labels were changed on only {changed} of {count}", failure.message),
+            ),
         })?;
         changed += chunk.len();
     }
@@ -111,7 +114,7 @@ fn show_plan(
         Err(Failure::new(Exit::Graph, format!("no label was changed: the graph would have errors on {invalid}")))
     } else if !plan.refused.is_empty() {
         let hosts = some_of(plan.refused.keys());
-        Err(Failure::new(Exit::Failed, format!("no label was changed: {hosts} made no plan")))
+        Err(Failure::new(Exit::Failed, format!("no label was changed: planning failed on {hosts}")))
     } else {
         Ok(())
     }
@@ -139,14 +142,19 @@ fn await_reports(
         let stays = changes.iter().filter(|(label, value)| value.is_none() && host.report.labels.contains_key(*label));
         let stays = some_of(stays.map(|(label, _)| label));
         if !stays.is_empty() {
-            console.line(&format!("{name} still has {stays} from its own settings: remove that on the host"))?;
+            console
+                .line(&format!("{name} still has {stays} from its local settings: remove the label on that host"))?;
         }
     }
     let confirmed = names.len() - off.len() - late.len();
-    console.line(&format!("{confirmed} of {} with the new labels", counted(names.len() as u64, "host")))?;
+    console.line(&format!("labels updated on {confirmed} of {}", counted(names.len() as u64, "host")))?;
     if !off.is_empty() {
-        console.line(&format!("off, and changed on return: {}", some_of(off)))?;
+        console.line(&format!("offline, will be updated on reconnecting: {}", some_of(off)))?;
     }
-    let stored = format!("the change is stored, but not confirmed by {}: a trial delays it", some_of(&late));
+    let stored = format!(
+        "the change is stored, but not yet confirmed by {}: a host that is verifying a version changes its \
+         labels afterwards",
+        some_of(&late)
+    );
     if late.is_empty() { Ok(Exit::Done) } else { Err(Failure::new(Exit::TryAgain, stored)) }
 }

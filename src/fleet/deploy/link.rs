@@ -21,7 +21,7 @@ impl AgentLink {
     pub fn call<T: DeserializeOwned>(&self, request: &OperatorRequest) -> Result<T, Failure> {
         let answer = self.request(&ControlRequest::Fleet { question: to_json(request) })?;
         serde_json::from_value(answer).map_err(|_| {
-            Failure::new(Exit::Outdated, "the answer of the agent has an unknown form: compare the versions of mgmt")
+            Failure::new(Exit::Outdated, "cannot parse the agent's response: check that the mgmt versions match")
         })
     }
 

@@ -65,7 +65,7 @@ impl LoginTests {
             let test = hosts.iter().find_map(|host| {
                 let warn = |Failure { message, .. }| {
                     tracing::warn!(
-                        "the login is not tested on {}: it fails before the change: {message}",
+                        "SSH login will not be tested on {}, because it already fails before the deploy: {message}",
                         Escaped(host)
                     );
                 };
@@ -84,7 +84,7 @@ impl LoginTests {
         if let Some(host) =
             hosts.keys().find(|name| offer(name).is_some_and(|it| it.notes.login == Some(LoginState::Lost)))
         {
-            let why = format!("cannot continue: version {} has ended the login on {}", turn.number, Escaped(host));
+            let why = format!("cannot continue: version {} broke SSH login on {}", turn.number, Escaped(host));
             return Err(Failure::new(Exit::DeployStopped, lockout_reason(&why)));
         }
         let has_begun =
@@ -116,7 +116,7 @@ impl LoginTests {
             if let Err(Failure { message, .. }) = check.run(None, |_| ()) {
                 let remedy =
                     "Through another host, deploy a version that reverses what the plan listed as `cannot be undone`";
-                tracing::error!("{} has gone back, but you are still locked out: {message}. {remedy}", Escaped(host));
+                tracing::error!("{} rolled back, but you are still locked out: {message}. {remedy}", Escaped(host));
             }
         });
     }
@@ -143,7 +143,7 @@ impl LoginTests {
                 Some(LoginOutcome::Untold(why)) => {
                     if is_new {
                         tracing::error!(
-                            "a new login to {} does not work: {}",
+                            "the SSH login test failed on {}: {}",
                             Escaped(&test.host),
                             lockout_reason(why)
                         );
@@ -156,7 +156,7 @@ impl LoginTests {
             && session.snapshot.turn.state != TurnState::Done
             && let Err(failure) = session.decide(DeployDecision::Back)
         {
-            tracing::error!("cannot take the version back: {}", failure.message);
+            tracing::error!("cannot roll back the version: {}", failure.message);
         }
         open
     }

@@ -17,12 +17,11 @@ pub fn set(host_dir: &HostDir, site: Option<&ObeyedSite>) -> Result<(), Failure>
     }
     let settled = ServiceRecord::load(&host_dir.path())?.and_then(|record| record.settings.load().settings().obey);
     if let Some(settled) = settled.filter(|settled| site.is_none_or(|site| site.id != settled.id)) {
-        let (host, remedy) =
-            (&host_dir.hostname, "change or remove `obey` there first: `mgmt agent --print-config` names the file");
-        return Err(Failure::new(
-            Exit::Failed,
-            format!("the settings of {host} say that it obeys {}: {remedy}", settled.name),
-        ));
+        let (host, remedy) = (
+            &host_dir.hostname,
+            "change or remove the `obey` setting first: `mgmt agent --print-config` shows the file",
+        );
+        return Err(Failure::new(Exit::Failed, format!("{host} is configured to obey {}: {remedy}", settled.name)));
     }
     directory.obey_file().save(&site.cloned())?;
     let Ok(agent) = connect_to_agent(&host_dir.to_args()) else {
@@ -31,7 +30,7 @@ pub fn set(host_dir: &HostDir, site: Option<&ObeyedSite>) -> Result<(), Failure>
     let takes_versions: bool =
         agent.request_single(&ControlRequest::Fleet { question: to_json(OperatorRequest::ReadObedience) })?;
     if !takes_versions && site.is_some() {
-        tracing::warn!("the agent that runs now takes no versions: restart it, as the service or as `mgmt run empty`");
+        tracing::warn!("the running agent does not accept deploys: restart it as a service, or with `mgmt run empty`");
     }
     Ok(())
 }

@@ -56,7 +56,7 @@ impl<'p> DeployOutlook<'p> {
         let ([time, soak], soaks) =
             ([self.expected_ms, self.soak_ms].map(rough_duration), counted(self.soaks.into(), "soak"));
         let time =
-            format!("expected time: about {time} plus the changes, with {soaks} of {soak}; --soak TIME sets another");
+            format!("expected time: about {time} plus the time to apply changes ({soaks} of {soak}; set with --soak)");
         self.login.lines(self.plan).into_iter().chain((self.soaks > 0).then_some(time)).collect()
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use mgmt_agent::deploy::messages::{FleetAnswer, FleetQuestion, HostPlan, PlannedOutcome};
+use mgmt_agent::deploy::messages::{FleetAnswer, FleetQuestion, HostPlan, PlanAdditions, PlannedOutcome};
 use mgmt_agent::deploy::signed::command::OperatorCommand;
 use mgmt_agent::deploy::signed::text::Signed;
 use mgmt_base::failure::Failure;
@@ -28,6 +28,12 @@ pub struct FleetPlan {
     /// The hosts that have made no plan, with their reasons.
     pub refused: BTreeMap<String, String>,
     pub silent: BTreeSet<String>,
+    /// By host. The text shows only these, while `--json` has the full lists.
+    #[serde(skip)]
+    additions: BTreeMap<String, PlanAdditions>,
+    /// Whether some hosts of the site were not asked.
+    #[serde(skip)]
+    is_partial: bool,
 }
 
 /// The lines of the plan of one host.
@@ -35,12 +41,15 @@ pub fn plan_lines(plan: &HostPlan) -> Vec<String> {
     let lines = plan.lines.iter().map(|line| match line.outcome {
         PlannedOutcome::Changes if line.is_removal => format!("- {}: {}", line.resource, line.text),
         PlannedOutcome::Unknown if line.is_removal => {
-            format!("? {}: it has left the graph; its removal is unknown, because {}", line.resource, line.text)
+            format!(
+                "? {}: removed from the graph; cannot tell whether it would be pruned, because {}",
+                line.resource, line.text
+            )
         }
         PlannedOutcome::Changes => format!("~ {}: {}", line.resource, describe_drift(&line.text)),
         PlannedOutcome::Unknown => format!("? {}: unknown, because {}", line.resource, line.text),
         PlannedOutcome::Fails => format!("! {}: would fail: {}", line.resource, line.text),
-        PlannedOutcome::Held => format!("! {}: needs consent: {}", line.resource, line.text),
+        PlannedOutcome::Held => format!("! {}: needs confirmation: {}", line.resource, line.text),
     });
     let more =
         plan.changes.checked_sub(plan.lines.len()).filter(|more| *more > 0).map(|more| format!("and {more} more"));
@@ -50,8 +59,12 @@ pub fn plan_lines(plan: &HostPlan) -> Vec<String> {
 
 /// The resources whose remnants would stay, if there are any.
 pub fn released_names(plan: &HostPlan) -> Option<String> {
-    let more = plan.released_count.saturating_sub(plan.released.len());
-    let names: Vec<_> = plan.released.iter().cloned().chain((more > 0).then(|| format!("and {more} more"))).collect();
+    name_list(&plan.released, plan.released_count)
+}
+
+fn name_list(first: &BTreeSet<String>, count: usize) -> Option<String> {
+    let more = count.saturating_sub(first.len());
+    let names: Vec<_> = first.iter().cloned().chain((more > 0).then(|| format!("and {more} more"))).collect();
     (!names.is_empty()).then(|| names.join(", "))
 }
 
@@ -71,7 +84,7 @@ pub fn grouped_plan_lines(plans: &BTreeMap<String, HostPlan>) -> Vec<String> {
         } else {
             format!("{} ({})", counted(hosts.len() as u64, "host"), some_of(hosts))
         };
-        let each = if hosts.len() > 1 { format!(" each, as {}", hosts[0]) } else { String::new() };
+        let each = if hosts.len() > 1 { format!(" each, shown for {}", hosts[0]) } else { String::new() };
         lines.push(match plan.changes {
             _ if !plan.errors.is_empty() => format!("{who}: the graph has errors"),
             0 => format!("{who}: no changes"),
@@ -93,6 +106,7 @@ impl FleetPlan {
         session.refresh()?;
         let meant = session.snapshot.hosts.iter().filter(|(name, host)| command.hosts.matches(name, &host.labels));
         let (off, up): (Vec<_>, Vec<_>) = meant.partition(|(_, host)| is_off(host));
+        let is_partial = off.len() + up.len() < session.snapshot.hosts.len();
         let mut plan = Self { silent: off.into_iter().map(|(name, _)| name.clone()).collect(), ..Self::default() };
         let (question, known) =
             (FleetQuestion::Command(command), up.into_iter().map(|(name, _)| name.clone()).collect::<BTreeSet<_>>());
@@ -110,7 +124,7 @@ impl FleetPlan {
                     match answer {
                         FleetAnswer::Answer(value) => match serde_json::from_value(value) {
                             Ok(own) => _ = (plan.silent.remove(&host), plan.hosts.insert(host, own)),
-                            Err(_) => _ = plan.refused.insert(host, "its answer has an unknown form".to_owned()),
+                            Err(_) => _ = plan.refused.insert(host, "cannot parse the host's response".to_owned()),
                         },
                         FleetAnswer::Refused(why) if is_last || session.snapshot.hosts.contains_key(&host) => {
                             _ = plan.refused.insert(host, why)
@@ -121,7 +135,21 @@ impl FleetPlan {
                 Ok(())
             })?;
         }
+        plan.is_partial = is_partial;
+        plan.extract_additions();
         Ok(plan)
+    }
+
+    /// An older host does not report what is new, so everything counts as new.
+    fn extract_additions(&mut self) {
+        for (host, plan) in &mut self.hosts {
+            let additions = plan.additions.take().unwrap_or_else(|| PlanAdditions {
+                released: plan.released.clone(),
+                released_count: plan.released_count,
+                collects: plan.collects.clone(),
+            });
+            self.additions.insert(host.clone(), additions);
+        }
     }
 
     /// The resources whose removals need consent.
@@ -186,7 +214,7 @@ impl FleetPlan {
         lines.extend(self.hosts.iter().filter_map(|(host, plan)| {
             Some(format!("{host} would wait: {}", plan.waits.as_ref().or(plan.lacks_secret.as_ref())?))
         }));
-        lines.extend(self.refused.iter().map(|(host, why)| format!("{host} has made no plan: {why}")));
+        lines.extend(self.refused.iter().map(|(host, why)| format!("planning failed on {host}: {why}")));
         lines.extend((!self.silent.is_empty()).then(|| format!("no answer: {}", some_of(&self.silent))));
         [lines, self.released_lines(), self.consequences()].concat()
     }
@@ -194,10 +222,12 @@ impl FleetPlan {
     /// What an earlier version has made, and this one leaves behind.
     fn released_lines(&self) -> Vec<String> {
         let mut groups = BTreeMap::<_, Vec<_>>::new();
-        for (host, plan) in &self.hosts {
-            released_names(plan).into_iter().for_each(|names| groups.entry(names).or_default().push(host));
+        for (host, new) in &self.additions {
+            name_list(&new.released, new.released_count)
+                .into_iter()
+                .for_each(|names| groups.entry(names).or_default().push(host));
         }
-        let remedy = "  afterwards, `mgmt on HOSTS -- prune` lists them, and removes them or says how";
+        let remedy = "  to review and remove these remnants afterwards, run `mgmt on HOSTS -- prune`";
         let remedy = (!groups.is_empty()).then(|| remedy.to_owned());
         let lines = groups
             .into_iter()
@@ -220,16 +250,35 @@ impl FleetPlan {
                     .any(|wanted| wanted == shared || (wanted.contains('/') && shared.starts_with(wanted.as_str())))
             };
             let hosts = some_of(self.hosts.iter().filter(|(_, plan)| collects(plan)).map(|(host, _)| host));
-            lines.extend((!hosts.is_empty()).then(|| {
-                format!("then, outside of the waves, '{}' changes on {hosts}, where it is collected", name(shared))
-            }));
+            let hosts = if self.is_partial { "any host that collects it".to_owned() } else { hosts };
+            lines
+                .extend((!hosts.is_empty()).then(|| {
+                    format!("collected data '{}' changes on {hosts}, without a staged rollout", name(shared))
+                }));
         }
-        let (collected, irreversible) = (all(|plan| &plan.collects), all(|plan| &plan.irreversible));
+        let collected: BTreeSet<_> = self.additions.values().flat_map(|new| &new.collects).collect();
+        let irreversible = all(|plan| &plan.irreversible);
         lines.extend((!collected.is_empty()).then(|| {
-            format!("taken from the mesh, and not signed: {}", some_of(collected.into_iter().map(|key| name(key))))
+            format!("unsigned data read from the mesh: {}", some_of(collected.into_iter().map(|key| name(key))))
         }));
         lines.extend(untried_line(self.hosts.iter().map(|(host, plan)| (host, &plan.untried))));
         lines.extend((!irreversible.is_empty()).then(|| format!("cannot be undone: {}", some_of(irreversible))));
         lines
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn earlier_remnants_are_listed_only_for_older_hosts() {
+        let old = HostPlan { released: ["svc[a]".to_owned()].into(), released_count: 1, ..HostPlan::default() };
+        let new = HostPlan { additions: Some(PlanAdditions::default()), ..old.clone() };
+        let hosts = [("old".to_owned(), old), ("new".to_owned(), new)].into();
+        let mut plan = FleetPlan { hosts, ..FleetPlan::default() };
+        plan.extract_additions();
+        assert_eq!(plan.released_lines()[0], "no longer managed, and left on old: svc[a]");
+        assert_eq!(plan.hosts["old"], plan.hosts["new"], "the JSON is the same");
     }
 }

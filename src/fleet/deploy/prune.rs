@@ -39,7 +39,7 @@ pub fn run(
     console: &dyn Console,
 ) -> Result<(BTreeMap<String, FleetAnswer>, Exit), Failure> {
     if to_json(&choice.patterns).to_string().len() > PATTERNS_BYTES_MAX {
-        let message = format!("the patterns have more than {PATTERNS_BYTES_MAX} bytes: give fewer at a time");
+        let message = format!("the patterns exceed {PATTERNS_BYTES_MAX} bytes: give fewer at a time");
         return Err(Failure::new(Exit::Usage, message));
     }
     let session = SiteSession::open(operator, None)?;
@@ -71,7 +71,9 @@ impl MeshHosts<'_> {
             match answer {
                 FleetAnswer::Answer(value) => match serde_json::from_value(value) {
                     Ok(answer) => _ = valid.insert(host, answer),
-                    Err(_) => self.add_setback(host, FleetAnswer::Silent("its answer has an unknown form".to_owned())),
+                    Err(_) => {
+                        self.add_setback(host, FleetAnswer::Silent("cannot parse the host's response".to_owned()))
+                    }
                 },
                 setback => self.add_setback(host, setback),
             }
@@ -83,7 +85,7 @@ impl MeshHosts<'_> {
         let reason = match &answer {
             FleetAnswer::Refused(why) => format!("refused: {why}"),
             FleetAnswer::Silent(why) => format!("no answer: {why}"),
-            _ => "no answer: it is still at work".to_owned(),
+            _ => "no answer: the host is still working".to_owned(),
         };
         self.unprinted.entry(reason).or_default().push(host.clone());
         self.setbacks.insert(host, answer);
@@ -97,7 +99,7 @@ impl PrunedHosts for MeshHosts<'_> {
         self.ask(&question, None, &mut lists).map_err(|failure| match (failure.exit, question.why_unsupported()) {
             (Exit::Outdated, Some(why)) => Failure::new(
                 Exit::Outdated,
-                format!("the agent cannot pass this on: {why}, or name another host with --via"),
+                format!("the agent cannot forward the request: {why}, or choose another host with --via"),
             ),
             _ => failure,
         })?;
@@ -115,7 +117,7 @@ impl PrunedHosts for MeshHosts<'_> {
         }
         for (question, mut hosts) in questions {
             let setback = match self.ask(&question, Some(hosts.clone()), &mut results) {
-                Ok(()) => FleetAnswer::Refused(format!("it no longer matches '{}'", self.selector)),
+                Ok(()) => FleetAnswer::Refused(format!("the host no longer matches '{}'", self.selector)),
                 Err(failure) => FleetAnswer::Silent(failure.message),
             };
             hosts.retain(|host| !results.contains_key(host) && !self.setbacks.contains_key(host));

@@ -224,7 +224,7 @@ impl VersionDraft {
         match args.message.len() {
             0 => {}
             1..=MESSAGE_BYTES_MAX => self.message.clone_from(&args.message),
-            _ => return Err(Failure::new(Exit::Usage, format!("a message has at most {MESSAGE_BYTES_MAX} bytes"))),
+            _ => return Err(Failure::new(Exit::Usage, format!("the message is limited to {MESSAGE_BYTES_MAX} bytes"))),
         }
         Ok(Self { first: args.first.clone().unwrap_or(self.first), ..self })
     }
@@ -239,7 +239,7 @@ fn release(
 ) -> Result<Exit, Failure> {
     let previous = session.snapshot.turn.number;
     if session.snapshot.turn.state.is_under_way() && !args.instead && !args.plan {
-        return Err(other_deploy(session, "is under way"));
+        return Err(other_deploy(session, "is still being deployed"));
     }
     let command = session.sign_command(
         HostSelector::default(),
@@ -264,20 +264,20 @@ fn release(
     if first.is_none() && !(plan.hosts.is_empty() && plan.silent.is_empty() && plan.refused.is_empty()) {
         return Err(Failure::new(
             Exit::Failed,
-            format!("no host of '{}' has answered with a plan, so none can go first", draft.first),
+            format!("cannot choose a canary: no host matching '{}' returned a plan", draft.first),
         ));
     } else if !held.is_empty() && !args.accept_removals && (args.yes || !console.can_ask()) {
         return Err(Failure::new(
             Exit::Failed,
-            format!("{} would remove more than the limit: if that is right, add --accept-removals", some_of(held)),
+            format!("{} would exceed the removal limit: if that is intended, add --accept-removals", some_of(held)),
         ));
     }
     let removals = if held.is_empty() { "" } else { ", with these removals" };
     console.confirm(
         &format!(
-            "Deploy version {number} to {}{removals}, {} first?",
+            "Deploy version {number} to {}{removals} (canary: {})?",
             session.known.site.name,
-            first.as_deref().unwrap_or("no host")
+            first.as_deref().unwrap_or("none")
         ),
         args.yes,
     )?;
@@ -285,7 +285,7 @@ fn release(
     let manifest =
         session.sign(&DeployManifest { time_ms: unix_ms(), ..manifest }, &[(&list, list.need)], KeyRight::Deploy)?;
     let tests = LoginTests::begin(&outlook.login.candidates, &logins, &manifest);
-    publish(session, manifest, command, tests, args, console)
+    publish(session, manifest, command, tests, plan.size(), args, console)
 }
 
 fn publish(
@@ -293,6 +293,7 @@ fn publish(
     manifest: Signed<DeployManifest>,
     mut command: Signed<OperatorCommand>,
     tests: LoginTests,
+    host_count: usize,
     args: &TrialArgs,
     console: &dyn Console,
 ) -> Result<Exit, Failure> {
@@ -317,19 +318,22 @@ fn publish(
             _ if is_stored => {}
             true => return Err(failure),
             false => {
-                return Err(other_deploy(session, &format!("came first; yours was made from {}", manifest.previous)));
+                return Err(other_deploy(
+                    session,
+                    &format!("was deployed first; yours is based on version {}", manifest.previous),
+                ));
             }
         }
     }
     session.known.signed = manifest.number;
     session.known.remember();
-    let (number, author) = (manifest.number, session.author(&manifest).unwrap_or_default());
+    let (number, hosts) = (manifest.number, counted(host_count as u64, "host"));
     console.line(&format!(
-        "{number} by {author}{}",
-        manifest.first.as_ref().map_or(String::new(), |first| format!("; {first} goes first"))
+        "Deploying version {number} to {hosts}{}",
+        manifest.first.as_ref().map_or(String::new(), |first| format!(" (canary: {first})"))
     ))?;
     if args.no_wait {
-        console.line("the login is not tested, because of --no-wait")?;
+        console.line("SSH login will not be tested, because of --no-wait")?;
         console
             .record(to_json(BegunRecord { number, state: TurnState::Open, login_tested: false }))
             .map(|()| Exit::Done)
@@ -351,8 +355,7 @@ fn upload(session: &mut SiteSession, command: &Signed<OperatorCommand>, folder: 
     let read = |hash, offset: u64, length: u64| {
         let range = usize::try_from(offset).ok().zip(usize::try_from(offset.saturating_add(length)).ok());
         let part = range.and_then(|(start, end)| folder.contents.get(&hash)?.get(start..end));
-        part.map(<[u8]>::to_vec)
-            .ok_or_else(|| io::Error::other("the agent asks for a file that the site does not have"))
+        part.map(<[u8]>::to_vec).ok_or_else(|| io::Error::other("the agent requested a file that is not in the site"))
     };
     let mut parts = Vec::new();
     for _ in 0..UPLOAD_BATCHES_MAX {
@@ -362,7 +365,7 @@ fn upload(session: &mut SiteSession, command: &Signed<OperatorCommand>, folder: 
         }
         parts = BlobPart::fill(wanted, read).map_err(|error| Failure::new(Exit::Unavailable, error))?;
     }
-    Err(Failure::new(Exit::Unavailable, "the agent asks for files without end"))
+    Err(Failure::new(Exit::Unavailable, "the upload did not finish: the agent keeps requesting files"))
 }
 
 /// Fails if the graph is wrong on a host.
@@ -375,7 +378,7 @@ fn show_plan(
 ) -> Result<(), Failure> {
     let plan = outlook.plan;
     let invalid: Vec<_> = plan.hosts.iter().filter(|(_, plan)| !plan.errors.is_empty()).map(|(host, _)| host).collect();
-    console.lines(plan.lines())?;
+    console.marked_lines(plan.lines())?;
     if invalid.is_empty() {
         console.lines(outlook.lines())?;
     }
@@ -389,7 +392,8 @@ fn show_plan(
             session.obeyed()
         );
     }
-    let hint = if is_single_file { ". The file was sent alone: --root DIR sends its folder too" } else { "" };
+    let hint =
+        if is_single_file { ". Only the graph file was sent: add --root DIR to send its directory too" } else { "" };
     let message =
         format!("nothing was deployed: the graph has errors on {}{hint}", counted(invalid.len() as u64, "host"));
     if invalid.is_empty() { Ok(()) } else { Err(Failure::new(Exit::Graph, message)) }
@@ -399,7 +403,11 @@ fn conclude_plan(plan: &FleetPlan, args: &TrialArgs, console: &dyn Console) -> R
     let hindered = plan.hindered(args.accept_removals);
     if !hindered.is_empty() {
         let hosts = counted(plan.size() as u64, "host");
-        console.line(&format!("{} of {hosts} would not run it now: {}", hindered.len(), some_of(&hindered)))?;
+        console.line(&format!(
+            "{} of {hosts} cannot apply this version now: {}",
+            hindered.len(),
+            some_of(&hindered)
+        ))?;
     }
     Ok(if args.require_all && (plan.size() == 0 || !hindered.is_empty()) { Exit::DeployStopped } else { Exit::Done })
 }
@@ -430,7 +438,8 @@ fn other_deploy(session: SiteSession, state: &str) -> Failure {
         .unwrap_or_else(|failure| format!("files that cannot be listed ({})", failure.message));
     let message = if manifest.message.is_empty() { String::new() } else { format!(" '{}'", manifest.message) };
     let text = format!(
-        "{number}{message} by {author} ({good} of {hosts} hosts) {state}. It changes {changes}. See: mgmt deploy diff {number}. To replace it: --instead"
+        "version {number}{message} by {author} ({good} of {hosts} hosts) {state}. It changes {changes}. Review \
+         it with `mgmt deploy diff {number}`, or replace it with --instead"
     );
     Failure::new(Exit::TryAgain, mgmt_base::diagnostic::Escaped(&text))
 }

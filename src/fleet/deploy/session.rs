@@ -52,8 +52,8 @@ fn wanted_site<'a>(option: Option<&'a str>, named: Option<&'a str>) -> Result<Op
     let parts =
         |site: &'a str| site.split(':').map(|part| part.split('@').next().filter(|_| part.len() > 64).unwrap_or(part));
     if parts(given).zip(parts(named)).any(|(one, other)| one != other) {
-        let remedy = "leave out --site, or change `site` below `deploy` in the graph";
-        let message = format!("the graph is for the site {named}, and --site says {given}: {remedy}");
+        let remedy = "omit --site, or change `site` under `deploy` in the graph";
+        let message = format!("the graph is for the site {named}, but --site says {given}: {remedy}");
         return Err(Failure::new(Exit::Usage, mgmt_base::diagnostic::Escaped(&message)));
     }
     Ok(Some(if given.contains(':') { given } else { named }))
@@ -79,8 +79,14 @@ impl KnownSite {
     pub fn remember(&self) {
         static WARNING: std::sync::Once = std::sync::Once::new();
         if let Err(failure) = self.save() {
-            let loss = "so a master that hides a version or a list of keys would not be noticed";
-            WARNING.call_once(|| tracing::warn!("{} is not remembered, {loss}: {}", self.site.name, failure.message));
+            let loss = "so mgmt cannot detect a master that hides a version or a key list";
+            WARNING.call_once(|| {
+                tracing::warn!(
+                    "cannot save the state of site {} on this machine, {loss}: {}",
+                    self.site.name,
+                    failure.message
+                )
+            });
         }
     }
 
@@ -93,7 +99,7 @@ impl KnownSite {
             (None, [only]) if let Some(known) = Self::load(only)? => return Ok(known),
             (None, [_, _, ..]) => {
                 return Err(usage(format!(
-                    "several sites are known here: name one of {} with --site",
+                    "several sites are known here: choose one of {} with --site",
                     some_of(&names)
                 )));
             }
@@ -101,7 +107,8 @@ impl KnownSite {
                 let own: Option<ObeyedSite> =
                     if link.is_remote() { None } else { link.call(&OperatorRequest::Obeyed).unwrap_or_default() };
                 let known = if names.is_empty() { String::new() } else { format!(" (only {})", some_of(&names)) };
-                let remedy = "create one with `mgmt deploy keys init NAME --key FILE`, or give its id once: --site NAME:SHA256:HASH";
+                let remedy = "create one with `mgmt deploy keys init NAME --key FILE`, or give its id once: \
+                    --site NAME:SHA256:HASH";
                 let unknown = || {
                     usage(format!(
                         "no site{} is known here{known}: {remedy}",
@@ -114,7 +121,7 @@ impl KnownSite {
         match Self::load(&site.name)? {
             Some(known) if known.site.id == site.id => Ok(known),
             Some(_) => Err(usage(format!(
-                "{} has another id here: if the new one is right, remove {}",
+                "site {} is saved here with a different ID: if the new ID is correct, remove {}",
                 site.name,
                 Self::path(&site.name)?.display()
             ))),
@@ -157,12 +164,12 @@ impl SiteSession {
         let alarm = |why: String| {
             Failure::new(
                 Exit::NotAllowed,
-                format!("the keys of {name} in the mesh are not right: {why}. A master may be in the wrong hands"),
+                format!("the mesh has invalid signing keys for {name}: {why}. A master may be compromised"),
             )
         };
         if let Some((own, _)) = known.keys.iter().zip(&snapshot.keys).find(|(own, stored)| own.hash() != stored.hash())
         {
-            return Err(alarm(format!("list {} differs from the one that is known here", own.version)));
+            return Err(alarm(format!("key list {} differs from the copy on this machine", own.version)));
         }
         for list in known.keys.iter().skip(snapshot.keys.len()) {
             link.call::<()>(&OperatorRequest::Publish(id, Publication::Keys(list.clone())))?;
@@ -178,7 +185,7 @@ impl SiteSession {
         })?;
         if trust.list().ends < unix_ms() / 1000 + END_WARNING_S {
             tracing::warn!(
-                "the keys of {name} end on {:.10}: run `mgmt deploy keys renew`",
+                "the signing keys of {name} expire on {:.10}: run `mgmt deploy keys renew`",
                 mgmt_base::time::rfc3339_of_ms(trust.list().ends * 1000)
             );
         }
@@ -198,7 +205,8 @@ impl SiteSession {
         session.known.site.lowest_number = session.done().map_or(lowest, |done| lowest.max(done.number));
         if session.snapshot.turn.number < session.known.signed {
             tracing::warn!(
-                "version {} was signed here, and the mesh knows only {}: it was restored, or a master hides versions",
+                "version {} was signed here, but the mesh's latest is version {}: the mesh was restored from a \
+                 backup, or a master is hiding versions",
                 session.known.signed,
                 session.snapshot.turn.number
             );
@@ -269,9 +277,7 @@ impl SiteSession {
         let forged = || {
             Failure::new(
                 Exit::NotAllowed,
-                format!(
-                    "version {number} in the mesh is not signed by keys of the site: a master may be in the wrong hands"
-                ),
+                format!("version {number} in the mesh is not signed with the site's keys: a master may be compromised"),
             )
         };
         Ok((manifest.clone(), self.author(manifest).ok_or_else(forged)?))

@@ -72,7 +72,7 @@ impl SigningKey {
         let line = match private.as_ref().map(PrivateKeyFile::public_line).ok_or_else(derive) {
             Ok(line) => line,
             Err(Ok(output)) if output.status.success() => String::from_utf8_lossy(&output.stdout).into_owned(),
-            Err(_) => return Err(refusal(&"it is no private SSH key, and has no .pub file beside it")),
+            Err(_) => return Err(refusal(&"it is not a private SSH key, and has no .pub file beside it")),
         };
         let (key, comment) = OperatorKey::parse(line.trim()).map_err(|why| refusal(&why))?;
         Ok(Self { key, comment, file: Some(path), private: private.map(Rc::new) })
@@ -108,8 +108,8 @@ impl SigningKey {
         let of_home = |name: &str| Self::of_file(&home_directory()?.join(".ssh").join(name)).ok();
         let (usual, first) = (Self::usual(), of_home("id_ed25519").map(|own| own.key));
         let rank = |own: &Self| (Some(&own.key) != first.as_ref(), own.private.is_some(), own.file.is_none());
-        let remedy = "there is no SSH key to sign versions with: create one with `ssh-keygen -t ed25519`, \
-            load one with ssh-add, or name one with -i";
+        let remedy = "there is no SSH key to sign versions with: create one with `ssh-keygen -t ed25519`, load \
+            one with ssh-add, or specify one with -i";
         let key = usual.into_iter().min_by_key(rank).or_else(|| of_home("id_ecdsa")).or_else(|| of_home("id_rsa"));
         key.ok_or_else(|| Failure::new(Exit::Usage, remedy))
     }
@@ -145,7 +145,12 @@ impl SigningKey {
             }
         };
         let name = self.file.as_ref().map_or_else(|| self.key.fingerprint(), |file| file.display().to_string());
-        run().map_err(|error| format!("ssh-keygen cannot sign with {name} ({error}): it needs the private key beside that file or in ssh-agent, and OpenSSH 8.2 or newer"))
+        run().map_err(|error| {
+            format!(
+                "ssh-keygen cannot sign with {name} ({error}): it needs the private key \
+            beside that file or in ssh-agent, and OpenSSH 8.2 or newer"
+            )
+        })
     }
 }
 
@@ -167,7 +172,7 @@ pub(crate) fn choose_keys(
         if chosen.iter().filter(fits).count() < *need {
             let names = mgmt_base::plural::some_of(listed().map(|listed| &listed.name));
             let message = format!(
-                "{need} of these keys of {} must sign: {names}. Name a key with -i FILE, or load it with ssh-add",
+                "{need} of these keys of {} must sign: {names}. Specify a key with -i FILE, or load it with ssh-add",
                 list.name
             );
             return Err(Failure::new(Exit::NotAllowed, message));

@@ -140,7 +140,7 @@ impl BlobStore {
         for part in parts {
             self.append(
                 part,
-                *sizes.get(&part.hash).ok_or_else(|| invalid("a file was sent that the version does not have"))?,
+                *sizes.get(&part.hash).ok_or_else(|| invalid("received a file that is not part of the version"))?,
             )?;
         }
         if sizes.len() == 1 {
@@ -181,7 +181,7 @@ impl BlobStore {
         let data = part.bytes().ok_or_else(|| invalid("a part of a file is damaged"))?;
         let end = part.offset.saturating_add(data.len() as u64);
         if end > size {
-            return Err(invalid("a file has another size than was signed"));
+            return Err(invalid("a file's size does not match the signed version"));
         } else if path.exists() {
             return Ok(());
         }
@@ -196,7 +196,7 @@ impl BlobStore {
         } else if ContentHash::of(fs::read(&partial)?) == part.hash {
             fs::rename(partial, path)
         } else {
-            fs::remove_file(partial).and(Err(invalid("a file has another content than was signed")))
+            fs::remove_file(partial).and(Err(invalid("a file's content does not match the signed version")))
         }
     }
 

@@ -58,7 +58,7 @@ impl BundleList {
         let size = list.contents().fold(0_u64, |sum, (_, size)| sum.saturating_add(size));
         if list.entries.len() > BUNDLE_ENTRIES_MAX || size > BUNDLE_BYTES_MAX {
             return Err(format!(
-                "a version has at most {BUNDLE_ENTRIES_MAX} files with {} MiB",
+                "a version is limited to {BUNDLE_ENTRIES_MAX} files and {} MiB",
                 BUNDLE_BYTES_MAX >> 20
             ));
         }
@@ -73,7 +73,7 @@ impl BundleList {
                 && !matches!(entry, BundleEntry::Link(target) if !stays_inside(path, target))
         };
         match list.entries.iter().find(|entry| !is_valid(entry)) {
-            Some((path, _)) => Err(format!("the path {path:.200?} is too long, or leads out of the site")),
+            Some((path, _)) => Err(format!("the path {path:.200?} is too long, or points outside the site")),
             None if !list.entries.contains_key(&list.graph) => Err("the list of files lacks the graph".to_owned()),
             None => Ok(list),
         }

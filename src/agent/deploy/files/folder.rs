@@ -55,7 +55,7 @@ impl SiteFolder {
         let (given, graph) = (real(path)?, graph_path(&real(path)?));
         let top = root.map_or_else(|| Ok(graph.parent().unwrap_or(Path::new("/")).to_owned()), real)?;
         let taken = if root.is_some() { &top } else { &given };
-        let relative = graph.strip_prefix(&top).map_err(|_| refusal(path, "it is not inside of --root"))?;
+        let relative = graph.strip_prefix(&top).map_err(|_| refusal(path, "it is outside --root"))?;
         let mut reader = FolderReader {
             top: &top,
             taken,
@@ -68,8 +68,8 @@ impl SiteFolder {
         if is_empty && !may_be_empty {
             return Err(refusal(path, "it is empty. To let the hosts manage nothing, add --empty"));
         } else if !graph.exists() && !is_empty {
-            let remedy = "name the folder of the site, or its graph file together with --root FOLDER";
-            return Err(refusal(path, format!("it has no {USUAL_GRAPH_FILE}, so it is no site: {remedy}")));
+            let remedy = "specify the site's directory, or its graph file together with --root FOLDER";
+            return Err(refusal(path, format!("it has no {USUAL_GRAPH_FILE}, so it is not a site: {remedy}")));
         }
         let git = if taken.is_dir() { GitState::read(taken).map_err(|why| refusal(taken, why))? } else { None };
         reader.tracked = git.as_ref().map(|git| {
@@ -90,10 +90,7 @@ impl SiteFolder {
         BundleList::parse(&bytes).map_err(|reason| refusal(path, reason))?;
         let id = BundleId { hash: ContentHash::of(&bytes), size: bytes.len() as u64 };
         if id.size > BUNDLE_LIST_BYTES_MAX {
-            return Err(refusal(
-                path,
-                format!("the list of its paths has more than {} MiB", BUNDLE_LIST_BYTES_MAX >> 20),
-            ));
+            return Err(refusal(path, format!("its file list exceeds {} MiB", BUNDLE_LIST_BYTES_MAX >> 20)));
         }
         contents.insert(id.hash, bytes);
         let name = taken.file_name().unwrap_or_default().to_string_lossy().into_owned();
@@ -156,7 +153,7 @@ impl FolderReader<'_> {
                 return Err(refusal(
                     path,
                     format!(
-                        "it is a link to {}, which is absolute or leads out of the folder: copy the file in",
+                        "it is a link to {}, which is absolute or points outside the site: copy the file into the site",
                         Printable(&target)
                     ),
                 ));
@@ -171,16 +168,17 @@ impl FolderReader<'_> {
                 return Err(refusal(
                     path,
                     format!(
-                        "with it the site has more than {} MiB: let hosts fetch large files with `download`",
+                        "this file makes the site larger than {} MiB: let hosts fetch large files with `download`",
                         BUNDLE_BYTES_MAX >> 20
                     ),
                 ));
             } else if is_lfs_pointer(&bytes) {
-                return Err(refusal(path, "it is the pointer of Git LFS, not the file: run `git lfs pull`"));
+                return Err(refusal(path, "it is a Git LFS pointer, not the file: run `git lfs pull`"));
             } else if is_private_key(path, &bytes) {
                 return Err(refusal(
                     path,
-                    "it is a private key, which every host could read: move it out, or put it into a secret (`mgmt explain secrets`)",
+                    "it is a private key, which every host could read: move it out, or put it into a secret \
+                     (`mgmt explain secrets`)",
                 ));
             }
             self.add_file(name, bytes, file.mode() & 0o100 != 0);

@@ -28,10 +28,10 @@ fn git(directory: &Path, arguments: &[&str]) -> Result<Vec<String>, String> {
     #[cfg(test)]
     let mut git = mgmt_testkit::process::clean_command(["git"]);
     let output = git.arg("-C").arg(directory).args(arguments).stdin(Stdio::null()).output();
-    let output = output.map_err(|error| format!("it is in a git working tree, and git does not run: {error}"))?;
+    let output = output.map_err(|error| format!("it is in a git working tree, but git could not be run: {error}"))?;
     match output.status.success() {
         true => Ok(String::from_utf8_lossy(&output.stdout).split_terminator('\0').map(str::to_owned).collect()),
-        false => Err(format!("git fails there: {}", String::from_utf8_lossy(&output.stderr).trim())),
+        false => Err(format!("git failed: {}", String::from_utf8_lossy(&output.stderr).trim())),
     }
 }
 

@@ -105,10 +105,7 @@ impl SiteOffer {
                 && trust.check_manifest(&other, now_ms).is_ok()
         });
         has_twin.then(|| {
-            format!(
-                "two different versions have the number {}: a master or a key may be in the wrong hands",
-                runs.number
-            )
+            format!("two different versions have the number {}: a master or a key may be compromised", runs.number)
         })
     }
 }
@@ -123,15 +120,18 @@ fn check_version(
     let trust =
         state.trust.as_ref().filter(|trust| trust.site() == site.id && trust.list().version >= site.lowest_keys);
     trust
-        .ok_or_else(|| format!("the mesh does not have list {} of the keys of {}", site.lowest_keys, site.name))?
+        .ok_or_else(|| format!("the mesh does not have key list {} of site {}", site.lowest_keys, site.name))?
         .check_manifest(manifest, now_ms)?;
     let [major, minor, patch] = manifest.agent;
     if manifest.number != number {
         Err(format!("it is signed as version {}", manifest.number))
     } else if number < site.lowest_number && manifest.keys <= site.lowest_keys {
-        Err(format!("this host takes no version below {}", site.lowest_number))
+        Err(format!("this host accepts only version {} or later", site.lowest_number))
     } else if Some(manifest.agent) > parse_program_version(env!("CARGO_PKG_VERSION")) {
-        Err(format!("it needs mgmt {major}.{minor}.{patch}, and {} runs here", env!("CARGO_PKG_VERSION")))
+        Err(format!(
+            "the version requires mgmt {major}.{minor}.{patch}, but this host runs {}",
+            env!("CARGO_PKG_VERSION")
+        ))
     } else {
         Ok(())
     }

@@ -76,9 +76,9 @@ impl LoginSession {
         let lost = |why: String| LoginVerdict::Lost(lockout_reason(&why));
         match &self.result {
             Some((Ok(()), is_final)) if *is_final || is_over => LoginVerdict::Released(LoginState::Works),
-            Some((Err(why), is_final)) if *is_final || is_over => lost(format!("a new login does not work: {why}")),
+            Some((Err(why), is_final)) if *is_final || is_over => lost(format!("the SSH login test failed: {why}")),
             None if is_over && self.state == SessionState::Open => {
-                lost("the operator's SSH session was cut off, and no new login has come".to_owned())
+                lost("the operator's SSH session was disconnected, and no new login followed".to_owned())
             }
             None if is_over => LoginVerdict::Released(LoginState::Untested),
             _ if self.is_present(now) => LoginVerdict::Pending,

@@ -197,7 +197,7 @@ impl DeployMachine {
         versions.extend(delay.take_if(|delay| delay.is_zero()).and(failed));
         // Such an attempt replaces the report on a newer version, for which the leader would then wait.
         let last = (offer.turn.state.is_under_way() && state.refuses(offer.turn.number))
-            .then(|| OfferReport::waiting(offer.turn.number, "it has gone back from it"));
+            .then(|| OfferReport::waiting(offer.turn.number, "the host already rolled back this version"));
         let last = last.filter(|last| state.tried.as_ref().is_some_and(|tried| tried.number != last.number));
         self.prepared.retain(|hash, _| {
             versions.iter().any(|version| version.manifest.as_ref().is_ok_and(|manifest| manifest.hash() == *hash))

@@ -18,6 +18,8 @@ pub use ports::{RATE_LIMIT_WINDOW, ReachOutcome};
 
 /// The same failure this many times ends the trial.
 const FAILURES_MAX: u32 = 3;
+/// How a host reports the routine wait, which `deploy` shows less prominently. Hosts with 0.2.0 send the same words.
+pub const SOAK_WAIT: &str = "the end of its soak";
 /// The delay before a failed resource or test is tried again.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 /// The delay between two tests that pass.
@@ -161,7 +163,7 @@ impl Probation {
 
     /// Records whether a member has answered.
     pub fn record_members(&mut self, start: Duration, has_answer: bool) {
-        self.silence.record(start, (!has_answer).then(|| "no member answers".to_owned()));
+        self.silence.record(start, (!has_answer).then(|| "no mesh member is responding".to_owned()));
     }
 
     /// Records a failure of a resource, or that a service had stopped by itself. The soak begins again.
@@ -196,7 +198,7 @@ impl Probation {
                 let cause = problem.or(health.unsettled.as_ref());
                 let limit = rough_duration(self.limit.as_secs() * 1000);
                 ProbationStep::GoBack(format!(
-                    "it was not good within {limit}{}",
+                    "the host did not become healthy within {limit}{}",
                     cause.map_or(String::new(), |cause| format!(": {cause}"))
                 ))
             }
@@ -221,10 +223,10 @@ impl Probation {
     /// What keeps the version from being good, as a text that follows "waits for".
     pub fn awaited(&self, health: &ResourceHealth) -> String {
         match (health.failed.first(), self.problem(), &health.unsettled) {
-            (Some((resource, _)), ..) => format!("another attempt: {resource} has failed"),
-            (_, Some(problem), _) => format!("another attempt: {problem}"),
+            (Some((resource, _)), ..) => format!("a retry: {resource} failed"),
+            (_, Some(problem), _) => format!("a retry: {problem}"),
             (.., Some(resource)) => format!("its resources: {resource}"),
-            _ => format!("the end of its soak of {}", rough_duration(self.soak.as_secs() * 1000)),
+            _ => format!("{SOAK_WAIT} of {}", rough_duration(self.soak.as_secs() * 1000)),
         }
     }
 
@@ -233,7 +235,7 @@ impl Probation {
             self.checks.failing.as_ref().filter(|(since, ..)| self.checks.last_start >= Some(*since + CHECKS_FAIL_MAX));
         let is_cut_off = self.silence.failing.as_ref().is_some_and(|(since, ..)| now >= *since + SILENCE_MAX);
         let silence = || {
-            let hint = self.mesh_port.map(|port| format!(": the version may close UDP port {port} of the mesh"));
+            let hint = self.mesh_port.map(|port| format!(": the version may block the mesh's UDP port {port}"));
             format!("no member answered for {} s{}", SILENCE_MAX.as_secs(), hint.unwrap_or_default())
         };
         self.ports.final_loss().or(checks.map(|(.., why)| why)).cloned().or_else(|| is_cut_off.then(silence))

@@ -92,7 +92,7 @@ async fn listening_ports() -> BTreeSet<u16> {
                 let outside = addresses.filter(|address: &SocketAddr| !address.ip().is_loopback());
                 ports.extend(outside.map(|address| address.port()));
             }
-            Err(fault) => tracing::warn!("deploy: cannot ask systemd for the sockets of SSH: {fault}"),
+            Err(fault) => tracing::warn!("deploy: cannot query systemd for the SSH sockets: {fault}"),
         }
     }
     ports.into_iter().take(SSH_PORTS_MAX - 1).collect()
@@ -191,7 +191,7 @@ pub async fn probe(node: Option<&Node>, trial: &VersionTrial) -> ReachOutcome {
     let ports = before.values().flat_map(|result| &result.ports).copied().collect();
     let Some(now) = ask_again(node, &trial.baseline, ports).await else { return ReachOutcome::Silent };
     lost_port(before, &now).map_or(ReachOutcome::Reached, |(port, hosts)| {
-        let why = format!("{hosts} no longer reached its port {port}");
+        let why = format!("port {port} is no longer reachable from {hosts}");
         ReachOutcome::Lost(if trial.manifest.policy.reach.contains(&port) { why } else { lockout_reason(&why) })
     })
 }

@@ -192,12 +192,12 @@ impl RescuedService {
         if pauses.iter().any(|pause| pause.target == crate::service::selector::ResourceSelector::Everything) {
             return Ok(());
         }
-        tracing::error!("deploy: {} does not answer with the version on trial: going back", self.unit);
+        tracing::error!("deploy: rolling back, because {} is not responding with the new version", self.unit);
         // A unit that the version has removed cannot be stopped. The lock shows whether an agent still runs.
         let stopped = systemctl(&["stop", "--", &self.unit]).await;
         let lock = LockedHostDir::acquire(&self.host_dir, None).map_err(|failure| stopped.err().unwrap_or(failure))?;
         let mut state = directory.state()?;
-        state.apply(&StateChange::TurnBack("its agent did not start".to_owned()), unix_ms());
+        state.apply(&StateChange::TurnBack("the agent did not start".to_owned()), unix_ms());
         directory.state_file().save(&state)?;
         for remark in directory.restore(&state, &pauses).await {
             state.apply(&remark, unix_ms());

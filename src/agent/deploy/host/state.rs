@@ -264,7 +264,10 @@ impl HostDeployState {
             StateChange::CountStart => {
                 self.trial.iter_mut().for_each(|trial| trial.starts += 1);
                 if self.trial.as_ref().is_some_and(|trial| trial.starts > TRIAL_STARTS_MAX) {
-                    self.turn_back(&format!("its agent has started {} times", TRIAL_STARTS_MAX + 1), now_ms);
+                    self.turn_back(
+                        &format!("the agent started {} times during verification", TRIAL_STARTS_MAX + 1),
+                        now_ms,
+                    );
                 }
             }
             StateChange::Begin(begun) => {
@@ -290,7 +293,7 @@ impl HostDeployState {
                 good.for_each(|offer| offer.untried.clone_from(untried));
             }
             StateChange::TakeBack(by) => {
-                self.turn_back(&format!("taken back by {by}"), now_ms);
+                self.turn_back(&format!("aborted by {by}"), now_ms);
                 self.taken_back.extend(self.trial.as_ref().map(|trial| trial.manifest.rank()));
             }
             StateChange::TurnBack(why) => self.turn_back(why, now_ms),
@@ -339,7 +342,7 @@ impl HostDeployState {
             let seconds = now_ms.saturating_sub(trial.began_ms) / 1000;
             self.set_stage(
                 HostStage::Returns,
-                &if seconds == 0 { format!("at once: {why}") } else { format!("after {seconds} s: {why}") },
+                &if seconds == 0 { format!("immediately: {why}") } else { format!("after {seconds} s: {why}") },
             );
         }
     }

@@ -44,7 +44,7 @@ const ATTEMPTS_MAX: usize = 10;
 pub fn stored_trust(node: &Node, site: ContentHash) -> Result<SiteTrust, Failure> {
     let lists = node.store.read(|keyspace| SiteRecords { keyspace, site }.key_lists(0));
     follow_key_lists(None, site, lists)
-        .ok_or_else(|| Failure::new(Exit::TryAgain, "this member does not know the keys of the site yet"))
+        .ok_or_else(|| Failure::new(Exit::TryAgain, "this member has not received the site's keys yet"))
 }
 
 /// Stores a text for a member with this role. A text that is there already counts as stored.
@@ -52,7 +52,8 @@ pub fn stored_trust(node: &Node, site: ContentHash) -> Result<SiteTrust, Failure
 /// # Errors
 /// Its signatures do not count, it does not follow what is there, or there is no quorum.
 pub async fn publish(node: &Node, site: ContentHash, publication: &Publication, role: PeerRole) -> Result<(), Failure> {
-    let unavailable = |error: StoreCallError| Failure::new(Exit::TryAgain, format!("cannot store it: {error}"));
+    let unavailable =
+        |error: StoreCallError| Failure::new(Exit::TryAgain, format!("cannot write to the store: {error}"));
     for _ in 0..ATTEMPTS_MAX {
         let level = node
             .client
@@ -83,7 +84,7 @@ pub async fn publish(node: &Node, site: ContentHash, publication: &Publication, 
             return Ok(());
         }
     }
-    Err(Failure::new(Exit::TryAgain, "the deploy changes too quickly now: try again"))
+    Err(Failure::new(Exit::TryAgain, "the deploy's state kept changing during the request: try again"))
 }
 
 fn not_allowed(why: String) -> Failure {
@@ -102,11 +103,13 @@ fn keys_transaction(
             true => Ok(None),
             false => Err(Failure::new(
                 Exit::TryAgain,
-                "another operator has changed the keys meanwhile: see `mgmt deploy keys`",
+                "another operator changed the keys in the meantime: see `mgmt deploy keys`",
             )),
         };
     } else if trust.is_none() && role < PeerRole::Master {
-        return Err(not_allowed("a new site must come through a master or an admin: name one with --via".to_owned()));
+        return Err(not_allowed(
+            "a new site must be created through a master or an admin host: specify one with --via".to_owned(),
+        ));
     } else if trust.is_none() && all_sites(records.keyspace).len() >= SITES_MAX {
         return Err(not_allowed(format!("a mesh has at most {SITES_MAX} sites")));
     }
@@ -115,7 +118,8 @@ fn keys_transaction(
     txn.then.push(put_record(records.site, &name, list));
     // Hosts that know the new list refuse its manifest.
     if records.turn().state.is_under_way() {
-        let turn = DeployTurn { state: TurnState::Stopped, why: "the keys have changed".to_owned(), ..records.turn() };
+        let turn =
+            DeployTurn { state: TurnState::Stopped, why: "the signing keys changed".to_owned(), ..records.turn() };
         txn.then.push(put_record(records.site, "turn", &turn));
     }
     Ok(Some(txn))
@@ -134,10 +138,10 @@ fn version_transaction(
     }
     trust
         .check_manifest(manifest, unix_ms())
-        .map_err(|why| not_allowed(format!("version {} is refused: {why}", manifest.number)))?;
+        .map_err(|why| not_allowed(format!("version {} was rejected: {why}", manifest.number)))?;
     let is_newer = manifests.get(&turn.number).is_none_or(|last| last.rank() < manifest.rank());
     if manifest.previous != turn.number || !is_newer || (turn.state.is_under_way() && !instead) {
-        return Err(Failure::new(Exit::TryAgain, format!("version {} has come first", turn.number)));
+        return Err(Failure::new(Exit::TryAgain, format!("another deploy (version {}) started first", turn.number)));
     }
     let mut by_age: Vec<_> = manifests.values().map(|manifest| manifest.rank()).collect();
     by_age.sort_unstable();
@@ -176,12 +180,17 @@ fn decision_transaction(
         {
             (stored, *decision)
         }
-        _ => return Err(Failure::new(Exit::TryAgain, "the deploy has changed meanwhile: see `mgmt deploy status`")),
+        _ => {
+            return Err(Failure::new(
+                Exit::TryAgain,
+                "the deploy's state changed in the meantime: see `mgmt deploy status`",
+            ));
+        }
     };
     if decision == DeployDecision::Continue {
-        trust
-            .check_manifest(&manifest, unix_ms())
-            .map_err(|why| not_allowed(format!("{} cannot continue: {why}. Deploy it again", turn.number)))?;
+        trust.check_manifest(&manifest, unix_ms()).map_err(|why| {
+            not_allowed(format!("cannot continue deploying version {}: {why}. Deploy it again", turn.number))
+        })?;
     }
     let hosts = presence.hosts(&records.hosts(), turn.number, Duration::ZERO, |_| Duration::ZERO);
     let mut step =
@@ -209,7 +218,7 @@ fn labels_transaction(
         if commands.iter().any(|stored| stored.hash() == command.hash()) {
             continue;
         } else if commands.iter().any(|stored| stored.time_ms >= command.time_ms) {
-            let why = format!("the labels of {host} have a later change: compare the clocks, and try again");
+            let why = format!("{host} has a label change with a later timestamp: check the clocks, and try again");
             return Err(Failure::new(Exit::TryAgain, why));
         }
         commands.push(command.clone());
@@ -219,7 +228,9 @@ fn labels_transaction(
             .retain(|stored| names(stored).into_iter().filter(|name| changed_later.insert(name.clone())).count() > 0);
         commands.reverse();
         if commands.len() > LABEL_COMMANDS_MAX {
-            let why = format!("{host} has {LABEL_COMMANDS_MAX} changes of labels: name all its labels in one command");
+            let why = format!(
+                "{host} reached the limit of {LABEL_COMMANDS_MAX} label changes: set all its labels in one command"
+            );
             return Err(Failure::new(Exit::Failed, why));
         }
         txn.compare.push(records.unchanged(&format!("labels/{host}")));

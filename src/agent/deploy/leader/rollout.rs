@@ -73,30 +73,34 @@ impl RolloutHost {
         let age = match &self.permit {
             Some(_) if stage == Some(HostStage::Good) => return HostProgress::Good,
             Some((permit, age)) if permit.is_open => Some(*age),
-            Some(_) if stage == Some(HostStage::Waits) => return HostProgress::Late(format!("{name} waits: {why}")),
-            Some(_) => return HostProgress::Late(format!("{name} is left out")),
+            Some(_) if stage == Some(HostStage::Waits) => {
+                return HostProgress::Late(format!("{name} is waiting: {why}"));
+            }
+            Some(_) => return HostProgress::Late(format!("{name} was skipped")),
             None => None,
         };
         let is_overdue = age.is_some_and(|age| age > policy.limit() + policy.soak() + LOST_AFTER);
         match (stage, age) {
             (Some(HostStage::Returns | HostStage::Back), Some(_)) => {
-                let version =
-                    self.report.runs.map_or_else(|| "its own graph".to_owned(), |(number, _)| number.to_string());
-                HostProgress::Failed(format!("{name} went back to {version} {why}"))
+                let version = self
+                    .report
+                    .runs
+                    .map_or_else(|| "its local graph".to_owned(), |(number, _)| format!("version {number}"));
+                HostProgress::Failed(format!("{name} rolled back to {version} {why}"))
             }
             (Some(HostStage::Takes | HostStage::Watched), Some(_)) if self.silent >= LOST_AFTER => {
                 HostProgress::Failed(format!(
-                    "{name} took it, and has been silent for {}",
+                    "{name} started applying the version, and has not responded for {}",
                     rough_duration(self.silent.as_secs() * 1000)
                 ))
             }
             (Some(HostStage::Takes | HostStage::Watched), Some(_)) if is_overdue => {
-                HostProgress::Failed(format!("{name} took it, and was not good within the limit"))
+                HostProgress::Failed(format!("{name} did not become healthy within the time limit"))
             }
             (Some(HostStage::Takes | HostStage::Watched), Some(_)) => HostProgress::Active,
-            (Some(HostStage::Waits), _) => HostProgress::Late(format!("{name} waits: {why}")),
-            _ if self.silent >= OFF_AFTER => HostProgress::Late(format!("{name} is off")),
-            (_, Some(_)) if is_overdue => HostProgress::Late(format!("{name} has not begun")),
+            (Some(HostStage::Waits), _) => HostProgress::Late(format!("{name} is waiting: {why}")),
+            _ if self.silent >= OFF_AFTER => HostProgress::Late(format!("{name} is offline")),
+            (_, Some(_)) if is_overdue => HostProgress::Late(format!("{name} has not started")),
             (_, Some(_)) => HostProgress::Active,
             (Some(HostStage::Has), None) => HostProgress::Ready,
             (None, None) if turn_age < REPORT_WAIT => HostProgress::Pending,
@@ -143,15 +147,20 @@ pub fn apply_decision(
     let (mut rollout, number) = (Rollout::new(manifest, turn, hosts, Duration::ZERO), turn.number);
     let (state, why) = match (decision, turn.state) {
         (_, TurnState::Done) => {
-            return Err(format!("{number} is done: `mgmt deploy rollback NUMBER` deploys an earlier version again"));
+            return Err(format!(
+                "the deploy of version {number} is already complete. To redeploy an earlier version, run `mgmt \
+                 deploy rollback NUMBER`"
+            ));
         }
-        _ if turn.back.is_some() => return Err(format!("{number} was taken back: deploy a new version")),
+        _ if turn.back.is_some() => return Err(format!("version {number} was rolled back: deploy a new version")),
         (DeployDecision::Stop, TurnState::Stopped) => {
-            return Err(format!("{number} has stopped already: {}", turn.why));
+            return Err(format!("the deploy of version {number} is already stopped: {}", turn.why));
         }
-        (DeployDecision::Continue, TurnState::Open) => return Err(format!("{number} is under way")),
-        (DeployDecision::Stop, _) => (TurnState::Stopped, format!("by {by}")),
-        (DeployDecision::Back, _) => (TurnState::Stopped, format!("taken back by {by}")),
+        (DeployDecision::Continue, TurnState::Open) => {
+            return Err(format!("the deploy of version {number} is already in progress"));
+        }
+        (DeployDecision::Stop, _) => (TurnState::Stopped, format!("requested by {by}")),
+        (DeployDecision::Back, _) => (TurnState::Stopped, format!("aborted by {by}")),
         (DeployDecision::Continue, _) => {
             rollout.close_permits(|progress| matches!(progress, HostProgress::Failed(_) | HostProgress::Late(_)));
             let is_unavailable =
@@ -198,7 +207,7 @@ impl<'r> Rollout<'r> {
             .filter_map(|(_, progress)| if let HostProgress::Failed(why) = progress { Some(why) } else { None })
             .collect();
         if failures.len() > self.manifest.policy.failures {
-            let more = (failures.len() > 1).then(|| format!(" ({} hosts have failed)", failures.len()));
+            let more = (failures.len() > 1).then(|| format!(" ({} hosts failed)", failures.len()));
             return (TurnState::Stopped, format!("{}{}", failures[0], more.unwrap_or_default()));
         }
         // No login is tested on the rest of its group, which would keep the version.
@@ -221,7 +230,7 @@ impl<'r> Rollout<'r> {
                 Some((host, HostProgress::Late(why))) => {
                     let own = host.report.offer_of(self.manifest.number).filter(|offer| !offer.why.is_empty());
                     let has_taken = host.runs(self.manifest.number);
-                    let state = if has_taken { "has taken it, and waits" } else { "did not begin" };
+                    let state = if has_taken { "applied the version, but is waiting" } else { "did not start" };
                     return (
                         TurnState::Stopped,
                         own.map_or(why, |offer| format!("{} {state}: {}", host.name, offer.why)),
@@ -256,7 +265,7 @@ impl<'r> Rollout<'r> {
             Some(why) => {
                 let may_come = self.hosts.iter().any(|(host, _)| host.permit.is_none());
                 let is_taken = self.hosts.iter().any(|(host, _)| host.runs(self.manifest.number));
-                let what = if is_taken { "is good with it" } else { "can take it" };
+                let what = if is_taken { "is healthy with the version" } else { "can apply the version" };
                 (if may_come { TurnState::Halted } else { TurnState::Stopped }, format!("no host {what}: {why}"))
             }
             None => (TurnState::Done, String::new()),

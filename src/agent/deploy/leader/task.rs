@@ -186,7 +186,7 @@ async fn step(
     let step = match manifest.filter(|manifest| manifest.number == turn.number) {
         Some(manifest) => decide_rollout(&manifest, &turn, &presence.hosts(&stored, turn.number, age, permit_age), age),
         None => {
-            let why = "the leader cannot read its manifest".to_owned();
+            let why = "the leader cannot read the version's manifest".to_owned();
             RolloutStep {
                 turn: DeployTurn { state: TurnState::Stopped, why, ..turn.clone() },
                 permits: BTreeMap::new(),
@@ -202,9 +202,9 @@ async fn step(
     let name = keys.map_or_else(|| site.to_string(), |list| list.name.clone());
     let (_, effect) = node.client.call(command, STORE_TIMEOUT).await?;
     match (matches!(effect, CommandEffect::Txn { held: true, .. }), turn.state) {
-        (true, TurnState::Done) => tracing::info!("deploy: {} of {} is done", turn.number, Escaped(&name)),
+        (true, TurnState::Done) => tracing::info!("deploy: version {} of {} is complete", turn.number, Escaped(&name)),
         (true, TurnState::Stopped) => {
-            tracing::warn!("deploy: {} of {} stopped: {}", turn.number, Escaped(&name), Escaped(&turn.why))
+            tracing::warn!("deploy: version {} of {} stopped: {}", turn.number, Escaped(&name), Escaped(&turn.why))
         }
         _ => {}
     }

@@ -83,10 +83,10 @@ impl SignedKind for OperatorCommand {
 
     fn validate(&self) -> Result<(), String> {
         match self.action {
-            OperatorAction::Pause { length_ms, .. } if length_ms > REMOTE_PAUSE_MS_MAX => Err(
-                "a pause from another host lasts 24 hours at most: use a shorter --for, or `mgmt pause` on the host"
-                    .to_owned(),
-            ),
+            OperatorAction::Pause { length_ms, .. } if length_ms > REMOTE_PAUSE_MS_MAX => {
+                Err("a remote pause is limited to 24 hours: use a shorter --for, or run `mgmt pause` on the host"
+                    .to_owned())
+            }
             _ => Ok(()),
         }
     }

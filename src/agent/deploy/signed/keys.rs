@@ -88,7 +88,7 @@ impl SignedKind for KeyList {
     fn validate(&self) -> Result<(), String> {
         check_name(&self.name)?;
         if self.keys.len() > KEYS_MAX || !(1..=KEY_LISTS_MAX).contains(&self.version) {
-            return Err(format!("a site has at most {KEYS_MAX} keys, and {KEY_LISTS_MAX} versions of their list"));
+            return Err(format!("a site is limited to {KEYS_MAX} keys and {KEY_LISTS_MAX} revisions of its key list"));
         }
         for (number, key) in self.keys.iter().enumerate() {
             check_name(&key.name)?;
@@ -102,12 +102,12 @@ impl SignedKind for KeyList {
             }
         }
         if !(1..=SIGNATURES_MAX / 2).contains(&self.need) {
-            return Err(format!("the number of keys that must sign is 1 to {}", SIGNATURES_MAX / 2));
+            return Err(format!("the number of required signatures must be between 1 and {}", SIGNATURES_MAX / 2));
         }
         let is_short = |right: &KeyRight| self.keys.iter().filter(|key| key.may.contains(right)).count() < self.need;
         match [KeyRight::Keys, KeyRight::Deploy].into_iter().find(is_short) {
             Some(right) => Err(format!(
-                "the list needs at least {} with the right `{}`: add another key first",
+                "the site needs at least {} with the `{}` permission: add another key first",
                 mgmt_base::plural::counted(self.need as u64, "key"),
                 right.word()
             )),

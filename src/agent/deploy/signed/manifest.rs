@@ -108,7 +108,7 @@ impl DeployPolicy {
             .iter()
             .any(|count| *count > POLICY_ITEMS_MAX)
         {
-            Err(format!("`reach`, `checks` and `undo` have at most {POLICY_ITEMS_MAX} items each"))
+            Err(format!("`reach`, `checks` and `undo` are limited to {POLICY_ITEMS_MAX} items each"))
         } else {
             Ok(())
         }

@@ -54,15 +54,17 @@ impl<T: SignedKind> TryFrom<SignedText> for Signed<T> {
 
     fn try_from(signed: SignedText) -> Result<Self, String> {
         if signed.text.len() > SIGNED_TEXT_BYTES_MAX {
-            return Err(format!("the signed text has more than {} KiB", SIGNED_TEXT_BYTES_MAX >> 10));
+            return Err(format!("the signed data exceeds {} KiB", SIGNED_TEXT_BYTES_MAX >> 10));
         }
         if signed.signatures.len() > SIGNATURES_MAX
             || signed.signatures.iter().any(|one| one.len() > SIGNATURE_BYTES_MAX)
         {
-            return Err(format!("a text has at most {SIGNATURES_MAX} signatures of {SIGNATURE_BYTES_MAX} bytes"));
+            return Err(format!(
+                "signed data is limited to {SIGNATURES_MAX} signatures of {SIGNATURE_BYTES_MAX} bytes each"
+            ));
         }
         let value: T = serde_json::from_str(&signed.text).map_err(|error| {
-            format!("the signed text is damaged, or needs a newer mgmt: {}", printable(&error.to_string()))
+            format!("the signed data is damaged, or needs a newer mgmt: {}", printable(&error.to_string()))
         })?;
         value.validate()?;
         Ok(Self { hash: ContentHash::of(&signed.text), signed, value })
@@ -125,10 +127,10 @@ impl OperatorKey {
     /// The reason, which never quotes the line.
     pub fn parse(line: &str) -> Result<(Self, String), &'static str> {
         if line.contains("PRIVATE KEY") {
-            return Err("it is a private key: name the file that ends in .pub");
+            return Err("it is a private key: specify the .pub file");
         }
         let key = PublicKey::from_openssh(line.trim())
-            .map_err(|_| "it is no public key of OpenSSH: create one with `ssh-keygen -t ed25519`")?;
+            .map_err(|_| "it is not an OpenSSH public key: create one with `ssh-keygen -t ed25519`")?;
         match key.algorithm() {
             Algorithm::Ed25519
             | Algorithm::SkEd25519
@@ -137,7 +139,8 @@ impl OperatorKey {
             Algorithm::Rsa { .. } if key.key_data().rsa().is_some_and(|key| RSA_BITS.contains(&key.key_size())) => {}
             _ => {
                 return Err(
-                    "its type is not supported: use ed25519, ed25519-sk, ecdsa-sk, ecdsa of 256 bits, or RSA of 2048 to 8192 bits",
+                    "its type is not supported: use ed25519, ed25519-sk, ecdsa-sk, ecdsa of 256 bits, or RSA of \
+                     2048 to 8192 bits",
                 );
             }
         }

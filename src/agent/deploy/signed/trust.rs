@@ -25,7 +25,7 @@ impl SiteTrust {
     /// It is another list, or its own keys have not signed it.
     pub fn from_first(site: ContentHash, list: Signed<KeyList>) -> Result<Self, String> {
         if list.hash() != site || list.version != 1 {
-            return Err("the first list of keys is not that of this site".to_owned());
+            return Err("the first key list does not belong to this site".to_owned());
         }
         require(&list, &list, KeyRight::Keys, list.need)?;
         Ok(Self { site, list })
@@ -40,7 +40,7 @@ impl SiteTrust {
             return Self::from_first(site, next);
         };
         if next.version != list.version + 1 || next.previous != Some(list.hash()) || next.name != list.name {
-            return Err(format!("list {} of the keys does not follow list {}", next.version, list.version));
+            return Err(format!("key list {} is not the successor of key list {}", next.version, list.version));
         }
         require(list, &next, KeyRight::Keys, list.need)?;
         require(&next, &next, KeyRight::Keys, next.need)?;
@@ -67,7 +67,7 @@ impl SiteTrust {
             return Ok(());
         } else if manifest.keys != self.list.version {
             return Err(format!(
-                "it was signed under list {} of the keys, and list {} is in force",
+                "it was signed under key list {}, but key list {} is now active",
                 manifest.keys, self.list.version
             ));
         }
@@ -82,7 +82,7 @@ impl SiteTrust {
         self.check_in_force(command.site, now_ms)?;
         if command.time_ms.abs_diff(now_ms) > COMMAND_LIFE_MS {
             return Err(format!(
-                "the signed command is of {}, more than 10 minutes from the time here: compare the clocks",
+                "the command was signed at {}, more than 10 minutes from this host's time: check the clocks",
                 rfc3339_of_ms(command.time_ms.min(u64::MAX >> 8))
             ));
         }
@@ -101,10 +101,10 @@ impl SiteTrust {
 
     fn check_in_force(&self, site: ContentHash, now_ms: u64) -> Result<(), String> {
         if site != self.site {
-            Err(format!("it is signed for another site than {}", self.list.name))
+            Err(format!("it is signed for a site other than {}", self.list.name))
         } else if now_ms / 1000 > self.list.ends {
             Err(format!(
-                "the keys of {} ended on {:.10}: run `mgmt deploy keys renew`",
+                "the signing keys of {} expired on {:.10}: run `mgmt deploy keys renew`",
                 self.list.name,
                 rfc3339_of_ms(self.list.ends * 1000)
             ))
@@ -121,5 +121,5 @@ fn require<T: SignedKind>(list: &KeyList, text: &Signed<T>, right: KeyRight, nee
         return Ok(signers.join(" and "));
     }
     let (found, version, right) = (counted(signers.len() as u64, "valid signature"), list.version, right.word());
-    Err(format!("it has {found} by keys of list {version} with the right `{right}`, and needs {need}"))
+    Err(format!("it has {found} but needs {need}, from keys with the `{right}` permission in key list {version}"))
 }

@@ -87,11 +87,11 @@ impl LoginPlan {
                 groups.len() >= GROUPS_MAX
             };
             let obstacles = [
-                (args.accept_lockout, "--accept-lockout is given"),
-                (args.no_wait, "--no-wait ends the command before"),
-                (logins.check(name).is_none(), "none is known here. `mgmt enroll HOSTS` remembers logins"),
-                (own.waits.is_some() && Some(name) != first, "it would take the version later"),
-                (is_full && keys.is_empty(), "there are too many groups, or sets of labels"),
+                (args.accept_lockout, "--accept-lockout was given"),
+                (args.no_wait, "--no-wait was given"),
+                (logins.check(name).is_none(), "no login is saved on this machine (`mgmt enroll HOSTS` saves logins)"),
+                (own.waits.is_some() && Some(name) != first, "the version would be applied later"),
+                (is_full && keys.is_empty(), "too many hosts differ in their changes or labels"),
             ];
             match obstacles.into_iter().find(|(applies, _)| *applies) {
                 Some((_, why)) => _ = chosen.untested.insert(name.clone(), why),
@@ -126,18 +126,18 @@ impl LoginPlan {
     pub(in crate::deploy) fn lines(&self, plan: &FleetPlan) -> Vec<String> {
         let (awaiting, older): (Vec<_>, Vec<_>) = self.tested.iter().partition(|host| plan.hosts[*host].awaits_login);
         let tested = [
-            (awaiting, "if it fails, the host goes back"),
-            (older, "an older mgmt does not wait for it, and goes back only if the soak is long enough"),
+            (awaiting, "a host rolls back if the test fails"),
+            (older, "an older mgmt does not wait for the test, and rolls back only if the soak is long enough"),
         ];
         let mut untested = BTreeMap::<_, Vec<_>>::new();
         self.untested.iter().for_each(|(host, why)| untested.entry(why).or_default().push(host));
         let tested = tested.into_iter().filter(|(hosts, _)| !hosts.is_empty());
         tested
-            .map(|(hosts, then)| format!("a new login will be tested on {}: {then}", some_of(hosts)))
+            .map(|(hosts, then)| format!("SSH login will be tested on {}: {then}", some_of(hosts)))
             .chain(
                 untested
                     .into_iter()
-                    .map(|(why, hosts)| format!("the login is not tested on {}: {why}", some_of(hosts))),
+                    .map(|(why, hosts)| format!("SSH login will not be tested on {}: {why}", some_of(hosts))),
             )
             .collect()
     }

@@ -119,7 +119,8 @@ impl LoginTester {
 
     /// A session that is broken is dropped. One whose agent does not answer stays.
     fn send(&mut self, signal: LoginSignal) -> Result<TrialPhase, Failure> {
-        let mut session = self.session.take().ok_or_else(|| Failure::new(Exit::Unavailable, "the session is lost"))?;
+        let mut session =
+            self.session.take().ok_or_else(|| Failure::new(Exit::Unavailable, "the SSH session was lost"))?;
         let reply = session.send(&self.request(signal)).and_then(|()| session.line())?;
         self.session = Some(session);
         serde_json::from_value(decode_reply(reply.as_bytes())?).map_err(|error| Failure::new(Exit::Outdated, error))
@@ -207,8 +208,10 @@ impl LoginTester {
             }
             Ok(AttemptNews::Ended(Err(failure))) => (failure.message, true),
             Ok(AttemptNews::Pauses(why)) => (why, false),
-            Err(_) if age > LOGIN_TIME_MAX => (format!("it was not completed in {} s", LOGIN_TIME_MAX.as_secs()), true),
-            Err(_) if age > DOUBTFUL_AFTER && !is_failing => ("it was not completed".to_owned(), false),
+            Err(_) if age > LOGIN_TIME_MAX => {
+                (format!("the login timed out after {} s", LOGIN_TIME_MAX.as_secs()), true)
+            }
+            Err(_) if age > DOUBTFUL_AFTER && !is_failing => ("the login did not complete".to_owned(), false),
             Err(_) => return true,
         };
         self.signal = LoginSignal::Tried { result: Err(why), is_final };

@@ -110,7 +110,7 @@ impl TrialWatch {
         }
         self.remainder.clone_from(&health.remainder);
         for (service, drift) in &sample.stopped {
-            self.probation.record_failure(service, &format!("it had to be repaired again and again: {drift}"));
+            self.probation.record_failure(service, &format!("needed repeated repairs: {drift}"));
         }
         let action = match self.probation.next(&health, self.counted) {
             ProbationStep::Wait => DeployAction::Sample(SAMPLE_INTERVAL),
@@ -128,7 +128,7 @@ impl TrialWatch {
         let takes = state.tried.as_ref().is_some_and(|offer| offer.stage == HostStage::Takes);
         let settle = (takes && self.probation.is_settled()).then_some(DeployAction::Save(StateChange::Settle));
         match notes.login {
-            Some(LoginState::Due) => self.note_wait("a new login of the operator", &mut notes),
+            Some(LoginState::Due) => self.note_wait("the SSH login test", &mut notes),
             _ => self.note_wait(&self.probation.awaited(&health), &mut notes),
         }
         with_notes(notes, state, settle.into_iter().chain([action]).collect())

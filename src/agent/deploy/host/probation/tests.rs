@@ -76,7 +76,7 @@ fn each_way_to_end_a_trial() {
         fails once: 31 s Good
         fails: 4 s GoBack("svc[a]: broken")
         fails now and then: 31 s GoBack("svc[a]: broken")
-        hangs: 300 s GoBack("it was not good within 300 s: exec[b] is busy")
+        hangs: 300 s GoBack("the host did not become healthy within 300 s: exec[b] is busy")
         check recovers: 26 s Good
         check fails late: 50 s GoBack("a check fails")
         port closed: 53 s GoBack("port 22")

@@ -51,9 +51,9 @@ impl AgentControlHandler {
         }
         let answer = match question {
             FleetQuestion::Status(_) => FleetAnswer::Answer(to_json(block_in_place(|| self.brief_status()))),
-            FleetQuestion::Facts(..) if !node.setup.query_server.is_admin(from) => {
-                FleetAnswer::Refused("only an admin of the mesh may ask this: name one with --via".to_owned())
-            }
+            FleetQuestion::Facts(..) if !node.setup.query_server.is_admin(from) => FleetAnswer::Refused(
+                "this query requires a host with the admin role: specify one with --via".to_owned(),
+            ),
             FleetQuestion::Facts(_, None) => FleetAnswer::Answer(block_in_place(|| self.facts())),
             FleetQuestion::Facts(_, Some(name)) => match block_in_place(|| self.facts())
                 .pointer(&format!("/{}", name.replace('.', "/")))
@@ -68,7 +68,7 @@ impl AgentControlHandler {
         match to_json(&answer).to_string().len() {
             ..=HOST_ANSWER_BYTES_MAX => answer,
             _ => FleetAnswer::Refused(format!(
-                "the answer has more than {} KiB: ask on the host",
+                "the response exceeds {} KiB: run the command on the host",
                 HOST_ANSWER_BYTES_MAX >> 10
             )),
         }
@@ -100,8 +100,8 @@ impl AgentControlHandler {
         let site = match deploys.obedience() {
             Some(site) if site.id == command.site && (deploys.takes_versions || !is_deploy) => site,
             _ if is_deploy => return Ok(FleetAnswer::NotMeant),
-            Some(site) => return Err(format!("it obeys another site, {}", site.name)),
-            None => return Err("it obeys no site: run `mgmt obey SITE` there".to_owned()),
+            Some(site) => return Err(format!("the host obeys another site, {}", site.name)),
+            None => return Err("the host obeys no site: run `mgmt obey SITE` there".to_owned()),
         };
         deploys.read_offer(node, &site).map_err(|failure| failure.message)?;
         // The keys may be a moment old.
@@ -113,7 +113,7 @@ impl AgentControlHandler {
             let mut results = deploys.commands.0.lock();
             results.retain(|_, result| still_counts(result.time_ms));
             if results.len() >= COMMANDS_MAX && !results.contains_key(&command.hash()) {
-                return Err(format!("it takes at most {COMMANDS_MAX} signed commands in 10 minutes"));
+                return Err(format!("the host accepts at most {COMMANDS_MAX} signed commands in 10 minutes"));
             }
             let result = results.entry(command.hash()).or_insert_with(|| {
                 let ((sender, answer), control, node, time_ms) =
@@ -154,7 +154,7 @@ impl AgentControlHandler {
                 let pause = |target: ResourceSelector| match target.select(&index).is_empty()
                     && target != ResourceSelector::Everything
                 {
-                    true => Err(format!("it has no resource {}", printable(&target.to_string()))),
+                    true => Err(format!("the host has no resource {}", printable(&target.to_string()))),
                     false => Ok(HostPause::new(
                         target,
                         Duration::from_millis(*length_ms),
@@ -184,10 +184,12 @@ impl AgentControlHandler {
                 if self.deploys.state().trial.is_some() {
                     // Going back would restore the ledger.
                     return Err(
-                        "it has a version on trial: try again when `mgmt deploy status` shows its end".to_owned()
+                        "the host is verifying a new version: try again when `mgmt deploy status` shows that it \
+                         has finished"
+                            .to_owned(),
                     );
                 } else if !shown.contains(&listed.digest(&self.hostname, *keep)) {
-                    return Err("its remnants have changed since they were listed: try again".to_owned());
+                    return Err("the host's remnants changed after they were listed: try again".to_owned());
                 }
                 self.prune_for(&by, listed.request(patterns, *keep))
                     .await
@@ -203,7 +205,7 @@ impl AgentControlHandler {
     /// Saves that a command has been carried out, so that a restart does not let anybody repeat it.
     fn use_up(&self, command: &Signed<OperatorCommand>) -> Result<(), String> {
         if self.deploys.state().commands.contains_key(&command.hash()) {
-            return Err("this signed command was carried out before the agent started again".to_owned());
+            return Err("this signed command already ran before the agent restarted".to_owned());
         }
         let saved = self.deploys.update(|state| {
             state.commands.retain(|_, time_ms| still_counts(*time_ms));
@@ -269,7 +271,7 @@ impl AgentControlHandler {
             let note = HistoryEntry::note(
                 event,
                 format!(
-                    "ordered from another host{}",
+                    "requested from another host{}",
                     pause.message.as_ref().map_or(String::new(), |message| format!(": {message}"))
                 ),
             );

@@ -36,8 +36,8 @@ const ROUND_INTERVAL: Duration = Duration::from_millis(20);
 const LEFTOVER_INTERVAL: Duration = Duration::from_secs(10);
 /// The same for a secret or file that it lacks.
 const LACK_INTERVAL: Duration = Duration::from_secs(1);
-const MISSED_SITE: &str = "this host obeys no site, but the one that it replaces did. Run `mgmt obey SITE` with the line \
-                           that `mgmt deploy keys` prints, or `mgmt obey --none`";
+const MISSED_SITE: &str = "this host obeys no site, but the host it replaces did. Run `mgmt obey SITE` with the \
+    site ID that `mgmt deploy keys` prints, or `mgmt obey --none`";
 
 /// The host's side of the store.
 pub(super) struct SiteFollower {
@@ -87,8 +87,11 @@ impl SiteFollower {
     /// What keeps the host from being good with the version that it runs.
     pub(super) fn lack(&self) -> Option<String> {
         let lacking = self.control.deploys.state().lacking;
-        let unproven =
-            || self.late_failure.clone().unwrap_or_else(|| "what it lacked has come, and is being applied".to_owned());
+        let unproven = || {
+            self.late_failure
+                .clone()
+                .unwrap_or_else(|| "the missing secret or file is now available, and is being applied".to_owned())
+        };
         self.control.exchange_report.graph_exchange().lack(&lacking).or_else(|| (!lacking.is_empty()).then(unproven))
     }
 
@@ -175,7 +178,10 @@ impl SiteFollower {
             tracing::info!("deploy: {path:?} is restored now");
             control.records.note("deploy", format!("{} is restored now", path.display()));
         }
-        control.set_warning("unrestored", result.as_ref().err().map(|error| format!("cannot restore again: {error}")));
+        control.set_warning(
+            "unrestored",
+            result.as_ref().err().map(|error| format!("retrying the restore failed: {error}")),
+        );
         self.retry_within((!result.is_ok_and(|(_, left)| left.is_empty())).then_some(LEFTOVER_INTERVAL));
     }
 
@@ -253,7 +259,7 @@ impl SiteFollower {
         let deploys = &self.control.deploys;
         let before = std::mem::replace(&mut *deploys.offer.lock(), offer.clone());
         if let Some(report) = offer.as_ref().filter(|report| report.stage == HostStage::Waits && offer != before) {
-            tracing::warn!("deploy: version {} waits: {}", report.number, Escaped(&report.why));
+            tracing::warn!("deploy: version {} is waiting: {}", report.number, Escaped(&report.why));
         }
         let Some((node, site)) = deploys.mesh.node().zip(deploys.obedience()) else { return };
         let delay = self.lack().map(|_| if self.late_failure.is_some() { LEFTOVER_INTERVAL } else { LACK_INTERVAL });
@@ -263,7 +269,7 @@ impl SiteFollower {
 
     pub(super) async fn plan(&self, manifest: &Signed<DeployManifest>) -> OfferReport {
         let plan = async {
-            let node = &self.control.deploys.mesh.node().ok_or("it takes no part in the mesh now")?;
+            let node = &self.control.deploys.mesh.node().ok_or("the host is not connected to the mesh")?;
             if let Some(why) = self.control.standstill() {
                 return Err(why);
             }

@@ -21,7 +21,7 @@ use tokio::task::block_in_place;
 use crate::content_hash::ContentHash;
 use crate::deploy::agent_state::graph_choice::GraphChoice;
 use crate::deploy::host::labels::change_labels;
-use crate::deploy::messages::{HostPlan, PlannedLine, PlannedOutcome};
+use crate::deploy::messages::{HostPlan, PlanAdditions, PlannedLine, PlannedOutcome};
 use crate::deploy::signed::command::LabelChanges;
 use crate::deploy::signed::manifest::BundleId;
 use crate::kinds::{KINDS, is_command};
@@ -46,7 +46,7 @@ fn first_names(names: impl IntoIterator<Item = String>) -> BTreeSet<String> {
 }
 
 fn share_line(name: &str) -> PlannedLine {
-    let text = "other hosts get other values".to_owned();
+    let text = "the values shared with other hosts change".to_owned();
     PlannedLine { resource: format!("export[{name}]"), outcome: PlannedOutcome::Changes, text, is_removal: false }
 }
 
@@ -59,7 +59,7 @@ impl PlannedOutcome {
                 return Some((Self::Held, it.to_string()));
             }
             (PlannedResult::Deferred(it), PlanAnswer::WouldChange) => {
-                return Some((Self::Unknown, format!("it is left alone: {it}")));
+                return Some((Self::Unknown, format!("drift is reported only: {it}")));
             }
             (_, PlanAnswer::WouldChange) => Self::Changes,
             (_, PlanAnswer::Unknown) => Self::Unknown,
@@ -97,7 +97,7 @@ impl AgentControlHandler {
         pause
             .map(ToString::to_string)
             .or_else(|| self.pauses.state().problem())
-            .or_else(|| self.host.noop.then(|| "it runs with `noop`".to_owned()))
+            .or_else(|| self.host.noop.then(|| "the agent runs in dry-run mode (`noop`)".to_owned()))
     }
 
     /// The plan for the graph that runs. Guards run, as they do at any event.
@@ -189,7 +189,20 @@ impl AgentControlHandler {
             .chain(plan.lines.iter_mut().map(|line| &mut line.text))
             .for_each(|text| *text = text.replace(&prefix, ""));
         block_in_place(|| drop(scratch));
+        plan.additions = Some(self.additions(&remnants, &assembled.exchange));
         Ok(plan.with_remnants(&remnants))
+    }
+
+    fn additions(&self, remnants: &RemnantList, exchange: &GraphExchange) -> PlanAdditions {
+        let names = |list: &RemnantList| list.left().map(|it| it.resource.clone()).collect::<BTreeSet<_>>();
+        let released = &names(remnants) - &names(&block_in_place(|| self.pruner.remnants()));
+        let running = self.exchange_report.graph_exchange();
+        let collects = exchange.collected_kinds.iter().filter(|kind| !running.collected_kinds.contains(*kind));
+        PlanAdditions {
+            released_count: released.len(),
+            released: first_names(released),
+            collects: first_names(collects.cloned()),
+        }
     }
 
     /// The resources that are new or declared differently. Their built forms would differ by the place of the site.
@@ -285,7 +298,7 @@ impl AgentControlHandler {
         let (directory, needed) = (self.deploys.directory.path(""), copies + program + ROOM_BYTES_MIN);
         let free = rustix::fs::statvfs(&directory).map_or(u64::MAX, |disk| disk.f_bavail.saturating_mul(disk.f_frsize));
         (free < needed).then(|| {
-            format!("{} has {} MiB free, and going back needs {}", directory.display(), free >> 20, needed >> 20)
+            format!("{} has {} MiB free, but rollback needs {} MiB", directory.display(), free >> 20, needed >> 20)
         })
     }
 

@@ -102,7 +102,7 @@ impl AgentControlHandler {
         let check = || {
             stored_trust(node, command.site)?
                 .check_command(command, unix_ms())
-                .map_err(|why| Failure::new(Exit::NotAllowed, format!("the plan is refused: {why}")))
+                .map_err(|why| Failure::new(Exit::NotAllowed, format!("the plan request was rejected: {why}")))
         };
         if check().is_err() {
             // The list of keys may be a moment old.
@@ -110,7 +110,7 @@ impl AgentControlHandler {
             check()?;
         }
         let OperatorAction::Plan { files: Some(bundle), .. } = command.action else {
-            return Err(Failure::new(Exit::Usage, "the signed command names no files"));
+            return Err(Failure::new(Exit::Usage, "the signed command lists no files"));
         };
         with_blobs(&self.deploys.blobs, move |blobs| {
             blobs
@@ -144,7 +144,10 @@ impl AgentControlHandler {
                 to_json(ask(&*node?, question, hosts, Duration::from_millis(wait_ms).min(ASK_WAIT_MAX)).await)
             }
             OperatorRequest::Login { host, .. } if host != self.hostname => {
-                return Err(Failure::new(Exit::Failed, format!("the login leads to {}", &self.hostname)));
+                return Err(Failure::new(
+                    Exit::Failed,
+                    format!("the SSH login reached a different host, {}", &self.hostname),
+                ));
             }
             OperatorRequest::Login { version, signal, .. } => {
                 let state = deploys.state();
@@ -168,7 +171,9 @@ fn shared(node: &Node, kinds: BTreeSet<String>) -> Vec<(String, JsonBytes)> {
 
 async fn details_of(node: &Node, host: &str) -> Result<HostDetails, Failure> {
     let mut answers = call_hosts(node, |other| other == host, &FleetRequest::Details, DETAILS_WAIT).await;
-    answers.remove(host).unwrap_or_else(|| Err(Failure::new(Exit::Unavailable, "it takes no part in the mesh now")))
+    answers
+        .remove(host)
+        .unwrap_or_else(|| Err(Failure::new(Exit::Unavailable, "the host is not connected to the mesh")))
 }
 
 async fn snapshot(node: &Node, site: ContentHash, texts: bool) -> SiteSnapshot {
@@ -225,7 +230,7 @@ async fn ask(
                 FleetAnswer::Refused(why_unsupported.map_or(message, str::to_owned))
             }
             Some(Err(failure)) => FleetAnswer::Silent(failure.message),
-            None => FleetAnswer::Silent("it takes no part in the mesh now".to_owned()),
+            None => FleetAnswer::Silent("the host is not connected to the mesh".to_owned()),
         };
         (host, answer)
     };

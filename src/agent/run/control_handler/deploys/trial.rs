@@ -101,10 +101,10 @@ async fn run_checks(checks: &[String]) -> Result<(), String> {
         match output {
             Ok(output) if output.status.success() => {}
             Ok(output) => {
-                tracing::warn!("deploy: the check `{}` fails: {}", Escaped(check), Escaped(&output.last_lines()));
-                return Err(format!("the check `{check}` fails ({})", output.status));
+                tracing::warn!("deploy: the check `{}` failed: {}", Escaped(check), Escaped(&output.last_lines()));
+                return Err(format!("the check `{check}` failed ({})", output.status));
             }
-            Err(fault) => return Err(format!("the check `{check}` fails: {fault}")),
+            Err(fault) => return Err(format!("the check `{check}` failed: {fault}")),
         }
     }
     Ok(())
@@ -171,7 +171,7 @@ impl TrialHost {
             DeployAction::LoadEarlier => self.load_earlier().await?,
             DeployAction::LoadOwnGraph => {
                 let loaded = deploys.switch(SiteSwitch::Load(None)).await;
-                loaded.err().iter().for_each(|why| tracing::debug!("deploy: the own graph does not run: {why}"));
+                loaded.err().iter().for_each(|why| tracing::debug!("deploy: cannot run the local graph: {why}"));
             }
         }
         Ok(DeployEvent::Done)
@@ -186,16 +186,16 @@ impl TrialHost {
                 let by = state.trust.iter().flat_map(|trust| trust.list().signers(&begun.0, KeyRight::Deploy));
                 let by = Some(by.collect::<Vec<_>>().join(" and ")).filter(|by| !by.is_empty());
                 let by = by.map_or(String::new(), |by| format!(" by {by}"));
-                format!("takes version {number}{by}: {}", begun.0.message).trim_end_matches(": ").to_owned()
+                format!("applying version {number}{by}: {}", begun.0.message).trim_end_matches(": ").to_owned()
             }
             StateChange::Confirm(_) => match self.follower.lack() {
-                Some(lack) => format!("version {number} stays, and waits: {lack}"),
-                None if untried.names.is_empty() => format!("version {number} is good"),
-                None => format!("version {number} is good; untried: {}", some_of(&untried.names)),
+                Some(lack) => format!("version {number} is applied, but waiting: {lack}"),
+                None if untried.names.is_empty() => format!("version {number} passed verification"),
+                None => format!("version {number} passed verification; unverified: {}", some_of(&untried.names)),
             },
             StateChange::FinishReturn => {
-                self.control.records.note_refusal("deploy", &format!("went back from version {number} {why}"));
-                return tracing::info!("deploy: version {number} is refused from now on, unless it is done");
+                self.control.records.note_refusal("deploy", &format!("rolled back from version {number} {why}"));
+                return tracing::info!("deploy: version {number} will not be retried unless its rollout completes");
             }
             _ => return,
         };
@@ -231,8 +231,8 @@ impl TrialHost {
     ) -> Result<Option<TrialBaseline>, Failure> {
         let (control, deploys) = (&self.control, &self.control.deploys);
         self.run_checks(manifest, CheckTime::BeforeChange).await.map_err(|why| {
-            let remedy = "repair that, give the check `before: false`, or deploy with --no-checks";
-            Failure::new(Exit::Failed, format!("{why} already: {remedy}"))
+            let remedy = "fix the cause, set `before: false` on the check, or deploy with --no-checks";
+            Failure::new(Exit::Failed, format!("{why} before any change was made: {remedy}"))
         })?;
         let Some(node) = deploys.mesh.node() else { return Ok(None) };
         if self.reached.as_ref().is_none_or(|(hash, _)| *hash != manifest.hash()) {
@@ -273,7 +273,7 @@ impl TrialHost {
         } else {
             let untried = verdict.resources_with(Grade::Untried).map(|it| &it.name).collect();
             control.deploys.save(&StateChange::EndLack(untried))?;
-            control.records.note("deploy", format!("version {} is good now", manifest.number));
+            control.records.note("deploy", format!("version {} is now healthy", manifest.number));
         }
         Ok(())
     }
@@ -397,7 +397,7 @@ impl TrialHost {
     async fn stop_repairs(&self, trial: &VersionTrial) {
         let deploys = &self.control.deploys;
         let why = deploys.state().tried.map(|offer| offer.why).unwrap_or_default();
-        tracing::error!("deploy: going back from version {} {}", trial.manifest.number, Escaped(&why));
+        tracing::error!("deploy: rolling back from version {} {}", trial.manifest.number, Escaped(&why));
         *deploys.offer.lock() = None;
         while self.is_all_paused() {
             sleep(STANDSTILL_POLL_INTERVAL).await;

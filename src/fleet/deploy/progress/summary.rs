@@ -1,0 +1,102 @@
+//! The last lines of a deploy: the counts of hosts, and the commands that would change something. Pure.
+
+use std::collections::BTreeSet;
+
+use mgmt_agent::deploy::messages::{SiteHost, SiteSnapshot};
+use mgmt_agent::deploy::records::{HostStage, LoginState, TurnState};
+use mgmt_base::plural::{counted, some_of};
+
+use crate::console::{StatusLine, Tone};
+
+use super::{good_hosts, is_ahead, is_good, remark, runs};
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum HostResult {
+    Updated,
+    Waiting,
+    InProgress,
+    RollingBack,
+    RolledBack,
+    NotStarted,
+}
+
+const RESULT_LABELS: [(HostResult, &str); 6] = [
+    (HostResult::Updated, "updated"),
+    (HostResult::Waiting, "applied but waiting"),
+    (HostResult::InProgress, "in progress"),
+    (HostResult::RollingBack, "rolling back"),
+    (HostResult::RolledBack, "rolled back"),
+    (HostResult::NotStarted, "not started"),
+];
+
+fn result_of(host: &SiteHost, number: u64) -> HostResult {
+    match host.report.offer_of(number).map(|offer| offer.stage) {
+        Some(HostStage::Returns) => HostResult::RollingBack,
+        _ if is_good(host, number) => HostResult::Updated,
+        _ if runs(host) == Some(number) => HostResult::Waiting,
+        Some(HostStage::Takes | HostStage::Watched) => HostResult::InProgress,
+        Some(HostStage::Back) => HostResult::RolledBack,
+        _ => HostResult::NotStarted,
+    }
+}
+
+fn hosts_with<'s>(snapshot: &'s SiteSnapshot, results: &[HostResult]) -> Vec<&'s str> {
+    let hosts = snapshot.hosts.iter().filter(|(_, host)| results.contains(&result_of(host, snapshot.turn.number)));
+    hosts.map(|(name, _)| name.as_str()).collect()
+}
+
+pub(super) fn totals(snapshot: &SiteSnapshot) -> StatusLine {
+    let (number, (good, hosts)) = (snapshot.turn.number, good_hosts(snapshot));
+    let counts = RESULT_LABELS.into_iter().filter_map(|(result, label)| {
+        let count = hosts_with(snapshot, &[result]).len();
+        (count > 0 || result == HostResult::Updated).then(|| format!("{count} {label}"))
+    });
+    let versions = Vec::from_iter(snapshot.hosts.values().map(runs).collect::<BTreeSet<_>>());
+    let unsettled = hosts_with(snapshot, &[HostResult::Waiting, HostResult::InProgress, HostResult::RollingBack]);
+    let state = match versions[..] {
+        [Some(version)] if unsettled.is_empty() => format!("All hosts run version {version}"),
+        _ => format!("Version {number} is on {good} of {}", counted(hosts as u64, "host")),
+    };
+    let (tone, mark) = match snapshot.turn.state {
+        TurnState::Done => (if good == hosts { Tone::Success } else { Tone::Warning }, "Deploy complete"),
+        _ => (Tone::Failure, "Deploy stopped"),
+    };
+    StatusLine::new(tone, mark, format!(": {}. {state}.", counts.collect::<Vec<_>>().join(", ")))
+}
+
+/// Why hosts were not updated, unless a `FAILED` line has said so.
+pub(super) fn reasons(snapshot: &SiteSnapshot) -> Vec<String> {
+    let turn = &snapshot.turn;
+    if turn.state == TurnState::Done {
+        let late = snapshot.hosts.iter().filter(|(_, host)| !is_good(host, turn.number));
+        let text = |host| remark(host).unwrap_or_else(|| "is catching up now".to_owned());
+        return late.map(|(name, host)| format!("Not updated: {name} {}", text(host))).collect();
+    }
+    let failed = hosts_with(snapshot, &[HostResult::RollingBack, HostResult::RolledBack]);
+    let is_shown = turn.why.split_once(' ').is_some_and(|(subject, _)| failed.contains(&subject));
+    Vec::from_iter((!is_shown).then(|| format!("Reason: {}", turn.why)))
+}
+
+/// What to do about a stopped deploy. Only a version that is signed with the current keys can continue.
+pub(super) fn advice(snapshot: &SiteSnapshot, has_current_keys: bool) -> Vec<String> {
+    let SiteSnapshot { turn, hosts, .. } = snapshot;
+    if turn.state == TurnState::Done || turn.back.is_some() {
+        return Vec::new();
+    }
+    let mut offers = hosts.values().filter_map(|host| host.report.offer_of(turn.number));
+    let has_lockout = offers.any(|offer| offer.notes.login == Some(LoginState::Lost));
+    let can_succeed = |host: &SiteHost| match result_of(host, turn.number) {
+        HostResult::Updated | HostResult::InProgress => true,
+        HostResult::NotStarted => host.permit.as_ref().is_none_or(|it| it.number != turn.number || it.is_open),
+        HostResult::Waiting | HostResult::RollingBack | HostResult::RolledBack => false,
+    };
+    let can_continue = has_current_keys && !has_lockout && hosts.values().any(can_succeed);
+    let onward = match &*some_of(hosts_with(snapshot, &[HostResult::RollingBack, HostResult::RolledBack])) {
+        _ if !can_continue => "Fix the error and deploy again.".to_owned(),
+        "" => "Deploy a new version, or resume with `mgmt deploy continue`.".to_owned(),
+        failed => format!("Fix the error and deploy again, or skip {failed} with `mgmt deploy continue`."),
+    };
+    let ahead = some_of(hosts.iter().filter(|(_, host)| is_ahead(host, turn)).map(|(name, _)| name));
+    let back = (!ahead.is_empty()).then(|| format!("To roll back {ahead}, run `mgmt deploy back`."));
+    [onward].into_iter().chain(back).collect()
+}

@@ -1,0 +1,68 @@
+//! What a deploy of version 3 prints for given reports of hosts.
+
+use mgmt_agent::content_hash::ContentHash;
+use mgmt_agent::deploy::records::HostReport;
+use mgmt_agent::deploy::records::HostStage::{Back, Good, Has, Returns, Takes};
+
+use super::*;
+
+const WHY: &str = "after 5 s: exec[fails]: exit status 1";
+
+fn site(state: TurnState, stages: &[HostStage], why: &str) -> SiteSnapshot {
+    let host = |&stage: &HostStage| {
+        let runs = Some((if stage == Good { 3 } else { 2 }, ContentHash::of("")));
+        let offer = Some(OfferReport { stage, ..OfferReport::waiting(3, why) });
+        let report = HostReport { runs, offer, ..HostReport::default() };
+        SiteHost { report, permit: None, labels: HostLabels::default(), is_master: false, silent_ms: None }
+    };
+    let turn = DeployTurn { number: 3, state, done: Some(2), why: "b rolled back".to_owned(), ..DeployTurn::default() };
+    let hosts = ('a'..='z').map(String::from).zip(stages.iter().map(host)).collect();
+    SiteSnapshot { turn, hosts, ..SiteSnapshot::default() }
+}
+
+fn text(lines: &[StatusLine]) -> String {
+    lines.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n")
+}
+
+#[test]
+fn a_failure_is_printed_once_whichever_stages_are_seen() {
+    let (failed, back) = ("  b  FAILED  exec[fails]: exit status 1", "  b  rolled back to version 2 after 5 s");
+    let step = |shown: &mut ShownProgress, stage, why: &str| {
+        text(&shown.update(&site(TurnState::Open, &[Has, stage], why), Duration::ZERO, false))
+    };
+    let shown = &mut ShownProgress::default();
+    assert_eq!([Takes, Returns, Returns].map(|stage| step(shown, stage, WHY)), ["", failed, ""]);
+    assert_eq!(step(shown, Back, &format!("{WHY}; not restored: /a")), format!("{back}; not restored: /a"));
+    assert_eq!(step(&mut ShownProgress::default(), Back, WHY), format!("{failed}\n{back}"));
+}
+
+#[test]
+fn a_slow_step_is_live_on_a_terminal_and_printed_once_in_a_pipe() {
+    let site = site(TurnState::Open, &[Has, Takes], "");
+    for (is_live, expected) in [(true, ""), (false, "  b  applying")] {
+        let mut shown = ShownProgress::default();
+        let lines = [0, 29, 30, 60].map(|second| text(&shown.update(&site, Duration::from_secs(second), is_live)));
+        assert_eq!(lines, ["", "", expected, ""]);
+        assert_eq!(text(&shown.live(&site, Duration::from_secs(61))), "  b  applying (61 s)");
+    }
+}
+
+#[test]
+fn the_summary_counts_hosts_and_does_not_repeat_the_failure() {
+    let stopped = site(TurnState::Stopped, &[Has, Back, Has, Has], WHY);
+    let expected = "Deploy stopped: 0 updated, 1 rolled back, 3 not started. All hosts run version 2.";
+    assert_eq!(summary::totals(&stopped).to_string(), expected);
+    assert!(summary::reasons(&stopped).is_empty());
+    let busy = summary::totals(&site(TurnState::Stopped, &[Takes], ""));
+    assert_eq!(busy.to_string(), "Deploy stopped: 0 updated, 1 in progress. Version 3 is on 0 of 1 host.");
+}
+
+#[test]
+fn advice_lists_only_commands_that_change_something() {
+    let advice = |stages: &[HostStage], keys| summary::advice(&site(TurnState::Stopped, stages, WHY), keys);
+    let skip = "Fix the error and deploy again, or skip b with `mgmt deploy continue`.";
+    assert_eq!(advice(&[Has, Back], true), [skip]);
+    assert_eq!(advice(&[Good, Back, Has], true), [skip, "To roll back a, run `mgmt deploy back`."]);
+    assert_eq!(advice(&[Back], true), ["Fix the error and deploy again."]);
+    assert_eq!(advice(&[Has, Back], false), ["Fix the error and deploy again."]);
+}

@@ -14,28 +14,77 @@ use crate::cli::args::topics::TopicParser;
 const COMMANDS: [(&[&str], &str); 13] = [
     (
         &["restore", "rollback", "revert"],
-        "`mgmt undo PATH` brings back a file; for the rest, change the graph file back",
+        "`mgmt deploy rollback NUMBER` redeploys an earlier version, `mgmt deploy back` aborts and reverts an \
+         incomplete deploy, and `mgmt undo PATH` restores one file",
     ),
     (
         &["start", "daemon", "watch", "serve"],
-        "start the service with `systemctl start mgmt`, or an agent of your own with `mgmt run FILE`",
+        "start the agent with `systemctl start mgmt`, or in the foreground with `mgmt run FILE`",
     ),
     (&["stop", "restart", "kill"], "stop the agent with ^C, or with `systemctl` if it runs as a service"),
-    (&["reload"], "the agent reads its graph file again after each edit, and at `mgmt recheck`"),
+    (&["reload"], "the agent reloads its graph automatically after each edit; `mgmt recheck` forces a reload"),
     (&["log", "history", "journal"], "`mgmt events --since 7d` shows what was changed on this host"),
     (&["diff", "preview", "check", "dry-run", "test", "noop"], "`mgmt plan FILE` shows what would change"),
-    (&["lint", "fmt", "syntax", "verify"], "`mgmt validate FILE` reports all problems of a graph file"),
+    (&["lint", "fmt", "syntax", "verify"], "`mgmt validate FILE` checks a graph for errors"),
     (&["list", "show", "ps", "info"], "`mgmt status --all` lists the resources of a running agent"),
     (&["docs", "doc", "kinds", "resources"], "`mgmt explain` lists the kinds of resources"),
-    (&["push", "lang", "yaml"], "`mgmt run FILE` keeps a graph in force here, `mgmt deploy DIR` on many hosts"),
-    (&["firstboot", "install"], "`mgmt setup` installs the service, `mgmt init DIR` creates a first graph file"),
-    (&["disable", "enable", "unpause"], "`mgmt pause` leaves resources alone, `mgmt resume` ends that"),
+    (&["push", "lang", "yaml"], "`mgmt run FILE` enforces a graph on this host, `mgmt deploy DIR` on many hosts"),
+    (&["firstboot", "install"], "`mgmt setup` installs the agent, `mgmt init DIR` creates a starter graph"),
+    (&["disable", "enable", "unpause"], "`mgmt pause` suspends repairs, `mgmt resume` turns them back on"),
     (&["version"], "use `mgmt --version`"),
 ];
 
-/// What to do for options of other tools that only show changes.
-const DRY_RUN: [&str; 6] = ["--dry-run", "--dryrun", "--check", "--diff", "--what-if", "-n"];
-const DRY_RUN_ADVICE: &str = "`mgmt plan FILE` shows what would change; --noop checks without changing anything";
+const DRY_RUN: &[&str] = &["--dry-run", "--dryrun", "--check", "--diff", "--what-if", "--noop", "-n", "-C"];
+const LIMIT: &[&str] = &["--limit", "-l"];
+const INVENTORY: &[&str] = &["--inventory", "-i"];
+const VARIABLES: &[&str] = &["--extra-vars", "--var", "-e"];
+const TAGS: &[&str] = &["--tags", "--skip-tags", "-t"];
+
+/// Options of other tools, the commands to which a tip applies, and the tip. `VERB` stands for the command.
+const OPTIONS: &[(&[&str], &[&str], &str)] = &[
+    (&["--limit", "-n"], &["events"], "`mgmt events --last 20` shows the last 20 events"),
+    (&["--limit", "-n"], &["logs"], "`mgmt logs -- -n 20` shows the last 20 lines"),
+    (DRY_RUN, &["plan"], "`mgmt plan FILE` is already a dry run, and shows diffs"),
+    (DRY_RUN, &["apply"], "`mgmt plan FILE` shows what would change, with diffs"),
+    (DRY_RUN, &["run", "agent"], "`mgmt plan FILE` shows what would change; --noop checks without changing anything"),
+    (DRY_RUN, &["deploy"], "for a dry run, use `mgmt deploy DIR --plan`"),
+    (DRY_RUN, &["deploy rollback"], "for a dry run, use `mgmt deploy rollback NUMBER --plan`"),
+    (DRY_RUN, &["enroll"], "for a dry run, use `mgmt enroll HOSTS --plan`"),
+    (DRY_RUN, &["label"], "for a dry run, use `mgmt label HOSTS NAME=VALUE --plan`"),
+    (DRY_RUN, &["setup"], "for a dry run, use `mgmt setup --dry-run`"),
+    (DRY_RUN, &["prune"], "without --yes, `mgmt prune` lists the remnants and removes nothing until you confirm"),
+    (DRY_RUN, &["undo"], "`mgmt undo PATH --list` lists the backups without restoring anything"),
+    (DRY_RUN, &["recheck"], "`mgmt plan` shows what the agent would change"),
+    (LIMIT, &["plan", "apply"], "to select hosts, use `mgmt VERB FILE --ssh INVENTORY --on HOSTS`"),
+    (LIMIT, &["prune"], "to select hosts, use `mgmt prune --ssh INVENTORY --on HOSTS`"),
+    (LIMIT, &["enroll"], "to select hosts, use `mgmt enroll INVENTORY --on HOSTS`"),
+    (LIMIT, &["status", "facts"], "to select hosts, use `mgmt on HOSTS -- VERB`"),
+    (LIMIT, &["run"], "`mgmt run` manages only this host; use `mgmt apply FILE --ssh HOSTS` for other hosts"),
+    (
+        LIMIT,
+        &["deploy", "deploy rollback"],
+        "a deploy goes to all of the site's hosts, and --limit is a time limit. Choose the canary with --first HOSTS, \
+         or restrict resources with `hosts:` in the graph",
+    ),
+    (INVENTORY, &["plan", "apply"], "to use an inventory, run `mgmt VERB FILE --ssh INVENTORY`"),
+    (INVENTORY, &["prune"], "to use an inventory, run `mgmt prune --ssh INVENTORY`"),
+    (INVENTORY, &["run"], "`mgmt run` manages only this host; use `mgmt apply FILE --ssh INVENTORY` for other hosts"),
+    (INVENTORY, &["enroll"], "to use an inventory, run `mgmt enroll INVENTORY`; -i selects the signing key"),
+    (INVENTORY, &["deploy"], "a deploy goes to the hosts added by `mgmt enroll INVENTORY`; -i selects the signing key"),
+    (
+        VARIABLES,
+        &["plan", "apply", "run", "agent", "validate", "values", "expand", "graph"],
+        "to override a value, use --set NAME=VALUE",
+    ),
+    (VARIABLES, &["deploy"], "a deploy reads values only from the site's files; see `mgmt explain layers`"),
+    (TAGS, &["plan", "apply"], "to select modules, graph files or resources, use --only PARTS or --except PARTS"),
+    (
+        TAGS,
+        &["run", "agent"],
+        "--only selects Puppet tags; for part of a YAML graph, use `mgmt apply FILE --only PARTS`",
+    ),
+    (TAGS, &["deploy"], "a deploy always applies the whole site; `mgmt deploy DIR --plan` shows what would change"),
+];
 
 /// Turns `mgmt help VERB` into `mgmt VERB --help`, and `mgmt help KIND` into `mgmt explain KIND`.
 pub(super) fn expand_help(mut arguments: Vec<OsString>) -> Vec<OsString> {
@@ -84,17 +133,114 @@ pub(super) fn improve(error: &mut Error, arguments: &[OsString]) {
             };
             replace_advice(error, advice);
         }
-        ErrorKind::UnknownArgument => {
+        // `deploy` has its own --check and --limit, so there the habit shows as a missing or invalid value.
+        ErrorKind::UnknownArgument | ErrorKind::InvalidValue | ErrorKind::ValueValidation => {
             let argument = text(ContextKind::InvalidArg);
-            if DRY_RUN.contains(&argument.split('=').next().unwrap_or_default()) {
-                error.remove(ContextKind::SuggestedArg);
-                replace_advice(error, DRY_RUN_ADVICE.to_owned());
+            advise_on_option(error, argument.split(['=', ' ']).next().unwrap_or_default(), arguments);
+        }
+        // In `deploy --check DIR` and `enroll -i INVENTORY`, the option consumes the required argument.
+        ErrorKind::MissingRequiredArgument => {
+            if let Some(option) = ["--check", "-i"].iter().find(|option| arguments.iter().any(|word| word == *option)) {
+                advise_on_option(error, option, arguments);
             }
         }
         _ => {}
     }
 }
 
+fn advise_on_option(error: &mut Error, option: &str, arguments: &[OsString]) {
+    let verb = command_path(arguments);
+    let mut tips = OPTIONS.iter().filter(|(options, ..)| options.contains(&option)).peekable();
+    // The parser suggests `-- OPTION`, which only helps where the word can be a key, or is passed on.
+    if tips.peek().is_some() && !["lock", "logs"].contains(&&*verb) && !verb.starts_with("kv ") {
+        error.remove(ContextKind::Suggested);
+    }
+    if let Some((.., tip)) = tips.find(|(_, verbs, _)| verbs.contains(&&*verb)) {
+        error.remove(ContextKind::SuggestedArg);
+        replace_advice(error, tip.replace("VERB", &verb));
+    }
+}
+
+/// The command that an invalid command line calls, such as `deploy rollback`.
+fn command_path(arguments: &[OsString]) -> String {
+    let program = CliArgs::command();
+    let (mut command, mut path) = (&program, Vec::new());
+    for word in arguments.iter().skip(1) {
+        match command.find_subcommand(word) {
+            Some(subcommand) => {
+                command = subcommand;
+                path.push(command.get_name());
+            }
+            // Global options and their values may come first.
+            None if path.is_empty() => {}
+            None => break,
+        }
+    }
+    path.join(" ")
+}
+
 fn replace_advice(error: &mut Error, advice: String) {
     error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![StyledStr::from(advice)]));
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser as _;
+
+    use super::*;
+
+    fn tip(line: &str) -> Option<String> {
+        let arguments: Vec<_> = format!("mgmt {line}").split(' ').map(OsString::from).collect();
+        let mut error = CliArgs::try_parse_from(&arguments).unwrap_err();
+        improve(&mut error, &arguments);
+        error.to_string().lines().find_map(|line| line.trim().strip_prefix("tip: ").map(str::to_owned))
+    }
+
+    #[test]
+    fn a_tip_fits_the_command() {
+        for (line, expected) in [
+            ("rollback", "`mgmt deploy rollback NUMBER`"),
+            ("apply site --check", "`mgmt plan FILE`"),
+            ("--color never deploy site --dry-run", "`mgmt deploy DIR --plan`"),
+            ("deploy site --check", "`mgmt deploy DIR --plan`"),
+            ("deploy --check site", "`mgmt deploy DIR --plan`"),
+            ("deploy site -m rollback --dry-run", "`mgmt deploy DIR --plan`"),
+            ("deploy rollback 2 --dry-run", "`mgmt deploy rollback NUMBER --plan`"),
+            ("deploy site --limit web1", "--first HOSTS"),
+            ("apply site --limit=web1", "`mgmt apply FILE --ssh INVENTORY --on HOSTS`"),
+            ("plan -i hosts site", "`mgmt plan FILE --ssh INVENTORY`"),
+            ("enroll -i hosts", "`mgmt enroll INVENTORY`"),
+            ("r site -e a=b", "--set NAME=VALUE"),
+            ("plan site --tags web", "--only PARTS"),
+        ] {
+            assert!(tip(line).is_some_and(|tip| tip.contains(expected)), "{line}: {:?}", tip(line));
+        }
+        assert_eq!(tip("init hello --dry-run"), None);
+    }
+
+    fn assert_commands_parse(tip: &str) {
+        for line in tip.replace("NUMBER", "2").split('`').filter(|part| part.starts_with("mgmt ")) {
+            if let Err(error) = CliArgs::try_parse_from(line.split(' ')) {
+                assert_eq!(error.kind(), ErrorKind::DisplayVersion, "{line}: {error}");
+            }
+        }
+    }
+
+    #[test]
+    fn every_suggested_command_and_option_is_accepted() {
+        for (_, tip) in COMMANDS {
+            assert_commands_parse(tip);
+        }
+        let program = CliArgs::command();
+        for (_, verbs, tip) in OPTIONS {
+            for verb in *verbs {
+                assert_commands_parse(&tip.replace("VERB", verb));
+                let command = verb.split(' ').fold(&program, |parent, name| parent.find_subcommand(name).unwrap());
+                let prose = tip.split('`').step_by(2).flat_map(|part| part.split([' ', ',']));
+                for option in prose.filter_map(|word| word.strip_prefix("--")) {
+                    assert!(command.get_arguments().any(|known| known.get_long() == Some(option)), "{verb}: {tip}");
+                }
+            }
+        }
+    }
 }

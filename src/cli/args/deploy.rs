@@ -17,14 +17,19 @@ use crate::cli::print::OutputArgs;
 /// The arguments of `mgmt deploy`.
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
+#[command(after_help = "Examples:\n  \
+    mgmt deploy site/ --plan        # dry run on all hosts\n  \
+    mgmt deploy site/ -m 'Enable TLS'\n  \
+    mgmt deploy site/ --first web1  # choose the canary\n  \
+    mgmt deploy rollback 2          # redeploy version 2")]
 pub struct DeployArgs {
     /// The command to run.
     #[command(subcommand)]
     pub verb: Option<DeployCommand>,
-    /// The folder of the site, or a graph file alone
+    /// The site directory, or a single graph file
     #[arg(value_name = "PATH", required = true)]
     pub path: Option<PathBuf>,
-    /// Send all of DIR with the graph file in it
+    /// Send all of DIR, which must contain the graph file
     #[arg(long, value_name = "DIR")]
     pub root: Option<PathBuf>,
     /// Allow a site without resources
@@ -63,7 +68,7 @@ pub struct SiteQueryArgs {
 /// The commands of `mgmt deploy`.
 #[derive(Debug, Subcommand)]
 pub enum DeployCommand {
-    /// Show the keys of a site, or change them
+    /// Show or change a site's signing keys
     #[command(args_conflicts_with_subcommands = true)]
     Keys {
         #[command(subcommand)]
@@ -72,17 +77,19 @@ pub enum DeployCommand {
         query: SiteQueryArgs,
     },
     /// Show which version each host runs
+    #[command(after_help = "Example:\n  \
+        mgmt deploy status --follow")]
     Status {
         /// Show each step until the deploy ends; exit with 5 if it stops
         #[arg(short, long)]
         follow: bool,
-        /// Exit with 5 unless the newest version is done, and all hosts run it
+        /// Exit with 5 unless the latest deploy completed and all hosts run its version
         #[arg(long)]
         require_all: bool,
         #[command(flatten)]
         query: SiteQueryArgs,
     },
-    /// List the versions that the mesh has
+    /// List the versions stored in the mesh
     List(SiteQueryArgs),
     /// Show a version and its files
     Show {
@@ -91,7 +98,7 @@ pub enum DeployCommand {
         #[command(flatten)]
         query: SiteQueryArgs,
     },
-    /// Show how the files of a version differ from those before
+    /// Show the file changes between a version and the previous version
     Diff {
         /// The version [default: the newest]
         number: Option<u64>,
@@ -101,21 +108,24 @@ pub enum DeployCommand {
         #[command(flatten)]
         operator: OperatorArgs,
     },
-    /// Let no further host take the newest version
+    /// Stop the rollout, so that no more hosts apply the newest version
     Stop(OperatorArgs),
-    /// Continue a deploy that has stopped, without the hosts that have failed
+    /// Resume a stopped deploy, skipping the hosts that failed
     Continue(OperatorArgs),
-    /// Stop the newest deploy, and let hosts go back from all versions that are not done
+    /// Abort the latest deploy, and roll hosts back from all incomplete deploys
     Back {
-        /// Do not ask
+        /// Do not ask for confirmation
         #[arg(short, long)]
         yes: bool,
         #[command(flatten)]
         operator: OperatorArgs,
     },
-    /// Deploy the files of an earlier version again, under a new number
+    /// Redeploy an earlier version, under a new version number
+    #[command(after_help = "Examples:\n  \
+        mgmt deploy rollback 2 --plan  # preview the changes\n  \
+        mgmt deploy rollback 2")]
     Rollback {
-        /// The version
+        /// The version to redeploy, from `mgmt deploy list`
         number: u64,
         #[command(flatten)]
         version: Box<VersionArgs>,
@@ -123,13 +133,13 @@ pub enum DeployCommand {
     /// Pass requests from standard input to the agent. `--via` runs this
     #[command(hide = true)]
     Relay(HostDirArgs),
-    /// Go back if the agent does not answer. A timer runs this while a version is on trial
+    /// Roll back if the agent does not respond. A timer runs this during verification
     #[command(hide = true)]
     Rescue {
-        /// The unit of the agent
+        /// The agent's systemd unit
         #[arg(long)]
         unit: String,
-        /// The path of its program
+        /// The path to the agent's binary
         #[arg(long)]
         program: PathBuf,
         #[command(flatten)]
@@ -144,10 +154,10 @@ pub enum DeployKeysCommand {
     Init {
         /// The name of the site, such as prod
         name: String,
-        /// A public SSH key, as FILE or NAME=FILE. The first one signs. Add a spare, and keep it offline
+        /// A public SSH key, as FILE or NAME=FILE. The first key signs. Add a spare key, and keep it offline
         #[arg(long, value_name = "FILE", required = true)]
         key: Vec<String>,
-        /// N keys must sign each version and each change of the keys
+        /// Require N signatures for each version and each key change
         #[arg(long, value_name = "N", default_value_t = 1)]
         need: usize,
         #[command(flatten)]
@@ -158,38 +168,38 @@ pub enum DeployKeysCommand {
         /// A public SSH key, as FILE or NAME=FILE
         #[arg(value_name = "FILE")]
         key: String,
-        /// The rights of the key [default: all]
+        /// The key's permissions [default: all]
         #[arg(long, value_name = "RIGHTS", value_delimiter = ',')]
         may: Vec<KeyRight>,
         #[command(flatten)]
         change: KeyChangeArgs,
     },
-    /// Remove a key. The version that is done stays valid
+    /// Remove a key. The last fully deployed version stays valid
     Remove {
         /// The name of the key
         name: String,
-        /// Do not confirm the version that is done: a thief may have signed it
+        /// Do not keep the last fully deployed version valid, because a thief may have signed it
         #[arg(long)]
         stolen: bool,
-        /// Do not ask
+        /// Do not ask for confirmation
         #[arg(short, long)]
         yes: bool,
         #[command(flatten)]
         change: KeyChangeArgs,
     },
-    /// Sign the keys for another year
+    /// Renew the site's keys for another year
     Renew(KeyChangeArgs),
 }
 
 /// The arguments of `mgmt obey`.
 #[derive(Debug, Args)]
 pub struct ObeyArgs {
-    /// NAME:SHA256:HASH@NUMBER, as `mgmt deploy keys` prints it [default: show the site that this host obeys]
+    /// NAME:SHA256:HASH@NUMBER, as printed by `mgmt deploy keys` [default: show this host's current site]
     pub site: Option<ObeyedSite>,
-    /// Obey no site, and run the host's own graph again
+    /// Stop accepting deploys, and run the host's local graph again
     #[arg(long, conflicts_with = "site")]
     pub none: bool,
-    /// Do not ask
+    /// Do not ask for confirmation
     #[arg(short, long)]
     pub yes: bool,
     /// Host name and state directory.
@@ -199,18 +209,19 @@ pub struct ObeyArgs {
 
 /// The arguments of `mgmt label`.
 #[derive(Debug, Args)]
-#[command(after_help = "Example: mgmt label web3 role=db canary-")]
+#[command(after_help = "Example:\n  \
+    mgmt label web3 role=db canary-  # set role, remove the canary label")]
 pub struct LabelArgs {
-    /// Names, patterns such as 'web*', or labels such as role=web, with commas between them
+    /// Comma-separated host names, patterns such as 'web*', or labels such as role=web
     #[arg(value_name = "HOSTS")]
     pub hosts: HostSelector,
     /// NAME=VALUE sets a label, and NAME- removes it [default: show the labels]
     #[arg(value_name = "CHANGE", value_parser = parse_label_change)]
     pub changes: Vec<(String, Option<String>)>,
-    /// Show what each host would change, and stop there
+    /// Dry run: only show what would change on each host
     #[arg(long, requires = "changes")]
     pub plan: bool,
-    /// Do not ask
+    /// Do not ask for confirmation
     #[arg(short, long)]
     pub yes: bool,
     /// The agent, the site and the keys.
@@ -227,23 +238,27 @@ fn parse_label_change(text: &str) -> Result<(String, Option<String>), &'static s
 
 /// The arguments of `mgmt on`.
 #[derive(Debug, Args)]
-#[command(after_help = "Questions:
+#[command(after_help = "QUESTION is one of:
   status                           state, deployed version, failures and pauses
-  facts [NAME]                     all facts, or one such as os.id; for admins
-  plan                             what the running graph would change; signed
-  pause [RESOURCE]... --for TIME   24 hours at most; signed
-  resume [RESOURCE]...             ends only pauses of `mgmt on`; signed
-  prune [PATTERN]... [--keep] [-y] remove what has left the graph; signed
+  facts [NAME]                     all facts, or one such as os.id (admins only)
+  plan                             what the running graph would change
+  pause [RESOURCE]... --for TIME   suspend repairs, for up to 24 hours
+  resume [RESOURCE]...             end pauses that were set with `mgmt on`
+  prune [PATTERN]... [--keep] [-y] remove orphaned resources
 
-Example: mgmt on role=web -- pause 'svc[nginx]' --for 10m")]
+plan, pause, resume and prune require one of the site's signing keys.
+
+Examples:
+  mgmt on 'web*' -- status
+  mgmt on role=web -- pause 'svc[nginx]' --for 10m")]
 pub struct OnArgs {
-    /// Names, patterns such as 'web*', or labels such as role=web, with commas between them
+    /// Comma-separated host names, patterns such as 'web*', or labels such as role=web
     #[arg(value_name = "HOSTS")]
     pub hosts: HostSelector,
-    /// The question, after --
+    /// The query or action, after --
     #[arg(value_name = "QUESTION", required = true)]
     pub question: Vec<String>,
-    /// Name the hosts that are silent after SECONDS
+    /// Wait up to SECONDS, then list the hosts that did not respond
     #[arg(long, value_name = "SECONDS", value_parser = parse_seconds, default_value = "10")]
     pub wait: Duration,
     /// Print one JSON object for each host
@@ -283,7 +298,7 @@ pub enum OnQuestion {
     },
     /// Show what the running graph would change
     Plan,
-    /// Leave resources alone for a while
+    /// Suspend repairs temporarily
     Pause {
         /// A `kind[name]`, a pattern, or an absolute path [default: everything]
         #[arg(value_name = "RESOURCE")]
@@ -292,12 +307,12 @@ pub enum OnQuestion {
         #[command(flatten)]
         terms: PauseTermsArgs,
     },
-    /// End the pauses that `mgmt on` has made
+    /// End pauses that were set with `mgmt on`
     Resume {
-        /// As it was given to `pause` [default: all]
+        /// The resource exactly as passed to `pause` [default: all]
         #[arg(value_name = "RESOURCE")]
         targets: Vec<String>,
     },
-    /// Remove what has left the graph and is still on the hosts
+    /// Remove orphaned resources that are no longer in the graph
     Prune(PruneChoice),
 }

@@ -26,7 +26,7 @@ pub struct MetricsArgs {
     /// Serve /metrics and /healthz on 127.0.0.1:9233
     #[arg(long)]
     pub prometheus: bool,
-    /// Serve them on ADDRESS
+    /// Serve /metrics and /healthz on ADDRESS
     #[arg(long, value_name = "ADDRESS")]
     pub prometheus_listen: Option<String>,
 }
@@ -42,23 +42,23 @@ impl MetricsArgs {
 
 /// `mgmt agent`
 #[derive(Debug, ArgGroup)]
-#[command(after_help = "Settings: built-in < agent.yaml < agent.d/*.yaml < options. A wrong graph or setting never \
-ends the agent: it reports it, and follows the files. HUP reads settings, graph and program again. \
-`mgmt explain settings` lists the keys.")]
+#[command(after_help = "Precedence of settings: defaults < agent.yaml < agent.d/*.yaml < options. An invalid \
+    graph or setting never stops the agent: it reports the error and watches for a fix. HUP reloads the \
+    settings, the graph and the binary. `mgmt explain settings` lists all settings.")]
 pub struct AgentArgs {
-    /// Read settings from FILE, and from agent.d beside it
+    /// Read settings from FILE, and from the agent.d directory next to it
     #[arg(long, value_name = "FILE", default_value = SETTINGS_FILE)]
     pub config: PathBuf,
-    /// Apply this file or directory [default: graph.d beside the settings]
+    /// Apply this file or directory [default: graph.d next to the settings file]
     #[arg(long, value_name = "PATH")]
     pub graph: Option<PathBuf>,
-    /// Print each setting with its place, and exit
+    /// Print each setting and its source, then exit
     #[arg(long)]
     pub print_config: bool,
-    /// Check everything, change nothing
+    /// Dry run: report drift, but change nothing
     #[arg(long)]
     pub noop: bool,
-    /// Take part in no mesh
+    /// Run without a mesh
     #[arg(long)]
     pub no_network: bool,
     /// Host name and state directory.
@@ -67,10 +67,10 @@ pub struct AgentArgs {
     /// Values and labels.
     #[command(flatten)]
     pub site: SiteArgs,
-    /// Offer etcd's v3 API on a loopback ADDRESS, such as 127.0.0.1:2379
+    /// Serve the etcd v3 API on a loopback ADDRESS, such as 127.0.0.1:2379
     #[arg(long, value_name = "ADDRESS", value_parser = mgmt_etcd::access::parse_listen_address)]
     pub etcd_listen: Option<SocketAddr>,
-    /// Serve the etcd API although this host is alone in its mesh, and found one if it has none
+    /// Serve the etcd API even on a single host, creating a mesh if needed
     #[arg(long)]
     pub etcd_single_host: bool,
     /// Metrics.
@@ -86,13 +86,13 @@ pub struct AgentArgs {
 
 /// `mgmt setup`
 #[derive(Debug, ArgGroup)]
-#[command(after_help = "Copies this program to /usr/local/bin, writes the unit, and starts it. Run it from a newer \
-program to upgrade: the service changes over without a stop.")]
+#[command(after_help = "Copies this binary to /usr/local/bin, writes the systemd unit, and starts the agent. \
+    To upgrade, run `setup` from the newer binary: the agent switches over without stopping.")]
 pub struct SetupArgs {
-    /// Stop the service, and remove the unit and the program; graphs and state stay
+    /// Uninstall: stop the agent, and remove its unit and binary; graphs and state are kept
     #[arg(long)]
     pub remove: bool,
-    /// Do not ask before the service of a master is removed
+    /// Do not ask for confirmation before uninstalling on a master
     #[arg(long, short)]
     pub yes: bool,
     /// Only tell the ledger that the service has gone; for the scripts of packages
@@ -109,27 +109,31 @@ pub struct PauseTermsArgs {
     /// End the pause after TIME, 30d at most
     #[arg(long = "for", value_name = "TIME", default_value = "1h", value_parser = parse_pause_time)]
     pub length: Duration,
-    /// Tell others why
+    /// The reason for the pause, shown to other administrators
     #[arg(short, long, value_name = "TEXT", value_parser = parse_message)]
     pub message: Option<String>,
 }
 
 fn parse_pause_time(text: &str) -> Result<Duration, String> {
     let time = Some(parse_seconds(text)?).filter(|time| (Duration::from_millis(1)..=PAUSE_TIME_MAX).contains(time));
-    time.ok_or_else(|| "a pause lasts more than 0 s and at most 30 days; to only watch for good, use noop".to_owned())
+    time.ok_or_else(|| {
+        "a pause must be longer than 0 s and at most 30 days; to disable repairs permanently, use noop".to_owned()
+    })
 }
 
 fn parse_message(text: &str) -> Result<String, &'static str> {
-    if text.len() > 1000 { Err("a message has at most 1000 bytes") } else { Ok(text.to_owned()) }
+    if text.len() > 1000 { Err("the message must be at most 1000 bytes") } else { Ok(text.to_owned()) }
 }
 
 /// `mgmt pause`
 #[derive(Debug, ArgGroup)]
-#[command(after_help = "A paused resource is checked and shown, and never changed. The pause outlives restarts and \
-new graphs. `mgmt status` lists pauses.\n\nExamples:\n  mgmt pause /etc/nginx/ --for 2h -m 'TLS test'\n  \
-mgmt pause 'svc[nginx]' 'exec[*]'")]
+#[command(after_help = "mgmt reports drift in a paused resource, but does not repair it. Pauses persist across \
+    restarts and graph changes. `mgmt status` lists the active pauses.\n\n\
+    Examples:\n  \
+    mgmt pause /etc/nginx/ --for 2h -m 'TLS test'\n  \
+    mgmt pause 'svc[nginx]' 'exec[*]'")]
 pub struct PauseArgs {
-    /// A `kind[name]`, a pattern, or a path with all below it [default: everything]
+    /// A `kind[name]`, a pattern, or a path and everything under it [default: everything]
     #[arg(value_name = "RESOURCE", value_parser = ResourceSelector::parse)]
     pub targets: Vec<ResourceSelector>,
     /// The length and the reason.
@@ -145,15 +149,20 @@ pub struct PauseArgs {
 
 /// `mgmt resume`
 #[derive(Debug, ArgGroup)]
-#[command(after_help = "Shows what will change, and asks on a terminal. `mgmt undo` brings replaced files back.")]
+#[command(after_help = "Shows what will change, and asks for confirmation on a terminal. `mgmt undo` restores \
+    replaced files.\n\n\
+    Examples:\n  \
+    mgmt resume           # end all pauses\n  \
+    mgmt resume /etc/nginx/\n  \
+    mgmt resume --accept  # confirm a held removal")]
 pub struct ResumeArgs {
-    /// As for `pause` [default: all pauses]
+    /// A `kind[name]`, a pattern, or a path, as for `pause` [default: all pauses]
     #[arg(value_name = "RESOURCE", value_parser = ResourceSelector::parse)]
     pub targets: Vec<ResourceSelector>,
-    /// Let a held removal go ahead (the list that is shown, once), or count a named unfinished resource as done
+    /// Confirm a held removal (once, for the items listed), or mark the given unfinished resource as done
     #[arg(long)]
     pub accept: bool,
-    /// Do not ask
+    /// Do not ask for confirmation
     #[arg(short, long)]
     pub yes: bool,
     /// Host name and state directory.
@@ -163,12 +172,16 @@ pub struct ResumeArgs {
 
 /// `mgmt prune`
 #[derive(Debug, ArgGroup)]
-#[command(
-    after_help = "A remnant has left its graph and is still in force. This lists them, asks, and removes those that \
-mgmt has made, and keys and groups. A file that was there before or has changed goes only by its exact name. For the \
-rest, such as packages and databases, the list says what to do.\n\nWith `prune: NAME` at the top of a site, runs prune by \
-themselves, and only doubtful remnants wait for this command."
-)]
+#[command(after_help = "A remnant (orphaned resource) was removed from the graph but is still on the host. \
+    This command lists the remnants and, after confirmation, removes those created by mgmt, as well as \
+    SSH keys and group memberships. A pre-existing or modified file is removed only if you give its exact name. \
+    For other remnants, such as packages and databases, the list says what to do.\n\n\
+    With `prune: NAME` at the top of a site's graph, mgmt prunes automatically, and only remnants that need \
+    confirmation wait for this command.\n\n\
+    Examples:\n  \
+    mgmt prune\n  \
+    mgmt prune 'cron[backup]'    # remove one remnant\n  \
+    mgmt prune --keep /etc/motd  # keep the file, and stop tracking it")]
 pub struct PruneArgs {
     #[command(flatten)]
     pub choice: PruneChoice,
@@ -182,10 +195,11 @@ pub struct PruneArgs {
 
 /// `mgmt edit`
 #[derive(Debug, ArgGroup)]
-#[command(
-    after_help = "Pauses the file, opens $VISUAL or $EDITOR, runs its check, and names the line of the graph to \
-change. The graph is not written. Without a change, the pause ends at once."
-)]
+#[command(after_help = "Pauses repairs of the file, opens it in $VISUAL or $EDITOR, runs the file's `check` \
+    command, and shows which line of the graph to update. The graph itself is not modified. If you change \
+    nothing, the pause ends immediately.\n\n\
+    Example:\n  \
+    mgmt edit /etc/nginx/nginx.conf --for 2h")]
 pub struct EditArgs {
     /// The path of the file, or its resource
     #[arg(value_name = "RESOURCE", value_parser = ResourceSelector::parse)]
@@ -200,21 +214,26 @@ pub struct EditArgs {
 
 /// `mgmt undo`
 #[derive(Debug, ArgGroup)]
-#[command(after_help = "Shows the difference, asks on a terminal, pauses the path for 24 hours, restores it, and \
-refreshes its services. The present version is kept too.")]
+#[command(after_help = "Shows a diff, asks for confirmation on a terminal, pauses repairs of the path for 24 \
+    hours, restores the backup, and refreshes the services that the file notifies. The current contents are \
+    backed up too.\n\n\
+    Examples:\n  \
+    mgmt undo /etc/motd\n  \
+    mgmt undo /etc/motd --list   # list the backups\n  \
+    mgmt undo /etc/motd --to 2h  # restore the file as of 2 hours ago")]
 pub struct UndoArgs {
-    /// A file, or a directory for the last change in it
+    /// A file, or a directory to undo the last change under it
     pub path: PathBuf,
-    /// Restore the versions that were there at TIME: one of --list, or an age such as 2h
+    /// Restore the state as of TIME: a time from --list, or an age such as 2h
     #[arg(long, value_name = "TIME", value_parser = parse_past, group = "action")]
     pub to: Option<SystemTime>,
-    /// List the kept versions
+    /// List the backups
     #[arg(long, group = "action")]
     pub list: bool,
-    /// Delete the kept versions
+    /// Delete the backups
     #[arg(long, group = "action")]
     pub forget: bool,
-    /// Do not ask
+    /// Do not ask for confirmation
     #[arg(short, long)]
     pub yes: bool,
     /// Host name and state directory.
@@ -227,6 +246,8 @@ pub struct UndoArgs {
 
 /// `mgmt who`
 #[derive(Debug, ArgGroup)]
+#[command(after_help = "Example:\n  \
+    mgmt who /etc/nginx/nginx.conf")]
 pub struct WhoArgs {
     /// A path, or a resource
     #[arg(value_name = "RESOURCE", value_parser = ResourceSelector::parse)]
@@ -242,14 +263,14 @@ pub struct WhoArgs {
 /// `mgmt audit`
 #[derive(Debug, Subcommand)]
 pub enum AuditCommand {
-    /// Check the chain of hashes, and exit with 1 if it is broken
+    /// Verify the history's hash chain, and exit with 1 if it is broken
     Verify(VerifyArgs),
 }
 
 /// `mgmt audit verify`
 #[derive(Debug, ArgGroup)]
 pub struct VerifyArgs {
-    /// Compare with a head from outside this host; the service logs one each hour
+    /// Compare with a chain head saved outside this host; the agent logs the head every hour
     #[arg(long, value_name = "SEQ:HASH")]
     pub head: Option<HistoryHead>,
     /// Host name and state directory.
@@ -262,6 +283,9 @@ pub struct VerifyArgs {
 
 /// `mgmt logs`
 #[derive(Debug, ArgGroup)]
+#[command(after_help = "Examples:\n  \
+    mgmt logs --follow\n  \
+    mgmt logs 'svc[nginx]' -- --since today")]
 pub struct LogsArgs {
     /// A `kind[name]`, a pattern, or a path [default: the whole log]
     #[arg(value_name = "RESOURCE", value_parser = ResourceSelector::parse)]
@@ -269,7 +293,7 @@ pub struct LogsArgs {
     /// Keep showing new lines until ^C
     #[arg(short, long)]
     pub follow: bool,
-    /// Further options for journalctl
+    /// Extra options for journalctl
     #[arg(last = true, value_name = "OPTIONS")]
     pub journalctl: Vec<String>,
     /// Host name and state directory.
@@ -279,10 +303,10 @@ pub struct LogsArgs {
 
 /// `mgmt page`
 #[derive(Debug, ArgGroup)]
-#[command(after_help = "Prints an address with a random path, and serves it on loopback until ^C. On your own \
-machine, it reaches the mesh as `mgmt status` does.")]
+#[command(after_help = "Prints a URL with a random path, and serves the page on loopback until ^C. From your \
+    workstation, it connects to the mesh in the same way as `mgmt status`.")]
 pub struct PageArgs {
-    /// Listen on PORT (0: any free one)
+    /// Listen on PORT (0: any free port)
     #[arg(long, default_value_t = 9234)]
     pub port: u16,
     /// Host name and state directory.
@@ -292,14 +316,17 @@ pub struct PageArgs {
 
 /// `mgmt events`
 #[derive(Debug, ArgGroup)]
+#[command(after_help = "Examples:\n  \
+    mgmt events --follow\n  \
+    mgmt events --since 7d --resource /etc/motd")]
 pub struct EventsArgs {
     /// The agent to ask.
     #[command(flatten)]
     pub agent: ReachArgs,
-    /// Read this host's history from TIME on: an age such as 7d, or a date
+    /// Show this host's history since TIME: an age such as 7d, or a date
     #[arg(long, value_name = "TIME", value_parser = parse_past, conflicts_with_all = ["follow", "via"])]
     pub since: Option<SystemTime>,
-    /// Read this host's history of `kind[name]`, a pattern, or a path
+    /// Show this host's history for a `kind[name]`, a pattern, or a path
     #[arg(long, value_name = "RESOURCE", value_parser = ResourceSelector::parse, conflicts_with_all = ["follow", "via"])]
     pub resource: Option<ResourceSelector>,
     /// Show only the last N events
@@ -308,16 +335,20 @@ pub struct EventsArgs {
     /// Keep showing new events until ^C
     #[arg(short, long, short_alias = 'F')]
     pub follow: bool,
-    /// Show only events of this host, not of the whole mesh
+    /// Show only this host's events, not the whole mesh's
     #[arg(long)]
     pub local: bool,
-    /// Print one JSON object a line
+    /// Print one JSON object per line
     #[arg(long)]
     pub json: bool,
 }
 
 /// `mgmt status`
 #[derive(Debug, ArgGroup)]
+#[command(after_help = "Examples:\n  \
+    mgmt status\n  \
+    mgmt status --all    # include resources that are ok\n  \
+    mgmt status --check  # for Nagios or Icinga")]
 pub struct StatusArgs {
     /// The agent to ask.
     #[command(flatten)]
@@ -328,7 +359,7 @@ pub struct StatusArgs {
     /// Print one line for a monitoring system, and exit with 0 (ok), 1 (warning), 2 (critical) or 3 (unknown)
     #[arg(long, conflicts_with_all = ["all", "json", "format", "via"])]
     pub check: bool,
-    /// Show only this host, without asking the other members
+    /// Show only this host, without querying the other members
     #[arg(long)]
     pub local: bool,
     /// The form of the output.
@@ -338,10 +369,10 @@ pub struct StatusArgs {
 
 /// `mgmt recheck`
 #[derive(Debug, ArgGroup)]
-#[command(after_help = "It reads the settings and the graph again, checks all resources, also those that are only \
-    polled, tries the failed ones again, and asks the guards of commands. It repairs what it finds, and runs no \
-    command that has succeeded and has no `meta.poll`. Then it prints the status, and exits with 1 if something has \
-    failed or is refused.")]
+#[command(after_help = "The agent reloads its settings and graph, checks all resources (including polled \
+    ones), retries failed resources, runs guards, and repairs any drift. Commands that already succeeded are \
+    not rerun unless they have `meta.poll`. mgmt then prints the status, and exits with 1 if anything failed \
+    or was rejected.")]
 pub struct RecheckArgs {
     /// The agent to ask.
     #[command(flatten)]

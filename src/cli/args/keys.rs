@@ -23,20 +23,20 @@ pub enum KvCommand {
     Put(KvPutArgs),
     /// Delete a key, or all keys that start with a prefix
     Delete(KvDeleteArgs),
-    /// Put keys of a backup back into the running mesh
+    /// Restore keys from a snapshot into the running mesh
     Restore(KvRestoreArgs),
     /// List keys and their values
     List(KvListArgs),
-    /// Print changes of keys until ^C
+    /// Print key changes until ^C
     Watch(KvWatchArgs),
-    /// Serve many requests over standard input and output, one a line: for programs
+    /// Serve requests from a program over standard input and output, one per line
     Pipe(KvPipeArgs),
 }
 
 /// How recent the result of a read must be.
 #[derive(Debug, Clone, Copy, ArgGroup)]
 pub struct FreshnessArgs {
-    /// Linearizable read: see every write that has finished before; needs a quorum
+    /// Linearizable read: see every completed write; needs a quorum
     #[arg(long)]
     pub latest: bool,
     /// With --latest: give up after SECONDS
@@ -67,12 +67,12 @@ pub struct KvGetArgs {
 /// `mgmt kv put`
 #[derive(Debug, ArgGroup)]
 pub struct KvPutArgs {
-    /// The key: text without control characters, at most 4,094 bytes
+    /// The key: a string without control characters, at most 4,094 bytes
     pub key: String,
     /// The value, at most 1.5 MiB (`-`: read it from standard input)
     #[arg(allow_hyphen_values = true)]
     pub value: OsString,
-    /// Delete the key again after SECONDS
+    /// Delete the key automatically after SECONDS
     #[arg(long, value_name = "SECONDS", value_parser = parse_seconds)]
     pub lease: Option<Duration>,
     /// Give up after SECONDS
@@ -92,10 +92,10 @@ pub struct KvDeleteArgs {
     /// The key
     #[arg(required_unless_present = "starting_with", conflicts_with = "starting_with")]
     pub key: Option<String>,
-    /// Delete all keys that start with PREFIX; an empty one needs --yes
+    /// Delete all keys that start with PREFIX; an empty prefix requires --yes
     #[arg(long, value_name = "PREFIX")]
     pub starting_with: Option<String>,
-    /// Do not ask
+    /// Do not ask for confirmation
     #[arg(short, long)]
     pub yes: bool,
     /// Give up after SECONDS
@@ -111,21 +111,21 @@ pub struct KvDeleteArgs {
 
 /// `mgmt kv restore`
 #[derive(Debug, ArgGroup)]
-#[command(
-    after_help = "It writes the keys that the mesh lacks, and deletes none. A key that has another value now is \
-    named, and stays.\n\n\
-    Examples:\n  mgmt snapshot inspect mesh.snapshot --keys\n  mgmt kv restore mesh.snapshot --starting-with app/"
-)]
+#[command(after_help = "Restores the keys that are missing from the mesh, and never deletes a key. Keys that \
+    now have a different value are listed, but are replaced only with --overwrite.\n\n\
+    Examples:\n  \
+    mgmt snapshot inspect mesh.snapshot --keys\n  \
+    mgmt kv restore mesh.snapshot --starting-with app/")]
 pub struct KvRestoreArgs {
-    /// A file of `mgmt snapshot save`, on this machine
+    /// A local file written by `mgmt snapshot save`
     pub file: PathBuf,
-    /// Restore the keys that start with PREFIX; an empty one needs --yes
+    /// Restore the keys that start with PREFIX; an empty prefix requires --yes
     #[arg(long, value_name = "PREFIX")]
     pub starting_with: String,
-    /// Also replace the keys that have another value or a lease now
+    /// Also replace existing keys that have a different value or a lease
     #[arg(long)]
     pub overwrite: bool,
-    /// Do not ask
+    /// Do not ask for confirmation
     #[arg(short, long)]
     pub yes: bool,
     /// Give up if one request takes more than SECONDS
@@ -168,13 +168,13 @@ pub struct KvWatchArgs {
     /// Start with the changes of REVISION [default: only new changes]
     #[arg(long, value_name = "REVISION")]
     pub from: Option<u64>,
-    /// Exit with 75 when this host is cut off from the majority [default: say so, and wait]
+    /// Exit with 75 if this host loses quorum [default: warn and keep waiting]
     #[arg(long)]
     pub latest: bool,
     /// The agent to ask.
     #[command(flatten)]
     pub agent: ReachArgs,
-    /// Print one JSON object a line
+    /// Print one JSON object per line
     #[arg(long)]
     pub json: bool,
 }
@@ -220,13 +220,13 @@ Changes that a watch reports:
 
 Only FOLLOW reports these too. To resume, on any host, use the last REVISION:
   ID MARK REVISION  all changes up to REVISION were reported
-  ID CUT REVISION   the same, but this host has had no majority for {cut_off} s, and
+  ID CUT REVISION   the same, but this host has had no quorum for {cut_off} s, and
                     may miss changes until the next MARK
 
 Errors are ID ERR WORD TEXT. WORD is for programs, TEXT for people:
   usage        the line is not a valid request (ID is ? if it has none)
   missing      there is no such key or watch
-  other        CAS: the key has another value
+  other        CAS: the key has a different value
   refused      not allowed, too large, or the store is full
   unavailable  not done: no leader within {timeout} s, or too many watches; try again
   unknown      the change may have been made, at most once
@@ -236,7 +236,7 @@ Errors are ID ERR WORD TEXT. WORD is for programs, TEXT for people:
 Keys and values have no spaces. Values are UTF-8 without control characters;
 `mgmt kv put` accepts any value.
 
-A connection runs {REQUESTS_MAX} requests at once; further ones wait. It can have {WATCHES_MAX}
+A connection runs {REQUESTS_MAX} requests concurrently; the rest wait. It can have {WATCHES_MAX}
 watches. While a client does not read its answers, no more of its requests are
 read. At the end of the input, all requests are answered before the command
 exits.",
@@ -247,18 +247,17 @@ exits.",
 
 /// `mgmt lock`
 #[derive(Debug, ArgGroup)]
-#[command(
-    after_help = "MGMT_FENCE in the command's environment is a fencing token: a number that is higher for each new \
-    holder. Storage that the command writes to can reject a lower number than it has seen. If the lock is lost, all \
-    processes of the command get the signal TERM, and KILL before the next holder can begin.\n\
-    The exit code is that of the command, or 75 if the lock was not acquired or was lost.\n\n\
-    Examples:\n  mgmt lock backup -- tar -cf /srv/backup.tar /srv/data\n  \
-    mgmt lock --count 2 --wait 10m reindex -- rebuild-indexes   # two at a time"
-)]
+#[command(after_help = "MGMT_FENCE in the command's environment is a fencing token: a number that increases \
+    with each new holder, so that storage can reject writes from an earlier holder. If the lock is lost, all \
+    of the command's processes receive TERM, and then KILL before the next holder can start.\n\n\
+    mgmt exits with the command's exit code, or 75 if the lock was not acquired or was lost.\n\n\
+    Examples:\n  \
+    mgmt lock backup -- tar -cf /srv/backup.tar /srv/data\n  \
+    mgmt lock --count 2 --wait 10m reindex -- rebuild-indexes  # two at a time")]
 pub struct LockArgs {
-    /// Name of the lock, or a semaphore of a graph: cluster/NAME or cluster/NAME:COUNT
+    /// The lock name, or a graph's semaphore: cluster/NAME or cluster/NAME:COUNT
     pub name: String,
-    /// Let up to N holders have it at once
+    /// Allow up to N concurrent holders
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=256))]
     pub count: u32,
     /// Wait up to SECONDS for the lock [default: do not wait]
@@ -277,22 +276,24 @@ pub struct LockArgs {
 
 /// `mgmt locks`
 #[derive(Debug, ArgGroup)]
-#[command(after_help = "The list includes `cluster/` semaphores, without that prefix.\n\
-    --break tells the holder to stop its command, and waits until it has. The next waiter then gets the lock. Only an \
-    admin may break the lock of another host.\n\n\
-    Examples:\n  mgmt locks\n  mgmt locks --break backup\n  \
-    mgmt locks --break reindex --holder web3 --force   # web3 is switched off")]
+#[command(after_help = "The list includes `cluster/` semaphores, without that prefix.\n\n\
+    With --break, mgmt tells the holder to stop its command, and waits for the command to exit. The next \
+    waiter then gets the lock. Only an admin can break another host's lock.\n\n\
+    Examples:\n  \
+    mgmt locks\n  \
+    mgmt locks --break backup\n  \
+    mgmt locks --break reindex --holder web3 --force  # web3 is switched off")]
 pub struct LocksArgs {
-    /// Take the lock NAME from its holders
+    /// Break the lock NAME, stopping its holders' commands
     #[arg(long = "break", value_name = "NAME")]
     pub break_lock: Option<String>,
-    /// With --break: only from HOST
+    /// With --break: break only the lock held by HOST
     #[arg(long, value_name = "HOST", requires = "break_lock")]
     pub holder: Option<String>,
-    /// With --break: free the lock at once, although its command may still run
+    /// With --break: release the lock immediately, even if its command is still running
     #[arg(long, requires = "break_lock")]
     pub force: bool,
-    /// Do not ask
+    /// Do not ask for confirmation
     #[arg(short, long)]
     pub yes: bool,
     /// The agent to ask.

@@ -14,25 +14,25 @@ use crate::cli::print::OutputArgs;
 #[derive(Debug, Clone, Default, ArgGroup)]
 #[command(next_help_heading = "Mesh")]
 pub struct MeshArgs {
-    /// Join these members, or found a mesh with these hosts (--expect): HOST or HOST:PORT, comma separated or repeated
+    /// Members to join, or with --expect the bootstrap hosts: HOST or HOST:PORT, comma separated or repeated
     #[arg(long, short_alias = 's', visible_alias = "seed", value_name = "ADDRESSES", value_delimiter = ',')]
     pub seeds: Vec<String>,
-    /// Accept other hosts on ADDRESS [default: loopback, any port; with --seeds all addresses, port 6468]
+    /// Listen for other hosts on ADDRESS [default: loopback, any port; with --seeds all addresses, port 6468]
     #[arg(long, value_name = "ADDRESS")]
     pub listen: Option<String>,
     /// Join with TOKEN (create one with `mgmt token create` on a member)
     #[arg(long, value_name = "TOKEN", conflicts_with = "token_file")]
     pub token: Option<String>,
-    /// Read the token from FILE; with --expect: the secret that all founding hosts share
+    /// Read the token from FILE; with --expect, the bootstrap hosts' shared secret
     #[arg(long, value_name = "FILE")]
     pub token_file: Option<PathBuf>,
-    /// Found a mesh of N hosts, this one included, as soon as all N run and have found each other
+    /// Bootstrap a mesh of N hosts, including this host, once all N are running and connected
     #[arg(long, value_name = "N")]
     pub expect: Option<u16>,
     /// Location of this host, widest area first, such as eu/dc1/rack7: masters are spread over zones
     #[arg(long, value_name = "A/B/C")]
     pub zone: Option<String>,
-    /// Found a separate mesh, even though stopped members of another one exist on this machine
+    /// Create a separate mesh, even if this machine has stopped members of another mesh
     #[arg(long)]
     pub new_cluster: bool,
     /// Leave the mesh when this run ends
@@ -86,10 +86,10 @@ pub struct AgentQueryArgs {
 
 /// `mgmt exports`
 #[derive(Debug, ArgGroup)]
-#[command(after_help = "Collected resources stay in force while their exporter is away, even if it never comes back. \
-                  --forget withdraws the exports of such a host for all collectors; only an admin host may do this. \
-                  A host that still runs publishes its exports again at once. For resources collected from a mesh that \
-                  no longer exists, run --forget on each host that still has them.")]
+#[command(after_help = "Collected resources stay active while the exporting host is offline, even if it never \
+    returns. Use --forget on an admin host to withdraw that host's exports from all collectors. A host that is \
+    still running republishes its exports immediately. If the mesh no longer exists, run --forget on each host \
+    that still has the collected resources.")]
 pub struct ExportsArgs {
     /// The agent to ask.
     #[command(flatten)]
@@ -97,10 +97,10 @@ pub struct ExportsArgs {
     /// Withdraw everything that HOST exports
     #[arg(long, value_name = "HOST")]
     pub forget: Option<String>,
-    /// State that no other host exports anything, so that purges stop waiting for that
+    /// Confirm that no other host exports anything, so that purges stop waiting for exports
     #[arg(long, conflicts_with = "forget")]
     pub none: bool,
-    /// Do not ask
+    /// Do not ask for confirmation
     #[arg(short, long)]
     pub yes: bool,
     /// The form of the output.
@@ -110,12 +110,12 @@ pub struct ExportsArgs {
 
 /// `mgmt doctor`
 #[derive(Debug, ArgGroup)]
-#[command(
-    after_help = "Without HOST, the command checks this host's own membership. With HOST (an address, or the name of a \
-    member), it reports within 5 seconds what prevents a connection: blocked UDP, lost large packets, clocks that \
-    differ, another certificate authority, an expired token.\n\
-    The exit code is 1 if there is a problem."
-)]
+#[command(after_help = "Without HOST, checks this host's own mesh membership. With HOST, reports within 5 \
+    seconds what prevents a connection: blocked UDP, dropped large packets, clock skew, a different \
+    certificate authority, or an expired token. The exit code is 1 if there is a problem.\n\n\
+    Examples:\n  \
+    mgmt doctor\n  \
+    mgmt doctor web2  # troubleshoot the connection to web2")]
 pub struct DoctorArgs {
     /// The host to reach: HOST, HOST:PORT or the name of a member
     pub host: Option<String>,
@@ -135,12 +135,14 @@ pub struct DoctorArgs {
 
 /// `mgmt join`
 #[derive(Debug, ArgGroup)]
-#[command(after_help = "Create the token with `mgmt token create` on a member. A running agent joins at once. \
-    If no agent runs, the state directory is prepared, and the next `mgmt run` continues as a member.\n\n\
-        A member gets the role of the token if that is higher. Any other earlier membership is moved aside once the token \
-        is confirmed; what the host has collected stays in force. The keys of another mesh are not carried over. \
-        The command shows first what is lost, and asks on a terminal. A master hands over its vote.\n\n\
-    Example:\n  mgmt join --seeds 10.0.0.1 mgmt1_...")]
+#[command(after_help = "Create the token with `mgmt token create` on a member. A running agent joins \
+    immediately. Otherwise, the state directory is prepared, and the next `mgmt run` starts as a member.\n\n\
+    An existing member is promoted if the token has a higher role. Any other previous membership is moved \
+    aside once the token is verified: collected resources stay active, but the old mesh's keys are not carried \
+    over. mgmt first shows what would be lost, and asks for confirmation on a terminal. A master hands over \
+    its vote.\n\n\
+    Example:\n  \
+    mgmt join --seeds 10.0.0.1 mgmt1_...")]
 pub struct JoinArgs {
     /// The token (`-`: read it from standard input)
     pub token: String,
@@ -150,13 +152,13 @@ pub struct JoinArgs {
     /// Give up after SECONDS
     #[arg(long, value_name = "SECONDS", value_parser = parse_seconds, default_value = "30")]
     pub patience: Duration,
-    /// Accept other hosts on ADDRESS only, now and in later runs; not while an agent runs [default: all addresses]
+    /// Listen only on ADDRESS, now and in later runs; the agent must be stopped [default: all addresses]
     #[arg(long, value_name = "ADDRESS")]
     pub listen: Option<String>,
-    /// Take the versions of SITE, as `mgmt obey` does
+    /// Accept deploys of SITE, like `mgmt obey`
     #[arg(long, value_name = "SITE")]
     pub obey: Option<mgmt_agent::obeyed_site::ObeyedSite>,
-    /// Give up an earlier membership without asking
+    /// Replace an existing membership without asking for confirmation
     #[arg(long, short)]
     pub yes: bool,
     /// The host that joins.
@@ -167,30 +169,29 @@ pub struct JoinArgs {
 /// `mgmt cluster`
 #[derive(Debug, Subcommand)]
 pub enum ClusterCommand {
-    /// Create a mesh with this host as its only member, and print a token for the next hosts
+    /// Create a mesh with this host as its only member, and print a join token
     Init(ClusterInitArgs),
-    /// Leave the mesh, after handing over what other hosts need
+    /// Leave the mesh, after handing this host's duties over to other hosts
     Leave(ClusterLeaveArgs),
     /// Remove hosts from the mesh; a master hands over its vote first
     #[command(after_help = "Example:\n  mgmt cluster remove db1 'ci-*' --forget-exports")]
     Remove(ClusterRemoveArgs),
-    /// Make a host an admin when all admins are lost: run it on most masters within ten minutes
+    /// Make a host an admin after all admins are lost; run this on a quorum of masters within ten minutes
     GrantAdmin(ClusterHostArgs),
     /// Transfer leadership to the given master, or to the most suitable one
     Transfer(ClusterTransferArgs),
     /// Show or set the target number of masters: 1, 3, 5 or 7
     Size(ClusterSizeArgs),
-    /// Create a new mesh from this host's data after most masters are lost for good; the agent must be stopped
+    /// Create a new mesh from this host's data after quorum is permanently lost; the agent must be stopped
     Recover(ClusterRecoverArgs),
     /// Replace the certificate authority and all certificates
     RotateCa(ClusterRotateCaArgs),
     /// Allow hosts to write keys that start with a prefix
     #[command(after_help = "Example:\n  mgmt cluster allow 'web*' app/     # web1 may now write app/version")]
     Allow(ClusterRuleArgs),
-    /// Withdraw a permission that `cluster allow` gave
-    #[command(
-        after_help = "Example:\n  mgmt cluster disallow 'web*' app/     # `mgmt cluster rules` lists what is allowed"
-    )]
+    /// Revoke a permission granted by `cluster allow`
+    #[command(after_help = "Example:\n  \
+        mgmt cluster disallow 'web*' app/  # see `mgmt cluster rules`")]
     Disallow(ClusterRuleArgs),
     /// List which keys hosts may write
     Rules(AgentQueryArgs),
@@ -202,16 +203,16 @@ pub struct ClusterInitArgs {
     /// The host that founds the mesh.
     #[command(flatten)]
     pub host_dir: HostDirArgs,
-    /// Accept other hosts on ADDRESS, now and in later runs [default: only processes on this machine]
+    /// Listen for other hosts on ADDRESS, now and in later runs [default: only processes on this machine]
     #[arg(long, value_name = "ADDRESS")]
     pub listen: Option<String>,
-    /// Give this host a label, as a token does for others
+    /// Give this host a label, as `token create --label` does for joining hosts
     #[arg(long, value_name = "NAME=VALUE", value_parser = parse_assignment)]
     pub label: Vec<(String, String)>,
     /// Role of the hosts that join with the first token
     #[arg(long, value_enum, default_value_t = RoleArg::Admin)]
     pub role: RoleArg,
-    /// Let the first token expire after SECONDS
+    /// Expire the first token after SECONDS
     #[arg(long, value_name = "SECONDS", value_parser = parse_seconds, default_value = "1h")]
     pub ttl: Duration,
     /// Let N hosts join with the first token
@@ -225,7 +226,7 @@ pub struct ClusterInitArgs {
 /// `mgmt cluster leave`
 #[derive(Debug, ArgGroup)]
 pub struct ClusterLeaveArgs {
-    /// Do not ask, and leave even as the last host: the mesh and all its data are gone then
+    /// Do not ask for confirmation; if this is the last host, the mesh and all its data are deleted
     #[arg(long, short)]
     pub yes: bool,
     /// The agent to ask.
@@ -239,10 +240,10 @@ pub struct ClusterRemoveArgs {
     /// Names of hosts in the mesh, or patterns such as 'web*'
     #[arg(value_name = "HOST", required = true)]
     pub hosts: Vec<String>,
-    /// Also withdraw what they have exported
+    /// Also withdraw the hosts' exports
     #[arg(long)]
     pub forget_exports: bool,
-    /// Do not ask
+    /// Do not ask for confirmation
     #[arg(long, short)]
     pub yes: bool,
     /// The agent to ask.
@@ -253,7 +254,7 @@ pub struct ClusterRemoveArgs {
 /// `mgmt cluster rotate-ca`
 #[derive(Debug, ArgGroup)]
 pub struct ClusterRotateCaArgs {
-    /// Do not ask
+    /// Do not ask for confirmation
     #[arg(long, short)]
     pub yes: bool,
     /// The agent to ask.
@@ -287,7 +288,7 @@ pub struct ClusterSizeArgs {
     /// Target number of masters [default: print the current target]
     #[arg(value_parser = clap::builder::PossibleValuesParser::new(["1", "3", "5", "7"]))]
     pub masters: Option<String>,
-    /// Do not ask
+    /// Do not ask for confirmation
     #[arg(long, short)]
     pub yes: bool,
     /// The agent to ask.
@@ -301,10 +302,10 @@ pub struct ClusterSizeArgs {
 /// `mgmt cluster recover`
 #[derive(Debug, ArgGroup)]
 pub struct ClusterRecoverArgs {
-    /// Confirm: the old mesh must never be started again
+    /// Confirm that the old mesh will never be started again
     #[arg(long)]
     pub yes: bool,
-    /// Keep the CA and the attached hosts, which return by themselves; only on a master
+    /// Keep the CA and the attached hosts, which reconnect automatically; works only on a master
     #[arg(long)]
     pub keep_hosts: bool,
     /// The host whose data is used.
@@ -321,7 +322,7 @@ pub struct ClusterRuleArgs {
     /// Names of the hosts, with `*` as a wildcard
     #[arg(value_name = "HOSTS")]
     pub pattern: String,
-    /// First part of the keys
+    /// The key prefix
     #[arg(id = "start", value_name = "PREFIX")]
     pub prefix: String,
     /// The agent to ask.
@@ -332,21 +333,23 @@ pub struct ClusterRuleArgs {
 /// `mgmt token`
 #[derive(Debug, Subcommand)]
 pub enum TokenCommand {
-    /// Create a token that lets hosts join, and print it. It is stored nowhere and cannot be shown again
+    /// Create and print a join token. The token is not stored and cannot be shown again
     Create(Box<TokenCreateArgs>),
     /// List tokens, without their secrets
     List(AgentQueryArgs),
-    /// Revoke a token, so that it lets no further hosts join
+    /// Revoke a token, so that no more hosts can join with it
     Revoke(TokenRevokeArgs),
 }
 
 /// `mgmt token create`
 #[derive(Debug, ArgGroup)]
+#[command(after_help = "Example:\n  \
+    mgmt token create --uses 5 --ttl 2h --label role=web")]
 pub struct TokenCreateArgs {
     /// Role of the hosts that join with the token
     #[arg(long, value_enum, default_value_t = RoleArg::Agent)]
     pub role: RoleArg,
-    /// Let the token expire after SECONDS
+    /// Expire the token after SECONDS
     #[arg(long, value_name = "SECONDS", value_parser = parse_seconds, default_value = "1h")]
     pub ttl: Duration,
     /// Let N hosts join with the token
@@ -355,7 +358,7 @@ pub struct TokenCreateArgs {
     /// Only HOST may use the token
     #[arg(long, value_name = "HOST")]
     pub host: Option<String>,
-    /// Only HOST may use the token; it replaces the member that has this name now
+    /// Only HOST may use the token, replacing the existing member with that name
     #[arg(long, value_name = "HOST", conflicts_with = "host")]
     pub replace: Option<String>,
     /// Give the hosts a label that they cannot change
@@ -387,9 +390,9 @@ pub struct TokenRevokeArgs {
 pub enum SnapshotCommand {
     /// Save the data of the running mesh to a file; works on any member
     Save(SnapshotSaveArgs),
-    /// Verify a saved file and show what it contains
+    /// Verify a snapshot file and show what it contains
     Inspect(SnapshotInspectArgs),
-    /// Load a saved file into a new, empty mesh of this host alone; the agent must be stopped
+    /// Load a snapshot into a new, empty single-host mesh; the agent must be stopped
     Restore(SnapshotRestoreArgs),
 }
 
@@ -409,12 +412,12 @@ pub struct SnapshotSaveArgs {
 /// `mgmt snapshot inspect`
 #[derive(Debug, ArgGroup)]
 pub struct SnapshotInspectArgs {
-    /// The saved file
+    /// The snapshot file
     pub file: PathBuf,
-    /// List its keys, which `mgmt kv restore` can put back; --json has their values too
+    /// List the keys that `mgmt kv restore` can restore; --json includes their values
     #[arg(long)]
     pub keys: bool,
-    /// The same, for the keys that start with PREFIX
+    /// List only the keys that start with PREFIX
     #[arg(long, value_name = "PREFIX")]
     pub starting_with: Option<String>,
     /// The form of the output.
@@ -425,7 +428,7 @@ pub struct SnapshotInspectArgs {
 /// `mgmt snapshot restore`
 #[derive(Debug, ArgGroup)]
 pub struct SnapshotRestoreArgs {
-    /// The saved file
+    /// The snapshot file
     pub file: PathBuf,
     /// The host whose mesh is filled.
     #[command(flatten)]

@@ -9,7 +9,7 @@ use mgmt_site::front_end::FrontEndOptions;
 /// Puppet code as the graph.
 #[derive(Debug, Clone, Default, Args)]
 pub struct PuppetArgs {
-    /// Have the installed Puppet compile PATH, a manifest or a control repository, and use that as the graph
+    /// Compile PATH (a manifest or control repository) with the installed Puppet, and use the result as the graph
     #[arg(long, help_heading = "Puppet", value_name = "PATH")]
     pub puppet: Option<PathBuf>,
     /// How its catalog is read.
@@ -20,13 +20,13 @@ pub struct PuppetArgs {
 /// The part of a catalog that mgmt takes over, and where its modules and exports come from.
 #[derive(Debug, Clone, Default, Args)]
 pub struct CatalogArgs {
-    /// Take modules from DIRS, separated by colons [default: those beside the code]
+    /// Load Puppet modules from DIRS, separated by colons [default: the modules next to the code]
     #[arg(long, help_heading = "Puppet", value_name = "DIRS", value_delimiter = ':')]
     pub modulepath: Vec<PathBuf>,
-    /// Take only these classes or tags of Puppet; in `plan` and `apply` also modules, graph files or resources
+    /// Select only these Puppet classes or tags; `plan` and `apply` also accept modules, graph files and resources
     #[arg(long, value_name = "PARTS", value_delimiter = ',')]
     pub only: Vec<String>,
-    /// Leave out these parts, which are named as for --only
+    /// Skip these parts (same syntax as --only)
     #[arg(long, value_name = "PARTS", value_delimiter = ',')]
     pub except: Vec<String>,
     /// Collect exported resources only from these hosts, with * and ?, or `none` [default: all hosts of the mesh]

@@ -20,7 +20,7 @@ pub struct FactArgs {
     /// Give this host a label, for `hosts` and `facts.labels`
     #[arg(long, value_name = "NAME=VALUE", value_parser = parse_assignment)]
     pub label: Vec<(String, String)>,
-    /// The ed25519 key that opens secrets [default: that of sshd]
+    /// The ed25519 key that decrypts secrets [default: the SSH host key]
     #[arg(long, value_name = "FILE", value_parser = |path: &str| std::path::absolute(path))]
     pub host_key: Option<PathBuf>,
 }
@@ -35,7 +35,7 @@ impl FactArgs {
 /// Values and labels.
 #[derive(Debug, Clone, Default, Args)]
 pub struct SiteArgs {
-    /// Set a value of the graph, above all layers (NAME+= adds; MODULE/NAME is that of a module)
+    /// Set a graph value, overriding all layers (NAME+= appends; MODULE/NAME sets a module's value)
     #[arg(long, value_name = "NAME=VALUE", value_parser = parse_assignment)]
     pub set: Vec<(String, String)>,
     /// Labels and host key.
@@ -56,10 +56,10 @@ pub struct FleetArgs {
     /// Host name and state directory.
     #[command(flatten)]
     pub agent: ReachArgs,
-    /// Take the hosts and their facts from FILE, as `mgmt facts --all-hosts` writes it
+    /// Read the hosts and their facts from FILE, written by `mgmt facts --all-hosts`
     #[arg(long, value_name = "FILE")]
     pub mesh: Option<PathBuf>,
-    /// Open secrets with the private key in FILE
+    /// Decrypt secrets with the private key in FILE
     #[arg(short, long, value_name = "FILE")]
     pub identity: Vec<PathBuf>,
     /// Values and labels.
@@ -69,17 +69,20 @@ pub struct FleetArgs {
 
 /// `mgmt validate`
 #[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  \
+    mgmt validate site/\n  \
+    mgmt validate site/ --all-hosts --fail-on-warnings")]
 pub struct ValidateArgs {
-    /// The graph files, directories or Puppet catalogs (`-`: standard input) [default: the graph of the service]
+    /// The graph files, directories or Puppet catalogs (`-`: standard input) [default: the agent's graph]
     #[arg(value_name = "FILE")]
     pub files: Vec<String>,
     /// Report unknown keys as warnings instead of errors, as `run` does
     #[arg(long)]
     pub no_strict: bool,
-    /// Exit with 65 after a warning too, as for a broken module of other hosts
+    /// Also exit with 65 on warnings, such as a broken module that only other hosts use
     #[arg(long)]
     pub fail_on_warnings: bool,
-    /// Validate for every host of the mesh, or of --mesh
+    /// Validate for every host in the mesh, or in the --mesh file
     #[arg(long)]
     pub all_hosts: bool,
     /// Puppet code and catalogs.
@@ -96,7 +99,7 @@ pub struct ValidateArgs {
 /// `mgmt values` and `mgmt expand`
 #[derive(Debug, Args)]
 pub struct ShowSiteArgs {
-    /// The graph file or directory (`-`: standard input) [default: the graph of the service]
+    /// The graph file or directory (`-`: standard input) [default: the agent's graph]
     #[arg(value_name = "FILE")]
     pub file: Option<String>,
     /// The host.
@@ -110,10 +113,10 @@ pub struct ShowSiteArgs {
 /// `mgmt test`
 #[derive(Debug, Args)]
 pub struct TestArgs {
-    /// Sites or modules, whose tests are in tests/*.yaml beside their graph files, or single files of tests
+    /// Test files, or sites or modules with tests/*.yaml next to their graph file
     #[arg(value_name = "PATH", default_value = ".")]
     pub paths: Vec<PathBuf>,
-    /// Open secrets with the private key in FILE
+    /// Decrypt secrets with the private key in FILE
     #[arg(short, long, value_name = "FILE")]
     pub identity: Vec<PathBuf>,
     /// The form of the output.
@@ -124,7 +127,7 @@ pub struct TestArgs {
 /// Where the kinds of a site are.
 #[derive(Debug, Default, Args)]
 pub struct KindSiteArgs {
-    /// The directory of the site, with its own kinds in the folder `kinds`
+    /// The site directory, with custom kinds in its `kinds` subdirectory
     #[arg(long = "site", value_name = "DIRECTORY", default_value = ".")]
     pub directory: PathBuf,
 }
@@ -167,20 +170,20 @@ impl KindSiteArgs {
 /// `mgmt kind`
 #[derive(Debug, Subcommand)]
 pub enum KindCommand {
-    /// Write a working kind into kinds/NAME, to be changed into yours
+    /// Create a working kind in kinds/NAME, as a starting point
     #[command(after_help = "Examples:\n  mgmt kind new flag\n  mgmt kind new our_zone --from timezone")]
     New {
-        /// The name by which graphs use it
+        /// The kind's name, as used in graphs
         name: String,
-        /// Begin with a copy of this kind of the library
+        /// Start from a copy of this library kind
         #[arg(long, value_name = "KIND")]
         from: Option<String>,
         /// The site that gets it.
         #[command(flatten)]
         site: KindSiteArgs,
     },
-    /// Make, find and remove one thing on this host, and hold the script to the laws of kinds
-    #[command(after_help = "It really changes this host, and refuses a thing that exists already.\n\n\
+    /// Run conformance tests on a kind, by creating, checking and removing a resource on this host
+    #[command(after_help = "The tests really change this host, and do not run if the resource already exists.\n\n\
         Example:\n  mgmt kind test ufw_rule port=8099 from=192.0.2.0/24 --spelling from=192.0.2.9/24")]
     Test(KindTestArgs),
 }
@@ -190,19 +193,19 @@ pub enum KindCommand {
 pub struct KindTestArgs {
     /// The kind
     pub name: String,
-    /// The parameters of the thing; repeat one for each member of a set
+    /// The test resource's parameters; for a set, repeat the parameter for each member
     #[arg(value_name = "PARAMETER=VALUE", value_parser = parse_assignment)]
     pub parameters: Vec<(String, String)>,
-    /// Another spelling of a key, which has to find the same thing
+    /// An alternative spelling of a key, which must identify the same resource
     #[arg(long, value_name = "KEY=VALUE", value_parser = parse_assignment)]
     pub spelling: Vec<(String, String)>,
-    /// Another state of the thing, to change to and from; several assignments in one argument make one state
+    /// Another state to switch the resource to and from; one argument can contain several assignments
     #[arg(long, value_name = "PARAMETER=VALUE")]
     pub state: Vec<String>,
-    /// Stop `set` halfway, even if it writes files that others use too
+    /// Test interrupting `set`, even if the script writes shared files
     #[arg(long)]
     pub interrupt: bool,
-    /// Do not ask first
+    /// Do not ask for confirmation
     #[arg(long, short)]
     pub yes: bool,
     /// The site that has the kind.
@@ -212,9 +215,9 @@ pub struct KindTestArgs {
 
 /// `mgmt schema`
 #[derive(Debug, Args)]
-#[command(
-    after_help = "Example:\n  mgmt schema > mgmt.schema.json\nand in the first line of a graph file:\n  # yaml-language-server: $schema=mgmt.schema.json"
-)]
+#[command(after_help = "Example:\n  mgmt schema > .mgmt.schema.json\n\n\
+    Then start each graph file with this line, as `mgmt init` does:\n  \
+    # yaml-language-server: $schema=.mgmt.schema.json")]
 pub struct SchemaArgs {
     /// The site whose kinds are included.
     #[command(flatten)]
@@ -226,8 +229,11 @@ pub struct SchemaArgs {
 
 /// `mgmt facts`
 #[derive(Debug, Default, Args)]
+#[command(after_help = "Examples:\n  \
+    mgmt facts\n  \
+    mgmt facts --all-hosts > fleet.yaml")]
 pub struct FactsArgs {
-    /// Ask every host of the mesh, and print a file for --mesh
+    /// Query every host in the mesh, and print a file for --mesh
     #[arg(long)]
     pub all_hosts: bool,
     /// The agent to ask.
@@ -245,6 +251,8 @@ pub struct FactsArgs {
 #[derive(Debug, Subcommand)]
 pub enum SecretCommand {
     /// Create or change a secret file in $VISUAL or $EDITOR
+    #[command(after_help = "Example:\n  \
+        mgmt secret edit secrets/db.yaml.age")]
     Edit {
         /// The secret file, such as secrets/db.yaml.age
         file: PathBuf,
@@ -252,19 +260,19 @@ pub enum SecretCommand {
         #[command(flatten)]
         recipients: RecipientArgs,
     },
-    /// Replace value files, or whole files such as keys, by secret files: FILE becomes FILE.age
+    /// Encrypt value files, or other files such as keys: FILE is replaced with FILE.age
     Encrypt {
-        /// The value files
+        /// The files to encrypt
         #[arg(value_name = "FILE", required = true)]
         files: Vec<PathBuf>,
-        /// Do not remove the plain files
+        /// Keep the unencrypted files
         #[arg(long)]
         keep: bool,
         /// Who can open them.
         #[command(flatten)]
         recipients: RecipientArgs,
     },
-    /// Encrypt secret files again, for the present hosts and operators
+    /// Re-encrypt secret files for the current hosts and operators
     Rekey {
         /// Secret files, or a graph for all of its secrets
         #[arg(value_name = "FILE", default_value = ".")]
@@ -273,11 +281,11 @@ pub enum SecretCommand {
         #[command(flatten)]
         recipients: RecipientArgs,
     },
-    /// Print the plain text of a secret file
+    /// Decrypt and print a secret file
     Show {
         /// The secret file
         file: PathBuf,
-        /// Open it with the private key in FILE [default: your SSH keys, and that of this host]
+        /// Decrypt with the private key in FILE [default: your SSH keys and the host key]
         #[arg(short, long, value_name = "FILE")]
         identity: Vec<PathBuf>,
         /// The key of this host.
@@ -286,9 +294,9 @@ pub enum SecretCommand {
     },
     /// Merge two versions of a secret file, value by value. For git: mgmt secret merge %O %A %B %P
     Merge {
-        /// The version that both come from
+        /// The common ancestor
         base: PathBuf,
-        /// Our version, which gets the result
+        /// Our version, which is overwritten with the result
         ours: PathBuf,
         /// Their version
         theirs: PathBuf,
@@ -303,19 +311,19 @@ pub enum SecretCommand {
 /// Who can open a secret: the hosts that its layer names, and the keys in `operators.pub` beside the graph file.
 #[derive(Debug, Args)]
 pub struct RecipientArgs {
-    /// The graph that names the secret [default: the nearest one above it]
+    /// The graph that uses the secret [default: the nearest graph in the secret's directory or a parent]
     #[arg(long, value_name = "FILE")]
     pub graph: Option<PathBuf>,
-    /// This host is the only one, even if others can open the secret now
+    /// Encrypt for no host but this one, even if other hosts can currently decrypt the secret
     #[arg(long, conflicts_with_all = ["mesh", "ssh"])]
     pub local: bool,
     /// The hosts to ask for their keys, where there is no mesh.
     #[command(flatten)]
     pub login: SshArgs,
-    /// Leave out hosts that do not answer; they cannot open it until the next rekey
+    /// Skip hosts that do not respond; they cannot decrypt the secret until the next rekey
     #[arg(long)]
     pub skip_silent: bool,
-    /// Continue even if that replaces a secret file, makes the graph invalid, or takes away your own access
+    /// Continue even if this overwrites a secret file, makes the graph invalid, or removes your own access
     #[arg(long)]
     pub force: bool,
     /// The hosts.

@@ -48,7 +48,7 @@ pub fn run(args: &args::DemoArgs, out: &mut dyn Write) -> Result<Exit, Failure> 
         let cleanup = hosts.stop_and_remove().await;
         result?;
         cleanup?;
-        print::text("The demo is over, and all its files are removed.\n", out)?;
+        print::text("Demo finished. All temporary files were removed.\n", out)?;
         Ok(Exit::Done)
     })
 }
@@ -57,7 +57,8 @@ async fn run_steps(hosts: &mut DemoHosts, names: &[&str], keep: bool, out: &mut 
     let directory = hosts.directory.display().to_string();
     print::text(
         &format!(
-            "Starting {} in {directory}.\nEach creates 4 files, exports 2 of them, and collects all exports.\n",
+            "Simulating {} in {directory}.\n\
+             Each host manages 2 files of its own, and shares 2 more with every host.\n",
             counted(names.len() as u64, "host")
         ),
         out,
@@ -73,11 +74,11 @@ async fn run_steps(hosts: &mut DemoHosts, names: &[&str], keep: bool, out: &mut 
             .await?;
         // Exports travel only through the mesh, so their arrival shows that the host is a member.
         let step = match started {
-            [_] => "starts, and creates its files".to_owned(),
-            [first, _] => format!("starts, and forms a mesh with {first}: exports arrive, each has {file_count} files"),
-            _ => format!("starts, and joins the mesh: exports arrive, each has {file_count} files"),
+            [_] => format!("started and created its {file_count} files"),
+            [first, _] => format!("formed a mesh (cluster) with host {first}: each has {file_count} files"),
+            _ => format!("joined the mesh: each host now has {file_count} files"),
         };
-        print::text(&format!("{}  {name} {step}\n", elapsed_text(start)), out)?;
+        print::text(&format!("{}  host {name} {step}\n", elapsed_text(start)), out)?;
     }
     let first = names[0];
     let copies: Vec<_> = names.iter().map(|name| hosts.host_directory(name).join(format!("f3{first}"))).collect();
@@ -86,14 +87,17 @@ async fn run_steps(hosts: &mut DemoHosts, names: &[&str], keep: bool, out: &mut 
     hosts.write_graph(first, |graph| graph.replace(&format!("i am f3{first}, exported by {first}"), "i am new"))?;
     hosts.wait_until("all copies are updated", || copies.iter().all(|copy| file_contains(copy, text))).await?;
     let message =
-        format!("{}  the graph of {first} is edited: every copy of its export is updated\n", elapsed_text(start));
+        format!("{}  changed a shared file in host {first}'s graph: every copy was updated\n", elapsed_text(start));
     print::text(&message, out)?;
     let start = Instant::now();
     let last = copies.last().expect("there is a host");
     std::fs::write(last, "damage")
         .map_err(|e| Failure::new(Exit::Disk, format!("cannot write {}: {e}", last.display())))?;
     hosts.wait_until("a damaged copy is repaired", || file_contains(last, text)).await?;
-    print::text(&format!("{}  a copy is overwritten by hand: its host repairs it\n", elapsed_text(start)), out)?;
+    print::text(
+        &format!("{}  overwrote one copy by hand: mgmt repaired it automatically\n", elapsed_text(start)),
+        out,
+    )?;
     if names.len() > 1 {
         hosts.stop_host(first).await;
         let start = Instant::now();
@@ -101,7 +105,7 @@ async fn run_steps(hosts: &mut DemoHosts, names: &[&str], keep: bool, out: &mut 
             .map_err(|e| Failure::new(Exit::Disk, format!("cannot remove {}: {e}", last.display())))?;
         hosts.wait_until("a deleted copy from a stopped host is restored", || file_contains(last, text)).await?;
         let message = format!(
-            "{}  {first} stops, and a copy of its export is deleted: it is restored all the same\n",
+            "{}  stopped host {first}, deleted a copy of its file: mgmt still restored it\n",
             elapsed_text(start)
         );
         print::text(&message, out)?;
@@ -109,7 +113,8 @@ async fn run_steps(hosts: &mut DemoHosts, names: &[&str], keep: bool, out: &mut 
     if keep {
         let host = names.last().expect("there is a host");
         let message = format!(
-            "The hosts run until ^C. Try: mgmt status --prefix {directory}/state --hostname {host}; logs: {directory}/*.log\n"
+            "The hosts keep running until ^C. Logs: {directory}/*.log\n\
+             Try: mgmt status --prefix {directory}/state --hostname {host}\n"
         );
         print::text(&message, out)?;
         std::future::pending::<()>().await;
@@ -189,7 +194,7 @@ impl DemoHosts {
             let seconds = STEP_TIMEOUT.as_secs();
             Failure::new(
                 Exit::Failed,
-                format!("gave up after {seconds} s, before {condition}; logs of the hosts:\n{logs}"),
+                format!("timed out after {seconds} s waiting until {condition}; host logs:\n{logs}"),
             )
         })
     }

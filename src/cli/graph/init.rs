@@ -39,7 +39,8 @@ pub fn run(args: &args::InitArgs, out: &mut dyn Write) -> Result<Exit, Failure> 
     let mut file = match OpenOptions::new().write(true).create_new(true).open(&path) {
         Ok(file) => file,
         Err(error) if error.kind() == ErrorKind::AlreadyExists => {
-            let message = format!("{} already exists and was left alone: choose another directory", path.display());
+            let message =
+                format!("{} already exists and was not overwritten: choose another directory", path.display());
             return Err(Failure::new(Exit::CannotCreate, message));
         }
         Err(error) => return Err(failure("write into", error)),
@@ -70,17 +71,18 @@ fn next_steps(directory: &Path, path: &Path) -> String {
     let (graph, files) = (shell_quoted(directory), shell_quoted(&directory.join("files")));
     let contents = shell_quoted(&directory.join(""));
     format!(
-        "Wrote {}: a directory, three files that exist, one that does not, and a command.\n\nTry next:\n  \
+        "Wrote {}.\nIt declares a directory, three files, a file that must be absent, and a command.\n\n\
+        Try next:\n  \
         mgmt plan {graph}      # show what would change, change nothing\n  \
         mgmt apply {graph}     # apply the graph once\n  \
         mgmt run {graph}       # apply it and keep repairing drift; ^C stops\n\n\
-        While it runs, in another terminal:\n  \
+        While `mgmt run` is running, in another terminal:\n  \
         cd {files}\n  \
-        rm f2; sleep 1; cat f2           # it is back\n  \
-        echo oops > f2; sleep 1; cat f2  # its contents are back\n  \
+        rm f2; sleep 1; cat f2           # f2 is recreated\n  \
+        echo oops > f2; sleep 1; cat f2  # the contents are restored\n  \
         touch f4; sleep 1; ls            # f4 is removed again\n\n\
-        When it describes your server, give the service a copy, as root:\n  \
-        rsync -rl --delete {contents} /etc/mgmt/site    # again after each edit and its plan\n  \
+        To have the agent enforce the graph permanently, run as root:\n  \
+        rsync -rl --delete {contents} /etc/mgmt/site/    # repeat after each edit; plan first\n  \
         echo 'graph: /etc/mgmt/site' > /etc/mgmt/agent.d/site.yaml\n",
         path.display(),
     )
@@ -134,7 +136,7 @@ mod tests {
         let (result, output) = init(root.path());
         let failure = result.expect_err("there is a graph");
         assert_eq!(failure.exit, Exit::CannotCreate);
-        assert!(failure.message.contains("left alone"), "{failure:?}");
+        assert!(failure.message.contains("not overwritten"), "{failure:?}");
         assert_eq!(output, "");
         assert_eq!(fs::read_to_string(root.path().join(USUAL_GRAPH_FILE)).expect("it is there"), "mine");
         let (result, _) = init(&root.path().join(USUAL_GRAPH_FILE));

@@ -48,7 +48,9 @@ fn explain(
     let topic = args.topic.as_deref().map(str::to_lowercase);
     let mut prose =
         authoring::PROSE_TOPICS.into_iter().chain([&settings::SETTINGS, &settings::ETCD, &script_kinds::SCRIPT_KINDS]);
-    if let Some(topic) = topic.as_deref().and_then(|word| prose.find(|topic| topic.names.contains(&word))) {
+    // A site's own kind may have the name of a topic, such as `handler`.
+    let word = topic.as_deref().filter(|word| kinds.iter().all(|info| info.name != *word));
+    if let Some(topic) = word.and_then(|word| prose.find(|topic| topic.names.contains(&word))) {
         return match args.output.is_data() {
             true => args.output.print(&print::versioned(TopicRecord { topic }), out),
             false => print::text(&topic.text(width), out),

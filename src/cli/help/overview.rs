@@ -32,15 +32,15 @@ pub(super) const HEADINGS: [(&str, &[&str]); 5] = [
 
 /// Commands for a new user, in the order in which to try them. None needs root, and none disturbs the service.
 const FIRST_STEPS: [(&str, &str); 5] = [
-    ("mgmt demo", "Watch three hosts form a mesh and repair a file"),
-    ("mgmt init hello", "Write a first graph into the directory hello"),
-    ("mgmt plan hello", "See what it would change"),
+    ("mgmt demo", "Watch three simulated hosts share and repair files"),
+    ("mgmt init hello", "Create a starter graph in the directory hello"),
+    ("mgmt plan hello", "See what the graph would change"),
     ("mgmt apply hello", "Make these changes"),
-    ("mgmt explain file", "Learn the parameters of a kind of resource"),
+    ("mgmt explain file", "Look up the parameters of a resource kind"),
 ];
 
-const KEEP_RUNNING: &str = "To keep a graph in force, hand it to the service as `mgmt init` shows, or use `mgmt run`. \
-    `mgmt status` then shows its state.";
+const KEEP_RUNNING: &str = "To repair drift continuously, use `mgmt run`, or give the graph to the agent as shown by \
+    `mgmt init`. Check the result with `mgmt status`.";
 
 /// The columns at which the descriptions start.
 const STEP_COLUMN: usize = 21;

@@ -33,7 +33,7 @@ pub fn schema(kinds: &[&KindInfo]) -> Value {
     let outline = json!({"type": ["object", "null"], "additionalProperties": list_of(json!({"type": "object"}))});
     json!({
         "$schema": "http://json-schema.org/draft-07/schema#",
-        "title": "A graph file of mgmt",
+        "title": "mgmt graph file",
         "type": "object",
         "if": {"required": ["graph"]},
         "then": {"properties": {"resources": outline, "types": outline}},

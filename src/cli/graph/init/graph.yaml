@@ -1,9 +1,9 @@
 # yaml-language-server: $schema=.mgmt.schema.json
 ---
-# A first graph. All files are in the directory files/ beside this one; no privileges are needed.
+# A starter graph. It manages only the files/ directory next to this file, and does not need root.
 # For an explanation of the keys, run:  mgmt explain file   mgmt explain exec   mgmt explain meta   mgmt explain graph
 
-# What you delete from this graph is removed from the host. No other site may have this name.
+# Enables pruning: resources that you delete from this graph are removed from the host. The value is a unique site name.
 prune: UNIQUE-NAME
 
 # When this file grows, move resources into modules/NAME/graph.yaml, and pass them the values that they share:
@@ -25,7 +25,7 @@ resources:
     path: files/f1
     content: |
       i am f1
-    notify:                 # after f1 was changed, run this once
+    notify:                 # like a handler: runs once after f1 changes
     - exec[report]
   - name: f2
     path: files/f2
@@ -42,4 +42,4 @@ resources:
   - name: report
     cmd: echo f1 was changed
     refreshonly: true       # run only when notified
-# The files in files/ wait for their directory without an explicit edge: mgmt finds such edges itself.
+# files/ is created before the files in it: mgmt adds these dependencies (edges) automatically.

@@ -3,8 +3,8 @@
 use super::topics::{KeyDoc, ProseTopic, key_doc};
 
 /// The topics of this file that are only a [`ProseTopic`].
-pub(super) const PROSE_TOPICS: [&ProseTopic; 11] =
-    [&VALUES, &LAYERS, &LOOPS, &TEMPLATES, &MODULES, &FACTS, &WAITING, &SECRETS, &TESTS, &UPGRADE, &DEPLOY];
+pub(super) const PROSE_TOPICS: [&ProseTopic; 12] =
+    [&NOTIFY, &VALUES, &LAYERS, &LOOPS, &TEMPLATES, &MODULES, &FACTS, &WAITING, &SECRETS, &TESTS, &UPGRADE, &DEPLOY];
 
 const FOR_DOC: &str =
     "Repeat for each entry: `NAME in LIST`, or `KEY, VALUE in MAP`. Use a list of these for nested loops.";
@@ -26,8 +26,8 @@ pub const TOP_KEY_DOCS: [KeyDoc; 8] = [
     key_doc(
         "prune",
         "",
-        "A unique site name. Enables pruning: cleaning up resources that you remove from the graph (`mgmt prune \
-         --help`).",
+        "A unique site name. Enables pruning: cleaning up resources that you remove from the graph \
+         (`mgmt help prune`).",
     ),
     key_doc("deploy", "", "Canary, health check and rollback settings (`mgmt explain deploy`)."),
 ];
@@ -60,19 +60,41 @@ pub const VALUES: ProseTopic = ProseTopic {
     keys: &[],
     example: r#"values:
   version: 1.10
-  # Follows `version`, also when a layer changes that.
+  # Follows `version`, even if a layer overrides it.
   release: shop-{{ version }}
   sites:
   - name: shop
 entries:
   sites:
-    # Without a default, so every site must have one.
+    # No default, so every site must have a name.
     name:
     port: 80
 resources:
   file:
   - path: /etc/release
     content: "{{ release }} {{ sites[0].port }}""#,
+};
+
+/// The topic `notify`.
+const NOTIFY: ProseTopic = ProseTopic {
+    names: &["notify", "handler", "handlers", "refresh"],
+    paragraphs: &[
+        "notify: a list of resources to refresh when this resource changes, like Ansible handlers. Any resource can \
+         have `notify`. The listed resources run after this resource, as if they had `after`.",
+        "A refreshed `svc` is reloaded, or restarted if it cannot reload; set `refresh: restart` to always restart. A \
+         refreshed `exec` runs its command; with `refreshonly: true`, the command runs only when notified.",
+        "To log a message, like Puppet's notify resource, use `msg` (`mgmt explain msg`).",
+    ],
+    keys: &[],
+    example: r#"resources:
+  file:
+  - path: /etc/nginx/conf.d/tokens.conf
+    content: "server_tokens off;\n"
+    notify:
+    - svc[nginx]
+  svc:
+  - name: nginx
+    state: running"#,
 };
 
 /// The topic `deploy`.
@@ -102,7 +124,7 @@ pub const DEPLOY: ProseTopic = ProseTopic {
     example: r#"deploy:
   site: prod
   soak: 1m
-  # A version that closes this port goes back.
+  # A version that closes this port is rolled back.
   reach:
   - 443
   checks:
@@ -172,7 +194,7 @@ pub const LOOPS: ProseTopic = ProseTopic {
     bela: 2002
 resources:
   user:
-  # Makes user[bela]. The condition leaves anna out.
+  # Declares user[bela]. The condition skips anna.
   - for: name, uid in people
     when: uid > 2001
     name: "{{ name }}"
@@ -204,7 +226,8 @@ pub const TEMPLATES: ProseTopic = ProseTopic {
         key_doc("quote", "", "The string, shell-quoted."),
         key_doc("sha256", "", "The string's hash."),
         key_doc(
-            "from Ansible",
+            // This name is part of the released JSON output.
+            "of Ansible",
             "",
             "b64decode, b64encode, basename, bool, checksum, combine, comment, dict2items, difference, dirname, \
              extract, flatten, from_json, from_yaml, hash, intersect, items2dict, log, mandatory, path_join, pow, \
@@ -343,7 +366,7 @@ pub const WAITING: ProseTopic = ProseTopic {
   exec:
   - name: migrate
     cmd: /opt/shop/migrate
-    # Change the text to run it once more.
+    # Change this string to run the command again.
     once: production 4.10"#,
 };
 
@@ -367,7 +390,7 @@ pub const SECRETS: ProseTopic = ProseTopic {
         key_doc("show FILE", "", "Prints the decrypted secret."),
     ],
     example: r#"values:
-  # Without a default: the secret gives it.
+  # No default: the secret provides the value.
   password:
 layers:
 # Only these hosts can decrypt the file.

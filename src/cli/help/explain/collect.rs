@@ -70,7 +70,7 @@ pub(super) fn text(width: usize) -> String {
     [
         super::authoring::COLLECT.text(width),
         introduction,
-        format!("Keys of such an item:\n{}", table(&ITEM_KEY_DOCS, 13, width)),
+        format!("Keys of an item with `kind`:\n{}", table(&ITEM_KEY_DOCS, 13, width)),
         naming,
         accepted,
         conflicts,

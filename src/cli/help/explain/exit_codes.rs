@@ -17,7 +17,7 @@ pub(super) fn text(width: usize) -> String {
     let exceptions = "Two commands differ: `mgmt status --check` exits as a monitoring plugin does, with 0 to 3, and \
         `mgmt lock` passes on the exit code of its command.";
     format!(
-        "exit-codes: what the commands exit with.\n\n{}\n{}",
+        "exit-codes: what each exit code means.\n\n{}\n{}",
         rows.concat(),
         super::topics::paragraph(exceptions, width)
     )

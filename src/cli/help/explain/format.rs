@@ -96,13 +96,13 @@ pub(super) fn text(width: usize) -> String {
     let rules: Vec<_> = RULES.iter().map(|rule| paragraph(rule, width)).collect();
     [
         "graph: a YAML file with resources, and edges that order them.\n".to_owned(),
-        format!("Keys of the file:\n{}", table(&TOP_KEY_DOCS, 13, width)),
+        format!("Top-level keys:\n{}", table(&TOP_KEY_DOCS, 13, width)),
         format!(
             "Keys of every resource, in addition to the parameters of its kind:\n{}",
             table(&RESOURCE_KEY_DOCS, 13, width)
         ),
-        format!("Further keys of a file without `graph:`:\n{}", table(&authoring::TOP_KEY_DOCS, 13, width)),
-        format!("Further keys of its resources:\n{}", table(&authoring::RESOURCE_KEY_DOCS, 13, width)),
+        format!("More top-level keys (not in the legacy format):\n{}", table(&authoring::TOP_KEY_DOCS, 13, width)),
+        format!("More resource keys (not in the legacy format):\n{}", table(&authoring::RESOURCE_KEY_DOCS, 13, width)),
         format!("Keys of an edge:\n{}", table(&EDGE_KEY_DOCS, 13, width)),
         paragraph(FORMATS, width),
         paragraph(DIALECTS, width),

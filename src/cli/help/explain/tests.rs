@@ -38,33 +38,25 @@ fn the_list_names_kinds_and_topics() {
               noop        does nothing; gives edges a common point
 
             Other topics:
-              meta        meta parameters: how any resource is treated
-              graph       the graph file: its keys, edges, and the keys
-                          that every resource has
-              edges       automatic edges: which resources wait for
-                          which others
-              values      values, their types, `entries`, and {{
-                          expressions }}
-              layers      other values for some hosts
-              loops       `for`, `when` and `hosts`: how often and where
-                          an item is made
-              templates   Jinja files, with their filters and functions
-              modules     `use`: graph files with parameters, and
-                          directories of files
-              kinds       kinds of your own: a manifest and a script
-              facts       what expressions know about the host
-              collect     what other hosts announce and export
-              waiting     values that are not there yet; `check` and
-                          `once`
+              meta        retries, timeouts and other meta parameters
+              graph       the graph file format and common resource keys
+              edges       dependencies that mgmt adds automatically
+              notify      handlers: reload a service after a change
+              values      variables, `entries` and {{ expressions }}
+              layers      value overrides for selected hosts
+              loops       loops and conditions: `for`, `when`, `hosts`
+              templates   Jinja templates, filters and functions
+              modules     reusable graph files, included with `use`
+              kinds       custom resource kinds, written as scripts
+              facts       host information for use in expressions
+              collect     sharing values and resources between hosts
+              waiting     values not available yet; `check` and `once`
               secrets     encrypted value files
-              tests       expectations that a site or module keeps, for
-                          `mgmt test`
-              upgrade     what an upgraded host holds, because earlier
-                          releases read its graph differently
-              deploy      how `mgmt deploy` tries a version
-              etcd        let programs that need an etcd use the mesh
-              settings    the settings of the service, in
-                          /etc/mgmt/agent.yaml
+              tests       site and module tests for `mgmt test`
+              upgrade     changes to confirm after upgrading mgmt
+              deploy      canary, health check and rollback settings
+              etcd        using the mesh as an etcd server
+              settings    agent settings in /etc/mgmt/agent.yaml
               exit-codes  what each exit code means, and what to do
 
             Details:  mgmt explain noop
@@ -176,6 +168,13 @@ fn texts_are_wrapped_to_the_width() {
             let long: Vec<_> = before.lines().chain(after).filter(|line| line.chars().count() > width).collect();
             assert!(long.is_empty(), "{topic}: {long:?}");
         }
+    }
+}
+
+#[test]
+fn notify_is_explained() {
+    for topic in ["notify", "handlers"] {
+        assert!(explain_topic(Some(topic), false, 80).unwrap().starts_with("notify: a list of resources to refresh"));
     }
 }
 

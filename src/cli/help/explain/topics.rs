@@ -160,7 +160,7 @@ pub(super) fn meta(width: usize) -> String {
         paragraph(FAILED, width),
         paragraph(CONTESTED, width),
         paragraph(CLUSTER_SEMAPHORES, width),
-        paragraph(&format!("Keys of the original mgmt without effect, reported with a warning: {unsupported}."), width),
+        paragraph(&format!("These keys from the original mgmt are ignored with a warning: {unsupported}."), width),
         EXAMPLE.to_owned(),
     ]
     .join("\n")

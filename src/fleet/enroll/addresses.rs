@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
 use mgmt_base::control::members::MemberState;
+use mgmt_base::diagnostic::Escaped;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_mesh::discovery::seeds::DEFAULT_PORT;
 
@@ -112,7 +113,7 @@ fn choose_founder(
             Err(setback) => problems.push(format!("{}: {}", hosts[number].name(), setback.why)),
         }
     }
-    let problems: Vec<_> = problems.iter().map(|problem| mgmt_base::diagnostic::Escaped(problem).to_string()).collect();
+    let problems: Vec<_> = problems.iter().map(|problem| Escaped(problem).to_string()).collect();
     Err(Failure::new(
         Exit::Unavailable,
         format!("nothing was changed: cannot create the mesh on any host:\n  {}", problems.join("\n  ")),
@@ -157,12 +158,21 @@ fn find_address(host: &mut Candidate, admins: &[SocketAddr], counts: &AddressCou
     Err(refused(problem.unwrap_or_else(|| "no admin host is up".to_owned())))
 }
 
-/// Masters have to reach each other in both directions.
+/// Masters have to reach each other in both directions, and quickly enough.
 fn try_as_admin(hosts: &mut [Candidate], number: usize, admins: &[SocketAddr]) -> Result<SocketAddr, Setback> {
     let address = hosts[number].steps.address.ok_or_else(|| refused("an admin host needs a unique IP address"))?;
     hosts[number].echo(&[address])?;
     let mut probes = hosts[number].probe(admins)?;
     let others = hosts.iter_mut().filter(|host| host.steps.is_admin);
     probes.extend(in_parallel(others, |host| host.probe(&[at_port(address)])).into_iter().flatten().flatten());
+    if let Some(latency) = probes.iter().find_map(|probe| probe.excessive_latency.as_ref()) {
+        let why = format!("too far from the other admins to be a master: {latency}");
+        tracing::warn!(
+            "{} is {}. Choose hosts that are closer together with --admins",
+            Escaped(hosts[number].name()),
+            Escaped(&why)
+        );
+        return Err(refused(why));
+    }
     probes.into_iter().find_map(|probe| probe.problem).map_or(Ok(at_port(address)), |problem| Err(refused(problem)))
 }

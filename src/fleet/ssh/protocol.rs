@@ -196,6 +196,9 @@ pub(crate) struct Probe {
     pub(crate) source: Option<IpAddr>,
     /// Why no answer has arrived, with the remedy.
     pub(crate) problem: Option<String>,
+    /// The round trip, if it is too long for masters.
+    #[serde(default)]
+    pub(crate) excessive_latency: Option<String>,
 }
 
 #[derive(Serialize, Deserialize)]

@@ -70,6 +70,7 @@ async fn probe_one(address: SocketAddr) -> Probe {
     let findings = doctor::diagnose(address, &ConnectionResult::NoHandshake(result), &TrustedCluster::default());
     let problem = findings.into_iter().next().filter(|finding| !finding.ok);
     Probe {
+        excessive_latency: if problem.is_none() { doctor::excessive_latency(address).await } else { None },
         source: source.ok().map(|source| source.ip()),
         problem: problem
             .map(|finding| format!("{}. Allow UDP port {} in both directions", finding.found, address.port())),

@@ -12,7 +12,6 @@ use mgmt_store::model::record::PeerAbsence;
 use mgmt_store::{CommandBody, HostName};
 use tokio::task::JoinSet;
 
-use crate::members::member_health::UP_MS;
 use crate::members::member_health::{DOWN_MS, UP_MS};
 use crate::messages::leader::LeaderMemberView;
 use crate::node::Node;

@@ -10,7 +10,7 @@ use std::collections::{HashMap, HashSet};
 use mgmt_engine::reason::Reason;
 use mgmt_engine::report::VertexState;
 
-pub use facts::{HealthFacts, HostCondition, ResourceFacts, TrialRole};
+pub use facts::{HealthFacts, HostCondition, ResourceFacts, VerificationRole};
 
 /// Who asks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -164,8 +164,8 @@ impl<'f> Verdict<'f> {
 }
 
 pub fn verdict(facts: &HealthFacts, consumer: Consumer) -> Verdict<'_> {
-    let trial =
-        (consumer == Consumer::Trial).then(|| TrialGraph(facts.resources.iter().map(|it| (&*it.name, it)).collect()));
+    let trial = (consumer == Consumer::Trial)
+        .then(|| VerificationGraph(facts.resources.iter().map(|it| (&*it.name, it)).collect()));
     let grade = |it: &ResourceFacts| trial.as_ref().map_or_else(|| it.grade(consumer), |trial| trial.grade(it));
     let mut resources: Vec<_> = facts.resources.iter().map(|it| (grade(it), it)).collect();
     let mut conditions: Vec<_> = facts.conditions.iter().map(|it| (grade_condition(it, consumer), it)).collect();
@@ -177,9 +177,9 @@ pub fn verdict(facts: &HealthFacts, consumer: Consumer) -> Verdict<'_> {
 }
 
 /// The resources of a trial, by name.
-struct TrialGraph<'f>(HashMap<&'f str, &'f ResourceFacts>);
+struct VerificationGraph<'f>(HashMap<&'f str, &'f ResourceFacts>);
 
-impl TrialGraph<'_> {
+impl VerificationGraph<'_> {
     fn grade(&self, resource: &ResourceFacts) -> Grade {
         let mut earlier = resource.waits_for.iter().filter_map(|name| self.0.get(&**name));
         let own = match resource.grade(Consumer::Trial) {
@@ -191,7 +191,7 @@ impl TrialGraph<'_> {
         match (resource.role, own) {
             // A second deploy must not make a host good that still lacks a secret.
             (_, Grade::Unmet) if resource.reason == Some(Reason::Secret) => own,
-            (TrialRole::Ignored, _) | (TrialRole::Known, Grade::Untried) => Grade::Ok,
+            (VerificationRole::Ignored, _) | (VerificationRole::Known, Grade::Untried) => Grade::Ok,
             _ => own,
         }
     }
@@ -204,7 +204,7 @@ impl TrialGraph<'_> {
             match maker.reason.map(|reason| grade_of(reason, Consumer::Trial)) {
                 None | Some(Grade::Unmet) => left.extend(maker.makers.iter().chain(&maker.waits_for)),
                 Some(Grade::Untried) if !maker.is_tried || maker.has_kept_refresh => return true,
-                Some(Grade::Waits | Grade::Suspends | Grade::Critical) if maker.role == TrialRole::Ignored => {
+                Some(Grade::Waits | Grade::Suspends | Grade::Critical) if maker.role == VerificationRole::Ignored => {
                     return true;
                 }
                 Some(_) => {}

@@ -140,7 +140,7 @@ pub struct OperatorArgs {
 
 /// How a new version is tried.
 #[derive(Debug, Clone, Args)]
-pub struct TrialArgs {
+pub struct VerificationArgs {
     /// Show what each host would change (dry run)
     #[arg(long)]
     pub plan: bool,

@@ -1,5 +1,5 @@
 //! Holds every kind, and the examples of everyday setups, to the same laws. The cases are data, and the real tools are the
-//! judges. `docs/internals/laws.md` has the laws and the format.
+//! judges. `docs/internals/conformance.md` has the laws and the format.
 
 mod agent;
 mod case;
@@ -59,7 +59,7 @@ fn check_case(host: &LawHost, file: &CaseFile, case: &Case, failures: &Mutex<Vec
     let start = || Trial::start(host, file, case);
     let go_back = || {
         if applies(Law::GoingBack) {
-            attempt(failures, name("going_back"), || agent::check_going_back(&start()));
+            attempt(failures, name("going_back"), || agent::check_rollback(&start()));
         }
     };
     if case.needs_mesh {

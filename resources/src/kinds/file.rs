@@ -425,7 +425,7 @@ impl FileResource {
     }
 
     async fn repair(&self, drift: FileDrift, context: &ApplyContext) -> Result<Applied, Fault> {
-        if !repair::may_block(&drift) && !self.host.safety.is_on_trial() {
+        if !repair::may_block(&drift) && !self.host.safety.is_being_verified() {
             return repair::apply_repair(&self.host, &drift, context).await;
         }
         let (this, context) = (self.clone(), context.clone());

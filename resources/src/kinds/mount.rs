@@ -160,7 +160,7 @@ impl Resource for Mount {
 
     async fn apply(&self, drift: Drift, context: &ApplyContext) -> Result<Applied, Fault> {
         let mut summaries = Vec::new();
-        if drift.mount.is_some() && self.host.safety.is_on_trial() {
+        if drift.mount.is_some() && self.host.safety.is_being_verified() {
             self.host.safety.change_state(self.present_state()?)?;
         }
         let refreshed = self.remounts && drift.mount.is_some();
@@ -205,7 +205,7 @@ impl Resource for Mount {
         let mounted = table.mount_at(&self.resolve(&table)?).filter(|mounted| !mounted.is_automount_point());
         let Some(mounted) = mounted else { return Ok(Applied::Unchanged) };
         let difference = option_difference(spec, mounted, &table).await?;
-        if self.host.safety.is_on_trial() {
+        if self.host.safety.is_being_verified() {
             self.host.safety.change_state(self.present_state()?)?;
         }
         self.remount(spec, &difference, &mounted.source).await?;

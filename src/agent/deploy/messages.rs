@@ -198,7 +198,7 @@ pub enum OperatorRequest {
     Details { host: String },
     /// → the keys and values that a member reads which collects these kinds. A kind with a slash is a prefix of keys.
     Shared(BTreeSet<String>),
-    /// From the session of the command that deploys this version, which believes to be on `host` → [`TrialPhase`]
+    /// From the session of the command that deploys this version, which believes to be on `host` → [`VerificationPhase`]
     Login { host: String, version: (u64, ContentHash), signal: LoginSignal },
 }
 
@@ -219,7 +219,7 @@ pub enum LoginSignal {
 /// How far a trial is, for the command that logs in.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum TrialPhase {
+pub enum VerificationPhase {
     /// The changes are not made yet.
     Unsettled,
     /// They are made.

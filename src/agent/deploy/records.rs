@@ -129,7 +129,7 @@ pub enum LoginState {
 /// What a trial waits for, and what it has found besides its verdict. Older hosts say nothing.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct TrialNotes {
+pub struct VerificationNotes {
     /// A text that follows "waits for".
     #[serde(skip_serializing_if = "Option::is_none")]
     pub awaits: Option<String>,
@@ -192,7 +192,7 @@ pub struct OfferReport {
     pub untried: Untried,
     /// About its trial.
     #[serde(flatten)]
-    pub notes: TrialNotes,
+    pub notes: VerificationNotes,
 }
 
 /// The resources of a version that run after its trial, when there is no way back. Older hosts name none.
@@ -232,7 +232,7 @@ impl OfferReport {
             group: String::new(),
             why: mgmt_mesh::messages::printable(why),
             untried: Untried::default(),
-            notes: TrialNotes::default(),
+            notes: VerificationNotes::default(),
         }
     }
 }

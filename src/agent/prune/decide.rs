@@ -2,7 +2,7 @@
 //!
 //! No clock, disk or lock. The host is only asked questions, through [`HostView`].
 
-mod doubts;
+mod confirmation;
 mod graphs;
 mod model;
 #[cfg(test)]
@@ -63,7 +63,8 @@ pub(super) fn decide<'d>(
     let news = chosen.into_iter().filter(|thing| record(ledger, graph, thing, host)).count();
     if run.completeness != Completeness::Partial {
         let leaving = mark_departures(ledger, graph, run, &described, host);
-        let edit = doubts::Edit { run, graph, leaving: &leaving, size_before, adds_something: news > 0, goes_back };
+        let edit =
+            confirmation::Edit { run, graph, leaving: &leaving, size_before, adds_something: news > 0, goes_back };
         edit.mark_doubts(ledger, host);
     }
     graphs::finish(ledger, graph, run);

@@ -100,7 +100,7 @@ impl fmt::Display for HostCondition {
 
 /// What the version on trial has to do with a resource.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum TrialRole {
+pub enum VerificationRole {
     /// The version adds, changes or notifies it, and that has not run yet.
     New,
     Known,
@@ -120,7 +120,7 @@ pub struct ResourceFacts {
     pub has_kept_drift: bool,
     pub has_kept_refresh: bool,
     pub is_tried: bool,
-    pub role: TrialRole,
+    pub role: VerificationRole,
     /// In a trial: the resources that may make the file which it lacks.
     pub makers: Vec<String>,
 }
@@ -137,7 +137,7 @@ impl ResourceFacts {
             has_kept_drift: false,
             has_kept_refresh: false,
             is_tried: false,
-            role: TrialRole::New,
+            role: VerificationRole::New,
             makers: Vec::new(),
         }
     }

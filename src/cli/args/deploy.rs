@@ -7,7 +7,7 @@ use clap::{Args, Subcommand};
 use mgmt_agent::deploy::signed::keys::KeyRight;
 use mgmt_agent::obeyed_site::ObeyedSite;
 use mgmt_base::host_dir::HostDirArgs;
-use mgmt_fleet::options::{KeyChangeArgs, OperatorArgs, PruneChoice, TrialArgs};
+use mgmt_fleet::options::{KeyChangeArgs, OperatorArgs, PruneChoice, VerificationArgs};
 use mgmt_site::host_choice::HostSelector;
 
 use crate::cli::args::host::PauseTermsArgs;
@@ -45,7 +45,7 @@ pub struct DeployArgs {
 pub struct VersionArgs {
     /// How the version is tried.
     #[command(flatten)]
-    pub trial: TrialArgs,
+    pub trial: VerificationArgs,
     /// The form of the output.
     #[command(flatten)]
     pub output: OutputArgs,

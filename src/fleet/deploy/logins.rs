@@ -9,7 +9,7 @@ use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use mgmt_agent::deploy::host::login::lockout_reason;
-use mgmt_agent::deploy::host::probation::RATE_LIMIT_WINDOW;
+use mgmt_agent::deploy::host::verification::RATE_LIMIT_WINDOW;
 use mgmt_agent::deploy::messages::SiteSnapshot;
 use mgmt_agent::deploy::records::{HostStage, LoginState, TurnState};
 use mgmt_agent::deploy::signed::command::DeployDecision;

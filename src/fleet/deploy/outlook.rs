@@ -15,7 +15,7 @@ use super::plan::FleetPlan;
 use super::session::SiteSession;
 
 /// What a trial with small changes takes besides its soak.
-const TRIAL_OVERHEAD_MS: u64 = 2000;
+const VERIFICATION_OVERHEAD_MS: u64 = 2000;
 
 /// What `--plan --json` prints.
 #[derive(Serialize)]
@@ -49,7 +49,7 @@ impl<'p> DeployOutlook<'p> {
         });
         let terms = LoginTerms { hosts: login.hosts(), ..LoginTerms::default() };
         let (soaks, soak_ms) = (soaks_in_a_row(manifest, terms, hosts.collect()), manifest.policy.soak_ms);
-        Self { plan, login, expected_ms: u64::from(soaks) * (soak_ms + TRIAL_OVERHEAD_MS), soak_ms, soaks }
+        Self { plan, login, expected_ms: u64::from(soaks) * (soak_ms + VERIFICATION_OVERHEAD_MS), soak_ms, soaks }
     }
 
     pub(super) fn lines(&self) -> Vec<String> {

@@ -27,7 +27,7 @@ use mgmt_site::site_files::is_graph_member;
 use serde::Serialize;
 
 use crate::console::Console;
-use crate::options::{OperatorArgs, TrialArgs};
+use crate::options::{OperatorArgs, VerificationArgs};
 use crate::patterns;
 
 use super::history::changed_files;
@@ -70,7 +70,7 @@ pub struct VersionSource<'a> {
 pub fn deploy(
     source: VersionSource<'_>,
     operator: &OperatorArgs,
-    args: &TrialArgs,
+    args: &VerificationArgs,
     console: &dyn Console,
 ) -> Result<Exit, Failure> {
     let folder = SiteFolder::read(source.path, source.root, source.may_be_empty)?;
@@ -117,7 +117,7 @@ pub fn deploy(
 pub fn rollback(
     number: u64,
     operator: &OperatorArgs,
-    args: &TrialArgs,
+    args: &VerificationArgs,
     console: &dyn Console,
 ) -> Result<Exit, Failure> {
     let session = SiteSession::open(operator, None)?;
@@ -209,7 +209,7 @@ impl VersionDraft {
         }
     }
 
-    fn with_options(mut self, args: &TrialArgs) -> Result<Self, Failure> {
+    fn with_options(mut self, args: &VerificationArgs) -> Result<Self, Failure> {
         let (policy, millis) = (&mut self.policy, |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX));
         (policy.soak_ms, policy.limit_ms) =
             (args.soak.map_or(policy.soak_ms, millis), args.limit.map_or(policy.limit_ms, millis));
@@ -234,7 +234,7 @@ fn release(
     mut session: SiteSession,
     draft: &VersionDraft,
     folder: Option<&SiteFolder>,
-    args: &TrialArgs,
+    args: &VerificationArgs,
     console: &dyn Console,
 ) -> Result<Exit, Failure> {
     let previous = session.snapshot.turn.number;
@@ -294,7 +294,7 @@ fn publish(
     mut command: Signed<OperatorCommand>,
     tests: LoginTests,
     host_count: usize,
-    args: &TrialArgs,
+    args: &VerificationArgs,
     console: &dyn Console,
 ) -> Result<Exit, Failure> {
     // The masters may have changed while the operator read the plan, or have removed the files.
@@ -372,7 +372,7 @@ fn upload(session: &mut SiteSession, command: &Signed<OperatorCommand>, folder: 
 fn show_plan(
     session: &SiteSession,
     outlook: &DeployOutlook<'_>,
-    args: &TrialArgs,
+    args: &VerificationArgs,
     is_single_file: bool,
     console: &dyn Console,
 ) -> Result<(), Failure> {
@@ -399,7 +399,7 @@ fn show_plan(
     if invalid.is_empty() { Ok(()) } else { Err(Failure::new(Exit::Graph, message)) }
 }
 
-fn conclude_plan(plan: &FleetPlan, args: &TrialArgs, console: &dyn Console) -> Result<Exit, Failure> {
+fn conclude_plan(plan: &FleetPlan, args: &VerificationArgs, console: &dyn Console) -> Result<Exit, Failure> {
     let hindered = plan.hindered(args.accept_removals);
     if !hindered.is_empty() {
         let hosts = counted(plan.size() as u64, "host");

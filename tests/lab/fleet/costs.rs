@@ -1,5 +1,5 @@
 //! The costs of a fleet at several sizes, and a linear model of them. This is the source of the estimates in
-//! docs/internals/large-meshes.md. It checks nothing, so it runs only with `MGMT_HOSTS`.
+//! docs/benchmarks.md. It checks nothing, so it runs only with `MGMT_HOSTS`.
 
 use std::fs;
 use std::time::{Duration, Instant};

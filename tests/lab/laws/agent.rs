@@ -160,7 +160,7 @@ fn become_site(trial: &Trial<'_>) {
     }
 }
 
-pub(super) fn check_going_back(trial: &Trial<'_>) {
+pub(super) fn check_rollback(trial: &Trial<'_>) {
     let (host, case) = (trial.host, trial.case);
     become_site(trial);
     let judge = || host.sh(&trial.judges());

@@ -1,4 +1,4 @@
-//! Reads the files of cases. `docs/internals/laws.md` describes their keys.
+//! Reads the files of cases. `docs/internals/conformance.md` describes their keys.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;

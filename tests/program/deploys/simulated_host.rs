@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use mgmt_agent::deploy::host::choice::SiteOffer;
 use mgmt_agent::deploy::host::labels::PinnedLabels;
-use mgmt_agent::deploy::host::machine::{DeployAction, DeployEvent, DeployMachine, DeployMoment, TrialSample};
-use mgmt_agent::deploy::host::probation::{ReachOutcome, ResourceHealth};
-use mgmt_agent::deploy::host::state::{HostDeployState, HostStanding, StateChange, TrialBaseline};
+use mgmt_agent::deploy::host::machine::{DeployAction, DeployEvent, DeployMachine, DeployMoment, VerificationSample};
+use mgmt_agent::deploy::host::state::{HostDeployState, HostStanding, StateChange, VerificationBaseline};
+use mgmt_agent::deploy::host::verification::{ReachOutcome, ResourceHealth};
 use mgmt_agent::deploy::records::{HostPermit, HostReport, HostStage, OfferReport};
 use mgmt_agent::deploy::signed::command::OperatorCommand;
 use mgmt_agent::deploy::signed::manifest::DeployManifest;
@@ -184,7 +184,7 @@ impl SimulatedHost {
             DeployAction::Claim(claim) if is_cut_off || claim.2 != world.offer => return DeployEvent::Claimed(None),
             DeployAction::Claim(claim) => {
                 (self.report.offer, agent.untried) = (Some(OfferReport { stage: HostStage::Takes, ..claim.1 }), None);
-                return DeployEvent::Claimed(Some(TrialBaseline::default()));
+                return DeployEvent::Claimed(Some(VerificationBaseline::default()));
             }
             DeployAction::Save(change) => {
                 if let StateChange::Begin(begun) = &change {
@@ -228,7 +228,7 @@ impl SimulatedHost {
         [fails.then_some(failures[self.group]), self.passing.filter(|_| is_early)]
     }
 
-    fn sample(&self, world: &HostSurroundings<'_>) -> TrialSample {
+    fn sample(&self, world: &HostSurroundings<'_>) -> VerificationSample {
         let [app, data] = self.obstacles(world);
         let reasons = [
             ("svc[app]", app),
@@ -245,6 +245,6 @@ impl SimulatedHost {
         resources.extend(self.disk.as_ref().filter(|disk| !disk.is_settled()).map(|_| resource("file[conf]", None)));
         let health = ResourceHealth::judge(&HealthFacts { conditions: Vec::new(), resources }, true);
         let offer = (world.now >= self.cut_until).then(|| world.offer.clone());
-        TrialSample { offer, health, ..TrialSample::default() }
+        VerificationSample { offer, health, ..VerificationSample::default() }
     }
 }

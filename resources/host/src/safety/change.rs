@@ -79,7 +79,7 @@ impl Safeguards {
     }
 
     /// Whether a deploy may go back, so that states are recorded, and recording waits for the disk.
-    pub fn is_on_trial(&self) -> bool {
+    pub fn is_being_verified(&self) -> bool {
         self.restore_point.is_open()
     }
 }

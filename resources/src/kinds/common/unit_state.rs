@@ -11,7 +11,7 @@ const UNIT_LINK_DIRECTORIES: [&str; 2] = ["/etc/systemd/system", "/run/systemd/s
 
 /// Does nothing while the restore point is closed.
 pub(in crate::kinds) async fn keep_unit_state(host: &HostServices, session: bool, name: &str) -> Result<(), Fault> {
-    if !host.safety.is_on_trial() {
+    if !host.safety.is_being_verified() {
         return Ok(());
     }
     let unit = if session { host.systemd.session() } else { host.systemd.system() }.read_unit(name).await?;

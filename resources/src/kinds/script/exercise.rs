@@ -397,7 +397,7 @@ impl KindTest<'_> {
         self.step("absent: remove, and get", Box::pin(steps).await);
     }
 
-    async fn try_going_back(&mut self) {
+    async fn try_rollback(&mut self) {
         let has_undo = self.resource.kind.manifest.undo;
         if !has_undo || !self.can_reset() {
             self.skip("rollback: a failed deploy reports the change, but does not undo it");
@@ -481,7 +481,7 @@ pub async fn exercise(resource: &AnyResource, variants: &TestVariants, report: S
     } else {
         test.skip("others, transitions, rest, damage, interruption, absent: `set` did not reach the desired state");
     }
-    Box::pin(test.try_going_back()).await;
+    Box::pin(test.try_rollback()).await;
     if test.can_reset() {
         kept = kept.and_then(|()| shared.iter().try_for_each(|file| file.require_kept(0)));
     }

@@ -25,10 +25,10 @@ use crate::deploy::signed::text::Signed;
 use crate::obeyed_site::ObeyedSite;
 
 use super::choice::{OfferedVersion, SiteOffer, time_to_wait};
-use super::state::{HostDeployState, StateChange, TrialBaseline};
+use super::state::{HostDeployState, StateChange, VerificationBaseline};
 
-pub use actions::{DeployAction, DeployEvent, DeployMoment, TrialSample};
-use watch::TrialWatch;
+pub use actions::{DeployAction, DeployEvent, DeployMoment, VerificationSample};
+use watch::VerificationWatch;
 
 /// The delay before a version that waits is planned again: at least the first, and the second as a multiple of the
 /// work.
@@ -79,7 +79,7 @@ enum Phase {
     Planning(Box<Candidate>),
     /// From the claim to the first change.
     Beginning(Box<Candidate>),
-    Watching(Box<TrialWatch>),
+    Watching(Box<VerificationWatch>),
 }
 
 /// The deploys of one agent, from its start.
@@ -157,7 +157,7 @@ impl DeployMachine {
         let Some(trial) = &state.trial else { return vec![DeployAction::AwaitOffer(Some(Duration::ZERO))] };
         (self.reported, self.retry_at) = (None, None);
         if !trial.returns {
-            self.phase = Phase::Watching(Box::new(TrialWatch::new(trial, now.elapsed)));
+            self.phase = Phase::Watching(Box::new(VerificationWatch::new(trial, now.elapsed)));
             return vec![DeployAction::Sample(Duration::ZERO)];
         }
         let stop_repairs = (!mutant::is(Mutant::RestoredWhileRepairing)).then_some(DeployAction::StopRepairs);
@@ -276,7 +276,7 @@ impl DeployMachine {
     fn begin(
         &mut self,
         candidate: Box<Candidate>,
-        baseline: TrialBaseline,
+        baseline: VerificationBaseline,
         state: &HostDeployState,
     ) -> Vec<DeployAction> {
         let (manifest, report) = (candidate.manifest.clone(), self.prepared[&candidate.manifest.hash()].report.clone());

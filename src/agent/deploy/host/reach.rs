@@ -26,8 +26,8 @@ use crate::deploy::peers::call_hosts;
 use crate::deploy::signed::manifest::POLICY_ITEMS_MAX;
 
 use super::login::lockout_reason;
-use super::probation::ReachOutcome;
-use super::state::{TrialBaseline, VersionTrial};
+use super::state::{VerificationBaseline, VersionVerification};
+use super::verification::ReachOutcome;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(1500);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
@@ -104,12 +104,12 @@ pub async fn ssh_ports() -> BTreeSet<u16> {
 }
 
 /// Chooses witnesses, and records which of these ports they reach before a change, and whether that of the mesh.
-pub async fn reach_before(node: &Node, ports: BTreeSet<u16>) -> TrialBaseline {
+pub async fn reach_before(node: &Node, ports: BTreeSet<u16>) -> VerificationBaseline {
     let mut witnesses = find_witnesses(node).await;
     let (reached, mesh) =
         tokio::join!(ask(node, |host| witnesses.contains_key(host), ports), ask_mesh_port(node, &witnesses));
     witnesses.extend(reached);
-    TrialBaseline { witnesses, mesh_port: mesh.into_iter().flatten().next(), ..TrialBaseline::default() }
+    VerificationBaseline { witnesses, mesh_port: mesh.into_iter().flatten().next(), ..VerificationBaseline::default() }
 }
 
 /// The hosts to ask, masters first. In a large mesh the leader must not list all hosts for each of them. There an
@@ -166,7 +166,7 @@ async fn ask_mesh_port(node: &Node, witnesses: &BTreeMap<String, ReachResult>) -
 /// Asks the witnesses again. `None` if no member answers. Without a node, this host is in no mesh now.
 async fn ask_again(
     node: Option<&Node>,
-    before: &TrialBaseline,
+    before: &VerificationBaseline,
     ports: BTreeSet<u16>,
 ) -> Option<BTreeMap<String, ReachResult>> {
     if before.witnesses.is_empty() {
@@ -181,12 +181,12 @@ async fn ask_again(
 }
 
 /// Whether a member answers, if one did before the change.
-pub async fn call_members(node: Option<&Node>, before: &TrialBaseline) -> bool {
+pub async fn call_members(node: Option<&Node>, before: &VerificationBaseline) -> bool {
     ask_again(node, before, BTreeSet::new()).await.is_some()
 }
 
 /// Has the witnesses connect again.
-pub async fn probe(node: Option<&Node>, trial: &VersionTrial) -> ReachOutcome {
+pub async fn probe(node: Option<&Node>, trial: &VersionVerification) -> ReachOutcome {
     let before = &trial.baseline.witnesses;
     let ports = before.values().flat_map(|result| &result.ports).copied().collect();
     let Some(now) = ask_again(node, &trial.baseline, ports).await else { return ReachOutcome::Silent };
@@ -197,7 +197,7 @@ pub async fn probe(node: Option<&Node>, trial: &VersionTrial) -> ReachOutcome {
 }
 
 /// The port of the mesh, if the change has closed it. Connections that were open pass most firewalls.
-pub async fn closed_mesh_port(node: Option<&Node>, before: &TrialBaseline) -> Option<u16> {
+pub async fn closed_mesh_port(node: Option<&Node>, before: &VerificationBaseline) -> Option<u16> {
     let (node, port) = node.zip(before.mesh_port)?;
     let answers = ask_mesh_port(node, &before.witnesses).await;
     (!answers.is_empty() && answers.iter().all(Option::is_none)).then_some(port)

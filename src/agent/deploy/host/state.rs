@@ -10,10 +10,10 @@ use mgmt_site::host_choice::HostLabels;
 use serde::{Deserialize, Serialize};
 
 use super::labels::PinnedLabels;
-use super::probation::TrialRemainder;
+use super::verification::VerificationRemainder;
 use crate::content_hash::ContentHash;
-use crate::deploy::messages::{ReachResult, TrialPhase};
-use crate::deploy::records::{HostReport, HostStage, LoginState, OfferReport, TrialNotes, Untried};
+use crate::deploy::messages::{ReachResult, VerificationPhase};
+use crate::deploy::records::{HostReport, HostStage, LoginState, OfferReport, Untried, VerificationNotes};
 use crate::deploy::signed::manifest::{BundleId, DeployManifest, VersionRank};
 use crate::deploy::signed::text::Signed;
 use crate::deploy::signed::trust::SiteTrust;
@@ -23,11 +23,11 @@ const REFUSED_MAX: usize = 64;
 /// A host can go back from this many versions in a row that are not done.
 const WAYS_BACK_MAX: usize = 8;
 /// A version with which the agent has to start more often than this is not good.
-const TRIAL_STARTS_MAX: u32 = 3;
+const VERIFICATION_STARTS_MAX: u32 = 3;
 
 /// How a host was before its first change.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TrialBaseline {
+pub struct VerificationBaseline {
     /// The resources that were not well, and that the version leaves as they are.
     pub ignored: BTreeSet<String>,
     /// Those that had not been tried, and that the version leaves as they are.
@@ -49,7 +49,7 @@ pub struct TrialBaseline {
     pub has_login: bool,
 }
 
-impl TrialBaseline {
+impl VerificationBaseline {
     /// Whether the trial ignores a resource. A version that brings a missing file answers for its use.
     pub fn excuses(&self, resource: &ResourceFacts) -> bool {
         self.ignored.contains(&resource.name)
@@ -59,13 +59,13 @@ impl TrialBaseline {
 
 /// A version that has begun to change the host, and is not good yet.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct VersionTrial {
+pub struct VersionVerification {
     /// The version.
     pub manifest: Signed<DeployManifest>,
     /// When it began, in milliseconds since 1970.
     pub began_ms: u64,
     /// How the host was before.
-    pub baseline: TrialBaseline,
+    pub baseline: VerificationBaseline,
     /// How often the agent has started since.
     pub starts: u32,
     /// Whether the host is going back.
@@ -88,15 +88,15 @@ pub enum StateChange {
     /// The agent has started.
     CountStart,
     /// The trial of a version begins, of which the host has reported this.
-    Begin(Box<(Signed<DeployManifest>, OfferReport, TrialBaseline)>),
+    Begin(Box<(Signed<DeployManifest>, OfferReport, VerificationBaseline)>),
     /// The version changes these resources, so their earlier failures are no excuse.
     Count(BTreeSet<String>),
     /// The changes are made, and the soak runs.
     Settle,
     /// The trial has these notes now.
-    Note(TrialNotes),
+    Note(VerificationNotes),
     /// The version on trial is good.
-    Confirm(TrialRemainder),
+    Confirm(VerificationRemainder),
     /// What the host lacked has come and works. These resources are still untried.
     EndLack(Untried),
     /// The host begins to go back, for this reason.
@@ -140,7 +140,7 @@ pub struct HostDeployState {
     /// Its last good version.
     pub runs: Option<Signed<DeployManifest>>,
     /// The version that it tries.
-    pub trial: Option<VersionTrial>,
+    pub trial: Option<VersionVerification>,
     /// Kept until the version that runs is done, so that an operator can take it back.
     pub way_back: Option<WayBack>,
     /// Its report on the last version that it has tried.
@@ -157,12 +157,12 @@ pub struct HostDeployState {
     /// The newest version that is done, as the store last said.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub done: Option<u64>,
-    /// See [`TrialRemainder::lacking`].
+    /// See [`VerificationRemainder::lacking`].
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub lacking: BTreeSet<String>,
     /// That of the last trial that has passed, if it has left a secret or a file missing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub last_baseline: Option<TrialBaseline>,
+    pub last_baseline: Option<VerificationBaseline>,
     /// The signed commands that have changed something and have not ended, with their times.
     #[serde(rename = "orders")]
     pub commands: BTreeMap<ContentHash, u64>,
@@ -196,11 +196,11 @@ impl HostDeployState {
     }
 
     /// The baseline of a trial that begins with these resources, without its witnesses.
-    pub fn baseline<'r>(&self, resources: impl Iterator<Item = &'r ResourceFacts> + Clone) -> TrialBaseline {
+    pub fn baseline<'r>(&self, resources: impl Iterator<Item = &'r ResourceFacts> + Clone) -> VerificationBaseline {
         let lacking: BTreeSet<_> = resources.clone().filter(|it| it.has_lack()).map(|it| it.name.clone()).collect();
         // What runs with a late secret or file has passed no trial, so its failure is no excuse.
         let has_arrival = !self.lacking.is_subset(&lacking);
-        let mut baseline = TrialBaseline { has_arrival, ..TrialBaseline::default() };
+        let mut baseline = VerificationBaseline { has_arrival, ..VerificationBaseline::default() };
         // A new version ends the upgrade hold, so it answers for the changes that were held.
         for it in resources.filter(|it| it.reason != Some(Reason::UpgradeHold)) {
             let was_excused = self.last_baseline.as_ref().is_some_and(|last| last.excuses(it));
@@ -228,16 +228,16 @@ impl HostDeployState {
     }
 
     /// How far the host is with the version that has this number and hash.
-    pub fn phase(&self, (number, hash): (u64, ContentHash)) -> TrialPhase {
+    pub fn phase(&self, (number, hash): (u64, ContentHash)) -> VerificationPhase {
         let Some(tried) = self.tried.as_ref().filter(|tried| tried.number == number) else {
-            return TrialPhase::Unsettled;
+            return VerificationPhase::Unsettled;
         };
         let is_on_trial = self.trial.as_ref().is_some_and(|trial| trial.manifest.hash() == hash);
         match (tried.stage, tried.notes.login.filter(|_| is_on_trial)) {
-            (HostStage::Takes, Some(LoginState::Expected)) => TrialPhase::Unsettled,
-            (HostStage::Watched, Some(LoginState::Expected)) => TrialPhase::Soaking,
-            (HostStage::Watched, Some(LoginState::Due)) => TrialPhase::Soaked,
-            _ => TrialPhase::Ended(tried.notes.login),
+            (HostStage::Takes, Some(LoginState::Expected)) => VerificationPhase::Unsettled,
+            (HostStage::Watched, Some(LoginState::Expected)) => VerificationPhase::Soaking,
+            (HostStage::Watched, Some(LoginState::Due)) => VerificationPhase::Soaked,
+            _ => VerificationPhase::Ended(tried.notes.login),
         }
     }
 
@@ -263,22 +263,25 @@ impl HostDeployState {
         match change {
             StateChange::CountStart => {
                 self.trial.iter_mut().for_each(|trial| trial.starts += 1);
-                if self.trial.as_ref().is_some_and(|trial| trial.starts > TRIAL_STARTS_MAX) {
+                if self.trial.as_ref().is_some_and(|trial| trial.starts > VERIFICATION_STARTS_MAX) {
                     self.turn_back(
-                        &format!("the agent started {} times during verification", TRIAL_STARTS_MAX + 1),
+                        &format!("the agent started {} times during verification", VERIFICATION_STARTS_MAX + 1),
                         now_ms,
                     );
                 }
             }
             StateChange::Begin(begun) => {
                 let (manifest, offer, baseline) = (**begun).clone();
-                let notes =
-                    TrialNotes { login: baseline.has_login.then_some(LoginState::Expected), ..TrialNotes::default() };
-                self.trial = Some(VersionTrial { manifest, began_ms: now_ms, baseline, starts: 0, returns: false });
+                let notes = VerificationNotes {
+                    login: baseline.has_login.then_some(LoginState::Expected),
+                    ..VerificationNotes::default()
+                };
+                self.trial =
+                    Some(VersionVerification { manifest, began_ms: now_ms, baseline, starts: 0, returns: false });
                 self.tried = Some(OfferReport { stage: HostStage::Takes, notes, ..offer });
             }
             StateChange::Count(changed) => {
-                if let Some(VersionTrial { baseline, .. }) = &mut self.trial {
+                if let Some(VersionVerification { baseline, .. }) = &mut self.trial {
                     baseline.ignored.retain(|id| !changed.contains(id));
                     baseline.untried.retain(|id| !changed.contains(id));
                     baseline.without_file.retain(|id| !changed.contains(id));
@@ -306,7 +309,7 @@ impl HostDeployState {
         }
     }
 
-    fn confirm(&mut self, remainder: &TrialRemainder) {
+    fn confirm(&mut self, remainder: &VerificationRemainder) {
         let Some(trial) = self.trial.take() else { return };
         self.refused.retain(|rank| *rank > trial.manifest.rank());
         let mut earlier = self.way_back.take().map_or_else(Vec::new, |way| [way.earlier, vec![way.runs]].concat());
@@ -329,10 +332,10 @@ impl HostDeployState {
                 (self.lacking, self.last_baseline) = Default::default();
             }
             self.tried.iter_mut().for_each(|offer| offer.number = manifest.number);
-            self.trial = Some(VersionTrial {
+            self.trial = Some(VersionVerification {
                 manifest,
                 began_ms: now_ms,
-                baseline: TrialBaseline::default(),
+                baseline: VerificationBaseline::default(),
                 starts: 0,
                 returns: false,
             });

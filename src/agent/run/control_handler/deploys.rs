@@ -4,7 +4,7 @@ mod commands;
 mod follower;
 mod planning;
 mod requests;
-mod trial;
+mod verification;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -78,7 +78,7 @@ impl AgentControlHandler {
     /// Starts the tasks that follow the site, lead deploys and keep their files.
     pub(crate) fn start_deploy_tasks(self: &Arc<Self>) -> JoinSet<()> {
         let (mut tasks, [follower, member]) = (JoinSet::new(), [self; 2].map(Arc::clone));
-        tasks.spawn(async move { Box::pin(trial::run_machine(follower)).await });
+        tasks.spawn(async move { Box::pin(verification::run_machine(follower)).await });
         tasks.spawn(async move {
             let (deploys, mut previous) = (&member.deploys, None);
             loop {

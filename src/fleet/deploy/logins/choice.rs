@@ -11,7 +11,7 @@ use crate::deploy::plan::FleetPlan;
 use crate::deploy::session::SiteSession;
 use crate::login::check::LoginCheck;
 use crate::login::{SshTarget, SudoPassword};
-use crate::options::{OperatorArgs, TrialArgs};
+use crate::options::{OperatorArgs, VerificationArgs};
 use crate::reach::RelayedAgent;
 use crate::reach::memory::KnownMesh;
 
@@ -66,7 +66,7 @@ impl LoginPlan {
         plan: &FleetPlan,
         manifest: &DeployManifest,
         logins: &KnownLogins,
-        args: &TrialArgs,
+        args: &VerificationArgs,
     ) -> Self {
         let first = manifest.first.as_ref();
         let mut hosts: Vec<_> = plan.hosts.iter().filter(|(_, plan)| plan.changes > 0).collect();

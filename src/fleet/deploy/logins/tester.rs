@@ -5,8 +5,8 @@ use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use mgmt_agent::content_hash::ContentHash;
-use mgmt_agent::deploy::host::probation::RATE_LIMIT_WINDOW;
-use mgmt_agent::deploy::messages::{LoginSignal, OperatorRequest, TrialPhase};
+use mgmt_agent::deploy::host::verification::RATE_LIMIT_WINDOW;
+use mgmt_agent::deploy::messages::{LoginSignal, OperatorRequest, VerificationPhase};
 use mgmt_agent::deploy::records::LoginState;
 use mgmt_agent::deploy::signed::manifest::DeployManifest;
 use mgmt_agent::deploy::signed::text::Signed;
@@ -52,7 +52,7 @@ enum AttemptNews {
 /// A login on a thread of its own, so that the signals continue.
 struct Attempt {
     start: Instant,
-    phase: TrialPhase,
+    phase: VerificationPhase,
     news: mpsc::Receiver<AttemptNews>,
 }
 
@@ -118,7 +118,7 @@ impl LoginTester {
     }
 
     /// A session that is broken is dropped. One whose agent does not answer stays.
-    fn send(&mut self, signal: LoginSignal) -> Result<TrialPhase, Failure> {
+    fn send(&mut self, signal: LoginSignal) -> Result<VerificationPhase, Failure> {
         let mut session =
             self.session.take().ok_or_else(|| Failure::new(Exit::Unavailable, "the SSH session was lost"))?;
         let reply = session.send(&self.request(signal)).and_then(|()| session.line())?;
@@ -136,7 +136,7 @@ impl LoginTester {
         if !self.is_awaited() {
             return self.run_unawaited();
         }
-        let (mut phase, mut attempt, mut logins) = (TrialPhase::Unsettled, None, 0);
+        let (mut phase, mut attempt, mut logins) = (VerificationPhase::Unsettled, None, 0);
         while self.rest() {
             attempt = attempt.filter(|attempt| self.follow(attempt));
             let is_wanted = match (&self.signal, &self.session) {
@@ -147,8 +147,8 @@ impl LoginTester {
                 (_, None) => true,
                 (LoginSignal::Tried { is_final: true, .. }, _) => false,
                 // A lock-out must not last for a long soak.
-                _ if phase == TrialPhase::Soaking => !self.has_worked && self.soak >= RATE_LIMIT_WINDOW,
-                _ => phase == TrialPhase::Soaked,
+                _ if phase == VerificationPhase::Soaking => !self.has_worked && self.soak >= RATE_LIMIT_WINDOW,
+                _ => phase == VerificationPhase::Soaked,
             };
             if is_wanted && attempt.is_none() {
                 if logins == LOGINS_MAX {
@@ -157,7 +157,7 @@ impl LoginTester {
                 (attempt, logins) = (Some(self.log_in(phase)), logins + 1);
             }
             match self.send(self.signal.clone()) {
-                Ok(TrialPhase::Ended(state)) => return LoginOutcome::Ended(state),
+                Ok(VerificationPhase::Ended(state)) => return LoginOutcome::Ended(state),
                 Ok(now) => phase = now,
                 Err(failure) => tracing::debug!("{}: {}", Escaped(&self.host), failure.message),
             }
@@ -180,7 +180,7 @@ impl LoginTester {
         }
     }
 
-    fn log_in(&self, phase: TrialPhase) -> Attempt {
+    fn log_in(&self, phase: VerificationPhase) -> Attempt {
         let (check, (sender, news)) = (self.check.clone(), mpsc::channel());
         std::thread::spawn(move || {
             // The trial may have ended meanwhile.
@@ -198,8 +198,8 @@ impl LoginTester {
             (attempt.start.elapsed(), matches!(self.signal, LoginSignal::Tried { result: Err(_), .. }));
         let (why, is_final) = match attempt.news.try_recv() {
             Ok(AttemptNews::Ended(Ok(login))) => {
-                self.has_worked = attempt.phase != TrialPhase::Unsettled;
-                let works = LoginSignal::Tried { result: Ok(()), is_final: attempt.phase == TrialPhase::Soaked };
+                self.has_worked = attempt.phase != VerificationPhase::Unsettled;
+                let works = LoginSignal::Tried { result: Ok(()), is_final: attempt.phase == VerificationPhase::Soaked };
                 self.signal = if self.has_worked { works } else { LoginSignal::Waits };
                 match self.session.is_none().then(|| self.open_session(login)) {
                     Some(Err(failure)) => (failure.message, true),

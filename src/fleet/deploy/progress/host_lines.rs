@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use mgmt_agent::deploy::host::probation::SOAK_WAIT;
+use mgmt_agent::deploy::host::verification::SOAK_WAIT;
 use mgmt_agent::deploy::messages::{SiteHost, SiteSnapshot};
 use mgmt_agent::deploy::records::{DeployTurn, DeployWave, HostStage, OfferReport, TurnState};
 use mgmt_base::plural::{counted, some_of};

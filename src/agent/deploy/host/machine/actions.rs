@@ -6,8 +6,8 @@ use std::time::Duration;
 use crate::content_hash::ContentHash;
 use crate::deploy::host::choice::SiteOffer;
 use crate::deploy::host::login::LoginVerdict;
-use crate::deploy::host::probation::{ReachOutcome, ResourceHealth};
-use crate::deploy::host::state::{StateChange, TrialBaseline};
+use crate::deploy::host::state::{StateChange, VerificationBaseline};
+use crate::deploy::host::verification::{ReachOutcome, ResourceHealth};
 use crate::deploy::records::OfferReport;
 use crate::deploy::signed::manifest::DeployManifest;
 use crate::deploy::signed::text::Signed;
@@ -78,7 +78,7 @@ pub enum DeployAction {
 
 /// The host on trial, at one moment.
 #[derive(Debug, Clone, Default)]
-pub struct TrialSample {
+pub struct VerificationSample {
     /// `None` if the store was not asked.
     pub offer: Option<SiteOffer>,
     /// Why its graph or its settings are refused.
@@ -107,7 +107,7 @@ pub enum DeployEvent {
     /// Whether the host could take the version.
     Planned(OfferReport),
     /// How the host is before the change; `None` if the offer has changed.
-    Claimed(Option<TrialBaseline>),
+    Claimed(Option<VerificationBaseline>),
     /// The graph of the version was read.
     Loaded {
         /// The resources that are new or have other parameters.
@@ -116,7 +116,7 @@ pub enum DeployEvent {
         problem: Option<String>,
     },
     /// How the host is now.
-    Sampled(Box<TrialSample>),
+    Sampled(Box<VerificationSample>),
     /// The first check that fails.
     Checked(Result<(), String>),
     /// Whether a member has answered.

@@ -1,39 +1,39 @@
-//! The part of the machine from the first change to the verdict. [`Probation`] has the rules.
+//! The part of the machine from the first change to the verdict. [`Verification`] has the rules.
 
 use std::time::Duration;
 
 use mgmt_mesh::messages::printable;
 
 use crate::deploy::host::login::LoginVerdict;
-use crate::deploy::host::probation::{Probation, ProbationStep, TrialRemainder};
-use crate::deploy::host::state::{HostDeployState, StateChange, VersionTrial};
-use crate::deploy::records::{HostStage, LoginState, TrialNotes};
+use crate::deploy::host::state::{HostDeployState, StateChange, VersionVerification};
+use crate::deploy::host::verification::{Verification, VerificationRemainder, VerificationStep};
+use crate::deploy::records::{HostStage, LoginState, VerificationNotes};
 
-use super::actions::{DeployAction, DeployEvent, TrialSample};
+use super::actions::{DeployAction, DeployEvent, VerificationSample};
 
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 /// A shorter wait is not reported: each report is a write to the disk and to the store.
 const REPORTED_AFTER: Duration = Duration::from_secs(2);
 
 #[derive(Debug)]
-pub(super) struct TrialWatch {
-    probation: Probation,
+pub(super) struct VerificationWatch {
+    verification: Verification,
     /// The time of the trial so far. That of an operator's pause does not count.
     counted: Duration,
     sampled_at: Duration,
     has_ended: bool,
     /// That of the last sample.
-    remainder: TrialRemainder,
+    remainder: VerificationRemainder,
     /// What the trial waits for, and since when.
     awaited: (String, Duration),
 }
 
-fn notes_of(state: &HostDeployState) -> TrialNotes {
+fn notes_of(state: &HostDeployState) -> VerificationNotes {
     state.tried.as_ref().map(|offer| offer.notes.clone()).unwrap_or_default()
 }
 
 /// Saves the notes first, if they are new.
-fn with_notes(notes: TrialNotes, state: &HostDeployState, actions: Vec<DeployAction>) -> Vec<DeployAction> {
+fn with_notes(notes: VerificationNotes, state: &HostDeployState, actions: Vec<DeployAction>) -> Vec<DeployAction> {
     (notes != notes_of(state))
         .then_some(DeployAction::Save(StateChange::Note(notes)))
         .into_iter()
@@ -41,14 +41,14 @@ fn with_notes(notes: TrialNotes, state: &HostDeployState, actions: Vec<DeployAct
         .collect()
 }
 
-impl TrialWatch {
-    pub(super) fn new(trial: &VersionTrial, now: Duration) -> Self {
+impl VerificationWatch {
+    pub(super) fn new(trial: &VersionVerification, now: Duration) -> Self {
         Self {
-            probation: Probation::new(&trial.manifest.policy, trial.starts, trial.baseline.mesh_port),
+            verification: Verification::new(&trial.manifest.policy, trial.starts, trial.baseline.mesh_port),
             counted: Duration::ZERO,
             sampled_at: now,
             has_ended: false,
-            remainder: TrialRemainder::default(),
+            remainder: VerificationRemainder::default(),
             awaited: (String::new(), now),
         }
     }
@@ -60,11 +60,11 @@ impl TrialWatch {
     pub(super) fn handle(&mut self, event: DeployEvent, state: &HostDeployState, now: Duration) -> Vec<DeployAction> {
         match event {
             DeployEvent::Sampled(sample) => return self.judge(*sample, state, now),
-            DeployEvent::Checked(result) => self.probation.record_checks(self.counted, result),
-            DeployEvent::Called(has_answer) => self.probation.record_members(self.counted, has_answer),
+            DeployEvent::Checked(result) => self.verification.record_checks(self.counted, result),
+            DeployEvent::Called(has_answer) => self.verification.record_members(self.counted, has_answer),
             DeployEvent::Probed(outcome, closed_mesh_port) => {
-                self.probation.record_reach(self.counted, outcome);
-                let notes = TrialNotes { closed_mesh_port, ..notes_of(state) };
+                self.verification.record_reach(self.counted, outcome);
+                let notes = VerificationNotes { closed_mesh_port, ..notes_of(state) };
                 return with_notes(notes, state, vec![DeployAction::Sample(Duration::ZERO)]);
             }
             // With a new program or new settings, the trial continues after the restart.
@@ -85,7 +85,7 @@ impl TrialWatch {
         vec![DeployAction::Save(StateChange::TurnBack(why))]
     }
 
-    fn judge(&mut self, sample: TrialSample, state: &HostDeployState, now: Duration) -> Vec<DeployAction> {
+    fn judge(&mut self, sample: VerificationSample, state: &HostDeployState, now: Duration) -> Vec<DeployAction> {
         let passed = now.saturating_sub(std::mem::replace(&mut self.sampled_at, now));
         if let Some(by) = sample.offer.and_then(|offer| offer.taken_back_by(state)) {
             self.has_ended = true;
@@ -99,9 +99,9 @@ impl TrialWatch {
             return with_notes(notes, state, vec![DeployAction::Sample(5 * SAMPLE_INTERVAL)]);
         };
         let login = matches!(notes.login, Some(LoginState::Expected | LoginState::Due)).then_some(sample.login);
-        if let Some(LoginVerdict::Lost(why)) = login.as_ref().filter(|_| self.probation.is_settled()) {
+        if let Some(LoginVerdict::Lost(why)) = login.as_ref().filter(|_| self.verification.is_settled()) {
             return with_notes(
-                TrialNotes { login: Some(LoginState::Lost), ..notes },
+                VerificationNotes { login: Some(LoginState::Lost), ..notes },
                 state,
                 self.turn_back(why.clone()),
             );
@@ -110,31 +110,31 @@ impl TrialWatch {
         }
         self.remainder.clone_from(&health.remainder);
         for (service, drift) in &sample.stopped {
-            self.probation.record_failure(service, &format!("needed repeated repairs: {drift}"));
+            self.verification.record_failure(service, &format!("needed repeated repairs: {drift}"));
         }
-        let action = match self.probation.next(&health, self.counted) {
-            ProbationStep::Wait => DeployAction::Sample(SAMPLE_INTERVAL),
-            ProbationStep::Retry => DeployAction::RetryFailed,
-            ProbationStep::RunChecks => DeployAction::RunChecks,
-            ProbationStep::CallMembers => DeployAction::CallMembers,
-            ProbationStep::ProbeReach => DeployAction::ProbeReach,
-            ProbationStep::Good if let Some(login) = login => {
+        let action = match self.verification.next(&health, self.counted) {
+            VerificationStep::Wait => DeployAction::Sample(SAMPLE_INTERVAL),
+            VerificationStep::Retry => DeployAction::RetryFailed,
+            VerificationStep::RunChecks => DeployAction::RunChecks,
+            VerificationStep::CallMembers => DeployAction::CallMembers,
+            VerificationStep::ProbeReach => DeployAction::ProbeReach,
+            VerificationStep::Good if let Some(login) = login => {
                 notes.login = Some(if let LoginVerdict::Released(result) = login { result } else { LoginState::Due });
                 DeployAction::Sample(SAMPLE_INTERVAL)
             }
-            ProbationStep::Good => DeployAction::CheckProgram,
-            ProbationStep::GoBack(why) => return self.turn_back(why),
+            VerificationStep::Good => DeployAction::CheckProgram,
+            VerificationStep::GoBack(why) => return self.turn_back(why),
         };
         let takes = state.tried.as_ref().is_some_and(|offer| offer.stage == HostStage::Takes);
-        let settle = (takes && self.probation.is_settled()).then_some(DeployAction::Save(StateChange::Settle));
+        let settle = (takes && self.verification.is_settled()).then_some(DeployAction::Save(StateChange::Settle));
         match notes.login {
             Some(LoginState::Due) => self.note_wait("the SSH login test", &mut notes),
-            _ => self.note_wait(&self.probation.awaited(&health), &mut notes),
+            _ => self.note_wait(&self.verification.awaited(&health), &mut notes),
         }
         with_notes(notes, state, settle.into_iter().chain([action]).collect())
     }
 
-    fn note_wait(&mut self, awaited: &str, notes: &mut TrialNotes) {
+    fn note_wait(&mut self, awaited: &str, notes: &mut VerificationNotes) {
         if self.awaited.0 != awaited {
             self.awaited = (awaited.to_owned(), self.sampled_at);
         } else if self.sampled_at >= self.awaited.1 + REPORTED_AFTER {

@@ -22,7 +22,7 @@ use crate::deploy::host::reporting::{REPORT_TIMEOUT, ReportWrite};
 use crate::deploy::host::state::{HostDeployState, HostStanding};
 use crate::deploy::peers::{changed_below, fetch_bundle};
 use crate::deploy::records::{
-    HostReport, HostStage, OfferReport, SiteRecords, TrialNotes, Untried, all_sites, follow_key_lists, site_key,
+    HostReport, HostStage, OfferReport, SiteRecords, Untried, VerificationNotes, all_sites, follow_key_lists, site_key,
     token_labels,
 };
 use crate::deploy::signed::manifest::DeployManifest;
@@ -289,7 +289,7 @@ impl SiteFollower {
                 group: plan.group,
                 why: String::new(),
                 untried: Untried::default(),
-                notes: TrialNotes::default(),
+                notes: VerificationNotes::default(),
             },
             Err(why) => OfferReport::waiting(manifest.number, &why),
         }

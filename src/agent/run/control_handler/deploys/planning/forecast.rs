@@ -2,12 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use mgmt_base::verdict::{Consumer, Grade, HealthFacts, ResourceFacts, TrialRole, grade_of};
+use mgmt_base::verdict::{Consumer, Grade, HealthFacts, ResourceFacts, VerificationRole, grade_of};
 use mgmt_engine::reason::Reason;
 use mgmt_engine::{Graph, Id};
 use mgmt_site::assemble::GraphExchange;
 
-use crate::deploy::host::state::TrialBaseline;
+use crate::deploy::host::state::VerificationBaseline;
 use crate::plan::PlannedResult;
 use crate::service::index::HostIndex;
 
@@ -26,7 +26,7 @@ impl PlannedGraph<'_> {
         &self,
         results: &[PlannedResult],
         present: &BTreeMap<&Id, ResourceFacts>,
-        baseline: &TrialBaseline,
+        baseline: &VerificationBaseline,
     ) -> HealthFacts {
         let Some(changed) = &self.changed else { return HealthFacts::default() };
         let mut incoming = vec![Vec::new(); results.len()];
@@ -46,15 +46,15 @@ impl PlannedGraph<'_> {
                 before.filter(|it| it.is_wrong() || results[number] == PlannedResult::Ok).and_then(|it| it.reason);
             let reason = deferral.map(|deferral| deferral.reason).filter(lasts).or(stays);
             let role = match before.filter(|it| baseline.excuses(it)) {
-                _ if changed.contains(id) => TrialRole::New,
-                Some(_) => TrialRole::Ignored,
-                None if edges.iter().any(|edge| edge.notify && would_change(edge.from)) => TrialRole::New,
-                None => TrialRole::Known,
+                _ if changed.contains(id) => VerificationRole::New,
+                Some(_) => VerificationRole::Ignored,
+                None if edges.iter().any(|edge| edge.notify && would_change(edge.from)) => VerificationRole::New,
+                None => VerificationRole::Known,
             };
             let earlier = edges.iter().filter_map(|edge| waiting.get(&edge.from));
             let earlier = earlier.filter(|it| it.reason.is_none_or(|reason| !reason.rule().successors_run));
             let waits_for: Vec<_> = earlier.map(|it| it.name.clone()).collect();
-            if reason.is_some() || (!waits_for.is_empty() && (role != TrialRole::Known || before.is_some())) {
+            if reason.is_some() || (!waits_for.is_empty() && (role != VerificationRole::Known || before.is_some())) {
                 let (own, makers) = (reason.filter(|_| waits_for.is_empty()), self.index.inputs.makers_for(id));
                 waiting.insert(
                     number,

@@ -9,7 +9,7 @@ use mgmt_base::diagnostic::Escaped;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::plural::some_of;
 use mgmt_base::time::unix_ms;
-use mgmt_base::verdict::{Consumer, Grade, HealthFacts, ResourceFacts, TrialRole, verdict};
+use mgmt_base::verdict::{Consumer, Grade, HealthFacts, ResourceFacts, VerificationRole, verdict};
 use mgmt_base::wording::{EventCause, EventKind};
 use mgmt_engine::Id;
 use mgmt_engine::graph::diff::{VertexDiff, diff_graphs};
@@ -27,10 +27,10 @@ use crate::deploy::agent_state::RetryRequest;
 use crate::deploy::agent_state::graph_choice::SiteSwitch;
 use crate::deploy::host::choice::SiteOffer;
 use crate::deploy::host::directory::RESTORE_POINT;
-use crate::deploy::host::machine::{DeployAction, DeployEvent, DeployMachine, DeployMoment, TrialSample};
-use crate::deploy::host::probation::ResourceHealth;
+use crate::deploy::host::machine::{DeployAction, DeployEvent, DeployMachine, DeployMoment, VerificationSample};
 use crate::deploy::host::reach::{call_members, closed_mesh_port, probe, reach_before, ssh_ports};
-use crate::deploy::host::state::{HostDeployState, StateChange, TrialBaseline, VersionTrial};
+use crate::deploy::host::state::{HostDeployState, StateChange, VerificationBaseline, VersionVerification};
+use crate::deploy::host::verification::ResourceHealth;
 use crate::deploy::records::{HostStage, OfferReport};
 use crate::deploy::signed::keys::KeyRight;
 use crate::deploy::signed::manifest::{CheckTime, DeployManifest};
@@ -53,7 +53,7 @@ const CANCEL_WAIT: Duration = Duration::from_secs(600);
 const OLD_GRAPH_WAIT: Duration = Duration::from_secs(30);
 
 /// The host as the machine acts on it.
-struct TrialHost {
+struct VerificationHost {
     control: Arc<AgentControlHandler>,
     follower: SiteFollower,
     /// The number of repairs before the trial, if this process has begun it.
@@ -65,13 +65,13 @@ struct TrialHost {
     report_at: Instant,
     sample_cost: Duration,
     /// What witnesses have reached before this version. A claim that is repeated makes no new connections.
-    reached: Option<(ContentHash, TrialBaseline)>,
+    reached: Option<(ContentHash, VerificationBaseline)>,
 }
 
 /// Runs until it is dropped.
 pub(super) async fn run_machine(control: Arc<AgentControlHandler>) {
     let (start, mut event, mut machine) = (Instant::now(), DeployEvent::Done, DeployMachine::new(&control.hostname));
-    let mut host = TrialHost {
+    let mut host = VerificationHost {
         control: Arc::clone(&control),
         follower: SiteFollower::new(Arc::clone(&control)),
         changes_before: None,
@@ -110,7 +110,7 @@ async fn run_checks(checks: &[String]) -> Result<(), String> {
     Ok(())
 }
 
-impl TrialHost {
+impl VerificationHost {
     async fn perform(&mut self, action: DeployAction) -> Result<DeployEvent, Failure> {
         let control = Arc::clone(&self.control);
         let (deploys, safety, directory) = (&control.deploys, &control.host.safety, &control.deploys.directory);
@@ -145,7 +145,7 @@ impl TrialHost {
                 rescue.disarm().await.unwrap_or_else(|failure| tracing::warn!("deploy: {}", failure.message));
             }
             DeployAction::DiscardFiles | DeployAction::ArmRescue | DeployAction::DisarmRescue => {}
-            DeployAction::LoadTrial => return Ok(self.load_trial(&trial().manifest).await),
+            DeployAction::LoadTrial => return Ok(self.load_for_verification(&trial().manifest).await),
             DeployAction::Sample(delay) => {
                 return Ok(DeployEvent::Sampled(Box::new(self.sample(&trial(), delay).await)));
             }
@@ -215,7 +215,7 @@ impl TrialHost {
         run_checks(&manifest.policy.checks_for(&self.control.hostname, &labels, time)).await
     }
 
-    async fn probe(&self, trial: &VersionTrial) -> DeployEvent {
+    async fn probe(&self, trial: &VersionVerification) -> DeployEvent {
         let node = self.control.deploys.mesh.node();
         let (ports, mesh) =
             tokio::join!(probe(node.as_deref(), trial), closed_mesh_port(node.as_deref(), &trial.baseline));
@@ -228,7 +228,7 @@ impl TrialHost {
         manifest: &Signed<DeployManifest>,
         report: &OfferReport,
         offer: &SiteOffer,
-    ) -> Result<Option<TrialBaseline>, Failure> {
+    ) -> Result<Option<VerificationBaseline>, Failure> {
         let (control, deploys) = (&self.control, &self.control.deploys);
         self.run_checks(manifest, CheckTime::BeforeChange).await.map_err(|why| {
             let remedy = "fix the cause, set `before: false` on the check, or deploy with --no-checks";
@@ -247,7 +247,7 @@ impl TrialHost {
         let baseline = deploys.state().baseline(control.health().resources.iter());
         let has_login = deploys.logins.is_present(manifest.hash());
         let reached = self.reached.take_if(|_| is_claimed);
-        Ok(reached.map(|(_, TrialBaseline { witnesses, mesh_port, .. })| TrialBaseline {
+        Ok(reached.map(|(_, VerificationBaseline { witnesses, mesh_port, .. })| VerificationBaseline {
             witnesses,
             mesh_port,
             has_login,
@@ -278,7 +278,7 @@ impl TrialHost {
         Ok(())
     }
 
-    async fn load_trial(&mut self, manifest: &Signed<DeployManifest>) -> DeployEvent {
+    async fn load_for_verification(&mut self, manifest: &Signed<DeployManifest>) -> DeployEvent {
         let (control, old_graph) = (&self.control, self.control.engine.graph());
         self.changes_before = Some(control.counters.changes());
         let loaded = control.deploys.switch(SiteSwitch::Load(Some((manifest.files, manifest.number)))).await;
@@ -296,12 +296,15 @@ impl TrialHost {
         DeployEvent::Loaded { changed, problem: loaded.err() }
     }
 
-    async fn sample(&mut self, trial: &VersionTrial, delay: Duration) -> TrialSample {
+    async fn sample(&mut self, trial: &VersionVerification, delay: Duration) -> VerificationSample {
         if !delay.is_zero() {
             sleep(delay.max((self.sample_cost * SAMPLE_REST.0).min(SAMPLE_REST.1))).await;
         }
         let (control, deploys) = (&self.control, &self.control.deploys);
-        let mut sample = TrialSample { login: deploys.logins.verdict(trial.manifest.hash()), ..TrialSample::default() };
+        let mut sample = VerificationSample {
+            login: deploys.logins.verdict(trial.manifest.hash()),
+            ..VerificationSample::default()
+        };
         if let Some((node, site)) =
             deploys.mesh.node().zip(deploys.obedience()).filter(|_| Instant::now() >= self.report_at)
         {
@@ -349,7 +352,7 @@ impl TrialHost {
     }
 
     /// Also gives the consent to these removals.
-    fn facts(&self, baseline: &TrialBaseline, removals: &[String]) -> HealthFacts {
+    fn facts(&self, baseline: &VerificationBaseline, removals: &[String]) -> HealthFacts {
         let (index, mut resources) = (self.control.records.index(), Vec::new());
         for vertex in self.control.snapshot().vertices {
             let Some(mut facts) = ResourceFacts::of_vertex(&vertex) else { continue };
@@ -357,9 +360,9 @@ impl TrialHost {
                 || (facts.has_kept_refresh && self.has_changed())
                 || self.with_new_sources.contains(&vertex.id);
             facts.makers = index.inputs.makers_for(&vertex.id);
-            facts.role = if is_new { TrialRole::New } else { TrialRole::Known };
+            facts.role = if is_new { VerificationRole::New } else { VerificationRole::Known };
             if baseline.excuses(&facts) {
-                facts.role = TrialRole::Ignored;
+                facts.role = VerificationRole::Ignored;
             } else if (facts.state, facts.reason) == (VertexState::Held, Some(Reason::Removals))
                 && removals.contains(&facts.name)
                 && self.accept_removal(&facts.name)
@@ -371,7 +374,7 @@ impl TrialHost {
         HealthFacts { conditions: self.control.conditions(), resources }
     }
 
-    fn retry_failed(&self, trial: &VersionTrial) {
+    fn retry_failed(&self, trial: &VersionVerification) {
         let facts = self.facts(&trial.baseline, &trial.manifest.removals);
         let failed: BTreeSet<_> =
             verdict(&facts, Consumer::Trial).resources_with(Grade::Critical).map(|it| &it.name).collect();
@@ -394,7 +397,7 @@ impl TrialHost {
             .is_ok()
     }
 
-    async fn stop_repairs(&self, trial: &VersionTrial) {
+    async fn stop_repairs(&self, trial: &VersionVerification) {
         let deploys = &self.control.deploys;
         let why = deploys.state().tried.map(|offer| offer.why).unwrap_or_default();
         tracing::error!("deploy: rolling back from version {} {}", trial.manifest.number, Escaped(&why));

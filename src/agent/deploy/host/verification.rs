@@ -37,12 +37,12 @@ pub struct ResourceHealth {
     /// Whether any has changed since the trial began.
     pub has_changed: bool,
     /// What stays open if the trial ends now.
-    pub remainder: TrialRemainder,
+    pub remainder: VerificationRemainder,
 }
 
 /// The resources that are not right, and yet no reason to go back.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct TrialRemainder {
+pub struct VerificationRemainder {
     /// The host is good without these.
     pub untried: Untried,
     /// It is not good until these have their secrets and files, and all has settled with them.
@@ -63,7 +63,7 @@ impl ResourceHealth {
             failed: failed.collect(),
             unsettled: verdict.resources_with(Grade::Waits).next().map(describe),
             has_changed,
-            remainder: TrialRemainder {
+            remainder: VerificationRemainder {
                 untried: names(Grade::Untried).collect(),
                 lacking: names(Grade::Unmet).cloned().collect(),
             },
@@ -73,7 +73,7 @@ impl ResourceHealth {
 
 /// What to do next.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum ProbationStep {
+pub enum VerificationStep {
     /// Sample the resources again in a moment.
     Wait,
     /// Have the failed resources tried again.
@@ -113,7 +113,7 @@ impl RepeatedTest {
 
 /// The trial of one version.
 #[derive(Debug)]
-pub struct Probation {
+pub struct Verification {
     soak: Duration,
     limit: Duration,
     /// Since when all resources are right, apart from short work.
@@ -127,7 +127,7 @@ pub struct Probation {
     mesh_port: Option<u16>,
 }
 
-impl Probation {
+impl Verification {
     /// A trial during which the agent has started this often.
     pub fn new(policy: &DeployPolicy, starts: u32, mesh_port: Option<u16>) -> Self {
         let [checks, silence] = Default::default();
@@ -176,7 +176,7 @@ impl Probation {
     }
 
     /// Takes a sample of the resources, and decides.
-    pub fn next(&mut self, health: &ResourceHealth, now: Duration) -> ProbationStep {
+    pub fn next(&mut self, health: &ResourceHealth, now: Duration) -> VerificationStep {
         let retries = !health.failed.is_empty() && self.retried_at.is_none_or(|last| now >= last + RETRY_DELAY);
         if retries {
             self.retried_at = Some(now);
@@ -192,12 +192,12 @@ impl Probation {
         let milestone = if has_soaked { soak_end } else { self.settled_since };
         let (problem, has_ports) = (self.problem(), soak_end.is_some_and(|end| self.ports.pass(end)));
         match self.verdict.clone().or_else(|| self.failed_test(now)) {
-            Some(why) => ProbationStep::GoBack(why),
-            None if retries => ProbationStep::Retry,
+            Some(why) => VerificationStep::GoBack(why),
+            None if retries => VerificationStep::Retry,
             None if now > self.limit => {
                 let cause = problem.or(health.unsettled.as_ref());
                 let limit = rough_duration(self.limit.as_secs() * 1000);
-                ProbationStep::GoBack(format!(
+                VerificationStep::GoBack(format!(
                     "the host did not become healthy within {limit}{}",
                     cause.map_or(String::new(), |cause| format!(": {cause}"))
                 ))
@@ -206,12 +206,12 @@ impl Probation {
             None if self.silence.is_due(milestone, now)
                 && (self.silence.last_start <= self.checks.last_start || !self.checks.is_due(milestone, now)) =>
             {
-                ProbationStep::CallMembers
+                VerificationStep::CallMembers
             }
-            None if self.checks.is_due(milestone, now) => ProbationStep::RunChecks,
-            None if self.ports.is_due(soak_end, now) && self.silence.failing.is_none() => ProbationStep::ProbeReach,
-            None if has_soaked && is_right && has_ports && problem.is_none() => ProbationStep::Good,
-            None => ProbationStep::Wait,
+            None if self.checks.is_due(milestone, now) => VerificationStep::RunChecks,
+            None if self.ports.is_due(soak_end, now) && self.silence.failing.is_none() => VerificationStep::ProbeReach,
+            None if has_soaked && is_right && has_ports && problem.is_none() => VerificationStep::Good,
+            None => VerificationStep::Wait,
         }
     }
 

@@ -12,14 +12,14 @@ struct SampledHost {
 }
 
 /// The verdict of a trial with a soak of 20 s and a limit of 300 s, and its second.
-fn verdict(host_at: impl Fn(u64) -> SampledHost) -> (u64, ProbationStep) {
+fn verdict(host_at: impl Fn(u64) -> SampledHost) -> (u64, VerificationStep) {
     trial(20_000, &mut Vec::new(), host_at)
 }
 
 /// Adds the seconds at which other hosts connect to `probes`.
-fn trial(soak_ms: u64, probes: &mut Vec<u64>, host_at: impl Fn(u64) -> SampledHost) -> (u64, ProbationStep) {
-    let mut probation =
-        Probation::new(&DeployPolicy { soak_ms, limit_ms: 300_000, ..DeployPolicy::default() }, 0, None);
+fn trial(soak_ms: u64, probes: &mut Vec<u64>, host_at: impl Fn(u64) -> SampledHost) -> (u64, VerificationStep) {
+    let mut verification =
+        Verification::new(&DeployPolicy { soak_ms, limit_ms: 300_000, ..DeployPolicy::default() }, 0, None);
     for now in (0..).map(|tenths| Duration::from_millis(100 * tenths)) {
         let host = host_at(now.as_secs());
         let failed = Vec::from_iter(host.failed.then(|| ("svc[a]".to_owned(), "broken".to_owned())));
@@ -29,15 +29,15 @@ fn trial(soak_ms: u64, probes: &mut Vec<u64>, host_at: impl Fn(u64) -> SampledHo
             has_changed: true,
             ..ResourceHealth::default()
         };
-        match probation.next(&health, now) {
-            ProbationStep::Wait | ProbationStep::Retry => {}
-            ProbationStep::RunChecks => {
-                probation.record_checks(now, if host.check_fails { Err("a check fails".to_owned()) } else { Ok(()) })
+        match verification.next(&health, now) {
+            VerificationStep::Wait | VerificationStep::Retry => {}
+            VerificationStep::RunChecks => {
+                verification.record_checks(now, if host.check_fails { Err("a check fails".to_owned()) } else { Ok(()) })
             }
-            ProbationStep::CallMembers => probation.record_members(now, host.reach != Some(ReachOutcome::Silent)),
-            ProbationStep::ProbeReach => {
+            VerificationStep::CallMembers => verification.record_members(now, host.reach != Some(ReachOutcome::Silent)),
+            VerificationStep::ProbeReach => {
                 probes.push(now.as_secs());
-                probation.record_reach(now, host.reach.unwrap_or(ReachOutcome::Reached));
+                verification.record_reach(now, host.reach.unwrap_or(ReachOutcome::Reached));
             }
             end => return (now.as_secs(), end),
         }
@@ -102,6 +102,6 @@ fn other_hosts_connect_three_times_at_most_and_a_rate_limit_is_no_loss() {
             reach: closed.contains(&second).then(|| ReachOutcome::Lost(String::new())),
             ..SampledHost::default()
         });
-        assert_eq!((probes, end == ProbationStep::Good), (expected, is_good), "{soak} s, closed in {closed:?}");
+        assert_eq!((probes, end == VerificationStep::Good), (expected, is_good), "{soak} s, closed in {closed:?}");
     }
 }

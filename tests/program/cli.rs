@@ -71,11 +71,15 @@ fn exit_codes_match_the_outcome() {
 fn shell_syntax_without_a_shell_is_an_error_only_for_validate() {
     let graph = "graph: g\nresources:\n  exec:\n  - {name: a, cmd: 'touch made > log', creates: made}\n";
     let bench = bench(&[("g.yaml", graph)]);
-    let message = "g.yaml:4:20: exec[a]: cmd: `>` has no effect without a shell: add `shell: /bin/sh`";
-    for (line, code) in [("validate g.yaml", 65), ("validate --no-strict g.yaml", 0), ("apply g.yaml", 0)] {
+    let message = "exec[a]: cmd: `>` has no effect without a shell: add `shell: /bin/sh`";
+    for (line, code, prefix) in [
+        ("validate g.yaml", 65, "g.yaml:4:20: error:"),
+        ("validate --no-strict g.yaml", 0, "g.yaml:4:20: warning:"),
+        ("apply g.yaml", 0, "warning: g.yaml:4:20:"),
+    ] {
         let ended = bench.mgmt(line.split_whitespace());
         assert_eq!(ended.code, code, "{line}: {ended:?}");
-        assert!(ended.err.contains(message), "{line}: {ended:?}");
+        assert!(ended.err.contains(&format!("{prefix} {message}")), "{line}: {ended:?}");
     }
     assert!(bench.path("made").exists() && bench.path(">").exists(), "the file does what it has always done");
 }
@@ -275,7 +279,7 @@ fn agents_are_found_and_selected_by_host_name() {
         let none = bench.mgmt([verb]);
         assert_eq!(none.code, 69, "{none:?}");
         // The rest of the message depends on whether root runs an agent on this machine.
-        assert!(none.err.contains("mgmt: no agent "), "{}", none.err);
+        assert!(none.err.contains("error: no agent "), "{}", none.err);
     }
     let one = bench.agent(["run", "--hostname", "one", "still.yaml"]);
     one.wait_for_log("converged after", 1);
@@ -507,7 +511,7 @@ fn failures_have_their_priority_in_the_journal() {
     for (command, says) in [
         ("run --converged-timeout=0 fails.yaml", "failed"),
         ("validate wrong.yaml", "wrong.yaml:1"),
-        ("run wrong.yaml", "mgmt: wrong.yaml"),
+        ("run wrong.yaml", "error: wrong.yaml"),
     ] {
         let script = format!("JOURNAL_STREAM=$(stat -Lc %d:%i /dev/stderr) \"$0\" {command}");
         let ended = run_to_end(bench.command_of(&["sh"], ["-c", &script, &MGMT]));
@@ -530,11 +534,12 @@ fn apply_names_the_agent_that_would_undo_it() {
 fn words_of_other_tools_lead_to_the_right_command() {
     let bench = bench(&[("g.yaml", GOOD), ("h.mcl", "file \"/tmp/x\" {\n\tcontent => \"x\",\n}\n")]);
     for (command, says) in [
-        ("rollback", "change the graph file back"),
+        ("rollback", "mgmt deploy rollback NUMBER"),
         ("start", "mgmt run FILE"),
         ("history", "mgmt events"),
         ("staus", "mgmt status"),
         ("apply --dry-run g.yaml", "mgmt plan"),
+        ("deploy site --dry-run", "mgmt deploy DIR --plan"),
         ("apply -n g.yaml", "mgmt plan"),
         ("run lang h.mcl", "write the graph in YAML"),
         ("run h.mcl", "write the graph in YAML"),

@@ -40,9 +40,9 @@ fn fleet_with_something_to_lose() -> LocalFleet {
     fleet.hosts.wait_until_settled(3, 0);
     let first = "  file:\n  - {name: '@@key', path: /x/key, content: k, hosts: [web1]}\n";
     fleet.write_site(first);
-    fleet.anna.run("deploy site").shows(0, &["is done"]);
+    fleet.anna.run("deploy site").shows(0, &["Deploy complete"]);
     fleet.write_site(&format!("{first}  exec:\n  - {{name: new, cmd: 'test {{{{ host }}}} = web1'}}\n"));
-    fleet.anna.run("deploy site --first web1").expect_text("stopped");
+    fleet.anna.run("deploy site --first web1").expect_text("Deploy stopped");
     fleet.anna.run("kv put app/version 7").expect_code(0);
     fleet
 }
@@ -141,7 +141,7 @@ fn deleted_keys_come_back_from_a_backup_and_other_writers_lose_nothing() {
         "y"
     };
     let delete = anna.command("kv delete --starting-with app/");
-    anna.run("kv delete --starting-with=").shows(64, &["unset variable", "--yes"]);
+    anna.run("kv delete --starting-with=").shows(64, &["variable unset", "--yes"]);
     answer(&delete, || yes_after_put("app/unseen")).shows(75, &["and 580 more", "Delete 600 keys?", "out of date"]);
     answer(&delete, || "y").shows(0, &["601 keys deleted"]);
     let all = anna.run("kv delete --starting-with= --yes");
@@ -149,7 +149,7 @@ fn deleted_keys_come_back_from_a_backup_and_other_writers_lose_nothing() {
 
     let restore = |rest: &str| format!("kv restore {file} --starting-with={rest}");
     anna.run(&restore("")).shows(64, &["--yes"]);
-    anna.run(&restore("typo")).shows(1, &["no key of the backup"]);
+    anna.run(&restore("typo")).shows(1, &["no key in the backup"]);
     answer(&anna.command(&restore("app/")), || "n").shows(1, &["+ app/0", "declined"]);
     answer(&anna.command(&restore("app/")), || yes_after_put("app/99")).shows(75, &["after 512 of 600 keys"]);
     anna.run(&restore("app/")).shows(0, &["87 keys restored, 512 unchanged, 1 kept"]);

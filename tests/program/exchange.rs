@@ -155,7 +155,7 @@ fn the_documented_exchange_works() {
     stage.wait_for_contents(&path, "i am f4a, exported by a\n");
     // When an export is withdrawn, collecting hosts log this, stop managing the copy, and leave the file.
     stage.edit("a", "'@@f4a'", "'f4a'");
-    stage.wait_for_log("b", "file[f4a@a]: a no longer exports it");
+    stage.wait_for_log("b", "file[f4a@a]: no longer exported by a");
     assert!(path.exists());
     fs::write(&path, "left alone").unwrap();
     // A copy stays managed while its exporter is down: a deleted one is restored.
@@ -281,9 +281,9 @@ fn exports_and_their_collectors_are_listed_and_forgotten() {
     stage.peers.wait_until_settled(3, 0);
     stage.peers.get("b").kill();
     let forgotten = recipe.run_command(["exports", "--forget", "b"]);
-    assert_eq!((forgotten.code, forgotten.out.as_str()), (0, "2 exports of b withdrawn\n"), "{forgotten:?}");
+    assert_eq!((forgotten.code, forgotten.out.as_str()), (0, "withdrew 2 exports from b\n"), "{forgotten:?}");
     for host in ["a", "c"] {
-        stage.wait_for_log(host, "file[f3b@b]: b no longer exports it");
+        stage.wait_for_log(host, "file[f3b@b]: no longer exported by b");
     }
     stage.wait_for_files([8, 6, 8]);
     // After its restart, b publishes its exports again.
@@ -356,12 +356,12 @@ fn the_demo_runs_and_cleans_up() {
     let played = recipe.run_plain_command(["demo", "3"]);
     assert_eq!(played.code, 0, "{played:?}");
     for line in [
-        "b starts, and forms a mesh with a",
-        "c starts, and joins the mesh: exports arrive, each has 8 files",
-        "every copy of its export is updated",
-        "its host repairs it",
-        "it is restored all the same",
-        "are removed",
+        "host b formed a mesh (cluster) with host a",
+        "host c joined the mesh: each host now has 8 files",
+        "every copy was updated",
+        "mgmt repaired it automatically",
+        "mgmt still restored it",
+        "All temporary files were removed",
     ] {
         assert!(played.out.contains(line), "{line} is not in {played:?}");
     }

@@ -120,7 +120,7 @@ fn an_entry_follows_the_health_of_its_host() {
     has_backends("1");
     fs::remove_file(bench.path("service")).unwrap();
     has_backends("0");
-    web.wait_for_log("kv[backends]: withdrawn, because a resource before it fails", 1);
+    web.wait_for_log("kv[backends]: withdrawn, because a dependency is failing", 1);
     bench.write("service", "");
     has_backends("1");
 
@@ -143,7 +143,7 @@ fn a_hung_service_is_withdrawn_without_the_patience_of_a_start() {
     let agent = bench.agent(["run", "g.yaml"]);
     agent.wait_for_log("written, 2 bytes", 1);
     bench.write("hangs", "");
-    agent.wait_for_log("kv[backends]: withdrawn, because the condition of a `wait`", 1);
+    agent.wait_for_log("kv[backends]: withdrawn, because a `wait` dependency is not met", 1);
     fs::remove_file(bench.path("hangs")).unwrap();
     agent.wait_for_log("written, 2 bytes", 2);
     assert_eq!(agent.log_count("withdrawn while"), 0, "a slow service is no failure:\n{}", agent.log());

@@ -142,7 +142,7 @@ fn locks_are_listed_and_a_broken_one_is_free_when_its_command_has_stopped() {
     wait_until("the waiter has left the queue", || states().len() == 1);
     host.bench.mgmt(["lock", "x", "--", "true"]).shows(75, &["the lock 'x' is in use on a"]);
     host.bench.mgmt(["locks", "--break", "x", "--holder", "b"]).shows(1, &["is not held by b"]);
-    host.bench.mgmt(["locks", "--break", "x"]).shows(0, &["was taken from a"]);
+    host.bench.mgmt(["locks", "--break", "x"]).shows(0, &["broke the lock 'x', held by a"]);
     assert!(!any_process_with(&host.daemon()));
     assert_eq!(holder.wait_for_exit(), 75);
     assert!(holder.log().contains("the lock was broken"), "{}", holder.log());
@@ -208,14 +208,14 @@ fn all_spellings_of_a_semaphore_are_one_lock() {
         lock(free).expect_code(0);
     }
     lock("cluster/y").shows(1, &["held with --count 2"]);
-    lock("cluster/y:2 --count 3").shows(64, &["give only one"]);
+    lock("cluster/y:2 --count 3").shows(64, &["specify only one"]);
 
     let mut second = host.bench.agent(["lock", "cluster/y:2", "--ttl", "1h", "--", "sh", "-c", UNTIL_DONE]);
     second.wait_until("it holds the lock", || !host.bench.read("fence").is_empty());
     lock("y --count 2").expect_code(75);
     let list = host.bench.mgmt(["locks"]).out;
     assert!(list.lines().count() == 4 && list.ends_with(&format!(" {}", host.bench.read("fence"))), "{list}");
-    host.bench.mgmt(["locks", "--break", "cluster/y:2"]).shows(0, &["taken from a, a\n"]);
+    host.bench.mgmt(["locks", "--break", "cluster/y:2"]).shows(0, &["held by a, a\n"]);
     assert_eq!(second.wait_for_exit(), 75);
 }
 
@@ -231,12 +231,13 @@ fn a_handover_waits_for_a_command_under_a_lock() {
     let mut holder = bench.agent(["lock", "backup", "--ttl", "1h", "--", "sh", "-c", UNTIL_DONE]);
     holder.wait_until("it holds the lock", || bench.path("fence").exists());
     settings("new");
-    agent.wait_for_log("new settings need a restart: waits for the command under the lock 'backup'", 1);
+    agent
+        .wait_for_log("new settings need a restart: the restart waits for the command that holds the lock 'backup'", 1);
     bench.mgmt(["status"]).expect_text("mgmt locks --break backup --holder a");
     bench.mgmt(["lock", "other", "--", "true"]).expect_code(0);
     std::fs::remove_file(bench.path("fence")).unwrap();
     assert_eq!(holder.wait_for_exit(), 0, "{}", holder.log());
-    agent.wait_for_log("starting again in this process", 1);
+    agent.wait_for_log("restarting the agent in place", 1);
     agent.wait_until("the lock is free", || bench.mgmt(["lock", "backup", "--", "true"]).code == 0);
 }
 

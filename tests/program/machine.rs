@@ -54,7 +54,7 @@ fn the_service_is_that_of_the_machine() {
     let directory = ProgramDirectory::new();
     directory.write("machine/etc/mgmt/agent.yaml", "no_such_key: 1");
     run_on_machine(&directory, &["plan"]).shows(65, &["no_such_key"]);
-    directory.mgmt(["plan"]).shows(64, &["no service is set up"]);
+    directory.mgmt(["plan"]).shows(64, &["no agent is set up"]);
 }
 
 #[test]
@@ -70,7 +70,7 @@ fn the_lock_of_dpkg_is_that_of_the_machine() {
     command.env(MACHINE_ROOT, directory.path("machine"));
     let mut shell = TestProcess::spawn_logged_to(&mut command, &directory.path("log"));
     assert_eq!(shell.wait_for_exit(), 0);
-    shell.wait_for_log("which changes packages", 1);
+    shell.wait_for_log("which is changing packages", 1);
     assert_eq!(directory.read("disk/file"), "");
     drop(lock);
     shell.wait_for_log("1 changed", 1);

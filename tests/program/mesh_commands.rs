@@ -103,7 +103,7 @@ fn keys_are_written_read_and_deleted() {
         ],
         expect![[r#"
             $ kv get a/b
-            mgmt: there is no key a/b
+            error: there is no key a/b
             [1]
             $ kv put a/b hello
             $ kv put a/c -- -5
@@ -117,7 +117,7 @@ fn keys_are_written_read_and_deleted() {
             $ kv list --keys a/c
             a/c
             $ kv delete a/x
-            mgmt: there is no key a/x
+            error: there is no key a/x
             [1]
             $ kv delete a/b
             $ kv delete --starting-with a/
@@ -196,25 +196,25 @@ fn members_status_tokens_and_rules() {
             [64]
             $ cluster allow web* app/
             $ cluster allow WEB! app/
-            mgmt: the command has invalid arguments
+            error: the command has invalid arguments
             [64]
             $ cluster rules
             HOSTS  KEYS
             web*   app/*
             $ cluster disallow web* app/
             $ cluster disallow web* app/
-            mgmt: no such rule
+            error: no such rule
             [1]
             $ cluster rules
-            There are no rules: only admins write keys.
+            There are no rules: only admins can write keys.
             $ cluster remove nobody
-            mgmt: there is no host 'nobody' in the mesh: see `mgmt members`. For a former member, use `mgmt exports --forget HOST`
+            error: there is no host 'nobody' in the mesh: see `mgmt members`. For a former member, use `mgmt exports --forget HOST`
             [1]
             $ cluster remove a
-            mgmt: cannot remove this host itself: use `mgmt cluster leave`
+            error: cannot remove the local host: use `mgmt cluster leave`
             [64]
             $ token revoke nosuch
-            mgmt: no such token
+            error: no such token
             [1]
         "#]],
     );
@@ -358,7 +358,7 @@ fn commands_report_a_missing_agent_or_mesh() {
         let ended = bench.mgmt(line.split_whitespace());
         assert_eq!(ended.code, 69, "{line}: {ended:?}");
         // The rest of the message depends on whether root runs an agent on this machine.
-        assert!(ended.err.contains("mgmt: no agent "), "{line}: {ended:?}");
+        assert!(ended.err.contains("error: no agent "), "{line}: {ended:?}");
     }
     bench.write("g.yaml", "graph: g\nresources:\n  noop:\n  - {name: n}\n");
     let agent = bench.agent(["run", "--hostname", "a", "g.yaml"]);
@@ -367,7 +367,7 @@ fn commands_report_a_missing_agent_or_mesh() {
     {
         let ended = bench.mgmt(line.split_whitespace());
         assert_eq!(ended.code, 69, "{line}: {ended:?}");
-        assert!(ended.err.contains("is in no mesh"), "{line}: {ended:?}");
+        assert!(ended.err.contains("is not in a mesh"), "{line}: {ended:?}");
     }
     assert!(json(&bench.mgmt(["status", "--json"]))["mesh"].is_null());
     assert_eq!(agent.stop(), 0);
@@ -419,4 +419,15 @@ fn a_mesh_is_founded_saved_joined_and_recovered() {
     let agent = bench.agent(["run", "--hostname", "d", "empty"]);
     wait_until("the key is back", || run("kv get --hostname d x").out == "y");
     assert_eq!(agent.stop(), 0);
+}
+
+#[mgmt_testkit::needs("script")]
+#[test]
+fn the_member_table_drops_columns_only_on_a_narrow_terminal() {
+    let mesh = FoundedMesh::new();
+    mesh.run("members").shows(0, &["ADDRESS", "PEER", "REVISION"]);
+    let mut command = mesh.bench.command_of(&["script"], ["-qec", "stty cols 80; \"$MGMT\" members", "/dev/null"]);
+    let screen = ProgramOutput::run(command.env("MGMT", &*MGMT)).shows(0, &["ADDRESS"]).out;
+    let fits = screen.lines().take(2).all(|row| row.len() <= 80);
+    assert!(fits && !screen.contains("PEER"), "{screen}");
 }

@@ -133,7 +133,7 @@ fn a_host_without_its_state_purges_nothing_until_an_admin_allows_it() {
         });
         assert!(site.has_key("b", "a"));
     }
-    assert!(site.hosts.get("b").log().contains(r#"1 would go now: ["a.pub"]"#));
+    assert!(site.hosts.get("b").log().contains(r#"would currently delete 1 of the entries: ["a.pub"]"#));
     site.ok("b", "exports --none");
     site.wait("the purge runs", |site| !site.has_key("b", "a"));
 }
@@ -185,7 +185,7 @@ fn a_host_moves_to_another_mesh_with_what_it_has_collected() {
     assert!(site.ok("a", "cluster remove b").contains("1 export; withdraw with `mgmt exports --forget b`"));
     site.wait_for_output("a", "exports", "b (gone)");
     let removed = site.ok("x", "cluster remove b* --forget-exports");
-    assert!(removed.contains("the export file[key] of b") && removed.contains("1 export of b withdrawn"), "{removed}");
+    assert!(removed.contains("the export file[key] of b") && removed.contains("withdrew 1 export from b"), "{removed}");
     site.wait("x drops the key of b", |site| !site.has_key("x", "b"));
 }
 
@@ -251,14 +251,14 @@ fn most_masters_replace_the_only_admin_and_its_certificate_authority() {
     let peer = site.mesh("b")["peer"].clone();
     site.hosts.get("a").kill();
     site.wait_for_output("b", "doctor", "1 of 3 hosts down since");
-    site.wait_for_output("b", "doctor", "one more master lost ends all writes");
+    site.wait_for_output("b", "doctor", "failure tolerance: 0 masters");
     assert_eq!(site.run("b", "token create").code, 77);
     let term = site.mesh("b")["term"].take();
     for (master, host) in [("b", "b"), ("b", "b"), ("c", "c")] {
-        assert!(site.ok(master, &format!("cluster grant-admin {host}")).contains("the same command on 1 of"));
+        assert!(site.ok(master, &format!("cluster grant-admin {host}")).contains("the same command on 1 more of"));
     }
     let mut granted = site.ok("c", "cluster grant-admin b");
-    if granted.contains("the same command on 1 of") {
+    if granted.contains("the same command on 1 more of") {
         // A busy machine can cause an election, and a new leader does not know the earlier approvals.
         assert_ne!(site.mesh("b")["term"], term, "the approval of b is lost: {granted}");
         granted = site.ok("b", "cluster grant-admin b");

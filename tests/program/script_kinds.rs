@@ -48,7 +48,7 @@ fn a_bad_script_fails_its_resource_alone() {
         ("echo state=absent", 60, "755", "reported success, but state is absent, wanted exists"),
         ("true", 60, "755", "did not report text"),
         ("echo state=Exists; echo text=hello", 60, "755", "run get: reported state as Exists: it has to print"),
-        ("echo state=present; echo text=hello", 60, "755", "The type of state has only exists, absent"),
+        ("echo state=present; echo text=hello", 60, "755", "The type of state allows only exists, absent"),
         ("true", 60, "644", "chmod +x kinds/bad/run"),
     ] {
         let site = site("resources:\n  bad: [{path: a}]\n  good: [{path: b}]");
@@ -146,7 +146,7 @@ fn a_thing_that_is_left_alone_blocks_nothing() {
             site.ends(code, "apply .").expect_text("by hand");
         }
         assert_eq!(["a", "told", "later"].map(|name| site.path(name).exists()), [is_set, is_set, true], "{line}");
-        site.ends(1, "kind test banner path=a -y").expect_text("leaves it alone");
+        site.ends(1, "kind test banner path=a -y").expect_text("does not allow a repair");
     }
 }
 
@@ -225,15 +225,15 @@ fn a_notification_refreshes_or_is_a_warning() {
         "refresh: true",
         "case $1 in get) report ;; refresh) echo once >>refreshes ;; esac",
     );
-    assert!(!site.ends(0, "validate .").err.contains("no refresh"));
+    assert!(!site.ends(0, "validate .").err.contains("does not support refresh"));
     assert_has(&site.ok("plan ."), &["would be refreshed"]);
     site.ok("apply .");
     site.ok("apply .");
     assert_eq!(site.read("refreshes"), "once\n");
     site.edit("kinds/flag/kind.yaml", "refresh: true", "");
-    site.ends(0, "validate .").expect_text("flag[a] has no refresh");
+    site.ends(0, "validate .").expect_text("flag[a] does not support refresh");
     site.edit("graph.yaml", "['flag[a]']}", "['file[g]']}, {name: g, path: g, content: x}");
-    site.ends(0, "apply .").expect_text("file[g] has no refresh");
+    site.ends(0, "apply .").expect_text("file[g] does not support refresh");
 }
 
 #[test]
@@ -262,7 +262,7 @@ fn the_test_of_a_kind_names_the_broken_law() {
         (owns, "[ ! -e a ] || touch a", "rest"),
         ("watch: {paths: [HERE/other]}", "", "damage"),
         (owns, "[ $1/$p_state != set/absent ] || exit 0", "absent"),
-        (owns, "[ $1 != get ] || answer '!undo' \"$(report)\"", "going back"),
+        (owns, "[ $1 != get ] || answer '!undo' \"$(report)\"", "rollback"),
         (
             "owns: [HERE/a, HERE/lock]",
             "[ $1/$p_state != set/exists ] || { mkdir lock; sleep 2; rmdir lock; }",
@@ -281,4 +281,13 @@ fn a_get_that_wakes_its_own_watch_comes_to_rest() {
         let graph = "resources:\n  flag: [{name: a}, {name: b}, {name: c, after: ['flag[b]']}]";
         site_with_flags(graph, manifest, "touch a b c; each_resource report").ok("apply .");
     }
+}
+
+#[test]
+fn explain_prefers_a_script_kind_to_a_topic_of_the_same_name() {
+    let site = site("resources: {}");
+    assert_eq!(site.ok("explain handler"), site.ok("explain notify"));
+    site.ok("kind new handler");
+    let text = site.ok("explain handler");
+    assert!(text.starts_with("handler: "), "{text}");
 }

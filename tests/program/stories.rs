@@ -57,7 +57,7 @@ fn files_heal_under_a_running_agent() {
     fs::rename(bench.path("mgmt"), bench.path("away")).unwrap();
     ["f1", "f2", "f3"].iter().for_each(|name| right(name, &format!("i am {name}\n")));
     // The move may have failed a repair that was still syncing, and a stop would prevent its retry.
-    agent.wait_until("all is right", || bench.mgmt(["status", "--check"]).out.contains("5 of 5 right"));
+    agent.wait_until("all is right", || bench.mgmt(["status", "--check"]).out.contains("5 of 5 ok"));
     assert!(agent.log().contains("(drift, "), "{}", agent.log());
     assert_eq!(agent.stop(), 0);
 }
@@ -123,7 +123,7 @@ fn a_graph_is_swapped_under_a_running_agent() {
     agent.wait_for_log("is not a valid graph", 1);
     let error = status()["graph"]["error"].as_str().unwrap().to_owned();
     assert!(error.contains("current.yaml"), "{error}");
-    assert!(agent.log().contains("error current.yaml:"), "the log does not name the file:\n{}", agent.log());
+    assert!(agent.log().contains("error: current.yaml:"), "the log does not name the file:\n{}", agent.log());
     fs::write(bench.path("files/changed"), "drift\n").unwrap();
     wait_until("the old graph repairs drift", || bench.read("files/changed") == "i am of the first graph\n");
     same("a broken version");

@@ -39,8 +39,8 @@ fn a_watch_resumes_after_a_restart_and_says_when_it_is_cut_off() {
         );
     }
     master.pause();
-    patient.wait_for_log("this host is cut off from the majority", 1);
+    patient.wait_for_log("this host lost quorum", 1);
     assert_eq!(strict.wait_for_exit(), 75);
     master.signal(Signal::CONT);
-    patient.wait_for_log("this host reaches the majority again", 1);
+    patient.wait_for_log("this host regained quorum", 1);
 }

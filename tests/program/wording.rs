@@ -27,7 +27,7 @@ fn the_first_screen_of_the_help_is_enough_to_start() {
         directory.mgmt(step.split(' ')).expect_code(0);
     }
     assert_eq!(directory.read("hello/files/f1"), "i am f1\n");
-    for word in ["the service", "mgmt run", "mgmt status", "Write a graph:"] {
+    for word in ["the agent", "mgmt run", "mgmt status", "Write a graph:"] {
         assert!(screen.join("\n").contains(word), "{word} is not on the first screen:\n{help}");
     }
 }
@@ -49,7 +49,7 @@ fn the_help_and_the_manual_page_have_the_same_headings() {
 #[test]
 fn every_exit_code_is_explained() {
     let directory = ProgramDirectory::new();
-    let text = directory.mgmt(["explain", "exit-codes"]).shows(0, &["  65  the graph file is wrong. Correct it."]).out;
+    let text = directory.mgmt(["explain", "exit-codes"]).shows(0, &["  65  invalid graph file. Fix the graph."]).out;
     let record = json(&directory.mgmt(["explain", "exit-codes", "--json"]).out);
     for (place, exit) in Exit::ALL.into_iter().enumerate() {
         assert!(text.contains(&format!("\n  {} ", exit as u8)), "{exit:?}:\n{text}");
@@ -129,7 +129,7 @@ fn a_resource_after_a_failed_one_is_blocked() {
     directory.mgmt(["apply", "g.yaml"]).shows(1, &["1 failed, 1 blocked"]);
     let agent = directory.agent(["run", "g.yaml"]);
     agent.wait_for_log("not converged after", 1);
-    directory.mgmt(["status"]).shows(0, &["1 failed, 1 blocked", "  blocked      noop[a], after exec[a]"]);
+    directory.mgmt(["status"]).shows(0, &["1 failed, 1 blocked", "  blocked      noop[a], depends on exec[a]"]);
     assert_eq!(json(&directory.mgmt(["status", "--json"]).out)["counts"]["held back"], 1);
     directory.mgmt(["pause", "a"]).shows(1, &["did you mean 'exec[a]' or 'noop[a]'?"]);
 }
@@ -146,7 +146,7 @@ fn advice_names_the_service() {
     directory.write("graph.d/a.yaml", "resources: {noop: [{name: a}]}");
     let service = directory.agent(["agent", "--config", "agent.yaml", "--no-network"]);
     service.wait_for_log("converged after", 1);
-    directory.mgmt(["run", "hello"]).shows(75, &["which is the service", "/etc/mgmt/graph.d"]);
+    directory.mgmt(["run", "hello"]).shows(75, &["the agent is already running", "/etc/mgmt/graph.d"]);
 }
 
 #[test]
@@ -161,4 +161,14 @@ fn a_mistake_is_reported_once_and_with_its_remedy() {
     let remedy = "does not exist. To create that directory, declare a file";
     directory.mgmt(["plan", "file.yaml"]).shows(0, &[remedy]);
     directory.mgmt(["apply", "file.yaml"]).shows(1, &[remedy]);
+}
+
+#[test]
+fn a_short_timeout_without_a_unit_is_only_a_note() {
+    let directory = ProgramDirectory::new();
+    directory.write("g.yaml", "resources: {noop: [{name: a, meta: {timeout: 30}}]}");
+    let note = ": note: noop[a]: meta.timeout: 30 without a unit means 30 ms";
+    for command in ["validate --fail-on-warnings g.yaml", "plan g.yaml"] {
+        directory.mgmt(command.split(' ')).shows(0, &[note]);
+    }
 }

@@ -23,11 +23,11 @@ fn the_agent_stays_and_follows_its_graph_directory() {
     host.wait_for_output("status", "1 error: ");
     host.wait_for_output("status", "chmod go-w");
     host.shell("chmod 664 graph.d/a.yaml; chmod 755 graph.d");
-    host.wait_for_output("status", "a.yaml. Type: chmod go-w");
+    host.wait_for_output("status", "a.yaml is writable by other users. Run: chmod go-w");
     assert!(!host.path("a").exists());
     host.shell("chmod go-w graph.d/a.yaml");
     host.wait_for_file("a", "right");
-    for (change, message) in [("rm graph.d/a.yaml", "has become empty"), ("rmdir graph.d", "no such file")] {
+    for (change, message) in [("rm graph.d/a.yaml", "is now empty"), ("rmdir graph.d", "no such file")] {
         host.shell(change);
         host.wait_for_output("status", message);
         host.shell("rm a");
@@ -80,14 +80,14 @@ fn later_settings_win_and_show_their_place() {
 fn wrong_settings_and_noop_stop_changes_in_the_same_process() {
     let host = site(&format!("{NOTIFYING}\n== agent.yaml\nnoop: maybe"));
     let agent = host.service();
-    assert_has(&host.ok("status"), &["changing nothing", "agent.yaml:1"]);
+    assert_has(&host.ok("status"), &["repairs are disabled", "agent.yaml:1"]);
     host.edit("agent.yaml", "maybe", "true");
     host.wait_for_output("status", "would change");
     assert!(!host.path("a").exists());
     host.edit("agent.yaml", "true", "false");
     host.wait_for_file("a", "right");
     host.write("agent.d/a.yaml", "[");
-    host.wait_for_output("status", "changing nothing");
+    host.wait_for_output("status", "repairs are disabled");
     host.replace("a", "by hand");
     host.wait_for_output("status", "file[a]: content differs");
     host.shell("rm agent.d/a.yaml");
@@ -129,7 +129,7 @@ test -e begun || { printf yes >begun; exec sleep 100; }",
     wait_until("the command is recorded", || host.count("state/h/running") == 1);
     drop(agent);
     let agent = host.service();
-    assert_has(&agent.log(), &["ending process group", "1 change, 0 failures"]);
+    assert_has(&agent.log(), &["terminating process group", "1 change, 0 failures"]);
     host.edit("graph.yaml", "printf x", "printf y");
     host.wait_for_file("runs", "xy");
     agent.stop();
@@ -149,7 +149,7 @@ fn the_agent_does_not_remove_or_stop_itself() {
 fn a_service_without_a_graph_joins_and_stays_a_member() {
     let host = site("== graph.d/.keep");
     let _founder = host.start("empty --hostname a --prefix other");
-    host.wait_for_output("status --prefix other", "leads, quorum");
+    host.wait_for_output("status --prefix other", "leader, quorum ok");
     let (token, status) = (host.ok("token create --prefix other"), host.json("status --prefix other"));
     let address = status["mesh"]["address"].as_str().unwrap();
     let agent = host.agent("agent --config .".split(' '));
@@ -162,10 +162,10 @@ fn a_service_without_a_graph_joins_and_stays_a_member() {
     );
     host.wait_for_output("status", "continuing without a mesh");
     host.replace("token", &token);
-    host.wait_for_output("status", "follows a, quorum");
+    host.wait_for_output("status", "following a, quorum ok");
     let member = host.json("status")["mesh"]["raft_id"].take();
     host.replace("agent.yaml", "");
     agent.wait_for_log("converged after", 3);
-    host.wait_for_output("status", "follows a, quorum");
+    host.wait_for_output("status", "following a, quorum ok");
     assert_eq!(host.json("status")["mesh"]["raft_id"], member);
 }

@@ -58,8 +58,8 @@ fn another_declaration_ends_the_failure_with_a_warning_and_the_old_one_brings_it
     host.write("runs", "");
     host.ends(1, "apply graph.yaml");
     host.edit("graph.yaml", "test -e", "test -f");
-    assert_has(&host.ok("plan graph.yaml"), &["an earlier declaration has failed halfway"]);
-    assert_has(&host.ends(0, "apply graph.yaml").err, &["has failed halfway"]);
+    assert_has(&host.ok("plan graph.yaml"), &["an earlier declaration failed halfway"]);
+    assert_has(&host.ends(0, "apply graph.yaml").err, &["failed partway"]);
     assert_has(&host.ok("plan graph.yaml"), &["plan: 2 ok"]);
     host.edit("graph.yaml", "test -f", "test -e");
     host.ends(1, "apply graph.yaml");
@@ -88,9 +88,9 @@ fn a_damaged_record_is_never_taken_for_no_failure() {
     let host = site(MIGRATION);
     host.service().stop();
     host.shell("truncate -s 9 $(find . -name unfinished)");
-    assert_has(&host.ends(74, "apply graph.yaml --hostname h").err, &["failed halfway"]);
+    assert_has(&host.ends(74, "apply graph.yaml --hostname h").err, &["failed partway"]);
     let _agent = host.service();
-    assert_has(&host.ends(1, "status --check").out, &["failed halfway"]);
+    assert_has(&host.ends(1, "status --check").out, &["failed partway"]);
 }
 
 /// A window on a day that is not today in any time zone.
@@ -136,5 +136,5 @@ fn neither_a_pause_nor_a_window_lets_anything_build_on_half_the_work() {
     host.edit("graph.yaml", "creates: marker", &format!("creates: marker\n    {}", closed_window()));
     assert_has(&host.ends(1, "apply graph.yaml").out, &["unfinished", "1 blocked"]);
     host.edit("graph.yaml", "name: migrate", "name: renamed");
-    assert_has(&host.ends(0, "apply graph.yaml").err, &["exec[migrate], has failed halfway"]);
+    assert_has(&host.ends(0, "apply graph.yaml").err, &["exec[migrate], failed partway"]);
 }

@@ -46,8 +46,8 @@ fn a_master_names_the_paused_hosts_of_its_mesh() {
     let _one = host.start("empty --hostname one --new-cluster --listen 127.0.0.1:0");
     let _two = host.start("graph.yaml --hostname two --listen 127.0.0.1:0");
     host.ok("pause --hostname two --for 20d");
-    host.wait_for_output("status --hostname one", "two: 2 of 2 paused");
-    host.wait_for_output("status --check --hostname one", "MGMT OK: 0 of 0 right; note: two has 2 of 2 paused");
+    host.wait_for_output("status --hostname one", "two: 2 of 2 resources paused");
+    host.wait_for_output("status --check --hostname one", "MGMT OK: 0 of 0 ok; note: two: 2 of 2 resources paused");
 }
 
 #[test]
@@ -146,6 +146,6 @@ fn a_guard_that_stops_a_refresh_says_so_and_a_failure_shows_its_cause() {
     let ended = host.ends(1, "apply graph.yaml");
     assert_has(
         &(ended.out + &ended.err),
-        &["notified, but not run: its guard `ifcmd`", "`ifcmd` has ended with 127", "fatal: the cause"],
+        &["notified, but not run: its guard `ifcmd`", "`ifcmd` exited with 127", "fatal: the cause"],
     );
 }

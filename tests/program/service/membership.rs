@@ -14,7 +14,7 @@ resources:
   file: [{name: version, path: version, content: 'v{{ version }}'}]
   exec: [{name: migrate, cmd: 'printf x >>runs', shell: /bin/sh, cwd: ., once: first}]";
 const PLAIN: &str = "resources: {noop: [{name: x}]}";
-const LOST: &str = "CRITICAL: this host has been a member of a mesh";
+const LOST: &str = "CRITICAL: this host is waiting to rejoin its former mesh";
 
 fn start_service(host: &SiteDirectory, options: &str) -> TestProcess {
     let agent = host.agent(format!("agent --config . --graph graph.yaml {options}").split_whitespace());
@@ -51,7 +51,7 @@ fn a_member_without_its_state_waits_until_it_joins_again() {
     host.ok(&format!("{} --hostname h", join_line(&admin, "")));
     let agent = start_service(&host, "--hostname h");
     host.wait_for_file("runs", "x");
-    host.wait_for_output("status --check", "2 of 2 right");
+    host.wait_for_output("status --check", "2 of 2 ok");
     lose_state(&host, agent);
 
     let _agent = start_service(&host, "--hostname h --new-cluster");
@@ -59,7 +59,7 @@ fn a_member_without_its_state_waits_until_it_joins_again() {
     assert_has(&host.ends(69, "kv get version").err, &["--replace h"]);
     assert_has(&host.ends(1, "doctor").out, &["--replace h"]);
     host.ok(&format!("{} --hostname h", join_line(&admin, "--replace h")));
-    host.wait_for_output("status --check", "OK: 2 of 2 right");
+    host.wait_for_output("status --check", "OK: 2 of 2 ok");
     assert_eq!((&*host.read("version"), &*host.read("runs")), ("v7", "x"));
     assert_eq!(host.json("status")["changes"], 0);
 }
@@ -74,7 +74,7 @@ fn the_mark_binds_only_the_service_and_ends_with_leave() {
     host.wait_for_output("members", "leads");
     assert_eq!(run.stop(), 0);
     let agent = start_service(&host, "--hostname h");
-    host.wait_for_output("status --check", "CRITICAL: this host has been a member of cluster");
+    host.wait_for_output("status --check", "CRITICAL: this host was a member of cluster");
     lose_state(&host, agent);
     let _other = host.agent(format!("agent --config . --prefix other {options}").split(' '));
     host.wait_for_output("members --prefix other", "leads");
@@ -105,19 +105,19 @@ fn a_second_mesh_of_a_founder_is_not_green() {
     let _member = member.start("empty --hostname b");
     assert_eq!(founder.stop(), 0);
     let founder = start_service(&reinstalled, options);
-    reinstalled.wait_for_output("status --check", "CRITICAL: this host has founded a mesh, but");
+    reinstalled.wait_for_output("status --check", "CRITICAL: this host created a new mesh, but");
 
     let admin = site("");
     let _admin = admin.start("empty --hostname c");
     admin.wait_for_output("members", "leads");
     reinstalled.ok("kv put k v");
     let joined = reinstalled.ends(0, &format!("{} --hostname a", join_line(&admin, "")));
-    assert_has(&joined.err, &["whose only host it is: 1 key"]);
+    assert_has(&joined.err, &["which has no other host: 1 key"]);
     reinstalled.wait_for_output("status --check", "MGMT OK");
     repeat_until_done(&reinstalled, "cluster leave");
     assert_eq!(founder.stop(), 0);
     let _founder = start_service(&reinstalled, "--hostname a --new-cluster");
-    reinstalled.wait_for_output("status --check", "WARNING: this host has left cluster");
+    reinstalled.wait_for_output("status --check", "WARNING: this host left cluster");
 }
 
 #[test]
@@ -152,7 +152,7 @@ fn a_renamed_host_keeps_its_site_and_hears_of_unused_labels() {
     let line = join_line(&admin, "--label role=db");
     let refuses_new_name = |remedy: &str| {
         assert_has(&host.ends(64, &line).err, &["--hostname former-name", remedy]);
-        assert_has(&host.ends(0, &format!("{line} --hostname former-name")).err, &["role=db, are not applied"]);
+        assert_has(&host.ends(0, &format!("{line} --hostname former-name")).err, &["(role=db) were not applied"]);
     };
     refuses_new_name("stop the agent");
     assert_eq!(agent.stop(), 0);

@@ -132,7 +132,10 @@ fn the_page_of_a_host_without_a_mesh_has_its_problems_differences_and_earlier_ru
     assert!(problem["subject"] == "exec[broken]" && problem["since"].is_string(), "{state}");
     assert_has(problem["at"].as_str().unwrap(), &["graph.yaml:7"]);
     assert_has(&get("hosts/h")["resources"][1].to_string(), &["would change", "-by hand", "+wanted"]);
-    assert_has(&http(&address, &format!("GET {path}hosts/other"), &address), &["503", "details of other are unknown"]);
+    assert_has(
+        &http(&address, &format!("GET {path}hosts/other"), &address),
+        &["503", "Cannot load the details of other"],
+    );
 
     assert_eq!(agent.stop(), 0);
     host.replace("graph.yaml", "resources: {noop: [{name: n}]}");

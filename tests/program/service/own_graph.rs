@@ -16,7 +16,7 @@ resources:
 #[test]
 fn without_a_file_they_take_its_graph_settings_and_options_also_while_it_is_stopped() {
     let host = site(&format!("resources: {{file: [{{path: other, content: x, hosts: ['role=web']}}]}}{LABELLED}"));
-    assert_has(&host.ends(64, "plan").err, &["no service is set up"]);
+    assert_has(&host.ends(64, "plan").err, &["no agent is set up"]);
     let agent = host.agent("agent --config . --label zone=a --set greeting=set".split(' '));
     agent.wait_for_log("converged after", 1);
     for running in [Some(agent), None] {

@@ -13,7 +13,7 @@ fn a_pause_is_in_force_when_the_verb_returns() {
     for (round, target) in ["file[a]", "file[*]", "a", ".", ""].into_iter().enumerate() {
         assert_has(&host.ok(&format!("pause {target} -m test")), &["paused until", "(in 60 min)", "(test)"]);
         host.replace("a", "by hand");
-        agent.wait_for_log("left alone while it is paused", round + 1);
+        agent.wait_for_log("not repaired while paused", round + 1);
         assert_has(&host.ends(1, "status --check").out, &["MGMT WARNING", "paused: file[a]"]);
         assert_has(&host.ok("apply graph.yaml --hostname h"), &["paused"]);
         assert_has(&host.ok("plan graph.yaml --hostname h"), &["not while it is paused"]);
@@ -47,7 +47,7 @@ fn a_pause_follows_a_new_name_and_guards_its_path_from_a_purge() {
         "resources:\n  file:\n  - {path: d/, state: exists, recurse: true, purge: true}\n  - {name: old, path: d/a, content: right}",
     );
     host.service().stop();
-    assert_has(&host.ok("pause file[old]"), &["no agent runs"]);
+    assert_has(&host.ok("pause file[old]"), &["no agent is running"]);
     host.write("d/a", "by hand");
     host.edit("graph.yaml", "old", "new");
     let agent = host.service();
@@ -70,7 +70,7 @@ fn a_pause_ends_by_itself() {
     host.ok("pause a --for 2s");
     host.wait_for_file("a", "right");
     agent.wait_for_log("the pause ends in", 1);
-    host.wait_for_output("who a", "the time of the pause is over");
+    host.wait_for_output("who a", "the pause expired");
     host.ok("undo a");
     assert_eq!(host.read("a"), "by hand");
 }
@@ -99,7 +99,7 @@ fn wrong_requests_are_refused() {
         host.ends(64, line);
     }
     host.ok("pause");
-    assert_has(&host.ends(1, "resume a").err, &["another pause still covers it"]);
+    assert_has(&host.ends(1, "resume a").err, &["still covered by another pause"]);
 }
 
 #[test]
@@ -158,12 +158,12 @@ fn the_pause_of_one_operator_outlasts_that_of_another() {
     host.write("a", "by hand");
     ProgramOutput::run(host.command(["edit", "a"]).envs([("SUDO_USER", "bob"), ("EDITOR", "true")]))
         .shows(0, &["still paused", "alice"]);
-    by("bob", "pause a --for 2s").shows(0, &["leaves in force", "alice"]);
+    by("bob", "pause a --for 2s").shows(0, &["this does not end", "alice"]);
     by("bob", "resume a").expect_code(0);
     assert_has(&host.ok("recheck"), &["migration"]);
     assert_eq!(host.read("a"), "by hand");
     by("alice", "pause a --for 1h").shows(0, &["this replaces", "migration"]);
-    by("bob", "resume a --yes").shows(0, &["ends the pause of another operator"]);
+    by("bob", "resume a --yes").shows(0, &["ends another operator's pause"]);
 }
 
 #[test]

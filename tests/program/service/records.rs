@@ -15,10 +15,7 @@ fn each_of_a_thousand_overwritten_files_comes_back() {
     let before = describe();
     let _agent = host.service();
     assert_eq!(host.read("d/999"), "new");
-    assert_has(
-        &host.ok("undo d/7"),
-        &["contents hidden", "(in 24 h)", "The graph still wants the other version", "graph.yaml:3"],
-    );
+    assert_has(&host.ok("undo d/7"), &["contents hidden", "(in 24 h)", "Your change will be reverted", "graph.yaml:3"]);
     host.ok("undo d --to 1h");
     host.wait_until_idle();
     assert_eq!(describe(), before);
@@ -64,7 +61,7 @@ fn a_file_that_a_script_owns_comes_back_unless_it_is_private() {
     host.ok("apply graph.yaml");
     host.ok("undo a");
     assert_eq!(host.read("a"), "old\n");
-    assert_has(&host.ends(1, "undo b").err, &["no earlier version"]);
+    assert_has(&host.ends(1, "undo b").err, &["no saved version"]);
 }
 
 #[test]
@@ -86,7 +83,7 @@ fn a_file_with_a_sensitive_part_is_neither_shown_nor_kept() {
             assert!(!(output.out + &output.err).contains("hunter2"), "{command}: {secret}, {ordinary}");
         }
         assert_eq!(host.read("d/a").contains("plain"), !ordinary.contains("check"));
-        assert_has(&host.ends(1, "undo d/a").err, &["no earlier version"]);
+        assert_has(&host.ends(1, "undo d/a").err, &["no saved version"]);
         host.ok("undo b");
     }
 }
@@ -116,7 +113,7 @@ fn a_sensitive_part_that_has_left_the_graph_still_hides_its_file() {
             assert!(!host.ok(command).contains("hunter2"), "{secret}: {command}");
         }
         assert!(!host.read("a").contains("hunter2"));
-        assert_has(&host.ends(1, "undo a").err, &["no earlier version"]);
+        assert_has(&host.ends(1, "undo a").err, &["no saved version"]);
     }
 }
 
@@ -131,7 +128,7 @@ fn versions_are_listed_chosen_and_forgotten() {
     assert_has(&host.ok(&format!("undo a --to {oldest}")), &["+one", "not refreshed", "exec[count]"]);
     assert_has(&host.ok("undo a"), &["-one", "+right"]);
     assert_has(&host.ok("undo a --forget"), &["4 versions"]);
-    assert_has(&host.ends(1, "undo a").err, &["no earlier version"]);
+    assert_has(&host.ends(1, "undo a").err, &["no saved version"]);
     host.write("a", vec![b'x'; (1 << 20) + 1]);
     assert_has(&host.ok("plan graph.yaml"), &["cannot be undone"]);
 }
@@ -206,11 +203,11 @@ fn the_history_answers_without_an_agent_and_shows_tampering() {
     assert_eq!(host.ok("events --since 2999-01-01"), "");
     assert_eq!(host.json("events --resource file[a] --last 1")["cause"], "drift");
     assert_has(&host.ok("who a"), &["file[a], declared at", "graph.yaml:3", "content differs", "ausearch -f"]);
-    assert_has(&host.ok(&format!("audit verify --head {head}")), &["intact, and agrees"]);
+    assert_has(&host.ok(&format!("audit verify --head {head}")), &["intact, and matches"]);
     let file = "state/h/history/current.jsonl";
     host.shell(&format!("sed -i '4,$d' {file}"));
-    assert_has(&host.ok("audit verify"), &["intact in itself; --head compares it"]);
-    assert_has(&host.ends(1, &format!("audit verify --head {head}")).err, &["its end was cut"]);
+    assert_has(&host.ok("audit verify"), &["intact; use --head to also compare it"]);
+    assert_has(&host.ends(1, &format!("audit verify --head {head}")).err, &["the history was truncated"]);
     host.edit(file, "missing", "present");
     assert_has(&host.ends(1, "audit verify").err, &["current.jsonl:3"]);
     host.edit(file, "\"format_version\":1", "\"format_version\":2");

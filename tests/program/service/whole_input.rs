@@ -52,7 +52,7 @@ fn an_open_file_of_the_graph_waits_for_its_writer_who_is_named() {
         let text = host.read(&name);
         let mut writer = File::create(host.path(&name)).unwrap();
         host.wait_for_output("status", &name);
-        assert_has(&host.ends(1, "status --check").out, &[&std::process::id().to_string(), "closes the file"]);
+        assert_has(&host.ends(1, "status --check").out, &[&std::process::id().to_string(), "when the file is closed"]);
         assert_nothing_is_lost(&host);
         writer.write_all(text.as_bytes()).unwrap();
         drop(writer);
@@ -97,7 +97,7 @@ fn noop_does_not_end_while_the_settings_are_written() {
     let host = site("resources: {file: [{path: a, content: right}]}\n== agent.yaml\nnoop: true\n== a\nby hand");
     let _agent = host.service();
     let mut writer = File::create(host.path("agent.yaml")).unwrap();
-    host.wait_for_output("status", "no change of the settings takes effect");
+    host.wait_for_output("status", "changes to the settings take effect when");
     writer.write_all(b"noop: true\n").unwrap();
     drop(writer);
     host.shell("mv agent.yaml away; sleep 0.2; mv away agent.yaml");
@@ -115,10 +115,10 @@ fn a_single_run_waits_for_the_writer_of_its_graph() {
     let mut holder =
         host.command_of(&["cat"], [""; 0]).stdin(std::process::Stdio::piped()).stdout(writer).spawn().unwrap();
     for verb in ["plan", "validate"] {
-        assert_has(&host.ends(0, &format!("{verb} graph.yaml")).err, &["only a part of the graph"]);
+        assert_has(&host.ends(0, &format!("{verb} graph.yaml")).err, &["the graph may be incomplete"]);
     }
     let mut run = host.agent(["apply", "graph.yaml"]);
-    run.wait_for_log("waiting for its end", 1);
+    run.wait_for_log("waiting for it to finish", 1);
     holder.stdin.take().unwrap().write_all(b"  - {path: data/kept}\n").unwrap();
     assert!(holder.wait().unwrap().success());
     assert_eq!((run.wait_for_exit(), host.read("data/kept")), (0, "of the users\n".to_owned()));

@@ -145,7 +145,7 @@ fn each_run_of_the_program_has_its_own_limit() {
         assert_repaired(&host, "web/a");
         assert_repaired(&host, "web/a");
         agent.wait_for_log("raise yield_to.logrotate.limit", run);
-        assert_eq!([agent.log_count("300ms at most"), agent.log_count("still runs after 300ms")], [run, run]);
+        assert_eq!([agent.log_count("300ms at most"), agent.log_count("is still running after 300ms")], [run, run]);
     }
 }
 
@@ -233,17 +233,17 @@ fn entries_are_merged_by_key_and_mistakes_have_a_place_and_a_remedy() {
         ("certbot: {unit: certbot.timer}", "such as certbot.service"),
         ("certbot: {unit: a/b}", "cannot contain '/'"),
         ("certbot: {unit: a, lock: /a}", "two entries"),
-        ("certbot: {lock: a.lock}", "the whole path"),
-        ("certbot: {lock: /etc}", "no regular file"),
+        ("certbot: {lock: a.lock}", "the absolute path"),
+        ("certbot: {lock: /etc}", "not a regular file"),
         ("certbot: {lock: /open}", "other users may write"),
         ("certbot: {lock: /tmp/a/b}", "other users may write"),
         ("certbot: {lock: /in/a}", "other users may write"),
         ("certbot: {lock: /tmp/out/a}", "other users may write"),
         ("backup: {covers: /a}", "needs `lock` or `unit`"),
-        ("backup: {unit: a}", "`covers` has to name"),
+        ("backup: {unit: a}", "`covers` must list"),
     ] {
         set_programs(&host, wrong);
         print().shows(65, &["agent.yaml:1:", "yield_to.", message]);
     }
-    ProgramOutput::run(&mut on_machine(&host, "apply graph.yaml")).shows(0, &["`yield_to` may be missing"]);
+    ProgramOutput::run(&mut on_machine(&host, "apply graph.yaml")).shows(0, &["`yield_to` list may be incomplete"]);
 }

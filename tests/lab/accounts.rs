@@ -23,7 +23,7 @@ fn a_logged_in_user_is_removed_after_the_logout() {
     wait_until("bob runs something", || !host.shell("pgrep -u bob sleep").is_empty());
     let output = applied(&host, gone);
     assert!(output.contains("user bob is currently used by process"), "{output}");
-    assert!(output.contains("End its processes"), "{output}");
+    assert!(output.contains("Stop the user's processes"), "{output}");
     assert_eq!(host.shell("id -ng bob"), "web\n", "the account stays");
     applied(&host, "graph: back\nresources:\n  user:\n  - {name: bob}\n");
     assert_eq!(host.shell("getent shadow bob | cut -d: -f8"), "40000\n", "its own expiry date is back");

@@ -25,7 +25,7 @@ const FAILURES: [(&str, &str); 12] = [
     ("module: fetch", "ansible.builtin.fetch needs an action plug-in"),
     ("module: pamd", "the collection community.general is not installed"),
     ("module: nothing", "there is no module nothing"),
-    ("module: in_shell", "it is no Python program with Ansible's library"),
+    ("module: in_shell", "it is not a Python module that uses Ansible's library"),
     ("module: my.own.gone", "removed from its collection. Use probe."),
     ("module: ping, python: /bin/false", "/bin/false cannot load Ansible"),
     ("module: probe, args: {colour: red}", "Unsupported parameters"),

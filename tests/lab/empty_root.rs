@@ -14,7 +14,7 @@ use crate::tools::slots::LIGHT;
 const KINDS: &[(&str, &str, &str)] = &[
     ("svc", "state: running", "this needs systemd, but the init process"),
     ("cron", "schedule: daily, cmd: /mgmt --version", "this needs systemd, but the init process"),
-    ("pkg", "state: installed", "this machine has no package tool (apt, dnf), and PackageKit is not available"),
+    ("pkg", "state: installed", "this machine has no package manager (apt, dnf), and PackageKit is not available"),
     ("pkg", "state: installed, provider: apt", "this machine has no apt-get, so provider apt cannot be used"),
     ("pkg", "state: installed, provider: dnf", "this machine has no dnf, so provider dnf cannot be used"),
     ("user", "state: exists", "this machine has no 'useradd': install its package"),

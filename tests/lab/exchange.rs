@@ -347,7 +347,7 @@ fn copies_follow_changed_and_withdrawn_exports() {
     exchange.wait_for_files("the copy is purged", &[2], &[1, 2, 3]);
     for host in [1, 3] {
         if host != 3 {
-            exchange.wait_for_log(host, "file[p3-1@p3]: p3 no longer exports it: no longer managed here");
+            exchange.wait_for_log(host, "file[p3-1@p3]: no longer exported by p3, so no longer managed here");
         }
         let left = exchange.directory(host).join("p3-1");
         fs::write(&left, "not managed\n").unwrap();

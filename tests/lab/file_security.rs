@@ -11,12 +11,12 @@ fn a_plan_names_what_cannot_be_set() {
     for (fields, reason) in [
         ("acl: 'u:daemon:r'", "its file system does not support that"),
         ("acl: 'u:no-such-user:r'", "no-such-user"),
-        ("acl: 'g::r'", "`mode` sets the rights"),
+        ("acl: 'g::r'", "`mode` sets the permissions"),
         ("acl: 'd:u:daemon:r'", "write it in default_acl"),
         ("acl: ['u:daemon:r', 'user:daemon:w']", "two entries"),
         ("default_acl: 'u:daemon:r'", "only a directory"),
         ("capabilities: cap_fly", "is not a capability"),
-        ("capabilities: [cap_kill, cap_chown=p]", "for all of them or for none"),
+        ("capabilities: [cap_kill, cap_chown=p]", "for all of a file's capabilities, or for none"),
         ("selinux: 'a b'", "expected a type"),
     ] {
         host.write("/srv/graph.yaml", &format!("resources: {{file: [{{path: /srv/plain/f, content: a, {fields}}}]}}"));

@@ -114,7 +114,7 @@ fn existing_directories_are_adopted_or_refused() {
     needs!(LIGHT, SYSTEMD_NEEDS, GIT_NEEDS);
     let host = host_with_source();
     host.sh("mkdir /srv/app; mount -t tmpfs none /srv/app; echo mine | tee /srv/app/version /srv/app/own");
-    assert_refused(&host, "ref: v1", "it has files, and is no clone");
+    assert_refused(&host, "ref: v1", "the directory is not empty and is not a git clone");
     assert_changes(&host, "ref: v1, force: true", "1");
     host.sh("cd /srv/app; ls own; git remote set-url origin https://anna:sesame@localhost/other");
     assert_refused(&host, "ref: v1", "its origin is https://localhost/other, wanted /srv/source");

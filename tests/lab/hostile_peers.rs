@@ -158,7 +158,8 @@ fn a_member_without_the_needed_role_is_rejected() {
         for round in 0..100 {
             for request in leader_requests(before + 1000 + round, unborn.from) {
                 let answer = send_request(&mut stream, &unborn, &request).await;
-                assert!(matches!(&answer, WireAnswer::Unavailable { why } if why == "you may not lead"), "{answer:?}");
+                let reason = "the sender is not allowed to be the leader";
+                assert!(matches!(&answer, WireAnswer::Unavailable { why } if why == reason), "{answer:?}");
                 let answer = send_request(&mut stream, &agent.envelope(&scene.victim_identity), &request).await;
                 assert!(matches!(&answer, WireAnswer::Mismatch(_)), "without an id: {answer:?}");
                 let answer = send_request(&mut stream, &lied, &request).await;
@@ -314,7 +315,7 @@ fn misused_tokens_are_rejected() {
     });
     let tries = scene.log().lines().filter(|line| line.contains("mesh: rejected a join request")).count();
     assert!(tries <= 13, "{tries} of 28 rejected requests are in the log");
-    scene.check_unharmed(&["has expired: create another one", "has no uses left: create another one"]);
+    scene.check_unharmed(&["has expired: create a new token", "has no uses left: create a new token"]);
 }
 
 #[test]

@@ -44,8 +44,8 @@ fn a_full_disk_stops_no_mesh() {
     field.peers.wait_until_formed(1, 0);
     // While no other master can take over, writes stop.
     disk.fill();
-    first.run_command(["status", "--check"]).shows(2, &["the disk of this master is full"]);
-    assert!(!first.run_command(["members"]).out.contains("may fail"));
+    first.run_command(["status", "--check"]).shows(2, &["this master cannot accept writes because its disk is full"]);
+    assert!(!first.run_command(["members"]).out.contains("Failure tolerance"));
     disk.free_space();
     for host in ["p2", "p3"] {
         let recipe = field.local(host);

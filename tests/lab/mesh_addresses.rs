@@ -21,7 +21,7 @@ fn all_hosts_move_at_once_and_know_one_seed() {
     let addresses = [1, 2, 3].map(|host| field.network().change_address(host));
     for host in 1..=3 {
         let name = format!("p{host}");
-        wait_for_log(&mut field, &name, "does not have that address; give --listen");
+        wait_for_log(&mut field, &name, "does not have that address; pass --listen");
         let recipe = field.remote(host).with_args(&["--seeds", &addresses[0].to_string()]);
         let peer = field.peers.get(&name);
         peer.kill();

@@ -28,7 +28,7 @@ fn repairs_wait_for_an_upgrade_which_is_no_drift() {
     host.sh("rm -rf /var/lib/mgmt /var/lib/man-db/auto-update; apt-get -y install dbd=1; mgmt setup");
     host.wait_until_right();
     host.sh("touch /run/hold; systemd-run -u upgrade apt-get -y install dbd=2");
-    host.wait_for("mgmt status | grep 'svc.dbd'", "which changes packages");
+    host.wait_for("mgmt status | grep 'svc.dbd'", "which is changing packages");
     host.sh("echo wrong >/srv/a");
     host.wait_for("cat /srv/a", "right");
     host.sh("! systemctl is-active dbd && rm /run/hold");

@@ -29,7 +29,7 @@ fn the_page_shows_what_is_wrong_in_a_fleet_and_leads_into_its_hosts() {
     let (browser, url) = (LabBrowser::start(&fleet.host), fleet.page("lb1"));
     browser.resize(1160, 860);
     browser.open(&url);
-    browser.wait_for("#problems", &["Every host below has answered"]);
+    browser.wait_for("#problems", &["All hosts below answered"]);
     problems_and_waves_are_live(&fleet, &browser);
     rows_are_sorted_and_filtered_by_keyboard(&browser);
     a_host_shows_its_failures_and_its_graph(&browser);
@@ -42,9 +42,9 @@ fn the_page_shows_what_is_wrong_in_a_fleet_and_leads_into_its_hosts() {
     a_refresh_of_300_hosts_touches_only_what_has_changed(&browser);
 
     browser.open(&format!("{}#host=web2", fleet.page("db1")));
-    browser.wait_for("#view", &["no admin of the mesh", "file[/srv/backup/job.conf]"]);
+    browser.wait_for("#view", &["a host without the admin role", "file[/srv/backup/job.conf]"]);
     fleet.sh("systemctl stop web2");
-    browser.wait_for("#view", &["The details of web2 are unknown"]);
+    browser.wait_for("#view", &["Cannot load the details of web2"]);
     browser.wait_for("#summary", &["no answer"]);
     fleet.sh("systemctl stop db1");
     browser.wait_for("#offline:not([hidden])", &["Not live since"]);
@@ -88,9 +88,9 @@ fn a_host_of_the_second_release_shows_its_failures_and_names_what_it_lacks() {
     for (agent, older) in [("lb1", "details: old1"), ("old1", "details: lb1 new1 old1")] {
         browser.open(&fleet.page(agent));
         browser.wait_for("#problems li", &["exec[sync]", "2 hosts: new1 old1"]);
-        browser.wait_for("#problems > div", &["older release", older]);
+        browser.wait_for("#problems > div", &["run an older mgmt", older]);
         browser.follow("#hosts a", "old1");
-        browser.wait_for("#view", &["runs an older release of mgmt", "exec[sync]"]);
+        browser.wait_for("#view", &["runs an older mgmt release", "exec[sync]"]);
     }
 }
 
@@ -101,9 +101,9 @@ fn problems_and_waves_are_live(fleet: &PageFleet, browser: &LabBrowser<'_>) {
     browser.wait_for("#problems li", &failure);
     browser.wait_for("#problems li", &["paused", "tls.conf by anna", "web4", "until 20"]);
     fleet.begin_deploy();
-    browser.wait_for("#deploy-0", &["Version 2 of prod is under way", "Migrate the shop"]);
-    browser.wait_for(".waves > li", &["First host", "1 of 1 passed", "web1"]);
-    browser.wait_for(".waves > li[aria-current]", &["changing"]);
+    browser.wait_for("#deploy-0", &["Version 2 of prod is in progress", "Migrate the shop"]);
+    browser.wait_for(".waves > li", &["Canary", "1 of 1 passed", "web1"]);
+    browser.wait_for(".waves > li[aria-current]", &["applying"]);
     fleet.sh("systemctl kill -s STOP web6");
     browser.wait_for(ROWS, &["web6", "no answer", "role=web"]);
     browser.wait_for(ROWS, &["lb1", "leader, admin"]);
@@ -118,7 +118,7 @@ fn problems_and_waves_are_live(fleet: &PageFleet, browser: &LabBrowser<'_>) {
     browser.resize(1160, 860);
     browser.set_dark(false);
     fleet.sh("systemctl kill -s CONT web6; for host in /hosts/*; do touch $host/go; done");
-    browser.wait_for("#deploy-0", &["Version 2 of prod is done"]);
+    browser.wait_for("#deploy-0", &["Version 2 of prod is deployed"]);
     browser.wait_for(ROWS, &["web6", "ok"]);
     let forms = "[...new Set([...document.querySelectorAll('time')].map(time => time.textContent.replace(/\\d/g, 0)))]";
     assert_eq!(browser.evaluate(forms), json!(["0000-00-00 00:00:00 UTC"]));
@@ -211,7 +211,7 @@ fn a_graph_too_large_for_one_answer_shows_its_worst(fleet: &PageFleet, browser: 
     let graph = json!({"resources": {"noop": noops, "exec": [{"name": "last", "cmd": "false"}]}});
     fleet.host.write("/anna/own.yaml", &graph.to_string());
     browser.press(ESCAPE);
-    browser.wait_for("#view", &["2501 resources", "exec[last]", "The host has left out"]);
+    browser.wait_for("#view", &["2501 resources", "exec[last]", "resources not shown"]);
     assert_eq!(browser.texts("#drawing a").len(), 120);
     browser.follow("h1 a", "prod");
 }

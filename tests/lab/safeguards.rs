@@ -42,9 +42,9 @@ fn a_pause_outlives_a_kill_a_reboot_and_new_names_and_keeps_one_refresh() {
         host.wait_for("cat /srv/conf", "right");
     }
     host.sh("systemctl kill -s KILL mgmt; sed -i s/old/new/ /etc/mgmt/graph.d/a.yaml; echo renamed >/etc/hostname");
-    host.wait_for("mgmt status", "2 clean, 2 paused");
+    host.wait_for("mgmt status", "2 ok, 2 paused");
     host.reset();
-    host.wait_for("mgmt status", "1 changed, 1 clean, 2 paused");
+    host.wait_for("mgmt status", "1 changed, 1 ok, 2 paused");
     assert_eq!(
         host.shell("hostname; cat /srv/a /srv/boots; systemctl is-active app"),
         "renamed\nhand\nboot\nboot\ninactive\n"
@@ -73,8 +73,9 @@ fn repairs_continue_on_a_full_disk() {
     host.wait_for("cat /srv/[0-9]*", &"right".repeat(40));
     host.sh("rm /disk/full");
     host.wait_for("mgmt events --since 1h", "missed: ");
-    assert!(host.sh("mgmt audit verify").contains("it is not complete"));
-    assert!(host.shell("mgmt status --check; mgmt doctor").matches("has lost").count() >= 2);
+    assert!(host.sh("mgmt audit verify").contains("the history is incomplete"));
+    host.run_any(&["mgmt", "status", "--check"]).expect_text("the history has lost");
+    host.run_any(&["mgmt", "doctor"]).expect_text("could not be written to a full or slow disk");
 }
 
 #[test]
@@ -90,7 +91,7 @@ fn undo_keeps_attributes_and_follows_no_link_of_a_user() {
     );
     host.wait_until_right();
     host.sh("rmdir /srv/d; ln -s /disk /srv/d; chown -h 7 /srv/d");
-    host.run_any(&["mgmt", "undo", "/srv/d/a"]).expect_code(1).expect_text("symbolic link of user 7");
+    host.run_any(&["mgmt", "undo", "/srv/d/a"]).expect_code(1).expect_text("symbolic link owned by user 7");
     host.sh("test ! -e /disk/a; chown -h 0 /srv/d; mgmt undo /srv/d/a; mgmt undo /tmp/a");
     assert_eq!(host.sh(describe), host.read("/tmp/before").unwrap());
 }
@@ -108,7 +109,7 @@ fn a_removal_of_many_packages_is_held_and_reported_to_the_hook() {
     host.write("/etc/mgmt/agent.yaml", "removals: 1\non_failure: {command: [tee, /tmp/told], user: daemon}");
     host.sh("apt-get install -y top1 top2 lone");
     host.write("/etc/mgmt/graph.d/a.yaml", "resources: {pkg: [{names: [bottom, lone], state: uninstalled}]}");
-    host.wait_for("cat /tmp/told", "would remove 2 packages that no resource names");
+    host.wait_for("cat /tmp/told", "would remove 2 packages that no resource declares");
     assert_eq!(host.sh("stat -c %U /tmp/told; ls /usr/share/lab"), "daemon\nbottom\ntop1\ntop2\n");
     host.sh("mgmt resume 'pkg[bottom]' --accept");
     host.wait_until_right();

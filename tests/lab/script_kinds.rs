@@ -46,7 +46,7 @@ fn check_deploys(host: &SystemdHost) {
          cmd: mgmt pause 'banner[/etc/a]'; false\n    \
          after: ['banner[/etc/a]', 'banner[/etc/b]']",
     );
-    host.deploy_site("").shows(5, &["went back to 1", "banner[/etc/a] is paused"]);
+    host.deploy_site("").shows(5, &["rolled back to version 1", "banner[/etc/a] is paused"]);
     assert_eq!(host.sh("cat /etc/a /etc/b"), "new\nold\n");
     host.sh("mgmt resume --yes 'banner[/etc/a]'");
     host.wait_for("cat /etc/a", "hello");

@@ -132,7 +132,7 @@ fn changes_of_services_are_repaired() {
     assert_eq!(sleeps.property("InvocationID"), run);
     // A masked unit cannot be repaired. This is reported, and repaired once it is unmasked.
     host.shell("systemctl mask sleeps 2>&1; rm -f /etc/systemd/system/sleeps.service; ln -s /dev/null /etc/systemd/system/sleeps.service; systemctl daemon-reload; systemctl stop sleeps");
-    wait_for_log(&host, "sleeps.service is masked, and nothing can");
+    wait_for_log(&host, "sleeps.service is masked, so mgmt cannot");
     host.shell("rm /etc/systemd/system/sleeps.service");
     host.write("/etc/systemd/system/sleeps.service", IDLE_UNIT);
     sleeps.wait_for_state("active", "enabled", "unmasking");
@@ -224,8 +224,8 @@ fn apply_names_what_is_wrong_with_services() {
     let ended = host.run_any(&["mgmt", "apply", "--tmp-prefix", "/etc/mgmt/troubled.yaml"]).expect_code(1);
     for words in [
         "svc[oldie]: is disabled, wanted enabled",
-        "dies.service ended within a second after its start",
-        "systemd does not start unmet.service: ConditionPathExists=/no/such is not met",
+        "dies.service exited within a second after its start",
+        "systemd did not start unmet.service: ConditionPathExists=/no/such is not met",
         "stopped, but heard.socket will start it again: stop that, too",
     ] {
         assert!(ended.out.contains(words), "{words}: {ended:?}");
@@ -305,7 +305,7 @@ resources:
         "its start job ended with 'failed', Result=exit-code; its journal: ",
         "configuration is bad: line 7",
         "there is no unit missing.service on this host",
-        "once.service started and exited at once",
+        "once.service started and exited immediately",
         "systemd refuses to start it again so soon",
         "static.service is static",
     ] {

@@ -84,6 +84,6 @@ fn what_brings_the_disk_does_not_wait_for_it() {
     assert_eq!(above_and_beneath(), "db\npassword\nshop\n-\n", "they need no edge to the mount");
 
     apply("  exec: [{name: a, cmd: mount /data && mkdir /data/db, shell: sh, creates: /data/db}]")
-        .expect_text("because it may mount it");
+        .expect_text("because it may mount the file system");
     assert_eq!(above_and_beneath(), "db\n-\n");
 }

@@ -106,7 +106,9 @@ impl DatabaseHosts {
 
     pub(super) fn wait_for_mesh(&self) {
         for host in &self.hosts {
-            wait_slowly("the mesh has three masters", || host.shell("mgmt members").contains("1 master may fail"));
+            wait_slowly("the mesh has three masters", || {
+                host.shell("mgmt members").contains("Failure tolerance: 1 master")
+            });
         }
     }
 

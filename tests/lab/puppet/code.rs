@@ -17,7 +17,7 @@ fn the_service_follows_a_control_repository_and_keeps_the_last_good_catalog() {
     host.wait_for("cat /run/greeter.starts", "hello\ngoodbye");
 
     host.sh("echo 'file {' >>/srv/sites/core/site-modules/profile/manifests/daemon.pp");
-    host.wait_for("mgmt status --local | tr -s ' \\n' ' '", "the last good catalog stays in force");
+    host.wait_for("mgmt status --local | tr -s ' \\n' ' '", "the last valid catalog stays active");
     let log = host.sh("journalctl -u mgmt");
     assert!(
         log.contains("Syntax error") && log.contains("/srv/sites/core/site-modules/profile/manifests/daemon.pp"),

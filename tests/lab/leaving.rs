@@ -115,7 +115,7 @@ fn a_mesh_shrinks_by_removals_to_one_host() {
         for operator in [["p1", "?2"], ["p3,p4", "q*"]].map(|hosts| scope.spawn(move || remove(hosts))) {
             let removed = operator.join().unwrap();
             expect_success(&removed);
-            assert_eq!(removed.out.matches("goes on repairing").count(), 2, "{removed:?}");
+            assert_eq!(removed.out.matches("keeps enforcing its last graph").count(), 2, "{removed:?}");
         }
     });
     expect_writes(&last);

@@ -135,14 +135,14 @@ fn a_needed_master_waits_with_its_reboot_and_hands_over_before_its_service_goes(
     let fleet = Fleet::boot(3);
     let [(_, staying), (_, needed), (name, down)] = &fleet.hosts[..] else { unreachable!() };
     let boot = needed.read(BOOT_ID).unwrap();
-    staying.wait_for("mgmt members", "1 master may fail");
+    staying.wait_for("mgmt members", "Failure tolerance: 1 master");
     down.sh("systemctl stop mgmt");
     needed.write(GRAPH_FILE, UPDATE);
-    needed.wait_for("mgmt status", &format!("waits for the return of {name}"));
+    needed.wait_for("mgmt status", &format!("waits for {name} to come back up"));
     assert_eq!(fleet.log(), "");
     down.sh("systemctl start mgmt");
     wait_for_boot_after(needed, &boot);
-    needed.wait_for("mgmt members", "1 master may fail");
+    needed.wait_for("mgmt members", "Failure tolerance: 1 master");
 
     down.sh("systemctl stop mgmt");
     assert!(needed.sh("mgmt setup --remove 2>&1").contains("1 of 3 votes"));
@@ -168,7 +168,7 @@ fn a_host_that_stays_away_stops_the_others_until_its_turn_is_freed() {
     master.write(GRAPH_FILE, UPDATE);
     // By then, the lease of a semaphore would have ended.
     master.wait_for(&format!("mgmt members | grep '{name} '"), "down");
-    master.wait_for("mgmt status", &format!("after {name}. If a host stays away: `mgmt locks --break reboot"));
+    master.wait_for("mgmt status", &format!("after {name}. If a host stays down, run `mgmt locks --break reboot"));
     assert!(master.sh("mgmt locks").contains(&format!("{name}  reboots")));
     master.run_any(&["mgmt", "locks", "--break", "reboot"]).expect_code(75).expect_text("--force");
     assert_eq!(fleet.log(), format!("down {name}\n"));
@@ -200,7 +200,7 @@ fn a_host_without_a_mesh_reboots_only_when_it_may_and_never_in_a_loop() {
     };
     mgmt(&["apply"], "meta: {window: '02:00-03:00'}").expect_text("write `window` and `sema` beside `name`");
     mgmt(&["validate"], "cooldown: 1}, {name: second").expect_text("the reboot of this host");
-    mgmt(&["plan"], "").expect_text("needs a reboot: a resource has notified it");
+    mgmt(&["plan"], "").expect_text("needs a reboot: notified by a resource");
     mgmt(&["apply", "--noop"], "");
     assert!(!host.path("/run/mgmt-reboot-requested").exists());
     mgmt(&["apply"], "").expect_code(0).expect_text("2 changed");
@@ -208,23 +208,23 @@ fn a_host_without_a_mesh_reboots_only_when_it_may_and_never_in_a_loop() {
 
     let closed = format!("window: {} 02:00-03:00", host.sh("LC_ALL=C date -d '3 days' +%a").trim());
     host.write(GRAPH_FILE, &graph(&closed));
-    host.wait_for("mgmt status", "waits for its window");
+    host.wait_for("mgmt status", "waits for the maintenance window");
     host.wait_until_right();
     host.write(GRAPH_FILE, &graph("meta: {noop: true}"));
     host.wait_for("mgmt status | grep -c 'a reboot is needed'", "0");
     host.sh("mgmt pause /run/setting; systemctl restart mgmt");
     host.write(GRAPH_FILE, &graph("window: 00:00-24:00"));
-    host.wait_for("mgmt status", "waits for the end of all pauses");
+    host.wait_for("mgmt status", "waits for all pauses to end");
     host.sh("rm /srv/done; mgmt resume /run/setting");
     host.wait_for("mgmt status", "and waits for wait[work]");
     assert_eq!(host.read(BOOT_ID).unwrap(), boot);
 
     host.write("/srv/done", "");
     wait_for_boot_after(&host, &boot);
-    host.wait_for("mgmt status", "refused as a loop");
+    host.wait_for("mgmt status", "reboot loop detected");
     host.sh("systemctl restart mgmt");
-    host.wait_for("mgmt status", "refused as a loop");
-    assert_eq!(host.sh("mgmt events --since 1h").matches("the host reboots").count(), 1);
+    host.wait_for("mgmt status", "reboot loop detected");
+    assert_eq!(host.sh("mgmt events --since 1h").matches("rebooting the host").count(), 1);
 }
 
 #[test]
@@ -244,7 +244,7 @@ fn only_a_good_version_reboots_and_only_after_its_trial() {
     wait_for_boot_after(&host, &boot);
     host.wait_for("journalctl -u mgmt", "the host is ready again");
     let log = host.sh("journalctl -u mgmt");
-    assert!(log.find("version 3 is good").unwrap() < log.find("the host reboots").unwrap(), "{log}");
+    assert!(log.find("version 3 passed verification").unwrap() < log.find("rebooting the host").unwrap(), "{log}");
 }
 
 #[test]

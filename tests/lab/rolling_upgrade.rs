@@ -250,7 +250,12 @@ fn deploy(field: &TestMesh, anna: &SiteOperator, version: usize) {
     anna.write("site/graph.yaml", format!("resources: {{file: [{{name: it, path: {path:?}, source: it}}]}}"));
     anna.write("site/it", version.to_string());
     wait_until("all hosts obey", || anna.json("deploy status")["hosts"].as_object().unwrap().len() == 5);
-    anna.run("deploy site --soak 1").shows(0, &[&format!("{version} is done: 5 of 5 hosts")]);
+    let summary = if anna.via.program == *MGMT {
+        format!("Deploy complete: 5 updated. All hosts run version {version}.")
+    } else {
+        format!("{version} is done: 5 of 5 hosts")
+    };
+    anna.run("deploy site --soak 1").shows(0, &[&summary]);
     for host in field.peers.0.keys() {
         assert_eq!(field.scratch.read(&format!("deployed-{host}")), version.to_string(), "{host}");
     }

@@ -26,7 +26,7 @@ fn assert_refused(host: &SystemdHost, (source, good, bad): (&str, &str, &str), w
     host.wait_until_right();
     let before = host.sh(unchanged);
     host.sh(&format!("sed -i 's/{good}/{bad}/' /srv/site/{source}"));
-    host.wait_for("mgmt status --local | grep 'its check has failed'", words);
+    host.wait_for("mgmt status --local | grep 'the check failed'", words);
     assert_eq!(host.sh(unchanged), before);
     host.sh(&format!("sed -i 's/{bad}/{good}/' /srv/site/{source}"));
     host.wait_until_right();

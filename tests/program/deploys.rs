@@ -8,6 +8,7 @@ mod gathering;
 mod keys;
 mod labels;
 pub(crate) mod local_fleet;
+mod output;
 mod pruning;
 mod questions;
 mod script_kinds;

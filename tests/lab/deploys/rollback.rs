@@ -50,9 +50,7 @@ fn deployed_site() -> SiteHosts {
     laptop.wait_for("HOME=/srv/anna mgmt deploy status --via lb1", "3 hosts (lb1, web1, web2)");
     deploy(laptop, &[]).expect_code(0);
     assert_eq!(site["web1"].sh("curl -s localhost:8080"), "one");
-    assert!(
-        site["web1"].sh("mgmt status").contains("not read while a version is deployed: /etc/mgmt/graph.d/own.yaml")
-    );
+    assert!(site["web1"].sh("mgmt status").contains("ignored while a version is deployed: /etc/mgmt/graph.d/own.yaml"));
     site
 }
 
@@ -69,13 +67,13 @@ fn deploy(laptop: &SystemdHost, files: &[(&str, &str)]) -> ProgramOutput {
 fn assert_back(site: &SiteHosts, ended: ProgramOutput, reason: &str) {
     let out = ended.expect_code(5).out;
     assert!(
-        out.contains("web1 went back to 1")
+        out.contains("web1  rolled back to version 1")
             && out.contains(reason)
-            && out.contains("2 hosts never had it")
+            && out.contains("1 rolled back, 2 not started")
             && !out.contains("not restored"),
         "{out}"
     );
-    crate::tools::requirements::print_result(out.lines().find(|line| line.contains(" stopped at ")).unwrap());
+    crate::tools::requirements::print_result(out.lines().find(|line| line.contains("web1  rolled back")).unwrap());
     let web1 = &site["web1"];
     web1.wait_until_right();
     assert_eq!(
@@ -116,7 +114,7 @@ fn a_broken_service_and_a_closed_firewall_go_back() {
     assert_back(
         &site,
         deploy(laptop, &[("nftables.conf", &firewall("tcp dport 22 drop"))]),
-        "no longer reached its port 22",
+        "port 22 is no longer reachable",
     );
     assert_back(
         &site,
@@ -127,7 +125,7 @@ fn a_broken_service_and_a_closed_firewall_go_back() {
     // The new program passes for mgmt, and ends when it is started as the agent.
     let program = "#!/bin/sh\ncase \"$*\" in --version) echo mgmt 9.9.9;; *--help) ;; *) exit 1;; esac\n";
     let graph = format!("{SITE}  - {{name: /usr/local/bin/mgmt, source: mgmt, mode: '0755', hosts: [role=web]}}\n");
-    assert_back(&site, deploy(laptop, &[("graph.yaml", &graph), ("mgmt", program)]), "its agent did not start");
+    assert_back(&site, deploy(laptop, &[("graph.yaml", &graph), ("mgmt", program)]), "the agent did not start");
     deploy(laptop, &[("site.conf", &SERVER.replace("one", "two"))]).expect_code(0);
     assert_eq!(web1.sh("curl -s localhost:8080"), "two");
 }
@@ -168,7 +166,7 @@ fn failing_trials_lose_no_byte_of_a_program_that_writes() {
             }
             deploying.join().unwrap().expect_code(5).out
         });
-        assert!(ended.contains("kept for `mgmt undo`") && ended.contains("/srv/orders.db"), "{ended}");
+        assert!(ended.contains("saved for `mgmt undo`") && ended.contains("/srv/orders.db"), "{ended}");
         let state = "test -e /srv/orders.db || echo $(systemctl is-active app; systemctl is-enabled app; stat -c %a /srv/app.conf)";
         web1.wait_for(state, "active enabled 644");
         web1.wait_until_right();

@@ -38,7 +38,7 @@ fn start_fleet(count: usize) -> (TestMesh, SiteOperator) {
     ];
     for host in 2..=count {
         let recipe = recipe(&mesh, host);
-        recipe.run_command(&lines[usize::from(host > MASTERS)]).shows(0, &["it obeys prod"]);
+        recipe.run_command(&lines[usize::from(host > MASTERS)]).shows(0, &["it obeys site prod"]);
         mesh.peers.start(recipe);
     }
     wait_until("all hosts obey", || {
@@ -62,10 +62,13 @@ fn one_host_goes_first_then_a_tenth_then_quarters() {
 
     (0..100).for_each(|page| anna.write(&format!("site/pages/{page}"), format!("{page:04}!\n").repeat(1700)));
     let (start, cpu_ms, (_, bytes)) = (Instant::now(), master_cpu_ms(&mesh), mesh.network().traffic());
-    anna.run("deploy site --soak 1 --no-wait").shows(0, &["1 by anna"]);
+    anna.run("deploy site --soak 1 --no-wait").shows(0, &["Deploying version 1 "]);
     let accepted = start.elapsed();
+    for wave in ["tenth", "rest"] {
+        wait_until(&format!("the wave '{wave}' starts"), || anna.json("deploy status")["wave"] == wave);
+    }
     anna.run("deploy status --follow")
-        .shows(0, &["now a tenth", "now the rest", &format!("1 is done: {count} of {count} hosts")]);
+        .shows(0, &[&format!("Deploy complete: {count} updated. All hosts run version 1.")]);
     let (took, cpu_ms, bytes) = (start.elapsed(), master_cpu_ms(&mesh) - cpu_ms, mesh.network().traffic().1 - bytes);
     print_result(&format!(
         "1 MB in 100 files to {count} hosts, soak 1 s: planned and accepted after {accepted:.1?}, done after {took:.1?}; {cpu_ms} ms of CPU on three masters, {} kB sent by all",
@@ -77,7 +80,9 @@ fn one_host_goes_first_then_a_tenth_then_quarters() {
         mesh.peers.0[&format!("p{host}")].log().lines().find(|line| line.contains(text)).unwrap()[..24].to_owned()
     };
     let mut trials: Vec<_> = (1..=count)
-        .map(|host| (time_of(host, "takes version 1"), time_of(host, "version 1 is good"), host > MASTERS))
+        .map(|host| {
+            (time_of(host, "applying version 1"), time_of(host, "version 1 passed verification"), host > MASTERS)
+        })
         .collect();
     trials.sort();
     assert!(trials[0].2 && trials[0].1 <= trials[1].0, "a host with changes goes first, alone: {trials:?}");

@@ -21,7 +21,7 @@ fn check_verbs(fleet: &Fleet) {
             fleet.count(host, ("members", "members"), |row| row["attached"] == true && row["role"] == "learner"),
             fleet.agents().count()
         );
-        assert!(fleet.run(host, &["doctor"]).contains(&format!("all {} are up", fleet.hosts)));
+        assert!(fleet.run(host, &["doctor"]).contains(&format!("all {} hosts are up", fleet.hosts)));
         let metrics = fleet.run(host, &["metrics"]);
         assert!(metrics.contains("mgmt_mesh_quorum 1"), "{metrics}");
         let learners = format!("mgmt_mesh_members{{role=\"learner\",state=\"up\"}} {}", fleet.hosts - 3);

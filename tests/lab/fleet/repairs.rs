@@ -24,7 +24,7 @@ fn a_copy_is_refused(fleet: &Fleet) {
     recipe.launcher = fleet.mesh.network().launcher(fleet.hosts + 1);
     recipe.args[0] = "empty".to_owned();
     let mut copy = recipe.start();
-    fleet.wait_for_each([AGENT], "its copy is refused", |_| copy.log().contains("this one is a copy"));
+    fleet.wait_for_each([AGENT], "its copy is refused", |_| copy.log().contains("this machine is a clone"));
     fleet.change_all(fleet.all(), "beside the copy");
     assert!(copy.is_running() && fleet.status(AGENT)["mesh"]["why"].is_null());
 }
@@ -44,7 +44,7 @@ fn all_masters_go_back(fleet: &mut Fleet) {
         std::fs::remove_dir_all(state).and_then(|()| std::fs::rename(image, state)).unwrap()
     });
     fleet.change_all(fleet.all(), "after the restore");
-    assert!(fleet.run(AGENT, &["events"]).contains("went back in time"), "{}", fleet.host(AGENT).log_tail());
+    assert!(fleet.run(AGENT, &["events"]).contains("reverted to an earlier state"), "{}", fleet.host(AGENT).log_tail());
     assert!(!fleet.run(AGENT, &["kv", "list", "lab/"]).contains("lost"));
 }
 
@@ -57,9 +57,7 @@ fn one_master_survives(fleet: &mut Fleet) {
     fleet.host_mut(1).restart();
     fleet.change_all(fleet.agents(), "after the recovery");
     fleet.run(1, &["cluster", "rotate-ca"]);
-    fleet.wait_for_each([1], "the old CA is dropped", |host| {
-        fleet.host(host).log().contains("old CA any more; dropped it")
-    });
+    fleet.wait_for_each([1], "the old CA is dropped", |host| fleet.host(host).log().contains("dropped the old CA"));
 }
 
 fn only_an_agent_survives(fleet: &mut Fleet) {
@@ -68,7 +66,7 @@ fn only_an_agent_survives(fleet: &mut Fleet) {
     fleet.host_mut(1).kill();
     assert_eq!(fleet.host_mut(AGENT).stop_with(Signal::TERM), 0);
     let refused = fleet.host(AGENT).recipe.run_command(["cluster", "recover", "--yes", "--keep-hosts"]);
-    assert!(refused.code == 69 && refused.err.contains("run it on a master"), "{refused:?}");
+    assert!(refused.code == 69 && refused.err.contains("run the command on a master"), "{refused:?}");
     fleet.run(AGENT, &["cluster", "recover", "--yes"]);
     fleet.host_mut(AGENT).restart();
     fleet.wait_for_each([AGENT], "it leads", |host| fleet.status(host)["mesh"]["leads"] == true);

@@ -23,9 +23,9 @@ fn a_folder_is_refused_before_anything_is_sent() {
         anna.run("deploy site").shows(65, &[name, reason]);
         fs::remove_file(path(name)).unwrap();
     };
-    refused("site/large", &|path| fs::File::create(path).unwrap().set_len(1 << 40).unwrap(), "more than 16 MiB");
-    refused("site/absolute", &|path| symlink("/etc/passwd", path).unwrap(), "out of the folder");
-    refused("site/files/up", &|path| symlink("../../spare.pub", path).unwrap(), "out of the folder");
+    refused("site/large", &|path| fs::File::create(path).unwrap().set_len(1 << 40).unwrap(), "larger than 16 MiB");
+    refused("site/absolute", &|path| symlink("/etc/passwd", path).unwrap(), "points outside the site");
+    refused("site/files/up", &|path| symlink("../../spare.pub", path).unwrap(), "points outside the site");
     refused(
         "site/pipe",
         &|path| assert!(Command::new("mkfifo").arg(path).status().unwrap().success()),
@@ -35,7 +35,7 @@ fn a_folder_is_refused_before_anything_is_sent() {
     refused("site/notes.txt", &|to| _ = fs::copy(path("spare"), to).unwrap(), "private key");
     anna.run("deploy site/files").shows(65, &["it has no graph.yaml"]);
     anna.run("deploy missing").shows(65, &["No such file"]);
-    anna.run("deploy site/graph.yaml --root .ssh").shows(65, &["not inside of --root"]);
+    anna.run("deploy site/graph.yaml --root .ssh").shows(65, &["it is outside --root"]);
     fs::create_dir(path("empty")).unwrap();
     anna.run("deploy empty").shows(65, &["--empty"]);
     for (graph, code, reason) in [
@@ -64,7 +64,7 @@ fn a_folder_is_refused_before_anything_is_sent() {
     anna.run("deploy site").shows(0, &["git does not track them: draft"]);
     let files = anna.json("deploy show")["files"].as_object().unwrap().keys().cloned().collect::<Vec<_>>();
     assert_eq!(files, [".gitignore", "files", "files/motd", "graph.yaml", "inside"]);
-    anna.run("deploy empty --empty --soak 0").shows(0, &["2 is done"]);
+    anna.run("deploy empty --empty --soak 0").shows(0, &["All hosts run version 2"]);
 }
 
 #[mgmt_testkit::needs("ssh-keygen")]
@@ -79,9 +79,9 @@ fn a_key_is_read_as_people_save_it_or_refused_with_the_reason() {
     };
     let utf16: Vec<u8> = format!("\u{feff}{line}").encode_utf16().flat_map(u16::to_le_bytes).collect();
     for (site, bytes) in [("a", format!("\u{feff}\r\n{}\r\n\r\n", line.trim()).into_bytes()), ("b", utf16)] {
-        init(site, &bytes).shows(0, &[":SHA256:", "the mesh gets the keys with the next command"]);
+        init(site, &bytes).shows(0, &[":SHA256:", "the keys will be uploaded by the next command"]);
     }
-    init("a", line.as_bytes()).shows(73, &["exists already"]);
+    init("a", line.as_bytes()).shows(73, &["site a already exists"]);
     init("../c", line.as_bytes()).shows(64, &["not a valid name"]);
     let (private, weak) = (
         fs::read(anna.home.join(".ssh/id_ed25519")).unwrap(),
@@ -89,8 +89,8 @@ fn a_key_is_read_as_people_save_it_or_refused_with_the_reason() {
     );
     let cases = [
         (Vec::new(), "empty"),
-        (b"hello".to_vec(), "no public key"),
-        (line[..40].into(), "no public key"),
+        (b"hello".to_vec(), "not an OpenSSH public key"),
+        (line[..40].into(), "not an OpenSSH public key"),
         (private, "private key"),
         (line.repeat(2).into(), "more than one line"),
         (weak, "cannot use the key"),
@@ -119,6 +119,6 @@ fn stored_files_of_format_1_open_and_newer_ones_are_left_alone() {
     );
     assert_eq!(directory.labels().unwrap().unwrap().labels["role"], "web");
     fs::write(directory.path("state"), r#"{"format_version":2}"#).unwrap();
-    recipe.run_command(["run", "empty", "--no-network"]).shows(76, &["a newer mgmt has written it"]);
+    recipe.run_command(["run", "empty", "--no-network"]).shows(76, &["written by a newer mgmt"]);
     assert_eq!(fs::read_to_string(directory.path("state")).unwrap(), r#"{"format_version":2}"#);
 }

@@ -11,7 +11,7 @@ fn patterns_that_fit_no_host_are_named_and_groups_refused() {
     let (anna, spelling) = (&fleet.anna, "write 'db_servers=true'");
     anna.write("site/m.yaml", "values: {spared: db_servers}\nresources: {noop: [{name: a, hosts: '!{{ spared }}'}]}");
     anna.write("site/graph.yaml", "use: [{module: m.yaml, hosts: [pg1, wbe1]}]");
-    anna.run("deploy site").shows(65, &["graph.yaml:1: 'wbe1' fits no host", "write '!db_servers=true'"]);
+    anna.run("deploy site").shows(65, &["graph.yaml:1: 'wbe1' matches no host", "write '!db_servers=true'"]);
     anna.write("site/graph.yaml", "graph: g\nresources: {noop: [{name: a, hosts: db_servers}]}");
     anna.run("deploy site --plan").shows(65, &["graph.yaml:2", "mgmt import", spelling]);
     let write = |rules: &str| {
@@ -24,13 +24,13 @@ fn patterns_that_fit_no_host_are_named_and_groups_refused() {
     anna.run("deploy site").shows(65, &[spelling]);
     write("soak: 0.1, checks: [{cmd: 'true', hosts: [lb1, db_servers=true]}]");
     anna.run("validate site").shows(0, &["means \"and\" here"]);
-    anna.run("deploy site").shows(0, &["means \"and\" here", "must hold together", "1 is done"]);
+    anna.run("deploy site").shows(0, &["means \"and\" here", "must match all of its terms", "All hosts run version 1"]);
     anna.run("label pg1 canary=true").shows(65, &["write '!canary=true'"]);
     for line in
         ["deploy site --plan --first HOSTS", "label HOSTS a=b --plan", "on HOSTS -- resume", "on HOSTS -- prune"]
     {
         anna.run(&line.replace("HOSTS", "lb1,db_servers")).shows(1, &[spelling]);
-        anna.run(&line.replace("HOSTS", "lb1,pg2")).shows(0, &["'pg2' fits no host"]);
+        anna.run(&line.replace("HOSTS", "lb1,pg2")).shows(0, &["'pg2' matches no host"]);
     }
 }
 
@@ -38,7 +38,7 @@ fn patterns_that_fit_no_host_are_named_and_groups_refused() {
 #[test]
 fn a_named_site_is_not_answered_by_another_one() {
     let fleet = LocalFleet::start(&[]);
-    let (anna, refusal) = (&fleet.anna, ["cannot answer for", "it belongs to the site prod"]);
+    let (anna, refusal) = (&fleet.anna, ["cannot reach the site", "it belongs to the site prod"]);
     let init = |site: &str| format!("deploy keys init {site} --key {}", anna.public_key());
     // The mesh gets the keys of `shared`, and not those of `apart`.
     anna.run(&init("shared")).shows(0, &[]);
@@ -56,7 +56,7 @@ fn a_named_site_is_not_answered_by_another_one() {
     anna.run("token create --site shared").shows(0, &[]);
     anna.run("kv put a b --site prod").shows(0, &[]);
     anna.run("obey --none").shows(0, &[]);
-    anna.run("kv put a b --site apart").shows(64, &["cannot answer for apart"]);
+    anna.run("kv put a b --site apart").shows(64, &["cannot reach the site apart"]);
     anna.run(&format!("obey {}", fleet.site)).shows(0, &[]);
     fs::remove_dir_all(anna.home.join(".config")).unwrap();
     anna.run("kv get a --site prod").shows(0, &["b"]);

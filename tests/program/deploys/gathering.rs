@@ -155,6 +155,9 @@ fn hosts_write_their_own_reports_until_the_level_rises_in_a_deploy() -> ExitCode
     leader.recipe.replacement_program.clear();
     leader.restart();
     fleet.wait_until("the level rises", || level(&fleet) == Some(LEVEL_SCALE.into()));
-    fleet.anna.run("deploy status --follow --require-all").shows(0, &["2 is done: 3 of 3 hosts"]);
+    fleet
+        .anna
+        .run("deploy status --follow --require-all")
+        .shows(0, &["Deploy complete: 3 updated. All hosts run version 2."]);
     ExitCode::SUCCESS
 }

@@ -24,7 +24,8 @@ fn an_operator_leaves_and_a_lost_key_is_replaced_by_the_spare() {
     bert.run(&format!("deploy keys remove anna --site {}", fleet.site))
         .shows(77, &["1 of these keys of prod must sign: spare"]);
     anna.run(&format!("deploy keys add {}", bert.public_key())).shows(0, &[]);
-    bert.run("deploy keys remove anna").shows(0, &["keys 3 by bert; 1 confirmed; 2 of 2 hosts know it"]);
+    bert.run("deploy keys remove anna")
+        .shows(0, &["key list 3 signed by bert; version 1 re-approved; received by 2 of 2 hosts"]);
     fleet.write_motd(&anna, "after leaving");
     for line in ["deploy site", "deploy keys renew", "on * -- pause"] {
         anna.run(line).shows(77, &["must sign: spare, bert"]);
@@ -37,8 +38,9 @@ fn an_operator_leaves_and_a_lost_key_is_replaced_by_the_spare() {
     fs::remove_file(bert.home.join(".ssh/id_ed25519")).unwrap();
     let (new, spare) =
         (bert.generate_key("carl", &["-t", "rsa", "-b", "2048"]), anna.home.join("spare").display().to_string());
-    bert.run(&format!("deploy keys add {new} -i {spare}")).shows(0, &["keys 4 by spare"]);
-    bert.run(&format!("deploy keys remove bert -i {new}")).shows(0, &["keys 5 by carl; 1 confirmed"]);
+    bert.run(&format!("deploy keys add {new} -i {spare}")).shows(0, &["key list 4 signed by spare"]);
+    bert.run(&format!("deploy keys remove bert -i {new}"))
+        .shows(0, &["key list 5 signed by carl; version 1 re-approved"]);
     fleet.deploy_motd("by carl");
 
     // OpenSSH accepts the signature, in its namespace only.
@@ -125,7 +127,7 @@ fn a_member_with_the_rights_of_a_master_changes_nothing() {
         assert!(node.client.apply_all(vec![put_record(site, "h/web1", &())], WAIT_MAX).await.is_err());
         assert!(node.client.put("d/labels/web1".parse().unwrap(), *b"{}", None, WAIT_MAX).await.is_err());
         let forgeries = [
-            (foreign, "another site"),
+            (foreign, "a site other than prod"),
             (renumbered, "0 valid signatures"),
             (truncated, "damaged"),
             (unsigned, "0 valid signatures"),
@@ -153,6 +155,6 @@ fn a_member_with_the_rights_of_a_master_changes_nothing() {
         }
     });
     assert_eq!(["lb1", "web1"].map(|host| fleet.read(host, "motd").unwrap()), ["two"; 2]);
-    anna.run("deploy rollback 3 --site prod").shows(77, &["not signed by keys of the site"]);
+    anna.run("deploy rollback 3 --site prod").shows(77, &["not signed with the site's keys"]);
     fleet.deploy_motd("four");
 }

@@ -11,16 +11,16 @@ fn a_label_changes_after_its_plan_and_outlives_the_machine() {
     let mut fleet = LocalFleet::start(&[("web1", "--label role=web --label zone=a")]);
     let anna = fleet.anna.clone();
     fleet.write_site(BY_ROLE);
-    anna.run("deploy site").shows(0, &["is done"]);
+    anna.run("deploy site").shows(0, &["Deploy complete"]);
     let plan = ["web1: name=web1, role=web, zone=a -> name=web1, role=db", "~ file[db]", "left on web1: file[web]"];
     anna.run("label role=web role=db zone- --plan").shows(0, &plan);
     assert_eq!(fleet.read("web1", "db"), None);
-    anna.run("label role=web role=db zone-").shows(0, &["1 of 1 host with the new labels"]);
+    anna.run("label role=web role=db zone-").shows(0, &["labels updated on 1 of 1 host"]);
     fleet.wait_until("web1 is a database", || fleet.read("web1", "db").is_some());
-    anna.run("label role=web").shows(1, &["no host of 'role=web' obeys prod"]);
-    anna.run("label web1 name-").shows(0, &["web1 still has name from its own settings"]);
+    anna.run("label role=web").shows(1, &["no host matching 'role=web' obeys prod"]);
+    anna.run("label web1 name-").shows(0, &["web1 still has name from its local settings"]);
     anna.run("label web1 role").shows(64, &["expected NAME=VALUE or NAME-"]);
-    fleet.recipe("web1").run_command(["facts"]).shows(0, &["has given this host labels: role=db"]);
+    fleet.recipe("web1").run_command(["facts"]).shows(0, &["labels assigned to this host by the mesh: role=db"]);
 
     // A new machine of that name, with a token that has no labels.
     fleet.hosts.get("web1").kill();

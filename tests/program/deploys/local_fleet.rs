@@ -42,7 +42,7 @@ impl LocalFleet {
 
     pub(crate) fn join(&mut self, name: &str, options: &str) {
         let recipe = recipe(self.scratch.path(), name);
-        recipe.run_command(self.anna.join_line(options)).shows(0, &["it obeys prod"]);
+        recipe.run_command(self.anna.join_line(options)).shows(0, &["it obeys site prod"]);
         self.hosts.start(recipe);
     }
 
@@ -78,7 +78,7 @@ impl LocalFleet {
     #[track_caller]
     pub(crate) fn deploy_motd(&self, text: &str) {
         self.write_motd(&self.anna, text);
-        self.anna.run("deploy site").shows(0, &["is done"]);
+        self.anna.run("deploy site").shows(0, &["Deploy complete"]);
     }
 
     #[track_caller]

@@ -43,17 +43,19 @@ fn remnants_of_many_hosts_are_listed_pruned_and_forgotten() {
     let anna = fleet.anna.clone();
     deploy(&fleet, "a b c d", "", &[]);
     deploy(&fleet, "a", "", &["left on lb1, web1: file[b], file[c], file[d]", "`mgmt on HOSTS -- prune`"]);
-    anna.run("on web1 plan").shows(0, &["prune`: file[b], file[c], file[d]"]);
+    let second_plan = anna.run("deploy site --plan").shows(0, &["no changes"]).out;
+    assert!(!second_plan.contains("file[b]"), "earlier remnants are not listed again: {second_plan}");
+    anna.run("on web1 plan").shows(0, &["prune`): file[b], file[c], file[d]"]);
     anna.run("on * prune").shows(0, &["web1:\n  - file[b]: ", "add --yes to remove 6 remnants on lb1, web1"]);
     anna.run("on * -- prune file[typo] --yes").shows(1, &["no remnant matches"]);
     anna.run("on db* prune").shows(1, &["no host matches"]);
     anna.run("on role=web -- prune file[b] --yes").shows(0, &["web1: pruned: 1 of 1"]);
     assert_eq!([files(&fleet, "lb1"), files(&fleet, "web1")], ["a b c d", "a c d"]);
-    fleet.recipe("web1").run_command(["events", "--since", "1h"]).shows(0, &["/b may be pruned", "anna"]);
+    fleet.recipe("web1").run_command(["events", "--since", "1h"]).shows(0, &["/b was confirmed for pruning", "anna"]);
     anna.run("on * -- prune file[c] --keep --yes").shows(0, &["lb1, web1: forgotten: 1 of 1"]);
 
     anna.run("on web1 pause").shows(0, &[]);
-    anna.run("on * -- prune --yes").shows(1, &["lb1: pruned: 2 of 2", "web1/d is still there"]);
+    anna.run("on * -- prune --yes").shows(1, &["lb1: pruned: 2 of 2", "web1/d is still present"]);
     assert_eq!([files(&fleet, "lb1"), files(&fleet, "web1")], ["a c", "a c d"]);
     anna.run("on web1 plan").shows(0, &["- file[d]: "]);
     fleet.hosts.get("web1").kill();
@@ -106,7 +108,7 @@ fn a_consent_counts_once_and_only_for_the_list_that_was_shown() {
     deploy(&fleet, "a b", "", &[]);
     let outdated = consent(&fleet);
     deploy(&fleet, "a", "", &[]);
-    assert_answer(&fleet, &outdated, "have changed since they were listed");
+    assert_answer(&fleet, &outdated, "changed after they were listed");
     let used = consent(&fleet);
     assert_answer(&fleet, &used, "lb1/b");
     assert_eq!(files(&fleet, "lb1"), "a");
@@ -116,7 +118,7 @@ fn a_consent_counts_once_and_only_for_the_list_that_was_shown() {
     assert_answer(&fleet, &used, "lb1/b");
     fleet.hosts.get("lb1").kill();
     fleet.hosts.get("lb1").restart();
-    assert_answer(&fleet, &used, "was carried out before");
+    assert_answer(&fleet, &used, "already ran before");
     assert_eq!(files(&fleet, "lb1"), "a b c");
 }
 
@@ -126,18 +128,21 @@ fn a_deploy_prunes_also_after_one_that_went_back() {
     let fleet = LocalFleet::start(&[]);
     let line = "  line: [{name: l, path: 'HERE/list', line: x, create: true}]\n";
     deploy(&fleet, "a b c", &format!("{line}{SWITCH}"), &[]);
-    let output = deploy(&fleet, "a b", SWITCH, &["- file[c]: ", "- line[l]: ", "2 is done"]);
-    assert!(["cannot be undone", "tried", "no longer managed"].iter().all(|it| !output.contains(it)), "{output}");
+    let output = deploy(&fleet, "a b", SWITCH, &["- file[c]: ", "- line[l]: ", "All hosts run version 2"]);
+    assert!(
+        ["cannot be undone", "tried", "unverified", "no longer managed"].iter().all(|it| !output.contains(it)),
+        "{output}"
+    );
     assert_eq!(files(&fleet, "lb1"), "a b");
 
     // It fails after the removal. With the path of `b` in it, `b` would count as used.
     let broken =
         "  exec: [{name: broken, cmd: 'while ls HERE | grep -qx b; do sleep 1; done; false', shell: /bin/sh}]\n";
     write_site(&fleet, "a new", &format!("{broken}{SWITCH}"));
-    fleet.anna.run("deploy site").shows(5, &["- file[b]: ", "went back to 2"]);
+    fleet.anna.run("deploy site").shows(5, &["- file[b]: ", "rolled back to version 2"]);
     assert_eq!(files(&fleet, "lb1"), "a b");
     fleet.anna.run("on lb1 prune").shows(0, &["lb1: no remnants"]);
-    deploy(&fleet, "a", SWITCH, &["- file[b]: ", "4 is done"]);
+    deploy(&fleet, "a", SWITCH, &["- file[b]: ", "All hosts run version 4"]);
     assert_eq!(files(&fleet, "lb1"), "a");
 }
 

@@ -30,14 +30,14 @@ fn equal_answers_are_grouped_and_silent_hosts_are_named() {
     on_web("reboot").shows(64, &["reboot"]);
     let member = SiteOperator::new(fleet.scratch.path(), "guest", fleet.recipe("web1"));
     member.run("on db1 -- status").shows(0, &["db1: converged"]);
-    member.run("on db1 -- facts").shows(1, &["only an admin"]);
+    member.run("on db1 -- facts").shows(1, &["requires a host with the admin role"]);
     member.run("on db1 -- pause").shows(77, &["must sign"]);
 
     fleet.recipe("web2").run_command(["pause", "file[motd]", "--for", "5m"]).shows(0, &[]);
     on_web("pause file[motd] --for 25h").shows(64, &["24 hours"]);
-    on_web("pause file[typo]").shows(1, &["it has no resource file[typo]"]);
+    on_web("pause file[typo]").shows(1, &["the host has no resource file[typo]"]);
     on_web("pause file[motd] --for 10m")
-        .shows(0, &["web1: paused until", "by anna: file[motd]", "paused on the host itself"]);
+        .shows(0, &["web1: paused until", "by anna: file[motd]", "local pause left unchanged"]);
     ["web1", "web2"].into_iter().for_each(|host| std::fs::write(fleet.path(host, "motd"), "by hand").unwrap());
     on_web("plan").shows(0, &["1 change", "~ file[motd]"]);
     on_web("resume").shows(0, &["web1: resumed: file[motd]", "web2: no such pause"]);

@@ -14,7 +14,7 @@ fn a_script_runs_only_once_it_is_deployed_and_its_changes_go_back() {
     let mut new = clean_command([&MGMT[..], "kind", "new", "flag"]);
     ProgramOutput::run(new.current_dir(fleet.anna.home.join("site"))).expect_code(0);
     fleet.anna.run("deploy site --plan").shows(0, &["`run get` was not run"]);
-    fleet.anna.run("deploy site").shows(0, &["is done"]);
+    fleet.anna.run("deploy site").shows(0, &["Deploy complete"]);
     assert_eq!(fleet.read("lb1", "a").unwrap(), "hello\n");
 
     // The script alone would bring it back with a line break.
@@ -23,10 +23,10 @@ fn a_script_runs_only_once_it_is_deployed_and_its_changes_go_back() {
         "  flag:\n  - {name: a, path: 'HERE/a'}\n  - {name: b, path: 'HERE/b'}\n  - {name: c, path: 'HERE/c'}\n  \
          exec:\n  - {name: broken, cmd: 'cat HERE/b HERE/c >HERE/seen; false', shell: /bin/sh, after: ['flag[b]', 'flag[c]']}\n",
     );
-    fleet.anna.run("deploy site").shows(5, &["text is by hand, wanted hello", "went back to 1"]);
+    fleet.anna.run("deploy site").shows(5, &["text is by hand, wanted hello", "rolled back to version 1"]);
     assert_eq!(fleet.read("lb1", "seen").unwrap(), "hello\nhello\n");
     assert_eq!((fleet.read("lb1", "b").unwrap(), fleet.read("lb1", "c")), ("by hand".to_owned(), None));
-    assert!(!fleet.anna.run("deploy status").out.contains("written by others"));
+    assert!(!fleet.anna.run("deploy status").out.contains("changed outside mgmt"));
 }
 
 #[mgmt_testkit::needs("ssh-keygen")]
@@ -43,8 +43,8 @@ fn a_refresh_is_repeated_when_the_old_files_are_back() {
         echo '[ $1 != refresh ] || cat "$p_path.conf" >>"$p_path.loaded"' >>run"#;
     let mut new = clean_command(["sh", "-ec", script, &MGMT[..]]);
     ProgramOutput::run(new.current_dir(fleet.anna.home.join("site"))).expect_code(0);
-    fleet.anna.run("deploy site").shows(0, &["is done"]);
+    fleet.anna.run("deploy site").shows(0, &["Deploy complete"]);
     fleet.write_site(&(graph("new") + "  exec: [{name: broken, cmd: 'false', after: ['flag[a]']}]\n"));
-    fleet.anna.run("deploy site").shows(5, &["went back to 1"]);
+    fleet.anna.run("deploy site").shows(5, &["rolled back to version 1"]);
     assert_eq!(fleet.read("lb1", "a.loaded").unwrap(), "oldnewold");
 }

@@ -26,16 +26,19 @@ fn a_site_with_a_module_a_template_and_exports_is_planned_and_deployed() {
     let large: String = (0..60_000).map(|number| format!("{number}\n")).collect();
     anna.write("site/modules/large", &large);
     let expected = [
-        "2 hosts (web1, web2): 4 changes each, as web1",
+        "2 hosts (web1, web2): 4 changes each, shown for web1",
         "lb1: no changes",
         "'file' changes on lb1",
         "cannot be undone: exec[",
-        "not signed: file",
+        "unsigned data read from the mesh: file",
     ];
     anna.run("deploy site --plan").shows(0, &expected);
     assert_eq!((fleet.read("web1", "page"), &anna.json("deploy status")["number"]), (None, &0.into()));
 
-    anna.run("deploy site -m first").shows(0, &["1 by anna; web1 goes first", "1 is done: 3 of 3 hosts"]);
+    anna.run("deploy site -m first").shows(
+        0,
+        &["Deploying version 1 to 3 hosts (canary: web1)", "Deploy complete: 3 updated. All hosts run version 1."],
+    );
     assert_eq!(
         (fleet.read("web2", "page").unwrap(), fleet.read("web2", "large").unwrap()),
         ("I am web\n".to_owned(), large)
@@ -45,11 +48,11 @@ fn a_site_with_a_module_a_template_and_exports_is_planned_and_deployed() {
     fleet.wait_until("drift is repaired", || fleet.read("web1", "page").unwrap() == "I am web\n");
 
     anna.write("site/modules/page.j2", "second\n");
-    anna.run("deploy site --first web2").shows(0, &["1 change each", "2 by anna; web2 goes first"]);
+    anna.run("deploy site --first web2").shows(0, &["1 change each", "Deploying version 2 to 3 hosts (canary: web2)"]);
     assert_eq!(fleet.read("web1", "runs").unwrap(), "run\n", "an equal command does not run again");
     anna.run("deploy diff").shows(0, &["~ modules/page.j2", "+second"]);
     anna.run("deploy show 1").shows(0, &["1 by anna", "message: first", "+ modules/large"]);
-    anna.run("deploy rollback 1").shows(0, &["3 is done"]);
+    anna.run("deploy rollback 1").shows(0, &["All hosts run version 3"]);
     assert_eq!(fleet.read("web1", "page").unwrap(), "I am web\n");
     anna.run("deploy list").shows(0, &["the files of 1, by anna"]);
 }
@@ -68,10 +71,15 @@ fn the_first_host_goes_back_alone_and_repeats_no_command() {
          - {name: tree, path: 'HERE/tree/', state: absent, recurse: true, force: true}\n  \
          exec:\n  - {name: count, cmd: 'echo new >>HERE/runs', shell: /bin/sh}\n  - {name: broken, cmd: 'false', after: 'file[conf]'}\n",
     );
-    fleet
-        .anna
-        .run("deploy site")
-        .shows(5, &["2 stopped at 0 of 3 hosts: web1 went back to 1 after", "exec[broken]", "2 hosts never had it"]);
+    fleet.anna.run("deploy site").shows(
+        5,
+        &[
+            "  web1  FAILED  exec[broken]",
+            "  web1  rolled back to version 1 after",
+            "Deploy stopped: 0 updated, 1 rolled back, 2 not started. All hosts run version 1.",
+            "or skip web1 with `mgmt deploy continue`",
+        ],
+    );
     assert_eq!((fleet.read("web1", "conf").unwrap(), fleet.read("web1", "added")), ("good".to_owned(), None));
     assert_eq!(fleet.path("web1", "conf").metadata().unwrap().permissions().mode() & 0o777, 0o640);
     assert_eq!(fleet.read("web1", "tree/unmanaged").unwrap(), "data");
@@ -80,9 +88,9 @@ fn the_first_host_goes_back_alone_and_repeats_no_command() {
     // It refuses the version for good, also after a crash. With `continue`, the next host finds the same fault.
     fleet.hosts.get("web1").kill();
     fleet.hosts.get("web1").restart();
-    fleet.anna.run("deploy continue").shows(5, &["went back to 1", "1 host never had it"]);
+    fleet.anna.run("deploy continue").shows(5, &["rolled back to version 1", "2 rolled back, 1 not started"]);
     assert_eq!(fleet.read("web1", "runs").unwrap().matches("new").count(), 1);
-    fleet.recipe("web1").run_command(["status"]).shows(0, &["obeys prod: runs version 1; went back from 2"]);
+    fleet.recipe("web1").run_command(["status"]).shows(0, &["obeys prod: runs version 1; rolled back from version 2"]);
 }
 
 #[mgmt_testkit::needs("ssh-keygen")]
@@ -91,7 +99,8 @@ fn the_first_host_goes_back_alone_and_repeats_no_command() {
 fn a_stopped_version_is_taken_back_and_a_second_operator_is_refused() {
     let fleet = LocalFleet::start(&WEB);
     let (anna, bert) = (&fleet.anna, SiteOperator::new(fleet.scratch.path(), "bert", fleet.recipe("web2")));
-    anna.run(&format!("deploy keys add {}", bert.public_key())).shows(0, &["keys 2 by anna", "3 of 3 hosts know it"]);
+    anna.run(&format!("deploy keys add {}", bert.public_key()))
+        .shows(0, &["key list 2 signed by anna", "received by 3 of 3 hosts"]);
     // A host with the file `hold` stays on trial, so that a deploy is under way for as long as the test needs.
     let write_site = |operator: &SiteOperator, text: &str| {
         let resources = "  file:\n  - {name: motd, path: 'HERE/motd', source: files/motd, notify: 'exec[gate]'}\n  \
@@ -102,19 +111,19 @@ fn a_stopped_version_is_taken_back_and_a_second_operator_is_refused() {
     let hold = |hosts: &[&str]| hosts.iter().for_each(|host| fs::write(fleet.path(host, "hold"), "").unwrap());
     let release = |hosts: &[&str]| hosts.iter().for_each(|host| fs::remove_file(fleet.path(host, "hold")).unwrap());
     write_site(anna, "one");
-    anna.run("deploy site").shows(0, &["is done"]);
+    anna.run("deploy site").shows(0, &["Deploy complete"]);
     write_site(anna, "two");
     hold(&["lb1", "web2"]);
-    anna.run("deploy site --first web1 --no-wait -m faster").shows(0, &["2 by anna"]);
+    anna.run("deploy site --first web1 --no-wait -m faster").shows(0, &["Deploying version 2 "]);
     write_site(&bert, "other");
     bert.run(&format!("deploy site --site {}", fleet.site))
         .shows(75, &["2 'faster' by anna", "It changes files/motd", "mgmt deploy diff 2", "--instead"]);
     fleet.wait_until("the first host is good", || anna.json("deploy status")["hosts"]["web1"]["runs"] == 2);
     bert.run("deploy stop").shows(0, &["2 stopped at", "by bert"]);
     release(&["lb1", "web2"]);
-    bert.run("deploy back").shows(0, &["taken back by bert"]);
+    bert.run("deploy back").shows(0, &["aborted by bert"]);
     assert_eq!(ALL.map(|host| fleet.read(host, "motd").unwrap()), ["one"; 3]);
-    anna.run("deploy continue").shows(1, &["2 was taken back"]);
+    anna.run("deploy continue").shows(1, &["version 2 was rolled back"]);
 
     hold(&ALL);
     let mut both = std::thread::scope(|scope| {
@@ -123,11 +132,12 @@ fn a_stopped_version_is_taken_back_and_a_second_operator_is_refused() {
     });
     both.sort_by_key(|ended| ended.code);
     let [first, second] = both;
-    first.shows(0, &["3 by "]);
+    first.shows(0, &["Deploying version 3 "]);
     second.shows(75, &["mgmt deploy diff 3"]);
-    bert.run("deploy site --instead --no-wait").shows(0, &["4 by bert"]);
+    bert.run("deploy site --instead --no-wait").shows(0, &["Deploying version 4 "]);
+    bert.run("deploy show").shows(0, &["version 4 by bert"]);
     release(&ALL);
-    bert.run("deploy status --follow").shows(0, &["4 is done"]);
+    bert.run("deploy status --follow").shows(0, &["All hosts run version 4"]);
     assert_eq!(ALL.map(|host| fleet.read(host, "motd").unwrap()), ["other"; 3]);
 }
 
@@ -140,14 +150,22 @@ fn late_hosts_take_only_the_newest_version_that_is_done() {
     // A paused host is late at once. One that is off is late after half a minute.
     fleet.recipe("web2").run_command(["pause", "file[motd]"]).shows(0, &[]);
     fleet.write_motd(&fleet.anna, "two");
-    fleet.anna.run("deploy site").shows(0, &["web2 would wait: file[motd] is paused until", "late: web2 waits with 2"]);
-    fleet.hosts.get("web2").kill();
-    fleet.recipe("web2").run_command(["resume"]).shows(0, &[]);
-    fleet.write_motd(&fleet.anna, "three");
     fleet
         .anna
         .run("deploy site")
-        .shows(0, &["no answer: web2", "3 is done: 2 of 3 hosts", "late: web2 has been off for"]);
+        .shows(0, &["web2 would wait: file[motd] is paused until", "Not updated: web2 is waiting with version 2"]);
+    fleet.hosts.get("web2").kill();
+    fleet.recipe("web2").run_command(["resume"]).shows(0, &[]);
+    fleet.write_motd(&fleet.anna, "three");
+    fleet.anna.run("deploy site").shows(
+        0,
+        &[
+            "no answer: web2",
+            "Deploy complete",
+            "Version 3 is on 2 of 3 hosts",
+            "Not updated: web2 has been offline for",
+        ],
+    );
     fleet.write_site("  exec:\n  - {name: broken, cmd: 'false'}\n");
     fleet.anna.run("deploy site").shows(5, &[]);
     fleet.hosts.get("web2").restart();
@@ -155,7 +173,7 @@ fn late_hosts_take_only_the_newest_version_that_is_done() {
     for host in ["web2", "web3"] {
         fleet.wait_for_motd(host, "three");
         let log = fleet.hosts.get(host).log();
-        assert!(!log.contains("takes version 2") && !log.contains("takes version 4"), "{log}");
+        assert!(!log.contains("applying version 2") && !log.contains("applying version 4"), "{log}");
     }
 }
 
@@ -177,10 +195,11 @@ fn a_deploy_continues_when_the_leader_and_then_its_own_host_are_killed() {
     fleet.hosts.get("web2").kill();
     fleet.anna.via = fleet.recipe("web1").clone();
     [&*leader, "web2"].into_iter().for_each(|host| fleet.hosts.get(host).restart());
-    fleet.anna.run("deploy status --follow").shows(0, &["1 is done"]);
+    fleet.anna.run("deploy status --follow").shows(0, &["Deploy complete"]);
+    assert_eq!(fleet.anna.json("deploy status")["done"], 1);
     for host in ["lb1", "m2", "m3", "web1", "web2"] {
         fleet.wait_for_motd(host, "one");
-        assert_eq!(fleet.hosts.get(host).log().matches("takes version 1").count(), 1, "{host}");
+        assert_eq!(fleet.hosts.get(host).log().matches("applying version 1").count(), 1, "{host}");
     }
 }
 
@@ -192,10 +211,10 @@ fn removals_need_consent_and_a_check_that_fails_already_stops_the_deploy() {
     fs::create_dir(fleet.path("lb1", "conf.d")).unwrap();
     (0..5).for_each(|number| fs::write(fleet.path("lb1", &format!("conf.d/{number}")), "").unwrap());
     fleet.write_site("  file:\n  - {name: conf, path: 'HERE/conf.d/', state: exists, recurse: true, purge: true, meta: {removals: 2}}\n");
-    anna.run("deploy site --yes").shows(1, &["needs consent: would remove 5 files", "--accept-removals"]);
-    anna.run("deploy site --accept-removals --check false").shows(5, &["lb1 did not begin: the check `false` fails"]);
+    anna.run("deploy site --yes").shows(1, &["needs confirmation: would remove 5 files", "--accept-removals"]);
+    anna.run("deploy site --accept-removals --check false").shows(5, &["lb1 did not start: the check `false` failed"]);
     assert!(fleet.read("lb1", "conf.d/0").is_some());
-    anna.run("deploy site --accept-removals --check true").shows(0, &["2 is done"]);
+    anna.run("deploy site --accept-removals --check true").shows(0, &["All hosts run version 2"]);
     assert_eq!(fs::read_dir(fleet.path("lb1", "conf.d")).unwrap().count(), 0);
 
     anna.run("obey --none").shows(0, &["lb1 obeys no site"]);
@@ -231,8 +250,8 @@ fn a_directory_of_graphs_with_a_secret_and_a_file_alone() {
     assert!(![deployed.out, anna.run("deploy diff").out, fleet.hosts.0["lb1"].log()].concat().contains(secret));
 
     anna.run("deploy graph.d/a.yaml").shows(65, &["secrets.age", "--root DIR"]);
-    anna.run("deploy graph.d/a.yaml --root graph.d").shows(0, &["lb1: no changes", "2 is done"]);
-    anna.run("deploy graph.d/b.yaml --soak 0").shows(0, &["3 is done"]);
+    anna.run("deploy graph.d/a.yaml --root graph.d").shows(0, &["lb1: no changes", "All hosts run version 2"]);
+    anna.run("deploy graph.d/b.yaml --soak 0").shows(0, &["All hosts run version 3"]);
 }
 
 #[mgmt_testkit::needs("ssh-keygen")]
@@ -261,8 +280,8 @@ fn a_trial_outlives_a_crash_and_damaged_files_are_fetched_again() {
     fleet
         .anna
         .run("deploy status --follow")
-        .shows(5, &["web1 went back to 1", "not good within 4 s: exec[hangs] is busy"]);
+        .shows(5, &["web1  rolled back to version 1", "did not become healthy within 4 s: exec[hangs] is busy"]);
     assert_eq!(fleet.read("web1", "motd").unwrap(), "one");
-    fleet.anna.run("deploy continue").shows(5, &["lb1 went back to 1"]);
-    fleet.anna.run("deploy continue").shows(5, &["no host can take it"]);
+    fleet.anna.run("deploy continue").shows(5, &["lb1   rolled back to version 1"]);
+    fleet.anna.run("deploy continue").shows(5, &["no host can apply the version"]);
 }

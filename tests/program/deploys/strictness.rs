@@ -17,15 +17,15 @@ fn the_exit_code_can_cover_all_hosts() {
     anna.run("deploy status --require-all").shows(5, &["no version yet"]);
     fleet.write_site(MOTD);
     fleet.recipe("web1").run_command(["pause", "--for", "10m"]).shows(0, &[]);
-    anna.run("deploy site --plan").shows(0, &["1 of 2 hosts would not run it now: web1"]);
+    anna.run("deploy site --plan").shows(0, &["1 of 2 hosts cannot apply this version now: web1"]);
     anna.run("deploy site --plan --require-all").shows(5, &["web1 would wait"]);
-    let ended = anna.run("deploy site --require-all").shows(5, &["1 is done: 1 of 2 hosts"]);
-    assert_eq!(ended.out.lines().last(), Some("1 of 2 hosts does not run 1"));
-    anna.run("deploy status").shows(0, &["1 of 2 hosts does not run 1"]);
+    let ended = anna.run("deploy site --require-all").shows(5, &["Deploy complete", "Version 1 is on 1 of 2 hosts"]);
+    assert!(ended.out.lines().last().unwrap().starts_with("Not updated: web1 is waiting"), "{ended:?}");
+    anna.run("deploy status").shows(0, &["1 of 2 hosts does not run version 1"]);
     assert_eq!(anna.json("deploy status")["missing"], 1);
     fleet.recipe("web1").run_command(["resume"]).shows(0, &[]);
     fleet.wait_until("all run it", || anna.run("deploy status --require-all").code == 0);
-    anna.run("deploy site --site other").shows(64, &["the graph is for the site prod, and --site says other"]);
+    anna.run("deploy site --site other").shows(64, &["the graph is for the site prod, but --site says other"]);
 }
 
 #[mgmt_testkit::needs("ssh-keygen")]
@@ -39,12 +39,13 @@ fn a_check_can_be_for_some_hosts_and_for_afterwards() {
         anna.write("site/graph.yaml", fleet.graph(MOTD).replace("soak:", &format!("checks: [{check}], soak:")));
     };
     with_check("hosts: role=web");
-    anna.run("deploy site --first web1").shows(5, &["web1 did not begin", "`before: false`"]);
+    anna.run("deploy site --first web1").shows(5, &["web1 did not start", "`before: false`"]);
     with_check("hosts: role=web, before: false");
-    anna.run("deploy site --first lb1 --require-all").shows(0, &["2 is done: 2 of 2 hosts"]);
+    anna.run("deploy site --first lb1 --require-all")
+        .shows(0, &["Deploy complete: 2 updated. All hosts run version 2."]);
     assert!(ran.exists());
     with_check("hosts: role=wbe");
-    anna.run("deploy site").shows(0, &["'role=wbe' fits no host"]);
+    anna.run("deploy site").shows(0, &["'role=wbe' matches no host"]);
     let states: Vec<_> = (0..3).map(|index| anna.json("deploy list")["versions"][index]["state"].clone()).collect();
     assert_eq!(states, ["stopped", "was done", "done"]);
 }
@@ -60,14 +61,14 @@ fn what_a_program_writes_during_a_failing_trial_is_offered_by_undo() {
          exec:\n  - {name: app, cmd: 'echo paid >>HERE/orders', shell: /bin/sh, after: 'file[orders]'}\n  \
          - {name: broken, cmd: 'false', after: 'exec[app]'}\n",
     );
-    let kept = format!("kept for `mgmt undo`: {}\n", orders.display());
+    let kept = format!("saved for `mgmt undo`: {}\n", orders.display());
     anna.run("deploy site").shows(5, &[&kept]);
     assert_eq!((fleet.read("lb1", "orders"), fleet.read("lb1", "plain")), (None, None));
-    anna.run("status").shows(0, &["going back has kept"]);
+    anna.run("status").shows(0, &["the rollback saved a copy of"]);
     anna.run(&format!("undo {}", orders.display())).shows(0, &["restored 1 path"]);
     assert_eq!(fleet.read("lb1", "orders").unwrap(), "paid\n");
     anna.run(&format!("undo --forget {}", orders.display())).shows(0, &["deleted"]);
-    assert!(!anna.run("status").out.contains("going back has kept"));
+    assert!(!anna.run("status").out.contains("the rollback saved a copy of"));
 }
 
 #[mgmt_testkit::needs("ssh-keygen")]
@@ -80,7 +81,8 @@ fn a_job_deploys_with_a_private_key_alone_and_without_a_home() {
     fleet.write_site(MOTD);
     let mut job = anna.command(&format!("deploy site -i variable --site {}", fleet.site));
     job.env("HOME", "/dev/null");
-    run_to_end(job).shows(0, &["prod is not remembered", "1 is done: 1 of 1 host"]);
+    run_to_end(job)
+        .shows(0, &["cannot save the state of site prod", "Deploy complete: 1 updated. All hosts run version 1."]);
 }
 
 #[mgmt_testkit::needs("ssh-keygen")]
@@ -88,14 +90,18 @@ fn a_job_deploys_with_a_private_key_alone_and_without_a_home() {
 fn a_deploy_names_its_time_its_waits_and_the_login_that_it_cannot_test() {
     let fleet = LocalFleet::start(&[("web1", ""), ("web2", "")]);
     fleet.write_site("  file:\n  - {name: motd, path: 'HERE/motd', content: a, hosts: ['web*']}\n");
-    let plan = ["the login is not tested on web1, web2: none is known", "about 244 s", "2 soaks of 120 s; --soak"];
+    let plan = [
+        "SSH login will not be tested on web1, web2: no login is saved",
+        "about 244 s",
+        "2 soaks of 120 s; set with --soak",
+    ];
     fleet.anna.run("deploy site --plan --soak 2m").shows(0, &plan);
-    fleet.anna.run("deploy site").shows(0, &["the login was not tested on web1, web2"]);
+    fleet.anna.run("deploy site").shows(0, &["SSH login was not tested on web1, web2"]);
     assert_eq!(fleet.anna.json("deploy status")["login"]["untested"], serde_json::json!(["web1", "web2"]));
     fleet.write_motd(&fleet.anna, "b");
-    fleet.anna.run("deploy site --soak 20m --no-wait").shows(0, &["not tested, because of --no-wait"]);
+    fleet.anna.run("deploy site --soak 20m --no-wait").shows(0, &["will not be tested, because of --no-wait"]);
     fleet.wait_until("the wait is named", || {
-        fleet.anna.run("deploy status").out.contains("waits for the end of its soak of 1200 s")
+        fleet.anna.run("deploy status").out.contains("waiting for the end of its soak of 1200 s")
     });
 }
 
@@ -110,9 +116,9 @@ fn checks_and_undo_do_not_wait_for_the_child_of_their_script() {
         fleet.anna.write("site/graph.yaml", fleet.graph(resources).replace("soak:", &rules));
         fleet.anna.run("deploy site")
     };
-    deploy(MOTD).shows(0, &["is done"]);
+    deploy(MOTD).shows(0, &["Deploy complete"]);
     let failed = deploy("  exec: [{name: e, cmd: 'false'}]\n");
     assert!(!format!("{failed:?}").contains("not restored"), "{failed:?}");
-    failed.shows(5, &["went back to 1"]);
+    failed.shows(5, &["rolled back to version 1"]);
     crate::site::assert_has(&std::fs::read_to_string(format!("{start}.ran")).unwrap(), &["check", "undo"]);
 }

@@ -19,13 +19,15 @@ fn deploy(fleet: &LocalFleet, resources: &str, options: &str) -> ProgramOutput {
     fleet.anna.run(format!("deploy site {options}").trim_end())
 }
 
-/// Both the plan and the last line name exactly these.
+/// Both the plan and the line above the totals list exactly these.
 #[track_caller]
 fn assert_untried(fleet: &LocalFleet, resources: &str, names: &[&str]) -> String {
-    let out = deploy(fleet, resources, "--require-all").shows(0, &["is done"]).out;
-    let named: Vec<_> = out.lines().filter_map(|line| Some(line.split_once("without a way back: ")?.1)).collect();
+    let out = deploy(fleet, resources, "--require-all").shows(0, &["Deploy complete"]).out;
+    let named: Vec<_> =
+        out.lines().filter_map(|line| Some(line.split_once("without automatic rollback): ")?.1)).collect();
     assert_eq!(named, vec![names.join(", "); if names.is_empty() { 0 } else { 2 }], "{out}");
-    assert!(out.trim_end().ends_with(&names.join(", ")) && !out.contains("would wait"), "{out}");
+    let (before_totals, _) = out.split_once("\nDeploy complete").unwrap();
+    assert!(before_totals.ends_with(&names.join(", ")) && !out.contains("would wait"), "{out}");
     assert_eq!(fleet.anna.json("deploy status")["untried"], json!(names));
     out
 }
@@ -58,7 +60,7 @@ fn only_what_a_version_brings_to_a_closed_window_is_untried() {
 fn a_host_that_tries_everything_goes_first() {
     let fleet = LocalFleet::start(&[("web1", "--label role=web")]);
     let graph = "  exec: [{name: all, cmd: 'true'}, {name: job, cmd: 'true', hosts: web1, CLOSED}]\n";
-    assert!(assert_untried(&fleet, graph, &["exec[job]"]).contains("lb1 goes first"));
+    assert!(assert_untried(&fleet, graph, &["exec[job]"]).contains("(canary: lb1)"));
 }
 
 #[mgmt_testkit::needs("ssh-keygen")]
@@ -67,7 +69,8 @@ fn a_host_that_tries_everything_goes_first() {
 fn a_missing_file_keeps_a_host_from_being_good_unless_its_maker_is_untried() {
     let fleet = LocalFleet::start(&[]);
     for _ in 0..2 {
-        deploy(&fleet, READER, "").shows(5, &["would wait", "has taken it, and waits: file[reader] needs the file"]);
+        deploy(&fleet, READER, "")
+            .shows(5, &["would wait", "applied the version, but is waiting: file[reader] needs the file"]);
     }
     assert_untried(&fleet, "  exec: [{name: other, cmd: 'true'}]\n", &[]);
     let with_maker =
@@ -76,7 +79,7 @@ fn a_missing_file_keeps_a_host_from_being_good_unless_its_maker_is_untried() {
     assert_untried(&fleet, &with_maker("CLOSED"), &[]);
     // Without a soak too, the trial lasts until the reader has run.
     let broken = with_maker("").replace("HERE/copy", "HERE/none/copy");
-    deploy(&fleet, &broken, "--soak 0s").shows(5, &["went back", "file[reader]: cannot create"]);
+    deploy(&fleet, &broken, "--soak 0s").shows(5, &["rolled back", "file[reader]: cannot create"]);
 }
 
 #[mgmt_testkit::needs("ssh-keygen")]
@@ -86,13 +89,14 @@ fn a_late_file_makes_a_host_good_only_when_all_works_with_it() {
     let fleet = LocalFleet::start(&[]);
     let graph = format!("{READER}  exec: [{{name: reload, cmd: 'test -e MADE.ok', after: 'file[reader]'}}]\n");
     let status_has = |text: &str| fleet.wait_until(text, || fleet.anna.run("deploy status").out.contains(text));
-    deploy(&fleet, &graph, "").shows(5, &["1 of 1 host has taken 1, and waits"]);
+    deploy(&fleet, &graph, "").shows(5, &["0 updated, 1 applied but waiting"]);
+    status_has("1 of 1 host applied version 1, but is waiting");
     deploy(&fleet, &graph, "").shows(5, &[]);
     fs::write(fleet.path("lb1", "made"), "x").unwrap();
-    status_has("waits with 2: exec[reload]: exit status 1");
-    fleet.anna.run("deploy continue").shows(5, &["no host is good with it: lb1 waits: exec[reload]"]);
+    status_has("is waiting with version 2: exec[reload]: exit status 1");
+    fleet.anna.run("deploy continue").shows(5, &["no host is healthy with the version: lb1 is waiting: exec[reload]"]);
     for _ in 0..2 {
-        deploy(&fleet, &graph, "").shows(5, &["went back", "exec[reload]"]);
+        deploy(&fleet, &graph, "").shows(5, &["rolled back", "exec[reload]"]);
     }
 }
 
@@ -105,12 +109,12 @@ fn the_checks_of_a_version_judge_a_late_file() {
     let check = format!("checks: ['! grep -qs bad {}'], soak:", copy.display());
     let graph = fleet.graph(READER).replace("soak:", &check).replace("MADE", &made.to_string_lossy());
     fleet.anna.write("site/graph.yaml", graph);
-    fleet.anna.run("deploy site").shows(5, &["has taken it, and waits"]);
-    for (content, text) in [("bad", "waits with 1: the check"), ("good", "stopped at 1 of 1")] {
+    fleet.anna.run("deploy site").shows(5, &["applied the version, but is waiting"]);
+    for (content, text) in [("bad", "is waiting with version 1: the check"), ("good", "stopped at 1 of 1")] {
         fs::write(&made, content).unwrap();
         fleet.wait_until(text, || fleet.anna.run("deploy status").out.contains(text));
     }
-    fleet.anna.run("deploy continue").shows(0, &["1 is done"]);
+    fleet.anna.run("deploy continue").shows(0, &["All hosts run version 1"]);
 }
 
 #[mgmt_testkit::needs("ssh-keygen")]
@@ -119,7 +123,7 @@ fn the_checks_of_a_version_judge_a_late_file() {
 fn a_file_that_was_missing_under_a_done_version_blocks_only_a_change_of_its_reader() {
     let fleet = LocalFleet::start(&[("web1", "--label role=web")]);
     let reader = READER.replace("name: reader", "name: reader, hosts: web1");
-    deploy(&fleet, &reader, "--first lb1").shows(0, &["1 is done: 1 of 2"]);
+    deploy(&fleet, &reader, "--first lb1").shows(0, &["Deploy complete", "Version 1 is on 1 of 2 hosts"]);
     assert_untried(&fleet, &format!("{reader}  exec: [{{name: other, cmd: 'true'}}]\n"), &[]);
     deploy(&fleet, &reader.replace("MADE", "MADE.2"), "--require-all").shows(5, &["web1 would wait"]);
 }
@@ -131,15 +135,17 @@ fn an_unfinished_command_fails_each_deploy() {
     let fleet = LocalFleet::start(&[]);
     let graph = "  exec: [{name: half, cmd: 'touch MADE; false', shell: /bin/sh, creates: MADE}]\n";
     for _ in 0..2 {
-        deploy(&fleet, graph, "").shows(5, &["went back", "exec[half]"]);
+        deploy(&fleet, graph, "").shows(5, &["rolled back", "exec[half]"]);
     }
     let edits = [graph.replace("false", "true"), graph.replace("half", "renamed")];
     for edited in &edits {
         let out = deploy(&fleet, edited, "--plan").shows(0, &["no changes", "warning: ", "'exec[half]' --accept"]).out;
-        assert!(!out.contains("untried"), "{out}");
+        assert!(!out.contains("unverified"), "{out}");
     }
     fleet.recipe("lb1").run_command(["resume", "exec[half]", "--accept", "--yes"]).shows(0, &[]);
-    fleet.wait_until("no warning", || edits.iter().all(|it| !deploy(&fleet, it, "--plan").out.contains("halfway")));
+    fleet.wait_until("no warning", || {
+        edits.iter().all(|it| !deploy(&fleet, it, "--plan").out.contains("earlier declaration"))
+    });
 }
 
 #[mgmt_testkit::needs("ssh-keygen")]
@@ -169,18 +175,19 @@ fn a_host_that_has_failed_the_done_version_says_so_and_tries_again() {
     assert_untried(&fleet, ON_VOLUME, &[]);
     fleet.join_all(&[("web1", "--label role=web")]);
     let on_web1 = |line: &str| fleet.recipe("web1").run_command(line.split(' '));
-    fleet.wait_until("web1 is back", || on_web1("status").out.contains("went back"));
-    on_web1("status --check").shows(2, &["version 1 is done, and this host runs no version"]);
-    on_web1("doctor").shows(1, &["runs no version: it tries again by itself"]);
+    fleet.wait_until("web1 is back", || on_web1("status").out.contains("rolled back"));
+    on_web1("status --check").shows(2, &["version 1 was deployed, but this host runs no version"]);
+    on_web1("doctor").shows(1, &["runs no version. The agent retries automatically"]);
     on_web1("metrics").shows(0, &["mgmt_converged 0", "{state=\"running\"} 0", "{state=\"done\"} 1"]);
-    fleet.anna.run("status").shows(0, &["web1: version 1 is done"]);
+    fleet.anna.run("status").shows(0, &["web1: version 1 was deployed"]);
     fs::create_dir(fleet.path("web1", "volume")).unwrap();
     fleet.wait_until("web1 has tried again", || on_web1("status --check").code == 0);
 
-    deploy(&fleet, &ON_VOLUME.replace("volume", "second"), "--first lb1 --failures 1").shows(0, &["2 is done: 1 of 2"]);
-    on_web1("status --check").shows(1, &["version 2 is done, and this host went back to 1"]);
-    fleet.anna.run("status").shows(0, &["web1: version 2 is done"]);
-    on_web1("recheck").shows(1, &["went back from 2"]);
+    deploy(&fleet, &ON_VOLUME.replace("volume", "second"), "--first lb1 --failures 1")
+        .shows(0, &["Deploy complete", "Version 2 is on 1 of 2 hosts"]);
+    on_web1("status --check").shows(1, &["version 2 was deployed, but this host rolled back to version 1"]);
+    fleet.anna.run("status").shows(0, &["web1: version 2 was deployed"]);
+    on_web1("recheck").shows(1, &["rolled back from version 2"]);
     fs::create_dir(fleet.path("web1", "second")).unwrap();
     on_web1("recheck").shows(0, &["runs version 2"]);
     on_web1("status --check").shows(0, &[]);
@@ -215,6 +222,6 @@ fn going_back_does_not_count_a_failed_command_as_done() {
     fs::write(fleet.path("lb1", "made"), "").unwrap();
     let has_failed = || fleet.anna.run("status --check").out.contains("1 failed: exec[job]");
     mgmt_testkit::wait::wait_until("the job has failed", has_failed);
-    deploy(&fleet, &format!("{job}  - {{name: bad, cmd: 'false'}}\n"), "").shows(5, &["went back"]);
+    deploy(&fleet, &format!("{job}  - {{name: bad, cmd: 'false'}}\n"), "").shows(5, &["rolled back"]);
     mgmt_testkit::wait::wait_until("the job is still failed", has_failed);
 }

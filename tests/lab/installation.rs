@@ -90,9 +90,9 @@ fn the_deb_heals_a_file_and_is_removed_and_purged() {
     host.sh("rm /etc/motd");
     host.wait_for("cat /etc/motd", "hello");
     print_result(&format!("from the package to a healed file: {:.1?}", start.elapsed()));
-    host.wait_for("systemctl status mgmt", "1 of 1 right");
+    host.wait_for("systemctl status mgmt", "1 of 1 ok");
     host.wait_for("mgmt logs /etc/motd -- -o verbose", "MGMT_AT=/etc/mgmt/graph.d/motd.yaml:1");
-    host.run_any(&["mgmt", "setup"]).expect_code(1).expect_text("a package has installed");
+    host.run_any(&["mgmt", "setup"]).expect_code(1).expect_text("belongs to a package");
     host.write("/etc/systemd/system/mgmt.service.d/hard.conf", "[Service]\nPrivateTmp=yes\nProtectHome=no");
     host.run_any(&["mgmt", "doctor"]).expect_code(1).expect_text("confines the agent with PrivateTmp\n");
     host.sh("rm -r /etc/systemd/system/mgmt.service.d; systemctl stop mgmt; mgmt cluster init; dpkg -i /packages/2/*.deb; ! systemctl is-active mgmt");
@@ -117,8 +117,8 @@ fn the_deb_respects_the_policy_and_an_earlier_unit() {
     host.sh("dpkg -P mgmt; rm /usr/sbin/policy-rc.d");
     host.write("/etc/systemd/system/mgmt.service", "[Service]\nExecStart=/bin/sleep 1000\nStateDirectory=mgmt");
     let pid = host.sh(&format!("systemctl daemon-reload; systemctl start mgmt; {MAIN_PID}"));
-    assert!(host.sh("dpkg -i /packages/1/*.deb").contains("To change over"));
-    assert!(host.shell("mgmt doctor").contains("older than this program"));
+    assert!(host.sh("dpkg -i /packages/1/*.deb").contains("To switch:"));
+    assert!(host.shell("mgmt doctor").contains("is outdated or was edited"));
     host.sh("dpkg -P mgmt; test -d /var/lib/mgmt");
     assert_eq!(host.sh(MAIN_PID), pid);
 }
@@ -146,7 +146,7 @@ resources:
   - {name: backup, cmd: 'until rm /tmp/end; do sleep 0.5; done; echo backup >>/tmp/runs', shell: /bin/sh,
      ifcmd: 'rm /tmp/go', watchfiles: [/tmp/go]}",
     );
-    host.wait_for("mgmt status", "runs: waits for exec[backup]");
+    host.wait_for("mgmt status", "is running: the restart waits for exec[backup]");
     host.wait_for("cat /tmp/runs", "after");
     host.sh("rm /etc/motd");
     host.wait_for("cat /etc/motd", "hello");
@@ -190,7 +190,7 @@ fn the_script_installs_and_a_broken_program_does_not_take_over() {
     host.sh("/packages/1/install.sh --dry-run; test ! -e /usr/local/bin/mgmt; test ! -e /etc/mgmt");
     let pid = host.sh(&format!("umask 077; /packages/1/install.sh >&2; {MAIN_PID}"));
     host.sh("mv /usr/local/bin/mgmt /tmp/mgmt; cp /bin/false /usr/local/bin/mgmt; systemctl reload mgmt");
-    host.wait_for("/tmp/mgmt status", "the installed program is not usable");
+    host.wait_for("/tmp/mgmt status", "the installed binary is not usable");
     host.sh("/tmp/mgmt setup");
     wait_for_starts(&host, 2);
     assert_eq!(host.sh(MAIN_PID), pid);

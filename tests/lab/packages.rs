@@ -433,7 +433,7 @@ resources:
 ";
     host.write("/etc/mgmt/once.yaml", graph);
     let plan = host.shell("mgmt plan --hostname once --prefix /var/lib/once /etc/mgmt/once.yaml");
-    for words in ["would wait for pkg[odd-name]", "unless pkg[odd-name] brings it"] {
+    for words in ["would wait for pkg[odd-name]", "unless pkg[odd-name] provides it"] {
         assert!(plan.contains(words), "{words}: {plan}");
     }
     let output = host.apply_ok(graph);
@@ -448,7 +448,7 @@ resources:
     let both = self::graph(&[("mta-one", "installed"), ("mta-two", "installed"), ("bad", "installed")]);
     let (code, output) = host.apply(&both);
     assert_eq!((code, host.package_version("mta-one").as_str()), (1, "1.0"), "{output}");
-    for words in ["mta-two and mta-one exclude each other", "no such licence"] {
+    for words in ["mta-two and mta-one conflict", "no such licence"] {
         assert!(output.contains(words), "{words}: {output}");
     }
     let output = host.apply_ok(&self::graph(&[("mta-two", "installed")]));

@@ -174,7 +174,7 @@ pub(super) fn check_rollback(trial: &Trial<'_>) {
     trial.expect_agreement(&case.first_state().probes, &wait_for("-e /run/laws/applied || -e /run/laws/ended"));
     host.sh("echo >/run/laws/judged");
     let output = wait_for("-e /run/laws/ended");
-    expect_words(&output, "went back");
+    expect_words(&output, "rolled back to");
     if let Some(words) = &case.not_restored {
         let is_confession = |line: &&str| ["cannot be undone", "not restored"].iter().any(|it| line.contains(it));
         let is_named = output.lines().filter(is_confession).any(|line| line.contains(words));

@@ -32,6 +32,6 @@ apt_is_content
 plan '5 ok'
 
 graph 'pkg_source: [{name: maker, state: absent}]'
-apply 'given back to /etc/apt/sources.list.d/maker.list' 'key removed'
+apply 'entries restored in /etc/apt/sources.list.d/maker.list' 'key removed'
 apt_is_content
 is "$(kept)" "$before"

@@ -44,5 +44,5 @@ apply
 is "$(installed)" 'fixed-1 free-2 kept-1'
 
 source_with 'state: absent'
-apply 'given back to /etc/yum.repos.d/hand.repo'
+apply 'entries restored in /etc/yum.repos.d/hand.repo'
 is "$(dnf -q repolist --all | awk 'NR > 1 { print $1 }' | xargs)" 'by-hand other'

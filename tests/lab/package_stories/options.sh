@@ -48,7 +48,7 @@ asking 'asking/name: string three' 'reconfigure: true'
 apply reconfigured
 is "$(head -1 /etc/asking)" three
 asking 'asking/stubborn: string ours' 'reconfigure: true, meta: {retry: 2}'
-fails 'sets its answer to asking/stubborn back'
+fails 'resets the debconf answer for asking/stubborn'
 is "$(wc -l </run/configured)" 3
 
 pkg '{name: a, state: newest, hold: true, debconf: {a/b: "string x\ny"}}, {name: b, url: "http://b/b.deb"}, {name: c, hold: true, provider: dnf}'

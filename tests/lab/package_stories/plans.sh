@@ -7,8 +7,8 @@ graph 'pkg: [{name: webd}]' 'group: [{name: shops}]' 'user: [{name: shop, groups
   '- {path: /srv/shop/settings, content: x, owner: shop, group: shops}' \
   '- {path: /srv/page, content: x, owner: webd}' \
   '- {path: /etc/systemd/system/shop.service, content: "[Service]\nExecStart=/bin/sleep infinity"}'
-plan 'plan: 10 would change, 0 ok' 'would be removed, unless pkg[webd] comes without it' 'needs the account webd' \
-  'unless nothing that notifies it changes'
+plan 'plan: 10 would change, 0 ok' 'would be removed if pkg[webd] provides it' 'needs the account webd' \
+  'if a resource that notifies it changes'
 apply '10 changed'
 
 # What cannot be known stays unknown: whether a package starts its service, and where a misspelled owner comes from.

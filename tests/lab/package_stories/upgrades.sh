@@ -8,11 +8,11 @@ graph 'pkg: [{name: virtual-one}]' 'pkg_upgrade: [{name: all, upgrade: none, aut
 plan 'to remove: manual'
 graph 'pkg: [{name: virtual-one, hold: true}, {name: asking, hold: true}]'
 mgmt plan /srv/site &>/tmp/out || true
-shows 'name library instead' 'would be put on hold'
+shows 'hold library instead' 'would be put on hold'
 packages='pkg: [{name: fixed, state: "1.0"}, {name: manual}]'
 graph "$packages" 'pkg_upgrade: [{name: all, autoremove: true, meta: {removals: 0}}]'
 plan 'to upgrade: free; to remove: library'
-fails 'upgraded free' 'would remove 1 packages that no resource names'
+fails 'upgraded free' 'would remove 1 packages that no resource declares'
 graph "$packages" 'pkg_upgrade: [{name: all, upgrade: full, autoremove: true}]' 'pkg_lists: [{name: daily}]'
 apply 'lists refreshed' 'removed library'
 is "$(version fixed free library manual)" '1.0 2.0 1.0'
@@ -28,4 +28,4 @@ is "$(version fixed free)" '1.0 2.0'
 graph "pkg_source: [{name: old, $SIGNED, pin_priority: 900}]"
 apply
 graph "pkg_source: [{name: new, $SIGNED}]"
-plan 'zzzz-mgmt-old.pref stays in force'
+plan 'zzzz-mgmt-old.pref stays in effect'

@@ -30,13 +30,13 @@ apt_is_content
 
 echo "deb [check-valid-until=no] $SERVER/debian stable extra" >/etc/apt/sources.list.d/hand.list
 before=$(settings)
-wrong "$SIGNED, options: {Check-Valid-Until: 'yes'}" 'apt refuses it beside the other sources'
+wrong "$SIGNED, options: {Check-Valid-Until: 'yes'}" 'apt reports a conflict with another source'
 wrong "$SIGNED" 'another resource manages that file' 'file: [{path: /etc/apt/sources.list.d/hand.list, mode: "0644"}]'
 
 source_with 'url: "http://a/\nTrusted: yes", suites: "a b", options: {trusted: "yes"}, pin: version 2, pin_priority: 0'
-refused 'one address' 'single words' 'follows from other parameters' 'other than 0' 'apt ignores the pin'
+refused 'a single URL' 'single words' 'is derived from other parameters' 'other than 0' 'apt ignores a version pin'
 source_with "url: 'http://anna:hunter2@a/', key_url: 'http://a/key'"
-refused 'contains a login' 'required with key_url'
+refused 'contains credentials' 'required with key_url'
 
 # https waits for the certificates, which wait for a mirror without it. A written edge wins.
 graph "pkg_source: [{name: tls, url: 'https://a/', after: 'pkg[free]'}, {name: plain, url: 'http://b/'}]" \

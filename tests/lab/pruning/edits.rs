@@ -219,7 +219,7 @@ fn fail_deploy(host: &ServerHost, version: &Site, fresh: &str) {
         let judged = scope.spawn(|| expect_survey(host, fresh)).join();
         host.sh("touch /run/judged");
         let output = deploy.join().unwrap().out;
-        assert!(judged.is_ok() && output.contains("went back") && !output.contains("not restored"), "{output}");
+        assert!(judged.is_ok() && output.contains("rolled back to") && !output.contains("not restored"), "{output}");
     });
 }
 

@@ -48,7 +48,7 @@ access:
     systemd-run -q --service-type exec --uid bob -u work sleep 1d
     session() { setpriv --reuid bob --regid bob --groups sudo sudo -n whoami; }
     prints root session
-    says 0 'processes still run' apply ''
+    says 0 'and running processes' apply ''
     says 1 sudo session
     systemctl is-active work
   the user of a job keeps the account and loses the key: |
@@ -73,7 +73,7 @@ access:
   the operator is not locked out: |
     apply "user: [{name: bob, groups: [sudo], authorized_keys: ['$(key 0)']}]"
     describe ''
-    says 0 'own way in' su bob -c "sudo mgmt apply $SITE"
+    says 0 'could lock you out' su bob -c "sudo mgmt apply $SITE"
     prints 'root refused refused' logins bob
     mgmt prune --yes
     prints 'refused refused refused' logins bob
@@ -81,7 +81,7 @@ access:
     useradd bob
     apply 'line: [{name: bob, path: /etc/sudoers, line: "bob\tALL=(ALL) NOPASSWD: ALL"}]'
     describe ''
-    says 0 'own way in' su bob -c "sudo mgmt apply $SITE"
+    says 0 'could lock you out' su bob -c "sudo mgmt apply $SITE"
     says 0 root su bob -c 'sudo -n whoami'
 
 services:
@@ -101,7 +101,7 @@ services:
   a label is forgotten: |
     apply "cron: [{name: web, schedule: daily, cmd: 'true', hosts: [role=web]}]" --label role=web
     echo '# An edit.' >>$SITE/story.yaml
-    for run in 1 2; do says 0 'other labels' mgmt apply $SITE; done
+    for run in 1 2; do says 0 'different labels' mgmt apply $SITE; done
     prints 'cron[web] doubtful' planned_remnants
     systemctl is-active mgmt-web.timer
     mgmt apply $SITE --label role=web
@@ -136,14 +136,14 @@ services:
   a found vhost keeps the file that it includes: |
     touch /etc/nginx/conf.d/shop.conf
     apply "file: [$(vhost shop 'include /srv/part'), {path: /srv/part, content: return 200 part;, notify: 'svc[nginx]'}], svc: [$(nginx_svc)]"
-    says 0 'stays, and may need it' apply "svc: [$(nginx_svc)]"
+    says 0 'is kept and may need it' apply "svc: [$(nginx_svc)]"
     systemctl restart nginx
     prints part page
   a found line keeps the file that it names after a tab or in quotes: |
     printf 'include\t/srv/one\ninclude "/srv/two"\n' >/srv/main
     apply 'file: [{path: /srv/one, content: a}, {path: /srv/two, content: b}], line: [
       {name: one, path: /srv/main, line: "include\t/srv/one"}, {name: two, path: /srv/main, line: "include \"/srv/two\""}]'
-    says 0 'stays, and may need it' apply ''
+    says 0 'is kept and may need it' apply ''
     prints ab cat /srv/one /srv/two
   settings keep the files that they name, in any spelling: |
     printf 'key = /srv/1\nEnvironmentFile=-/srv/2\nsecret /srv/3\ninclude 4.inc\n' >/srv/main
@@ -151,7 +151,7 @@ services:
     apply "$setting, file: [$(printf '{path: /srv/%s, content: x},' 1 2 3 4.inc 5)], line: [
       {name: two, path: /srv/main, line: EnvironmentFile=-/srv/2},
       {name: three, path: /srv/main, line: secret /srv/3, sensitive: true}, {name: four, path: /srv/main, line: include 4.inc}]"
-    says 0 'sensitive line in /srv/main stays, and may need it' apply "$setting"
+    says 0 'sensitive line in /srv/main is kept and may need it' apply "$setting"
     prints '/srv/1 /srv/2 /srv/3 /srv/4.inc' ls /srv/[1-5]*
   ssh runs on although mgmt has started it: |
     bob_by_hand 0; systemctl disable --now ssh

@@ -50,11 +50,13 @@ fn an_inventory_of_ansible_names_hosts_also_behind_a_jump_host() {
     hosts.expect("LANG=C.UTF-8 mgmt apply /srv/site --ssh /srv/inventory", 0, &ignored);
     assert_eq!(["web2", "db"].map(|name| hosts[name].read("/etc/who").unwrap()), ["web2 prod+web", "hidden db"]);
     hosts.expect("LANG=C.UTF-8 mgmt plan /srv/site --ssh /srv/inventory --on db=true", 0, &["hidden: no changes"]);
+    hosts.laptop.write("/srv/with-bom", &format!("\u{feff}{INVENTORY}"));
+    hosts.expect("LANG=C.UTF-8 mgmt plan /srv/site --ssh /srv/with-bom --on web2", 0, &["web2: no changes"]);
     hosts.expect("echo '[web' >bad; LANG=C.UTF-8 mgmt plan /srv/site --ssh bad", 64, &["cannot read it"]);
 
     hosts
         .write_site("resources: {file: [{path: /etc/who, state: absent, hosts: ['!db', '!spare', '!web1', '!wbe2']}]}");
-    let spellings = ["write '!db=true'", "write '!spare=true'", "graph.yaml:1: 'wbe2' fits no host"];
+    let spellings = ["write '!db=true'", "write '!spare=true'", "graph.yaml:1: 'wbe2' matches no host"];
     let said = hosts.expect("LANG=C.UTF-8 mgmt apply /srv/site --ssh /srv/inventory --on hidden", 65, &spellings);
     assert!(hosts["db"].read("/etc/who").is_some() && !said.contains("'web1'"), "{said}");
     questions_come_one_at_a_time(&hosts);
@@ -72,7 +74,7 @@ fn enroll_remembers_the_logins_of_an_inventory_and_knows_its_groups() {
     );
     hosts.expect("cd /; mgmt members --site prod", 0, &["hidden"]);
     hosts.write_site("resources: {noop: [{name: a, hosts: '!web'}]}");
-    hosts.expect("mgmt deploy /srv/site --soak 0.1 -i cloud.pem", 0, &["'web' fits no host"]);
+    hosts.expect("mgmt deploy /srv/site --soak 0.1 -i cloud.pem", 0, &["'web' matches no host"]);
     hosts.expect("LANG=C.UTF-8 mgmt enroll /srv/inventory --on web1 -i cloud.pem", 65, &["write '!web=true'"]);
 }
 
@@ -162,8 +164,12 @@ fn six_hosts_are_timed_beside_ansible() {
         "{output}"
     );
     hosts.hosts.iter().for_each(|(_, host)| drop(host.sh("rm -r /var/lib/mgmt /srv/d?")));
-    time("enroll", &format!("mgmt enroll {list}"), "1 master may fail");
-    time("deploy with a soak of 1 s", "mgmt deploy /srv/site --soak 1s", "1 is done: 6 of 6 hosts");
+    time("enroll", &format!("mgmt enroll {list}"), "failure tolerance: 1 master");
+    time(
+        "deploy with a soak of 1 s",
+        "mgmt deploy /srv/site --soak 1s",
+        "complete: 6 updated. All hosts run version 1.",
+    );
 }
 
 #[test]

@@ -36,7 +36,7 @@ fn the_result_of_a_disturbed_apply_is_the_real_one() {
     start_slow_apply(&hosts);
     hosts.expect("mgmt apply /srv/site --ssh a", 75, &["busy: a: another"]);
     hosts["a"].sh(&format!("{CLOSE_PORT} reject with tcp reset'"));
-    hosts.wait_for("cat apply.log", "the connection is lost");
+    hosts.wait_for("cat apply.log", "connection lost; reconnecting");
     hosts["a"].sh("pkill -f 'ssh-worker$' || :; nft flush ruleset; systemctl restart ssh");
     hosts["a"].wait_for("pgrep -cf 'ssh-worker$'", "1");
     hosts["a"].sh("loginctl terminate-user root || :; pkill -9 -f 'ssh-worker$' || :; touch /run/go");
@@ -54,7 +54,7 @@ fn the_result_of_a_disturbed_apply_is_the_real_one() {
 
     start_slow_apply(&hosts);
     hosts["a"].sh("systemctl kill -s KILL mgmt-apply");
-    hosts.finish("apply", 69, &["unknown: a: the apply has left no result", "not started: b"]);
+    hosts.finish("apply", 69, &["unknown: a: the apply left no result", "not started: b"]);
 
     // The laptop dies while apt installs a package.
     hosts["a"].write(
@@ -75,7 +75,7 @@ fn the_result_of_a_disturbed_apply_is_the_real_one() {
     hosts.expect(
         &format!("{shared}; {APPLY} >log 2>&1; echo code $?; cat log"),
         0,
-        &["code 1", "a new login does not work", "not started: b"],
+        &["code 1", "a new SSH login failed", "not started: b"],
     );
     hosts["b"].sh("! test -e /etc/ssh/sshd_config.d/x.conf");
 }
@@ -98,14 +98,14 @@ fn an_apply_respects_the_host_and_each_refusal_changes_nothing() {
     assert!(a.sh(&format!("{on_a} who /etc/motd")).contains("root@laptop"));
     assert!(a.sh(&format!("{on_a} undo /etc/motd --yes; cat /etc/motd")).ends_with("old\n"));
     hosts.laptop.write("/srv/site/motd", "two\n");
-    hosts.expect(APPLY, 0, &["paused resources were left alone on a", "1 changed, 1 unchanged"]);
+    hosts.expect(APPLY, 0, &["paused resources were skipped on a", "1 changed, 1 unchanged"]);
     assert_eq!(a.sh("cat /etc/motd") + &b.sh("cat /etc/motd"), "old\ntwo\n");
     hosts.expect(&format!("{APPLY} --on b --json"), 0, &[r#""host":"b""#, r#""result":"unchanged""#]);
-    hosts.expect(&format!("{APPLY} --on b,bb"), 0, &["'bb' fits no host"]);
-    hosts.expect("mgmt apply /srv/site --ssh a.example.com=a", 69, &["it has state under the name a"]);
-    hosts.expect("mgmt apply /srv/site --ssh a,c=10.77.0.1", 69, &["it has state under the name a"]);
+    hosts.expect(&format!("{APPLY} --on b,bb"), 0, &["'bb' matches no host"]);
+    hosts.expect("mgmt apply /srv/site --ssh a.example.com=a", 69, &["has mgmt state under the name a"]);
+    hosts.expect("mgmt apply /srv/site --ssh a,c=10.77.0.1", 69, &["has mgmt state under the name a"]);
     hosts.expect("mgmt apply /srv/site --ssh b,10.77.0.2", 64, &["the same machine id"]);
-    hosts.expect(&format!("{APPLY} --on web1"), 64, &["no host of the list"]);
+    hosts.expect(&format!("{APPLY} --on web1"), 64, &["no listed host matches"]);
     hosts.expect(
         "mv .ssh/known_hosts known; mgmt plan /srv/site --ssh a; c=$?; mv known .ssh/known_hosts; exit $c",
         69,
@@ -120,13 +120,13 @@ fn an_apply_respects_the_host_and_each_refusal_changes_nothing() {
         !hosts.expect(&format!("mgmt secret rekey /srv/site --ssh a,b && {APPLY} --json"), 0, &[]).contains("hush")
     );
     assert_eq!(a.sh("cat /etc/s"), "hush");
-    hosts.expect("mgmt secret rekey /srv/site --ssh a", 1, &["1 key could no longer open it"]);
+    hosts.expect("mgmt secret rekey /srv/site --ssh a", 1, &["1 key could no longer decrypt it"]);
     hosts.write_site("resources: {file: [{path: /etc/s, content: hush}, {path: /etc/t, content: t}]}");
     let answer = "until grep -qs -e y/N -e code screen; do sleep 0.1; done; ssh -n a rm /etc/s; echo y";
     let typed = format!(
         "{{ {answer}; }} | script -qec 'mgmt apply /srv/site --ssh a; echo code $?' /dev/null >screen; cat screen"
     );
-    hosts.expect(&typed, 0, &["Apply, a first?", "a, beyond its plan: file[/etc/s]", "code 0"]);
+    hosts.expect(&typed, 0, &["Apply, starting with a?", "unplanned change on a: file[/etc/s]", "code 0"]);
 
     for (resources, code, text) in [
         ("kv: [{name: k, value: v}]", 65, "invalid: a, b: the site needs a mesh"),
@@ -138,7 +138,7 @@ fn an_apply_respects_the_host_and_each_refusal_changes_nothing() {
     }
     hosts.write_site("resources: {file: [{path: /etc/new, content: new}]}");
     a.sh("mv /run/systemd/system /run/systemd/away");
-    hosts.expect("mgmt enroll a", 69, &["systemd does not run there"]);
+    hosts.expect("mgmt enroll a", 69, &["systemd is not running on the host"]);
     hosts.expect(
         "mgmt apply /srv/site --ssh a && ssh a 'mv /run/systemd/away /run/systemd/system && rm /etc/new'",
         0,
@@ -149,21 +149,22 @@ fn an_apply_respects_the_host_and_each_refusal_changes_nothing() {
     b.sh("printf 'Defaults requiretty\\nops ALL=(ALL) NOPASSWD: ALL\\n' >/etc/sudoers.d/ops");
     hosts.expect("mgmt apply /srv/site --ssh ops@b", 69, &["must have a tty", "requiretty"]);
     b.sh("printf '#!/bin/sh\\necho aarch64\\n' >/usr/local/bin/uname; chmod +x /usr/local/bin/uname");
-    hosts.expect("mgmt apply /srv/site --ssh b", 69, &["its processor is aarch64", "--program"]);
+    hosts.expect("mgmt apply /srv/site --ssh b", 69, &["architecture is aarch64", "--program"]);
     b.sh("rm /usr/local/bin/uname; chmod o+w /var/lib/mgmt");
-    hosts.expect("mgmt apply /srv/site --ssh b", 69, &["other users than root could replace"]);
+    hosts.expect("mgmt apply /srv/site --ssh b", 69, &["users other than root could replace"]);
     b.sh("chmod o-w /var/lib/mgmt");
     b.write("/etc/mgmt/graph.d/own.yaml", "resources: {file: [{path: /etc/own, content: own}]}");
     a.sh("echo mine >/usr/local/bin/mgmt");
     b.sh("systemctl mask mgmt");
-    hosts.expect("mgmt enroll a,b", 69, &["a: /usr/local/bin/mgmt is another program", "mgmt.service is masked"]);
+    let overwrite = "a: installing the agent would overwrite a different binary at /usr/local/bin/mgmt";
+    hosts.expect("mgmt enroll a,b", 69, &[overwrite, "mgmt.service is masked"]);
     assert_eq!(a.sh("cat /usr/local/bin/mgmt; rm /usr/local/bin/mgmt") + &b.sh("systemctl unmask mgmt"), "mine\n");
-    hosts.expect("mgmt enroll a,b", 0, &["runs its graph.d/own.yaml until", "2 of 2"]);
+    hosts.expect("mgmt enroll a,b", 0, &["\nb: keeps applying graph.d/own.yaml until", "2 of 2"]);
     assert!(a.sh("systemctl disable mgmt; mgmt doctor || :").contains("does not start at boot"));
     hosts.expect("mgmt enroll a,b && ssh a systemctl is-enabled mgmt", 0, &["enable\n", "enabled\n"]);
-    hosts.expect(APPLY, 69, &["refused: a, b: its service obeys the site prod"]);
+    hosts.expect(APPLY, 69, &["refused: a, b: the host is enrolled in the site prod"]);
     b.sh("mgmt obey --none");
-    hosts.expect("mgmt apply /srv/site --ssh b", 69, &["its agent runs graph.d/own.yaml"]);
+    hosts.expect("mgmt apply /srv/site --ssh b", 69, &["the host's agent applies graph.d/own.yaml"]);
     // Where no admin answers, a stopped member is started only if it obeys no other site.
     let other = format!("test:SHA256:{}", "0".repeat(64));
     b.sh(&format!("systemctl stop mgmt; mgmt obey {other}"));
@@ -202,7 +203,7 @@ fn prune_on_request(hosts: &SshHosts) {
     hosts.expect("mgmt prune --ssh a,b", 0, &["a:\n  - file[/etc/web]", "b: no remnants", "nothing was changed"]);
     hosts.expect("mgmt prune --ssh a,b --on a --json", 0, &[r#""result":"would-change""#]);
     hosts.expect("mgmt prune --ssh a,off=b:23 --yes", 69, &["not reached: off", "a: pruned: 1 of 1"]);
-    hosts["a"].sh("test ! -e /etc/web && grep -r 'may be pruned' /var/lib/mgmt/a/history | grep root@laptop");
+    hosts["a"].sh("test ! -e /etc/web && grep -r 'confirmed for pruning' /var/lib/mgmt/a/history | grep root@laptop");
 }
 
 /// The name of a site goes from `apply --ssh` to the service, and back.
@@ -214,12 +215,16 @@ fn prune_under_one_name(hosts: &SshHosts) {
     hosts.expect(apply, 0, &[]);
     write_files(hosts, "base one two", switch);
     hosts.expect("cp -r /srv/site copy; sed -i /one/d copy/graph.yaml; mgmt plan copy --ssh a", 0, &["another path"]);
-    hosts.expect(apply, 0, &["- file[/etc/three]", "warning on a: remnant user[root]", "own way in"]);
+    hosts.expect(apply, 0, &["- file[/etc/three]", "warning on a: remnant user[root]", "could lock you out"]);
     hosts["a"].sh("test ! -e /etc/three && ! grep lost ~root/.ssh/authorized_keys");
 
     write_files(hosts, "base one", switch);
-    hosts.expect("mgmt enroll a && mgmt deploy /srv/site --soak 1s", 0, &["- file[/etc/two]", "1 is done"]);
-    hosts.expect("mgmt prune --ssh a --keep --yes", 0, &["own way in", "a: forgotten: "]);
+    hosts.expect(
+        "mgmt enroll a && mgmt deploy /srv/site --soak 1s",
+        0,
+        &["- file[/etc/two]", "All hosts run version 1."],
+    );
+    hosts.expect("mgmt prune --ssh a --keep --yes", 0, &["could lock you out", "a: forgotten: "]);
     hosts["a"].sh("test ! -e /etc/two && mgmt setup --remove");
     write_files(hosts, "base", switch);
     hosts.expect(&format!("{apply} && ssh a test ! -e /etc/one"), 0, &["- file[/etc/one]"]);

@@ -82,14 +82,15 @@ fn unlike_bare_hosts_run_a_site_after_two_commands_and_are_operated_from_the_lap
     hosts.expect(
         "echo wrong >wrong; mgmt enroll /srv/fleet.yaml --sudo-password-file wrong",
         69,
-        &["has refused the password"],
+        &["sudo rejected the password"],
     );
     hosts.expect("mgmt enroll 10.77.0.3,10.77.0.4", 64, &["are both called debian"]);
-    hosts.expect(&format!("{enroll} --plan; ls .config"), 2, &["install, found the mesh", "calls itself debian"]);
+    let plan = ["install, create mesh", "\ndb1: its system hostname is debian\n"];
+    hosts.expect(&format!("{enroll} --plan; ls .config"), 2, &plan);
     let watch = "while :; do cat /proc/[0-9]*/cmdline 2>/dev/null | tr '\\0' ' ' >>/run/seen; sleep 0.1; done";
     hosts["web2"].write("/run/watch", watch);
     hosts["web2"].sh("systemd-run -u watch sh /run/watch");
-    let output = hosts.expect(enroll, 0, &["4 of 4 hosts obey prod:SHA256:", "1 master may fail"]);
+    let output = hosts.expect(enroll, 0, &["4 of 4 hosts enrolled in prod:SHA256:", "failure tolerance: 1 master"]);
     print_result(&output);
     let seen = hosts["web2"].sh("systemctl stop watch; cat /run/seen; journalctl");
     assert!(
@@ -97,7 +98,7 @@ fn unlike_bare_hosts_run_a_site_after_two_commands_and_are_operated_from_the_lap
             && [PASSWORD, "mgmt1_"].iter().all(|secret| !(seen.clone() + &output).contains(secret))
     );
     assert_members(&hosts, &["db1", "db2", "web1", "web2"]);
-    hosts.expect("mgmt deploy /srv/site --soak 1s", 0, &["1 is done: 4 of 4 hosts"]);
+    hosts.expect("mgmt deploy /srv/site --soak 1s", 0, &["Deploy complete: 4 updated. All hosts run version 1."]);
     for ((name, host), number) in hosts.hosts.iter().zip(1..) {
         assert_eq!(
             host.sh("cat /etc/who /etc/role"),
@@ -105,7 +106,7 @@ fn unlike_bare_hosts_run_a_site_after_two_commands_and_are_operated_from_the_lap
         );
     }
     hosts.write_site(&format!("{SITE}  - {{path: /etc/sudoers.d/ops, content: '', hosts: [db1]}}\n"));
-    hosts.expect("mgmt deploy /srv/site --soak 0.1s", 5, &["db1 went back to 1", "--accept-lockout"]);
+    hosts.expect("mgmt deploy /srv/site --soak 0.1s", 5, &["db1   rolled back to version 1", "--accept-lockout"]);
     hosts.write_site(SITE);
     let touched = || Vec::from_iter(hosts.hosts.iter().map(|(_, host)| host.sh(TOUCHED)));
     let before = touched();
@@ -114,12 +115,12 @@ fn unlike_bare_hosts_run_a_site_after_two_commands_and_are_operated_from_the_lap
     operate(&hosts);
 
     hosts.laptop.write("/srv/fleet.yaml", &FLEET.replace("web1: {labels: {role: web", "web1: {labels: {role: lb"));
-    hosts.expect(enroll, 69, &["refused: web1: it has other labels than the list (role=web)"]);
+    hosts.expect(enroll, 69, &["refused: web1: the current labels (role=web) differ from the host list"]);
     hosts.expect(&format!("{enroll} --relabel && mgmt label web1"), 0, &["role=web -> role=lb", "web1: role=lb"]);
 
     let site = output.split_whitespace().find(|word| word.starts_with("prod:")).unwrap().trim_end_matches(';');
     let bob = "export HOME=/srv/bob; mkdir -p $HOME/.ssh; test -e $HOME/.ssh/id_ed25519 || ssh-keygen -qt ed25519 -N '' -f $HOME/.ssh/id_ed25519";
-    hosts.expect(&format!("{bob}; mgmt enroll web1"), 69, &["web1 obeys a site that is not this one", site]);
+    hosts.expect(&format!("{bob}; mgmt enroll web1"), 69, &["web1 is enrolled in a different site", site]);
     hosts.expect(
         &format!("{bob}; mgmt enroll web1 --site {site} && mgmt deploy status"),
         0,
@@ -130,9 +131,9 @@ fn unlike_bare_hosts_run_a_site_after_two_commands_and_are_operated_from_the_lap
 /// Every command about the fleet works without a variable, and none about this host reaches another one.
 fn operate(hosts: &SshHosts) {
     for (line, text) in [
-        ("mgmt status", "prod: through "),
+        ("mgmt status", "prod: connected through "),
         ("mgmt doctor", "ok "),
-        ("mgmt doctor db1", "answers after"),
+        ("mgmt doctor db1", "answered in"),
         ("mgmt facts --all-hosts", "10.77.0.4"),
         ("mgmt token create && mgmt token list", "--obey prod:"),
         ("mgmt cluster allow 'db*' app/ && mgmt cluster rules", "app/*"),
@@ -147,7 +148,7 @@ fn operate(hosts: &SshHosts) {
     }
     hosts.expect("mgmt snapshot save backup", 64, &["already exists"]);
     for line in ["mgmt cluster leave --yes", "mgmt status --local", "mgmt recheck"] {
-        hosts.expect(line, 69, &["no agent runs"]);
+        hosts.expect(line, 69, &["no agent is running"]);
     }
     hosts.laptop.write("/srv/secret/graph.yaml", "values: {a: }\nlayers: [{file: s.yaml.age}]\nresources: {}\n");
     let encrypt =
@@ -166,15 +167,18 @@ fn enroll_resumes_after_a_kill_and_the_mesh_outlives_its_founder() {
     needs!(HEAVY.long(), SYSTEMD_NEEDS, NETWORK_NEEDS, SITE_NEEDS, SSH_NEEDS);
     let (hosts, all) = (SshHosts::boot(&["a", "b", "c", "d", "e"], &[]), ["a", "b", "c", "d"]);
     hosts["e"].sh("nft 'add table inet t; add chain inet t c { type filter hook input priority 0; }; add rule inet t c meta l4proto udp drop'");
-    for step in ["STEPS", "has founded", "b is a member", "c is a member"] {
+    for step in ["STEPS", "created the mesh", "b is enrolled", "c is enrolled"] {
         hosts.start("killed", "mgmt enroll a,b,c,d");
         hosts.expect(&format!("until grep -qs -e '{step}' -e 'ended with' killed.log; do sleep 0.01; done; kill -9 $(cat killed.pid); :"), 0, &[]);
         hosts.wait_for("cat killed.log", "ended with");
     }
     ["one", "two"].into_iter().for_each(|name| hosts.start(name, "mgmt enroll d,c,b,a"));
     hosts.wait_for("cat one.log two.log | grep -c 'ended with'", "2");
-    let codes =
-        hosts.expect("grep -h 'ended with' one.log two.log | sort; cat one.log two.log", 0, &["4 of 4 hosts obey"]);
+    let codes = hosts.expect(
+        "grep -h 'ended with' one.log two.log | sort; cat one.log two.log",
+        0,
+        &["4 of 4 hosts enrolled in"],
+    );
     assert!(
         ["0\nended with 0\n", "0\nended with 75\n"].iter().any(|end| codes.starts_with(&format!("ended with {end}"))),
         "{codes}"
@@ -182,7 +186,7 @@ fn enroll_resumes_after_a_kill_and_the_mesh_outlives_its_founder() {
     hosts.expect(
         "mgmt enroll a,b,c,d,e",
         69,
-        &["refused: e: no answer from", "UDP is blocked", "4 of 5 hosts are confirmed"],
+        &["refused: e: no answer from", "UDP is blocked", "4 of 5 hosts enrolled in"],
     );
     hosts["e"].sh("! test -e /etc/mgmt");
     assert_members(&hosts, &all);
@@ -191,18 +195,18 @@ fn enroll_resumes_after_a_kill_and_the_mesh_outlives_its_founder() {
     let a_first = "f=.config/mgmt/meshes/prod; python3 -c 'import json, sys; m = json.load(sys.stdin); m[\"value\"][\"admins\"].sort(key=str); \
         print(json.dumps(m))' <$f >sorted; mv sorted $f";
     let through_another = |line: &str, text| {
-        let output = hosts.expect(&format!("{a_first}; {line}"), 0, &["prod: through ", text]);
+        let output = hosts.expect(&format!("{a_first}; {line}"), 0, &["prod: connected through ", text]);
         assert!(!output.contains("through a"), "{output}");
     };
     hosts.write_site("resources: {file: [{path: /etc/one, content: one}]}");
     hosts["a"].sh("systemctl stop ssh mgmt");
     hosts.wait_for("mgmt members", "down");
-    through_another("mgmt deploy /srv/site --soak 1s", "1 is done: 3 of");
+    through_another("mgmt deploy /srv/site --soak 1s", "Deploy complete: 3 updated");
     hosts["a"].sh("rm -r /var/lib/mgmt; mgmt cluster init; systemctl start mgmt ssh");
-    through_another("mgmt deploy status", "done");
-    hosts.expect("mgmt enroll a,b,c,d", 69, &["refused: a: it is a member of another mesh"]);
+    through_another("mgmt deploy status", "version 1 is deployed");
+    hosts.expect("mgmt enroll a,b,c,d", 69, &["refused: a: the host is a member of another mesh"]);
     hosts["a"].sh("systemctl stop mgmt; rm -r /var/lib/mgmt; systemctl start mgmt");
-    hosts.expect("mgmt enroll a,b,c,d", 0, &["in place of the member", "~ file[/etc/one]: missing", "4 of 4"]);
+    hosts.expect("mgmt enroll a,b,c,d", 0, &["replace member", "~ file[/etc/one]: missing", "4 of 4"]);
     hosts["a"].wait_for("cat /etc/one", "one");
     assert_members(&hosts, &all);
     upgrade(&hosts);
@@ -218,7 +222,11 @@ fn hosts_come_with_a_plan_and_go_with_their_service_and_exports() {
     needs!(HEAVY.long(), SYSTEMD_NEEDS, NETWORK_NEEDS, SITE_NEEDS, SSH_NEEDS);
     let hosts = SshHosts::boot(&["a", "b", "c", "d"], &[]);
     hosts.write_site(SHARING_SITE);
-    hosts.expect("rm .ssh/id_ed25519.pub; mgmt enroll a,b,c && mgmt deploy /srv/site --soak 1s", 0, &["1 is done"]);
+    hosts.expect(
+        "rm .ssh/id_ed25519.pub; mgmt enroll a,b,c && mgmt deploy /srv/site --soak 1s",
+        0,
+        &["All hosts run version 1."],
+    );
 
     hosts["d"].sh("echo mine >/etc/role");
     hosts.laptop.write("/srv/fleet.yaml", "hosts: {late: {ssh: d, labels: {role: web}}}");
@@ -228,8 +236,8 @@ fn hosts_come_with_a_plan_and_go_with_their_service_and_exports() {
     hosts.expect("mgmt enroll /srv/fleet.yaml", 0, &plan);
     hosts["c"].wait_for("ls /srv/shared", "late");
 
-    hosts.expect("mgmt enroll --remove a,b,c", 69, &["late would stay without an admin"]);
-    hosts.expect("mgmt enroll --remove late --plan", 0, &["other hosts no longer collect from late: file[of-late]"]);
+    hosts.expect("mgmt enroll --remove a,b,c", 69, &["late would be left without an admin"]);
+    hosts.expect("mgmt enroll --remove late --plan", 0, &["stop collecting these exports from late: file[of-late]"]);
     hosts["d"].sh("systemctl stop ssh");
     hosts.expect("mgmt enroll --remove late", 69, &["not reached"]);
     assert_members(&hosts, &["a", "b", "c", "late"]);
@@ -242,7 +250,7 @@ fn hosts_come_with_a_plan_and_go_with_their_service_and_exports() {
     hosts["d"].sh("test -e /var/lib/mgmt/late/peer.toml");
     hosts["d"].sh("systemctl stop ssh; rm -rf /var/lib/mgmt; mv /var/lib/away /var/lib/mgmt");
     hosts.wait_for("mgmt members", "down");
-    hosts.expect("mgmt enroll --remove late", 69, &["its service stays", "late has left the mesh"]);
+    hosts.expect("mgmt enroll --remove late", 69, &["so agent kept", "late left the mesh"]);
     hosts["d"].sh("systemctl start ssh mgmt");
     hosts.expect("mgmt enroll --remove late=d", 0, &["1 of 1 host no longer managed"]);
     hosts["d"].sh(UNMANAGED);
@@ -250,27 +258,28 @@ fn hosts_come_with_a_plan_and_go_with_their_service_and_exports() {
     // Two of three masters, of which one is the way in, and one has the files of a package.
     hosts["b"].sh("cp /usr/local/bin/mgmt /usr/bin; systemctl disable mgmt; u=systemd/system/mgmt.service
         sed '1d; s,/local,,' /etc/$u >/lib/$u; rm /etc/$u; systemctl enable mgmt");
-    hosts.expect("mgmt enroll --remove a,b", 0, &["loses 2 of 3 masters", "its package stays", "2 of 2 hosts no"]);
+    hosts.expect("mgmt enroll --remove a,b", 0, &["will lose 2 of 3 masters", "keep package", "2 of 2 hosts no"]);
     hosts.expect("mgmt kv put still works", 0, &[]);
     hosts["c"].wait_for("echo only $(ls /srv/shared).", "only c.");
     hosts["a"].sh(&format!("{UNMANAGED} && ! test -e /usr/local/bin/mgmt"));
     hosts["b"].sh(&format!("{UNMANAGED} && test -e /usr/bin/mgmt"));
     assert_eq!(hosts.expect("mgmt enroll --remove a,b", 0, &[]).matches("nothing").count(), 2);
-    hosts.expect("mgmt enroll a,b", 0, &["2 of 2 hosts obey"]);
+    hosts.expect("mgmt enroll a,b", 0, &["2 of 2 hosts enrolled in"]);
     assert_members(&hosts, &["a", "b", "c"]);
     hosts["c"].wait_for("echo $(ls /srv/shared)", "a b c");
 
-    hosts.expect("mgmt enroll --remove a,b,c", 64, &["The mesh ends", "add --yes"]);
+    hosts.expect("mgmt enroll --remove a,b,c", 64, &["The mesh and all its data will be deleted", "add --yes"]);
     hosts["a"].sh("mount --bind -o ro /usr/local/bin /usr/local/bin");
-    hosts.expect("mgmt enroll --remove a,b,c --yes", 1, &["failed: a: ", "still due for a."]);
+    hosts.expect("mgmt enroll --remove a,b,c --yes", 1, &["failed: a: ", "run `mgmt enroll --remove` for a."]);
     hosts["a"].sh("umount /usr/local/bin");
-    hosts.expect("mgmt enroll c", 69, &["still due for a."]);
-    hosts.expect("mgmt enroll --remove a,b,c --yes", 0, &["1 of 1 host no longer managed; the mesh has ended"]);
+    hosts.expect("mgmt enroll c", 69, &["run `mgmt enroll --remove` for a."]);
+    hosts.expect("mgmt enroll --remove a,b,c --yes", 0, &["1 of 1 host no longer managed; the mesh was deleted"]);
     hosts.expect("mgmt enroll --remove a,b,c", 0, &["c is not enrolled"]);
     assert_eq!(hosts["c"].sh(&format!("{UNMANAGED} && ls /srv/shared")), "a\nb\nc\n");
 
     let in_agent = "ssh-add -q; mv .ssh/id_ed25519 away; mgmt enroll c,a && mgmt deploy /srv/site --soak 1s";
-    hosts.expect(&format!("ssh-agent sh -c '{in_agent}'"), 0, &["found the mesh", "1 by anna", "1 is done: 2 of 2"]);
+    let texts = ["create mesh", "Deploy complete: 2 updated. All hosts run version 1.", "version 1 by anna"];
+    hosts.expect(&format!("ssh-agent sh -c '{in_agent} && mgmt deploy show 1'"), 0, &texts);
 }
 
 fn upgrade(hosts: &SshHosts) {
@@ -279,10 +288,10 @@ fn upgrade(hosts: &SshHosts) {
     let old = hosts.laptop.sh("sha256sum </usr/local/bin/mgmt");
     let new =
         hosts.expect("cp /usr/local/bin/mgmt new; echo >>new; head -c 100000 new >broken; sha256sum <new", 0, &[]);
-    hosts.expect("mgmt enroll d --upgrade --program broken", 69, &["refused: d: the program does not run there"]);
-    hosts.expect("./new enroll a,b,c,d", 0, &["runs another mgmt: see --upgrade"]);
+    hosts.expect("mgmt enroll d --upgrade --program broken", 69, &["refused: d: the mgmt binary does not run"]);
+    hosts.expect("./new enroll a,b,c,d", 0, &["runs a different mgmt binary: see --upgrade"]);
     hosts["d"].sh("mount --bind -o ro /usr/local/bin /usr/local/bin");
-    hosts.expect("./new enroll a,b,c,d --upgrade", 1, &["failed: d: ", "Read-only", "the upgrade has stopped at d"]);
+    hosts.expect("./new enroll a,b,c,d --upgrade", 1, &["failed: d: ", "Read-only", "stopped after failing on d"]);
     assert!(hashes().all(|hash| hash == old));
     hosts["d"].sh("umount /usr/local/bin");
     hosts.expect("./new enroll a,b,c,d --upgrade", 0, &["4 of 4"]);

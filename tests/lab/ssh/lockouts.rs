@@ -45,15 +45,20 @@ fn a_lost_login_goes_back_on_the_first_host_of_its_group() {
     let (hosts, motd) = (enrolled(&["a", "b", "c"]), "file: [{path: /etc/motd, content: one}]");
     let counted = "tcp dport 22 tcp flags syn counter";
     hosts["a"].sh(&firewall(&format!("ip saddr 10.77.0.2 {counted}; ip saddr 10.77.0.4 {counted}")));
-    deploy(&hosts, motd, "--plan", 0, &["a new login will be tested on a:", "3 soaks"]);
-    deploy(&hosts, motd, "--plan --failures 1", 0, &["a new login will be tested on a, b:"]);
-    deploy(&hosts, motd, "", 0, &["a new login has worked on a\n"]);
+    deploy(&hosts, motd, "--plan", 0, &["SSH login will be tested on a:", "3 soaks"]);
+    deploy(&hosts, motd, "--plan --failures 1", 0, &["SSH login will be tested on a, b:"]);
+    deploy(&hosts, motd, "", 0, &["SSH login test passed on a\n"]);
     assert_eq!(hosts["a"].sh("nft list ruleset | grep -o 'packets [0-9]*'"), "packets 2\npackets 2\n");
 
     let later =
         "file: [{path: /etc/motd, content: two}, {path: /srv/ops/.ssh/authorized_keys, mode: '0666', hosts: [b, c]}]";
-    let texts =
-        ["b went back to 1", "Permission denied", "--accept-lockout", "waits for a new login", "1 host never had it"];
+    let texts = [
+        "b  rolled back to version 1",
+        "Permission denied",
+        "--accept-lockout",
+        "waiting for the SSH login test",
+        "1 not started",
+    ];
     deploy(&hosts, later, "--first a --failures 2", 5, &texts);
     hosts.expect(
         "mgmt deploy continue --sudo-password-file /srv/password",
@@ -62,19 +67,19 @@ fn a_lost_login_goes_back_on_the_first_host_of_its_group() {
     );
     hosts.expect("mgmt label c role=db --sudo-password-file /srv/password", 0, &[]);
     let rule = r#"file: [{path: /etc/sudoers.d/z, content: "{{ 'ops' if host == 'c' else 'bin' }} ALL=(ALL) !ALL\n"}]"#;
-    deploy(&hosts, rule, "--first a", 5, &["c went back", "--accept-lockout"]);
+    deploy(&hosts, rule, "--first a", 5, &["c  rolled back", "--accept-lockout"]);
     // The chosen host fails before its test.
     let unlucky = r#"file: [{path: /etc/sudoers.d/z, content: "ops ALL=(ALL) !ALL\n"}], exec: [{name: e, cmd: test ! -e /run/bad}]"#;
     hosts["a"].sh("touch /run/bad");
-    deploy(&hosts, unlucky, "--first a", 5, &["a went back", "exec[e]"]);
-    hosts.expect("mgmt deploy continue --sudo-password-file /srv/password", 5, &["c went back", "--accept-lockout"]);
+    deploy(&hosts, unlucky, "--first a", 5, &["a  rolled back", "exec[e]"]);
+    hosts.expect("mgmt deploy continue --sudo-password-file /srv/password", 5, &["c  rolled back", "--accept-lockout"]);
     // The other members still reach the port, and no session is left to tell the host.
     let resets = command(&firewall("ip saddr 10.77.0.4 tcp dport 22 reject with tcp reset"));
-    deploy(&hosts, &resets, "--first c", 5, &["--accept-lockout", "c: went back"]);
+    deploy(&hosts, &resets, "--first c", 5, &["--accept-lockout", "c  rolled back"]);
     let usual = command(&firewall("ct state established accept; udp dport 6468 drop"));
-    deploy(&hosts, &usual, "", 0, &["closes UDP port 6468 of the mesh on a, b, c"]);
+    deploy(&hosts, &usual, "", 0, &["blocks the mesh's UDP port 6468 on a, b, c"]);
     let closed = command(&firewall("tcp dport 22 drop"));
-    deploy(&hosts, &closed, "--accept-lockout", 0, &["the login was not tested on a, b, c"]);
+    deploy(&hosts, &closed, "--accept-lockout", 0, &["SSH login was not tested on a, b, c"]);
 }
 
 #[test]
@@ -84,19 +89,25 @@ fn the_only_host_tells_a_lockout_from_a_rate_limit_and_from_a_killed_command() {
     let hosts = enrolled(&["a"]);
     let first_is_refused =
         command(&firewall("tcp dport 22 tcp flags syn numgen inc mod 99 == 0 reject with tcp reset"));
-    deploy(&hosts, &first_is_refused, "", 0, &["Trying once more", "a new login has worked on a"]);
-    deploy(&hosts, WRONG_MODE, "", 5, &["a went back to 1", "Permission denied"]);
-    deploy(&hosts, &command(&firewall("tcp dport 22 drop")), "", 5, &["a went back to 1", "was cut off"]);
+    deploy(&hosts, &first_is_refused, "", 0, &["Trying once more", "SSH login test passed on a"]);
+    deploy(&hosts, WRONG_MODE, "", 5, &["a  rolled back to version 1", "Permission denied"]);
+    deploy(
+        &hosts,
+        &command(&firewall("tcp dport 22 drop")),
+        "",
+        5,
+        &["a  rolled back to version 1", "was disconnected"],
+    );
     for signal in ["INT", "KILL"] {
         let waits = format!("touch /run/{signal}; while [ -e /run/{signal} ]; do sleep 0.1; done");
         hosts.write_site(&format!("resources: {{{}}}", command(&waits)));
         hosts.start("deploy", DEPLOY);
-        hosts.wait_for("cat deploy.log", "a: waits for its resources: exec[e]");
+        hosts.wait_for("cat deploy.log", "a  waiting for its resources: exec[e]");
         hosts.expect(&format!("kill -{signal} $(cat deploy.pid)"), 0, &[]);
         hosts.wait_for("cat deploy.log", "ended with");
         hosts["a"].sh(&format!("rm /run/{signal}"));
         let follow = "mgmt deploy status --follow --sudo-password-file /srv/password";
-        hosts.expect(follow, 0, &["the login was not tested on a"]);
+        hosts.expect(follow, 0, &["SSH login was not tested on a"]);
     }
-    deploy(&hosts, &command("echo ops:other | chpasswd"), "", 5, &["still locked out: sudo has refused the password"]);
+    deploy(&hosts, &command("echo ops:other | chpasswd"), "", 5, &["still locked out: sudo rejected the password"]);
 }

@@ -35,6 +35,6 @@ cases:
   declare: {name: show, path: /usr/bin/cat, link: /usr/local/bin/show}
   expect: failure
   plan_says: 1 would fail
-  run_says: is not a link
+  run_says: is not a symbolic link
   judge: cat /usr/local/bin/show
   prints: script

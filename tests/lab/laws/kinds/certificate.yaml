@@ -61,7 +61,7 @@ cases:
   - {path: /srv/a.pem, key: /srv/b.key, domains: [a.example], state: absent}
   expect: failure
   plan_says: it is not valid for b.example
-  run_says: the graph wants it absent
+  run_says: the graph declares it absent
   kept: cksum /srv/a.*
 - name: an expired certificate keeps neither nginx down nor its key open
   before: issue 0; sleep 1; chmod 644 /srv/a.key
@@ -84,7 +84,7 @@ cases:
   declare: *served
   beside: *nginx
   expect: failure
-  run_says: issued by an authority
+  run_says: issued by a CA
   kept: cksum /srv/a.*; systemctl show -p ActiveState nginx
 - name: a key with a passphrase stays, and a lifetime within the renewal is refused
   before: openssl genpkey -algorithm ed25519 -aes128 -pass pass:lab-only -out /srv/a.key
@@ -93,7 +93,7 @@ cases:
   - {path: /srv/b.crt, key: /srv/b.key, domains: [a.example], days: 30}
   expect: failure
   plan_says: passphrase
-  run_says: renewed at once
+  run_says: renewed immediately
   prints: ''
   kept: cksum /srv/[ab].*
 - name: odd paths, files in an unknown format, an RSA key for a group

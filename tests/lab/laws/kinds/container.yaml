@@ -40,17 +40,17 @@ cases:
   kept: cat $data
   spellings: [{ports: ['8080:80/tcp']}, {image: null, ports: null}]
   states:
-  - {declare: {ports: null}, judge: page 8080; systemctl is-active it, prints: closed active, plan_says: in no volume}
+  - {declare: {ports: null}, judge: page 8080; systemctl is-active it, prints: closed active, plan_says: not in a volume}
   - {declare: {state: stopped}, judge: podman ps -q; find /run/systemd/generator -type l -name it.service, prints: ''}
   damages: [systemctl stop it, rm $quadlet]
-  absent: {judge: systemctl show --value -p LoadState it; podman ps -aq, prints: not-found, plan_says: in no volume}
+  absent: {judge: systemctl show --value -p LoadState it; podman ps -aq, prints: not-found, plan_says: not in a volume}
 - name: a quadlet by hand keeps its other lines, an empty set removes the ports, and values stay text
   before: by_hand "Environment='TZ=UTC'" Volume=data:/data
   declare: {ports: [], environment: ['NOTE=-a "b" it''s 5%h $HOME ${HOME} c\n  é']}
   kept: grep -vE 'Environment|Port|by mgmt' $quadlet
   judge: podman port it; inside 'printf %s "$NOTE$TZ"'
   prints: '-a "b" it''s 5%h $HOME ${HOME} c\n  é'
-  not_restored: in no volume
+  not_restored: not in a volume
 - name: the repair of a file restarts nothing
   before: by_hand; sed -i s/box/other/ $quadlet; systemctl daemon-reload
   judge: grep -o localhost.* $quadlet
@@ -70,18 +70,18 @@ cases:
   declare: {environment_file: /etc/it.env}
   judge: inside 'echo $KEY'; ls -I users /etc/containers/systemd
   prints: two it.container
-  not_restored: in no volume
+  not_restored: not in a volume
 - name: a successor with a wrong environment file gives way
   before: echo PROGRAM=httpd >/etc/it.env; by_hand EnvironmentFile=/etc/it.env 'Exec=sh -c "$$PROGRAM -f"'; echo PROGRAM=false >/etc/it.env
   declare: {command: null, environment_file: /etc/it.env}
   expect: failure
-  run_says: The old container runs again
+  run_says: The old container is running again
   prints: hello it.container it.container.mgmt-environment
 - name: a successor that ends at once gives way, also after a killed replacement
   before: by_hand; cp $quadlet /tmp/quadlet; interrupt KILL; test -e $quadlet.mgmt-old
   declare: {command: sh -c 'sleep 1; false'}
   expect: failure
-  run_says: The old container runs again
+  run_says: The old container is running again
   probes: [{run: diff $quadlet /tmp/quadlet, prints: ''}]
 - name: a successor that is unhealthy gives way, as does one that is interrupted
   before: by_hand; interrupt TERM
@@ -118,7 +118,7 @@ cases:
   declare: {ports: null}
   expect: same
   plan_says: published port 8080/tcp bypasses
-  run_says: which the graph does not name
+  run_says: which the graph does not declare
 - name: a notification restarts
   before: mkdir /srv/www; echo old >/srv/www/index.html; by_hand Volume=/srv/www:/www 'Exec=sh -c "cp /www/* /; exec httpd -f"'
   declare: {command: null}

@@ -40,10 +40,10 @@ cases:
   kept: process it-other
   spellings: [{ports: ['0.0.0.0:8080:80/tcp'], image: 'box:latest', command: '"httpd"  -f'}]
   states:
-  - {declare: {ports: null, restart: always}, prints: closed /it running always, plan_says: in no volume}
+  - {declare: {ports: null, restart: always}, prints: closed /it running always, plan_says: not in a volume}
   - {declare: {state: stopped}, prints: closed /it exited unless-stopped, judge: page 8080; containers | sed s/created/exited/}
   damages: [docker stop it, docker update --restart=no it, docker rm --force it]
-  absent: {judge: containers; docker volume ls -qf dangling=true | grep -q . && echo kept, prints: kept, plan_says: in no volume}
+  absent: {judge: containers; docker volume ls -qf dangling=true | grep -q . && echo kept, prints: kept, plan_says: not in a volume}
 - name: a replacement keeps an unnamed volume, and texts arrive as written
   before: |
     serving '' 'environment: [GONE=1]'
@@ -60,7 +60,7 @@ cases:
   judge: inside 'cat /data/seen; hostname'; containers
   prints: 'it''s * é|"b" $x||* é inside /it running unless-stopped'
   kept: inside 'cat /data/file'
-  not_restored: the earlier container is gone
+  not_restored: the previous container no longer exists
 - name: a container that was made by hand is started, although its tag has moved
   before: docker create --name it -p 8080:80 box httpd -f; docker commit it box
   kept: docker ps -aq
@@ -70,7 +70,7 @@ cases:
   before: docker run -d --name it --restart unless-stopped -p 8080:80 box httpd -f
   declare: {ports: ['9090:80']}
   expect: failure
-  run_says: is not from mgmt, and differs in ports
+  run_says: was not created by mgmt, and differs in ports
   kept: process it
 - name: a port that is taken stops nothing
   before: serving; systemd-run -p Type=forking busybox httpd -p 9090
@@ -93,7 +93,7 @@ cases:
   before: serving; interrupt KILL; containers | grep mgmt-old
   declare: {command: sh -c 'echo refused; false'}
   expect: failure
-  run_says: 'ends right after its start: refused'
+  run_says: 'exited immediately after starting: refused'
   probes: [{run: inside 'cat /file', prints: orders}]
 - name: a successor that is unhealthy gives way, as does one that is interrupted
   before: serving; interrupt TERM
@@ -104,7 +104,7 @@ cases:
 - name: a successor that is alone keeps its volumes
   before: serving; docker stop it; docker rename it it.mgmt-new
   probes: [{run: inside 'cat /data/file', prints: orders}]
-  not_restored: the earlier container is gone
+  not_restored: the previous container no longer exists
 - name: an unhealthy container is left alone
   before: |
     docker run -d --name it --restart unless-stopped -p 8080:80 --health-cmd=false --health-interval=2s --health-retries=1 box httpd -f
@@ -130,15 +130,15 @@ cases:
   # A container that crashes is running at one moment and restarting at the next.
   judge: page 8080
   prints: hello
-  not_restored: the earlier container is gone
+  not_restored: the previous container no longer exists
 - name: the plan names a detached volume and dropped ports
   before: "serving '' 'options: [--volume=/more]'; inside 'echo more >/more/file'"
   declare: {volumes: ['named:/data'], ports: null, options: [--volume=/more]}
-  plan_says: the use of the data at /data, which stays in the volume
+  plan_says: access to the data at /data, which stays in the volume
   run_says: its setting `ports` (8080:80/tcp)
   prints: closed /it running unless-stopped
   kept: cat /var/lib/docker/volumes/*/_data/file; inside 'cat /more/file'
-  not_restored: has lost the use of the data at /data
+  not_restored: has lost access to the data at /data
 - name: a port that bypasses ufw is a warning
   before: ufw allow 8081/tcp; ufw --force enable; docker run -d --name it -p 8080-8081:80-81 -p 127.0.0.1:8082:80 box httpd -f
   declare: {ports: ['8080-8081:80-81', '127.0.0.1:8082:80']}

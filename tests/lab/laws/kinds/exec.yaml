@@ -36,6 +36,6 @@ cases:
   declare: {once: v1}
   expect: failure
   plan_says: '`mgmt apply` would fail'
-  run_says: but `once` needs one
+  run_says: but `once` needs a mesh
   judge: test -e /srv/made || echo none
   prints: none

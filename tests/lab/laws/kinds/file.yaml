@@ -40,7 +40,7 @@ cases:
   declare: &removal {path: /srv/data/tree/, state: absent, recurse: true, force: true}
   judge: &all cd /srv/data/tree 2>/dev/null && stat -c '%N %F %a %U %G %t %T' * && getfattr -hdm - * && stat -c %i * | sort -u | wc -l
   prints: ''
-  plan_says: pipes, sockets and devices are not kept
+  plan_says: pipes, sockets and devices are not backed up
   obstacle: mount -t tmpfs none /srv/data/tree/sub
   recovery: umount /srv/data/tree/sub
 - name: pipes and devices return to another disk
@@ -55,7 +55,7 @@ cases:
   declare: {path: /srv/data/conf, group: adm}
   judge: stat -c %G /srv/data/conf; getcap /srv/data/conf
   prints: adm
-  run_says: loses cap_net_raw=ep
+  run_says: clears its capabilities (cap_net_raw=ep)
   except: {interruption: One system call makes the whole change.}
 # Without SELinux, the kernel stores any label. `debian_releases/selinux.rs` has a real policy.
 - name: ACLs, capabilities, labels and parents equal those made by hand

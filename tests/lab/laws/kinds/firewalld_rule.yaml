@@ -49,7 +49,7 @@ cases:
   declare: {port: 22/tcp, state: absent}
   beside: {file: [{path: /srv/later, content: made, after: ['firewalld_rule[it]']}]}
   expect: failure
-  run_says: still open by the service ssh
+  run_says: still allowed by the service ssh
   probes: [{run: cat /srv/later, prints: made}]
 - name: a network that another zone has in another spelling
   before: ready; firewall-cmd --zone=drop --add-source=203.0.113.0/255.255.255.0

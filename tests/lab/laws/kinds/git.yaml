@@ -94,7 +94,7 @@ cases:
   before: clone; echo hotfix >/srv/app/storage/.gitignore; up rm -rq storage; ln -s /var/tmp /srv/up/storage; release v3
   beside: {file: [{path: /srv/app/storage/.gitignore, content: own}]}
   expect: failure
-  run_says: changes in storage that do not fit
+  run_says: changes in storage that conflict with
   kept: cat /srv/app/storage/.gitignore
 - name: a directory with uploads becomes a link
   before: &link clone; echo mine >/srv/app/storage/a.jpg; up rm -rq storage; ln -s /var/tmp /srv/up/storage; release v3

@@ -18,7 +18,7 @@ cases:
 - name: only the given members
   before: sed -i '/^staff:/s/$/,departed/' /etc/group
   declare: {only_members: [anna, future]}
-  plan_says: 'has other members: bob carol departed'
+  plan_says: 'has extra members: bob carol departed'
   prints: anna
   damages: [usermod -aG staff bob]
 - name: more members to remove than the limit

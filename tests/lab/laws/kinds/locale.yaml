@@ -28,7 +28,7 @@ cases:
   before: echo LC_ALL=C >>/etc/default/locale
   declare: {name: nb_NO, default: true}
   expect: same
-  run_says: wins over LANG
+  run_says: overrides LANG
   judge: grep LC_ALL /etc/default/locale
   prints: LC_ALL=C
 - name: the default is not removed

@@ -37,7 +37,7 @@ cases:
   - declare: {password: second, grants: [SELECT ON shop.orders, SELECT ON a_b.*]}
     judge: can shop first; can shop second
     prints: login read a_b
-    plan_says: loses the present password
+    plan_says: loses the current password
   damages:
   - {run: sql 'DROP USER shop@localhost', noticed_by: poll}
   - {run: sql 'GRANT SELECT ON *.* TO shop@localhost', noticed_by: recheck}
@@ -120,7 +120,7 @@ cases:
   beside:
     password: [{path: /etc/secret}]
     mariadb_database: [{name: shop}, {name: b, charset: utf8mb4}, {name: c}, {name: d}, {name: e}]
-  plan_says: loses the present password
+  plan_says: loses the current password
   judge: can shop "$(grep -s . /etc/secret)"
   prints: login read delete ship
   costs: {processes_max: 35}

@@ -19,7 +19,7 @@ cases:
 - name: over files, through a link, and with a space
   before: touch '/srv/a b/file'
   declare: {path: /srv/link/a b, persist: false}
-  plan_says: the mount hides the files
+  plan_says: the mount hides existing files
   judge: mounted '/srv/a b'
   prints: nodev size=1024k
   absent: {declare: {state: absent, persist: null}, judge: ls '/srv/a b', prints: file}
@@ -27,7 +27,7 @@ cases:
   before: for source in lower upper; do mount -t tmpfs -o size=1m $source /srv/data; done
   declare: {state: absent}
   prints: unmounted
-  plan_says: going back restores only the top mount
+  plan_says: a rollback restores only the top mount
   except: {going_back: "A restore point holds one mount for each path, as the plan says."}
 - name: a tmpfs with files is unmounted
   before: mount -t tmpfs -o size=1m tmpfs /srv/data; touch /srv/data/file

@@ -48,7 +48,7 @@ cases:
   before: pin allow web 'version 2*' 600
   declare: {url: 'http://127.0.0.1:8000/maker', key_file: /srv/www/maker.asc, pin_priority: -1, pin_packages: web}
   expect: failure
-  run_says: its pin is overruled
+  run_says: its pin is overridden
   prints: debian/stable/main=500
 - name: a second source on the server of a pinned one
   before: |
@@ -65,8 +65,8 @@ cases:
     echo "deb [trusted=yes] $SERVER/maker stable main" >/etc/apt/sources.list.d/maker.list
     apply "pkg_source: [{name: it, url: '$SERVER/maker', suites: stable, key_file: $WWW/maker.asc}]"
   declare: {url: 'http://127.0.0.1:8000/maker', state: absent}
-  plan_says: keeps its source active, without any check
-  run_says: delete the entry there
+  plan_says: keeps the source active, without signature verification
+  run_says: delete that entry
   judge: grep -c ^deb /etc/apt/sources.list.d/maker.list
   prints: '1'
 - name: the host keeps a package at its version
@@ -109,7 +109,7 @@ cases:
 - name: a suite of the host is not made trusted
   declare: {components: contrib, trusted: true}
   expect: failure
-  run_says: /etc/apt/sources.list has more of this one
+  run_says: /etc/apt/sources.list has an entry for this suite
   prints: debian/stable/main=500
 - name: a line is taken over and given back
   before: sed -i 'p; s/^deb/deb-src/' /etc/apt/sources.list
@@ -118,7 +118,7 @@ cases:
   kept: grep ^deb-src /etc/apt/sources.list
   states:
   - {declare: {components: contrib}, prints: debian/stable/contrib=500 debian/stable/main=500}
-  absent: {prints: debian/stable/main=500, plan_says: wanted back}
+  absent: {prints: debian/stable/main=500, plan_says: wanted restored}
   pruned: {prints: debian/stable/main=500}
 - name: two resources take parts of one stanza
   before: |

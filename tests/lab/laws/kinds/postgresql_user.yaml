@@ -28,7 +28,7 @@ cases:
   - declare: {password: second, member_of: [pg_monitor]}
     judge: can shop first; can shop second
     prints: login monitor
-    plan_says: loses the present password
+    plan_says: loses the current password
   damages:
   - {run: sql 'DROP ROLE shop', noticed_by: poll}
   - {run: sql 'GRANT staff TO shop WITH ADMIN OPTION; GRANT pg_monitor TO shop; ALTER ROLE shop SUPERUSER', noticed_by: recheck}
@@ -87,7 +87,7 @@ cases:
   beside:
     password: [{path: /etc/secret}]
     postgresql_database: [{name: shop, owner: shop, readers: [b]}, {name: b, extensions: [citext]}, {name: c}, {name: d}, {name: e}]
-  plan_says: loses the present password
+  plan_says: loses the current password
   judge: can shop "$(grep -s . /etc/secret)"
   prints: login
   kept: sql "SELECT xmin, rolpassword FROM pg_authid WHERE rolname = 'b'"
@@ -95,6 +95,6 @@ cases:
 - name: a misspelt role in not_member_of
   declare: {name: other, not_member_of: [Staff]}
   expect: same
-  plan_says: names the role Staff, which does not exist
+  plan_says: lists the role Staff, which does not exist
   judge: sql "SELECT rolname FROM pg_roles WHERE rolname = 'Staff'"
   prints: ''

@@ -16,7 +16,7 @@ cases:
 - name: a plan shows a pending request
   before: echo 1 notified >/run/mgmt-reboot-requested
   expect: same
-  plan_says: 'waits for a reboot: a resource has notified it'
+  plan_says: 'waits for a reboot: notified by a resource'
   prints: notified
 - name: a repair of a change by hand asks for none
   before: cd /srv; printf x | tee source copy >setting; chmod 644 copy setting

@@ -91,7 +91,7 @@ cases:
   before: start_app
   declare: {name: app, refresh: reload}
   beside: *environment
-  run_says: EnvironmentFile /etc/app.env is not in force
+  run_says: EnvironmentFile /etc/app.env is not in effect
   judge: word; cat /etc/app.env
   prints: old WORD=new
   except: *refreshes

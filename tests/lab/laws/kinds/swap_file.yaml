@@ -29,7 +29,7 @@ cases:
     fallocate -l $(($(df --output=avail --block-size=1M /mnt | tail -n 1) - 20))M /mnt/filler
   declare: [{path: /srv/link, size: 8M}, {path: /srv/data, state: absent}, {path: /mnt/swap, size: 16M}, {path: /run/swap, size: 1M}]
   expect: failure
-  plan_says: have to stay
+  plan_says: must stay free
   run_says: is not a swap file
   prints: ''
   kept: cat /srv/data /srv/more; ls /mnt; find /run -name 'swap*' -type f

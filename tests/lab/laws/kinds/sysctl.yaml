@@ -38,5 +38,5 @@ cases:
 - name: a value that the kernel refuses
   declare: {value: 999}
   expect: failure
-  run_says: the kernel refuses the value 999
+  run_says: the kernel rejects the value 999
   prints: '64'

@@ -29,7 +29,7 @@ cases:
 - name: other damage does not come back
   before: start; iptables -F FORWARD
   probes: [{run: iptables -S FORWARD | grep -c ufw, prints: 6}]
-  not_restored: was damaged
+  not_restored: were damaged
 - name: disabled
   before: ufw allow 22/tcp; start
   declare: {state: disabled}
@@ -43,7 +43,7 @@ cases:
   before: ufw allow 20:22/tcp; ufw allow 22/tcp
   beside: {ufw_rule: [{port: 22, action: absent}]}
   expect: failure
-  run_says: still open by the rule "allow 20:22/tcp"
+  run_says: still allowed by the rule "allow 20:22/tcp"
   probes: [{run: rules, prints: 'allow 20:22/tcp'}]
 - name: a notification loads before.rules
   before: ufw allow 23/tcp; ufw allow 22/tcp; start
@@ -59,7 +59,7 @@ cases:
   before: ufw allow 22/tcp; start
   beside: {line: [{<<: *line, line: -A ufw-before-input --dprot 23}]}
   expect: failure
-  run_says: iptables refuses /etc/ufw/before.rules
+  run_says: iptables rejects /etc/ufw/before.rules
 - name: purge deletes all that opens, and no ban
   before: |
     ufw reject from 203.0.113.7 comment 'by Fail2Ban'; ufw allow SSH; ufw limit log 23 comment 'für * "us"'; ufw deny 24/tcp

@@ -50,7 +50,7 @@ cases:
   before: useradd bob; sed -i s/^bob:x:/bob::/ /etc/passwd
   declare: {password: '!'}
   expect: failure
-  run_says: its password is not in force
+  run_says: the password is not in effect
 - name: only the given keys
   before: useradd -m bob; install -d -o bob ~bob/.ssh; install -o bob /srv/key.pub ~bob/.ssh/authorized_keys
   declare: {authorized_keys: ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIEcSXqSCtPUhd0Ss2w9sGBWYX9SVBJLTX+dhbO0JOgVV desk, exact_keys: true}
@@ -88,7 +88,7 @@ cases:
     systemd-run -q --service-type exec --uid bob sleep 1d; login | grep admitted
   declare: {state: absent}
   expect: failure
-  run_says: End its processes
+  run_says: Stop the user's processes
   # An open login still has the group.
   judge: login 2>/dev/null | tail -1; id -nG bob; setpriv --reuid bob --regid bob --groups sudo sudo -n true 2>/dev/null || echo refused
   prints: refused bob refused

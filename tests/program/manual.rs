@@ -53,7 +53,12 @@ fn with_code_options(text: &str) -> String {
         let option = word.trim_end_matches([':', ',']);
         if option.starts_with("--") { format!("`{option}`{}", &word[option.len()..]) } else { word.to_owned() }
     };
-    text.split(' ').map(word).collect::<Vec<_>>().join(" ")
+    // Every second part is between backticks, so it is code already.
+    let parts = text.split('`').enumerate().map(|(index, part)| match index % 2 {
+        0 => part.split(' ').map(word).collect::<Vec<_>>().join(" "),
+        _ => part.to_owned(),
+    });
+    parts.collect::<Vec<_>>().join("`")
 }
 
 /// A table of keys, with a column for the defaults if there are any.

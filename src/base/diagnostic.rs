@@ -208,9 +208,9 @@ impl GraphProblems {
         problems.into_iter().for_each(|problem| self.push(problem));
     }
 
-    /// Sorts the problems by position. Those of the whole file come first.
+    /// Sorts the problems by position. Those of the whole file come first, and notes last, so that they hide no error.
     pub fn sort(&mut self) {
-        self.list.sort_by_key(|problem| (problem.location, problem.severity));
+        self.list.sort_by_key(|problem| (problem.severity == Severity::Note, problem.location, problem.severity));
     }
 
     /// The name of the file, as shown in messages.
@@ -330,6 +330,11 @@ impl GraphProblems {
         &self.list[..self.list.len().min(PROBLEMS_SHOWN_MAX)]
     }
 
+    /// Whether problems other than notes are not shown.
+    pub fn hides_errors_or_warnings(&self) -> bool {
+        self.errors + self.warnings > self.shown().iter().filter(|problem| problem.severity != Severity::Note).count()
+    }
+
     /// Number of problems that are not shown.
     pub fn hidden_count(&self) -> usize {
         self.list.len() - self.shown().len() + self.dropped
@@ -358,10 +363,32 @@ struct ProblemRecord<'a> {
     via: Vec<String>,
 }
 
-/// Serializes the shown problems as a list of `{file, line, column, severity, subject, message, hint, excerpt, via}`.
+/// Serializes the shown errors and warnings as a list of
+/// `{file, line, column, severity, subject, message, hint, excerpt, via}`.
 impl Serialize for GraphProblems {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.collect_seq(self.shown().iter().map(|problem| ProblemRecord {
+        serializer.collect_seq(self.records().filter(|record| record.severity != Severity::Note))
+    }
+}
+
+impl GraphProblems {
+    /// Serializes the fields `problems` and, if there are any, `notes`. Readers of `problems` know only two severities.
+    ///
+    /// # Errors
+    /// The serializer fails.
+    pub fn serialize_with_notes<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        #[derive(Serialize)]
+        struct ProblemsAndNotes<'a> {
+            problems: &'a GraphProblems,
+            #[serde(skip_serializing_if = "Vec::is_empty")]
+            notes: Vec<ProblemRecord<'a>>,
+        }
+        let notes = self.records().filter(|record| record.severity == Severity::Note).collect();
+        ProblemsAndNotes { problems: self, notes }.serialize(serializer)
+    }
+
+    fn records(&self) -> impl Iterator<Item = ProblemRecord<'_>> {
+        self.shown().iter().map(|problem| ProblemRecord {
             file: self.file_of(problem.location),
             line: problem.location.map(|location| location.line),
             column: problem.location.map(|location| location.column),
@@ -371,7 +398,7 @@ impl Serialize for GraphProblems {
             hint: problem.hint.as_deref(),
             excerpt: self.excerpt(problem).map(|lines| lines.join("\n")),
             via: self.via(problem),
-        }))
+        })
     }
 }
 

@@ -162,7 +162,7 @@ fn advise_on_option(error: &mut Error, option: &str, arguments: &[OsString]) {
 }
 
 /// The command that an invalid command line calls, such as `deploy rollback`.
-fn command_path(arguments: &[OsString]) -> String {
+pub(super) fn command_path(arguments: &[OsString]) -> String {
     let program = CliArgs::command();
     let (mut command, mut path) = (&program, Vec::new());
     for word in arguments.iter().skip(1) {

@@ -36,7 +36,7 @@ fn invalid_graphs() -> Vec<(&'static str, Vec<u8>, &'static str)> {
         ("zeros", vec![0; 4096], "zeros:"),
         ("utf16", b"\xff\xfeg\0\0\xd8".to_vec(), "utf16:"),
         ("list", b"- graph\n- g\n".to_vec(), "a graph file must be a map, but this is a list"),
-        ("text", b"graph".to_vec(), "a graph file must be a map, but this is a text"),
+        ("text", b"graph".to_vec(), "a graph file must be a map, but this is a string"),
         ("types", file("    a: 1\n"), "noop"),
         ("deep", [b"graph: g\nx: ".to_vec(), vec![b'['; 100_000]].concat(), "deep:"),
         ("laughs", billion_laughs().into_bytes(), "laughs:"),

@@ -14,9 +14,9 @@ fn tags_are_not_dropped_in_silence() {
     let directory = ProgramDirectory::new();
     for (head, value, code, words) in [
         ("graph: g\n", "!vault abc", 65, "the tag !vault is not supported"),
-        ("", "!include motd.txt", 65, "name a file with `source`"),
-        ("", "! grep x", 65, "put the whole text in quotes"),
-        ("", "!$6$hash", 65, "put the whole text in quotes"),
+        ("", "!include motd.txt", 65, "refer to a file with `source`"),
+        ("", "! grep x", 65, "put the whole string in quotes"),
+        ("", "!$6$hash", 65, "put the whole string in quotes"),
         ("graph: g\n", "!unsafe abc", 0, "remove the tag"),
     ] {
         let graph =

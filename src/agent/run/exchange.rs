@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mgmt_base::diagnostic::Escaped;
-use mgmt_base::diagnostic::GraphProblems;
+use mgmt_base::diagnostic::{GraphProblems, Severity};
 use mgmt_base::plural::counted;
 use mgmt_host::HostServices;
 use mgmt_site::assemble::{ExportedResource, GraphExchange, GraphUpdater};
@@ -157,12 +157,10 @@ impl AgentExchange {
         }
     }
 
-    /// Notes problems as logged, and returns the earlier ones.
+    /// Records errors and warnings as logged, and returns the earlier ones.
     pub(super) fn set_problems(&mut self, problems: &GraphProblems) -> BTreeSet<String> {
-        std::mem::replace(
-            &mut self.problems,
-            problems.shown().iter().map(|problem| problems.headline(problem)).collect(),
-        )
+        let warnings = problems.shown().iter().filter(|problem| problem.severity != Severity::Note);
+        std::mem::replace(&mut self.problems, warnings.map(|problem| problems.headline(problem)).collect())
     }
 
     /// Waits until the status of the exchange changes. Cancel safe.

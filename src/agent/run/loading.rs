@@ -155,7 +155,7 @@ fn log_problems(problems: &GraphProblems) {
             }
         }
     }
-    if problems.hidden_count() > 0 {
+    if problems.hides_errors_or_warnings() {
         tracing::warn!("{}: and {} more", problems.file(), counted(problems.hidden_count() as u64, "problem"));
     }
 }

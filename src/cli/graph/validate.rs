@@ -127,6 +127,7 @@ struct ValidationReport<'a> {
     vertices: Option<usize>,
     edges: Option<usize>,
     elsewhere: usize,
+    #[serde(flatten, serialize_with = "GraphProblems::serialize_with_notes")]
     problems: GraphProblems,
     /// The resources that wait for a value. They are checked only in part.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]

@@ -18,7 +18,7 @@ use mgmt_base::wording::state_label;
 use mgmt_engine::report::VertexState;
 use mgmt_fleet::options::ReachArgs;
 
-use crate::cli::print;
+use crate::cli::{advice, print};
 
 /// The result of a monitoring plug-in, with its exit code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -41,7 +41,7 @@ pub(in crate::cli) fn metrics(args: &HostDirArgs, out: &mut dyn Write) -> Result
 
 /// Whether a command line, which may be wrong, asks for `status --check`.
 pub(in crate::cli) fn is_check(arguments: &[OsString]) -> bool {
-    ["status", "--check"].iter().all(|word| arguments.iter().any(|argument| argument == word))
+    advice::command_path(arguments) == "status" && arguments.iter().any(|argument| argument == "--check")
 }
 
 /// A monitoring system knows four exit codes, and reads standard output.

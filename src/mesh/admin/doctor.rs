@@ -13,6 +13,7 @@ use std::time::Duration;
 use serde::Serialize;
 use tokio::net::UdpSocket;
 
+use mgmt_base::diagnostic::Escaped;
 use mgmt_base::time::{rough_duration, unix_ms};
 use mgmt_consensus::ClusterId;
 use mgmt_consensus::pki::token::JoinToken;
@@ -306,30 +307,36 @@ async fn send_probes(address: SocketAddr, count: u32) -> ProbeResult {
 /// always rejected, but problems of the token are reported first.
 pub async fn check_token(address: SocketAddr, token: &JoinToken, member: &str) -> Finding {
     match token_rejection(address, token, member).await {
-        Ok(RejectionKind::Level) => Finding::good("token", format!("{member} accepts the token")),
-        Ok(RejectionKind::Expired) => {
+        Ok((RejectionKind::Level, _)) => Finding::good("token", format!("{member} accepts the token")),
+        Ok((RejectionKind::Expired, _)) => {
             Finding::bad("token", "the token has expired", "create a new token on a member: mgmt token create")
         }
-        Ok(RejectionKind::UsedUp) => {
+        Ok((RejectionKind::UsedUp, _)) => {
             Finding::bad("token", "the token has no uses left", "create a new token on a member: mgmt token create")
         }
-        Ok(RejectionKind::NoToken) => Finding::bad(
+        Ok((RejectionKind::NoToken, _)) => Finding::bad(
             "token",
             "the token was revoked, or expired long ago",
             "create a new token on a member: mgmt token create",
         ),
-        Ok(RejectionKind::Signature) => {
+        Ok((RejectionKind::Signature, _)) => {
             Finding::bad("token", "the token was altered", "copy the token again from its source")
         }
-        Ok(RejectionKind::OtherHost) => {
+        Ok((RejectionKind::OtherHost, _)) => {
             Finding::good("token", "the token is for one host only; only that host can learn whether it has expired")
         }
-        Ok(kind) => Finding::bad("token", format!("the token was rejected: {kind:?}"), "try again in a minute"),
+        Ok((_, why)) => {
+            Finding::bad("token", format!("the token was rejected: {}", Escaped(&why)), "try again in a minute")
+        }
         Err(why) => Finding::bad("token", format!("cannot check the token: {why}"), "check mgmt status there"),
     }
 }
 
-async fn token_rejection(address: SocketAddr, token: &JoinToken, member: &str) -> Result<RejectionKind, String> {
+async fn token_rejection(
+    address: SocketAddr,
+    token: &JoinToken,
+    member: &str,
+) -> Result<(RejectionKind, String), String> {
     let local_address: SocketAddr = if address.is_ipv4() { ([0, 0, 0, 0], 0).into() } else { ([0_u16; 8], 0).into() };
     let endpoint = Endpoint::bind(QuicOptions::lan(local_address)).map_err(|e| e.to_string())?;
     let key = KeyPair::generate().map_err(|e| e.to_string())?;
@@ -363,7 +370,7 @@ async fn token_rejection(address: SocketAddr, token: &JoinToken, member: &str) -
         .await;
     endpoint.close().await;
     match JoinServerReply::read(&response.map_err(|e| e.to_string())?.answer).map_err(|e| e.to_string())? {
-        JoinServerReply::Refused { kind, .. } => Ok(kind),
+        JoinServerReply::Refused { kind, why } => Ok((kind, why)),
         JoinServerReply::Elsewhere { .. } => {
             Err("this member is not a master and cannot check tokens: ask a master".to_owned())
         }

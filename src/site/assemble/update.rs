@@ -52,7 +52,7 @@ pub struct UpdateTarget<'a> {
     pub host: &'a Arc<HostServices>,
 }
 
-/// The changes of a graph whose ids, edges, exports and problems stay.
+/// The changes of a graph whose ids, edges, exports and warnings stay.
 pub struct GraphUpdate {
     /// In the order of their numbers.
     pub changed: Vec<ChangedVertex>,
@@ -163,7 +163,7 @@ impl GraphUpdate {
             let built = builder.build_and_report(&mut declared, &mut problems)?;
             self.replace(declared, built, &[], to)?;
         }
-        problems.is_empty().then_some(())?;
+        (!problems.has_errors_or_warnings()).then_some(())?;
         self.rendered_templates = changes.expansion.rendered_templates;
         (self.updater.trail, self.updater.kinds) = (Some(site.remember_changes(changes)), found);
         Some(())

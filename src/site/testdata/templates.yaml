@@ -36,10 +36,10 @@ cases:
   result: true false false
 - template: "{{ 'y' if country else 'n' }}"
   result: y
-  warning: "1:11: file[/out]: this is a text such as 'no' or NO"
+  warning: "1:11: file[/out]: this is a string such as 'no' or NO"
 - template: "\n{% if flag and quoted %}y{% endif %}"
   result: "\ny"
-  warning: "2:16: file[/out]: this is a text such as 'no' or NO"
+  warning: "2:16: file[/out]: this is a string such as 'no' or NO"
 - template: "{{ [quoted]|select|length }}"
   result: '1'
   warning: not a boolean
@@ -59,7 +59,7 @@ cases:
 - template: "{{ 'a'|regex_replace('(a)', '\\\\2') }}"
   error: the pattern has no group 2
 - template: "{{ 'a' is match('a)') }}"
-  error: the pattern is wrong
+  error: the pattern is invalid
 - template: "#jinja2: newline_sequence: '\\r\\n'\na"
   error: unsupported setting 'newline_sequence'
 - template: "#jinja2: trim_blocks: True\n\n{{ sll }}"

@@ -48,7 +48,7 @@ admins+: ["{{ host }}"]"#,
         sites:                                  # graph.yaml:8
         - name: shop
           port: 80
-        unused: null                            # graph.yaml:9: 'unused' is not given
+        unused: null                            # graph.yaml:9: 'unused' is not set
     "#]]
     .assert_eq(&site.ok("values graph.yaml --hostname web1 --label role=web --set stage=live --set admins+=[cleo]"));
     assert!(site.ok("values .").starts_with("release: app-1.10 "));
@@ -146,7 +146,7 @@ resources: {file: [{path: ../new, content: "{{ x }}", after: ["file[old]"]}]}
     site.ok("apply site.d/ --set x=2");
     assert_eq!([site.read("old"), site.read("new")], ["{{ x }}", "2"]);
     site.write("site.d/30.yaml", "resources: {noop: [{name: '{{ x }}'}]}");
-    assert!(site.ends(65, "validate site.d").err.contains("site.d/30.yaml:1:31: noop: 'x' is undefined"));
+    assert!(site.ends(65, "validate site.d").err.contains("site.d/30.yaml:1:31: error: noop: 'x' is undefined"));
 }
 
 #[test]

@@ -40,7 +40,7 @@ fn a_list_follows_announcements_and_outlives_the_mesh() {
     };
     announce("{port: 0}");
     let web2 = site.start("web2.yaml --hostname web2");
-    site.wait_for_output("status --hostname lb", "file[list], waits for a value that fits");
+    site.wait_for_output("status --hostname lb", "file[list], waits for a valid value");
     site.ok("kv put app/version 3 --hostname lb");
     site.wait_for_file("summary", "3 web1 web2");
     assert_eq!(site.read("list"), "web1 127.0.0.1 10;web2 127.0.0.1 100;\n");

@@ -77,7 +77,7 @@ fn a_word_without_a_match_changes_nothing() {
     ] {
         assert_has(&site.ends(65, &format!("apply . {arguments}")).err, &[hint]);
     }
-    assert_has(&site.ends(65, "run . --only users").err, &["only `plan` and `apply`"]);
+    assert_has(&site.ends(65, "run . --only users").err, &["only with `plan` and `apply`"]);
     assert!(!site.path("people").exists());
 }
 

@@ -17,7 +17,7 @@ $ m plan graph.yaml; test -e a
 =
 !> remnant
 $ test ! -e a; m undo $PWD/a --yes; m resume --yes
-!> still wants
+!> will be reverted
 =
 $ test -e a
 
@@ -44,7 +44,7 @@ $ echo old >a
 = a, b, {path: c, content: hunter2, sensitive: true}
 $ echo more >>b
 =
-> it was there before
+> it existed before mgmt managed it
 > it has changed
 > it is sensitive
 $ m prune '*' --yes; test -e a; test -e b; test -e c
@@ -68,7 +68,7 @@ $ test "$(find new old -type f)" = old/b
 # a file that a command of the same run has brought is found
 = {path: a, content: x, after: ['exec[e]']}; exec: [{name: e, cmd: touch HERE/a}]
 =
-> it was there before
+> it existed before mgmt managed it
 
 # a file that a person has made after a failure is found
 : {path: d/a, content: x}
@@ -76,7 +76,7 @@ $ ! m apply graph.yaml
 $ mkdir d; printf x >d/a
 = {path: d/a, content: x}
 =
-> it was there before
+> it existed before mgmt managed it
 
 # a crash does not turn made into found
 $ echo s >source
@@ -90,9 +90,9 @@ $ test ! -e a; test ! -e b
 = a
 $ truncate -s -9 $(find . -name ledger)
 = a
-> its end is missing
+> it is truncated
 =
-> it was there before
+> it existed before mgmt managed it
 
 # an unwritable ledger stops no repair
 = a
@@ -158,7 +158,7 @@ $ test -e a; test -e www/index
 $ mkdir s; touch s/a s/b
 = {path: d/, source: s/, recurse: true}
 $ rm s/a; m apply graph.yaml
-> d/a stays
+> d/a is kept
 =
 > it is not empty
 !> d/b
@@ -180,7 +180,7 @@ $ test ! -e a; test ! -e copy
 = a
 : {path: b, content: x, check: 'false %'}
 $ ! m apply graph.yaml && ! m apply graph.yaml && test -e a
-> waits for a new resource
+> blocked by a new resource
 = b
 $ test ! -e a
 
@@ -219,12 +219,12 @@ $ test -e a; test ! -e b; m apply graph.yaml --label role=web
 $ echo 1 >value
 = {path: a, content: x, when: "'1' in file('HERE/value')"}
 $ : >value; m apply graph.yaml; test -e a
-> without an edit
+> not by an edit
 
 # too many, and all
 = {for: 'n in range(21)', path: 'f{{ n }}', content: x}
 =
-> `removals` allows
+> `removals` limit allows
 $ printf 'prune: site\nresources: {}' >graph.yaml; m apply graph.yaml; test -e base; test -e f1; m prune --yes; test ! -e f1
 
 # a moved checkout prunes, and a copy does not
@@ -239,7 +239,7 @@ $ printf 'prune: site\nresources: {file: [{path: z, content: z}]}' >copy.yaml; m
 : a
 $ sed s/site/other/ graph.yaml >other.yaml; m apply other.yaml; test -e b
 =
-> the graph other describes it too
+> the graph other also declares it
 
 # a dropped parameter is named until it is back
 = {path: a, content: x, mode: '0600'}
@@ -303,7 +303,7 @@ fn an_agent_prunes_a_rename_at_once_and_a_mere_removal_on_request() {
     wait_until("b is pruned", || !site.path("b").exists());
     site.wait_for_output("status", "3 resources");
     write_graph(&site, "", "a");
-    site.wait_for_output("status", "c is still in force");
+    site.wait_for_output("status", "c is kept until you confirm");
     site.ok("status --check");
     assert_has(&site.ok("prune --yes"), &["pruned: 1 of 1"]);
     assert!(!site.path("c").exists() && !site.ok("status").contains("remnant"));
@@ -323,7 +323,7 @@ fn an_edit_of_contents_alone_reaches_the_ledger() {
     site.wait_for_file("a", "two");
     // That edit is no reason for what leaves later.
     site.replace("value", "0");
-    site.wait_for_output("status", "it has left without an edit");
+    site.wait_for_output("status", "not by an edit");
     write("{path: a, content: three}");
     site.wait_for_file("a", "three");
     write("b");

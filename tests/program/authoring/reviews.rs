@@ -54,7 +54,11 @@ port: 3"#,
     let errors = site.ends(0, "validate --all-hosts --mesh fleet.yaml .").err;
     assert_has(
         &errors,
-        &["graph.yaml:3: 'wbe2' fits no host", "'role=db' fits no host", "values/Web2.yaml is read for no"],
+        &[
+            "graph.yaml:3: 'wbe2' matches no host",
+            "'role=db' matches no host",
+            "values/Web2.yaml is not used by any host",
+        ],
     );
     assert_eq!(errors.lines().count(), 3, "{errors}");
     site.edit("fleet.yaml", "cpus: 2", "cpus: '2'");

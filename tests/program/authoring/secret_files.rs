@@ -74,8 +74,8 @@ fn a_rekey_is_announced_without_a_key_and_changes_no_bytes_in_vain() {
     assert_eq!(warnings(), "");
     write_fleet(&site, &["db2"]);
     site.write("operators.pub", site.read("other.pub"));
-    assert_has(&warnings(), &["cannot be opened by db2", "1 key of operators.pub", "still encrypted for 2 keys"]);
-    assert_has(&site.ends(77, &format!("secret rekey {FOR_FLEET}")).err, &["you could not open it"]);
+    assert_has(&warnings(), &["cannot be decrypted by db2", "1 key of operators.pub", "still encrypted for 2 keys"]);
+    assert_has(&site.ends(77, &format!("secret rekey {FOR_FLEET}")).err, &["you could not decrypt it"]);
     assert_eq!(site.read("s.yaml.age"), before);
     site.ok(&format!("secret rekey --force {FOR_FLEET}"));
     assert_eq!(warnings(), "");
@@ -109,7 +109,7 @@ fn git_shows_and_merges_secrets() {
         assert_has(&site.shell("git diff; git commit -qam edit"), &[&format!("\n+{line}\n")]);
     }
     site.shell("git merge --no-edit b");
-    assert_has(&site.shell("! git merge c 2>&1"), &["both sides have changed a", "CONFLICT"]);
+    assert_has(&site.shell("! git merge c 2>&1"), &["both sides changed a", "CONFLICT"]);
     assert_eq!(site.ok("secret show s.yaml.age -i operators"), "password: Tr0ub4dor\na: 1\nb: 2\n");
 }
 
@@ -152,4 +152,11 @@ fn a_secret_that_all_users_could_read_is_a_warning() {
         let errors = site.ends(0, "validate other.yaml --host-key db1").err;
         assert!(errors.contains(warning) && errors.is_empty() == warning.is_empty(), "{resources}: {errors}");
     }
+}
+
+#[test]
+fn a_secret_that_yaml_reads_as_a_comment_is_a_warning() {
+    let site = with_secret(" {}");
+    assert_has(&edit(&site, "password: a\nkey: #Xy12\n").expect_code(0).err, &["s.yaml.age:2: this value is empty"]);
+    assert_eq!(edit(&site, "password: a\nkey: ''\n").expect_code(0).err, "");
 }

@@ -63,7 +63,7 @@ resources:
     assert_eq!(run_to_end(edit).out, "secrets/db.yaml.age: encrypted for db1, db2, 1 operator\n");
     let wanted = (0..secret_count()).map(|n| format!("{MARK}{n}")).collect::<Vec<_>>().join(" ") + "\n";
     ["out/db1", "out/db2"].iter().for_each(|path| site.wait_for_file(path, &wanted));
-    assert!(site.ok("values . --hostname db1 --host-key web1").contains("cannot open"));
+    assert!(site.ok("values . --hostname db1 --host-key web1").contains("cannot decrypt"));
 
     agents.push(start("db3"));
     site.wait_for_output("status --hostname web1", "db3: waiting file[out/db3]: waits for the secret");
@@ -99,7 +99,7 @@ fn errors_do_not_quote_a_secret_and_it_cannot_leave_the_host() {
         ("file: [{path: '/{{ s }}'}]", "would be shown"),
         ("file: [{path: /a, mode: '{{ s }}'}]", "hidden"),
         ("user: [{name: a, uid: '{{ s }}'}]", "hidden"),
-        ("noop: [{name: a, when: s}]", "this is a text"),
+        ("noop: [{name: a, when: s}]", "this is a string"),
         ("noop: [{name: a, comment: '{{ error(s) }}'}]", "hidden"),
         ("noop: [{name: a, comment: '{{ facts.os[s] }}'}]", "undefined"),
         ("exec: [{name: a, cmd: 'echo ${{ s }} | cat'}]", "hidden"),

@@ -75,6 +75,35 @@ fn an_environment_file_that_only_reloads_is_a_warning() {
         [("refresh: reload", true), ("refreshcmd: a -s", true), ("refresh: restart", false), ("", false)]
     {
         let warnings = validate(&format!("{files}\n  svc: [{{name: a, {refresh}}}]")).expect_code(0).err;
-        assert_eq!(warnings.contains("only a restart reads that"), warns, "{refresh}: {warnings}");
+        assert_eq!(warnings.contains("only a restart rereads that file"), warns, "{refresh}: {warnings}");
     }
+}
+
+#[test]
+fn a_timeout_without_a_unit_is_a_note_and_not_a_problem() {
+    let site = site("resources: {exec: [{name: a, cmd: 'true', meta: {timeout: 30}}]}");
+    let message = "meta.timeout: 30 without a unit means 30 ms";
+    for line in ["validate . --fail-on-warnings", "plan ."] {
+        assert_has(&site.ends(0, line).err, &[": note: exec[a]: ", message]);
+    }
+    let report =
+        || serde_json::from_str::<serde_json::Value>(&site.ok("validate . --json")).unwrap()["files"][0].take();
+    assert_eq!(report()["problems"], serde_json::json!([]));
+    assert_eq!(report()["notes"][0]["message"], message);
+    site.edit("graph.yaml", "30", "30s");
+    assert_eq!(report().get("notes"), None);
+}
+
+#[test]
+fn many_notes_hide_no_error() {
+    let noted = |n| format!("  - {{name: a{n}, cmd: 'true', meta: {{timeout: 30}}}}\n");
+    let resources = format!("exec:\n{}  - {{name: last}}", (0..101).map(noted).collect::<String>());
+    assert_has(&validate(&resources).expect_code(65).err, &[": error: exec[last]: "]);
+}
+
+#[test]
+fn only_status_reports_a_usage_error_as_a_monitoring_result() {
+    let site = site("");
+    assert_eq!(site.ends(64, "on a status --check").out, "");
+    assert_has(&site.ends(3, "status --check --nonsense").out, &["MGMT UNKNOWN"]);
 }

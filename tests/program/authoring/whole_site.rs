@@ -69,7 +69,7 @@ fn the_status_names_an_unread_file_until_it_is_used() {
     site.write("graph.d/new.yaml", GRAPH);
     site.write("site/users.yaml", GRAPH);
     for text in [site.ok("status"), site.ends(0, "validate --hostname h").err] {
-        assert_has(&text, &["graph.d/new.yaml: the service runs", "site/users.yaml: name it"]);
+        assert_has(&text, &["graph.d/new.yaml: the agent runs", "site/users.yaml: list it"]);
     }
     site.ok("status --check");
     site.replace("site/graph.yaml", "use: [{module: users.yaml}, {module: ../graph.d/new.yaml}]");

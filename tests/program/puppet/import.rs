@@ -88,7 +88,7 @@ fn the_graph_file_is_one_to_own() {
     let beside = |name: &str| format!("files{}/app/{name}", catalog.directory.root.display());
     assert_eq!([mode(&beside("long")), mode(&beside("key")), mode("files/secrets.yaml")], [0o644, 0o600, 0o600]);
     catalog.directory.write(&beside("long"), "edited");
-    assert_has(&catalog.mgmt("import web1.json").err, &["exists with other contents"]);
+    assert_has(&catalog.mgmt("import web1.json").err, &["exists with different contents"]);
 }
 
 #[test]

@@ -19,14 +19,14 @@ fn a_problem_names_the_manifest_and_the_code_of_the_site() {
     catalog.contain("Apache::Vhost[www]", "File[/x]");
     let output = catalog.mgmt("validate web1.json");
     let site = "in Apache::Vhost[www] of Class[Profile::Web] at /code/site-modules/profile/manifests/web.pp:3";
-    assert_has(&output.err, &["/code/modules/apache/manifests/vhost.pp:2247:1: File[/x]: ", "0999", site]);
+    assert_has(&output.err, &["/code/modules/apache/manifests/vhost.pp:2247:1: error: File[/x]: ", "0999", site]);
     assert_eq!(output.code, 65);
 }
 
 #[test]
 fn wrong_catalogs_change_nothing() {
     for (parameters, words) in [
-        (json!({"require": "Package[none]"}), "`require` names Package[none], which is not in the catalog"),
+        (json!({"require": "Package[none]"}), "`require` refers to Package[none], which is not in the catalog"),
         (json!({"require": "Class[Main]"}), "dependency cycle"),
         (json!({"content": "Deferred({'name' => 'f', 'arguments' => []})"}), "--render-as rich_data_json"),
     ] {
@@ -218,5 +218,5 @@ fn a_graph_file_is_never_taken_for_puppet() {
     catalog.directory.write("graph.pp", "graph: g\nresources:\n  noop: [{name: a}]\n");
     catalog.directory.write("graph.json", r#"{"values": {"resources": []}, "resources": {"noop": [{"name": "a"}]}}"#);
     assert_has(&catalog.mgmt_as_is("validate graph.pp graph.json").out, &["graph.pp: valid", "graph.json: valid"]);
-    assert_has(&catalog.mgmt_as_is("validate graph.json --only a").err, &["is no Puppet catalog"]);
+    assert_has(&catalog.mgmt_as_is("validate graph.json --only a").err, &["is not a Puppet catalog"]);
 }

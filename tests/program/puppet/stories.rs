@@ -59,7 +59,7 @@ fn validate_cmd_protects_the_file() {
         let mut catalog = TestCatalog::new();
         catalog.directory.write("config", "old");
         catalog.add("File", "@/config", json!({"content": "bad", "validate_cmd": command}));
-        assert_has(&catalog.mgmt("apply web1.json").out, &["its check has failed"]);
+        assert_has(&catalog.mgmt("apply web1.json").out, &["the check failed"]);
         assert_eq!(catalog.read("config"), "old");
         catalog.last()["parameters"]["content"] = "good".into();
         assert_eq!(catalog.mgmt("apply web1.json").code, i32::from(command == "false"));

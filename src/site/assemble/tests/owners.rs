@@ -103,7 +103,7 @@ fn homes_are_neither_removed_nor_replaced() {
         "g:6:5: archive[a]: replaces all of /srv/app, including /srv/app/home, the home directory of user[bob] (also at g:4:5)\n"
     );
     let removed = "path: /srv/, state: absent, recurse: true, force: true";
-    assert!(found(&format!("  file:\n  - {{name: a, {removed}}}\n")).contains("removes /srv, and with it"));
+    assert!(found(&format!("  file:\n  - {{name: a, {removed}}}\n")).contains("removes /srv, including"));
     assert_eq!(found("  archive:\n  - {name: a, path: /srv/apple, source: /a.tgz}\n"), "");
     assert_eq!(found("  archive:\n  - {name: a, path: /srv/app/home, source: /a.tgz}\n"), "");
 }

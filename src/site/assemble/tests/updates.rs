@@ -235,3 +235,11 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn a_note_does_not_prevent_an_update() {
+    let graph = "resources:\n  file:\n  - path: /p/a\n    meta: {timeout: 30}\n    content: one\n";
+    let mut follower = Follower::new(graph, []);
+    assert!(!follower.assembled.problems.is_empty());
+    assert_eq!(follower.edit(&[("graph.yaml", graph.replace("one", "two"))]), Some(1));
+}

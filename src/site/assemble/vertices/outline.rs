@@ -2,7 +2,7 @@
 
 use std::hash::{Hash, Hasher};
 
-use mgmt_base::diagnostic::GraphProblems;
+use mgmt_base::diagnostic::{GraphProblems, Severity};
 use mgmt_engine::{Graph, Id};
 use mgmt_resources::kind::BuiltResource;
 use mgmt_resources::traits::Subject;
@@ -41,10 +41,11 @@ pub(in crate::assemble) fn of(
 
 /// Takes the outlines from the resources that have a warning, because a change may end it.
 pub(in crate::assemble) fn forget_warned(graph: &Graph, vertices: &mut VertexTable, problems: &GraphProblems) {
-    if problems.shown().len() + problems.hidden_count() > problems.iter().count() {
+    if problems.has_errors_or_warnings() && problems.shown().len() + problems.hidden_count() > problems.iter().count() {
         vertices.outlines.clear();
     }
-    for id in problems.iter().filter_map(|problem| Id::parse(&problem.subject)) {
+    let warnings = problems.iter().filter(|problem| problem.severity != Severity::Note);
+    for id in warnings.filter_map(|problem| Id::parse(&problem.subject)) {
         let ids = vertices.groups.get(&id).into_iter().flatten().chain([&id]);
         vertices.forget_outlines(ids.filter_map(|id| graph.number(id)).collect());
     }

@@ -54,6 +54,7 @@ use crate::state_dir::MeshStateDir;
 use requests::MemberRequestRouter;
 
 pub use leaving::LeaveError;
+pub(crate) use leaving::STAY_MEMBER_ADVICE;
 
 mod attendance;
 mod digests;
@@ -209,6 +210,8 @@ pub struct Node {
     draining_until_ms: AtomicU64,
     left: AtomicBool,
     joined_by_this_run: AtomicBool,
+    /// The id of the token that this run joined with, if the host stays a member once that token is used up.
+    join_token_id: Mutex<Option<String>>,
     founded_by_this_run: AtomicBool,
     /// Notified when this host has left.
     has_left: Notify,
@@ -282,6 +285,7 @@ impl Node {
             draining_until_ms: AtomicU64::new(0),
             left: AtomicBool::new(false),
             joined_by_this_run: AtomicBool::new(false),
+            join_token_id: Mutex::new(None),
             founded_by_this_run: AtomicBool::new(false),
             has_left: Notify::new(),
             renewed: Arc::default(),
@@ -392,10 +396,10 @@ impl Node {
         self.member_health.registered(member).is_some()
     }
 
-    /// The state of all members as the leader sees it; `None` if no leader answers.
+    /// The state of each host as the leader sees it; `None` if no leader answers.
     pub async fn member_views(&self) -> Option<Vec<LeaderMemberView>> {
         match self.request_leader(LeaderRequest::Look {}).await {
-            LeaderResponse::Seen(views) => Some(views),
+            LeaderResponse::Seen(views) => Some(LeaderMemberView::latest_per_host(views)),
             LeaderResponse::Yes | LeaderResponse::Alone | LeaderResponse::No(_) => None,
         }
     }
@@ -437,7 +441,8 @@ impl Node {
     }
 
     /// Records that this transient run has joined the mesh.
-    pub(super) fn set_joined(&self) {
+    pub(super) fn set_joined(&self, join_token_id: Option<String>) {
+        *self.join_token_id.lock() = join_token_id;
         self.joined_by_this_run.store(true, Ordering::Relaxed);
     }
 

@@ -53,6 +53,16 @@ pub struct LeaderMemberView {
     pub catching_up: bool,
 }
 
+impl LeaderMemberView {
+    /// Keeps the view of each host that was heard last. A host has several Raft ids after it joined again, and the
+    /// newest id may be that of a clone that is gone.
+    pub(crate) fn latest_per_host(mut views: Vec<Self>) -> Vec<Self> {
+        views.sort_by(|a, b| a.host.cmp(&b.host).then(a.silent_ms.cmp(&b.silent_ms)).then(b.revision.cmp(&a.revision)));
+        views.dedup_by(|later, first| later.host == first.host);
+        views
+    }
+}
+
 /// The health of a member as it reports it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -117,4 +127,27 @@ pub enum VotesResponse {
     Count(Option<VoteCount>),
     /// How far the release is.
     Release(ReleaseProgress),
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stopped_clone_does_not_hide_its_original() {
+        let view = |host: &str, silent_ms, revision| LeaderMemberView {
+            host: host.to_owned(),
+            silent_ms,
+            revision,
+            catching_up: false,
+        };
+        let (original, offline) = (view("a", 40, Some(7)), view("b", 60_000, Some(3)));
+        // A new leader counts silence only from its election.
+        for clone in [view("a", 300_000, Some(5)), view("a", 40, None)] {
+            for views in [[&original, &offline, &clone], [&clone, &offline, &original]] {
+                let latest = LeaderMemberView::latest_per_host(views.into_iter().cloned().collect());
+                assert_eq!(latest, [original.clone(), offline.clone()]);
+            }
+        }
+    }
 }

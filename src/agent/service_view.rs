@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use crate::deploy::host::directory::DeployDirectory;
 use crate::service::record::ServiceRecord;
+use crate::service::settings::enrolled_name::{MachineMismatch, check_machine};
 use crate::service::settings::{AgentSettings, SETTINGS_FILE, SettingsSource};
 use mgmt_base::diagnostic::Escaped;
 use mgmt_base::failure::{Exit, Failure};
@@ -21,6 +22,7 @@ pub struct ServiceView {
     service: Option<(ServiceRecord, AgentSettings)>,
     /// Why the service refuses its settings.
     problems: Vec<String>,
+    mismatch: Option<MachineMismatch>,
     token_labels: HostLabels,
 }
 
@@ -53,8 +55,13 @@ impl ServiceView {
                 files: Vec::new(),
             })
         });
-        let loaded = record.as_ref().map(|record| record.settings.load());
+        let mut loaded = record.as_ref().map(|record| record.settings.load());
+        let mismatch = loaded
+            .as_mut()
+            .filter(|_| args.hostname.is_none())
+            .and_then(|loaded| check_machine(loaded, &host_dir.prefix));
         Ok(Self {
+            mismatch,
             service: record.zip(loaded.as_ref().map(|loaded| loaded.settings())),
             problems: loaded.map(|loaded| loaded.problems).unwrap_or_default(),
             token_labels: token_labels.unwrap_or_default().labels,
@@ -118,6 +125,11 @@ impl ServiceView {
     /// The name that the settings give to this host.
     pub fn hostname(&self) -> Option<String> {
         self.settings()?.hostname.clone()
+    }
+
+    /// Set if the host was enrolled under another machine id.
+    pub const fn machine_mismatch(&self) -> Option<&MachineMismatch> {
+        self.mismatch.as_ref()
     }
 
     /// Whether the service repairs nothing.

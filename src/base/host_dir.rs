@@ -27,6 +27,23 @@ pub struct HostDirArgs {
     pub prefix: Option<PathBuf>,
 }
 
+impl HostDirArgs {
+    /// The given prefix, or the default.
+    ///
+    /// # Errors
+    /// There is no default directory.
+    pub fn absolute_prefix(&self) -> Result<PathBuf, Failure> {
+        let prefix = match &self.prefix {
+            Some(prefix) => prefix.clone(),
+            None => implicit_prefix().ok_or_else(|| {
+                Failure::new(Exit::CannotCreate, "no state directory: use --prefix, or set HOME or XDG_STATE_HOME")
+            })?,
+        };
+        std::path::absolute(&prefix)
+            .map_err(|e| Failure::new(Exit::CannotCreate, format!("cannot find {}: {e}", prefix.display())))
+    }
+}
+
 /// The name of this host, and where its state is.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HostDir {
@@ -42,14 +59,7 @@ impl HostDir {
     /// # Errors
     /// The name is invalid, or there is no default directory.
     pub fn from_args(args: &HostDirArgs) -> Result<Self, Failure> {
-        let prefix = match &args.prefix {
-            Some(prefix) => prefix.clone(),
-            None => implicit_prefix().ok_or_else(|| {
-                Failure::new(Exit::CannotCreate, "no state directory: use --prefix, or set HOME or XDG_STATE_HOME")
-            })?,
-        };
-        let prefix = std::path::absolute(&prefix)
-            .map_err(|e| Failure::new(Exit::CannotCreate, format!("cannot find {}: {e}", prefix.display())))?;
+        let prefix = args.absolute_prefix()?;
         Ok(Self { hostname: host_name::resolve(args.hostname.as_deref(), Some(&prefix))?, prefix })
     }
 

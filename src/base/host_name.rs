@@ -2,9 +2,11 @@
 //! identity when the machine is renamed. Another machine id means a cloned disk, which uses its own name.
 
 use std::io::{self, Read as _, Write as _};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
-use mgmt_host::system::files::{Durability, replace_file};
+use mgmt_host::Machine;
+use mgmt_host::system::files::{Durability, ignore_missing, replace_file};
 
 use crate::failure::{Exit, Failure};
 
@@ -12,6 +14,11 @@ use crate::failure::{Exit, Failure};
 const HOSTNAME_BYTES_MAX: usize = 253;
 /// The file with the name and the machine id, one on each line.
 const NAME_FILE: &str = ".name";
+/// The file with the enrolled name and the only machine id under which it is valid, in the same format.
+pub const ENROLLED_FILE: &str = ".enrolled";
+const MACHINE_ID_FILE: &str = "/etc/machine-id";
+/// The type of a tmpfs in `statfs(2)`.
+const TMPFS_MAGIC: rustix::fs::FsWord = 0x0102_1994;
 
 /// A host name or a pattern as the mesh has it: in lower case, with `-` for `_`.
 pub fn normalize_hostname(name: &str) -> String {
@@ -34,10 +41,7 @@ pub fn machine_name() -> String {
 /// # Errors
 /// The name does not match `[a-z0-9][a-z0-9._-]{0,252}`, ignoring case.
 pub fn resolve(given: Option<&str>, prefix: Option<&Path>) -> Result<String, Failure> {
-    let name = given.map_or_else(
-        || prefix.and_then(|prefix| earlier_name(prefix, &machine_name(), &machine_id())).unwrap_or_else(machine_name),
-        normalize_hostname,
-    );
+    let name = given.map_or_else(|| prefix.and_then(remembered).unwrap_or_else(machine_name), normalize_hostname);
     if is_valid(&name) {
         return Ok(name);
     }
@@ -61,25 +65,66 @@ fn read_short(path: &Path) -> Option<String> {
 
 /// Empty if the machine has none.
 pub fn machine_id() -> String {
-    read_short(Path::new("/etc/machine-id")).unwrap_or_default()
+    read_short(Path::new(MACHINE_ID_FILE)).unwrap_or_default()
+}
+
+/// The machine id, unless it is empty or transient. systemd mounts a transient id from a tmpfs, so the state under
+/// the prefix outlives it.
+pub fn persistent_machine_id(prefix: &Path) -> Option<String> {
+    let file = Machine::of_process().path(MACHINE_ID_FILE);
+    let device = |path: &Path| path.metadata().ok().map(|metadata| metadata.dev());
+    let is_transient = rustix::fs::statfs(&file).ok()?.f_type == TMPFS_MAGIC && device(&file) != device(prefix);
+    let text = read_short(&file).filter(|_| !is_transient)?;
+    text.split_whitespace().next().filter(|id| *id != "uninitialized").map(str::to_owned)
+}
+
+/// A host name, and the machine that saved it.
+#[derive(Debug)]
+pub struct SavedName {
+    /// A valid host name.
+    pub name: String,
+    /// Empty if the file has none.
+    pub machine_id: String,
+}
+
+impl SavedName {
+    /// `None` if the file cannot be read, or has no valid name.
+    pub fn read(path: &Path) -> Option<Self> {
+        Self::parse(&read_short(path)?)
+    }
+
+    fn parse(text: &str) -> Option<Self> {
+        let mut words = text.split_whitespace();
+        let name = words.next().map(normalize_hostname).filter(|name| is_valid(name))?;
+        Some(Self { name, machine_id: words.next().unwrap_or_default().to_owned() })
+    }
+}
+
+/// The names that have a mesh membership under the prefix.
+pub fn member_names(prefix: &Path) -> Vec<String> {
+    let entries = std::fs::read_dir(prefix).into_iter().flatten().flatten();
+    let members = entries.filter(|entry| entry.path().join(mgmt_consensus::identity::FILE).exists());
+    members.filter_map(|entry| entry.file_name().into_string().ok()).collect()
+}
+
+/// The name that this machine saved under the prefix.
+pub fn remembered(prefix: &Path) -> Option<String> {
+    earlier_name(prefix, &machine_name(), &machine_id())
 }
 
 fn earlier_name(prefix: &Path, present_name: &str, machine_id: &str) -> Option<String> {
     if let Some(text) = read_short(&prefix.join(NAME_FILE)) {
-        let mut words = text.split_whitespace();
-        let name = words.next().map(normalize_hostname).filter(|name| is_valid(name));
-        return name.filter(|_| words.next().unwrap_or_default() == machine_id);
+        return SavedName::parse(&text).filter(|saved| saved.machine_id == machine_id).map(|saved| saved.name);
     }
     // The first release wrote no such file.
-    let is_member = |name: &str| prefix.join(name).join(mgmt_consensus::identity::FILE).exists();
-    let names = std::fs::read_dir(prefix).ok()?.flatten().filter_map(|entry| entry.file_name().into_string().ok());
-    let mut members: Vec<_> = names.filter(|name| is_same_host(name, present_name) && is_member(name)).collect();
+    let mut members = member_names(prefix);
+    members.retain(|name| is_same_host(name, present_name));
     members.pop().filter(|_| members.is_empty())
 }
 
 /// The name under which this machine has state. `mgmt apply` saves no name, so its directory counts too.
 pub fn name_in_use(prefix: &Path) -> Option<String> {
-    let saved = earlier_name(prefix, &machine_name(), &machine_id());
+    let saved = remembered(prefix);
     if saved.is_some() || prefix.join(NAME_FILE).exists() {
         return saved;
     }
@@ -94,7 +139,7 @@ pub fn name_in_use(prefix: &Path) -> Option<String> {
 /// # Errors
 /// The file cannot be written.
 pub fn remember(prefix: &Path, name: &str) -> io::Result<()> {
-    let (path, text) = (prefix.join(NAME_FILE), format!("{name}\n{}\n", machine_id()));
+    let path = prefix.join(NAME_FILE);
     if name != machine_name() {
         tracing::info!(
             "this machine is now called {}, but mgmt keeps using the host name {name} from {}",
@@ -102,10 +147,31 @@ pub fn remember(prefix: &Path, name: &str) -> io::Result<()> {
             path.display()
         );
     }
-    if read_short(&path).as_deref() == Some(text.trim()) {
+    save(&path, name, &machine_id())
+}
+
+/// Makes an enrolled name valid only under the current machine id. Without a persistent id, the name stays unbound.
+///
+/// # Errors
+/// The file cannot be written.
+pub fn bind_to_machine(prefix: &Path, name: &str) -> io::Result<()> {
+    persistent_machine_id(prefix).map_or_else(|| unbind(prefix), |id| save(&prefix.join(ENROLLED_FILE), name, &id))
+}
+
+/// Undoes [`bind_to_machine`].
+///
+/// # Errors
+/// The file cannot be removed.
+pub fn unbind(prefix: &Path) -> io::Result<()> {
+    ignore_missing(std::fs::remove_file(prefix.join(ENROLLED_FILE)))
+}
+
+fn save(path: &Path, name: &str, machine_id: &str) -> io::Result<()> {
+    let text = format!("{name}\n{machine_id}\n");
+    if read_short(path).as_deref() == Some(text.trim()) {
         return Ok(());
     }
-    replace_file(&path, 0o644, Durability::Durable, |file| file.write_all(text.as_bytes())).map(drop)
+    replace_file(path, 0o644, Durability::Durable, |file| file.write_all(text.as_bytes())).map(drop)
 }
 
 #[cfg(test)]

@@ -2,6 +2,7 @@
 
 mod ansible;
 mod apply;
+mod clones;
 mod enroll;
 mod lockouts;
 

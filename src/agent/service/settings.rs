@@ -1,5 +1,6 @@
 //! The settings of the service: built-in values, then `agent.yaml`, then `agent.d/*.yaml`, then options.
 
+pub mod enrolled_name;
 mod values;
 pub mod yield_to;
 

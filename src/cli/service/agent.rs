@@ -8,6 +8,7 @@ use mgmt_agent::kinds::per_boot::BootRecords;
 use mgmt_agent::progress::ProgressLine;
 use mgmt_agent::service::compiler::CodeStart;
 use mgmt_agent::service::program::InstalledProgram;
+use mgmt_agent::service::settings::enrolled_name::{check_machine, update_binding};
 use mgmt_agent::service::settings::{LoadedSettings, MeshKeys, SettingsSource};
 use mgmt_agent::settings::{GraphSource, RunSettings, ServiceStart};
 use mgmt_base::diagnostic::Escaped;
@@ -38,11 +39,8 @@ pub(in crate::cli) fn run(
         return print_settings(&settings_source.load());
     }
     let program = prepare_process()?;
-    let loaded = settings_source.load_whole();
+    let (loaded, host_dir, state) = open_host(&settings_source, &args.host_dir)?;
     let (settings, is_valid) = (loaded.settings(), loaded.problems.is_empty());
-    let host_dir = HostDir::from_args(&HostDirArgs { hostname: settings.hostname.clone(), ..args.host_dir.clone() })?;
-    let state = LockedHostDir::acquire(&host_dir, None)?;
-    host_dir.remember_name(&args.host_dir);
     let is_code = SourceCode::is_at(&settings.graph);
     let mut graph = GraphSource::File(if is_code { settings.graph.clone() } else { graph_path(&settings.graph) });
     let mut options = source::assemble_options(&graph, &host_dir.hostname)?;
@@ -89,6 +87,22 @@ pub(in crate::cli) fn run(
         // A failed resource is no failure of the unit.
         None => Ok(if outcome.outdated { Exit::Outdated } else { Exit::Done }),
     }
+}
+
+/// Reads the settings, and locks the state of the host name that this machine may use.
+fn open_host(source: &SettingsSource, args: &HostDirArgs) -> Result<(LoadedSettings, HostDir, LockedHostDir), Failure> {
+    let prefix = args.absolute_prefix()?;
+    if let Err(error) = update_binding(source, &prefix) {
+        tracing::warn!("cannot save the machine id in {}: {error}", prefix.display());
+    }
+    let mut loaded = source.load_whole();
+    let mismatch = check_machine(&mut loaded, &prefix);
+    let host_dir = HostDir::from_args(&HostDirArgs { hostname: loaded.settings().hostname, prefix: Some(prefix) })?;
+    let state = LockedHostDir::acquire(&host_dir, None)?;
+    if mismatch.is_none() {
+        host_dir.remember_name(args);
+    }
+    Ok((loaded, host_dir, state))
 }
 
 fn prepare_process() -> Result<InstalledProgram, Failure> {

@@ -23,6 +23,7 @@ use crate::run::loading::untrusted_part;
 use crate::service::limits::RetentionLimits;
 use crate::service::metrics::count_in_state;
 use crate::service::record::ServiceRecord;
+use crate::service::settings::enrolled_name::check_machine;
 use crate::service::settings::{AgentSettings, SETTINGS_FILE, SettingsSource};
 
 const TICK_INTERVAL: Duration = Duration::from_secs(2);
@@ -119,12 +120,15 @@ impl Agent {
             Some(start.source.load()).filter(|loaded| gate.is_whole(&loaded.files, || *loaded != start.source.load()))
         });
         self.control.set_warning("settings writer", gate.warning("the settings"));
-        let Some(loaded) = loaded else {
+        let Some(mut loaded) = loaded else {
             if start.settings.is_none() && self.control.pauses.state().problem().is_none() {
                 self.control.pauses.set_settings_problem(Some("the settings are being written".to_owned()));
             }
             return;
         };
+        if let Some(prefix) = self.settings.host_directory.parent() {
+            tokio::task::block_in_place(|| check_machine(&mut loaded, prefix));
+        }
         if !loaded.problems.is_empty() {
             self.operator.restart.has_other_settings = false;
             // The refusal should reach monitoring and stop no database, as far as the keys for that could be read.

@@ -11,7 +11,8 @@ use mgmt_agent::deploy::host::directory::DeployDirectory;
 use mgmt_agent::exchange::cache_file::ExportCacheFile;
 use mgmt_agent::run::state_files::refuse_newer;
 use mgmt_agent::service::record::ServiceRecord;
-use mgmt_agent::service::settings::SETTINGS_FILE;
+use mgmt_agent::service::settings::enrolled_name::update_binding;
+use mgmt_agent::service::settings::{SETTINGS_FILE, SettingsSource};
 use mgmt_base::attempts::attempts;
 use mgmt_base::control::status::{AgentStatus, MeshStage};
 use mgmt_base::failure::{Exit, Failure};
@@ -67,7 +68,9 @@ pub(super) fn enroll(host_dir: &HostDir, enrollment: &Enrollment) -> Result<Surv
     let (before, installed) = (survey(host_dir)?, installed_program().map_err(failed)?.map(|(program, _)| program));
     // The program that is installed has to be able to read the state.
     let program = installed.map_or_else(own_program, |program| Ok(program.to_owned()))?;
+    let settings = SettingsSource { file: SETTINGS_FILE.into(), options: Vec::new() };
     host_name::remember(&host_dir.prefix, &host_dir.hostname)
+        .and_then(|()| update_binding(&settings, &host_dir.prefix))
         .map_err(|error| Failure::path("write to", &host_dir.prefix, &error))?;
     let obey = || match &before.obeys {
         Some(site) if site.id == enrollment.site.id => Ok(()),
@@ -103,6 +106,9 @@ fn become_member(host_dir: &HostDir, enrollment: &Enrollment, program: &str, bef
     let address = enrollment.address.filter(|address| is_current && Some(address) != before.addresses.first());
     let settings: String = name.into_iter().chain(address.map(|address| format!("address: '{address}'\n"))).collect();
     write_settings(&settings).map_err(|error| Failure::path("write", Path::new(SETTINGS), &error))?;
+    // After the settings: on a clone, they had the original's name until now.
+    host_name::bind_to_machine(&host_dir.prefix, &host_dir.hostname)
+        .map_err(|error| Failure::path("write to", &host_dir.prefix, &error))?;
     let listen = enrollment.address.map(|address| format!("--listen={}", SocketAddr::new(address, DEFAULT_PORT)));
     let (words, input, listen) = match &enrollment.membership {
         Membership::Keep => return Ok(()),
@@ -169,6 +175,7 @@ pub(super) fn withdraw(host_dir: &HostDir) -> Result<Survey, Failure> {
     let is_own = installed.is_some_and(|(_, is_packaged)| !is_packaged);
     run(&own_program()?, &["setup", if is_own { "--remove" } else { "--forget-service" }], "")?;
     ServiceRecord::remove(&directory)
+        .and_then(|()| host_name::unbind(&host_dir.prefix))
         .and_then(|()| ExportCacheFile::in_directory(&directory).remove())
         .and_then(|()| DeployDirectory::new(&directory).forget_site())
         .map_err(|error| Failure::path("remove the site from", &directory, &error))?;

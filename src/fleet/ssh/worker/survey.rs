@@ -32,7 +32,18 @@ fn service_view() -> Result<ServiceView, Failure> {
 
 /// The name of the list, unless the host has state under another one. Pauses and undo copies belong to a name.
 pub(super) fn choose_name(listed: Option<String>) -> Result<String, Failure> {
-    let own = service_view()?.hostname().or_else(|| host_name::name_in_use(Path::new(PREFIX)));
+    let (view, prefix) = (service_view()?, Path::new(PREFIX));
+    let own = match view.machine_mismatch() {
+        None => view.hostname().or_else(|| host_name::name_in_use(prefix)),
+        // The state belongs to the original, so a clone may have any other name.
+        Some(mismatch) => {
+            let name = listed.clone().unwrap_or_else(host_name::machine_name);
+            if name == mismatch.original || host_name::member_names(prefix).contains(&name) {
+                return Err(Failure::new(Exit::Usage, &mismatch.message));
+            }
+            None
+        }
+    };
     let name = match (listed, own) {
         (Some(listed), Some(own)) if listed != own => {
             let remedy = format!("list it as {own}=TARGET. To rename the host, stop its agent, and move {PREFIX} away");

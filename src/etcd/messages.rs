@@ -234,6 +234,20 @@ messages! {
         1 header: Option<ResponseHeader> [message, optional],
         2 leases: Vec<Lease> [message, repeated],
     }
+    /// Waits for a lock.
+    LockRequest {
+        1 name: Bytes [bytes = "bytes"],
+        2 lease: i64 [int64],
+    }
+    /// The key that exists for as long as the caller holds the lock.
+    LockResponse {
+        1 header: Option<ResponseHeader> [message, optional],
+        2 key: Bytes [bytes = "bytes"],
+    }
+    /// Releases a lock.
+    UnlockRequest {
+        1 key: Bytes [bytes = "bytes"],
+    }
     /// A server.
     Member {
         1 id as "ID": u64 [uint64],

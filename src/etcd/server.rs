@@ -3,6 +3,7 @@
 
 pub mod authority;
 mod call;
+mod lock_call;
 mod member;
 mod methods;
 mod peer_user;

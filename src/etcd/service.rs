@@ -5,6 +5,7 @@
 
 mod keys;
 mod leases;
+mod locks;
 mod maintenance;
 mod requests;
 mod responses;

@@ -11,6 +11,7 @@ use mgmt_store::{CommandError, StoreCallError};
 /// The codes of gRPC that this API uses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Code {
+    Unknown = 2,
     InvalidArgument = 3,
     DeadlineExceeded = 4,
     NotFound = 5,
@@ -57,6 +58,7 @@ impl Status {
     pub(crate) const PERMISSION_DENIED: Self = Self::fixed(Code::PermissionDenied, "etcdserver: permission denied");
     pub(crate) const AUTH_NOT_ENABLED: Self =
         Self::fixed(Code::FailedPrecondition, "etcdserver: authentication is not enabled");
+    pub(crate) const SESSION_EXPIRED: Self = Self::fixed(Code::Unknown, "mutex: session is expired");
     pub(crate) const NO_LEADER: Self = Self::fixed(Code::Unavailable, "etcdserver: no leader");
     pub(crate) const TIMED_OUT: Self = Self::fixed(Code::Unavailable, "etcdserver: request timed out");
     pub(crate) const STOPPED: Self = Self::fixed(Code::Unavailable, "etcdserver: server stopped");

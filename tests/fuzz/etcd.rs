@@ -6,11 +6,11 @@ use bytes::Bytes;
 use mgmt_etcd::codec::{Codec, Message};
 use mgmt_etcd::messages::{
     AlarmRequest, CompactionRequest, DeleteRangeRequest, Empty, Lease, LeaseGrantRequest, LeaseTimeToLiveRequest,
-    PutRequest, RangeRequest, TxnRequest, WatchRequest,
+    LockRequest, PutRequest, RangeRequest, TxnRequest, UnlockRequest, WatchRequest,
 };
 use mgmt_etcd::server::authority::{PREFACE, passed};
 
-const REQUEST_TYPES: [fn(Codec, &Bytes); 11] = [
+const REQUEST_TYPES: [fn(Codec, &Bytes); 13] = [
     round_trip::<AlarmRequest>,
     round_trip::<CompactionRequest>,
     round_trip::<DeleteRangeRequest>,
@@ -18,9 +18,11 @@ const REQUEST_TYPES: [fn(Codec, &Bytes); 11] = [
     round_trip::<Lease>,
     round_trip::<LeaseGrantRequest>,
     round_trip::<LeaseTimeToLiveRequest>,
+    round_trip::<LockRequest>,
     round_trip::<PutRequest>,
     round_trip::<RangeRequest>,
     round_trip::<TxnRequest>,
+    round_trip::<UnlockRequest>,
     round_trip::<WatchRequest>,
 ];
 

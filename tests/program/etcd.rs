@@ -5,6 +5,7 @@ mod capacity;
 mod etcdctl;
 mod judge;
 mod limits;
+mod locks;
 mod memberships;
 mod resumed_watches;
 

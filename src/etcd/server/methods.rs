@@ -16,6 +16,8 @@ pub(super) enum ApiMethod {
     LeaseKeepAlive,
     LeaseTimeToLive,
     LeaseLeases,
+    Lock,
+    Unlock,
     MemberList,
     Status,
     Alarm,
@@ -25,7 +27,7 @@ pub(super) enum ApiMethod {
 }
 
 /// The beginnings of paths in gRPC and in JSON, with the remedy.
-const REMEDIES: [(&str, &str, &str); 11] = [
+const REMEDIES: [(&str, &str, &str); 10] = [
     ("Auth/", "auth/", "list local users in the etcd.users setting, and use `mgmt cluster allow`"),
     ("Cluster/MemberAdd", "cluster/member/add", "use `mgmt token create`, and `mgmt join` on the new host"),
     ("Cluster/MemberRemove", "cluster/member/remove", "use `mgmt cluster remove HOST`"),
@@ -35,7 +37,6 @@ const REMEDIES: [(&str, &str, &str); 11] = [
     ("Maintenance/Snapshot", "maintenance/snapshot", "use `mgmt snapshot save`"),
     ("Maintenance/Downgrade", "maintenance/downgrade", "the feature level in `mgmt status` cannot be lowered"),
     ("KV/RangeStream", "kv/rangestream", "use Range with a limit, or `mgmt kv list`"),
-    ("Lock/", "lock/", "use `mgmt lock`, or a client-side lock built on keys, as `etcdctl lock` does"),
     ("Election/", "election/", "use `mgmt lock`, or a client-side election built on keys, as `etcdctl elect` does"),
 ];
 
@@ -58,6 +59,8 @@ impl ApiMethod {
             "Lease/LeaseKeepAlive" | "lease/keepalive" => Self::LeaseKeepAlive,
             "Lease/LeaseTimeToLive" | "lease/timetolive" | "kv/lease/timetolive" => Self::LeaseTimeToLive,
             "Lease/LeaseLeases" | "lease/leases" | "kv/lease/leases" => Self::LeaseLeases,
+            "Lock/Lock" | "lock/lock" => Self::Lock,
+            "Lock/Unlock" | "lock/unlock" => Self::Unlock,
             "Cluster/MemberList" | "cluster/member/list" => Self::MemberList,
             "Maintenance/Status" | "maintenance/status" => Self::Status,
             "Maintenance/Alarm" | "maintenance/alarm" => Self::Alarm,
@@ -72,7 +75,7 @@ impl ApiMethod {
 }
 
 fn refusal(codec: Codec, name: &str) -> Status {
-    let general = "the etcd API supports keys, watches and leases; see `mgmt explain etcd`";
+    let general = "the etcd API supports keys, watches, leases and locks; see `mgmt explain etcd`";
     match REMEDIES.iter().find(|(grpc, json, _)| name.starts_with(grpc) || name.starts_with(json)) {
         Some((_, _, remedy)) => not_offered(name, remedy),
         None if name.starts_with("/v2/") => not_offered("the v2 API", "set the client to v3, or use `mgmt kv`"),

@@ -18,6 +18,7 @@ use tokio::sync::watch;
 use crate::codec::Codec;
 use crate::messages::Empty;
 use crate::server::call::{Answers, Requests, Response, json_response};
+use crate::server::lock_call;
 use crate::server::member::{CurrentMember, ServingMember};
 use crate::server::methods::ApiMethod;
 use crate::server::users::User;
@@ -56,12 +57,7 @@ impl Router {
         if answers.codec == Codec::Json {
             refuse_web_pages(&head)?;
             match head.uri.path() {
-                "/version" => {
-                    return Ok(json_response(
-                        StatusCode::OK,
-                        &json!({"etcdserver": ETCD_VERSION, "etcdcluster": ETCD_VERSION}),
-                    ));
-                }
+                "/version" => return Ok(version()),
                 "/health" => return Ok(self.health(head.uri.query().unwrap_or_default()).await),
                 _ => {}
             }
@@ -87,6 +83,11 @@ impl Router {
             ApiMethod::LeaseRevoke => requests.answer(|request| service.lease_revoke(caller, request)).await,
             ApiMethod::LeaseTimeToLive => requests.answer(|request| service.lease_time_to_live(caller, request)).await,
             ApiMethod::LeaseLeases => requests.answer(|Empty {}| service.lease_leases()).await,
+            ApiMethod::Lock => {
+                let end = self.end_of_stream(member.clone(), Status::STOPPED, needs_leader);
+                requests.answer(|request| lock_call::lock(member, &answers.user, request, end)).await
+            }
+            ApiMethod::Unlock => requests.answer(|request| service.unlock(caller, request)).await,
             ApiMethod::MemberList => {
                 requests.answer(|Empty {}| ready(service.member_list(format!("http://{}", self.address)))).await
             }
@@ -148,6 +149,10 @@ impl Router {
             }
         })
     }
+}
+
+fn version() -> Response {
+    json_response(StatusCode::OK, &json!({"etcdserver": ETCD_VERSION, "etcdcluster": ETCD_VERSION}))
 }
 
 fn needs_leader(head: &Parts) -> bool {

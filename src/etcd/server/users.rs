@@ -14,6 +14,8 @@ use crate::status::Status;
 
 /// Connections of one user.
 const USER_CONNECTIONS_MAX: usize = 256;
+/// Lock calls of one user. Even with a stream of renewals for each, a gRPC connection has room left for Unlock.
+const USER_LOCK_CALLS_MAX: usize = 500;
 /// Connections of all users without rights together.
 const REFUSED_CONNECTIONS_MAX: usize = 16;
 /// Users without rights that the log tells apart. One account can have thousands of subordinate ids.
@@ -25,6 +27,7 @@ const USER_BYTES_MAX: usize = 64 << 20;
 pub(super) struct User {
     pub(super) caller: Arc<Caller>,
     connections: Arc<Semaphore>,
+    lock_calls: Arc<Semaphore>,
     bytes: AtomicUsize,
     /// The place for one large answer, which does not count in `bytes`: the user's other calls go on beside it.
     pub(super) large_answer: Arc<Semaphore>,
@@ -45,6 +48,18 @@ impl User {
         }
         Err(Status::TOO_MANY_REQUESTS
             .because(format_args!("the user's calls and unread responses take up {} MiB", USER_BYTES_MAX >> 20)))
+    }
+
+    pub(super) fn admit_lock_call(&self) -> Result<OwnedSemaphorePermit, Status> {
+        Arc::clone(&self.lock_calls).try_acquire_owned().map_err(|_| {
+            Status::TOO_MANY_REQUESTS.because(format_args!("the user already waits for {USER_LOCK_CALLS_MAX} locks"))
+        })
+    }
+
+    /// Each running Lock call allows one more connection, so that waiters cannot keep the holder from connecting.
+    fn admit_connection(&self) -> Option<OwnedSemaphorePermit> {
+        let permit = Arc::clone(&self.connections).try_acquire_owned().ok()?;
+        (self.connections.available_permits() >= self.lock_calls.available_permits()).then_some(permit)
     }
 
     pub(super) fn charge(self: &Arc<Self>, bytes: usize) -> Charge {
@@ -89,7 +104,7 @@ impl Users {
         let uid =
             peer_uid(stream).inspect_err(|error| tracing::debug!("etcd API: a client has no user: {error}")).ok()?;
         let user = self.user(uid).await?;
-        let Ok(permit) = Arc::clone(&user.connections).try_acquire_owned() else {
+        let Some(permit) = user.admit_connection() else {
             let too_many = Status::TOO_MANY_REQUESTS
                 .because(format_args!("the user already has {USER_CONNECTIONS_MAX} connections"));
             user.caller.log_refusal(&user.caller.check_named().err().unwrap_or(too_many));
@@ -107,16 +122,22 @@ impl Users {
         if let Some(former) = self.known.remove(&uid) {
             former.has_other_rights.set(()).expect("a user leaves the table once");
         }
-        let connections = match rights == Rights::default() {
+        let (connections, lock_calls) = match rights == Rights::default() {
             true if self.known.len() >= self.named.len() + REFUSED_USERS_MAX => return None,
-            true => Arc::clone(&self.refused_connections),
-            false => Arc::new(Semaphore::new(USER_CONNECTIONS_MAX)),
+            true => (Arc::clone(&self.refused_connections), 0),
+            false => (Arc::new(Semaphore::new(USER_CONNECTIONS_MAX + USER_LOCK_CALLS_MAX)), USER_LOCK_CALLS_MAX),
         };
         let caller =
             Arc::new(Caller::new(self.host.accounts.user_name(uid).unwrap_or_else(|| uid.to_string()), rights));
         let large_answer = Arc::new(Semaphore::new(1));
-        let user =
-            User { caller, connections, bytes: AtomicUsize::new(0), large_answer, has_other_rights: SetOnce::new() };
+        let user = User {
+            caller,
+            connections,
+            lock_calls: Arc::new(Semaphore::new(lock_calls)),
+            bytes: AtomicUsize::new(0),
+            large_answer,
+            has_other_rights: SetOnce::new(),
+        };
         Some(Arc::clone(self.known.entry(uid).or_insert(Arc::new(user))))
     }
 

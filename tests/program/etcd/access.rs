@@ -168,7 +168,7 @@ fn a_web_page_writes_nothing() {
     ] {
         assert_has(&send("POST /v3/kv/put", headers), &["403 Forbidden", "web pages"]);
     }
-    assert_has(&send("GET /v3/kv/put", "Host: localhost\r\n"), &["need the method POST"]);
+    assert_has(&send("GET /v3/kv/put", "Host: localhost\r\n"), &["must use the POST method"]);
     assert!(!host.ok("kv list").contains("page"));
     assert_has(&send("POST /v3/kv/put", "Host: [::1]:2379\r\n"), &["200 OK"]);
     assert_has(&host.ok("kv list"), &["page"]);
@@ -231,7 +231,7 @@ fn wrong_settings_are_refused_with_their_place() {
         ("listen: '0.0.0.0:2379'", "loopback only"),
         ("users: [postgres]", "expected a map of users"),
         ("users: {postgres: {writes: [a]}}", "expected read or write"),
-        ("users: {postgres: {write: ['a/*']}}", "no pattern"),
+        ("users: {postgres: {write: ['a/*']}}", "cannot contain wildcards"),
         ("users: {postgres: {write: 'a/, b/'}}", "need a list"),
     ] {
         host.write("agent.yaml", format!("etcd: {{{settings}}}"));

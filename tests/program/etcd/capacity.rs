@@ -107,14 +107,14 @@ fn a_full_store_is_reported_and_keeps_room_for_small_users() {
         client.call::<AlarmResponse>("/etcdserverpb.Maintenance/Alarm", &()).unwrap().alarms.len()
     };
     (0..140).for_each(|_| assert_eq!(add(&mut client, LARGE_BYTES), "ok"));
-    assert_has(&host.ends(1, "status --check").out, &["WARNING", "is filling: 209 of 248 MiB"]);
+    assert_has(&host.ends(1, "status --check").out, &["WARNING", "is filling up: 209 of 248 MiB"]);
     assert_eq!(alarms(&mut client), 0);
 
     for bytes in [LARGE_BYTES, 10_000, 0] {
         assert_eq!(std::iter::repeat_with(|| add(&mut client, bytes)).find(|end| end != "ok").unwrap(), NO_SPACE);
     }
     assert_has(&host.ends(2, "status --check").out, &["CRITICAL", "is full"]);
-    assert_has(&host.mgmt(["status"]).out, &["critical: the store of the mesh is full"]);
+    assert_has(&host.mgmt(["status"]).out, &["critical: the mesh's store is full"]);
     assert_has(
         &host.ok("metrics"),
         &["mgmt_store_bytes{scope=\"mesh\"} 26004", "limit_bytes{scope=\"mesh\"} 260046848"],

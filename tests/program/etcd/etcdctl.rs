@@ -236,7 +236,7 @@ fn refusals_name_commands_that_exist() {
         ("snapshot save backup", "Snapshot", "snapshot save"),
     ] {
         let ProgramOutput { code, err, .. } = mesh.run(A, words);
-        let is_named = err.contains(&format!("{method} is not offered")) && err.contains(&format!("`mgmt {remedy}"));
+        let is_named = err.contains(&format!("{method} is not supported")) && err.contains(&format!("`mgmt {remedy}"));
         assert!(code != 0 && is_named, "{words}: {code}: {err}");
         for command in err.split('`').filter_map(|quoted| quoted.strip_prefix("mgmt ")) {
             mesh.directory

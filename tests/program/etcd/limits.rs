@@ -31,7 +31,7 @@ fn garbage_and_large_requests_are_refused() {
     for (bytes, expected) in [
         (&b"\0\xff\xff\xff\xff"[..], "request is too large"),
         (b"\x01\0\0\0\0", "compression"),
-        (b"\0\0\0\0\x09\x0a", "cut off"),
+        (b"\0\0\0\0\x09\x0a", "truncated"),
         (b"\0\0\0\0\x02\xff\xff", "cannot decode"),
     ] {
         let mut call = client.open("/etcdserverpb.KV/Txn").unwrap();
@@ -113,7 +113,7 @@ fn connections_and_watches_are_counted() {
         assert_eq!(call.receive::<WatchResponse>().unwrap().canceled, number > 4096);
     }
     let _idle: Vec<_> = (0..256).map(|_| TcpStream::connect(&address).unwrap()).collect();
-    agent.wait_for_log("it has 256 connections", 1);
+    agent.wait_for_log("already has 256 connections", 1);
     assert_agent_works(&host);
     assert_eq!(outcome(&mut client, "KV/Put", &put("k")), "ok");
 }

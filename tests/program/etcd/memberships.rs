@@ -7,7 +7,7 @@ use mgmt_testkit::wait::wait_until;
 use super::access::{address_of, logged_address, outcome, put, range, watch, watch_request};
 use crate::site::{SiteDirectory, assert_has, site};
 
-const ALONE: &str = "this host is alone in a mesh that it has founded";
+const ALONE: &str = "this host is the only member of a mesh that it created";
 
 pub(super) fn token(admin: &SiteDirectory) -> String {
     admin.json("token create")["token"].as_str().unwrap().to_owned()
@@ -47,11 +47,11 @@ fn the_listener_founds_a_mesh_only_for_a_single_host() {
     let host = site("resources: {}\n== agent.yaml\netcd: {listen: 0}");
     let agent = host.service();
     let address = logged_address(&agent);
-    assert_has(&put_at(&address), &["in no mesh", "etcd.single_host"]);
-    agent.wait_for_log("refused: this host is in no mesh", 1);
+    assert_has(&put_at(&address), &["not in a mesh;", "etcd.single_host"]);
+    agent.wait_for_log("refused: this host is not in a mesh;", 1);
     assert_has(
         &host.json("status")["warnings"].to_string(),
-        &["the etcd API refuses all calls: this host is in no mesh"],
+        &["the etcd API refuses all calls: this host is not in a mesh;"],
     );
     host.replace("agent.yaml", "etcd: {listen: 0, single_host: true}");
     assert_eq!(put_at(&address_of(&agent)), "ok");
@@ -98,7 +98,7 @@ fn a_host_that_is_still_joining_says_so() {
 fn a_recovered_mesh_is_served_by_its_only_host() {
     let host = site("");
     let agent = host.start("empty --hostname a");
-    host.wait_for_output("status", "leads");
+    host.wait_for_output("status", "master, leader");
     host.ok("kv put k kept");
     assert_eq!(agent.stop(), 0);
     host.ok("cluster recover --yes --hostname a");
@@ -167,7 +167,10 @@ fn a_watch_ends_at_a_join_and_resumes_after_the_restart_of_an_attached_host() {
     let unnamed = host.ends(64, &format!("join --seeds {seed} {token}")).err;
     assert_has(&unnamed, &["an agent runs as b", "add --hostname b"]);
     let join = || host.ends(0, &format!("join --hostname b --seeds {seed} {token}")).err;
-    assert_has(&join(), &["keys and leases are not carried over", "b/before-join-1", "Restart the clients"]);
+    assert_has(
+        &join(),
+        &["keys and leases are not carried over", "b/before-join-1", "Restart this host's etcd clients"],
+    );
     assert_eq!(join(), "");
     let compacted = "etcdserver: mvcc: required revision has been compacted".to_owned();
     assert_eq!(call.receive::<WatchResponse>(), Err(GrpcError::Status(11, compacted)));

@@ -106,8 +106,8 @@ pub(super) const ETCD: ProseTopic = ProseTopic {
         "etcd: each agent can serve the `mgmt kv` store through the etcd v3 API (gRPC and JSON) on loopback. Enable \
          the API in /etc/mgmt/agent.yaml, or with `mgmt run --etcd-listen 127.0.0.1:2379`. The host must be in a mesh \
          with other hosts: see `mgmt join`. For a standalone host, set `etcd.single_host` or add --etcd-single-host.",
-        "Keys, transactions, watches and leases are supported, so `etcdctl lock` and `elect` work. Passwords, TLS, \
-         membership changes, snapshots, the Lock and Election services and the v2 API are not supported.",
+        "Keys, transactions, watches, leases and locks are supported, and `etcdctl elect` works. Passwords, TLS, \
+         membership changes, snapshots, the Election service and the v2 API are not supported.",
         "Root can access all keys; other users are limited to their prefixes in `etcd.users`. To write, a non-admin \
          host also needs `mgmt cluster allow HOSTS PREFIX`. The agent logs each denied request with a fix. Every mesh \
          member can read these keys, so do not store secrets in them.",

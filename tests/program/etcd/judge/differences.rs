@@ -18,7 +18,7 @@ fn refused() -> [(&'static str, Value, &'static str); 6] {
         ("kv/txn", json!({"compare": [{"key": key, "result": 7}]}), "unknown result or target"),
         ("kv/txn", nested, "too many operations"),
         ("kv/txn", past, "cannot read a past revision"),
-        ("lease/grant", json!({"TTL": 600, "ID": 9}), "a chosen lease id is not offered"),
+        ("lease/grant", json!({"TTL": 600, "ID": 9}), "choosing a lease ID is not supported"),
     ]
 }
 

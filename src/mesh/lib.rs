@@ -171,10 +171,16 @@ impl Mesh {
 
     /// Uses the new token in the flags of a host that is a member already.
     async fn use_token_of_flags(self, instruction: JoinInstruction) {
+        // A cron line keeps its expired token after `mgmt join`, and cron would mail a warning after every run.
+        let is_routine = self.0.settings.transient && instruction.is_of_mesh_in(&self.0.settings.state);
         let mut is_logged = false;
         while let Err(failure) = self.use_token(instruction.clone(), JOIN_TIMEOUT).await {
             if !std::mem::replace(&mut is_logged, true) {
-                tracing::warn!("mesh: ignoring the token and keeping the current membership: {}", failure.message);
+                let line = format!("mesh: ignoring the token and keeping the current membership: {}", failure.message);
+                match is_routine {
+                    true => tracing::info!("{line}"),
+                    false => tracing::warn!("{line}"),
+                }
             }
             if failure.exit != Exit::TryAgain {
                 return;

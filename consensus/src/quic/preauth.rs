@@ -64,6 +64,13 @@ pub(super) struct PreauthServer {
     throttled_log: Arc<ThrottledLog>,
 }
 
+/// Why a request got no response.
+enum ExchangeError {
+    TooLarge,
+    /// One of the two hosts is stopping, or no longer needs the response. That is routine between batch runs.
+    Abandoned(&'static str),
+}
+
 /// Counts one request until it is dropped.
 struct PreauthSlot<'a> {
     server: &'a PreauthServer,
@@ -108,9 +115,22 @@ impl PreauthServer {
             self.throttled_log.report(ThrottledKind::PreauthRejected, from, &"too many at once");
             return CloseReason::Busy.close(&connection, "too many pre-auth requests");
         };
-        match tokio::time::timeout(PREAUTH_DEADLINE, self.exchange(protocol, &connection)).await {
-            Ok(Ok(())) => CloseReason::Done.close(&connection, ""),
-            Ok(Err(why)) => {
+        let deadline = tokio::time::Instant::now() + PREAUTH_DEADLINE;
+        match tokio::time::timeout_at(deadline, self.exchange(protocol, &connection)).await {
+            Ok(Ok(())) => {
+                // The client closes the connection after it has read the response. Closing it here first could lose the
+                // response.
+                match tokio::time::timeout_at(deadline, connection.closed()).await {
+                    Ok(_) => CloseReason::Done.close(&connection, ""),
+                    Err(_elapsed) => CloseReason::Idle.close(&connection, "timed out"),
+                }
+            }
+            Ok(Err(ExchangeError::Abandoned(why))) => {
+                tracing::debug!(%from, "a pre-auth request was abandoned: {why}");
+                CloseReason::Refused.close(&connection, why);
+            }
+            Ok(Err(ExchangeError::TooLarge)) => {
+                let why = "it is too large";
                 self.throttled_log.report(ThrottledKind::PreauthRejected, from, &why);
                 CloseReason::Refused.close(&connection, why);
             }
@@ -121,22 +141,24 @@ impl PreauthServer {
         }
     }
 
-    async fn exchange(&self, protocol: PreauthProtocol, connection: &quinn::Connection) -> Result<(), &'static str> {
-        let (mut sender, mut receiver) = connection.accept_bi().await.map_err(|_ended| "the request is missing")?;
-        let message =
-            receiver.read_to_end(PREAUTH_BYTES_MAX).await.map_err(|_ended| "it is too large or incomplete")?;
+    async fn exchange(&self, protocol: PreauthProtocol, connection: &quinn::Connection) -> Result<(), ExchangeError> {
+        let (mut sender, mut receiver) =
+            connection.accept_bi().await.map_err(|_ended| ExchangeError::Abandoned("the request is missing"))?;
+        let message = receiver.read_to_end(PREAUTH_BYTES_MAX).await.map_err(|error| match error {
+            quinn::ReadToEndError::TooLong => ExchangeError::TooLarge,
+            quinn::ReadToEndError::Read(_) => ExchangeError::Abandoned("it is incomplete"),
+        })?;
         let (answer, answered) = oneshot::channel();
         let (from, exporter) = (connection.remote_address(), tls_exporter(connection));
         let request = PreauthRequest { protocol, from, exporter, message: message.into(), respond: answer };
-        self.preauth_requests.send(request).await.map_err(|_closed| "this host accepts no requests")?;
-        let answer = answered.await.map_err(|_dropped| "no response was produced")?;
+        self.preauth_requests
+            .send(request)
+            .await
+            .map_err(|_closed| ExchangeError::Abandoned("this host accepts no requests"))?;
+        let answer = answered.await.map_err(|_dropped| ExchangeError::Abandoned("no response was produced"))?;
         if sender.write_all(&answer).await.is_err() || sender.finish().is_err() {
-            tracing::debug!(%from, "a pre-auth client has not waited for its answer");
-            return Ok(());
+            return Err(ExchangeError::Abandoned("the client did not wait for the response"));
         }
-        // The client closes the connection after it has read the response. Closing it here first could lose the
-        // response.
-        connection.closed().await;
         Ok(())
     }
 }

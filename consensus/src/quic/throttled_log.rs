@@ -24,7 +24,7 @@ pub(super) enum ThrottledKind {
     PeerRejected,
     /// A peer that violated the protocol.
     ProtocolViolation,
-    /// A pre-auth request above a limit, or one that was too slow, too large or not answered.
+    /// A pre-auth request above a limit, or one that was too slow or too large.
     PreauthRejected,
     /// A lost message, because too many wait to be accepted.
     MessageLost,

@@ -85,6 +85,14 @@ pub enum JoinError {
 }
 
 impl JoinError {
+    /// Whether the token is expired, revoked or used up.
+    pub(crate) const fn needs_new_token(&self) -> bool {
+        matches!(
+            self,
+            Self::Refused { kind: RejectionKind::Expired | RejectionKind::NoToken | RejectionKind::UsedUp, .. }
+        )
+    }
+
     /// The exit code of a command that fails in this way.
     #[must_use]
     pub const fn exit(&self) -> Exit {

@@ -8,8 +8,9 @@ use mgmt_base::time::unix_ms;
 use mgmt_consensus::RaftMember;
 use mgmt_consensus::autopilot::MastersPolicy;
 use mgmt_consensus::pki::token::JoinToken;
+use mgmt_store::model::limits::LEVEL_ANNOUNCEMENTS;
 use mgmt_store::model::record::PeerAbsence;
-use mgmt_store::{CommandBody, PeerRole, Space};
+use mgmt_store::{CommandBody, Key, PeerRole, Space};
 
 use crate::members::release::{ReleaseClient, ReleaseError};
 use crate::messages::leader::LeaderRequest;
@@ -29,6 +30,10 @@ const FIRST_MASTERS_TIMEOUT: Duration = Duration::from_secs(8);
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a released host declines a vote: longer than the stop of its service takes.
 const DRAINING_MS: u64 = 120_000;
+
+/// The advice for a batch run that joins anew each time.
+pub(crate) const STAY_MEMBER_ADVICE: &str =
+    "To keep this host a member between runs, run `mgmt join --seeds ADDRESS TOKEN` on it once";
 
 /// Why a host has not left the mesh.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -234,8 +239,8 @@ impl Node {
         }
     }
 
-    /// Releases what a transient run holds: always its member id, and its registry entry if this run has joined. A run
-    /// that has founded the mesh and is its only content ends the mesh.
+    /// Releases what a transient run holds: always its member id, and its registry entry if this run joined and the
+    /// next run can join again. A run that has founded the mesh and is its only content ends the mesh.
     pub(super) async fn release_membership(&self) {
         if self.is_master() {
             if self.is_disposable_mesh() {
@@ -244,15 +249,53 @@ impl Node {
             }
             return;
         }
-        if self.joined_by_this_run.load(Ordering::Relaxed) {
+        if self.has_used_up_token().await {
+            tracing::info!("mesh: this host stays a non-voting member, because its token cannot be used again");
+        } else if self.joined_by_this_run.load(Ordering::Relaxed) {
+            let announced = self.announced_maps().join(", ");
             match self.unregister(LEADER_TRANSFER_TIMEOUT).await {
-                Ok(()) => return self.set_left(),
+                Ok(()) => {
+                    if !announced.is_empty() {
+                        tracing::warn!(
+                            "mesh: this host left the mesh after its run, which withdrew its announcements \
+                             ({announced}). {STAY_MEMBER_ADVICE}"
+                        );
+                    }
+                    return self.set_left();
+                }
                 Err(error) => tracing::info!(%error, "mesh: this host stays registered after the run"),
             }
         }
         if self.replica.group().is_some() {
             self.report_health(true).await;
         }
+    }
+
+    /// Whether the next run could not join with this run's token. The store tells, so the masters' version is
+    /// irrelevant. In doubt the host stays, because it could not undo leaving.
+    async fn has_used_up_token(&self) -> bool {
+        let Some(token_id) = self.join_token_id.lock().clone() else { return false };
+        // Other hosts may have taken the remaining uses during this run.
+        if let Err(error) = self.replica.read_barrier(STATUS_TIMEOUT).await {
+            tracing::debug!(?error, "mesh: checking the token in a copy of the store that may be outdated");
+        }
+        self.store.read(|keyspace| {
+            let includes_own_use = keyspace.host_of(self.host.peer).is_some();
+            let token = keyspace.tokens().find(|(id, _)| *id == token_id).filter(|_| includes_own_use);
+            token.is_none_or(|(_, token)| token.uses.is_some_and(|uses| token.used >= uses))
+        })
+    }
+
+    /// The maps that lose an entry when this host leaves. Its exports and other keys stay.
+    fn announced_maps(&self) -> Vec<String> {
+        let host = &self.host.name;
+        self.store.read(|keyspace| {
+            let list =
+                keyspace.get(&Key::announcements_of(host)).filter(|_| keyspace.feature_level() >= LEVEL_ANNOUNCEMENTS);
+            let maps = list.into_iter().flat_map(|entry| std::str::from_utf8(&entry.value)).flat_map(str::lines);
+            let has_entry = |map: &&str| self.client.map_entry(map).is_ok_and(|key| keyspace.get(&key).is_some());
+            maps.filter(has_entry).map(str::to_owned).collect()
+        })
     }
 
     /// Whether this transient run founded a mesh that is useless without it: it has no other members, no tokens except

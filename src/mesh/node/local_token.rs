@@ -56,7 +56,8 @@ enum LocalTokenAction {
 }
 
 fn next_token_action(record: Option<&record::TokenRecord>, is_admin: bool, now_ms: u64) -> LocalTokenAction {
-    let Some(record) = record else { return LocalTokenAction::Nothing };
+    // A token with limited uses was given with --token, and is meant to expire.
+    let Some(record) = record.filter(|record| record.uses.is_none()) else { return LocalTokenAction::Nothing };
     let left_ms = record.expires_ms.saturating_sub(now_ms);
     match is_admin {
         true if left_ms < RENEW_BEFORE_MS => LocalTokenAction::Renew,

@@ -22,7 +22,8 @@ impl Mesh {
         let is_stop = matches!(attempt, MembershipAttempt::StopRequested);
         let node = self.0.node.lock().take();
         let Some(node) = node else {
-            if self.0.settings.transient && is_stop {
+            // The token may be used up already. With the same key, the next run is admitted anyway.
+            if self.0.settings.transient && is_stop && !self.0.settings.may_stay_member() {
                 self.remove_unused_credentials();
             }
             return;

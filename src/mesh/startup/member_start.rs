@@ -27,7 +27,7 @@ use crate::members::address_book::{self, PeerAddresses};
 use crate::members::own_host::OwnHost;
 use crate::members::versions;
 use crate::messages::join::RejectionKind;
-use crate::node::{Node, NodeError, NodeSetup};
+use crate::node::{Node, NodeError, NodeSetup, STAY_MEMBER_ADVICE};
 use crate::settings::JOIN_TIMEOUT;
 use crate::startup::founder::register_founder;
 use crate::startup::listen;
@@ -297,7 +297,7 @@ impl MemberStart<'_> {
         let node = node.map_err(|e| MembershipAttempt::cannot("join", e))?;
         tracing::info!("mesh: {} has joined cluster {}", node.host.name, node.host.cluster);
         if self.setup.transient {
-            node.set_joined();
+            node.set_joined(self.mesh.settings().may_stay_member().then(|| token.id.clone()));
         }
         Ok(self.announce(node))
     }
@@ -328,6 +328,9 @@ impl MemberStart<'_> {
             match error.exit() {
                 _ if matches!(error, JoinError::Refused { kind: RejectionKind::HostTaken, .. }) => {
                     MembershipAttempt::NameTaken(why)
+                }
+                _ if error.needs_new_token() && self.setup.transient && !self.setup.is_batch_founder() => {
+                    MembershipAttempt::Failed(format!("{why}. {STAY_MEMBER_ADVICE}"))
                 }
                 Exit::Outdated => MembershipAttempt::Outdated(why),
                 Exit::TryAgain => MembershipAttempt::Retry(why),

@@ -32,7 +32,7 @@ groups:
     labels:
       severity: critical
     annotations:
-      summary: "{{ $labels.instance }}: a removal waits for consent"
+      summary: "{{ $labels.instance }}: a removal needs confirmation"
       description: "On that host, run: mgmt status"
   - alert: MgmtResourceContested
     expr: mgmt_resources_by_state{state="contested"} > 0

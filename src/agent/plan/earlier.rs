@@ -54,7 +54,7 @@ impl EarlierRuns {
                 let quoted = mgmt_host::shell::quoted(&old.to_string());
                 let [id, fault, quoted] = [&id.to_string(), &entry.fault, &quoted].map(|text| printable(text));
                 let text = format!(
-                    "{id} counts as ok and will not run, but an earlier declaration failed halfway ({fault}). If no \
+                    "{id} counts as ok and will not run, but an earlier declaration failed partway ({fault}). If no \
                      run has succeeded since, remove what the failed run left behind, such as the `creates` path. To \
                      accept the current state and clear this warning, run `mgmt resume {quoted} --accept` on the host"
                 );

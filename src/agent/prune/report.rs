@@ -77,11 +77,16 @@ const fn doubt_text(doubt: Doubt) -> &'static str {
     }
 }
 
+/// The ledger stores and compares remedies, so they keep the wording of earlier releases there.
+fn remedy_text(stored: &str) -> String {
+    stored.replace("describe it", "declare it").replace("take it back by hand", "revert it manually")
+}
+
 fn stay_text(why: &Stay, thing: &Thing) -> String {
     let by_name = |why: &str| format!("{why}. To remove it: mgmt prune {}", quoted_if_needed(&thing.name));
     match (why, &thing.rule) {
         (Stay::Rule, PruneRule::ByName(why)) => by_name(why),
-        (Stay::Rule, PruneRule::Never(remedy)) => format!("to remove it, {remedy}"),
+        (Stay::Rule, PruneRule::Never(remedy)) => format!("to remove it, {}", remedy_text(remedy)),
         (Stay::Found | Stay::Changed, _) if thing.sign.edited_file().is_some() => {
             "it was pre-existing, replaced another line, or was edited. Correct the file by hand".to_owned()
         }

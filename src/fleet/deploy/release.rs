@@ -123,7 +123,7 @@ pub fn rollback(
     let session = SiteSession::open(operator, None)?;
     let (old, author) = session.version(number)?;
     session.link.call::<()>(&OperatorRequest::Obtain(old.files))?;
-    let message = format!("the files of {number}, by {author}");
+    let message = format!("the files of version {number}, by {author}");
     let draft = VersionDraft {
         files: old.files,
         source: old.source.clone(),

@@ -54,7 +54,7 @@ fn a_site_with_a_module_a_template_and_exports_is_planned_and_deployed() {
     anna.run("deploy show 1").shows(0, &["1 by anna", "message: first", "+ modules/large"]);
     anna.run("deploy rollback 1").shows(0, &["All hosts run version 3"]);
     assert_eq!(fleet.read("web1", "page").unwrap(), "I am web\n");
-    anna.run("deploy list").shows(0, &["the files of 1, by anna"]);
+    anna.run("deploy list").shows(0, &["the files of version 1, by anna"]);
 }
 
 #[mgmt_testkit::needs("ssh-keygen")]

@@ -58,7 +58,7 @@ fn another_declaration_ends_the_failure_with_a_warning_and_the_old_one_brings_it
     host.write("runs", "");
     host.ends(1, "apply graph.yaml");
     host.edit("graph.yaml", "test -e", "test -f");
-    assert_has(&host.ok("plan graph.yaml"), &["an earlier declaration failed halfway"]);
+    assert_has(&host.ok("plan graph.yaml"), &["an earlier declaration failed partway"]);
     assert_has(&host.ends(0, "apply graph.yaml").err, &["failed partway"]);
     assert_has(&host.ok("plan graph.yaml"), &["plan: 2 ok"]);
     host.edit("graph.yaml", "test -f", "test -e");

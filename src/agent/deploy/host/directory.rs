@@ -214,7 +214,7 @@ impl DeployDirectory {
         let result = outcome.keep_unrestored(&self.path(name)).and_then(|()| self.discard(name));
         problems.extend(result.err().map(|error| format!("cannot discard {}: {error}", self.path(name).display())));
         problems.iter().for_each(|problem| tracing::error!("deploy: not restored: {}", Escaped(problem)));
-        outcome.kept.iter().for_each(|path| tracing::warn!("deploy: kept for `mgmt undo`: {path:?}"));
+        outcome.kept.iter().for_each(|path| tracing::warn!("deploy: saved for `mgmt undo`: {path:?}"));
         let kept = some_of(outcome.kept.iter().map(|path| path.display()));
         let remarks = [("not restored", some_of(problems)), ("changed outside mgmt, and saved for `mgmt undo`", kept)];
         let remarks = remarks.into_iter().filter(|(_, items)| !items.is_empty());

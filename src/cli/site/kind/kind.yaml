@@ -16,4 +16,4 @@ parameters:
     default: exists
     doc: Whether the file is there.
 owns: [$p_path]           # watched, and no other resource may manage it
-undo: true                # a deploy that goes back calls `run set` with the earlier answer
+undo: true                # a rollback calls `run set` with the previous state

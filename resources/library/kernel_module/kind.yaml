@@ -5,8 +5,8 @@ notes: |
   /etc/modules or modules-load.d is not listed twice. Built-in modules count as loaded.
 
   `absent` and `blocked` unload the module, and fail while it is in use. They also comment it out of the module lists
-  under /etc. `loaded` fails, even in a plan, if the kernel command line or a file that mgmt does not own blocks the
-  module.
+  under /etc. If the kernel command line or another modprobe.d file blacklists the module, `loaded` fails, even in a
+  plan.
 
   Changed `options` take effect the next time the module loads. mgmt does not reload the module, because it could be a
   disk or network driver. The initramfs is not rebuilt.

@@ -10,8 +10,8 @@ notes: |
   mgmt recreates a dropped database empty, so use `mgmt pause` while restoring a backup.
 
   On a replica, mgmt writes nothing and reports drift as a non-blocking warning, so the primary and replicas can share a
-  graph. A replica is any server with `read_only` or a replication source, even a stopped one: run `RESET SLAVE ALL`
-  after a promotion. If two writable servers replicate each other, mgmt writes to both.
+  graph. A server counts as a replica if it has `read_only` or a replication source, even with replication stopped.
+  After promoting a replica, run `RESET SLAVE ALL`. If two writable servers replicate each other, mgmt writes to both.
 
   ## What is watched
 

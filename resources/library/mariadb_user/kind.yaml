@@ -11,9 +11,9 @@ notes: |
   ## Granting and revoking privileges
 
   `grants` and `revoked` take entries such as `ALL ON shop.*`, `SELECT, INSERT ON shop.orders` or `PROCESS ON *.*`.
-  Underscores are not wildcards. By default, `grants` only adds privileges. A database grant shadows a grant on a
-  pattern such as `shop%`, so mgmt copies the pattern's privileges to the database. The pattern applies again once they
-  are all revoked.
+  Underscores are not wildcards. By default, `grants` only adds privileges. Once an account has a grant on `shop`,
+  MariaDB ignores its grant on a pattern such as `shop%` for that database. mgmt therefore copies the pattern's
+  privileges into the new grant. Revoking that whole grant reactivates the pattern.
 
   `revoked` removes a privilege from an object and everything in it, except where `grants` allows it. For example,
   `revoked: [ALL ON shop.*]` with `grants: [SELECT ON shop.*]` leaves read-only access. The resource fails if the
@@ -21,23 +21,23 @@ notes: |
   keep a privilege until they close.
 
   `purge: true` revokes everything not in `grants`: privileges on databases, patterns, tables, columns and routines,
-  `GRANT OPTION`, proxies and all roles. Each object counts once toward the removal limit. If root does not administer
-  one of the roles, mgmt revokes everything and reapplies `grants`, briefly leaving the account without privileges.
-  `PUBLIC` privileges remain, with a warning. `shop@localhost` also inherits the database and table grants of `shop@%`;
-  the resource fails if these exceed `grants`.
+  `GRANT OPTION`, proxies and all roles. Each object counts once toward the removal limit, above which mgmt needs
+  confirmation. If root lacks `ADMIN OPTION` on one of the roles, mgmt revokes everything and reapplies `grants`,
+  briefly leaving the account without privileges. `PUBLIC` privileges remain, with a warning. `shop@localhost` also
+  inherits the database and table grants of `shop@%`; the resource fails if these exceed `grants`.
 
   ## Authentication
 
   mgmt sends only the password's `mysql_native_password` hash to the server. An account created without a password uses
   `unix_socket`, which admits only the system user of the same name. Adding a password keeps `unix_socket` enabled.
-  Other authentication methods are an error. Locked accounts and expired passwords only cause a warning. `REQUIRE SSL`
-  and resource limits are unmanaged.
+  Setting a password fails if the account uses another authentication method instead. Locked accounts and expired
+  passwords only cause a warning. `REQUIRE SSL` and resource limits are unmanaged.
 
   ## Replication
 
   On a replica, mgmt writes nothing and reports drift as a non-blocking warning, so the primary and replicas can share a
-  graph. A replica is any server with `read_only` or a replication source, even a stopped one: run `RESET SLAVE ALL`
-  after a promotion. If two writable servers replicate each other, mgmt writes to both.
+  graph. A server counts as a replica if it has `read_only` or a replication source, even with replication stopped.
+  After promoting a replica, run `RESET SLAVE ALL`. If two writable servers replicate each other, mgmt writes to both.
 
   ## What is watched
 

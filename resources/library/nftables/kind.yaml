@@ -15,8 +15,8 @@ notes: |
   it ignores counter and quota values. Added elements, named counters and named quotas survive rule changes.
 
   mgmt still enforces the elements that you declare in a dynamic set, unless they have a timeout, and deletes those that
-  you remove from `rules`. With `auto-merge`, the whole merged range is deleted. Without `auto-merge`, an overlap with
-  another program's element fails the resource and leaves the table unchanged.
+  you remove from `rules`. If `auto-merge` merged a removed element into a range, mgmt deletes the whole range. Without
+  `auto-merge`, if your element overlaps another program's, the resource fails and leaves the table unchanged.
 
   ## Loading at boot
 
@@ -25,7 +25,7 @@ notes: |
   that file yourself.
 
   Use `iifname` and `oifname` for interfaces other than `lo`. mgmt warns about `iif wg0`, because nft rejects it while
-  the interface is missing. If that happens at boot, the table is loaded with `iifname` instead.
+  the interface is missing. If the interface is missing at boot, the table is loaded with `iifname` instead.
 
   ## Requirements
 

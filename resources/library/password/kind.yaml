@@ -8,8 +8,9 @@ notes: |
   Read the password with `password_file` in `postgresql_user` and `mariadb_user`, or with `LoadCredential=` in a systemd
   unit. Templates can read it as a secret with `file(PATH)`, even in the same run.
 
-  To rotate the password, delete the file. mgmt updates the accounts and refreshes the services in `notify`. Because a
-  lost file is regenerated, do not use it as an encryption key without a backup.
+  To rotate the password, delete the file. mgmt generates a new password, updates the database accounts that read the
+  file, and refreshes the services in `notify`. Because a lost file is regenerated, do not use the password as an
+  encryption key without a backup.
 example: |
   resources:
     password:

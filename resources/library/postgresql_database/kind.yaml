@@ -13,13 +13,14 @@ notes: |
   ## Read-only users
 
   Roles in `readers` can connect and read the tables, views and sequences of all schemas. mgmt grants this access
-  through a role that it creates, `mgmt_readers_NAME`. Removing a reader from the list revokes its membership, subject
-  to the removal limit. `readers: []` removes all readers and the role; omitting `readers` changes nothing. Privileges
-  granted in other ways remain, and row security still applies. A copied or renamed database keeps its old readers until
-  you set its `readers`.
+  through a role that it creates, `mgmt_readers_NAME`. Removing a reader from the list revokes its membership; large
+  removals need confirmation. `readers: []` removes all readers and the role; omitting `readers` changes nothing.
+  Privileges granted in other ways remain, and row security still applies. A copied or renamed database keeps its old
+  readers until you set its `readers`.
 
-  A new table or schema is readable immediately if its creator is postgres, owns the database or a schema or table in
-  it, or has `CREATE` there. The first table created by any other role becomes readable after the next poll.
+  A new table or schema is readable immediately if postgres creates it. The same applies if its creator already owns, or
+  has `CREATE` on, the database or one of its schemas, or owns one of its tables. The first table created by any other
+  role becomes readable after the next poll.
 
   ## Limits and requirements
 

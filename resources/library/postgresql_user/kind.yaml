@@ -2,16 +2,16 @@ protocol: 1
 summary: manages a PostgreSQL role, its password and privileges
 notes: |
   mgmt connects to the local server's socket as postgres. If postgres needs a password, put it in ~postgres/.pgpass.
-  Omitted parameters are unmanaged. A role that still owns objects cannot be dropped, so order its removal `after` its
-  database.
+  Omitted parameters are unmanaged. A role that still owns objects cannot be dropped, so when removing both a role and
+  its database, list the database in the role's `after`.
 
   On a standby, mgmt writes nothing and reports drift as a non-blocking warning, so the primary and standbys can share a
   graph.
 
   ## Revoking memberships
 
-  `purge: true` revokes every `ADMIN OPTION` and all memberships not in `member_of`, subject to the removal limit. It
-  does not affect attributes such as `superuser`, table privileges, or access through a `postgresql_database`'s
+  `purge: true` revokes every `ADMIN OPTION` and all memberships not in `member_of`. Large removals need confirmation. A
+  purge does not affect attributes such as `superuser`, table privileges, or access through a `postgresql_database`'s
   `readers`.
 
   `not_member_of` revokes individual memberships, and fails if the role remains an indirect member. Since PostgreSQL 16,
@@ -20,8 +20,8 @@ notes: |
   ## Passwords
 
   mgmt compares the password with the stored hash, without logging in. The password never appears in an SQL statement,
-  so the server does not log it. An MD5 hash is replaced if `password_encryption` is `scram-sha-256`, or if pg_hba.conf
-  accepts passwords only by that method. An expired password causes a warning.
+  so the server does not log it. mgmt replaces an MD5 hash with a SCRAM hash if `password_encryption` is
+  `scram-sha-256`, or if pg_hba.conf accepts passwords only by that method. An expired password causes a warning.
 
   ## Limits and requirements
 

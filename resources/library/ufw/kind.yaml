@@ -12,15 +12,15 @@ notes: |
   ## Purging unmanaged rules
 
   `purge: true` deletes every `allow` and `limit` rule that no `ufw_rule` declares, for IPv4 and IPv6 in all directions,
-  including route and application profile rules. The plan lists the deletions, which count toward the removal limit. A
-  held purge does not delay other repairs.
+  including route and application profile rules. The plan lists the deletions. A large purge waits for confirmation,
+  without delaying other repairs.
 
   `deny` and `reject` rules are kept, so a purge never opens a port or lifts a fail2ban ban. Before purging, move rules
   that `ufw_rule` cannot express, such as source port or VRRP rules, to before.rules.
 
-  Nothing is purged while a declared rule waits for a value, or a declared allow rule is missing from the host. If a
-  rule opens an sshd or mgmt port that the graph does not allow, mgmt keeps and reports the rule. The resource fails,
-  but the firewall stays enabled.
+  Nothing is purged while a declared rule waits for a value, or a declared allow rule is missing from the host. To
+  prevent a lockout, mgmt keeps and reports an undeclared rule for an sshd or mgmt port that no `ufw_rule` allows. The
+  resource fails, but the firewall stays enabled.
 
   ## Limits and requirements
 
@@ -35,7 +35,8 @@ notes: |
   ## What can be undone
 
   A rollback restores the previous settings and purged rules. A firewall that was stopped, or opened with
-  `iptables -P INPUT ACCEPT`, returns to that state. Other repairs are kept, and reported as not restored.
+  `iptables -P INPUT ACCEPT`, returns to that state. Other manual `iptables` changes that mgmt repaired cannot be
+  restored, and the rollback reports this.
 
   ## What is watched
 

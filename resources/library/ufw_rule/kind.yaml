@@ -5,7 +5,7 @@ notes: |
   has `purge: true`. When a rule changes, ufw may drop rules that were added to its chains with `iptables`.
 
   mgmt recognizes equivalent rules: `192.0.2.9/24` matches `192.0.2.0/24`, `443,80` matches `80,443`, and the `OpenSSH`
-  profile matches TCP port 22. A rule without addresses must exist for both IPv4 and IPv6.
+  profile matches TCP port 22. A rule without addresses must exist for IPv4 and, if enabled in ufw, IPv6.
 
   ## Rule order
 
@@ -21,8 +21,8 @@ notes: |
   `action: absent` deletes the rule. If another rule, such as a port range, still opens the port to the same addresses,
   the resource fails and reports that rule. To close a port despite broader rules, use `deny`.
 
-  A port that stays open, or a `deny` or `reject` rule that cannot be positioned, does not block other resources, so
-  `ufw` keeps the firewall enabled.
+  Two failures do not block dependent resources: a port that stays open after `absent`, and a `deny` or `reject` rule
+  with no valid position. The `ufw` resource therefore still enables the firewall.
 
   ## What can be undone
 

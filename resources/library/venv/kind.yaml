@@ -11,8 +11,8 @@ notes: |
   ## Installing from URLs and paths
 
   A URL or path requirement is reinstalled if pip recorded a different URL, revision or hash, even for the same version.
-  New code at the same URL is not detected, so pin a tag or commit. If you replace the URL with a package name, an
-  installed version that matches is kept, with a warning.
+  New code at the same URL is not detected, so pin a tag or commit. If you replace the URL with a package name, and the
+  installed version satisfies it, mgmt keeps the code from the URL and warns.
 
   pip records no origin for `-e URL`, `-r URL` and `setup.py install`. mgmt tracks these requirements in the
   environment's `.mgmt-sources` file, and reinstalls them when their line changes.

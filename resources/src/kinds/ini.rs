@@ -52,17 +52,18 @@ PostgreSQL and PHP files, trailing comments are instead preserved and not compar
 ## Repeated keys and multi-line values
 
 If a key appears several times with different values, as in a list, the resource fails without editing the file.
-`repeated: all` sets every occurrence instead. `state: absent` removes every occurrence, but fails on a list if you
-also set `value`. To remove a single list entry, use `line`.
+`repeated: all` sets every occurrence instead. `state: absent` removes every occurrence. If you also set `value` and the
+occurrences differ, the resource fails instead. To remove a single list entry, use `line`.
 
-The resource also fails if the value continues on the next line (by backslash or indentation), if the key appears in a
-different case (unless `repeated` is `all`), or if only whitespace separates key and value and `separator` is not set.
+The resource also fails if the value continues on the next line, by backslash or indentation. It fails if the file has
+`Port` for your `port`, unless `repeated` is `all`. For lines such as `Port 22` outside SSH files, you must set
+`separator: ' '`.
 
 ## SSH and shell configuration files
 
-In `sshd_config`, `ssh_config`, their directories and `.ssh`, keys are case-insensitive, and nothing below the first
-`Match` or `Host` line is changed. In /etc/default, /etc/sysconfig, /etc/environment and /etc/locale.conf, new lines
-have no spaces around `=`, and `export` may precede a key.
+In `sshd_config`, `ssh_config`, their `.d` directories and `.ssh`, keys are case-insensitive, and nothing below the
+first `Match` or `Host` line is changed. In /etc/default, /etc/sysconfig, /etc/environment and /etc/locale.conf, new
+lines have no spaces around `=`, and `export` may precede a key.
 
 mgmt does not notice when an included file or another key overrides the setting. For sshd, check the result with `sshd
 -T`.",

@@ -44,8 +44,8 @@ Ansible's `lineinfile`, `blockinfile` or `replace`.
 'Port '`) or a regular expression (`match: '^#?Port '`). The first matching line is replaced, and other matching lines
 are removed.
 
-`match` preserves comments (lines starting with `#` or `;`). If only comments match, one of them is replaced, so
-`#Port 22` becomes `Port 2222`.
+`match` preserves comments (lines starting with `#` or `;`), except with `state: absent`. If only comments match, one of
+them is replaced, so `#Port 22` becomes `Port 2222`.
 
 With `exact_match`, nothing changes if the file already contains `line`. Otherwise every matching line, including
 comments, is replaced, and none is removed.
@@ -68,7 +68,8 @@ fails, reports the lines, and writes nothing until you fix or remove the markers
 
 ## Where lines are inserted
 
-A missing line or block is appended to the file, or inserted at `below` or `above`. Existing lines are not moved.
+A missing line or block is appended to the file, or inserted at `below` or `above`. If the `below` line is not found,
+the insertion fails. Existing lines are not moved.
 
 `below` and `above` also restrict matching to that side of the given line. For example, `above: 'Match '` protects the
 `Match` sections of sshd_config, and `below: '[mysqld]'` protects earlier sections. `below_match` does not restrict
@@ -79,8 +80,8 @@ matching.
 The file is replaced atomically. It keeps its mode, owner, ACL, extended attributes, CRLF line endings, byte-order
 mark and UTF-16 encoding. If the path is a symlink, the resource fails.
 
-Several resources can edit one file, but `mgmt validate` rejects a resource that removes or replaces another's line.
-Do not also manage the contents with `file`: the resources would undo each other's changes.
+Several resources can edit one file, but `mgmt validate` rejects a resource that removes or replaces a line that another
+resource declares. Do not also manage the contents with `file`: the resources would undo each other's changes.
 
 ## Files that other programs write
 
@@ -88,8 +89,9 @@ If another program changes the file during an edit, mgmt starts over from the ne
 file open for writing, mgmt waits, and fails after a minute.
 
 mgmt does not wait if the file has been unchanged for 30 seconds, or if the writer is the program that started mgmt.
-Anything the writer appends within 5 seconds of the edit is copied to the new file. Later output is lost, with a
-warning. The 5-second grace period and the warning require fanotify, which most containers lack.",
+The writer then still has the old file open. Anything it appends within 5 seconds of the edit is copied to the new file.
+Later output is lost, with a warning. The 5-second grace period and the warning require fanotify, which most containers
+lack.",
     watches: "\
 Watches the file. While the resource is OK, only changes to relevant lines trigger a check. A refresh does nothing.",
     undo: "\

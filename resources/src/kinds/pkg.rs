@@ -67,15 +67,15 @@ omit `hold`, mgmt respects holds set by hand.
 the lists current. Otherwise mgmt refreshes them only when a package or version is missing, at most once an hour.
 `pkg_upgrade` upgrades all packages, and `pkg_source` adds a repository.
 
-New or edited repositories and keys are read before a version is chosen. If a repository changed within the last day
-and cannot be read, `newest` and new installations fail, because the repository may offer a different version. Exact
-versions are unaffected.
+After a repository or its key changes, the package lists are updated before mgmt chooses a version. If a repository
+changed within the last day and cannot be read, `newest` and new installations fail, because the repository may offer a
+different version. Exact versions are unaffected.
 
 ## Resources that need a package
 
-While mgmt installs packages, a resource that is missing a file, directory, unit, account or program automatically
-waits instead of failing, whichever package provides it. A `line` with `create` waits too. Resources ordered before a
-package do not wait. mgmt does not touch newly installed units and files until the installation ends. To make a
+A resource may need a file, directory, unit, account or program that does not exist yet. If mgmt is installing any
+packages, that resource automatically waits instead of failing. A `line` with `create` waits too. Resources ordered
+before a package do not wait. mgmt does not touch newly installed units and files until the installation ends. To make a
 resource always wait, add a dependency such as `after: [\"pkg[sudo]\"]`.
 
 ## Package managers and proxies
@@ -93,8 +93,8 @@ With `source` or `url`, mgmt keeps the package at the file's version, and instal
 The file's package name must match the resource. Downloads are not cached, and are repeated only for a repair. If
 `state` specifies the version, the file is not needed while that version is installed.
 
-Package files that depend on each other must share a transaction, so mgmt batches files that are due together. Give
-them the same `recommends` and no edges between them. If other resources provide the files, list all of those
+Package files that depend on each other must share a transaction, so mgmt installs pending files together. Give their
+resources the same `recommends` and no edges between them. If other resources provide the files, list all of those
 resources in each package's `after`. A plan examines each file separately, so it may show `unknown`.
 
 ## Preseeding with debconf
@@ -108,17 +108,17 @@ An uninstalled package may leave configuration files behind. `state: purged` del
 delete their data. Other packages removed along with it are not purged.
 
 With apt and dnf, removing a package also removes its dependents, and installing a package removes those it conflicts
-with or obsoletes. The plan, log and events list them. If the graph declares one of them as installed, the change
-fails, reports both packages and removes nothing.
+with or obsoletes. The plan, log and events list them. If the graph declares an affected package as installed, the
+change fails, reports both packages and removes nothing.
 
 A virtual package such as `awk` counts as installed if an installed package provides it. To install it, declare a
 providing package.
 
 ## Transactions
 
-Packages that are due together share one transaction, but are reported separately. A held, unavailable or failing
-package does not block the others. `meta: {autogroup: false}` gives a package its own transaction. Transactions run
-one at a time.
+Packages that need changing at the same time share one transaction, but are reported separately. A held, unavailable or
+failing package does not block the others. `meta: {autogroup: false}` gives a package its own transaction. Transactions
+run one at a time.
 
 A running transaction continues even if mgmt stops, and mgmt picks up the result when it next starts. Only a
 PackageKit transaction that stalls for 5 minutes is cancelled. mgmt waits for other package managers, and first

@@ -47,8 +47,8 @@ pub static INFO: KindInfo = KindInfo {
     summary: "manages a service or another systemd unit: running or stopped, enabled or disabled",
     notes: "\
 The resource name is the unit name. `nginx` means `nginx.service`. Other unit types need their suffix
-(`fstrim.timer`), and templates need an instance (`getty@tty1.service`). Parameters that you omit are not managed. An
-alias refers to its unit, so a graph may declare both `ssh` and `sshd` only with the same state.
+(`fstrim.timer`), and templates need an instance (`getty@tty1.service`). Parameters that you omit are not managed. If
+you declare both a unit and its alias, such as `ssh` and `sshd`, their states must agree.
 
 ## Starting and stopping
 
@@ -69,15 +69,15 @@ When another resource changes and notifies the service (a refresh), mgmt reloads
 not support reloading. Units that are stopped or were just started are not refreshed. If a service ignores some
 settings on reload, set `refresh: restart` or `refreshcmd`.
 
-A reload cannot change a process's environment, so a refresh also restarts the unit if its unit file or an
-`EnvironmentFile` changed since it started. mgmt warns if `refresh: reload` or `refreshcmd` leaves the old environment
-in effect.
+A reload cannot change a process's environment, so mgmt restarts instead of reloading if the unit file or an
+`EnvironmentFile` changed since the unit started. mgmt warns if `refresh: reload` or `refreshcmd` leaves the old
+environment in effect.
 
 ## Unit files and daemon-reload
 
 A service automatically waits for the resources that provide its unit file, drop-ins and package. If the unit file
-changed, mgmt performs a daemon-reload first, which alone does not restart the unit. Services that are due together
-share one daemon-reload, including after enabling, disabling or masking.
+changed, mgmt performs a daemon-reload first, which alone does not restart the unit. Services that mgmt changes,
+enables, disables or masks at the same time share one daemon-reload.
 
 While a unit is missing, invalid or masked, starting or enabling it fails, but stopping or disabling it succeeds. The
 resource recovers as soon as the unit is fixed. Before reporting a missing unit, mgmt reloads systemd once so that
@@ -88,16 +88,16 @@ generators, such as podman's Quadlet, can create it. A masked unit that is alrea
 `startup: masked` prevents a unit from starting, even before it is installed. Add `state: stopped` to stop it too. A
 unit whose file is in /etc/systemd/system cannot be masked. No `startup` value removes a mask: use `systemctl unmask`.
 
-A unit without an install section (static, generated or transient) can be started but not enabled. mgmt logs this once
-and does not fail. A generated unit starts at boot if its source file has `WantedBy=` in `[Install]`. Indirect and
-linked units are enabled as far as systemd allows. `/etc/init.d` scripts are enabled and disabled as with `systemctl`.
-Other generated units cannot be disabled: mask them instead.
+A unit without an `[Install]` section (static, generated or transient) can be started but not enabled. With `startup:
+enabled`, mgmt logs this once and does not fail. A generated unit starts at boot if its source file has `WantedBy=` in
+`[Install]`. Indirect and linked units are enabled as far as systemd allows. `/etc/init.d` scripts are enabled and
+disabled as with `systemctl`. Other generated units cannot be disabled: mask them instead.
 
 ## Removing a service
 
 Set `state: stopped` and `startup: disabled` on the service, and `state: absent` on its files and user. mgmt stops and
-disables the service first. This ordering covers the unit file, the drop-ins and what they refer to: user, group,
-environment files, working directory and paths in commands. If the stop fails, the files are kept.
+disables the service before it removes the unit file, the drop-ins and what they refer to: user, group, environment
+files, working directory and paths in commands. If the stop fails, the files are kept.
 
 ## Limits
 

@@ -65,14 +65,14 @@ different values, they keep overwriting each other, and the resource is reported
 
 With `skiplessthan`, the value is an integer that only increases, even with concurrent writers.
 
-With `mapped`, the resource sets this host's entry in the map called `key`. Every host may write its own entry. Other
-keys are writable by admins, and by hosts that you authorize with `mgmt cluster allow HOSTS PREFIX`. A denied write is
-retried when permissions change.
+With `mapped`, the resource sets this host's entry in the map called `key`. A map holds one entry per host, and every
+host may write its own. Other keys are writable by admins, and by hosts that you authorize with `mgmt cluster allow
+HOSTS PREFIX`. A denied write is retried when permissions change.
 
 With `while_healthy`, the map entry is withdrawn within 15 seconds if the host becomes unreachable or one of the
 resource's dependencies fails. The entry returns automatically on recovery. A `wait` dependency counts as failed as
 soon as its test fails, regardless of `timeout`. Entries are also withdrawn before a `reboot` resource reboots the
-host. They survive leader changes, quorum loss, and agent restarts of up to 10 seconds.
+host. Entries survive mesh leader changes, quorum loss, and agent restarts of up to 10 seconds.
 
 `kv` requires a mesh. The resource and its dependents wait until the host has joined. Without a quorum, writes fail,
 and are retried as soon as the quorum returns.",

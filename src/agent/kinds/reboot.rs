@@ -50,9 +50,9 @@ Requests a reboot when the resource is notified or a file in `if_exists` exists.
 in /run/mgmt-reboot-requested, so dependent resources run before the reboot. Any reboot satisfies all requests. To
 cancel, delete the `if_exists` files, then the request file. A graph can have only one `reboot` resource.
 
-Reverting a manual change, such as a `chmod`, does not request a reboot, even through commands that the repair
-notifies. The exceptions are cases where the agent cannot know that it restored the previous state: its first run
-after starting, contents from a `source`, removed files, packages and script kinds.
+When the agent only reverts a manual change, such as a `chmod`, the notification requests no reboot, even through an
+intermediate `exec`. The agent does request a reboot if it cannot know that it restored the previous state. This applies
+to its first run after starting, and to repairs of `source` contents, removed files, packages and script kinds.
 
 ## When the host reboots
 
@@ -70,7 +70,7 @@ are OK. Turns never expire, so a host that stays down blocks the others. Find th
 its turn with `mgmt locks --break NAME --holder HOST --force`.
 
 A turn cannot start without a quorum, or while `mgmt lock NAME` or a resource holds the semaphore. A turn in progress
-does not block those locks. Standalone hosts need no turn.
+blocks neither `mgmt lock` nor those resources. Standalone hosts need no turn.
 
 ## Reboot loop protection
 

@@ -29,7 +29,7 @@ pub static INFO: KindInfo = KindInfo {
     notes: "\
 Ticks every `interval`, starting one interval after startup. Each tick rechecks the resources that directly depend on
 the timer, through either `after` or `notify`. A dependent `exec` runs again, unless it has `refreshonly`: a tick is
-not a refresh. Ticks missed while the host is suspended collapse into one. The timer itself is always OK.",
+not a refresh. If a suspended host misses several ticks, only one tick follows. The timer itself is always OK.",
     watches: "Only the clock is watched. A refresh restarts the interval.",
     undo: "The resource changes nothing, so there is nothing to undo.",
     example: "\

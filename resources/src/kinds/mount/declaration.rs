@@ -29,8 +29,8 @@ pub static INFO: KindInfo = KindInfo {
     summary: "mounts a file system, now and at boot",
     notes: "\
 Mounts `device` at `path` and, with `persist`, manages its /etc/fstab entry. Other fstab lines are untouched, and
-systemd rereads the file after each change. The mount point must exist. A `file` resource that creates it
-automatically runs before the mount, and resources below `path` run after.
+systemd rereads the file after each change. The mount point must exist. If a `file` resource creates the mount point,
+mgmt applies it before the mount. Resources below `path` run after the mount.
 
 If a different device, image, directory, subvolume or share is mounted at `path`, the resource fails without
 unmounting it. Symlinks leading to `path` are followed. An idle automount point counts as mounted if `options`
@@ -39,8 +39,9 @@ includes `x-systemd.automount`.
 ## Changing mount options
 
 If the options differ, mgmt remounts the file system. It compares only options that the kernel shows, and skips values
-that a server or driver negotiates. A remount clears unlisted flags such as `noexec`, except on FUSE, `rbind`, /tmp,
-/run and /dev/shm. Other unlisted options remain until you unmount and mount again.
+that a server or driver negotiates, such as NFS's `rsize`. A remount clears flags such as `noexec` that are not in
+`options`, except on FUSE and `rbind` mounts, /tmp, /run, /run/lock and /dev/shm. Other unlisted options remain until
+you unmount and mount again.
 
 ## Unmounting and fstab-only entries
 

@@ -37,8 +37,8 @@ pub static INFO: KindInfo = KindInfo {
     summary: "refreshes the package lists when they are too old",
     notes: "\
 Updates the package cache with `apt-get update` or `dnf makecache` when the last complete update is older than
-`max_age`. Use it with `state: newest` and `pkg_upgrade`, which see only cached versions. A missing package or a new
-repository updates the cache automatically.
+`max_age`. Use it with `state: newest` and `pkg_upgrade`, which see only cached versions. Even without this resource,
+mgmt updates the cache for a missing package or a new repository.
 
 Updates by other programs do not count, because package managers do not record whether every repository responded.
 

@@ -69,26 +69,26 @@ If another file defines the same repository, mgmt takes over by commenting out t
 file format, the key, HTTP versus HTTPS, and trailing slashes. The entry's other suites, components and `deb-src` stay
 active. With dnf, sections match by name or `baseurl`.
 
-If you set `state: absent` or point the resource at another repository, mgmt restores the original entry and warns
-that it is still active. To prevent that, delete the commented-out entry.
+If you set `state: absent` or point the resource at another repository, mgmt restores the original entry and warns that
+the old repository is still active. To prevent that, delete the commented-out entry.
 
-apt requires the same key for all entries of a suite. A resource without a key uses the remaining entries'
-`Signed-By`. A resource with a key shares it with entries that specify the same keys or none. mgmt rejects other
-combinations, and an `architectures` list that would drop an architecture in use.
+apt requires the same key for all entries of a suite. This matters when another file keeps an entry for the suite, such
+as `deb-src`. If the resource has no key, mgmt uses that entry's `Signed-By`. If the resource has a key, the entry must
+specify the same keys or none. mgmt also rejects an `architectures` list that would drop an architecture in use.
 
 ## apt pinning
 
 By default, `pin_priority` applies to the server in `url`. If the server hosts other repositories too, as with
-backports, the pin selects this repository's origin, label, suite and components. An empty component is then pinned at
-the first check after it gains packages.
+backports, the pin selects this repository's origin, label, suite and components. In that case, an empty component is
+pinned only at the first check after it gains packages.
 
 mgmt rejects a new pin if `apt-cache policy` shows that it changes another repository's priority. Only `pin: version`
 applies across repositories.
 
-The host's existing pins take precedence, except that apt always prefers a package-specific pin to a general pin. mgmt
-warns if the resource's pin is overridden. The warning becomes an error for a new general pin below 500, and for any
-pin below 0, even if only one version is affected. `APT::Default-Release` also overrides general pins, but mgmt does
-not check it.
+The host's existing pins take precedence, except that apt always prefers a package-specific pin to a general pin
+(`Package: *`). mgmt warns if the resource's pin is overridden. The resource fails instead if the overridden pin is new,
+general and below 500. A pin below 0 fails if even one version escapes it. `APT::Default-Release` also overrides general
+pins, but mgmt does not check it.
 
 ## Renewed and expired keys
 
@@ -99,8 +99,8 @@ With dnf, delete the host's key file to download it again.
 
 ## Removing and renaming
 
-`state: absent` removes the resource's files and restores the entries it took over. With `url`, it also disables the
-repository in files where it took nothing over. Packages stay installed.
+`state: absent` removes the resource's files and restores the entries it took over. If you also set `url`, mgmt disables
+the repository in other files, except those whose entries it restored. Packages stay installed.
 
 After you rename the resource, the old pin stays active. Prune it, or declare the old name with `state: absent` and no
 `url`.",

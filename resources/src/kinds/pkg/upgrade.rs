@@ -41,11 +41,11 @@ The upgrade runs after all `pkg` resources and never overrides them. It skips he
 with a version or file. It never removes a package declared as installed, or installs one declared as uninstalled.
 Pins are respected, and modified configuration files are kept.
 
-The plan and the log list the packages. The removal limit applies, and nothing is purged. If apt keeps back a package
-that is not on hold, both show a warning, but the resource is still OK.
+The plan and the log list the packages. Large removals need confirmation, and removed packages keep their configuration
+files. If apt keeps back a package that is not on hold, mgmt warns, but the resource is still OK.
 
-With apt, the resource is not OK while any package is half-installed or half-configured. A partly failed upgrade sends
-its notifications once you or mgmt complete it.",
+With apt, the resource is not OK while any package is half-installed or half-configured. If an upgrade fails partway,
+the resources in `notify` are refreshed once you or mgmt complete the upgrade.",
     watches: "Watches the package lists. A refresh does nothing.",
     undo: "",
     example: "\

@@ -40,18 +40,18 @@ mgmt uses useradd, usermod, userdel and chpasswd, and waits up to a minute if th
 are never created. Changing `homedir` later only updates /etc/passwd: no directory is created or moved. Changing `uid`
 updates file ownership only inside the home directory.
 
-The user is removed from supplementary groups that are not in `groups`, unless you set `append`. If `meta.removals` is
-set, leaving more groups than that needs confirmation. To keep other users out of a group, set `only_members` on the
-`group` resource.
+The user is removed from supplementary groups that are not in `groups`, unless you set `append`. With `meta: {removals:
+2}`, removing the user from more than two groups needs confirmation. To keep other users out of a group, set
+`only_members` on the `group` resource.
 
 ## Passwords and SSH keys
 
 `password` takes a hash, never plain text. The hash never appears in messages, plans or the process list.
 
-`authorized_keys` are written to ~/.ssh/authorized_keys. Other keys are kept unless you set `exact_keys`. Other lines
-for a listed key are removed, because sshd tries every line and an old line would bypass a new restriction. To allow
-one key with two sets of options, such as `from=`, list it twice. The user owns the directory (mode 0700) and the file
-(0600). Symlinks inside the home directory are not followed.
+`authorized_keys` are written to ~/.ssh/authorized_keys. Other keys are kept unless you set `exact_keys`. If the file
+has another line for a listed key, for example with different options, mgmt removes that line: sshd tries every line and
+an old line would bypass a new restriction. To allow one key with two sets of options, such as `from=`, list it twice.
+The user owns the directory (mode 0700) and the file (0600). Symlinks inside the home directory are not followed.
 
 A malformed key, such as one wrapped by a mail client, is skipped with a warning. mgmt applies the other settings,
 removes no keys, and marks the resource as failed. Dependent resources still run.

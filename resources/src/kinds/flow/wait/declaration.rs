@@ -46,10 +46,10 @@ In a running agent, `wait` is a health check. The test repeats every `interval`,
 changes. If the test fails, `mgmt status` shows the resource as waiting, then as failed after `timeout`. It recovers
 automatically.
 
-A deploy tests all conditions at the start and end of its soak period, and rolls back if any fails. A dependent `kv`
-with `while_healthy` is withdrawn without waiting for `timeout`.
+A deploy tests all conditions at the start and end of its soak period, and rolls back if any fails. If a `kv` resource
+with `while_healthy` depends on the `wait`, a failed test withdraws its map entry without waiting for `timeout`.
 
-Once the condition is met, a refresh is forwarded to the resources in `notify`.",
+When notified, a `wait` passes the notification on to its own `notify` list once the condition is met.",
     undo: "The resource changes nothing, so there is nothing to undo.",
     example: "\
 resources:

@@ -2,7 +2,7 @@ protocol: 1
 summary: selects the program behind a generic name, such as editor
 notes: |
   mgmt runs `update-alternatives` (Debian and Ubuntu) in manual mode, so installing a package does not change the
-  selection. Where /bin is a symlink, `/bin/nano` matches `/usr/bin/nano`.
+  selection. Where /bin is a symlink, mgmt treats `/bin/nano` and `/usr/bin/nano` as the same program.
 
   To select a program that no package has registered, set `link`. mgmt then registers the program with priority 0.
 
@@ -15,7 +15,7 @@ example: |
 parameters:
   name:
     type: text
-    doc: The link group, from `update-alternatives --get-selections`.
+    doc: The generic name (link group), as listed by `update-alternatives --get-selections`.
     required: true
     key: true
     match: '[A-Za-z0-9][A-Za-z0-9_.+-]*'

@@ -11,16 +11,16 @@ notes: |
   ## CA-issued certificates
 
   mgmt never replaces or removes a certificate issued by a certificate authority (CA), so you can start with a
-  self-signed certificate and copy the real one over it later. Use `mgmt pause` while a slow command writes either file
-  in place.
+  self-signed certificate and copy the real one over it later. If a slow command will write the certificate or key in
+  place, run `mgmt pause` first, so that mgmt does not replace the half-written file.
 
-  Installing or renewing a CA-issued certificate notifies the service. This relies on a checksum that mgmt, running as
-  root, saves in /var/lib/mgmt-certificates on each repair. If mgmt has never repaired the certificate, reload the
-  service yourself.
+  When you install or renew a CA-issued certificate, mgmt notifies the service. To detect the new file, mgmt (as root
+  only) saves a checksum in /var/lib/mgmt-certificates on each repair. If mgmt has never repaired the certificate,
+  reload the service yourself.
 
   mgmt warns if a CA-issued certificate expires within `renew_days`. The resource fails if the certificate has expired
-  or lacks one of `domains`. Neither case blocks or notifies the service, which may host other sites. A mismatched key
-  does block the service.
+  or lacks one of `domains`. Neither case blocks or notifies the service, which may host other sites. If the key does
+  not match the certificate, the service's resource is blocked (not applied).
 
   ## Limits and requirements
 

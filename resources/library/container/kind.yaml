@@ -1,13 +1,13 @@
 protocol: 1
 summary: runs a Podman container as a systemd service
 notes: |
-  mgmt writes the quadlet /etc/containers/systemd/NAME.container, reloads systemd, and starts `NAME.service`. It pulls a
-  missing image and validates the quadlet before touching the running container. Tags are not pulled again: to upgrade,
-  change `image`.
+  mgmt writes the quadlet (Podman unit file) /etc/containers/systemd/NAME.container, reloads systemd, and starts
+  `NAME.service`. It pulls a missing image and validates the quadlet before touching the running container. Tags are not
+  pulled again: to upgrade, change `image`.
 
   Parameters that you never set are unmanaged, so other lines in a handwritten quadlet are preserved. To remove all
-  ports, write `ports: []`. A comment in the quadlet records the parameters that mgmt set. Deleting one of those from a
-  resource with an `image` also deletes its lines.
+  ports, write `ports: []`. A comment in the quadlet records the parameters that mgmt set. If you later delete such a
+  parameter from the graph, mgmt deletes its lines, provided that the resource sets `image`.
 
   **Published ports bypass ufw's incoming rules.** mgmt warns about each published port that ufw does not open to
   everyone. To keep a port local, write `127.0.0.1:8080:80`.
@@ -23,9 +23,10 @@ notes: |
   ## Failures and health checks
 
   **If a new container fails, mgmt restores the old one.** The new container must run for 3 seconds and not become
-  unhealthy; mgmt waits up to 2 minutes for its health check. Writes to volumes are not reverted. If mgmt is killed
-  midway, the next run recovers. The agent retries with backoff, and each attempt interrupts the service, so fix the
-  graph or use `mgmt pause`.
+  unhealthy. If the old container was working, mgmt waits up to 2 minutes for the health check, and accepts a check that
+  is still pending. Writes to volumes are not reverted. If mgmt is killed midway, the next run recovers. The agent
+  retries a failed replacement with backoff, and each attempt interrupts the service, so fix the graph or use `mgmt
+  pause`.
 
   A port conflict fails the plan before any container is stopped, so two containers cannot swap ports in one run.
 

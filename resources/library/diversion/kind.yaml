@@ -3,7 +3,8 @@ summary: stops packages from overwriting a file, using dpkg-divert
 notes: |
   A diversion makes Debian and Ubuntu packages install their version of `path` at `to` instead. mgmt copies the current
   file rather than moving it, so `path` is never missing. To replace or remove the file, add a `file` resource `after`
-  the diversion. If a program reads every file in the directory, point `to` elsewhere.
+  the diversion. If a program reads every file in the directory, point `to` at another directory so that it does not
+  read both versions.
 
   `absent` moves the package's version back, if there is one. A conflicting file at `path` or `to` is backed up as
   `NAME.~1~`. Diversions created by packages are never changed. If a diversion would change, a plan cannot predict the

@@ -8,9 +8,10 @@ notes: |
 
   ## Updates and restarts
 
-  Changing anything except `state` and `restart` **recreates the container, and only data in volumes survives**. mgmt
-  pulls the image and creates the new container before stopping the old one, and removes the old container last. The new
-  container reuses the old container's anonymous volumes. mgmt never deletes volumes or images, even with `absent`.
+  Changing any parameter except `state`, `restart` and `pull_interval` **recreates the container, and only data in
+  volumes survives**. mgmt pulls the image and creates the new container before stopping the old one, and removes the
+  old container last. The new container reuses the old container's anonymous volumes. mgmt never deletes volumes or
+  images, even with `absent`.
 
   The new container has only the declared settings: without `ports`, it publishes none. If you remove or replace a
   volume in the graph, the plan reports that the volume will be detached. mgmt does not copy data from the old volume to
@@ -25,9 +26,10 @@ notes: |
   ## Failures and health checks
 
   **If a new container fails, mgmt restores the old one.** The new container must run for 3 seconds and not become
-  unhealthy; mgmt waits up to 2 minutes for its health check. Writes to volumes are not reverted. If mgmt is killed
-  midway, the next run recovers. The agent retries with backoff, and each attempt interrupts the service, so fix the
-  graph or use `mgmt pause`.
+  unhealthy. If the old container was working, mgmt waits up to 2 minutes for the health check, and accepts a check that
+  is still pending. Writes to volumes are not reverted. If mgmt is killed midway, the next run recovers. The agent
+  retries a failed replacement with backoff, and each attempt interrupts the service, so fix the graph or use `mgmt
+  pause`.
 
   If a published port is already in use, the resource fails, also in a plan, and no container is stopped. Two containers
   therefore cannot swap ports in one run.

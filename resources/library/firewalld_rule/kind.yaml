@@ -3,13 +3,13 @@ summary: adds a service, port, source or rich rule to a firewalld zone
 notes: |
   Set exactly one of `service`, `port`, `source` and `rich_rule`. firewalld must be running. mgmt updates both the
   runtime and the permanent configuration without a reload, which preserves other programs' runtime entries. It reloads
-  firewalld only if a poll finds the kernel table missing, as after `nft flush ruleset`.
+  firewalld only if firewalld's nftables table is missing, as after `nft flush ruleset`.
 
   Networks are normalized, including in rich rules: `192.0.2.9/24` matches `192.0.2.0/24`.
 
-  `absent` also removes a port from a range. If a service in the zone still opens an absent port, or a port entry opens
-  an absent service's port, the resource fails and reports that entry without blocking other resources. This check
-  ignores rich rules, policies and the zone's target.
+  `absent` also removes a port from a range. The resource fails if another entry in the zone keeps the port open: for
+  example, `22/tcp` is `absent` but the zone allows `ssh`, or the reverse. mgmt reports that entry, and does not block
+  other resources. This check ignores rich rules, policies and the zone's target.
 
   ## What is watched
 

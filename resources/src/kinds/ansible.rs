@@ -42,20 +42,21 @@ pub static INFO: KindInfo = KindInfo {
     summary: "runs an Ansible module and enforces its state",
     notes: "\
 Use an Ansible module when mgmt has no matching kind. Write `module` and `args` as in a playbook task: `yes` is true,
-`0644` is an octal number and `'0644'` is a string. mgmt evaluates the expressions, and omits an argument that has no
-value, such as `{{ x if x is defined }}`.
+`0644` is an octal number and `'0644'` is a string. mgmt, not Ansible, evaluates Jinja expressions, and omits an
+argument that has no value, such as `{{ x if x is defined }}`.
 
 ## Check mode
 
 mgmt runs the module for real once if the resource is new, was edited, or failed last time. This run respects pauses
-and `noop`, and notifies only if the module reports a change. A plan shows it as `unknown`, unless check mode finds a
-difference. Afterwards, the module runs only when check mode finds drift.
+and `noop`, and notifies only if the module reports a change. A plan shows this run as `unknown`, unless check mode
+finds a difference. Afterwards, the module runs only when check mode finds drift.
 
-Check mode makes no backups. As root, it sees a read-only file system, except for `/tmp`, `/run`, `/dev`, `/proc` and
-`/sys`. `ufw`, `mount`, `zfs` and the podman modules need write access, so they default to `read_only: false`.
+Check mode makes no backups. When mgmt runs as root, check mode sees a read-only file system, except for `/tmp`, `/run`,
+`/dev`, `/proc` and `/sys`. `ufw`, `mount`, `zfs` and the podman modules do not work that way, so they default to
+`read_only: false`.
 
-If check mode needs to write, or predicts a change that does not happen, every `apply` and poll runs the module for
-real.
+mgmt cannot rely on a check mode that fails on the read-only file system, or predicts a change that does not happen. In
+those cases, every `apply` and poll runs the module for real.
 
 ## Modules that are not idempotent
 
@@ -64,7 +65,7 @@ retries only when the resource or a dependency changes, on `mgmt recheck`, or af
 
 Set `refreshonly`, `creates` or `always` for these modules, and for modules without check mode. mgmt then does not
 call the module in plans, check its result or detect drift. With `refreshonly` or `creates`, every run counts as a
-change. With `always`, the module reports whether it changed anything, so a plan shows `unknown`.
+change. With `always`, only the real run tells whether anything changed, so a plan shows `unknown`.
 
 ## Supported modules
 
@@ -78,16 +79,16 @@ locations, or from `collections_path` and `library` in `~/.ansible.cfg` or `/etc
 
 ## Concurrency and logging
 
-Modules run one at a time, in dependency order. Once a call takes five seconds, up to eight run in parallel, except
-for changes that share a module or a known file. One Python process forks for each call, and exits after ten idle
-seconds.
+Modules run one at a time, in dependency order. If a call takes over five seconds, the next call starts alongside it, up
+to eight in parallel. Real runs never overlap if they use the same module or are known to write the same file. One
+Python process forks for each call, and exits after ten idle seconds.
 
 Arguments are passed through a pipe and are not logged. The module's errors and warnings may quote arguments other
 than passwords and the graph's secrets. `sensitive: true` hides those messages.",
     watches: "\
 Watches the `path` and `dest` arguments, the files of common modules such as `pamd`, and `watchfiles`. mgmt also
-polls, because modules do not declare what they read. A refresh only triggers a check. With `creates` or `always`,
-mgmt watches only `watchfiles`, and polls only if `poll` is set.",
+polls, because modules do not declare what they read. A refresh (notification) only triggers a check, unless
+`refreshonly` is set. With `creates` or `always`, mgmt watches only `watchfiles`, and polls only if `poll` is set.",
     undo: "",
     example: "\
 resources:

@@ -58,8 +58,8 @@ download goes to a temporary file in the same directory, which replaces the old 
 verified. Incomplete downloads are deleted.
 
 HTTP is unencrypted, so it requires `sha256`. With HTTPS and no `sha256`, mgmt remembers the checksum of the first
-download and does not notice newer versions on the server. To update the file, change the URL or set `sha256`. If the
-file is deleted or edited, or the resource is renamed, the host gets the server's current version.
+download and does not notice newer versions on the server. To update the file, change the URL or set `sha256`. Without
+`sha256`, if the file is deleted or edited, or the resource is renamed, the host gets the server's current version.
 
 ## Certificates and proxies
 

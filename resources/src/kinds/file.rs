@@ -104,26 +104,28 @@ never see a partial file. The old file's ACL, SELinux label and user extended at
 
 To create a symlink, set `symlink: true` and put the target in `source`.
 
-An existing symlink to a directory is treated as that directory. Other symlinks at `path` are not followed. A file
-with managed contents replaces the symlink, and a directory replaces it only with `force`. A resource that manages
-only attributes fails.
+An existing symlink to a directory is treated as that directory. Other symlinks at `path` are not followed. If the
+resource declares a file's contents, mgmt replaces the symlink with that file. Replacing the symlink with a directory
+requires `force`. If the resource sets only attributes, such as `mode`, it fails.
 
 ## Permissions
 
 A new copy inherits the permissions of its `source`, but is never world-writable. An existing copy keeps its
-permissions, except that it becomes executable if the source is. If that leaves a private source's contents
-world-readable, the plan and the log warn you to set `mode`. Plans show only world-readable contents.
+permissions, except that it becomes executable if the source is. If the existing copy is world-readable but the source
+is not, the plan and the log warn you to set `mode`. Plans show only world-readable contents.
 
 ## ACLs, capabilities and SELinux
 
 `acl`, `default_acl`, `capabilities` and `selinux` apply only to the path itself, even with `recurse`. They are set
 before a new file is renamed into place.
 
-With `acl`, the group bits of `mode` are the owning group's permissions, and the ACL mask restricts no entry. `ls -l`
-shows the mask, so `mode: '0640'` with `user:anna:rw` appears as `-rw-rw----+`.
+With `acl`, the group bits of `mode` are the owning group's permissions, and mgmt sets the ACL mask so that every entry
+takes full effect. `ls -l` shows the mask in place of the group bits, so `mode: '0640'` with `user:anna:rw` appears as
+`-rw-rw----+`.
 
 The kernel clears capabilities whenever a file's contents, owner or group change, but mgmt sets them again. When you
-use `capabilities`, either manage the contents too, or make the file and its directory writable only by root.
+use `capabilities`, either manage the contents too, or make the file and its directory writable only by root. Otherwise,
+a user could substitute another program, which would get the capabilities.
 
 ## Copying directories recursively
 
@@ -131,11 +133,12 @@ With `recurse`, mgmt copies the files, directories and symlinks in `source`, up 
 and `mode` apply to everything in the destination, copied or not.
 
 A symbolic mode works like `chmod -R`: `u=rwX,go=rX` lets everyone read without making files executable. An octal mode
-is meant for directories: files get its execute bits only if they are already executable, and an entry that is closed
-to the group or to others stays closed. With `directory_mode`, both modes apply exactly as written.
+is meant for directories: files get its execute bits only if they are already executable, and never become writable by
+the group or others. If the group or others have no access to an entry, they gain none: with `mode: '0755'`, a 0600 file
+stays 0600. If you set `directory_mode`, both it and `mode` apply exactly as written.
 
-Recursion skips entries that have their own `file` resource, users' home directories, and directories in which another
-resource copies entries or sets their owner or mode.
+Recursion skips entries that have their own `file` resource, the home directories of `user` resources, and directories
+in which another resource copies entries or sets their owner or mode.
 
 ## Purging unmanaged files
 
@@ -144,8 +147,8 @@ default configuration.
 
 Paths that other resources provide or use are kept, even behind symlinks: files edited by `line`, a `user`'s home,
 mount points, `archive` directories, `creates` paths of `exec`, sources, fragments, and the units, drop-ins and links
-of `svc` and `cron`. Setting `purge` inside one of these directories does delete its entries, except those that a
-resource declares or copies there.
+of `svc` and `cron`. However, if you set `purge` on or inside such a directory (a home, for example), mgmt does delete
+the entries, except those that a resource declares or copies there.
 
 `ignore` and `depth` limit copying, purging and attribute changes alike. If a directory contains an ignored entry or
 anything beyond `depth`, a purge keeps the directory and deletes its other entries.
@@ -156,14 +159,15 @@ and state directory.
 ## Special cases
 
 Use `replace: false` to write initial contents that users or programs may change later. With `any_type`, contents are
-managed only if the path is a regular file. With either setting, an entry of another type is kept and gets `owner`,
-`group` and `mode`. For a symlink, only the link's own owner and group are set.
+managed only if the path is a regular file. With either setting, an existing entry of another type, such as a directory
+instead of a file, is kept and gets `owner`, `group` and `mode`. For a symlink, only the link's own owner and group are
+set.
 
-A file collected from another host is confined to the directory in `pattern`. Symlinks in its path are not followed,
-and the resource fails while the directory is missing.",
+A file collected from another host is confined to the directory in the `collect` entry's `pattern`. Symlinks in its path
+are not followed, and the resource fails while the directory is missing.",
     watches: "\
-Watches `path`, `source` and `fragments`. With `recurse`, an event checks only the affected entries, while a refresh,
-a poll or `mgmt recheck` checks them all. A refresh has no other effect.",
+Watches `path`, `source` and `fragments`. With `recurse`, mgmt checks only the entries that changed, while a refresh
+(notification), a poll or `mgmt recheck` checks them all. A refresh has no other effect.",
     undo: "\
 `mgmt undo PATH` restores a file that mgmt replaced or removed, unless the resource is `sensitive` or the file exceeds
 the undo limits (by default 1 MiB). A rollback restores entries of all types with their owners and modes, and removes

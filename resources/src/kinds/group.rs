@@ -46,10 +46,10 @@ managed files are corrected at their next check. Without `gid`, a recreated grou
 
 ## Restricting membership
 
-`only_members: [anna, bela]` removes all other members, including any added by hand later, subject to the removal
-limit. It also removes other group administrators (`gpasswd -A`), who could otherwise rejoin. A `user` resource that
-adds an unlisted user is an error. The resource fails while an unlisted user has this group as their primary group, or
-belongs to another group with the same GID.
+`only_members: [anna, bela]` removes all other members, including any added by hand later. Removing more members than
+`meta.removals` allows needs confirmation. mgmt also removes unlisted group administrators (`gpasswd -A`), who could
+otherwise rejoin. A `user` resource that adds an unlisted user is an error. The resource fails while an unlisted user
+has this group as their primary group, or belongs to another group with the same GID.
 
 Membership changes take effect at the next login, not in running processes. A group password is kept; remove it with
 `gpasswd -r`.

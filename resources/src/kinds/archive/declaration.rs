@@ -38,8 +38,8 @@ Permissions and modification times come from the archive. Zip timestamps without
 ## Upgrades replace the whole directory
 
 Keep your data outside the directory. mgmt extracts a new version next to the old one, syncs it to disk and swaps the
-two atomically. It then deletes the old directory, including files that you added or edited. The plan and the log list
-those files, judging by their timestamps.
+two atomically. It then deletes the old directory, including files that you added or edited. mgmt recognizes those files
+by their timestamps, and lists them in the plan and the log.
 
 Replacing a non-empty directory that did not come from an archive requires `force`. mgmt records what it extracted in
 the directory's `.mgmt-archive` file.

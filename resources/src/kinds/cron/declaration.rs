@@ -74,7 +74,7 @@ If you delete the job by hand, delete its marker too, or mgmt may mistake the ne
 The next job is safe only if the agent is running when you edit the crontab, and that job's schedule and command both
 differ from the deleted job's. The plan and the log show any job that mgmt replaces.
 
-If you change `crontab`, `marker` or `user`, the old timer or entry remains until it is pruned.",
+If you change `crontab`, `marker` or `user`, the old timer or entry remains until you prune (remove) it.",
     watches: "\
 Watches both unit files, and whether the timer is enabled and running. With `crontab: true`, watches the crontab under
 /var/spool/cron instead. A refresh does nothing.",

@@ -42,8 +42,8 @@ when you edit its parameters, a file in `watchfiles` or `mtimes` changes, `watch
 ## Making a command idempotent
 
 Add a guard to skip the command when its work is already done: `creates: /opt/app/bin`, `ifcmd` (like Puppet's
-`onlyif`) or `nifcmd` (like `unless`). Guards also apply to refreshes, and the log shows which guard prevented a
-refresh.
+`onlyif`) or `nifcmd` (like `unless`). Guards also apply when the resource is notified, and the log shows which guard
+skipped the command.
 
 `mtimes` overrides the guards: the command runs if a listed file is newer than it was at the last successful run.
 Until the first success, mgmt compares with the modification times it recorded when a guard first skipped the command.
@@ -59,14 +59,16 @@ the first run without `refreshonly`, the order is `cmd`, `refreshcmd`, then `don
 
 ## Recovering from a failed command
 
-Have your command create the `creates` path as its last step. If a command satisfies its guard and then fails, the
-guard prevents a retry, and the resource stays failed in later runs. To retry, remove the path. Alternatively, finish
-the work by hand and run `mgmt resume 'exec[NAME]' --accept`, which also sends the pending notifications.
+Have your command create the `creates` path as its last step. If a command creates that path (or satisfies another
+guard) and then fails, the guard prevents a retry, and the resource stays failed in later runs. To retry, remove the
+path. Alternatively, finish the work by hand and run `mgmt resume 'exec[NAME]' --accept`, which also sends the pending
+notifications.
 
 ## Environment and output
 
 Commands run in their own process group, without a terminal. The environment contains PATH, HOME, USER, LANG=C.UTF-8
-and `env`. If the resource holds a mesh-wide semaphore, MGMT_FENCE contains the fencing token.
+and `env`. If the resource holds a mesh-wide semaphore (`meta.sema`), MGMT_FENCE contains the fencing token, a number
+that increases with each new holder.
 
 Output is logged line by line, up to 1,000 lines or 256 KiB per run. On failure, the error includes the last lines of
 output, and an earlier line if that looks like the cause.
@@ -86,12 +88,13 @@ Watches `watchfiles`, `mtimes` and the output of `watchcmd`.
 
 The agent also watches `creates`, except in the legacy format (`graph: NAME`). If the path is missing for 3 seconds,
 the command runs again, unless it has `refreshonly`. The run is postponed during a pause, a package operation or a
-shutdown, and while the path's file system is unmounted. If the path keeps disappearing, each time within ten minutes,
-the delay starts doubling at the seventh time, up to 51 minutes.
+shutdown, and while the path's file system is unmounted. If the path keeps disappearing less than ten minutes apart,
+mgmt backs off: from the seventh disappearance, the 3-second delay doubles each time, up to 51 minutes.
 
 `ifcmd` and `nifcmd` cannot be watched. The agent runs them after the command's first run, every 30 minutes, and on
-`mgmt recheck`. `mgmt status` reports any drift, but the command is not rerun. To rerun it automatically, set
-`meta.poll`. These report-only checks skip commands with `poll` or `refreshonly`.",
+`mgmt recheck`. If a guard then indicates that the command should run, `mgmt status` reports drift, but the command is
+not rerun. To rerun it automatically, set `meta.poll`. These report-only checks skip commands with `meta.poll` or
+`refreshonly`.",
     undo: "\
 To reverse a command on rollback, list an undo command under `deploy.undo` in the graph file (`mgmt explain deploy`).",
     example: "\

@@ -43,23 +43,24 @@ appears only when complete, and the next run cleans up an interrupted clone.
 
 ## Local changes
 
-Without `force`, mgmt never discards local work. At the requested commit, modified or deleted files only cause a
-warning. Files are restored only if all are missing, as after `rm -r *`. Switching commits fails if there are modified
-files, an unfinished merge or rebase, commits on no other branch or tag, or untracked or ignored files in the way.
+Without `force`, mgmt never discards local work. If the clone is already at the requested commit, modified or deleted
+files only cause a warning. Files are restored only if all are missing, as after `rm -r *`. Switching commits fails if
+there are modified files, an unfinished merge or rebase, commits on no other branch or tag, or untracked or ignored
+files in the way.
 
-`force` discards and logs all of these, including the contents of a directory that the new commit turns into a file or
-symlink. Other untracked and ignored files are always kept. Edits hidden by `--skip-worktree` or `--assume-unchanged`
-are never discarded: a checkout that would change those files fails.
+`force` discards and logs all of this local work, including the contents of a directory that the new commit turns into a
+file or symlink. Other untracked and ignored files are always kept. Edits hidden by `--skip-worktree` or
+`--assume-unchanged` are never discarded: a checkout that would change those files fails.
 
 ## Managing files inside a clone
 
 Changes that a `file`, `line` or `ini` resource makes to its declared path do not count as local work. A checkout
-preserves the current contents, mode and owner, even if that resource is paused, blocked or `noop`. With `line` and
-`ini`, the rest of the file follows the commit. Other edits count as local work, as do managed lines that cannot be
-placed in the new version.
+preserves that file's current contents, mode and owner, even if that resource is paused, blocked or `noop`. With `line`
+and `ini`, only the managed lines are preserved, and the rest of the file comes from the new commit. Other edits count
+as local work, as do managed lines whose position in the new version mgmt cannot determine.
 
-A new clone starts with the committed files. If it notifies a service, list those `file`, `line` and `ini` resources
-in the service's `after`.
+A new clone starts with the committed files. If the `git` resource notifies a service, list those `file`, `line` and
+`ini` resources in the service's `after`, so that the service starts with your edits.
 
 ## Recovering from a failed checkout
 
@@ -78,7 +79,7 @@ refresh only triggers a check.
 
 A plan does not fetch, so it can miss untracked files in the way, or a wrong `url` or `ref` for a new clone. With
 `force`, the plan lists every untracked file that an unfetched commit might overwrite.",
-    undo: "However, the previous graph then checks out its own `ref`.",
+    undo: "However, mgmt then applies the previous graph, and checks out the `ref` declared there.",
     example: "\
 resources:
   pkg:

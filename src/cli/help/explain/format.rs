@@ -22,7 +22,7 @@ pub const TOP_KEY_DOCS: [KeyDoc; 9] = [
 /// Keys of every resource.
 pub const RESOURCE_KEY_DOCS: [KeyDoc; 8] = [
     key_doc("name", "", "The resource name. Kind and name identify a resource: `file[motd]`."),
-    key_doc("names", "", "Declares one resource per listed name. An edge to `name` applies to all of them."),
+    key_doc("names", "", "Declares one resource per listed name. Add `name` to refer to them all, as in `after`."),
     key_doc("meta", "", "Meta parameters, such as retries and timeouts (`mgmt explain meta`)."),
     key_doc("after", "", "Dependencies that must succeed first, such as `[\"file[motd]\"]`."),
     key_doc(

@@ -71,7 +71,7 @@ pub const META_KEY_DOCS: [KeyDoc; 15] = [
          1) with the same ID run concurrently. `--sema N` adds one semaphore to all resources. IDs starting with \
          `cluster/` are shared across the mesh.",
     ),
-    key_doc("autoedge", "true", "Use automatic edges for this resource (`mgmt explain edges`)."),
+    key_doc("autoedge", "true", "Infer this resource's dependencies automatically (`mgmt explain edges`)."),
     key_doc(
         "autogroup",
         "true",
@@ -82,25 +82,25 @@ pub const META_KEY_DOCS: [KeyDoc; 15] = [
         "window",
         "always",
         "Maintenance window in local time, such as `02:00-04:00` or `Sat,Sun 22:00-02:00`. Outside the window, the \
-         resource is not checked or repaired, but its dependents still run. Refreshes wait for the next window.",
+         resource is not checked or repaired, but its dependents still run. Notifications wait for the next window.",
     ),
     key_doc(
         "period",
         "0",
         "If above 0, skip checks for this long after a success, even across runs. A bare number is in seconds. \
-         Refreshes are not delayed.",
+         Notifications are not delayed.",
     ),
     key_doc(
         "pass_refresh",
         "false",
-        "Forward each refresh to this resource's `notify` targets even if nothing changed, as when a guard skips a \
-         command.",
+        "When this resource is notified, notify its own `notify` targets even if it changed nothing, as when a guard \
+         skips a command.",
     ),
     key_doc(
         "removals",
         "20 for mgmt agent",
-        "Removal limit: how many undeclared files or packages a purge or package change may remove. Larger removals \
-         are held until you confirm them. `.inf` is unlimited.",
+        "Removal limit: how many undeclared files, packages or group members one repair, such as a purge, may remove. \
+         Larger removals are held until you confirm them. `.inf` is unlimited.",
     ),
 ];
 

@@ -36,7 +36,7 @@ use bytes::Bytes;
 use futures_util::future::{Either, select};
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::errors::{ClientWriteError, ForwardReason, ForwardToLeader, LinearizableReadError, RaftError};
-use openraft::{AsyncRuntime, Instant as _, Raft, ReadPolicy, ServerState};
+use openraft::{AsyncRuntime, Instant as _, LinearizerOption, Raft, ReadPolicy, ServerState};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -384,7 +384,9 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
         if self.0.is_muted.load(Ordering::Relaxed) {
             return WireAnswer::unavailable("no quorum has answered");
         }
-        let read = self.0.raft.get_read_log_id(ReadPolicy::ReadIndex);
+        // That heartbeat may have to wait for the answer to the one before.
+        let option = LinearizerOption::from(ReadPolicy::ReadIndex).with_wait_timeout(2 * self.0.settings.election_min);
+        let read = self.0.raft.get_read_log_id(option);
         match Runtime::<G>::timeout(deadline, read).await {
             Ok(Ok((at, _))) => WireAnswer::ReadAt { index: at.index() },
             Ok(Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(forward)))) => {
@@ -642,7 +644,9 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
     }
 
     pub(crate) async fn stop_log(&self) {
-        if let Err(fault) = self.0.log.stop().await {
+        if let Err(fault) = self.0.log.stop().await
+            && self.fault().is_none()
+        {
             tracing::error!(%fault, "the log stopped with a fault");
         }
     }

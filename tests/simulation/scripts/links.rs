@@ -10,6 +10,9 @@ use crate::checks::RuleResult;
 use crate::scripts::mesh::{AGENT, PATIENCE, ScriptMesh, pause, within};
 use crate::scripts::{RESUME, others, require};
 
+/// A read of an attached host takes up to eight round trips.
+const READ_TIMEOUT: Duration = Duration::from_secs(5);
+
 pub(super) async fn distant_masters_keep_their_leader(seed: u64) -> RuleResult {
     let mut mesh = ScriptMesh::formed(seed, 1, 1).await?;
     let jitter = Duration::from_millis(10);
@@ -26,7 +29,8 @@ pub(super) async fn distant_masters_keep_their_leader(seed: u64) -> RuleResult {
         // More than five minutes, in which the mesh is idle and busy by turns.
         for host in [others(3, &[down]), vec![AGENT]].concat().repeat(10) {
             mesh[host].put("k/a", "new").await?;
-            require("a read ends", mesh[host].replica.read_barrier(RESUME).await.map(drop), Ok(()))?;
+            let read = mesh[host].replica.read_barrier(READ_TIMEOUT).await;
+            require("a read ends", (host, read.map(drop)), (host, Ok(())))?;
             pause(10).await;
         }
         require("latency causes no election", mesh[mesh.leader()].replica.leading_term(), Some(term))?;

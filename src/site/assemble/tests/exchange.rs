@@ -226,7 +226,7 @@ fn collected_files_stay_in_the_pattern_directory() {
         skips file[n] of h6 at 3:3: its path /x/a\u{0}b does not end in a file name
         skips file[n] of h7 at 3:3: its path /x/a\nb does not end in a file name
         file[n@h8] at 3:3 path /p/name confined_to /p
-        skips file[n] of h at 3:3: path: a name has more than 255 bytes, or the path 4096 or more
+        skips file[n] of h at 3:3: path: a file name is longer than 255 bytes, or the path is 4096 bytes or longer
     "#]]
     .assert_eq(&shown);
 }

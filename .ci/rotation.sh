@@ -9,6 +9,25 @@ LONG_SECONDS=15
 ROTATION=4
 # These run on every commit, although the rest of their module rotates.
 ALWAYS='^tutorial::the_(tutorial|readme)_'
+# The test that runs the conformance cases.
+KINDS_TEST=laws::a_case_of_each_small_kind_keeps_the_laws
+# For each lab test, the commit at which it last passed on this machine, or `failed`.
+declare -A last_result=()
+
+# load_results FILE
+load_results() {
+  local test result
+  [[ ! -f $1 ]] || while read -r test result; do last_result[$test]=$result; done <"$1"
+}
+
+# save_results FILE LAB_LOG COMMIT: one failure then does not void the tests that passed beside it.
+save_results() {
+  local test result
+  while read -r test result; do
+    last_result[$test]=$result
+  done < <(sed -nE "s/^test (\S+) \.\.\. ok$/\1 $3/p; s/^test (\S+) \.\.\. FAILED$/\1 failed/p" "$2")
+  for test in "${!last_result[@]}"; do echo "$test ${last_result[$test]}"; done >"$1"
+}
 
 # change_base PASSED_FILE: the commit that changes are counted from. That is MGMT_BASE, or the latest ancestor that passed
 # on this machine. A new machine cannot know what was tested, and counts the commits of the last six hours.
@@ -28,6 +47,12 @@ has_changed() {
   ! git diff --quiet "$1" -- "${paths[@]}" || [[ -n $(git ls-files --others --exclude-standard -- "${paths[@]}") ]]
 }
 
+# is_untested TEST BASE PATHSPECS: the test failed, or the paths differ both from the base and from its last pass.
+is_untested() {
+  local passed=${last_result[$1]:-$2}
+  [[ $passed == failed ]] || { has_changed "$2" "$3" && has_changed "$passed" "$3" 2>/dev/null; }
+}
+
 # is_due POSITION
 is_due() { ((($1 + MGMT_SEED) % ROTATION == 0)); }
 
@@ -43,7 +68,7 @@ skipped_tests() {
     module=${test%%::*}
     [[ $seconds -ge $LONG_SECONDS && $test != *' (full)' && ! $test =~ $ALWAYS && -v paths_of[$module] ]] || continue
     position=$((position + 1))
-    is_due $position || has_changed "$1" "tests/lab/$module.rs tests/lab/$module ${paths_of[$module]}" || echo "$test"
+    is_due $position || is_untested "$test" "$1" "tests/lab/$module.rs tests/lab/$module ${paths_of[$module]}" || echo "$test"
   done < <(LC_ALL=C sort --numeric-sort tests/lab/durations.txt)
 }
 
@@ -51,11 +76,11 @@ skipped_tests() {
 skipped_kinds() {
   local file kind family position=0
   local shared='engine/src resources/host/src :(glob)resources/src/*.rs resources/src/kinds/common* resources/src/kinds/script*'
-  ! has_changed "$1" "$shared :(glob)resources/library/* tests/lab/laws*.rs tests/lab/laws/host" || return 0
+  ! is_untested $KINDS_TEST "$1" "$shared :(glob)resources/library/* tests/lab/laws*.rs tests/lab/laws/host" || return 0
   for file in tests/lab/laws/kinds/*.yaml; do
     kind=$(basename "$file" .yaml)
     family=${kind%%_*}
     position=$((position + 1))
-    is_due $position || has_changed "$1" "$file resources/*/$family* src/*/$family*" || echo "$kind"
+    is_due $position || is_untested $KINDS_TEST "$1" "$file resources/*/$family* src/*/$family*" || echo "$kind"
   done
 }

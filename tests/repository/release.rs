@@ -110,6 +110,23 @@ fn long_lab_tests_rotate_unless_their_area_changed() {
 }
 
 #[test]
+fn a_lab_test_rotates_again_once_it_passed_on_the_changed_area() {
+    let copy = RepositoryCopy::new();
+    let lines = r#"
+        source .ci/rotation.sh
+        rotating() { for MGMT_SEED in 0 1; do skipped_tests HEAD~; done | sort -u; }
+        echo >>src/site/puppet.rs; git commit -qam change
+        passed=puppet::judge::all_types_agree failed=$(rotating | sed -n 1p)
+        printf 'test %s ... %s\n' $passed ok "$failed" FAILED >../log
+        (save_results ../results ../log "$(git rev-parse HEAD)")
+        load_results ../results
+        rotating | grep -e ^puppet:: -e "^$failed$"
+        echo >>src/site/puppet.rs
+        rotating | sed -n /^puppet::/p"#;
+    assert_eq!(copy.shell(lines).expect_code(0).out, "puppet::judge::all_types_agree\n");
+}
+
+#[test]
 fn the_areas_cover_the_product_and_name_only_what_exists() {
     let lines = r#"
         source .ci/areas.sh; set -f

@@ -74,7 +74,7 @@ fn a_rekey_is_announced_without_a_key_and_changes_no_bytes_in_vain() {
     assert_eq!(warnings(), "");
     write_fleet(&site, &["db2"]);
     site.write("operators.pub", site.read("other.pub"));
-    assert_has(&warnings(), &["cannot be decrypted by db2", "1 key of operators.pub", "still encrypted for 2 keys"]);
+    assert_has(&warnings(), &["cannot be decrypted by db2", "1 key in operators.pub", "still encrypted for 2 keys"]);
     assert_has(&site.ends(77, &format!("secret rekey {FOR_FLEET}")).err, &["you could not decrypt it"]);
     assert_eq!(site.read("s.yaml.age"), before);
     site.ok(&format!("secret rekey --force {FOR_FLEET}"));

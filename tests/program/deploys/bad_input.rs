@@ -81,7 +81,7 @@ fn a_key_is_read_as_people_save_it_or_refused_with_the_reason() {
     for (site, bytes) in [("a", format!("\u{feff}\r\n{}\r\n\r\n", line.trim()).into_bytes()), ("b", utf16)] {
         init(site, &bytes).shows(0, &[":SHA256:", "the keys will be uploaded by the next command"]);
     }
-    init("a", line.as_bytes()).shows(73, &["site a already exists"]);
+    init("a", line.as_bytes()).shows(73, &["site a:SHA256:", "already exists"]);
     init("../c", line.as_bytes()).shows(64, &["not a valid name"]);
     let (private, weak) = (
         fs::read(anna.home.join(".ssh/id_ed25519")).unwrap(),

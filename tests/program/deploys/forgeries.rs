@@ -169,7 +169,7 @@ fn a_new_host_keeps_to_its_line_and_to_the_times() {
     state.runs = Some(stolen);
     assert!(state.is_new(&manifest(&second, 6)), "a new list outranks the highest number");
 
-    assert!(first.check_manifest(&old, START_MS + 31 * 86_400_000).unwrap_err().contains("ended"));
+    assert!(first.check_manifest(&old, START_MS + 31 * 86_400_000).unwrap_err().contains("expired"));
     let pause = OperatorCommand {
         site: site.id,
         time_ms: START_MS,

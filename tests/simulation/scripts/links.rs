@@ -28,7 +28,7 @@ pub(super) async fn distant_masters_keep_their_leader(seed: u64) -> RuleResult {
         let term = mesh[mesh.leader()].replica.status().term;
         // More than five minutes, in which the mesh is idle and busy by turns.
         for host in [others(3, &[down]), vec![AGENT]].concat().repeat(10) {
-            mesh[host].put("k/a", "new").await?;
+            mesh[host].put(mesh[host].client.map_entry("a").expect("it is a name").as_str(), "new").await?;
             let read = mesh[host].replica.read_barrier(READ_TIMEOUT).await;
             require("a read ends", (host, read.map(drop)), (host, Ok(())))?;
             pause(10).await;

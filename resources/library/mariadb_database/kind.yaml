@@ -5,13 +5,15 @@ notes: |
   parameters are unmanaged. `charset` and `collation` set the defaults for new tables; existing tables are not
   converted.
 
-  Only `state: absent` drops a database. The plan shows how many tables would be lost. Grants on the database are kept.
+  Only `state: absent` drops a database. The plan shows how many tables would be lost. Dropping a database does not
+  revoke the grants on it.
 
-  mgmt recreates a dropped database empty, so use `mgmt pause` while restoring a backup.
+  If someone drops a declared database, mgmt recreates it empty, so use `mgmt pause` while restoring a backup.
 
   On a replica, mgmt writes nothing and reports drift as a non-blocking warning, so the primary and replicas can share a
   graph. A server counts as a replica if it has `read_only` or a replication source, even with replication stopped.
-  After promoting a replica, run `RESET SLAVE ALL`. If two writable servers replicate each other, mgmt writes to both.
+  After promoting a replica, run `RESET SLAVE ALL` so that mgmt treats it as a primary. If two writable servers
+  replicate each other, mgmt writes to both.
 
   ## What is watched
 

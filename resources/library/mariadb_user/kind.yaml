@@ -4,40 +4,42 @@ notes: |
   mgmt connects to the local server's socket as root. If root needs a password, put it in ~root/.my.cnf.
 
   An account is identified by `user` and `host`. MariaDB picks the most specific host, so creating `shop@localhost`
-  takes over local logins from an existing `shop@%`. Unless you declare both accounts, the plan reports this, and mgmt
-  refuses to create the new account without a password. `absent` removes one account, and warns if the user can still
-  log in through another.
+  takes over local logins from an existing `shop@%`. If `shop@%` is not declared too, the plan reports the takeover, and
+  mgmt refuses to create `shop@localhost` without a password. `absent` removes one account, and warns if the user can
+  still log in through an account with another `host`.
 
   ## Granting and revoking privileges
 
   `grants` and `revoked` take entries such as `ALL ON shop.*`, `SELECT, INSERT ON shop.orders` or `PROCESS ON *.*`.
-  Underscores are not wildcards. By default, `grants` only adds privileges. Once an account has a grant on `shop`,
-  MariaDB ignores its grant on a pattern such as `shop%` for that database. mgmt therefore copies the pattern's
-  privileges into the new grant. Revoking that whole grant reactivates the pattern.
+  An underscore in a database name is not a wildcard. By default, `grants` only adds privileges. Once an account has a
+  grant on `shop`, MariaDB ignores its grant on a pattern such as `shop%` for that database. mgmt therefore copies the
+  pattern's privileges into the new grant. If you revoke the whole grant on `shop`, the grant on `shop%` applies again.
 
-  `revoked` removes a privilege from an object and everything in it, except where `grants` allows it. For example,
-  `revoked: [ALL ON shop.*]` with `grants: [SELECT ON shop.*]` leaves read-only access. The resource fails if the
-  account keeps the privilege through a broader grant, a role, `PUBLIC` or a broader host pattern. Open connections may
-  keep a privilege until they close.
+  `revoked` removes a privilege from an object and its contents, such as a database and its tables, except where
+  `grants` allows it. For example, `revoked: [ALL ON shop.*]` with `grants: [SELECT ON shop.*]` leaves read-only access.
+  The resource fails if the account keeps the privilege through a broader grant, a role, `PUBLIC` or a broader host
+  pattern. Open connections may keep a privilege until they close.
 
   `purge: true` revokes everything not in `grants`: privileges on databases, patterns, tables, columns and routines,
-  `GRANT OPTION`, proxies and all roles. Each object counts once toward the removal limit, above which mgmt needs
-  confirmation. If root lacks `ADMIN OPTION` on one of the roles, mgmt revokes everything and reapplies `grants`,
-  briefly leaving the account without privileges. `PUBLIC` privileges remain, with a warning. `shop@localhost` also
-  inherits the database and table grants of `shop@%`; the resource fails if these exceed `grants`.
+  `GRANT OPTION`, proxies and all roles. A purge needs confirmation if it affects more objects, such as tables or roles,
+  than the `removals` limit allows. If root lacks `ADMIN OPTION` on a role to be revoked, mgmt revokes everything and
+  reapplies `grants`, briefly leaving the account without privileges. A purge keeps privileges granted to `PUBLIC`, and
+  warns about them. `shop@localhost` also inherits the database and table grants of `shop@%`; a purge fails if the
+  inherited privileges exceed `grants`.
 
   ## Authentication
 
   mgmt sends only the password's `mysql_native_password` hash to the server. An account created without a password uses
   `unix_socket`, which admits only the system user of the same name. Adding a password keeps `unix_socket` enabled.
-  Setting a password fails if the account uses another authentication method instead. Locked accounts and expired
-  passwords only cause a warning. `REQUIRE SSL` and resource limits are unmanaged.
+  Setting a password fails if the account uses a method other than `mysql_native_password` or `unix_socket`. Locked
+  accounts and expired passwords only cause a warning. `REQUIRE SSL` and resource limits are unmanaged.
 
   ## Replication
 
   On a replica, mgmt writes nothing and reports drift as a non-blocking warning, so the primary and replicas can share a
   graph. A server counts as a replica if it has `read_only` or a replication source, even with replication stopped.
-  After promoting a replica, run `RESET SLAVE ALL`. If two writable servers replicate each other, mgmt writes to both.
+  After promoting a replica, run `RESET SLAVE ALL` so that mgmt treats it as a primary. If two writable servers
+  replicate each other, mgmt writes to both.
 
   ## What is watched
 

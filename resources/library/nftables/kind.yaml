@@ -6,17 +6,19 @@ notes: |
   rules.
 
   Formatting does not matter: each check loads the rules into an empty network namespace and compares nft's listing with
-  the host's. A plan shows a diff of the listings. Use IP addresses, because hostnames cannot be resolved in that
-  namespace.
+  the host's. A plan shows a diff of the loaded and declared rules. Use IP addresses in `rules`, because the check
+  cannot resolve hostnames.
 
   ## Dynamic sets and counters
 
   If another program fills a set, give the set the `dynamic` or `timeout` flag. mgmt then ignores the added elements, as
-  it ignores counter and quota values. Added elements, named counters and named quotas survive rule changes.
+  it ignores counter and quota values. When you change `rules`, mgmt keeps other programs' elements, and the values of
+  named counters and quotas.
 
-  mgmt still enforces the elements that you declare in a dynamic set, unless they have a timeout, and deletes those that
-  you remove from `rules`. If `auto-merge` merged a removed element into a range, mgmt deletes the whole range. Without
-  `auto-merge`, if your element overlaps another program's, the resource fails and leaves the table unchanged.
+  mgmt still enforces the elements that you declare in a dynamic set, unless they have a timeout. If you remove an
+  element from `rules`, mgmt deletes it from the set. If you remove an element that `auto-merge` merged into a range,
+  mgmt deletes the whole range. Without `auto-merge`, if your element overlaps another program's, the resource fails and
+  leaves the table unchanged.
 
   ## Loading at boot
 
@@ -33,8 +35,9 @@ notes: |
 
   ## What can be undone
 
-  Before changing or deleting a table, mgmt backs it up to /var/backups/mgmt-nftables, under the version shown in the
-  plan. Backups are kept for at least 30 days. A rollback loads the backup, including manually added rules.
+  Before changing or deleting a table, mgmt backs it up to /var/backups/mgmt-nftables. The backup is named after a
+  checksum, which the plan shows as `version`. Backups are kept for at least 30 days. A rollback loads the backup,
+  including manually added rules.
 
   ## What is watched
 

@@ -6,7 +6,7 @@ notes: |
   a graph, plan or log.
 
   Read the password with `password_file` in `postgresql_user` and `mariadb_user`, or with `LoadCredential=` in a systemd
-  unit. Templates can read it as a secret with `file(PATH)`, even in the same run.
+  unit. Templates can read the password as a secret with `file(PATH)`, even in the run that generates it.
 
   To rotate the password, delete the file. mgmt generates a new password, updates the database accounts that read the
   file, and refreshes the services in `notify`. Because a lost file is regenerated, do not use the password as an

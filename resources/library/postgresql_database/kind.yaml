@@ -5,7 +5,7 @@ notes: |
   Omitted parameters are unmanaged. The `postgresql_user` resources for the owner and readers are applied first.
 
   Only `state: absent` drops a database, and dropping fails while a client is connected. Extensions are never dropped.
-  mgmt recreates a dropped database empty, so use `mgmt pause` while restoring a backup.
+  If someone drops a declared database, mgmt recreates it empty, so use `mgmt pause` while restoring a backup.
 
   On a standby, mgmt writes nothing and reports drift as a non-blocking warning, so the primary and standbys can share a
   graph.
@@ -13,19 +13,19 @@ notes: |
   ## Read-only users
 
   Roles in `readers` can connect and read the tables, views and sequences of all schemas. mgmt grants this access
-  through a role that it creates, `mgmt_readers_NAME`. Removing a reader from the list revokes its membership; large
-  removals need confirmation. `readers: []` removes all readers and the role; omitting `readers` changes nothing.
-  Privileges granted in other ways remain, and row security still applies. A copied or renamed database keeps its old
-  readers until you set its `readers`.
+  through a role that it creates, `mgmt_readers_NAME`. Removing a reader from the list revokes its membership. Removing
+  more readers than the `removals` limit needs confirmation. `readers: []` removes all readers and `mgmt_readers_NAME`;
+  omitting `readers` changes nothing. Privileges granted in other ways remain, and row security still applies. A copied
+  or renamed database keeps its old readers until you set its `readers`.
 
-  A new table or schema is readable immediately if postgres creates it. The same applies if its creator already owns, or
-  has `CREATE` on, the database or one of its schemas, or owns one of its tables. The first table created by any other
-  role becomes readable after the next poll.
+  Readers can read a new table or schema immediately if mgmt expects its creator to create tables. mgmt expects this of
+  postgres, the owners of the database and its schemas and tables, and roles with `CREATE` on the database or a schema.
+  When any other role creates its first table, readers get access after the next poll.
 
   ## Limits and requirements
 
-  A database's encoding and locale cannot be changed, so a mismatch is an error. PostgreSQL may need a restart, not just
-  a reload, to see a newly generated locale.
+  A database's encoding and locale cannot be changed, so the resource fails if an existing database has different ones.
+  PostgreSQL may need a restart, not just a reload, to see a newly generated locale.
 
   ## What is watched
 

@@ -10,12 +10,12 @@ notes: |
 
   ## Revoking memberships
 
-  `purge: true` revokes every `ADMIN OPTION` and all memberships not in `member_of`. Large removals need confirmation. A
-  purge does not affect attributes such as `superuser`, table privileges, or access through a `postgresql_database`'s
-  `readers`.
+  `purge: true` revokes every `ADMIN OPTION` and all memberships not in `member_of`. Revoking more memberships than the
+  `removals` limit needs confirmation. A purge does not affect attributes such as `superuser`, table privileges, or
+  access through a `postgresql_database`'s `readers`.
 
-  `not_member_of` revokes individual memberships, and fails if the role remains an indirect member. Since PostgreSQL 16,
-  if the role granted a membership to others, their memberships must be revoked first.
+  `not_member_of` revokes individual memberships, and fails if the role is still a member through another role. Since
+  PostgreSQL 16, a role cannot lose a membership that it also granted to other roles: revoke their memberships first.
 
   ## Passwords
 
@@ -25,8 +25,8 @@ notes: |
 
   ## Limits and requirements
 
-  mgmt does not check `INHERIT`, or whether pg_hba.conf admits the role. If Unicode normalization changes the password
-  (for example, one containing `²`), the postgres database must use UTF8.
+  mgmt does not check the role's `INHERIT` attribute, or whether pg_hba.conf admits the role. If Unicode normalization
+  changes the password (for example, one containing `²`), the postgres database must use UTF8.
 
   ## What is watched
 

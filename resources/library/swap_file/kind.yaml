@@ -4,12 +4,12 @@ notes: |
   mgmt creates the file with mode 0600, enables it, and adds it to /etc/fstab unless an entry or an enabled swap unit
   already exists. **A file that is not swap is never overwritten or deleted**: the resource fails instead.
 
-  Creating or growing the file must leave 5% of the disk or 1 GiB free, whichever is less. Otherwise the resource fails,
-  even in a plan.
+  Creating or growing the file must leave 5% of the disk or 1 GiB free, whichever is less. If less space would remain,
+  the resource fails, even in a plan.
 
   When `size` changes, mgmt creates the new file next to the old one, so the disk needs room for both. Resizing or
-  removing fails if the swapped data does not fit in available memory. If the host hibernates to the file, update
-  `resume_offset` afterwards.
+  removing fails if the swapped data does not fit in available memory. If the host hibernates to the file, update the
+  `resume_offset` kernel parameter after resizing.
 
   ## What is watched
 

@@ -5,7 +5,7 @@ notes: |
   do not count as drift. The zone must be installed (on Debian, from `tzdata`). If /etc/localtime is a regular file that
   matches no installed zone, it is backed up as `/etc/localtime.~1~`.
 
-  Some services, such as cron, read the time zone only at startup. Add them to `notify`.
+  Some services, such as cron, read the time zone only at startup. List those services in this resource's `notify`.
 example: |
   resources:
     timezone:

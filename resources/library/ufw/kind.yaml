@@ -2,8 +2,8 @@ protocol: 1
 summary: enables or disables ufw, and sets its default policies
 notes: |
   This resource runs after every `ufw_rule`, so your SSH rule exists before the firewall starts. If an allow rule fails,
-  the firewall is not enabled. **mgmt adds no rules automatically: declare the SSH and mesh ports yourself.** It warns
-  before enabling a firewall that closes either port.
+  the firewall is not enabled. **mgmt adds no rules automatically: declare the SSH and mesh ports yourself.** mgmt warns
+  before enabling a firewall that closes the SSH or mesh port.
 
   mgmt verifies `enabled` in the kernel: the built-in chains must have the declared policies and jump to ufw's chains,
   and the loaded rules must match the saved rules. For example, after `iptables -F`, `ufw status` still prints "active",
@@ -12,15 +12,16 @@ notes: |
   ## Purging unmanaged rules
 
   `purge: true` deletes every `allow` and `limit` rule that no `ufw_rule` declares, for IPv4 and IPv6 in all directions,
-  including route and application profile rules. The plan lists the deletions. A large purge waits for confirmation,
-  without delaying other repairs.
+  including route and application profile rules. The plan lists the deletions. A purge that exceeds the `removals` limit
+  waits for confirmation, without delaying other repairs.
 
   `deny` and `reject` rules are kept, so a purge never opens a port or lifts a fail2ban ban. Before purging, move rules
   that `ufw_rule` cannot express, such as source port or VRRP rules, to before.rules.
 
-  Nothing is purged while a declared rule waits for a value, or a declared allow rule is missing from the host. To
-  prevent a lockout, mgmt keeps and reports an undeclared rule for an sshd or mgmt port that no `ufw_rule` allows. The
-  resource fails, but the firewall stays enabled.
+  Nothing is purged while a `ufw_rule` uses a value that is not available yet, or while a declared allow rule is missing
+  from the host. To prevent a lockout, mgmt keeps an undeclared rule that opens sshd's or mgmt's port, unless a
+  `ufw_rule` also allows that port. The `ufw` resource then fails and reports the kept rule, but the firewall stays
+  enabled.
 
   ## Limits and requirements
 
@@ -34,9 +35,9 @@ notes: |
 
   ## What can be undone
 
-  A rollback restores the previous settings and purged rules. A firewall that was stopped, or opened with
-  `iptables -P INPUT ACCEPT`, returns to that state. Other manual `iptables` changes that mgmt repaired cannot be
-  restored, and the rollback reports this.
+  A rollback restores the previous settings and purged rules. If the firewall was stopped before the deploy, or opened
+  with `iptables -P INPUT ACCEPT`, a rollback stops or opens it again. Other manual `iptables` changes that mgmt
+  repaired cannot be restored, and the rollback reports this.
 
   ## What is watched
 

@@ -5,16 +5,19 @@ notes: |
   has `purge: true`. When a rule changes, ufw may drop rules that were added to its chains with `iptables`.
 
   mgmt recognizes equivalent rules: `192.0.2.9/24` matches `192.0.2.0/24`, `443,80` matches `80,443`, and the `OpenSSH`
-  profile matches TCP port 22. A rule without addresses must exist for IPv4 and, if enabled in ufw, IPv6.
+  profile matches TCP port 22. Without `from` and `to`, mgmt adds the rule for IPv4, and also for IPv6 if ufw has IPv6
+  enabled.
 
   ## Rule order
 
   ufw uses the first matching rule, so mgmt puts specific rules first. For example, a `deny` for one network precedes an
-  `allow` for everyone. The criteria, in order, are: smaller `from` network, smaller `to` network, an interface, fewer
-  ports, a single protocol.
+  `allow` for everyone. Of two rules, the one with the smaller `from` network is more specific and goes first. If the
+  `from` networks are the same size, mgmt prefers the rule with the smaller `to` network, then a rule limited to an
+  interface, then the rule with fewer ports, and finally a rule limited to one protocol.
 
-  mgmt moves a rule up if a broader rule with a different action shadows it. A new or changed rule never overrides a
-  more specific existing rule, such as a ban. If no position works, the resource fails and lists the conflicting rules.
+  mgmt moves a rule up if a broader rule with a different action would match first. A new or changed rule never
+  overrides a more specific existing rule, such as a ban. If a rule cannot precede the broader rules without overriding
+  a more specific one, the resource fails and lists the conflicting rules.
 
   ## Closing a port
 
@@ -22,7 +25,7 @@ notes: |
   the resource fails and reports that rule. To close a port despite broader rules, use `deny`.
 
   Two failures do not block dependent resources: a port that stays open after `absent`, and a `deny` or `reject` rule
-  with no valid position. The `ufw` resource therefore still enables the firewall.
+  that mgmt cannot put in the right order. After either failure, the `ufw` resource still enables the firewall.
 
   ## What can be undone
 

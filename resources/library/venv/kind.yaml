@@ -2,28 +2,30 @@ protocol: 1
 summary: manages a Python virtual environment (virtualenv) and its pip packages
 notes: |
   mgmt runs `python3 -m venv` (from python3-venv on Debian), then uses pip to install packages that are missing or have
-  the wrong version. Other packages are kept, and nothing is upgraded unnecessarily. Packages are reinstalled when the
-  system moves to a new Python version. Configure a proxy or a password-protected index in /etc/pip.conf.
+  the wrong version. Unlisted packages are kept, and a package is upgraded only if a requirement demands it. Packages
+  are reinstalled when the system moves to a new Python version. Configure a proxy or a password-protected index in
+  /etc/pip.conf.
 
-  Checks work offline, by comparing the requirements and their dependencies with pip's metadata. They do not detect
+  Checks work offline, by comparing the requirements and their dependencies with pip's metadata. Checks do not detect
   edited or deleted package files. Environments without pip, such as uv's, also work; mgmt does not add pip to them.
 
   ## Installing from URLs and paths
 
-  A URL or path requirement is reinstalled if pip recorded a different URL, revision or hash, even for the same version.
-  New code at the same URL is not detected, so pin a tag or commit. If you replace the URL with a package name, and the
-  installed version satisfies it, mgmt keeps the code from the URL and warns.
+  A URL or path requirement is reinstalled if its URL, revision or hash differs from what pip recorded at installation,
+  even if the package version is the same. New code at the same URL is not detected, so pin a tag or commit. If you
+  replace the URL with a package name, and the installed version satisfies it, mgmt keeps the code from the URL and
+  warns.
 
   pip records no origin for `-e URL`, `-r URL` and `setup.py install`. mgmt tracks these requirements in the
-  environment's `.mgmt-sources` file, and reinstalls them when their line changes.
+  environment's `.mgmt-sources` file, and reinstalls them when you edit the requirement.
 
   ## Limits and requirements
 
   Checks need Python 3.8 or later. mgmt never creates or removes an environment in a directory with unrelated files,
   such as a checkout.
 
-  Python and pip run as the owner, even during checks. mgmt refuses a root-owned environment if another user can write
-  to it, to `requirements` or to `wheels`, because that user could run code as root.
+  Python and pip run as the environment's owner, even during checks. mgmt refuses a root-owned environment if another
+  user can write to it, to `requirements` or to `wheels`, because that user could run code as root.
 example: |
   resources:
     venv:

@@ -33,13 +33,13 @@ pub static INFO: KindInfo = KindInfo {
     summary: "manages one setting in an INI file",
     notes: "\
 Manages one key in one section, such as `[main]`, and leaves the rest of the file untouched. Sections and keys are
-case-sensitive, and sections with the same name count as one. Lines starting with `#` or `;` are comments.
+case-sensitive, and a section that appears twice is treated as one section. Lines starting with `#` or `;` are comments.
 
 A missing key is added below its commented-out form, such as `;port = 80`, or else after the section's last non-empty
 line. A missing section is appended to the file. Sections are never removed.
 
-As with `line`, the file keeps its encoding, line endings, mode and owner, and symlinks are not followed. Several
-resources can edit one file, but `mgmt validate` rejects two resources for the same key.
+The edited file keeps its encoding, line endings, mode and owner. mgmt does not follow symlinks. Several resources can
+edit one file, but `mgmt validate` rejects two resources for the same key.
 
 ## Whitespace, quotes and comments
 
@@ -47,17 +47,19 @@ mgmt recognizes a key followed by `=` or `:`, with any indentation or spacing, a
 on its line has an empty value.
 
 As in systemd, the value is the rest of the line, trimmed, including quotes and any trailing comment. In `*.cnf`,
-PostgreSQL and PHP files, trailing comments are instead preserved and not compared, unless `repeated` is `all`.
+PostgreSQL and PHP files, a trailing comment is not part of the value: mgmt keeps the comment, unless you set `repeated:
+all`.
 
 ## Repeated keys and multi-line values
 
 If a key appears several times with different values, as in a list, the resource fails without editing the file.
-`repeated: all` sets every occurrence instead. `state: absent` removes every occurrence. If you also set `value` and the
-occurrences differ, the resource fails instead. To remove a single list entry, use `line`.
+With `repeated: all`, mgmt sets every occurrence to `value`. `state: absent` removes every occurrence. If you combine
+`state: absent` with `value`, and the occurrences have different values, the resource fails. To remove a single list
+entry, use `line`.
 
-The resource also fails if the value continues on the next line, by backslash or indentation. It fails if the file has
-`Port` for your `port`, unless `repeated` is `all`. For lines such as `Port 22` outside SSH files, you must set
-`separator: ' '`.
+The resource fails if the key's existing value continues on the next line, by backslash or indentation. The resource
+also fails if the file spells the key in a different case (`Port` instead of `port`), unless you set `repeated: all`.
+For lines such as `Port 22` outside SSH files, you must set `separator: ' '`.
 
 ## SSH and shell configuration files
 
@@ -68,10 +70,10 @@ lines have no spaces around `=`, and `export` may precede a key.
 mgmt does not notice when an included file or another key overrides the setting. For sshd, check the result with `sshd
 -T`.",
     watches: "\
-Watches the file. While the resource is OK, only changes to relevant lines trigger a check. A refresh does nothing.",
+Watches the file. While the resource is OK, edits to unrelated lines trigger no check. A refresh does nothing.",
     undo: "\
-A rollback restores the whole file. So does `mgmt undo PATH`, unless part of the file is `sensitive` or the file
-exceeds the undo limits (by default 1 MiB).",
+A rollback restores the whole file. `mgmt undo PATH` also restores the file, unless a `sensitive` resource edits it or
+the file exceeds the undo limits (by default 1 MiB).",
     example: "\
 resources:
   ini:

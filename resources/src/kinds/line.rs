@@ -44,16 +44,17 @@ Ansible's `lineinfile`, `blockinfile` or `replace`.
 'Port '`) or a regular expression (`match: '^#?Port '`). The first matching line is replaced, and other matching lines
 are removed.
 
-`match` preserves comments (lines starting with `#` or `;`), except with `state: absent`. If only comments match, one of
-them is replaced, so `#Port 22` becomes `Port 2222`.
+Comment lines (starting with `#` or `;`) are kept even if `match` selects them, except with `state: absent`. If only
+comments match, one of them is replaced, so `#Port 22` becomes `Port 2222`.
 
 With `exact_match`, nothing changes if the file already contains `line`. Otherwise every matching line, including
 comments, is replaced, and none is removed.
 
 ## Search and replace
 
-`replace` substitutes every occurrence of `match`. A file without a match is OK. `^` and `$` match on each line, and a
-match may span lines. Regular expressions work on bytes, and do not support lookahead or lookbehind.
+`replace` substitutes every occurrence of `match`. If nothing matches, the resource is OK and changes nothing. `^` and
+`$` match on each line, and a match may span lines. Regular expressions work on bytes, and do not support lookahead or
+lookbehind.
 
 `below` and `above` limit the search to the text between two lines. If the `below` line is not found, the resource
 fails. If the `above` line is not found, the search continues to the end of the file.
@@ -71,9 +72,9 @@ fails, reports the lines, and writes nothing until you fix or remove the markers
 A missing line or block is appended to the file, or inserted at `below` or `above`. If the `below` line is not found,
 the insertion fails. Existing lines are not moved.
 
-`below` and `above` also restrict matching to that side of the given line. For example, `above: 'Match '` protects the
-`Match` sections of sshd_config, and `below: '[mysqld]'` protects earlier sections. `below_match` does not restrict
-matching.
+`below` and `above` also limit which existing lines mgmt can match: only those below or above the given line. For
+example, `above: 'Match '` protects the `Match` sections of sshd_config, and `below: '[mysqld]'` protects earlier
+sections. `below_match` only chooses where to insert.
 
 ## Writing the file
 
@@ -88,15 +89,15 @@ resource declares. Do not also manage the contents with `file`: the resources wo
 If another program changes the file during an edit, mgmt starts over from the new contents. While a program has the
 file open for writing, mgmt waits, and fails after a minute.
 
-mgmt does not wait if the file has been unchanged for 30 seconds, or if the writer is the program that started mgmt.
-The writer then still has the old file open. Anything it appends within 5 seconds of the edit is copied to the new file.
-Later output is lost, with a warning. The 5-second grace period and the warning require fanotify, which most containers
-lack.",
+mgmt does not wait for a writing program if the file has been unchanged for 30 seconds, or if the writer is the program
+that started mgmt. After mgmt replaces the file, the writer still has the old file open. Anything the writer appends
+within 5 seconds of the edit is copied to the new file. Anything appended after those 5 seconds is lost, and mgmt warns.
+The 5-second grace period and the warning require fanotify, which most containers lack.",
     watches: "\
-Watches the file. While the resource is OK, only changes to relevant lines trigger a check. A refresh does nothing.",
+Watches the file. While the resource is OK, edits to unrelated lines trigger no check. A refresh does nothing.",
     undo: "\
-A rollback restores the whole file. So does `mgmt undo PATH`, unless part of the file is `sensitive` or the file
-exceeds the undo limits (by default 1 MiB).",
+A rollback restores the whole file. `mgmt undo PATH` also restores the file, unless a `sensitive` resource edits it or
+the file exceeds the undo limits (by default 1 MiB).",
     example: "\
 resources:
   line:

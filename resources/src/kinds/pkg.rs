@@ -64,19 +64,20 @@ epoch of 0 may be omitted. With dnf, `1.2` matches any release of that version.
 omit `hold`, mgmt respects holds set by hand.
 
 `state: newest` upgrades the package as soon as the host's package lists have a newer version. Use `pkg_lists` to keep
-the lists current. Otherwise mgmt refreshes them only when a package or version is missing, at most once an hour.
-`pkg_upgrade` upgrades all packages, and `pkg_source` adds a repository.
+the lists current. Without `pkg_lists`, mgmt refreshes the lists only when a package or version is missing, at most once
+an hour. `pkg_upgrade` upgrades all packages, and `pkg_source` adds a repository.
 
-After a repository or its key changes, the package lists are updated before mgmt chooses a version. If a repository
-changed within the last day and cannot be read, `newest` and new installations fail, because the repository may offer a
-different version. Exact versions are unaffected.
+After a repository or its key changes, the package lists are updated before mgmt chooses a version. If a repository's
+configuration changed within the last day and its lists cannot be fetched, `newest` and new installations fail, because
+the repository may offer a different version. A package with an exact version in `state` can still be installed.
 
 ## Resources that need a package
 
 A resource may need a file, directory, unit, account or program that does not exist yet. If mgmt is installing any
-packages, that resource automatically waits instead of failing. A `line` with `create` waits too. Resources ordered
-before a package do not wait. mgmt does not touch newly installed units and files until the installation ends. To make a
-resource always wait, add a dependency such as `after: [\"pkg[sudo]\"]`.
+packages, a resource with a missing prerequisite waits for the installation instead of failing. A `line` with `create`
+also waits, in case a package provides its file. Resources ordered before a package do not wait. mgmt does not touch
+newly installed units and files until the installation ends. To make a resource always wait, add a dependency such as
+`after: [\"pkg[sudo]\"]`.
 
 ## Package managers and proxies
 
@@ -84,35 +85,37 @@ mgmt uses apt-get or dnf. On other distributions, or with `provider: packagekit`
 Installation is non-interactive and keeps modified configuration files. apt-get and dnf inherit mgmt's `http_proxy`,
 `https_proxy`, `ftp_proxy`, `all_proxy` and `no_proxy` variables, in lower or upper case.
 
-`purged`, `hold` and `debconf` require apt. `source`, `url` and `recommends` require apt or dnf. A package collected
-from another host cannot use `source`, `url` or `debconf`.
+`purged`, `hold` and `debconf` require apt. `source`, `url` and `recommends` require apt or dnf. A `pkg` resource that
+another host exported cannot use `source`, `url` or `debconf`.
 
 ## Installing a .deb or .rpm file
 
 With `source` or `url`, mgmt keeps the package at the file's version, and installs dependencies from the repositories.
-The file's package name must match the resource. Downloads are not cached, and are repeated only for a repair. If
-`state` specifies the version, the file is not needed while that version is installed.
+The package in the file must have the resource's name. mgmt does not cache the file from `url`, and downloads it again
+only to repair the package. If `state` specifies the version, the file is not needed while that version is installed.
 
-Package files that depend on each other must share a transaction, so mgmt installs pending files together. Give their
-resources the same `recommends` and no edges between them. If other resources provide the files, list all of those
-resources in each package's `after`. A plan examines each file separately, so it may show `unknown`.
+Package files that depend on each other must share a transaction, so mgmt installs pending files together. To keep `pkg`
+resources in one transaction, give them the same `recommends`, and do not order one after another. If other resources
+provide the files, list all of those resources in each package's `after`. A plan examines each file separately, so it
+may show `unknown` for a package that depends on another file.
 
 ## Preseeding with debconf
 
-`debconf` answers are stored before an installation or upgrade. They affect an installed package only with
-`reconfigure`. Passwords are never shown. They are not compared either, because packages erase them.
+`debconf` answers are stored before an installation or upgrade. To apply changed answers to an installed package, set
+`reconfigure`. Answers of type `password` are never shown. mgmt cannot check passwords for drift, because packages erase
+them from debconf.
 
 ## Removal and dependencies
 
 An uninstalled package may leave configuration files behind. `state: purged` deletes them too, and some packages then
-delete their data. Other packages removed along with it are not purged.
+delete their data. Dependent packages that are removed along with a purged package keep their configuration.
 
 With apt and dnf, removing a package also removes its dependents, and installing a package removes those it conflicts
-with or obsoletes. The plan, log and events list them. If the graph declares an affected package as installed, the
-change fails, reports both packages and removes nothing.
+with or obsoletes. The plan, log and events list these additional removals. If a change would remove a package that the
+graph declares as installed, the change fails, reports both packages and removes nothing.
 
-A virtual package such as `awk` counts as installed if an installed package provides it. To install it, declare a
-providing package.
+A virtual package such as `awk` counts as installed if an installed package provides it. To install a virtual package,
+declare a package that provides it, such as `gawk`.
 
 ## Transactions
 
@@ -120,13 +123,13 @@ Packages that need changing at the same time share one transaction, but are repo
 failing package does not block the others. `meta: {autogroup: false}` gives a package its own transaction. Transactions
 run one at a time.
 
-A running transaction continues even if mgmt stops, and mgmt picks up the result when it next starts. Only a
-PackageKit transaction that stalls for 5 minutes is cancelled. mgmt waits for other package managers, and first
-completes any interrupted dpkg run.
+A running transaction continues even if mgmt stops, and mgmt picks up the result when it next starts. mgmt never cancels
+an apt or dnf transaction, but cancels a PackageKit transaction that stalls for 5 minutes. mgmt waits for other package
+managers, and first completes any interrupted dpkg run.
 
 While any program changes packages, mgmt postpones repairs to packages, services, scheduled jobs and the files that
-the program touches. `mgmt status` shows the program. Service repairs are not delayed while apt is only downloading or
-prompting.",
+the program touches. `mgmt status` shows which program mgmt is waiting for. Service repairs are not delayed while apt is
+only downloading or prompting.",
     watches: "\
 Watches the package database and, with PackageKit, its signals. With `newest`, also watches the package lists and
 apt's sources. A refresh does nothing.

@@ -52,16 +52,17 @@ you declare both a unit and its alias, such as `ssh` and `sshd`, their states mu
 
 ## Starting and stopping
 
-mgmt calls systemd over D-Bus and waits for the job, or for a start or stop already in progress. A failed unit counts
-as stopped. If a start fails, the error includes systemd's reason and the unit's last journal lines, and mgmt retries
-after the next change or a delay. A hung start is cancelled after `meta.timeout`, or when mgmt gets a second Ctrl-C or
-SIGTERM. `mgmt apply` rechecks a service one second after starting it, and reports a failure if it has exited.
+mgmt calls systemd over D-Bus and waits until the unit has started or stopped, even if another program began the start
+or stop. A failed unit counts as stopped. If a start fails, the error includes systemd's reason and the unit's last
+journal lines, and mgmt retries after the next change or a delay. A hung start is cancelled after `meta.timeout`, or
+when mgmt gets a second Ctrl-C or SIGTERM. `mgmt apply` rechecks a service one second after starting it, and reports a
+failure if it has exited.
 
 A service in a systemd restart loop counts as failed after three failures within a minute. For `mgmt apply`, one
-failure within five seconds of an automatic restart is enough.
+failure within five seconds of an automatic restart marks the service as failed.
 
-An active socket, timer or path unit can restart a stopped service. The log reports these units, so that you can stop
-them too.
+An active socket, timer or path unit can restart a stopped service. mgmt logs which units can restart the service, so
+that you can stop them too.
 
 ## Reloading and restarting
 
@@ -76,8 +77,8 @@ environment in effect.
 ## Unit files and daemon-reload
 
 A service automatically waits for the resources that provide its unit file, drop-ins and package. If the unit file
-changed, mgmt performs a daemon-reload first, which alone does not restart the unit. Services that mgmt changes,
-enables, disables or masks at the same time share one daemon-reload.
+changed, mgmt performs a daemon-reload before it acts on the unit. A daemon-reload does not restart the unit. Services
+that mgmt changes, enables, disables or masks at the same time share one daemon-reload.
 
 While a unit is missing, invalid or masked, starting or enabling it fails, but stopping or disabling it succeeds. The
 resource recovers as soon as the unit is fixed. Before reporting a missing unit, mgmt reloads systemd once so that
@@ -88,10 +89,11 @@ generators, such as podman's Quadlet, can create it. A masked unit that is alrea
 `startup: masked` prevents a unit from starting, even before it is installed. Add `state: stopped` to stop it too. A
 unit whose file is in /etc/systemd/system cannot be masked. No `startup` value removes a mask: use `systemctl unmask`.
 
-A unit without an `[Install]` section (static, generated or transient) can be started but not enabled. With `startup:
-enabled`, mgmt logs this once and does not fail. A generated unit starts at boot if its source file has `WantedBy=` in
-`[Install]`. Indirect and linked units are enabled as far as systemd allows. `/etc/init.d` scripts are enabled and
-disabled as with `systemctl`. Other generated units cannot be disabled: mask them instead.
+A unit without an `[Install]` section (static, generated or transient) can be started but not enabled. If `startup:
+enabled` cannot enable the unit, mgmt logs one message and does not fail. A generated unit starts at boot if its source
+file has `WantedBy=` in `[Install]`. If systemd reports a unit as `indirect` or `linked`, mgmt still asks systemd to
+enable it. `/etc/init.d` scripts are enabled and disabled as with `systemctl`. Generated units, except those for init
+scripts, cannot be disabled: mask them instead.
 
 ## Removing a service
 
@@ -101,14 +103,14 @@ files, working directory and paths in commands. If the stop fails, the files are
 
 ## Limits
 
-Repairs and refreshes are postponed during package operations and shutdown. The resource fails unless systemd is the
-host's init system.",
+mgmt postpones service repairs and refreshes while a package manager runs or the host shuts down. The resource fails
+unless systemd is the host's init system.",
     watches: "\
 Watches the unit's state, file and drop-ins, and the links that enable it. If the connection to systemd is lost, mgmt
 warns, and rechecks all units after reconnecting. A refresh reloads or restarts the unit.",
     undo: "\
-A rollback restores whether the unit is running, enabled or masked. If the deploy refreshed the unit, it is reloaded
-or restarted with its old files.",
+A rollback restores whether the unit is running, enabled or masked. If the deploy refreshed the unit, the rollback
+reloads or restarts it with the restored files.",
     example: "\
 resources:
   file:

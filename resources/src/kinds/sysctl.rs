@@ -48,17 +48,18 @@ pub static INFO: KindInfo = KindInfo {
     summary: "sets a kernel parameter, now and at boot",
     notes: "\
 Sets a kernel parameter through /proc/sys. With `persist`, mgmt also writes /etc/sysctl.d/60-mgmt-KEY.conf to set it
-at boot. `persist: false` does not remove an existing file.
+at boot. `persist: false` does not remove a file that mgmt wrote earlier.
 
 Write `key` with dots, as in `net.ipv4.ip_forward`. Use slashes if a component contains a dot, as in
 `net/ipv4/conf/eth0.5/forwarding`.
 
-Differences in whitespace between words are ignored. If the kernel stores a different value, the resource fails and
-shows that value. It also fails if the parameter does not exist (for example, its kernel module is not loaded), or if
-/proc/sys is read-only, as in most containers.
+In a value with several fields, differences in whitespace are ignored. If the kernel stores a different value than mgmt
+wrote, the resource fails and shows the stored value. The resource also fails if the parameter does not exist (for
+example, its kernel module is not loaded), or if /proc/sys is read-only, as in most containers.
 
-With `persist`, mgmt checks whether /etc/sysctl.conf or a later sysctl.d file would override the value at boot. If so,
-the resource sets the value, then fails and reports the conflicting file and line. Dependent resources still run.",
+With `persist`, mgmt checks whether /etc/sysctl.conf or a later sysctl.d file would override the value at boot. If a
+file would override it, the resource sets the value, then fails and reports the conflicting file and line. The conflict
+does not block dependent resources.",
     watches: "\
 Kernel parameters cannot be watched, so mgmt polls them every 30 seconds. `meta.poll` changes the interval. The file
 in /etc/sysctl.d is watched. A refresh does nothing.",

@@ -66,16 +66,16 @@ different values, they keep overwriting each other, and the resource is reported
 With `skiplessthan`, the value is an integer that only increases, even with concurrent writers.
 
 With `mapped`, the resource sets this host's entry in the map called `key`. A map holds one entry per host, and every
-host may write its own. Other keys are writable by admins, and by hosts that you authorize with `mgmt cluster allow
-HOSTS PREFIX`. A denied write is retried when permissions change.
+host may write its own. Keys outside maps are writable by hosts with the `admin` role, and by hosts that you authorize
+with `mgmt cluster allow HOSTS PREFIX`. A denied write is retried when permissions change.
 
 With `while_healthy`, the map entry is withdrawn within 15 seconds if the host becomes unreachable or one of the
-resource's dependencies fails. The entry returns automatically on recovery. A `wait` dependency counts as failed as
-soon as its test fails, regardless of `timeout`. Entries are also withdrawn before a `reboot` resource reboots the
-host. Entries survive mesh leader changes, quorum loss, and agent restarts of up to 10 seconds.
+resource's dependencies fails. mgmt restores the entry when the host or dependency recovers. A `wait` dependency counts
+as failed as soon as its test fails, regardless of `timeout`. Entries are also withdrawn before a `reboot` resource
+reboots the host. Entries survive mesh leader changes, quorum loss, and agent restarts of up to 10 seconds.
 
-`kv` requires a mesh. The resource and its dependents wait until the host has joined. Without a quorum, writes fail,
-and are retried as soon as the quorum returns.",
+`kv` requires a mesh. The resource and its dependents wait until the host has joined the mesh. Without a quorum, writes
+fail, and are retried as soon as the quorum returns.",
     watches: "Watches the key in this host's copy of the store, without polling. A refresh does nothing.",
     undo: "",
     example: "\
@@ -92,7 +92,7 @@ resources:
     fields: &[
         field("key", ParamType::Text, "the name", "The key, as in `mgmt kv get`; with `mapped`, the name of the map."),
         field("value", ParamType::Text, "", "The value, at most 256 KiB. If omitted, the key is deleted."),
-        field("skiplessthan", ParamType::Bool, "false", "Only raise the number: an equal or higher value is kept."),
+        field("skiplessthan", ParamType::Bool, "false", "Write `value` only if it is higher than the stored number."),
         field("mapped", ParamType::Bool, "false", "Write this host's entry in a map instead of a shared key."),
         field(
             "while_healthy",

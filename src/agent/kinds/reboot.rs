@@ -47,35 +47,39 @@ pub(super) static INFO: KindInfo = KindInfo {
     summary: "reboots the host when required, one host at a time in a mesh",
     notes: "\
 Requests a reboot when the resource is notified or a file in `if_exists` exists. The resource only records the request
-in /run/mgmt-reboot-requested, so dependent resources run before the reboot. Any reboot satisfies all requests. To
-cancel, delete the `if_exists` files, then the request file. A graph can have only one `reboot` resource.
+in /run/mgmt-reboot-requested, so dependent resources run before the reboot. Any reboot, even a manual one, clears all
+pending requests. To cancel a reboot, delete the `if_exists` files, then /run/mgmt-reboot-requested. A graph can have
+only one `reboot` resource.
 
-When the agent only reverts a manual change, such as a `chmod`, the notification requests no reboot, even through an
-intermediate `exec`. The agent does request a reboot if it cannot know that it restored the previous state. This applies
-to its first run after starting, and to repairs of `source` contents, removed files, packages and script kinds.
+Reverting a manual change, such as a `chmod`, requests no reboot, even if the repaired resource notifies `reboot`
+directly or through an `exec`. The agent does request a reboot if it cannot know that it restored the previous state.
+The agent does not know the previous state in its first run after starting, or when it repairs contents copied from a
+`source`, removed files, packages or script kinds.
 
 ## When the host reboots
 
 Only the agent installed by `mgmt setup` reboots, because only that agent starts again afterwards. `mgmt apply` and
-`mgmt run` record the request and warn. With `noop`, the host never reboots.
+`mgmt run` record the request and warn. In dry-run mode (`noop`), the host never reboots.
 
-The agent runs `systemctl reboot` once the window is open, all resources are OK, and it is the host's turn. It also
-waits for any pause, deploy verification, package manager or `mgmt apply` to finish. `mgmt status` shows the reason
-for waiting. A failed `pkg_lists` or `pkg_source` delays the reboot only if it blocks another resource.
+The agent runs `systemctl reboot` once the window is open, all resources are OK, and it is the host's turn. The agent
+also waits for any `mgmt pause`, deploy verification, package manager or `mgmt apply` to finish. `mgmt status` shows the
+reason for waiting. A failed `pkg_lists` or `pkg_source` delays the reboot only if it blocks another resource.
 
 ## Rolling reboots
 
-In a mesh, hosts take turns. A host keeps its turn until it is back up and all its resources, including `wait` checks,
-are OK. Turns never expire, so a host that stays down blocks the others. Find the host with `mgmt locks`, and release
-its turn with `mgmt locks --break NAME --holder HOST --force`.
+In a mesh, hosts take turns to reboot. A host keeps its turn until it is back up and all its resources, including `wait`
+checks, are OK. Turns never expire, so a host that stays down blocks the others. Find the blocking host with `mgmt
+locks`, and release its turn with `mgmt locks --break NAME --holder HOST --force`.
 
-A turn cannot start without a quorum, or while `mgmt lock NAME` or a resource holds the semaphore. A turn in progress
-blocks neither `mgmt lock` nor those resources. Standalone hosts need no turn.
+No host gets a turn while the mesh lacks a quorum, or while `mgmt lock NAME` or another resource holds the semaphore
+named in `sema`. However, `mgmt lock` and other resources can take the semaphore while a host reboots. A host outside a
+mesh waits for no other host.
 
 ## Reboot loop protection
 
 A request made while the host recovers from an automatic reboot, or during the following `cooldown`, would probably
-recur on every boot. mgmt warns instead of rebooting, until you cancel the request or reboot manually.",
+recur on every boot. To avoid a loop, mgmt only warns about the request, until you cancel the request or reboot
+manually.",
     watches: "Watches the `if_exists` files and /run/mgmt-reboot-requested. A refresh requests a reboot.",
     undo: "A rollback cancels a request that the deploy made through `notify`.",
     example: "\

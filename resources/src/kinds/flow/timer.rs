@@ -27,9 +27,10 @@ pub static INFO: KindInfo = KindInfo {
     },
     summary: "triggers dependent resources at an interval",
     notes: "\
-Ticks every `interval`, starting one interval after startup. Each tick rechecks the resources that directly depend on
-the timer, through either `after` or `notify`. A dependent `exec` runs again, unless it has `refreshonly`: a tick is
-not a refresh. If a suspended host misses several ticks, only one tick follows. The timer itself is always OK.",
+The timer ticks (fires) every `interval`, beginning one interval after mgmt starts. Each tick rechecks the resources
+that directly depend on the timer, through either `after` or `notify`. A dependent `exec` runs again, unless it has
+`refreshonly`: a tick is not a refresh. If a suspended host misses several ticks, the timer ticks only once when the
+host resumes. The timer itself is always OK.",
     watches: "Only the clock is watched. A refresh restarts the interval.",
     undo: "The resource changes nothing, so there is nothing to undo.",
     example: "\

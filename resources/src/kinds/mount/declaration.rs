@@ -38,18 +38,19 @@ includes `x-systemd.automount`.
 
 ## Changing mount options
 
-If the options differ, mgmt remounts the file system. It compares only options that the kernel shows, and skips values
+If the options differ, mgmt remounts the file system. mgmt compares only options that the kernel shows, and skips values
 that a server or driver negotiates, such as NFS's `rsize`. A remount clears flags such as `noexec` that are not in
-`options`, except on FUSE and `rbind` mounts, /tmp, /run, /run/lock and /dev/shm. Other unlisted options remain until
-you unmount and mount again.
+`options`, except on FUSE and `rbind` mounts, /tmp, /run, /run/lock and /dev/shm. Other options that you remove from
+`options` stay in effect until you unmount and mount again.
 
 ## Unmounting and fstab-only entries
 
 `state: unmounted` leaves /etc/fstab unchanged, while `state: absent` also removes the entry. mgmt never forces a busy
 file system to unmount: the resource fails, lists the processes using it, and retries.
 
-`state: in_fstab` manages only the entry, and `state: only_in_fstab` also unmounts. Add the `noauto` option to these
-entries. Otherwise the next boot mounts the file system, and mgmt writes no files below `path` until it is mounted.
+`state: in_fstab` manages only the fstab entry, and `state: only_in_fstab` also unmounts the file system. With either
+state, add `noauto` to `options`. Without `noauto`, the next boot mounts the file system, and mgmt writes no files below
+`path` until it is mounted.
 
 ## Limits
 

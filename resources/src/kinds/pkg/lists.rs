@@ -37,10 +37,11 @@ pub static INFO: KindInfo = KindInfo {
     summary: "refreshes the package lists when they are too old",
     notes: "\
 Updates the package cache with `apt-get update` or `dnf makecache` when the last complete update is older than
-`max_age`. Use it with `state: newest` and `pkg_upgrade`, which see only cached versions. Even without this resource,
-mgmt updates the cache for a missing package or a new repository.
+`max_age`. Use `pkg_lists` with `state: newest` and `pkg_upgrade`, which see only cached versions. Even without this
+resource, mgmt updates the cache for a missing package or a new repository.
 
-Updates by other programs do not count, because package managers do not record whether every repository responded.
+A cache update by another program does not reset the age, because package managers do not record whether every
+repository responded.
 
 The resource runs after every `pkg_source` and before packages. If a repository cannot be read, the resource fails,
 and packages use the existing lists.",

@@ -56,54 +56,57 @@ With apt, manages /etc/apt/sources.list.d/mgmt-NAME.sources, /etc/apt/keyrings/m
 /etc/yum.repos.d/mgmt-NAME.repo and /etc/pki/rpm-gpg/mgmt-NAME.asc. Without a key, the host's trusted keys apply.
 
 mgmt tests a new or changed repository in a temporary directory before writing the files and refreshing the package
-lists. If the lists cannot be fetched or verified, the resource fails and changes nothing. Plans skip this test. dnf
-verifies packages rather than lists, so a wrong key fails only at installation, unless `options` includes
-`repo_gpgcheck: 1`. Keys that dnf imported remain in rpm's database.
+lists. If the lists cannot be fetched or verified, the resource fails and changes nothing. `mgmt plan` does not test new
+or changed repositories. dnf verifies packages rather than lists, so a wrong key fails only at installation, unless
+`options` includes `repo_gpgcheck: 1`. Keys that dnf imported remain in rpm's database.
 
 Package installations wait for all repositories. The exception is `pkg[ca-certificates]`, which runs before HTTPS
 repositories. Use `after` if a repository needs another package or a file, such as a password in /etc/apt/auth.conf.d.
 
 ## Existing repositories
 
-If another file defines the same repository, mgmt takes over by commenting out that entry. The comparison ignores the
-file format, the key, HTTP versus HTTPS, and trailing slashes. The entry's other suites, components and `deb-src` stay
-active. With dnf, sections match by name or `baseurl`.
+If another file defines the same repository, mgmt takes over by commenting out that entry. When comparing repositories,
+mgmt ignores the file format, the key, HTTP versus HTTPS, and trailing slashes. If the entry also has suites, components
+or `deb-src` that you do not declare, those stay active. With dnf, a .repo section is the same repository if its name or
+`baseurl` matches.
 
 If you set `state: absent` or point the resource at another repository, mgmt restores the original entry and warns that
-the old repository is still active. To prevent that, delete the commented-out entry.
+the old repository is still active. To keep the old repository from returning, first delete the commented-out entry.
 
-apt requires the same key for all entries of a suite. This matters when another file keeps an entry for the suite, such
-as `deb-src`. If the resource has no key, mgmt uses that entry's `Signed-By`. If the resource has a key, the entry must
-specify the same keys or none. mgmt also rejects an `architectures` list that would drop an architecture in use.
+apt requires the same key for all entries of a suite. If another file keeps an entry for your suite, such as `deb-src`,
+a resource without a key uses that entry's `Signed-By`. If the resource has a key, the other file's entry must specify
+the same keys or none. mgmt also rejects an `architectures` list that would drop an architecture in use.
 
 ## apt pinning
 
-By default, `pin_priority` applies to the server in `url`. If the server hosts other repositories too, as with
-backports, the pin selects this repository's origin, label, suite and components. In that case, an empty component is
-pinned only at the first check after it gains packages.
+By default, `pin_priority` applies to all packages from the server in `url`. If the server hosts other repositories too,
+as with backports, the pin selects this repository's origin, label, suite and components. On a shared server, mgmt
+cannot pin a component that has no packages yet, and adds the pin at the first check after packages appear.
 
-mgmt rejects a new pin if `apt-cache policy` shows that it changes another repository's priority. Only `pin: version`
-applies across repositories.
+mgmt rejects a new pin if `apt-cache policy` shows that it changes another repository's priority. Only a version pin,
+such as `pin: version 2.*`, may affect other repositories.
 
-The host's existing pins take precedence, except that apt always prefers a package-specific pin to a general pin
-(`Package: *`). mgmt warns if the resource's pin is overridden. The resource fails instead if the overridden pin is new,
-general and below 500. A pin below 0 fails if even one version escapes it. `APT::Default-Release` also overrides general
+The host's existing pins take precedence over the resource's pin, except that apt always prefers a package-specific pin
+to a general pin (`Package: *`). mgmt warns if the resource's pin is overridden. A general pin below 500 is meant to
+restrict a repository, so the resource fails rather than add one that would be overridden. With a priority below 0, the
+resource fails if the pin is overridden for even one package version. `APT::Default-Release` also overrides general
 pins, but mgmt does not check it.
 
 ## Renewed and expired keys
 
 With apt, every check of a configured repository fetches its signature, including plans run as root. If apt rejects
 the signature, mgmt downloads `key_url` again, so new subkeys and extended expiry dates are picked up automatically.
-If that does not help, the resource reports an error but blocks no packages. An unreachable server is only logged.
-With dnf, delete the host's key file to download it again.
+If apt still rejects the signature, the resource reports an error but blocks no packages. If the repository's server is
+unreachable, mgmt only logs the problem. With dnf, delete the host's key file to download it again.
 
 ## Removing and renaming
 
-`state: absent` removes the resource's files and restores the entries it took over. If you also set `url`, mgmt disables
-the repository in other files, except those whose entries it restored. Packages stay installed.
+`state: absent` removes the resource's files and restores the entries that mgmt commented out in other files. With both
+`state: absent` and `url`, mgmt also disables that repository in other files, except the files that it restored.
+Packages stay installed.
 
-After you rename the resource, the old pin stays active. Prune it, or declare the old name with `state: absent` and no
-`url`.",
+After you rename the resource, the old pin stays active. To remove the old pin, prune the old resource, or declare the
+old name with `state: absent` and no `url`.",
     watches: "\
 Watches the resource's files, `key_file`, other repositories and pins, and each `apt-get update`. A rejected signature
 is rechecked every 15 minutes. A refresh does nothing.",

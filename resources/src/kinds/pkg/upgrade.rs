@@ -37,12 +37,13 @@ pub static INFO: KindInfo = KindInfo {
 Upgrades every installed package that has a newer version in the package lists. Use `pkg_lists` to keep the lists
 current. Upgrades restart services, so consider a maintenance window (`meta.window`).
 
-The upgrade runs after all `pkg` resources and never overrides them. It skips held packages, and packages declared
-with a version or file. It never removes a package declared as installed, or installs one declared as uninstalled.
-Pins are respected, and modified configuration files are kept.
+The upgrade runs after all `pkg` resources and never overrides them. The upgrade skips packages that are on hold, or
+that a `pkg` resource declares with an exact version or a package file. The upgrade never removes a package declared as
+installed, or installs one declared as uninstalled. Pins are respected, and modified configuration files are kept.
 
-The plan and the log list the packages. Large removals need confirmation, and removed packages keep their configuration
-files. If apt keeps back a package that is not on hold, mgmt warns, but the resource is still OK.
+The plan and the log list the affected packages. Removing more packages than the `removals` limit needs confirmation.
+Removed packages keep their configuration files. If apt keeps back a package that is not on hold, mgmt warns, but the
+resource is still OK.
 
 With apt, the resource is not OK while any package is half-installed or half-configured. If an upgrade fails partway,
 the resources in `notify` are refreshed once you or mgmt complete the upgrade.",

@@ -37,8 +37,8 @@ mgmt uses useradd, usermod, userdel and chpasswd, and waits up to a minute if th
 ## Home directory and groups
 
 `create_home` controls whether a new user gets a home directory. /nonexistent and shared directories such as / or /srv
-are never created. Changing `homedir` later only updates /etc/passwd: no directory is created or moved. Changing `uid`
-updates file ownership only inside the home directory.
+are never created as home directories. Changing `homedir` later only updates /etc/passwd: no directory is created or
+moved. Changing `uid` updates file ownership only inside the home directory.
 
 The user is removed from supplementary groups that are not in `groups`, unless you set `append`. With `meta: {removals:
 2}`, removing the user from more than two groups needs confirmation. To keep other users out of a group, set
@@ -48,13 +48,15 @@ The user is removed from supplementary groups that are not in `groups`, unless y
 
 `password` takes a hash, never plain text. The hash never appears in messages, plans or the process list.
 
-`authorized_keys` are written to ~/.ssh/authorized_keys. Other keys are kept unless you set `exact_keys`. If the file
-has another line for a listed key, for example with different options, mgmt removes that line: sshd tries every line and
-an old line would bypass a new restriction. To allow one key with two sets of options, such as `from=`, list it twice.
-The user owns the directory (mode 0700) and the file (0600). Symlinks inside the home directory are not followed.
+`authorized_keys` are written to ~/.ssh/authorized_keys. Keys that you do not list are kept unless you set `exact_keys`.
+If the file has another line for a listed key, for example with different options, mgmt removes that line. Because sshd
+tries every line, an old line would bypass a new restriction. To allow one key with two sets of options, such as
+`from=`, list it twice. The user owns ~/.ssh (mode 0700) and authorized_keys (0600). Symlinks inside the home directory
+are not followed.
 
-A malformed key, such as one wrapped by a mail client, is skipped with a warning. mgmt applies the other settings,
-removes no keys, and marks the resource as failed. Dependent resources still run.
+A malformed key, such as one wrapped by a mail client, is skipped with a warning. While a declared key is malformed,
+mgmt applies the user's other settings, removes no keys, and marks the resource as failed. A malformed key does not
+block dependent resources.
 
 ## Removing a user
 
@@ -62,13 +64,13 @@ removes no keys, and marks the resource as failed. Dependent resources still run
 removing the account or changing `uid` or `homedir` fails, and mgmt retries.
 
 If removal fails, mgmt still blocks new logins and sudo: it removes the user's supplementary groups and sets the
-account's expiry date to 1970-01-03. Running processes keep their groups. If you declare the user again without
-`expires`, mgmt recognizes this date and restores the previous expiry setting.
+account's expiry date to 1970-01-03. Running processes keep their groups. If you return to `state: exists` after a
+failed removal and omit `expires`, mgmt restores the account's previous expiry date.
 
 root is never removed. A user that getent finds only in a directory service, such as LDAP, counts as existing, but is
 never changed or removed.",
     watches: "Watches /etc/passwd, /etc/group, and the files with managed passwords and keys. A refresh does nothing.",
-    undo: "The exception is the authorized_keys file, which both a rollback and `mgmt undo PATH` restore.",
+    undo: "However, both a rollback and `mgmt undo PATH` restore the authorized_keys file.",
     example: "\
 resources:
   group:

@@ -33,21 +33,23 @@ pub(crate) static INFO: KindInfo = KindInfo {
     },
     summary: "waits until a port, URL, path or command is ready",
     notes: "\
-Set one of `port`, `url`, `path` and `command`. Dependent resources run once the condition is met. mgmt tests it at
-least once a second, and the resource fails after `timeout`. Waiting never counts as a change.
+Set one of `port`, `url`, `path` and `command`. Dependent resources run once the condition is met. mgmt tests the
+condition at least once a second, and the resource fails if it is still unmet after `timeout`. Waiting never counts as a
+change.
 
 `mgmt plan` tests the condition once, so `command` must have no side effects. If the test fails, the plan shows
-`unknown` and continues with the dependent resources. `--noop` does not wait either.
+`unknown` and continues with the dependent resources. A dry run (`--noop`) also does not wait for the condition.
 
 URLs are requested with GET, without a proxy and without following redirects. Messages never show a URL's password or
 query string.",
     watches: "\
 In a running agent, `wait` is a health check. The test repeats every `interval`, and whenever a direct dependency
-changes. If the test fails, `mgmt status` shows the resource as waiting, then as failed after `timeout`. It recovers
-automatically.
+changes. If the test fails, `mgmt status` shows the resource as waiting, then as failed after `timeout`. The resource is
+OK again as soon as a test passes.
 
-A deploy tests all conditions at the start and end of its soak period, and rolls back if any fails. If a `kv` resource
-with `while_healthy` depends on the `wait`, a failed test withdraws its map entry without waiting for `timeout`.
+A deploy tests every `wait` at the start and end of its soak (the time a host must stay healthy), and rolls back if any
+fails. If a `kv` resource with `while_healthy` depends on the `wait`, a failed test withdraws its map entry without
+waiting for `timeout`.
 
 When notified, a `wait` passes the notification on to its own `notify` list once the condition is met.",
     undo: "The resource changes nothing, so there is nothing to undo.",
@@ -72,7 +74,7 @@ resources:
         field("path", ParamType::Path, "", "A path that must exist, such as a socket. Symlinks are followed."),
         field("command", ParamType::Text, "", "An `sh` command that must exit with 0, such as `pg_isready`."),
         field("user", ParamType::Text, "the agent's user", "With `command`: the user to run as."),
-        field("timeout", ParamType::Seconds, "60", "How long to keep trying. With 0, the first test decides."),
+        field("timeout", ParamType::Seconds, "60", "How long to keep trying. With 0, mgmt tests only once."),
         field("attempt_timeout", ParamType::Seconds, "10", "The time limit for one test."),
         field("interval", ParamType::Seconds, "10", "The time between health checks. 0 disables them."),
     ],

@@ -6,7 +6,8 @@ notes: |
 
   To select a program that no package has registered, set `link`. mgmt then registers the program with priority 0.
 
-  Slave links, such as the man page, are updated with the selection but not checked for drift.
+  Selecting a program also updates its slave links, such as the link to its man page. mgmt does not check slave links
+  for drift.
 example: |
   resources:
     alternative:
@@ -25,7 +26,7 @@ parameters:
     required: true
   link:
     type: path
-    doc: The generic path, such as /usr/bin/editor. Only used if `path` is not registered.
+    doc: The generic path, such as /usr/bin/editor. Used only to register `path` as a new alternative.
     compare: never
 needs:
   programs: [update-alternatives]

@@ -5,8 +5,9 @@ notes: |
   missing, does not match the key, lacks one of `domains`, or expires within `renew_days`. Use `notify` to reload the
   service that uses the certificate.
 
-  An existing key is kept, whatever its type. Renewal preserves the certificate's subject, other names and extensions.
-  To drop a name, delete the certificate file.
+  An existing key is kept, even if it does not match `key_type`. Renewal preserves the certificate's subject and
+  extensions, and any names that are not in `domains`. To drop a name, remove it from `domains` and delete the
+  certificate file.
 
   ## CA-issued certificates
 
@@ -14,18 +15,18 @@ notes: |
   self-signed certificate and copy the real one over it later. If a slow command will write the certificate or key in
   place, run `mgmt pause` first, so that mgmt does not replace the half-written file.
 
-  When you install or renew a CA-issued certificate, mgmt notifies the service. To detect the new file, mgmt (as root
-  only) saves a checksum in /var/lib/mgmt-certificates on each repair. If mgmt has never repaired the certificate,
-  reload the service yourself.
+  When you install or renew a CA-issued certificate, mgmt notifies the services in `notify`. mgmt detects the new
+  certificate by a checksum, which it saves in /var/lib/mgmt-certificates whenever it repairs the resource as root. If
+  mgmt has never created or repaired the certificate, there is no checksum, so reload the service yourself.
 
   mgmt warns if a CA-issued certificate expires within `renew_days`. The resource fails if the certificate has expired
-  or lacks one of `domains`. Neither case blocks or notifies the service, which may host other sites. If the key does
-  not match the certificate, the service's resource is blocked (not applied).
+  or lacks one of `domains`. Neither the warning nor the failure blocks or notifies the dependent service, because it
+  may serve other websites. If the key does not match the certificate, the service's resource is blocked (not applied).
 
   ## Limits and requirements
 
-  mgmt does not replace symlinks, passphrase-protected keys, or combined certificate and key files. A file that openssl
-  cannot read is backed up as `NAME.~1~` and replaced. OpenSSL must be version 3.
+  mgmt does not replace symlinks, passphrase-protected keys, or combined certificate and key files. A certificate or key
+  file that openssl cannot read is backed up as `NAME.~1~` and replaced. OpenSSL must be version 3.
 example: |
   resources:
     certificate:
@@ -40,7 +41,7 @@ parameters:
     key: true
   key:
     type: path
-    doc: The private key, in PEM format. Each certificate needs its own.
+    doc: The private key, in PEM format. Each certificate needs its own key.
     required: true
     compare: script
   domains:

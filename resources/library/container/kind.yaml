@@ -2,41 +2,42 @@ protocol: 1
 summary: runs a Podman container as a systemd service
 notes: |
   mgmt writes the quadlet (Podman unit file) /etc/containers/systemd/NAME.container, reloads systemd, and starts
-  `NAME.service`. It pulls a missing image and validates the quadlet before touching the running container. Tags are not
-  pulled again: to upgrade, change `image`.
+  `NAME.service`. It pulls a missing image and validates the quadlet before touching the running container. mgmt never
+  pulls a tag that the host already has: to upgrade, change `image`.
 
-  Parameters that you never set are unmanaged, so other lines in a handwritten quadlet are preserved. To remove all
-  ports, write `ports: []`. A comment in the quadlet records the parameters that mgmt set. If you later delete such a
-  parameter from the graph, mgmt deletes its lines, provided that the resource sets `image`.
+  In a handwritten quadlet, mgmt changes only the lines for the parameters that you set. To remove all
+  ports, write `ports: []`. A comment in the quadlet records the parameters that mgmt set. If you later delete a
+  parameter from the graph, mgmt deletes its lines from the quadlet, provided that the resource still sets `image`.
 
   **Published ports bypass ufw's incoming rules.** mgmt warns about each published port that ufw does not open to
   everyone. To keep a port local, write `127.0.0.1:8080:80`.
 
   ## Restarts
 
-  mgmt restarts the container if its arguments differ from the quadlet, or if `environment_file` changed since it
-  started. A notification restarts a running container, even one that was just created.
+  mgmt restarts the container if it is running with arguments that differ from the quadlet, or if `environment_file`
+  changed since it started. A notification restarts a running container, even one that was just created.
 
   **Each restart recreates the container**, and only data in `volumes` survives. mgmt never deletes named volumes or
   images, even with `absent`.
 
   ## Failures and health checks
 
-  **If a new container fails, mgmt restores the old one.** The new container must run for 3 seconds and not become
-  unhealthy. If the old container was working, mgmt waits up to 2 minutes for the health check, and accepts a check that
-  is still pending. Writes to volumes are not reverted. If mgmt is killed midway, the next run recovers. The agent
-  retries a failed replacement with backoff, and each attempt interrupts the service, so fix the graph or use `mgmt
-  pause`.
+  **If a new container fails, mgmt restores the old one.** To count as started, the new container must run for 3 seconds
+  and not become unhealthy. If the old container was working, mgmt waits up to 2 minutes for the new container's health
+  check, and keeps the new container if there is still no result. Restoring the old container does not revert writes to
+  volumes. If mgmt is killed while replacing a container, the next run recovers. The agent retries a failed replacement
+  with backoff, and each attempt interrupts the service, so fix the graph or use `mgmt pause`.
 
-  A port conflict fails the plan before any container is stopped, so two containers cannot swap ports in one run.
+  If a published port is already in use, the resource fails, also in a plan, and no container is stopped. Two containers
+  therefore cannot swap ports in one run.
 
-  A container that is unhealthy, or crashed twice in 5 minutes, is reported as failed. It is not repaired and does not
-  block other resources.
+  A container that is unhealthy, or crashed twice in 5 minutes, is reported as failed. mgmt does not repair the
+  container, and still applies the resources that depend on it.
 
   ## Requirements
 
   Podman must be version 4.6 or later, as in Debian 13. If an unrelated container or service has the same name, the
-  resource fails without touching it.
+  resource fails and leaves that container or service unchanged.
 
   ## What can be undone
 
@@ -63,7 +64,7 @@ parameters:
     type: [running, stopped, absent]
     doc: >-
       A `running` container also starts at boot, and a `stopped` one does not. `absent` stops the container and deletes
-      the quadlet.
+      its quadlet (Podman unit file).
     default: running
   image:
     type: text
@@ -78,8 +79,8 @@ parameters:
   volumes:
     type: set
     doc: >-
-      Named volumes and bind mounts, such as `data:/var/lib/app` or `/srv/www:/www:ro`. Use `after` to create host paths
-      first.
+      Named volumes and bind mounts, such as `data:/var/lib/app` or `/srv/www:/www:ro`. List the resources that create
+      the host paths in `after`.
   networks:
     type: set
     doc: The networks to join, or `host`.
@@ -91,7 +92,7 @@ parameters:
     doc: A file of `NAME=value` lines.
   options:
     type: set
-    doc: All other lines of the `[Container]` section, such as `ReadOnly=true`. See podman-systemd.unit(5).
+    doc: All other lines of the quadlet's `[Container]` section, such as `ReadOnly=true`. See podman-systemd.unit(5).
     match: '[A-Z][A-Za-z0-9]*=[ -~]*'
 needs:
   programs: [podman, systemctl]

@@ -2,13 +2,14 @@ protocol: 1
 summary: stops packages from overwriting a file, using dpkg-divert
 notes: |
   A diversion makes Debian and Ubuntu packages install their version of `path` at `to` instead. mgmt copies the current
-  file rather than moving it, so `path` is never missing. To replace or remove the file, add a `file` resource `after`
-  the diversion. If a program reads every file in the directory, point `to` at another directory so that it does not
-  read both versions.
+  file to `to` rather than moving it, so `path` is never missing. To replace or remove the file, add a `file` resource
+  `after` the diversion. If a program reads every file in the directory, point `to` at another directory so that it does
+  not read both versions.
 
-  `absent` moves the package's version back, if there is one. A conflicting file at `path` or `to` is backed up as
-  `NAME.~1~`. Diversions created by packages are never changed. If a diversion would change, a plan cannot predict the
-  resources that depend on it.
+  `absent` moves the package's version back from `to` to `path`, if that version exists. If `path` and `to` differ when
+  mgmt adds or removes the diversion, the file that would be overwritten is backed up as `NAME.~1~`. Diversions created
+  by packages are never changed. If a plan would add or remove a diversion, it cannot predict changes to the resources
+  that depend on the diversion.
 example: |
   resources:
     diversion:

@@ -25,30 +25,30 @@ notes: |
 
   ## Failures and health checks
 
-  **If a new container fails, mgmt restores the old one.** The new container must run for 3 seconds and not become
-  unhealthy. If the old container was working, mgmt waits up to 2 minutes for the health check, and accepts a check that
-  is still pending. Writes to volumes are not reverted. If mgmt is killed midway, the next run recovers. The agent
-  retries a failed replacement with backoff, and each attempt interrupts the service, so fix the graph or use `mgmt
-  pause`.
+  **If a new container fails, mgmt restores the old one.** To count as started, the new container must run for 3 seconds
+  and not become unhealthy. If the old container was working, mgmt waits up to 2 minutes for the new container's health
+  check, and keeps the new container if there is still no result. Restoring the old container does not revert writes to
+  volumes. If mgmt is killed while replacing a container, the next run recovers. The agent retries a failed replacement
+  with backoff, and each attempt interrupts the service, so fix the graph or use `mgmt pause`.
 
   If a published port is already in use, the resource fails, also in a plan, and no container is stopped. Two containers
   therefore cannot swap ports in one run.
 
-  A container that is unhealthy, or crashed twice in 5 minutes, is reported as failed. It is not repaired and does not
-  block other resources.
+  A container that is unhealthy, or crashed twice in 5 minutes, is reported as failed. mgmt does not repair the
+  container, and still applies the resources that depend on it.
 
   ## Pre-existing containers
 
   A container created outside mgmt is OK if it matches the parameters that you set; empty lists are ignored. mgmt can
-  start, stop and remove the container, but never recreates it, because undeclared settings would be lost. Instead, the
-  resource fails and reports the difference. mgmt cannot compare `options` with a pre-existing container, so the
-  resource also fails if you set `options`.
+  start, stop and remove a pre-existing container, but never recreates it, because undeclared settings would be lost.
+  If the container's settings differ from the graph, the resource fails and reports the difference. mgmt cannot compare
+  `options` with a pre-existing container, so the resource also fails if you set `options`.
 
   ## What can be undone
 
-  A rollback removes containers that the deploy added, and restores `state` and `restart` on the others. If the deploy
-  replaced or removed a container, the rollback reports that the original is gone, and mgmt creates a new container if
-  the previous version declares it. Volume data is not restored.
+  A rollback removes containers that the deploy added, and restores `state` and `restart` on existing containers. If the
+  deploy replaced or removed a container, the rollback reports that the original is gone. mgmt then creates a new
+  container if the previous graph declares one. Volume data is not restored.
 
   ## What is watched
 
@@ -97,8 +97,8 @@ parameters:
   volumes:
     type: set
     doc: >-
-      Named volumes and bind mounts, such as `data:/var/lib/app` or `/srv/www:/www:ro`. Use `after` to create host paths
-      first. For an anonymous volume, put `--volume=/data` in `options`.
+      Named volumes and bind mounts, such as `data:/var/lib/app` or `/srv/www:/www:ro`. List the resources that create
+      the host paths in `after`. For an anonymous volume, put `--volume=/data` in `options`.
     match: '[A-Za-z0-9/][^:]*:/[^:]+(:[A-Za-z,]+)?'
     compare: script
   networks:

@@ -5,15 +5,16 @@ notes: |
   runtime and the permanent configuration without a reload, which preserves other programs' runtime entries. It reloads
   firewalld only if firewalld's nftables table is missing, as after `nft flush ruleset`.
 
-  Networks are normalized, including in rich rules: `192.0.2.9/24` matches `192.0.2.0/24`.
+  mgmt ignores a network address's host bits, including in rich rules: `192.0.2.9/24` matches `192.0.2.0/24`.
 
-  `absent` also removes a port from a range. The resource fails if another entry in the zone keeps the port open: for
-  example, `22/tcp` is `absent` but the zone allows `ssh`, or the reverse. mgmt reports that entry, and does not block
-  other resources. This check ignores rich rules, policies and the zone's target.
+  `state: absent` closes a port even if it was opened as part of a range. The resource fails if another entry in the
+  zone keeps the port open: for example, `22/tcp` is `absent` but the zone allows `ssh`, or `ssh` is `absent` but the
+  zone allows `22/tcp`. mgmt reports the conflicting entry, and still applies dependent resources. When looking for
+  conflicts, mgmt ignores rich rules, policies and the zone's target.
 
   ## What is watched
 
-  firewalld's D-Bus signals report runtime configuration changes.
+  mgmt detects changes to the runtime configuration through firewalld's D-Bus signals.
 example: |
   resources:
     firewalld_rule:

@@ -42,51 +42,53 @@ pub static INFO: KindInfo = KindInfo {
     summary: "runs an Ansible module and enforces its state",
     notes: "\
 Use an Ansible module when mgmt has no matching kind. Write `module` and `args` as in a playbook task: `yes` is true,
-`0644` is an octal number and `'0644'` is a string. mgmt, not Ansible, evaluates Jinja expressions, and omits an
-argument that has no value, such as `{{ x if x is defined }}`.
+`0644` is an octal number and `'0644'` is a string. mgmt, not Ansible, evaluates Jinja expressions. An argument with no
+value is omitted, such as `{{ x if x is defined }}` when `x` is undefined.
 
 ## Check mode
 
-mgmt runs the module for real once if the resource is new, was edited, or failed last time. This run respects pauses
-and `noop`, and notifies only if the module reports a change. A plan shows this run as `unknown`, unless check mode
-finds a difference. Afterwards, the module runs only when check mode finds drift.
+Normally, mgmt runs the module for real only when Ansible's check mode finds drift. If the resource is new, was edited,
+or failed last time, mgmt forces one real run, except during a pause or a dry run (`noop`). The forced run notifies
+other resources only if the module reports a change. A plan shows the forced run as `unknown`, unless check mode finds
+drift.
 
 Check mode makes no backups. When mgmt runs as root, check mode sees a read-only file system, except for `/tmp`, `/run`,
-`/dev`, `/proc` and `/sys`. `ufw`, `mount`, `zfs` and the podman modules do not work that way, so they default to
-`read_only: false`.
+`/dev`, `/proc` and `/sys`. `ufw`, `mount`, `zfs` and the podman modules do not work on a read-only file system, so they
+default to `read_only: false`.
 
-mgmt cannot rely on a check mode that fails on the read-only file system, or predicts a change that does not happen. In
-those cases, every `apply` and poll runs the module for real.
+If a module's check mode fails on the read-only file system, or predicts a change that does not happen, mgmt runs the
+module for real on every `apply` and poll.
 
 ## Modules that are not idempotent
 
 If both check mode and the real run always report a change, like `file` with `state: touch`, the resource fails. mgmt
 retries only when the resource or a dependency changes, on `mgmt recheck`, or after an agent restart.
 
-Set `refreshonly`, `creates` or `always` for these modules, and for modules without check mode. mgmt then does not
-call the module in plans, check its result or detect drift. With `refreshonly` or `creates`, every run counts as a
-change. With `always`, only the real run tells whether anything changed, so a plan shows `unknown`.
+Set `refreshonly`, `creates` or `always` for a module that always reports a change or has no check mode. With any of the
+three, mgmt does not call the module in plans, check its result or detect drift. With `refreshonly` or `creates`, every
+run counts as a change. With `always`, only the real run tells whether anything changed, so a plan shows `unknown`.
 
 ## Supported modules
 
-Modules that need an action plugin, such as `copy` or `service`, are rejected, and the error suggests a kind. `uri`
-and `patch` work without their plugins, and read `src` on the host.
+Modules that need an action plugin, such as `copy` or `service`, are rejected, and the error suggests an mgmt kind to
+use instead. `uri` and `patch` work without their plugins, and read `src` on the managed host.
 
-Install Ansible on the host from a package, pip or pipx. If the graph installs the package, the resource waits for it.
-mgmt uses the same Python as the `ansible` command in `~/.local/bin`, `/usr/local/bin` or `/usr/bin`. Modules can
-import that Python's libraries and the distribution's. Collections and custom modules come from Ansible's default
-locations, or from `collections_path` and `library` in `~/.ansible.cfg` or `/etc/ansible/ansible.cfg`.
+Install Ansible on the host from a package, pip or pipx. If the graph installs the Ansible package, `ansible` resources
+wait for it. mgmt uses the same Python as the `ansible` command in `~/.local/bin`, `/usr/local/bin` or `/usr/bin`.
+Modules can import Python libraries from both Ansible's environment and the distribution's packages. Collections and
+custom modules come from Ansible's default locations, or from `collections_path` and `library` in `~/.ansible.cfg` or
+`/etc/ansible/ansible.cfg`.
 
 ## Concurrency and logging
 
-Modules run one at a time, in dependency order. If a call takes over five seconds, the next call starts alongside it, up
-to eight in parallel. Real runs never overlap if they use the same module or are known to write the same file. One
-Python process forks for each call, and exits after ten idle seconds.
+Modules run one at a time, in dependency order. If a module takes over five seconds, the next module starts alongside
+it, up to eight in parallel. Real runs never overlap if they use the same module or are known to write the same file.
+mgmt keeps a Python process running and forks it for each module call; the process exits after ten idle seconds.
 
-Arguments are passed through a pipe and are not logged. The module's errors and warnings may quote arguments other
-than passwords and the graph's secrets. `sensitive: true` hides those messages.",
+Arguments are passed through a pipe and are not logged. The module's errors and warnings may quote its arguments, but
+not passwords or the graph's secrets. `sensitive: true` hides the errors and warnings.",
     watches: "\
-Watches the `path` and `dest` arguments, the files of common modules such as `pamd`, and `watchfiles`. mgmt also
+Watches the `path` and `dest` arguments, the files that common modules such as `pamd` edit, and `watchfiles`. mgmt also
 polls, because modules do not declare what they read. A refresh (notification) only triggers a check, unless
 `refreshonly` is set. With `creates` or `always`, mgmt watches only `watchfiles`, and polls only if `poll` is set.",
     undo: "",
@@ -113,7 +115,12 @@ resources:
         field("args", ParamType::Nested, "", "The module's arguments. Relative paths start at `/`."),
         field("refreshonly", ParamType::Bool, "false", "Skip check mode, and run only when notified."),
         field("creates", ParamType::Path, "", "Skip check mode, and run only if this path does not exist."),
-        field("always", ParamType::Bool, "false", "Skip check mode, and run on every `apply`, agent start and event."),
+        field(
+            "always",
+            ParamType::Bool,
+            "false",
+            "Skip check mode, and run on every `mgmt apply`, agent start, or event such as a change in `watchfiles`.",
+        ),
         field("user", ParamType::Text, "the agent's user", "Run the module as this user, like `become_user`."),
         field("env", ParamType::TextMap, "", "Environment variables for the module and its commands."),
         field(
@@ -122,15 +129,25 @@ resources:
             "",
             "Additional files to watch. A trailing slash includes a directory's entries.",
         ),
-        field("poll", ParamType::Seconds, "300", "The polling interval."),
-        field("timeout", ParamType::Seconds, "60 for a check, 600 for a change", "A call that takes longer is killed."),
+        field("poll", ParamType::Seconds, "300", "How often the agent checks for drift."),
+        field(
+            "timeout",
+            ParamType::Seconds,
+            "60 for a check, 600 for a change",
+            "Kill the module if one run takes longer than this.",
+        ),
         field(
             "python",
             ParamType::Path,
             "the Python that `ansible` uses",
             "The Python interpreter that has Ansible installed, such as `/opt/ansible/bin/python`.",
         ),
-        field("read_only", ParamType::Bool, "true for most modules", "Whether check mode sees the files read-only."),
+        field(
+            "read_only",
+            ParamType::Bool,
+            "true for most modules",
+            "Run check mode on a read-only view of the file system.",
+        ),
     ],
     rare_fields: &["env", "watchfiles", "poll", "timeout", "python", "read_only"],
     build,

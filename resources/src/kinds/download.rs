@@ -59,7 +59,7 @@ verified. Incomplete downloads are deleted.
 
 HTTP is unencrypted, so it requires `sha256`. With HTTPS and no `sha256`, mgmt remembers the checksum of the first
 download and does not notice newer versions on the server. To update the file, change the URL or set `sha256`. Without
-`sha256`, if the file is deleted or edited, or the resource is renamed, the host gets the server's current version.
+`sha256`, deleting or editing the file, or renaming the resource, makes mgmt download the server's current version.
 
 ## Certificates and proxies
 
@@ -68,15 +68,15 @@ variable. mgmt follows up to 10 redirects, but never from HTTPS to HTTP. Credent
 URL's server. Messages never show credentials or the query string.
 
 To use a proxy, set `http_proxy`, `https_proxy` or `all_proxy` in mgmt's environment, in lower or upper case.
-`no_proxy` lists the exceptions: hosts, domains (including subdomains), addresses and networks such as 10.0.0.0/8,
-each with an optional port, or `*`. When run as a CGI script, mgmt ignores `HTTP_PROXY`, because a request could set
-it.
+`no_proxy` lists what to reach without a proxy: hosts, domains (including subdomains), addresses and networks such as
+10.0.0.0/8, each with an optional port, or `*`. When run as a CGI script, mgmt ignores `HTTP_PROXY`, because a web
+client could set that variable.
 
 ## Timeouts and limits
 
 A download fails if connecting takes over 20 seconds, the server sends nothing for 60 seconds, the response is not 200
 OK, or the file exceeds `bytes_max`. `meta.retry` sets the number of retries. At most 8 downloads run in parallel.",
-    watches: "Watches the file. A refresh does nothing.",
+    watches: "Watches the file. Notifying this resource has no effect.",
     undo: "A rollback restores the previous file, or removes a new file. `mgmt undo PATH` restores an earlier version.",
     example: "\
 resources:
@@ -103,12 +103,7 @@ static FIELDS: &[ParamInfo] = &[
         "with HTTPS, the first download's checksum",
         "The expected SHA-256 checksum, or a line of `sha256sum` output. Required with HTTP.",
     ),
-    field(
-        "path",
-        ParamType::Path,
-        "the name, if an absolute path",
-        "Where to store the file. The directory must exist.",
-    ),
+    field("path", ParamType::Path, "`name`, if an absolute path", "Where to store the file. The directory must exist."),
     field("mode", ParamType::Text, "0644 for a new file; else unchanged", "Permission bits, as for a `file` resource."),
     field("owner", ParamType::Text, "unchanged", "The file's owner, by name or UID."),
     field("group", ParamType::Text, "unchanged", "The file's group, by name or GID."),

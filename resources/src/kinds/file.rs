@@ -92,7 +92,7 @@ Manages the file, directory or symlink at `path`. A trailing slash means a direc
 specify: without `mode`, for example, an existing file keeps its mode.
 
 A missing file is created if you set `state: exists`, or provide contents with `content`, `template`, `source` or
-`fragments`. In the legacy format (`graph: NAME`), contents alone only correct an existing file.
+`fragments`. In the legacy format (`graph: NAME`), mgmt by default creates a missing file only with `state: exists`.
 
 ## Atomic writes
 
@@ -104,20 +104,21 @@ never see a partial file. The old file's ACL, SELinux label and user extended at
 
 To create a symlink, set `symlink: true` and put the target in `source`.
 
-An existing symlink to a directory is treated as that directory. Other symlinks at `path` are not followed. If the
-resource declares a file's contents, mgmt replaces the symlink with that file. Replacing the symlink with a directory
-requires `force`. If the resource sets only attributes, such as `mode`, it fails.
+An existing symlink to a directory is treated as that directory. mgmt does not follow any other symlink at `path`. If
+the resource declares a file's contents, mgmt replaces the symlink with that file. Replacing the symlink with a
+directory requires `force`. If the resource sets only attributes, such as `mode`, and `path` is a symlink to a file, the
+resource fails.
 
 ## Permissions
 
 A new copy inherits the permissions of its `source`, but is never world-writable. An existing copy keeps its
 permissions, except that it becomes executable if the source is. If the existing copy is world-readable but the source
-is not, the plan and the log warn you to set `mode`. Plans show only world-readable contents.
+is not, the plan and the log warn you to set `mode`. A plan shows a file's contents only if the file is world-readable.
 
 ## ACLs, capabilities and SELinux
 
-`acl`, `default_acl`, `capabilities` and `selinux` apply only to the path itself, even with `recurse`. They are set
-before a new file is renamed into place.
+`acl`, `default_acl`, `capabilities` and `selinux` apply only to the path itself, even with `recurse`. mgmt sets all
+four before it renames a new file into place.
 
 With `acl`, the group bits of `mode` are the owning group's permissions, and mgmt sets the ACL mask so that every entry
 takes full effect. `ls -l` shows the mask in place of the group bits, so `mode: '0640'` with `user:anna:rw` appears as
@@ -133,22 +134,23 @@ With `recurse`, mgmt copies the files, directories and symlinks in `source`, up 
 and `mode` apply to everything in the destination, copied or not.
 
 A symbolic mode works like `chmod -R`: `u=rwX,go=rX` lets everyone read without making files executable. An octal mode
-is meant for directories: files get its execute bits only if they are already executable, and never become writable by
-the group or others. If the group or others have no access to an entry, they gain none: with `mode: '0755'`, a 0600 file
-stays 0600. If you set `directory_mode`, both it and `mode` apply exactly as written.
+such as `0775` is meant for the directories, so mgmt restricts it for files. A file gets the mode's execute bits only if
+it is already executable, and never becomes writable by the group or others. If the group or others have no access to an
+entry, they gain none: with `mode: '0755'`, a 0600 file stays 0600. If you set `directory_mode`, directories get exactly
+`directory_mode` and files get exactly `mode`.
 
-Recursion skips entries that have their own `file` resource, the home directories of `user` resources, and directories
-in which another resource copies entries or sets their owner or mode.
+Recursion skips entries that have their own `file` resource, the home directories of `user` resources, and
+subdirectories whose contents another resource manages (by copying files or setting their owner or mode).
 
 ## Purging unmanaged files
 
-`purge` deletes entries that are not in `source`. This includes files installed by packages, so you can remove a
+`purge` deletes entries that are not in `source`. It also deletes files installed by packages, so you can remove a
 default configuration.
 
-Paths that other resources provide or use are kept, even behind symlinks: files edited by `line`, a `user`'s home,
-mount points, `archive` directories, `creates` paths of `exec`, sources, fragments, and the units, drop-ins and links
-of `svc` and `cron`. However, if you set `purge` on or inside such a directory (a home, for example), mgmt does delete
-the entries, except those that a resource declares or copies there.
+A purge keeps the paths that other resources provide or use, even through a symlink: files edited by `line`, a `user`'s
+home, mount points, `archive` directories, `creates` paths of `exec`, sources, fragments, and the units, drop-ins and
+links of `svc` and `cron`. However, if you set `purge` directly on a kept directory (a user's home, for example) or one
+of its subdirectories, mgmt keeps only the entries that a resource declares or copies there.
 
 `ignore` and `depth` limit copying, purging and attribute changes alike. If a directory contains an ignored entry or
 anything beyond `depth`, a purge keeps the directory and deletes its other entries.
@@ -159,15 +161,16 @@ and state directory.
 ## Special cases
 
 Use `replace: false` to write initial contents that users or programs may change later. With `any_type`, contents are
-managed only if the path is a regular file. With either setting, an existing entry of another type, such as a directory
-instead of a file, is kept and gets `owner`, `group` and `mode`. For a symlink, only the link's own owner and group are
-set.
+managed only if the path is a regular file. With `replace: false` or `any_type`, an existing entry of another type, such
+as a directory instead of a file, is kept and gets `owner`, `group` and `mode`. If the existing entry is a symlink, mgmt
+sets only the link's own owner and group.
 
-A file collected from another host is confined to the directory in the `collect` entry's `pattern`. Symlinks in its path
-are not followed, and the resource fails while the directory is missing.",
+When this host collects a file that another host exported, the `collect` entry's `pattern` names the directory that the
+file must stay in. mgmt follows no symlinks below the `pattern` directory, and the resource fails while that directory
+is missing.",
     watches: "\
-Watches `path`, `source` and `fragments`. With `recurse`, mgmt checks only the entries that changed, while a refresh
-(notification), a poll or `mgmt recheck` checks them all. A refresh has no other effect.",
+Watches `path`, `source` and `fragments`. With `recurse`, a change in the directory makes mgmt check only the changed
+entries. A poll or `mgmt recheck` checks the whole tree. So does a refresh (notification), which has no other effect.",
     undo: "\
 `mgmt undo PATH` restores a file that mgmt replaced or removed, unless the resource is `sensitive` or the file exceeds
 the undo limits (by default 1 MiB). A rollback restores entries of all types with their owners and modes, and removes

@@ -48,17 +48,19 @@ managed files are corrected at their next check. Without `gid`, a recreated grou
 
 `only_members: [anna, bela]` removes all other members, including any added by hand later. Removing more members than
 `meta.removals` allows needs confirmation. mgmt also removes unlisted group administrators (`gpasswd -A`), who could
-otherwise rejoin. A `user` resource that adds an unlisted user is an error. The resource fails while an unlisted user
-has this group as their primary group, or belongs to another group with the same GID.
+otherwise rejoin. It is an error for a `user` resource to join the group if `only_members` does not list that user. The
+resource fails while an unlisted user has this group as their primary group, or belongs to another group with the same
+GID.
 
-Membership changes take effect at the next login, not in running processes. A group password is kept; remove it with
-`gpasswd -r`.
+Membership changes take effect at the next login, not in running processes. `only_members` does not clear the group's
+password; remove it with `gpasswd -r`.
 
 ## Protected groups
 
 mgmt never removes the root group or a user's primary group. A group that getent finds only in a directory service,
 such as LDAP, counts as existing, but is never changed or removed.",
-    watches: "Watches /etc/group and /etc/passwd, and with `only_members` /etc/gshadow. A refresh does nothing.",
+    watches: "\
+Watches /etc/group and /etc/passwd, and with `only_members` /etc/gshadow. Notifying this resource has no effect.",
     undo: "",
     example: "\
 resources:

@@ -36,16 +36,16 @@ pub static INFO: KindInfo = KindInfo {
     summary: "sets the hostname",
     notes: "\
 A host has three names: the transient hostname in the running kernel, the static hostname set at boot (/etc/hostname),
-and a descriptive pretty hostname (/etc/machine-info). `hostname` sets the first two. Names that you omit are not
-managed.
+and a descriptive pretty hostname (/etc/machine-info). `hostname` sets the transient and static hostnames. Names that
+you omit are not managed.
 
 Transient and static hostnames consist of letters, digits and hyphens, in dot-separated labels of up to 63 bytes, and
 up to 64 bytes in total. A pretty hostname is any line of up to 255 bytes.
 
-Changes require root. mgmt uses systemd-hostnamed over D-Bus if available, and otherwise writes the files itself. In
-both cases mgmt sets the kernel's hostname directly, because hostnamed ignores a transient hostname when a static one
-exists.",
-    watches: "Watches /etc/hostname, /etc/machine-info and the name in the kernel. A refresh does nothing.",
+Changes require root. mgmt uses systemd-hostnamed over D-Bus if available, and otherwise writes the files itself. mgmt
+always sets the kernel's hostname directly, because hostnamed ignores a transient hostname when a static one exists.",
+    watches: "\
+Watches /etc/hostname, /etc/machine-info and the name in the kernel. Notifying this resource has no effect.",
     undo: "",
     example: "\
 resources:

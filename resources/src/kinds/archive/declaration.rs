@@ -30,16 +30,17 @@ Extracts a local archive; use `download` to fetch it first. Zip and tar (plain, 
 are detected by content, not by file name. bzip2, sparse files and single compressed files are not supported.
 
 mgmt extracts the archive again if its contents, `strip`, `owner`, `group` or `setuid` change, or if the directory or
-the `creates` path is missing. Changes to other extracted files are not detected. You can delete the archive
-afterwards: the resource stays OK while `sha256` (or, without it, the file name) matches what was extracted.
+the `creates` path is missing. mgmt does not otherwise check extracted files for drift. You can delete the archive
+after extraction. The resource stays OK as long as `sha256` matches the extracted archive; without `sha256`, mgmt
+compares the archive's file name.
 
 Permissions and modification times come from the archive. Zip timestamps without a time zone are read as UTC.
 
 ## Upgrades replace the whole directory
 
-Keep your data outside the directory. mgmt extracts a new version next to the old one, syncs it to disk and swaps the
-two atomically. It then deletes the old directory, including files that you added or edited. mgmt recognizes those files
-by their timestamps, and lists them in the plan and the log.
+Keep your data outside the destination directory. mgmt extracts a new version next to the old one, syncs it to disk and
+swaps the two atomically. It then deletes the old directory, including files that you added or edited. mgmt recognizes
+added and edited files by their timestamps, and lists them in the plan and the log.
 
 Replacing a non-empty directory that did not come from an archive requires `force`. mgmt records what it extracted in
 the directory's `.mgmt-archive` file.
@@ -52,11 +53,11 @@ files because of `strip`.
 If any entry is unsafe, mgmt reports it and extracts nothing. Unsafe entries are absolute paths, paths with `..`,
 symlinks that could lead out of the directory, devices, pipes, and setuid or setgid bits without `setuid`. The limits
 are 4096 bytes per path, 150 directory levels, 2,000,000 entries, and `bytes_max`.",
-    watches: "Watches the archive, the directory, and the path in `creates`. A refresh does nothing.",
+    watches: "Watches the archive, the directory, and the path in `creates`. Notifying this resource has no effect.",
     undo: "\
 A rollback restores the previous directory. `mgmt undo PATH` restores the previous files, but leaves files that only
-the new archive contains. No part of the directory is backed up if the resource is `sensitive` or exceeds the undo
-limits (by default 1 MiB per file).",
+the new archive contains. mgmt backs up nothing, and so cannot restore the directory, if the resource is `sensitive` or
+the directory exceeds the undo limits (by default 1 MiB per file).",
     example: "\
 resources:
   download:
@@ -78,26 +79,27 @@ resources:
 
 static FIELDS: &[ParamInfo] = &[
     field("source", ParamType::Path, "", "The archive file on this host."),
-    field(
-        "path",
-        ParamType::Path,
-        "the name, if an absolute path",
-        "The destination directory. Its parent must exist.",
-    ),
+    field("path", ParamType::Path, "`name`, if an absolute path", "The destination directory. Its parent must exist."),
     field("sha256", ParamType::Text, "any", "The expected SHA-256 checksum. On a mismatch, nothing is extracted."),
     field(
         "creates",
         ParamType::Text,
         "",
-        "A path relative to the directory. If it is missing, mgmt extracts the archive again.",
+        "A path that the archive creates, relative to `path`. If it is missing, mgmt extracts the archive again.",
     ),
     field(
         "strip",
         ParamType::Count,
         "0",
-        "Remove this many leading path components, at most 100. A file with no components left is an error.",
+        "Remove this many leading path components, at most 100. Stripping a file's entire path is an error, unless \
+         `drop` is set.",
     ),
-    field("drop", ParamType::Bool, "false", "Skip files with no path components left after `strip`."),
+    field(
+        "drop",
+        ParamType::Bool,
+        "false",
+        "Skip files whose entire path is stripped, such as a top-level README with `strip: 1`.",
+    ),
     field("owner", ParamType::Text, "the agent's user", "The owner of all extracted files, by name or UID."),
     field("group", ParamType::Text, "the agent's group", "The group of all extracted files, by name or GID."),
     field("setuid", ParamType::Bool, "false", "Allow setuid and setgid bits."),

@@ -52,13 +52,13 @@ fields restrict both the day of the month and the weekday, the job runs when eit
 
 Timers handle daylight saving time differently from cron. When clocks go forward, a timer skips the runs in the
 missing hour; cron runs them late. When clocks go back, a timer does not run again in the repeated hour; cron does, if
-the job's hour or minute is `*`. `mgmt plan` lists the affected runs.
+the job's hour or minute is `*`. `mgmt plan` lists the runs that a clock change affects.
 
 ## Percent signs
 
-A percent sign is normally literal, so `date +%F` works. If the command contains `\\%`, crontab rules apply instead:
-`\\%` is a percent sign, and the first unescaped `%` ends the command. The rest is standard input, in which each `%`
-is a newline.
+In a timer's `cmd`, a percent sign is normally literal, so `date +%F` works. If the command contains `\\%`, crontab
+rules apply instead: `\\%` is a percent sign, and the first unescaped `%` ends the command. The text after that `%`
+becomes standard input, in which each `%` is a newline.
 
 ## Jobs in a crontab
 
@@ -66,18 +66,19 @@ With `crontab: true`, mgmt uses the `crontab` command to add the job to the user
 `marker` line, the `crontab_env` lines, and a line with `schedule` and `cmd` exactly as written. `schedule` must
 therefore use crontab syntax, and percent signs need a backslash. The resource name can be any single line.
 
-mgmt manages the marker, the `NAME=value` lines below it, and the job directly below those. Other lines are preserved.
-If the crontab already has a job with the same schedule and command but no marker, mgmt adds the marker instead of a
-duplicate job. If `crontab_env` is set, mgmt also moves that job to the end of the crontab.
+mgmt manages the marker comment, the `NAME=value` lines below the marker, and the job on the next line. Other crontab
+lines are preserved. If the crontab already has a job with the same schedule and command but no marker, mgmt adds the
+marker instead of a duplicate job. If `crontab_env` is set, mgmt also moves the adopted job to the end of the crontab,
+so that the variables do not affect other jobs.
 
 If you delete the job by hand, delete its marker too, or mgmt may mistake the next job for its own and replace it.
-The next job is safe only if the agent is running when you edit the crontab, and that job's schedule and command both
-differ from the deleted job's. The plan and the log show any job that mgmt replaces.
+mgmt avoids this mistake only if the agent is running when you edit the crontab, and the next job's schedule and command
+both differ from the deleted job's. The plan and the log show any job that mgmt replaces.
 
 If you change `crontab`, `marker` or `user`, the old timer or entry remains until you prune (remove) it.",
     watches: "\
 Watches both unit files, and whether the timer is enabled and running. With `crontab: true`, watches the crontab under
-/var/spool/cron instead. A refresh does nothing.",
+/var/spool/cron instead. Notifying this resource has no effect.",
     undo: "\
 A rollback restores the timer or crontab, but does not undo what the job did. `mgmt undo PATH` restores an earlier
 unit file or crontab.",
@@ -123,7 +124,7 @@ static FIELDS: &[ParamInfo] = &[
         "1",
         "How late a run may start. systemd uses this margin to start several timers together.",
     ),
-    field("state", ParamType::Choice(&["exists", "absent"]), "exists", "Whether the timer or the entry exists."),
+    field("state", ParamType::Choice(&["exists", "absent"]), "exists", "Whether the timer or crontab entry exists."),
     field(
         "crontab",
         ParamType::Bool,

@@ -36,8 +36,8 @@ pub static INFO: KindInfo = KindInfo {
     summary: "runs a command",
     notes: "\
 Runs `cmd` once per `mgmt apply` or `mgmt run`, or once per boot when mgmt runs as a service. The command runs again
-when you edit its parameters, a file in `watchfiles` or `mtimes` changes, `watchcmd` prints a line, a preceding
-`timer` ticks, or another resource notifies it (a refresh).
+when you edit its parameters, a file in `watchfiles` or `mtimes` changes, `watchcmd` prints a line, a `timer` that it
+depends on ticks, or another resource notifies it (a refresh).
 
 ## Making a command idempotent
 
@@ -46,23 +46,25 @@ Add a guard to skip the command when its work is already done: `creates: /opt/ap
 skipped the command.
 
 `mtimes` overrides the guards: the command runs if a listed file is newer than it was at the last successful run.
-Until the first success, mgmt compares with the modification times it recorded when a guard first skipped the command.
+If the command has never succeeded, a file counts as newer if it was modified after a guard first skipped the command.
 
-If mgmt crashes before recording a command's result, the command may run twice. Use a guard if that would be harmful.
+If mgmt crashes before recording a command's result, the command may run twice. Use a guard if a second run would be
+harmful.
 
 ## Handlers
 
 With `refreshonly: true`, the command runs only when notified, like an Ansible handler.
 
-With `refreshcmd`, a refresh runs that command instead of `cmd`, under the same guards. If `cmd` is also due, as on
-the first run without `refreshonly`, the order is `cmd`, `refreshcmd`, then `donecmd` once.
+If you set `refreshcmd`, a notification runs that command instead of `cmd`; the guards still apply. If a notification
+arrives when `cmd` would run anyway, as on the first run without `refreshonly`, mgmt runs `cmd`, then `refreshcmd`, then
+`donecmd` once.
 
 ## Recovering from a failed command
 
 Have your command create the `creates` path as its last step. If a command creates that path (or satisfies another
-guard) and then fails, the guard prevents a retry, and the resource stays failed in later runs. To retry, remove the
-path. Alternatively, finish the work by hand and run `mgmt resume 'exec[NAME]' --accept`, which also sends the pending
-notifications.
+guard) and then fails, the guard prevents a retry, and the resource stays failed in later runs. To retry, delete the
+`creates` path from the host. Alternatively, finish the work by hand and run `mgmt resume 'exec[NAME]' --accept`, which
+also notifies the resources in the command's `notify`.
 
 ## Environment and output
 
@@ -71,30 +73,30 @@ and `env`. If the resource holds a mesh-wide semaphore (`meta.sema`), MGMT_FENCE
 that increases with each new holder.
 
 Output is logged line by line, up to 1,000 lines or 256 KiB per run. On failure, the error includes the last lines of
-output, and an earlier line if that looks like the cause.
+output, plus an earlier line if it appears to explain the failure.
 
 ## Timeouts and background processes
 
 When a command exceeds `timeout` or mgmt stops it, its process group gets SIGTERM, then SIGKILL 10 seconds later. When
-a command exits normally, its background processes keep running, and mgmt does not wait for them. Redirect their
-output to a file, because mgmt closes the command's output.
+a command exits normally, its background processes keep running, and mgmt does not wait for them. Redirect a background
+process's output to a file, because mgmt closes the command's stdout and stderr.
 
 With `isolate`, the command runs in a transient systemd scope, so stopping it also kills processes that left the
 process group. Guards and `watchcmd` are not isolated. `systemctl status 'mgmt-exec-*.scope'` shows the scopes.
-Without systemd, mgmt warns, uses only the process group, and ignores all `unit` properties except `Nice` and
-`OOMScoreAdjust`.",
+Without systemd, `isolate` causes a warning: mgmt stops only the process group, and ignores all `unit` properties except
+`Nice` and `OOMScoreAdjust`.",
     watches: "\
 Watches `watchfiles`, `mtimes` and the output of `watchcmd`.
 
-The agent also watches `creates`, except in the legacy format (`graph: NAME`). If the path is missing for 3 seconds,
-the command runs again, unless it has `refreshonly`. The run is postponed during a pause, a package operation or a
-shutdown, and while the path's file system is unmounted. If the path keeps disappearing less than ten minutes apart,
-mgmt backs off: from the seventh disappearance, the 3-second delay doubles each time, up to 51 minutes.
+The agent also watches `creates`, except in the legacy format (`graph: NAME`). If the `creates` path is missing for 3
+seconds, the command runs again, unless it has `refreshonly`. mgmt postpones the rerun during a pause, a package
+operation or a shutdown, and while the path's file system is unmounted. If the path keeps disappearing less than ten
+minutes apart, mgmt backs off: from the seventh disappearance, the 3-second delay doubles each time, up to 51 minutes.
 
 `ifcmd` and `nifcmd` cannot be watched. The agent runs them after the command's first run, every 30 minutes, and on
 `mgmt recheck`. If a guard then indicates that the command should run, `mgmt status` reports drift, but the command is
-not rerun. To rerun it automatically, set `meta.poll`. These report-only checks skip commands with `meta.poll` or
-`refreshonly`.",
+not rerun. To rerun the command automatically, set `meta.poll`. If the resource has `meta.poll` or `refreshonly`, the
+agent never runs the guards just to report drift.",
     undo: "\
 To reverse a command on rollback, list an undo command under `deploy.undo` in the graph file (`mgmt explain deploy`).",
     example: "\
@@ -196,30 +198,31 @@ const FIELDS: &[ParamInfo] = &[
         "tries",
         ParamType::Count,
         "1",
-        "The maximum number of attempts. A success or timeout ends the attempts. Unlike `meta.retry`, does not rerun \
-         the guards.",
+        "The maximum number of attempts to run a failing command. A command that times out is not tried again. Unlike \
+         `meta.retry`, `tries` does not recheck `creates`, `ifcmd` or `nifcmd`.",
     ),
-    field("try_sleep", ParamType::Seconds, "0", "The delay between attempts."),
+    field("try_sleep", ParamType::Seconds, "0", "With `tries`: the delay between attempts."),
     field(
         "log_output",
         ParamType::Choice(&["always", "on_failure", "never"]),
         "always",
-        "When to log output. `on_failure` shows only the last lines, in the error. `never` hides those too.",
+        "When to log output. `on_failure` shows only a failed command's last lines, in the error message. `never` \
+         shows no output, even in errors.",
     ),
     field("refreshonly", ParamType::Bool, "false", "Run only when notified."),
     field(
         "refreshcmd",
         ParamType::Text,
         "`cmd`",
-        "The command that a refresh runs instead of `cmd`. It uses `shell`, but neither `args` nor `stdin`.",
+        "The command to run instead of `cmd` when notified. It uses `shell`, but neither `args` nor `stdin`.",
     ),
     field(
         "once",
         ParamType::Text,
         "",
-        "Run on only one host in the mesh, once per resource name and value (such as a version). The other hosts wait \
-         for success; after a failure, the next host tries. Requires an agent in a mesh: on a standalone host, use \
-         `creates`.",
+        "Run the command once, on only one host in the mesh. A new `once` value (such as a version) or resource name \
+         runs it again. The other hosts wait for success; after a failure, the next host tries. Requires an agent in a \
+         mesh: on a standalone host, use `creates`.",
     ),
     field(
         "watchcmd",
@@ -267,7 +270,7 @@ const FIELDS: &[ParamInfo] = &[
         "mtimes",
         ParamType::Paths,
         "",
-        "Run `cmd`, regardless of guards, if any of these files is newer than it was at the last success.",
+        "Run `cmd`, regardless of guards, if any of these files is newer than it was when `cmd` last succeeded.",
     ),
     field("donecmd", ParamType::Text, "", "A command to run after `cmd` succeeds. If it fails, the resource fails."),
     field("doneshell", ParamType::Text, "", "The shell that runs `donecmd`."),

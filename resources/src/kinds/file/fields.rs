@@ -7,7 +7,7 @@ pub(super) static FIELDS: &[ParamInfo] = &[
     field(
         "path",
         ParamType::Path,
-        "the name, if an absolute path",
+        "`name`, if an absolute path",
         "The path to manage. A trailing slash means a directory.",
     ),
     field("dirname", ParamType::Path, "", "The parent directory. Use with `basename` instead of `path`."),
@@ -74,8 +74,8 @@ pub(super) static FIELDS: &[ParamInfo] = &[
         "directory_mode",
         ParamType::Text,
         "`mode`",
-        "Permissions for the directory and, with `recurse`, its subdirectories. `mode` then applies to regular files, \
-         exactly as written.",
+        "Permissions for the directory and, with `recurse`, its subdirectories. If this is set, regular files get \
+         exactly `mode`, including its execute bits.",
     ),
     field(
         "owner",
@@ -101,14 +101,15 @@ pub(super) static FIELDS: &[ParamInfo] = &[
         ParamType::Texts,
         "unchanged",
         "The ACL that a directory's new entries inherit, written like `acl`. May include `user::`, `group::` and \
-         `other::`, which are otherwise preserved, or initialized from the directory's permissions.",
+         `other::`. If omitted, these three keep their values; a new default ACL copies them from the directory's \
+         permissions.",
     ),
     field(
         "capabilities",
         ParamType::Texts,
         "not managed",
-        "The file's complete capabilities, such as `cap_net_bind_service=ep`. A bare name means `=ep`; `[]` removes \
-         all.",
+        "All of the file's Linux capabilities, such as `cap_net_bind_service=ep`. A bare name means `=ep`; `[]` \
+         removes all.",
     ),
     field(
         "selinux",
@@ -155,8 +156,8 @@ pub(super) static FIELDS: &[ParamInfo] = &[
         "source_modes",
         ParamType::Bool,
         "true",
-        "If false, ignore the permissions of `source`. Without `mode`, new files get 0644, new directories get 0755, \
-         and existing entries are unchanged.",
+        "If false, ignore the permissions of `source`: unless you set `mode`, new files get 0644, new directories get \
+         0755, and existing entries are unchanged.",
     ),
     field(
         "force",

@@ -34,33 +34,36 @@ pub(crate) static INFO: KindInfo = KindInfo {
     summary: "clones a git repository and checks out a commit, tag or branch",
     notes: "\
 Clones `url` into `path` and checks out `ref`. For a branch, every check queries the remote, and fails if it is
-unreachable. To avoid depending on the server, use a tag or commit: once fetched, neither needs the network. A tag
-that moves on the remote is therefore not followed.
+unreachable. To avoid depending on the server, use a tag or commit: once fetched, neither needs the network. If a
+fetched tag later moves on the remote, the clone stays at the old commit.
 
-An existing clone is adopted if its origin has the same host and path as `url`, over any protocol. A clone of another
-repository, or a directory with unmanaged files, requires `force`. The directory must belong to `owner`. A new clone
-appears only when complete, and the next run cleans up an interrupted clone.
+An existing clone is adopted if its origin has the same host and path as `url`, over any protocol. If `path` contains a
+clone of another repository, or is not a clone and contains unmanaged files, the resource fails unless you set `force`.
+The directory must belong to `owner`. A new clone appears only when complete, and the next run cleans up an interrupted
+clone.
 
 ## Local changes
 
 Without `force`, mgmt never discards local work. If the clone is already at the requested commit, modified or deleted
-files only cause a warning. Files are restored only if all are missing, as after `rm -r *`. Switching commits fails if
-there are modified files, an unfinished merge or rebase, commits on no other branch or tag, or untracked or ignored
-files in the way.
+files only cause a warning. mgmt restores deleted files only if all of the clone's files are missing, as after `rm -r
+*`. Switching commits fails if there are modified files, an unfinished merge or rebase, commits on no other branch or
+tag, or untracked or ignored files in the way.
 
-`force` discards and logs all of this local work, including the contents of a directory that the new commit turns into a
-file or symlink. Other untracked and ignored files are always kept. Edits hidden by `--skip-worktree` or
-`--assume-unchanged` are never discarded: a checkout that would change those files fails.
+`force` discards and logs any local work that blocks a checkout, including the contents of a directory that the new
+commit turns into a file or symlink. Untracked and ignored files that are not in the way are always kept. Edits hidden
+by `--skip-worktree` or `--assume-unchanged` are never discarded: a checkout that would change those files fails.
 
 ## Managing files inside a clone
 
 Changes that a `file`, `line` or `ini` resource makes to its declared path do not count as local work. A checkout
-preserves that file's current contents, mode and owner, even if that resource is paused, blocked or `noop`. With `line`
-and `ini`, only the managed lines are preserved, and the rest of the file comes from the new commit. Other edits count
-as local work, as do managed lines whose position in the new version mgmt cannot determine.
+preserves a managed file's current contents, mode and owner, even if the file's resource is paused, blocked or `noop`.
+With `line` and `ini`, only the managed lines are preserved, and the rest of the file comes from the new commit. Edits
+to unmanaged lines count as local work. A managed line also counts as local work if mgmt cannot tell where it belongs in
+the new commit's file.
 
-A new clone starts with the committed files. If the `git` resource notifies a service, list those `file`, `line` and
-`ini` resources in the service's `after`, so that the service starts with your edits.
+A new clone contains only the committed files until your `file`, `line` and `ini` resources run. If the `git` resource
+notifies a service, list the resources that edit the clone in the service's `after`, so that the service starts
+with your edits.
 
 ## Recovering from a failed checkout
 
@@ -71,15 +74,15 @@ are sent once the checkout is complete.
 ## Credentials and security
 
 Git runs as the directory's owner, so root never runs commands that another user configured. Hooks are disabled.
-Credentials in `url` are sent only to that server, and never appear in messages, command lines or files. The owner can
-read them from git's environment while it runs. Proxies work as for `download`.",
+Credentials in `url` are sent only to that server, and never appear in messages, command lines or files. The clone's
+owner can read the credentials from git's environment while git runs. Proxies work as for `download`.",
     watches: "\
 Watches HEAD, the index and local branches. Working files, submodules and the remote are polled every `interval`. A
-refresh only triggers a check.
+refresh (notification) only triggers a check.
 
-A plan does not fetch, so it can miss untracked files in the way, or a wrong `url` or `ref` for a new clone. With
-`force`, the plan lists every untracked file that an unfetched commit might overwrite.",
-    undo: "However, mgmt then applies the previous graph, and checks out the `ref` declared there.",
+A plan does not fetch, so it can miss untracked files that would block the checkout, or a wrong `url` or `ref` for a new
+clone. With `force`, the plan lists every untracked file that an unfetched commit might overwrite.",
+    undo: "After a rollback, however, mgmt applies the previous graph, and checks out that graph's `ref`.",
     example: "\
 resources:
   pkg:
@@ -93,7 +96,12 @@ resources:
     owner: shop
 ",
     fields: &[
-        field("path", ParamType::Path, "the name, if an absolute path", "The directory. Missing parents are created."),
+        field(
+            "path",
+            ParamType::Path,
+            "`name`, if an absolute path",
+            "The directory to clone into. Missing parents are created.",
+        ),
         field(
             "url",
             ParamType::Text,
@@ -124,7 +132,7 @@ resources:
             "depth",
             ParamType::Count,
             "0 (all)",
-            "The number of commits in a shallow clone. A full clone stays full.",
+            "The number of commits in a shallow clone. An existing full clone is not made shallow.",
         ),
         field("submodules", ParamType::Bool, "false", "Also check out submodules, recursively."),
         field(
@@ -139,7 +147,12 @@ resources:
             "the owner's file",
             "A file with the server's SSH host key. Unknown servers are rejected.",
         ),
-        field("interval", ParamType::Seconds, "300", "The polling interval. 0 disables polling."),
+        field(
+            "interval",
+            ParamType::Seconds,
+            "300",
+            "How often to check working files, submodules and the remote. 0 disables polling.",
+        ),
         field("timeout", ParamType::Seconds, "1800", "The time limit for a clone or fetch."),
     ],
     rare_fields: &["depth", "submodules", "known_hosts", "interval", "timeout"],

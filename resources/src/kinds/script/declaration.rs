@@ -106,7 +106,7 @@ fn table_field(parameter: &'static Parameter) -> ParamInfo {
     };
     let marks = [
         parameter.is_required.then_some("Required."),
-        (parameter.comparison == Comparison::Key).then_some("Identifies the resource."),
+        (parameter.comparison == Comparison::Key).then_some("Used to tell whether two resources manage the same item."),
         (parameter.value_type == ValueType::Secret).then_some("A secret."),
     ];
     let doc = parameter.doc.split_whitespace().chain(marks.into_iter().flatten());

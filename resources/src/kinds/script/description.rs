@@ -39,8 +39,8 @@ fn declared_watches(manifest: &Manifest) -> String {
     let watched = [&watch.paths, &needs.paths, owns, &watch.units, &needs.units];
     let sentences = [
         sentence(manifest, "Watches", watched.into_iter().flatten()),
-        watch.command.as_ref().map(|_| "A helper process listens for other changes.".to_owned()),
-        Some(format!("The agent polls every {} seconds.", watch.poll.as_secs_f64())),
+        watch.command.as_ref().map(|_| "The agent also runs a command that listens for change events.".to_owned()),
+        Some(format!("The agent checks for missed drift every {} seconds.", watch.poll.as_secs_f64())),
     ];
     sentences.into_iter().flatten().collect::<Vec<_>>().join(" ")
 }

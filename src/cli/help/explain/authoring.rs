@@ -7,9 +7,9 @@ pub(super) const PROSE_TOPICS: [&ProseTopic; 12] =
     [&NOTIFY, &VALUES, &LAYERS, &LOOPS, &TEMPLATES, &MODULES, &FACTS, &WAITING, &SECRETS, &TESTS, &UPGRADE, &DEPLOY];
 
 const FOR_DOC: &str =
-    "Repeat for each entry: `NAME in LIST`, or `KEY, VALUE in MAP`. Use a list of these for nested loops.";
+    "Repeat for each entry: `NAME in LIST`, or `KEY, VALUE in MAP`. For nested loops, give a list of loops.";
 pub(super) const HOSTS_DOC: &str = "Apply only on hosts that match any listed name or label, such as `web*` or \
-    `role=web`. `&env=prod` also requires a match, and `!web1` excludes a host.";
+    `role=web`. Add `&env=prod` to keep only hosts with that label, or `!web1` to exclude a host.";
 
 /// The top-level keys that only the second format has.
 pub const TOP_KEY_DOCS: [KeyDoc; 8] = [

@@ -22,14 +22,19 @@ pub const TOP_KEY_DOCS: [KeyDoc; 9] = [
 /// Keys of every resource.
 pub const RESOURCE_KEY_DOCS: [KeyDoc; 8] = [
     key_doc("name", "", "The resource name. Kind and name identify a resource: `file[motd]`."),
-    key_doc("names", "", "Declares one resource per listed name. Add `name` to refer to them all, as in `after`."),
+    key_doc(
+        "names",
+        "",
+        "Declares one resource per listed name. If you also set `name`, other resources can use that name in `after` \
+         to wait for the whole list.",
+    ),
     key_doc("meta", "", "Meta parameters, such as retries and timeouts (`mgmt explain meta`)."),
     key_doc("after", "", "Dependencies that must succeed first, such as `[\"file[motd]\"]`."),
     key_doc(
         "order_after",
         "",
-        "Like `after`, but this resource runs even if the listed resources fail. An entry is ignored if other edges \
-         require the opposite order.",
+        "Like `after`, but this resource runs even if the listed resources fail. mgmt ignores an entry that would \
+         create a dependency cycle.",
     ),
     key_doc("notify", "", "Resources to run afterwards and refresh when this resource changes, like Ansible handlers."),
     key_doc("hosts", "", HOSTS_DOC),

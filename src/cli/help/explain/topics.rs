@@ -43,8 +43,8 @@ pub const META_KEY_DOCS: [KeyDoc; 15] = [
     key_doc(
         "noop",
         "false",
-        "Dry run: report drift without repairing it. Dependents are still checked. `--noop` sets this for all \
-         resources.",
+        "Dry run: report drift without repairing it. Resources that depend on this one are still checked. `--noop` \
+         sets `noop` for all resources.",
     ),
     key_doc(
         "retry",
@@ -62,14 +62,19 @@ pub const META_KEY_DOCS: [KeyDoc; 15] = [
         "0",
         "If above 0, poll at this interval instead of watching for events. A bare number is in seconds.",
     ),
-    key_doc("limit", ".inf", "Rate limit, in average events per second. A finite limit needs a `burst` of 1 or more."),
+    key_doc(
+        "limit",
+        ".inf",
+        "How many events, such as file changes, the resource handles per second on average. A finite limit needs a \
+         `burst` of 1 or more.",
+    ),
     key_doc("burst", "0", "How many events may be handled in a burst before `limit` applies."),
     key_doc(
         "sema",
         "[]",
         "Semaphores to hold during checks and repairs: a list of `ID` or `ID:COUNT`. At most COUNT resources (default: \
-         1) with the same ID run concurrently. `--sema N` adds one semaphore to all resources. IDs starting with \
-         `cluster/` are shared across the mesh.",
+         1) with the same ID run concurrently. `--sema N` limits the whole graph to N resources at a time. IDs \
+         starting with `cluster/` are shared across the mesh.",
     ),
     key_doc("autoedge", "true", "Infer this resource's dependencies automatically (`mgmt explain edges`)."),
     key_doc(
@@ -77,7 +82,11 @@ pub const META_KEY_DOCS: [KeyDoc; 15] = [
         "true",
         "Allow batching with resources of the same kind, such as installing packages in one transaction.",
     ),
-    key_doc("hidden", "false", "Do not apply the resource on this host. An exported resource is exported anyway."),
+    key_doc(
+        "hidden",
+        "false",
+        "Do not apply the resource on this host. If the resource is exported, other hosts can still collect it.",
+    ),
     key_doc(
         "window",
         "always",
@@ -88,13 +97,13 @@ pub const META_KEY_DOCS: [KeyDoc; 15] = [
         "period",
         "0",
         "If above 0, skip checks for this long after a success, even across runs. A bare number is in seconds. \
-         Notifications are not delayed.",
+         A notification still triggers the resource immediately.",
     ),
     key_doc(
         "pass_refresh",
         "false",
-        "When this resource is notified, notify its own `notify` targets even if it changed nothing, as when a guard \
-         skips a command.",
+        "When this resource is notified, notify its own `notify` targets even if it changed nothing, as when `creates` \
+         skips an `exec` command.",
     ),
     key_doc(
         "removals",

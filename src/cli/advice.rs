@@ -11,7 +11,7 @@ use crate::cli::args::CliArgs;
 use crate::cli::args::topics::TopicParser;
 
 /// What to do for commands of other tools.
-const COMMANDS: [(&[&str], &str); 13] = [
+const COMMANDS: [(&[&str], &str); 14] = [
     (
         &["restore", "rollback", "revert"],
         "`mgmt deploy rollback NUMBER` redeploys an earlier version, `mgmt deploy back` aborts and reverts an \
@@ -31,6 +31,7 @@ const COMMANDS: [(&[&str], &str); 13] = [
     (&["push", "lang", "yaml"], "`mgmt run FILE` enforces a graph on this host, `mgmt deploy DIR` on many hosts"),
     (&["firstboot", "install"], "`mgmt setup` installs the agent, `mgmt init DIR` creates a starter graph"),
     (&["disable", "enable", "unpause"], "`mgmt pause` suspends repairs, `mgmt resume` turns them back on"),
+    (&["vault", "encrypt", "decrypt"], "`mgmt secret encrypt FILE` encrypts a file, `mgmt secret edit FILE` edits it"),
     (&["version"], "use `mgmt --version`"),
 ];
 
@@ -47,6 +48,7 @@ const OPTIONS: &[(&[&str], &[&str], &str)] = &[
     (DRY_RUN, &["plan"], "`mgmt plan FILE` is already a dry run, and shows diffs"),
     (DRY_RUN, &["apply"], "`mgmt plan FILE` shows what would change, with diffs"),
     (DRY_RUN, &["run", "agent"], "`mgmt plan FILE` shows what would change; --noop checks without changing anything"),
+    (&["--diff"], &["deploy"], "a deploy's plan has no diffs; to see them, run `mgmt plan DIR --ssh HOSTS`"),
     (DRY_RUN, &["deploy"], "for a dry run, use `mgmt deploy DIR --plan`"),
     (DRY_RUN, &["deploy rollback"], "for a dry run, use `mgmt deploy rollback NUMBER --plan`"),
     (DRY_RUN, &["enroll"], "for a dry run, use `mgmt enroll HOSTS --plan`"),
@@ -148,6 +150,15 @@ pub(super) fn improve(error: &mut Error, arguments: &[OsString]) {
     }
 }
 
+/// Says what `mgmt on` can do, if the parser knows no similar question.
+pub(super) fn improve_question(error: &mut Error) {
+    if error.kind() == ErrorKind::InvalidSubcommand && error.get(ContextKind::SuggestedSubcommand).is_none() {
+        let advice = "`mgmt on` supports status, facts, plan, pause, resume and prune. Run other commands on the host \
+            itself, such as `ssh HOST sudo mgmt logs`";
+        replace_advice(error, advice.to_owned());
+    }
+}
+
 fn advise_on_option(error: &mut Error, option: &str, arguments: &[OsString]) {
     let verb = command_path(arguments);
     let mut tips = OPTIONS.iter().filter(|(options, ..)| options.contains(&option)).peekable();
@@ -202,6 +213,8 @@ mod tests {
             ("rollback", "`mgmt deploy rollback NUMBER`"),
             ("apply site --check", "`mgmt plan FILE`"),
             ("--color never deploy site --dry-run", "`mgmt deploy DIR --plan`"),
+            ("vault", "`mgmt secret edit FILE`"),
+            ("deploy site --plan --diff", "`mgmt plan DIR --ssh HOSTS`"),
             ("deploy site --check", "`mgmt deploy DIR --plan`"),
             ("deploy --check site", "`mgmt deploy DIR --plan`"),
             ("deploy site -m rollback --dry-run", "`mgmt deploy DIR --plan`"),

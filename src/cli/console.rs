@@ -7,6 +7,7 @@ use mgmt_base::failure::{Failure, print_message};
 use mgmt_fleet::console::{Console, StatusLine, Tone};
 use serde_json::Value;
 
+use crate::cli::logging::ColorMode;
 use crate::cli::operate::dialog::{confirm, print_diff, print_line};
 use crate::cli::print::{self, Colour, OutputArgs, ResultStyle};
 
@@ -23,6 +24,14 @@ pub(super) struct StandardStreams {
 impl StandardStreams {
     pub(super) fn new(output: OutputArgs) -> Self {
         Self { output, ..Self::default() }
+    }
+
+    /// Prints an escaped line. On a terminal, a long line is broken between words.
+    fn print_folded(&self, line: &str) -> Result<(), Failure> {
+        if self.wants_records() {
+            return Ok(());
+        }
+        Failure::unless_closed(write!(io::stdout(), "{}", ResultStyle::for_stdout(ColorMode::Never).fold(line)))
     }
 
     fn painted(&self, line: &StatusLine, mut columns: usize) -> String {
@@ -56,14 +65,11 @@ impl StandardStreams {
 
 impl Console for StandardStreams {
     fn line(&self, text: &str) -> Result<(), Failure> {
-        if self.wants_records() { Ok(()) } else { print_line(text) }
+        self.print_folded(&Escaped(text).to_string())
     }
 
     fn status(&self, line: &StatusLine) -> Result<(), Failure> {
-        if self.wants_records() {
-            return Ok(());
-        }
-        Failure::unless_closed(writeln!(io::stdout(), "{}", self.painted(line, usize::MAX)))
+        self.print_folded(&self.painted(line, usize::MAX))
     }
 
     fn marked_lines(&self, texts: Vec<String>) -> Result<(), Failure> {
@@ -94,7 +100,7 @@ impl Console for StandardStreams {
     }
 
     fn table(&self, rows: &[Vec<String>]) -> Result<(), Failure> {
-        print::table(rows).lines().try_for_each(|line| self.line(line))
+        print::table(rows).lines().filter(|_| !self.wants_records()).try_for_each(print_line)
     }
 
     fn diff(&self, diff: &str) -> Result<(), Failure> {

@@ -90,7 +90,7 @@ pub fn run(args: &EnrollArgs, console: &dyn Console) -> Result<Exit, Failure> {
     }
     let result = steps::carry_out(&mut candidates, mesh, &mut site, (&access, args), &mut setbacks, console);
     setbacks.show(console)?;
-    result.and_then(|summary| console.line(&summary).map(|()| setbacks.exit()))
+    result?.lines().try_for_each(|line| console.line(line)).map(|()| setbacks.exit())
 }
 
 fn decide_steps(hosts: Vec<SurveyedHost>, situation: &Situation<'_>, setbacks: &mut Setbacks) -> Vec<Candidate> {

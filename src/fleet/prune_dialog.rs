@@ -89,7 +89,7 @@ fn list_lines(answer: &PruneAnswer, keep: bool) -> Vec<String> {
         let count = counted(answer.of_other_graphs as u64, "remnant");
         lines.push(format!("{count} from graphs that the agent does not run: use `mgmt prune --ssh`"));
     }
-    if lines.is_empty() { vec!["no remnants".to_owned()] } else { lines }
+    if lines.is_empty() { vec!["no remnants (orphaned resources) to prune".to_owned()] } else { lines }
 }
 
 fn result_lines(shown: &PruneAnswer, result: &PruneAnswer, keep: bool) -> Vec<String> {

@@ -97,9 +97,9 @@ fn a_first_run_of_a_command_is_not_called_a_repetition() {
     directory.mgmt(["plan", "hello"]).shows(0, &["~ exec[report]: would run because it is notified\n"]);
     directory
         .mgmt(["apply", "--noop", "hello"])
-        .shows(0, &["would change: missing (first check)", "file[f1]: would wait for file[files]", "checked in "]);
+        .shows(0, &["would change: missing\n", "file[f1]: would wait for file[files]", "checked in "]);
     let ran = "exec[report]: ran because it was notified: exit 0 after ";
-    directory.mgmt(["apply", "hello"]).shows(0, &[ran, "file[f1]: missing: created, 8 bytes (first check, took "]);
+    directory.mgmt(["apply", "hello"]).shows(0, &[ran, "file[f1]: missing: created, 8 bytes (took "]);
     directory.mgmt(["events", "--since", "1h"]).shows(0, &[ran, "file[f1]: missing: created, 8 bytes (first check)\n"]);
     directory.mgmt(["audit", "verify"]).shows(0, &["the history is intact"]);
 }

@@ -87,7 +87,10 @@ pub struct AgentArgs {
 /// `mgmt setup`
 #[derive(Debug, ArgGroup)]
 #[command(after_help = "Copies this binary to /usr/local/bin, writes the systemd unit, and starts the agent. \
-    To upgrade, run `setup` from the newer binary: the agent switches over without stopping.")]
+    To upgrade, run `setup` from the newer binary: the agent switches over without stopping.\n\n\
+    Examples:\n  \
+    mgmt setup --dry-run  # preview the steps\n  \
+    mgmt setup")]
 pub struct SetupArgs {
     /// Uninstall: stop the agent, and remove its unit and binary; graphs and state are kept
     #[arg(long)]

@@ -88,7 +88,7 @@ pub(super) fn list(query: &SiteQueryArgs, style: ResultStyle) -> Result<Exit, Fa
             manifest.number.to_string(),
             time,
             by,
-            state(manifest.number).to_owned(),
+            state(manifest.number).replace("was done", "previous"),
             hosts(manifest).to_string(),
             source(manifest),
             manifest.message.clone(),

@@ -60,8 +60,10 @@ pub(in crate::cli) fn status_lines(deploy: &DeployStatus) -> Vec<String> {
         None => "runs no version yet".to_owned(),
     };
     let unread = some_of(&deploy.unread_files);
-    let first =
-        format!("obeys {name}: {runs}{}", offer.map_or(String::new(), |offer| format!("; {}", describe_offer(&offer))));
+    let first = format!(
+        "enrolled in site {name}: {runs}{}",
+        offer.map_or(String::new(), |offer| format!("; {}", describe_offer(&offer)))
+    );
     [first]
         .into_iter()
         .chain((!unread.is_empty()).then(|| format!("ignored while a version is deployed: {unread}")))

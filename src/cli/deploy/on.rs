@@ -29,7 +29,8 @@ use crate::cli::print;
 pub(in crate::cli) fn run(args: &OnArgs) -> Result<Exit, Failure> {
     let OnQuestionArgs { verb, json } = match OnQuestionArgs::try_parse_from(&args.question) {
         Ok(parsed) => parsed,
-        Err(error) => {
+        Err(mut error) => {
+            crate::cli::advice::improve_question(&mut error);
             return error
                 .print()
                 .map(|()| if error.use_stderr() { Exit::Usage } else { Exit::Done })

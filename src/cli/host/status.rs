@@ -91,12 +91,11 @@ fn text(status: &AgentStatus, all: bool, style: ResultStyle) -> String {
     lines.extend(deploy.map(|line| style.fold(&Escaped(&line).to_string())));
     lines.extend(verdict.conditions_with(Grade::Unmet).map(|it| style.line(Colour::Red, "warning: ", &it.to_string())));
     lines.extend(pause_lines(status, style));
-    let mut counts: Vec<_> =
-        status.counts.iter().map(|(state, count)| format!("{count} {}", state_label(state))).collect();
+    let counts: Vec<_> = status.counts.iter().map(|(state, count)| format!("{count} {}", state_label(state))).collect();
     let (changes, failures) = (counted(status.changes, "change"), counted(status.failures, "failure"));
-    let total = format!("{changes} and {failures} since {}", Printable(&status.started));
-    counts = if counts.is_empty() { vec![total] } else { vec![counts.join(", "), total] };
-    lines.push(style.fold(&counts.join("; ")));
+    let total = format!("{changes} and {failures} since the agent started at {}", Printable(&status.started));
+    let current = if counts.is_empty() { String::new() } else { format!("resources now: {}; ", counts.join(", ")) };
+    lines.push(style.fold(&format!("{current}in total, {total}")));
     let details = [
         status.mesh.as_ref().map(mesh_line),
         status.mesh.as_ref().and_then(|mesh| usage_line(&mesh.node.as_ref()?.usage)),
@@ -306,7 +305,7 @@ fn mesh_line(mesh: &MeshStatus) -> String {
         (_, None) => "NO QUORUM yet, writes are waiting".to_owned(),
     };
     format!(
-        "mesh: {}, {leader}, {quorum}; revision {}; masters: {} (target: {}); learners: {}{why}",
+        "mesh: {}, {leader}, {quorum}; revision {}; masters: {} (up to {} as hosts join); learners: {}{why}",
         Printable(mesh.role.as_ref().map_or("-", MemberRole::word)),
         mesh.revision,
         printable_list(&mesh.masters),
@@ -330,7 +329,10 @@ mod tests {
         let mut status = json!({"stage": "member", "why": null, "role": "master", "leader": "b", "leads": false,
             "quorum": true, "age_ms": 20, "revision": 9, "ideal": 5, "masters": ["a", "b", "c"], "learners": 1});
         let line = mesh_line(&read(&status));
-        assert_eq!(line, "mesh: master, following b, quorum ok; revision 9; masters: a, b, c (target: 5); learners: 1");
+        assert_eq!(
+            line,
+            "mesh: master, following b, quorum ok; revision 9; masters: a, b, c (up to 5 as hosts join); learners: 1"
+        );
         status["quorum"] = false.into();
         status["age_ms"] = 61_000.into();
         status["leader"] = Value::Null;

@@ -203,7 +203,7 @@ fn restore(
         let refusal = version.path.symlink_metadata().ok().and_then(|present| room.refusal(present.len()));
         let loss = refusal.map(|why| format!("; the current version cannot be saved: {why}")).unwrap_or_default();
         print_line(format!(
-            "{}: the version replaced at {}{loss}",
+            "{}: will restore the backup taken at {}{loss}",
             version.path.display(),
             rfc3339(version.replaced_at)
         ))?;
@@ -228,7 +228,7 @@ fn restore(
     }
     let summary = format!("restored {}", counted(restored as u64, "path"));
     host.record("undo", &pause.target, pause.paths(), &summary)?;
-    print_line(format!("{summary}; {pause}"))?;
+    print_line(format!("{summary}; repairs of {} are {pause}", pause.target))?;
     if restored > 0 && !resources.is_empty() {
         refresh_services(host, &resources)?;
     }

@@ -270,7 +270,7 @@ impl SiteSession {
             self.snapshot.manifests.iter().find(|manifest| manifest.number == number).ok_or_else(|| match number {
                 0 => Failure::new(
                     Exit::Failed,
-                    format!("{} has no version yet: run `mgmt deploy FOLDER`", self.known.site.name),
+                    format!("{} has no version yet: run `mgmt deploy DIR`", self.known.site.name),
                 ),
                 _ => Failure::new(Exit::Failed, format!("the mesh has no version {number}: see `mgmt deploy list`")),
             })?;

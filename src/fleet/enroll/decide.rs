@@ -278,7 +278,10 @@ impl HostSteps {
             notes.push(format!("its system hostname is {}", host.machine_name));
         }
         if self.begins_to_obey && !host.graph_files.is_empty() {
-            notes.push(format!("keeps applying {} until its first deploy", some_of(&host.graph_files)));
+            notes.push(format!(
+                "keeps applying its local graph ({}) until its first deploy",
+                some_of(&host.graph_files)
+            ));
         }
         let (own, given): (HostLabels, HostLabels) =
             self.unlisted.clone().into_iter().partition(|(name, value)| host.own_labels.get(name) == Some(value));
@@ -394,7 +397,7 @@ mod tests {
             systemd is not running on the host: use `mgmt apply --ssh`, or start `mgmt agent` another way
             the host is a member of another mesh: run `mgmt cluster leave` there first
             the host is enrolled in another site, test: run `mgmt obey --none` there first
-            install, join; its system hostname is debian; keeps applying a.yaml until its first deploy
+            install, join; its system hostname is debian; keeps applying its local graph (a.yaml) until its first deploy
             a running mesh member already has this name: choose a different name with NAME=TARGET
             install, replace member
             install, replace member

@@ -118,17 +118,24 @@ pub(super) fn carry_out(
     let members = read_back(hosts, &mesh, &mut in_mesh, setbacks)?;
     mesh.remember(hosts.iter().map(|host| &host.host), &members)?;
     mesh.warn_of_unknown_admins(&members);
-    let masters = describe_reserve(&members);
-    let next = if in_mesh.obeyed().lowest_number == 0 { ". Next: mgmt deploy FOLDER" } else { "" };
-    let (total, others) = (hosts.len() + setbacks.iter().count(), setbacks.counts().collect::<Vec<_>>().join(", "));
-    let (total, site) = (counted(total as u64, "host"), obeyed.label());
-    Ok(match others.is_empty() {
-        true => format!("{} of {total} enrolled in {site}; {masters}{next}", hosts.len()),
-        false => format!(
-            "{} of {total} enrolled in {site}, {others}; {masters}. Run the command again for the remaining hosts",
-            hosts.len()
-        ),
-    })
+    let total = counted((hosts.len() + setbacks.iter().count()) as u64, "host");
+    let others: String = setbacks.counts().map(|count| format!(", {count}")).collect();
+    let next = match (others.is_empty(), in_mesh.obeyed().lowest_number) {
+        (false, _) => "Run the command again for the remaining hosts.",
+        (true, 0) => "Next, deploy your site with `mgmt deploy DIR`.",
+        (true, _) => "",
+    };
+    let outcome = format!("{} of {total} enrolled in {}{others}.", hosts.len(), obeyed.name);
+    Ok(format!("{outcome}\nSite ID: {}\n{}\n{next}", obeyed.label(), explain_tolerance(&members)))
+}
+
+fn explain_tolerance(members: &MemberList) -> String {
+    match members.may_fail {
+        Some(0) => "Failure tolerance: 0 masters. If a master goes down, deploys stop, but hosts keep repairing drift."
+            .to_owned(),
+        Some(count) => format!("Failure tolerance: {}.", counted(count, "master")),
+        None => "The mesh has no quorum: too few masters are up.".to_owned(),
+    }
 }
 
 pub(super) fn describe_reserve(members: &MemberList) -> String {

@@ -180,7 +180,7 @@ fn the_name_of_the_graph_is_mandatory() {
     check(
         "- graph",
         expect![[r#"
-            g:1:1: a graph file must be a map, but this is a list (write the resources under `resources`, by kind)
+            g:1:1: a graph file must be a map, but this is a list (write the resources under `resources`, by kind; mgmt cannot run Ansible playbooks: to convert one, see reference/ansible.md in the manual)
                  1 | - graph
                    | ^
         "#]],

@@ -71,7 +71,10 @@ impl<'d> TopLevelKeys<'d> {
         };
         let YamlValue::Map(pairs) = root.value() else {
             let message = format!("a graph file must be a map, but this is {}", root.type_name());
-            let hint = "write the resources under `resources`, by kind".to_owned();
+            let mut hint = "write the resources under `resources`, by kind".to_owned();
+            if matches!(root.value(), YamlValue::List(_)) {
+                hint += "; mgmt cannot run Ansible playbooks: to convert one, see reference/ansible.md in the manual";
+            }
             problems.push(GraphProblem::error(root.place(), "", message).hint(hint));
             return top;
         };

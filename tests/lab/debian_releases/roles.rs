@@ -67,7 +67,7 @@ fn check_common_roles(host: &SystemdHost, name: &str, kv_count: usize) {
     host.sh("systemctl restart mgmt");
     host.wait_until_right();
     let status = host.sh("mgmt status --local");
-    assert!(status.contains("; 0 changes and 0 failures since"), "{status}");
+    assert!(status.contains("; in total, 0 changes and 0 failures since"), "{status}");
     assert_eq!(host.sh("systemctl --failed --no-legend"), "");
 }
 

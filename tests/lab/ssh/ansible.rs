@@ -164,7 +164,7 @@ fn six_hosts_are_timed_beside_ansible() {
         "{output}"
     );
     hosts.hosts.iter().for_each(|(_, host)| drop(host.sh("rm -r /var/lib/mgmt /srv/d?")));
-    time("enroll", &format!("mgmt enroll {list}"), "failure tolerance: 1 master");
+    time("enroll", &format!("mgmt enroll {list}"), "Failure tolerance: 1 master");
     time(
         "deploy with a soak of 1 s",
         "mgmt deploy /srv/site --soak 1s",

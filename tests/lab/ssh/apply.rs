@@ -159,7 +159,7 @@ fn an_apply_respects_the_host_and_each_refusal_changes_nothing() {
     let overwrite = "a: installing the agent would overwrite a different binary at /usr/local/bin/mgmt";
     hosts.expect("mgmt enroll a,b", 69, &[overwrite, "mgmt.service is masked"]);
     assert_eq!(a.sh("cat /usr/local/bin/mgmt; rm /usr/local/bin/mgmt") + &b.sh("systemctl unmask mgmt"), "mine\n");
-    hosts.expect("mgmt enroll a,b", 0, &["\nb: keeps applying graph.d/own.yaml until", "2 of 2"]);
+    hosts.expect("mgmt enroll a,b", 0, &["\nb: keeps applying its local graph (graph.d/own.yaml) until", "2 of 2"]);
     assert!(a.sh("systemctl disable mgmt; mgmt doctor || :").contains("does not start at boot"));
     hosts.expect("mgmt enroll a,b && ssh a systemctl is-enabled mgmt", 0, &["enable\n", "enabled\n"]);
     hosts.expect(APPLY, 69, &["refused: a, b: the host is enrolled in the site prod"]);

@@ -90,7 +90,11 @@ fn unlike_bare_hosts_run_a_site_after_two_commands_and_are_operated_from_the_lap
     let watch = "while :; do cat /proc/[0-9]*/cmdline 2>/dev/null | tr '\\0' ' ' >>/run/seen; sleep 0.1; done";
     hosts["web2"].write("/run/watch", watch);
     hosts["web2"].sh("systemd-run -u watch sh /run/watch");
-    let output = hosts.expect(enroll, 0, &["4 of 4 hosts enrolled in prod:SHA256:", "failure tolerance: 1 master"]);
+    let output = hosts.expect(
+        enroll,
+        0,
+        &["4 of 4 hosts enrolled in prod.", "Site ID: prod:SHA256:", "Failure tolerance: 1 master"],
+    );
     print_result(&output);
     let seen = hosts["web2"].sh("systemctl stop watch; cat /run/seen; journalctl");
     assert!(
@@ -118,7 +122,7 @@ fn unlike_bare_hosts_run_a_site_after_two_commands_and_are_operated_from_the_lap
     hosts.expect(enroll, 69, &["refused: web1: the current labels (role=web) differ from the host list"]);
     hosts.expect(&format!("{enroll} --relabel && mgmt label web1"), 0, &["role=web -> role=lb", "web1: role=lb"]);
 
-    let site = output.split_whitespace().find(|word| word.starts_with("prod:")).unwrap().trim_end_matches(';');
+    let site = output.split_whitespace().find(|word| word.starts_with("prod:")).unwrap();
     let bob = "export HOME=/srv/bob; mkdir -p $HOME/.ssh; test -e $HOME/.ssh/id_ed25519 || ssh-keygen -qt ed25519 -N '' -f $HOME/.ssh/id_ed25519";
     hosts.expect(&format!("{bob}; mgmt enroll web1"), 69, &["web1 is enrolled in a different site", site]);
     hosts.expect(

@@ -90,7 +90,10 @@ fn the_first_host_goes_back_alone_and_repeats_no_command() {
     fleet.hosts.get("web1").restart();
     fleet.anna.run("deploy continue").shows(5, &["rolled back to version 1", "2 rolled back, 1 not started"]);
     assert_eq!(fleet.read("web1", "runs").unwrap().matches("new").count(), 1);
-    fleet.recipe("web1").run_command(["status"]).shows(0, &["obeys prod: runs version 1; rolled back from version 2"]);
+    fleet
+        .recipe("web1")
+        .run_command(["status"])
+        .shows(0, &["enrolled in site prod: runs version 1; rolled back from version 2"]);
 }
 
 #[mgmt_testkit::needs("ssh-keygen")]

@@ -256,7 +256,10 @@ impl Expander<'_> {
             if assignment.name().contains('/') {
                 self.check_module_is_named("", &assignment);
             } else if !self.pass.site_values.contains(assignment.name()) && !self.pass.result.gaps.has_errors {
-                let hint = suggest_word(assignment.name(), self.pass.site_values.iter().map(String::as_str));
+                let hint = match self.pass.site_values.is_empty() {
+                    true => "declare it under `values:` first; --set only overrides declared values".to_owned(),
+                    false => suggest_word(assignment.name(), self.pass.site_values.iter().map(String::as_str)),
+                };
                 self.mistake(
                     assignment.place,
                     format!("'{}' is not a value of {}", assignment.name(), self.problems.file()),

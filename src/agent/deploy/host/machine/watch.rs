@@ -28,6 +28,14 @@ pub(super) struct VerificationWatch {
     awaited: (String, Duration),
 }
 
+/// Why a service that was repaired again and again fails the verification, and where to find the cause.
+fn describe_unstable(service: &str, drift: &str) -> String {
+    let unit = service.strip_prefix("svc[").and_then(|rest| rest.strip_suffix(']'));
+    let log = unit.map_or("journalctl".to_owned(), |unit| format!("journalctl -u {unit}"));
+    let state = if drift == "has failed, wanted running" { String::new() } else { format!(" ({drift})") };
+    format!("kept failing during verification{state}; to see why, run `{log}` on that host")
+}
+
 fn notes_of(state: &HostDeployState) -> VerificationNotes {
     state.tried.as_ref().map(|offer| offer.notes.clone()).unwrap_or_default()
 }
@@ -110,7 +118,7 @@ impl VerificationWatch {
         }
         self.remainder.clone_from(&health.remainder);
         for (service, drift) in &sample.stopped {
-            self.verification.record_failure(service, &format!("needed repeated repairs: {drift}"));
+            self.verification.record_failure(service, &describe_unstable(service, drift));
         }
         let action = match self.verification.next(&health, self.counted) {
             VerificationStep::Wait => DeployAction::Sample(SAMPLE_INTERVAL),

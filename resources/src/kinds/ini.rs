@@ -70,7 +70,7 @@ lines have no spaces around `=`, and `export` may precede a key.
 mgmt does not notice when an included file or another key overrides the setting. For sshd, check the result with `sshd
 -T`.",
     watches: "\
-Watches the file. While the resource is OK, edits to unrelated lines trigger no check. A refresh does nothing.",
+Watches the file. While the resource is OK, edits to unrelated lines trigger no check. Ignores notifications.",
     undo: "\
 A rollback restores the whole file. `mgmt undo PATH` also restores the file, unless a `sensitive` resource edits it or
 the file exceeds the undo limits (by default 1 MiB).",

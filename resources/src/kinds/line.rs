@@ -94,7 +94,7 @@ that started mgmt. After mgmt replaces the file, the writer still has the old fi
 within 5 seconds of the edit is copied to the new file. Anything appended after those 5 seconds is lost, and mgmt warns.
 The 5-second grace period and the warning require fanotify, which most containers lack.",
     watches: "\
-Watches the file. While the resource is OK, edits to unrelated lines trigger no check. A refresh does nothing.",
+Watches the file. While the resource is OK, edits to unrelated lines trigger no check. Ignores notifications.",
     undo: "\
 A rollback restores the whole file. `mgmt undo PATH` also restores the file, unless a `sensitive` resource edits it or
 the file exceeds the undo limits (by default 1 MiB).",

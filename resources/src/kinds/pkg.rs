@@ -132,7 +132,7 @@ the program touches. `mgmt status` shows which program mgmt is waiting for. Serv
 only downloading or prompting.",
     watches: "\
 Watches the package database and, with PackageKit, its signals. With `newest`, also watches the package lists and
-apt's sources. A refresh does nothing.
+apt's sources. Ignores notifications.
 
 With apt, a package is reinstalled if one of its systemd units is deleted. Other deleted files are not detected.",
     undo: "To downgrade a package, put the earlier version in `state`.",

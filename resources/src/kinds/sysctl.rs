@@ -62,7 +62,7 @@ file would override it, the resource sets the value, then fails and reports the 
 does not block dependent resources.",
     watches: "\
 Kernel parameters cannot be watched, so mgmt polls them every 30 seconds. `meta.poll` changes the interval. The file
-in /etc/sysctl.d is watched. A refresh does nothing.",
+in /etc/sysctl.d is watched. Ignores notifications.",
     undo: "\
 A rollback restores the kernel's value and the file in /etc/sysctl.d. `mgmt undo PATH` restores an earlier version of
 the file.",

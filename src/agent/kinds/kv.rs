@@ -76,7 +76,7 @@ reboots the host. Entries survive mesh leader changes, quorum loss, and agent re
 
 `kv` requires a mesh. The resource and its dependents wait until the host has joined the mesh. Without a quorum, writes
 fail, and are retried as soon as the quorum returns.",
-    watches: "Watches the key in this host's copy of the store, without polling. A refresh does nothing.",
+    watches: "Watches the key in this host's copy of the store, without polling. Ignores notifications.",
     undo: "",
     example: "\
 resources:

@@ -24,7 +24,7 @@ pub static INFO: KindInfo = KindInfo {
     notes: "\
 Changes nothing and is always in the desired state. Use it to order groups of resources: let many resources come
 before one noop, and others after it.",
-    watches: "Nothing is watched. A refresh does nothing, unless `pass` is set.",
+    watches: "Nothing is watched. Ignores notifications, unless `pass` is set.",
     undo: "The resource changes nothing, so there is nothing to undo.",
     example: "\
 resources:

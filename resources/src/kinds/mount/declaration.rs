@@ -59,7 +59,7 @@ mgmt's own files.
 
 Swap is not supported. Use `swap_file`, or add a swap partition to /etc/fstab with `line`.",
     watches: "\
-Watches the kernel's mount table and /etc/fstab. A refresh does nothing, unless you set `refresh: remount`.",
+Watches the kernel's mount table and /etc/fstab. Ignores notifications, unless you set `refresh: remount`.",
     undo: "\
 A rollback restores the mount, its options and /etc/fstab. `mgmt undo /etc/fstab` restores an earlier fstab.",
     example: "\

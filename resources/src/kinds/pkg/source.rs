@@ -109,7 +109,7 @@ After you rename the resource, the old pin stays active. To remove the old pin, 
 old name with `state: absent` and no `url`.",
     watches: "\
 Watches the resource's files, `key_file`, other repositories and pins, and each `apt-get update`. A rejected signature
-is rechecked every 15 minutes. A refresh does nothing.",
+is rechecked every 15 minutes. Ignores notifications.",
     undo: "\
 A rollback restores the repository, key and pin files, but leaves packages installed. `mgmt undo PATH` restores an
 earlier version of one file.",

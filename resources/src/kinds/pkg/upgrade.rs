@@ -47,7 +47,7 @@ resource is still OK.
 
 With apt, the resource is not OK while any package is half-installed or half-configured. If an upgrade fails partway,
 the resources in `notify` are refreshed once you or mgmt complete the upgrade.",
-    watches: "Watches the package lists. A refresh does nothing.",
+    watches: "Watches the package lists. Ignores notifications.",
     undo: "",
     example: "\
 resources:

@@ -69,7 +69,7 @@ failed removal and omit `expires`, mgmt restores the account's previous expiry d
 
 root is never removed. A user that getent finds only in a directory service, such as LDAP, counts as existing, but is
 never changed or removed.",
-    watches: "Watches /etc/passwd, /etc/group, and the files with managed passwords and keys. A refresh does nothing.",
+    watches: "Watches /etc/passwd, /etc/group, and the files with managed passwords and keys. Ignores notifications.",
     undo: "However, both a rollback and `mgmt undo PATH` restore the authorized_keys file.",
     example: "\
 resources:

@@ -89,7 +89,7 @@ fn a_kind_is_explained_from_its_table() {
               before one noop, and others after it.
 
             What is watched:
-              Nothing is watched. A refresh does nothing, unless `pass`
+              Nothing is watched. Ignores notifications, unless `pass`
               is set.
 
             What can be undone:
@@ -115,11 +115,11 @@ fn a_kind_is_printed_as_json() {
                 "summary": "does nothing; gives edges a common point",
                 "notes": [
                   "Changes nothing and is always in the desired state. Use it to order groups of resources: let many resources come before one noop, and others after it.",
-                  "Nothing is watched. A refresh does nothing, unless `pass` is set.",
+                  "Nothing is watched. Ignores notifications, unless `pass` is set.",
                   "The resource changes nothing, so there is nothing to undo."
                 ],
                 "watches": [
-                  "Nothing is watched. A refresh does nothing, unless `pass` is set."
+                  "Nothing is watched. Ignores notifications, unless `pass` is set."
                 ],
                 "undo": [
                   "The resource changes nothing, so there is nothing to undo."

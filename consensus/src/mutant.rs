@@ -161,13 +161,12 @@ pub enum Mutant {
 
 impl Mutant {
     /// The defects that random faults must reveal. Each of the others has a scripted test.
-    pub const ALL: [Self; 26] = [
+    pub const ALL: [Self; 25] = [
         Self::AcknowledgeBeforeSync,
         Self::VoteNotSynced,
         Self::IncarnationNotChecked,
         Self::IdReused,
         Self::LaggingLearnerPromoted,
-        Self::QuorumCheckSkipped,
         Self::TwoStepsInFlight,
         Self::WatchDropsOnReconnect,
         Self::ApplyReadsClock,

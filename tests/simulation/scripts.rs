@@ -91,6 +91,7 @@ pub(crate) const SCRIPTS: &[Script] = scripts! {
         RemovedWhileVoting, LeftWhileVoting, StoppedWhileVoting, ReplacedWhileVoting, RebootIgnoresVotes, UnheardVoterCounted
     ],
     a_mesh_shrinks_to_one_host: [],
+    a_shrinking_mesh_keeps_the_masters_that_are_up: [QuorumCheckSkipped],
     distant_masters_keep_their_leader: [HeartbeatDeadlineShort],
     hosts_behind_slow_links_catch_up: [TransferTimesOut],
 };
@@ -310,6 +311,17 @@ async fn a_host_becomes_a_master_and_goes_back(seed: u64) -> RuleResult {
     }
     require("no lock is lost", lost.now_or_never(), None)?;
     require("a watch gets each change once", watch.next().await.map(|batch| batch.events.len()), Ok(writes))
+}
+
+async fn a_shrinking_mesh_keeps_the_masters_that_are_up(seed: u64) -> RuleResult {
+    let mut mesh = ScriptMesh::formed(seed, 5, 0).await?;
+    let leader = mesh.leader();
+    // The leader prefers the oldest members.
+    others(5, &[leader])[..2].iter().for_each(|host| mesh.kill(*host));
+    pause(2).await;
+    mesh[leader].call(CommandBody::IdealSize { masters: 3 }).await?;
+    mesh.wait_for_masters(3).await?;
+    mesh[leader].put("k/a", "new").await
 }
 
 async fn only_a_removal_is_a_removal(seed: u64) -> RuleResult {

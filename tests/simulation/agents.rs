@@ -38,8 +38,8 @@ const SAVE_DELAY: Duration = Duration::from_millis(100);
 const SAVE_TIME: Duration = Duration::from_millis(3);
 /// A host must have saved the exports that it has used for this many periods of [`SETTLE`].
 const PERIODS_UNTIL_SAVED: usize = 10;
-/// The time limit for publishing before another attempt, as in the program.
-const PATIENCE: Duration = Duration::from_secs(10);
+/// The time limit for publishing before another attempt. It is shorter than in the program, so that many faults outlast it.
+const PATIENCE: Duration = Duration::from_secs(1);
 
 /// What all agents share.
 pub(crate) struct SimAgents {

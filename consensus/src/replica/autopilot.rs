@@ -94,6 +94,13 @@ fn run_once<G: Platform, M: StateMachine>(
     }
     // A leader with a full disk accepts no proposals.
     if replica.is_full() {
+        // A master that is merely low on space can still write, so it is better than no successor.
+        let others: Vec<_> = seen.voter_sets.iter().flatten().filter(|id| **id != replica.id()).collect();
+        if others.iter().all(|id| profiles.get(id).is_some_and(|profile| profile.disk_low)) {
+            for id in others {
+                profiles.entry(*id).or_default().disk_low = false;
+            }
+        }
         profiles.entry(replica.id()).or_default().disk_low = true;
     }
     let mut view = health_tracker.observe(&seen, &profiles, hooks.target_masters());

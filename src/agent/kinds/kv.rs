@@ -228,6 +228,9 @@ impl From<Fault> for WriteFailure {
 
 /// The fault if this run has no mesh.
 fn no_mesh(error: &NoMesh) -> Fault {
+    if !error.is_disabled() {
+        return Fault::new(format!("keys are stored in the mesh, which is unavailable: {error}"));
+    }
     Fault::new(format!("{error}, but keys are stored in the mesh: use `mgmt run` without --no-network"))
 }
 

@@ -130,6 +130,9 @@ impl Resource for OnceExec {
                 return Ok(CheckResult::Unknown(why.to_owned()));
             }
             Ok(None) => return Ok(CheckResult::not_ready("this host to join the mesh")),
+            Err(error) if !error.is_disabled() => {
+                return Err(Fault::new(format!("`once` needs the mesh, which is unavailable: {error}")));
+            }
             Err(error) => {
                 let remedy = "use the agent, or `mgmt run` without --no-network. On a single host, use `creates`";
                 return Err(Fault::new(format!("{error}, but `once` needs a mesh: {remedy}")));

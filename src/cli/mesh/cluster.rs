@@ -226,7 +226,13 @@ fn recover(args: &mesh::ClusterRecoverArgs, out: &mut dyn Write) -> Result<Exit,
             them instead. If they are permanently lost, confirm with --yes";
         return Err(Failure::new(Exit::Usage, why));
     }
-    let state = LockedHostDir::acquire(&host_dir, None)?;
+    let state = LockedHostDir::acquire(&host_dir, None).map_err(|failure| match failure.exit {
+        Exit::TryAgain => {
+            let host = &host_dir.hostname;
+            Failure::new(Exit::TryAgain, format!("mgmt is already running for host '{host}': stop the agent first"))
+        }
+        _ => failure,
+    })?;
     check_formats(state.directory())?;
     let reopened = block_on(recovery::reopen_archived_log(state.directory()))?;
     let reopened = reopened.map_err(|error| Failure::new(Exit::Disk, error))?;

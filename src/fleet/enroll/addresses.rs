@@ -9,6 +9,7 @@ use mgmt_base::failure::{Exit, Failure};
 use mgmt_mesh::discovery::seeds::DEFAULT_PORT;
 
 use crate::parallel::in_parallel;
+use crate::ssh::protocol::Probe;
 use crate::ssh::{Setback, SetbackKind, Setbacks};
 
 use super::candidate::Candidate;
@@ -72,7 +73,7 @@ pub(super) fn assign(
         let (is_named, host) = (hosts[number].is_named_admin(situation), &hosts[number]);
         let is_wanted = is_named || (situation.args.admins.is_none() && count < ADMINS_WANTED && misses < TRIES_MAX);
         if host.steps.entry == Entry::Promote {
-            hosts[number].steps.is_admin = true;
+            results[number] = promote(&mut hosts[number], &admins);
         } else if is_wanted && host.joins() && results[number].is_ok() {
             match try_as_admin(&mut hosts, number, &admins) {
                 Ok(address) => {
@@ -165,14 +166,24 @@ fn try_as_admin(hosts: &mut [Candidate], number: usize, admins: &[SocketAddr]) -
     let mut probes = hosts[number].probe(admins)?;
     let others = hosts.iter_mut().filter(|host| host.steps.is_admin);
     probes.extend(in_parallel(others, |host| host.probe(&[at_port(address)])).into_iter().flatten().flatten());
-    if let Some(latency) = probes.iter().find_map(|probe| probe.excessive_latency.as_ref()) {
-        let why = format!("too far from the other admins to be a master: {latency}");
-        tracing::warn!(
-            "{} is {}. Choose hosts that are closer together with --admins",
-            Escaped(hosts[number].name()),
-            Escaped(&why)
-        );
-        return Err(refused(why));
-    }
+    check_latency(&hosts[number], &probes)?;
     probes.into_iter().find_map(|probe| probe.problem).map_or(Ok(at_port(address)), |problem| Err(refused(problem)))
+}
+
+fn promote(host: &mut Candidate, admins: &[SocketAddr]) -> Result<(), Setback> {
+    let probes = host.probe(admins)?;
+    check_latency(host, &probes)?;
+    host.steps.is_admin = true;
+    Ok(())
+}
+
+fn check_latency(host: &Candidate, probes: &[Probe]) -> Result<(), Setback> {
+    let Some(latency) = probes.iter().find_map(|probe| probe.excessive_latency.as_ref()) else { return Ok(()) };
+    let why = format!("too far from the other admins to be a master: {latency}");
+    tracing::warn!(
+        "{} is {}. Choose hosts that are closer together with --admins",
+        Escaped(host.name()),
+        Escaped(&why)
+    );
+    Err(refused(why))
 }

@@ -37,6 +37,12 @@ impl NoMesh {
     fn no_mesh_in_run() -> Self {
         Self("this run has no mesh".to_owned())
     }
+
+    /// Whether this run never tried to start a mesh. The other reasons come with their own advice.
+    #[must_use]
+    pub fn is_disabled(&self) -> bool {
+        *self == Self::no_mesh_in_run()
+    }
 }
 
 impl Default for MeshHandle {

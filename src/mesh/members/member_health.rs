@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use mgmt_base::hex::hex;
 use mgmt_base::time::unix_ms;
@@ -25,6 +26,8 @@ pub(crate) const UP_MS: u64 = 2_000;
 
 /// A member is down if the leader has not heard from it for longer. A master is replaced by then.
 pub(crate) const DOWN_MS: u64 = 30_000;
+/// A member whose last report is newer than this is running, even if a transfer fills its link.
+const REPORT_AGE_MAX: Duration = Duration::from_secs(10);
 /// A member that is further behind is shown as catching up. A busy leader has fewer entries in flight.
 const BEHIND_ENTRIES_MAX: u64 = 1_000;
 
@@ -79,6 +82,8 @@ struct MemberHealthState {
     attached_views: Vec<LeaderMemberView>,
     /// How far the clock of each member is ahead of this host's, in milliseconds.
     clock_offsets: BTreeMap<PeerId, i64>,
+    /// When each member last reported.
+    report_times: BTreeMap<PeerId, Instant>,
     cluster_view: Option<ClusterView>,
     changes: VecDeque<MembershipChangeRecord>,
 }
@@ -199,6 +204,7 @@ impl MemberHealthTable {
         if let Some(other_ms) = health.unix_ms {
             state.clock_offsets.insert(from.peer, other_ms.wrapping_sub(unix_ms()).cast_signed());
         }
+        state.report_times.insert(from.peer, Instant::now());
         state.health.insert((from.peer, from.is_relayed()), (from.incarnation, health));
         let has_no_quorum = |view: &ClusterView| {
             view.quorum_ack_ms.is_none_or(|ms| ms > QUORUM_LOSS_MS) && view.leading_ms > QUORUM_LOSS_MS
@@ -237,15 +243,17 @@ impl MemberHealthTable {
             return LeaderResponse::No("member health has not been checked yet".into());
         };
         let revision = self.store.revision().0;
+        let state = self.state.lock();
+        let reports = |peer| state.report_times.get(peer).is_some_and(|time| time.elapsed() < REPORT_AGE_MAX);
         let views = view.members.values().map(|health| LeaderMemberView {
             host: health.member.host.clone(),
             silent_ms: health.silent_ms,
             revision: health.behind.map(|behind| revision.saturating_sub(behind)),
             catching_up: health.known_ms > UP_MS
-                && health.alive_ms.is_some()
+                && (health.alive_ms.is_some() || reports(&health.member.peer))
                 && health.behind.is_none_or(|behind| behind > BEHIND_ENTRIES_MAX),
         });
-        LeaderResponse::Seen(views.chain(self.state.lock().attached_views.clone()).collect())
+        LeaderResponse::Seen(views.chain(state.attached_views.clone()).collect())
     }
 
     fn request_transfer(&self, from: &RaftMember, target: Option<&str>) -> LeaderResponse {
@@ -283,6 +291,7 @@ impl MemberHealthTable {
         let is_known = |peer: &PeerId| registry.contains(peer) || members.values().any(|member| member.peer == *peer);
         self.state.lock().health.retain(|(peer, _), _| is_known(peer));
         self.state.lock().clock_offsets.retain(|peer, _| is_known(peer));
+        self.state.lock().report_times.retain(|peer, _| is_known(peer));
         let profile = |(id, member): (&RaftId, &RaftMember)| {
             let last = self.state.lock().health.get(&(member.peer, false)).cloned();
             let report =

@@ -136,13 +136,16 @@ impl MemberStart<'_> {
         } else {
             join_mode(&host, &members)
         };
+        let has_archived_log = || archived_logs(&self.setup.state_dir).is_ok_and(|logs| !logs.is_empty());
+        let advice = "This host's log was set aside. If the mesh has no quorum, stop the agent and run \
+            `mgmt cluster recover --reopen`";
+        if has_archived_log() {
+            self.mesh.set_state(MeshState::Joining(format!("waiting for the masters. {advice}")));
+        }
         let node = self.start_node(host, credentials, members, mode).await;
         let node = node.map_err(|error| match error {
             NodeError::Rejected(why) => MembershipAttempt::Rejected(why),
-            other if archived_logs(&self.setup.state_dir).is_ok_and(|logs| !logs.is_empty()) => {
-                let advice = "This host's log was set aside. If the mesh has no quorum, see `mgmt cluster recover`";
-                MembershipAttempt::cannot("rejoin", format!("{other}. {advice}"))
-            }
+            other if has_archived_log() => MembershipAttempt::cannot("rejoin", format!("{other}. {advice}")),
             other => MembershipAttempt::cannot("resume as a member", other),
         })?;
         tracing::info!("mesh: {} resumed as a member of cluster {}", node.host.name, node.host.cluster);

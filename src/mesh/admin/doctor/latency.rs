@@ -31,10 +31,14 @@ pub async fn excessive_latency(address: SocketAddr) -> Option<String> {
     ))
 }
 
-/// Measures the latency to the other masters and spares, if this host is one of them.
+/// Measures the latency to the other masters and spares, if this host is one of them. A host that is catching up is
+/// skipped, because the transfer delays the probes.
 pub async fn check_latencies(list: &MemberList, own_host: &str) -> Vec<Finding> {
-    let (own, others): (Vec<&Member>, Vec<&Member>) =
-        list.members.iter().filter(|member| !member.attached).partition(|member| member.host == own_host);
+    let (own, others): (Vec<&Member>, Vec<&Member>) = list
+        .members
+        .iter()
+        .filter(|member| !member.attached && !member.catching_up)
+        .partition(|member| member.host == own_host);
     if own.is_empty() {
         return Vec::new();
     }

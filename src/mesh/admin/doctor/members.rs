@@ -25,7 +25,8 @@ fn hosts_finding(members: &[&Member], may_fail: Option<u64>) -> Finding {
         Some(0) => "failure tolerance: 0 masters (losing any master stops writes)".to_owned(),
         Some(count) => format!("failure tolerance: {}", counted(count, "master")),
     };
-    let down: Vec<_> = members.iter().copied().filter(|member| member.state != MemberState::Up).collect();
+    let down: Vec<_> =
+        members.iter().copied().filter(|member| member.state != MemberState::Up && !member.catching_up).collect();
     if down.is_empty() {
         return Finding::good("hosts", format!("all {} hosts are up; {margin}", members.len()));
     }

@@ -10,6 +10,9 @@ use mgmt_host::system::files::{create_private_directory, ignore_missing, sync_di
 
 use super::{PREPARING_DIR, RecoveryError, commit_prepared_files, disk_error, finish_recovery, read_existing_state};
 
+/// Room for the directories and the index of a reopened log.
+const FREE_MIB_MIN: u64 = 4;
+
 /// The logs that were set aside, newest first, if this member has had no log since.
 ///
 /// # Errors
@@ -50,6 +53,7 @@ pub async fn reopen_archived_log(state_dir: &Path) -> Result<Option<PathBuf>, Re
     let preparing = state_dir.join(PREPARING_DIR);
     let mut problems = Vec::new();
     for archive in archived_logs(state_dir).map_err(disk_error(state_dir))? {
+        require_free_space(state_dir).map_err(disk_error(state_dir))?;
         link_files(state_dir, &archive, &preparing).map_err(disk_error(&archive))?;
         if let Err(error) = read_existing_state(&preparing).await {
             problems.push(format!("{}: {error}", archive.display()));
@@ -61,6 +65,14 @@ pub async fn reopen_archived_log(state_dir: &Path) -> Result<Option<PathBuf>, Re
         return Ok(Some(archive));
     }
     if problems.is_empty() { Ok(None) } else { Err(RecoveryError::UnusableArchives(problems)) }
+}
+
+fn require_free_space(state_dir: &Path) -> io::Result<()> {
+    if FsDisk::open(state_dir)?.free_bytes()? >= FREE_MIB_MIN << 20 {
+        return Ok(());
+    }
+    let why = format!("the disk is full, and nothing was changed. Free at least {FREE_MIB_MIN} MiB and try again");
+    Err(io::Error::new(io::ErrorKind::StorageFull, why))
 }
 
 /// Arranges the archive as a state directory. Hard links need no free space, and leave the archive complete.

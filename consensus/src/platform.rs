@@ -2,8 +2,9 @@
 //! simulation.
 
 use std::future::Future;
+use std::time::Duration;
 
-use openraft::AsyncRuntime;
+use openraft::{AsyncRuntime, Instant as _};
 
 use crate::disk::Disk;
 use crate::transport::Transport;
@@ -83,4 +84,18 @@ where
 pub fn random_u64() -> u64 {
     use rand::Rng as _;
     <NativePlatform as Platform>::Runtime::thread_rng().next_u64()
+}
+
+/// The time by which an operation must finish.
+pub(crate) struct Deadline<G: Platform>(<G::Runtime as AsyncRuntime>::Instant);
+
+impl<G: Platform> Deadline<G> {
+    pub(crate) fn of(time: Duration) -> Self {
+        Self(<G::Runtime as AsyncRuntime>::Instant::now() + time)
+    }
+
+    pub(crate) fn remaining(&self) -> Duration {
+        let now = <G::Runtime as AsyncRuntime>::Instant::now();
+        if self.0 > now { self.0 - now } else { Duration::ZERO }
+    }
 }

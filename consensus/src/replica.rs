@@ -16,7 +16,6 @@ mod pacing;
 pub mod recover;
 mod release;
 pub mod request_handler;
-pub mod restart;
 mod rollback_detector;
 pub mod sender_check;
 pub mod settings;
@@ -36,7 +35,7 @@ use bytes::Bytes;
 use futures_util::future::{Either, select};
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::errors::{ClientWriteError, ForwardReason, ForwardToLeader, LinearizableReadError, RaftError};
-use openraft::{AsyncRuntime, Instant as _, LinearizerOption, Raft, ReadPolicy, ServerState};
+use openraft::{AsyncRuntime, LinearizerOption, Raft, ReadPolicy, ServerState};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -44,12 +43,12 @@ use crate::autopilot::release::ReleaseRequests;
 use crate::identity::{PeerId, PeerIdentity, RaftId};
 use crate::log_store::{DiskSpace, LogStore};
 use crate::machine::StateMachine;
-use crate::platform::Platform;
+use crate::platform::{Deadline, Platform};
 use crate::replica::applier::{Applier, RestoreError};
 use crate::replica::network::{MemberRequestError, ReplicaNetwork};
 use crate::replica::request_handler::{Rejected, RequestHandler};
-use crate::replica::restart::{FaultCause, ReplicaFault};
 use crate::replica::settings::RaftSettings;
+use crate::restart::{FaultCause, ReplicaFault};
 use crate::snapshots::SnapshotStore;
 use crate::snapshots::incoming::IncomingSnapshot;
 use crate::transport::{Lane, Transport as _};
@@ -454,20 +453,6 @@ fn not_leader_answer<G: Platform>(forward: &ForwardToLeader<RaftTypes<G>>) -> Wi
             WireAnswer::unavailable("no quorum has confirmed the leader")
         }
         _ => WireAnswer::NotLeader { leader: None },
-    }
-}
-
-/// The time by which an operation must finish.
-pub(crate) struct Deadline<G: Platform>(<Runtime<G> as AsyncRuntime>::Instant);
-
-impl<G: Platform> Deadline<G> {
-    pub(crate) fn of(time: Duration) -> Self {
-        Self(<Runtime<G> as AsyncRuntime>::Instant::now() + time)
-    }
-
-    pub(crate) fn remaining(&self) -> Duration {
-        let now = <Runtime<G> as AsyncRuntime>::Instant::now();
-        if self.0 > now { self.0 - now } else { Duration::ZERO }
     }
 }
 

@@ -15,11 +15,10 @@ use parking_lot::{Mutex, MutexGuard};
 use crate::limits::APPLY_ENTRIES_MAX;
 use crate::machine::StateMachine;
 use crate::mutant::{self, Mutant};
-use crate::platform::Platform;
-use crate::replica::Deadline;
-use crate::replica::restart::FaultCause;
+use crate::platform::{Deadline, Platform};
 use crate::replica::settings::RaftSettings;
 use crate::replica::snapshot_schedule::Compaction;
+use crate::restart::FaultCause;
 use crate::snapshots::{SnapshotFile, SnapshotStore, UnusableSnapshot};
 use crate::types::{LogId, OpaqueBytes, RaftTypes, SnapshotMeta, StoredMembership};
 
@@ -115,7 +114,7 @@ pub enum RestoreError {
 
 impl RestoreError {
     /// What the error proves about the stored state.
-    pub(super) fn cause(&self) -> FaultCause {
+    pub(crate) fn cause(&self) -> FaultCause {
         match self {
             Self::Unusable(UnusableSnapshot::Missing { .. }) => FaultCause::Corrupt,
             Self::Machine { source, .. } if source.kind() == io::ErrorKind::InvalidData => FaultCause::Corrupt,

@@ -18,8 +18,8 @@ use crate::identity::{PeerId, RaftId};
 use crate::limits::{APPEND_ENTRIES_MAX, BLOCK_BYTES_MAX, FRAME_BYTES_MAX, SNAPSHOT_CHUNK_BYTES_MAX};
 use crate::machine::StateMachine;
 use crate::mutant::{self, Mutant};
-use crate::platform::Platform;
-use crate::replica::{Deadline, Replica, Runtime, ms};
+use crate::platform::{Deadline, Platform};
+use crate::replica::{Replica, Runtime, ms};
 use crate::transport::Lane;
 use crate::types::{LogId, Payload, RaftMember};
 use crate::wire::feed::{

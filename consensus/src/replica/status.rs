@@ -13,8 +13,8 @@ use crate::log_store::DiskSpace;
 use crate::machine::StateMachine;
 use crate::platform::Platform;
 use crate::replica::request_handler::LeaderTime;
-use crate::replica::restart::ReplicaFault;
 use crate::replica::{Replica, Runtime};
+use crate::restart::ReplicaFault;
 use crate::types::{RaftMember, RaftTypes, StoredMembership};
 use crate::wire::{self, LeaderAddress, RaftRole};
 

@@ -1,6 +1,7 @@
 //! Follows a deploy, and carries out the decisions of a person about it: `stop`, `continue` and `back`.
 
 mod host_lines;
+mod state;
 mod summary;
 #[cfg(test)]
 mod tests;
@@ -17,7 +18,6 @@ use mgmt_agent::run::signals::ProcessSignals;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::json::to_json;
 use mgmt_base::plural::{counted, some_of};
-use mgmt_base::time::rough_duration;
 use mgmt_site::host_choice::HostLabels;
 use serde::Serialize;
 use tokio::time::Instant;
@@ -31,6 +31,8 @@ use super::logins::choice::KnownLogins;
 use super::session::SiteSession;
 
 use host_lines::ShownProgress;
+use state::is_ahead;
+pub use state::{NO_MAJORITY, describe_offer, good_hosts, headline, is_good, remark, runs};
 
 /// The delay between two questions: the first, and more for each host.
 const POLL_INTERVAL: Duration = Duration::from_millis(150);
@@ -41,22 +43,6 @@ const RECONNECT_DELAYS: [Duration; 3] = [Duration::from_secs(1), Duration::from_
 const SILENCE_MAX: Duration = Duration::from_secs(90);
 /// How long it waits for hosts that go back.
 const PATIENCE: Duration = Duration::from_secs(60);
-pub const NO_MAJORITY: &str =
-    "the mesh has no quorum: this is the last known state, and no more hosts will start. Run `mgmt doctor`";
-
-pub fn runs(host: &SiteHost) -> Option<u64> {
-    host.report.runs.map(|(number, _)| number)
-}
-
-/// A host that waits for a secret has taken the version, and is not right with it.
-pub fn is_good(host: &SiteHost, number: u64) -> bool {
-    runs(host) == Some(number) && host.report.offer_of(number).is_none_or(|offer| offer.stage != HostStage::Waits)
-}
-
-/// The hosts that run the newest version, and all hosts.
-pub fn good_hosts(snapshot: &SiteSnapshot) -> (usize, usize) {
-    (snapshot.hosts.values().filter(|host| is_good(host, snapshot.turn.number)).count(), snapshot.hosts.len())
-}
 
 fn untried(snapshot: &SiteSnapshot) -> impl Iterator<Item = (&String, &Untried)> {
     snapshot.hosts.iter().filter_map(|(name, host)| Some((name, &host.report.offer_of(snapshot.turn.number)?.untried)))
@@ -82,42 +68,6 @@ pub fn show_missing(snapshot: &SiteSnapshot, console: &dyn Console) -> Result<()
 pub fn exit_for_all(snapshot: &SiteSnapshot) -> Exit {
     let ((good, hosts), is_done) = (good_hosts(snapshot), snapshot.turn.state == TurnState::Done);
     if is_done && good > 0 && good == hosts && !snapshot.is_unconfirmed { Exit::Done } else { Exit::DeployStopped }
-}
-
-/// What a host does with a version, after its name.
-pub fn describe_offer(offer: &OfferReport) -> String {
-    let OfferReport { number, why, .. } = offer;
-    let awaits = offer.notes.awaits.as_ref().map(|it| format!("; waiting for {it}")).unwrap_or_default();
-    match offer.stage {
-        HostStage::Waits => format!("is waiting with version {number}: {why}"),
-        HostStage::Has => format!("is queued for version {number}"),
-        HostStage::Takes => format!("is applying version {number}{awaits}"),
-        HostStage::Watched => format!("is verifying version {number}{awaits}"),
-        HostStage::Good => format!("is healthy with version {number}"),
-        HostStage::Returns => format!("is rolling back from version {number} {why}"),
-        HostStage::Back => format!("rolled back from version {number} {why}"),
-    }
-}
-
-/// Why a host does not run the newest version, if there is more to say than that its turn has not come.
-pub fn remark(host: &SiteHost) -> Option<String> {
-    match &host.report.offer {
-        _ if is_off(host) => Some(format!("has been offline for {}", rough_duration(host.silent_ms.unwrap_or(0)))),
-        Some(offer) if ![HostStage::Good, HostStage::Has].contains(&offer.stage) => Some(describe_offer(offer)),
-        _ => None,
-    }
-}
-
-pub fn headline(snapshot: &SiteSnapshot) -> String {
-    let (turn, (good, hosts)) = (&snapshot.turn, good_hosts(snapshot));
-    let (number, why, share) = (turn.number, &turn.why, format!("{good} of {}", counted(hosts as u64, "host")));
-    match turn.state {
-        TurnState::Done if number == 0 => "no version yet".to_owned(),
-        TurnState::Done => format!("version {number} is deployed: {share}"),
-        TurnState::Open => format!("version {number} is in progress: {share}"),
-        TurnState::Halted => format!("version {number} is halted at {share}: {why}"),
-        TurnState::Stopped => format!("version {number} stopped at {share}: {why}"),
-    }
 }
 
 /// The headline after the site's name, coloured by the state of the deploy.
@@ -181,12 +131,6 @@ pub fn deploy_record(session: &SiteSession) -> serde_json::Value {
         hosts: hosts.collect(),
     };
     to_json(status)
-}
-
-/// Whether `mgmt deploy back` would change the host.
-fn is_ahead(host: &SiteHost, turn: &DeployTurn) -> bool {
-    let is_on_trial = |offer: &OfferReport| matches!(offer.stage, HostStage::Takes | HostStage::Watched);
-    runs(host) > turn.done || host.report.offer.iter().any(is_on_trial)
 }
 
 /// Whether a host is still changing its version, this long after the deploy has ended.

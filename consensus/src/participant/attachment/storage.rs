@@ -16,10 +16,10 @@ use crate::mutant::{self, Mutant};
 use crate::participant::attachment::{
     ANSWER_TIMEOUT, Attachment, SLOW_ANSWER_TIMEOUT, SnapshotDownload, decode_after, random,
 };
-use crate::platform::Platform;
+use crate::platform::{Deadline, Platform};
+use crate::replica::Runtime;
 use crate::replica::archive::prune_archives;
 use crate::replica::snapshot_schedule::UnsavedLog;
-use crate::replica::{Deadline, Runtime};
 use crate::snapshots::{IncomingSnapshot, SnapshotFile};
 use crate::transport::Lane;
 use crate::types::{LogEntry, LogId, SnapshotMeta};

@@ -11,7 +11,7 @@ use mgmt_base::plural::{counted, some_of};
 use crate::console::{StatusLine, Tone};
 use crate::deploy::findings::{closed_port_text, is_off};
 
-use super::{NO_MAJORITY, good_hosts, headline, runs};
+use super::state::{NO_MAJORITY, good_hosts, headline, runs};
 
 /// A step of every deploy gets a permanent line only when it takes this long.
 const ROUTINE_DELAY: Duration = Duration::from_secs(30);

@@ -8,7 +8,7 @@ use mgmt_base::plural::{counted, some_of};
 
 use crate::console::{StatusLine, Tone};
 
-use super::{good_hosts, is_ahead, is_good, remark, runs};
+use super::state::{good_hosts, is_ahead, is_good, remark, runs};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum HostResult {

@@ -39,16 +39,7 @@ pub(super) fn translate(reader: &mut ParameterReader<'_>, modules: &ModuleFiles)
         }
         return Ok(item);
     }
-    reader.skip(&["selinux_ignore_defaults"]);
-    reader.only("checksum", &["sha256", "md5", "sha1", "sha224", "sha384", "sha512"])?;
-    reader.only("max_files", &["0", "-1"])?;
-    if !Path::new("/sys/fs/selinux/enforce").exists() {
-        reader.skip(&SELINUX);
-    }
-    reader.only("links", &["manage"])?;
-    reader.only("source_permissions", &["ignore"])?;
-    reader.only("sourceselect", &["first"])?;
-    reader.only("provider", &["posix"])?;
+    require_defaults(reader)?;
     let (content, source) = (reader.bytes("content")?, source?);
     let recurses = reader.choice("recurse", &[("true", true), ("remote", true), ("false", false)])? == Some(true);
     // The type of a source counts more than `ensure`.
@@ -85,6 +76,21 @@ pub(super) fn translate(reader: &mut ParameterReader<'_>, modules: &ModuleFiles)
     item.equivalence = equivalence;
     set_common(reader, &mut item)?;
     Ok(item)
+}
+
+/// Accepts the parameters without a counterpart in mgmt, if their values change nothing.
+fn require_defaults(reader: &mut ParameterReader<'_>) -> Result<(), Unsupported> {
+    reader.skip(&["selinux_ignore_defaults"]);
+    reader.only("checksum", &["sha256", "md5", "sha1", "sha224", "sha384", "sha512"])?;
+    reader.only("max_files", &["0", "-1"])?;
+    if !Path::new("/sys/fs/selinux/enforce").exists() {
+        reader.skip(&SELINUX);
+    }
+    reader.only("links", &["manage"])?;
+    reader.only("source_permissions", &["ignore"])?;
+    reader.only("sourceselect", &["first"])?;
+    reader.only("provider", &["posix"])?;
+    Ok(())
 }
 
 /// `mgmt undo` stands in for a bucket, but not for a copy beside the file.

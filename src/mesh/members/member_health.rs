@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use mgmt_base::hex::hex;
 use mgmt_base::time::unix_ms;
@@ -17,6 +17,7 @@ use mgmt_consensus::{Incarnation, PeerId};
 use mgmt_store::model::record::PeerRecord;
 use mgmt_store::{HostName, Keyspace, StoreHandle};
 use parking_lot::Mutex;
+use tokio::time::Instant;
 
 use crate::members::report_inbox::ReportInbox;
 use crate::messages::leader::{HealthReport, LeaderMemberView, LeaderRequest, LeaderResponse};

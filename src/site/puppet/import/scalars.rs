@@ -25,7 +25,7 @@ pub(super) fn inline_text(text: &str, in_brackets: bool) -> String {
     let is_word = ["true", "false", "yes", "no", "on", "off", "y", "n", "null"].contains(&&*text.to_lowercase());
     let is_plain = text.starts_with(|c: char| c.is_ascii_alphabetic() || c == '/')
         && text.chars().all(is_safe)
-        && !(is_word || text.ends_with([' ', ':']) || text.contains(": "));
+        && !(is_word || text.ends_with([' ', ':', '-']) || text.contains(": "));
     if is_plain {
         return text.to_owned();
     }
@@ -96,6 +96,11 @@ mod tests {
 
     use super::*;
     use crate::document;
+
+    #[test]
+    fn a_final_dash_is_quoted() {
+        assert_eq!(inline_text("a -", true), r#""a -""#);
+    }
 
     proptest! {
         #![proptest_config(ProptestConfig { rng_seed: prop::test_runner::RngSeed::Fixed(7), cases: 2000, ..ProptestConfig::default() })]

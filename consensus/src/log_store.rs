@@ -13,6 +13,7 @@ mod index_task;
 pub mod inspect;
 mod journal;
 mod record;
+pub mod restart;
 mod shared;
 mod summary;
 mod sync_times;

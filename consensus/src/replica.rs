@@ -41,6 +41,7 @@ use tokio::sync::Notify;
 
 use crate::autopilot::release::ReleaseRequests;
 use crate::identity::{PeerId, PeerIdentity, RaftId};
+use crate::log_store::restart::{FaultCause, ReplicaFault};
 use crate::log_store::{DiskSpace, LogStore};
 use crate::machine::StateMachine;
 use crate::platform::{Deadline, Platform};
@@ -48,7 +49,6 @@ use crate::replica::applier::{Applier, RestoreError};
 use crate::replica::network::{MemberRequestError, ReplicaNetwork};
 use crate::replica::request_handler::{Rejected, RequestHandler};
 use crate::replica::settings::RaftSettings;
-use crate::restart::{FaultCause, ReplicaFault};
 use crate::snapshots::SnapshotStore;
 use crate::snapshots::incoming::IncomingSnapshot;
 use crate::transport::{Lane, Transport as _};

@@ -28,7 +28,7 @@ use mgmt_base::event_log::EventRecord;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::wording::EventKind;
 use mgmt_consensus::identity;
-use mgmt_consensus::restart::LogAction;
+use mgmt_consensus::log_store::restart::LogAction;
 use mgmt_engine::Clock;
 use mgmt_store::{StoreHandle, StoreMachine};
 use parking_lot::Mutex;

@@ -6,9 +6,9 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
+use mgmt_consensus::log_store::restart::FaultCause;
 use mgmt_consensus::mutant::Mutant;
 use mgmt_consensus::participant::FeedRefusal;
-use mgmt_consensus::restart::FaultCause;
 use mgmt_consensus::wire::feed::PeerMessage;
 use mgmt_store::client::watch::Filter;
 use mgmt_store::{CommandBody, Keyspace};

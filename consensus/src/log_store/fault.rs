@@ -4,7 +4,7 @@ use std::fmt::Display;
 use std::io;
 use std::sync::Arc;
 
-use crate::restart::FaultCause;
+use crate::log_store::restart::FaultCause;
 
 /// The failure that stopped a log. After it the log writes nothing and acknowledges nothing.
 ///

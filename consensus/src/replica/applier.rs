@@ -13,12 +13,12 @@ use openraft::{EntryPayload, RaftSnapshotBuilder};
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::limits::APPLY_ENTRIES_MAX;
+use crate::log_store::restart::FaultCause;
 use crate::machine::StateMachine;
 use crate::mutant::{self, Mutant};
 use crate::platform::{Deadline, Platform};
 use crate::replica::settings::RaftSettings;
 use crate::replica::snapshot_schedule::Compaction;
-use crate::restart::FaultCause;
 use crate::snapshots::{SnapshotFile, SnapshotStore, UnusableSnapshot};
 use crate::types::{LogId, OpaqueBytes, RaftTypes, SnapshotMeta, StoredMembership};
 

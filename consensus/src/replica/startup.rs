@@ -21,6 +21,7 @@ use crate::identity::life::{LogCondition, ResumeDecision};
 use crate::identity::{
     ClusterId, IdentityFile, Incarnation, LoadError, PeerId, PeerIdentity, RaftId, SaveError, load, save,
 };
+use crate::log_store::restart::LogAction;
 use crate::log_store::{LogOpenError, LogStore, LogStoreOptions};
 use crate::machine::StateMachine;
 use crate::platform::Platform;
@@ -32,7 +33,6 @@ use crate::replica::settings::RaftSettings;
 use crate::replica::shares::MemberShares;
 use crate::replica::stored_state::{cut_conflicting_tail, find_newer_file};
 use crate::replica::{Replica, ReplicaInner, ReplicaStartError, Runtime, housekeep, inbox, pacing, sender_check};
-use crate::restart::LogAction;
 use crate::snapshots::SnapshotStore;
 use crate::transport::{Lane, Transport as _};
 use crate::wire::envelope::Envelope;

@@ -10,11 +10,11 @@ use openraft::{Instant as _, RaftMetrics, ServerState};
 use crate::autopilot::{LeaderObservation, MasterProfile, ReplicationProgress};
 use crate::identity::RaftId;
 use crate::log_store::DiskSpace;
+use crate::log_store::restart::ReplicaFault;
 use crate::machine::StateMachine;
 use crate::platform::Platform;
 use crate::replica::request_handler::LeaderTime;
 use crate::replica::{Replica, Runtime};
-use crate::restart::ReplicaFault;
 use crate::types::{RaftMember, RaftTypes, StoredMembership};
 use crate::wire::{self, LeaderAddress, RaftRole};
 

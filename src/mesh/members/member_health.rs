@@ -246,12 +246,12 @@ impl MemberHealthTable {
         let revision = self.store.revision().0;
         let state = self.state.lock();
         let reports = |peer| state.report_times.get(peer).is_some_and(|time| time.elapsed() < REPORT_AGE_MAX);
-        let views = view.members.values().map(|health| LeaderMemberView {
+        let views = view.members.iter().map(|(id, health)| LeaderMemberView {
             host: health.member.host.clone(),
             silent_ms: health.silent_ms,
             revision: health.behind.map(|behind| revision.saturating_sub(behind)),
             catching_up: health.known_ms > UP_MS
-                && (health.alive_ms.is_some() || reports(&health.member.peer))
+                && (health.alive_ms.is_some() || (!view.is_voter(*id) && reports(&health.member.peer)))
                 && health.behind.is_none_or(|behind| behind > BEHIND_ENTRIES_MAX),
         });
         LeaderResponse::Seen(views.chain(state.attached_views.clone()).collect())

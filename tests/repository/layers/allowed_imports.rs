@@ -104,7 +104,7 @@ pub(crate) const TABLE: [(&str, &[Row]); 9] = [
         "consensus/src",
         &[
             (&["limits", "machine", "mutant", "random"], ImportAbove),
-            (&["disk", "restart"], ImportAbove),
+            (&["disk"], ImportAbove),
             (&["identity"], ImportAbove),
             (&["pki", "transport"], ImportAbove),
             (&["quic"], ImportAbove),

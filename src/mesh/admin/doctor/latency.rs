@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use mgmt_base::control::members::{Member, MemberList};
+use mgmt_base::control::members::{Member, MemberList, MemberRole};
 use mgmt_consensus::limits::{MASTER_ROUND_TRIP_MAX, RAFT_MEMBERS_MAX};
 use tokio::time::Instant;
 
@@ -31,14 +31,12 @@ pub async fn excessive_latency(address: SocketAddr) -> Option<String> {
     ))
 }
 
-/// Measures the latency to the other masters and spares, if this host is one of them. A host that is catching up is
+/// Measures the latency to the other masters and spares, if this host is one of them. A spare that is catching up is
 /// skipped, because the transfer delays the probes.
 pub async fn check_latencies(list: &MemberList, own_host: &str) -> Vec<Finding> {
-    let (own, others): (Vec<&Member>, Vec<&Member>) = list
-        .members
-        .iter()
-        .filter(|member| !member.attached && !member.catching_up)
-        .partition(|member| member.host == own_host);
+    let is_measured = |member: &&Member| !member.attached && (member.role == MemberRole::Master || !member.catching_up);
+    let (own, others): (Vec<&Member>, Vec<&Member>) =
+        list.members.iter().filter(is_measured).partition(|member| member.host == own_host);
     if own.is_empty() {
         return Vec::new();
     }

@@ -25,10 +25,13 @@ fn hosts_finding(members: &[&Member], may_fail: Option<u64>) -> Finding {
         Some(0) => "failure tolerance: 0 masters (losing any master stops writes)".to_owned(),
         Some(count) => format!("failure tolerance: {}", counted(count, "master")),
     };
-    let down: Vec<_> =
-        members.iter().copied().filter(|member| member.state != MemberState::Up && !member.catching_up).collect();
+    let down: Vec<_> = members.iter().copied().filter(|member| member.state != MemberState::Up).collect();
     if down.is_empty() {
         return Finding::good("hosts", format!("all {} hosts are up; {margin}", members.len()));
+    }
+    if may_fail.is_some() && down.iter().all(|member| member.catching_up) {
+        let remedy = "wait. If `mgmt status` on that host shows no progress, run mgmt doctor HOST";
+        return Finding::warning("hosts", format!("still catching up: {}; {margin}", names(&down)), remedy);
     }
     let last_seen = down.iter().filter_map(|member| member.last_seen.as_deref()).min();
     let since = last_seen.map(|time| format!(" since {time}")).unwrap_or_default();

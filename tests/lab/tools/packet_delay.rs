@@ -60,7 +60,8 @@ fn message(kind: u16, body: &[u8]) -> Vec<u8> {
 
 /// Binds the queue in the network namespace of this thread.
 fn queue() -> OwnedFd {
-    let socket = socket_with(AddressFamily::NETLINK, SocketType::RAW, SocketFlags::NONBLOCK, Some(NETFILTER)).unwrap();
+    let flags = SocketFlags::NONBLOCK | SocketFlags::CLOEXEC;
+    let socket = socket_with(AddressFamily::NETLINK, SocketType::RAW, flags, Some(NETFILTER)).unwrap();
     let bind = attribute(1, &[1, 0, 0, 0]);
     let metadata_only = attribute(2, &[&0_u32.to_be_bytes()[..], &[1]].concat());
     let many = attribute(3, &65_535_u32.to_be_bytes());
@@ -102,6 +103,9 @@ fn delay_packets(socket: &OwnedFd, least: Duration, most: Duration, over: &Atomi
             send(socket, &message(VERDICT, &verdict), SendFlags::empty()).unwrap();
         }
         if ends {
+            // Closing is not enough while a process that another test is starting has a copy of the socket.
+            let unbind = attribute(1, &[2, 0, 0, 0]);
+            send(socket, &message(CONFIG, &unbind), SendFlags::empty()).unwrap();
             return;
         }
         let wait = waiting
@@ -162,6 +166,11 @@ fn delayed_packets_all_arrive() {
     prompt();
     let delay = PacketDelay::new(&network, 2, Duration::from_millis(50), Duration::from_millis(80));
     assert!((0..10).all(|_| took(&network) >= Duration::from_millis(50)));
+    let mut bystander = std::process::Command::new("sleep").arg("60").spawn().unwrap();
     drop(delay);
     prompt();
+    let _second = PacketDelay::new(&network, 2, Duration::from_millis(50), Duration::from_millis(80));
+    assert!(took(&network) >= Duration::from_millis(50));
+    bystander.kill().unwrap();
+    bystander.wait().unwrap();
 }

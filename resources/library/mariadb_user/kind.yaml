@@ -4,28 +4,32 @@ notes: |
   mgmt connects to the local server's socket as root. If root needs a password, put it in ~root/.my.cnf.
 
   An account is identified by `user` and `host`. MariaDB picks the most specific host, so creating `shop@localhost`
-  takes over local logins from an existing `shop@%`. If `shop@%` is not declared too, the plan reports the takeover, and
-  mgmt refuses to create `shop@localhost` without a password. `absent` removes one account, and warns if the user can
+  takes over local logins from an existing `shop@%`. Unless the graph also declares `shop@%`, the plan warns about these
+  logins, and creating `shop@localhost` requires a password. `absent` removes one account, and warns if the user can
   still log in through an account with another `host`.
 
   ## Granting and revoking privileges
 
   `grants` and `revoked` take entries such as `ALL ON shop.*`, `SELECT, INSERT ON shop.orders` or `PROCESS ON *.*`.
-  An underscore in a database name is not a wildcard. By default, `grants` only adds privileges. Once an account has a
-  grant on `shop`, MariaDB ignores its grant on a pattern such as `shop%` for that database. mgmt therefore copies the
-  pattern's privileges into the new grant. If you revoke the whole grant on `shop`, the grant on `shop%` applies again.
+  An underscore in a database name is not a wildcard. By default, `grants` only adds privileges.
+
+  MariaDB uses only the most specific database grant: a new grant on `shop` hides an existing grant on the pattern
+  `shop%`. So that the account loses no access, mgmt copies the privileges from `shop%` into the grant on `shop`. If you
+  revoke the whole grant on `shop`, the grant on `shop%` applies again.
 
   `revoked` removes a privilege from an object and its contents, such as a database and its tables, except where
   `grants` allows it. For example, `revoked: [ALL ON shop.*]` with `grants: [SELECT ON shop.*]` leaves read-only access.
-  The resource fails if the account keeps the privilege through a broader grant, a role, `PUBLIC` or a broader host
-  pattern. Open connections may keep a privilege until they close.
+  The resource fails if the account still gets a revoked privilege from a broader grant (`ON *.*`), a role, `PUBLIC` or
+  an account such as `shop@%`. Open connections may keep a privilege until they close.
 
   `purge: true` revokes everything not in `grants`: privileges on databases, patterns, tables, columns and routines,
-  `GRANT OPTION`, proxies and all roles. A purge needs confirmation if it affects more objects, such as tables or roles,
-  than the `removals` limit allows. If root lacks `ADMIN OPTION` on a role to be revoked, mgmt revokes everything and
-  reapplies `grants`, briefly leaving the account without privileges. A purge keeps privileges granted to `PUBLIC`, and
-  warns about them. `shop@localhost` also inherits the database and table grants of `shop@%`; a purge fails if the
-  inherited privileges exceed `grants`.
+  `GRANT OPTION`, proxies and all roles. A purge needs confirmation if the number of affected objects, such as tables or
+  roles, exceeds the removal limit (`meta.removals`). To revoke a single role, root needs `ADMIN OPTION` on that role.
+  Otherwise, mgmt revokes everything and reapplies `grants`, so the account briefly has no privileges.
+
+  Privileges granted to `PUBLIC` survive a purge, with a warning. MariaDB also applies the database and table grants of
+  `shop@%` to `shop@localhost`. Purging `shop@localhost` fails if those grants include a privilege that is not in
+  `grants`.
 
   ## Authentication
 

@@ -12,13 +12,13 @@ notes: |
   ## Dynamic sets and counters
 
   If another program fills a set, give the set the `dynamic` or `timeout` flag. mgmt then ignores the added elements, as
-  it ignores counter and quota values. When you change `rules`, mgmt keeps other programs' elements, and the values of
-  named counters and quotas.
+  it ignores counter and quota values. The added elements, and the values of named counters and quotas, survive a change
+  to `rules`.
 
   mgmt still enforces the elements that you declare in a dynamic set, unless they have a timeout. If you remove an
   element from `rules`, mgmt deletes it from the set. If you remove an element that `auto-merge` merged into a range,
-  mgmt deletes the whole range. Without `auto-merge`, if your element overlaps another program's, the resource fails and
-  leaves the table unchanged.
+  mgmt deletes the whole range. Without `auto-merge`, a declared range must not overlap an element that another program
+  added: the resource fails and leaves the table unchanged.
 
   ## Loading at boot
 
@@ -26,8 +26,9 @@ notes: |
   `nftables.service`, which need not be enabled. mgmt does not edit /etc/nftables.conf, so remove an `absent` table from
   that file yourself.
 
-  Use `iifname` and `oifname` for interfaces other than `lo`. mgmt warns about `iif wg0`, because nft rejects it while
-  the interface is missing. If the interface is missing at boot, the table is loaded with `iifname` instead.
+  Use `iifname` and `oifname` for interfaces other than `lo`. mgmt warns about a rule such as `iif wg0`, because nft
+  rejects the rule while wg0 does not exist. If that happens at boot, the unit loads the table with `iif` replaced by
+  `iifname`.
 
   ## Requirements
 
@@ -35,13 +36,13 @@ notes: |
 
   ## What can be undone
 
-  Before changing or deleting a table, mgmt backs it up to /var/backups/mgmt-nftables. The backup is named after a
-  checksum, which the plan shows as `version`. Backups are kept for at least 30 days. A rollback loads the backup,
-  including manually added rules.
+  Before changing or deleting a table, mgmt backs it up to /var/backups/mgmt-nftables. The backup's file name is a
+  checksum of the old table, which the plan shows as `version`. Backups are kept for at least 30 days. A rollback loads
+  the backup, including manually added rules.
 
   ## What is watched
 
-  `nft monitor` reports rule changes in the kernel.
+  The agent listens to `nft monitor`, which reports rule changes in the kernel.
 example: |
   resources:
     nftables:

@@ -13,14 +13,16 @@ notes: |
   ## Read-only users
 
   Roles in `readers` can connect and read the tables, views and sequences of all schemas. mgmt grants this access
-  through a role that it creates, `mgmt_readers_NAME`. Removing a reader from the list revokes its membership. Removing
-  more readers than the `removals` limit needs confirmation. `readers: []` removes all readers and `mgmt_readers_NAME`;
-  omitting `readers` changes nothing. Privileges granted in other ways remain, and row security still applies. A copied
-  or renamed database keeps its old readers until you set its `readers`.
+  through a role that it creates, `mgmt_readers_NAME`. Removing a reader from the list revokes its membership. The
+  change needs confirmation if the number of removed readers exceeds the removal limit (`meta.removals`). `readers: []`
+  removes all readers and `mgmt_readers_NAME`; omitting `readers` changes nothing. Privileges granted in other ways
+  remain, and row security still applies. A copied or renamed database keeps its old readers until you set its
+  `readers`.
 
-  Readers can read a new table or schema immediately if mgmt expects its creator to create tables. mgmt expects this of
-  postgres, the owners of the database and its schemas and tables, and roles with `CREATE` on the database or a schema.
-  When any other role creates its first table, readers get access after the next poll.
+  Readers can usually read a new table or schema immediately, because mgmt sets default privileges for the roles likely
+  to create one. These roles are postgres, the owners of the database and its schemas and tables, and roles with
+  `CREATE` on the database or a schema. When any other role creates its first table, readers get access at mgmt's next
+  check.
 
   ## Limits and requirements
 

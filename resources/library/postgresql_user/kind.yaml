@@ -10,23 +10,25 @@ notes: |
 
   ## Revoking memberships
 
-  `purge: true` revokes every `ADMIN OPTION` and all memberships not in `member_of`. Revoking more memberships than the
-  `removals` limit needs confirmation. A purge does not affect attributes such as `superuser`, table privileges, or
-  access through a `postgresql_database`'s `readers`.
+  `purge: true` revokes every `ADMIN OPTION` and all memberships not in `member_of`. The purge needs confirmation if the
+  number of revoked memberships exceeds the removal limit (`meta.removals`). A purge does not affect attributes such as
+  `superuser`, table privileges, or access through a `postgresql_database`'s `readers`.
 
-  `not_member_of` revokes individual memberships, and fails if the role is still a member through another role. Since
-  PostgreSQL 16, a role cannot lose a membership that it also granted to other roles: revoke their memberships first.
+  `not_member_of` revokes individual memberships, and fails if the role is still a member through another role. If
+  `alice` granted `staff` to `bob`, PostgreSQL 16 and later refuse to revoke `staff` from `alice`: revoke it from `bob`
+  first.
 
   ## Passwords
 
   mgmt compares the password with the stored hash, without logging in. The password never appears in an SQL statement,
-  so the server does not log it. mgmt replaces an MD5 hash with a SCRAM hash if `password_encryption` is
-  `scram-sha-256`, or if pg_hba.conf accepts passwords only by that method. An expired password causes a warning.
+  so the server does not log it. mgmt replaces a stored MD5 hash with a SCRAM hash if `scram-sha-256` is the server's
+  `password_encryption` setting, or the only password method in pg_hba.conf. An expired password causes a warning.
 
   ## Limits and requirements
 
-  mgmt does not check the role's `INHERIT` attribute, or whether pg_hba.conf admits the role. If Unicode normalization
-  changes the password (for example, one containing `²`), the postgres database must use UTF8.
+  mgmt does not check the role's `INHERIT` attribute, or whether pg_hba.conf admits the role. Clients normalize some
+  Unicode characters in passwords: `²` becomes `2`. mgmt can check such a password only if the `postgres` database is
+  encoded in UTF8.
 
   ## What is watched
 

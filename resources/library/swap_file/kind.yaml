@@ -13,7 +13,7 @@ notes: |
 
   ## What is watched
 
-  systemd's D-Bus signals report when swap is enabled or disabled.
+  The agent listens to `busctl monitor`, which reports when swap is enabled or disabled.
 example: |
   resources:
     swap_file:

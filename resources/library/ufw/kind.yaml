@@ -12,37 +12,37 @@ notes: |
   ## Purging unmanaged rules
 
   `purge: true` deletes every `allow` and `limit` rule that no `ufw_rule` declares, for IPv4 and IPv6 in all directions,
-  including route and application profile rules. The plan lists the deletions. A purge that exceeds the `removals` limit
-  waits for confirmation, without delaying other repairs.
+  including route and application profile rules. The plan lists the deletions. The purge needs confirmation if the
+  number of deletions exceeds the removal limit (`meta.removals`). Meanwhile, mgmt still enforces the other settings.
 
   `deny` and `reject` rules are kept, so a purge never opens a port or lifts a fail2ban ban. Before purging, move rules
   that `ufw_rule` cannot express, such as source port or VRRP rules, to before.rules.
 
-  Nothing is purged while a `ufw_rule` uses a value that is not available yet, or while a declared allow rule is missing
-  from the host. To prevent a lockout, mgmt keeps an undeclared rule that opens sshd's or mgmt's port, unless a
-  `ufw_rule` also allows that port. The `ufw` resource then fails and reports the kept rule, but the firewall stays
-  enabled.
+  The purge waits until the parameters of every `ufw_rule` are known, and every declared allow rule exists on the host.
+  If no `ufw_rule` allows sshd's or mgmt's port, mgmt keeps the undeclared rules that open the port, to prevent a
+  lockout. The `ufw` resource then fails and reports the kept rules, but the firewall stays enabled.
 
   ## Limits and requirements
 
   Other programs' rules in the built-in chains are kept, even if they bypass ufw, as Docker's do.
 
   before.rules and after.rules are not checked for drift. The resource that edits them should `notify` the `ufw`
-  resource, which runs `ufw reload`. If iptables cannot parse the files, the resource fails and the loaded rules remain.
+  resource, which runs `ufw reload`. If iptables cannot parse either file, the `ufw` resource fails and the loaded rules
+  remain.
 
   A reload does not flush the `*nat` and `*mangle` tables: deleted rules stay loaded until reboot, and the remaining
   rules are duplicated. Delete stale rules with `iptables -t nat -D`, or use an `nftables` resource instead.
 
   ## What can be undone
 
-  A rollback restores the previous settings and purged rules. If the firewall was stopped before the deploy, or opened
-  with `iptables -P INPUT ACCEPT`, a rollback stops or opens it again. Other manual `iptables` changes that mgmt
-  repaired cannot be restored, and the rollback reports this.
+  A rollback restores the previous settings and purged rules. If the firewall was stopped before the deploy, a rollback
+  stops it again. A policy set by hand with `iptables -P INPUT ACCEPT` is also restored. If the deploy overwrote other
+  manual `iptables` changes, the rollback reports that it cannot restore them.
 
   ## What is watched
 
-  `xtables-monitor` reports rule changes in the kernel. With iptables-legacy, only polling detects them. Checks wait for
-  running ufw commands, so `ufw reload` does not count as drift.
+  The agent listens to `xtables-monitor`, which reports rule changes in the kernel. With iptables-legacy, only
+  polling detects them. Checks wait for running ufw commands, so `ufw reload` does not count as drift.
 example: |
   resources:
     ufw_rule:

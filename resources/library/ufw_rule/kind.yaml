@@ -12,20 +12,20 @@ notes: |
 
   ufw uses the first matching rule, so mgmt puts specific rules first. For example, a `deny` for one network precedes an
   `allow` for everyone. Of two rules, the one with the smaller `from` network is more specific and goes first. If the
-  `from` networks are the same size, mgmt prefers the rule with the smaller `to` network, then a rule limited to an
-  interface, then the rule with fewer ports, and finally a rule limited to one protocol.
+  `from` networks are the same size, the rule with the smaller `to` network goes first. The remaining tie-breakers are,
+  in order: naming an interface, covering fewer ports, and naming one protocol.
 
   mgmt moves a rule up if a broader rule with a different action would match first. A new or changed rule never
-  overrides a more specific existing rule, such as a ban. If a rule cannot precede the broader rules without overriding
-  a more specific one, the resource fails and lists the conflicting rules.
+  overrides a more specific existing rule, such as a ban. If a broader rule already precedes a more specific one, a rule
+  that belongs between them may have no correct position. The resource then fails and lists the conflicting rules.
 
   ## Closing a port
 
   `action: absent` deletes the rule. If another rule, such as a port range, still opens the port to the same addresses,
   the resource fails and reports that rule. To close a port despite broader rules, use `deny`.
 
-  Two failures do not block dependent resources: a port that stays open after `absent`, and a `deny` or `reject` rule
-  that mgmt cannot put in the right order. After either failure, the `ufw` resource still enables the firewall.
+  If a port stays open despite `action: absent`, the resource fails, but dependent resources still run, so `ufw` still
+  enables the firewall. The same applies if mgmt finds no correct position for a `deny` or `reject` rule.
 
   ## What can be undone
 
@@ -81,8 +81,8 @@ parameters:
   action:
     type: [allow, limit, deny, reject, absent]
     doc: >-
-      `limit` allows connections, but refuses an address's sixth within 30 seconds. `deny` drops packets silently;
-      `reject` returns an error.
+      `limit` allows connections, but refuses an address that tries six or more within 30 seconds. `deny` drops packets
+      silently; `reject` returns an error.
     default: allow
   comment:
     type: text

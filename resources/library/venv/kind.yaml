@@ -12,12 +12,12 @@ notes: |
   ## Installing from URLs and paths
 
   A URL or path requirement is reinstalled if its URL, revision or hash differs from what pip recorded at installation,
-  even if the package version is the same. New code at the same URL is not detected, so pin a tag or commit. If you
-  replace the URL with a package name, and the installed version satisfies it, mgmt keeps the code from the URL and
-  warns.
+  even if the package version is the same. New code at the same URL is not detected, so pin a tag or commit. Replacing
+  the URL with a package name reinstalls nothing if the installed version meets the new requirement. mgmt then warns
+  that the package still comes from a URL.
 
-  pip records no origin for `-e URL`, `-r URL` and `setup.py install`. mgmt tracks these requirements in the
-  environment's `.mgmt-sources` file, and reinstalls them when you edit the requirement.
+  pip does not record the URL of a package installed with `-e URL`, `-r URL` or `setup.py install`. mgmt tracks these
+  requirements in the environment's `.mgmt-sources` file, and reinstalls the package when you edit its requirement.
 
   ## Limits and requirements
 

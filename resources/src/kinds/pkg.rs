@@ -67,16 +67,18 @@ omit `hold`, mgmt respects holds set by hand.
 the lists current. Without `pkg_lists`, mgmt refreshes the lists only when a package or version is missing, at most once
 an hour. `pkg_upgrade` upgrades all packages, and `pkg_source` adds a repository.
 
-After a repository or its key changes, the package lists are updated before mgmt chooses a version. If a repository's
-configuration changed within the last day and its lists cannot be fetched, `newest` and new installations fail, because
-the repository may offer a different version. A package with an exact version in `state` can still be installed.
+After a repository or its key changes, the package lists are updated before mgmt chooses a version. With apt, a
+repository that was added or changed within the last day must have package lists, because it may offer a different
+version. Until those lists can be fetched, `state: newest` and new installations fail. You can still install a package
+by putting an exact version in `state`.
 
 ## Resources that need a package
 
 A resource may need a file, directory, unit, account or program that does not exist yet. If mgmt is installing any
-packages, a resource with a missing prerequisite waits for the installation instead of failing. A `line` with `create`
-also waits, in case a package provides its file. Resources ordered before a package do not wait. mgmt does not touch
-newly installed units and files until the installation ends. To make a resource always wait, add a dependency such as
+packages, a resource with a missing prerequisite waits for the installation instead of failing. A `line` resource with
+`create` also waits instead of creating its file, in case a package provides the file. A resource that is ordered before
+a `pkg` resource never waits for the installation. If a unit or a file to edit appears partway through an installation,
+mgmt does not change it until the installation ends. To make a resource always wait, add a dependency such as
 `after: [\"pkg[sudo]\"]`.
 
 ## Package managers and proxies
@@ -92,12 +94,12 @@ another host exported cannot use `source`, `url` or `debconf`.
 
 With `source` or `url`, mgmt keeps the package at the file's version, and installs dependencies from the repositories.
 The package in the file must have the resource's name. mgmt does not cache the file from `url`, and downloads it again
-only to repair the package. If `state` specifies the version, the file is not needed while that version is installed.
+only to repair the package. If `state` is an exact version and that version is installed, mgmt does not need the file.
 
-Package files that depend on each other must share a transaction, so mgmt installs pending files together. To keep `pkg`
-resources in one transaction, give them the same `recommends`, and do not order one after another. If other resources
-provide the files, list all of those resources in each package's `after`. A plan examines each file separately, so it
-may show `unknown` for a package that depends on another file.
+Package files that depend on each other must be installed in one transaction (one run of apt or dnf). mgmt combines
+their `pkg` resources if they have the same `recommends` value, and none is ordered after another. If `file` or
+`download` resources provide the package files, list all of those resources in every package's `after`. A plan examines
+each package file separately, so it may show `unknown` for a package that depends on another package file.
 
 ## Preseeding with debconf
 
@@ -127,12 +129,12 @@ A running transaction continues even if mgmt stops, and mgmt picks up the result
 an apt or dnf transaction, but cancels a PackageKit transaction that stalls for 5 minutes. mgmt waits for other package
 managers, and first completes any interrupted dpkg run.
 
-While any program changes packages, mgmt postpones repairs to packages, services, scheduled jobs and the files that
-the program touches. `mgmt status` shows which program mgmt is waiting for. Service repairs are not delayed while apt is
-only downloading or prompting.",
+While a package manager is changing packages, mgmt postpones repairs to all packages, services and scheduled jobs. File
+repairs wait only if the package manager is changing that file. `mgmt status` shows which program mgmt is waiting for.
+Service repairs are not delayed while apt is only downloading or prompting.",
     watches: "\
-Watches the package database and, with PackageKit, its signals. With `newest`, also watches the package lists and
-apt's sources. Ignores notifications.
+Watches the package database, and PackageKit's D-Bus signals if PackageKit is used. With `newest`, also watches the
+package lists and apt's sources. Ignores notifications.
 
 With apt, a package is reinstalled if one of its systemd units is deleted. Other deleted files are not detected.",
     undo: "To downgrade a package, put the earlier version in `state`.",

@@ -54,12 +54,12 @@ you declare both a unit and its alias, such as `ssh` and `sshd`, their states mu
 
 mgmt calls systemd over D-Bus and waits until the unit has started or stopped, even if another program began the start
 or stop. A failed unit counts as stopped. If a start fails, the error includes systemd's reason and the unit's last
-journal lines, and mgmt retries after the next change or a delay. A hung start is cancelled after `meta.timeout`, or
-when mgmt gets a second Ctrl-C or SIGTERM. `mgmt apply` rechecks a service one second after starting it, and reports a
-failure if it has exited.
+journal lines. The agent retries at increasing intervals, or as soon as a dependency changes. A hung start is cancelled
+after `meta.timeout`, or when mgmt gets a second Ctrl-C or SIGTERM. `mgmt apply` rechecks a service one second after
+starting it, and reports a failure if it has exited.
 
-A service in a systemd restart loop counts as failed after three failures within a minute. For `mgmt apply`, one
-failure within five seconds of an automatic restart marks the service as failed.
+A service in a systemd restart loop counts as failed after three failures within a minute. `mgmt apply` does not wait
+that long: the resource fails if the service crashes within five seconds of being restarted by systemd.
 
 An active socket, timer or path unit can restart a stopped service. mgmt logs which units can restart the service, so
 that you can stop them too.
@@ -77,8 +77,8 @@ environment in effect.
 ## Unit files and daemon-reload
 
 A service automatically waits for the resources that provide its unit file, drop-ins and package. If the unit file
-changed, mgmt performs a daemon-reload before it acts on the unit. A daemon-reload does not restart the unit. Services
-that mgmt changes, enables, disables or masks at the same time share one daemon-reload.
+changed, mgmt performs a daemon-reload before it acts on the unit. A daemon-reload does not restart the unit. If several
+services need a daemon-reload at the same time, mgmt performs only one.
 
 While a unit is missing, invalid or masked, starting or enabling it fails, but stopping or disabling it succeeds. The
 resource recovers as soon as the unit is fixed. Before reporting a missing unit, mgmt reloads systemd once so that
@@ -91,15 +91,16 @@ unit whose file is in /etc/systemd/system cannot be masked. No `startup` value r
 
 A unit without an `[Install]` section (static, generated or transient) can be started but not enabled. If `startup:
 enabled` cannot enable the unit, mgmt logs one message and does not fail. A generated unit starts at boot if its source
-file has `WantedBy=` in `[Install]`. If systemd reports a unit as `indirect` or `linked`, mgmt still asks systemd to
-enable it. `/etc/init.d` scripts are enabled and disabled as with `systemctl`. Generated units, except those for init
-scripts, cannot be disabled: mask them instead.
+file has `WantedBy=` in `[Install]`. A unit that `systemctl is-enabled` reports as `indirect` or `linked` counts as
+disabled, so mgmt tries to enable it. `/etc/init.d` scripts are enabled and disabled as with `systemctl`. Generated
+units, except those for init scripts, cannot be disabled: mask them instead.
 
 ## Removing a service
 
 Set `state: stopped` and `startup: disabled` on the service, and `state: absent` on its files and user. mgmt stops and
-disables the service before it removes the unit file, the drop-ins and what they refer to: user, group, environment
-files, working directory and paths in commands. If the stop fails, the files are kept.
+disables the service before removing its unit file and drop-ins. The same order applies to the unit's user, group,
+environment files and working directory, and to paths in commands such as `ExecStart=`. If the stop fails, the files are
+kept.
 
 ## Limits
 

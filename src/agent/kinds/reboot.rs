@@ -51,19 +51,21 @@ in /run/mgmt-reboot-requested, so dependent resources run before the reboot. Any
 pending requests. To cancel a reboot, delete the `if_exists` files, then /run/mgmt-reboot-requested. A graph can have
 only one `reboot` resource.
 
-Reverting a manual change, such as a `chmod`, requests no reboot, even if the repaired resource notifies `reboot`
-directly or through an `exec`. The agent does request a reboot if it cannot know that it restored the previous state.
-The agent does not know the previous state in its first run after starting, or when it repairs contents copied from a
-`source`, removed files, packages or script kinds.
+When the agent merely reverts a manual change, such as a `chmod`, no reboot is needed. `reboot` ignores the notification
+from such a repair, even if it arrives through an `exec`.
+
+If a repair might do more than restore the previous state, its notification does request a reboot. For example, the
+agent may be copying a file from `source`, removing a file, changing a package or running a script kind. The same
+applies to every repair in the agent's first run after starting.
 
 ## When the host reboots
 
-Only the agent installed by `mgmt setup` reboots, because only that agent starts again afterwards. `mgmt apply` and
-`mgmt run` record the request and warn. In dry-run mode (`noop`), the host never reboots.
+Only the agent installed by `mgmt setup` reboots the host, because only that agent starts again at boot. `mgmt apply`
+and `mgmt run` record the request and warn. In dry-run mode (`noop`), the host never reboots.
 
-The agent runs `systemctl reboot` once the window is open, all resources are OK, and it is the host's turn. The agent
-also waits for any `mgmt pause`, deploy verification, package manager or `mgmt apply` to finish. `mgmt status` shows the
-reason for waiting. A failed `pkg_lists` or `pkg_source` delays the reboot only if it blocks another resource.
+The agent runs `systemctl reboot` once `window` is open, all resources are OK, and (in a mesh) it is the host's turn.
+The agent also waits for any `mgmt pause`, deploy verification, package manager or `mgmt apply` to finish. `mgmt status`
+shows the reason for waiting. A failed `pkg_lists` or `pkg_source` delays the reboot only if it blocks another resource.
 
 ## Rolling reboots
 
@@ -71,15 +73,15 @@ In a mesh, hosts take turns to reboot. A host keeps its turn until it is back up
 checks, are OK. Turns never expire, so a host that stays down blocks the others. Find the blocking host with `mgmt
 locks`, and release its turn with `mgmt locks --break NAME --holder HOST --force`.
 
-No host gets a turn while the mesh lacks a quorum, or while `mgmt lock NAME` or another resource holds the semaphore
-named in `sema`. However, `mgmt lock` and other resources can take the semaphore while a host reboots. A host outside a
-mesh waits for no other host.
+No host gets a turn while the mesh lacks a quorum. Reboots also wait while `mgmt lock NAME` or another resource holds
+the semaphore named in `sema`. The reverse is not true: a rebooting host does not block `mgmt lock` or those resources.
+A host outside a mesh waits for no other host.
 
 ## Reboot loop protection
 
-A request made while the host recovers from an automatic reboot, or during the following `cooldown`, would probably
-recur on every boot. To avoid a loop, mgmt only warns about the request, until you cancel the request or reboot
-manually.",
+After an automatic reboot, mgmt treats a new request as a reboot loop if it comes before all resources are OK again, or
+within `cooldown` after that. Such a request would probably recur on every boot, so mgmt warns instead of rebooting. The
+warning stays until you cancel the request or reboot manually.",
     watches: "Watches the `if_exists` files and /run/mgmt-reboot-requested. A refresh requests a reboot.",
     undo: "A rollback cancels a request that the deploy made through `notify`.",
     example: "\
@@ -120,7 +122,7 @@ resources:
             "cooldown",
             ParamType::Seconds,
             "600",
-            "How long after the host recovers a new request counts as a reboot loop.",
+            "A request within this time after recovery from a reboot counts as a reboot loop.",
         ),
     ],
     rare_fields: &["cooldown"],

@@ -31,16 +31,16 @@ pub static INFO: KindInfo = KindInfo {
     traits: KindTraits { sharing: Sharing::NamedHosts, ..KindTraits::CAUTIOUS },
     summary: "manages a resource through the installed Puppet",
     notes: "\
-Use this kind for types that only Puppet or a Puppet module provides, such as `Mysql_user`. Loading a Puppet catalog
-creates these resources automatically. Puppet or OpenVox must be installed. Checks, including `mgmt plan`, run Puppet
-with `--noop`. Reports list changed properties, but never their values.
+Use this kind for types that only Puppet or a Puppet module provides, such as `Mysql_user`. When mgmt loads a Puppet
+catalog, it creates `puppet` resources for such types automatically. Puppet or OpenVox must be installed. Checks,
+including `mgmt plan`, run Puppet with `--noop`. mgmt reports which properties changed, but never their values.
 
 `puppet` resources whose dependencies finish at the same time run as one Puppet transaction, in the order you declared
-them. Each transaction uses a fresh fork of a persistent Ruby process.
+them. mgmt keeps Puppet loaded in one Ruby process, and forks that process for each transaction.
 
-Puppet sees the graph's files, packages, services, accounts, mounts, scheduled jobs and `puppet` resources, so a purge
-such as `Resources[user]` spares them. A purge does not see resources that other Puppet types generate at run time,
-except for `concat` files.",
+A Puppet purge, such as `Resources[user]`, keeps the files, packages, services, accounts, mounts, scheduled jobs and
+`puppet` resources that the graph declares. A purge may remove resources that another Puppet type generates at run time,
+but keeps `concat` files.",
     watches: "Nothing is watched: set `meta.poll` to detect drift. A refresh behaves as in Puppet.",
     undo: "",
     example: "\

@@ -39,9 +39,11 @@ includes `x-systemd.automount`.
 ## Changing mount options
 
 If the options differ, mgmt remounts the file system. mgmt compares only options that the kernel shows, and skips values
-that a server or driver negotiates, such as NFS's `rsize`. A remount clears flags such as `noexec` that are not in
-`options`, except on FUSE and `rbind` mounts, /tmp, /run, /run/lock and /dev/shm. Other options that you remove from
-`options` stay in effect until you unmount and mount again.
+that a server or driver negotiates, such as NFS's `rsize`.
+
+If the mount has a generic flag, such as `ro` or `noexec`, that is not in `options`, mgmt clears the flag. mgmt does not
+clear flags on FUSE and `rbind` mounts, or on /tmp, /run, /run/lock and /dev/shm. If you remove any other option from
+`options`, it stays in effect until you unmount and mount again.
 
 ## Unmounting and fstab-only entries
 
@@ -49,8 +51,8 @@ that a server or driver negotiates, such as NFS's `rsize`. A remount clears flag
 file system to unmount: the resource fails, lists the processes using it, and retries.
 
 `state: in_fstab` manages only the fstab entry, and `state: only_in_fstab` also unmounts the file system. With either
-state, add `noauto` to `options`. Without `noauto`, the next boot mounts the file system, and mgmt writes no files below
-`path` until it is mounted.
+state, add `noauto` to `options`. Without `noauto`, the file system is mounted at the next boot. Until it is mounted,
+mgmt writes no files below `path`.
 
 ## Limits
 
@@ -94,8 +96,8 @@ static FIELDS: &[ParamInfo] = &[
         "state",
         ParamType::Choice(&["mounted", "unmounted", "absent", "in_fstab", "only_in_fstab"]),
         "mounted",
-        "Whether the file system is mounted. `absent` also removes it from /etc/fstab. `in_fstab`: it has an entry \
-         there, mounted or not. `only_in_fstab`: it has an entry and is not mounted.",
+        "Whether the file system is mounted. `absent` also removes it from /etc/fstab. `in_fstab` adds the fstab \
+         entry without mounting or unmounting. `only_in_fstab` adds the entry and unmounts the file system.",
     ),
     field("persist", ParamType::Bool, "true", "With `mounted`: also add an /etc/fstab entry, to mount at boot."),
     field("dump", ParamType::Count, "unchanged; 0 in a new entry", "The fifth field in /etc/fstab, for dump(8)."),

@@ -37,8 +37,8 @@ pub static INFO: KindInfo = KindInfo {
     summary: "refreshes the package lists when they are too old",
     notes: "\
 Updates the package cache with `apt-get update` or `dnf makecache` when the last complete update is older than
-`max_age`. Use `pkg_lists` with `state: newest` and `pkg_upgrade`, which see only cached versions. Even without this
-resource, mgmt updates the cache for a missing package or a new repository.
+`max_age`. Add a `pkg_lists` resource if you use `pkg_upgrade` or a `pkg` with `state: newest`, because both see only
+cached versions. Even without this resource, mgmt updates the cache for a missing package or a new repository.
 
 A cache update by another program does not reset the age, because package managers do not record whether every
 repository responded.
@@ -46,7 +46,8 @@ repository responded.
 The resource runs after every `pkg_source` and before packages. If a repository cannot be read, the resource fails,
 and packages use the existing lists.",
     watches: "\
-Watches the clock, and retries every five minutes after a failure. A notification updates the lists immediately.",
+Runs when the lists reach `max_age`, and retries a failed update every five minutes. A notification updates the lists
+immediately.",
     undo: "A rollback keeps the updated lists. Updating them changes no installed package.",
     example: "\
 resources:

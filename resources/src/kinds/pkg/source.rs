@@ -66,43 +66,49 @@ repositories. Use `after` if a repository needs another package or a file, such 
 ## Existing repositories
 
 If another file defines the same repository, mgmt takes over by commenting out that entry. When comparing repositories,
-mgmt ignores the file format, the key, HTTP versus HTTPS, and trailing slashes. If the entry also has suites, components
-or `deb-src` that you do not declare, those stay active. With dnf, a .repo section is the same repository if its name or
-`baseurl` matches.
+mgmt ignores the file format, the key, HTTP versus HTTPS, and trailing slashes. Any suites, components or `deb-src` in
+the old entry that your resource does not declare stay enabled. With dnf, a .repo section is the same repository if its
+name or `baseurl` matches.
 
-If you set `state: absent` or point the resource at another repository, mgmt restores the original entry and warns that
-the old repository is still active. To keep the old repository from returning, first delete the commented-out entry.
+If you later set `state: absent` or point the resource at another repository, mgmt uncomments the old entry, and warns
+that the old repository is still active. To keep the old repository from returning, first delete the commented-out
+entry.
 
-apt requires the same key for all entries of a suite. If another file keeps an entry for your suite, such as `deb-src`,
-a resource without a key uses that entry's `Signed-By`. If the resource has a key, the other file's entry must specify
-the same keys or none. mgmt also rejects an `architectures` list that would drop an architecture in use.
+apt requires the same key for all entries of a suite. This matters if another file still has an entry for your suite,
+such as a `deb-src` line. If your resource has no key, mgmt uses that entry's `Signed-By` key. If your resource has a
+key, that entry must have the same key or no `Signed-By`.
+
+The resource fails if `architectures` omits one of the host's architectures that the old entry provided.
 
 ## apt pinning
 
-By default, `pin_priority` applies to all packages from the server in `url`. If the server hosts other repositories too,
-as with backports, the pin selects this repository's origin, label, suite and components. On a shared server, mgmt
-cannot pin a component that has no packages yet, and adds the pin at the first check after packages appear.
+By default, `pin_priority` applies to all packages from the server in `url`. If the host uses several repositories from
+that server, such as trixie and trixie-backports, mgmt pins only this repository, by its origin, label, suite and
+components. In that case, an empty component cannot be pinned: mgmt adds its pin at the first check after packages
+appear.
 
-mgmt rejects a new pin if `apt-cache policy` shows that it changes another repository's priority. Only a version pin,
-such as `pin: version 2.*`, may affect other repositories.
+mgmt tests a new pin with `apt-cache policy`, and rejects the pin if it would change another repository's priority. The
+exception is a version pin, such as `pin: version 2.*`, which applies to every repository.
 
-The host's existing pins take precedence over the resource's pin, except that apt always prefers a package-specific pin
-to a general pin (`Package: *`). mgmt warns if the resource's pin is overridden. A general pin below 500 is meant to
-restrict a repository, so the resource fails rather than add one that would be overridden. With a priority below 0, the
-resource fails if the pin is overridden for even one package version. `APT::Default-Release` also overrides general
-pins, but mgmt does not check it.
+The host's existing pins normally override the resource's pin. However, a pin for specific packages always overrides a
+general pin (`Package: *`). mgmt warns if the resource's pin is overridden.
+
+A low `pin_priority` is meant to keep packages out, so mgmt is stricter about it. Below 500, the resource fails instead
+of adding a general pin whose priority another pin would raise. Below 0, the resource fails if the pin is overridden for
+even one package version. `APT::Default-Release` also overrides general pins, but mgmt does not check it.
 
 ## Renewed and expired keys
 
-With apt, every check of a configured repository fetches its signature, including plans run as root. If apt rejects
-the signature, mgmt downloads `key_url` again, so new subkeys and extended expiry dates are picked up automatically.
-If apt still rejects the signature, the resource reports an error but blocks no packages. If the repository's server is
-unreachable, mgmt only logs the problem. With dnf, delete the host's key file to download it again.
+With apt, mgmt downloads the repository's signature each time it checks the resource, even in a plan run as root. If apt
+rejects the signature, mgmt downloads `key_url` again, so new subkeys and extended expiry dates are picked up
+automatically. If apt still rejects the signature, the resource reports an error but blocks no packages. If the
+repository's server is unreachable, mgmt only logs the problem. With dnf, delete /etc/pki/rpm-gpg/mgmt-NAME.asc to make
+mgmt download the key again.
 
 ## Removing and renaming
 
-`state: absent` removes the resource's files and restores the entries that mgmt commented out in other files. With both
-`state: absent` and `url`, mgmt also disables that repository in other files, except the files that it restored.
+`state: absent` removes the resource's files and restores the entries that mgmt commented out in other files. If you
+also set `url`, mgmt comments out that repository in other files too, but not in a file where it restored an entry.
 Packages stay installed.
 
 After you rename the resource, the old pin stays active. To remove the old pin, prune the old resource, or declare the

@@ -41,12 +41,12 @@ The upgrade runs after all `pkg` resources and never overrides them. The upgrade
 that a `pkg` resource declares with an exact version or a package file. The upgrade never removes a package declared as
 installed, or installs one declared as uninstalled. Pins are respected, and modified configuration files are kept.
 
-The plan and the log list the affected packages. Removing more packages than the `removals` limit needs confirmation.
-Removed packages keep their configuration files. If apt keeps back a package that is not on hold, mgmt warns, but the
-resource is still OK.
+The plan and the log list the affected packages. The upgrade needs confirmation if the number of removed packages
+exceeds the removal limit (`meta.removals`). Removed packages keep their configuration files. If apt keeps back a
+package that is not on hold, mgmt warns, but the resource is still OK.
 
 With apt, the resource is not OK while any package is half-installed or half-configured. If an upgrade fails partway,
-the resources in `notify` are refreshed once you or mgmt complete the upgrade.",
+mgmt notifies the resources in `notify` only when the upgrade is complete, even if you complete it by hand.",
     watches: "Watches the package lists. Ignores notifications.",
     undo: "",
     example: "\

@@ -64,8 +64,8 @@ block dependent resources.
 removing the account or changing `uid` or `homedir` fails, and mgmt retries.
 
 If removal fails, mgmt still blocks new logins and sudo: it removes the user's supplementary groups and sets the
-account's expiry date to 1970-01-03. Running processes keep their groups. If you return to `state: exists` after a
-failed removal and omit `expires`, mgmt restores the account's previous expiry date.
+account's expiry date to 1970-01-03. Running processes keep their groups. If you then switch back to `state: exists`,
+mgmt restores the account's previous expiry date, unless you set `expires`.
 
 root is never removed. A user that getent finds only in a directory service, such as LDAP, counts as existing, but is
 never changed or removed.",

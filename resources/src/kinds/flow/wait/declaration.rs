@@ -48,10 +48,13 @@ changes. If the test fails, `mgmt status` shows the resource as waiting, then as
 OK again as soon as a test passes.
 
 A deploy tests every `wait` at the start and end of its soak (the time a host must stay healthy), and rolls back if any
-fails. If a `kv` resource with `while_healthy` depends on the `wait`, a failed test withdraws its map entry without
-waiting for `timeout`.
+fails.
 
-When notified, a `wait` passes the notification on to its own `notify` list once the condition is met.",
+A `kv` resource with `while_healthy` can use a `wait` as its health check, by depending on it. mgmt then withdraws the
+host's entry from the `kv` map as soon as one test fails, without waiting for `timeout`.
+
+If another resource notifies a `wait`, mgmt waits for the condition, then notifies the resources in the `wait`'s own
+`notify`.",
     undo: "The resource changes nothing, so there is nothing to undo.",
     example: "\
 resources:

@@ -12,21 +12,22 @@ notes: |
   ## CA-issued certificates
 
   mgmt never replaces or removes a certificate issued by a certificate authority (CA), so you can start with a
-  self-signed certificate and copy the real one over it later. If a slow command will write the certificate or key in
-  place, run `mgmt pause` first, so that mgmt does not replace the half-written file.
+  self-signed certificate and copy the real one over it later. mgmt may mistake a half-written certificate or key for a
+  broken one and replace it, so run `mgmt pause` before a slow copy or download.
 
-  When you install or renew a CA-issued certificate, mgmt notifies the services in `notify`. mgmt detects the new
-  certificate by a checksum, which it saves in /var/lib/mgmt-certificates whenever it repairs the resource as root. If
-  mgmt has never created or repaired the certificate, there is no checksum, so reload the service yourself.
+  When you install or renew a CA-issued certificate, mgmt notifies the services in `notify`. To detect the new
+  certificate, mgmt compares it with a checksum in /var/lib/mgmt-certificates. mgmt first saves that checksum when it
+  creates or repairs the certificate or key as root. If that has never happened, reload the service yourself.
 
   mgmt warns if a CA-issued certificate expires within `renew_days`. The resource fails if the certificate has expired
-  or lacks one of `domains`. Neither the warning nor the failure blocks or notifies the dependent service, because it
-  may serve other websites. If the key does not match the certificate, the service's resource is blocked (not applied).
+  or lacks one of `domains`. In these cases, mgmt still applies a service that depends on the certificate and does not
+  notify it, because the service may host other websites. However, if the key does not match the certificate, the
+  service is blocked (not applied).
 
   ## Limits and requirements
 
-  mgmt does not replace symlinks, passphrase-protected keys, or combined certificate and key files. A certificate or key
-  file that openssl cannot read is backed up as `NAME.~1~` and replaced. OpenSSL must be version 3.
+  mgmt never overwrites a symlink, a passphrase-protected key, or a file that contains both a certificate and a key. A
+  certificate or key file that openssl cannot read is backed up as `NAME.~1~` and replaced. OpenSSL must be version 3.
 example: |
   resources:
     certificate:

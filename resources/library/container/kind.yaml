@@ -5,9 +5,9 @@ notes: |
   `NAME.service`. It pulls a missing image and validates the quadlet before touching the running container. mgmt never
   pulls a tag that the host already has: to upgrade, change `image`.
 
-  In a handwritten quadlet, mgmt changes only the lines for the parameters that you set. To remove all
-  ports, write `ports: []`. A comment in the quadlet records the parameters that mgmt set. If you later delete a
-  parameter from the graph, mgmt deletes its lines from the quadlet, provided that the resource still sets `image`.
+  In a handwritten quadlet, mgmt changes only the lines for the parameters that you set. To remove all ports, write
+  `ports: []`. A comment in the quadlet records the parameters that mgmt set. If you later delete one of them from the
+  graph, mgmt deletes its lines from the quadlet. However, the lines stay if the resource does not set `image`.
 
   **Published ports bypass ufw's incoming rules.** mgmt warns about each published port that ufw does not open to
   everyone. To keep a port local, write `127.0.0.1:8080:80`.
@@ -23,16 +23,17 @@ notes: |
   ## Failures and health checks
 
   **If a new container fails, mgmt restores the old one.** To count as started, the new container must run for 3 seconds
-  and not become unhealthy. If the old container was working, mgmt waits up to 2 minutes for the new container's health
-  check, and keeps the new container if there is still no result. Restoring the old container does not revert writes to
-  volumes. If mgmt is killed while replacing a container, the next run recovers. The agent retries a failed replacement
-  with backoff, and each attempt interrupts the service, so fix the graph or use `mgmt pause`.
+  and not become unhealthy. When replacing a working container, mgmt also waits up to 2 minutes for the new one to pass
+  its health check. If the health status is still `starting` after that, mgmt keeps the new container. Restoring the old
+  container does not revert writes to volumes. If mgmt is killed while replacing a container, the next run retries the
+  replacement. The agent retries a failed replacement with backoff, and each attempt interrupts the service, so fix the
+  graph or use `mgmt pause`.
 
-  If a published port is already in use, the resource fails, also in a plan, and no container is stopped. Two containers
-  therefore cannot swap ports in one run.
+  If a published port is already in use, the resource fails before any container is stopped, and a plan predicts the
+  failure. Two containers therefore cannot swap ports in one run.
 
-  A container that is unhealthy, or crashed twice in 5 minutes, is reported as failed. mgmt does not repair the
-  container, and still applies the resources that depend on it.
+  A container that is unhealthy, or crashed twice in 5 minutes, is reported as failed. mgmt does not restart or recreate
+  it, and still applies the resources that depend on it.
 
   ## Requirements
 
@@ -79,8 +80,8 @@ parameters:
   volumes:
     type: set
     doc: >-
-      Named volumes and bind mounts, such as `data:/var/lib/app` or `/srv/www:/www:ro`. List the resources that create
-      the host paths in `after`.
+      Named volumes and bind mounts, such as `data:/var/lib/app` or `/srv/www:/www:ro`. If another resource creates a
+      host path, list that resource in `after`.
   networks:
     type: set
     doc: The networks to join, or `host`.

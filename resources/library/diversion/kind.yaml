@@ -6,10 +6,10 @@ notes: |
   `after` the diversion. If a program reads every file in the directory, point `to` at another directory so that it does
   not read both versions.
 
-  `absent` moves the package's version back from `to` to `path`, if that version exists. If `path` and `to` differ when
-  mgmt adds or removes the diversion, the file that would be overwritten is backed up as `NAME.~1~`. Diversions created
-  by packages are never changed. If a plan would add or remove a diversion, it cannot predict changes to the resources
-  that depend on the diversion.
+  `absent` moves the package's version back from `to` to `path`, if that version exists. If the two files have different
+  contents, mgmt first backs up `path` as `PATH.~1~`. If `to` already exists when mgmt adds the diversion, mgmt keeps
+  it, and backs it up if it differs from `path`. Diversions created by packages are never changed. Until mgmt has added
+  or removed the diversion, `mgmt plan` cannot predict changes to the resources that depend on it.
 example: |
   resources:
     diversion:

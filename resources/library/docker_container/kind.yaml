@@ -17,32 +17,34 @@ notes: |
   volume in the graph, the plan reports that the volume will be detached. mgmt does not copy data from the old volume to
   a new one.
 
-  If `docker pull` fetches a new image for the tag, mgmt recreates the container from that image, provided that mgmt
-  created the container. Set `pull_interval` to pull automatically. Each scheduled pull is reported as a change, but the
-  container is recreated only if the image changed.
+  If you run `docker pull` and the tag gets a new image, mgmt recreates the container from that image. This applies only
+  to containers that mgmt created. Set `pull_interval` to pull automatically. Each scheduled pull is reported as a
+  change, but the container is recreated only if the image changed.
 
   A notification restarts a running container, even one that was just created.
 
   ## Failures and health checks
 
   **If a new container fails, mgmt restores the old one.** To count as started, the new container must run for 3 seconds
-  and not become unhealthy. If the old container was working, mgmt waits up to 2 minutes for the new container's health
-  check, and keeps the new container if there is still no result. Restoring the old container does not revert writes to
-  volumes. If mgmt is killed while replacing a container, the next run recovers. The agent retries a failed replacement
-  with backoff, and each attempt interrupts the service, so fix the graph or use `mgmt pause`.
+  and not become unhealthy. When replacing a working container, mgmt also waits up to 2 minutes for the new one to pass
+  its health check. If the health status is still `starting` after that, mgmt keeps the new container. Restoring the old
+  container does not revert writes to volumes. If mgmt is killed while replacing a container, the next run restores the
+  old container and tries again. The agent retries a failed replacement with backoff, and each attempt interrupts the
+  service, so fix the graph or use `mgmt pause`.
 
-  If a published port is already in use, the resource fails, also in a plan, and no container is stopped. Two containers
-  therefore cannot swap ports in one run.
+  If a published port is already in use, the resource fails before any container is stopped, and a plan predicts the
+  failure. Two containers therefore cannot swap ports in one run.
 
-  A container that is unhealthy, or crashed twice in 5 minutes, is reported as failed. mgmt does not repair the
-  container, and still applies the resources that depend on it.
+  A container that is unhealthy, or crashed twice in 5 minutes, is reported as failed. mgmt does not restart or recreate
+  it, and still applies the resources that depend on it.
 
   ## Pre-existing containers
 
-  A container created outside mgmt is OK if it matches the parameters that you set; empty lists are ignored. mgmt can
-  start, stop and remove a pre-existing container, but never recreates it, because undeclared settings would be lost.
-  If the container's settings differ from the graph, the resource fails and reports the difference. mgmt cannot compare
-  `options` with a pre-existing container, so the resource also fails if you set `options`.
+  mgmt accepts a container that it did not create if the container matches the parameters that you set. An empty list,
+  such as `ports: []`, is not compared. mgmt can start, stop and remove a pre-existing container, but never recreates
+  it, because undeclared settings would be lost. If the container's settings differ from the graph, the resource fails
+  and reports the difference. mgmt cannot compare `options` with a pre-existing container, so the resource also fails if
+  you set `options`.
 
   ## What can be undone
 
@@ -52,7 +54,7 @@ notes: |
 
   ## What is watched
 
-  The agent runs one `docker events` process per container.
+  The listening command is `docker events`, one process per container.
 example: |
   resources:
     docker_container:
@@ -97,8 +99,8 @@ parameters:
   volumes:
     type: set
     doc: >-
-      Named volumes and bind mounts, such as `data:/var/lib/app` or `/srv/www:/www:ro`. List the resources that create
-      the host paths in `after`. For an anonymous volume, put `--volume=/data` in `options`.
+      Named volumes and bind mounts, such as `data:/var/lib/app` or `/srv/www:/www:ro`. If another resource creates a
+      host path, list that resource in `after`. For an anonymous volume, put `--volume=/data` in `options`.
     match: '[A-Za-z0-9/][^:]*:/[^:]+(:[A-Za-z,]+)?'
     compare: script
   networks:

@@ -2,19 +2,19 @@ protocol: 1
 summary: adds a service, port, source or rich rule to a firewalld zone
 notes: |
   Set exactly one of `service`, `port`, `source` and `rich_rule`. firewalld must be running. mgmt updates both the
-  runtime and the permanent configuration without a reload, which preserves other programs' runtime entries. It reloads
-  firewalld only if firewalld's nftables table is missing, as after `nft flush ruleset`.
+  runtime and the permanent configuration. It avoids reloading firewalld, because a reload would discard other programs'
+  runtime rules. mgmt reloads only if firewalld's nftables table is missing, as after `nft flush ruleset`.
 
   mgmt ignores a network address's host bits, including in rich rules: `192.0.2.9/24` matches `192.0.2.0/24`.
 
   `state: absent` closes a port even if it was opened as part of a range. The resource fails if another entry in the
   zone keeps the port open: for example, `22/tcp` is `absent` but the zone allows `ssh`, or `ssh` is `absent` but the
-  zone allows `22/tcp`. mgmt reports the conflicting entry, and still applies dependent resources. When looking for
-  conflicts, mgmt ignores rich rules, policies and the zone's target.
+  zone allows `22/tcp`. mgmt reports the conflicting entry, and still applies dependent resources. mgmt does not notice
+  if a rich rule, a policy or the zone's target keeps the port open.
 
   ## What is watched
 
-  mgmt detects changes to the runtime configuration through firewalld's D-Bus signals.
+  The listening command receives firewalld's D-Bus signals, which report changes to the runtime configuration.
 example: |
   resources:
     firewalld_rule:

@@ -4,16 +4,16 @@ notes: |
   mgmt writes /etc/modules-load.d/mgmt-NAME.conf and /etc/modprobe.d/mgmt-NAME.conf. A module already listed in
   /etc/modules or modules-load.d is not listed twice. Built-in modules count as loaded.
 
-  `absent` and `blocked` unload the module, and fail while it is in use. Both states also comment the module out of the
-  boot-time module lists under /etc. If the kernel command line or another modprobe.d file blacklists the module,
-  `loaded` fails, even in a plan.
+  `absent` and `blocked` unload the module, and fail while it is in use. Both states also comment out the module in the
+  files under /etc that load it at boot. With `state: loaded`, the resource fails if the kernel command line or another
+  modprobe.d file blacklists the module. A plan predicts this failure.
 
   Changed `options` take effect the next time the module loads. mgmt does not reload the module, because it could be a
   disk or network driver. The initramfs is not rebuilt.
 
   ## What is watched
 
-  `udevadm monitor` reports when a module is loaded or unloaded.
+  The listening command is `udevadm monitor`, which reports when a module is loaded or unloaded.
 example: |
   resources:
     kernel_module:

@@ -21,7 +21,7 @@ parameters:
     match: '[A-Za-z][A-Za-z_]*(\.[A-Za-z0-9-]+)?(@[a-z]+)?'
   state:
     type: [present, absent]
-    doc: Whether the locale is available. A database cannot be opened once its locale is removed.
+    doc: Whether the locale is available. Removing a locale makes any database that uses it impossible to open.
     default: present
   default:
     type: boolean

@@ -42,36 +42,38 @@ pub static INFO: KindInfo = KindInfo {
     summary: "runs an Ansible module and enforces its state",
     notes: "\
 Use an Ansible module when mgmt has no matching kind. Write `module` and `args` as in a playbook task: `yes` is true,
-`0644` is an octal number and `'0644'` is a string. mgmt, not Ansible, evaluates Jinja expressions. An argument with no
-value is omitted, such as `{{ x if x is defined }}` when `x` is undefined.
+`0644` is an octal number and `'0644'` is a string. mgmt, not Ansible, evaluates Jinja expressions. If an expression
+yields no value, as `{{ x if x is defined }}` does for an undefined `x`, mgmt omits that argument.
 
 ## Check mode
 
 Normally, mgmt runs the module for real only when Ansible's check mode finds drift. If the resource is new, was edited,
-or failed last time, mgmt forces one real run, except during a pause or a dry run (`noop`). The forced run notifies
-other resources only if the module reports a change. A plan shows the forced run as `unknown`, unless check mode finds
-drift.
+or failed last time, mgmt runs the module once even without drift. This forced run is skipped during a pause or a dry
+run (`noop`), and notifies other resources only if the module reports a change. If a forced run is due and check mode
+finds no drift, `mgmt plan` shows the resource as `unknown`.
 
 Check mode makes no backups. When mgmt runs as root, check mode sees a read-only file system, except for `/tmp`, `/run`,
 `/dev`, `/proc` and `/sys`. `ufw`, `mount`, `zfs` and the podman modules do not work on a read-only file system, so they
 default to `read_only: false`.
 
-If a module's check mode fails on the read-only file system, or predicts a change that does not happen, mgmt runs the
-module for real on every `apply` and poll.
+Some modules have an unreliable check mode: it fails on the read-only file system, or predicts changes that do not
+happen. mgmt runs these modules for real on every `apply` and poll.
 
 ## Modules that are not idempotent
 
-If both check mode and the real run always report a change, like `file` with `state: touch`, the resource fails. mgmt
-retries only when the resource or a dependency changes, on `mgmt recheck`, or after an agent restart.
+The resource fails if its module always reports a change, both in check mode and in a real run. Ansible's `file` with
+`state: touch` is an example. mgmt retries only when the resource or a dependency changes, on `mgmt recheck`, or after
+an agent restart.
 
-Set `refreshonly`, `creates` or `always` for a module that always reports a change or has no check mode. With any of the
-three, mgmt does not call the module in plans, check its result or detect drift. With `refreshonly` or `creates`, every
-run counts as a change. With `always`, only the real run tells whether anything changed, so a plan shows `unknown`.
+Set `refreshonly`, `creates` or `always` for a module that always reports a change or has no check mode. These
+parameters turn off check mode, so mgmt does not call the module during a plan, verify its work or detect drift. With
+`refreshonly` or `creates`, every run counts as a change. With `always`, a run counts as a change only if the module
+reports one. A plan cannot predict that, so it shows `unknown`.
 
 ## Supported modules
 
 Modules that need an action plugin, such as `copy` or `service`, are rejected, and the error suggests an mgmt kind to
-use instead. `uri` and `patch` work without their plugins, and read `src` on the managed host.
+use instead. `uri` and `patch` are exceptions: they work, but their `src` file must already be on the managed host.
 
 Install Ansible on the host from a package, pip or pipx. If the graph installs the Ansible package, `ansible` resources
 wait for it. mgmt uses the same Python as the `ansible` command in `~/.local/bin`, `/usr/local/bin` or `/usr/bin`.
@@ -82,11 +84,12 @@ custom modules come from Ansible's default locations, or from `collections_path`
 ## Concurrency and logging
 
 Modules run one at a time, in dependency order. If a module takes over five seconds, the next module starts alongside
-it, up to eight in parallel. Real runs never overlap if they use the same module or are known to write the same file.
-mgmt keeps a Python process running and forks it for each module call; the process exits after ten idle seconds.
+it, up to eight in parallel. Outside check mode, two resources never run together if they use the same module, or if
+mgmt knows that they write the same file. mgmt keeps a Python process running and forks it for each module call; the
+process exits after ten idle seconds.
 
-Arguments are passed through a pipe and are not logged. The module's errors and warnings may quote its arguments, but
-not passwords or the graph's secrets. `sensitive: true` hides the errors and warnings.",
+Arguments are passed through a pipe and are not logged. The module's errors and warnings may quote its arguments, with
+passwords and the graph's secrets redacted. `sensitive: true` hides the errors and warnings.",
     watches: "\
 Watches the `path` and `dest` arguments, the files that common modules such as `pamd` edit, and `watchfiles`. mgmt also
 polls, because modules do not declare what they read. A refresh (notification) only triggers a check, unless

@@ -67,10 +67,10 @@ TLS certificates are verified against the host's CA certificates, or the file in
 variable. mgmt follows up to 10 redirects, but never from HTTPS to HTTP. Credentials in the URL are sent only to that
 URL's server. Messages never show credentials or the query string.
 
-To use a proxy, set `http_proxy`, `https_proxy` or `all_proxy` in mgmt's environment, in lower or upper case.
-`no_proxy` lists what to reach without a proxy: hosts, domains (including subdomains), addresses and networks such as
-10.0.0.0/8, each with an optional port, or `*`. When run as a CGI script, mgmt ignores `HTTP_PROXY`, because a web
-client could set that variable.
+To use a proxy, set `http_proxy`, `https_proxy` or `all_proxy` in mgmt's environment, in lower or upper case. `no_proxy`
+lists what to reach without a proxy: hosts, domains (including subdomains), addresses and networks such as 10.0.0.0/8,
+each with an optional port, or `*`. If a CGI script starts mgmt (`REQUEST_METHOD` is set), mgmt ignores `HTTP_PROXY`,
+because any web client could set it through a request header.
 
 ## Timeouts and limits
 

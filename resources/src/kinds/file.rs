@@ -88,8 +88,8 @@ pub static INFO: KindInfo = KindInfo {
     },
     summary: "manages a file, directory or symbolic link: contents, mode and owner",
     notes: "\
-Manages the file, directory or symlink at `path`. A trailing slash means a directory. mgmt manages only what you
-specify: without `mode`, for example, an existing file keeps its mode.
+Manages the file, directory or symlink at `path`. mgmt manages only what you specify: without `mode`, for example, an
+existing file keeps its mode.
 
 A missing file is created if you set `state: exists`, or provide contents with `content`, `template`, `source` or
 `fragments`. In the legacy format (`graph: NAME`), mgmt by default creates a missing file only with `state: exists`.
@@ -104,16 +104,17 @@ never see a partial file. The old file's ACL, SELinux label and user extended at
 
 To create a symlink, set `symlink: true` and put the target in `source`.
 
-An existing symlink to a directory is treated as that directory. mgmt does not follow any other symlink at `path`. If
-the resource declares a file's contents, mgmt replaces the symlink with that file. Replacing the symlink with a
-directory requires `force`. If the resource sets only attributes, such as `mode`, and `path` is a symlink to a file, the
-resource fails.
+If `path` is already a symlink to a directory, mgmt treats it as that directory. mgmt does not follow any other symlink
+at `path`. If the resource declares a file's contents, mgmt replaces the symlink with that file. Replacing the symlink
+with a directory requires `force`. If the resource sets only attributes, such as `mode`, and `path` is a symlink to a
+file, the resource fails.
 
 ## Permissions
 
-A new copy inherits the permissions of its `source`, but is never world-writable. An existing copy keeps its
-permissions, except that it becomes executable if the source is. If the existing copy is world-readable but the source
-is not, the plan and the log warn you to set `mode`. A plan shows a file's contents only if the file is world-readable.
+Without `mode`, a new file copied from `source` gets the source's permissions, minus write access for the group and
+others. Files in a recursively copied directory keep that write access. An existing file keeps its permissions, but
+becomes executable if the source is executable. If the existing file is world-readable but the source is not, the plan
+and the log warn you to set `mode`. A plan shows a file's contents only if the file is world-readable.
 
 ## ACLs, capabilities and SELinux
 
@@ -134,26 +135,27 @@ With `recurse`, mgmt copies the files, directories and symlinks in `source`, up 
 and `mode` apply to everything in the destination, copied or not.
 
 A symbolic mode works like `chmod -R`: `u=rwX,go=rX` lets everyone read without making files executable. An octal mode
-such as `0775` is meant for the directories, so mgmt restricts it for files. A file gets the mode's execute bits only if
-it is already executable, and never becomes writable by the group or others. If the group or others have no access to an
-entry, they gain none: with `mode: '0755'`, a 0600 file stays 0600. If you set `directory_mode`, directories get exactly
-`directory_mode` and files get exactly `mode`.
+such as `0775` is meant for directories, so files get only some of its bits. A file gets the execute bits only if it is
+already executable, and never gains write access for the group or others. If the group or others have no access to a
+file or subdirectory, mgmt grants them none: with `mode: '0755'`, a 0600 file stays 0600. If you set `directory_mode`,
+directories get exactly `directory_mode` and files get exactly `mode`.
 
-Recursion skips entries that have their own `file` resource, the home directories of `user` resources, and
-subdirectories whose contents another resource manages (by copying files or setting their owner or mode).
+`recurse` skips paths that have their own `file` resource, and the home directories of `user` resources. It also skips a
+subdirectory if another resource copies files into it, or sets the owner or mode of its contents.
 
 ## Purging unmanaged files
 
 `purge` deletes entries that are not in `source`. It also deletes files installed by packages, so you can remove a
 default configuration.
 
-A purge keeps the paths that other resources provide or use, even through a symlink: files edited by `line`, a `user`'s
-home, mount points, `archive` directories, `creates` paths of `exec`, sources, fragments, and the units, drop-ins and
-links of `svc` and `cron`. However, if you set `purge` directly on a kept directory (a user's home, for example) or one
-of its subdirectories, mgmt keeps only the entries that a resource declares or copies there.
+A purge keeps any path that another resource manages or uses, even through a symlink. This covers files edited by
+`line`, a `user`'s home, mount points, `archive` directories, an `exec`'s `creates` path, and `source` and `fragments`
+files. It also covers the unit files, drop-ins and symlinks of `svc` and `cron` resources. The directories in this list
+are protected only when you purge a directory above them. For example, `purge` on a user's home, or on a directory
+inside it, deletes everything there that no resource declares, uses or copies.
 
-`ignore` and `depth` limit copying, purging and attribute changes alike. If a directory contains an ignored entry or
-anything beyond `depth`, a purge keeps the directory and deletes its other entries.
+mgmt never copies, purges or changes paths that match `ignore` or lie deeper than `depth`. If a directory contains such
+a path, a purge keeps the directory and deletes the rest of its contents.
 
 Removal, `purge` and `force` never touch mount points, other file systems, the root directory, or mgmt's graph file
 and state directory.
@@ -161,20 +163,19 @@ and state directory.
 ## Special cases
 
 Use `replace: false` to write initial contents that users or programs may change later. With `any_type`, contents are
-managed only if the path is a regular file. With `replace: false` or `any_type`, an existing entry of another type, such
-as a directory instead of a file, is kept and gets `owner`, `group` and `mode`. If the existing entry is a symlink, mgmt
-sets only the link's own owner and group.
+managed only if the path is a regular file. `path` may already exist as another type, such as a directory instead of a
+file. With `replace: false` or `any_type`, mgmt keeps it and sets its `owner`, `group` and `mode`. If it is a symlink,
+mgmt sets only the link's own owner and group.
 
-When this host collects a file that another host exported, the `collect` entry's `pattern` names the directory that the
-file must stay in. mgmt follows no symlinks below the `pattern` directory, and the resource fails while that directory
-is missing.",
+If a `collect` entry sets `pattern` to a directory, files collected from other hosts can be written only inside that
+directory. mgmt does not follow symlinks there. If the directory is missing, the resource fails.",
     watches: "\
 Watches `path`, `source` and `fragments`. With `recurse`, a change in the directory makes mgmt check only the changed
-entries. A poll or `mgmt recheck` checks the whole tree. So does a refresh (notification), which has no other effect.",
+entries. A poll, `mgmt recheck` or a notification checks the whole tree. A notification has no other effect.",
     undo: "\
 `mgmt undo PATH` restores a file that mgmt replaced or removed, unless the resource is `sensitive` or the file exceeds
-the undo limits (by default 1 MiB). A rollback restores entries of all types with their owners and modes, and removes
-entries that the deploy added.",
+the undo limits (by default 1 MiB). A rollback restores files, directories and symlinks with their owners and modes, and
+removes any that the deploy added.",
     example: "\
 resources:
   file:

@@ -46,9 +46,9 @@ managed files are corrected at their next check. Without `gid`, a recreated grou
 
 ## Restricting membership
 
-`only_members: [anna, bela]` removes all other members, including any added by hand later. Removing more members than
-`meta.removals` allows needs confirmation. mgmt also removes unlisted group administrators (`gpasswd -A`), who could
-otherwise rejoin. It is an error for a `user` resource to join the group if `only_members` does not list that user. The
+`only_members: [anna, bela]` removes all other members, including any added by hand later. If the number of members to
+remove exceeds `meta.removals`, mgmt waits for you to confirm. mgmt also removes unlisted group administrators (`gpasswd
+-A`), who could otherwise rejoin. The graph is invalid if a `user` resource adds an unlisted user to the group. The
 resource fails while an unlisted user has this group as their primary group, or belongs to another group with the same
 GID.
 

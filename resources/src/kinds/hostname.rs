@@ -39,11 +39,12 @@ A host has three names: the transient hostname in the running kernel, the static
 and a descriptive pretty hostname (/etc/machine-info). `hostname` sets the transient and static hostnames. Names that
 you omit are not managed.
 
-Transient and static hostnames consist of letters, digits and hyphens, in dot-separated labels of up to 63 bytes, and
-up to 64 bytes in total. A pretty hostname is any line of up to 255 bytes.
+Transient and static hostnames consist of letters, digits, hyphens and dots. They are limited to 64 bytes, and each part
+between dots to 63 bytes. A pretty hostname is any line of up to 255 bytes.
 
-Changes require root. mgmt uses systemd-hostnamed over D-Bus if available, and otherwise writes the files itself. mgmt
-always sets the kernel's hostname directly, because hostnamed ignores a transient hostname when a static one exists.",
+Changes require root. mgmt uses systemd-hostnamed over D-Bus if available, and otherwise writes the files itself.
+hostnamed ignores the transient hostname when a static one exists, so in that case mgmt sets the kernel's hostname
+directly.",
     watches: "\
 Watches /etc/hostname, /etc/machine-info and the name in the kernel. Notifying this resource has no effect.",
     undo: "",

@@ -47,8 +47,8 @@ mgmt recognizes a key followed by `=` or `:`, with any indentation or spacing, a
 on its line has an empty value.
 
 As in systemd, the value is the rest of the line, trimmed, including quotes and any trailing comment. In `*.cnf`,
-PostgreSQL and PHP files, a trailing comment is not part of the value: mgmt keeps the comment, unless you set `repeated:
-all`.
+PostgreSQL and PHP files, a trailing comment is not part of the value, so mgmt keeps it when changing the value. With
+`repeated: all`, mgmt overwrites the comment in these files too.
 
 ## Repeated keys and multi-line values
 
@@ -58,8 +58,8 @@ With `repeated: all`, mgmt sets every occurrence to `value`. `state: absent` rem
 entry, use `line`.
 
 The resource fails if the key's existing value continues on the next line, by backslash or indentation. The resource
-also fails if the file spells the key in a different case (`Port` instead of `port`), unless you set `repeated: all`.
-For lines such as `Port 22` outside SSH files, you must set `separator: ' '`.
+also fails if the file spells the key in a different case (`Port` instead of `port`), unless you set `repeated: all`. If
+only a space separates key and value, as in `Port 22`, set `separator: ' '`. SSH configuration files do not need this.
 
 ## SSH and shell configuration files
 
@@ -67,10 +67,10 @@ In `sshd_config`, `ssh_config`, their `.d` directories and `.ssh`, keys are case
 first `Match` or `Host` line is changed. In /etc/default, /etc/sysconfig, /etc/environment and /etc/locale.conf, new
 lines have no spaces around `=`, and `export` may precede a key.
 
-mgmt does not notice when an included file or another key overrides the setting. For sshd, check the result with `sshd
--T`.",
+mgmt checks only this key in this file, so it does not notice when an included file or another key overrides your value.
+For sshd, check the result with `sshd -T`.",
     watches: "\
-Watches the file. While the resource is OK, edits to unrelated lines trigger no check. Ignores notifications.",
+Watches the file. Edits to unrelated lines trigger a check only if the resource is not OK. Ignores notifications.",
     undo: "\
 A rollback restores the whole file. `mgmt undo PATH` also restores the file, unless a `sensitive` resource edits it or
 the file exceeds the undo limits (by default 1 MiB).",
@@ -115,7 +115,7 @@ static FIELDS: &[ParamInfo] = &[
         "repeated",
         ParamType::Choice(&["refuse", "all"]),
         "refuse",
-        "Whether to fail or set every occurrence when the key has several different values.",
+        "If the key appears several times with different values: `refuse` fails, and `all` sets every occurrence.",
     ),
     CREATE_FILE,
     FILE_CHECK,

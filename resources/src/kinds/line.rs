@@ -45,10 +45,10 @@ Ansible's `lineinfile`, `blockinfile` or `replace`.
 are removed.
 
 Comment lines (starting with `#` or `;`) are kept even if `match` selects them, except with `state: absent`. If only
-comments match, one of them is replaced, so `#Port 22` becomes `Port 2222`.
+comments match, one of them is replaced: `line: Port 2222` replaces `#Port 22`.
 
-With `exact_match`, nothing changes if the file already contains `line`. Otherwise every matching line, including
-comments, is replaced, and none is removed.
+With `exact_match`, mgmt replaces every matching line, including comments, and removes none. However, it changes nothing
+if the file already contains `line`.
 
 ## Search and replace
 
@@ -69,32 +69,32 @@ fails, reports the lines, and writes nothing until you fix or remove the markers
 
 ## Where lines are inserted
 
-A missing line or block is appended to the file, or inserted at `below` or `above`. If the `below` line is not found,
-the insertion fails. Existing lines are not moved.
+A missing line or block is appended to the file. To insert it next to an existing line instead, set `below` or `above`.
+If the `below` line is not found, the insertion fails. Existing lines are not moved.
 
-`below` and `above` also limit which existing lines mgmt can match: only those below or above the given line. For
-example, `above: 'Match '` protects the `Match` sections of sshd_config, and `below: '[mysqld]'` protects earlier
-sections. `below_match` only chooses where to insert.
+`below` and `above` also limit where mgmt looks for existing lines. For example, `above: 'Match '` makes mgmt ignore the
+`Match` sections of sshd_config, and `below: '[mysqld]'` makes it ignore the sections before `[mysqld]`. `below_match`
+only chooses where to insert.
 
 ## Writing the file
 
 The file is replaced atomically. It keeps its mode, owner, ACL, extended attributes, CRLF line endings, byte-order
 mark and UTF-16 encoding. If the path is a symlink, the resource fails.
 
-Several resources can edit one file, but `mgmt validate` rejects a resource that removes or replaces a line that another
-resource declares. Do not also manage the contents with `file`: the resources would undo each other's changes.
+Several resources can edit one file. `mgmt validate` reports an error if one of them would remove or replace another's
+line. Do not also manage the contents with `file`: the resources would undo each other's changes.
 
 ## Files that other programs write
 
 If another program changes the file during an edit, mgmt starts over from the new contents. While a program has the
 file open for writing, mgmt waits, and fails after a minute.
 
-mgmt does not wait for a writing program if the file has been unchanged for 30 seconds, or if the writer is the program
-that started mgmt. After mgmt replaces the file, the writer still has the old file open. Anything the writer appends
-within 5 seconds of the edit is copied to the new file. Anything appended after those 5 seconds is lost, and mgmt warns.
-The 5-second grace period and the warning require fanotify, which most containers lack.",
+mgmt does not wait if the file has been unchanged for 30 seconds, or if the program that has it open also started mgmt.
+In these cases, mgmt replaces the file while the program still has the old version open. Anything that the program
+appends within 5 seconds of the edit is copied to the new file. Anything appended after those 5 seconds is lost, and
+mgmt warns. The 5-second grace period and the warning require fanotify, which most containers lack.",
     watches: "\
-Watches the file. While the resource is OK, edits to unrelated lines trigger no check. Ignores notifications.",
+Watches the file. Edits to unrelated lines trigger a check only if the resource is not OK. Ignores notifications.",
     undo: "\
 A rollback restores the whole file. `mgmt undo PATH` also restores the file, unless a `sensitive` resource edits it or
 the file exceeds the undo limits (by default 1 MiB).",
@@ -170,10 +170,10 @@ static FIELDS: &[ParamInfo] = &[
         "after",
         ParamType::Text,
         "",
-        "The old name for `below`; does not restrict matching. A resource reference such as `pkg[sudo]` is a \
-         dependency, as for every kind.",
+        "The old name for `below`, but only chooses where to insert. A value such as `pkg[sudo]` declares a \
+         dependency instead, as for every kind.",
     ),
-    field("before", ParamType::Text, "", "The old name for `above`; does not restrict matching."),
+    field("before", ParamType::Text, "", "The old name for `above`, but only chooses where to insert."),
     field(
         "append",
         ParamType::Bool,

@@ -60,19 +60,21 @@ pub static INFO: KindInfo = KindInfo {
     },
     summary: "sets a key in the mesh's shared key-value store",
     notes: "\
-Sets a key that all hosts can read, and restores the value as soon as someone changes it. If two hosts declare
-different values, they keep overwriting each other, and the resource is reported as contested (flapping).
+Sets a key that all hosts can read, and restores the value as soon as someone changes it. If two hosts declare different
+values for one key, they keep overwriting each other, and the resource is reported as contested (flapping).
 
 With `skiplessthan`, the value is an integer that only increases, even with concurrent writers.
 
 With `mapped`, the resource sets this host's entry in the map called `key`. A map holds one entry per host, and every
 host may write its own. Keys outside maps are writable by hosts with the `admin` role, and by hosts that you authorize
-with `mgmt cluster allow HOSTS PREFIX`. A denied write is retried when permissions change.
+with `mgmt cluster allow HOSTS PREFIX`. If a host is not allowed to write a key, it tries again when its permissions
+change.
 
-With `while_healthy`, the map entry is withdrawn within 15 seconds if the host becomes unreachable or one of the
-resource's dependencies fails. mgmt restores the entry when the host or dependency recovers. A `wait` dependency counts
-as failed as soon as its test fails, regardless of `timeout`. Entries are also withdrawn before a `reboot` resource
-reboots the host. Entries survive mesh leader changes, quorum loss, and agent restarts of up to 10 seconds.
+With `while_healthy`, mgmt withdraws (deletes) this host's map entry within 15 seconds if the host becomes unreachable
+or one of the resource's dependencies fails. mgmt restores the entry when the host or dependency recovers. If a
+dependency is a `wait` resource, a failing test withdraws the entry without waiting for that resource's `timeout`.
+Entries are also withdrawn before a `reboot` resource reboots the host. Entries stay in place when the mesh elects a new
+leader or loses quorum, and when the agent restarts within 10 seconds.
 
 `kv` requires a mesh. The resource and its dependents wait until the host has joined the mesh. Without a quorum, writes
 fail, and are retried as soon as the quorum returns.",

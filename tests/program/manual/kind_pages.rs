@@ -77,7 +77,7 @@ resources:
 const KEY_NOTES: &str = "\
 See [Choosing hosts](../concepts/choosing-hosts.md) for `hosts` patterns. The
 [legacy format](../reference/legacy-format.md) does not support `for` or `when`. Resources of most built-in kinds can be
-[exported to other hosts](../reference/exchange.md).
+[exported to other hosts](../reference/exchange.md), like Puppet's exported resources.
 ";
 
 const SEE_ALSO: &str = "\

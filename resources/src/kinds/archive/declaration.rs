@@ -30,9 +30,9 @@ Extracts a local archive; use `download` to fetch it first. Zip and tar (plain, 
 are detected by content, not by file name. bzip2, sparse files and single compressed files are not supported.
 
 mgmt extracts the archive again if its contents, `strip`, `owner`, `group` or `setuid` change, or if the directory or
-the `creates` path is missing. mgmt does not otherwise check extracted files for drift. You can delete the archive
-after extraction. The resource stays OK as long as `sha256` matches the extracted archive; without `sha256`, mgmt
-compares the archive's file name.
+the `creates` path is missing. mgmt does not otherwise check extracted files for drift. You can delete the archive after
+extraction. The resource stays OK as long as `sha256` is the checksum of the archive that mgmt extracted. Without
+`sha256`, it stays OK as long as the file name in `source` is unchanged.
 
 Permissions and modification times come from the archive. Zip timestamps without a time zone are read as UTC.
 
@@ -45,19 +45,20 @@ added and edited files by their timestamps, and lists them in the plan and the l
 Replacing a non-empty directory that did not come from an archive requires `force`. mgmt records what it extracted in
 the directory's `.mgmt-archive` file.
 
-The resource fails and keeps the old directory if the new archive is empty, lacks the `creates` path, or would lose
-files because of `strip`.
+The resource fails and keeps the old directory if the new archive is empty or lacks the `creates` path, or if `strip`
+would remove a file's entire path and `drop` is not set.
 
 ## Unsafe archives and limits
 
 If any entry is unsafe, mgmt reports it and extracts nothing. Unsafe entries are absolute paths, paths with `..`,
-symlinks that could lead out of the directory, devices, pipes, and setuid or setgid bits without `setuid`. The limits
-are 4096 bytes per path, 150 directory levels, 2,000,000 entries, and `bytes_max`.",
+symlinks that could lead out of the directory, devices, pipes, and files with setuid or setgid bits (unless you set
+`setuid`). An archive is limited to 4096 bytes per path, 150 directory levels, 2,000,000 entries, and `bytes_max`
+extracted bytes.",
     watches: "Watches the archive, the directory, and the path in `creates`. Notifying this resource has no effect.",
     undo: "\
-A rollback restores the previous directory. `mgmt undo PATH` restores the previous files, but leaves files that only
-the new archive contains. mgmt backs up nothing, and so cannot restore the directory, if the resource is `sensitive` or
-the directory exceeds the undo limits (by default 1 MiB per file).",
+A rollback restores the previous directory. `mgmt undo PATH` restores the previous files, but leaves files that only the
+new archive contains. If the resource is `sensitive` or the directory exceeds the undo limits (by default 1 MiB per
+file), mgmt makes no backup and cannot restore the directory.",
     example: "\
 resources:
   download:

@@ -66,16 +66,17 @@ With `crontab: true`, mgmt uses the `crontab` command to add the job to the user
 `marker` line, the `crontab_env` lines, and a line with `schedule` and `cmd` exactly as written. `schedule` must
 therefore use crontab syntax, and percent signs need a backslash. The resource name can be any single line.
 
-mgmt manages the marker comment, the `NAME=value` lines below the marker, and the job on the next line. Other crontab
-lines are preserved. If the crontab already has a job with the same schedule and command but no marker, mgmt adds the
-marker instead of a duplicate job. If `crontab_env` is set, mgmt also moves the adopted job to the end of the crontab,
-so that the variables do not affect other jobs.
+mgmt treats the marker comment, any `NAME=value` lines directly below it, and the job that follows them as its own
+entry. Other crontab lines are preserved. If the crontab already has a job with the same schedule and command but no
+marker, mgmt adds the marker instead of a duplicate job. If `crontab_env` is set, mgmt also moves that job to the end of
+the crontab, so that the variables do not affect other jobs.
 
-If you delete the job by hand, delete its marker too, or mgmt may mistake the next job for its own and replace it.
-mgmt avoids this mistake only if the agent is running when you edit the crontab, and the next job's schedule and command
-both differ from the deleted job's. The plan and the log show any job that mgmt replaces.
+If you delete the job by hand, delete its marker too, or mgmt may mistake the next job for its own and replace it. The
+next job is safe only if the agent is running during your edit, and the two jobs have different schedules and different
+commands. The plan and the log show any job that mgmt replaces.
 
-If you change `crontab`, `marker` or `user`, the old timer or entry remains until you prune (remove) it.",
+If you change `crontab`, `marker` or `user`, mgmt creates a new timer or crontab entry. The old one remains until you
+prune (remove) it.",
     watches: "\
 Watches both unit files, and whether the timer is enabled and running. With `crontab: true`, watches the crontab under
 /var/spool/cron instead. Notifying this resource has no effect.",

@@ -36,8 +36,8 @@ pub static INFO: KindInfo = KindInfo {
     summary: "runs a command",
     notes: "\
 Runs `cmd` once per `mgmt apply` or `mgmt run`, or once per boot when mgmt runs as a service. The command runs again
-when you edit its parameters, a file in `watchfiles` or `mtimes` changes, `watchcmd` prints a line, a `timer` that it
-depends on ticks, or another resource notifies it (a refresh).
+when you edit its parameters or another resource notifies it (a refresh). It also runs when a file in `watchfiles` or
+`mtimes` changes, when `watchcmd` prints a line, and when a `timer` dependency fires.
 
 ## Making a command idempotent
 
@@ -45,8 +45,9 @@ Add a guard to skip the command when its work is already done: `creates: /opt/ap
 `onlyif`) or `nifcmd` (like `unless`). Guards also apply when the resource is notified, and the log shows which guard
 skipped the command.
 
-`mtimes` overrides the guards: the command runs if a listed file is newer than it was at the last successful run.
-If the command has never succeeded, a file counts as newer if it was modified after a guard first skipped the command.
+`mtimes` overrides the guards: the command runs if a listed file is newer than it was at the last successful run. Until
+the command has succeeded once, mgmt compares each file's modification time with the time that it recorded when a guard
+first skipped the command.
 
 If mgmt crashes before recording a command's result, the command may run twice. Use a guard if a second run would be
 harmful.
@@ -55,16 +56,16 @@ harmful.
 
 With `refreshonly: true`, the command runs only when notified, like an Ansible handler.
 
-If you set `refreshcmd`, a notification runs that command instead of `cmd`; the guards still apply. If a notification
-arrives when `cmd` would run anyway, as on the first run without `refreshonly`, mgmt runs `cmd`, then `refreshcmd`, then
-`donecmd` once.
+If you set `refreshcmd`, a notification runs that command instead of `cmd`; the guards still apply. If `cmd` is due
+anyway when the notification arrives, for example on the first run, mgmt runs `cmd` and then `refreshcmd`. `donecmd`
+runs once, after both. With `refreshonly`, `refreshcmd` always replaces `cmd`.
 
 ## Recovering from a failed command
 
-Have your command create the `creates` path as its last step. If a command creates that path (or satisfies another
-guard) and then fails, the guard prevents a retry, and the resource stays failed in later runs. To retry, delete the
-`creates` path from the host. Alternatively, finish the work by hand and run `mgmt resume 'exec[NAME]' --accept`, which
-also notifies the resources in the command's `notify`.
+Have your command create the `creates` path as its last step. If the command creates the path and then fails, later runs
+skip the command and keep reporting the failure. The same happens if `ifcmd` or `nifcmd` skips a command that failed. To
+retry, delete the `creates` path from the host. Alternatively, finish the work by hand and run `mgmt resume 'exec[NAME]'
+--accept`, which also notifies the resources in the command's `notify`.
 
 ## Environment and output
 
@@ -72,8 +73,8 @@ Commands run in their own process group, without a terminal. The environment con
 and `env`. If the resource holds a mesh-wide semaphore (`meta.sema`), MGMT_FENCE contains the fencing token, a number
 that increases with each new holder.
 
-Output is logged line by line, up to 1,000 lines or 256 KiB per run. On failure, the error includes the last lines of
-output, plus an earlier line if it appears to explain the failure.
+Output is logged line by line, up to 1,000 lines or 256 KiB per run. On failure, the error quotes the last three lines
+of stderr, or of stdout if stderr is empty. It may add one earlier line, such as a line containing `error` or `denied`.
 
 ## Timeouts and background processes
 
@@ -81,22 +82,23 @@ When a command exceeds `timeout` or mgmt stops it, its process group gets SIGTER
 a command exits normally, its background processes keep running, and mgmt does not wait for them. Redirect a background
 process's output to a file, because mgmt closes the command's stdout and stderr.
 
-With `isolate`, the command runs in a transient systemd scope, so stopping it also kills processes that left the
-process group. Guards and `watchcmd` are not isolated. `systemctl status 'mgmt-exec-*.scope'` shows the scopes.
-Without systemd, `isolate` causes a warning: mgmt stops only the process group, and ignores all `unit` properties except
-`Nice` and `OOMScoreAdjust`.",
+With `isolate`, the command runs in a transient systemd scope, so stopping it also kills processes that left the process
+group. Guards and `watchcmd` are not isolated. `systemctl status 'mgmt-exec-*.scope'` shows the scopes. Without systemd,
+mgmt warns and runs the command without a scope. Stopping the command then kills only its process group, and only `Nice`
+and `OOMScoreAdjust` in `unit` take effect.",
     watches: "\
 Watches `watchfiles`, `mtimes` and the output of `watchcmd`.
 
 The agent also watches `creates`, except in the legacy format (`graph: NAME`). If the `creates` path is missing for 3
-seconds, the command runs again, unless it has `refreshonly`. mgmt postpones the rerun during a pause, a package
-operation or a shutdown, and while the path's file system is unmounted. If the path keeps disappearing less than ten
-minutes apart, mgmt backs off: from the seventh disappearance, the 3-second delay doubles each time, up to 51 minutes.
+seconds, the command runs again, unless it has `refreshonly`. The rerun waits during a pause, and while a package
+manager is running, the host is shutting down, or the path's file system is unmounted. If the path keeps disappearing
+within ten minutes of each rerun, mgmt backs off. It waits 6 seconds the seventh time, 12 seconds the eighth time, and
+so on, up to 51 minutes.
 
 `ifcmd` and `nifcmd` cannot be watched. The agent runs them after the command's first run, every 30 minutes, and on
 `mgmt recheck`. If a guard then indicates that the command should run, `mgmt status` reports drift, but the command is
-not rerun. To rerun the command automatically, set `meta.poll`. If the resource has `meta.poll` or `refreshonly`, the
-agent never runs the guards just to report drift.",
+not rerun. To rerun the command automatically, set `meta.poll`. The agent skips these report-only checks for resources
+with `meta.poll` or `refreshonly`.",
     undo: "\
 To reverse a command on rollback, list an undo command under `deploy.undo` in the graph file (`mgmt explain deploy`).",
     example: "\

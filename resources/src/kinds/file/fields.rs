@@ -101,7 +101,7 @@ pub(super) static FIELDS: &[ParamInfo] = &[
         ParamType::Texts,
         "unchanged",
         "The ACL that a directory's new entries inherit, written like `acl`. May include `user::`, `group::` and \
-         `other::`. If omitted, these three keep their values; a new default ACL copies them from the directory's \
+         `other::`. If you omit those entries, they keep their values or, in a new default ACL, get the directory's \
          permissions.",
     ),
     field(

@@ -37,52 +37,55 @@ Clones `url` into `path` and checks out `ref`. For a branch, every check queries
 unreachable. To avoid depending on the server, use a tag or commit: once fetched, neither needs the network. If a
 fetched tag later moves on the remote, the clone stays at the old commit.
 
-An existing clone is adopted if its origin has the same host and path as `url`, over any protocol. If `path` contains a
-clone of another repository, or is not a clone and contains unmanaged files, the resource fails unless you set `force`.
-The directory must belong to `owner`. A new clone appears only when complete, and the next run cleans up an interrupted
-clone.
+An existing clone is adopted if its origin has the same host and path as `url`, over any protocol. Without `force`, the
+resource fails if `path` is a clone of another repository, or a plain directory that contains unmanaged files. The
+directory must belong to `owner`. mgmt clones into a hidden subdirectory, and moves the files into `path` when the clone
+is complete. If cloning is interrupted, the next run cleans up.
 
 ## Local changes
 
-Without `force`, mgmt never discards local work. If the clone is already at the requested commit, modified or deleted
-files only cause a warning. mgmt restores deleted files only if all of the clone's files are missing, as after `rm -r
-*`. Switching commits fails if there are modified files, an unfinished merge or rebase, commits on no other branch or
-tag, or untracked or ignored files in the way.
+Without `force`, mgmt never discards local work, such as uncommitted changes. If the clone is already at the requested
+commit, modified or deleted files only cause a warning. mgmt restores deleted files only if all of the clone's files are
+missing, as after `rm -r *`. Switching commits fails if there are modified files, an unfinished merge or rebase, commits
+on no other branch or tag, or untracked or ignored files in the way.
 
-`force` discards and logs any local work that blocks a checkout, including the contents of a directory that the new
-commit turns into a file or symlink. Untracked and ignored files that are not in the way are always kept. Edits hidden
-by `--skip-worktree` or `--assume-unchanged` are never discarded: a checkout that would change those files fails.
+With `force`, mgmt discards any local work that blocks a checkout, and logs what it discarded. If the new commit
+replaces a directory with a file or symlink, the directory's contents are lost too. Untracked and ignored files that are
+not in the way are always kept. Edits hidden by `--skip-worktree` or `--assume-unchanged` are never discarded: a
+checkout that would change those files fails.
 
 ## Managing files inside a clone
 
-Changes that a `file`, `line` or `ini` resource makes to its declared path do not count as local work. A checkout
-preserves a managed file's current contents, mode and owner, even if the file's resource is paused, blocked or `noop`.
-With `line` and `ini`, only the managed lines are preserved, and the rest of the file comes from the new commit. Edits
-to unmanaged lines count as local work. A managed line also counts as local work if mgmt cannot tell where it belongs in
-the new commit's file.
+If a `file`, `line` or `ini` resource manages a file in the clone, its changes do not count as local work, so they do
+not block a checkout. A checkout preserves a managed file's current contents, mode and owner, even if the file's
+resource is paused, blocked or `noop`. With `line` and `ini`, only the managed lines are preserved, and the rest of the
+file comes from the new commit. Edits to unmanaged lines count as local work. If mgmt cannot tell where to put a managed
+line in the file's new version, that line counts as local work too.
 
 A new clone contains only the committed files until your `file`, `line` and `ini` resources run. If the `git` resource
-notifies a service, list the resources that edit the clone in the service's `after`, so that the service starts
-with your edits.
+notifies a service, add those resources to the service's `after` list, so that the service starts with your edits in
+place.
 
 ## Recovering from a failed checkout
 
 If a checkout cannot replace or remove some files, for example in another user's directory, the resource stays failed.
-Fix the cause and run `git reset --hard` as the clone's owner. With `force`, mgmt resets automatically. Notifications
-are sent once the checkout is complete.
+Fix the cause and run `git reset --hard` as the clone's owner. With `force`, mgmt resets automatically. mgmt notifies
+the resources in `notify` once the checkout is complete.
 
 ## Credentials and security
 
-Git runs as the directory's owner, so root never runs commands that another user configured. Hooks are disabled.
-Credentials in `url` are sent only to that server, and never appear in messages, command lines or files. The clone's
-owner can read the credentials from git's environment while git runs. Proxies work as for `download`.",
+Git runs as the directory's owner, so commands that the owner puts in the git configuration cannot gain root privileges.
+Hooks are disabled. Credentials in `url` are sent only to that server, and never appear in messages, command lines or
+files. The clone's owner can read the credentials from git's environment while git runs. Proxies work as for
+`download`.",
     watches: "\
 Watches HEAD, the index and local branches. Working files, submodules and the remote are polled every `interval`. A
 refresh (notification) only triggers a check.
 
-A plan does not fetch, so it can miss untracked files that would block the checkout, or a wrong `url` or `ref` for a new
-clone. With `force`, the plan lists every untracked file that an unfetched commit might overwrite.",
-    undo: "After a rollback, however, mgmt applies the previous graph, and checks out that graph's `ref`.",
+`mgmt plan` does not fetch, so it may not notice that untracked files would block the checkout. Before the first clone,
+it also does not notice a wrong `url` or `ref`. With `force`, if the new commit has not been fetched yet, the plan lists
+all untracked files, because the checkout might overwrite any of them.",
+    undo: "However, a rollback reapplies the previous graph, so mgmt checks out the previous `ref` again.",
     example: "\
 resources:
   pkg:

@@ -1,4 +1,5 @@
 //! Deploys to hosts with systemd, nginx, sshd and a firewall, and to many hosts on a network.
 
+mod full_disk;
 mod rollback;
 mod waves;

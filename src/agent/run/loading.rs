@@ -49,16 +49,6 @@ pub(super) struct LoadedGraph {
     pub(super) held: Vec<String>,
 }
 
-/// Assembles a site whose files were just read, and logs its problems.
-pub(super) fn load_graph(
-    site: &mut GraphSite,
-    settings: (&RunSettings, &UpgradeHold),
-    exports: &VersionedExports,
-    host: &Arc<HostServices>,
-) -> Result<LoadedGraph, GraphProblems> {
-    with_logged_problems(load_quietly(site, GraphCause::FileRead, settings, exports, host))
-}
-
 pub(super) fn with_logged_problems(result: Result<LoadedGraph, GraphProblems>) -> Result<LoadedGraph, GraphProblems> {
     log_problems(result.as_ref().map_or_else(|problems| problems, |loaded| &loaded.problems));
     result

@@ -10,7 +10,7 @@ use crate::deploy::signed::manifest::BundleId;
 use crate::kinds::is_command;
 use crate::prune::Occasion;
 use crate::run::Agent;
-use crate::run::loading::load_graph;
+use crate::run::loading::{GraphCause, load_quietly, with_logged_problems};
 
 impl Agent {
     /// Returns whether another graph may run now.
@@ -74,24 +74,26 @@ impl Agent {
         let mut site =
             if self.site.is_at(self.settings.source.file()) { self.site.reopen() } else { self.settings.source.open() };
         let exports = self.exchange.state.status().exports;
-        let result =
-            match block_in_place(|| load_graph(&mut site, (&self.settings, &self.upgrade), &exports, &self.host)) {
-                Ok(mut loaded) => {
-                    (self.site, self.site_watch.rejected_site) = (site, None);
-                    self.accept(&mut loaded);
-                    self.add_removals(&mut loaded);
-                    self.apply_graph(loaded);
-                    Ok(())
-                }
-                Err(problems) => {
-                    // The files of the graph that ran are gone.
-                    let why = failure.unwrap_or_else(|| self.describe(&problems));
-                    (self.has_graph, self.site) = (false, site.reopen());
-                    self.engine.replace(Graph::new("empty"), &BTreeSet::new());
-                    self.reject(site, why.clone());
-                    Err(why)
-                }
-            };
+        let inputs = (&self.settings, &self.upgrade);
+        let loaded = block_in_place(|| load_quietly(&mut site, GraphCause::FileRead, inputs, &exports, &self.host));
+        // After a failure, the only problem is that the placeholder for the graph does not exist.
+        let result = match if failure.is_some() { loaded } else { with_logged_problems(loaded) } {
+            Ok(mut loaded) => {
+                (self.site, self.site_watch.rejected_site) = (site, None);
+                self.accept(&mut loaded);
+                self.add_removals(&mut loaded);
+                self.apply_graph(loaded);
+                Ok(())
+            }
+            Err(problems) => {
+                // The files of the graph that ran are gone.
+                let why = failure.unwrap_or_else(|| self.describe(&problems));
+                (self.has_graph, self.site) = (false, site.reopen());
+                self.engine.replace(Graph::new("empty"), &BTreeSet::new());
+                self.reject(site, why.clone());
+                Err(why)
+            }
+        };
         self.follow_site(true);
         // An equal resource may have a source that is another file now.
         let (index, graph) = (self.control.records.index(), self.engine.graph());

@@ -232,11 +232,41 @@ impl BlobStore {
                 BundleEntry::File { hash, executable, .. } => {
                     let mut file = File::create_new(path)?;
                     file.write_all(&self.read(*hash)?)?;
-                    file.set_permissions(Permissions::from_mode(if *executable { 0o755 } else { 0o644 }))?;
+                    file.set_permissions(Permissions::from_mode(file_mode(*executable)))?;
                 }
             }
         }
         Ok(directory.join(list.graph))
+    }
+
+    /// The path of the graph, if the directory holds exactly what [`Self::unpack`] would write. Writes nothing.
+    ///
+    /// # Errors
+    /// The version's list or the directory cannot be read.
+    pub fn verify_unpacked(&self, bundle: BundleId, directory: &Path) -> io::Result<Option<PathBuf>> {
+        let list = self.list(bundle)?;
+        let mut found = paths_in(directory)?.len();
+        for (path, entry) in &list.entries {
+            let path = directory.join(path);
+            let Some(metadata) = if_present(path.symlink_metadata())? else { return Ok(None) };
+            let is_equal = match entry {
+                BundleEntry::Directory => metadata.is_dir(),
+                BundleEntry::Link(target) => metadata.is_symlink() && fs::read_link(&path)? == Path::new(target),
+                BundleEntry::File { hash, size, executable } => {
+                    metadata.is_file()
+                        && metadata.len() == *size
+                        && metadata.permissions().mode() & 0o7777 == file_mode(*executable)
+                        && ContentHash::of(&fs::read(&path)?) == *hash
+                }
+            };
+            if !is_equal {
+                return Ok(None);
+            }
+            if metadata.is_dir() {
+                found += paths_in(&path)?.len();
+            }
+        }
+        Ok((found == list.entries.len()).then(|| directory.join(list.graph)))
     }
 
     /// Removes the files that none of these versions has, unless they were used a short time ago.
@@ -255,5 +285,43 @@ impl BlobStore {
             }
         }
         Ok(())
+    }
+}
+
+const fn file_mode(is_executable: bool) -> u32 {
+    if is_executable { 0o755 } else { 0o644 }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_exact_copy_counts_as_unpacked() {
+        let scratch = tempfile::tempdir().unwrap();
+        let blobs = BlobStore::new(scratch.path().join("files"));
+        let file = BundleEntry::File { hash: ContentHash::of("right"), size: 5, executable: false };
+        let entries = [("d", BundleEntry::Directory), ("d/graph.yaml", file), ("link", BundleEntry::Link("d".into()))];
+        let entries = entries.into_iter().map(|(path, entry)| (path.to_owned(), entry)).collect();
+        let list = serde_json::to_vec(&BundleList { graph: "d/graph.yaml".to_owned(), entries }).unwrap();
+        let bundle = BundleId { hash: ContentHash::of(&list), size: list.len() as u64 };
+        fs::create_dir(&blobs.directory).unwrap();
+        fs::write(blobs.path(bundle.hash), &list).unwrap();
+        fs::write(blobs.path(ContentHash::of("right")), "right").unwrap();
+
+        let edits: [fn(&Path) -> io::Result<()>; 5] = [
+            |site| fs::write(site.join("d/graph.yaml"), "wrong"),
+            |site| fs::write(site.join("d/extra.yaml"), ""),
+            |site| fs::remove_file(site.join("d/graph.yaml")),
+            |site| fs::set_permissions(site.join("d/graph.yaml"), Permissions::from_mode(0o755)),
+            |site| fs::remove_file(site.join("link")).and_then(|()| std::os::unix::fs::symlink(".", site.join("link"))),
+        ];
+        for (number, edit) in edits.into_iter().enumerate() {
+            let site = scratch.path().join(number.to_string());
+            let graph = blobs.unpack(bundle, &site).unwrap();
+            assert_eq!(blobs.verify_unpacked(bundle, &site).unwrap(), Some(graph));
+            edit(&site).unwrap();
+            assert_eq!(blobs.verify_unpacked(bundle, &site).unwrap(), None, "edit {number}");
+        }
     }
 }

@@ -22,7 +22,7 @@ use mgmt_base::failure::Failure;
 use mgmt_base::plural::some_of;
 use mgmt_host::safety::restore_point::RestoreLeftovers;
 use mgmt_host::system::files::state::{Damage, StateFile};
-use mgmt_host::system::files::{create_private_directories, ignore_missing, paths_in, sync_directory};
+use mgmt_host::system::files::{create_private_directories, if_present, ignore_missing, paths_in, sync_directory};
 use mgmt_host::system::paths::RealPaths;
 use mgmt_host::system::tools::Tool;
 use mgmt_resources::kinds::script::undo::restore;
@@ -145,11 +145,21 @@ impl DeployDirectory {
     }
 
     /// Puts a version into `site`, and returns the path of its graph. All versions have the same path, so that equal
-    /// resources stay untouched.
+    /// resources stay untouched. On a full disk, `site` stays if it holds that version, so that repairs continue after
+    /// a restart.
     ///
     /// # Errors
     /// Its files are missing or damaged, or the disk fails.
     pub fn install(&self, blobs: &BlobStore, bundle: BundleId) -> io::Result<PathBuf> {
+        match self.replace_site(blobs, bundle) {
+            Err(full) if matches!(full.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) => {
+                if_present(blobs.verify_unpacked(bundle, &self.path("site")))?.flatten().ok_or(full)
+            }
+            result => result,
+        }
+    }
+
+    fn replace_site(&self, blobs: &BlobStore, bundle: BundleId) -> io::Result<PathBuf> {
         let (scratch, site) = (self.scratch()?, self.path("site"));
         let new = scratch.path().join("site");
         let graph = blobs.unpack(bundle, &new)?;

@@ -245,10 +245,11 @@ impl SiteFollower {
         {
             drop(deploys.switch(SiteSwitch::Load(Some((manifest.files, manifest.number)))).await);
         }
-        let warning =
-            deploys.damage.lock().as_ref().map(|why| {
-                format!("{why}; nothing is managed until a member sends the files, or a new version arrives")
-            });
+        let warning = deploys
+            .damage
+            .lock()
+            .as_ref()
+            .map(|why| format!("this host manages nothing, and retries automatically: {why}"));
         let delay = warning.as_ref().map(|_| 3 * WAIT_DELAY);
         self.control.set_warning("version", warning);
         delay

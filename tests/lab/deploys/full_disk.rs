@@ -1,0 +1,27 @@
+//! A deployed version on a state disk that has filled up.
+
+use crate::tools::slots::LIGHT;
+use crate::tools::systemd_host::{SYSTEMD_NEEDS, SystemdHost};
+
+#[test]
+fn an_agent_that_restarts_on_a_full_disk_keeps_repairing_its_version() {
+    needs!(LIGHT, SYSTEMD_NEEDS);
+    let host = SystemdHost::with_service(
+        "mkdir -p /var/lib/mgmt; mount -t tmpfs -o size=300m,mode=755 none /var/lib/mgmt",
+        "resources: {}",
+    );
+    host.write("/etc/mgmt/agent.yaml", "mesh: {new_cluster: true}\n");
+    host.sh("systemctl restart mgmt");
+    host.wait_for("mgmt members", "Failure tolerance");
+    host.write("/srv/site/graph.yaml", "resources: {file: [{path: /srv/managed, content: right}]}\n");
+    host.sh("export HOME=/srv/anna; mkdir -p $HOME/.ssh; ssh-keygen -qt ed25519 -N '' -f $HOME/.ssh/id_ed25519
+        mgmt obey $(mgmt deploy keys init prod --key $HOME/.ssh/id_ed25519.pub)");
+    host.wait_for("HOME=/srv/anna mgmt deploy status", "1 host");
+    host.sh("HOME=/srv/anna mgmt deploy /srv/site --soak 1s --yes");
+
+    // The agent gives up its reserves on a full disk, and a runaway log would take that space too.
+    host.sh("systemctl stop mgmt; cd /var/lib/mgmt; find . -iname '*reserve*' -delete; rm -r */undo
+        ! cat /dev/zero >filler; echo wrong >/srv/managed; systemctl start mgmt");
+    host.wait_for("cat /srv/managed", "right");
+    host.run_any(&["mgmt", "status", "--check"]).expect_text("No space left on device");
+}

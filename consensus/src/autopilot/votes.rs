@@ -27,6 +27,13 @@ impl VoteCount {
         self.sets.iter().map(|set| margin(set, |_| false)).min()?
     }
 
+    /// As [`Self::may_fail`], if some voters answer now but cannot be relied on.
+    #[must_use]
+    pub fn may_fail_besides(&self, is_unreliable: impl Fn(&str) -> bool) -> Option<usize> {
+        self.may_fail()?;
+        self.sets.iter().map(|set| margin(set, |voter| is_unreliable(&voter.host)).unwrap_or(0)).min()
+    }
+
     /// Whether this host has a vote, and has answered.
     #[must_use]
     pub fn hears(&self, host: &str) -> bool {

@@ -37,6 +37,9 @@ pub struct Member {
     /// It is still receiving the store, or a backlog of changes.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub catching_up: bool,
+    /// It answers, but cannot be relied on to store writes.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub disk_full: bool,
     /// In RFC 3339.
     pub last_seen: Option<String>,
 }
@@ -44,7 +47,13 @@ pub struct Member {
 impl Member {
     /// The state for people.
     pub fn shown_state(&self) -> &str {
-        if self.catching_up { "catching up" } else { self.state.word() }
+        if self.disk_full {
+            "disk full"
+        } else if self.catching_up {
+            "catching up"
+        } else {
+            self.state.word()
+        }
     }
 }
 

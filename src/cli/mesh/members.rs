@@ -51,7 +51,8 @@ fn text(list: &MemberList, style: ResultStyle) -> String {
     } else if let Some(count) = list.may_fail {
         text += &format!("Failure tolerance: {}.\n", mgmt_base::plural::counted(count, "master"));
     } else {
-        text += "The leader has not confirmed that it can write: run `mgmt status --check` on the masters.\n";
+        text += "The leader may be unable to write, for example because its disk is full.\n";
+        text += "Run `mgmt status --check` on the masters.\n";
     }
     let admins = list.members.iter().filter(|member| member.admin);
     if admins.count() == 1 && list.members.len() > 1 {

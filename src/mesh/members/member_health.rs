@@ -253,6 +253,7 @@ impl MemberHealthTable {
             catching_up: health.known_ms > UP_MS
                 && (health.alive_ms.is_some() || (!view.is_voter(*id) && reports(&health.member.peer)))
                 && health.behind.is_none_or(|behind| behind > BEHIND_ENTRIES_MAX),
+            disk_full: state.health.get(&(health.member.peer, false)).is_some_and(|(_, report)| report.disk_full),
         });
         LeaderResponse::Seen(views.chain(state.attached_views.clone()).collect())
     }

@@ -51,6 +51,9 @@ pub struct LeaderMemberView {
     /// It is still receiving the store, or a backlog of changes.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub catching_up: bool,
+    /// It reported that its disk is full.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub disk_full: bool,
 }
 
 impl LeaderMemberView {
@@ -69,6 +72,9 @@ impl LeaderMemberView {
 pub struct HealthReport {
     /// Its disk is nearly full.
     pub disk_low: bool,
+    /// Its disk has no room for another segment of the log.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub disk_full: bool,
     /// The 99th percentile of its disk sync times.
     pub sync_p99_ms: u64,
     /// How long it has been running.
@@ -140,6 +146,7 @@ mod tests {
             silent_ms,
             revision,
             catching_up: false,
+            disk_full: false,
         };
         let (original, offline) = (view("a", 40, Some(7)), view("b", 60_000, Some(3)));
         // A new leader counts silence only from its election.

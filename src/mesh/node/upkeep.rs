@@ -82,8 +82,10 @@ impl Node {
     /// Returns whether the leader has the report.
     pub(super) async fn report_health(&self, releases_id: bool) -> bool {
         let disk = self.replica.group().map(|group| group.disk_health());
+        let space = disk.and_then(|disk| disk.disk_space);
         let health = HealthReport {
-            disk_low: disk.and_then(|disk| disk.disk_space).is_some_and(|space| space < DiskSpace::Plenty),
+            disk_low: space.is_some_and(|space| space < DiskSpace::Plenty),
+            disk_full: space == Some(DiskSpace::None),
             sync_p99_ms: disk.map_or(0, |disk| disk.sync_p99_ms),
             uptime_ms: self.replica.now_ms(),
             transient: self.setup.transient,

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::time::unix_ms;
+use mgmt_mesh::control::api::errors::UNAVAILABLE_HINT;
 use mgmt_mesh::node::Node;
 use mgmt_site::host_choice::HostLabels;
 use mgmt_store::client::ReadConsistency;
@@ -52,8 +53,10 @@ pub fn stored_trust(node: &Node, site: ContentHash) -> Result<SiteTrust, Failure
 /// # Errors
 /// Its signatures do not count, it does not follow what is there, or there is no quorum.
 pub async fn publish(node: &Node, site: ContentHash, publication: &Publication, role: PeerRole) -> Result<(), Failure> {
-    let unavailable =
-        |error: StoreCallError| Failure::new(Exit::TryAgain, format!("cannot write to the store: {error}"));
+    let unavailable = |error: StoreCallError| {
+        let hint = if error == StoreCallError::Unavailable { UNAVAILABLE_HINT } else { "" };
+        Failure::new(Exit::TryAgain, format!("cannot write to the mesh's store: {error}{hint}"))
+    };
     for _ in 0..ATTEMPTS_MAX {
         let level = node
             .client

@@ -12,7 +12,13 @@ pub fn check_members(list: &MemberList) -> Vec<Finding> {
     if members.len() < 2 {
         return Vec::new();
     }
-    vec![hosts_finding(&members, list.may_fail), admins_finding(&members)]
+    let mut findings = vec![hosts_finding(&members, list.may_fail), admins_finding(&members)];
+    let full: Vec<_> = members.iter().copied().filter(|member| member.disk_full).collect();
+    if !full.is_empty() {
+        let remedy = "free some space for mgmt's state directory there; the mesh then recovers automatically";
+        findings.push(Finding::bad("disks", format!("the disk is full on {}", names(&full)), remedy));
+    }
+    findings
 }
 
 fn names(members: &[&Member]) -> String {
@@ -21,7 +27,7 @@ fn names(members: &[&Member]) -> String {
 
 fn hosts_finding(members: &[&Member], may_fail: Option<u64>) -> Finding {
     let margin = match may_fail {
-        None => "writes are blocked until more masters are up".to_owned(),
+        None => "writes are blocked until enough masters are up and have free disk space".to_owned(),
         Some(0) => "failure tolerance: 0 masters (losing any master stops writes)".to_owned(),
         Some(count) => format!("failure tolerance: {}", counted(count, "master")),
     };

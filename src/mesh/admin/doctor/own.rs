@@ -60,9 +60,8 @@ fn disk_finding(state_dir: &Path) -> Finding {
             } else {
                 Finding::bad(
                     "disk",
-                    found,
-                    "free some space: a master steps down when its disk is nearly full, and stops when the disk is \
-                     full",
+                    format!("only {found}; at least {} MiB should be", FREE_BYTES_MIN >> 20),
+                    "free some space: mgmt still works, but a full disk would block deploys and writes to the mesh",
                 )
             }
         }

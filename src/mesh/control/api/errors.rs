@@ -7,6 +7,9 @@ use mgmt_host::shell::quoted_if_needed;
 use mgmt_store::model::outcome::{CommandError, Denied, Quota};
 use mgmt_store::{PeerRole, StoreCallError};
 
+/// Follows the text of [`StoreCallError::Unavailable`].
+pub const UNAVAILABLE_HINT: &str = ". Too many masters are down or have full disks: see `mgmt members`";
+
 /// Time limit for an admin command.
 pub const ADMIN_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -38,7 +41,7 @@ pub fn store_failure(error: StoreCallError, caller: RequestCaller<'_>) -> Failur
         StoreCallError::UnknownAnswer => Exit::Bug,
     };
     let hint = match error {
-        StoreCallError::Unavailable => "; there is no quorum now: see `mgmt members`",
+        StoreCallError::Unavailable => UNAVAILABLE_HINT,
         StoreCallError::Unknown => "; check the result before you try again",
         StoreCallError::Stopped => "; see `mgmt status`",
         StoreCallError::Refused(CommandError::NoSpace | CommandError::QuotaExceeded(Quota::HostBytes)) => {
@@ -118,7 +121,7 @@ mod tests {
             75 limit reached: leases
             75 too many commands from this host; retry in 7 ms
             75 the store is full; delete keys that are not needed any more
-            75 no leader could be reached; nothing was done; there is no quorum now: see `mgmt members`
+            75 no leader could be reached; nothing was done. Too many masters are down or have full disks: see `mgmt members`
             75 the outcome is unknown: the command may have been applied; check the result before you try again
             69 the replica on this host has stopped; nothing was done; see `mgmt status`
             70 the response has an unknown format: the leader may run a newer mgmt

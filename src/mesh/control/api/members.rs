@@ -132,6 +132,7 @@ async fn answering_members(mesh: &Mesh, node: &Node) -> Vec<LeaderMemberView> {
             silent_ms: 0,
             revision: Some(status.revision),
             catching_up: false,
+            disk_full: false,
         }),
         _ => None,
     });
@@ -196,6 +197,7 @@ fn members_output(
         // For a member that a new leader has never heard, this is the time of its election.
         let silent_ms = if own_revision.is_some() || leads { Some(0) } else { view.map(|view| view.silent_ms) };
         Member {
+            disk_full: state == MemberState::Up && view.is_some_and(|view| view.disk_full),
             host: member.host.clone(),
             peer: member.peer.to_string(),
             role: MemberRole::new(member.is_master),
@@ -211,7 +213,8 @@ fn members_output(
         }
     };
     let members: Vec<_> = members.iter().map(member).collect();
-    let may_fail = votes.and_then(VoteCount::may_fail).map(|count| count as u64);
+    let is_full = |host: &str| members.iter().any(|member| member.disk_full && member.host == host);
+    let may_fail = votes.and_then(|votes| votes.may_fail_besides(is_full)).map(|count| count as u64);
     MemberList { leader: leader.map(str::to_owned), may_fail, members, removed: None }
 }
 
@@ -245,7 +248,13 @@ mod tests {
         let view = |host: &str, silent_ms| {
             (
                 host.to_owned(),
-                LeaderMemberView { host: host.to_owned(), silent_ms, revision: Some(7), catching_up: false },
+                LeaderMemberView {
+                    host: host.to_owned(),
+                    silent_ms,
+                    revision: Some(7),
+                    catching_up: false,
+                    disk_full: false,
+                },
             )
         };
         let views = BTreeMap::from([view("b", 100), view("c", 0), view("d", 40_000)]);
@@ -257,6 +266,14 @@ mod tests {
         assert_eq!((with_leader.members[0].revision, with_leader.members[1].revision), (Some(9), Some(7)));
         assert_eq!((with_leader.leader.as_deref(), &with_leader.members[3].role), (Some("a"), &MemberRole::Learner));
         assert_eq!(with_leader.may_fail, Some(0));
+        let all_heard = ["a", "b", "c"].map(|host| CountedVoter { host: host.to_owned(), is_heard: true });
+        let votes = VoteCount { sets: vec![all_heard.to_vec()] };
+        for (full, may_fail) in [(&["d"][..], 1), (&["b"], 0), (&["b", "c"], 0)] {
+            let mut views = BTreeMap::from([view("b", 0), view("c", 0), view("d", 0)]);
+            views.values_mut().for_each(|view| view.disk_full = full.contains(&view.host.as_str()));
+            let list = members_output(&members, Some("a"), (&views, Some(&votes)), Some((&own, 9)));
+            assert_eq!(list.may_fail, Some(may_fail), "{full:?}");
+        }
         let without_leader = members_output(&members, None, (&BTreeMap::from([view("d", 0)]), None), Some((&own, 9)));
         assert_eq!(states(&without_leader), [("a", "up"), ("b", "suspect"), ("c", "suspect"), ("d", "up")]);
         assert_eq!((without_leader.may_fail, without_leader.leader), (None, None));

@@ -54,7 +54,6 @@ use crate::state_dir::MeshStateDir;
 use requests::MemberRequestRouter;
 
 pub use leaving::LeaveError;
-pub(crate) use leaving::STAY_MEMBER_ADVICE;
 
 mod attendance;
 mod digests;

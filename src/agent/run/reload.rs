@@ -13,6 +13,8 @@ use mgmt_base::diagnostic::GraphProblems;
 use mgmt_base::diagnostic::Severity;
 use mgmt_base::failure::Failure;
 use mgmt_engine::graph::diff::diff_graphs;
+use mgmt_mesh::control::handle::MeshHandle;
+use mgmt_mesh::state::MeshState;
 use mgmt_site::assemble::expand::UnreadFiles;
 use mgmt_site::assemble::{GraphExchange, GraphSite};
 
@@ -22,6 +24,8 @@ use crate::run::loading::{GraphCause, LoadedGraph};
 use crate::run::loading::{invalid_graph, load_quietly, with_logged_problems};
 use crate::run::site_watch::SiteChange;
 
+/// The outcome of a run that ends outside its mesh.
+const NOT_EXCHANGED: &str = "this host ran its own graph, but could not share anything with other hosts";
 /// Longest wait for the exchange in a run that exits once converged.
 const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -290,7 +294,15 @@ impl Agent {
             true => ". The mesh had no quorum: the last known exports were applied, and none were purged",
             false => "",
         };
-        self.exchange_problem = Some(incomplete.reason + remark);
+        // Invalid exports are the reason, whatever the mesh does.
+        let mesh = MeshHandle::from_host_extensions(&self.host).mesh().filter(|_| incomplete.can_complete);
+        let reason = match mesh.map(|mesh| mesh.state()) {
+            Some(MeshState::Joining(why)) => format!("{NOT_EXCHANGED}, because it is not connected to the mesh: {why}"),
+            // The reason was logged as a warning.
+            Some(MeshState::Stopped(_)) => format!("{NOT_EXCHANGED}, because it ran without the mesh"),
+            _ => incomplete.reason,
+        };
+        self.exchange_problem = Some(reason + remark);
         !incomplete.can_complete || now >= deadline
     }
 }

@@ -32,7 +32,7 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 const DRAINING_MS: u64 = 120_000;
 
 /// The advice for a batch run that joins anew each time.
-pub(crate) const STAY_MEMBER_ADVICE: &str =
+const STAY_MEMBER_ADVICE: &str =
     "To keep this host a member between runs, run `mgmt join --seeds ADDRESS TOKEN` on it once";
 
 /// Why a host has not left the mesh.

@@ -27,7 +27,7 @@ use crate::members::address_book::{self, PeerAddresses};
 use crate::members::own_host::OwnHost;
 use crate::members::versions;
 use crate::messages::join::RejectionKind;
-use crate::node::{Node, NodeError, NodeSetup, STAY_MEMBER_ADVICE};
+use crate::node::{Node, NodeError, NodeSetup};
 use crate::settings::JOIN_TIMEOUT;
 use crate::startup::founder::register_founder;
 use crate::startup::listen;
@@ -37,6 +37,10 @@ use crate::state_dir::{MeshStateDir, StateFile};
 
 /// Time limit for the first round of join requests.
 const FIRST_JOIN_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
+
+/// Follows the advice to create a new token, for a batch run that joins anew each time.
+const REJOIN_ADVICE: &str =
+    "Then run `mgmt join --seeds ADDRESS TOKEN` here once, so that this host stays a member between runs";
 
 /// A started member, and its announcement to other hosts on this machine.
 pub(crate) struct StartedMember {
@@ -333,7 +337,7 @@ impl MemberStart<'_> {
                     MembershipAttempt::NameTaken(why)
                 }
                 _ if error.needs_new_token() && self.setup.transient && !self.setup.is_batch_founder() => {
-                    MembershipAttempt::Failed(format!("{why}. {STAY_MEMBER_ADVICE}"))
+                    MembershipAttempt::Failed(format!("{why}. {REJOIN_ADVICE}"))
                 }
                 Exit::Outdated => MembershipAttempt::Outdated(why),
                 Exit::TryAgain => MembershipAttempt::Retry(why),

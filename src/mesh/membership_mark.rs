@@ -23,6 +23,8 @@ const CLUSTER_LINE: &str = "cluster: ";
 pub struct MembershipMark {
     file: PathBuf,
     host_dir: HostDir,
+    /// The mark came with a disk that was enrolled under another machine id.
+    is_copied: bool,
 }
 
 impl MembershipMark {
@@ -30,7 +32,13 @@ impl MembershipMark {
     pub fn new(settings_file: &Path, host_dir: &HostDir) -> Self {
         let prefix: PathBuf = host_dir.prefix.components().collect();
         let name = format!("membership{}", prefix.to_string_lossy().replace('/', "-"));
-        Self { file: settings_file.with_file_name(name), host_dir: host_dir.clone() }
+        Self { file: settings_file.with_file_name(name), host_dir: host_dir.clone(), is_copied: false }
+    }
+
+    /// Says whether the machine may be a clone. That problem has a remedy of its own, so the mark gives none.
+    #[must_use]
+    pub fn copied(self, is_copied: bool) -> Self {
+        Self { is_copied, ..self }
     }
 
     pub(crate) fn is_set(&self) -> bool {
@@ -96,6 +104,9 @@ impl MembershipMark {
     #[must_use]
     pub fn lost_membership(&self) -> Option<String> {
         (self.is_set() && !self.has_identity()).then(|| {
+            if self.is_copied {
+                return "this machine stays out of the mesh, because it may be a clone".to_owned();
+            }
             format!(
                 "this host is waiting to rejoin its former mesh, because {} contains no membership data. {}. If that \
                  mesh no longer exists, run `mgmt cluster leave` and restart the agent, or stop the agent and run \

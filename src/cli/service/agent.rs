@@ -39,7 +39,7 @@ pub(in crate::cli) fn run(
         return print_settings(&settings_source.load());
     }
     let program = prepare_process()?;
-    let (loaded, host_dir, state) = open_host(&settings_source, &args.host_dir)?;
+    let OpenedHost { loaded, host_dir, state, may_be_clone } = open_host(&settings_source, &args.host_dir)?;
     let (settings, is_valid) = (loaded.settings(), loaded.problems.is_empty());
     let is_code = SourceCode::is_at(&settings.graph);
     let mut graph = GraphSource::File(if is_code { settings.graph.clone() } else { graph_path(&settings.graph) });
@@ -67,7 +67,8 @@ pub(in crate::cli) fn run(
     let run_settings = RunSettings {
         source_code: compiler.map(|compiler| CodeStart { compiler, compiled_files: None, failure: None }),
         mesh: Some(MeshSettings {
-            mark: (!settings.mesh.no_network).then(|| MembershipMark::new(&settings_source.file, &host_dir)),
+            mark: (!settings.mesh.no_network)
+                .then(|| MembershipMark::new(&settings_source.file, &host_dir).copied(may_be_clone)),
             ..run::mesh_settings(&mesh, settings.mesh.no_network, &host_dir, versions)?
         }),
         mesh_converged: mesh.mesh_converged,
@@ -89,8 +90,16 @@ pub(in crate::cli) fn run(
     }
 }
 
+struct OpenedHost {
+    loaded: LoadedSettings,
+    host_dir: HostDir,
+    state: LockedHostDir,
+    /// The host was enrolled under another machine id.
+    may_be_clone: bool,
+}
+
 /// Reads the settings, and locks the state of the host name that this machine may use.
-fn open_host(source: &SettingsSource, args: &HostDirArgs) -> Result<(LoadedSettings, HostDir, LockedHostDir), Failure> {
+fn open_host(source: &SettingsSource, args: &HostDirArgs) -> Result<OpenedHost, Failure> {
     let prefix = args.absolute_prefix()?;
     if let Err(error) = update_binding(source, &prefix) {
         tracing::warn!("cannot save the machine id in {}: {error}", prefix.display());
@@ -102,7 +111,7 @@ fn open_host(source: &SettingsSource, args: &HostDirArgs) -> Result<(LoadedSetti
     if mismatch.is_none() {
         host_dir.remember_name(args);
     }
-    Ok((loaded, host_dir, state))
+    Ok(OpenedHost { loaded, host_dir, state, may_be_clone: mismatch.is_some() })
 }
 
 fn prepare_process() -> Result<InstalledProgram, Failure> {

@@ -72,7 +72,9 @@ impl CloneWatch {
         let (address, _) = self.state.lock().sighting.filter(|(_, seen)| seen.elapsed() < SIGHTING_LIFE)?;
         Some(format!(
             "another machine, at {address}, has this host's mesh identity: one is a clone of the other. Stop mgmt on \
-             the clone. To keep the clone, give it a unique host name, and run `mgmt join` on it with a new token"
+             the clone, and this problem clears within {} s. To keep the clone, give it a unique host name, and run \
+             `mgmt join` on it with a new token",
+            SIGHTING_LIFE.as_secs()
         ))
     }
 

@@ -131,8 +131,8 @@ pub fn check_machine(loaded: &mut LoadedSettings, prefix: &Path) -> Option<Machi
     }
     let original = original?;
     let message = format!(
-        "{original} was enrolled under a different machine id. If this machine replaces {original}, run `echo \
-         {original} >{} && systemctl restart mgmt` on it as root. If it is a clone, enroll it under a new name: `mgmt \
+        "{original} was enrolled under a different machine id. If this machine replaces {original}, which stays off, \
+         run `echo {original} >{} && systemctl restart mgmt` on it as root. If it is a clone, enroll it under a new name: `mgmt \
          enroll NAME=TARGET`",
         prefix.join(ENROLLED_FILE).display()
     );

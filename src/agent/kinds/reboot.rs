@@ -60,8 +60,9 @@ applies to every repair in the agent's first run after starting.
 
 ## When the host reboots
 
-Only the agent installed by `mgmt setup` reboots the host, because only that agent starts again at boot. `mgmt apply`
-and `mgmt run` record the request and warn. In dry-run mode (`noop`), the host never reboots.
+Only the agent's systemd service, from the package or `mgmt setup`, reboots the host, because only the service starts
+again at boot. `mgmt apply` and `mgmt run` record the request and warn. In dry-run mode (`noop`), the host never
+reboots.
 
 The agent runs `systemctl reboot` once `window` is open, all resources are OK, and (in a mesh) it is the host's turn.
 The agent also waits for any `mgmt pause`, deploy verification, package manager or `mgmt apply` to finish. `mgmt status`

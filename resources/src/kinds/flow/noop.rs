@@ -20,7 +20,7 @@ pub static INFO: KindInfo = KindInfo {
         private_fields: &["comment"],
         ..KindTraits::RESTORED
     },
-    summary: "does nothing; gives edges a common point",
+    summary: "does nothing; orders groups of resources",
     notes: "\
 Changes nothing and is always in the desired state. Use it to order groups of resources: let many resources come
 before one noop, and others after it.",

@@ -39,7 +39,10 @@ fn declared_watches(manifest: &Manifest) -> String {
     let watched = [&watch.paths, &needs.paths, owns, &watch.units, &needs.units];
     let sentences = [
         sentence(manifest, "Watches", watched.into_iter().flatten()),
-        watch.command.as_ref().map(|_| "The agent also runs a command that listens for change events.".to_owned()),
+        watch
+            .command
+            .as_ref()
+            .map(|_| "The agent also runs a monitor command, to notice changes immediately.".to_owned()),
         Some(format!("The agent polls every {} seconds, in case it missed a change.", watch.poll.as_secs_f64())),
     ];
     sentences.into_iter().flatten().collect::<Vec<_>>().join(" ")

@@ -35,7 +35,7 @@ fn the_list_names_kinds_and_topics() {
         false,
         expect![[r#"
             Kinds of resources:
-              noop        does nothing; gives edges a common point
+              noop        does nothing; orders groups of resources
 
             Other topics:
               meta        retries, timeouts and other meta parameters
@@ -70,7 +70,7 @@ fn a_kind_is_explained_from_its_table() {
         Some("Noop"),
         false,
         expect![[r#"
-            noop: does nothing; gives edges a common point
+            noop: does nothing; orders groups of resources
 
             Example:
               resources:
@@ -112,7 +112,7 @@ fn a_kind_is_printed_as_json() {
               "format_version": 1,
               "kind": {
                 "name": "noop",
-                "summary": "does nothing; gives edges a common point",
+                "summary": "does nothing; orders groups of resources",
                 "notes": [
                   "Changes nothing and is always in the desired state. Use it to order groups of resources: let many resources come before one noop, and others after it.",
                   "Nothing is watched. Ignores notifications, unless `pass` is set.",

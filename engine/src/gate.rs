@@ -150,7 +150,7 @@ impl GatedResource {
         if let (None, None, Ok(CheckResult::Drifted(drift))) = (&deferral, signal, &result)
             && let Some(doubt) = self.gates.0.iter().find_map(|gate| gate.doubt())
         {
-            return Ok(CheckResult::Unknown(format!("{drift}, but {doubt}")));
+            return Ok(CheckResult::Unknown(format!("{doubt} (drift: {drift})")));
         }
         match (deferral, stands_in_for) {
             (None, _) => result,

@@ -41,6 +41,11 @@ impl ReachArgs {
         AgentReach::Local(self.host_dir.clone()).of_site(self.via.site.as_deref(), Subject::Mesh).map(drop)
     }
 
+    /// Whether other commands would reach a fleet from this machine, through a host that `mgmt enroll` remembered.
+    pub fn knows_a_fleet() -> bool {
+        KnownMesh::sites().is_ok_and(|sites| !sites.is_empty())
+    }
+
     /// A connection for one request.
     pub fn connect(&self) -> Result<ControlClient, Failure> {
         self.reach()?.connect()

@@ -75,7 +75,7 @@ fn repairs_continue_on_a_full_disk() {
     host.wait_for("mgmt events --since 1h", "missed: ");
     assert!(host.sh("mgmt audit verify").contains("the history is incomplete"));
     host.run_any(&["mgmt", "status", "--check"]).expect_text("the history has lost");
-    host.run_any(&["mgmt", "doctor"]).expect_text("could not be written to a full or slow disk");
+    host.run_any(&["mgmt", "doctor"]).expect_text("lost to a full or slow disk");
 }
 
 #[test]

@@ -52,7 +52,10 @@ pub(super) fn run(
         });
         let keys = (host.report.keys < session.trust.list().version)
             .then(|| format!("still trusts the old key list {}", host.report.keys));
-        [remark(host), twin, keys].into_iter().flatten().try_for_each(|text| print_line(format!("{name} {text}")))?;
+        [remark(host), twin, keys]
+            .into_iter()
+            .flatten()
+            .try_for_each(|text| console.line(&format!("{name} {text}")))?;
     }
     console.marked_lines(AccessFindings::of(snapshot).lines())?;
     show_missing(snapshot, console).map(|()| exit)

@@ -83,6 +83,10 @@ pub(in crate::cli) fn check(reach: &ReachArgs, out: &mut dyn Write) -> ExitCode 
                 String::new(),
             )
         }
+        Err(failure) if failure.exit == Exit::Unavailable && ReachArgs::knows_a_fleet() => {
+            let advice = "--check tests only this machine; for the enrolled hosts, run `mgmt status`";
+            (PluginResult::Unknown, format!("{advice}. On this machine, {}", failure.message), String::new())
+        }
         Err(failure) => (PluginResult::Unknown, failure.message, String::new()),
         Ok(status) => {
             let right = status.count(VertexState::Clean) + status.count(VertexState::Changed);

@@ -134,7 +134,15 @@ fn table(list: &TokenList, style: ResultStyle) -> String {
         let used = format!("{}{}", token.used, token.uses.map_or_else(String::new, |uses| format!(" of {uses}")));
         rows.push(vec![token.id.clone(), token.role.clone(), host, used, token.expires.clone(), token.state.clone()]);
     }
-    if rows.len() == 1 { "There are no tokens.\n".to_owned() } else { style.table(rows, &["used"]) }
+    if rows.len() == 1 {
+        return "There are no tokens.\n".to_owned();
+    }
+    let mut text = style.table(rows, &["used"]);
+    if list.tokens.iter().any(|token| token.uses.is_none()) {
+        text += "mgmt created the tokens without a limit on uses. Each stays on its own machine,\n\
+            where it lets further agents join.\n";
+    }
+    text
 }
 
 #[cfg(test)]

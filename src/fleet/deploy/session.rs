@@ -107,8 +107,8 @@ impl KnownSite {
                 let own: Option<ObeyedSite> =
                     if link.is_remote() { None } else { link.call(&OperatorRequest::Obeyed).unwrap_or_default() };
                 let known = if names.is_empty() { String::new() } else { format!(" (only {})", some_of(&names)) };
-                let remedy = "create one with `mgmt deploy keys init NAME --key FILE`, or give its id once: \
-                    --site NAME:SHA256:HASH";
+                let remedy = "enroll hosts first with `mgmt enroll HOSTS`. If a colleague enrolled them, add their \
+                    site ID once: --site NAME:SHA256:HASH. Without SSH, start with `mgmt deploy keys init`";
                 let unknown = || {
                     usage(format!(
                         "no site{} is known here{known}: {remedy}",

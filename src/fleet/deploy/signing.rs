@@ -67,12 +67,17 @@ impl SigningKey {
             Failure::new(Exit::Usage, format!("cannot use the key {}: {why}", Printable(&path.to_string_lossy())))
         };
         let private = read_private_key(&path).map_err(|error| refusal(&error))?;
+        let is_no_key = "it is not a private SSH key, and has no .pub file beside it (-i selects the signing key)";
+        // ssh-keygen would ask to restrict the permissions of any other file, such as an inventory.
+        if private.is_none() && !document::read_text(&path).is_ok_and(|text| text.contains("PRIVATE KEY")) {
+            return Err(refusal(&is_no_key));
+        }
         // A key in the older PEM format does not show its public half.
         let derive = || Command::new("ssh-keygen").arg("-yf").arg(&path).stderr(Stdio::inherit()).output();
         let line = match private.as_ref().map(PrivateKeyFile::public_line).ok_or_else(derive) {
             Ok(line) => line,
             Err(Ok(output)) if output.status.success() => String::from_utf8_lossy(&output.stdout).into_owned(),
-            Err(_) => return Err(refusal(&"it is not a private SSH key, and has no .pub file beside it")),
+            Err(_) => return Err(refusal(&is_no_key)),
         };
         let (key, comment) = OperatorKey::parse(line.trim()).map_err(|why| refusal(&why))?;
         Ok(Self { key, comment, file: Some(path), private: private.map(Rc::new) })

@@ -218,8 +218,9 @@ fn label_changes(present: &HostLabels, listed: &HostLabels, relabels: bool) -> R
         Ok(LabelChanges::new())
     } else {
         Err(format!(
-            "the current labels ({}) differ from the host list: to change them, add --relabel",
-            label_list(present)
+            "the current labels ({}) differ from the host list ({}): to change them, add --relabel",
+            label_list(present),
+            label_list(listed)
         ))
     }
 }
@@ -275,7 +276,7 @@ impl HostSteps {
             notes.push("runs a different mgmt binary: see --upgrade".to_owned());
         }
         if self.is_new() && !mgmt_base::host_name::is_same_host(&host.name, &host.machine_name) {
-            notes.push(format!("its system hostname is {}", host.machine_name));
+            notes.push(format!("keeps its system hostname, '{}'", host.machine_name));
         }
         if self.begins_to_obey && !host.graph_files.is_empty() {
             notes.push(format!(
@@ -397,7 +398,7 @@ mod tests {
             systemd is not running on the host: use `mgmt apply --ssh`, or start `mgmt agent` another way
             the host is a member of another mesh: run `mgmt cluster leave` there first
             the host is enrolled in another site, test: run `mgmt obey --none` there first
-            install, join; its system hostname is debian; keeps applying its local graph (a.yaml) until its first deploy
+            install, join; keeps its system hostname, 'debian'; keeps applying its local graph (a.yaml) until its first deploy
             a running mesh member already has this name: choose a different name with NAME=TARGET
             install, replace member
             install, replace member
@@ -405,9 +406,9 @@ mod tests {
             nothing
             join
             promote to admin
-            the current labels (none) differ from the host list: to change them, add --relabel
+            the current labels (none) differ from the host list (role=db): to change them, add --relabel
             relabel
-            the current labels (canary=true, role=db) differ from the host list: to change them, add --relabel
+            the current labels (canary=true, role=db) differ from the host list (role=db): to change them, add --relabel
             nothing; has labels that are not in the host list (canary=true, role=db): remove with --relabel
             relabel
             nothing; has labels that are not in the host list (canary=true, role=db): set in the agent's settings

@@ -42,7 +42,7 @@ pub(super) fn show(
                 .line(&format!("Cannot preview version {number}, which may still be applied on {names}: {message}"));
         }
     };
-    console.line(&format!("Version {number} will be applied immediately on {names}:"))?;
+    console.line(&format!("Enrolling also applies version {number} on {names}:"))?;
     let (mut plans, mut remarks) = (BTreeMap::new(), Vec::new());
     for (name, result) in in_parallel(new, |candidate| (candidate.name().to_owned(), plan(candidate, &files, mesh))) {
         match result {

@@ -29,7 +29,9 @@ pub(super) fn read(list: &str) -> Result<HostList, Failure> {
     let (read, mut names) = (hosts.map_err(usage)?, BTreeMap::new());
     for host in &read.hosts {
         if let Some(other) = names.insert(host.shown_name(), &host.target) {
-            return Err(usage(format!("{} is in the list twice, for {other} and {}", host.shown_name(), host.target)));
+            let targets =
+                if *other == host.target { String::new() } else { format!(" (as {other} and as {})", host.target) };
+            return Err(usage(format!("{} is in the host list twice{targets}", host.shown_name())));
         }
     }
     if read.hosts.is_empty() { Err(usage(format!("the list '{list}' has no hosts"))) } else { Ok(read) }
@@ -97,7 +99,7 @@ mod tests {
         ];
         expect_test::expect![[r#"
             "web-1" Web_1 {}; "db" ops@10.0.0.1 port 2222 {}; "-" ::1 {}; "v6" fe80::1 port 22 {}
-            a is in the list twice, for a and A
+            a is in the host list twice (as a and as A)
             localhost cannot be used as a host name: write NAME=localhost
             '-oProxyCommand=x' is not a valid host: write [NAME=][USER@]TARGET[:PORT]
             'a;reboot' is not a valid host: write [NAME=][USER@]TARGET[:PORT]

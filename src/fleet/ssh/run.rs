@@ -148,7 +148,8 @@ fn check_unmanaged(survey: &Survey) -> Result<(), Setback> {
         has_graph.or(runs_graph),
     ) {
         (Some(site), _) => Err(format!(
-            "the host is enrolled in the site {}: use `mgmt deploy`, or run `mgmt obey --none` there",
+            "the host is enrolled in the site {}: use `mgmt deploy`, with --plan for a dry run. To manage the host \
+             over SSH again, run `mgmt obey --none` on it, which ends its deploys",
             site.name
         )),
         (None, Some(files)) => Err(format!(

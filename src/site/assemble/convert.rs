@@ -35,7 +35,7 @@ impl ValueError {
         let found = match node.value() {
             YamlValue::Scalar(scalar) if !scalar.is_null() && !scalar.plain => {
                 return Self {
-                    hint: Some("without quotes".to_owned()),
+                    hint: Some("remove the quotes".to_owned()),
                     ..Self::new(
                         node.place(),
                         format!("expected {wanted}, found the string '{}'", Printable(scalar.text)),

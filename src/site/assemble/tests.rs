@@ -355,7 +355,7 @@ fn values_must_have_the_expected_type() {
     check_file(
         "recurse: 'true'\n    state: ''\n    fragments: [a, [b], ~]",
         expect![[r#"
-        g:6:14: file[a]: recurse: expected yes or no, found the string 'true' (without quotes)
+        g:6:14: file[a]: recurse: expected yes or no, found the string 'true' (remove the quotes)
         g:8:20: file[a]: fragments: expected a string, found a list
     "#]],
     );
@@ -386,7 +386,7 @@ fn values_must_have_the_expected_type() {
     check_exec(
         "tries: '5'",
         expect![[r#"
-        g:5:12: exec[a]: tries: expected a whole number, not below 0, found the string '5' (without quotes)
+        g:5:12: exec[a]: tries: expected a whole number, not below 0, found the string '5' (remove the quotes)
     "#]],
     );
     check_exec(

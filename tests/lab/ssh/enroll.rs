@@ -85,7 +85,7 @@ fn unlike_bare_hosts_run_a_site_after_two_commands_and_are_operated_from_the_lap
         &["sudo rejected the password"],
     );
     hosts.expect("mgmt enroll 10.77.0.3,10.77.0.4", 64, &["are both called debian"]);
-    let plan = ["install, create mesh", "\ndb1: its system hostname is debian\n"];
+    let plan = ["install, create mesh", "\ndb1: keeps its system hostname, 'debian'\n"];
     hosts.expect(&format!("{enroll} --plan; ls .config"), 2, &plan);
     let watch = "while :; do cat /proc/[0-9]*/cmdline 2>/dev/null | tr '\\0' ' ' >>/run/seen; sleep 0.1; done";
     hosts["web2"].write("/run/watch", watch);

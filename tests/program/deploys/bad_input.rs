@@ -34,7 +34,7 @@ fn a_folder_is_refused_before_anything_is_sent() {
     refused("site/id_rsa", &|path| fs::write(path, "").unwrap(), "private key");
     refused("site/notes.txt", &|to| _ = fs::copy(path("spare"), to).unwrap(), "private key");
     anna.run("deploy site/files").shows(65, &["it has no graph.yaml"]);
-    anna.run("deploy missing").shows(65, &["No such file"]);
+    anna.run("deploy missing").shows(65, &["no such file"]);
     anna.run("deploy site/graph.yaml --root .ssh").shows(65, &["it is outside --root"]);
     fs::create_dir(path("empty")).unwrap();
     anna.run("deploy empty").shows(65, &["--empty"]);

@@ -83,7 +83,8 @@ impl AgentControlHandler {
         if let lost @ 1.. = self.records.history.missed() {
             let lines = counted(lost, "line");
             warnings.push(format!(
-                "the history has lost {lines} since the agent started, because the disk was full or slow"
+                "the history has lost {lines} of `mgmt events`, because the disk was full or slow: restart the agent \
+                 to clear this warning"
             ));
         }
         let mut notes = self.graph_warnings.lock().clone();

@@ -90,7 +90,7 @@ impl Agent {
             files,
         };
         let failure = tokio::task::block_in_place(|| record.save(&self.settings.host_directory)).err();
-        let consequence = "`mgmt plan` without a file argument may use a different graph than the agent";
+        let consequence = "repairs continue, but `mgmt plan` may not find the agent's current graph";
         self.control.set_warning("record", failure.map(|failure| format!("{}; {consequence}", failure.message)));
     }
 

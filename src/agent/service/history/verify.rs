@@ -25,8 +25,7 @@ impl IntactChain {
     /// A sentence about the missed lines, if there are any.
     pub fn losses(&self) -> Option<String> {
         let (lines, entry) = (counted(self.missed, "line"), self.last_gap);
-        (self.missed > 0)
-            .then(|| format!("{lines} could not be written to a full or slow disk, most recently before entry {entry}"))
+        (self.missed > 0).then(|| format!("{lines} lost to a full or slow disk, most recently before entry {entry}"))
     }
 }
 

@@ -142,8 +142,9 @@ resources:
 pub const LAYERS: ProseTopic = ProseTopic {
     names: &["layers", "layer", "set"],
     paragraphs: &[
-        "layers: value overrides for selected hosts. Precedence, from lowest to highest: defaults, layers in file \
-         order, the including file's `with`, --set NAME=VALUE.",
+        "layers: a list at the top level of a graph file. Each layer selects some hosts, and overrides the defaults \
+         under `values` for them, like Ansible's group_vars. A later layer wins over an earlier one. A value that is \
+         passed to a module (`with`) wins over the module's layers, and --set NAME=VALUE wins over everything.",
         "NAME: replaces the whole value. NAME+: appends to a list or merges into a map. NAME-: removes the listed \
          items or keys. Inside a map, KEY+: and KEY-: work at any depth, and an empty KEY-: removes that key. \
          MODULE/NAME: sets a module's value, overriding `with`. Undeclared names and mismatched types are errors.",

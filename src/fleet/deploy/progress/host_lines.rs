@@ -144,7 +144,7 @@ fn activity(host: &SiteHost, turn: &DeployTurn) -> Option<(HostEvent, Duration)>
         Some(HostStage::Watched) => ("verifying", "", ROUTINE_DELAY),
         _ if is_off(host) || turn.state != TurnState::Open => return None,
         Some(HostStage::Has) if has_permit => {
-            ("starting", " once its checks pass and one soak time has elapsed", ROUTINE_DELAY)
+            ("starting", " once its checks pass and it has waited for one soak", ROUTINE_DELAY)
         }
         None => ("fetching", " and planning the version", UNUSUAL_DELAY),
         Some(_) => return None,

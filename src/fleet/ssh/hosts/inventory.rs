@@ -51,11 +51,16 @@ pub(super) fn read(path: &Path) -> Result<HostList, String> {
             path.display()
         )
     };
-    let output = output.map_err(|error| failed(&format_args!("the command failed to start ({error})")))?;
+    let output = output.map_err(|error| match error.kind() {
+        std::io::ErrorKind::NotFound => failed(&"that command is not installed. Install ansible-core on this machine"),
+        _ => failed(&format_args!("the command failed to start ({error})")),
+    })?;
     if !output.status.success() {
         let errors =
             String::from_utf8_lossy(&output.stderr).replace(&*source.to_string_lossy(), &path.to_string_lossy());
-        return Err(failed(&errors.split_whitespace().collect::<Vec<_>>().join(" ")));
+        // Python's own warnings come first.
+        let start = ["[WARNING]", "[ERROR]"].iter().filter_map(|label| errors.find(label)).min().unwrap_or(0);
+        return Err(failed(&errors[start..].split_whitespace().collect::<Vec<_>>().join(" ")));
     }
     let inventory: Inventory = serde_json::from_slice(&output.stdout).map_err(|error| failed(&error))?;
     let config = ansible_config::read().unwrap_or_else(|why| {

@@ -246,7 +246,7 @@ pub(super) async fn watch(
             Ok(WatchItem::Changes(batch)) if batch.events.is_empty() => mark(watch.revision(), watch.is_cut_off()),
             Ok(WatchItem::Changes(batch)) => batch.events.iter().map(change_line).collect(),
             Err(error @ (WatchError::Compacted { .. } | WatchError::Future { .. })) => {
-                let why = format!("{error}: list the keys, then watch from the revision of that list");
+                let why = format!("{error}: list the keys, then watch from the next revision");
                 return connection.reply(Err(Failure::new(Exit::TryAgain, why))).await;
             }
             Err(error) => return connection.reply(Err(Failure::new(Exit::TryAgain, error))).await,

@@ -17,12 +17,13 @@ notes: |
 
   When you install or renew a CA-issued certificate, mgmt notifies the services in `notify`. To detect the new
   certificate, mgmt compares it with a checksum in /var/lib/mgmt-certificates. mgmt first saves that checksum when it
-  creates or repairs the certificate or key as root. If that has never happened, reload the service yourself.
+  creates or repairs the certificate or key as root. Until then, mgmt cannot detect a new certificate, so reload the
+  service yourself.
 
   mgmt warns if a CA-issued certificate expires within `renew_days`. The resource fails if the certificate has expired
-  or lacks one of `domains`. In these cases, mgmt still applies a service that depends on the certificate and does not
-  notify it, because the service may host other websites. However, if the key does not match the certificate, the
-  service is blocked (not applied).
+  or lacks one of `domains`. Despite this failure, mgmt still applies a dependent service, because that service may host
+  other websites. mgmt does not notify the service. However, if the key does not match the certificate, the service is
+  blocked (not applied).
 
   ## Limits and requirements
 

@@ -6,8 +6,8 @@ notes: |
   pulls a tag that the host already has: to upgrade, change `image`.
 
   In a handwritten quadlet, mgmt changes only the lines for the parameters that you set. To remove all ports, write
-  `ports: []`. A comment in the quadlet records the parameters that mgmt set. If you later delete one of them from the
-  graph, mgmt deletes its lines from the quadlet. However, the lines stay if the resource does not set `image`.
+  `ports: []`. A comment in the quadlet records the parameters that mgmt set. If you later delete such a parameter from
+  the graph, mgmt deletes its lines from the quadlet, provided that the resource sets `image`.
 
   **Published ports bypass ufw's incoming rules.** mgmt warns about each published port that ufw does not open to
   everyone. To keep a port local, write `127.0.0.1:8080:80`.

@@ -40,11 +40,11 @@ notes: |
 
   ## Pre-existing containers
 
-  mgmt accepts a container that it did not create if the container matches the parameters that you set. An empty list,
-  such as `ports: []`, is not compared. mgmt can start, stop and remove a pre-existing container, but never recreates
-  it, because undeclared settings would be lost. If the container's settings differ from the graph, the resource fails
-  and reports the difference. mgmt cannot compare `options` with a pre-existing container, so the resource also fails if
-  you set `options`.
+  mgmt accepts a container that it did not create if the container matches the parameters that you set. An empty list
+  matches anything: `ports: []` accepts a container with published ports. mgmt can start, stop and remove a pre-existing
+  container, but never recreates it, because undeclared settings would be lost. If the container's settings differ from
+  the graph, the resource fails and reports the difference. mgmt cannot compare `options` with a pre-existing container,
+  so the resource also fails if you set `options`.
 
   ## What can be undone
 
@@ -54,7 +54,7 @@ notes: |
 
   ## What is watched
 
-  The listening command is `docker events`, one process per container.
+  The monitor command is `docker events`, one process per container.
 example: |
   resources:
     docker_container:

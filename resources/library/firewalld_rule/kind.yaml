@@ -14,7 +14,7 @@ notes: |
 
   ## What is watched
 
-  The listening command receives firewalld's D-Bus signals, which report changes to the runtime configuration.
+  The monitor command receives firewalld's D-Bus signals, which report changes to the runtime configuration.
 example: |
   resources:
     firewalld_rule:

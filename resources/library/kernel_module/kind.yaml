@@ -13,7 +13,7 @@ notes: |
 
   ## What is watched
 
-  The listening command is `udevadm monitor`, which reports when a module is loaded or unloaded.
+  The monitor command is `udevadm monitor`, which reports when a module is loaded or unloaded.
 example: |
   resources:
     kernel_module:

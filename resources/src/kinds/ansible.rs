@@ -48,9 +48,9 @@ yields no value, as `{{ x if x is defined }}` does for an undefined `x`, mgmt om
 ## Check mode
 
 Normally, mgmt runs the module for real only when Ansible's check mode finds drift. If the resource is new, was edited,
-or failed last time, mgmt runs the module once even without drift. This forced run is skipped during a pause or a dry
-run (`noop`), and notifies other resources only if the module reports a change. If a forced run is due and check mode
-finds no drift, `mgmt plan` shows the resource as `unknown`.
+or failed last time, mgmt runs the module once even without drift. mgmt skips this forced run during a pause or a dry
+run (`noop`). A forced run notifies other resources only if the module reports a change. If a forced run is due and
+check mode finds no drift, `mgmt plan` shows the resource as `unknown`.
 
 Check mode makes no backups. When mgmt runs as root, check mode sees a read-only file system, except for `/tmp`, `/run`,
 `/dev`, `/proc` and `/sys`. `ufw`, `mount`, `zfs` and the podman modules do not work on a read-only file system, so they
@@ -62,13 +62,13 @@ happen. mgmt runs these modules for real on every `apply` and poll.
 ## Modules that are not idempotent
 
 The resource fails if its module always reports a change, both in check mode and in a real run. Ansible's `file` with
-`state: touch` is an example. mgmt retries only when the resource or a dependency changes, on `mgmt recheck`, or after
-an agent restart.
+`state: touch` is an example. After this failure, mgmt retries the module only when the resource or a dependency
+changes, on `mgmt recheck`, or after an agent restart.
 
 Set `refreshonly`, `creates` or `always` for a module that always reports a change or has no check mode. These
 parameters turn off check mode, so mgmt does not call the module during a plan, verify its work or detect drift. With
 `refreshonly` or `creates`, every run counts as a change. With `always`, a run counts as a change only if the module
-reports one. A plan cannot predict that, so it shows `unknown`.
+reports one. A plan cannot predict the module's report, so it shows the resource as `unknown`.
 
 ## Supported modules
 
@@ -92,8 +92,8 @@ Arguments are passed through a pipe and are not logged. The module's errors and 
 passwords and the graph's secrets redacted. `sensitive: true` hides the errors and warnings.",
     watches: "\
 Watches the `path` and `dest` arguments, the files that common modules such as `pamd` edit, and `watchfiles`. mgmt also
-polls, because modules do not declare what they read. A refresh (notification) only triggers a check, unless
-`refreshonly` is set. With `creates` or `always`, mgmt watches only `watchfiles`, and polls only if `poll` is set.",
+polls, because modules do not declare what they read. A notification makes mgmt check for drift; with `refreshonly`, it
+runs the module. With `creates` or `always`, mgmt watches only `watchfiles`, and polls only if `poll` is set.",
     undo: "",
     example: "\
 resources:

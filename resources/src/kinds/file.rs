@@ -112,18 +112,19 @@ file, the resource fails.
 ## Permissions
 
 Without `mode`, a new file copied from `source` gets the source's permissions, minus write access for the group and
-others. Files in a recursively copied directory keep that write access. An existing file keeps its permissions, but
-becomes executable if the source is executable. If the existing file is world-readable but the source is not, the plan
-and the log warn you to set `mode`. A plan shows a file's contents only if the file is world-readable.
+others. When mgmt copies a whole directory, new files keep the source's write access for the group and others. An
+existing file keeps its permissions, but becomes executable if the source is executable. If the existing file is
+world-readable but the source is not, the plan and the log warn you to set `mode`. A plan shows a file's contents only
+if the file is world-readable.
 
 ## ACLs, capabilities and SELinux
 
 `acl`, `default_acl`, `capabilities` and `selinux` apply only to the path itself, even with `recurse`. mgmt sets all
 four before it renames a new file into place.
 
-With `acl`, the group bits of `mode` are the owning group's permissions, and mgmt sets the ACL mask so that every entry
-takes full effect. `ls -l` shows the mask in place of the group bits, so `mode: '0640'` with `user:anna:rw` appears as
-`-rw-rw----+`.
+With `acl`, the group bits of `mode` still set the owning group's permissions. mgmt calculates an ACL mask that
+restricts no ACL entry. `ls -l` shows the mask in place of the group bits, so `mode: '0640'` with `user:anna:rw` appears
+as `-rw-rw----+`.
 
 The kernel clears capabilities whenever a file's contents, owner or group change, but mgmt sets them again. When you
 use `capabilities`, either manage the contents too, or make the file and its directory writable only by root. Otherwise,
@@ -135,7 +136,7 @@ With `recurse`, mgmt copies the files, directories and symlinks in `source`, up 
 and `mode` apply to everything in the destination, copied or not.
 
 A symbolic mode works like `chmod -R`: `u=rwX,go=rX` lets everyone read without making files executable. An octal mode
-such as `0775` is meant for directories, so files get only some of its bits. A file gets the execute bits only if it is
+such as `0775` is meant for directories, so files may get fewer permissions. A file gets the execute bits only if it is
 already executable, and never gains write access for the group or others. If the group or others have no access to a
 file or subdirectory, mgmt grants them none: with `mode: '0755'`, a 0600 file stays 0600. If you set `directory_mode`,
 directories get exactly `directory_mode` and files get exactly `mode`.
@@ -150,9 +151,9 @@ default configuration.
 
 A purge keeps any path that another resource manages or uses, even through a symlink. This covers files edited by
 `line`, a `user`'s home, mount points, `archive` directories, an `exec`'s `creates` path, and `source` and `fragments`
-files. It also covers the unit files, drop-ins and symlinks of `svc` and `cron` resources. The directories in this list
-are protected only when you purge a directory above them. For example, `purge` on a user's home, or on a directory
-inside it, deletes everything there that no resource declares, uses or copies.
+files. A purge also keeps the unit files, drop-ins and symlinks of `svc` and `cron` resources. Home, mount point and
+`archive` directories are protected only when you purge a directory above them. For example, `purge` on a user's home,
+or on a directory inside it, deletes everything there that no resource declares, uses or copies.
 
 mgmt never copies, purges or changes paths that match `ignore` or lie deeper than `depth`. If a directory contains such
 a path, a purge keeps the directory and deletes the rest of its contents.
@@ -163,12 +164,12 @@ and state directory.
 ## Special cases
 
 Use `replace: false` to write initial contents that users or programs may change later. With `any_type`, contents are
-managed only if the path is a regular file. `path` may already exist as another type, such as a directory instead of a
-file. With `replace: false` or `any_type`, mgmt keeps it and sets its `owner`, `group` and `mode`. If it is a symlink,
-mgmt sets only the link's own owner and group.
+managed only if the path is a regular file. With `replace: false` or `any_type`, mgmt keeps whatever exists at `path`,
+even a directory where you declared a file, and sets its `owner`, `group` and `mode`. If it is a symlink, mgmt sets only
+the link's own owner and group.
 
-If a `collect` entry sets `pattern` to a directory, files collected from other hosts can be written only inside that
-directory. mgmt does not follow symlinks there. If the directory is missing, the resource fails.",
+When you `collect` files that other hosts export, `pattern` sets the destination directory, and mgmt never writes
+outside it. mgmt does not follow symlinks there. If the directory is missing, the resource fails.",
     watches: "\
 Watches `path`, `source` and `fragments`. With `recurse`, a change in the directory makes mgmt check only the changed
 entries. A poll, `mgmt recheck` or a notification checks the whole tree. A notification has no other effect.",

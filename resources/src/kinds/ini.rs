@@ -48,7 +48,7 @@ on its line has an empty value.
 
 As in systemd, the value is the rest of the line, trimmed, including quotes and any trailing comment. In `*.cnf`,
 PostgreSQL and PHP files, a trailing comment is not part of the value, so mgmt keeps it when changing the value. With
-`repeated: all`, mgmt overwrites the comment in these files too.
+`repeated: all`, changing a value always removes its trailing comment.
 
 ## Repeated keys and multi-line values
 
@@ -70,7 +70,7 @@ lines have no spaces around `=`, and `export` may precede a key.
 mgmt checks only this key in this file, so it does not notice when an included file or another key overrides your value.
 For sshd, check the result with `sshd -T`.",
     watches: "\
-Watches the file. Edits to unrelated lines trigger a check only if the resource is not OK. Ignores notifications.",
+Watches the file. While the resource is OK, edits to other lines do not trigger a check. Ignores notifications.",
     undo: "\
 A rollback restores the whole file. `mgmt undo PATH` also restores the file, unless a `sensitive` resource edits it or
 the file exceeds the undo limits (by default 1 MiB).",

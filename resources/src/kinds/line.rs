@@ -47,8 +47,8 @@ are removed.
 Comment lines (starting with `#` or `;`) are kept even if `match` selects them, except with `state: absent`. If only
 comments match, one of them is replaced: `line: Port 2222` replaces `#Port 22`.
 
-With `exact_match`, mgmt replaces every matching line, including comments, and removes none. However, it changes nothing
-if the file already contains `line`.
+With `exact_match`, mgmt replaces every matching line, including comments, and removes none. However, if the file
+already contains `line`, mgmt replaces none of the matching lines.
 
 ## Search and replace
 
@@ -89,12 +89,12 @@ line. Do not also manage the contents with `file`: the resources would undo each
 If another program changes the file during an edit, mgmt starts over from the new contents. While a program has the
 file open for writing, mgmt waits, and fails after a minute.
 
-mgmt does not wait if the file has been unchanged for 30 seconds, or if the program that has it open also started mgmt.
-In these cases, mgmt replaces the file while the program still has the old version open. Anything that the program
-appends within 5 seconds of the edit is copied to the new file. Anything appended after those 5 seconds is lost, and
-mgmt warns. The 5-second grace period and the warning require fanotify, which most containers lack.",
+mgmt does not wait if the file has been unchanged for 30 seconds, or if mgmt was started by the program that has the
+file open. In these cases, mgmt replaces the file while the program still has the old version open. Anything that the
+program appends within 5 seconds of the edit is copied to the new file. Anything appended after those 5 seconds is lost,
+and mgmt warns. The 5-second grace period and the warning require fanotify, which most containers lack.",
     watches: "\
-Watches the file. Edits to unrelated lines trigger a check only if the resource is not OK. Ignores notifications.",
+Watches the file. While the resource is OK, edits to other lines do not trigger a check. Ignores notifications.",
     undo: "\
 A rollback restores the whole file. `mgmt undo PATH` also restores the file, unless a `sensitive` resource edits it or
 the file exceeds the undo limits (by default 1 MiB).",

@@ -71,8 +71,8 @@ with `mgmt cluster allow HOSTS PREFIX`. If a host is not allowed to write a key,
 change.
 
 With `while_healthy`, mgmt withdraws (deletes) this host's map entry within 15 seconds if the host becomes unreachable
-or one of the resource's dependencies fails. mgmt restores the entry when the host or dependency recovers. If a
-dependency is a `wait` resource, a failing test withdraws the entry without waiting for that resource's `timeout`.
+or one of the resource's dependencies fails. mgmt restores the entry when the host or dependency recovers. If the entry
+depends on a `wait` resource, mgmt withdraws it when that resource's test fails, without waiting for its `timeout`.
 Entries are also withdrawn before a `reboot` resource reboots the host. Entries stay in place when the mesh elects a new
 leader or loses quorum, and when the agent restarts within 10 seconds.
 

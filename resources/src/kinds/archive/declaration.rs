@@ -31,8 +31,8 @@ are detected by content, not by file name. bzip2, sparse files and single compre
 
 mgmt extracts the archive again if its contents, `strip`, `owner`, `group` or `setuid` change, or if the directory or
 the `creates` path is missing. mgmt does not otherwise check extracted files for drift. You can delete the archive after
-extraction. The resource stays OK as long as `sha256` is the checksum of the archive that mgmt extracted. Without
-`sha256`, it stays OK as long as the file name in `source` is unchanged.
+extraction. mgmt needs the archive again if you change `sha256` to another checksum or, without `sha256`, change the
+file name in `source`.
 
 Permissions and modification times come from the archive. Zip timestamps without a time zone are read as UTC.
 
@@ -45,8 +45,8 @@ added and edited files by their timestamps, and lists them in the plan and the l
 Replacing a non-empty directory that did not come from an archive requires `force`. mgmt records what it extracted in
 the directory's `.mgmt-archive` file.
 
-The resource fails and keeps the old directory if the new archive is empty or lacks the `creates` path, or if `strip`
-would remove a file's entire path and `drop` is not set.
+The resource fails and keeps the old directory if the new archive is empty or lacks the `creates` path. It also fails if
+`strip` leaves a file without a name (a top-level README with `strip: 1`), unless you set `drop`.
 
 ## Unsafe archives and limits
 

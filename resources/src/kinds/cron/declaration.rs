@@ -71,9 +71,9 @@ entry. Other crontab lines are preserved. If the crontab already has a job with 
 marker, mgmt adds the marker instead of a duplicate job. If `crontab_env` is set, mgmt also moves that job to the end of
 the crontab, so that the variables do not affect other jobs.
 
-If you delete the job by hand, delete its marker too, or mgmt may mistake the next job for its own and replace it. The
-next job is safe only if the agent is running during your edit, and the two jobs have different schedules and different
-commands. The plan and the log show any job that mgmt replaces.
+If you delete the job by hand, delete its marker too, or mgmt may mistake the next job for its own and replace it. mgmt
+avoids this mistake only if the agent is running during your edit, and the next job differs from the deleted job in both
+schedule and command. The plan and the log show any job that mgmt replaces.
 
 If you change `crontab`, `marker` or `user`, mgmt creates a new timer or crontab entry. The old one remains until you
 prune (remove) it.",

@@ -45,9 +45,8 @@ Add a guard to skip the command when its work is already done: `creates: /opt/ap
 `onlyif`) or `nifcmd` (like `unless`). Guards also apply when the resource is notified, and the log shows which guard
 skipped the command.
 
-`mtimes` overrides the guards: the command runs if a listed file is newer than it was at the last successful run. Until
-the command has succeeded once, mgmt compares each file's modification time with the time that it recorded when a guard
-first skipped the command.
+`mtimes` overrides the guards: the command runs if a listed file is newer than it was at the last successful run. If the
+command has never succeeded, it runs when a listed file has become newer since a guard first skipped the command.
 
 If mgmt crashes before recording a command's result, the command may run twice. Use a guard if a second run would be
 harmful.
@@ -63,9 +62,9 @@ runs once, after both. With `refreshonly`, `refreshcmd` always replaces `cmd`.
 ## Recovering from a failed command
 
 Have your command create the `creates` path as its last step. If the command creates the path and then fails, later runs
-skip the command and keep reporting the failure. The same happens if `ifcmd` or `nifcmd` skips a command that failed. To
-retry, delete the `creates` path from the host. Alternatively, finish the work by hand and run `mgmt resume 'exec[NAME]'
---accept`, which also notifies the resources in the command's `notify`.
+skip the command and keep reporting the failure. To retry, delete the `creates` path from the host. Alternatively,
+finish the work by hand and run `mgmt resume 'exec[NAME]' --accept`, which also notifies the resources in the command's
+`notify`. A failed command also stays failed while `ifcmd` or `nifcmd` prevents it from running again.
 
 ## Environment and output
 
@@ -74,7 +73,8 @@ and `env`. If the resource holds a mesh-wide semaphore (`meta.sema`), MGMT_FENCE
 that increases with each new holder.
 
 Output is logged line by line, up to 1,000 lines or 256 KiB per run. On failure, the error quotes the last three lines
-of stderr, or of stdout if stderr is empty. It may add one earlier line, such as a line containing `error` or `denied`.
+of stderr, or of stdout if stderr is empty. It may also quote an earlier line that suggests the cause, such as one
+containing `error` or `denied`.
 
 ## Timeouts and background processes
 
@@ -90,15 +90,15 @@ and `OOMScoreAdjust` in `unit` take effect.",
 Watches `watchfiles`, `mtimes` and the output of `watchcmd`.
 
 The agent also watches `creates`, except in the legacy format (`graph: NAME`). If the `creates` path is missing for 3
-seconds, the command runs again, unless it has `refreshonly`. The rerun waits during a pause, and while a package
-manager is running, the host is shutting down, or the path's file system is unmounted. If the path keeps disappearing
-within ten minutes of each rerun, mgmt backs off. It waits 6 seconds the seventh time, 12 seconds the eighth time, and
-so on, up to 51 minutes.
+seconds, the command runs again, unless it has `refreshonly`. mgmt postpones this rerun while the resource is paused, a
+package manager is running, the host is shutting down, or the path's file system is unmounted. If the path keeps
+disappearing within ten minutes of each rerun, mgmt delays the seventh rerun by 6 seconds. The delay then doubles each
+time, up to 51 minutes.
 
 `ifcmd` and `nifcmd` cannot be watched. The agent runs them after the command's first run, every 30 minutes, and on
 `mgmt recheck`. If a guard then indicates that the command should run, `mgmt status` reports drift, but the command is
-not rerun. To rerun the command automatically, set `meta.poll`. The agent skips these report-only checks for resources
-with `meta.poll` or `refreshonly`.",
+not rerun. To rerun the command automatically, set `meta.poll`. With `meta.poll` or `refreshonly`, the agent does not
+run the guards just to report drift.",
     undo: "\
 To reverse a command on rollback, list an undo command under `deploy.undo` in the graph file (`mgmt explain deploy`).",
     example: "\

@@ -60,7 +60,7 @@ If a `file`, `line` or `ini` resource manages a file in the clone, its changes d
 not block a checkout. A checkout preserves a managed file's current contents, mode and owner, even if the file's
 resource is paused, blocked or `noop`. With `line` and `ini`, only the managed lines are preserved, and the rest of the
 file comes from the new commit. Edits to unmanaged lines count as local work. If mgmt cannot tell where to put a managed
-line in the file's new version, that line counts as local work too.
+line in the file's new version, that line blocks the checkout, like other local work.
 
 A new clone contains only the committed files until your `file`, `line` and `ini` resources run. If the `git` resource
 notifies a service, add those resources to the service's `after` list, so that the service starts with your edits in
@@ -80,11 +80,11 @@ files. The clone's owner can read the credentials from git's environment while g
 `download`.",
     watches: "\
 Watches HEAD, the index and local branches. Working files, submodules and the remote are polled every `interval`. A
-refresh (notification) only triggers a check.
+notification just makes mgmt check the clone for drift.
 
 `mgmt plan` does not fetch, so it may not notice that untracked files would block the checkout. Before the first clone,
-it also does not notice a wrong `url` or `ref`. With `force`, if the new commit has not been fetched yet, the plan lists
-all untracked files, because the checkout might overwrite any of them.",
+it also does not notice a wrong `url` or `ref`. Until the new commit is fetched, mgmt cannot tell which untracked files
+`force` would overwrite, so the plan lists them all.",
     undo: "However, a rollback reapplies the previous graph, so mgmt checks out the previous `ref` again.",
     example: "\
 resources:

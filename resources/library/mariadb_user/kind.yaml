@@ -4,9 +4,9 @@ notes: |
   mgmt connects to the local server's socket as root. If root needs a password, put it in ~root/.my.cnf.
 
   An account is identified by `user` and `host`. MariaDB picks the most specific host, so creating `shop@localhost`
-  takes over local logins from an existing `shop@%`. Unless the graph also declares `shop@%`, the plan warns about these
-  logins, and creating `shop@localhost` requires a password. `absent` removes one account, and warns if the user can
-  still log in through an account with another `host`.
+  takes over local logins from an existing `shop@%`. If `shop@%` exists but is not declared, the plan warns about this
+  takeover, and you must give `shop@localhost` a password. `absent` removes one account, and warns if the user can still
+  log in through an account with another `host`.
 
   ## Granting and revoking privileges
 
@@ -25,11 +25,12 @@ notes: |
   `purge: true` revokes everything not in `grants`: privileges on databases, patterns, tables, columns and routines,
   `GRANT OPTION`, proxies and all roles. A purge needs confirmation if the number of affected objects, such as tables or
   roles, exceeds the removal limit (`meta.removals`). To revoke a single role, root needs `ADMIN OPTION` on that role.
-  Otherwise, mgmt revokes everything and reapplies `grants`, so the account briefly has no privileges.
+  If root lacks that option, mgmt revokes all the account's privileges and reapplies `grants`, so the account briefly
+  has no privileges.
 
   Privileges granted to `PUBLIC` survive a purge, with a warning. MariaDB also applies the database and table grants of
-  `shop@%` to `shop@localhost`. Purging `shop@localhost` fails if those grants include a privilege that is not in
-  `grants`.
+  `shop@%` to `shop@localhost`. So `purge: true` on `shop@localhost` fails if it inherits a privilege from `shop@%` that
+  `grants` does not list.
 
   ## Authentication
 

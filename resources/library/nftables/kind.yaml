@@ -17,8 +17,8 @@ notes: |
 
   mgmt still enforces the elements that you declare in a dynamic set, unless they have a timeout. If you remove an
   element from `rules`, mgmt deletes it from the set. If you remove an element that `auto-merge` merged into a range,
-  mgmt deletes the whole range. Without `auto-merge`, a declared range must not overlap an element that another program
-  added: the resource fails and leaves the table unchanged.
+  mgmt deletes the whole range. In a set without `auto-merge`, the resource fails if a range in `rules` overlaps an
+  element that another program added. The table is then left unchanged.
 
   ## Loading at boot
 
@@ -36,9 +36,9 @@ notes: |
 
   ## What can be undone
 
-  Before changing or deleting a table, mgmt backs it up to /var/backups/mgmt-nftables. The backup's file name is a
-  checksum of the old table, which the plan shows as `version`. Backups are kept for at least 30 days. A rollback loads
-  the backup, including manually added rules.
+  Before changing or deleting a table, mgmt backs it up to /var/backups/mgmt-nftables. Each backup is named after the
+  old table's checksum. The plan shows this checksum as `version`. Backups are kept for at least 30 days. A rollback
+  loads the backup, including manually added rules.
 
   ## What is watched
 

@@ -16,8 +16,8 @@ notes: |
   through a role that it creates, `mgmt_readers_NAME`. Removing a reader from the list revokes its membership. The
   change needs confirmation if the number of removed readers exceeds the removal limit (`meta.removals`). `readers: []`
   removes all readers and `mgmt_readers_NAME`; omitting `readers` changes nothing. Privileges granted in other ways
-  remain, and row security still applies. A copied or renamed database keeps its old readers until you set its
-  `readers`.
+  remain, and row security still applies. If you copy or rename a database, the original's readers keep their access
+  until you set `readers` for the new name.
 
   Readers can usually read a new table or schema immediately, because mgmt sets default privileges for the roles likely
   to create one. These roles are postgres, the owners of the database and its schemas and tables, and roles with

@@ -27,8 +27,8 @@ notes: |
   ## Limits and requirements
 
   mgmt does not check the role's `INHERIT` attribute, or whether pg_hba.conf admits the role. Clients normalize some
-  Unicode characters in passwords: `²` becomes `2`. mgmt can check such a password only if the `postgres` database is
-  encoded in UTF8.
+  Unicode characters in passwords: `²` becomes `2`. To check a password with these characters, mgmt needs the `postgres`
+  database to be encoded in UTF8.
 
   ## What is watched
 

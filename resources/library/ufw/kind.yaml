@@ -13,14 +13,15 @@ notes: |
 
   `purge: true` deletes every `allow` and `limit` rule that no `ufw_rule` declares, for IPv4 and IPv6 in all directions,
   including route and application profile rules. The plan lists the deletions. The purge needs confirmation if the
-  number of deletions exceeds the removal limit (`meta.removals`). Meanwhile, mgmt still enforces the other settings.
+  number of deletions exceeds the removal limit (`meta.removals`). Until you confirm, mgmt still enforces ufw's other
+  settings.
 
   `deny` and `reject` rules are kept, so a purge never opens a port or lifts a fail2ban ban. Before purging, move rules
   that `ufw_rule` cannot express, such as source port or VRRP rules, to before.rules.
 
-  The purge waits until the parameters of every `ufw_rule` are known, and every declared allow rule exists on the host.
-  If no `ufw_rule` allows sshd's or mgmt's port, mgmt keeps the undeclared rules that open the port, to prevent a
-  lockout. The `ufw` resource then fails and reports the kept rules, but the firewall stays enabled.
+  mgmt purges nothing until every declared allow rule exists on the host, and no `ufw_rule` is still waiting for a
+  parameter's value. If no `ufw_rule` allows sshd's or mgmt's port, mgmt keeps the undeclared rules that open the port,
+  to prevent a lockout. The `ufw` resource then fails and reports the kept rules, but the firewall stays enabled.
 
   ## Limits and requirements
 
@@ -30,14 +31,15 @@ notes: |
   resource, which runs `ufw reload`. If iptables cannot parse either file, the `ufw` resource fails and the loaded rules
   remain.
 
-  A reload does not flush the `*nat` and `*mangle` tables: deleted rules stay loaded until reboot, and the remaining
-  rules are duplicated. Delete stale rules with `iptables -t nat -D`, or use an `nftables` resource instead.
+  `ufw reload` does not flush the `*nat` and `*mangle` tables. Rules that you delete from those sections stay loaded
+  until reboot, and each reload adds another copy of the remaining rules. Delete stale rules with `iptables -t nat -D`,
+  or use an `nftables` resource instead.
 
   ## What can be undone
 
   A rollback restores the previous settings and purged rules. If the firewall was stopped before the deploy, a rollback
-  stops it again. A policy set by hand with `iptables -P INPUT ACCEPT` is also restored. If the deploy overwrote other
-  manual `iptables` changes, the rollback reports that it cannot restore them.
+  stops it again. A policy set by hand with `iptables -P INPUT ACCEPT` is also restored. A rollback cannot restore any
+  other manual `iptables` change that the deploy overwrote, and says so.
 
   ## What is watched
 

@@ -12,12 +12,13 @@ notes: |
 
   ufw uses the first matching rule, so mgmt puts specific rules first. For example, a `deny` for one network precedes an
   `allow` for everyone. Of two rules, the one with the smaller `from` network is more specific and goes first. If the
-  `from` networks are the same size, the rule with the smaller `to` network goes first. The remaining tie-breakers are,
-  in order: naming an interface, covering fewer ports, and naming one protocol.
+  `from` networks are the same size, the rule with the smaller `to` network goes first. If those are also equal, mgmt
+  prefers the rule with an `interface`, then the one with fewer ports, then the one with a single protocol.
 
   mgmt moves a rule up if a broader rule with a different action would match first. A new or changed rule never
-  overrides a more specific existing rule, such as a ban. If a broader rule already precedes a more specific one, a rule
-  that belongs between them may have no correct position. The resource then fails and lists the conflicting rules.
+  overrides a more specific existing rule, such as a ban. Existing rules in the wrong order can make this impossible: if
+  a /8 rule precedes a /24 rule, a /16 rule cannot go both before the /8 and after the /24. The resource then fails and
+  lists the conflicting rules.
 
   ## Closing a port
 
@@ -25,7 +26,8 @@ notes: |
   the resource fails and reports that rule. To close a port despite broader rules, use `deny`.
 
   If a port stays open despite `action: absent`, the resource fails, but dependent resources still run, so `ufw` still
-  enables the firewall. The same applies if mgmt finds no correct position for a `deny` or `reject` rule.
+  enables the firewall. Dependent resources also run if a `deny` or `reject` rule fails because existing rules are in
+  the wrong order.
 
   ## What can be undone
 

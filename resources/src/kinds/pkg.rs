@@ -67,19 +67,19 @@ omit `hold`, mgmt respects holds set by hand.
 the lists current. Without `pkg_lists`, mgmt refreshes the lists only when a package or version is missing, at most once
 an hour. `pkg_upgrade` upgrades all packages, and `pkg_source` adds a repository.
 
-After a repository or its key changes, the package lists are updated before mgmt chooses a version. With apt, a
-repository that was added or changed within the last day must have package lists, because it may offer a different
-version. Until those lists can be fetched, `state: newest` and new installations fail. You can still install a package
-by putting an exact version in `state`.
+After a repository or its key changes, the package lists are updated before mgmt chooses a version. With apt,
+`state: newest` and new installations fail while a recently changed repository has no package lists, because that
+repository may offer a different version. This applies for one day after the repository is added or changed. You can
+still install a package by putting an exact version in `state`.
 
 ## Resources that need a package
 
 A resource may need a file, directory, unit, account or program that does not exist yet. If mgmt is installing any
 packages, a resource with a missing prerequisite waits for the installation instead of failing. A `line` resource with
-`create` also waits instead of creating its file, in case a package provides the file. A resource that is ordered before
-a `pkg` resource never waits for the installation. If a unit or a file to edit appears partway through an installation,
-mgmt does not change it until the installation ends. To make a resource always wait, add a dependency such as
-`after: [\"pkg[sudo]\"]`.
+`create` also waits instead of creating its file, in case a package provides the file. A resource that must run before a
+`pkg` resource never waits for a package to supply its prerequisites. If a package installs a unit, or a file that mgmt
+edits, mgmt leaves it alone until the installation ends. To make a resource always wait for a package, add a dependency
+such as `after: [\"pkg[sudo]\"]`.
 
 ## Package managers and proxies
 
@@ -94,10 +94,11 @@ another host exported cannot use `source`, `url` or `debconf`.
 
 With `source` or `url`, mgmt keeps the package at the file's version, and installs dependencies from the repositories.
 The package in the file must have the resource's name. mgmt does not cache the file from `url`, and downloads it again
-only to repair the package. If `state` is an exact version and that version is installed, mgmt does not need the file.
+only to repair the package. If `state` is an exact version and that version is installed, the package file need not be
+available.
 
-Package files that depend on each other must be installed in one transaction (one run of apt or dnf). mgmt combines
-their `pkg` resources if they have the same `recommends` value, and none is ordered after another. If `file` or
+Package files that depend on each other must be installed in one transaction (one run of apt or dnf). To get one
+transaction, give their `pkg` resources the same `recommends` value and no dependencies on each other. If `file` or
 `download` resources provide the package files, list all of those resources in every package's `after`. A plan examines
 each package file separately, so it may show `unknown` for a package that depends on another package file.
 
@@ -121,17 +122,17 @@ declare a package that provides it, such as `gawk`.
 
 ## Transactions
 
-Packages that need changing at the same time share one transaction, but are reported separately. A held, unavailable or
-failing package does not block the others. `meta: {autogroup: false}` gives a package its own transaction. Transactions
-run one at a time.
+mgmt changes several packages in one transaction (one package manager run), but reports each package's result
+separately. A held, unavailable or failing package does not block the others. `meta: {autogroup: false}` gives a package
+its own transaction. Transactions run one at a time.
 
 A running transaction continues even if mgmt stops, and mgmt picks up the result when it next starts. mgmt never cancels
 an apt or dnf transaction, but cancels a PackageKit transaction that stalls for 5 minutes. mgmt waits for other package
 managers, and first completes any interrupted dpkg run.
 
-While a package manager is changing packages, mgmt postpones repairs to all packages, services and scheduled jobs. File
-repairs wait only if the package manager is changing that file. `mgmt status` shows which program mgmt is waiting for.
-Service repairs are not delayed while apt is only downloading or prompting.",
+While a package manager is changing packages, mgmt postpones repairs to all packages, services and scheduled jobs. mgmt
+still repairs files, except those that the package manager is changing. `mgmt status` shows which program mgmt is
+waiting for. Service repairs are not delayed while apt is only downloading or prompting.",
     watches: "\
 Watches the package database, and PackageKit's D-Bus signals if PackageKit is used. With `newest`, also watches the
 package lists and apt's sources. Ignores notifications.

@@ -58,8 +58,8 @@ journal lines. The agent retries at increasing intervals, or as soon as a depend
 after `meta.timeout`, or when mgmt gets a second Ctrl-C or SIGTERM. `mgmt apply` rechecks a service one second after
 starting it, and reports a failure if it has exited.
 
-A service in a systemd restart loop counts as failed after three failures within a minute. `mgmt apply` does not wait
-that long: the resource fails if the service crashes within five seconds of being restarted by systemd.
+A service in a systemd restart loop counts as failed after three failures within a minute. Under `mgmt apply`, one crash
+is enough, if it comes within five seconds after systemd restarted the service.
 
 An active socket, timer or path unit can restart a stopped service. mgmt logs which units can restart the service, so
 that you can stop them too.
@@ -71,14 +71,13 @@ not support reloading. Units that are stopped or were just started are not refre
 settings on reload, set `refresh: restart` or `refreshcmd`.
 
 A reload cannot change a process's environment, so mgmt restarts instead of reloading if the unit file or an
-`EnvironmentFile` changed since the unit started. mgmt warns if `refresh: reload` or `refreshcmd` leaves the old
-environment in effect.
+`EnvironmentFile` changed since the unit started. If you set `refresh: reload` or `refreshcmd`, mgmt instead warns when
+the service still has its old environment.
 
 ## Unit files and daemon-reload
 
 A service automatically waits for the resources that provide its unit file, drop-ins and package. If the unit file
-changed, mgmt performs a daemon-reload before it acts on the unit. A daemon-reload does not restart the unit. If several
-services need a daemon-reload at the same time, mgmt performs only one.
+changed, mgmt performs a daemon-reload before it acts on the unit. A daemon-reload does not restart the unit.
 
 While a unit is missing, invalid or masked, starting or enabling it fails, but stopping or disabling it succeeds. The
 resource recovers as soon as the unit is fixed. Before reporting a missing unit, mgmt reloads systemd once so that
@@ -89,18 +88,18 @@ generators, such as podman's Quadlet, can create it. A masked unit that is alrea
 `startup: masked` prevents a unit from starting, even before it is installed. Add `state: stopped` to stop it too. A
 unit whose file is in /etc/systemd/system cannot be masked. No `startup` value removes a mask: use `systemctl unmask`.
 
-A unit without an `[Install]` section (static, generated or transient) can be started but not enabled. If `startup:
-enabled` cannot enable the unit, mgmt logs one message and does not fail. A generated unit starts at boot if its source
-file has `WantedBy=` in `[Install]`. A unit that `systemctl is-enabled` reports as `indirect` or `linked` counts as
-disabled, so mgmt tries to enable it. `/etc/init.d` scripts are enabled and disabled as with `systemctl`. Generated
-units, except those for init scripts, cannot be disabled: mask them instead.
+A unit without an `[Install]` section (static, generated or transient) can be started but not enabled. With
+`startup: enabled` on such a unit, mgmt logs a message once, and the resource does not fail. A generated unit starts at
+boot if its source file has `WantedBy=` in `[Install]`. A unit that `systemctl is-enabled` reports as `indirect` or
+`linked` counts as disabled, so mgmt tries to enable it. `/etc/init.d` scripts are enabled and disabled as with
+`systemctl`. Generated units, except those for init scripts, cannot be disabled: mask them instead.
 
 ## Removing a service
 
 Set `state: stopped` and `startup: disabled` on the service, and `state: absent` on its files and user. mgmt stops and
-disables the service before removing its unit file and drop-ins. The same order applies to the unit's user, group,
-environment files and working directory, and to paths in commands such as `ExecStart=`. If the stop fails, the files are
-kept.
+disables the service before removing its unit file and drop-ins. mgmt also stops the service before removing its user,
+group, environment files, working directory, or a path used in a command such as `ExecStart=`. If the service fails to
+stop, mgmt keeps its files.
 
 ## Limits
 

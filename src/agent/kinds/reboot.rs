@@ -51,40 +51,43 @@ in /run/mgmt-reboot-requested, so dependent resources run before the reboot. Any
 pending requests. To cancel a reboot, delete the `if_exists` files, then /run/mgmt-reboot-requested. A graph can have
 only one `reboot` resource.
 
-When the agent merely reverts a manual change, such as a `chmod`, no reboot is needed. `reboot` ignores the notification
-from such a repair, even if it arrives through an `exec`.
+Reverting a manual change, such as a `chmod`, needs no reboot. So when the agent merely reverts such a change, `reboot`
+ignores the resulting notification, even one passed on by an `exec`.
 
-If a repair might do more than restore the previous state, its notification does request a reboot. For example, the
-agent may be copying a file from `source`, removing a file, changing a package or running a script kind. The same
-applies to every repair in the agent's first run after starting.
+A notification does request a reboot if mgmt cannot be sure that it only reverted a manual change. Examples are copying
+a file from `source`, removing a file, changing a package, running a kind written as a script, and any change in the
+agent's first run after starting.
 
 ## When the host reboots
 
 Only the agent's systemd service, from the package or `mgmt setup`, reboots the host, because only the service starts
-again at boot. `mgmt apply` and `mgmt run` record the request and warn. In dry-run mode (`noop`), the host never
-reboots.
+again at boot. `mgmt apply` and `mgmt run` record the reboot request and print a warning. In dry-run mode (`noop`), the
+host never reboots.
 
-The agent runs `systemctl reboot` once `window` is open, all resources are OK, and (in a mesh) it is the host's turn.
-The agent also waits for any `mgmt pause`, deploy verification, package manager or `mgmt apply` to finish. `mgmt status`
-shows the reason for waiting. A failed `pkg_lists` or `pkg_source` delays the reboot only if it blocks another resource.
+The agent runs `systemctl reboot` once `window` is open, all resources are OK, and any rolling reboot (see below) has
+reached this host. The agent also waits for any `mgmt pause`, deploy verification, package manager or `mgmt apply` to
+finish. `mgmt status` shows the reason for waiting. A failed `pkg_lists` or `pkg_source` does not delay the reboot,
+unless the failure keeps another resource from running.
 
 ## Rolling reboots
 
-In a mesh, hosts take turns to reboot. A host keeps its turn until it is back up and all its resources, including `wait`
-checks, are OK. Turns never expire, so a host that stays down blocks the others. Find the blocking host with `mgmt
-locks`, and release its turn with `mgmt locks --break NAME --holder HOST --force`.
+In a mesh (a cluster of mgmt hosts), a host takes a lock, called its turn, before rebooting. The host keeps the lock
+until it is back up and all its resources, including `wait` checks, are OK. The lock never expires, so a host that stays
+down keeps the others from rebooting. Find the blocking host with `mgmt locks`, and release its lock with
+`mgmt locks --break NAME --holder HOST --force`.
 
-No host gets a turn while the mesh lacks a quorum. Reboots also wait while `mgmt lock NAME` or another resource holds
-the semaphore named in `sema`. The reverse is not true: a rebooting host does not block `mgmt lock` or those resources.
-A host outside a mesh waits for no other host.
+No host starts a rolling reboot while the mesh lacks a quorum. Reboots also wait while `mgmt lock NAME` or another
+resource holds the semaphore named in `sema`. However, `mgmt lock` and resources that use the semaphore do not wait for
+a rebooting host. A host outside a mesh waits for no other host.
 
 ## Reboot loop protection
 
-After an automatic reboot, mgmt treats a new request as a reboot loop if it comes before all resources are OK again, or
-within `cooldown` after that. Such a request would probably recur on every boot, so mgmt warns instead of rebooting. The
-warning stays until you cancel the request or reboot manually.",
+A reboot request that closely follows an automatic reboot would probably recur on every boot, so mgmt warns instead of
+rebooting again. This protection lasts until `cooldown` has passed since all resources became OK again. The warning
+stays until you cancel the request or reboot manually.",
     watches: "Watches the `if_exists` files and /run/mgmt-reboot-requested. A refresh requests a reboot.",
-    undo: "A rollback cancels a request that the deploy made through `notify`.",
+    undo: "\
+If a deploy requested a reboot through `notify` and the host has not rebooted yet, a rollback cancels the reboot.",
     example: "\
 resources:
   file:

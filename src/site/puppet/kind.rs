@@ -39,8 +39,8 @@ including `mgmt plan`, run Puppet with `--noop`. mgmt reports which properties c
 them. mgmt keeps Puppet loaded in one Ruby process, and forks that process for each transaction.
 
 A Puppet purge, such as `Resources[user]`, keeps the files, packages, services, accounts, mounts, scheduled jobs and
-`puppet` resources that the graph declares. A purge may remove resources that another Puppet type generates at run time,
-but keeps `concat` files.",
+`puppet` resources that the graph declares. Resources that another Puppet type generates at run time count as
+undeclared, so a purge may remove them. Files built by `concat` are kept.",
     watches: "Nothing is watched: set `meta.poll` to detect drift. A refresh behaves as in Puppet.",
     undo: "",
     example: "\

@@ -42,8 +42,8 @@ If the options differ, mgmt remounts the file system. mgmt compares only options
 that a server or driver negotiates, such as NFS's `rsize`.
 
 If the mount has a generic flag, such as `ro` or `noexec`, that is not in `options`, mgmt clears the flag. mgmt does not
-clear flags on FUSE and `rbind` mounts, or on /tmp, /run, /run/lock and /dev/shm. If you remove any other option from
-`options`, it stays in effect until you unmount and mount again.
+clear flags on FUSE and `rbind` mounts, or on /tmp, /run, /run/lock and /dev/shm. An option that is not a generic flag
+stays in effect after you remove it from `options`, until you unmount and mount again.
 
 ## Unmounting and fstab-only entries
 
@@ -51,8 +51,8 @@ clear flags on FUSE and `rbind` mounts, or on /tmp, /run, /run/lock and /dev/shm
 file system to unmount: the resource fails, lists the processes using it, and retries.
 
 `state: in_fstab` manages only the fstab entry, and `state: only_in_fstab` also unmounts the file system. With either
-state, add `noauto` to `options`. Without `noauto`, the file system is mounted at the next boot. Until it is mounted,
-mgmt writes no files below `path`.
+state, add `noauto` to `options`. Without `noauto`, the file system is mounted at the next boot. While the file system
+is not mounted, mgmt writes no files below `path`.
 
 ## Limits
 

@@ -60,59 +60,62 @@ lists. If the lists cannot be fetched or verified, the resource fails and change
 or changed repositories. dnf verifies packages rather than lists, so a wrong key fails only at installation, unless
 `options` includes `repo_gpgcheck: 1`. Keys that dnf imported remain in rpm's database.
 
-Package installations wait for all repositories. The exception is `pkg[ca-certificates]`, which runs before HTTPS
-repositories. Use `after` if a repository needs another package or a file, such as a password in /etc/apt/auth.conf.d.
+mgmt configures all repositories before installing packages. However, `pkg[ca-certificates]` is installed before HTTPS
+repositories are configured. Use `after` if a repository needs another package or a file, such as a password in
+/etc/apt/auth.conf.d.
 
 ## Existing repositories
 
 If another file defines the same repository, mgmt takes over by commenting out that entry. When comparing repositories,
-mgmt ignores the file format, the key, HTTP versus HTTPS, and trailing slashes. Any suites, components or `deb-src` in
-the old entry that your resource does not declare stay enabled. With dnf, a .repo section is the same repository if its
-name or `baseurl` matches.
+mgmt ignores the file format, the key, HTTP versus HTTPS, and trailing slashes. If the old entry has extra suites,
+components or `deb-src`, mgmt keeps those enabled. With dnf, mgmt takes over any .repo section with the same name or
+`baseurl`.
 
 If you later set `state: absent` or point the resource at another repository, mgmt uncomments the old entry, and warns
 that the old repository is still active. To keep the old repository from returning, first delete the commented-out
 entry.
 
-apt requires the same key for all entries of a suite. This matters if another file still has an entry for your suite,
-such as a `deb-src` line. If your resource has no key, mgmt uses that entry's `Signed-By` key. If your resource has a
-key, that entry must have the same key or no `Signed-By`.
+apt requires the same key for all entries of a suite. Suppose another file has a `deb-src` line for your suite. If your
+resource has no key, mgmt uses the `deb-src` line's `Signed-By` key. If your resource has a key, the `deb-src` line must
+have the same key or no `Signed-By`.
 
-The resource fails if `architectures` omits one of the host's architectures that the old entry provided.
+If the old entry provided an architecture that the host uses, such as i386, the resource fails when `architectures`
+omits it.
 
 ## apt pinning
 
 By default, `pin_priority` applies to all packages from the server in `url`. If the host uses several repositories from
 that server, such as trixie and trixie-backports, mgmt pins only this repository, by its origin, label, suite and
-components. In that case, an empty component cannot be pinned: mgmt adds its pin at the first check after packages
-appear.
+components. Such a pin cannot cover a component that has no packages yet, so mgmt pins that component once a check finds
+packages in it.
 
-mgmt tests a new pin with `apt-cache policy`, and rejects the pin if it would change another repository's priority. The
-exception is a version pin, such as `pin: version 2.*`, which applies to every repository.
+mgmt tests a new pin with `apt-cache policy`, and rejects the pin if it would change another repository's priority. A
+version pin, such as `pin: version 2.*`, is not rejected, because it is meant to apply to every repository.
 
 The host's existing pins normally override the resource's pin. However, a pin for specific packages always overrides a
 general pin (`Package: *`). mgmt warns if the resource's pin is overridden.
 
-A low `pin_priority` is meant to keep packages out, so mgmt is stricter about it. Below 500, the resource fails instead
-of adding a general pin whose priority another pin would raise. Below 0, the resource fails if the pin is overridden for
-even one package version. `APT::Default-Release` also overrides general pins, but mgmt does not check it.
+A low `pin_priority` is meant to keep packages out, so an overridden pin can be an error. With a priority below 500,
+mgmt refuses to add a general pin that another pin would override with a higher priority. With a negative priority, the
+resource fails if its pin is overridden for even one package version. `APT::Default-Release` can also override a general
+pin, and mgmt does not warn about that.
 
 ## Renewed and expired keys
 
 With apt, mgmt downloads the repository's signature each time it checks the resource, even in a plan run as root. If apt
 rejects the signature, mgmt downloads `key_url` again, so new subkeys and extended expiry dates are picked up
-automatically. If apt still rejects the signature, the resource reports an error but blocks no packages. If the
+automatically. If apt still rejects the signature, the resource reports an error, but `pkg` resources still run. If the
 repository's server is unreachable, mgmt only logs the problem. With dnf, delete /etc/pki/rpm-gpg/mgmt-NAME.asc to make
 mgmt download the key again.
 
 ## Removing and renaming
 
-`state: absent` removes the resource's files and restores the entries that mgmt commented out in other files. If you
-also set `url`, mgmt comments out that repository in other files too, but not in a file where it restored an entry.
-Packages stay installed.
+`state: absent` removes the resource's files and restores the entries that mgmt commented out in other files. With
+`state: absent` and `url`, mgmt also comments out other files' entries for that URL. Files in which mgmt restored an
+entry are exempt. Packages stay installed.
 
-After you rename the resource, the old pin stays active. To remove the old pin, prune the old resource, or declare the
-old name with `state: absent` and no `url`.",
+After you rename the resource, the pin file with the old name stays active. To remove the old pin, prune the old
+resource, or declare the old name with `state: absent` and no `url`.",
     watches: "\
 Watches the resource's files, `key_file`, other repositories and pins, and each `apt-get update`. A rejected signature
 is rechecked every 15 minutes. Ignores notifications.",

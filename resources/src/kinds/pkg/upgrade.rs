@@ -46,7 +46,7 @@ exceeds the removal limit (`meta.removals`). Removed packages keep their configu
 package that is not on hold, mgmt warns, but the resource is still OK.
 
 With apt, the resource is not OK while any package is half-installed or half-configured. If an upgrade fails partway,
-mgmt notifies the resources in `notify` only when the upgrade is complete, even if you complete it by hand.",
+the resources in `notify` are not notified until the upgrade is completed, by mgmt or by hand.",
     watches: "Watches the package lists. Ignores notifications.",
     undo: "",
     example: "\

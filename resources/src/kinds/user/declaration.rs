@@ -51,8 +51,8 @@ The user is removed from supplementary groups that are not in `groups`, unless y
 `authorized_keys` are written to ~/.ssh/authorized_keys. Keys that you do not list are kept unless you set `exact_keys`.
 If the file has another line for a listed key, for example with different options, mgmt removes that line. Because sshd
 tries every line, an old line would bypass a new restriction. To allow one key with two sets of options, such as
-`from=`, list it twice. The user owns ~/.ssh (mode 0700) and authorized_keys (0600). Symlinks inside the home directory
-are not followed.
+`from=`, list it twice. The user owns ~/.ssh (mode 0700) and authorized_keys (0600). When writing keys, mgmt does not
+follow symlinks inside the home directory.
 
 A malformed key, such as one wrapped by a mail client, is skipped with a warning. While a declared key is malformed,
 mgmt applies the user's other settings, removes no keys, and marks the resource as failed. A malformed key does not
@@ -63,9 +63,9 @@ block dependent resources.
 `state: absent` removes the account but keeps the home directory. While a user is logged in or has running processes,
 removing the account or changing `uid` or `homedir` fails, and mgmt retries.
 
-If removal fails, mgmt still blocks new logins and sudo: it removes the user's supplementary groups and sets the
-account's expiry date to 1970-01-03. Running processes keep their groups. If you then switch back to `state: exists`,
-mgmt restores the account's previous expiry date, unless you set `expires`.
+If the account cannot be removed, mgmt disables it by setting its expiry date to 1970-01-03. mgmt also removes the user
+from all supplementary groups, such as sudo. Running processes keep their groups. Switching back to `state: exists`
+restores the disabled account's previous expiry date, unless you set `expires`.
 
 root is never removed. A user that getent finds only in a directory service, such as LDAP, counts as existing, but is
 never changed or removed.",

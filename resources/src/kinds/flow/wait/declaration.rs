@@ -38,7 +38,7 @@ condition at least once a second, and the resource fails if it is still unmet af
 change.
 
 `mgmt plan` tests the condition once, so `command` must have no side effects. If the test fails, the plan shows
-`unknown` and continues with the dependent resources. A dry run (`--noop`) also does not wait for the condition.
+`unknown` and continues with the dependent resources. A dry run (`--noop`) does not wait for the condition either.
 
 URLs are requested with GET, without a proxy and without following redirects. Messages never show a URL's password or
 query string.",
@@ -50,8 +50,8 @@ OK again as soon as a test passes.
 A deploy tests every `wait` at the start and end of its soak (the time a host must stay healthy), and rolls back if any
 fails.
 
-A `kv` resource with `while_healthy` can use a `wait` as its health check, by depending on it. mgmt then withdraws the
-host's entry from the `kv` map as soon as one test fails, without waiting for `timeout`.
+A `kv` resource with `while_healthy` can use a `wait` as its health check, by depending on it. As soon as one test
+fails, mgmt removes the value that the `kv` resource published for this host, without waiting for `timeout`.
 
 If another resource notifies a `wait`, mgmt waits for the condition, then notifies the resources in the `wait`'s own
 `notify`.",

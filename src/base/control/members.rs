@@ -6,6 +6,8 @@ use mgmt_engine::report::VertexState;
 use serde::{Deserialize, Serialize};
 
 use super::host_report::HostSummary;
+use crate::diagnostic::Printable;
+use crate::plural::some_of;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -17,6 +19,22 @@ pub struct MemberList {
     /// Why the host that answers is no member any more.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub removed: Option<String>,
+}
+
+impl MemberList {
+    /// How the members' disks reduce the failure tolerance, with the remedies.
+    pub fn disk_notes(&self) -> Vec<String> {
+        let hosts = |is_meant: fn(&Member) -> bool| {
+            let members = self.members.iter().filter(|member| is_meant(member));
+            Some(some_of(members.map(|member| Printable(&member.host)))).filter(|names| !names.is_empty())
+        };
+        let full = hosts(|member| member.disk_full && member.role == MemberRole::Master)
+            .map(|names| format!("Free some disk space on {names}: writes stop when most masters run out of it."));
+        let low = hosts(|member| member.disk_low && member.role == MemberRole::Learner)
+            .filter(|_| self.may_fail == Some(0))
+            .map(|names| format!("{names} cannot become a master: too little free disk space (see `mgmt doctor`)."));
+        full.into_iter().chain(low).collect()
+    }
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -40,6 +58,9 @@ pub struct Member {
     /// It answers, but cannot be relied on to store writes.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub disk_full: bool,
+    /// Its role allows it to be a master, but its free disk space does not.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub disk_low: bool,
     /// In RFC 3339.
     pub last_seen: Option<String>,
 }

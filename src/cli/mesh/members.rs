@@ -50,10 +50,11 @@ fn text(list: &MemberList, style: ResultStyle) -> String {
         text += "No leader is known. Hosts are shown as up if they answered this host.\n";
     } else if let Some(count) = list.may_fail {
         text += &format!("Failure tolerance: {}.\n", mgmt_base::plural::counted(count, "master"));
-    } else {
+    } else if list.disk_notes().is_empty() {
         text += "The leader may be unable to write, for example because its disk is full.\n";
         text += "Run `mgmt status --check` on the masters.\n";
     }
+    text.extend(list.disk_notes().iter().map(|note| style.fold(note)));
     let admins = list.members.iter().filter(|member| member.admin);
     if admins.count() == 1 && list.members.len() > 1 {
         text += "There is only one admin: see `mgmt doctor`.\n";
@@ -67,6 +68,19 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn disks_that_reduce_the_failure_tolerance_are_explained() {
+        let list = json!({"leader": "a", "may_fail": 0, "members": [
+            {"host": "a", "role": "master", "state": "up", "disk_low": true},
+            {"host": "b", "role": "master", "state": "up", "disk_low": true, "disk_full": true},
+            {"host": "c", "role": "learner", "state": "up", "disk_low": true},
+        ]});
+        let text = text(&serde_json::from_value(list).unwrap(), ResultStyle::default());
+        for part in ["disk full", "Free some disk space on b:", "\nc cannot become a master"] {
+            assert!(text.contains(part), "{text}");
+        }
+    }
 
     #[test]
     fn members_are_a_table() {

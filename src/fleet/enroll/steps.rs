@@ -126,7 +126,8 @@ pub(super) fn carry_out(
         (true, _) => "",
     };
     let outcome = format!("{} of {total} enrolled in {}{others}.", hosts.len(), obeyed.name);
-    Ok(format!("{outcome}\nSite ID: {}\n{}\n{next}", obeyed.label(), explain_tolerance(&members)))
+    let tolerance: Vec<_> = [explain_tolerance(&members)].into_iter().chain(members.disk_notes()).collect();
+    Ok(format!("{outcome}\nSite ID: {}\n{}\n{next}", obeyed.label(), tolerance.join("\n")))
 }
 
 fn explain_tolerance(members: &MemberList) -> String {

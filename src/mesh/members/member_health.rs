@@ -246,6 +246,7 @@ impl MemberHealthTable {
         let revision = self.store.revision().0;
         let state = self.state.lock();
         let reports = |peer| state.report_times.get(peer).is_some_and(|time| time.elapsed() < REPORT_AGE_MAX);
+        let report_of = |peer| state.health.get(&(peer, false)).map(|(_, report)| report);
         let views = view.members.iter().map(|(id, health)| LeaderMemberView {
             host: health.member.host.clone(),
             silent_ms: health.silent_ms,
@@ -253,7 +254,9 @@ impl MemberHealthTable {
             catching_up: health.known_ms > UP_MS
                 && (health.alive_ms.is_some() || (!view.is_voter(*id) && reports(&health.member.peer)))
                 && health.behind.is_none_or(|behind| behind > BEHIND_ENTRIES_MAX),
-            disk_full: state.health.get(&(health.member.peer, false)).is_some_and(|(_, report)| report.disk_full),
+            disk_full: report_of(health.member.peer).is_some_and(|report| report.disk_full),
+            disk_low: report_of(health.member.peer).is_some_and(|report| report.disk_low && !report.transient)
+                && state.roles.get(&health.member.peer).is_some_and(|role| *role >= PeerRole::Master),
         });
         LeaderResponse::Seen(views.chain(state.attached_views.clone()).collect())
     }

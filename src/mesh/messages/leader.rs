@@ -54,6 +54,9 @@ pub struct LeaderMemberView {
     /// It reported that its disk is full.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub disk_full: bool,
+    /// Its role allows it to be a master, but its free disk space does not.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub disk_low: bool,
 }
 
 impl LeaderMemberView {
@@ -147,6 +150,7 @@ mod tests {
             revision,
             catching_up: false,
             disk_full: false,
+            disk_low: false,
         };
         let (original, offline) = (view("a", 40, Some(7)), view("b", 60_000, Some(3)));
         // A new leader counts silence only from its election.

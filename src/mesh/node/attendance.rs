@@ -67,6 +67,7 @@ impl HostAttendance {
                             .get(&peer)
                             .is_some_and(|seen| is_catching_up(seen, self.due_revision, now_ms - expected_ms)),
                         disk_full: false,
+                        disk_low: false,
                     },
                 );
                 to_call.extend((silent_ms.min(now_ms - called_ms) >= CALL_AFTER_MS).then_some((called_ms, peer)));

@@ -61,7 +61,7 @@ fn disk_finding(state_dir: &Path) -> Finding {
                 Finding::bad(
                     "disk",
                     format!("only {found}; at least {} MiB should be", FREE_BYTES_MIN >> 20),
-                    "free some space: mgmt still works, but a full disk would block deploys and writes to the mesh",
+                    "free some space: a host with less cannot become a master, and deploys may have to wait",
                 )
             }
         }

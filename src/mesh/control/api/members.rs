@@ -133,6 +133,7 @@ async fn answering_members(mesh: &Mesh, node: &Node) -> Vec<LeaderMemberView> {
             revision: Some(status.revision),
             catching_up: false,
             disk_full: false,
+            disk_low: false,
         }),
         _ => None,
     });
@@ -198,6 +199,7 @@ fn members_output(
         let silent_ms = if own_revision.is_some() || leads { Some(0) } else { view.map(|view| view.silent_ms) };
         Member {
             disk_full: state == MemberState::Up && view.is_some_and(|view| view.disk_full),
+            disk_low: state == MemberState::Up && view.is_some_and(|view| view.disk_low),
             host: member.host.clone(),
             peer: member.peer.to_string(),
             role: MemberRole::new(member.is_master),
@@ -254,6 +256,7 @@ mod tests {
                     revision: Some(7),
                     catching_up: false,
                     disk_full: false,
+                    disk_low: false,
                 },
             )
         };

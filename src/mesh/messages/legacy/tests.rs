@@ -50,8 +50,14 @@ fn requests() -> Vec<MemberRequest> {
 
 /// Answers, each with a request of its kind.
 fn responses() -> Vec<(MemberRequest, MemberResponse)> {
-    let view =
-        LeaderMemberView { host: "web1".into(), silent_ms: 3, revision: Some(8), catching_up: false, disk_full: false };
+    let view = LeaderMemberView {
+        host: "web1".into(),
+        silent_ms: 3,
+        revision: Some(8),
+        catching_up: false,
+        disk_full: false,
+        disk_low: false,
+    };
     let leader = [
         LeaderResponse::Yes,
         LeaderResponse::Alone,

@@ -173,6 +173,7 @@ pub(super) fn exit_code(outcome: &RunOutcome, once: bool, detailed: bool) -> Exi
         return Exit::Outdated;
     }
     if outcome.timed_out {
+        outcome.exchange_problem.iter().for_each(|why| tracing::warn!("{why}"));
         return Exit::TimedOut;
     }
     let changed = outcome.counters.changes() + outcome.counters.would_change() > 0;

@@ -84,8 +84,9 @@ pub(in crate::cli) fn check(reach: &ReachArgs, out: &mut dyn Write) -> ExitCode 
             )
         }
         Err(failure) if failure.exit == Exit::Unavailable && ReachArgs::knows_a_fleet() => {
-            let advice = "--check tests only this machine; for the enrolled hosts, run `mgmt status`";
-            (PluginResult::Unknown, format!("{advice}. On this machine, {}", failure.message), String::new())
+            let text = "no agent is running on this machine, and --check tests only the local agent. Run the check on \
+                each host, or `mgmt status` here for an overview";
+            (PluginResult::Unknown, text.to_owned(), String::new())
         }
         Err(failure) => (PluginResult::Unknown, failure.message, String::new()),
         Ok(status) => {

@@ -305,7 +305,7 @@ fn mesh_line(mesh: &MeshStatus) -> String {
         (_, None) => "NO QUORUM yet, writes are waiting".to_owned(),
     };
     format!(
-        "mesh: {}, {leader}, {quorum}; revision {}; masters: {} (up to {} as hosts join); learners: {}{why}",
+        "mesh: {}, {leader}, {quorum}; revision {}; masters: {} (at most {}); learners: {}{why}",
         Printable(mesh.role.as_ref().map_or("-", MemberRole::word)),
         mesh.revision,
         printable_list(&mesh.masters),
@@ -329,10 +329,7 @@ mod tests {
         let mut status = json!({"stage": "member", "why": null, "role": "master", "leader": "b", "leads": false,
             "quorum": true, "age_ms": 20, "revision": 9, "ideal": 5, "masters": ["a", "b", "c"], "learners": 1});
         let line = mesh_line(&read(&status));
-        assert_eq!(
-            line,
-            "mesh: master, following b, quorum ok; revision 9; masters: a, b, c (up to 5 as hosts join); learners: 1"
-        );
+        assert_eq!(line, "mesh: master, following b, quorum ok; revision 9; masters: a, b, c (at most 5); learners: 1");
         status["quorum"] = false.into();
         status["age_ms"] = 61_000.into();
         status["leader"] = Value::Null;

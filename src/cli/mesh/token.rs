@@ -139,8 +139,8 @@ fn table(list: &TokenList, style: ResultStyle) -> String {
     }
     let mut text = style.table(rows, &["used"]);
     if list.tokens.iter().any(|token| token.uses.is_none()) {
-        text += "mgmt created the tokens without a limit on uses. Each stays on its own machine,\n\
-            where it lets further agents join.\n";
+        text += "The year-long tokens for any host are mgmt's own, and need no action. Each is\n\
+            kept on one machine, so that a second agent on that machine can join.\n";
     }
     text
 }

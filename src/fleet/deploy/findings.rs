@@ -75,15 +75,15 @@ impl<'s> AccessFindings<'s> {
     pub fn lines(&self) -> Vec<String> {
         let LoginFindings { tested, untested, lost } = &self.login;
         let logins = [
-            ("SSH login test passed on", tested),
-            ("SSH login was not tested on", untested),
-            ("! the version locked you out, and is still active on", lost),
+            ("SSH login test passed on", tested, ""),
+            ("SSH login was not tested on", untested, " after the update: check that you can still log in"),
+            ("! the version locked you out, and is still active on", lost, ""),
         ];
-        let logins = logins.into_iter().filter(|(_, hosts)| !hosts.is_empty());
+        let logins = logins.into_iter().filter(|(_, hosts, _)| !hosts.is_empty());
         let ports = self.closed_mesh_ports.iter().map(|(port, hosts)| {
             let remedy = "other hosts cannot join or reconnect there. Allow that port, and deploy again";
             format!("! {} on {}: {remedy}", closed_port_text(*port), some_of(hosts))
         });
-        logins.map(|(text, hosts)| format!("{text} {}", some_of(hosts))).chain(ports).collect()
+        logins.map(|(text, hosts, advice)| format!("{text} {}{advice}", some_of(hosts))).chain(ports).collect()
     }
 }

@@ -54,7 +54,7 @@ impl<'p> DeployOutlook<'p> {
 
     pub(super) fn lines(&self) -> Vec<String> {
         let ([time, soak], soaks) =
-            ([self.expected_ms, self.soak_ms].map(rough_duration), counted(self.soaks.into(), "soak"));
+            ([self.expected_ms, self.soak_ms].map(rough_duration), counted(self.soaks.into(), "verification period"));
         let time =
             format!("expected time: about {time} plus the time to apply changes ({soaks} of {soak}; set with --soak)");
         self.login.lines(self.plan).into_iter().chain((self.soaks > 0).then_some(time)).collect()

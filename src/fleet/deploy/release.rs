@@ -123,6 +123,7 @@ pub fn rollback(
     let session = SiteSession::open(operator, None)?;
     let (old, author) = session.version(number)?;
     session.link.call::<()>(&OperatorRequest::Obtain(old.files))?;
+    console.line(&format!("Redeploying the files of version {number} under a new version number."))?;
     let message = format!("the files of version {number}, by {author}");
     let draft = VersionDraft {
         files: old.files,
@@ -264,7 +265,10 @@ fn release(
     if first.is_none() && !(plan.hosts.is_empty() && plan.silent.is_empty() && plan.refused.is_empty()) {
         return Err(Failure::new(
             Exit::Failed,
-            format!("cannot choose a canary: no host matching '{}' returned a plan", draft.first),
+            format!(
+                "cannot choose a canary: no host matching '{}' returned a plan. Fix the problems listed above, and deploy again",
+                draft.first
+            ),
         ));
     } else if !held.is_empty() && !args.accept_removals && (args.yes || !console.can_ask()) {
         return Err(Failure::new(

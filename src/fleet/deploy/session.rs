@@ -107,13 +107,11 @@ impl KnownSite {
                 let own: Option<ObeyedSite> =
                     if link.is_remote() { None } else { link.call(&OperatorRequest::Obeyed).unwrap_or_default() };
                 let known = if names.is_empty() { String::new() } else { format!(" (only {})", some_of(&names)) };
-                let remedy = "enroll hosts first with `mgmt enroll HOSTS`. If a colleague enrolled them, add their \
-                    site ID once: --site NAME:SHA256:HASH. Without SSH, start with `mgmt deploy keys init`";
-                let unknown = || {
-                    usage(format!(
-                        "no site{} is known here{known}: {remedy}",
-                        wanted.map_or(String::new(), |name| format!(" {name}"))
-                    ))
+                let remedy = "run `mgmt enroll HOSTS` first. If a colleague did that, add --site NAME:SHA256:HASH \
+                    once. For hosts that you join by hand, see `mgmt deploy keys init`";
+                let unknown = || match wanted {
+                    Some(name) => usage(format!("no site {name} is known here{known}: {remedy}")),
+                    None => usage(format!("no hosts were enrolled from this machine: {remedy}")),
                 };
                 own.filter(|own| wanted.is_none_or(|name| name == own.name)).ok_or_else(unknown)?
             }

@@ -93,7 +93,7 @@ fn a_deploy_names_its_time_its_waits_and_the_login_that_it_cannot_test() {
     let plan = [
         "SSH login will not be tested on web1, web2: no login is saved",
         "about 244 s",
-        "2 soaks of 120 s; set with --soak",
+        "2 verification periods of 120 s; set with --soak",
     ];
     fleet.anna.run("deploy site --plan --soak 2m").shows(0, &plan);
     fleet.anna.run("deploy site").shows(0, &["SSH login was not tested on web1, web2"]);

@@ -52,10 +52,7 @@ impl SiteFolder {
     /// It is no site, is too large, or has something that must not be sent.
     pub fn read(path: &Path, root: Option<&Path>, may_be_empty: bool) -> Result<Self, Failure> {
         if path.try_exists().is_ok_and(|exists| !exists) {
-            return Err(refusal(
-                path,
-                "there is no such file or directory (`mgmt deploy --help` lists the subcommands)",
-            ));
+            return Err(refusal(path, "there is no such file or directory (for past deploys, run `mgmt deploy list`)"));
         }
         let real = |path: &Path| path.canonicalize().map_err(|error| refusal(path, error));
         let (given, graph) = (real(path)?, graph_path(&real(path)?));

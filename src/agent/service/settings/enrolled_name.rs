@@ -131,9 +131,9 @@ pub fn check_machine(loaded: &mut LoadedSettings, prefix: &Path) -> Option<Machi
     }
     let original = original?;
     let message = format!(
-        "{original} was enrolled under a different machine id. If this machine replaces {original}, which stays off, \
-         run `echo {original} >{} && systemctl restart mgmt` on it as root. If it is a clone, enroll it under a new name: `mgmt \
-         enroll NAME=TARGET`",
+        "{original} was enrolled under a different machine id. If the new machine replaces {original} for good, run \
+         `echo {original} >{} && systemctl restart mgmt` there as root. If the new machine is a clone, enroll it under \
+         another name: `mgmt enroll NAME=TARGET`",
         prefix.join(ENROLLED_FILE).display()
     );
     loaded.problems.insert(0, message.clone());

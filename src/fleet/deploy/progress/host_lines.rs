@@ -61,9 +61,10 @@ impl ShownProgress {
             lines.insert(0, StatusLine::new(Tone::Warning, "warning", format!(": {NO_MAJORITY}")));
         }
         if !std::mem::replace(&mut self.is_halted, turn.state == TurnState::Halted) && self.is_halted {
-            let skip = ". To skip the canary, run `mgmt deploy continue`";
+            let skip = ". To skip the canary instead, run `mgmt deploy continue`";
             let advice = if turn.wave == DeployWave::First { skip } else { "" };
-            lines.push(StatusLine::new(Tone::Warning, "warning", format!(": {}{advice}", headline(snapshot))));
+            let text = format!(": {}. The deploy resumes automatically once you fix this{advice}", headline(snapshot));
+            lines.push(StatusLine::new(Tone::Warning, "warning", text));
         }
         lines
     }

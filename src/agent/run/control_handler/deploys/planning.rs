@@ -298,7 +298,12 @@ impl AgentControlHandler {
         let (directory, needed) = (self.deploys.directory.path(""), copies + program + ROOM_BYTES_MIN);
         let free = rustix::fs::statvfs(&directory).map_or(u64::MAX, |disk| disk.f_bavail.saturating_mul(disk.f_frsize));
         (free < needed).then(|| {
-            format!("{} has {} MiB free, but rollback needs {} MiB", directory.display(), free >> 20, needed >> 20)
+            format!(
+                "{} has {} MiB free, but a deploy needs {} MiB for backups",
+                directory.display(),
+                free >> 20,
+                needed >> 20
+            )
         })
     }
 

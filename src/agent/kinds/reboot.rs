@@ -54,9 +54,9 @@ only one `reboot` resource.
 Reverting a manual change, such as a `chmod`, needs no reboot. So when the agent merely reverts such a change, `reboot`
 ignores the resulting notification, even one passed on by an `exec`.
 
-A notification does request a reboot if mgmt cannot be sure that it only reverted a manual change. Examples are copying
-a file from `source`, removing a file, changing a package, running a kind written as a script, and any change in the
-agent's first run after starting.
+Other repairs may bring something new, so their notifications do request a reboot. These include copying a file from
+`source`, removing a file, changing a package, any repair by a script kind, and any change in the agent's first run
+after starting.
 
 ## When the host reboots
 

@@ -32,7 +32,9 @@ impl MemberList {
             .map(|names| format!("Free some disk space on {names}: writes stop when most masters run out of it."));
         let low = hosts(|member| member.disk_low && member.role == MemberRole::Learner)
             .filter(|_| self.may_fail == Some(0))
-            .map(|names| format!("{names} cannot become a master: too little free disk space (see `mgmt doctor`)."));
+            .map(|names| {
+                format!("{names} cannot become a master: too little free disk space. Run `mgmt doctor` there.")
+            });
         full.into_iter().chain(low).collect()
     }
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use mgmt_agent::obeyed_site::ObeyedSite;
 use mgmt_base::attempts::attempts;
-use mgmt_base::control::members::{MemberList, MemberState};
+use mgmt_base::control::members::{Member, MemberList, MemberState};
 use mgmt_base::diagnostic::Escaped;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::plural::{counted, some_of};
@@ -134,7 +134,10 @@ fn explain_tolerance(members: &MemberList) -> String {
     match members.may_fail {
         Some(0) => "Failure tolerance: 0 masters. If a master goes down, deploys stop, but hosts keep repairing drift."
             .to_owned(),
-        Some(count) => format!("Failure tolerance: {}.", counted(count, "master")),
+        Some(count) => format!(
+            "Failure tolerance: {}. Deploys keep working if that many voting hosts go down.",
+            counted(count, "master")
+        ),
         None => "The mesh has no quorum: too few masters are up.".to_owned(),
     }
 }
@@ -242,8 +245,8 @@ fn read_back(
     let has_new_admins = hosts.iter().any(|host| host.steps.is_admin && host.steps.needs_enrollment());
     wait_until(|| {
         site.refresh().and_then(|()| mesh.members()).is_ok_and(|members| {
-            let admins =
-                members.members.iter().filter(|member| member.admin && member.state == MemberState::Up).count();
+            let can_be_master = |member: &&Member| member.admin && member.state == MemberState::Up && !member.disk_low;
+            let admins = members.members.iter().filter(can_be_master).count();
             let has_masters = !has_new_admins || admins < 3 || members.may_fail.is_some_and(|count| count > 0);
             has_masters && hosts.iter().all(|host| check(host, &members, site).is_ok())
         })

@@ -94,7 +94,11 @@ fn list_lines(answer: &PruneAnswer, keep: bool) -> Vec<String> {
 
 fn result_lines(shown: &PruneAnswer, result: &PruneAnswer, keep: bool) -> Vec<String> {
     let count = counted(shown.meant(keep).count() as u64, "remnant");
-    let total = format!("{}: {} of {count}", if keep { "forgotten" } else { "pruned" }, result.done.len());
+    let total = format!(
+        "{}: {} of {count}",
+        if keep { "left in place and no longer tracked" } else { "pruned" },
+        result.done.len()
+    );
     result.problems.iter().map(|problem| format!("! {problem}")).chain([total]).collect()
 }
 

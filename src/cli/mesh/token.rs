@@ -139,8 +139,8 @@ fn table(list: &TokenList, style: ResultStyle) -> String {
     }
     let mut text = style.table(rows, &["used"]);
     if list.tokens.iter().any(|token| token.uses.is_none()) {
-        text += "The year-long tokens for any host are mgmt's own, and need no action. Each is\n\
-            kept on one machine, so that a second agent on that machine can join.\n";
+        text += "mgmt created the year-long tokens for its own use, one on each admin host.\n\
+            They are stored only on those hosts, and need no action from you.\n";
     }
     text
 }

@@ -189,6 +189,9 @@ fn show_and_confirm(
         return confirm("End the pause?", yes);
     }
     let pending = host.preview(freed, None)?;
+    if !pending.is_empty() {
+        print_line("Resuming makes these changes:")?;
+    }
     for work in &pending {
         print_line(format!("{}: {}", work.resource, describe_drift(&work.drift)))?;
         work.diff.iter().try_for_each(|diff| print_diff(diff, style))?;

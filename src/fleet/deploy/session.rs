@@ -107,8 +107,8 @@ impl KnownSite {
                 let own: Option<ObeyedSite> =
                     if link.is_remote() { None } else { link.call(&OperatorRequest::Obeyed).unwrap_or_default() };
                 let known = if names.is_empty() { String::new() } else { format!(" (only {})", some_of(&names)) };
-                let remedy = "run `mgmt enroll HOSTS` first. If a colleague did that, add --site NAME:SHA256:HASH \
-                    once. For hosts that you join by hand, see `mgmt deploy keys init`";
+                let remedy = "run `mgmt enroll HOSTS` first. If a colleague did that, pass the Site ID that it \
+                    printed with --site";
                 let unknown = || match wanted {
                     Some(name) => usage(format!("no site {name} is known here{known}: {remedy}")),
                     None => usage(format!("no hosts were enrolled from this machine: {remedy}")),

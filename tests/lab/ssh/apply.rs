@@ -224,7 +224,11 @@ fn prune_under_one_name(hosts: &SshHosts) {
         0,
         &["- file[/etc/two]", "All hosts run version 1."],
     );
-    hosts.expect("mgmt prune --ssh a --keep --yes", 0, &["could lock you out", "a: forgotten: "]);
+    hosts.expect(
+        "mgmt prune --ssh a --keep --yes",
+        0,
+        &["could lock you out", "a: left in place and no longer tracked: "],
+    );
     hosts["a"].sh("test ! -e /etc/two && mgmt setup --remove");
     write_files(hosts, "base", switch);
     hosts.expect(&format!("{apply} && ssh a test ! -e /etc/one"), 0, &["- file[/etc/one]"]);

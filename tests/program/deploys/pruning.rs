@@ -52,7 +52,8 @@ fn remnants_of_many_hosts_are_listed_pruned_and_forgotten() {
     anna.run("on role=web -- prune file[b] --yes").shows(0, &["web1: pruned: 1 of 1"]);
     assert_eq!([files(&fleet, "lb1"), files(&fleet, "web1")], ["a b c d", "a c d"]);
     fleet.recipe("web1").run_command(["events", "--since", "1h"]).shows(0, &["/b was confirmed for pruning", "anna"]);
-    anna.run("on * -- prune file[c] --keep --yes").shows(0, &["lb1, web1: forgotten: 1 of 1"]);
+    anna.run("on * -- prune file[c] --keep --yes")
+        .shows(0, &["lb1, web1: left in place and no longer tracked: 1 of 1"]);
 
     anna.run("on web1 pause").shows(0, &[]);
     anna.run("on * -- prune --yes").shows(1, &["lb1: pruned: 2 of 2", "web1/d is still present"]);

@@ -180,7 +180,7 @@ fn mesh_finding(mesh: &MeshStatus) -> Finding {
         _ => {
             let role = mesh.role.as_ref().map_or("?", MemberRole::word);
             let cluster = mesh.node.as_ref().map_or("?", |node| node.cluster.as_str());
-            Finding::good("mesh", format!("{role} of cluster {cluster}, which has quorum"))
+            Finding::good("mesh", format!("this host is a {role} in cluster {cluster}, which has quorum"))
         }
     }
 }

@@ -266,7 +266,8 @@ fn release(
         return Err(Failure::new(
             Exit::Failed,
             format!(
-                "cannot choose a canary: no host matching '{}' returned a plan. Fix the problems listed above, and deploy again",
+                "cannot choose a canary: no host matching '{}' returned a plan. Fix the problems listed above, and \
+                 deploy again",
                 draft.first
             ),
         ));

@@ -67,7 +67,8 @@ impl SigningKey {
             Failure::new(Exit::Usage, format!("cannot use the key {}: {why}", Printable(&path.to_string_lossy())))
         };
         let private = read_private_key(&path).map_err(|error| refusal(&error))?;
-        let is_no_key = "it is not a private SSH key, and has no .pub file beside it (-i selects the signing key, not an inventory)";
+        let is_no_key = "it is not a private SSH key, and has no .pub file beside it (-i selects the signing key, not \
+            an inventory)";
         // ssh-keygen would ask to restrict the permissions of any other file, such as an inventory.
         if private.is_none() && !document::read_text(&path).is_ok_and(|text| text.contains("PRIVATE KEY")) {
             return Err(refusal(&is_no_key));

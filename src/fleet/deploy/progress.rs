@@ -43,6 +43,8 @@ const RECONNECT_DELAYS: [Duration; 3] = [Duration::from_secs(1), Duration::from_
 const SILENCE_MAX: Duration = Duration::from_secs(90);
 /// How long it waits for hosts that go back.
 const PATIENCE: Duration = Duration::from_secs(60);
+/// A host that was off can report its rollback a moment before the leader counts it as up again.
+const RETURN_DELAY_MAX: Duration = Duration::from_secs(10);
 
 fn untried(snapshot: &SiteSnapshot) -> impl Iterator<Item = (&String, &Untried)> {
     snapshot.hosts.iter().filter_map(|(name, host)| Some((name, &host.report.offer_of(snapshot.turn.number)?.untried)))
@@ -144,7 +146,11 @@ fn is_moving(host: &SiteHost, turn: &DeployTurn, ended_for: Duration, requires_a
     };
     let goes_back =
         stage == Some(HostStage::Returns) || (turn.back.is_some() && (is_on_trial || runs(host) > turn.done));
-    !is_off(host) && ((goes_back && is_recent) || (requires_all && turn.state == TurnState::Done && catches_up))
+    if is_off(host) {
+        let reports_rollback = host.report.offer_of(turn.number).is_some_and(|offer| offer.stage == HostStage::Returns);
+        return reports_rollback && ended_for < RETURN_DELAY_MAX;
+    }
+    (goes_back && is_recent) || (requires_all && turn.state == TurnState::Done && catches_up)
 }
 
 /// Shows a deploy until it has ended, and until the hosts that go back are back.

@@ -66,3 +66,15 @@ fn advice_lists_only_commands_that_change_something() {
     assert_eq!(advice(&[Back], true), ["Fix the error and deploy again."]);
     assert_eq!(advice(&[Has, Back], false), ["Fix the error and deploy again."]);
 }
+
+#[test]
+fn a_rollback_is_awaited_briefly_although_the_host_still_counts_as_off() {
+    let is_awaited = |stage, ended_for| {
+        let site = site(TurnState::Stopped, &[stage], WHY);
+        let host = SiteHost { silent_ms: Some(3_600_000), ..site.hosts["a"].clone() };
+        is_moving(&host, &site.turn, ended_for, false)
+    };
+    assert!(is_awaited(Returns, Duration::ZERO));
+    assert!(!is_awaited(Returns, RETURN_DELAY_MAX));
+    assert!(!is_awaited(Takes, Duration::ZERO));
+}

@@ -23,5 +23,5 @@ fn an_agent_that_restarts_on_a_full_disk_keeps_repairing_its_version() {
     host.sh("systemctl stop mgmt; cd /var/lib/mgmt; find . -iname '*reserve*' -delete; rm -rf */undo
         ! cat /dev/zero >filler; echo wrong >/srv/managed; systemctl start mgmt");
     host.wait_for("cat /srv/managed", "right");
-    host.run_any(&["mgmt", "status", "--check"]).expect_text("No space left on device");
+    host.wait_for("mgmt status --check", "its disk is full");
 }

@@ -49,7 +49,7 @@ fn a_key_and_a_command_wait_for_a_majority() {
     ["b", "c"].iter().for_each(|host| field.peers.get(host).kill());
     graph("two");
     fs::write(root.join("again"), "").unwrap();
-    let failed = || stand("kv[app/x]")["fault"].as_str().is_some_and(|why| why.contains("no quorum"));
+    let failed = || stand("kv[app/x]")["fault"].as_str().is_some_and(|why| why.contains("masters are down"));
     assert!(wait_within(WAIT_MAX, failed).is_some(), "{:?}\n{}", recipe.status(), field.peers.describe());
     let waits = || stand("exec[turn]")["awaits"] == "cluster/turn:1";
     assert!(wait_within(WAIT_MAX, waits).is_some(), "{:?}\n{}", recipe.status(), field.peers.describe());

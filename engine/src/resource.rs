@@ -166,6 +166,11 @@ pub trait Drift: Display + Debug + Send + 'static {
         self.inner()?.content_change()
     }
 
+    /// Whether the contents list the SSH keys that may log in. A plan names those keys even if it hides the contents.
+    fn lists_ssh_keys(&self) -> bool {
+        self.inner().is_some_and(Drift::lists_ssh_keys)
+    }
+
     /// In a plan: why the old version would not be kept. A fixed text, so a sensitive resource shows it too.
     fn undo_refusal(&self) -> Option<&'static str> {
         self.inner()?.undo_refusal()
@@ -397,6 +402,15 @@ pub enum Purpose {
     Plan,
     /// Nothing will be repaired and no guard may run. A result that depends on a guard is [`CheckResult::Unknown`].
     PlanWithoutGuards,
+    /// As [`PlanWithoutGuards`](Self::PlanWithoutGuards), for a resource whose predecessors may have work left. None of
+    /// the site's own code may run, not even a script or module that has run before.
+    PlanAhead,
+}
+
+impl Purpose {
+    pub const fn allows_guards(self) -> bool {
+        matches!(self, Self::Converge | Self::Plan)
+    }
 }
 
 /// Context of a check.

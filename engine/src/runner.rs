@@ -208,6 +208,11 @@ impl Engine {
         self.shared.lock().schedule.failed_repairs().clone()
     }
 
+    /// The vertices that still have to be refreshed, and those that a running repair may refresh.
+    pub fn pending_refreshes(&self) -> Vec<Id> {
+        self.lock().schedule.pending_refreshes().ids
+    }
+
     /// See [`Schedule::set_flapping_quiet_time`].
     pub fn set_flapping_quiet_time(&self, time: Duration) {
         self.shared.lock().schedule.set_flapping_quiet_time(time);

@@ -4,15 +4,20 @@
 //! Nothing is written. Every result except `unknown` is what an apply would do.
 
 mod earlier;
+pub mod entries;
+mod hidden;
 mod order;
 mod packages;
 mod predict;
+mod provisional;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use mgmt_engine::reason::Deferral;
 use mgmt_engine::resource::{Cause, CheckContext, DIRECTORY_REMEDY, PlannedEffect, PlannedEffects, Purpose};
+use mgmt_engine::schedule::PausedVertices;
 use mgmt_engine::{Graph, Id};
 
 use packages::PlannedPackages;
@@ -20,6 +25,7 @@ use predict::predict;
 
 pub use earlier::EarlierRuns;
 pub use predict::{PlanAnswer, PlannedResult};
+pub use provisional::{Condition, Provisional};
 
 /// Number of predicted path changes that are tracked separately. Beyond it, any change is considered possible.
 const TRACKED_PATHS_MAX: usize = 1000;
@@ -27,11 +33,66 @@ const TRACKED_PATHS_MAX: usize = 1000;
 /// The paths that a vertex and all vertices before it would change.
 type PredictedChanges = Option<Arc<BTreeMap<PathBuf, (PlannedEffect, String)>>>;
 
-/// Predicts the result for each vertex, by number. Without `guards`, vertices with guard commands are unknown.
-pub async fn plan_graph(graph: &Graph, guards: bool, earlier: &EarlierRuns) -> Vec<PlannedResult> {
+/// What a plan has to know besides the graph and the host.
+#[derive(Debug, Default)]
+pub struct PlanInput {
+    /// Without it, vertices with guard commands are unknown.
+    pub guards: bool,
+    pub earlier: EarlierRuns,
+    /// The resources that wait for a value, a file or a secret.
+    pub waiting: BTreeMap<Id, Deferral>,
+    pub paused: PausedVertices,
+}
+
+/// What would happen to the vertices of a graph, by number.
+#[derive(Debug)]
+pub struct Plan {
+    pub results: Vec<PlannedResult>,
+    /// For vertices that are unknown only because of an earlier one.
+    pub provisional: BTreeMap<usize, Provisional>,
+    pub warnings: Vec<String>,
+}
+
+/// The results that hold whatever the unknown vertices do.
+struct CertainResults {
+    results: Vec<PlannedResult>,
+    /// What each vertex would do to paths.
+    effects: Vec<Vec<(PathBuf, PlannedEffect)>>,
+    /// The vertices that pass a refresh on.
+    passing: BTreeSet<usize>,
+    packages: PlannedPackages,
+}
+
+/// The one way to a plan, on the host itself, over SSH and for a deploy.
+pub async fn plan_graph(graph: &Graph, input: &PlanInput) -> Plan {
     let incoming = dependencies(graph);
-    // The vertices that pass a refresh on.
+    let mut certain = predict_all(graph, &incoming, input.guards, &input.earlier).await;
+    for (id, reason) in &input.waiting {
+        if let Some(number) = graph.number(id) {
+            certain.results[number] = PlannedResult::Deferred(reason.clone());
+        }
+    }
+    let mut provisional = provisional::compare(graph, &incoming, &certain, &input.earlier).await;
+    let mut results = certain.results;
+    let numbered = provisional.iter_mut().map(|(number, it)| (*number, &mut it.result));
+    for (number, result) in results.iter_mut().enumerate().chain(numbered) {
+        if let PlannedResult::WouldChange { drift, .. } = result
+            && input.paused.contains(&graph.vertices()[number].id)
+        {
+            drift.push_str(" (not while it is paused)");
+        }
+    }
+    Plan { warnings: input.earlier.warnings(graph, &results), results, provisional }
+}
+
+async fn predict_all(
+    graph: &Graph,
+    incoming: &[Vec<(usize, bool)>],
+    guards: bool,
+    earlier: &EarlierRuns,
+) -> CertainResults {
     let mut passing = BTreeSet::new();
+    let mut own_effects = vec![Vec::new(); graph.vertices().len()];
     let (mut lacking, mut without_directory) = (BTreeSet::new(), Vec::new());
     let mut results = vec![PlannedResult::Ok; graph.vertices().len()];
     let mut changes: Vec<PredictedChanges> = vec![None; graph.vertices().len()];
@@ -75,6 +136,7 @@ pub async fn plan_graph(graph: &Graph, guards: bool, earlier: &EarlierRuns) -> V
             }
         };
         all_effects.extend(effects.iter().map(|(path, effect)| (path.clone(), (*effect, id.to_string()))));
+        own_effects[number].clone_from(&effects);
         changes[number] = combine_changes(id, effects, incoming[number].iter().map(|(from, _)| &changes[*from]));
         results[number] = result;
     }
@@ -83,7 +145,7 @@ pub async fn plan_graph(graph: &Graph, guards: bool, earlier: &EarlierRuns) -> V
     if !all_effects.is_empty() {
         let all_effects = Arc::new(all_effects);
         if results.iter().any(|result| matches!(result, PlannedResult::WouldFail { .. })) {
-            reconsider_failures(graph, &incoming, &mut results, &changes, &all_effects, &packages).await;
+            reconsider_failures(graph, incoming, &mut results, &changes, &all_effects, &packages).await;
         }
         reconsider_sources(graph, &mut results, &all_effects).await;
     }
@@ -93,7 +155,7 @@ pub async fn plan_graph(graph: &Graph, guards: bool, earlier: &EarlierRuns) -> V
             fault.push_str(DIRECTORY_REMEDY);
         }
     }
-    results
+    CertainResults { results, effects: own_effects, passing, packages }
 }
 
 /// For each vertex, those that it depends on, and whether they notify it.

@@ -14,7 +14,6 @@ mod mesh_start;
 mod operator;
 mod operator_inputs;
 mod pauses;
-pub mod pending_refreshes;
 mod records;
 mod reload;
 mod shutdown;
@@ -58,6 +57,7 @@ use crate::settings::RunSettings;
 
 use crate::deploy::agent_state::HostDeploys;
 use crate::deploy::agent_state::graph_choice::SiteSwitchRequest;
+use crate::service::pending_refreshes::{PendingRefreshFile, RefreshOwner};
 use crate::upgrade::UpgradeHold;
 use crate::upgrade::mended_rules::{DeployedVersions, MendedRuleHold};
 use control_handler::AgentControlHandler;
@@ -68,7 +68,6 @@ use file_watches::wait_for_earlier_events;
 use loading::{GraphCause, LoadedGraph, load_quietly, with_logged_problems};
 use mesh_convergence::MeshConvergenceWait;
 use operator_inputs::OperatorInputs;
-use pending_refreshes::{PendingRefreshFile, RefreshOwner};
 use signals::{ProcessSignals, SignalRequest};
 
 /// After this time without work, the events of all repairs have arrived.

@@ -9,6 +9,7 @@ pub mod index;
 pub mod limits;
 pub mod metrics;
 pub mod pauses;
+pub mod pending_refreshes;
 pub mod program;
 pub mod record;
 pub mod selector;

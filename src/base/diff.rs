@@ -24,7 +24,12 @@ pub fn format_diff(change: &ContentChange, lines_max: usize) -> String {
     };
     let diff = similar::TextDiff::from_lines(&old, &new);
     let diff = diff.unified_diff().context_radius(3).to_string();
-    let lines: Vec<String> = diff.lines().map(|line| Escaped(line).to_string()).collect();
+    shorten_diff(&diff.lines().map(|line| Escaped(line).to_string()).collect::<Vec<_>>().join("\n"), lines_max)
+}
+
+/// The first lines of a diff, and the number of the others.
+pub fn shorten_diff(diff: &str, lines_max: usize) -> String {
+    let lines: Vec<_> = diff.lines().collect();
     if lines.len() <= lines_max {
         return lines.join("\n");
     }

@@ -4,12 +4,12 @@ use std::io::{self, IsTerminal as _, Write as _};
 
 use mgmt_base::diagnostic::Escaped;
 use mgmt_base::failure::{Failure, print_message};
-use mgmt_fleet::console::{Console, StatusLine, Tone};
+use mgmt_fleet::console::{Console, PlanRow, StatusLine, Tone};
 use serde_json::Value;
 
 use crate::cli::logging::ColorMode;
-use crate::cli::operate::dialog::{confirm, print_diff, print_line};
-use crate::cli::print::{self, Colour, OutputArgs, ResultStyle};
+use crate::cli::operate::dialog::{confirm, print_line};
+use crate::cli::print::{self, OutputArgs, ResultStyle};
 
 /// Rows and columns of a terminal that does not report its size.
 const USUAL_SIZE: (usize, usize) = (24, 80);
@@ -35,18 +35,12 @@ impl StandardStreams {
     }
 
     fn painted(&self, line: &StatusLine, mut columns: usize) -> String {
-        let colour = match line.tone {
-            Tone::Success => Colour::Green,
-            Tone::Failure => Colour::Red,
-            Tone::Warning => Colour::Yellow,
-            Tone::Active => Colour::Cyan,
-        };
         let [prefix, mark, text] = [&line.prefix, &line.mark, &line.text].map(|part| {
             let part: String = Escaped(part).to_string().chars().take(columns).collect();
             columns -= part.chars().count();
             part
         });
-        format!("{prefix}{}{text}", self.style.paint(colour, &mark))
+        format!("{prefix}{}{text}", self.style.paint(line.tone.into(), &mark))
     }
 
     /// Erases the screen below the cursor, draws the lines, and returns the cursor to the first of them.
@@ -103,11 +97,11 @@ impl Console for StandardStreams {
         print::table(rows).lines().filter(|_| !self.wants_records()).try_for_each(print_line)
     }
 
-    fn diff(&self, diff: &str) -> Result<(), Failure> {
-        let escaped =
-            |line: &str| line.split('\t').map(|part| Escaped(part).to_string()).collect::<Vec<_>>().join("\t");
-        let lines = diff.lines().filter(|_| !self.wants_records());
-        print_diff(&lines.map(|line| escaped(line) + "\n").collect::<String>(), self.style)
+    fn plan(&self, rows: &[PlanRow]) -> Result<(), Failure> {
+        if self.wants_records() {
+            return Ok(());
+        }
+        Failure::unless_closed(io::stdout().write_all(self.style.plan(rows).as_bytes()))
     }
 
     fn note(&self, text: &str) {

@@ -3,6 +3,7 @@
 pub(super) mod worker;
 
 use mgmt_base::failure::{Exit, Failure};
+use mgmt_fleet::plan_text::Extent;
 use mgmt_fleet::ssh::run::{self, SentSite};
 use mgmt_host::system::paths::normalize_path;
 use mgmt_site::front_end::SourceCode;
@@ -17,7 +18,8 @@ pub(super) fn plan(args: &PlanArgs, style: ResultStyle) -> Result<Exit, Failure>
     let mut options = [graph_options(&args.source, args.no_autoedges), part_options(&args.source)?].concat();
     options.extend(args.no_guards.then(|| "--no-guards".to_owned()));
     let console = StandardStreams { output: args.output, style };
-    Ok(run::plan(&site, &args.remote.choice, &options, args.full_diff, &console)?.exit(args.detailed_exitcode))
+    Ok(run::plan(&site, &args.remote.choice, &options, Extent::of(args.full_diff), &console)?
+        .exit(args.detailed_exitcode))
 }
 
 pub(super) fn apply(args: &ApplyArgs) -> Result<Exit, Failure> {

@@ -35,6 +35,29 @@ impl fmt::Display for StatusLine {
     }
 }
 
+/// A part of a plan, as it is printed.
+#[derive(Debug, Clone)]
+pub enum PlanRow {
+    Text(String),
+    Entry(StatusLine),
+    /// Its lines are indented by four columns more than `indent`.
+    Diff {
+        indent: &'static str,
+        text: String,
+    },
+}
+
+impl PlanRow {
+    /// Without colours, and not yet escaped.
+    pub fn lines(&self) -> Vec<String> {
+        match self {
+            Self::Text(text) => vec![text.clone()],
+            Self::Entry(line) => vec![line.to_string()],
+            Self::Diff { indent, text } => text.lines().map(|line| format!("{indent}    {line}")).collect(),
+        }
+    }
+}
+
 /// Texts may come from other hosts, so an implementation escapes their control characters.
 pub trait Console: Sync {
     /// A line of the result. It is dropped if the operator wants records.
@@ -58,7 +81,7 @@ pub trait Console: Sync {
     /// The first row has the headings.
     fn table(&self, rows: &[Vec<String>]) -> Result<(), Failure>;
 
-    fn diff(&self, diff: &str) -> Result<(), Failure>;
+    fn plan(&self, rows: &[PlanRow]) -> Result<(), Failure>;
 
     /// A line beside the result, also beside records.
     fn note(&self, text: &str);

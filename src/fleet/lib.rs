@@ -10,6 +10,7 @@ pub mod login;
 pub mod options;
 mod parallel;
 mod patterns;
+pub mod plan_text;
 pub mod prune_dialog;
 pub mod reach;
 pub mod ssh;

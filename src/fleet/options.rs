@@ -144,6 +144,9 @@ pub struct VerificationArgs {
     /// Show what each host would change (dry run)
     #[arg(long)]
     pub plan: bool,
+    /// Print all diffs that the hosts sent (default: the first 200 lines of each, for up to 10 groups of hosts)
+    #[arg(long)]
+    pub full_diff: bool,
     /// Let the plan run new guards, as root on all hosts
     #[arg(long)]
     pub guards: bool,

@@ -62,6 +62,7 @@ mod page;
 mod partitions;
 mod patroni;
 mod permissions;
+mod plans_of_examples;
 mod pruning;
 mod puppet;
 mod quorum_loss;

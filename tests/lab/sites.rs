@@ -11,7 +11,7 @@ use crate::tools::slots::HEAVY;
 use crate::tools::systemd_host::{SYSTEMD_NEEDS, SystemdHost, script};
 
 /// The hosts cannot reach the release of `node_exporter`. They get an archive of Debian's build, and its checksum.
-fn provide_node_exporter(hosts: &[&SystemdHost]) {
+pub(crate) fn provide_node_exporter(hosts: &[&SystemdHost]) {
     hosts[0].sh("cd /tmp; dpkg -x /srv/lab-repo/prometheus-node-exporter_*.deb deb; mkdir release
         cp deb/usr/bin/prometheus-node-exporter release/node_exporter; tar c release | gzip -1 >/srv/site/release
         sed -i \"s/6809dd0b[0-9a-f]*/$(sha256sum </srv/site/release | cut -c-64)/\" $(find /srv/site -name '*.yaml')");

@@ -5,6 +5,7 @@ mod apply;
 mod clones;
 mod enroll;
 mod lockouts;
+mod plans;
 
 use std::ops::Index;
 

@@ -9,6 +9,7 @@ mod keys;
 mod labels;
 pub(crate) mod local_fleet;
 mod output;
+mod plans;
 mod pruning;
 mod questions;
 mod script_kinds;

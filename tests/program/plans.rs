@@ -6,6 +6,7 @@
 
 mod file_tree;
 mod generate;
+mod unknown_and_hidden;
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -17,7 +18,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use mgmt_agent::kinds::KINDS;
-use mgmt_agent::plan::{PlannedResult, plan_graph};
+use mgmt_agent::plan::{PlanInput, PlannedResult, plan_graph};
 use mgmt_engine::report::{Report, ReportKind, VertexDetails, VertexState};
 use mgmt_engine::runner::core::EngineState;
 use mgmt_engine::runner::{Config, Engine, Observer, PendingRefreshStore};
@@ -104,7 +105,7 @@ async fn check_pair(seed: u64, loud: bool) -> Result<[usize; 4], String> {
     generate::create_host_files(&root, &pair.host);
     let before = file_tree::record_tree(&root);
     let graph = assemble_pair(&pair, &root).expect("only usable pairs are returned");
-    let answers = plan_graph(&graph, true, &Default::default()).await;
+    let answers = plan_graph(&graph, &PlanInput { guards: true, ..PlanInput::default() }).await.results;
     let after = file_tree::record_tree(&root);
     let mut text = String::new();
     for path in before.keys().chain(after.keys()).collect::<BTreeSet<_>>() {

@@ -311,7 +311,7 @@ impl Resource for Exec {
         if matches!(decision, ExecDecision::Run(_)) {
             return Ok(CheckResult::Drifted(reason));
         }
-        if self.has_guards() && context.purpose == Purpose::PlanWithoutGuards {
+        if self.has_guards() && !context.purpose.allows_guards() {
             return Ok(CheckResult::Unknown("its guard was not run".to_owned()));
         }
         let guards = [(&self.ifcmd, "ifcmd", self.ifequals.as_deref(), true), (&self.nifcmd, "nifcmd", None, false)];

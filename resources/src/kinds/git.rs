@@ -169,7 +169,7 @@ impl Checkout {
         let earlier_change = context.planned_effects.effect_below(Path::new("/"));
         let target = match tree.known_tag(&self.reference).await?.filter(|_| origin.is_none()) {
             Some(target) => target,
-            None if context.purpose == Purpose::PlanWithoutGuards && !remote::is_commit(&self.reference) => {
+            None if !context.purpose.allows_guards() && !remote::is_commit(&self.reference) => {
                 return Ok(CheckResult::Unknown(format!("the remote was not queried for {}", self.reference)));
             }
             None => match (remote::resolve(&tree.git, &self.reference).await, earlier_change) {

@@ -35,6 +35,7 @@ use crate::kinds::user::compare::Desired;
 
 use compare::{ACCESS_ENDED_DAY, GroupNumbers, UserDifference};
 
+pub use authorized_keys::fingerprint_and_comment;
 pub use declaration::INFO;
 
 /// The exit status of usermod and userdel if the user is logged in or has running processes.
@@ -133,6 +134,10 @@ impl resource::Drift for Drift {
         RepairTarget::Fixed
     }
 
+    fn lists_ssh_keys(&self) -> bool {
+        true
+    }
+
     fn content_change(&self) -> Option<resource::ContentChange> {
         self.keys.as_deref().cloned()
     }
@@ -165,8 +170,8 @@ impl Resource for User {
     async fn check(&self, context: &CheckContext) -> Result<CheckResult<Drift>, Fault> {
         let present = self.host.accounts.local_user(&self.name)?;
         let planned_keys = |wanted| {
-            let user = present.as_ref().filter(|_| context.purpose != resource::Purpose::Converge)?;
-            ssh_directory::planned_change(user, wanted).map(Box::new)
+            let is_plan = context.purpose != resource::Purpose::Converge;
+            is_plan.then(|| ssh_directory::planned_change(present.as_ref(), wanted))?.map(Box::new)
         };
         let desired = match (&self.wanted, &present) {
             (WantedUser::Absent, None) => return Ok(CheckResult::Converged),
@@ -188,7 +193,8 @@ impl Resource for User {
         let numbers = match self.group_numbers(desired).await {
             Ok(numbers) => numbers,
             Err(_) if present.is_none() && remote.is_none() && self.would_be_created(desired, context) => {
-                return self.drifted(self.plan_repair(desired, vec![UserDifference::Missing], None)?);
+                let keys = desired.authorized_keys.as_ref().and_then(|keys| planned_keys(Some(keys)));
+                return self.drifted(Drift { keys, ..self.plan_repair(desired, vec![UserDifference::Missing], None)? });
             }
             Err(fault) => return editing::fail_or_unknown(context, fault),
         };

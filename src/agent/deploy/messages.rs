@@ -17,6 +17,7 @@ use super::signed::keys::KeyList;
 use super::signed::manifest::{BundleId, DeployManifest};
 use super::signed::text::Signed;
 use crate::content_hash::ContentHash;
+use crate::plan::entries::PlanEntry;
 
 /// The longest answer of a host to a question.
 pub const HOST_ANSWER_BYTES_MAX: usize = 64 << 10;
@@ -275,7 +276,7 @@ pub enum PlannedOutcome {
     Unknown,
 }
 
-/// One line of the plan of a host. It has no contents of files.
+/// One change in the plan of a host, as rollouts and older programs read it. It has no contents of files.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PlannedLine {
     /// The resource.
@@ -355,6 +356,12 @@ pub struct HostPlan {
     /// As `ssh`.
     #[serde(default)]
     pub closed_logins: Vec<Value>,
+    /// The plan as it is shown, within the limit of an answer. `None` from an older host.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub entries: Option<Vec<PlanEntry>>,
+    /// The number of entries that did not fit.
+    #[serde(default)]
+    pub more_entries: usize,
 }
 
 impl HostPlan {

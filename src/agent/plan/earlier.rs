@@ -1,14 +1,18 @@
 //! What earlier runs have left to a plan.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 
+use mgmt_base::failure::Failure;
 use mgmt_engine::failed_repairs::FailedRepairs;
 use mgmt_engine::reason::{Deferral, Reason};
+use mgmt_engine::runner::Engine;
 use mgmt_engine::{Graph, Id, Vertex};
 use mgmt_mesh::messages::printable;
 
 use super::predict::PlannedResult;
-use crate::service::unfinished::edited_failures;
+use crate::service::pending_refreshes::{PendingRefreshFile, RefreshOwner};
+use crate::service::unfinished::{UnfinishedFile, edited_failures};
 
 #[derive(Debug, Default)]
 pub struct EarlierRuns {
@@ -24,6 +28,29 @@ pub struct EarlierRuns {
 }
 
 impl EarlierRuns {
+    /// Reads what the state directory of a host holds for this graph. Every plan starts from this. An agent passes its
+    /// `engine`, which also knows what could not be stored.
+    ///
+    /// # Errors
+    /// The file of failed repairs is unreadable or too new.
+    pub fn load(
+        directory: &Path,
+        owner: RefreshOwner,
+        graph: &Graph,
+        engine: Option<&Engine>,
+    ) -> Result<Self, Failure> {
+        let contains = |id: &Id| graph.number(id).is_some();
+        // Finished refreshes are removed from the file with a delay.
+        engine.inspect(|engine| engine.flush());
+        let mut refreshes = PendingRefreshFile::in_directory(directory).load(owner, contains);
+        refreshes.extend(engine.into_iter().flat_map(Engine::pending_refreshes).filter(contains));
+        let failures = match engine {
+            Some(engine) => engine.failed_repairs(),
+            None => UnfinishedFile::in_directory(directory).read()?,
+        };
+        Ok(Self { refreshes, failures, ..Self::default() })
+    }
+
     pub(super) fn is_unfinished(&self, vertex: &Vertex) -> bool {
         self.failures.get(&vertex.id, vertex.declaration).is_some_and(|entry| entry.aftermath.doubts_check())
     }
@@ -44,7 +71,7 @@ impl EarlierRuns {
     }
 
     /// Names the resources that may be right only by what an earlier declaration has left behind.
-    pub fn warnings(&self, graph: &Graph, results: &[PlannedResult]) -> Vec<String> {
+    pub(super) fn warnings(&self, graph: &Graph, results: &[PlannedResult]) -> Vec<String> {
         let mut warnings = BTreeMap::new();
         for (old, entry, number) in edited_failures(&self.failures, graph) {
             let id = &graph.vertices()[number].id;

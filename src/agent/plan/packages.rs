@@ -169,10 +169,11 @@ impl PlannedPackages {
                 self.awaiting[number] = true;
                 return (PlannedResult::Unknown { reason: format!("{package} would be installed first") }, effects);
             }
-            PlannedResult::WouldChange { drift, change, noop }
+            PlannedResult::WouldChange { drift, change, summary, noop }
                 if lacks_something || creates(change.as_ref(), &effects) =>
             {
-                PlannedResult::WouldChange { drift: format!("{drift}, unless {package} provides it"), change, noop }
+                let drift = format!("{drift}, unless {package} provides it");
+                PlannedResult::WouldChange { drift, change, summary, noop }
             }
             result => result,
         };

@@ -11,6 +11,8 @@ use mgmt_engine::report::VertexState;
 use mgmt_engine::resource::{CheckContext, CheckResult, ContentChange, Fault, Forecast, PackageOverlap, PlannedEffect};
 use mgmt_host::safety::undo::NO_UNDO;
 
+use super::hidden::{HiddenBecause, summarize};
+
 /// The prediction for one vertex.
 #[derive(Debug, Clone, PartialEq)]
 pub enum PlannedResult {
@@ -22,6 +24,8 @@ pub enum PlannedResult {
         drift: String,
         /// Contents before and after, if there are any to show.
         change: Option<ContentChange>,
+        /// What is lost and gained, if the contents must not be shown.
+        summary: Option<String>,
         /// Whether `meta.noop` prevents the change.
         noop: bool,
     },
@@ -60,6 +64,11 @@ impl PlanAnswer {
 }
 
 impl PlannedResult {
+    /// A change without contents.
+    pub(super) const fn change(drift: String, noop: bool) -> Self {
+        Self::WouldChange { drift, change: None, summary: None, noop }
+    }
+
     pub const fn answer(&self) -> PlanAnswer {
         match self {
             Self::Ok => PlanAnswer::Ok,
@@ -113,7 +122,7 @@ pub(super) struct Prediction {
 }
 
 impl Prediction {
-    fn new(result: PlannedResult) -> Self {
+    pub(super) fn new(result: PlannedResult) -> Self {
         Self { result, effects: Vec::new(), lacks_something: false, missing_directory: None, forecast: None }
     }
 }
@@ -158,7 +167,7 @@ pub(super) async fn predict(graph: &Graph, number: usize, context: CheckContext)
     match result {
         Ok(CheckResult::Converged) => match vertex.resource.traits().planned_refresh.filter(|_| refresh_pending) {
             Some(refresh) => {
-                let result = PlannedResult::WouldChange { drift: refresh.to_owned(), change: None, noop };
+                let result = PlannedResult::change(refresh.to_owned(), noop);
                 Prediction { forecast: Some(Forecast::Refresh), ..Prediction::new(result) }
             }
             None => Prediction::new(PlannedResult::Ok),
@@ -173,7 +182,11 @@ pub(super) async fn predict(graph: &Graph, number: usize, context: CheckContext)
             Prediction::new(PlannedResult::Deferred(deferral.redacted(vertex.meta.hides_faults())))
         }
         Ok(CheckResult::Drifted(drift)) => {
-            let change = if vertex.meta.sensitive { None } else { drift.content_change().map(without_secrets) };
+            let change = drift.content_change();
+            let summary = change
+                .as_ref()
+                .and_then(|change| summarize(change, HiddenBecause::of(vertex, change)?, drift.lists_ssh_keys()));
+            let change = change.filter(|_| !vertex.meta.sensitive).map(without_secrets);
             let effects = if noop { Vec::new() } else { drift.planned_effects() };
             let lacks_something = drift.package_overlap() == PackageOverlap::Creates;
             let text = match drift.undo_refusal() {
@@ -181,11 +194,11 @@ pub(super) async fn predict(graph: &Graph, number: usize, context: CheckContext)
                 Some(why) => format!("{}; {NO_UNDO}: {why}", drift.sensitive_text()),
                 None => drift.sensitive_text(),
             };
-            let result = PlannedResult::WouldChange { drift: text + remark, change, noop };
+            let result = PlannedResult::WouldChange { drift: text + remark, change, summary, noop };
             Prediction { effects, lacks_something, ..Prediction::new(result) }
         }
         Err(fault) if fault.forecast().is_some() => {
-            let result = PlannedResult::WouldChange { drift: fault.to_string(), change: None, noop };
+            let result = PlannedResult::change(fault.to_string(), noop);
             Prediction { forecast: fault.forecast(), ..Prediction::new(result) }
         }
         Err(fault) => {

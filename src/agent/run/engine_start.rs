@@ -22,9 +22,9 @@ use crate::service::unfinished::UnfinishedFile;
 use super::control_handler::AgentControlHandler;
 use super::event_reporter::{EventReporter, RunCounters};
 use super::pauses::AgentPauses;
-use super::pending_refreshes::PendingRefreshFile;
 use super::records::HostRecords;
 use crate::deploy::agent_state::HostDeploys;
+use crate::service::pending_refreshes::PendingRefreshFile;
 use crate::settings::RunSettings;
 
 /// Starts the engine without a graph. Returns the handler of control requests, which reports on the engine.

@@ -37,6 +37,8 @@ const REST_FACTOR: u32 = 100;
 const LAST_CHANGE_LINES_MAX: usize = 1000;
 
 pub(crate) struct HostRecords {
+    /// The state directory of the host.
+    pub(super) directory: PathBuf,
     pub(crate) history: Arc<HistoryWriter>,
     pub(super) history_files: HistoryFiles,
     problem_notes: Mutex<ProblemNotes>,
@@ -76,6 +78,7 @@ impl HostRecords {
             host: Arc::clone(host),
             saved_index: Mutex::new(Arc::downgrade(&index)),
             index: watch::Sender::new(index),
+            directory: directory.to_owned(),
             index_directory,
             operator,
             has_repaired: Notify::new(),

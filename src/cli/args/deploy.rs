@@ -297,7 +297,11 @@ pub enum OnQuestion {
         name: Option<String>,
     },
     /// Show what the running graph would change
-    Plan,
+    Plan {
+        /// Print all diffs that the hosts sent
+        #[arg(long)]
+        full_diff: bool,
+    },
     /// Suspend repairs temporarily
     Pause {
         /// A `kind[name]`, a pattern, or an absolute path [default: everything]

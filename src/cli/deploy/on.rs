@@ -14,9 +14,10 @@ use mgmt_base::verdict::{Consumer, Grade, ResourceFacts};
 use mgmt_base::wording::state_label;
 use mgmt_fleet::deploy::asking::{ask_hosts, no_host_matches};
 use mgmt_fleet::deploy::link::AgentLink;
-use mgmt_fleet::deploy::plan::{plan_lines, released_names};
+use mgmt_fleet::deploy::plan::show_running;
 use mgmt_fleet::deploy::prune;
 use mgmt_fleet::deploy::session::SiteSession;
+use mgmt_fleet::plan_text::Extent;
 use mgmt_fleet::reach::{AgentReach, Subject};
 use serde::{Deserialize as _, Serialize};
 use serde_json::Value;
@@ -26,7 +27,7 @@ use crate::cli::console::StandardStreams;
 use crate::cli::operate::dialog::print_line;
 use crate::cli::print;
 
-pub(in crate::cli) fn run(args: &OnArgs) -> Result<Exit, Failure> {
+pub(in crate::cli) fn run(args: &OnArgs, style: print::ResultStyle) -> Result<Exit, Failure> {
     let OnQuestionArgs { verb, json } = match OnQuestionArgs::try_parse_from(&args.question) {
         Ok(parsed) => parsed,
         Err(mut error) => {
@@ -45,11 +46,13 @@ pub(in crate::cli) fn run(args: &OnArgs) -> Result<Exit, Failure> {
     }
     let (link, question) = prepare(args, &verb)?;
     let (mut answered, mut has_failed) = (0, false);
-    ask_hosts(&link, &question, None, args.wait, |answers| {
+    ask_hosts(&link, &question, None, args.wait, |mut answers| {
         answered += answers.len();
         has_failed |= answers.values().any(|answer| !matches!(answer, FleetAnswer::Answer(_)));
         if is_data {
             return print_json(&answers);
+        } else if let OnQuestion::Plan { full_diff } = verb {
+            show_running(&mut answers, Extent::of(full_diff), &StandardStreams { style, ..Default::default() })?;
         }
         let mut groups = BTreeMap::<_, Vec<_>>::new();
         answers.into_iter().for_each(|(host, answer)| {
@@ -83,7 +86,7 @@ fn prepare(args: &OnArgs, verb: &OnQuestion) -> Result<(AgentLink, FleetQuestion
             return Ok((link()?, FleetQuestion::Facts(args.hosts.clone(), name.clone())));
         }
         OnQuestion::Prune(_) => unreachable!("it has a dialog of its own"),
-        OnQuestion::Plan => OperatorAction::Plan { files: None, guards: true },
+        OnQuestion::Plan { .. } => OperatorAction::Plan { files: None, guards: true },
         OnQuestion::Pause { targets, terms } => OperatorAction::Pause {
             targets: checked(targets)?,
             length_ms: u64::try_from(terms.length.as_millis()).unwrap_or(u64::MAX),
@@ -145,11 +148,8 @@ fn describe(verb: &OnQuestion, answer: &FleetAnswer) -> Vec<String> {
     };
     let lines = match verb {
         OnQuestion::Status => BriefStatus::deserialize(value).map(status_lines),
-        OnQuestion::Plan => HostPlan::deserialize(value).map(|plan| {
-            let remnants =
-                released_names(&plan).map(|names| format!("remnants (remove with `mgmt on HOSTS -- prune`): {names}"));
-            [counted(plan.changes as u64, "change")].into_iter().chain(plan_lines(&plan)).chain(remnants).collect()
-        }),
+        // A plan that can be parsed has been shown already.
+        OnQuestion::Plan { .. } => HostPlan::deserialize(value).map(|_| Vec::new()),
         OnQuestion::Prune(_) => unreachable!("it has a dialog of its own"),
         OnQuestion::Facts { name } => Ok(fact_lines(name.as_deref(), value)),
         OnQuestion::Pause { terms, .. } => PausesBegun::deserialize(value).map(|PausesBegun { paused, kept, by }| {

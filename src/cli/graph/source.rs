@@ -10,8 +10,8 @@ use mgmt_agent::kinds::reboot::CheckedReboot;
 use mgmt_agent::service_view::ServiceView;
 use mgmt_agent::settings::GraphSource;
 use mgmt_base::control::status::AgentStatus;
-use mgmt_base::diagnostic::Printable;
-use mgmt_base::failure::{Exit, Failure};
+use mgmt_base::diagnostic::{Escaped, Printable};
+use mgmt_base::failure::{Exit, Failure, print_message};
 use mgmt_base::host_dir::{HostDir, LockedHostDir};
 use mgmt_base::time::rfc3339;
 use mgmt_engine::Clock;
@@ -71,9 +71,29 @@ impl args::GraphSourceArgs {
         if self.graph.is_some() || self.file.is_some() || self.puppet.puppet.is_some() {
             return self.resolve();
         }
-        let graph = service.graph()?;
+        let graph = agent_graph(service)?;
         Ok(GraphSource::File(if SourceCode::is_at(&graph) { graph } else { graph_path(&graph) }))
     }
+}
+
+/// The graph for a command that was given none. Says which one it is, because an operator who is in a working copy
+/// would otherwise take the result for that of their edits.
+///
+/// # Errors
+/// As for [`ServiceView::graph`].
+pub fn agent_graph(service: &ServiceView) -> Result<PathBuf, Failure> {
+    let graph = service.graph()?;
+    if !tracing::enabled!(tracing::Level::INFO) {
+        return Ok(graph);
+    }
+    print_message(format_args!("note: using the agent's graph, {}\n", Escaped(&graph.to_string_lossy())));
+    let real = |path: &Path| graph_path(path).canonicalize().ok();
+    if real(Path::new(".")).is_some_and(|here| Some(here) != real(&graph)) {
+        print_message(format_args!(
+            "note: the current directory has a different site; add `.` to the command to use it\n"
+        ));
+    }
+    Ok(graph)
 }
 
 /// Whether this is a program in the language of the original mgmt, or the word that stands before one.

@@ -31,7 +31,7 @@ pub fn run(args: &args::ValidateArgs) -> Result<Exit, Failure> {
     let fleet = (args.all_hosts || args.fleet.mesh.is_some()).then(|| load_fleet(&args.fleet)).transpose()?;
     let service = ServiceView::find(&args.fleet.agent.host_dir)?;
     let files = match args.files.is_empty() && args.puppet.puppet.is_none() {
-        true => vec![service.graph()?.display().to_string()],
+        true => vec![source::agent_graph(&service)?.display().to_string()],
         false => args.files.clone(),
     };
     let (mut reports, mut warnings) = (Vec::new(), Vec::new());

@@ -33,7 +33,7 @@ struct ExpansionRecord<'a> {
 fn assemble(args: &ShowSiteArgs) -> Result<AssembledGraph, Failure> {
     args.file.iter().try_for_each(|file| source::check_language(file))?;
     let service = ServiceView::find(&args.fleet.agent.host_dir)?;
-    let file = args.file.as_ref().map_or_else(|| service.graph(), |file| Ok(file.into()))?;
+    let file = args.file.as_ref().map_or_else(|| source::agent_graph(&service), |file| Ok(file.into()))?;
     let (host_dir, reader) = (HostDir::from_args(&args.fleet.agent.host_dir)?, SiteReader::new(&args.fleet)?);
     let mut site = reader.open(&file)?;
     let assembled = if args.fleet.mesh.is_some() {

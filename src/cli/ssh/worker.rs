@@ -5,8 +5,8 @@ use mgmt_agent::progress::ProgressLine;
 use mgmt_agent::prune::{PruneAnswer, PruneRequest};
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::host_dir::HostDir;
-use mgmt_fleet::ssh::protocol::{ApplySummary, FutureMember};
-use mgmt_fleet::ssh::worker::commands::{GraphCommand, HostCommands, LocalPlan};
+use mgmt_fleet::ssh::protocol::ApplySummary;
+use mgmt_fleet::ssh::worker::commands::{Applier, GraphCommand, HostCommands, LocalPlan};
 use mgmt_site::assemble::AssembledGraph;
 use tokio::time::Instant;
 
@@ -35,15 +35,15 @@ impl HostCommands for OwnCommands {
     fn plan(
         &self,
         command: GraphCommand<'_>,
-        member: Option<&FutureMember>,
+        applier: Applier<'_>,
         check: &mut dyn FnMut(&AssembledGraph) -> Result<(), Failure>,
     ) -> Result<LocalPlan, Failure> {
         let CliCommand::Plan(args) = parse("plan", &command)? else { unreachable!("the verb is plan") };
-        let planned = plan::make(&args, command.prune, member, check)?;
+        let planned = plan::make(&args, command.prune, applier, check)?;
         let planned = planned.ok_or_else(|| Failure::new(Exit::Graph, "the graph has errors"))?;
         let record = planned.to_json();
-        let GraphPlan { graph, results, warnings, part, remnants, .. } = planned;
-        Ok(LocalPlan { graph, results, warnings, part, remnants, record })
+        let GraphPlan { graph, plan, part, remnants, .. } = planned;
+        Ok(LocalPlan { graph, plan, part, remnants, record })
     }
 
     fn apply(&self, command: GraphCommand<'_>, operator: String) -> Result<ApplySummary, Failure> {

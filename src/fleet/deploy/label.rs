@@ -12,6 +12,7 @@ use mgmt_site::host_choice::{HostSelector, label_list};
 
 use crate::console::Console;
 use crate::patterns;
+use crate::plan_text::Extent;
 
 use super::findings::is_off;
 use super::plan::FleetPlan;
@@ -108,7 +109,7 @@ fn show_plan(
     let changed = afterwards.hosts.iter_mut().filter(|(name, labels)| hosts.matches(name, labels));
     changed.for_each(|(_, labels)| change_labels(labels, changes));
     patterns::check_site(&afterwards, plan.hosts.values_mut().map(|plan| plan.patterns.take()))?;
-    console.lines(plan.lines())?;
+    plan.show(Extent::Usual, console)?;
     let invalid = some_of(plan.hosts.iter().filter(|(_, plan)| !plan.errors.is_empty()).map(|(host, _)| host));
     if !invalid.is_empty() {
         Err(Failure::new(Exit::Graph, format!("no label was changed: the graph would have errors on {invalid}")))

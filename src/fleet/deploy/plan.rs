@@ -3,23 +3,25 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use serde::Serialize;
+use serde::{Deserialize as _, Serialize};
 
 use mgmt_agent::deploy::messages::{FleetAnswer, FleetQuestion, HostPlan, PlanAdditions, PlannedOutcome};
 use mgmt_agent::deploy::signed::command::OperatorCommand;
 use mgmt_agent::deploy::signed::text::Signed;
 use mgmt_base::failure::Failure;
-use mgmt_base::plural::{counted, some_of};
-use mgmt_base::wording::describe_drift;
+use mgmt_base::plural::some_of;
 use mgmt_site::host_choice::HostSelector;
+
+use crate::console::Console;
+use crate::plan_text::{Extent, host_rows};
 
 use super::asking::ask_hosts;
 use super::findings::{is_off, untried_line};
 use super::session::SiteSession;
 
 const SILENCE_WAIT: Duration = Duration::from_secs(10);
-/// The groups that are shown with their lines. Further ones are only named.
-const DETAILED_GROUPS_MAX: usize = 10;
+/// The sets of hosts whose new remnants are listed.
+const REMNANT_GROUPS_MAX: usize = 10;
 
 /// The answers of all hosts that obey a site.
 #[derive(Debug, Default, Serialize)]
@@ -36,69 +38,34 @@ pub struct FleetPlan {
     is_partial: bool,
 }
 
-/// The lines of the plan of one host.
-pub fn plan_lines(plan: &HostPlan) -> Vec<String> {
-    let lines = plan.lines.iter().map(|line| match line.outcome {
-        PlannedOutcome::Changes if line.is_removal => format!("- {}: {}", line.resource, line.text),
-        PlannedOutcome::Unknown if line.is_removal => {
-            format!(
-                "? {}: removed from the graph; cannot tell whether it would be pruned, because {}",
-                line.resource, line.text
-            )
+/// Shows the plans of running graphs, and leaves the other answers in `answers`.
+pub fn show_running(
+    answers: &mut BTreeMap<String, FleetAnswer>,
+    extent: Extent,
+    console: &dyn Console,
+) -> Result<(), Failure> {
+    let plan_of = |(host, answer): (&String, &FleetAnswer)| match answer {
+        FleetAnswer::Answer(value) => Some((host.clone(), HostPlan::deserialize(value).ok()?)),
+        _ => None,
+    };
+    let plans: BTreeMap<_, _> = answers.iter().filter_map(plan_of).collect();
+    answers.retain(|host, _| !plans.contains_key(host));
+    console.plan(&host_rows(&plans, extent))?;
+    let mut remnants = BTreeMap::<_, Vec<_>>::new();
+    for (host, plan) in &plans {
+        if let Some(names) = name_list(&plan.released, plan.released_count) {
+            remnants.entry(names).or_default().push(host);
         }
-        PlannedOutcome::Changes => format!("~ {}: {}", line.resource, describe_drift(&line.text)),
-        PlannedOutcome::Unknown => format!("? {}: unknown, because {}", line.resource, line.text),
-        PlannedOutcome::Fails => format!("! {}: would fail: {}", line.resource, line.text),
-        PlannedOutcome::Held => format!("! {}: needs confirmation: {}", line.resource, line.text),
-    });
-    let more =
-        plan.changes.checked_sub(plan.lines.len()).filter(|more| *more > 0).map(|more| format!("and {more} more"));
-    let warnings = plan.warnings.iter().map(|text| format!("warning: {text}"));
-    plan.errors.iter().cloned().chain(lines).chain(more).chain(warnings).collect()
-}
-
-/// The resources whose remnants would stay, if there are any.
-pub fn released_names(plan: &HostPlan) -> Option<String> {
-    name_list(&plan.released, plan.released_count)
+    }
+    remnants.into_iter().try_for_each(|(names, hosts)| {
+        console.line(&format!("remnants on {} (remove with `mgmt on HOSTS -- prune`): {names}", some_of(hosts)))
+    })
 }
 
 fn name_list(first: &BTreeSet<String>, count: usize) -> Option<String> {
     let more = count.saturating_sub(first.len());
     let names: Vec<_> = first.iter().cloned().chain((more > 0).then(|| format!("and {more} more"))).collect();
     (!names.is_empty()).then(|| names.join(", "))
-}
-
-/// The plans of hosts, like ones together.
-pub fn grouped_plan_lines(plans: &BTreeMap<String, HostPlan>) -> Vec<String> {
-    let mut groups = BTreeMap::<_, Vec<&String>>::new();
-    plans.iter().for_each(|(host, plan)| {
-        groups.entry((plan.errors.is_empty(), &plan.group, &plan.errors, &plan.warnings)).or_default().push(host)
-    });
-    let mut groups: Vec<_> = groups.into_values().map(|hosts| (&plans[hosts[0]], hosts)).collect();
-    let fails = |plan: &HostPlan| !plan.errors.is_empty() || plan.resources(PlannedOutcome::Fails).next().is_some();
-    groups.sort_by_key(|(plan, hosts)| (!fails(plan), plan.changes == 0, std::cmp::Reverse(hosts.len())));
-    let mut lines = Vec::new();
-    for (number, (plan, hosts)) in groups.iter().enumerate() {
-        let who = if let [host] = hosts[..] {
-            host.clone()
-        } else {
-            format!("{} ({})", counted(hosts.len() as u64, "host"), some_of(hosts))
-        };
-        let each = if hosts.len() > 1 { format!(" each, shown for {}", hosts[0]) } else { String::new() };
-        lines.push(match plan.changes {
-            _ if !plan.errors.is_empty() => format!("{who}: the graph has errors"),
-            0 => format!("{who}: no changes"),
-            changes => format!(
-                "{who}{}: {}{each}",
-                if fails(plan) { " would fail" } else { "" },
-                counted(changes as u64, "change")
-            ),
-        });
-        lines.extend(
-            plan_lines(plan).into_iter().filter(|_| number < DETAILED_GROUPS_MAX).map(|line| format!("  {line}")),
-        );
-    }
-    lines
 }
 
 impl FleetPlan {
@@ -209,8 +176,13 @@ impl FleetPlan {
         self.hosts.keys().chain(self.refused.keys()).chain(&self.silent).collect::<BTreeSet<_>>().len()
     }
 
-    pub fn lines(&self) -> Vec<String> {
-        let mut lines = grouped_plan_lines(&self.hosts);
+    pub fn show(&self, extent: Extent, console: &dyn Console) -> Result<(), Failure> {
+        console.plan(&host_rows(&self.hosts, extent))?;
+        console.marked_lines(self.remarks())
+    }
+
+    fn remarks(&self) -> Vec<String> {
+        let mut lines = Vec::new();
         lines.extend(self.hosts.iter().filter_map(|(host, plan)| {
             Some(format!("{host} would wait: {}", plan.waits.as_ref().or(plan.lacks_secret.as_ref())?))
         }));
@@ -232,7 +204,7 @@ impl FleetPlan {
         let lines = groups
             .into_iter()
             .map(|(names, hosts)| format!("no longer managed, and left on {}: {names}", some_of(hosts)));
-        lines.take(DETAILED_GROUPS_MAX).chain(remedy).collect()
+        lines.take(REMNANT_GROUPS_MAX).chain(remedy).collect()
     }
 
     /// What the version does beyond the hosts of a wave, and beyond going back.

@@ -383,7 +383,7 @@ fn show_plan(
 ) -> Result<(), Failure> {
     let plan = outlook.plan;
     let invalid: Vec<_> = plan.hosts.iter().filter(|(_, plan)| !plan.errors.is_empty()).map(|(host, _)| host).collect();
-    console.marked_lines(plan.lines())?;
+    plan.show(crate::plan_text::Extent::of(args.full_diff), console)?;
     if invalid.is_empty() {
         console.lines(outlook.lines())?;
     }

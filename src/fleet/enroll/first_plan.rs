@@ -9,9 +9,9 @@ use mgmt_site::host_choice::review::KnownHosts;
 use mgmt_site::secrets::is_secret_file;
 
 use crate::console::Console;
-use crate::deploy::plan::grouped_plan_lines;
 use crate::parallel::in_parallel;
 use crate::patterns;
+use crate::plan_text::{Extent, host_rows};
 use crate::ssh::Setback;
 use crate::ssh::protocol::{FutureMember, WorkerRequest};
 
@@ -57,7 +57,8 @@ pub(super) fn show(
         ));
     }
     remarks.push("SSH logins are not tested afterwards. Check the result with `mgmt deploy status`.".to_owned());
-    console.lines([grouped_plan_lines(&plans), remarks].concat())?;
+    console.plan(&host_rows(&plans, Extent::Usual))?;
+    console.lines(remarks)?;
     patterns::check_site(&known, plans.into_values().map(|plan| plan.patterns)).map_err(|Failure { exit, message }| {
         Failure::new(
             exit,

@@ -38,8 +38,9 @@ pub(crate) enum WorkerRequest {
     Lock { wait: Duration },
     /// Prepares a copy of a site from these files and those of the last apply. Answers with the hashes that it lacks.
     Stage { list: BundleList, contents: BTreeMap<ContentHash, JsonBytes> },
-    /// Answers with the [`SitePlan`] of that copy, with these options of `mgmt plan`.
-    Plan { options: Vec<String>, sender: SiteSender },
+    /// Answers with the [`SitePlan`] of that copy, with these options of `mgmt plan`. An enrolled host plans it as its
+    /// next version.
+    Plan { options: Vec<String>, sender: SiteSender, is_enrolled: bool },
     /// Answers with the [`HostPlan`] of that copy as a deployed version. Its `collects` are complete.
     PlanAsMember(FutureMember),
     /// Answers as `mgmt prune` does. `operator` is for the history.
@@ -116,6 +117,11 @@ impl Survey {
         self.agent.as_ref()?.mesh.as_ref()?.node.as_ref().filter(|node| !node.removed)
     }
 
+    /// The site whose versions its agent applies.
+    pub(crate) fn enrolled_site(&self) -> Option<&ObeyedSite> {
+        self.obeys.as_ref().filter(|_| self.service.is_some() || self.agent.is_some())
+    }
+
     pub(crate) fn is_admin(&self) -> bool {
         self.node().is_some_and(|node| node.may == "admin")
     }
@@ -137,8 +143,6 @@ pub(super) struct SitePlan {
     pub(super) warnings: Vec<String>,
     pub(super) remnants: RemnantList,
     pub(super) part: Option<PartSummary>,
-    /// The differences of contents, each with its resource.
-    pub(super) diffs: Vec<(String, String)>,
     /// As `mgmt plan --json` prints it.
     pub(super) record: Value,
 }

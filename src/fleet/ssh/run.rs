@@ -18,11 +18,11 @@ use mgmt_site::host_choice::HostLabels;
 use serde::Serialize;
 use serde_json::Value;
 
-use crate::console::Console;
-use crate::deploy::plan::grouped_plan_lines;
+use crate::console::{Console, PlanRow};
 use crate::options::SshChoiceArgs;
 use crate::parallel::in_parallel;
 use crate::patterns;
+use crate::plan_text::{Extent, host_rows};
 
 use super::protocol::{SitePlan, SiteSender, Survey, WorkerRequest};
 use super::{Access, ListSurvey, Setback, SetbackKind, Setbacks, SurveyedHost, survey_choice};
@@ -94,14 +94,11 @@ pub fn plan(
     site: &SentSite,
     hosts: &SshChoiceArgs,
     options: &[String],
-    with_diffs: bool,
+    extent: Extent,
     console: &dyn Console,
 ) -> Result<RunOutcome, Failure> {
     let mut run = SshRun::plan(site, hosts, options, Purpose::Plan)?;
-    console.lines(run.plan_lines())?;
-    if with_diffs {
-        run.show_diffs(console)?;
-    }
+    console.plan(&run.plan_rows(extent))?;
     console.host_records(run.records())?;
     let outcomes = || run.hosts.iter().flat_map(|host| &host.plan.summary.lines).map(|line| line.outcome);
     let fails = |outcome| matches!(outcome, PlannedOutcome::Fails | PlannedOutcome::Held);
@@ -119,11 +116,11 @@ pub fn apply(
     console: &dyn Console,
 ) -> Result<RunOutcome, Failure> {
     let mut run = SshRun::plan(site, hosts, options, Purpose::Apply)?;
-    let lines = run.plan_lines();
+    let rows = run.plan_rows(Extent::Usual);
     if console.wants_records() && !yes && console.can_ask() {
-        lines.iter().for_each(|line| console.note(line));
+        rows.iter().flat_map(PlanRow::lines).for_each(|line| console.note(&line));
     }
-    console.lines(lines)?;
+    console.plan(&rows)?;
     if let Some(first) = rollout::next_alone(&run.hosts, &BTreeSet::new()) {
         let first = &run.hosts[first].host.survey.name;
         console.confirm(&format!("Apply, starting with {first}? There is no automatic rollback."), yes)?;
@@ -143,13 +140,10 @@ fn check_unmanaged(survey: &Survey) -> Result<(), Setback> {
     let runs_graph =
         survey.agent.as_ref().filter(|agent| agent.graph.vertices > 0).map(|agent| agent.graph.file.clone());
     let has_graph = Some(some_of(&survey.graph_files)).filter(|files| survey.service.is_some() && !files.is_empty());
-    match (
-        survey.obeys.as_ref().filter(|_| survey.service.is_some() || survey.agent.is_some()),
-        has_graph.or(runs_graph),
-    ) {
+    match (survey.enrolled_site(), has_graph.or(runs_graph)) {
         (Some(site), _) => Err(format!(
-            "the host is enrolled in the site {}: use `mgmt deploy`, with --plan for a dry run. To manage the host \
-             over SSH again, run `mgmt obey --none` on it, which ends its deploys",
+            "the host is enrolled in the site {}: use `mgmt deploy`. To manage the host over SSH again, \
+             run `mgmt obey --none` on it, which ends its deploys",
             site.name
         )),
         (None, Some(files)) => Err(format!(
@@ -164,7 +158,11 @@ fn check_unmanaged(survey: &Survey) -> Result<(), Setback> {
 fn labels_in_run(host: &SurveyedHost, options: &[String]) -> HostLabels {
     let options = host_options(host, options);
     let given = options.iter().filter_map(|option| option.strip_prefix("--label=")?.split_once('='));
-    host.survey.labels.clone().into_iter().chain(given.map(|(name, value)| (name.into(), value.into()))).collect()
+    let own = host.survey.enrolled_site().map(|_| host.survey.own_labels.clone()).unwrap_or_default();
+    own.into_iter()
+        .chain(host.survey.labels.clone())
+        .chain(given.map(|(name, value)| (name.into(), value.into())))
+        .collect()
 }
 
 fn plan_host(
@@ -175,17 +173,19 @@ fn plan_host(
 ) -> Result<(SitePlan, SiteSender), Setback> {
     if purpose == Purpose::Apply {
         host.lock(Duration::ZERO)?;
+        check_unmanaged(&host.survey)?;
     }
-    check_unmanaged(&host.survey)?;
     host.stage(&folder.list, &folder.contents)?;
     let options = host_options(host, options);
     let sender = SiteSender { login: operator::operator_of(&host.target), checkout: checkout.clone() };
-    Ok((host.worker.ask(&WorkerRequest::Plan { options, sender: sender.clone() })?, sender))
+    let is_enrolled = host.survey.enrolled_site().is_some();
+    Ok((host.worker.ask(&WorkerRequest::Plan { options, sender: sender.clone(), is_enrolled })?, sender))
 }
 
 /// The warnings and notes about remnants, each with its title.
-fn remarks(list: &RemnantList) -> Vec<(&'static str, String)> {
-    let notes = list.notes_for("mgmt prune --ssh HOSTS").into_iter().map(|text| ("note", text));
+fn remarks(list: &RemnantList, host: &Survey) -> Vec<(&'static str, String)> {
+    let command = if host.enrolled_site().is_some() { "mgmt on HOSTS -- prune" } else { "mgmt prune --ssh HOSTS" };
+    let notes = list.notes_for(command).into_iter().map(|text| ("note", text));
     list.warnings().into_iter().map(|text| ("warning", text)).chain(notes).collect()
 }
 
@@ -210,20 +210,19 @@ impl SshRun {
         Ok(Self { access, hosts, setbacks })
     }
 
-    fn plan_lines(&mut self) -> Vec<String> {
+    fn plan_rows(&mut self, extent: Extent) -> Vec<PlanRow> {
         let plans = self.hosts.iter().map(|host| (host.host.survey.name.clone(), host.plan.summary.clone())).collect();
         let mut parts = BTreeMap::<_, Vec<_>>::new();
         for PlannedHost { host, plan, .. } in &self.hosts {
             plan.part.iter().for_each(|part| parts.entry(part.to_string()).or_default().push(&host.survey.name));
         }
         let parts = parts.into_iter().map(|(part, names)| format!("partial on {}: {part}", some_of(names))).collect();
-        [
-            grouped_plan_lines(&plans),
+        let lines = [
             parts,
-            self.remnant_lines(|host| remarks(&host.plan.remnants)),
+            self.remnant_lines(|host| remarks(&host.plan.remnants, &host.host.survey)),
             self.setbacks.take_lines(),
-        ]
-        .concat()
+        ];
+        host_rows(&plans, extent).into_iter().chain(lines.concat().into_iter().map(PlanRow::Text)).collect()
     }
 
     /// Hosts with equal remarks share their lines.
@@ -244,23 +243,15 @@ impl SshRun {
             unplanned.map(|(_, repair)| format!("unplanned change on {}: {repair}", host.survey.name))
         });
         let remnants = self.remnant_lines(|host| {
-            let planned = remarks(&host.plan.remnants);
-            host.applied.iter().flat_map(|it| remarks(&it.remnants)).filter(|it| !planned.contains(it)).collect()
+            let survey = &host.host.survey;
+            let planned = remarks(&host.plan.remnants, survey);
+            host.applied
+                .iter()
+                .flat_map(|it| remarks(&it.remnants, survey))
+                .filter(|it| !planned.contains(it))
+                .collect()
         });
         lines.chain(remnants).collect()
-    }
-
-    /// Each difference once, with the hosts that have it.
-    fn show_diffs(&self, console: &dyn Console) -> Result<(), Failure> {
-        let mut groups = BTreeMap::<_, Vec<_>>::new();
-        for PlannedHost { host, plan, .. } in &self.hosts {
-            plan.diffs.iter().for_each(|diff| groups.entry(diff).or_default().push(&host.survey.name));
-        }
-        for ((resource, diff), names) in groups {
-            console.line(&format!("{resource} on {}:", some_of(names)))?;
-            console.diff(diff)?;
-        }
-        Ok(())
     }
 
     fn records(&self) -> Vec<Value> {

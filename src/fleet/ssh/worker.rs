@@ -23,7 +23,7 @@ use serde_json::Value;
 use crate::login::MARKER;
 
 use super::protocol::{HEARTBEAT_INTERVAL, LINE_BYTES_MAX, WORKER_GREETING, WorkerRequest, out_of_order};
-use commands::HostCommands;
+use commands::{Applier, HostCommands};
 use lock::HostLock;
 use network::Echoes;
 use places::{PREFIX, remove_old_programs};
@@ -110,12 +110,15 @@ impl Worker {
                 }
                 Err(lacking) => to_json(lacking),
             },
-            WorkerRequest::Plan { options, sender } => to_json(self.site.as_ref().ok_or_else(out_of_order)?.plan(
-                &self.host_dir()?,
-                &options,
-                sender,
-                commands,
-            )?),
+            WorkerRequest::Plan { options, sender, is_enrolled } => {
+                to_json(self.site.as_ref().ok_or_else(out_of_order)?.plan(
+                    &self.host_dir()?,
+                    &options,
+                    sender,
+                    if is_enrolled { Applier::Agent } else { Applier::Command },
+                    commands,
+                )?)
+            }
             WorkerRequest::PlanAsMember(member) => to_json(
                 self.site.as_ref().ok_or_else(out_of_order)?.plan_as_member(&self.host_dir()?, &member, commands)?,
             ),

@@ -192,7 +192,7 @@ impl Resource for PuppetResource {
     }
 
     async fn check(&self, context: &CheckContext) -> Result<CheckResult<PuppetDrift>, Fault> {
-        if context.purpose == Purpose::PlanWithoutGuards {
+        if !context.purpose.allows_guards() {
             return Ok(CheckResult::Unknown("only Puppet can check it, and it may run commands".to_owned()));
         }
         Ok(match self.run(PuppetAction::Check).await? {

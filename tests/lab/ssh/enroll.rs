@@ -217,7 +217,7 @@ fn enroll_resumes_after_a_kill_and_the_mesh_outlives_its_founder() {
 
     hosts.expect("./new enroll --remove d", 0, &["1 of 1 host no longer managed"]);
     hosts["d"].sh(&format!("{UNMANAGED} && echo mine >/etc/one"));
-    hosts.expect("./new enroll d --plan", 0, &["~ file[/etc/one]: content differs"]);
+    hosts.expect("./new enroll d --plan", 0, &["~ file[/etc/one]: would change: content differs"]);
 }
 
 #[test]
@@ -234,7 +234,7 @@ fn hosts_come_with_a_plan_and_go_with_their_service_and_exports() {
 
     hosts["d"].sh("echo mine >/etc/role");
     hosts.laptop.write("/srv/fleet.yaml", "hosts: {late: {ssh: d, labels: {role: web}}}");
-    let plan = ["role=web", "~ file[/etc/role]: content differs", "~ file[of-a"];
+    let plan = ["role=web", "~ file[/etc/role]: would change: content differs", "~ file[of-a"];
     hosts.expect("mgmt enroll /srv/fleet.yaml --plan", 0, &plan);
     hosts["d"].sh("grep mine /etc/role && ! test -e /srv/shared");
     hosts.expect("mgmt enroll /srv/fleet.yaml", 0, &plan);

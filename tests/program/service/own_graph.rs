@@ -54,6 +54,13 @@ resources:
     host.shell("cp -r live draft");
     host.edit("draft/graph.yaml", "../old", "../new");
     assert_has(&host.ok("plan draft"), &["\n- file[", "2 would change, 1 ok"]);
+    let bare = host.mgmt(["plan"]);
+    assert!(bare.err.contains("note: using the agent's graph, ") && !bare.err.contains("different site"), "{bare:?}");
+    host.shell("cp draft/graph.yaml .");
+    for verb in ["plan", "validate", "values", "expand"] {
+        assert_has(&host.mgmt([verb]).err, &["live", "the current directory has a different site"]);
+    }
+    assert_eq!(host.mgmt(["plan", "--quiet"]).err, "");
     host.edit("draft/graph.yaml", "prune: one", "prune: other");
     assert_has(&host.ok("plan draft"), &["1 would change, 0 ok"]);
 }

@@ -10,7 +10,7 @@ pub(crate) const TABLE: [(&str, &[Row]); 9] = [
         "src/fleet",
         &[
             (&["caller", "console", "options", "parallel", "patterns"], ImportAbove),
-            (&["login", "prune_dialog"], ImportAbove),
+            (&["login", "plan_text", "prune_dialog"], ImportAbove),
             (&["reach"], ImportAbove),
             (&["deploy"], ImportAbove),
             (&["ssh"], ImportAbove),

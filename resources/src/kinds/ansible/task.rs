@@ -132,6 +132,7 @@ impl Resource for AnsibleTask {
         let planned_fault = self.history.0.lock().planned_fault.take().filter(|_| earlier_change.is_some());
         let result = match (context.purpose, planned_fault) {
             (Purpose::PlanWithoutGuards, Some(fault)) => Err(fault),
+            (Purpose::PlanAhead, _) => return Ok(CheckResult::Unknown("its predecessors come first".to_owned())),
             (Purpose::PlanWithoutGuards, None) if !trusted_calls().contains(&self.invocation.digest()) => {
                 return Ok(CheckResult::Unknown(
                     "the module's check mode was not run, because it counts as a guard".to_owned(),

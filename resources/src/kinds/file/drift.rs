@@ -344,6 +344,10 @@ impl mgmt_engine::resource::Drift for FileDrift {
         }
     }
 
+    fn lists_ssh_keys(&self) -> bool {
+        self.desired.path.iter().any(|name| name.as_encoded_bytes().starts_with(b"authorized_keys"))
+    }
+
     fn content_change(&self) -> Option<ContentChange> {
         let was_hidden = self.desired.has_private_source()
             || self.replaced_file().is_some_and(|stat| permission_bits(stat) & 0o004 == 0);

@@ -125,7 +125,7 @@ impl WaitResource {
                 Some((_, _, resource)) => return CheckResult::Unknown(format!("{resource} would change first")),
                 None => {}
             },
-            _ if context.purpose == Purpose::PlanWithoutGuards => {
+            _ if !context.purpose.allows_guards() => {
                 return CheckResult::Unknown("its condition was not tested".to_owned());
             }
             _ => {}

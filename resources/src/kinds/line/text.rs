@@ -170,7 +170,14 @@ impl PartEdit {
         // Other versions would contradict the wanted line.
         let removed = lines
             .remove(|number, body| number != position && (start..end).contains(&number) && is_active_version(body));
-        Ok((replaced || removed).then_some(("line differs", "line set")))
+        Ok(match (replaced, removed) {
+            (false, false) => None,
+            (true, false) => Some(("line differs", "line set")),
+            (false, true) => Some(("other lines also match", "other matching lines removed")),
+            (true, true) => {
+                Some(("line differs, and other lines also match", "line set, other matching lines removed"))
+            }
+        })
     }
 
     fn edit_block(

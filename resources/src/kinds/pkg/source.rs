@@ -369,7 +369,7 @@ impl Resource for PkgSource {
         }
         // Other users cannot read the passwords of apt.
         if self.has_signature()
-            && context.purpose != Purpose::PlanWithoutGuards
+            && context.purpose.allows_guards()
             && rustix::process::geteuid().is_root()
             && let Some(result) = Box::pin(self.check_signature(source)).await?
         {

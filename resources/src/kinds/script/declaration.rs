@@ -52,6 +52,7 @@ pub fn register(manifest: Manifest, folder: ScriptFolder) -> &'static KindInfo {
         };
         let kind = &*Box::leak(Box::new(ScriptKind {
             is_trusted: folder.is_shipped.into(),
+            is_shipped: folder.is_shipped,
             manifest,
             folder,
             turns,

@@ -35,6 +35,8 @@ pub(super) struct ScriptKind {
     pub(super) shared: SharedWork,
     /// Whether these bytes are part of this program, or of a graph that it has put in force.
     pub(super) is_trusted: AtomicBool,
+    /// Whether it comes with mgmt.
+    pub(super) is_shipped: bool,
 }
 
 #[derive(Debug, Clone)]
@@ -264,7 +266,12 @@ impl ScriptResource {
         if let Some(fault) = failure.filter(|_| context.purpose == Purpose::PlanWithoutGuards) {
             return need.or_else(|| self.planned_change(planned)).map(comes_first).ok_or(fault);
         }
-        if context.purpose == Purpose::PlanWithoutGuards && !self.kind.is_trusted.load(Ordering::Relaxed) {
+        let may_get = match context.purpose {
+            Purpose::Converge | Purpose::Plan => true,
+            Purpose::PlanWithoutGuards => self.kind.is_trusted.load(Ordering::Relaxed),
+            Purpose::PlanAhead => self.kind.is_shipped,
+        };
+        if !may_get {
             return Ok(CheckResult::Unknown("its `run get` was not run, because it counts as a guard".to_owned()));
         }
         let _turn = self.turn().await;

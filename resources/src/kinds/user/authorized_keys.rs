@@ -106,7 +106,7 @@ impl AuthorizedKeys {
 }
 
 /// The fingerprint of the key in a line, as `ssh-keygen -l` prints it, and its comment.
-pub(super) fn fingerprint_and_comment(line: &[u8]) -> Option<(String, String)> {
+pub fn fingerprint_and_comment(line: &[u8]) -> Option<(String, String)> {
     use base64::prelude::{BASE64_STANDARD, BASE64_STANDARD_NO_PAD, Engine as _};
     let key = key_of(line)?;
     let comment = String::from_utf8_lossy(line).split_once(&*String::from_utf8_lossy(&key))?.1.trim().to_owned();

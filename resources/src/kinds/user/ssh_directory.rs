@@ -41,12 +41,13 @@ struct PresentKeys {
     is_private: bool,
 }
 
-/// The file of keys before and after a repair, for a plan. Without `keys`, the user is removed.
-pub(super) fn planned_change(user: &AccountUser, keys: Option<&AuthorizedKeys>) -> Option<ContentChange> {
+/// The file of keys before and after a repair, for a plan. Without `user`, the account is new. Without `keys`, it is
+/// removed.
+pub(super) fn planned_change(user: Option<&AccountUser>, keys: Option<&AuthorizedKeys>) -> Option<ContentChange> {
     // The check reports a file that cannot be read.
-    let before = read(user).ok()?.1.text;
+    let before = if let Some(user) = user { read(user).ok()?.1.text } else { Vec::new() };
     let after = if let Some(keys) = keys { Some(keys.new_text(&before)?.0) } else { None };
-    (!before.is_empty()).then_some(ContentChange { before: Some(before), after, hidden: true })
+    (!before.is_empty() || after.is_some()).then_some(ContentChange { before: Some(before), after, hidden: true })
 }
 
 /// Describes how the keys differ from the wanted ones.

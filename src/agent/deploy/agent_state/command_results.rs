@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use mgmt_store::PeerId;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
@@ -12,6 +13,8 @@ use crate::deploy::messages::FleetAnswer;
 
 pub(crate) struct CommandResult {
     pub(crate) time_ms: u64,
+    /// The member that presented the command first.
+    pub(crate) relay: PeerId,
     pub(crate) answer: watch::Receiver<FleetAnswer>,
     pub(crate) task: AbortHandle,
 }

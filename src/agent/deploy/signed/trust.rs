@@ -99,6 +99,11 @@ impl SiteTrust {
         require(&self.list, command, right, if needs_all { self.list.need } else { 1 })
     }
 
+    /// Whether a key with the `deploy` permission has signed the command, whatever permission the command needs.
+    pub fn is_from_deployer(&self, command: &Signed<OperatorCommand>) -> bool {
+        require(&self.list, command, KeyRight::Deploy, 1).is_ok()
+    }
+
     fn check_in_force(&self, site: ContentHash, now_ms: u64) -> Result<(), String> {
         if site != self.site {
             Err(format!("it is signed for a site other than {}", self.list.name))

@@ -111,7 +111,7 @@ impl AgentControlHandler {
             let (drift, change) = match index.get(&vertex.id).is_some_and(|resource| !resource.paths.is_empty()) {
                 false => (details.deferred_drift, None),
                 true => match plan_vertex(&graph, number).await {
-                    PlannedResult::WouldChange { drift, change, noop: false } => (Some(drift), change),
+                    PlannedResult::WouldChange { drift, change, noop: false, .. } => (Some(drift), change),
                     PlannedResult::WouldFail { fault: text } | PlannedResult::Unknown { reason: text } => {
                         (Some(text), None)
                     }

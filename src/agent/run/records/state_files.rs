@@ -6,10 +6,10 @@ use mgmt_host::safety::removals::RemovalGuard;
 use mgmt_host::system::files::state::StateError;
 
 use crate::prune::LedgerFile;
-use crate::run::pending_refreshes::PendingRefreshFile;
 use crate::service::index::{HostIndex, RuleSet};
 use crate::service::limits::RetentionLimits;
 use crate::service::pauses::PauseFile;
+use crate::service::pending_refreshes::PendingRefreshFile;
 use crate::service::record::ServiceRecord;
 use crate::service::unfinished::UnfinishedFile;
 use crate::upgrade::record::UpgradeRecord;

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use mgmt_agent::plan::PlannedResult;
+use mgmt_agent::plan::Plan;
 use mgmt_agent::prune::{PruneAnswer, PruneOptions, PruneRequest, RemnantList};
 use mgmt_base::failure::Failure;
 use mgmt_base::host_dir::HostDir;
@@ -19,11 +19,21 @@ pub struct GraphCommand<'a> {
     pub prune: PruneOptions,
 }
 
+/// Who would apply a planned graph. That decides its labels, its secrets and what it prunes.
+#[derive(Clone, Copy)]
+pub enum Applier<'a> {
+    /// `mgmt apply`.
+    Command,
+    /// The host's agent, in place of the graph that it runs.
+    Agent,
+    /// The agent of a host that is about to be enrolled.
+    NewMember(&'a FutureMember),
+}
+
 /// A graph, and what would happen to each of its vertices.
 pub struct LocalPlan {
     pub graph: Graph,
-    pub results: Vec<PlannedResult>,
-    pub warnings: Vec<String>,
+    pub plan: Plan,
     pub part: Option<PartSummary>,
     pub remnants: RemnantList,
     /// As `mgmt plan --json` prints it.
@@ -32,11 +42,11 @@ pub struct LocalPlan {
 
 /// The command line has them, since it parses their options. `operator` is for the history.
 pub trait HostCommands {
-    /// `check` may refuse the graph before anything of it runs. With `member`, it is read as by the service.
+    /// `check` may refuse the graph before anything of it runs.
     fn plan(
         &self,
         command: GraphCommand<'_>,
-        member: Option<&FutureMember>,
+        applier: Applier<'_>,
         check: &mut dyn FnMut(&AssembledGraph) -> Result<(), Failure>,
     ) -> Result<LocalPlan, Failure>;
 

@@ -10,11 +10,10 @@ use mgmt_agent::content_hash::ContentHash;
 use mgmt_agent::deploy::files::bundle::{BundleEntry, BundleList};
 use mgmt_agent::deploy::host::directory::DeployDirectory;
 use mgmt_agent::deploy::messages::{HostPlan, PlannedLine, PlannedOutcome};
-use mgmt_agent::plan::PlannedResult;
+use mgmt_agent::plan::entries::Disclosure;
 use mgmt_agent::prune::PruneOptions;
 use mgmt_base::control::mesh::JsonBytes;
 use mgmt_base::diagnostic::Severity;
-use mgmt_base::diff::format_diff;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::host_dir::HostDir;
 use mgmt_host::system::files::create_private_directories;
@@ -25,10 +24,10 @@ use serde::de::DeserializeOwned;
 
 use crate::ssh::protocol::{FutureMember, SitePlan, SiteSender};
 
-use super::commands::{GraphCommand, HostCommands, LocalPlan};
+use super::commands::{Applier, GraphCommand, HostCommands, LocalPlan};
 use super::places::{WORK_DIRECTORY, remove_old_directories};
 
-/// The lines of a plan that are shown. `--json` has all resources.
+/// The lines that decide the order of the hosts and the exit code. Failures come first.
 const LINES_MAX: usize = 200;
 
 pub(super) struct StagedSite {
@@ -71,16 +70,21 @@ impl StagedSite {
         host_dir: &HostDir,
         options: &[String],
         sender: SiteSender,
+        applier: Applier<'_>,
         commands: &dyn HostCommands,
     ) -> Result<SitePlan, Failure> {
         let site = self.directory.path().join("site");
         let (mut warnings, mut patterns) = (Vec::new(), None);
-        let prune = PruneOptions { applied_as: Some(applied_site(host_dir).join(&self.graph)), ..sender.into() };
+        let is_enrolled = matches!(applier, Applier::Agent);
+        let prune = match is_enrolled {
+            true => PruneOptions { operator: sender.login, ..self.as_version(host_dir) },
+            false => PruneOptions { applied_as: Some(applied_site(host_dir).join(&self.graph)), ..sender.into() },
+        };
         let command = GraphCommand { host_dir, graph: &site.join(&self.graph), options, prune };
-        let planned = commands.plan(command, None, &mut |assembled| {
+        let planned = commands.plan(command, applier, &mut |assembled| {
             warnings = problems(assembled, Severity::Warning);
             patterns = Some(assembled.expansion.host_patterns(&assembled.problems));
-            check_graph(assembled, &site)
+            check_graph(assembled, &site, is_enrolled)
         });
         match planned {
             Ok(planned) => {
@@ -92,18 +96,23 @@ impl StagedSite {
         }
     }
 
+    /// The copy would run from the place of a deployed version.
+    fn as_version(&self, host_dir: &HostDir) -> PruneOptions {
+        let deployed = DeployDirectory::new(&host_dir.path()).path("site");
+        PruneOptions { applied_as: Some(deployed.join(&self.graph)), ..PruneOptions::default() }
+    }
+
     pub(super) fn plan_as_member(
         &self,
         host_dir: &HostDir,
         member: &FutureMember,
         commands: &dyn HostCommands,
     ) -> Result<HostPlan, Failure> {
-        let (site, deployed) =
-            (self.directory.path().join("site"), DeployDirectory::new(&host_dir.path()).path("site"));
-        let prune = PruneOptions { applied_as: Some(deployed.join(&self.graph)), ..PruneOptions::default() };
+        let site = self.directory.path().join("site");
+        let prune = self.as_version(host_dir);
         let command = GraphCommand { host_dir, graph: &site.join(&self.graph), options: &[], prune };
         let (mut errors, mut collects, mut patterns) = (Vec::new(), BTreeSet::new(), None);
-        let planned = commands.plan(command, Some(member), &mut |assembled| {
+        let planned = commands.plan(command, Applier::NewMember(member), &mut |assembled| {
             (errors, collects) = (problems(assembled, Severity::Error), assembled.exchange.collected_kinds.clone());
             patterns = Some(assembled.expansion.host_patterns(&assembled.problems));
             Ok(())
@@ -155,10 +164,10 @@ fn problems(assembled: &AssembledGraph, severity: Severity) -> Vec<String> {
 }
 
 /// Refuses what would seem to work without a mesh, or in a copy that is replaced.
-fn check_graph(assembled: &AssembledGraph, site: &Path) -> Result<(), Failure> {
+fn check_graph(assembled: &AssembledGraph, site: &Path, is_enrolled: bool) -> Result<(), Failure> {
     let invalid = |why: String| Err(Failure::new(Exit::Graph, why));
     let Some(graph) = &assembled.graph else { return invalid(problems(assembled, Severity::Error).join("\n")) };
-    if assembled.needs_mesh {
+    if assembled.needs_mesh && !is_enrolled {
         let parts = "exports, `collect`, `kv`, `once`, values of other hosts or a `cluster/` semaphore";
         return invalid(format!("the site needs a mesh, because it has {parts}: use `mgmt enroll` and `mgmt deploy`"));
     }
@@ -172,14 +181,11 @@ fn check_graph(assembled: &AssembledGraph, site: &Path) -> Result<(), Failure> {
 }
 
 fn describe(planned: LocalPlan, hostname: &str, warnings: Vec<String>) -> SitePlan {
-    let (mut lines, mut diffs) = (Vec::new(), Vec::new());
+    let mut lines = Vec::new();
     for number in planned.graph.order() {
         let resource = planned.graph.vertices()[number].id.to_string();
         let is_removal = is_removal(&planned.graph.vertices()[number].resource);
-        if !is_removal && let PlannedResult::WouldChange { change: Some(change), .. } = &planned.results[number] {
-            diffs.push((resource.clone(), format_diff(change, usize::MAX)));
-        }
-        lines.extend(PlannedOutcome::of(&planned.results[number]).map(|(outcome, text)| PlannedLine {
+        lines.extend(PlannedOutcome::of(&planned.plan.results[number]).map(|(outcome, text)| PlannedLine {
             resource,
             outcome,
             text,
@@ -187,13 +193,17 @@ fn describe(planned: LocalPlan, hostname: &str, warnings: Vec<String>) -> SitePl
         }));
     }
     let pending = lines.iter().map(|line| line.resource.clone()).collect();
+    let entries = Some(planned.plan.entries(&planned.graph, |_| Disclosure::Diff));
     SitePlan {
         pending,
-        summary: HostPlan { warnings: planned.warnings, ..HostPlan::of_lines(lines, hostname, LINES_MAX) },
+        summary: HostPlan {
+            entries,
+            warnings: planned.plan.warnings,
+            ..HostPlan::of_lines(lines, hostname, LINES_MAX)
+        },
         warnings,
         remnants: planned.remnants,
         part: planned.part,
-        diffs,
         record: planned.record,
     }
 }

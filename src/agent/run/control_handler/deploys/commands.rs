@@ -14,6 +14,7 @@ use serde_json::Value;
 use tokio::sync::watch;
 use tokio::task::block_in_place;
 
+use super::planning::{PlanReader, without_diffs};
 use crate::deploy::agent_state::command_results::CommandResult;
 use crate::deploy::messages::{
     BriefPause, BriefStatus, FleetAnswer, FleetQuestion, HOST_ANSWER_BYTES_MAX, PausesBegun, PausesEnded,
@@ -62,7 +63,7 @@ impl AgentControlHandler {
                 None => FleetAnswer::Refused(format!("there is no fact {}: `mgmt facts` lists them", printable(&name))),
             },
             FleetQuestion::Command(command) => {
-                self.answer_command(node, command).await.unwrap_or_else(FleetAnswer::Refused)
+                self.answer_command(node, from, command).await.unwrap_or_else(FleetAnswer::Refused)
             }
         };
         match to_json(&answer).to_string().len() {
@@ -93,6 +94,7 @@ impl AgentControlHandler {
     async fn answer_command(
         self: &Arc<Self>,
         node: &Arc<Node>,
+        from: &RaftMember,
         command: Signed<OperatorCommand>,
     ) -> Result<FleetAnswer, String> {
         let (deploys, is_deploy) =
@@ -109,7 +111,8 @@ impl AgentControlHandler {
             return Ok(FleetAnswer::Pending);
         };
         let by = trust.check_command(&command, unix_ms())?;
-        let mut answer = {
+        let reader = if trust.is_from_deployer(&command) { PlanReader::Deployer } else { PlanReader::Other };
+        let (mut answer, relay) = {
             let mut results = deploys.commands.0.lock();
             results.retain(|_, result| still_counts(result.time_ms));
             if results.len() >= COMMANDS_MAX && !results.contains_key(&command.hash()) {
@@ -120,34 +123,43 @@ impl AgentControlHandler {
                     (watch::channel(FleetAnswer::Pending), Arc::clone(self), Arc::clone(node), command.time_ms);
                 let work = async move {
                     sender.send_replace(
-                        Box::pin(control.carry_out(&node, &command, by))
+                        Box::pin(control.carry_out(&node, &command, by, reader))
                             .await
                             .map_or_else(FleetAnswer::Refused, FleetAnswer::Answer),
                     )
                 };
-                CommandResult { time_ms, answer, task: tokio::spawn(work).abort_handle() }
+                CommandResult { time_ms, relay: from.peer, answer, task: tokio::spawn(work).abort_handle() }
             });
-            result.answer.clone()
+            (result.answer.clone(), result.relay)
         };
         let _done_or_pending =
             tokio::time::timeout(RESULT_WAIT, answer.wait_for(|answer| *answer != FleetAnswer::Pending)).await.is_ok();
-        Ok(answer.borrow().clone())
+        let answer = answer.borrow().clone();
+        Ok(if relay == from.peer { answer } else { without_diffs(answer) })
     }
 
-    async fn carry_out(&self, node: &Node, command: &Signed<OperatorCommand>, by: String) -> Result<Value, String> {
+    async fn carry_out(
+        &self,
+        node: &Node,
+        command: &Signed<OperatorCommand>,
+        by: String,
+        reader: PlanReader,
+    ) -> Result<Value, String> {
         match &command.action {
-            OperatorAction::Plan { files: None, .. } => Ok(to_json(self.plan_present().await)),
+            OperatorAction::Plan { files: None, .. } => {
+                self.plan_present(reader).await.map(to_json).map_err(|failure| failure.message)
+            }
             OperatorAction::Plan { files: Some(bundle), guards } => {
                 fetch_bundle(node, &self.deploys.blobs, *bundle).await.map_err(|failure| failure.message)?;
                 let plan = self
-                    .plan_version(*bundle, command.fingerprints(), *guards)
+                    .plan_version(*bundle, command.fingerprints(), *guards, reader)
                     .await
                     .map_err(|failure| failure.message);
                 self.deploys.tidy(node).await;
                 plan.map(to_json)
             }
             OperatorAction::Label { changes, plan: true } => {
-                self.plan_labels(changes).await.map(to_json).map_err(|failure| failure.message)
+                self.plan_labels(changes, reader).await.map(to_json).map_err(|failure| failure.message)
             }
             OperatorAction::Pause { targets, length_ms, message } => {
                 let index = self.records.index();

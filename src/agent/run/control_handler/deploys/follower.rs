@@ -277,7 +277,7 @@ impl SiteFollower {
             fetch_bundle(node, &self.control.deploys.blobs, manifest.files).await.map_err(|failure| failure.message)?;
             let plan = self
                 .control
-                .plan_version(manifest.files, manifest.fingerprints(), false)
+                .plan_version(manifest.files, manifest.fingerprints(), false, super::planning::PlanReader::Other)
                 .await
                 .map_err(|failure| failure.message)?;
             plan.obstacle(&manifest.removals).map_or(Ok(plan), Err)

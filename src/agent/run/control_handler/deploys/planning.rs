@@ -1,5 +1,6 @@
 //! Makes the plan of this host for a version, or for the graph that runs.
 
+mod disclosure;
 mod forecast;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,13 +26,16 @@ use crate::deploy::messages::{HostPlan, PlanAdditions, PlannedLine, PlannedOutco
 use crate::deploy::signed::command::LabelChanges;
 use crate::deploy::signed::manifest::BundleId;
 use crate::kinds::{KINDS, is_command};
-use crate::plan::{EarlierRuns, PlanAnswer, PlannedResult, plan_graph};
+use crate::plan::entries::{PlanEntry, PlanMark};
+use crate::plan::{EarlierRuns, Plan, PlanAnswer, PlanInput, PlannedResult, plan_graph};
 use crate::prune::{self, Occasion, Operator, PruneOptions, RemnantList};
 use crate::run::control_handler::AgentControlHandler;
 use crate::service::index::HostIndex;
 use crate::service::pauses::paused_vertices;
+use crate::service::pending_refreshes::RefreshOwner;
 use crate::service::selector::ResourceSelector;
 
+pub(super) use disclosure::{PlanReader, without_diffs};
 use forecast::PlannedGraph;
 
 /// The items of each list in a plan. With them an answer stays within its limit.
@@ -45,9 +49,39 @@ fn first_names(names: impl IntoIterator<Item = String>) -> BTreeSet<String> {
     names.into_iter().take(NAMES_MAX).map(|name| printable(&name)).collect()
 }
 
-fn share_line(name: &str) -> PlannedLine {
+fn share_entry(name: &str) -> PlanEntry {
     let text = "the values shared with other hosts change".to_owned();
-    PlannedLine { resource: format!("export[{name}]"), outcome: PlannedOutcome::Changes, text, is_removal: false }
+    PlanEntry { resource: format!("export[{name}]"), mark: PlanMark::Change, text, diff: None }
+}
+
+fn share_line(name: &str) -> PlannedLine {
+    let PlanEntry { resource, text, .. } = share_entry(name);
+    PlannedLine { resource, outcome: PlannedOutcome::Changes, text, is_removal: false }
+}
+
+/// The changes that count for a rollout.
+fn rollout_lines<'g>(
+    planned: &PlannedGraph<'g>,
+    plan: &Plan,
+    untried: &BTreeSet<String>,
+) -> Vec<(&'g Id, PlannedLine)> {
+    let mut lines = Vec::new();
+    for number in planned.graph.order() {
+        let Vertex { id, resource, .. } = &planned.graph.vertices()[number];
+        let result = &plan.results[number];
+        let (outcome, text) = match result {
+            _ if let Some(reason) = planned.exchange.waiting.get(id) => {
+                (PlannedOutcome::Unknown, format!("it waits for {reason}"))
+            }
+            _ if let Some(line) = PlannedOutcome::of(result) => line,
+            PlannedResult::Deferred(_) if untried.contains(&id.to_string()) => (PlannedOutcome::Unknown, result.text()),
+            _ => continue,
+        };
+        let text = printable(&text);
+        let is_removal = is_removal(resource);
+        lines.push((id, PlannedLine { resource: printable(&id.to_string()), outcome, text, is_removal }));
+    }
+    lines
 }
 
 impl PlannedOutcome {
@@ -101,13 +135,13 @@ impl AgentControlHandler {
     }
 
     /// The plan for the graph that runs. Guards run, as they do at any event.
-    pub(super) async fn plan_present(&self) -> HostPlan {
+    pub(super) async fn plan_present(&self, reader: PlanReader) -> Result<HostPlan, Failure> {
         let _planning = self.deploys.planning.lock().await;
         let (index, exchange) = (self.records.index(), self.exchange_report.graph_exchange());
         let graph = self.engine.graph();
-        self.plan_graph(&PlannedGraph { graph: &graph, index: &index, exchange: &exchange, changed: None }, true)
-            .await
-            .with_remnants(&block_in_place(|| self.pruner.remnants()))
+        let planned = PlannedGraph { graph: &graph, index: &index, exchange: &exchange, changed: None };
+        let plan = self.plan_graph(&planned, RefreshOwner::default(), true, reader).await?;
+        Ok(disclosure::fit(plan.with_remnants(&block_in_place(|| self.pruner.remnants()))))
     }
 
     /// The plan for a version whose files are here. `keys` are the fingerprints of its operators.
@@ -116,19 +150,21 @@ impl AgentControlHandler {
         bundle: BundleId,
         keys: Vec<String>,
         guards: bool,
+        reader: PlanReader,
     ) -> Result<HostPlan, Failure> {
         let given =
             PruneOptions { operator: Operator { account: None, keys }, ..self.prune_options(PruneOptions::default()) };
-        self.plan_files(Some(bundle), self.options(), given, guards).await
+        self.plan_files(Some(bundle), self.options(), given, guards, reader).await
     }
 
     /// The plan for the graph that runs, with other labels.
-    pub(super) async fn plan_labels(&self, changes: &LabelChanges) -> Result<HostPlan, Failure> {
+    pub(super) async fn plan_labels(&self, changes: &LabelChanges, reader: PlanReader) -> Result<HostPlan, Failure> {
         let (mut labels, mut options) = (self.deploys.directory.labels()?.unwrap_or_default().labels, self.options());
         change_labels(&mut labels, changes);
         options.site.facts.labels = self.deploys.own_labels.clone().into_iter().chain(labels).collect();
         let given = self.prune_options(PruneOptions { occasion: Occasion::Labels, ..PruneOptions::default() });
-        self.plan_files(self.deploys.state().active().map(|manifest| manifest.files), options, given, false).await
+        let files = self.deploys.state().active().map(|manifest| manifest.files);
+        self.plan_files(files, options, given, false, reader).await
     }
 
     /// Without files, it plans the host's own graph.
@@ -138,6 +174,7 @@ impl AgentControlHandler {
         mut options: AssembleOptions,
         given: PruneOptions,
         guards: bool,
+        reader: PlanReader,
     ) -> Result<HostPlan, Failure> {
         let (_planning, directory) = (self.deploys.planning.lock().await, &self.deploys.directory);
         let unusable = |error| Failure::path("unpack the version in", &directory.path("scratch"), &error);
@@ -167,8 +204,10 @@ impl AgentControlHandler {
                 );
                 let files = || bundle.map_or_else(Vec::new, |it| block_in_place(|| self.deploys.changed_files(it)));
                 let changed = Some(&self.redeclared(graph) | &index.inputs.readers_of(&top, files));
-                self.plan_graph(&PlannedGraph { graph, index: &index, exchange: &assembled.exchange, changed }, guards)
-                    .await
+                let file = given.applied_as.as_deref().or(site.path());
+                let owner = RefreshOwner::new(assembled.declares_name.then(|| graph.name()), file);
+                let planned = PlannedGraph { graph, index: &index, exchange: &assembled.exchange, changed };
+                self.plan_graph(&planned, owner, guards, reader).await?
             }
             None => {
                 let errors = assembled.problems.shown().iter().filter(|problem| problem.severity == Severity::Error);
@@ -187,10 +226,11 @@ impl AgentControlHandler {
         plan.errors
             .iter_mut()
             .chain(plan.lines.iter_mut().map(|line| &mut line.text))
+            .chain(plan.entries.iter_mut().flatten().map(|entry| &mut entry.text))
             .for_each(|text| *text = text.replace(&prefix, ""));
         block_in_place(|| drop(scratch));
         plan.additions = Some(self.additions(&remnants, &assembled.exchange));
-        Ok(plan.with_remnants(&remnants))
+        Ok(disclosure::fit(plan.with_remnants(&remnants)))
     }
 
     fn additions(&self, remnants: &RemnantList, exchange: &GraphExchange) -> PlanAdditions {
@@ -218,43 +258,26 @@ impl AgentControlHandler {
         graph.vertices().iter().filter(|vertex| !is_known(vertex)).map(|vertex| vertex.id.clone()).collect()
     }
 
-    async fn plan_graph(&self, planned: &PlannedGraph<'_>, guards: bool) -> HostPlan {
-        let (&PlannedGraph { graph, index, exchange, .. }, is_new) = (planned, planned.changed.is_some());
-        let (difference, snapshot) = (diff_graphs(&self.engine.graph(), graph), self.engine.snapshot());
-        let kept =
-            graph.vertices().iter().zip(&difference.vertices).filter(|(_, diff)| matches!(diff, VertexDiff::Kept(_)));
-        let kept: BTreeSet<Id> = kept.map(|(vertex, _)| vertex.id.clone()).collect();
+    async fn plan_graph(
+        &self,
+        planned: &PlannedGraph<'_>,
+        owner: RefreshOwner,
+        guards: bool,
+        reader: PlanReader,
+    ) -> Result<HostPlan, Failure> {
+        let &PlannedGraph { graph, index, exchange, .. } = planned;
+        let snapshot = self.engine.snapshot();
         let present = snapshot.vertices.iter().filter_map(|it| Some((&it.id, ResourceFacts::of_vertex(it)?)));
         let present: BTreeMap<_, _> = present.collect();
-        let unwell: BTreeSet<_> = present.iter().filter(|(_, facts)| facts.is_wrong()).map(|(id, _)| *id).collect();
-        let settled =
-            kept.iter().filter(|id| is_command(graph, id) && (is_new || !unwell.contains(id))).cloned().collect();
-        let (failures, refreshes) = (self.engine.failed_repairs(), BTreeSet::new());
-        let earlier = EarlierRuns { refreshes, failures, kept: Some(kept.clone()), settled, has_restore_point: is_new };
-        let results = plan_graph(graph, guards, &earlier).await;
-        let forecast = planned.forecast(&results, &present, &self.deploys.state().baseline(present.values()));
+        let (earlier, old_failures) = self.earlier_runs(planned, owner, &present)?;
+        let paused = paused_vertices(&self.pauses.in_force(), index);
+        let plan = plan_graph(graph, &PlanInput { guards, earlier, waiting: exchange.waiting.clone(), paused }).await;
+        let forecast = planned.forecast(&plan.results, &present, &self.deploys.state().baseline(present.values()));
         let verdict = verdict(&forecast, Consumer::Trial);
         let [untried, lacking] = [Grade::Untried, Grade::Unmet]
             .map(|grade| verdict.resources_with(grade).map(|it| it.name.clone()).collect::<BTreeSet<_>>());
-        let is_postponed = |id: &Id| self.pauses.is_paused(id) || present[id].reason == Some(Reason::UpgradeHold);
-        let mut lines = Vec::new();
-        for number in graph.order() {
-            let (Vertex { id, resource, .. }, result) = (&graph.vertices()[number], &results[number]);
-            let (outcome, text) = match result {
-                // An earlier failure is no change of this version.
-                _ if is_new && kept.contains(id) && unwell.contains(id) && !is_postponed(id) => continue,
-                _ if let Some(reason) = exchange.waiting.get(id) => {
-                    (PlannedOutcome::Unknown, format!("it waits for {reason}"))
-                }
-                _ if let Some(line) = PlannedOutcome::of(result) => line,
-                PlannedResult::Deferred(_) if untried.contains(&id.to_string()) => {
-                    (PlannedOutcome::Unknown, result.text())
-                }
-                _ => continue,
-            };
-            let (text, is_removal) = (printable(&text), is_removal(resource));
-            lines.push((id, PlannedLine { resource: printable(&id.to_string()), outcome, text, is_removal }));
-        }
+        let mut lines = rollout_lines(planned, &plan, &untried);
+        lines.retain(|(id, _)| !old_failures.contains(id));
         let changed: Vec<&Id> = lines.iter().map(|(id, _)| *id).collect();
         let waits = self
             .standstill()
@@ -264,9 +287,15 @@ impl AgentControlHandler {
             first_names(changed.iter().filter(|id| !index.traits(id).is_reversible).map(ToString::to_string));
         let shares = self.changed_shares(exchange);
         let lines = lines.into_iter().map(|(_, line)| line).chain(shares.iter().map(|name| share_line(name))).collect();
-        HostPlan {
+        let mut entries = block_in_place(|| plan.entries(graph, |id| reader.disclosure(index, id)));
+        let old_failures: BTreeSet<_> = old_failures.iter().map(ToString::to_string).collect();
+        for entry in entries.iter_mut().filter(|entry| old_failures.contains(&entry.resource)) {
+            entry.text.push_str(" (not caused by this version)");
+        }
+        entries.extend(shares.iter().map(|name| share_entry(name)));
+        Ok(HostPlan {
             waits,
-            is_quiet: snapshot.quiet_since.is_some() && unwell.is_empty(),
+            is_quiet: snapshot.quiet_since.is_some() && !present.values().any(ResourceFacts::is_wrong),
             irreversible,
             shares,
             collects: first_names(exchange.collected_kinds.iter().cloned()),
@@ -274,9 +303,35 @@ impl AgentControlHandler {
             lacks_secret: exchange.lack(&lacking).as_deref().map(printable),
             untried: untried.iter().collect(),
             has_forecast: true,
-            warnings: earlier.warnings(graph, &results).into_iter().take(NAMES_MAX).collect(),
+            warnings: plan.warnings.into_iter().take(NAMES_MAX).collect(),
+            entries: Some(entries),
             ..HostPlan::of_lines(lines, &self.hostname, LINES_MAX)
-        }
+        })
+    }
+
+    /// What the running engine leaves to the planned graph. Also returns the resources that already fail and that a new
+    /// version does not change: they are no change of that version.
+    fn earlier_runs(
+        &self,
+        planned: &PlannedGraph<'_>,
+        owner: RefreshOwner,
+        present: &BTreeMap<&Id, ResourceFacts>,
+    ) -> Result<(EarlierRuns, BTreeSet<Id>), Failure> {
+        let graph = planned.graph;
+        let is_new = planned.changed.is_some();
+        let earlier = block_in_place(|| EarlierRuns::load(&self.records.directory, owner, graph, Some(&self.engine)))?;
+        let difference = diff_graphs(&self.engine.graph(), graph);
+        let kept =
+            graph.vertices().iter().zip(&difference.vertices).filter(|(_, diff)| matches!(diff, VertexDiff::Kept(_)));
+        let kept: BTreeSet<Id> = kept.map(|(vertex, _)| vertex.id.clone()).collect();
+        let is_wrong = |id: &Id| present.get(id).is_some_and(ResourceFacts::is_wrong);
+        let is_postponed = |id: &Id| self.pauses.is_paused(id) || present[id].reason == Some(Reason::UpgradeHold);
+        let old_failures: BTreeSet<Id> =
+            kept.iter().filter(|id| is_new && is_wrong(id) && !is_postponed(id)).cloned().collect();
+        let is_settled =
+            |id: &Id| old_failures.contains(id) || (!earlier.refreshes.contains(id) && (is_new || !is_wrong(id)));
+        let settled = kept.iter().filter(|id| is_command(graph, id) && is_settled(id)).cloned().collect();
+        Ok((EarlierRuns { kept: Some(kept), settled, has_restore_point: is_new, ..earlier }, old_failures))
     }
 
     fn paused_change(&self, changed: &[&Id], index: &HostIndex) -> Option<String> {

@@ -34,6 +34,8 @@ use crate::run::control_handler::host_report::DetailsReader;
 /// How long a command waits for the newest state of the store. Without a quorum it gets the local one.
 const FRESH_READ_WAIT: Duration = Duration::from_secs(2);
 const ASK_WAIT_MAX: Duration = Duration::from_secs(10);
+/// The answers of one round. They have to fit into one reply of the control socket.
+const ROUND_BYTES_MAX: usize = 32 << 20;
 /// How long another host may take for its details, which include comparing files.
 const DETAILS_WAIT: Duration = Duration::from_secs(5);
 
@@ -223,9 +225,15 @@ async fn ask(
     let why_unsupported = question.why_unsupported();
     let mut answers =
         call_hosts::<FleetAnswer>(node, |host| hosts.contains(host), &FleetRequest::Question(question), wait).await;
+    let mut bytes = 0;
     let answer = |host: String| {
         let answer = match answers.remove(&host) {
-            Some(Ok(answer)) => answer,
+            // The command asks these hosts again.
+            Some(Ok(FleetAnswer::Answer(_))) if bytes > ROUND_BYTES_MAX => FleetAnswer::Pending,
+            Some(Ok(answer)) => {
+                bytes += to_json(&answer).to_string().len();
+                answer
+            }
             Some(Err(Failure { exit: Exit::Outdated, message })) => {
                 FleetAnswer::Refused(why_unsupported.map_or(message, str::to_owned))
             }

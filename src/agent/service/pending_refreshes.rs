@@ -82,7 +82,7 @@ pub struct PendingRefreshFile {
     /// The file that `apply` of the first release wrote.
     old_apply_path: PathBuf,
     /// Whether only a part of the graph runs. The refreshes of the rest stay.
-    pub(super) is_for_part: bool,
+    pub(crate) is_for_part: bool,
     selection: Arc<Mutex<Selection>>,
 }
 

@@ -1,0 +1,157 @@
+//! The wording of a plan: one entry for each resource that is not simply OK. Every command that shows a plan prints
+//! these entries, also when another host has made the plan.
+
+use std::collections::BTreeMap;
+
+use mgmt_base::diff::format_diff;
+use mgmt_base::plural::some_of;
+use mgmt_base::wording::describe_planned;
+use mgmt_engine::reason::Reason;
+use mgmt_engine::{Graph, Id, Vertex};
+use mgmt_resources::remnants::is_removal;
+use serde::{Deserialize, Serialize};
+
+use super::hidden::{HiddenBecause, summarize};
+use super::{Condition, Plan, PlanAnswer, PlannedResult, Provisional};
+
+/// The kind of news in an entry.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum PlanMark {
+    Failure,
+    Removal,
+    Change,
+    /// A change that depends on what an unknown resource does.
+    ProvisionalChange,
+    /// A difference that is reported, and not repaired.
+    ReportedOnly,
+    /// Also the marks of later releases.
+    #[serde(other)]
+    Unknown,
+}
+
+/// What a plan says about one resource, or about several that are OK so far.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PlanEntry {
+    pub resource: String,
+    pub mark: PlanMark,
+    /// Such as `would change: content differs`.
+    pub text: String,
+    /// The unified diff, or the summary of a hidden one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub diff: Option<String>,
+}
+
+/// What the reader of a plan may see of the contents of a resource.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Disclosure {
+    /// The diff, unless the resource is sensitive or its file is not world-readable.
+    Diff,
+    /// Only the number of lines, and SSH keys.
+    Summary,
+    Nothing,
+}
+
+impl PlanEntry {
+    fn new(resource: String, mark: PlanMark, text: String) -> Self {
+        Self { resource, mark, text, diff: None }
+    }
+
+    pub fn change(resource: String, drift: &str, is_removal: bool) -> Self {
+        match is_removal {
+            true => Self::new(resource, PlanMark::Removal, format!("would be removed, because {drift}")),
+            false => Self::new(resource, PlanMark::Change, describe_planned(drift)),
+        }
+    }
+
+    pub fn unknown(resource: String, reason: &str, is_removal: bool) -> Self {
+        let text = match is_removal {
+            true => format!("removed from the graph; cannot tell whether it would be pruned, because {reason}"),
+            false => format!("unknown, because {reason}"),
+        };
+        Self::new(resource, PlanMark::Unknown, text)
+    }
+
+    pub fn failure(resource: String, fault: &str) -> Self {
+        Self::new(resource, PlanMark::Failure, format!("would fail: {fault}"))
+    }
+
+    pub fn held(resource: String, reason: &str) -> Self {
+        Self::new(resource, PlanMark::Failure, format!("needs confirmation: {reason}"))
+    }
+
+    fn of_result(vertex: &Vertex, result: &PlannedResult, disclosure: Disclosure) -> Option<Self> {
+        let resource = vertex.id.to_string();
+        let is_removal = is_removal(&vertex.resource);
+        Some(match (result, result.answer()) {
+            (PlannedResult::Ok, _) => return None,
+            (PlannedResult::WouldChange { drift, noop, .. }, _) => {
+                let mut entry = Self { diff: diff_of(result, disclosure), ..Self::change(resource, drift, is_removal) };
+                entry.text.push_str(if *noop { " (reported only, because of meta.noop)" } else { "" });
+                entry
+            }
+            (PlannedResult::Deferred(deferral), _) if deferral.reason == Reason::Removals => {
+                Self::held(resource, &deferral.to_string())
+            }
+            (_, PlanAnswer::Ok) => {
+                Self::new(resource, PlanMark::Unknown, format!("not checked, because {}", result.text()))
+            }
+            (_, PlanAnswer::WouldChange) => {
+                Self::new(resource, PlanMark::ReportedOnly, format!("reported only: {}", result.text()))
+            }
+            (_, PlanAnswer::Unknown) => Self::unknown(resource, &result.text(), is_removal),
+            (_, PlanAnswer::WouldFail) => Self::failure(resource, &result.text()),
+        })
+    }
+
+    fn under(self, condition: &Condition) -> Self {
+        let text = match condition {
+            Condition::Unless(id) => format!("{}, unless {id} changes this", self.text),
+            Condition::IfChanged(id) => format!("{}, if {id} changes", self.text),
+        };
+        Self { mark: PlanMark::ProvisionalChange, text, ..self }
+    }
+}
+
+fn diff_of(result: &PlannedResult, disclosure: Disclosure) -> Option<String> {
+    let PlannedResult::WouldChange { change, summary, .. } = result else { return None };
+    match (disclosure, summary) {
+        (Disclosure::Nothing, _) => None,
+        (_, Some(summary)) => Some(summary.lines().map(escaped).collect::<Vec<_>>().join("\n")),
+        (Disclosure::Diff, None) => change.as_ref().filter(|it| !it.hidden).map(|it| format_diff(it, usize::MAX)),
+        (Disclosure::Summary, None) => {
+            summarize(change.as_ref().filter(|it| !it.hidden)?, HiddenBecause::Remote, false)
+        }
+    }
+}
+
+fn escaped(line: &str) -> String {
+    mgmt_base::diagnostic::Escaped(line).to_string()
+}
+
+impl Plan {
+    /// The entries in the order of the graph. Resources that are OK unless the same resource changes them share one
+    /// entry, at the end.
+    pub fn entries(&self, graph: &Graph, disclosure: impl Fn(&Id) -> Disclosure) -> Vec<PlanEntry> {
+        let mut entries = Vec::new();
+        let mut ok_so_far = BTreeMap::<_, Vec<_>>::new();
+        for number in graph.order() {
+            let vertex = &graph.vertices()[number];
+            let entry = |result: &PlannedResult| match result {
+                PlannedResult::Ok => None,
+                result => PlanEntry::of_result(vertex, result, disclosure(&vertex.id)),
+            };
+            match self.provisional.get(&number) {
+                None => entries.extend(entry(&self.results[number])),
+                Some(Provisional { result: PlannedResult::Ok, condition: Condition::Unless(source) }) => {
+                    ok_so_far.entry(source).or_default().push(&vertex.id);
+                }
+                Some(Provisional { result, condition }) => entries.extend(entry(result).map(|it| it.under(condition))),
+            }
+        }
+        entries.extend(ok_so_far.into_iter().map(|(source, ids)| {
+            PlanEntry::new(some_of(ids), PlanMark::Unknown, format!("currently ok, unless {source} changes this"))
+        }));
+        entries
+    }
+}

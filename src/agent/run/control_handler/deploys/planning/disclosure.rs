@@ -1,0 +1,148 @@
+//! Decides which diffs leave this host with a plan, and keeps the plan within the limit of an answer.
+
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::Path;
+
+use mgmt_base::json::to_json;
+use mgmt_engine::Id;
+use serde::Deserialize as _;
+
+use crate::deploy::messages::{FleetAnswer, HOST_ANSWER_BYTES_MAX, HostPlan};
+use crate::plan::entries::{Disclosure, PlanEntry, PlanMark};
+use crate::service::index::HostIndex;
+
+/// Leaves room for what surrounds the plan in an answer.
+const PLAN_BYTES_MAX: usize = HOST_ANSWER_BYTES_MAX - 256;
+const TEXT_CHARS_MAX: usize = 1000;
+
+/// Who reads a plan.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum PlanReader {
+    /// An operator whose key has the `deploy` permission.
+    Deployer,
+    Other,
+}
+
+impl PlanReader {
+    pub(super) fn disclosure(self, index: &HostIndex, id: &Id) -> Disclosure {
+        let paths = index.get(id).map(|resource| &resource.paths[..]).unwrap_or_default();
+        match self {
+            Self::Other => Disclosure::Nothing,
+            Self::Deployer if !paths.is_empty() && paths.iter().all(|path| is_world_readable(path)) => Disclosure::Diff,
+            Self::Deployer => Disclosure::Summary,
+        }
+    }
+}
+
+/// Whether every user can reach and read as much of the path as exists.
+fn is_world_readable(path: &Path) -> bool {
+    let Some(real) = path.ancestors().find_map(|ancestor| ancestor.canonicalize().ok()) else { return false };
+    real.ancestors().all(|step| {
+        step.metadata().is_ok_and(|file| file.permissions().mode() & if file.is_dir() { 0o001 } else { 0o004 } != 0)
+    })
+}
+
+/// Every host that is asked sees the signed command, and could repeat it to the others. Such a member gets no diffs.
+pub(crate) fn without_diffs(answer: FleetAnswer) -> FleetAnswer {
+    let FleetAnswer::Answer(value) = &answer else { return answer };
+    let Ok(mut plan) = HostPlan::deserialize(value) else { return answer };
+    plan.entries.iter_mut().flatten().for_each(|entry| entry.diff = None);
+    FleetAnswer::Answer(to_json(plan))
+}
+
+fn size(value: &impl serde::Serialize) -> usize {
+    to_json(value).to_string().len()
+}
+
+/// Shortens the longest diffs first, and leaves out entries only if they do not fit even without diffs.
+pub(super) fn fit(mut plan: HostPlan) -> HostPlan {
+    let Some(mut entries) = plan.entries.take() else { return plan };
+    for entry in &mut entries {
+        entry.text = entry.text.chars().take(TEXT_CHARS_MAX).collect();
+    }
+    let room = PLAN_BYTES_MAX.saturating_sub(size(&plan));
+    let mut diff_bytes_max = room;
+    loop {
+        let shortened: Vec<_> = entries.iter().map(|entry| with_diff_within(entry, diff_bytes_max)).collect();
+        if size(&shortened) <= room || diff_bytes_max == 0 {
+            let fitting = first_within(shortened, room);
+            return HostPlan { more_entries: entries.len() - fitting.len(), entries: Some(fitting), ..plan };
+        }
+        diff_bytes_max /= 2;
+    }
+}
+
+fn with_diff_within(entry: &PlanEntry, bytes_max: usize) -> PlanEntry {
+    let shorten = |diff: &String| {
+        if diff.len() <= bytes_max {
+            return diff.clone();
+        }
+        let end = diff.as_bytes()[..bytes_max].iter().rposition(|byte| *byte == b'\n').map_or(0, |at| at + 1);
+        let (sent, rest) = diff.split_at(end);
+        format!("{sent}(… {} more lines were not sent; `mgmt plan --ssh` shows them)", rest.lines().count())
+    };
+    PlanEntry {
+        resource: entry.resource.clone(),
+        mark: entry.mark,
+        text: entry.text.clone(),
+        diff: entry.diff.as_ref().map(shorten),
+    }
+}
+
+/// The entries that fit, in their order. Failures and removals get their room first.
+fn first_within(entries: Vec<PlanEntry>, mut room: usize) -> Vec<PlanEntry> {
+    let mut numbered: Vec<_> = entries.into_iter().enumerate().collect();
+    numbered.sort_by_key(|(_, entry)| entry.mark.min(PlanMark::Change));
+    numbered.retain(|(_, entry)| room.checked_sub(size(entry) + 1).inspect(|rest| room = *rest).is_some());
+    numbered.sort_by_key(|(number, _)| *number);
+    numbered.into_iter().map(|(_, entry)| entry).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn entry(number: usize, diff_lines: usize) -> PlanEntry {
+        let diff = Some(vec!["+a line of the diff, with \"quotes\" and ü"; diff_lines].join("\n"));
+        PlanEntry { diff, ..PlanEntry::change(format!("file[{number}]"), "content differs", false) }
+    }
+
+    fn fitted(entries: Vec<PlanEntry>) -> HostPlan {
+        let plan = fit(HostPlan { entries: Some(entries), ..HostPlan::default() });
+        assert!(size(&FleetAnswer::Answer(to_json(&plan))) <= HOST_ANSWER_BYTES_MAX);
+        plan
+    }
+
+    #[test]
+    fn a_long_diff_is_cut_and_a_short_one_stays() {
+        let plan = fitted(vec![entry(0, 100_000), entry(1, 3)]);
+        let entries = plan.entries.unwrap();
+        assert!(entries[0].diff.as_ref().unwrap().contains("more lines were not sent"));
+        assert_eq!((&entries[1], plan.more_entries), (&entry(1, 3), 0));
+    }
+
+    #[test]
+    fn failures_stay_when_entries_are_left_out() {
+        let failure = PlanEntry::failure("file[last]".to_owned(), "no such user");
+        let plan = fitted((0..5000).map(|number| entry(number, 5)).chain([failure.clone()]).collect());
+        let entries = plan.entries.unwrap();
+        assert_eq!((entries.last(), entries.len() + plan.more_entries), (Some(&failure), 5001));
+    }
+
+    #[test]
+    fn another_member_gets_the_plan_without_diffs() {
+        let plan = |entry| FleetAnswer::Answer(to_json(HostPlan { entries: Some(vec![entry]), ..HostPlan::default() }));
+        assert_eq!(without_diffs(plan(entry(0, 1))), plan(PlanEntry { diff: None, ..entry(0, 1) }));
+    }
+
+    #[test]
+    fn a_file_in_a_closed_directory_is_not_world_readable() {
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("file");
+        std::fs::write(&file, "").unwrap();
+        std::fs::set_permissions(&file, std::fs::Permissions::from_mode(0o644)).unwrap();
+        std::fs::set_permissions(directory.path(), std::fs::Permissions::from_mode(0o750)).unwrap();
+        assert!(!is_world_readable(&file) && !is_world_readable(&directory.path().join("new/file")));
+        assert!(is_world_readable(Path::new("/etc/passwd")) && is_world_readable(Path::new("/etc/new/file")));
+    }
+}

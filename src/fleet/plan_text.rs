@@ -1,0 +1,254 @@
+//! Lays out plans for people: that of one host, or those of many with like ones together. Pure.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use mgmt_agent::deploy::messages::{HostPlan, PlannedLine, PlannedOutcome};
+use mgmt_agent::plan::entries::{PlanEntry, PlanMark};
+use mgmt_base::diff::{DIFF_LINES_MAX, shorten_diff};
+use mgmt_base::plural::{counted, some_of};
+use mgmt_base::wording::without_word;
+
+use crate::console::{PlanRow, StatusLine, Tone};
+
+/// The groups that are shown with their entries. Further ones are only named.
+const DETAILED_GROUPS_MAX: usize = 10;
+/// The different diffs of one resource in one group. A template may render differently on every host.
+const DIFF_VARIANTS_MAX: usize = 5;
+const GROUP_INDENT: &str = "  ";
+
+/// How much of a long plan is printed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Extent {
+    Usual,
+    /// With `--full-diff`.
+    Full,
+}
+
+impl Extent {
+    pub const fn of(full_diff: bool) -> Self {
+        if full_diff { Self::Full } else { Self::Usual }
+    }
+
+    const fn limit(self, usual: usize) -> usize {
+        match self {
+            Self::Usual => usual,
+            Self::Full => usize::MAX,
+        }
+    }
+}
+
+/// The plan of one host.
+pub fn entry_rows(entries: &[PlanEntry], extent: Extent) -> Vec<PlanRow> {
+    let rows = |entry: &PlanEntry| [Some(entry_row(entry, "")), entry.diff.as_ref().map(|it| diff_row(it, "", extent))];
+    entries.iter().flat_map(rows).flatten().collect()
+}
+
+fn entry_row(entry: &PlanEntry, indent: &str) -> PlanRow {
+    let (tone, sign) = match entry.mark {
+        PlanMark::Failure => (Tone::Failure, '!'),
+        PlanMark::Removal => (Tone::Failure, '-'),
+        PlanMark::Change => (Tone::Warning, '~'),
+        PlanMark::ProvisionalChange => (Tone::Warning, '?'),
+        PlanMark::ReportedOnly => (Tone::Warning, '!'),
+        PlanMark::Unknown => (Tone::Active, '?'),
+    };
+    let mark = format!("{sign} {}", entry.resource);
+    PlanRow::Entry(StatusLine { tone, prefix: indent.to_owned(), mark, text: format!(": {}", entry.text) })
+}
+
+fn diff_row(diff: &str, indent: &'static str, extent: Extent) -> PlanRow {
+    PlanRow::Diff { indent, text: shorten_diff(diff, extent.limit(DIFF_LINES_MAX)) }
+}
+
+/// The plan of a host, whichever release has made it.
+struct ShownPlan<'p> {
+    host: &'p str,
+    plan: &'p HostPlan,
+    entries: Vec<PlanEntry>,
+    /// The position of each entry, by its resource without the name of the host.
+    positions: BTreeMap<String, usize>,
+}
+
+impl<'p> ShownPlan<'p> {
+    fn new(host: &'p str, plan: &'p HostPlan) -> Self {
+        let entries = plan.entries.clone().unwrap_or_else(|| plan.lines.iter().map(entry_of_older_host).collect());
+        let positions = entries.iter().enumerate().map(|(at, it)| (without_word(&it.resource, host), at)).collect();
+        Self { host, plan, entries, positions }
+    }
+
+    fn fails(&self) -> bool {
+        !self.plan.errors.is_empty() || self.plan.resources(PlannedOutcome::Fails).next().is_some()
+    }
+
+    fn entries_left_out(&self) -> usize {
+        match self.plan.entries {
+            Some(_) => self.plan.more_entries,
+            None => self.plan.changes.saturating_sub(self.plan.lines.len()),
+        }
+    }
+
+    /// Equal for hosts that are shown together.
+    fn likeness(&self) -> impl Ord + use<'p> {
+        let HostPlan { errors, group, warnings, .. } = self.plan;
+        let marks: Vec<_> = self.positions.iter().map(|(name, at)| (name.clone(), self.entries[*at].mark)).collect();
+        (errors.is_empty(), group, errors, warnings, marks)
+    }
+}
+
+fn entry_of_older_host(line: &PlannedLine) -> PlanEntry {
+    let resource = line.resource.clone();
+    match line.outcome {
+        PlannedOutcome::Changes => PlanEntry::change(resource, &line.text, line.is_removal),
+        PlannedOutcome::Unknown => PlanEntry::unknown(resource, &line.text, line.is_removal),
+        PlannedOutcome::Fails => PlanEntry::failure(resource, &line.text),
+        PlannedOutcome::Held => PlanEntry::held(resource, &line.text),
+    }
+}
+
+/// The plans of many hosts: failing groups first, then the largest. Each diff is printed once.
+pub fn host_rows(plans: &BTreeMap<String, HostPlan>, extent: Extent) -> Vec<PlanRow> {
+    let mut groups = BTreeMap::<_, Vec<_>>::new();
+    for shown in plans.iter().map(|(host, plan)| ShownPlan::new(host, plan)) {
+        groups.entry(shown.likeness()).or_default().push(shown);
+    }
+    let mut groups: Vec<_> = groups.into_values().collect();
+    groups.sort_by_key(|group| (!group[0].fails(), group[0].plan.changes == 0, std::cmp::Reverse(group.len())));
+    let mut layout = Layout { extent, rows: Vec::new(), printed: BTreeMap::new() };
+    let detailed = extent.limit(DETAILED_GROUPS_MAX);
+    for (number, group) in groups.iter().enumerate() {
+        layout.rows.push(PlanRow::Text(heading(group)));
+        if number < detailed {
+            layout.add_group(group);
+        }
+    }
+    if groups.iter().skip(detailed).any(|group| !group[0].entries.is_empty()) {
+        layout.rows.push(PlanRow::Text(format!("Only the first {detailed} groups are listed; --full-diff lists all.")));
+    }
+    let older = plans.iter().filter(|(_, plan)| plan.entries.is_none() && plan.changes > 0).map(|(host, _)| host);
+    let older = Some(some_of(older)).filter(|hosts| !hosts.is_empty());
+    layout.rows.extend(older.map(|hosts| PlanRow::Text(format!("no diffs from {hosts}: that needs mgmt 0.3.0"))));
+    layout.rows
+}
+
+fn heading(group: &[ShownPlan<'_>]) -> String {
+    let first = &group[0];
+    let (who, each) = match group.len() {
+        1 => (first.host.to_owned(), String::new()),
+        count => (
+            format!("{} ({})", counted(count as u64, "host"), some_of(group.iter().map(|it| it.host))),
+            format!(" each, shown for {}", first.host),
+        ),
+    };
+    match first.plan.changes {
+        _ if !first.plan.errors.is_empty() => format!("{who}: the graph has errors"),
+        0 => format!("{who}: no changes"),
+        changes => {
+            format!(
+                "{who}{}: {}{each}",
+                if first.fails() { " would fail" } else { "" },
+                counted(changes as u64, "change")
+            )
+        }
+    }
+}
+
+struct Layout<'p> {
+    extent: Extent,
+    rows: Vec<PlanRow>,
+    /// The first host of each resource and diff that has been printed.
+    printed: BTreeMap<(String, &'p str), &'p str>,
+}
+
+impl<'p> Layout<'p> {
+    fn add_text(&mut self, text: &str) {
+        self.rows.push(PlanRow::Text(format!("{GROUP_INDENT}{text}")));
+    }
+
+    fn add_group(&mut self, group: &'p [ShownPlan<'p>]) {
+        let first = &group[0];
+        first.plan.errors.iter().for_each(|error| self.add_text(error));
+        for entry in &first.entries {
+            self.rows.push(entry_row(entry, GROUP_INDENT));
+            self.add_diffs(group, entry);
+        }
+        if let more @ 1.. = first.entries_left_out() {
+            self.add_text(&format!("and {more} more"));
+        }
+        for warning in &first.plan.warnings {
+            let line = StatusLine::new(Tone::Warning, "warning:", format!(" {warning}"));
+            self.rows.push(PlanRow::Entry(StatusLine { prefix: GROUP_INDENT.to_owned(), ..line }));
+        }
+    }
+
+    /// The diffs of one entry of the group's first host, each with its hosts unless all have the same.
+    fn add_diffs(&mut self, group: &'p [ShownPlan<'p>], entry: &'p PlanEntry) {
+        let name = without_word(&entry.resource, group[0].host);
+        let mut variants = BTreeMap::<_, BTreeSet<_>>::new();
+        for (number, shown) in group.iter().enumerate() {
+            let own = if number == 0 { Some(entry) } else { shown.positions.get(&name).map(|at| &shown.entries[*at]) };
+            if let Some(diff) = own.and_then(|entry| entry.diff.as_deref()) {
+                variants.entry(diff).or_default().insert(shown.host);
+            }
+        }
+        let mut variants: Vec<_> = variants.into_iter().collect();
+        variants.sort_by_key(|(_, hosts)| (std::cmp::Reverse(hosts.len()), hosts.first().copied()));
+        let others = variants.split_off(variants.len().min(self.extent.limit(DIFF_VARIANTS_MAX)));
+        for (diff, hosts) in variants {
+            if hosts.len() < group.len() {
+                self.add_text(&format!("  on {}:", some_of(&hosts)));
+            }
+            let host = *hosts.first().expect("a diff comes from a host");
+            match *self.printed.entry((name.clone(), diff)).or_insert(host) {
+                earlier if earlier != host && diff.contains('\n') => {
+                    self.add_text(&format!("    (same diff as on {earlier})"));
+                }
+                _ => self.rows.push(diff_row(diff, GROUP_INDENT, self.extent)),
+            }
+        }
+        if !others.is_empty() {
+            let hosts = some_of(others.iter().flat_map(|(_, hosts)| hosts));
+            self.add_text(&format!("  on {hosts}: other diffs, which --full-diff shows"));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn plan(group: &str, diff: Option<&str>) -> HostPlan {
+        let text = "content differs".to_owned();
+        let entry = PlanEntry::change("file[a]".to_owned(), &text, false);
+        let line =
+            PlannedLine { resource: "file[a]".to_owned(), outcome: PlannedOutcome::Changes, text, is_removal: false };
+        let entries = diff.map(|diff| vec![PlanEntry { diff: Some(diff.to_owned()), ..entry }]);
+        HostPlan { lines: vec![line], changes: 1, group: group.to_owned(), entries, ..HostPlan::default() }
+    }
+
+    #[test]
+    fn each_diff_is_printed_once_with_its_hosts() {
+        let plans = [
+            ("web1", plan("web", Some("-1\n+2"))),
+            ("web2", plan("web", Some("-1\n+2"))),
+            ("web3", plan("web", Some("-0\n+2"))),
+            ("old", plan("web", None)),
+            ("db", plan("db", Some("-1\n+2"))),
+        ];
+        let rows = host_rows(&plans.map(|(host, plan)| (host.to_owned(), plan)).into(), Extent::Usual);
+        let expected = [
+            "4 hosts (old, web1, web2, web3): 1 change each, shown for old",
+            "  ~ file[a]: would change: content differs",
+            "    on web1, web2:",
+            "      -1",
+            "      +2",
+            "    on web3:",
+            "      -0",
+            "      +2",
+            "db: 1 change",
+            "  ~ file[a]: would change: content differs",
+            "      (same diff as on web1)",
+            "no diffs from old: that needs mgmt 0.3.0",
+        ];
+        assert_eq!(rows.iter().flat_map(PlanRow::lines).collect::<Vec<_>>(), expected);
+    }
+}

@@ -1,0 +1,82 @@
+//! What a plan says behind an unknown result, and in place of a hidden diff.
+
+use std::os::unix::fs::PermissionsExt as _;
+
+use mgmt_testkit::directory::ProgramDirectory;
+use serde_json::{Value, json};
+
+const BEHIND_A_COMMAND: &str = "resources:
+  exec:
+  - {name: build, cmd: 'true'}
+  - {name: reload, cmd: 'true', refreshonly: true}
+  - {name: migrate, cmd: 'true', ifcmd: 'touch guard-ran', after: ['file[config]'], notify: ['exec[report]']}
+  - {name: report, cmd: 'true', refreshonly: true}
+  file:
+  - {name: config, path: config, content: \"port = 80\\n\", after: ['exec[build]'], notify: ['exec[reload]']}
+  - {name: same, path: same, content: same, after: ['exec[build]']}
+  - {name: new, path: made/new, content: new, after: ['file[same]']}
+";
+
+#[test]
+fn resources_behind_a_command_are_compared_and_no_guard_runs() {
+    let directory = ProgramDirectory::new();
+    directory.write("graph.yaml", BEHIND_A_COMMAND);
+    directory.write("config", "port = 443\n");
+    directory.write("same", "same");
+    let texts = [
+        "? file[config]: would change: content differs, unless exec[build] changes this\n",
+        "    -port = 443\n    +port = 80\n",
+        "? exec[reload]: would run because it is notified, unless exec[build] changes this\n",
+        "? exec[migrate]: unknown, because",
+        "? exec[report]: would run because it is notified, if exec[migrate] changes\n",
+        "? file[new]: would change: missing, unless exec[build] changes this\n",
+        "? file[same]: currently ok, unless exec[build] changes this\n",
+        "plan: 1 would change, 6 unknown (4 likely to change), 0 ok",
+    ];
+    directory.mgmt(["plan", "graph.yaml"]).shows(0, &texts);
+    let plan: Value = serde_json::from_str(&directory.mgmt(["plan", "graph.yaml", "--json"]).out).unwrap();
+    let resource = |name: &str| plan["resources"].as_array().unwrap().iter().find(|it| it["resource"] == name).unwrap();
+    assert_eq!(resource("file[config]")["answer"], "unknown");
+    assert_eq!(resource("file[config]")["provisional"]["drift"], "content differs");
+    assert_eq!(resource("file[same]")["provisional"], json!({"answer": "ok", "unless": "exec[build]"}));
+    assert_eq!(resource("exec[report]")["provisional"]["if_changed"], "exec[migrate]");
+    assert_eq!(resource("exec[migrate]").get("provisional"), None);
+    assert!(!directory.path("guard-ran").exists());
+}
+
+#[test]
+fn what_a_failure_blocks_is_not_announced() {
+    let directory = ProgramDirectory::new();
+    let graph = "resources: {file: [{name: a, path: a, content: a, owner: no-such-user},
+        {name: b, path: b, content: b, after: ['file[a]']}]}";
+    directory.write("graph.yaml", graph);
+    directory.mgmt(["plan", "graph.yaml"]).shows(0, &["? file[b]: unknown, because file[a] would fail"]);
+}
+
+#[test]
+fn a_hidden_diff_is_summarized() {
+    let directory = ProgramDirectory::new();
+    let graph = "resources:
+  line: [{name: password, path: app.ini, match: '^password', line: 'password = second'}]
+  file:
+  - {name: token, path: token, content: \"new\\n\", meta: {sensitive: true}}
+  - {name: keys, path: authorized_keys, mode: '0600', content: \"ssh-ed25519 AAAAnewkey00 anna@desk\\n\"}
+";
+    directory.write("graph.yaml", graph);
+    for (name, text) in [
+        ("app.ini", "[main]\npassword = first\n[replica]\npassword = second\n"),
+        ("token", "first\nof two\n"),
+        ("authorized_keys", "ssh-ed25519 AAAAoldkey00 bela@desk\n"),
+    ] {
+        directory.write(name, text);
+        std::fs::set_permissions(directory.path(name), std::fs::Permissions::from_mode(0o600)).unwrap();
+    }
+    let texts = [
+        "other lines also match\n    (contents hidden: the file is not world-readable; would delete 1 line)\n",
+        "(contents hidden: the resource is sensitive; would delete 2 lines and add 1)\n",
+        " bela@desk\n    + SSH key SHA256:",
+    ];
+    let plan = directory.mgmt(["plan", "graph.yaml"]).shows(0, &texts).out;
+    assert!(!plan.contains("first"), "{plan}");
+    directory.mgmt(["apply", "graph.yaml"]).shows(0, &["other matching lines removed"]);
+}

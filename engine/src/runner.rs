@@ -210,7 +210,7 @@ impl Engine {
 
     /// The vertices that still have to be refreshed, and those that a running repair may refresh.
     pub fn pending_refreshes(&self) -> Vec<Id> {
-        self.lock().schedule.pending_refreshes().ids
+        self.shared.lock().schedule.pending_refreshes().ids
     }
 
     /// See [`Schedule::set_flapping_quiet_time`].

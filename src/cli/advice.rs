@@ -161,6 +161,10 @@ pub(super) fn improve_question(error: &mut Error) {
 
 fn advise_on_option(error: &mut Error, option: &str, arguments: &[OsString]) {
     let verb = command_path(arguments);
+    let lists_hosts = verb == "enroll" || arguments.iter().any(|word| word == "--ssh");
+    if lists_hosts && error.kind() == ErrorKind::UnknownArgument && !option.starts_with('-') {
+        return replace_advice(error, "separate hosts with commas and no spaces, as in web1,web2".to_owned());
+    }
     let mut tips = OPTIONS.iter().filter(|(options, ..)| options.contains(&option)).peekable();
     // The parser suggests `-- OPTION`, which only helps where the word can be a key, or is passed on.
     if tips.peek().is_some() && !["lock", "logs"].contains(&&*verb) && !verb.starts_with("kv ") {
@@ -223,6 +227,7 @@ mod tests {
             ("apply site --limit=web1", "`mgmt apply FILE --ssh INVENTORY --on HOSTS`"),
             ("plan -i hosts site", "`mgmt plan FILE --ssh INVENTORY`"),
             ("enroll -i hosts", "`mgmt enroll INVENTORY`"),
+            ("enroll web1 web2", "with commas"),
             ("r site -e a=b", "--set NAME=VALUE"),
             ("plan site --tags web", "--only PARTS"),
         ] {

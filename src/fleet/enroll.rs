@@ -133,7 +133,7 @@ fn remember_only(
 }
 
 fn show_steps(candidates: &[Candidate], console: &dyn Console) -> Result<(), Failure> {
-    let mut rows = vec![["host", "address", "role", "labels", "steps"].map(str::to_owned).to_vec()];
+    let mut rows = vec![["host", "address", "joins as", "labels", "steps"].map(str::to_owned).to_vec()];
     rows.extend(candidates.iter().map(|Candidate { host, steps }| steps.row(&host.survey)));
     let mut notes = take_wide_labels(&mut rows);
     for Candidate { host, steps } in candidates {

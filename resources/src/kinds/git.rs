@@ -21,8 +21,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mgmt_engine::resource::{
-    Applied, ApplyContext, Cause, CheckContext, CheckResult, Drift, Fault, PlannedEffect, Purpose, Resource,
-    ResourceTraits, ResourceWatch, Signal, StopSignal,
+    Applied, ApplyContext, Cause, CheckContext, CheckResult, Drift, Fault, PlannedEffect, Resource, ResourceTraits,
+    ResourceWatch, Signal, StopSignal,
 };
 use mgmt_host::HostRef;
 use mgmt_host::gates::rights;

@@ -7,7 +7,7 @@ use mgmt_base::plural::{counted, some_of};
 use mgmt_fleet::console::Console as _;
 use mgmt_fleet::deploy::findings::AccessFindings;
 use mgmt_fleet::deploy::progress::{
-    NO_MAJORITY, deploy_record, exit_for_all, follow, remark, runs, show_missing, site_headline,
+    NO_MAJORITY, deploy_record, exit_for_all, follow, is_in_headline, remark, runs, show_missing, site_headline,
 };
 use mgmt_fleet::deploy::session::SiteSession;
 
@@ -52,7 +52,7 @@ pub(super) fn run(
         });
         let keys = (host.report.keys < session.trust.list().version)
             .then(|| format!("still trusts the old key list {}", host.report.keys));
-        [remark(host), twin, keys]
+        [remark(host).filter(|_| !is_in_headline(snapshot, name)), twin, keys]
             .into_iter()
             .flatten()
             .try_for_each(|text| console.line(&format!("{name} {text}")))?;

@@ -27,7 +27,7 @@ pub fn run(args: &mesh::AgentQueryArgs, out: &mut dyn Write) -> Result<Exit, Fai
 }
 
 fn text(list: &MemberList, style: ResultStyle) -> String {
-    let header = ["host", "role", "state", "address", "zone", "revision", "peer", "admin", "last seen"];
+    let header = ["host", "role", "state", "address", "zone", "admin", "last seen"];
     let mut rows = vec![header.map(str::to_owned).to_vec()];
     for member in &list.members {
         let leads = list.leader.as_ref() == Some(&member.host);
@@ -37,13 +37,11 @@ fn text(list: &MemberList, style: ResultStyle) -> String {
             format!("{}{}", member.shown_state(), if member.away { ", away" } else { "" }),
             cell(member.address.as_ref()),
             cell(Some(&member.zone)),
-            cell(member.revision),
-            member.peer.clone(),
-            cell(member.admin.then_some("admin")),
+            if member.admin { "yes" } else { "no" }.to_owned(),
             if member.state == MemberState::Up { "now".to_owned() } else { cell(member.last_seen.as_ref()) },
         ]);
     }
-    let mut text = style.table(rows, &["peer", "revision", "zone", "last seen"]);
+    let mut text = style.table(rows, &["zone", "last seen"]);
     if let Some(why) = &list.removed {
         text += &format!("This list is out of date, because {}.\n", Escaped(why));
     } else if list.leader.is_none() {
@@ -57,7 +55,7 @@ fn text(list: &MemberList, style: ResultStyle) -> String {
     text.extend(list.disk_notes().iter().map(|note| style.fold(note)));
     let admins = list.members.iter().filter(|member| member.admin);
     if admins.count() == 1 && list.members.len() > 1 {
-        text += "There is only one admin: see `mgmt doctor`.\n";
+        text += "Only one host is an admin, which can add and remove hosts: see `mgmt doctor`.\n";
     }
     text
 }
@@ -89,11 +87,11 @@ mod tests {
             {"host": "b", "peer": "1e", "role": "learner", "state": "down", "address": null, "zone": "", "revision": null, "away": true},
         ]});
         expect![[r#"
-            HOST  ROLE           STATE       ADDRESS        ZONE  REVISION  PEER  ADMIN  LAST SEEN
-            a     master, leads  up          10.0.0.1:6468  eu/1  7         0f    admin  now
-            b     learner        down, away  -              -     -         1e    -      -
+            HOST  ROLE           STATE       ADDRESS        ZONE  ADMIN  LAST SEEN
+            a     master, leads  up          10.0.0.1:6468  eu/1  yes    now
+            b     learner        down, away  -              -     no     -
             Failure tolerance: 0 masters.
-            There is only one admin: see `mgmt doctor`.
+            Only one host is an admin, which can add and remove hosts: see `mgmt doctor`.
         "#]]
         .assert_eq(&text(&serde_json::from_value(members).unwrap(), ResultStyle::default()));
         let alone = text(&MemberList::default(), ResultStyle::default());

@@ -96,6 +96,9 @@ struct ListedVersion {
 
 fn list(versions: &[KeptVersion], args: &UndoArgs) -> Result<(), Failure> {
     let mut records = Vec::new();
+    if !args.output.is_data() && !versions.is_empty() {
+        print_line(format!("{:24}  MODE {:>14}  PATH", "REPLACED AT", "SIZE"))?;
+    }
     for version in versions.iter().rev() {
         let file = version.stored.symlink_metadata().map_err(|error| Failure::path("read", &version.stored, &error))?;
         let (time, mode, path) =

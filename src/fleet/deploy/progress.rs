@@ -32,7 +32,7 @@ use super::session::SiteSession;
 
 use host_lines::ShownProgress;
 use state::is_ahead;
-pub use state::{NO_MAJORITY, describe_offer, good_hosts, headline, is_good, remark, runs};
+pub use state::{NO_MAJORITY, describe_offer, good_hosts, headline, is_good, is_in_headline, remark, runs};
 
 /// The delay between two questions: the first, and more for each host.
 const POLL_INTERVAL: Duration = Duration::from_millis(150);
@@ -56,7 +56,8 @@ pub fn show_missing(snapshot: &SiteSnapshot, console: &dyn Console) -> Result<()
     let taken = snapshot.hosts.values().filter(|host| runs(host) == Some(number)).count();
     let (missing, hosts) = (hosts - taken, counted(hosts as u64, "host"));
     let verb = if missing == 1 { "does" } else { "do" };
-    let missing = (number > 0 && missing > 0).then(|| format!("{missing} of {hosts} {verb} not run version {number}"));
+    // The headline already says that no host has it.
+    let missing = (taken > 0 && missing > 0).then(|| format!("{missing} of {hosts} {verb} not run version {number}"));
     let waiting = match taken - good {
         0 => None,
         1 => Some(format!("1 of {hosts} applied version {number}, but is waiting")),

@@ -8,8 +8,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use mgmt_engine::Id;
 use mgmt_engine::resource::{
-    Applied, ApplyContext, CheckContext, CheckEffect, CheckResult, Disturbance, Drift, Fault, Purpose, Resource,
-    ResourceTraits, Urgency,
+    Applied, ApplyContext, CheckContext, CheckEffect, CheckResult, Disturbance, Drift, Fault, Resource, ResourceTraits,
+    Urgency,
 };
 use mgmt_host::gates::{MountExemption, mentions_mounting};
 use mgmt_host::system::paths::normalize_path;

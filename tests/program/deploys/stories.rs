@@ -77,7 +77,7 @@ fn the_first_host_goes_back_alone_and_repeats_no_command() {
             "  web1  FAILED  exec[broken]",
             "  web1  rolled back to version 1 after",
             "Deploy stopped: 0 updated, 1 rolled back, 2 not started. All hosts run version 1.",
-            "or skip web1 with `mgmt deploy continue`",
+            "`mgmt deploy continue` to skip web1",
         ],
     );
     assert_eq!((fleet.read("web1", "conf").unwrap(), fleet.read("web1", "added")), ("good".to_owned(), None));
@@ -122,7 +122,7 @@ fn a_stopped_version_is_taken_back_and_a_second_operator_is_refused() {
     bert.run(&format!("deploy site --site {}", fleet.site))
         .shows(75, &["2 'faster' by anna", "It changes files/motd", "mgmt deploy diff 2", "--instead"]);
     fleet.wait_until("the first host is good", || anna.json("deploy status")["hosts"]["web1"]["runs"] == 2);
-    bert.run("deploy stop").shows(0, &["2 stopped at", "by bert"]);
+    bert.run("deploy stop").shows(0, &["2 stopped after", "by bert"]);
     release(&["lb1", "web2"]);
     bert.run("deploy back").shows(0, &["aborted by bert"]);
     assert_eq!(ALL.map(|host| fleet.read(host, "motd").unwrap()), ["one"; 3]);

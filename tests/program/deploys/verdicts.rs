@@ -110,7 +110,8 @@ fn the_checks_of_a_version_judge_a_late_file() {
     let graph = fleet.graph(READER).replace("soak:", &check).replace("MADE", &made.to_string_lossy());
     fleet.anna.write("site/graph.yaml", graph);
     fleet.anna.run("deploy site").shows(5, &["applied the version, but is waiting"]);
-    for (content, text) in [("bad", "is waiting with version 1: the check"), ("good", "stopped at 1 of 1")] {
+    for (content, text) in [("bad", "is waiting with version 1: the check"), ("good", "stopped after updating 1 of 1")]
+    {
         fs::write(&made, content).unwrap();
         fleet.wait_until(text, || fleet.anna.run("deploy status").out.contains(text));
     }

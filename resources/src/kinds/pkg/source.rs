@@ -26,7 +26,7 @@ use std::time::Duration;
 use mgmt_engine::reason::{Deferral, Reason};
 use mgmt_engine::resource::{
     Applied, ApplyContext, Cause, CheckContext, CheckResult, ContentChange, Disturbance, Drift, Fault, PlannedEffect,
-    PlannedEffects, Purpose, Resource, ResourceTraits, ResourceWatch, Signal, StopSignal,
+    PlannedEffects, Resource, ResourceTraits, ResourceWatch, Signal, StopSignal,
 };
 use mgmt_host::HostRef;
 use mgmt_host::system::checksum::short_digest;

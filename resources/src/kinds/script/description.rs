@@ -42,7 +42,7 @@ fn declared_watches(manifest: &Manifest) -> String {
         watch
             .command
             .as_ref()
-            .map(|_| "The agent also runs a monitor command, to notice changes immediately.".to_owned()),
+            .map(|_| "The agent also keeps a monitor command running, which reports changes immediately.".to_owned()),
         Some(format!("The agent polls every {} seconds, in case it missed a change.", watch.poll.as_secs_f64())),
     ];
     sentences.into_iter().flatten().collect::<Vec<_>>().join(" ")

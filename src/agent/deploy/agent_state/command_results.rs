@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use mgmt_store::PeerId;
+use mgmt_consensus::PeerId;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::task::AbortHandle;

@@ -55,9 +55,17 @@ pub fn headline(snapshot: &SiteSnapshot) -> String {
         TurnState::Done if number == 0 => "no version yet".to_owned(),
         TurnState::Done => format!("version {number} is deployed: {share}"),
         TurnState::Open => format!("version {number} is in progress: {share}"),
-        TurnState::Halted => format!("version {number} is halted at {share}: {why}"),
-        TurnState::Stopped => format!("version {number} stopped at {share}: {why}"),
+        TurnState::Halted => format!("version {number} was halted after updating {share}: {why}"),
+        TurnState::Stopped => format!("version {number} stopped after updating {share}: {why}"),
     }
+}
+
+/// Whether the headline already has the host's rollback, as the reason for stopping.
+pub fn is_in_headline(snapshot: &SiteSnapshot, name: &str) -> bool {
+    let turn = &snapshot.turn;
+    let offer = snapshot.hosts.get(name).filter(|host| !is_off(host)).and_then(|it| it.report.offer_of(turn.number));
+    let is_named = turn.why.split_once(' ').is_some_and(|(subject, _)| subject == name);
+    is_named && offer.is_some_and(|offer| offer.stage == HostStage::Back && turn.why.ends_with(&offer.why))
 }
 
 /// Whether `mgmt deploy back` would change the host.

@@ -94,7 +94,11 @@ pub(super) fn advice(snapshot: &SiteSnapshot, has_current_keys: bool) -> Vec<Str
     let onward = match &*some_of(hosts_with(snapshot, &[HostResult::RollingBack, HostResult::RolledBack])) {
         _ if !can_continue => "Fix the error and deploy again.".to_owned(),
         "" => "Deploy a new version, or resume with `mgmt deploy continue`.".to_owned(),
-        failed => format!("Fix the error and deploy again, or skip {failed} with `mgmt deploy continue`."),
+        failed => format!(
+            "Fix the error and deploy again, or run `mgmt deploy continue` to skip {failed} and deploy version {} to \
+             the other hosts.",
+            turn.number
+        ),
     };
     let ahead = some_of(hosts.iter().filter(|(_, host)| is_ahead(host, turn)).map(|(name, _)| name));
     let back = (!ahead.is_empty()).then(|| format!("To roll back {ahead}, run `mgmt deploy back`."));

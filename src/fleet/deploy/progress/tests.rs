@@ -60,7 +60,8 @@ fn the_summary_counts_hosts_and_does_not_repeat_the_failure() {
 #[test]
 fn advice_lists_only_commands_that_change_something() {
     let advice = |stages: &[HostStage], keys| summary::advice(&site(TurnState::Stopped, stages, WHY), keys);
-    let skip = "Fix the error and deploy again, or skip b with `mgmt deploy continue`.";
+    let skip = "Fix the error and deploy again, or run `mgmt deploy continue` to skip b and deploy version 3 to the \
+        other hosts.";
     assert_eq!(advice(&[Has, Back], true), [skip]);
     assert_eq!(advice(&[Good, Back, Has], true), [skip, "To roll back a, run `mgmt deploy back`."]);
     assert_eq!(advice(&[Back], true), ["Fix the error and deploy again."]);

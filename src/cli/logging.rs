@@ -39,11 +39,16 @@ pub enum ColorMode {
     Never,
 }
 
+/// The target of remarks for the operator. They have no timestamp, and are shown also by commands that log no progress.
+pub const NOTE: &str = "note";
+
 /// The settings of the log.
 #[derive(Debug, Clone, Copy)]
 pub struct LogConfig {
     /// The lowest level to log.
     pub level: Level,
+    /// The same for [`NOTE`].
+    pub note_level: Level,
     /// Text or JSON.
     pub format: LogFormat,
     /// Whether to use colour on standard error.
@@ -60,7 +65,7 @@ impl LogConfig {
             1 => Level::DEBUG,
             2.. => Level::TRACE,
         };
-        Self { level, format, colour: use_colour(color, io::stderr().is_terminal()) }
+        Self { level, note_level: level, format, colour: use_colour(color, io::stderr().is_terminal()) }
     }
 }
 
@@ -76,7 +81,7 @@ pub fn use_colour(when: ColorMode, terminal: bool) -> bool {
 /// Starts the log of this process. Only the first call has an effect.
 pub fn start_log(config: LogConfig, progress: &ProgressLine) {
     let writer = LogWriter { progress: progress.clone(), to_journal: is_journal(io::stderr()) };
-    let filter = target_filter(config.level);
+    let filter = target_filter(config.level).with_target(NOTE, config.note_level);
     let registry = tracing_subscriber::registry().with(filter);
     let result = match config.format {
         LogFormat::Json => {
@@ -134,8 +139,10 @@ where
             Level::DEBUG => ("debug: ", "2"),
             Level::TRACE => ("trace: ", "2"),
         };
-        w.write_str(&rfc3339(Clock::wall()))?;
-        w.write_char(' ')?;
+        match event.metadata().target() {
+            NOTE => w.write_str("note: ")?,
+            _ => write!(w, "{} ", rfc3339(Clock::wall()))?,
+        }
         if self.colour && !colour_code.is_empty() {
             write!(w, "\x1b[{colour_code}m{level}\x1b[0m")?;
         } else {

@@ -11,7 +11,7 @@ use mgmt_agent::service_view::ServiceView;
 use mgmt_agent::settings::GraphSource;
 use mgmt_base::control::status::AgentStatus;
 use mgmt_base::diagnostic::{Escaped, Printable};
-use mgmt_base::failure::{Exit, Failure, print_message};
+use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::host_dir::{HostDir, LockedHostDir};
 use mgmt_base::time::rfc3339;
 use mgmt_engine::Clock;
@@ -27,6 +27,7 @@ use mgmt_site::site_files::graph_path;
 use serde::Serialize;
 
 use crate::cli::args;
+use crate::cli::logging::NOTE;
 
 impl args::GraphSourceArgs {
     /// The graph that the arguments name: `FILE`, `yaml FILE`, `empty` or `--file FILE`.
@@ -83,15 +84,10 @@ impl args::GraphSourceArgs {
 /// As for [`ServiceView::graph`].
 pub fn agent_graph(service: &ServiceView) -> Result<PathBuf, Failure> {
     let graph = service.graph()?;
-    if !tracing::enabled!(tracing::Level::INFO) {
-        return Ok(graph);
-    }
-    print_message(format_args!("note: using the agent's graph, {}\n", Escaped(&graph.to_string_lossy())));
+    tracing::info!(target: NOTE, "using the agent's graph, {}", Escaped(&graph.to_string_lossy()));
     let real = |path: &Path| graph_path(path).canonicalize().ok();
     if real(Path::new(".")).is_some_and(|here| Some(here) != real(&graph)) {
-        print_message(format_args!(
-            "note: the current directory has a different site; add `.` to the command to use it\n"
-        ));
+        tracing::info!(target: NOTE, "the current directory has a different site; add `.` to the command to use it");
     }
     Ok(graph)
 }

@@ -29,7 +29,7 @@ fn each_public_diff_is_shown_once_and_no_private_one_leaves_its_host() {
         file("same", "workers 400", "mode: '0644'"),
         file("own", "{{ 'balance' if host == 'lb1' else 'serve' }}", "mode: '0644'"),
         file("private", "hidden-1", "mode: '0640'"),
-        file("sensitive", "hidden-2", "mode: '0644', meta: {sensitive: true}"),
+        file("sensitive", "hidden-2", "mode: '0644', sensitive: true"),
         file("closed/file", "hidden-3", "mode: '0644'"),
     ];
     fleet.write_site(&format!("  file:\n{}", files.concat()));

@@ -59,7 +59,7 @@ fn a_hidden_diff_is_summarized() {
     let graph = "resources:
   line: [{name: password, path: app.ini, match: '^password', line: 'password = second'}]
   file:
-  - {name: token, path: token, content: \"new\\n\", meta: {sensitive: true}}
+  - {name: token, path: token, content: \"new\\n\", sensitive: true}
   - {name: keys, path: authorized_keys, mode: '0600', content: \"ssh-ed25519 AAAAnewkey00 anna@desk\\n\"}
 ";
     directory.write("graph.yaml", graph);

@@ -60,7 +60,6 @@ struct CertainResults {
     effects: Vec<Vec<(PathBuf, PlannedEffect)>>,
     /// The vertices that pass a refresh on.
     passing: BTreeSet<usize>,
-    packages: PlannedPackages,
 }
 
 /// The one way to a plan, on the host itself, over SSH and for a deploy.
@@ -155,7 +154,7 @@ async fn predict_all(
             fault.push_str(DIRECTORY_REMEDY);
         }
     }
-    CertainResults { results, effects: own_effects, passing, packages }
+    CertainResults { results, effects: own_effects, passing }
 }
 
 /// For each vertex, those that it depends on, and whether they notify it.

@@ -28,21 +28,22 @@ pub struct EarlierRuns {
 }
 
 impl EarlierRuns {
-    /// Reads what the state directory of a host holds for this graph. Every plan starts from this. An agent passes its
+    /// Reads what the state directory of a host holds for this graph, which stands for `owners`. Every plan starts from this. An agent passes its
     /// `engine`, which also knows what could not be stored.
     ///
     /// # Errors
     /// The file of failed repairs is unreadable or too new.
     pub fn load(
         directory: &Path,
-        owner: RefreshOwner,
+        owners: &[RefreshOwner],
         graph: &Graph,
         engine: Option<&Engine>,
     ) -> Result<Self, Failure> {
         let contains = |id: &Id| graph.number(id).is_some();
         // Finished refreshes are removed from the file with a delay.
         engine.inspect(|engine| engine.flush());
-        let mut refreshes = PendingRefreshFile::in_directory(directory).load(owner, contains);
+        let file = PendingRefreshFile::in_directory(directory);
+        let mut refreshes: BTreeSet<_> = owners.iter().flat_map(|owner| file.load(owner.clone(), contains)).collect();
         refreshes.extend(engine.into_iter().flat_map(Engine::pending_refreshes).filter(contains));
         let failures = match engine {
             Some(engine) => engine.failed_repairs(),

@@ -131,6 +131,18 @@ impl PlannedPackages {
         predict(graph, number, context).await
     }
 
+    /// Records which package would have been installed when this vertex is done.
+    pub(super) fn note(&mut self, graph: &Graph, number: usize, incoming: &[(usize, bool)], result: &PlannedResult) {
+        let vertex = &graph.vertices()[number];
+        self.before[number] = incoming.iter().find_map(|(from, _)| self.before[*from].clone());
+        if vertex.resource.traits().installs_package && matches!(result, PlannedResult::WouldChange { noop: false, .. })
+        {
+            let id = vertex.id.to_string();
+            self.first.get_or_insert_with(|| id.clone());
+            self.before[number] = Some(id);
+        }
+    }
+
     /// The result of a vertex and its effects, with regard to packages that would be installed.
     pub(super) fn judge(
         &mut self,
@@ -143,14 +155,9 @@ impl PlannedPackages {
         let Prediction { result, effects, lacks_something, forecast, .. } = prediction;
         self.uncertain[number] = forecast == Some(Forecast::LikelyChange);
         let before = incoming.iter().find_map(|(from, _)| self.before[*from].clone());
-        self.before[number].clone_from(&before);
+        self.note(graph, number, incoming, &result);
         self.awaiting[number] = vertex.resource.traits().check_effect == CheckEffect::Observes;
         if vertex.resource.traits().installs_package {
-            if let PlannedResult::WouldChange { noop: false, .. } = result {
-                let id = vertex.id.to_string();
-                self.first.get_or_insert_with(|| id.clone());
-                self.before[number] = Some(id);
-            }
             // What a package changes is described by `before`.
             return (result, Vec::new());
         }

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use mgmt_engine::resource::{Cause, CheckContext, PlannedEffect, PlannedEffects, Purpose};
 use mgmt_engine::{Graph, Id};
 
+use super::packages::PlannedPackages;
 use super::predict::{PlanAnswer, PlannedResult, Prediction, predict};
 use super::{CertainResults, EarlierRuns, PredictedChanges, combine_changes};
 
@@ -53,6 +54,8 @@ struct Comparison<'a> {
     incoming: &'a [Vec<(usize, bool)>],
     certain: &'a CertainResults,
     earlier: &'a EarlierRuns,
+    /// Also those whose installation is provisional.
+    packages: PlannedPackages,
 }
 
 pub(super) async fn compare(
@@ -65,9 +68,9 @@ pub(super) async fn compare(
     if !certain.results.iter().any(|result| matches!(result, PlannedResult::Unknown { .. })) {
         return found;
     }
-    let comparison = Comparison { graph, incoming, certain, earlier };
+    let mut comparison = Comparison { graph, incoming, certain, earlier, packages: PlannedPackages::new(graph) };
     let mut outlooks = vec![Outlook::default(); graph.vertices().len()];
-    for number in graph.order() {
+    for number in comparison.packages.order(graph) {
         let before = comparison.outlook_before(number, &outlooks);
         let compared = match (&certain.results[number], before.source) {
             (PlannedResult::Unknown { .. }, Some(source)) if !before.is_blocked => {
@@ -75,6 +78,8 @@ pub(super) async fn compare(
             }
             _ => None,
         };
+        let result = compared.as_ref().map_or(&certain.results[number], |(provisional, _)| &provisional.result);
+        comparison.packages.note(graph, number, &incoming[number], result);
         outlooks[number] = comparison.outlook_after(number, before, compared.as_ref());
         found.extend(compared.map(|(provisional, _)| (number, provisional)));
     }
@@ -139,7 +144,11 @@ impl Comparison<'_> {
                 condition = Condition::IfChanged(self.id(notifier).clone());
             }
         }
-        let Prediction { result, effects, .. } = prediction;
+        let Prediction { result, mut effects, .. } = prediction;
+        if self.graph.vertices()[number].resource.traits().installs_package {
+            // `packages` stands for what it changes.
+            effects.clear();
+        }
         let is_answer = matches!(result, PlannedResult::Ok | PlannedResult::WouldChange { .. });
         is_answer.then_some((Provisional { result, condition }, effects))
     }
@@ -153,7 +162,7 @@ impl Comparison<'_> {
         let mut context = CheckContext {
             refresh_pending: is_refreshed,
             purpose: Purpose::PlanAhead,
-            planned_effects: effects.with_package(self.certain.packages.planned_for(number, &self.incoming[number])),
+            planned_effects: effects.with_package(self.packages.planned_for(number, &self.incoming[number])),
             is_unfinished: self.earlier.is_unfinished(vertex),
             has_restore_point: self.earlier.has_restore_point,
             ..CheckContext::for_cause(Cause::First)

@@ -23,6 +23,7 @@ use mgmt_engine::Graph;
 use mgmt_fleet::plan_text::{Extent, entry_rows};
 use mgmt_fleet::ssh::worker::commands::Applier;
 use mgmt_site::assemble::{self, AssembledGraph, PartSummary};
+use mgmt_site::site_files::graph_path;
 
 use crate::cli::args;
 use crate::cli::graph::source::{self, ExportsAgeRecord, KnownExportsAge};
@@ -108,10 +109,13 @@ pub(in crate::cli) fn make(
     let graph = assembled.part.as_ref().map_or_else(|| whole.clone(), |part| part.cut_from(&whole));
     crate::cli::graph::run::prepare_process()?;
     let runtime = mgmt_agent::run::runtime()?;
-    let owner =
-        RefreshOwner::new(assembled.declares_name.then(|| graph.name()), given.applied_as.as_deref().or(source.file()));
+    // A working copy also shows the restarts that the agent still has to make.
+    let of_agent = service.runs(path).then(|| service.graph().ok()).flatten().map(|graph| graph_path(&graph));
+    let files = [given.applied_as.as_deref().unwrap_or(path)].into_iter().chain(of_agent.as_deref());
+    let name = assembled.declares_name.then(|| graph.name());
+    let owners: Vec<_> = files.map(|file| RefreshOwner::new(name, Some(file))).collect();
     mgmt_agent::run::state_files::refuse_newer(&host_dir.path())?;
-    let earlier = EarlierRuns::load(&host_dir.path(), owner, &graph, None)?;
+    let earlier = EarlierRuns::load(&host_dir.path(), &owners, &graph, None)?;
     let pauses = PauseFile::in_directory(&host_dir.path()).in_force()?;
     host.safety.set_paused_paths(pauses.iter().flat_map(HostPause::paths).collect());
     let mut input = PlanInput { guards: !args.no_guards, earlier, ..PlanInput::default() };

@@ -140,7 +140,7 @@ impl AgentControlHandler {
         let (index, exchange) = (self.records.index(), self.exchange_report.graph_exchange());
         let graph = self.engine.graph();
         let planned = PlannedGraph { graph: &graph, index: &index, exchange: &exchange, changed: None };
-        let plan = self.plan_graph(&planned, RefreshOwner::default(), true, reader).await?;
+        let plan = self.plan_graph(&planned, &[], true, reader).await?;
         Ok(disclosure::fit(plan.with_remnants(&block_in_place(|| self.pruner.remnants()))))
     }
 
@@ -207,7 +207,7 @@ impl AgentControlHandler {
                 let file = given.applied_as.as_deref().or(site.path());
                 let owner = RefreshOwner::new(assembled.declares_name.then(|| graph.name()), file);
                 let planned = PlannedGraph { graph, index: &index, exchange: &assembled.exchange, changed };
-                self.plan_graph(&planned, owner, guards, reader).await?
+                self.plan_graph(&planned, &[owner], guards, reader).await?
             }
             None => {
                 let errors = assembled.problems.shown().iter().filter(|problem| problem.severity == Severity::Error);
@@ -261,7 +261,7 @@ impl AgentControlHandler {
     async fn plan_graph(
         &self,
         planned: &PlannedGraph<'_>,
-        owner: RefreshOwner,
+        owners: &[RefreshOwner],
         guards: bool,
         reader: PlanReader,
     ) -> Result<HostPlan, Failure> {
@@ -269,7 +269,7 @@ impl AgentControlHandler {
         let snapshot = self.engine.snapshot();
         let present = snapshot.vertices.iter().filter_map(|it| Some((&it.id, ResourceFacts::of_vertex(it)?)));
         let present: BTreeMap<_, _> = present.collect();
-        let (earlier, old_failures) = self.earlier_runs(planned, owner, &present)?;
+        let (earlier, old_failures) = self.earlier_runs(planned, owners, &present)?;
         let paused = paused_vertices(&self.pauses.in_force(), index);
         let plan = plan_graph(graph, &PlanInput { guards, earlier, waiting: exchange.waiting.clone(), paused }).await;
         let forecast = planned.forecast(&plan.results, &present, &self.deploys.state().baseline(present.values()));
@@ -314,12 +314,12 @@ impl AgentControlHandler {
     fn earlier_runs(
         &self,
         planned: &PlannedGraph<'_>,
-        owner: RefreshOwner,
+        owners: &[RefreshOwner],
         present: &BTreeMap<&Id, ResourceFacts>,
     ) -> Result<(EarlierRuns, BTreeSet<Id>), Failure> {
         let graph = planned.graph;
         let is_new = planned.changed.is_some();
-        let earlier = block_in_place(|| EarlierRuns::load(&self.records.directory, owner, graph, Some(&self.engine)))?;
+        let earlier = block_in_place(|| EarlierRuns::load(&self.records.directory, owners, graph, Some(&self.engine)))?;
         let difference = diff_graphs(&self.engine.graph(), graph);
         let kept =
             graph.vertices().iter().zip(&difference.vertices).filter(|(_, diff)| matches!(diff, VertexDiff::Kept(_)));

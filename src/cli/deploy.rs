@@ -22,7 +22,12 @@ pub(super) fn run(args: &DeployArgs, style: ResultStyle) -> Result<Exit, Failure
     let Some(verb) = &args.verb else {
         let (VersionArgs { trial, output, operator }, path) =
             (&args.version, args.path.as_deref().expect("the path is required"));
-        let source = release::VersionSource { path, root: args.root.as_deref(), may_be_empty: args.empty };
+        let source = release::VersionSource {
+            path,
+            root: args.root.as_deref(),
+            may_be_empty: args.empty,
+            must_be_up_to_date: args.require_up_to_date,
+        };
         return release::deploy(source, operator, trial, &console(*output));
     };
     let decide = |operator: &OperatorArgs, decision| {

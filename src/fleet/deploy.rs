@@ -1,6 +1,7 @@
 //! Signed versions, keys, labels and commands. This runs where the keys of an operator are, and trusts no answer of the mesh.
 
 pub mod asking;
+mod checkout;
 pub mod findings;
 pub mod history;
 pub mod keys;

@@ -233,6 +233,8 @@ fn a_mesh_is_started_deployed_to_upgraded_repaired_and_restored() {
         let site = reader.prepare("ci", "echo prod:SHA256:…");
         reader.prepare("ci", &format!("export SITE={}", site.trim()));
         reader.prepare("ci", &format!("mkdir site && echo '{graph}' >site/graph.yaml"));
+        let commit = "git -c user.name=ci -c user.email=ci@example.com commit -qm site";
+        reader.prepare("ci", &format!("(cd site && git init -q && git add . && {commit})"));
     });
     reader.follow(&how_to("upgrade-a-mesh"));
 

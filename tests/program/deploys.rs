@@ -2,6 +2,7 @@
 //! The lab has the stories that need systemd or a network.
 
 mod bad_input;
+mod checkouts;
 mod choices;
 mod forgeries;
 mod gathering;

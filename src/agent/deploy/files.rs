@@ -3,5 +3,5 @@
 pub mod blobs;
 pub mod bundle;
 pub mod folder;
-mod git;
+pub mod git;
 mod private_keys;

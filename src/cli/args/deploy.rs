@@ -35,6 +35,9 @@ pub struct DeployArgs {
     /// Allow a site without resources
     #[arg(long)]
     pub empty: bool,
+    /// Fail unless the git checkout contains the commit that the hosts run
+    #[arg(long)]
+    pub require_up_to_date: bool,
     /// How the version is tried.
     #[command(flatten)]
     pub version: VersionArgs,

@@ -1,4 +1,4 @@
-//! The end of the plan of a deploy: where the login is tested, and how long it all takes.
+//! The end of the plan of a deploy: where the login is tested, how long it all takes, and which commit it may undo.
 
 use std::time::Duration;
 
@@ -10,6 +10,7 @@ use mgmt_base::plural::counted;
 use mgmt_base::time::rough_duration;
 use serde::Serialize;
 
+use super::checkout::CheckoutGap;
 use super::logins::choice::LoginPlan;
 use super::plan::FleetPlan;
 use super::session::SiteSession;
@@ -23,13 +24,20 @@ pub(super) struct DeployOutlook<'p> {
     #[serde(flatten)]
     pub(super) plan: &'p FleetPlan,
     pub(super) login: LoginPlan,
+    pub(super) checkout: Option<&'p CheckoutGap>,
     expected_ms: u64,
     soak_ms: u64,
     soaks: u32,
 }
 
 impl<'p> DeployOutlook<'p> {
-    pub(super) fn new(session: &SiteSession, plan: &'p FleetPlan, login: LoginPlan, manifest: &DeployManifest) -> Self {
+    pub(super) fn new(
+        session: &SiteSession,
+        plan: &'p FleetPlan,
+        login: LoginPlan,
+        manifest: &DeployManifest,
+        checkout: Option<&'p CheckoutGap>,
+    ) -> Self {
         let hosts = plan.hosts.iter().map(|(name, own)| {
             let is_late = own.waits.is_some() && manifest.first.as_ref() != Some(name);
             let stage = if is_late { HostStage::Waits } else { HostStage::Has };
@@ -49,7 +57,14 @@ impl<'p> DeployOutlook<'p> {
         });
         let terms = LoginTerms { hosts: login.hosts(), ..LoginTerms::default() };
         let (soaks, soak_ms) = (soaks_in_a_row(manifest, terms, hosts.collect()), manifest.policy.soak_ms);
-        Self { plan, login, expected_ms: u64::from(soaks) * (soak_ms + VERIFICATION_OVERHEAD_MS), soak_ms, soaks }
+        Self {
+            plan,
+            login,
+            checkout,
+            expected_ms: u64::from(soaks) * (soak_ms + VERIFICATION_OVERHEAD_MS),
+            soak_ms,
+            soaks,
+        }
     }
 
     pub(super) fn lines(&self) -> Vec<String> {
@@ -57,6 +72,9 @@ impl<'p> DeployOutlook<'p> {
             ([self.expected_ms, self.soak_ms].map(rough_duration), counted(self.soaks.into(), "verification period"));
         let time =
             format!("expected time: about {time} plus the time to apply changes ({soaks} of {soak}; set with --soak)");
-        self.login.lines(self.plan).into_iter().chain((self.soaks > 0).then_some(time)).collect()
+        let mut lines = self.login.lines(self.plan);
+        lines.extend((self.soaks > 0).then_some(time));
+        lines.extend(self.checkout.map(CheckoutGap::plan_line));
+        lines
     }
 }

@@ -30,6 +30,7 @@ use crate::console::Console;
 use crate::options::{OperatorArgs, VerificationArgs};
 use crate::patterns;
 
+use super::checkout::CheckoutGap;
 use super::history::changed_files;
 use super::logins::LoginTests;
 use super::logins::choice::{KnownLogins, LoginPlan};
@@ -55,6 +56,7 @@ struct VersionDraft {
     first: HostSelector,
     /// Whether a graph file is sent without its folder.
     is_alone: bool,
+    checkout_gap: Option<CheckoutGap>,
 }
 
 /// Where the files of a new version are.
@@ -65,6 +67,8 @@ pub struct VersionSource<'a> {
     /// The folder that is sent with a graph file.
     pub root: Option<&'a Path>,
     pub may_be_empty: bool,
+    /// Whether a checkout that may lack a deployed commit is an error.
+    pub must_be_up_to_date: bool,
 }
 
 pub fn deploy(
@@ -103,6 +107,7 @@ pub fn deploy(
         first: settings.first.as_deref().unwrap_or("*").parse().map_err(|why: String| invalid("first", &why))?,
         policy,
         is_alone: source.root.is_none() && !source.path.is_dir(),
+        checkout_gap: None,
     };
     let draft = draft.with_options(args)?;
     if !folder.untracked.is_empty() {
@@ -111,7 +116,9 @@ pub fn deploy(
             mgmt_base::diagnostic::Escaped(&some_of(&folder.untracked))
         );
     }
-    release(SiteSession::open(operator, settings.site.as_deref())?, &draft, Some(&folder), args, console)
+    let session = SiteSession::open(operator, settings.site.as_deref())?;
+    let checkout_gap = CheckoutGap::find(&session, &folder, source.must_be_up_to_date)?;
+    release(session, &VersionDraft { checkout_gap, ..draft }, Some(&folder), args, console)
 }
 
 pub fn rollback(
@@ -134,6 +141,7 @@ pub fn rollback(
         policy: old.policy.clone(),
         first: HostSelector::default(),
         is_alone: false,
+        checkout_gap: None,
     };
     release(session, &draft.with_options(args)?, None, args, console)
 }
@@ -256,12 +264,29 @@ fn release(
     });
     let manifest = draft.manifest(&session, previous, first, &plan);
     let login_plan = LoginPlan::choose(&session, &plan, &manifest, &logins, args);
-    let DeployManifest { number, first, removals: held, .. } = &manifest;
-    let outlook = DeployOutlook::new(&session, &plan, login_plan, &manifest);
+    let outlook = DeployOutlook::new(&session, &plan, login_plan, &manifest, draft.checkout_gap.as_ref());
     show_plan(&session, &outlook, args, draft.is_alone, console)?;
     if args.plan {
         return conclude_plan(&plan, args, console);
     }
+    confirm(&session, draft, &plan, &manifest, args, console)?;
+    let list = session.trust.list().clone();
+    let manifest =
+        session.sign(&DeployManifest { time_ms: unix_ms(), ..manifest }, &[(&list, list.need)], KeyRight::Deploy)?;
+    let tests = LoginTests::begin(&outlook.login.candidates, &logins, &manifest);
+    publish(session, manifest, command, tests, plan.size(), args, console)
+}
+
+/// Fails if the planned version cannot be deployed, or the operator declines.
+fn confirm(
+    session: &SiteSession,
+    draft: &VersionDraft,
+    plan: &FleetPlan,
+    manifest: &DeployManifest,
+    args: &VerificationArgs,
+    console: &dyn Console,
+) -> Result<(), Failure> {
+    let DeployManifest { number, first, removals: held, .. } = manifest;
     if first.is_none() && !(plan.hosts.is_empty() && plan.silent.is_empty() && plan.refused.is_empty()) {
         return Err(Failure::new(
             Exit::Failed,
@@ -278,19 +303,15 @@ fn release(
         ));
     }
     let removals = if held.is_empty() { "" } else { ", with these removals" };
+    let undone = draft.checkout_gap.as_ref().and_then(CheckoutGap::prompt_clause).unwrap_or_default();
     console.confirm(
         &format!(
-            "Deploy version {number} to {}{removals} (canary: {})?",
+            "Deploy version {number} to {}{removals} (canary: {}){undone}?",
             session.known.site.name,
             first.as_deref().unwrap_or("none")
         ),
         args.yes,
-    )?;
-    let list = session.trust.list().clone();
-    let manifest =
-        session.sign(&DeployManifest { time_ms: unix_ms(), ..manifest }, &[(&list, list.need)], KeyRight::Deploy)?;
-    let tests = LoginTests::begin(&outlook.login.candidates, &logins, &manifest);
-    publish(session, manifest, command, tests, plan.size(), args, console)
+    )
 }
 
 fn publish(
@@ -385,7 +406,10 @@ fn show_plan(
     let invalid: Vec<_> = plan.hosts.iter().filter(|(_, plan)| !plan.errors.is_empty()).map(|(host, _)| host).collect();
     plan.show(crate::plan_text::Extent::of(args.full_diff), console)?;
     if invalid.is_empty() {
-        console.lines(outlook.lines())?;
+        console.marked_lines(outlook.lines())?;
+    }
+    if let Some(warning) = outlook.checkout.and_then(CheckoutGap::warning).filter(|_| console.wants_records()) {
+        tracing::warn!("{}", mgmt_base::diagnostic::Escaped(&warning));
     }
     if args.plan || !invalid.is_empty() {
         console.record(to_json(outlook))?;

@@ -10,7 +10,7 @@ use mgmt_base::failure::{Exit, Failure};
 use mgmt_host::system::files::{if_present, paths_in};
 use mgmt_site::site_files::{USUAL_GRAPH_FILE, graph_path, is_graph_directory};
 
-use super::git::{GitState, is_lfs_pointer};
+use super::git::{COMMIT_DIGITS, GitCheckout, GitState, is_lfs_pointer};
 use super::private_keys::is_private_key;
 use crate::content_hash::ContentHash;
 use crate::deploy::signed::manifest::BundleId;
@@ -34,6 +34,8 @@ pub struct SiteFolder {
     pub contents: BTreeMap<ContentHash, Vec<u8>>,
     /// The name of the folder, and the commit if it is in git.
     pub source: String,
+    /// `None` if the files are not from a commit.
+    pub checkout: Option<GitCheckout>,
     /// Whether files differ from that commit.
     pub dirty: bool,
     /// The files that are left out because git does not track them. Ignored ones are not named.
@@ -97,15 +99,23 @@ impl SiteFolder {
         }
         contents.insert(id.hash, bytes);
         let name = taken.file_name().unwrap_or_default().to_string_lossy().into_owned();
-        let git = git.unwrap_or_default();
+        let git = git.or_else(|| GitState::of_file(taken).filter(|_| taken.is_file())).unwrap_or_default();
+        let commit = git.checkout.as_ref().map_or("", |checkout| &checkout.commit);
         Ok(Self {
             id,
             list,
             contents,
-            source: format!("{name} {}", git.commit).trim().to_owned(),
+            source: format!("{name} {commit}").trim().to_owned(),
+            checkout: git.checkout,
             dirty: git.dirty,
             untracked: git.untracked,
         })
+    }
+
+    /// The commit in the `source` of a version.
+    pub fn commit_of_source(source: &str) -> Option<&str> {
+        let (_, word) = source.rsplit_once(' ')?;
+        (word.len() >= COMMIT_DIGITS && word.bytes().all(|byte| byte.is_ascii_hexdigit())).then_some(word)
     }
 }
 

@@ -1,7 +1,7 @@
 //! Asks git what a folder holds, and refuses a working tree that lacks a part of its commit. What is missing there
-//! would be purged on the hosts.
+//! would be purged on the hosts. Also tells whether a checkout contains an earlier commit.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
 use mgmt_base::diagnostic::Printable;
@@ -9,12 +9,33 @@ use mgmt_base::diagnostic::Printable;
 /// The mode of a submodule in the index.
 const SUBMODULE_MODE: &str = "160000";
 const LFS_POINTER_BYTES_MAX: usize = 1024;
+/// git uses more digits where these would be ambiguous.
+pub(super) const COMMIT_DIGITS: usize = 12;
+
+/// A working tree that has a commit.
+#[derive(Debug)]
+pub struct GitCheckout {
+    directory: PathBuf,
+    /// The abbreviated hash of `HEAD`.
+    pub(super) commit: String,
+}
+
+/// Whether a commit is `HEAD` or one of its ancestors.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Ancestry {
+    /// It is.
+    Contained,
+    /// It is not, or the clone has the full history and lacks the commit.
+    Missing,
+    /// The clone lacks the history that would tell.
+    Shallow,
+}
 
 #[derive(Default)]
 pub(super) struct GitState {
     pub(super) tracked: Vec<String>,
     pub(super) untracked: Vec<String>,
-    pub(super) commit: String,
+    pub(super) checkout: Option<GitCheckout>,
     pub(super) dirty: bool,
 }
 
@@ -81,9 +102,42 @@ impl GitState {
         let is_unwatched = |entry: &String| entry.starts_with(['h', 's', 'S']);
         let dirty = !git(directory, &["status", "-z", "--untracked-files=no", "."])?.is_empty()
             || git(directory, &["ls-files", "-z", "-v"])?.iter().any(is_unwatched);
-        // A new repository has no commit.
-        let commit = git(directory, &["rev-parse", "--short=12", "HEAD"]).unwrap_or_default();
-        Ok(Some(Self { tracked, untracked, commit: commit.concat().trim().to_owned(), dirty }))
+        Ok(Some(Self { tracked, untracked, checkout: GitCheckout::at(directory), dirty }))
+    }
+
+    /// For a graph file that is sent alone. `None` unless git tracks it. Such a file is complete, so it needs no git.
+    pub(super) fn of_file(file: &Path) -> Option<Self> {
+        let directory = file.parent()?;
+        let name = format!(":(literal){}", file.file_name()?.to_str()?);
+        git(directory, &["ls-files", "--error-unmatch", "--", &name]).ok()?;
+        let dirty = !git(directory, &["status", "-z", "--", &name]).ok()?.is_empty();
+        Some(Self { checkout: GitCheckout::at(directory), dirty, ..Self::default() })
+    }
+}
+
+impl GitCheckout {
+    /// `None` in a new repository, which has no commit.
+    fn at(directory: &Path) -> Option<Self> {
+        let commit = git(directory, &["rev-parse", &format!("--short={COMMIT_DIGITS}"), "HEAD"]).ok()?;
+        Some(Self { directory: directory.to_owned(), commit: commit.concat().trim().to_owned() })
+    }
+
+    /// `commit` consists of hexadecimal digits.
+    ///
+    /// # Errors
+    /// git fails.
+    pub fn ancestry(&self, commit: &str) -> Result<Ancestry, String> {
+        let output = |arguments: &[&str]| git(&self.directory, arguments).map(|lines| lines.concat());
+        let is_ancestor = |older: &str, newer: &str| {
+            output(&["rev-list", "-1", older, "--not", newer, "--"]).map(|missing| missing.is_empty())
+        };
+        let is_present = !output(&["rev-parse", &format!("--disambiguate={commit}")])?.is_empty();
+        if is_present && is_ancestor(commit, "HEAD")? {
+            return Ok(Ancestry::Contained);
+        }
+        let is_behind = is_present && is_ancestor("HEAD", commit)?;
+        let is_shallow = output(&["rev-parse", "--is-shallow-repository"])?.trim() == "true";
+        Ok(if is_shallow && !is_behind { Ancestry::Shallow } else { Ancestry::Missing })
     }
 }
 
@@ -91,15 +145,44 @@ impl GitState {
 mod tests {
     use super::*;
 
-    /// The state of a repository with the files `a` and `b`, after a script.
-    fn state_after(script: &str) -> Result<GitState, String> {
+    /// A repository with the files `a` and `b`, after a script.
+    fn repository_after(script: &str) -> tempfile::TempDir {
         let directory = tempfile::tempdir().unwrap();
         let start = "git init -qb main; git config user.name a; git config user.email a@example.com
             echo 1 >a; echo 1 >b; git add .; git commit -qm one";
         let mut shell = mgmt_testkit::process::clean_command(["sh"]);
         shell.args(["-ec", &format!("{start}; {script}")]).current_dir(&directory);
         assert!(shell.output().unwrap().status.success(), "{script}");
-        GitState::read(directory.path()).map(Option::unwrap)
+        directory
+    }
+
+    fn state_after(script: &str) -> Result<GitState, String> {
+        GitState::read(repository_after(script).path()).map(Option::unwrap)
+    }
+
+    #[test]
+    fn a_clone_contains_a_commit_lacks_it_or_cannot_tell() {
+        let commit = "git commit -q --allow-empty -m";
+        let deployed = format!("{commit} two; git rev-parse --short=12 HEAD >deployed");
+        let clone = "git clone -q file://$PWD clone";
+        for (script, expected) in [
+            (format!("{deployed}; {clone}"), Ancestry::Contained),
+            (format!("{deployed}; {commit} three; {clone}"), Ancestry::Contained),
+            (format!("{deployed}; {commit} three; {clone} --depth 2"), Ancestry::Contained),
+            (format!("{deployed}; {commit} three; {clone} --depth 1"), Ancestry::Shallow),
+            (format!("{clone}; {deployed}"), Ancestry::Missing),
+            (format!("{clone}; {deployed}; git -C clone fetch -q"), Ancestry::Missing),
+            (format!("{clone} --depth 1; {deployed}; git -C clone fetch -q"), Ancestry::Missing),
+            (
+                format!("git switch -qc side; {deployed}; git switch -q main; {commit} other; {clone}"),
+                Ancestry::Missing,
+            ),
+        ] {
+            let directory = repository_after(&script);
+            let commit = std::fs::read_to_string(directory.path().join("deployed")).unwrap();
+            let checkout = GitCheckout::at(&directory.path().join("clone")).unwrap();
+            assert_eq!(checkout.ancestry(commit.trim()), Ok(expected), "{script}");
+        }
     }
 
     #[test]

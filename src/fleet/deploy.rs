@@ -9,6 +9,7 @@ pub mod label;
 pub mod link;
 mod logins;
 pub mod obey;
+mod older_members;
 mod outlook;
 pub mod plan;
 pub mod progress;

@@ -159,7 +159,7 @@ pub struct VerificationArgs {
     /// Choose the canary from HOSTS: names, patterns or labels
     #[arg(long, value_name = "HOSTS")]
     pub first: Option<HostSelector>,
-    /// Require each host to stay healthy for TIME [default: 2m]
+    /// Require each host to stay healthy for TIME [default: 2m for each group's canary, 15s for later hosts]
     #[arg(long, value_name = "TIME", value_parser = parse_seconds)]
     pub soak: Option<Duration>,
     /// Roll back a host that has not passed verification after TIME [default: 30m]

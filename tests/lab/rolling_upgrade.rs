@@ -261,6 +261,12 @@ fn deploy(field: &TestMesh, anna: &SiteOperator, version: usize) {
     }
 }
 
+/// Whether the current program would sign a shorter soak for later hosts.
+fn offers_short_soak(anna: &SiteOperator) -> bool {
+    let upgraded = SiteOperator { via: old(anna.via.clone()), ..anna.clone() };
+    upgraded.json("deploy site --plan")["later_soak_ms"].is_u64()
+}
+
 /// Restarts a host, and checks that it repairs the deployed file from what the other program has stored.
 fn restart_and_repair(field: &mut TestMesh, host: &str, to: impl Fn(HostRecipe) -> HostRecipe) {
     restart_with_version(field, host, to);
@@ -350,6 +356,7 @@ fn upgrade_between_deploys(release: &EarlierRelease) {
         for host in ["p1", "p5", "p2", "p3"] {
             restart(&mut field, host, &current);
         }
+        assert!(!offers_short_soak(&anna), "p4 could not read such a version");
         // One attached host holds the level back.
         delay_for(2 * RISE_DELAY / *TIMER_DIVISOR);
         wait_for_level(&mut field, release.level);
@@ -366,6 +373,7 @@ fn upgrade_between_deploys(release: &EarlierRelease) {
     check_outcome(&format!("from the release '{}'", release.name), &outcome);
     anna.via = old(anna.via);
     deploy(&field, &anna, 3);
+    assert!(offers_short_soak(&anna));
     wait_until("the agents are attached", || attached(&peers) == ["p4", "p5"]);
     assert_eq!(peers.iter().map(identity).collect::<Vec<_>>(), before);
     let words = format!("the mesh uses feature level {OLD}, but this mgmt supports 0 to {}", release.level);

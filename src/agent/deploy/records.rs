@@ -152,6 +152,9 @@ pub struct HostPermit {
     pub group: String,
     /// False if the deploy continues without this host.
     pub is_open: bool,
+    /// Whether a host of the group is good already, so that the shorter soak of the manifest applies.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_later: bool,
 }
 
 /// How far a host is with a version.
@@ -251,9 +254,17 @@ pub struct HostReport {
     /// Its identity, and those of its labels that a successor of the same name inherits. Older hosts do not say.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub member: Option<(String, HostLabels)>,
+    /// Its version of mgmt. Hosts before 0.3.0 do not say.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub program: Option<[u64; 3]>,
 }
 
 impl HostReport {
+    /// Whether this is the host's last good version.
+    pub fn runs_version(&self, manifest: &Signed<DeployManifest>) -> bool {
+        self.runs == Some((manifest.number, manifest.hash()))
+    }
+
     /// What the host says about this version.
     pub fn offer_of(&self, number: u64) -> Option<&OfferReport> {
         self.offer.as_ref().filter(|offer| offer.number == number)
@@ -282,7 +293,7 @@ impl StoredHost {
         let report: HostReport = serde_json::from_slice(&self.report).ok()?;
         // What a predecessor of the same name has run says nothing about this host.
         let is_own = report.member.as_ref().is_none_or(|(author, _)| *author == self.peer.to_string());
-        Some(if is_own { report } else { HostReport { runs: None, offer: None, ..report } })
+        Some(if is_own { report } else { HostReport { runs: None, offer: None, program: None, ..report } })
     }
 
     /// Its last permit.

@@ -54,8 +54,7 @@ pub(super) fn list(query: &SiteQueryArgs, style: ResultStyle) -> Result<Exit, Fa
     let session = SiteSession::open(&query.operator, None)?;
     let (snapshot, out) = (&session.snapshot, &mut std::io::stdout());
     let hosts = |manifest: &Signed<DeployManifest>| {
-        let running =
-            snapshot.hosts.values().filter(|host| host.report.runs == Some((manifest.number, manifest.hash())));
+        let running = snapshot.hosts.values().filter(|host| host.report.runs_version(manifest));
         running.filter(|host| is_good(host, manifest.number)).count()
     };
     let state = |number| match snapshot.turn.state {
@@ -121,8 +120,12 @@ pub(super) fn show(number: Option<u64>, query: &SiteQueryArgs) -> Result<Exit, F
         source(&manifest)
     ))?;
     let times = format!(
-        "soak {}, limit {}, failures {}",
+        "soak {}{}, limit {}, failures {}",
         rough_duration(policy.soak_ms),
+        policy
+            .later_soak_ms
+            .map(|soak_ms| format!(" ({} on later hosts)", rough_duration(soak_ms)))
+            .unwrap_or_default(),
         rough_duration(policy.limit_ms),
         policy.failures
     );

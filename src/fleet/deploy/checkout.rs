@@ -36,7 +36,7 @@ fn running_versions(snapshot: &SiteSnapshot) -> impl Iterator<Item = &Signed<Dep
     let SiteSnapshot { turn, hosts, manifests, .. } = snapshot;
     manifests.iter().rev().filter(move |manifest| {
         let number = manifest.number;
-        let has_hosts = hosts.values().any(|host| host.report.runs == Some((number, manifest.hash())));
+        let has_hosts = hosts.values().any(|host| host.report.runs_version(manifest));
         Some(number) == turn.done
             || (Some(number) > turn.done && has_hosts)
             || (number == turn.number && turn.state.is_under_way())

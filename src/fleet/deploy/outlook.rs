@@ -1,22 +1,21 @@
 //! The end of the plan of a deploy: where the login is tested, how long it all takes, and which commit it may undo.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use mgmt_agent::deploy::leader::estimate::soaks_in_a_row;
+use mgmt_agent::deploy::host::choice::time_to_wait;
+use mgmt_agent::deploy::leader::estimate::{RolloutTime, estimate_rollout};
 use mgmt_agent::deploy::leader::rollout::RolloutHost;
+use mgmt_agent::deploy::messages::SiteSnapshot;
 use mgmt_agent::deploy::records::{HostReport, HostStage, LoginTerms, OfferReport};
 use mgmt_agent::deploy::signed::manifest::DeployManifest;
-use mgmt_base::plural::counted;
+use mgmt_base::plural::{counted, some_of};
 use mgmt_base::time::rough_duration;
 use serde::Serialize;
 
 use super::checkout::CheckoutGap;
 use super::logins::choice::LoginPlan;
 use super::plan::FleetPlan;
-use super::session::SiteSession;
-
-/// What a trial with small changes takes besides its soak.
-const VERIFICATION_OVERHEAD_MS: u64 = 2000;
 
 /// What `--plan --json` prints.
 #[derive(Serialize)]
@@ -25,18 +24,30 @@ pub(super) struct DeployOutlook<'p> {
     pub(super) plan: &'p FleetPlan,
     pub(super) login: LoginPlan,
     pub(super) checkout: Option<&'p CheckoutGap>,
-    expected_ms: u64,
-    soak_ms: u64,
-    soaks: u32,
+    #[serde(flatten)]
+    pub(super) time: ExpectedTime,
 }
 
-impl<'p> DeployOutlook<'p> {
+#[derive(Serialize)]
+pub(super) struct ExpectedTime {
+    expected_ms: u64,
+    soak_ms: u64,
+    /// All soaks in a row, including the shorter ones.
+    soaks: u32,
+    later_soak_ms: Option<u64>,
+    later_soaks: u32,
+    /// The members because of which later hosts get no shorter soak.
+    #[serde(skip)]
+    older_members: BTreeSet<String>,
+}
+
+impl ExpectedTime {
     pub(super) fn new(
-        session: &SiteSession,
-        plan: &'p FleetPlan,
-        login: LoginPlan,
+        snapshot: &SiteSnapshot,
+        plan: &FleetPlan,
+        login: &LoginPlan,
         manifest: &DeployManifest,
-        checkout: Option<&'p CheckoutGap>,
+        older_members: BTreeSet<String>,
     ) -> Self {
         let hosts = plan.hosts.iter().map(|(name, own)| {
             let is_late = own.waits.is_some() && manifest.first.as_ref() != Some(name);
@@ -49,32 +60,51 @@ impl<'p> DeployOutlook<'p> {
             };
             RolloutHost {
                 name: name.clone(),
-                is_master: session.snapshot.hosts.get(name).is_some_and(|host| host.is_master),
+                is_master: snapshot.hosts.get(name).is_some_and(|host| host.is_master),
                 silent: Duration::ZERO,
                 report: HostReport { offer: Some(offer), ..HostReport::default() },
                 permit: None,
             }
         });
+        let delay = |name: &str| {
+            // A host that reports no version of mgmt is too old to recognize unchanged files.
+            let report = snapshot.hosts.get(name).map(|host| &host.report).filter(|report| report.program.is_some());
+            let runs = snapshot.manifests.iter().find(|it| report.is_some_and(|report| report.runs_version(it)));
+            time_to_wait(manifest, name, runs.map(|runs| runs.files), Duration::ZERO, manifest.time_ms)
+        };
         let terms = LoginTerms { hosts: login.hosts(), ..LoginTerms::default() };
-        let (soaks, soak_ms) = (soaks_in_a_row(manifest, terms, hosts.collect()), manifest.policy.soak_ms);
+        let RolloutTime { elapsed, soaks, later_soaks } = estimate_rollout(manifest, terms, hosts.collect(), delay);
         Self {
-            plan,
-            login,
-            checkout,
-            expected_ms: u64::from(soaks) * (soak_ms + VERIFICATION_OVERHEAD_MS),
-            soak_ms,
+            expected_ms: u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX),
+            soak_ms: manifest.policy.soak_ms,
             soaks,
+            later_soak_ms: manifest.policy.later_soak_ms,
+            later_soaks,
+            older_members,
         }
     }
 
+    fn lines(&self) -> Vec<String> {
+        let full = counted((self.soaks - self.later_soaks).into(), "verification period");
+        let later = self.later_soak_ms.filter(|_| self.later_soaks > 0);
+        let later = later.map(|soak_ms| format!(" and {} of {}", self.later_soaks, rough_duration(soak_ms)));
+        let time = format!(
+            "expected time: about {} plus the time to apply changes ({full} of {}{}; set with --soak)",
+            rough_duration(self.expected_ms),
+            rough_duration(self.soak_ms),
+            later.unwrap_or_default()
+        );
+        let older = (self.soaks > 1 && !self.older_members.is_empty()).then(|| {
+            let members = some_of(&self.older_members);
+            format!("every host gets the full soak, because mgmt is older than 0.3.0 or not responding on {members}")
+        });
+        (self.soaks > 0).then_some(time).into_iter().chain(older).collect()
+    }
+}
+
+impl DeployOutlook<'_> {
     pub(super) fn lines(&self) -> Vec<String> {
-        let ([time, soak], soaks) =
-            ([self.expected_ms, self.soak_ms].map(rough_duration), counted(self.soaks.into(), "verification period"));
-        let time =
-            format!("expected time: about {time} plus the time to apply changes ({soaks} of {soak}; set with --soak)");
-        let mut lines = self.login.lines(self.plan);
-        lines.extend((self.soaks > 0).then_some(time));
-        lines.extend(self.checkout.map(CheckoutGap::plan_line));
-        lines
+        let checkout = Vec::from_iter(self.checkout.map(CheckoutGap::plan_line));
+        [self.login.lines(self.plan), self.time.lines(), checkout].concat()
     }
 }

@@ -1,5 +1,6 @@
 //! `mgmt deploy PATH` and `mgmt deploy rollback`: plan a version on all hosts, sign it, and give it to the mesh.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
 use std::time::Duration;
@@ -12,7 +13,7 @@ use mgmt_agent::deploy::records::{LoginTerms, TurnState};
 use mgmt_agent::deploy::signed::command::{OperatorAction, OperatorCommand};
 use mgmt_agent::deploy::signed::keys::KeyRight;
 use mgmt_agent::deploy::signed::manifest::{
-    BundleId, DeployManifest, DeployPolicy, LimitedCheck, parse_program_version,
+    BundleId, DeployManifest, DeployPolicy, LATER_SOAK_MS, LimitedCheck, parse_program_version,
 };
 use mgmt_agent::deploy::signed::text::Signed;
 use mgmt_base::diagnostic::Severity;
@@ -34,7 +35,8 @@ use super::checkout::CheckoutGap;
 use super::history::changed_files;
 use super::logins::LoginTests;
 use super::logins::choice::{KnownLogins, LoginPlan};
-use super::outlook::DeployOutlook;
+use super::older_members::find_older_members;
+use super::outlook::{DeployOutlook, ExpectedTime};
 use super::plan::FleetPlan;
 use super::progress::{follow_with_logins, good_hosts};
 use super::session::SiteSession;
@@ -90,6 +92,7 @@ pub fn deploy(
     };
     let policy = DeployPolicy {
         soak_ms: settings.soak.map_or(usual.soak_ms, millis),
+        later_soak_ms: settings.soak.is_none().then_some(LATER_SOAK_MS),
         limit_ms: settings.limit.map_or(usual.limit_ms, millis),
         failures: settings.failures.unwrap_or_default(),
         reach: settings.reach.unwrap_or_default(),
@@ -222,6 +225,7 @@ impl VersionDraft {
         let (policy, millis) = (&mut self.policy, |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX));
         (policy.soak_ms, policy.limit_ms) =
             (args.soak.map_or(policy.soak_ms, millis), args.limit.map_or(policy.limit_ms, millis));
+        policy.later_soak_ms = policy.later_soak_ms.filter(|_| args.soak.is_none());
         policy.failures = args.failures.unwrap_or(policy.failures);
         if !args.reach.is_empty() {
             policy.reach.clone_from(&args.reach);
@@ -262,9 +266,15 @@ fn release(
     let first = plan.first_host(&session, &draft.first, |host| {
         !args.accept_lockout && !args.no_wait && logins.check(host).is_some()
     });
-    let manifest = draft.manifest(&session, previous, first, &plan);
+    let mut manifest = draft.manifest(&session, previous, first, &plan);
+    let older_members = match manifest.policy.later_soak_ms {
+        Some(_) => find_older_members(&session)?,
+        None => BTreeSet::new(),
+    };
+    manifest.policy.later_soak_ms.take_if(|_| !older_members.is_empty());
     let login_plan = LoginPlan::choose(&session, &plan, &manifest, &logins, args);
-    let outlook = DeployOutlook::new(&session, &plan, login_plan, &manifest, draft.checkout_gap.as_ref());
+    let time = ExpectedTime::new(&session.snapshot, &plan, &login_plan, &manifest, older_members);
+    let outlook = DeployOutlook { plan: &plan, login: login_plan, checkout: draft.checkout_gap.as_ref(), time };
     show_plan(&session, &outlook, args, draft.is_alone, console)?;
     if args.plan {
         return conclude_plan(&plan, args, console);

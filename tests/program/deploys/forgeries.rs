@@ -113,7 +113,8 @@ fn no_forgery_succeeds() {
         );
         let mut offer = done_offer(number, text.clone());
         (offer.turn.state, offer.turn.back, offer.newest) = (stage, Some(text.clone()), Some(text.clone()));
-        offer.permit = Some(HostPermit { number, wave: DeployWave::First, group: String::new(), is_open: true });
+        offer.permit =
+            Some(HostPermit { number, wave: DeployWave::First, group: String::new(), is_open: true, is_later: false });
         let lists = Vec::from_iter(Signed::<KeyList>::try_from(text.clone()));
         accepts(&offer, &state, &site)
             || offer.taken_back_by(&state).is_some()
@@ -181,11 +182,27 @@ fn a_new_host_keeps_to_its_line_and_to_the_times() {
         [true, true, false]
     );
     let version = DeployManifest { first: Some("web1".to_owned()), ..manifest(&first, 6) };
-    let wait = |host, known_s, now_ms| time_to_wait(&version, host, Duration::from_secs(known_s), now_ms).as_secs();
+    let wait =
+        |host, known_s, now_ms| time_to_wait(&version, host, None, Duration::from_secs(known_s), now_ms).as_secs();
     assert_eq!(
         [wait("web1", 0, START_MS), wait("web2", 0, START_MS), wait("web2", 4, 0), wait("web2", 0, START_MS + 10_000)],
         [0, 10, 6, 0]
     );
+}
+
+#[test]
+fn a_forged_permit_cannot_shorten_the_canary_or_the_wait_for_new_files() {
+    let trust = new_site("prod").1;
+    let mut version = DeployManifest { first: Some("web1".to_owned()), ..manifest(&trust, 6) };
+    assert_eq!(version.soak_of("web2", true).as_secs(), 10, "no shorter soak is signed");
+    assert!(!serde_json::to_string(&version).unwrap().contains("later_soak_ms"), "0.2.0 can read it");
+    version.policy.later_soak_ms = Some(2000);
+    let soaks = [("web1", true), ("web2", false), ("web2", true)].map(|(host, it)| version.soak_of(host, it).as_secs());
+    assert_eq!(soaks, [10, 10, 2]);
+    let wait = |version: &_, files| time_to_wait(version, "web2", Some(files), Duration::ZERO, START_MS).as_secs();
+    assert_eq!([manifest(&trust, 5).files, version.files].map(|files| wait(&version, files)), [10, 0]);
+    version.removals.push("file[/srv]".to_owned());
+    assert_eq!(wait(&version, version.files), 10);
 }
 
 #[test]

@@ -135,7 +135,8 @@ fn a_member_with_the_rights_of_a_master_changes_nothing() {
             (renamed, "0 valid signatures"),
         ];
         for (text, reason) in forgeries {
-            let permit = HostPermit { number: 3, wave: DeployWave::First, group: String::new(), is_open: true };
+            let permit =
+                HostPermit { number: 3, wave: DeployWave::First, group: String::new(), is_open: true, is_later: false };
             let turn = DeployTurn { number: 3, state: TurnState::Done, done: Some(3), ..DeployTurn::default() };
             node.client
                 .apply_all(

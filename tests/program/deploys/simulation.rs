@@ -9,13 +9,14 @@
 use std::panic::catch_unwind;
 use std::time::Duration;
 
-use mgmt_agent::deploy::host::choice::SiteOffer;
+use mgmt_agent::deploy::host::choice::{SiteOffer, time_to_wait};
 use mgmt_agent::deploy::host::labels::change_labels;
 use mgmt_agent::deploy::host::state::HostDeployState;
+use mgmt_agent::deploy::leader::estimate::estimate_rollout;
 use mgmt_agent::deploy::leader::rollout::{RolloutHost, apply_decision, decide_rollout};
-use mgmt_agent::deploy::records::{DeployTurn, HostReport, HostStage, TurnState};
+use mgmt_agent::deploy::records::{DeployTurn, HostReport, HostStage, LoginTerms, TurnState};
 use mgmt_agent::deploy::signed::command::{DeployDecision, LabelChanges, OperatorAction, OperatorCommand};
-use mgmt_agent::deploy::signed::manifest::DeployManifest;
+use mgmt_agent::deploy::signed::manifest::{DeployManifest, DeployPolicy, LATER_SOAK_MS};
 use mgmt_agent::deploy::signed::text::{Signed, SignedText};
 use mgmt_agent::deploy::signed::trust::SiteTrust;
 use mgmt_agent::obeyed_site::ObeyedSite;
@@ -102,8 +103,14 @@ impl SimulatedFleet {
         let (first, time_ms) = (Some(self.hosts[first].name.clone()), START_MS + 1000 * self.now);
         let mut version = DeployManifest { first, time_ms, ..manifest(&self.trust, number) };
         version.policy.failures = failures;
+        version.policy.later_soak_ms = (number == 3).then_some(3000);
+        self.roll_out(&version, breaks_from);
+    }
+
+    fn roll_out(&mut self, version: &DeployManifest, breaks_from: Option<usize>) {
+        let number = version.number;
         let breaks_from = breaks_from.map(|number| self.hosts[number].name.clone());
-        self.versions.push(SimulatedVersion { manifest: sign(&version, &[1]), breaks_from });
+        self.versions.push(SimulatedVersion { manifest: sign(version, &[1]), breaks_from });
         (self.turn, self.turn_since) =
             (DeployTurn { number, state: TurnState::Open, done: self.turn.done, ..DeployTurn::default() }, self.now);
         self.hosts.iter_mut().for_each(|host| host.permit = None);
@@ -422,4 +429,33 @@ fn a_version_that_was_taken_back_stays_refused_whatever_the_store_says() {
     fleet.hosts[0].is_rechecked = true;
     fleet.calm_down(60);
     assert!(fleet.hosts[0].retried_at.is_empty());
+}
+
+#[test]
+fn only_the_canary_of_each_group_soaks_in_full_and_the_estimate_agrees() {
+    // The number of hosts and of groups, the later soak, and the full and the short soaks in a row.
+    for (count, groups, later_soak_ms, expected) in [
+        (7, 1, None, (7, 0)),
+        (7, 1, Some(LATER_SOAK_MS), (1, 6)),
+        (7, 2, Some(LATER_SOAK_MS), (2, 5)),
+        (24, 2, Some(LATER_SOAK_MS), (2, 4)),
+    ] {
+        let mut fleet = SimulatedFleet::new(0, count);
+        for (number, host) in fleet.hosts.iter_mut().enumerate() {
+            host.group = 1 + number % groups;
+            host.disk = None;
+            host.passing = None;
+            host.report.offer = Some(host.offer_report(1, HostStage::Has));
+        }
+        let policy = DeployPolicy { later_soak_ms, ..DeployPolicy::default() };
+        let version = DeployManifest { first: Some("h00".to_owned()), policy, ..manifest(&fleet.trust, 1) };
+        let delay = |host: &str| time_to_wait(&version, host, None, Duration::ZERO, START_MS);
+        let estimate = estimate_rollout(&version, LoginTerms::default(), fleet.leader_view(), delay);
+        assert_eq!((estimate.soaks - estimate.later_soaks, estimate.later_soaks), expected, "{count} hosts");
+        fleet.roll_out(&version, None);
+        assert_eq!(fleet.turn.state, TurnState::Done);
+        assert!(estimate.elapsed.as_secs().abs_diff(fleet.now) <= 10, "{estimate:?}, but it took {} s", fleet.now);
+        let canaries = fleet.hosts.iter().filter(|host| !host.permit.as_ref().unwrap().0.is_later).count();
+        assert_eq!(canaries, if later_soak_ms.is_some() { groups } else { count });
+    }
 }

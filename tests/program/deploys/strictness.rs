@@ -107,6 +107,27 @@ fn a_deploy_names_its_time_its_waits_and_the_login_that_it_cannot_test() {
 
 #[mgmt_testkit::needs("ssh-keygen")]
 #[test]
+fn later_hosts_get_a_short_soak_unless_one_is_set_and_unchanged_files_get_none() {
+    let fleet = LocalFleet::start(&[("web1", ""), ("web2", "")]);
+    let anna = &fleet.anna;
+    fleet.write_site(MOTD);
+    assert!(anna.json("deploy site --plan")["later_soak_ms"].is_null(), "the site sets the soak");
+    anna.write("site/graph.yaml", fleet.graph(MOTD).replace(", soak: 0.2", ""));
+    anna.run("deploy site --plan").shows(0, &["about 156 s", "1 verification period of 120 s and 2 of 15 s"]);
+    anna.run("deploy site --plan --soak 2m").shows(0, &["about 366 s", "3 verification periods of 120 s;"]);
+    anna.run("deploy site --soak 0.2").shows(0, &["Deploy complete"]);
+
+    assert_eq!(anna.json("deploy site --plan")["expected_ms"], 0);
+    // If any host waited for this soak, the command would not end before the test does.
+    anna.run("deploy site --soak 20h --limit 21h").shows(0, &["All hosts run version 2"]);
+    anna.run("deploy site").shows(0, &["All hosts run version 3"]);
+    anna.run("deploy show").shows(0, &["soak 120 s (15 s on later hosts)"]);
+    assert_eq!(anna.json("deploy rollback 3 --plan")["later_soak_ms"], 15_000);
+    assert!(anna.json("deploy rollback 3 --plan --soak 5s")["later_soak_ms"].is_null());
+}
+
+#[mgmt_testkit::needs("ssh-keygen")]
+#[test]
 fn checks_and_undo_do_not_wait_for_the_child_of_their_script() {
     let fleet = LocalFleet::start(&[]);
     fleet.anna.write("start", crate::background_processes::LEAVES_CHILD);

@@ -99,7 +99,7 @@ impl SiteFolder {
         }
         contents.insert(id.hash, bytes);
         let name = taken.file_name().unwrap_or_default().to_string_lossy().into_owned();
-        let git = git.or_else(|| GitState::of_file(taken).filter(|_| taken.is_file())).unwrap_or_default();
+        let git = if taken.is_dir() { git } else { GitState::of_file(taken) }.unwrap_or_default();
         let commit = git.checkout.as_ref().map_or("", |checkout| &checkout.commit);
         Ok(Self {
             id,

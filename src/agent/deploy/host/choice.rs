@@ -6,7 +6,7 @@ use mgmt_consensus::mutant::{self, Mutant};
 
 use crate::deploy::records::{DeployTurn, HostPermit, SiteRecords, TurnState};
 use crate::deploy::signed::command::{DeployDecision, OperatorAction, OperatorCommand};
-use crate::deploy::signed::manifest::{DeployManifest, parse_program_version};
+use crate::deploy::signed::manifest::{BundleId, DeployManifest, parse_program_version};
 use crate::deploy::signed::text::{Signed, SignedText};
 use crate::obeyed_site::ObeyedSite;
 
@@ -138,7 +138,17 @@ fn check_version(
 }
 
 /// How long a host must still wait that has known a manifest for `known_for`. Invented reports cannot hurry it.
-pub fn time_to_wait(manifest: &DeployManifest, host: &str, known_for: Duration, now_ms: u64) -> Duration {
+///
+/// `running` are the files of its last good version. The same files need no canary, unless they now may remove more.
+pub fn time_to_wait(
+    manifest: &DeployManifest,
+    host: &str,
+    running: Option<BundleId>,
+    known_for: Duration,
+    now_ms: u64,
+) -> Duration {
     let age = Duration::from_millis(now_ms.saturating_sub(manifest.time_ms)).max(known_for);
-    if manifest.first.as_deref() == Some(host) { Duration::ZERO } else { manifest.policy.soak().saturating_sub(age) }
+    let is_unchanged = running == Some(manifest.files) && manifest.removals.is_empty();
+    let is_first = manifest.first.as_deref() == Some(host);
+    if is_first || is_unchanged { Duration::ZERO } else { manifest.policy.soak().saturating_sub(age) }
 }

@@ -20,7 +20,7 @@ use mgmt_consensus::mutant::{self, Mutant};
 
 use crate::content_hash::ContentHash;
 use crate::deploy::records::{HostStage, OfferReport};
-use crate::deploy::signed::manifest::DeployManifest;
+use crate::deploy::signed::manifest::{BundleId, DeployManifest};
 use crate::deploy::signed::text::Signed;
 use crate::obeyed_site::ObeyedSite;
 
@@ -54,6 +54,8 @@ struct PreparedVersion {
 #[derive(Debug)]
 struct OfferRound {
     offer: SiteOffer,
+    /// The files of the host's last good version of this site.
+    running: Option<BundleId>,
     /// The versions that are left.
     versions: VecDeque<OfferedVersion>,
     /// The report on the last one that was dealt with.
@@ -157,7 +159,7 @@ impl DeployMachine {
         let Some(trial) = &state.trial else { return vec![DeployAction::AwaitOffer(Some(Duration::ZERO))] };
         (self.reported, self.retry_at) = (None, None);
         if !trial.returns {
-            self.phase = Phase::Watching(Box::new(VerificationWatch::new(trial, now.elapsed)));
+            self.phase = Phase::Watching(Box::new(VerificationWatch::new(trial, &self.host, now.elapsed)));
             return vec![DeployAction::Sample(Duration::ZERO)];
         }
         let stop_repairs = (!mutant::is(Mutant::RestoredWhileRepairing)).then_some(DeployAction::StopRepairs);
@@ -202,7 +204,8 @@ impl DeployMachine {
         self.prepared.retain(|hash, _| {
             versions.iter().any(|version| version.manifest.as_ref().is_ok_and(|manifest| manifest.hash() == *hash))
         });
-        self.continue_round(OfferRound { offer, versions: versions.into(), last, delay }, now)
+        let running = state.runs.as_ref().filter(|runs| runs.site == site.id).map(|runs| runs.files);
+        self.continue_round(OfferRound { offer, running, versions: versions.into(), last, delay }, now)
     }
 
     fn continue_round(&mut self, mut round: OfferRound, now: DeployMoment) -> Vec<DeployAction> {
@@ -225,7 +228,9 @@ impl DeployMachine {
     fn wait_for(&self, candidate: &Candidate, now: DeployMoment) -> Option<Duration> {
         let known_since = self.prepared.get(&candidate.manifest.hash()).map_or(now.elapsed, |known| known.known_since);
         let known_for = now.elapsed.saturating_sub(known_since);
-        candidate.is_permitted.then(|| time_to_wait(&candidate.manifest, &self.host, known_for, now.unix_ms))
+        candidate
+            .is_permitted
+            .then(|| time_to_wait(&candidate.manifest, &self.host, candidate.round.running, known_for, now.unix_ms))
     }
 
     fn consider(&mut self, candidate: Box<Candidate>, now: DeployMoment) -> Vec<DeployAction> {
@@ -280,6 +285,9 @@ impl DeployMachine {
         state: &HostDeployState,
     ) -> Vec<DeployAction> {
         let (manifest, report) = (candidate.manifest.clone(), self.prepared[&candidate.manifest.hash()].report.clone());
+        let permit = candidate.round.offer.permit.as_ref();
+        let is_later = permit.is_some_and(|permit| permit.number == manifest.number && permit.is_later);
+        let baseline = VerificationBaseline { is_later, ..baseline };
         self.phase = Phase::Beginning(candidate);
         let make_room = match state.runs.as_ref().filter(|_| state.way_back.is_some()) {
             Some(runs) => DeployAction::ShelveRestorePoint(runs.hash()),

@@ -14,7 +14,7 @@ use super::verification::VerificationRemainder;
 use crate::content_hash::ContentHash;
 use crate::deploy::messages::{ReachResult, VerificationPhase};
 use crate::deploy::records::{HostReport, HostStage, LoginState, OfferReport, Untried, VerificationNotes};
-use crate::deploy::signed::manifest::{BundleId, DeployManifest, VersionRank};
+use crate::deploy::signed::manifest::{BundleId, DeployManifest, VersionRank, parse_program_version};
 use crate::deploy::signed::text::Signed;
 use crate::deploy::signed::trust::SiteTrust;
 
@@ -47,6 +47,9 @@ pub struct VerificationBaseline {
     /// Whether the command of the deploy was logged in.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_login: bool,
+    /// Whether its permit said that a host of its group was good already.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_later: bool,
 }
 
 impl VerificationBaseline {
@@ -386,6 +389,7 @@ impl HostDeployState {
             keys: self.trust.as_ref().map_or(0, |trust| trust.list().version),
             labels: standing.labels,
             member: Some((standing.pinned.peer, standing.pinned.labels)),
+            program: parse_program_version(env!("CARGO_PKG_VERSION")),
         }
     }
 }

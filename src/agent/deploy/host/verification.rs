@@ -11,7 +11,6 @@ use mgmt_base::time::rough_duration;
 use mgmt_base::verdict::{Consumer, Grade, HealthFacts, ResourceFacts, verdict};
 
 use crate::deploy::records::Untried;
-use crate::deploy::signed::manifest::DeployPolicy;
 
 use ports::PortProbes;
 pub use ports::{RATE_LIMIT_WINDOW, ReachOutcome};
@@ -129,11 +128,11 @@ pub struct Verification {
 
 impl Verification {
     /// A trial during which the agent has started this often.
-    pub fn new(policy: &DeployPolicy, starts: u32, mesh_port: Option<u16>) -> Self {
+    pub fn new(soak: Duration, limit: Duration, starts: u32, mesh_port: Option<u16>) -> Self {
         let [checks, silence] = Default::default();
         Self {
-            soak: policy.soak(),
-            limit: policy.limit(),
+            soak,
+            limit,
             settled_since: None,
             failures: BTreeMap::new(),
             retried_at: None,

@@ -112,6 +112,8 @@ impl RolloutHost {
 struct Rollout<'r> {
     manifest: &'r DeployManifest,
     hosts: Vec<(&'r RolloutHost, HostProgress)>,
+    /// The groups in which a host is good.
+    verified_groups: BTreeSet<&'r str>,
     step: RolloutStep,
 }
 
@@ -177,8 +179,10 @@ pub fn apply_decision(
 
 impl<'r> Rollout<'r> {
     fn new(manifest: &'r DeployManifest, turn: &DeployTurn, hosts: &'r [RolloutHost], turn_age: Duration) -> Self {
-        let hosts = hosts.iter().map(|host| (host, host.progress(manifest, turn_age))).collect();
-        Self { manifest, hosts, step: RolloutStep { turn: turn.clone(), permits: BTreeMap::new() } }
+        let hosts: Vec<_> = hosts.iter().map(|host| (host, host.progress(manifest, turn_age))).collect();
+        let good = hosts.iter().filter(|(_, progress)| *progress == HostProgress::Good);
+        let verified_groups = good.filter_map(|&(host, _)| host.group(manifest.number)).collect();
+        Self { manifest, hosts, verified_groups, step: RolloutStep { turn: turn.clone(), permits: BTreeMap::new() } }
     }
 
     fn first(&self) -> Option<&(&'r RolloutHost, HostProgress)> {
@@ -275,7 +279,14 @@ impl<'r> Rollout<'r> {
     fn grant(&mut self, host: &RolloutHost) {
         let (number, wave) = (self.manifest.number, self.step.turn.wave);
         let group = host.group(number).unwrap_or_default().to_owned();
-        self.step.permits.insert(host.name.clone(), HostPermit { number, wave, group, is_open: true });
+        let is_later = self.manifest.policy.later_soak_ms.is_some() && self.verified_groups.contains(group.as_str());
+        self.step.permits.insert(host.name.clone(), HostPermit { number, wave, group, is_open: true, is_later });
+    }
+
+    /// How many hosts of a group may be active. If later hosts get a shorter soak, they wait for the group's canary.
+    fn places_in_group(&self, group: &str, size: usize) -> usize {
+        let awaits_canary = self.manifest.policy.later_soak_ms.is_some() && !self.verified_groups.contains(group);
+        if awaits_canary { 1 } else { (size / 4).max(1) }
     }
 
     /// The hosts that are ready, and do not wait for the operator's login on another host of their group.
@@ -332,8 +343,9 @@ impl<'r> Rollout<'r> {
                 } else {
                     !is_tenth || in_tenth < self.hosts.len().div_ceil(10)
                 };
-                let has_place =
-                    room > 0 && active[group] < (sizes[group] / 4).max(1) && !(has_master && host.is_master);
+                let has_place = room > 0
+                    && active[group] < self.places_in_group(group, sizes[group])
+                    && !(has_master && host.is_master);
                 if is_wanted && has_place && !self.step.permits.contains_key(&host.name) {
                     self.grant(host);
                     tried_groups.insert(group);

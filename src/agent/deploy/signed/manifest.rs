@@ -10,6 +10,8 @@ use crate::content_hash::ContentHash;
 
 /// The most ports of `reach`, and the most commands of `checks` and of `undo`.
 pub const POLICY_ITEMS_MAX: usize = 8;
+/// The default for [`DeployPolicy::later_soak_ms`]: long enough for a service that fails at startup to fail three times.
+pub const LATER_SOAK_MS: u64 = 15_000;
 const TIME_MS_MAX: u64 = 24 * 3_600_000;
 
 /// The list of the files of a version, by its hash. Reading stops at these sizes.
@@ -41,6 +43,9 @@ pub struct DeployPolicy {
     /// Further checks. They stand apart, so that older hosts can take the versions that have none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub limited_checks: Vec<LimitedCheck>,
+    /// The soak of a host whose group has a good host already. 0.2.0 rejects a manifest that has this field.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub later_soak_ms: Option<u64>,
 }
 
 /// A check that is for some hosts, or counts only after the change.
@@ -74,6 +79,7 @@ impl Default for DeployPolicy {
             checks: Vec::new(),
             undo: Vec::new(),
             limited_checks: Vec::new(),
+            later_soak_ms: None,
         }
     }
 }
@@ -104,6 +110,8 @@ impl DeployPolicy {
     pub fn validate(&self) -> Result<(), String> {
         if self.limit_ms > TIME_MS_MAX || self.soak_ms >= self.limit_ms {
             Err("`limit` must be longer than `soak`, and 24 hours at most".to_owned())
+        } else if self.later_soak_ms > Some(self.soak_ms) {
+            Err("the soak of later hosts must not be longer than `soak`".to_owned())
         } else if [self.reach.len(), self.checks.len() + self.limited_checks.len(), self.undo.len()]
             .iter()
             .any(|count| *count > POLICY_ITEMS_MAX)
@@ -160,6 +168,12 @@ impl DeployManifest {
     /// Its place among other versions.
     pub const fn rank(&self) -> VersionRank {
         VersionRank { keys: self.keys, number: self.number }
+    }
+
+    /// The soak of a host. `is_later` is from its permit, which is not signed, so it never counts for the first host.
+    pub fn soak_of(&self, host: &str, is_later: bool) -> Duration {
+        let later = self.policy.later_soak_ms.filter(|_| is_later && self.first.as_deref() != Some(host));
+        later.map_or(self.policy.soak(), Duration::from_millis)
     }
 }
 

@@ -108,7 +108,11 @@ pub const DEPLOY: ProseTopic = ProseTopic {
     keys: &[
         key_doc("site", "", "The site name. Prevents deploying this directory to the wrong site."),
         key_doc("first", "", "Canary candidates: names, patterns or labels."),
-        key_doc("soak", "2m", "How long a host must stay healthy before the rollout continues."),
+        key_doc(
+            "soak",
+            "2m",
+            "How long each host must stay healthy. If unset, hosts after their group's canary need only 15s.",
+        ),
         key_doc("limit", "30m", "A host rolls back if it is not healthy after this time."),
         key_doc("failures", "0", "How many hosts may fail before the deploy stops."),
         key_doc("reach", "", "TCP ports, besides SSH, that must stay reachable from other hosts."),

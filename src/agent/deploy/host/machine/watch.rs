@@ -50,9 +50,15 @@ fn with_notes(notes: VerificationNotes, state: &HostDeployState, actions: Vec<De
 }
 
 impl VerificationWatch {
-    pub(super) fn new(trial: &VersionVerification, now: Duration) -> Self {
+    pub(super) fn new(trial: &VersionVerification, host: &str, now: Duration) -> Self {
+        let soak = trial.manifest.soak_of(host, trial.baseline.is_later);
         Self {
-            verification: Verification::new(&trial.manifest.policy, trial.starts, trial.baseline.mesh_port),
+            verification: Verification::new(
+                soak,
+                trial.manifest.policy.limit(),
+                trial.starts,
+                trial.baseline.mesh_port,
+            ),
             counted: Duration::ZERO,
             sampled_at: now,
             has_ended: false,

@@ -18,8 +18,7 @@ fn verdict(host_at: impl Fn(u64) -> SampledHost) -> (u64, VerificationStep) {
 
 /// Adds the seconds at which other hosts connect to `probes`.
 fn trial(soak_ms: u64, probes: &mut Vec<u64>, host_at: impl Fn(u64) -> SampledHost) -> (u64, VerificationStep) {
-    let mut verification =
-        Verification::new(&DeployPolicy { soak_ms, limit_ms: 300_000, ..DeployPolicy::default() }, 0, None);
+    let mut verification = Verification::new(Duration::from_millis(soak_ms), Duration::from_secs(300), 0, None);
     for now in (0..).map(|tenths| Duration::from_millis(100 * tenths)) {
         let host = host_at(now.as_secs());
         let failed = Vec::from_iter(host.failed.then(|| ("svc[a]".to_owned(), "broken".to_owned())));
@@ -104,4 +103,16 @@ fn other_hosts_connect_three_times_at_most_and_a_rate_limit_is_no_loss() {
         });
         assert_eq!((probes, end == VerificationStep::Good), (expected, is_good), "{soak} s, closed in {closed:?}");
     }
+}
+
+#[test]
+fn the_short_soak_does_not_shorten_the_connectivity_checks() {
+    let end = |reach: ReachOutcome| {
+        let host = |_| SampledHost { reach: Some(reach.clone()), ..SampledHost::default() };
+        trial(crate::deploy::signed::manifest::LATER_SOAK_MS, &mut Vec::new(), host)
+    };
+    let back = |why: &str| VerificationStep::GoBack(why.to_owned());
+    assert_eq!(end(ReachOutcome::Reached), (15, VerificationStep::Good));
+    assert_eq!(end(ReachOutcome::Lost("port 22".to_owned())), (48, back("port 22")));
+    assert_eq!(end(ReachOutcome::Silent), (60, back("no member answered for 60 s")));
 }

@@ -263,6 +263,13 @@ impl Login {
         })
     }
 
+    /// Lets the shell start the relay with this line, and waits until the relay answers.
+    pub(crate) fn start_relay(&mut self, line: &str) -> Result<(), Failure> {
+        self.run(line)?;
+        self.send(HELLO)?;
+        self.read_until(Some(SILENCE_MAX), |line| serde_json::from_str::<MeshControlReply>(line).ok().map(drop))
+    }
+
     /// Lets the shell run one line, and returns what that prints after the marker.
     pub(crate) fn run(&mut self, line: &str) -> Result<String, Failure> {
         self.send(line)?;

@@ -213,7 +213,7 @@ pub enum LoginSignal {
     Tried { result: Result<(), String>, is_final: bool },
     /// It ends.
     Leaves,
-    /// From its shell on the host: the session has ended.
+    /// From its relay or shell on the host: the session has ended.
     Closed,
 }
 

@@ -117,7 +117,7 @@ pub enum LoginState {
     Expected,
     /// The trial waits for nothing else.
     Due,
-    /// A new login has become root after the change.
+    /// A new login has worked after the change.
     Works,
     /// It did so only before the change.
     Lost,

@@ -1,4 +1,4 @@
-//! Confirms a deploy by a new login on the first host of each group.
+//! Confirms a deploy by a new login on the first host of each group, and on the host through which the command came.
 
 pub(super) mod choice;
 mod tester;
@@ -93,8 +93,13 @@ impl LoginTests {
         let is_unproven = begun.into_iter().filter_map(offer).any(|it| it.notes.login != Some(LoginState::Works));
         // While a deploy is stopped, the hosts that lack its version do not report their group.
         let rest = hosts.keys().filter(|name| is_unproven && !has_begun(name));
-        let candidates =
-            open.into_iter().chain(rest.take(GROUPS_MAX)).map(|host| (host.clone(), vec![host.clone()])).collect();
+        let entry = logins.entry_host().filter(|name| hosts.contains_key(*name) && !has_begun(name));
+        let candidates = open
+            .into_iter()
+            .chain(entry)
+            .chain(rest.take(GROUPS_MAX))
+            .map(|host| (host.clone(), vec![host.clone()]))
+            .collect();
         Ok(Self::begin(&candidates, logins, &session.version(turn.number)?.0))
     }
 

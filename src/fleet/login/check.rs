@@ -10,15 +10,24 @@ use mgmt_base::failure::{Exit, Failure};
 
 use super::{Greeting, Login, Sharing, SshTarget, SudoCache, SudoPassword};
 
-/// A way to a shell of root.
+/// Where a login has to lead.
+#[derive(Clone, PartialEq, Eq)]
+pub(crate) enum LoginGoal {
+    RootShell,
+    /// A relay that answers. This line starts it, unless it is the forced command of the key.
+    Relay(String),
+}
+
+/// A way into a host.
 #[derive(Clone)]
 pub(crate) struct LoginCheck {
     pub(crate) target: SshTarget,
     pub(crate) password: SudoPassword,
+    pub(crate) goal: LoginGoal,
 }
 
 impl LoginCheck {
-    /// Logs in over a new connection, up to root. If ssh fails, there is one more attempt after `pause`: sshd may be
+    /// Logs in over a new connection, up to the goal. If ssh fails, there is one more attempt after `pause`: sshd may be
     /// restarting, or a firewall may limit the rate of connections. sudo is asked once, or it could lock the account.
     pub(crate) fn run(&self, pause: Option<Duration>, on_pause: impl FnOnce(&str)) -> Result<Login, Failure> {
         let open = || Login::open(&self.target, &self.password, Sharing::NewConnection);
@@ -33,10 +42,13 @@ impl LoginCheck {
             (result, _) => result,
         }?;
         let cache = if self.password.is_at_hand() { SudoCache::Ignored } else { SudoCache::Used };
-        match greeting {
-            Greeting::Relay => Err(Failure::new(Exit::NotAllowed, "the SSH key is restricted to `mgmt deploy relay`")),
-            Greeting::Shell { is_root: true, .. } => Ok(login),
-            Greeting::Shell { is_root: false, .. } => login.become_root(cache).map(|()| login),
+        match (&self.goal, greeting) {
+            (LoginGoal::RootShell, Greeting::Relay) => {
+                Err(Failure::new(Exit::NotAllowed, "the SSH key is restricted to `mgmt deploy relay`"))
+            }
+            (LoginGoal::RootShell, Greeting::Shell { is_root: false, .. }) => login.become_root(cache).map(|()| login),
+            (LoginGoal::Relay(start), Greeting::Shell { .. }) => login.start_relay(start).map(|()| login),
+            (LoginGoal::RootShell, Greeting::Shell { .. }) | (LoginGoal::Relay(_), Greeting::Relay) => Ok(login),
         }
     }
 }

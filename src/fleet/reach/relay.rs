@@ -4,11 +4,13 @@ use std::io::{self, BufRead as _, Read as _, Write};
 use std::net::Shutdown;
 use std::os::unix::net::UnixStream;
 
+use mgmt_agent::deploy::messages::{LoginSignal, OperatorRequest};
 use mgmt_base::control::mesh::{MeshControlReply, MeshControlRequest};
 use mgmt_base::control::{ControlRequest, connect_to_agent};
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::host_dir::{HostDir, HostDirArgs};
 use mgmt_base::json::to_json;
+use serde::Deserialize as _;
 use serde_json::Value;
 
 use super::relayed::RelayRequest;
@@ -26,14 +28,42 @@ enum Sequel {
 /// Returns the findings of `mgmt doctor`, given its host and its token.
 pub type Diagnose = fn(&HostDirArgs, Option<&str>, Option<String>) -> Result<Value, Failure>;
 
+/// Tells the agent when the session of a login test ends. Without that, the host would take a cancelled CI job for a
+/// lockout, and roll back. A key that is restricted to the relay has no shell that could say it.
+struct LoginSessionEnd<'h> {
+    host_dir: &'h HostDirArgs,
+    closing: Option<OperatorRequest>,
+}
+
+impl LoginSessionEnd<'_> {
+    fn observe(&mut self, request: &ControlRequest) {
+        let ControlRequest::Fleet { question } = request else { return };
+        let Ok(mut closing) = OperatorRequest::deserialize(question) else { return };
+        if let OperatorRequest::Login { signal, .. } = &mut closing {
+            *signal = LoginSignal::Closed;
+            self.closing = Some(closing);
+        }
+    }
+}
+
+impl Drop for LoginSessionEnd<'_> {
+    fn drop(&mut self) {
+        let Some(closing) = self.closing.take() else { return };
+        let request = ControlRequest::Fleet { question: to_json(closing) };
+        // An agent that is not running assumes at its start that the session is closed.
+        connect_to_agent(self.host_dir).and_then(|agent| agent.request_single::<Value>(&request)).ok();
+    }
+}
+
 pub fn serve(host_dir: &HostDirArgs, diagnose: Diagnose, out: &mut dyn Write) -> Result<Exit, Failure> {
+    let mut session_end = LoginSessionEnd { host_dir, closing: None };
     loop {
         let mut line = String::new();
         let read = io::stdin().lock().take(REQUEST_BYTES_MAX).read_line(&mut line);
         if read.map_err(|error| Failure::new(Exit::Disk, format!("cannot read standard input: {error}")))? == 0 {
             return Ok(Exit::Done);
         }
-        let (reply, sequel) = match answer(&line, host_dir, diagnose) {
+        let (reply, sequel) = match answer(&line, host_dir, diagnose, &mut session_end) {
             Ok((value, sequel)) => (MeshControlReply::Ok(value), sequel),
             Err(failure) => (MeshControlReply::failed(failure), Sequel::Nothing),
         };
@@ -52,8 +82,14 @@ pub fn serve(host_dir: &HostDirArgs, diagnose: Diagnose, out: &mut dyn Write) ->
     }
 }
 
-fn answer(line: &str, host_dir: &HostDirArgs, diagnose: Diagnose) -> Result<(Value, Sequel), Failure> {
+fn answer(
+    line: &str,
+    host_dir: &HostDirArgs,
+    diagnose: Diagnose,
+    session_end: &mut LoginSessionEnd<'_>,
+) -> Result<(Value, Sequel), Failure> {
     if let Ok(request) = serde_json::from_str::<ControlRequest>(line) {
+        session_end.observe(&request);
         return Ok((connect_to_agent(host_dir)?.request_single(&request)?, Sequel::Nothing));
     }
     let unknown = |_| Failure::new(Exit::Outdated, "the mgmt on that host does not support the request");

@@ -19,6 +19,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use crate::login::check::{LoginCheck, LoginGoal};
 use crate::login::{Greeting, Login, MARKER, Sharing, SshTarget, SudoPassword, through_sudo};
 
 use super::memory::KnownMesh;
@@ -46,6 +47,8 @@ pub(crate) struct RelayRoute {
     target: SshTarget,
     /// A line for the shell of the login.
     start: String,
+    /// Whether the relay is that of the host's service, which a shell reaches through root.
+    is_service: bool,
 }
 
 impl RelayRoute {
@@ -56,6 +59,7 @@ impl RelayRoute {
         let options: String =
             options.into_iter().filter_map(|(name, value)| Some(format!(" {name} {}", quoted(&value?)))).collect();
         let relay = |command: &str| format!("echo {MARKER}; {command} deploy relay{options}; exit");
+        let is_service = command.is_none() && options.is_empty();
         let start = command.map_or_else(
             || {
                 let relay = format!("PATH=$PATH:/usr/local/bin; {}", relay("mgmt"));
@@ -64,13 +68,14 @@ impl RelayRoute {
             },
             |command| relay(&command),
         );
-        Self { target, start }
+        Self { target, start, is_service }
     }
 
     /// Runs this program as root.
     pub(crate) fn with_program(target: SshTarget, program: &str) -> Self {
         let relay = format!("echo {MARKER}; exec {} deploy relay", quoted(program));
-        Self { target, start: format!("if [ $(id -u) = 0 ]; then {relay}; else {}; fi", through_sudo(&relay)) }
+        let start = format!("if [ $(id -u) = 0 ]; then {relay}; else {}; fi", through_sudo(&relay));
+        Self { target, start, is_service: true }
     }
 
     pub(crate) fn installed(target: SshTarget) -> Self {
@@ -81,7 +86,8 @@ impl RelayRoute {
 /// One running relay.
 struct Relay {
     login: Login,
-    has_shell: bool,
+    /// What a new login has to reach to be as good as this one.
+    goal: LoginGoal,
     target: SshTarget,
 }
 
@@ -117,16 +123,16 @@ impl RelayedAgent {
         self.used.lock().as_ref().map(|target| target.destination.clone())
     }
 
-    /// The host that answers and the login there, unless the key may only run the relay, or the host is too old to say.
-    pub(crate) fn shell_login(&self) -> Result<Option<(String, SshTarget)>, Failure> {
+    /// The host that answers, and the test of the connection to it. `None` if the host is too old to say its name.
+    pub(crate) fn login_check(&self) -> Result<Option<(String, LoginCheck)>, Failure> {
         let mut relay = self.take()?;
-        let status = match relay.has_shell.then(|| relay.exchange(&to_json(RelayRequest::Identify), true)) {
-            None | Some(Err(Failure { exit: Exit::Outdated, .. })) => None,
-            Some(answer) => Some(AgentStatus::deserialize(answer?.0).map_err(|_| unknown_form())?),
+        let status = match relay.exchange(&to_json(RelayRequest::Identify), true) {
+            Err(Failure { exit: Exit::Outdated, .. }) => None,
+            answer => Some(AgentStatus::deserialize(answer?.0).map_err(|_| unknown_form())?),
         };
-        let login = status.map(|status| (status.hostname, relay.target.clone()));
+        let check = LoginCheck { target: relay.target.clone(), password: self.password(), goal: relay.goal.clone() };
         self.idle.lock().push(relay);
-        Ok(login)
+        Ok(status.map(|status| (status.hostname, check)))
     }
 
     pub(crate) fn password(&self) -> SudoPassword {
@@ -217,7 +223,9 @@ impl Relay {
             if greeting != Greeting::Relay {
                 login.run(&route.start)?;
             }
-            Ok(Self { login, has_shell: greeting != Greeting::Relay, target: route.target.clone() })
+            let needs_root = route.is_service && greeting != Greeting::Relay;
+            let goal = if needs_root { LoginGoal::RootShell } else { LoginGoal::Relay(route.start.clone()) };
+            Ok(Self { login, goal, target: route.target.clone() })
         };
         start().map_err(|failure| unreachable(&route.target, &failure))
     }

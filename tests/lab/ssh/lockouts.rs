@@ -45,7 +45,7 @@ fn a_lost_login_goes_back_on_the_first_host_of_its_group() {
     let (hosts, motd) = (enrolled(&["a", "b", "c"]), "file: [{path: /etc/motd, content: one}]");
     let counted = "tcp dport 22 tcp flags syn counter";
     hosts["a"].sh(&firewall(&format!("ip saddr 10.77.0.2 {counted}; ip saddr 10.77.0.4 {counted}")));
-    deploy(&hosts, motd, "--plan", 0, &["SSH login will be tested on a:", "3 soaks"]);
+    deploy(&hosts, motd, "--plan", 0, &["SSH login will be tested on a:", "3 verification periods"]);
     deploy(&hosts, motd, "--plan --failures 1", 0, &["SSH login will be tested on a, b:"]);
     deploy(&hosts, motd, "", 0, &["SSH login test passed on a\n"]);
     assert_eq!(hosts["a"].sh("nft list ruleset | grep -o 'packets [0-9]*'"), "packets 2\npackets 2\n");
@@ -110,4 +110,35 @@ fn the_only_host_tells_a_lockout_from_a_rate_limit_and_from_a_killed_command() {
         hosts.expect(follow, 0, &["SSH login was not tested on a"]);
     }
     deploy(&hosts, &command("echo ops:other | chpasswd"), "", 5, &["still locked out: sudo rejected the password"]);
+}
+
+#[test]
+#[ignore = "long: .ci/release lab"]
+fn a_job_with_a_restricted_key_tests_its_own_connection() {
+    needs!(MEDIUM.long(), SYSTEMD_NEEDS, NETWORK_NEEDS, SITE_NEEDS, SSH_NEEDS);
+    let hosts = SshHosts::boot(&["a", "b", "c"], &[]);
+    hosts.expect("mgmt enroll a,b,c && rm -r .config/mgmt/meshes", 0, &[]);
+    hosts["c"].sh(r#"sed -i 's/^/restrict,command="mgmt deploy relay" /' ~root/.ssh/authorized_keys"#);
+    let job = "mgmt deploy /srv/site --soak 0.1s --via c";
+
+    let setting = "{path: /etc/ssh/sshd_config.d/a.conf, content: PermitRootLogin no, notify: 'svc[ssh]'}";
+    hosts.write_site(&format!("resources: {{svc: [{{name: ssh, state: running}}], file: [{setting}]}}"));
+    let texts = ["SSH login will be tested on c:", "c  rolled back", "Permission denied", "1 not started"];
+    hosts.expect(&format!("{job} --first a"), 5, &texts);
+    hosts.expect("ssh b true && mgmt deploy back --yes --via c && ssh a true", 0, &[]);
+
+    // A job that is killed has not been locked out.
+    let waits = "touch /run/wait; while [ -e /run/wait ]; do sleep 0.1; done";
+    hosts.write_site(&format!(r#"resources: {{exec: [{{name: e, shell: /bin/sh, cmd: "{waits}", hosts: [c]}}]}}"#));
+    hosts.start("job", job);
+    hosts.wait_for("cat job.log", "c  waiting for its resources: exec[e]");
+    hosts.expect("kill -KILL $(cat job.pid)", 0, &[]);
+    hosts.wait_for("cat job.log", "ended with");
+    hosts["c"].sh("rm /run/wait");
+    hosts.expect("mgmt deploy status --follow --via c", 0, &["SSH login was not tested on c"]);
+
+    hosts.write_site("resources: {file: [{path: /etc/motd, content: one}]}");
+    hosts.expect(job, 0, &["SSH login test passed on c\n"]);
+    hosts.write_site("resources: {file: [{path: /etc/motd, content: two}]}");
+    hosts.expect("mgmt deploy /srv/site --soak 0.1s --via b --via-command 'env mgmt'", 0, &["test passed on b\n"]);
 }

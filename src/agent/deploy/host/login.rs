@@ -1,7 +1,7 @@
 //! Decides what the operator's new login means for a trial. Pure.
 //!
-//! The command logs in as root before the change, and talks to the agent through that session. So it needs no signature,
-//! and no other host. A command that ends closes the session, whereas a firewall makes it fall silent.
+//! The command logs in before the change, and talks to the agent through that session. So it needs no signature, and
+//! no other host. A command that ends closes the session, whereas a firewall makes it fall silent.
 
 use std::time::Duration;
 

@@ -9,9 +9,9 @@ use serde::Serialize;
 
 use crate::deploy::plan::FleetPlan;
 use crate::deploy::session::SiteSession;
-use crate::login::check::LoginCheck;
-use crate::login::{SshTarget, SudoPassword};
-use crate::options::{OperatorArgs, VerificationArgs};
+use crate::login::SudoPassword;
+use crate::login::check::{LoginCheck, LoginGoal};
+use crate::options::VerificationArgs;
 use crate::reach::RelayedAgent;
 use crate::reach::memory::KnownMesh;
 
@@ -22,30 +22,34 @@ const FURTHER_MAX: usize = 20;
 /// The hosts of a group that are tried, until a login works before the change.
 const CANDIDATES_MAX: usize = 3;
 
-/// The logins that `mgmt enroll` has remembered, and that of `--via`.
+/// The logins that `mgmt enroll` has remembered, and the connection that the command came in by.
 pub(in crate::deploy) struct KnownLogins {
     mesh: Option<KnownMesh>,
-    relay: Option<(String, SshTarget)>,
+    entry: Option<(String, LoginCheck)>,
     password: SudoPassword,
 }
 
 impl KnownLogins {
     pub(in crate::deploy) fn find(session: &SiteSession) -> Result<Self, Failure> {
-        let (remote, site, OperatorArgs { via, host_dir, .. }) =
-            (session.link.0.remote(), &session.known.site.name, &session.operator);
-        // With these options, the way to the agent need not lead through root.
-        let is_service = via.via_command.is_none() && host_dir.prefix.is_none() && host_dir.hostname.is_none();
+        let (remote, site, via) = (session.link.0.remote(), &session.known.site.name, &session.operator.via);
         Ok(Self {
             mesh: if KnownMesh::sites()?.contains(site) { KnownMesh::load(site)? } else { None },
-            relay: remote.filter(|_| is_service).map(RelayedAgent::shell_login).transpose()?.flatten(),
+            entry: remote.map(RelayedAgent::login_check).transpose()?.flatten(),
             password: remote.map_or_else(|| SudoPassword::new(via.sudo_password_file.clone()), RelayedAgent::password),
         })
     }
 
+    /// The host through which the command reaches the mesh. It is always tested, so that a fix can be deployed.
+    pub(super) fn entry_host(&self) -> Option<&String> {
+        self.entry.as_ref().map(|(name, _)| name)
+    }
+
     pub(in crate::deploy) fn check(&self, host: &str) -> Option<LoginCheck> {
-        let relay = self.relay.as_ref().filter(|(name, _)| name == host).map(|(_, target)| target);
-        let target = relay.or_else(|| self.mesh.as_ref()?.login(host))?;
-        Some(LoginCheck { target: target.clone(), password: self.password.clone() })
+        if let Some((_, check)) = self.entry.as_ref().filter(|(name, _)| name == host) {
+            return Some(check.clone());
+        }
+        let target = self.mesh.as_ref()?.login(host)?.clone();
+        Some(LoginCheck { target, password: self.password.clone(), goal: LoginGoal::RootShell })
     }
 }
 
@@ -69,11 +73,19 @@ impl LoginPlan {
         args: &VerificationArgs,
     ) -> Self {
         let first = manifest.first.as_ref();
+        let entry = logins.entry_host();
         let mut hosts: Vec<_> = plan.hosts.iter().filter(|(_, plan)| plan.changes > 0).collect();
         // The last two are the order of the leader, so that an older one mostly begins with the same host.
         hosts.sort_by_key(|(name, plan)| {
             let is_master = session.snapshot.hosts.get(*name).is_some_and(|host| host.is_master);
-            (Some(*name) != first, !plan.awaits_login, plan.lacks_secret.is_some(), is_master, *name)
+            (
+                Some(*name) != first,
+                Some(*name) != entry,
+                !plan.awaits_login,
+                plan.lacks_secret.is_some(),
+                is_master,
+                *name,
+            )
         });
         let (mut chosen, mut groups, mut keys) = (Self::default(), BTreeSet::new(), BTreeMap::<_, Vec<String>>::new());
         // Hosts with other labels change the same files, but may get other contents.
@@ -86,18 +98,19 @@ impl LoginPlan {
             } else {
                 groups.len() >= GROUPS_MAX
             };
+            let is_entry = Some(name) == entry;
             let obstacles = [
                 (args.accept_lockout, "--accept-lockout was given"),
                 (args.no_wait, "--no-wait was given"),
                 (logins.check(name).is_none(), "no login is saved on this machine (`mgmt enroll HOSTS` saves logins)"),
                 (own.waits.is_some() && Some(name) != first, "the version would be applied later"),
-                (is_full && keys.is_empty(), "too many hosts differ in their changes or labels"),
+                (is_full && keys.is_empty() && !is_entry, "too many hosts differ in their changes or labels"),
             ];
             match obstacles.into_iter().find(|(applies, _)| *applies) {
                 Some((_, why)) => _ = chosen.untested.insert(name.clone(), why),
                 None => {
                     // One test must be left when as many hosts have failed as may.
-                    if keys.len() <= manifest.policy.failures && !is_full {
+                    if is_entry || (keys.len() <= manifest.policy.failures && !is_full) {
                         groups.insert(&own.group);
                         keys.push(if is_further {
                             format!("{} {}", own.group, chosen.candidates.len())

@@ -17,7 +17,7 @@ use mgmt_base::json::to_json;
 use mgmt_host::shell::quoted;
 use tokio::time::Instant;
 
-use crate::login::check::LoginCheck;
+use crate::login::check::{LoginCheck, LoginGoal};
 use crate::login::{Login, MARKER};
 use crate::reach::decode_reply;
 
@@ -108,11 +108,13 @@ impl LoginTester {
         to_json(ControlRequest::Fleet { question }).to_string()
     }
 
-    /// The shell outlives the connection, so the agent also learns of a command that was killed.
+    /// The relay tells the agent of a command that was killed. That of 0.2.0 does not, so the shell says it too.
     fn open_session(&mut self, mut login: Login) -> Result<(), Failure> {
-        let (relay, closed) = ("mgmt deploy relay", self.request(LoginSignal::Closed));
-        let closing = format!("echo {} | {relay} >/dev/null 2>&1", quoted(&closed));
-        login.run(&format!("PATH=$PATH:/usr/local/bin; echo {MARKER}; {relay}; {closing}; exit"))?;
+        if self.check.goal == LoginGoal::RootShell {
+            let (relay, closed) = ("mgmt deploy relay", self.request(LoginSignal::Closed));
+            let closing = format!("echo {} | {relay} >/dev/null 2>&1", quoted(&closed));
+            login.run(&format!("PATH=$PATH:/usr/local/bin; echo {MARKER}; {relay}; {closing}; exit"))?;
+        }
         self.session = Some(login);
         Ok(())
     }

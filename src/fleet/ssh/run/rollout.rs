@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 use crate::console::Console;
 use crate::login::Sharing;
-use crate::login::check::LoginCheck;
+use crate::login::check::{LoginCheck, LoginGoal};
 use crate::parallel::in_parallel;
 use crate::ssh::connection::WorkerConnection;
 use crate::ssh::protocol::{ApplyJob, ApplySummary, JobState, SitePlan, SiteSender, WorkerRequest};
@@ -128,7 +128,8 @@ fn connect_again(host: &SurveyedHost, access: &Access, time: Duration) -> Result
 }
 
 fn check_login(host: &SurveyedHost, access: &Access) -> Result<(), Setback> {
-    let check = LoginCheck { target: host.target.clone(), password: access.password.clone() };
+    let check =
+        LoginCheck { target: host.target.clone(), password: access.password.clone(), goal: LoginGoal::RootShell };
     check.run(Some(RATE_LIMIT_WINDOW), |_| ()).map(drop).map_err(|failure| {
         SetbackKind::Failed
             .because(format!("the changes were applied, but a new SSH login failed: {}", failure.message))

@@ -8,5 +8,6 @@ pub mod machine;
 pub mod reach;
 pub mod reporting;
 pub mod rescue;
+pub mod sshd_config;
 pub mod state;
 pub mod verification;

@@ -350,6 +350,9 @@ pub struct HostPlan {
     /// False for an older host, whose trial does not wait for the operator's login.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub awaits_login: bool,
+    /// A resource that would change sshd's configuration, and notifies nothing.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unloaded_sshd_config: Option<String>,
     /// Only older hosts fill it. It stays for the readers of `--json`.
     #[serde(default)]
     pub ssh: Value,

@@ -139,6 +139,9 @@ pub struct VerificationNotes {
     /// The UDP port of the mesh, if new connections reached it only before the change.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub closed_mesh_port: Option<u16>,
+    /// A resource that changes sshd's configuration, and notifies nothing. A login proves nothing about that change.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unloaded_sshd_config: Option<String>,
 }
 
 /// The permit of a host to take a version.

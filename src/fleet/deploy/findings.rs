@@ -37,10 +37,21 @@ struct LoginFindings<'s> {
     /// They have changed, and no host with their group and labels was tested.
     untested: Vec<&'s String>,
     lost: Vec<&'s String>,
+    /// Those of the untested hosts whose sshd has not loaded its new configuration, by the resource that changed it.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    unloaded_sshd_config: BTreeMap<&'s String, Vec<&'s String>>,
 }
 
 pub(super) fn closed_port_text(port: u16) -> String {
     format!("the version blocks the mesh's UDP port {port}")
+}
+
+/// Why a login proves nothing about a resource's change.
+pub(super) fn unloaded_config_text(resource: &str) -> String {
+    format!(
+        "{resource} changes sshd's configuration but notifies nothing, so a lockout would show only when sshd restarts. \
+         Add `notify` for the SSH service, such as `notify: svc[ssh]`"
+    )
 }
 
 impl<'s> AccessFindings<'s> {
@@ -54,8 +65,12 @@ impl<'s> AccessFindings<'s> {
         let tested_groups: BTreeSet<_> = tested.map(|(name, offer)| (&offer.group, labels(name))).collect();
         for (name, offer) in offers {
             match offer.notes.login {
-                Some(LoginState::Works) => found.login.tested.push(name),
                 Some(LoginState::Lost) => found.login.lost.push(name),
+                _ if let Some(resource) = &offer.notes.unloaded_sshd_config => {
+                    found.login.untested.push(name);
+                    found.login.unloaded_sshd_config.entry(resource).or_default().push(name);
+                }
+                Some(LoginState::Works) => found.login.tested.push(name),
                 _ if offer.changes > 0 && !tested_groups.contains(&(&offer.group, labels(name))) => {
                     found.login.untested.push(name)
                 }
@@ -73,10 +88,16 @@ impl<'s> AccessFindings<'s> {
     }
 
     pub fn lines(&self) -> Vec<String> {
-        let LoginFindings { tested, untested, lost } = &self.login;
+        let LoginFindings { tested, untested, lost, unloaded_sshd_config } = &self.login;
+        let explained: BTreeSet<_> = unloaded_sshd_config.values().flatten().collect();
+        let unexplained = untested.iter().filter(|host| !explained.contains(host)).copied().collect();
+        let unloaded = unloaded_sshd_config.iter().map(|(resource, hosts)| {
+            let now = "For this change, keep a session open, reload sshd, and check that you can still log in";
+            format!("SSH login was not tested on {}: {}. {now}", some_of(hosts), unloaded_config_text(resource))
+        });
         let logins = [
             ("SSH login test passed on", tested, ""),
-            ("SSH login was not tested on", untested, " after the update: check that you can still log in"),
+            ("SSH login was not tested on", &unexplained, " after the update: check that you can still log in"),
             ("! the version locked you out, and is still active on", lost, ""),
         ];
         let logins = logins.into_iter().filter(|(_, hosts, _)| !hosts.is_empty());
@@ -84,6 +105,10 @@ impl<'s> AccessFindings<'s> {
             let remedy = "other hosts cannot join or reconnect there. Allow that port, and deploy again";
             format!("! {} on {}: {remedy}", closed_port_text(*port), some_of(hosts))
         });
-        logins.map(|(text, hosts, advice)| format!("{text} {}{advice}", some_of(hosts))).chain(ports).collect()
+        logins
+            .map(|(text, hosts, advice)| format!("{text} {}{advice}", some_of(hosts)))
+            .chain(unloaded)
+            .chain(ports)
+            .collect()
     }
 }

@@ -137,6 +137,11 @@ fn a_job_with_a_restricted_key_tests_its_own_connection() {
     hosts["c"].sh("rm /run/wait");
     hosts.expect("mgmt deploy status --follow --via c", 0, &["SSH login was not tested on c"]);
 
+    hosts.write_site("resources: {line: [{name: root, path: /etc/ssh/sshd_config, line: MaxSessions 9}]}");
+    let texts =
+        ["will not be tested on a, b, c: line[root] changes", "was not tested on a, b, c: line[root]", "notify"];
+    assert!(!hosts.expect(job, 0, &texts).contains("test passed"));
+
     hosts.write_site("resources: {file: [{path: /etc/motd, content: one}]}");
     hosts.expect(job, 0, &["SSH login test passed on c\n"]);
     hosts.write_site("resources: {file: [{path: /etc/motd, content: two}]}");

@@ -277,7 +277,7 @@ impl HostDeployState {
                 let (manifest, offer, baseline) = (**begun).clone();
                 let notes = VerificationNotes {
                     login: baseline.has_login.then_some(LoginState::Expected),
-                    ..VerificationNotes::default()
+                    ..offer.notes.clone()
                 };
                 self.trial =
                     Some(VersionVerification { manifest, began_ms: now_ms, baseline, starts: 0, returns: false });

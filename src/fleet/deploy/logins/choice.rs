@@ -7,6 +7,7 @@ use mgmt_base::failure::Failure;
 use mgmt_base::plural::some_of;
 use serde::Serialize;
 
+use crate::deploy::findings::unloaded_config_text;
 use crate::deploy::plan::FleetPlan;
 use crate::deploy::session::SiteSession;
 use crate::login::SudoPassword;
@@ -61,7 +62,7 @@ pub(in crate::deploy) struct LoginPlan {
     pub(in crate::deploy) candidates: BTreeMap<String, Vec<String>>,
     tested: Vec<String>,
     /// The hosts that would change before any test of their group, with the reasons.
-    untested: BTreeMap<String, &'static str>,
+    untested: BTreeMap<String, String>,
 }
 
 impl LoginPlan {
@@ -107,7 +108,7 @@ impl LoginPlan {
                 (is_full && keys.is_empty() && !is_entry, "too many hosts differ in their changes or labels"),
             ];
             match obstacles.into_iter().find(|(applies, _)| *applies) {
-                Some((_, why)) => _ = chosen.untested.insert(name.clone(), why),
+                Some((_, why)) => _ = chosen.untested.insert(name.clone(), why.to_owned()),
                 None => {
                     // One test must be left when as many hosts have failed as may.
                     if is_entry || (keys.len() <= manifest.policy.failures && !is_full) {
@@ -128,7 +129,20 @@ impl LoginPlan {
         chosen.untested.retain(|name, _| Some(name) == first || keys[&variant(name)].is_empty());
         chosen.tested = chosen.hosts().into_values().collect();
         chosen.tested.sort();
+        if !args.accept_lockout {
+            chosen.mark_unloaded_configs(plan);
+        }
         chosen
+    }
+
+    /// These hosts remain candidates, because their other changes can still end the login.
+    fn mark_unloaded_configs(&mut self, plan: &FleetPlan) {
+        for (name, own) in &plan.hosts {
+            if let Some(resource) = &own.unloaded_sshd_config {
+                self.tested.retain(|host| host != name);
+                self.untested.insert(name.clone(), unloaded_config_text(resource));
+            }
+        }
     }
 
     /// The best host of each group.

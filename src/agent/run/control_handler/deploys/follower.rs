@@ -290,7 +290,10 @@ impl SiteFollower {
                 group: plan.group,
                 why: String::new(),
                 untried: Untried::default(),
-                notes: VerificationNotes::default(),
+                notes: VerificationNotes {
+                    unloaded_sshd_config: plan.unloaded_sshd_config,
+                    ..VerificationNotes::default()
+                },
             },
             Err(why) => OfferReport::waiting(manifest.number, &why),
         }

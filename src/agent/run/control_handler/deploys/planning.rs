@@ -22,6 +22,7 @@ use tokio::task::block_in_place;
 use crate::content_hash::ContentHash;
 use crate::deploy::agent_state::graph_choice::GraphChoice;
 use crate::deploy::host::labels::change_labels;
+use crate::deploy::host::sshd_config::unloaded_sshd_config;
 use crate::deploy::messages::{HostPlan, PlanAdditions, PlannedLine, PlannedOutcome};
 use crate::deploy::signed::command::LabelChanges;
 use crate::deploy::signed::manifest::BundleId;
@@ -300,6 +301,7 @@ impl AgentControlHandler {
             shares,
             collects: first_names(exchange.collected_kinds.iter().cloned()),
             awaits_login: true,
+            unloaded_sshd_config: unloaded_sshd_config(&changed, index),
             lacks_secret: exchange.lack(&lacking).as_deref().map(printable),
             untried: untried.iter().collect(),
             has_forecast: true,

@@ -4,6 +4,7 @@ pub mod choice;
 pub mod directory;
 pub mod labels;
 pub mod login;
+pub mod login_groups;
 pub mod machine;
 pub mod reach;
 pub mod reporting;

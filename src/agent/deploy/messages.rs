@@ -200,7 +200,14 @@ pub enum OperatorRequest {
     /// → the keys and values that a member reads which collects these kinds. A kind with a slash is a prefix of keys.
     Shared(BTreeSet<String>),
     /// From the session of the command that deploys this version, which believes to be on `host` → [`VerificationPhase`]
-    Login { host: String, version: (u64, ContentHash), signal: LoginSignal },
+    Login {
+        host: String,
+        version: (u64, ContentHash),
+        signal: LoginSignal,
+        /// The account that it logs in to. 0.2.0 does not say.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        account: Option<String>,
+    },
 }
 
 /// What the command of a deploy says to a host at which it logs in. It repeats its last signal all the time.

@@ -109,6 +109,15 @@ fn the_only_host_tells_a_lockout_from_a_rate_limit_and_from_a_killed_command() {
         let follow = "mgmt deploy status --follow --sudo-password-file /srv/password";
         hosts.expect(follow, 0, &["SSH login was not tested on a"]);
     }
+    hosts["a"].sh("usermod -aG sudo ops; useradd -G sudo bert; rm /etc/sudoers.d/ops");
+    // The shared connection has the groups from before.
+    hosts.expect("rm -f /run/a", 0, &[]);
+    for revokes in
+        ["user: [{name: bert, groups: []}, {name: ops, groups: [adm]}]", "group: [{name: sudo, only_members: []}]"]
+    {
+        deploy(&hosts, revokes, "--accept-removals", 5, &["a  rolled back", "added ops back to sudo"]);
+        assert_eq!(hosts["a"].sh("getent group sudo | cut -d: -f4"), "ops\n");
+    }
     deploy(&hosts, &command("echo ops:other | chpasswd"), "", 5, &["still locked out: sudo rejected the password"]);
 }
 

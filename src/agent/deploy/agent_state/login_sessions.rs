@@ -20,10 +20,23 @@ impl LoginSessions {
     }
 
     /// Also forgets the commands that have gone, except that of the version on trial.
-    pub(crate) fn record(&self, manifest: ContentHash, signal: LoginSignal, on_trial: Option<ContentHash>) {
+    pub(crate) fn record(
+        &self,
+        manifest: ContentHash,
+        signal: LoginSignal,
+        account: Option<String>,
+        on_trial: Option<ContentHash>,
+    ) {
         let (mut all, now) = (self.by_manifest.lock(), self.start.elapsed());
         all.retain(|hash, session| session.is_present(now) || Some(*hash) == on_trial);
-        all.entry(manifest).or_default().record(signal, now);
+        let session = all.entry(manifest).or_default();
+        session.record(signal, now);
+        session.account = account;
+    }
+
+    /// The account of the command that deploys this version.
+    pub(crate) fn account(&self, manifest: ContentHash) -> Option<String> {
+        self.by_manifest.lock().get(&manifest)?.account.clone()
     }
 
     pub(crate) fn is_present(&self, manifest: ContentHash) -> bool {

@@ -21,6 +21,7 @@ use mgmt_base::diagnostic::Escaped;
 use mgmt_base::failure::Failure;
 use mgmt_base::plural::some_of;
 use mgmt_host::safety::restore_point::RestoreLeftovers;
+use mgmt_host::system::accounts::Accounts;
 use mgmt_host::system::files::state::{Damage, StateFile};
 use mgmt_host::system::files::{create_private_directories, if_present, ignore_missing, paths_in, sync_directory};
 use mgmt_host::system::paths::RealPaths;
@@ -217,6 +218,12 @@ impl DeployDirectory {
         };
         let outcome = restore(&self.path(name), &paths, &is_paused).await;
         let mut problems: Vec<_> = outcome.problems.iter().map(ToString::to_string).collect();
+        let mut regained = None;
+        if let Some(login) = &trial.baseline.login_groups {
+            let (groups, failures) = login.restore(&Accounts::new()).await;
+            regained = (!groups.is_empty()).then(|| format!("added {} back to {}", login.account, some_of(groups)));
+            problems.extend(failures);
+        }
         for command in &trial.manifest.policy.undo {
             let result = Tool::new("sh").args(["-c", command]).within(UNDO_COMMAND_TIMEOUT).run_successfully().await;
             problems.extend(result.err().map(|fault| format!("`{command}`: {fault}")));
@@ -228,6 +235,6 @@ impl DeployDirectory {
         let kept = some_of(outcome.kept.iter().map(|path| path.display()));
         let remarks = [("not restored", some_of(problems)), ("changed outside mgmt, and saved for `mgmt undo`", kept)];
         let remarks = remarks.into_iter().filter(|(_, items)| !items.is_empty());
-        remarks.map(|(title, items)| StateChange::Remark(format!("{title}: {items}"))).collect()
+        remarks.map(|(title, items)| format!("{title}: {items}")).chain(regained).map(StateChange::Remark).collect()
     }
 }

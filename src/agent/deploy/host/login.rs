@@ -30,6 +30,8 @@ enum SessionState {
 /// What a host has heard from the command that deploys one version. All times are by one clock.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct LoginSession {
+    /// The account that the command logs in to.
+    pub account: Option<String>,
     state: SessionState,
     heard_at: Duration,
     /// That of the last new login, and whether no other one follows.
@@ -60,7 +62,8 @@ impl LoginSession {
             LoginSignal::Leaves => self.state = SessionState::Left,
             LoginSignal::Waits => (self.state, self.heard_at) = (SessionState::Open, now),
             LoginSignal::Tried { result, is_final } => {
-                *self = Self { state: SessionState::Open, heard_at: now, result: Some((result, is_final)) };
+                self.record(LoginSignal::Waits, now);
+                self.result = Some((result, is_final));
             }
         }
     }

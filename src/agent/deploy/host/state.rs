@@ -10,6 +10,7 @@ use mgmt_site::host_choice::HostLabels;
 use serde::{Deserialize, Serialize};
 
 use super::labels::PinnedLabels;
+use super::login_groups::LoginGroups;
 use super::verification::VerificationRemainder;
 use crate::content_hash::ContentHash;
 use crate::deploy::messages::{ReachResult, VerificationPhase};
@@ -47,6 +48,9 @@ pub struct VerificationBaseline {
     /// Whether the command of the deploy was logged in.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_login: bool,
+    /// The groups of that login's account.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub login_groups: Option<LoginGroups>,
     /// Whether its permit said that a host of its group was good already.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_later: bool,

@@ -18,7 +18,7 @@ use mgmt_host::shell::quoted;
 use tokio::time::Instant;
 
 use crate::login::check::{LoginCheck, LoginGoal};
-use crate::login::{Login, MARKER};
+use crate::login::{Login, MARKER, SshSettings};
 use crate::reach::decode_reply;
 
 const SIGNAL_INTERVAL: Duration = Duration::from_millis(200);
@@ -58,6 +58,7 @@ struct Attempt {
 
 pub(super) struct LoginTester {
     host: String,
+    account: Option<String>,
     version: (u64, ContentHash),
     soak: Duration,
     check: LoginCheck,
@@ -79,6 +80,7 @@ impl LoginTester {
         let login = check.run(pause, |_| ())?;
         let mut tester = Self {
             host: host.to_owned(),
+            account: SshSettings::of(&check.target).user(),
             version: (manifest.number, manifest.hash()),
             soak: manifest.policy.soak(),
             check,
@@ -104,7 +106,12 @@ impl LoginTester {
     }
 
     fn request(&self, signal: LoginSignal) -> String {
-        let question = to_json(OperatorRequest::Login { host: self.host.clone(), version: self.version, signal });
+        let question = to_json(OperatorRequest::Login {
+            host: self.host.clone(),
+            version: self.version,
+            signal,
+            account: self.account.clone(),
+        });
         to_json(ControlRequest::Fleet { question }).to_string()
     }
 

@@ -151,9 +151,14 @@ impl AgentControlHandler {
                     format!("the SSH login reached a different host, {}", &self.hostname),
                 ));
             }
-            OperatorRequest::Login { version, signal, .. } => {
+            OperatorRequest::Login { version, signal, account, .. } => {
                 let state = deploys.state();
-                deploys.logins.record(version.1, signal, state.trial.as_ref().map(|trial| trial.manifest.hash()));
+                deploys.logins.record(
+                    version.1,
+                    signal,
+                    account,
+                    state.trial.as_ref().map(|trial| trial.manifest.hash()),
+                );
                 to_json(state.phase(version))
             }
             OperatorRequest::Details { host } if host == self.hostname => {

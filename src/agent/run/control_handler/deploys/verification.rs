@@ -27,6 +27,7 @@ use crate::deploy::agent_state::RetryRequest;
 use crate::deploy::agent_state::graph_choice::SiteSwitch;
 use crate::deploy::host::choice::SiteOffer;
 use crate::deploy::host::directory::RESTORE_POINT;
+use crate::deploy::host::login_groups::LoginGroups;
 use crate::deploy::host::machine::{DeployAction, DeployEvent, DeployMachine, DeployMoment, VerificationSample};
 use crate::deploy::host::reach::{call_members, closed_mesh_port, probe, reach_before, ssh_ports};
 use crate::deploy::host::state::{HostDeployState, StateChange, VerificationBaseline, VersionVerification};
@@ -241,6 +242,9 @@ impl VerificationHost {
             ports.extend(&manifest.policy.reach);
             self.reached = Some((manifest.hash(), reach_before(&node, ports).await));
         }
+        let account = deploys.logins.account(manifest.hash());
+        let login_groups = account.map_or(Ok(None), |account| LoginGroups::read(&control.host.accounts, &account));
+        let login_groups = login_groups.map_err(|fault| Failure::new(Exit::Failed, fault))?;
         *deploys.offer.lock() = Some(OfferReport { stage: HostStage::Takes, ..report.clone() });
         let is_claimed = self.follower.claim(&node, manifest.site, offer).await;
         *deploys.offer.lock() = None;
@@ -251,6 +255,7 @@ impl VerificationHost {
             witnesses,
             mesh_port,
             has_login,
+            login_groups,
             ..baseline
         }))
     }

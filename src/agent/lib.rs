@@ -5,12 +5,14 @@
 pub mod content_hash;
 pub mod deploy;
 pub mod exchange;
+pub mod handover;
 pub mod kinds;
 pub mod obeyed_site;
 pub mod plan;
 pub mod progress;
 pub mod prune;
 pub mod run;
+pub mod run_result;
 pub mod service;
 pub mod service_view;
 pub mod settings;

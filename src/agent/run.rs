@@ -49,9 +49,11 @@ use mgmt_site::assemble::GraphExchange;
 use mgmt_site::assemble::{GraphSite, PartSummary};
 
 use crate::exchange::{ExchangeReport, ExchangeState, semaphores};
+use crate::handover::steps::{HandoverStep, Handovers};
 use crate::prune::{LedgerFile, Pruner, RemnantList};
 use crate::run::site_watch::SiteWatch;
 use crate::run::site_watch::source_code::{CodeFollower, next_code_event};
+use crate::run_result::{RunEnding, RunResult};
 use crate::service::index::{HostIndex, REMOVAL_PLACE};
 use crate::settings::RunSettings;
 
@@ -119,6 +121,16 @@ impl RunOutcome {
     pub fn is_success(&self) -> bool {
         self.converged && !self.verdict().is_stuck()
     }
+
+    pub fn result(&self) -> RunResult {
+        let ending = match (self.timed_out, self.converged) {
+            (true, _) => RunEnding::TimedOut,
+            (false, true) => RunEnding::Finished,
+            (false, false) => RunEnding::Stopped,
+        };
+        let vertices = &self.snapshot.vertices;
+        RunResult::new(self.graph.name(), (ending, self.duration), vertices, &self.health, self.remnants.clone())
+    }
 }
 
 /// Creates the runtime for everything that waits: child processes, timers and sockets.
@@ -144,6 +156,7 @@ pub fn run(mut settings: RunSettings, host: &Arc<HostServices>, program_start: I
     state_files::refuse_newer(&settings.host_directory)?;
     let runtime = runtime()?;
     let pruner = Pruner::open(LedgerFile::in_directory(&settings.host_directory), host, settings.timer_divisor);
+    let site_watch = SiteWatch::new(host);
     let exchange_state = ExchangeState::new(std::mem::take(&mut settings.known_exports));
     let deploys = runtime.block_on(HostDeploys::open(&mut settings, host, exchange_state.clone()))?;
     let (mut site, upgrade) = (settings.source.open(), UpgradeHold::open(&settings.host_directory));
@@ -167,7 +180,15 @@ pub fn run(mut settings: RunSettings, host: &Arc<HostServices>, program_start: I
     let graph = graph.map(with_logged_problems).transpose().map_err(|problems| loading::invalid_graph(&problems))?;
     let mended_rules = MendedRuleHold::open(&settings.host_directory);
     let outcome: Result<RunOutcome, Failure> = runtime.block_on(async {
-        let mut agent = Agent::start(settings, site, Arc::clone(host), program_start, exchange_state, deploys, pruner)?;
+        let mut agent = Agent::start(
+            settings,
+            (site, site_watch),
+            Arc::clone(host),
+            program_start,
+            exchange_state,
+            deploys,
+            pruner,
+        )?;
         agent.upgrade = upgrade;
         agent.mended_rules = mended_rules;
         agent.start_operator_inputs().await;
@@ -220,6 +241,7 @@ struct Agent {
     mesh: Option<Mesh>,
     mesh_requests: mpsc::Receiver<MeshStartRequest>,
     site_switches: mpsc::Receiver<SiteSwitchRequest>,
+    handover_steps: mpsc::Receiver<HandoverStep>,
     deploy_tasks: tokio::task::JoinSet<()>,
     exchange: AgentExchange,
     mesh_wait: MeshConvergenceWait,
@@ -248,7 +270,7 @@ struct GraphStart {
 impl Agent {
     fn start(
         mut settings: RunSettings,
-        site: GraphSite,
+        (site, site_watch): (GraphSite, SiteWatch),
         host: Arc<HostServices>,
         program_start: Instant,
         exchange_state: ExchangeState,
@@ -263,13 +285,14 @@ impl Agent {
         let (start_requests, mesh_requests) = mpsc::channel(1);
         let mark = settings.mesh.as_ref().and_then(|mesh| mesh.mark.clone());
         let mesh_control = MeshControl::new(MeshHandle::from_host_extensions(&host), mark, start_requests);
+        let (steps, handover_steps) = mpsc::channel(1);
         let control = start_engine(
             &mut settings,
             &host,
             &refresh_file,
             Arc::clone(&exchange_report),
             mesh_control,
-            deploys,
+            (deploys, Handovers::new(steps)),
             pruner,
         )?;
         let engine = Arc::clone(&control.engine);
@@ -299,11 +322,12 @@ impl Agent {
             site,
             upgrade: UpgradeHold::default(),
             mended_rules: MendedRuleHold::default(),
-            site_watch: SiteWatch::default(),
+            site_watch,
             source_code: None,
             mesh: None,
             mesh_requests,
             site_switches,
+            handover_steps,
             deploy_tasks: tokio::task::JoinSet::new(),
             exchange: AgentExchange::new(exchange_state, exchange_report),
             mesh_wait,
@@ -317,6 +341,7 @@ impl Agent {
     /// Gives the engine a new graph.
     fn apply_graph(&mut self, loaded: LoadedGraph) {
         let LoadedGraph { cause, graph, exchange, exports_version, declares_name, problems, .. } = loaded;
+        self.site_watch.guard_sources((&graph, &loaded.relations), &self.site, &self.settings);
         let places = loaded.places.into_iter().chain(std::iter::repeat_with(|| REMOVAL_PLACE.to_owned()));
         let mut index = HostIndex::new(&graph, loaded.relations.into_iter().zip(places), &exchange);
         index.rules = loaded.rules;
@@ -462,6 +487,7 @@ impl Agent {
                 }
                 Some((instruction, reply)) = self.mesh_requests.recv() => drop(reply.send(self.join_mesh(instruction))),
                 Some(request) = self.site_switches.recv() => convergence_logged &= !self.serve_switch(request).await,
+                Some(step) = self.handover_steps.recv() => convergence_logged &= !self.serve_handover(step).await,
                 () = serve_next_request(&mut self.socket, &self.control) => {}
                 _ = progress_timer.tick(), if state == EngineState::Working => self.show_progress(),
             }

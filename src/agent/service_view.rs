@@ -4,6 +4,7 @@
 use std::path::{Path, PathBuf};
 
 use crate::deploy::host::directory::DeployDirectory;
+use crate::kinds::per_boot::BootRecords;
 use crate::service::record::ServiceRecord;
 use crate::service::settings::enrolled_name::{MachineMismatch, check_machine};
 use crate::service::settings::{AgentSettings, SETTINGS_FILE, SettingsSource};
@@ -12,9 +13,8 @@ use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::host_dir::{HostDir, HostDirArgs, default_prefix};
 use mgmt_host::Machine;
 use mgmt_site::assemble::options::SiteOptions;
-use mgmt_site::document;
 use mgmt_site::host_choice::{HostLabels, label_list};
-use mgmt_site::site_files::graph_path;
+use mgmt_site::site_files::{graph_path, prune_name};
 
 /// The service and the token of one host. The default has neither.
 #[derive(Default)]
@@ -24,12 +24,8 @@ pub struct ServiceView {
     problems: Vec<String>,
     mismatch: Option<MachineMismatch>,
     token_labels: HostLabels,
-}
-
-/// The name in `prune`. What is wrong with the file is reported when it is assembled.
-fn prune_name(graph: &Path) -> Option<String> {
-    let document = document::parse(&document::read(graph).ok()?).ok()?;
-    Some(document.root().get("prune")?.as_text()?.to_owned())
+    /// See [`Self::for_copy`].
+    later_move: Option<[String; 2]>,
 }
 
 impl ServiceView {
@@ -65,7 +61,20 @@ impl ServiceView {
             service: record.zip(loaded.as_ref().map(|loaded| loaded.settings())),
             problems: loaded.map(|loaded| loaded.problems).unwrap_or_default(),
             token_labels: token_labels.unwrap_or_default().labels,
+            later_move: None,
         })
+    }
+
+    /// The view for a copy that is about to replace the site of the service. It moves from the first directory to
+    /// the second then.
+    #[must_use]
+    pub fn for_copy(self, later_move: Option<[String; 2]>) -> Self {
+        Self { later_move, ..self }
+    }
+
+    /// The commands that the service has run since the boot, for a plan.
+    pub fn boot_records(&self, host_directory: &Path) -> BootRecords {
+        BootRecords::read_only(host_directory, self.later_move.clone())
     }
 
     /// The graph that a command without a file means.
@@ -87,6 +96,9 @@ impl ServiceView {
 
     /// The service, if this is its own graph, its deployed version, a file in their directory, or a working copy.
     fn running(&self, graph: &Path) -> Option<&(ServiceRecord, AgentSettings)> {
+        if self.later_move.is_some() {
+            return self.service.as_ref();
+        }
         let real = |path: &Path| graph_path(path).canonicalize().or_else(|_| path.canonicalize()).ok();
         let graph = real(graph)?;
         let is_copy = |own: &Path| prune_name(own).is_some_and(|name| Some(name) == prune_name(&graph));
@@ -146,6 +158,7 @@ impl ServiceView {
             }
             options.facts.labels.clone_from(&settings.labels);
             options.facts.address = settings.address;
+            options.later_move.clone_from(&self.later_move);
             options.facts.host_key = options.facts.host_key.take().or_else(|| record.host_key.clone());
             options.front_end.complete_from(&settings.puppet);
             options.set.splice(..0, record.set.iter().cloned());

@@ -97,6 +97,11 @@ pub enum ControlRequest {
         /// The request.
         question: serde_json::Value,
     },
+    /// A step of `mgmt apply --agent`, with many answers.
+    Site {
+        /// The request.
+        question: serde_json::Value,
+    },
 }
 
 impl ControlRequest {
@@ -114,6 +119,7 @@ impl ControlRequest {
         match self {
             Self::Status { .. } | Self::Host { .. } | Self::Fleet { .. } => false,
             Self::Events { follow, .. } => *follow,
+            Self::Site { .. } => true,
             Self::Mesh { question } => matches!(
                 question,
                 MeshControlRequest::Watch { .. }

@@ -47,6 +47,12 @@ pub fn is_misnamed_member(path: &Path) -> bool {
     is_yaml && !is_graph_member(path) && is_graph_member(&path.with_extension("yaml"))
 }
 
+/// The name in `prune`. What is wrong with the file is reported when it is assembled.
+pub fn prune_name(graph: &Path) -> Option<String> {
+    let document = document::parse(&document::read(graph).ok()?).ok()?;
+    Some(document.root().get("prune")?.as_text()?.to_owned())
+}
+
 /// Where a module is looked for.
 pub(super) struct ModuleSearch {
     /// Whether it is named by its path.

@@ -32,8 +32,8 @@ fn the_tutorial_works_as_shown() {
     needs!(MEDIUM.long(), SYSTEMD_NEEDS, NETWORK_NEEDS, SITE_NEEDS, READER_NEEDS);
     let tutorial = read("docs/tutorial.md");
     assert!(!tutorial.contains("```sh"), "commands in an `sh` block would not be run");
-    let mut reader = PageReader::boot(&["web1", "web2"], &["nginx", "openssh-server", "rsync"]);
-    reader.prepare("web1", &format!("{INSTALL_SSHD} rsync && mgmt setup && echo 192.0.2.2 web2 >>/etc/hosts"));
+    let mut reader = PageReader::boot(&["web1", "web2"], &["nginx", "openssh-server"]);
+    reader.prepare("web1", &format!("{INSTALL_SSHD} && mgmt setup && echo 192.0.2.2 web2 >>/etc/hosts"));
     reader.prepare("web2", &format!("{INSTALL_SSHD} && rm /usr/local/bin/mgmt"));
     reader.follow_with_event(&tutorial, "6. A second host", |reader| {
         let key = reader.prepare("web1", "cat ~/.ssh/id_ed25519.pub");
@@ -47,8 +47,8 @@ fn the_tutorial_works_as_shown() {
 #[test]
 fn the_readme_works_from_the_top_and_its_server_is_changed_by_hand() {
     needs!(MEDIUM.long(), SYSTEMD_NEEDS, NETWORK_NEEDS, SITE_NEEDS, READER_NEEDS, PACKAGING_NEEDS);
-    let mut reader = PageReader::boot(&["web1"], &["nginx", "sudo", "rsync"]);
-    reader.prepare("web1", "apt-get install -qy sudo rsync && mv /usr/local/bin/mgmt . && mkdir target");
+    let mut reader = PageReader::boot(&["web1"], &["nginx", "sudo"]);
+    reader.prepare("web1", "apt-get install -qy sudo && mv /usr/local/bin/mgmt . && mkdir target");
     // The host compiles nothing. It gets the program under test, and the packages that were built from it.
     let packages = reader.machine("web1").path("/var/tmp/packages");
     let mut copy = std::process::Command::new("cp");
@@ -81,7 +81,7 @@ fn the_program_that_keeps_changing_a_file_is_found() {
     let script =
         "while sleep 0.1; do echo Problems? Call the helpdesk. >/etc/motd.new; mv /etc/motd.new /etc/motd; done";
     let unit = format!("[Service]\nExecStart=sh -c '{script}'\n[Install]\nWantedBy=multi-user.target\n");
-    reader.machine("web1").write("/etc/mgmt/site/graph.yaml", graph);
+    reader.prepare("web1", &format!("echo '{graph}' >site/graph.yaml && mgmt apply site --agent"));
     reader.machine("web1").write("/etc/systemd/system/banner.service", &unit);
     reader.prepare("web1", "systemctl enable --now banner");
     reader.follow(&how_to("find-what-keeps-changing"));
@@ -101,13 +101,13 @@ fn a_module_is_shared_as_a_submodule() {
     });
 }
 
-/// A host as the README leaves it, with an empty site. It has the `installed` packages, and can get the others.
+/// A host with an empty site, which was copied as the README of 0.2.0 teaches. It has the `installed` packages, and can get the others.
 fn boot_with_site(names: &'static [&'static str], installed: &[&str], others: &[&str]) -> PageReader {
     let mut reader = PageReader::boot(names, &[&["rsync"], installed, others].concat());
     reader
         .prepare("web1", &format!("DEBIAN_FRONTEND=noninteractive apt-get install -qy rsync {}", installed.join(" ")));
-    reader
-        .prepare("web1", "mgmt setup && mkdir site && echo 'resources: {}' >site/graph.yaml && cp -r site /etc/mgmt/");
+    reader.prepare("web1", "mgmt setup && mkdir site && echo 'resources: {}' >site/graph.yaml");
+    reader.prepare("web1", "rsync -rl --delete site/ /etc/mgmt/site/");
     reader.prepare("web1", "echo 'graph: /etc/mgmt/site' >/etc/mgmt/agent.d/site.yaml");
     reader
 }

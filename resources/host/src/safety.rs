@@ -33,6 +33,8 @@ pub struct Safeguards {
     pub inherited: inherited::SharedInheritance,
     pub open_writers: open_writers::OpenWriters,
     pub programs: programs::YieldedPrograms,
+    /// The gate that keeps a graph from installing the source files of its successor.
+    pub site_sources: std::sync::OnceLock<std::sync::Arc<dyn mgmt_engine::gate::Gate>>,
     /// The last gate of every resource, by which the ledger learns who makes a thing.
     pub witness: std::sync::OnceLock<std::sync::Arc<dyn mgmt_engine::gate::Gate>>,
     pub(crate) waiters: waiters::GateWaiters,
@@ -52,6 +54,7 @@ impl Safeguards {
             inherited: inherited::SharedInheritance::default(),
             open_writers: open_writers::OpenWriters::default(),
             programs: programs::YieldedPrograms::new(machine),
+            site_sources: std::sync::OnceLock::new(),
             witness: std::sync::OnceLock::new(),
             waiters: waiters::GateWaiters::default(),
             paused_paths: Mutex::default(),

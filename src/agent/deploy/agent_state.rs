@@ -58,7 +58,7 @@ pub(crate) struct HostDeploys {
     /// False for a run with a graph file of its own, or one that ends by itself.
     pub(crate) takes_versions: bool,
     /// The graph that runs without a deployed version.
-    pub(crate) own_graph: GraphChoice,
+    pub(crate) own_graph: Mutex<GraphChoice>,
     /// The labels of options and settings.
     pub(crate) own_labels: HostLabels,
     pub(crate) rescue: Option<RescuedService>,
@@ -95,7 +95,7 @@ impl HostDeploys {
             blobs: Arc::new(BlobStore::new(directory.path("files"))),
             mesh: MeshHandle::from_host_extensions(host),
             takes_versions: stays && (host.is_service || settings.source == GraphSource::Empty),
-            own_graph: GraphChoice::of(settings),
+            own_graph: Mutex::new(GraphChoice::of(settings)),
             own_labels: settings.options.site.facts.labels.clone(),
             rescue: settings
                 .service
@@ -258,7 +258,8 @@ impl HostDeploys {
         if site.is_none() && offer.is_none() {
             return None;
         }
-        let own = self.own_graph.source.file().filter(|_| self.takes_versions && state.active().is_some());
+        let own = self.own_graph.lock().source.clone();
+        let own = own.file().filter(|_| self.takes_versions && state.active().is_some());
         let unread = own.map(|path| match GraphSite::open(path).directory() {
             Some(directory) => mgmt_site::site_files::list_directory(directory).unwrap_or_default(),
             None => Vec::from_iter(path.exists().then(|| path.to_owned())),

@@ -22,23 +22,29 @@ use mgmt_resources::kinds::exec::declaration::INFO;
 /// The directory `ran/BOOT_ID`. Each command that has succeeded has a link there, from a hash of its name to a hash of
 /// its parameters. A link needs no block of a full disk.
 #[derive(Debug)]
-pub struct BootRecords(PathBuf);
+pub struct BootRecords {
+    directory: PathBuf,
+    /// In the plan of a copy of the site: its directory now, and where it will run.
+    later_move: Option<[String; 2]>,
+}
 
 impl BootRecords {
     /// The records of this boot in a state directory. Those of earlier boots are removed.
     pub fn open(state: &Path) -> Self {
-        let (all, Self(own)) = (state.join("ran"), Self::read_only(state));
+        let all = state.join("ran");
+        let records = Self::read_only(state, None);
+        let own = &records.directory;
         let prepare = || {
-            paths_in(&all)?.iter().filter(|boot| **boot != own).try_for_each(std::fs::remove_dir_all)?;
-            create_private_directories(&own)
+            paths_in(&all)?.iter().filter(|boot| *boot != own).try_for_each(std::fs::remove_dir_all)?;
+            create_private_directories(own)
         };
-        warn_unless_written(&own, prepare());
-        Self(own)
+        warn_unless_written(own, prepare());
+        records
     }
 
     /// The same records, for a plan.
-    pub fn read_only(state: &Path) -> Self {
-        Self(state.join("ran").join(boot_id()))
+    pub fn read_only(state: &Path, later_move: Option<[String; 2]>) -> Self {
+        Self { directory: state.join("ran").join(boot_id()), later_move }
     }
 }
 
@@ -74,8 +80,9 @@ pub(super) fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<B
     if params.iter().any(is_guard) {
         return (INFO.build)(params, context);
     }
-    let record = context.host.extensions.get::<BootRecords>().map(|records| records.0.join(short_digest(context.name)));
-    let parameters = record.as_ref().map(|_| params.digest().into()).unwrap_or_default();
+    let records = context.host.extensions.get::<BootRecords>();
+    let record = records.as_ref().map(|records| records.directory.join(short_digest(context.name)));
+    let parameters = records.map(|it| params.digest_after_move(it.later_move.as_ref()).into()).unwrap_or_default();
     let host = HostRef(Arc::clone(context.host));
     let built = (INFO.build)(params, context)?;
     Ok(BuiltResource { resource: Arc::new(PerBootExec { exec: built.resource, record, parameters, host }), ..built })

@@ -129,6 +129,10 @@ impl PruneInput<'_> {
                 if is_collected && thing.role != ThingRole::Unwanted {
                     only_name(thing);
                 }
+                // The ledger knows a path within a site by the place where that site runs.
+                if let Some([now, later]) = &self.options.site.later_move {
+                    thing.name = thing.name.replace(now, later);
+                }
                 thing.resolve(&mut real);
             }
             relations.things.0 = Some(things);

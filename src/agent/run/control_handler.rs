@@ -3,6 +3,7 @@
 mod deploys;
 pub(super) mod etcd_listener;
 pub(super) mod guards;
+mod handover;
 mod host_report;
 mod host_requests;
 mod pruning;
@@ -74,6 +75,7 @@ pub(crate) struct AgentControlHandler {
     pub(crate) unread_files: Mutex<UnreadFiles>,
     pub(crate) etcd_listener: Mutex<Option<etcd_listener::EtcdListener>>,
     pub(crate) guards: GuardAnswers,
+    pub(crate) handovers: crate::handover::steps::Handovers,
 }
 
 impl AgentControlHandler {
@@ -105,6 +107,7 @@ impl AgentControlHandler {
             ControlRequest::Fleet { question } => {
                 connection.reply(Box::pin(self.answer_operator(question)).await).await
             }
+            ControlRequest::Site { question } => Box::pin(self.answer_handover(question, connection)).await,
             ControlRequest::Mesh { question } => self.mesh.answer(question, connection).await,
         }
     }

@@ -16,6 +16,7 @@ use tokio::runtime::Handle;
 
 use super::control_handler::guards::GuardAnswers;
 use crate::exchange::ExchangeReport;
+use crate::handover::steps::Handovers;
 use crate::service::pauses::PauseFile;
 use crate::service::unfinished::UnfinishedFile;
 
@@ -34,7 +35,7 @@ pub(super) fn start_engine(
     refresh_file: &PendingRefreshFile,
     exchange_report: Arc<ExchangeReport>,
     mesh: MeshControl,
-    deploys: HostDeploys,
+    (deploys, handovers): (HostDeploys, Handovers),
     pruner: crate::prune::Pruner,
 ) -> Result<Arc<AgentControlHandler>, Failure> {
     let (events, counters) = (Arc::new(EventHistory::new()), Arc::new(RunCounters::default()));
@@ -85,6 +86,7 @@ pub(super) fn start_engine(
         hostname: settings.hostname.clone(),
         options: Mutex::new(settings.options.clone()),
         deploys,
+        handovers,
         pruner,
         started: Clock::wall(),
         graph_error: Mutex::new(None),

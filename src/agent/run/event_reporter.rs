@@ -95,6 +95,11 @@ pub fn append_status(path: &Path, converged: bool) {
 impl EventReporter {
     fn record(&self, report: &Report) {
         let mut event = EventRecord::from_report(report, Clock::wall());
+        if self.records.take_new_source(&report.id)
+            && matches!(event.cause, Some(EventCause::Local(Cause::Drift | Cause::Poll)))
+        {
+            event.cause = Some(EventCause::Local(Cause::Reload));
+        }
         // For a collected resource, the exporting host says more than `first` or `reload`.
         if matches!(event.cause, Some(EventCause::Local(Cause::First | Cause::Reload)))
             && let Some(host) = self.exchange_report.exporting_host(&report.id)

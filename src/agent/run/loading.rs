@@ -1,5 +1,6 @@
 //! Loads a graph from its source.
 
+use std::path::Path;
 use std::sync::Arc;
 
 use mgmt_base::diagnostic::GraphProblem;
@@ -8,13 +9,14 @@ use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::plural::counted;
 use mgmt_engine::Graph;
 use mgmt_host::HostServices;
+use mgmt_host::system::paths::normalize_path;
 use mgmt_site::assemble::GraphSite;
 use mgmt_site::assemble::{self, AssembledGraph, GraphExchange, GraphPart, GraphUpdater};
 
 use crate::exchange::state::VersionedExports;
 use crate::kinds::KINDS;
 use crate::service::index::IndexRules;
-use crate::service::trust::untrusted_file;
+use crate::service::trust::{is_own_file_in, is_private_directory, untrusted_file};
 use crate::settings::RunSettings;
 use crate::upgrade::UpgradeHold;
 
@@ -80,7 +82,7 @@ pub(super) fn load_quietly(
         ..
     } = assembled;
     if host.is_service
-        && let Some(why) = untrusted_part(site)
+        && let Some(why) = untrusted_part(site, settings)
     {
         problems.push(GraphProblem::error(None, "", why));
     }
@@ -120,8 +122,13 @@ pub(super) fn log_rendered(templates: usize) {
 }
 
 /// Why another user could change the graph, with the remedy.
-pub(super) fn untrusted_part(site: &GraphSite) -> Option<String> {
-    untrusted_file(site.directory()).or_else(|| untrusted_file(site.paths()))
+pub(super) fn untrusted_part(site: &GraphSite, settings: &RunSettings) -> Option<String> {
+    let copy = settings.service.as_ref().map(|start| normalize_path(&start.source.site_directory()));
+    let private = copy.filter(|copy| is_private_directory(copy));
+    let paths = site.directory().map(Path::to_owned).into_iter().chain(site.paths());
+    untrusted_file(
+        paths.filter(|path| private.as_ref().is_none_or(|copy| !is_own_file_in(&normalize_path(path), copy))),
+    )
 }
 
 /// The failure of a graph with these problems.

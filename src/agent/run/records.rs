@@ -3,6 +3,7 @@
 mod problem_notes;
 pub mod state_files;
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock, Weak};
@@ -11,11 +12,11 @@ use std::time::Duration;
 use mgmt_base::event_log::EventRecord;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::wording::EventKind;
-use mgmt_engine::Clock;
 use mgmt_engine::report::Report;
+use mgmt_engine::{Clock, Id};
 use mgmt_host::HostServices;
 use parking_lot::{Mutex, MutexGuard};
-use tokio::sync::{Notify, watch};
+use tokio::sync::{Notify, mpsc, watch};
 use tokio::task::{JoinSet, block_in_place};
 use tokio::time::{Instant, sleep};
 
@@ -36,6 +37,18 @@ const REST_FACTOR: u32 = 100;
 /// The lines of the history that are searched for the last change of earlier runs.
 const LAST_CHANGE_LINES_MAX: usize = 1000;
 
+/// The events that `mgmt apply --agent` may lag behind.
+const ATTENDED_EVENTS_MAX: usize = 65_536;
+
+/// The operator who waits for the result of a site.
+struct Attendant {
+    name: String,
+    /// To their command.
+    queue: mpsc::Sender<EventRecord>,
+    /// The resources whose source the site may have changed, until their first event.
+    with_new_sources: BTreeSet<Id>,
+}
+
 pub(crate) struct HostRecords {
     /// The state directory of the host.
     pub(super) directory: PathBuf,
@@ -52,6 +65,7 @@ pub(crate) struct HostRecords {
     saved_index: Mutex<Weak<HostIndex>>,
     index_directory: PathBuf,
     operator: Option<String>,
+    attendant: Mutex<Option<Attendant>>,
     has_repaired: Notify,
     /// One version of a site replaces another. Everything is paused for that moment, which is no event.
     pub(super) is_switching: AtomicBool,
@@ -81,6 +95,7 @@ impl HostRecords {
             directory: directory.to_owned(),
             index_directory,
             operator,
+            attendant: Mutex::default(),
             has_repaired: Notify::new(),
             is_switching: AtomicBool::new(false),
         }))
@@ -139,10 +154,41 @@ impl HostRecords {
     pub(super) fn record(&self, report: &Report, event: &EventRecord) {
         self.problem_notes().observe(&report.id, &report.kind, &event.time);
         let entry = HistoryEntry::of_event(event.clone(), self.index().get(&report.id));
-        self.history.push(HistoryEntry { by: self.operator.clone(), ..entry });
+        self.history.push(HistoryEntry { by: self.inform_attendant(event).or_else(|| self.operator.clone()), ..entry });
         self.repairs.observe(report);
         self.hooks.observe(event);
         self.has_repaired.notify_one();
+    }
+
+    /// Returns `earlier` and all further events, and attributes those to this operator. It ends an earlier such queue.
+    pub(super) fn attend(&self, operator: &str, earlier: &[EventRecord]) -> mpsc::Receiver<EventRecord> {
+        let (sender, receiver) = mpsc::channel(ATTENDED_EVENTS_MAX);
+        earlier.iter().for_each(|event| drop(sender.try_send(event.clone())));
+        *self.attendant.lock() =
+            Some(Attendant { name: operator.to_owned(), queue: sender, with_new_sources: BTreeSet::new() });
+        receiver
+    }
+
+    /// Notes that the next difference of these resources comes from the operator's site, and is no drift.
+    pub(super) fn expect_new_sources(&self, readers: BTreeSet<Id>) {
+        if let Some(attendant) = &mut *self.attendant.lock() {
+            attendant.with_new_sources = readers;
+        }
+    }
+
+    /// Whether that was noted for this resource. It says so once.
+    pub(super) fn take_new_source(&self, id: &Id) -> bool {
+        self.attendant.lock().as_mut().is_some_and(|it| !it.queue.is_closed() && it.with_new_sources.remove(id))
+    }
+
+    /// Returns the operator's name while their command waits.
+    fn inform_attendant(&self, event: &EventRecord) -> Option<String> {
+        let mut attendant = self.attendant.lock();
+        attendant.take_if(|it| it.queue.is_closed());
+        let Attendant { name, queue, .. } = attendant.as_ref()?;
+        // A command that does not read must not slow the agent. The history still has the event.
+        drop(queue.try_send(event.clone()));
+        Some(name.clone())
     }
 
     pub(crate) fn note(&self, event: &str, text: impl Into<String>) {

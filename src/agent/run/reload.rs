@@ -19,6 +19,7 @@ use mgmt_site::assemble::expand::UnreadFiles;
 use mgmt_site::assemble::{GraphExchange, GraphSite};
 
 use crate::exchange::state::VersionedExports;
+use crate::prune::Operator;
 use crate::run::Agent;
 use crate::run::loading::{GraphCause, LoadedGraph};
 use crate::run::loading::{invalid_graph, load_quietly, with_logged_problems};
@@ -102,6 +103,10 @@ impl Agent {
         if self.awaits_first_catalog() {
             return false;
         }
+        // Whoever has edited the site by hand need not be the operator who handed it over.
+        if self.host.is_service && self.settings.prune.operator != Operator::default() && self.site.is_outdated() {
+            self.settings.prune.operator = Operator::default();
+        }
         // The options may have changed.
         self.exchange.updater = None;
         let exports = self.exchange.state.status().exports;
@@ -144,7 +149,7 @@ impl Agent {
     }
 
     pub(super) fn reject(&mut self, site: GraphSite, why: String) {
-        self.site_watch.distrust = super::loading::untrusted_part(&site);
+        self.site_watch.distrust = super::loading::untrusted_part(&site, &self.settings);
         self.site_watch.rejected_site = Some(site);
         tracing::error!(
             "{why}; {}",

@@ -1,5 +1,7 @@
 //! Lets the agent's loop change from one version of a site to another.
 
+mod handover;
+
 use std::collections::BTreeSet;
 
 use mgmt_engine::Graph;
@@ -68,7 +70,7 @@ impl Agent {
         let installed = version.map(|(bundle, number)| deploys.install(bundle, number)).transpose();
         let failure = installed.as_ref().err().map(|failure| failure.message.clone());
         let choice = installed.unwrap_or_else(|_| Some(GraphChoice::unavailable(deploys.directory.path("missing"))));
-        choice.unwrap_or_else(|| deploys.own_graph.clone()).apply_to(&mut self.settings);
+        choice.unwrap_or_else(|| deploys.own_graph.lock().clone()).apply_to(&mut self.settings);
         self.control.options.lock().clone_from(&self.settings.options);
         self.save_service_record();
         let mut site =
@@ -95,11 +97,15 @@ impl Agent {
             }
         };
         self.follow_site(true);
-        // An equal resource may have a source that is another file now.
+        self.recheck_sources();
+        result
+    }
+
+    /// An equal resource may have a source that is another file now.
+    fn recheck_sources(&self) {
         let (index, graph) = (self.control.records.index(), self.engine.graph());
         self.engine.recheck(|id, _| {
             !is_command(&graph, id) && index.get(id).is_some_and(|resource| !resource.paths.is_empty())
         });
-        result
     }
 }

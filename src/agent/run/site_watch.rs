@@ -3,16 +3,21 @@
 mod fact_events;
 mod paths;
 pub(super) mod source_code;
+mod source_gate;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use mgmt_engine::Graph;
 use mgmt_host::HostServices;
+use mgmt_host::system::paths::normalize_path;
+use mgmt_resources::kind::ResourceRelations;
 use mgmt_site::assemble::GraphSite;
 
 use self::fact_events::FactEvents;
 use self::paths::PathWatcher;
+use self::source_gate::{COPY_TIME, SourceGate};
 use super::file_watches::{ChangeSignal, FileSetWatch};
 use super::whole_input::InputGate;
 use crate::settings::RunSettings;
@@ -44,11 +49,16 @@ pub(super) struct SiteWatch {
     pub(super) rejected_site: Option<GraphSite>,
     /// Why another user could change that edit. No event tells of the permissions of all directories.
     pub(super) distrust: Option<String>,
+    pub(super) sources: Arc<SourceGate>,
 }
 
-impl Default for SiteWatch {
-    fn default() -> Self {
+impl SiteWatch {
+    /// Has to come before the first graph is assembled, which gets its gate.
+    pub(super) fn new(host: &HostServices) -> Self {
+        let sources = Arc::new(SourceGate::new(if host.is_service { COPY_TIME } else { Duration::ZERO }));
+        host.safety.site_sources.get_or_init(|| Arc::clone(&sources) as _);
         Self {
+            sources,
             edits: InputGate::default(),
             host_files: InputGate::with_patience(HOST_FILE_PATIENCE),
             single_file: FileSetWatch::default(),
@@ -60,14 +70,35 @@ impl Default for SiteWatch {
             distrust: None,
         }
     }
-}
 
-impl SiteWatch {
+    /// Ends the watches of the site's files until the next [`Self::follow`], and drops their events.
+    pub(super) fn forget_edits(&mut self) {
+        self.watcher = None;
+        self.single_file = FileSetWatch::default();
+    }
+
+    /// Notes which files of the site a graph copies. A site whose edits are not followed needs no gate. Blocks.
+    pub(super) fn guard_sources(
+        &self,
+        graph: (&Graph, &[ResourceRelations]),
+        site: &GraphSite,
+        settings: &RunSettings,
+    ) {
+        let copy = settings.service.as_ref().map(|start| start.source.site_directory());
+        let directories = [settings.options.directory.clone()].into_iter().chain(copy);
+        let directories = directories.filter(|_| self.watches_edits(settings)).map(|path| normalize_path(&path));
+        self.sources.guard(graph, site, &Vec::from_iter(directories));
+    }
+
+    fn watches_edits(&self, settings: &RunSettings) -> bool {
+        settings.watch_file && settings.source.file().is_some_and(|file| Some(file) != self.compiled_file.as_deref())
+    }
+
     /// Watches what this site has read. Changes since it was read are reported too.
     pub(super) fn follow(&mut self, site: &GraphSite, settings: &RunSettings, host: &HostServices, was_reopened: bool) {
         let newest = self.rejected_site.as_ref().unwrap_or(site);
-        let watches_edits = settings.watch_file
-            && settings.source.file().is_some_and(|file| Some(file) != self.compiled_file.as_deref());
+        let watches_edits = self.watches_edits(settings);
+        self.sources.follow(site);
         let files = if watches_edits { newest.paths() } else { BTreeSet::new() };
         let directory = newest.directory().filter(|_| watches_edits);
         let host_files = site.host_inputs().map(|inputs| inputs.paths(&settings.options)).unwrap_or_default();

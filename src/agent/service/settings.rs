@@ -155,6 +155,11 @@ impl SettingsSource {
         self.file.with_file_name("graph.d")
     }
 
+    /// Where `mgmt apply --agent` puts its copy of a site.
+    pub fn site_directory(&self) -> PathBuf {
+        self.file.with_file_name("site")
+    }
+
     /// Reads all layers, and collects their problems instead of stopping at the first.
     pub fn load(&self) -> LoadedSettings {
         let defaults =
@@ -192,6 +197,11 @@ impl LoadedSettings {
     /// The result of all layers.
     pub fn settings(&self) -> AgentSettings {
         AgentSettings::deserialize(&self.values).expect("each value was converted to the type of its key")
+    }
+
+    /// Where a key is set: `FILE:LINE` or `command line`. `None` if it has its default.
+    pub fn place_of(&self, key: &str) -> Option<&str> {
+        self.places.get(key).map(String::as_str)
     }
 
     /// Each key with its value and place. Tokens and commands are hidden.

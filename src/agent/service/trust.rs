@@ -16,6 +16,20 @@ pub fn untrusted_file(paths: impl IntoIterator<Item = impl AsRef<Path>>) -> Opti
     })
 }
 
+/// Whether only its owner can enter this directory, and no other user can replace it.
+pub fn is_private_directory(path: &Path) -> bool {
+    path.symlink_metadata().is_ok_and(|found| found.is_dir() && found.mode() & 0o077 == 0)
+        && untrusted_file([path]).is_none()
+}
+
+/// Whether this is an own file within that directory. If the directory is private, the file's mode does not matter.
+pub fn is_own_file_in(path: &Path, directory: &Path) -> bool {
+    let real = path.canonicalize().ok().zip(directory.canonicalize().ok());
+    path.starts_with(directory)
+        && real.is_some_and(|(file, directory)| file.starts_with(directory))
+        && path.metadata().is_ok_and(|file| file.uid() == rustix::process::geteuid().as_raw())
+}
+
 fn write_access(path: &Path, is_parent: bool) -> Option<String> {
     let (Ok(file), own) = (path.metadata(), rustix::process::geteuid().as_raw()) else { return None };
     let name = Escaped(&path.to_string_lossy()).to_string();

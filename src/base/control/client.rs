@@ -235,7 +235,15 @@ impl ControlClient {
     /// # Errors
     /// The connection broke.
     pub fn open_mesh_stream(self, request: MeshControlRequest) -> Result<ControlStream, Failure> {
-        Ok(ControlStream(BufReader::new(self.send(&ControlRequest::Mesh { question: request })?)))
+        self.open_stream(&ControlRequest::Mesh { question: request })
+    }
+
+    /// Sends any request whose answers are [`MeshControlReply`] lines.
+    ///
+    /// # Errors
+    /// The connection broke.
+    pub fn open_stream(self, request: &ControlRequest) -> Result<ControlStream, Failure> {
+        Ok(ControlStream(BufReader::new(self.send(request)?)))
     }
 }
 

@@ -1,5 +1,7 @@
 //! `mgmt apply`: applies a graph once, prints what changed, exits.
 
+pub(in crate::cli) mod agent;
+
 use std::collections::BTreeSet;
 use std::io::Write as _;
 use std::sync::Arc;
@@ -11,6 +13,7 @@ use tokio::time::Instant;
 use mgmt_agent::progress::ProgressLine;
 use mgmt_agent::prune::{PruneOptions, RemnantRecord};
 use mgmt_agent::run::RunOutcome;
+use mgmt_agent::run_result::{ResourceResult, RunEnding, RunResult};
 use mgmt_agent::settings::EventListener;
 use mgmt_agent::settings::RunSettings;
 use mgmt_base::control::connect_to_agent;
@@ -42,12 +45,12 @@ use crate::cli::print::{Colour, ResultStyle, versioned};
 pub fn run(args: args::ApplyArgs, progress: ProgressLine, style: ResultStyle, start: Instant) -> Result<Exit, Failure> {
     let attendance = if args.output.is_data() { Attendance::Program(None) } else { Attendance::Person(style) };
     let prune = PruneOptions { operator: local_operator(), ..PruneOptions::default() };
-    apply(&args, attendance, prune, progress, start, |report| {
+    apply(&args, attendance, prune, progress, start, |report, outcome| {
         Failure::unless_closed(match args.output.is_data() {
             true => args.output.write(&versioned(report.record()), &mut std::io::stdout()),
             false => report.print(style),
         })?;
-        Ok(batch::exit_code(report.outcome, true, args.common.detailed_exitcode))
+        Ok(batch::exit_code(outcome, true, args.common.detailed_exitcode))
     })
 }
 
@@ -67,7 +70,9 @@ pub(in crate::cli) fn run_unattended(
     progress: ProgressLine,
     start: Instant,
 ) -> Result<ApplySummary, Failure> {
-    apply(args, Attendance::Program(Some(operator)), prune, progress, start, |report| Ok(report.summary()))
+    apply(args, Attendance::Program(Some(operator)), prune, progress, start, |report, outcome| {
+        Ok(report.summary(outcome))
+    })
 }
 
 fn apply<T>(
@@ -76,7 +81,7 @@ fn apply<T>(
     prune: PruneOptions,
     progress: ProgressLine,
     start: Instant,
-    conclude: impl FnOnce(&ApplyReport<'_>) -> Result<T, Failure>,
+    conclude: impl FnOnce(&ApplyReport<'_>, &RunOutcome) -> Result<T, Failure>,
 ) -> Result<T, Failure> {
     // Uses a state directory of its own, because an agent may be running for the same host name.
     let (mut source, host_dir, mut options, state) =
@@ -116,7 +121,10 @@ fn apply<T>(
     let events = std::mem::take(&mut *events.lock());
     let age = KnownExportsAge::describe(age, &outcome.exchange);
     let agent = if outcome.counters.changes() > 0 { other_agent(&agent_args, &outcome) } else { None };
-    conclude(&ApplyReport { outcome: &outcome, events: &events, age, agent })
+    conclude(
+        &ApplyReport { result: &outcome.result(), part: outcome.part.as_ref(), events: &events, age, agent },
+        &outcome,
+    )
 }
 
 fn record_events(events: &Arc<Mutex<Vec<EventRecord>>>) -> EventListener {
@@ -160,7 +168,8 @@ fn without_first_cause(event: &EventRecord) -> String {
 
 /// What `apply` prints at the end.
 struct ApplyReport<'a> {
-    outcome: &'a RunOutcome,
+    result: &'a RunResult,
+    part: Option<&'a PartSummary>,
     events: &'a [EventRecord],
     /// The age of what is known of other hosts' exports, as text and as JSON.
     age: Option<(String, ExportsAgeRecord)>,
@@ -175,7 +184,7 @@ struct ApplyRecord<'a> {
     took_ms: f64,
     counts: ApplyCounts,
     events: &'a [EventRecord],
-    resources: Vec<ResourceRecord<'a>>,
+    resources: &'a [ResourceResult],
     #[serde(skip_serializing_if = "<[_]>::is_empty")]
     remnants: &'a [RemnantRecord],
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -199,14 +208,6 @@ struct ApplyCounts {
     /// Absent if there are none.
     #[serde(skip_serializing_if = "Option::is_none")]
     paused: Option<usize>,
-}
-
-#[derive(Serialize)]
-struct ResourceRecord<'a> {
-    resource: String,
-    standing: &'static str,
-    reason: Option<&'static str>,
-    fault: Option<&'a str>,
 }
 
 /// An agent of this host that applies another graph file.
@@ -247,7 +248,7 @@ impl OtherAgent {
 
 impl ApplyReport<'_> {
     fn count(&self, states: &[VertexState]) -> usize {
-        self.outcome.snapshot.vertices.iter().filter(|vertex| states.contains(&vertex.state)).count()
+        self.result.count(states)
     }
 
     fn unfinished(&self) -> usize {
@@ -255,20 +256,14 @@ impl ApplyReport<'_> {
     }
 
     fn millis(&self) -> f64 {
-        self.outcome.duration.as_secs_f64() * 1e3
+        self.result.duration.as_secs_f64() * 1e3
     }
 
     fn record(&self) -> ApplyRecord<'_> {
         let failed = self.count(&[VertexState::Failed, VertexState::Held]);
-        let resources = self.outcome.snapshot.vertices.iter().map(|vertex| ResourceRecord {
-            resource: vertex.id.to_string(),
-            standing: vertex.state.word(),
-            reason: vertex.reason.map(Reason::word),
-            fault: vertex.fault.as_deref(),
-        });
         ApplyRecord {
-            graph: self.outcome.graph.name(),
-            converged: self.outcome.is_success(),
+            graph: &self.result.graph,
+            converged: self.result.is_success(),
             took_ms: self.millis(),
             counts: ApplyCounts {
                 changed: self.count(&[VertexState::Changed]),
@@ -281,23 +276,23 @@ impl ApplyReport<'_> {
                 paused: Some(self.count(&[VertexState::Paused])).filter(|paused| *paused > 0),
             },
             events: self.events,
-            resources: resources.collect(),
-            remnants: &self.outcome.remnants.records,
-            partial: self.outcome.part.as_ref(),
+            resources: &self.result.resources,
+            remnants: &self.result.remnants.records,
+            partial: self.part,
             collected_as_of: self.age.as_ref().map(|(_, record)| record),
             agent: self.agent.as_ref(),
         }
     }
 
-    fn summary(&self) -> ApplySummary {
-        let verdict = self.outcome.verdict();
+    fn summary(&self, outcome: &RunOutcome) -> ApplySummary {
+        let verdict = outcome.verdict();
         let of_host = verdict.conditions_with(Grade::Critical).map(ToString::to_string);
         let wrong = verdict.resources_with(Grade::Critical).chain(verdict.resources_with(Grade::Unmet));
         let wrong = wrong.filter(|resource| resource.reason != Some(Reason::Unreadable));
         let mut problems: Vec<_> = of_host.chain(wrong.map(ToString::to_string)).collect();
         let changed = self.count(&[VertexState::Changed]);
-        if self.unfinished() > 0 || (problems.is_empty() && batch::exit_code(self.outcome, true, false) != Exit::Done) {
-            let ending = if self.outcome.timed_out { "timed out" } else { "stopped" };
+        if self.unfinished() > 0 || (problems.is_empty() && batch::exit_code(outcome, true, false) != Exit::Done) {
+            let ending = if outcome.timed_out { "timed out" } else { "stopped" };
             problems.push(format!("{ending} with {changed} changed, {} not finished", self.unfinished()));
         }
         let repairs = self.events.iter().filter(|event| event.event == EventKind::Changed);
@@ -307,7 +302,7 @@ impl ApplyReport<'_> {
             repairs,
             paused: self.count(&[VertexState::Paused]),
             problems,
-            remnants: self.outcome.remnants.clone(),
+            remnants: self.result.remnants.clone(),
             record: versioned(self.record()),
         }
     }
@@ -317,30 +312,28 @@ impl ApplyReport<'_> {
         if let Some((text, _)) = &self.age {
             write!(out, "{}", style.fold(&format!("({text})")))?;
         }
-        if let Some(part) = &self.outcome.part {
+        if let Some(part) = self.part {
             write!(out, "{}", style.line(Colour::Yellow, "partial: ", &part.to_string()))?;
         }
         if let Some(agent) = &self.agent {
             let text = Escaped(&agent.describe()).to_string();
             write!(out, "{}", style.line(Colour::Yellow, "warning: ", &text))?;
         }
-        write!(out, "{}", style.remnants(&self.outcome.remnants))?;
+        write!(out, "{}", style.remnants(&self.result.remnants))?;
         let (failed, blocked) = (self.count(&[VertexState::Failed]), self.count(&[VertexState::Blocked]));
         let contested = self.count(&[VertexState::Contested]);
-        let verdict = self.outcome.verdict();
-        let (left_alone, postponed): (Vec<_>, Vec<_>) =
-            verdict.resources_with(Grade::Note).partition(|it| it.reason.is_some_and(Reason::is_left_alone));
-        for (title, resources) in [("reported only: ", &left_alone), ("waiting for a window: ", &postponed)] {
+        let RunResult { reported_only, postponed, .. } = self.result;
+        for (title, resources) in [("reported only: ", reported_only), ("waiting for a window: ", postponed)] {
             if !resources.is_empty() {
-                let names = mgmt_base::plural::some_of(resources.iter().map(|resource| Escaped(&resource.name)));
+                let names = mgmt_base::plural::some_of(resources.iter().map(|resource| Escaped(resource)));
                 write!(out, "{}", style.line(Colour::Yellow, title, &names))?;
             }
         }
-        let would_change = self.count(&[VertexState::WouldChange]).saturating_sub(left_alone.len());
-        let (ending, colour) = match (self.outcome.timed_out, self.outcome.converged) {
-            (true, _) => ("timed out after", Colour::Red),
-            (_, false) => ("stopped after", Colour::Red),
-            _ if verdict.is_stuck() => ("not converged after", Colour::Red),
+        let would_change = self.count(&[VertexState::WouldChange]).saturating_sub(reported_only.len());
+        let (ending, colour) = match self.result.ending {
+            RunEnding::TimedOut => ("timed out after", Colour::Red),
+            RunEnding::Stopped => ("stopped after", Colour::Red),
+            _ if self.result.is_stuck => ("not converged after", Colour::Red),
             // Under `noop`, the host is as wrong as it was before.
             _ if would_change > 0 && self.count(&[VertexState::Changed]) == 0 => ("checked in", Colour::Yellow),
             _ => ("converged in", Colour::Green),
@@ -349,7 +342,7 @@ impl ApplyReport<'_> {
         for (count, label) in [
             (self.count(&[VertexState::Changed]), "changed"),
             (would_change, "would change"),
-            (left_alone.len(), "reported only"),
+            (reported_only.len(), "reported only"),
             (failed, "failed"),
             (self.count(&[VertexState::Held]), "held"),
             (self.count(&[VertexState::Paused]), "paused"),

@@ -69,7 +69,6 @@ fn unique_name(directory: &Path) -> String {
 /// Suggests what to try next.
 fn next_steps(directory: &Path, path: &Path) -> String {
     let (graph, files) = (shell_quoted(directory), shell_quoted(&directory.join("files")));
-    let contents = shell_quoted(&directory.join(""));
     format!(
         "Wrote {}.\nIt declares a directory, three files, a file that must be absent, and a command.\n\n\
         Try next:\n  \
@@ -81,9 +80,8 @@ fn next_steps(directory: &Path, path: &Path) -> String {
         rm f2; sleep 1; cat f2           # f2 is recreated\n  \
         echo oops > f2; sleep 1; cat f2  # the contents are restored\n  \
         touch f4; sleep 1; ls            # f4 is removed again\n\n\
-        To have the agent enforce the graph permanently, run as root:\n  \
-        rsync -rl --delete {contents} /etc/mgmt/site/    # repeat after each edit; plan first\n  \
-        echo 'graph: /etc/mgmt/site' > /etc/mgmt/agent.d/site.yaml\n",
+        To have the agent enforce the graph permanently, run this now and after each edit:\n  \
+        sudo mgmt apply {graph} --agent\n",
         path.display(),
     )
 }

@@ -5,7 +5,6 @@ mod record;
 use std::io::Write;
 
 use mgmt_agent::kinds::KINDS;
-use mgmt_agent::kinds::per_boot::BootRecords;
 use mgmt_agent::plan::entries::Disclosure;
 use mgmt_agent::plan::{EarlierRuns, Plan, PlanAnswer, PlanInput, PlannedResult, plan_graph};
 use mgmt_agent::prune::{self, LedgerFile, PruneOptions, RemnantList, Runner};
@@ -81,7 +80,7 @@ pub(in crate::cli) fn make(
     applier: Applier<'_>,
     inspect: impl FnOnce(&AssembledGraph) -> Result<(), Failure>,
 ) -> Result<Option<GraphPlan>, Failure> {
-    let service = ServiceView::find(&args.host_dir)?;
+    let service = ServiceView::find(&args.host_dir)?.for_copy(args.later_move.clone());
     let mut source = args.source.resolve_or_service(&service)?;
     let host_dir = HostDir::from_args(&args.host_dir)?;
     let mut options = read_options(args, &source, &host_dir, &service, applier)?;
@@ -163,7 +162,10 @@ fn planned_host(
     let mut host = source::local_host(host_dir, source, true)?;
     if matches!(applier, Applier::Agent) || source.file().is_some_and(|graph| service.runs(graph)) {
         let services = std::sync::Arc::get_mut(&mut host).expect("nothing else uses the host yet");
-        services.extensions = std::mem::take(&mut services.extensions).with(BootRecords::read_only(&host_dir.path()));
+        services.extensions = std::mem::take(&mut services.extensions).with(service.boot_records(&host_dir.path()));
+        if let Some((guard, settings)) = services.safety.removals.as_ref().zip(service.settings()) {
+            guard.set_limit(settings.removals);
+        }
         if service.is_noop() {
             tracing::warn!("`noop` is on in the agent's settings: the agent will not make these changes");
         }
@@ -174,7 +176,12 @@ fn planned_host(
 /// The age of what is known of other hosts' exports, as text and as JSON.
 type ExportsAge = Option<(String, ExportsAgeRecord)>;
 
-fn print(out: &mut impl Write, plan: &GraphPlan, args: &args::PlanArgs, style: ResultStyle) -> std::io::Result<()> {
+pub(super) fn print(
+    out: &mut impl Write,
+    plan: &GraphPlan,
+    args: &args::PlanArgs,
+    style: ResultStyle,
+) -> std::io::Result<()> {
     let GraphPlan { graph, plan, part, remnants, age } = plan;
     if let Some((text, _)) = age {
         write!(out, "{}", style.fold(&format!("({text})")))?;

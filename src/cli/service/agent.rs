@@ -15,10 +15,11 @@ use mgmt_base::diagnostic::Escaped;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::host_dir::{HostDir, HostDirArgs, LockedHostDir};
 use mgmt_host::system::files::ignore_missing;
+use mgmt_host::system::paths::normalize_path;
 use mgmt_mesh::MeshSettings;
 use mgmt_mesh::membership_mark::MembershipMark;
 use mgmt_site::front_end::SourceCode;
-use mgmt_site::site_files::graph_path;
+use mgmt_site::site_files::{USUAL_GRAPH_FILE, graph_path};
 use mgmt_store::model::record::FeatureLevels;
 use rustix::process::{DumpableBehavior, set_dumpable_behavior, umask};
 use serde_json::{Value, json};
@@ -54,6 +55,8 @@ pub(in crate::cli) fn run(
     let mut host = source::local_host(&host_dir, &graph, settings.noop)?;
     let services = Arc::get_mut(&mut host).expect("nothing else uses the host yet");
     services.is_service = true;
+    // `mgmt apply --agent` may put a site there while the agent runs.
+    services.protected_paths.push(normalize_path(&settings_source.site_directory().join(USUAL_GRAPH_FILE)));
     services.extensions = std::mem::take(&mut services.extensions).with(BootRecords::open(&host_dir.path()));
     // With a part of its keys, a host could found a mesh instead of joining one. A member needs none.
     let mesh = if is_valid { mesh_args(settings.mesh.clone()) } else { MeshArgs::default() };

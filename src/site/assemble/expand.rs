@@ -32,5 +32,5 @@ pub use output::{Expansion, HostInputs, RuleChange, ShownValue};
 pub(super) use site::changes::ChangedInputs;
 pub use site::named_files::NamedFiles;
 pub use site::unread_files::UnreadFiles;
-pub use site::{EarlierRules, GraphSite};
+pub use site::{EarlierRules, GraphSite, SiteProbe};
 pub(super) use trail::ExpansionTrail;

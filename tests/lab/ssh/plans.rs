@@ -9,7 +9,7 @@ use crate::tools::systemd_host::SYSTEMD_NEEDS;
 const SITE: &str = r#"prune: plans
 resources:
   svc: [{name: ssh, state: running}]
-  exec: [{name: build, cmd: 'touch /etc/built', creates: /etc/built}]
+  exec: [{name: build, cmd: 'touch /etc/built', creates: /etc/built}, {name: once, cmd: 'true'}]
   file:
   - {path: /etc/notifier, content: "right\n", notify: ['svc[ssh]']}
   - {path: /etc/public, content: "port 80 on {{ facts.labels.role }}\n"}

@@ -22,7 +22,8 @@ static VARYING: LazyLock<Vec<(Regex, &str)>> = LazyLock::new(|| {
     let parts = [
         (r"\x1b\[[0-9;]*m", ""),
         (r"[0-9]{4}-[0-9]{2}-[0-9]{2}([T ][0-9:.]+Z?)?", "TIME"),
-        // Only a busy machine shows these two.
+        // Only a busy machine shows these three.
+        (r"(?m)^still running: .*", ""),
         (r"(?m)^TIME waiting for .*", ""),
         (r"(?m)^  [a-z0-9]+ +rolling back$", ""),
         (r"(?-u:\b)[0-9.]+ (ms|s|min|h|d)( [0-9]+ (s|min|h))?(?-u:\b)", "DURATION"),

@@ -25,7 +25,11 @@ const fn words(reason: Reason) -> (&'static str, &'static str) {
         }
         Reason::Semaphore => ("a semaphore in `meta.sema`", "it is free"),
         Reason::ClusterSemaphore => ("a mesh-wide semaphore", "it is free"),
-        Reason::NotReady => ("a [`wait`](../kinds/wait.md), or something that is starting", "it is ready"),
+        Reason::NotReady => (
+            "a [`wait`](../kinds/wait.md), something that is starting, or a [`source` that changed with the \
+             graph](../reference/apply-to-agent.md#copy-a-site-by-hand)",
+            "it is ready",
+        ),
         Reason::LeftAloneError => ("drift that mgmt must not repair", "a check passes"),
         Reason::LeftAloneWarning => ("the same, but possibly intended", "a check passes"),
         Reason::Noop => ("[`noop`](#drift-is-reported-but-not-repaired)", "you remove it"),

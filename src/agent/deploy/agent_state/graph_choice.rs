@@ -35,6 +35,11 @@ impl GraphChoice {
         Self { source: GraphSource::File(graph), shown, directory, is_directory, is_watched: false }
     }
 
+    /// A graph of the host itself, at an absolute path.
+    pub(crate) fn watched(graph: PathBuf) -> Self {
+        Self { shown: graph.display().to_string(), is_watched: true, ..Self::unpacked(graph) }
+    }
+
     /// A graph that does not exist.
     pub(crate) fn unavailable(missing: PathBuf) -> Self {
         Self { shown: "the deployed version".to_owned(), ..Self::unpacked(missing) }

@@ -21,7 +21,7 @@ use super::bundle::{
 };
 
 /// The directories of version control systems.
-const SKIPPED_NAMES: [&str; 4] = [".git", ".hg", ".svn", ".jj"];
+pub(crate) const VERSION_CONTROL_NAMES: [&str; 4] = [".git", ".hg", ".svn", ".jj"];
 
 /// A version in memory.
 #[derive(Debug)]
@@ -120,7 +120,7 @@ impl SiteFolder {
 }
 
 fn is_skipped(path: &Path) -> bool {
-    path.file_name().is_some_and(|name| SKIPPED_NAMES.iter().any(|skipped| name == *skipped))
+    path.file_name().is_some_and(|name| VERSION_CONTROL_NAMES.iter().any(|skipped| name == *skipped))
 }
 
 struct FolderReader<'p> {

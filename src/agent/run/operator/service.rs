@@ -113,7 +113,7 @@ impl Agent {
         self.operator.tick_at = Some(Instant::now());
     }
 
-    pub(super) async fn reload_settings(&mut self) {
+    pub(in crate::run) async fn reload_settings(&mut self) {
         let Some(start) = &self.settings.service else { return };
         let gate = &mut self.operator.settings_gate;
         let loaded = tokio::task::block_in_place(|| {
@@ -194,7 +194,12 @@ impl Agent {
         if self.control.pauses.state().problem().is_some() {
             self.reload_settings().await;
         }
-        if self.site_watch.rejected_site.as_ref().is_some_and(|site| untrusted_part(site) != self.site_watch.distrust) {
+        if self
+            .site_watch
+            .rejected_site
+            .as_ref()
+            .is_some_and(|site| untrusted_part(site, &self.settings) != self.site_watch.distrust)
+        {
             self.reload();
         }
         let token_file =

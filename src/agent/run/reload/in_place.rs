@@ -34,7 +34,8 @@ impl Agent {
             return None;
         }
         let update = self.prepare_update(|updater, _, target| updater.follow_files(site, target))?;
-        if site.paths() != self.site.paths() || (self.host.is_service && untrusted_part(site).is_some()) {
+        if site.paths() != self.site.paths() || (self.host.is_service && untrusted_part(site, &self.settings).is_some())
+        {
             return None;
         } else if !self.is_whole(site) {
             return Some(false);

@@ -39,6 +39,7 @@ use exposure::exposed_secrets;
 use rule_changes::{find_changes, hold};
 
 /// Where a graph starts.
+#[derive(Clone)]
 enum SiteRoot {
     File(PathBuf),
     /// A directory whose name ends in `.d`, with what it contains.
@@ -79,6 +80,19 @@ pub struct GraphSite {
     host_inputs: Option<HostInputs>,
     /// Set by the first expansion of a file in another language.
     foreign: Option<ForeignFile>,
+}
+
+/// What a [`GraphSite`] has read.
+pub struct SiteProbe {
+    root: SiteRoot,
+    files: Arc<SiteFiles>,
+}
+
+impl SiteProbe {
+    /// Whether any of these files has changed since it was read.
+    pub fn is_outdated(&self) -> bool {
+        self.files.are_outdated() || matches!(&self.root, SiteRoot::Directory(path, known) if members(path) != *known)
+    }
 }
 
 /// The items of all files, by one set of rules.
@@ -209,7 +223,12 @@ impl GraphSite {
 
     /// Whether any of its files has changed since it was read.
     pub fn is_outdated(&self) -> bool {
-        self.files.are_outdated() || matches!(&self.root, SiteRoot::Directory(path, known) if members(path) != *known)
+        self.probe().is_outdated()
+    }
+
+    /// Lets another thread ask that.
+    pub fn probe(&self) -> SiteProbe {
+        SiteProbe { root: self.root.clone(), files: Arc::clone(&self.files) }
     }
 
     /// What the last expansion has read of the host; `None` if there was nothing to expand.

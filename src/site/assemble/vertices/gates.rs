@@ -98,6 +98,7 @@ fn gates_for(needs: &GateNeeds<'_>, timetable: Option<Arc<dyn Gate>>, host: &Arc
         gate(true, ProgramGate(host()), Mutant::ProgramIgnored),
         gate(is_disturbed, ShutdownGate { host: host(), disturbed_by }, Mutant::ShutdownIgnored),
         gate(writes, OpenWriterGate(host()), Mutant::OpenWriterIgnored),
+        host().safety.site_sources.get().filter(|_| writes).cloned(),
         gate(needs.purges, RemovalGate { host: host(), limit: needs.removals_max }, Mutant::RemovalLimitIgnored),
         // It is the last one that closes, because a plan looks behind it.
         Some(Arc::new(UpgradeGate { host: host(), is_sensitive: needs.is_sensitive }) as _),

@@ -182,7 +182,8 @@ impl AgentControlHandler {
         let scratch = directory.scratch().map_err(unusable)?;
         let top = scratch.path().join("site");
         let unpacked = bundle.map(|bundle| block_in_place(|| self.deploys.blobs.unpack(bundle, &top))).transpose();
-        let choice = unpacked.map_err(unusable)?.map_or_else(|| self.deploys.own_graph.clone(), GraphChoice::unpacked);
+        let choice =
+            unpacked.map_err(unusable)?.map_or_else(|| self.deploys.own_graph.lock().clone(), GraphChoice::unpacked);
         choice.point(&mut options);
         let absolute = |path: &Path| std::path::absolute(path).unwrap_or_default().display().to_string();
         options.site.later_move = Some([absolute(&top), absolute(&directory.path("site"))]);

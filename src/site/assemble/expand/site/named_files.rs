@@ -13,7 +13,9 @@ use crate::assemble::kinds::KindTable;
 use crate::document::{YamlNode, YamlValue};
 use crate::jinja::{LanguageRules, TemplateSet, run_bounded};
 use crate::secrets::is_secret_file;
-use crate::site_files::{ModuleSearch, SiteFiles, is_graph_directory, is_graph_member, list_directory};
+use crate::site_files::{
+    KIND_MANIFEST, KINDS_FOLDER, ModuleSearch, SiteFiles, is_graph_directory, is_graph_member, list_directory,
+};
 
 /// The files that some graphs name, directly or through their modules.
 #[derive(Default)]
@@ -25,6 +27,8 @@ pub struct NamedFiles {
     templates: BTreeSet<PathBuf>,
     /// Sources, secrets and the like, which are not parsed.
     opaque: BTreeSet<PathBuf>,
+    /// The folders of custom kinds.
+    kinds: BTreeSet<PathBuf>,
     /// The names that lead to nothing, each with the file that has it.
     missing: Vec<(PathBuf, GraphProblem)>,
     /// Whether a graph file cannot be parsed, and so may name more.
@@ -60,13 +64,22 @@ impl NamedFiles {
         [&self.graphs, &self.value_files, &self.templates, &self.opaque].into_iter().flatten()
     }
 
+    /// All those paths, the templates that templates include, and the folders of the custom kinds that are used.
+    ///
+    /// # Errors
+    /// No thread can be started.
+    pub fn with_includes_and_kinds(&self) -> std::io::Result<BTreeSet<PathBuf>> {
+        let (templates, _) = run_bounded(LanguageRules::Current, || self.follow_templates())?;
+        Ok(self.paths().chain(&self.kinds).chain(&templates).map(|path| normalize_path(path)).collect())
+    }
+
     /// The names that lead to nothing, and the syntax errors of value files and templates, each with its file.
     ///
     /// # Errors
     /// No thread can be started.
     pub fn problems(&self) -> std::io::Result<Vec<(PathBuf, GraphProblem)>> {
         let of_values = self.value_files.iter().filter_map(|path| Some((path.clone(), self.value_file_problem(path)?)));
-        let of_templates = run_bounded(LanguageRules::Current, || self.template_problems())?;
+        let (_, of_templates) = run_bounded(LanguageRules::Current, || self.follow_templates())?;
         Ok(self.missing.iter().cloned().chain(of_values).chain(of_templates).collect())
     }
 
@@ -78,7 +91,8 @@ impl NamedFiles {
         }
     }
 
-    fn template_problems(&self) -> Vec<(PathBuf, GraphProblem)> {
+    /// The templates with those that they include, and their problems.
+    fn follow_templates(&self) -> (BTreeSet<PathBuf>, Vec<(PathBuf, GraphProblem)>) {
         let (templates, mut problems) = (TemplateSet::new(Arc::clone(&self.files)), Vec::new());
         let (mut seen, mut pending) = (self.templates.clone(), self.templates.clone());
         while let Some(path) = pending.pop_first() {
@@ -95,7 +109,7 @@ impl NamedFiles {
                 }
             }
         }
-        problems
+        (seen, problems)
     }
 
     fn find_modules(&mut self, user: &Path, name: YamlNode<'_>) -> Vec<PathBuf> {
@@ -126,6 +140,8 @@ impl NamedFiles {
             let YamlValue::Map(lists) = map.value() else { continue };
             for list in lists {
                 let kind = mgmt_resources::KINDS.iter().find(|info| info.name == KindTable::canonical(list.key));
+                let folders = graph.ancestors().skip(1).map(|above| above.join(KINDS_FOLDER).join(list.key));
+                self.kinds.extend(folders.filter(|folder| folder.join(KIND_MANIFEST).is_file()).take(1));
                 let has_templates = kind.is_some_and(|info| info.traits.subject == Subject::File);
                 for item in items(Some(list.value)) {
                     let sources = items(item.get("fragments")).chain(item.get("source"));

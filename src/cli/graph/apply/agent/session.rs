@@ -1,0 +1,121 @@
+//! The command's end of a handover. It outlasts restarts of the agent, which new settings cause.
+
+use std::io::Read as _;
+use std::net::Shutdown;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use mgmt_agent::handover::{CopyDestination, HandoverReply, HandoverRequest, ResultWait, SiteOffer};
+use mgmt_base::attempts::attempts;
+use mgmt_base::control::{ControlRequest, ControlStream, connect_to_agent};
+use mgmt_base::failure::{Exit, Failure};
+use mgmt_base::host_dir::HostDirArgs;
+use tokio::time::Instant;
+
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+/// An agent that does not answer may be in the middle of a restart for this long.
+const ABSENCE_TIME: Duration = Duration::from_secs(2);
+/// The wait for an agent that is known to restart.
+const RESTART_TIME: Duration = Duration::from_secs(30);
+
+pub(super) struct HandoverSession {
+    agent: HostDirArgs,
+    wait: ResultWait,
+    stream: ControlStream,
+    /// When the site was handed over.
+    handed_over: Option<Instant>,
+}
+
+/// Sends a request until the agent gives its first answer, for `patience`, or longer if the agent announces a restart.
+fn request(
+    agent: &HostDirArgs,
+    request: &HandoverRequest,
+    patience: Duration,
+) -> Result<(ControlStream, HandoverReply), Failure> {
+    let question = serde_json::to_value(request).map_err(|error| Failure::new(Exit::Usage, error))?;
+    let mut deadline = Some(Instant::now() + patience);
+    let message = "the agent has to restart with new settings first: `mgmt status` shows what delays that";
+    let mut failure = Failure::new(Exit::TryAgain, message);
+    for () in attempts(RESTART_TIME, RETRY_INTERVAL) {
+        let answer = connect_to_agent(agent).and_then(|client| {
+            let mut stream = client.open_stream(&ControlRequest::Site { question: question.clone() })?;
+            Ok(stream.next()?.map(|reply| (stream, reply)))
+        });
+        failure = match answer {
+            Ok(Some((_, HandoverReply::Restarting))) => {
+                deadline = None;
+                Failure::new(Exit::TryAgain, message)
+            }
+            Ok(Some(answer)) => return Ok(answer),
+            Ok(None) => {
+                let message = "the agent did not answer. If it runs an older mgmt, run `systemctl reload mgmt`";
+                Failure::new(Exit::Unavailable, message)
+            }
+            Err(failure) if failure.exit == Exit::Unavailable => failure,
+            Err(failure) => return Err(failure),
+        };
+        if deadline.is_some_and(|deadline| Instant::now() >= deadline) {
+            break;
+        }
+    }
+    Err(failure)
+}
+
+impl HandoverSession {
+    /// Offers a site. Until the session ends, no other command can do so.
+    pub(super) fn open(
+        agent: &HostDirArgs,
+        offer: &SiteOffer,
+        wait: ResultWait,
+    ) -> Result<(Self, CopyDestination), Failure> {
+        match request(agent, &HandoverRequest::Offer(offer.clone(), wait.clone()), ABSENCE_TIME)? {
+            (stream, HandoverReply::Ready(destination)) => {
+                Ok((Self { agent: agent.clone(), wait, stream, handed_over: None }, destination))
+            }
+            _ => Err(Failure::new(Exit::Unavailable, "the agent runs another mgmt release: restart it")),
+        }
+    }
+
+    /// Makes the agent switch to the copy. Returns where it has kept the previous site, if it has.
+    pub(super) fn hand_over(&mut self) -> Result<Option<PathBuf>, Failure> {
+        self.handed_over = Some(Instant::now());
+        self.stream.finisher()();
+        match self.stream.next() {
+            Ok(Some(HandoverReply::Installed { kept })) => Ok(kept),
+            Err(failure) if failure.exit != Exit::Unavailable => Err(failure),
+            _ => {
+                let message = "the agent stopped before it confirmed the new site: run the command again";
+                Err(Failure::new(Exit::Unavailable, message))
+            }
+        }
+    }
+
+    pub(super) fn next_report(&mut self) -> Result<HandoverReply, Failure> {
+        match self.stream.next() {
+            Ok(Some(reply)) => return Ok(reply),
+            Err(failure) if failure.exit != Exit::Unavailable => return Err(failure),
+            // The site may have changed the agent's settings, or upgraded it.
+            Ok(None) | Err(_) => {}
+        }
+        let waited = self.handed_over.map_or(Duration::ZERO, |moment| moment.elapsed());
+        let wait = ResultWait { limit: self.wait.limit.map(|limit| limit.saturating_sub(waited)), ..self.wait.clone() };
+        let (stream, reply) =
+            request(&self.agent, &HandoverRequest::Follow(wait), RESTART_TIME).map_err(|failure| {
+                let message = format!("the new site is installed, but its result is unknown: {}", failure.message);
+                Failure::new(failure.exit, message)
+            })?;
+        self.stream = stream;
+        Ok(reply)
+    }
+}
+
+impl Drop for HandoverSession {
+    /// Waits until the agent has removed a copy that was not handed over.
+    fn drop(&mut self) {
+        let mut socket = self.stream.socket();
+        // After an error, the agent is gone, and its next handover removes the copy.
+        if self.handed_over.is_none() && socket.shutdown(Shutdown::Write).is_ok() {
+            socket.set_read_timeout(Some(RESTART_TIME)).and_then(|()| socket.read_to_end(&mut Vec::new())).ok();
+        }
+    }
+}

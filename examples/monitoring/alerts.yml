@@ -10,6 +10,23 @@ groups:
     annotations:
       summary: "{{ $labels.instance }}: the agent does not answer"
       description: "On that host, run: systemctl status mgmt"
+  # These two cover everything that `mgmt status --check` reports. The rest name the common causes, or warn earlier.
+  - alert: MgmtHostCritical
+    expr: mgmt_health_status == 2
+    for: 15m
+    labels:
+      severity: critical
+    annotations:
+      summary: "{{ $labels.instance }}: the host's health is CRITICAL"
+      description: "On that host, run: mgmt status"
+  - alert: MgmtHostWarning
+    expr: mgmt_health_status >= 1
+    for: 4h
+    labels:
+      severity: warning
+    annotations:
+      summary: "{{ $labels.instance }}: the host's health has not been OK for 4 hours"
+      description: "On that host, run: mgmt status"
   - alert: MgmtResourceFailed
     expr: sum without (kind) (mgmt_failures{failure="hard"}) > 0
     for: 15m

@@ -9,6 +9,7 @@ pub mod admin;
 mod client;
 pub mod event_lines;
 pub mod exports;
+pub mod health;
 pub mod host;
 pub mod host_report;
 pub mod keys;

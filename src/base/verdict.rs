@@ -1,9 +1,11 @@
 //! The one judgement of the health of a host. Pure.
 //!
-//! Exit codes, the status, monitoring, the page, trials and reboots all ask [`verdict`]. None of them has a list of bad
-//! states of its own.
+//! Exit codes, monitoring, trials and reboots all ask [`verdict`]. None of them has a list of bad states of its own. For
+//! monitoring, the agent asks through [`grade_host`], and every view shows that result.
 
 mod facts;
+mod health;
+mod older_agents;
 
 use std::collections::{HashMap, HashSet};
 
@@ -11,6 +13,8 @@ use mgmt_engine::reason::Reason;
 use mgmt_engine::report::VertexState;
 
 pub use facts::{HealthFacts, HostCondition, ResourceFacts, VerificationRole};
+pub use health::grade_host;
+pub use older_agents::{health_of_agent, health_of_peer};
 
 /// Who asks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -91,10 +95,15 @@ const fn grade_condition(condition: &HostCondition, consumer: Consumer) -> Grade
         HostCondition::GraphRefused(_) => (Ok, Critical, Critical, Waits),
         // A deploy may be the remedy for the rest.
         HostCondition::NoVersion { .. } => (Unmet, Critical, Ok, Ok),
-        HostCondition::OlderVersion { .. } => (Unmet, Warning, Ok, Ok),
-        HostCondition::NoQuorum | HostCondition::StoreFull(_) => (Ok, Critical, Ok, Ok),
+        HostCondition::OlderVersion { .. } | HostCondition::LeftBehind { .. } => (Unmet, Warning, Ok, Ok),
+        HostCondition::NoQuorum(_)
+        | HostCondition::StoreFull(_)
+        | HostCondition::MastersFull { .. }
+        | HostCondition::SiteNotJoined { .. } => (Ok, Critical, Ok, Ok),
         HostCondition::OutsideItsMesh(_) => (Unmet, Critical, Ok, Ok),
-        HostCondition::Warning(_) => (Ok, Warning, Ok, Ok),
+        HostCondition::DeployWarning(_) | HostCondition::LowDisk(_) | HostCondition::Warning(_) => {
+            (Ok, Warning, Ok, Ok)
+        }
     };
     match consumer {
         Consumer::Run => run,

@@ -8,6 +8,7 @@
 pub mod clients;
 pub mod directory;
 pub mod grpc;
+pub mod health_views;
 pub mod host_process;
 pub mod kv_pipe;
 pub mod linearizability;

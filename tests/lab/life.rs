@@ -43,10 +43,12 @@ fn a_fleet_keeps_data_access_and_service_through_random_events() {
         life.settle_and_judge();
         life.operator.upgrade();
         life.settle_and_judge();
+        life.judge_views();
         for (event, number) in events.into_iter().zip(1..) {
             print_result(&format!("seed {seed}, {} s, event {number}: {event:?}", began.elapsed().as_secs()));
             life.run(event);
             life.settle_and_judge();
+            life.judge_views();
         }
     });
     print_result(&format!("seed {seed}: {}", client.acknowledged()));

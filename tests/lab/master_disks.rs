@@ -6,6 +6,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use mgmt_testkit::clients::{self, ClientLoad};
+use mgmt_testkit::health_views::HealthViews;
 use mgmt_testkit::host_process::HostRecipe;
 use mgmt_testkit::kv_pipe::KvPipeAnswer;
 use mgmt_testkit::wait::{WAIT_MAX, delay_for, wait_until, wait_within};
@@ -69,6 +70,34 @@ fn a_full_disk_stops_no_mesh() {
         progress.stop();
     });
     check_outcome("a full disk", &outcome);
+    // The hosts must end before their disk can be unmounted.
+    drop(std::mem::take(&mut field.peers));
+}
+
+#[test]
+fn the_leader_is_critical_while_the_disks_of_the_other_masters_are_full() {
+    needs!(LIGHT, XFS_NEEDS);
+    let mut field = TestMesh::machine();
+    let disk = LabDisk::with_size(&field.scratch, FileSystemKind::Xfs, MASTER_DISK_MIB);
+    let leader = field.local("p1");
+    field.peers.start(leader.clone());
+    field.peers.wait_until_formed(1, 0);
+    for host in ["p2", "p3"] {
+        fs::create_dir(disk.path().join(host)).unwrap();
+        std::os::unix::fs::symlink(disk.path().join(host), field.scratch.path("state").join(host)).unwrap();
+        let recipe = field.local(host);
+        field.peers.start(recipe);
+    }
+    field.peers.wait_until_formed(3, 0);
+    let has_grade =
+        |grade| HealthViews::on_host(|line| leader.run_command(line.split(' '))).common_grade() == Some(grade);
+    disk.fill();
+    wait_until("the leader names both masters", || {
+        let check = leader.run_command(["status", "--check"]).out;
+        ["the disk is full on", "p2", "p3"].iter().all(|text| check.contains(text)) && has_grade("CRITICAL")
+    });
+    disk.free_space();
+    wait_until("the leader is OK", || has_grade("OK"));
     // The hosts must end before their disk can be unmounted.
     drop(std::mem::take(&mut field.peers));
 }

@@ -75,7 +75,10 @@ fn repairs_continue_on_a_full_disk() {
     host.wait_for("mgmt events --since 1h", "missed: ");
     assert!(host.sh("mgmt audit verify").contains("the history is incomplete"));
     host.run_any(&["mgmt", "status", "--check"]).expect_text("the history has lost");
-    host.run_any(&["mgmt", "doctor"]).expect_text("lost to a full or slow disk");
+    host.sh("mgmt doctor | grep '^note  history .* lost to a full or slow disk'");
+    for view in ["mgmt status --check", "mgmt doctor"] {
+        host.run_any(&["sh", "-c", view]).shows(1, &["WARNING", "at least 512 MiB should be"]);
+    }
 }
 
 #[test]

@@ -6,6 +6,7 @@ mod checkouts;
 mod choices;
 mod forgeries;
 mod gathering;
+mod health;
 mod keys;
 mod labels;
 pub(crate) mod local_fleet;

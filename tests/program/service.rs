@@ -5,7 +5,7 @@ mod crashes;
 mod edited_files;
 mod failed_repairs;
 mod handover;
-mod helpers;
+pub(crate) mod helpers;
 mod in_force;
 mod membership;
 mod monitoring;

@@ -12,6 +12,7 @@ mod refresh_command;
 mod repair;
 pub(crate) mod things;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -63,6 +64,10 @@ is enough, if it comes within five seconds after systemd restarted the service.
 
 An active socket, timer or path unit can restart a stopped service. mgmt logs which units can restart the service, so
 that you can stop them too.
+
+Some units, such as Debian's `postfix` and `postgresql`, are wrappers that stay active when the real service fails. The
+agent warns if a unit fails that the wrapper wants and that is `PartOf=` the wrapper. To have mgmt restart that unit,
+declare it too, for example `postfix@-`.
 
 ## Reloading and restarting
 
@@ -324,6 +329,10 @@ impl Svc {
                 self.history.record_seen_files(stamps);
                 if let Some(subscriber) = self.history.subscriber() {
                     self.manager().record_seen(subscriber, &unit);
+                    let runs = self.desired.state != Some(RunState::Stopped)
+                        && matches!(unit.active, ActiveState::Active | ActiveState::Reloading);
+                    let parts = if runs { &unit.parts } else { &BTreeSet::new() };
+                    self.manager().follow_parts(subscriber, &unit.id, parts).await?;
                 }
                 unit.needs_reload |= self.files.has_unread_drop_in(&unit);
                 // systemd does not know whether init scripts are enabled.

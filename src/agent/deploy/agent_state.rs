@@ -3,6 +3,7 @@
 pub(crate) mod command_results;
 pub(crate) mod graph_choice;
 pub(crate) mod login_sessions;
+mod site_standing;
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -23,13 +24,14 @@ use mgmt_site::host_choice::HostLabels;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::task::block_in_place;
+use tokio::time::Instant;
 
 use crate::deploy::files::blobs::BlobStore;
 use crate::deploy::host::directory::{DeployDirectory, RESTORE_POINT};
 use crate::deploy::host::machine::{DeployAction, DeployMachine};
 use crate::deploy::host::rescue::RescuedService;
 use crate::deploy::host::state::{HostDeployState, StateChange};
-use crate::deploy::records::OfferReport;
+use crate::deploy::records::{HostStage, OfferReport, SiteRecords};
 use crate::deploy::signed::manifest::BundleId;
 use crate::exchange::ExchangeState;
 use crate::obeyed_site::ObeyedSite;
@@ -39,6 +41,7 @@ use crate::settings::{GraphSource, RunSettings};
 use command_results::CommandResults;
 use graph_choice::{GraphChoice, SiteSwitch, SiteSwitchRequest};
 use login_sessions::LoginSessions;
+use site_standing::{JOIN_GRACE, SiteStanding};
 
 const RETRY_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -65,6 +68,9 @@ pub(crate) struct HostDeploys {
     pub(crate) switches: mpsc::Sender<SiteSwitchRequest>,
     pub(crate) obedience: Mutex<Option<ObeyedSite>>,
     pub(crate) obedience_changed: Notify,
+    /// When the agent started, or began to obey its present site.
+    obeys_since: Mutex<Instant>,
+    join_grace: Duration,
     pub(crate) retry: Mutex<Option<RetryRequest>>,
     /// Locked while it is saved.
     pub(crate) state: Mutex<HostDeployState>,
@@ -106,6 +112,8 @@ impl HostDeploys {
             switches,
             obedience: Mutex::default(),
             obedience_changed: Notify::new(),
+            obeys_since: Mutex::new(Instant::now()),
+            join_grace: settings.timer_divisor.shorten(JOIN_GRACE),
             retry: Mutex::default(),
             state: Mutex::default(),
             offer: Mutex::default(),
@@ -174,7 +182,11 @@ impl HostDeploys {
     }
 
     pub(crate) fn read_obedience(&self) -> Result<(), Failure> {
-        *self.obedience.lock() = self.directory.obedience()?;
+        let site = self.directory.obedience()?;
+        if site.as_ref().map(|site| site.id) != self.obedience().map(|site| site.id) {
+            *self.obeys_since.lock() = Instant::now();
+        }
+        *self.obedience.lock() = site;
         self.obedience_changed.notify_one();
         Ok(())
     }
@@ -226,9 +238,34 @@ impl HostDeploys {
 
     /// Says so if the host lacks the version that is done.
     pub(crate) fn condition(&self) -> Option<HostCondition> {
+        let offer = self.offer.lock().clone();
         let state = self.state.lock();
         let done = state.lacks().filter(|_| self.takes_versions)?;
-        Some(HostCondition::lacks_version(done, state.runs.as_ref().map(|runs| runs.number)))
+        Some(match state.runs.as_ref().map(|runs| runs.number) {
+            Some(runs) if !state.refuses(done) => {
+                let waits = offer.filter(|offer| offer.number >= done && offer.stage == HostStage::Waits);
+                HostCondition::LeftBehind { done, runs, why: waits.map(|offer| offer.why) }
+            }
+            runs => HostCondition::lacks_version(done, runs),
+        })
+    }
+
+    /// What keeps the host from receiving deploys. Only monitoring heeds it.
+    pub(crate) fn site_conditions(&self) -> Vec<HostCondition> {
+        let Some(site) = self.obedience().filter(|_| self.takes_versions) else { return Vec::new() };
+        let turn =
+            self.mesh.node().map(|node| node.store.read(|keyspace| SiteRecords { keyspace, site: site.id }.turn()));
+        let offer = self.offer.lock().clone();
+        let is_grace_over = self.obeys_since.lock().elapsed() >= self.join_grace;
+        SiteStanding {
+            site: &site,
+            state: &self.state(),
+            offer: offer.as_ref(),
+            turn,
+            is_grace_over,
+            now_ms: unix_ms(),
+        }
+        .conditions()
     }
 
     /// Has a lacking version tried again, and waits for the end of that trial as long as it can end.
@@ -239,7 +276,9 @@ impl HostDeploys {
         *self.retry.lock() = Some(RetryRequest::Made);
         self.obedience_changed.notify_one();
         let is_open = || self.retry.lock().is_some();
-        while is_open() && self.condition().is_some() && self.mesh.node().is_some() && is_unpaused() {
+        // A host that was left behind lacks nothing during the trial.
+        let is_undecided = || self.condition().is_some() || self.state.lock().trial.is_some();
+        while is_open() && is_undecided() && self.mesh.node().is_some() && is_unpaused() {
             tokio::time::sleep(RETRY_POLL_INTERVAL).await;
         }
     }

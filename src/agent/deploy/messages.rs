@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use mgmt_base::control::health::HostHealth;
 use mgmt_base::control::members::ResourceProblem;
 use mgmt_base::plural::{counted, some_of};
 use mgmt_site::host_choice::review::SitePatterns;
@@ -94,6 +95,8 @@ pub enum FleetAnswer {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct BriefStatus {
+    /// `None` from an agent up to 0.2.0.
+    pub health: Option<HostHealth>,
     /// The version of the program.
     pub version: String,
     /// The number of the last good version of its site.

@@ -2,6 +2,7 @@
 
 mod deploys;
 pub(super) mod etcd_listener;
+mod grade;
 pub(super) mod guards;
 mod handover;
 mod host_report;
@@ -10,6 +11,7 @@ mod pruning;
 mod remarks;
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::SystemTime;
@@ -17,6 +19,7 @@ use std::time::SystemTime;
 use parking_lot::Mutex;
 use serde_json::Value;
 
+use mgmt_base::control::health::HealthTopic;
 use mgmt_base::control::host_report::PlacedProblem;
 use mgmt_base::control::members::ResourceProblem;
 use mgmt_base::control::status::{AgentStatus, GraphStatus, ResourceStatus, WatchStatus};
@@ -56,6 +59,7 @@ pub(crate) struct AgentControlHandler {
     pub(crate) counters: Arc<RunCounters>,
     pub(crate) host: Arc<HostServices>,
     pub(crate) hostname: String,
+    pub(crate) state_dir: PathBuf,
     /// How the present graph is read.
     pub(crate) options: Mutex<AssembleOptions>,
     pub(crate) deploys: HostDeploys,
@@ -132,7 +136,7 @@ impl AgentControlHandler {
         snapshot
     }
 
-    /// Without the warnings, which read the disk.
+    /// Those that may concern a run, a verification or a reboot. [`Self::grade`] adds the rest.
     pub(crate) fn conditions(&self) -> Vec<HostCondition> {
         let unreadable = self.pauses.state().problem().map(HostCondition::Unreadable);
         let refused = self.graph_error.lock().clone().map(HostCondition::GraphRefused);
@@ -167,10 +171,14 @@ impl AgentControlHandler {
             snapshot.vertices.iter().partition(|vertex| all || !vertex.state.is_right());
         postponed.retain(|vertex| vertex.reason.is_some_and(|reason| grade_of(reason, Consumer::Check) != Grade::Ok));
         let watches = self.host.watches.counts();
-        let (warnings, mut notes) = self.remarks();
+        let mut notes = self.notes();
         notes.extend(self.unread_file_notes());
         let file = self.options().file;
         let error = self.graph_error.lock().clone();
+        let health = self.grade(HealthFacts::new(self.conditions(), &snapshot.vertices));
+        let warnings = health.reasons.iter().filter(|reason| reason.topic == HealthTopic::Agent);
+        let warnings = warnings.map(|reason| reason.text.clone()).collect();
+        // Grading takes this lock too.
         let pauses = self.pauses.state();
         AgentStatus {
             format_version: 1,
@@ -179,6 +187,7 @@ impl AgentControlHandler {
             build: crate::service::program::build_id(),
             pid: std::process::id(),
             started: rfc3339(self.started),
+            health: Some(health),
             graph: GraphStatus { name: graph, file, vertices: vertices as u64, edges: edges as u64, error },
             mesh: self.mesh.status(),
             mesh_problem: self.mesh.problem(),

@@ -84,6 +84,7 @@ pub(super) fn start_engine(
         counters,
         host: Arc::clone(host),
         hostname: settings.hostname.clone(),
+        state_dir: settings.host_directory.clone(),
         options: Mutex::new(settings.options.clone()),
         deploys,
         handovers,

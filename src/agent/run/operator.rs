@@ -17,6 +17,8 @@ use super::Agent;
 use super::file_watches::FileSetWatch;
 use super::operator_inputs::OperatorInput;
 
+const FREE_PORT: &str = "Free the port or choose another one, then run `systemctl reload mgmt`";
+
 impl Agent {
     /// Call it before the first graph.
     pub(super) async fn start_operator_inputs(&mut self) {
@@ -86,7 +88,7 @@ impl Agent {
                     tracing::info!("metrics: http://{}/metrics", server.address);
                     self.operator.metrics = Some((address, server));
                 }
-                Err(error) => problem = Some(format!("no metrics: cannot listen on {address}: {error}")),
+                Err(error) => problem = Some(format!("no metrics: cannot listen on {address}: {error}. {FREE_PORT}")),
             }
         }
         self.control.set_warning("metrics", problem);
@@ -107,7 +109,8 @@ impl Agent {
                     self.operator.etcd = Some((address, server));
                 }
                 Err(error) => {
-                    problem = Some(format!("no etcd API until a reload: cannot listen on {address}: {error}"))
+                    problem =
+                        Some(format!("no etcd API until a reload: cannot listen on {address}: {error}. {FREE_PORT}"))
                 }
             },
             (None, None) => {}

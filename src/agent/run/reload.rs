@@ -231,7 +231,9 @@ impl Agent {
     /// Starts the mesh if it is needed. A failure is also logged, and shown in the status.
     pub(super) fn try_mesh(&mut self, graph_needs_mesh: bool) -> Result<(), Failure> {
         let result = self.start_mesh_if_needed(graph_needs_mesh);
-        let problem = result.as_ref().err().map(|failure| format!("{}; continuing without a mesh", failure.message));
+        let problem = result.as_ref().err().map(|failure| {
+            format!("{}; continuing without a mesh. Fix the cause, then restart the agent", failure.message)
+        });
         self.control.set_warning("mesh", problem);
         result
     }
@@ -269,7 +271,10 @@ impl Agent {
         if was_reopened && self.host.is_service {
             let ignored = self.site_watch.rejected_site.as_ref().unwrap_or(&self.site).ignored_files();
             let names: Vec<_> = ignored.iter().map(|file| file.display().to_string()).collect();
-            let warning = format!("not read, because the name does not end in .yaml: {}", some_of(&names));
+            let warning = format!(
+                "not read, because the name does not end in .yaml: {}. Rename or remove these files",
+                some_of(&names)
+            );
             self.control.set_warning("ignored files", (!names.is_empty()).then_some(warning));
         }
     }

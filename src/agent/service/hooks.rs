@@ -136,11 +136,13 @@ impl AgentHooks {
             command.obstacle(host),
             failure,
         ) {
-            (Some(why), _) => Some(format!("the hook {name} cannot run: {why}")),
+            (Some(why), _) => Some(format!("the hook {name} cannot run: {why}. Correct `{name}` in the settings")),
             _ if is_off => Some(off_message(name)),
-            (None, failure) => {
-                Some(format!("the last call of the hook {name} failed, and its report is lost: {}", failure?))
-            }
+            (None, failure) => Some(format!(
+                "the last call of the hook {name} failed, and its report is lost: {}. The next successful \
+                     call, or a restart of the agent, clears this warning",
+                failure?
+            )),
         };
         hooks.into_iter().zip(HOOK_NAMES).filter_map(warning).collect()
     }
@@ -195,7 +197,10 @@ impl AgentHooks {
 }
 
 fn off_message(name: &str) -> String {
-    format!("the hook {name} is disabled for an hour: a resource drifted during each of its last {ECHOES_MAX} calls")
+    format!(
+        "the hook {name} is disabled for an hour: a resource drifted during each of its last {ECHOES_MAX} calls. \
+         Make sure that the hook changes no managed resource"
+    )
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::atomic::AtomicU64;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use mgmt_base::control::health::HealthGrade;
 use mgmt_base::control::status::DeployStatus;
 use mgmt_engine::Kind;
 use mgmt_engine::report::{KindCounts, Report, ReportKind, VertexState};
@@ -78,6 +79,7 @@ pub(crate) struct AgentFigures<'a> {
     pub(crate) host: &'a HostServices,
     pub(crate) mesh: Option<MeshFigures>,
     pub(crate) is_converged: bool,
+    pub(crate) grade: HealthGrade,
     pub(crate) deploy: DeployStatus,
     pub(crate) is_loaded: bool,
     pub(crate) started: SystemTime,
@@ -139,6 +141,7 @@ impl AgentFigures<'_> {
             "1 if no resource works, waits, has failed or is held, and no version is lacking",
             self.is_converged.into(),
         );
+        series.gauge("mgmt_health_status", "The health of the host: 0 OK, 1 WARNING, 2 CRITICAL", self.grade as u64);
         let versions = series.gauges("mgmt_deploy_version", "Versions of the site; 0 for none", ["state"]);
         versions(["running"], self.deploy.runs.unwrap_or(0));
         versions(["done"], self.deploy.done.unwrap_or(0));

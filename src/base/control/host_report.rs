@@ -6,22 +6,27 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use super::health::HostHealth;
+
 /// The part of a host's status that an operator of many hosts needs first.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct HostSummary {
+    /// `None` from an agent up to 0.2.0. Read it with [`crate::verdict::health_of_peer`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub health: Option<HostHealth>,
     /// The site that the host obeys, as `NAME:SHA256:HASH`.
     pub site: Option<String>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, String>,
     /// The number of its last good version.
     pub deployed: Option<u64>,
-    /// The version that is done, if the host has gone back from it or runs none.
+    /// The version that is done, if the host runs an older one or none, and is not updating.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub lacks: Option<u64>,
     /// The time of the last repair or refresh.
     pub last_change: Option<String>,
-    /// Why the settings, the pauses or the graph are refused, or that the host runs no version.
+    /// The first critical reason of `health` that concerns the whole host.
     pub refusal: Option<String>,
     /// The number of resources that have failed, are retried, held or contested.
     pub failing: u64,

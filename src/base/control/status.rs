@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use mgmt_engine::report::VertexState;
 use serde::{Deserialize, Serialize};
 
+use super::health::HostHealth;
 use super::members::{MemberRole, PeerStatus};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -21,6 +22,8 @@ pub struct AgentStatus {
     pub build: Option<String>,
     pub pid: u32,
     pub started: String,
+    /// `None` from an agent up to 0.2.0. Read it with [`crate::verdict::health_of_agent`].
+    pub health: Option<HostHealth>,
     pub graph: GraphStatus,
     pub mesh: Option<MeshStatus>,
     /// Why the host is not in the mesh that it belongs to, with the way back.
@@ -172,7 +175,7 @@ pub struct DeployStatus {
     pub runs: Option<u64>,
     /// The newest version that is done, as far as the host knows.
     pub done: Option<u64>,
-    /// The same, if the host has gone back from it or runs no version.
+    /// The same, if the host runs an older version or none, and is not updating.
     pub lacks: Option<u64>,
     /// The host's report on the newest version, as in the store. The agent's crate has its type, `OfferReport`.
     pub offer: Option<serde_json::Value>,

@@ -5,7 +5,9 @@ use std::fmt;
 use mgmt_engine::reason::Reason;
 use mgmt_engine::report::{VertexDetails, VertexState};
 
-use crate::control::status::{AgentStatus, ResourceStatus};
+use crate::control::health::HealthTopic;
+use crate::control::status::{AgentStatus, MeshStage, MeshStatus, ResourceStatus};
+use crate::plural::some_of;
 use crate::wording::state_label;
 
 #[derive(Debug, Clone, Default)]
@@ -27,6 +29,7 @@ impl HealthFacts {
             status.mesh_problem.clone().map(HostCondition::OutsideItsMesh),
             status.store_problem.clone().map(HostCondition::StoreFull),
             status.deploy.as_ref().and_then(|deploy| Some(HostCondition::lacks_version(deploy.lacks?, deploy.runs))),
+            status.mesh.as_ref().and_then(HostCondition::of_mesh),
         ];
         let warnings = status.warnings.iter().cloned().map(HostCondition::Warning);
         let of_resource = |resource: &ResourceStatus| {
@@ -58,7 +61,26 @@ pub enum HostCondition {
         done: u64,
         runs: u64,
     },
-    NoQuorum,
+    /// It has not tried the version that is done, for this reason if it knows one.
+    LeftBehind {
+        done: u64,
+        runs: u64,
+        why: Option<String>,
+    },
+    /// It obeys this site, and has never been in a mesh that knows the site.
+    SiteNotJoined {
+        site: String,
+    },
+    /// It cannot receive deploys, now or soon.
+    DeployWarning(String),
+    /// It hears no leader with a quorum.
+    NoQuorum(String),
+    /// It leads, and the masters that are not among these are no quorum.
+    MastersFull {
+        hosts: Vec<String>,
+    },
+    /// The disk of its state directory.
+    LowDisk(String),
     /// It has lost its membership, shares it with a clone, or has founded a second mesh.
     OutsideItsMesh(String),
     /// The store refuses the writes of its programs. Its resources do not depend on that.
@@ -71,6 +93,33 @@ impl HostCondition {
     pub fn lacks_version(done: u64, runs: Option<u64>) -> Self {
         runs.map_or(Self::NoVersion { done }, |runs| Self::OlderVersion { done, runs })
     }
+
+    pub fn of_mesh(mesh: &MeshStatus) -> Option<Self> {
+        if mesh.quorum || mesh.stage == MeshStage::Left {
+            return None;
+        }
+        let why = mesh.why.clone().filter(|_| mesh.is_removed() || mesh.stage == MeshStage::Stopped);
+        let why = why.or_else(|| Some(format!("catching up with the mesh: {}", mesh.catching_up.as_ref()?)));
+        let usual = || "the mesh has no quorum, or this host is not in it. Run `mgmt doctor`".to_owned();
+        Some(Self::NoQuorum(why.unwrap_or_else(usual)))
+    }
+
+    pub(super) const fn topic(&self) -> HealthTopic {
+        match self {
+            Self::Unreadable(_) => HealthTopic::Settings,
+            Self::GraphRefused(_) => HealthTopic::Graph,
+            Self::NoVersion { .. }
+            | Self::OlderVersion { .. }
+            | Self::LeftBehind { .. }
+            | Self::SiteNotJoined { .. }
+            | Self::DeployWarning(_) => HealthTopic::Deploy,
+            Self::NoQuorum(_) | Self::MastersFull { .. } => HealthTopic::Quorum,
+            Self::OutsideItsMesh(_) => HealthTopic::Mesh,
+            Self::StoreFull(_) => HealthTopic::Store,
+            Self::LowDisk(_) => HealthTopic::Disk,
+            Self::Warning(_) => HealthTopic::Agent,
+        }
+    }
 }
 
 impl fmt::Display for HostCondition {
@@ -80,6 +129,9 @@ impl fmt::Display for HostCondition {
             | Self::GraphRefused(text)
             | Self::OutsideItsMesh(text)
             | Self::StoreFull(text)
+            | Self::NoQuorum(text)
+            | Self::DeployWarning(text)
+            | Self::LowDisk(text)
             | Self::Warning(text) => f.write_str(text),
             Self::NoVersion { done } => write!(
                 f,
@@ -93,7 +145,22 @@ impl fmt::Display for HostCondition {
                      retry"
                 )
             }
-            Self::NoQuorum => f.write_str("the mesh has no quorum, or this host is not in it"),
+            Self::LeftBehind { done, runs, why } => {
+                write!(f, "version {done} was deployed, but this host still runs version {runs}. ")?;
+                f.write_str("The agent retries automatically; run `mgmt recheck` to retry now")?;
+                why.iter().try_for_each(|why| write!(f, ". Cause: {why}"))
+            }
+            Self::SiteNotJoined { site } => write!(
+                f,
+                "this host obeys site {site}, but has never joined that site's mesh, so it receives no deploys. Run \
+                 `mgmt enroll` for this host or `mgmt join` on it, or undo with `mgmt obey --none`"
+            ),
+            Self::MastersFull { hosts } => write!(
+                f,
+                "too few masters can store writes, because the disk is full on {}. Free some space for mgmt's state \
+                 directory there",
+                some_of(hosts)
+            ),
         }
     }
 }

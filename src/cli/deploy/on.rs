@@ -195,10 +195,14 @@ fn status_lines(status: BriefStatus) -> Vec<String> {
     };
     let version = status.deployed.map_or(String::new(), |number| format!(", version {number}"));
     let summary = format!("{state}, {}{version}, mgmt {}", counted(status.resources, "resource"), status.version);
+    let (summary, reasons) = match status.health {
+        Some(health) => (format!("{summary}; health {}", health.grade), health.lines()),
+        None => (format!("{summary}; health not reported"), Vec::from_iter(status.error)),
+    };
     let problems = status.problems.iter().map(|ResourceProblem { resource, standing, fault }| {
         format!("{} {resource}: {}", state_label(standing), fault.as_deref().unwrap_or("-"))
     });
     let more = (status.more_problems > 0).then(|| format!("and {} more", status.more_problems));
     let pauses = status.pauses.iter().map(|pause| format!("paused by {}: {}", pause.by, pause.target));
-    [summary].into_iter().chain(status.error).chain(problems).chain(more).chain(pauses).collect()
+    [summary].into_iter().chain(reasons).chain(problems).chain(more).chain(pauses).collect()
 }

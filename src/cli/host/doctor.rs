@@ -1,11 +1,12 @@
 //! `mgmt doctor`: diagnoses this host, or its connection to another host.
 
+mod finding;
 mod service;
 
 use std::io::Write;
 use std::net::SocketAddr;
 
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 
 use mgmt_base::control::members::MemberList;
 use mgmt_base::control::mesh::MeshControlRequest;
@@ -24,6 +25,8 @@ use mgmt_mesh::state_dir::MeshStateDir;
 use crate::cli::args::mesh;
 use crate::cli::print;
 
+pub(in crate::cli) use finding::ShownFinding;
+
 /// Number of addresses tried for one host.
 const ADDRESSES_MAX: usize = 4;
 
@@ -32,15 +35,6 @@ const ADDRESSES_MAX: usize = 4;
 struct DoctorRecord<'a> {
     ok: bool,
     findings: &'a [ShownFinding],
-}
-
-/// A [`Finding`] of this machine or of another one.
-#[derive(Serialize, Deserialize)]
-pub(in crate::cli) struct ShownFinding {
-    check: String,
-    ok: bool,
-    found: String,
-    remedy: Option<String>,
 }
 
 /// Runs `mgmt doctor`.
@@ -64,13 +58,8 @@ pub fn run(args: &mesh::DoctorArgs, out: &mut dyn Write) -> Result<Exit, Failure
         const TEXT_COLUMN: usize = 19;
         let style = print::ResultStyle::for_stdout(crate::cli::logging::ColorMode::Never);
         let row = |text: String| style.fold_to_column(&text, TEXT_COLUMN);
-        for ShownFinding { check, ok, found, remedy } in &findings {
-            let mark = match (ok, remedy) {
-                (true, None) => "ok   ",
-                (true, Some(_)) => "warn ",
-                (false, _) => "error",
-            };
-            let mut line = row(format!("{mark} {:<12} {}", Escaped(check).to_string(), Escaped(found)));
+        for finding @ ShownFinding { check, found, remedy, .. } in &findings {
+            let mut line = row(format!("{:<5} {:<12} {}", finding.mark(), Escaped(check).to_string(), Escaped(found)));
             if let Some(remedy) = remedy {
                 line += &row(format!("{:TEXT_COLUMN$}{}", "", Escaped(remedy)));
             }
@@ -87,27 +76,26 @@ pub(in crate::cli) fn diagnose(
     token: Option<String>,
 ) -> Result<Vec<ShownFinding>, Failure> {
     let host_dir = HostDir::from_args(args)?;
-    let findings = match host {
-        Some(host) => diagnose_host(args, host, token, &host_dir)?,
-        None => diagnose_own_host(args, &host_dir)?,
-    };
-    let show = |Finding { check, ok, found, remedy }| ShownFinding { check: check.to_owned(), ok, found, remedy };
-    Ok(findings.into_iter().map(show).collect())
+    match host {
+        Some(host) => Ok(diagnose_host(args, host, token, &host_dir)?.into_iter().map(ShownFinding::from).collect()),
+        None => diagnose_own_host(args, &host_dir),
+    }
 }
 
-fn diagnose_own_host(args: &HostDirArgs, host_dir: &HostDir) -> Result<Vec<Finding>, Failure> {
+fn diagnose_own_host(args: &HostDirArgs, host_dir: &HostDir) -> Result<Vec<ShownFinding>, Failure> {
     let status = connect_to_agent(args).and_then(ControlClient::local_status).map_err(|failure| failure.message);
-    let mut findings = doctor::check_own_host(&host_dir.path(), &status);
+    let mut findings =
+        Vec::from_iter(doctor::check_own_host(&host_dir.path(), &status).into_iter().map(ShownFinding::from));
     findings.extend(service::check_service(args, status.as_ref().ok()));
     if let Ok(status) = status
         && status.mesh.and_then(|mesh| mesh.node).is_some_and(|node| !node.removed)
     {
         match connect_to_agent(args)?.request_mesh(MeshControlRequest::Members) {
             Ok(members) => {
-                findings.extend(runtime()?.block_on(doctor::check_latencies(&members, &status.hostname)));
-                findings.extend(doctor::check_members(&members));
+                let latencies = runtime()?.block_on(doctor::check_latencies(&members, &status.hostname));
+                findings.extend(latencies.into_iter().chain(doctor::check_members(&members)).map(ShownFinding::from));
             }
-            Err(failure) => findings.push(Finding::bad("hosts", failure.message, "see mgmt status")),
+            Err(failure) => findings.push(Finding::bad("hosts", failure.message, "see mgmt status").into()),
         }
     }
     Ok(findings)

@@ -5,29 +5,20 @@ use std::ffi::OsString;
 use std::io::Write;
 use std::process::ExitCode;
 
+use mgmt_base::control::health::HealthGrade;
 use mgmt_base::control::host::HostControlRequest;
 use mgmt_base::control::members::MemberRole;
-use mgmt_base::control::status::{AgentStatus, MeshStage};
+use mgmt_base::control::status::AgentStatus;
 use mgmt_base::control::{ControlClient, connect_to_agent, find_agent_of_other_user};
 use mgmt_base::diagnostic::Escaped;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::host_dir::HostDirArgs;
 use mgmt_base::plural::some_of;
-use mgmt_base::verdict::{Consumer, Grade, HealthFacts, HostCondition, Verdict, verdict};
-use mgmt_base::wording::state_label;
+use mgmt_base::verdict::{Consumer, Grade, HealthFacts, health_of_agent, verdict};
 use mgmt_engine::report::VertexState;
 use mgmt_fleet::options::ReachArgs;
 
 use crate::cli::{advice, print};
-
-/// The result of a monitoring plug-in, with its exit code.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum PluginResult {
-    Ok = 0,
-    Warning = 1,
-    Critical = 2,
-    Unknown = 3,
-}
 
 pub(in crate::cli) fn metrics(args: &HostDirArgs, out: &mut dyn Write) -> Result<Exit, Failure> {
     let text: String = connect_to_agent(args)?.request_host(HostControlRequest::Metrics)?;
@@ -47,7 +38,7 @@ pub(in crate::cli) fn is_check(arguments: &[OsString]) -> bool {
 /// A monitoring system knows four exit codes, and reads standard output.
 pub(in crate::cli) fn refuse_usage() -> ExitCode {
     drop(writeln!(std::io::stdout(), "MGMT UNKNOWN: invalid arguments; see mgmt status --help"));
-    ExitCode::from(PluginResult::Unknown as u8)
+    ExitCode::from(HealthGrade::Unknown as u8)
 }
 
 /// Routine waits, the notes of the agent, and the other hosts that repair less than they seem to.
@@ -73,12 +64,12 @@ pub(super) fn notes(args: &HostDirArgs, status: &AgentStatus) -> Vec<String> {
 pub(in crate::cli) fn check(reach: &ReachArgs, out: &mut dyn Write) -> ExitCode {
     let args = &reach.host_dir;
     let agent = reach.check_local_site().and_then(|()| connect_to_agent(args));
-    let (result, text, figures) = match agent.and_then(ControlClient::local_status) {
+    let (grade, text, figures) = match agent.and_then(ControlClient::local_status) {
         Err(failure) if !rustix::process::geteuid().is_root() && find_agent_of_other_user().is_some() => {
             let program = std::env::current_exe().unwrap_or_else(|_| "/usr/bin/mgmt".into());
             let rule = format!("USER ALL=(root) NOPASSWD: {} status --check", program.display());
             (
-                PluginResult::Unknown,
+                HealthGrade::Unknown,
                 format!("{}. To allow the check, add this line to sudoers: {rule}", failure.message),
                 String::new(),
             )
@@ -86,48 +77,23 @@ pub(in crate::cli) fn check(reach: &ReachArgs, out: &mut dyn Write) -> ExitCode 
         Err(failure) if failure.exit == Exit::Unavailable && ReachArgs::knows_a_fleet() => {
             let text = "no agent is running on this machine, and --check tests only the local agent. Run the check on \
                 each host, or `mgmt status` here for an overview";
-            (PluginResult::Unknown, text.to_owned(), String::new())
+            (HealthGrade::Unknown, text.to_owned(), String::new())
         }
-        Err(failure) => (PluginResult::Unknown, failure.message, String::new()),
+        Err(failure) => (HealthGrade::Unknown, failure.message, String::new()),
         Ok(status) => {
             let right = status.count(VertexState::Clean) + status.count(VertexState::Changed);
             let all = status.graph.vertices;
-            let mut facts = HealthFacts::of_status(&status);
-            if let Some(mesh) = status.mesh.as_ref().filter(|mesh| !mesh.quorum && mesh.stage != MeshStage::Left) {
-                let why = mesh.why.clone().filter(|_| mesh.is_removed() || mesh.stage == MeshStage::Stopped);
-                let why = why.or_else(|| Some(format!("catching up with the mesh: {}", mesh.catching_up.as_ref()?)));
-                facts.conditions.push(why.map_or(HostCondition::NoQuorum, HostCondition::OutsideItsMesh));
-            }
-            let verdict = verdict(&facts, Consumer::Check);
-            let result = match verdict.grade() {
-                Grade::Critical => PluginResult::Critical,
-                Grade::Warning => PluginResult::Warning,
-                _ => PluginResult::Ok,
-            };
-            let texts = problem_lines(&verdict).into_iter().chain([format!("{right} of {all} ok")]);
+            let health = health_of_agent(&status);
+            let texts = health.reasons.into_iter().map(|reason| reason.text).chain([format!("{right} of {all} ok")]);
             let texts: Vec<_> = texts.chain(notes(args, &status).iter().map(|note| format!("note: {note}"))).collect();
             let figures = [VertexState::Failed, VertexState::Held, VertexState::Paused, VertexState::Contested]
                 .map(|state| format!(" {}={}", state.word(), status.count(state)))
                 .concat();
-            (result, texts.join("; "), format!(" | resources={all} right={right}{figures}"))
+            (health.grade, texts.join("; "), format!(" | resources={all} right={right}{figures}"))
         }
     };
     // A bar would begin the figures.
-    let (word, text) = (format!("{result:?}").to_uppercase(), Escaped(&text.replace('|', "/")).to_string());
-    let printed = Failure::unless_closed(writeln!(out, "MGMT {word}: {text:.900}{figures}"));
-    ExitCode::from(if printed.is_ok() { result } else { PluginResult::Unknown } as u8)
-}
-
-/// The problems of an agent and its resources, the worst first. Critical conditions of the host begin the list.
-pub(super) fn problem_lines(verdict: &Verdict<'_>) -> Vec<String> {
-    let of_host = |grade| verdict.conditions_with(grade).map(ToString::to_string);
-    let of_resources = |grade| {
-        VertexState::ALL.into_iter().filter_map(move |state| {
-            let resources = verdict.resources_with(grade).filter(|resource| resource.lasting_state() == state);
-            let names: Vec<_> = resources.map(|resource| &resource.name).collect();
-            (!names.is_empty()).then(|| format!("{} {}: {}", names.len(), state_label(state.word()), some_of(&names)))
-        })
-    };
-    let critical = of_host(Grade::Critical).chain(of_resources(Grade::Critical));
-    critical.chain(of_resources(Grade::Warning)).chain(of_host(Grade::Warning)).collect()
+    let text = Escaped(&text.replace('|', "/")).to_string();
+    let printed = Failure::unless_closed(writeln!(out, "MGMT {grade}: {text:.900}{figures}"));
+    ExitCode::from(if printed.is_ok() { grade } else { HealthGrade::Unknown } as u8)
 }

@@ -3,6 +3,7 @@
 use std::io::Write;
 
 use mgmt_base::control::connect_to_agent;
+use mgmt_base::control::health::{HealthGrade, HealthReason, HealthTopic};
 use mgmt_base::control::host::HostControlRequest;
 use mgmt_base::control::members::{MemberRole, MemberState, PeerStatus};
 use mgmt_base::control::status::{
@@ -13,7 +14,7 @@ use mgmt_base::diagnostic::{Escaped, Printable};
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::json::Verbatim;
 use mgmt_base::plural::counted;
-use mgmt_base::verdict::{Consumer, Grade, HealthFacts, HostCondition, ResourceFacts, verdict};
+use mgmt_base::verdict::{Consumer, Grade, HealthFacts, ResourceFacts, health_of_agent, health_of_peer, verdict};
 use mgmt_base::wording::{describe_drift, state_label};
 use mgmt_engine::reason::Reason;
 use mgmt_engine::report::VertexState;
@@ -42,7 +43,10 @@ pub fn recheck(args: &args::RecheckArgs, style: ResultStyle) -> Result<Exit, Fai
     agent.request_host::<()>(HostControlRequest::Recheck)?;
     let status: Verbatim<AgentStatus> = connect_to_agent(&args.host_dir)?.status(false, true)?;
     print_status(&status, &args.output, false, style)?;
-    let has_failed = verdict(&HealthFacts::of_status(&status), Consumer::Check).grade() == Grade::Critical;
+    // Rechecking cannot restore a quorum, so its loss leaves the exit code alone.
+    let is_failure =
+        |reason: &HealthReason| reason.grade == HealthGrade::Critical && reason.topic != HealthTopic::Quorum;
+    let has_failed = health_of_agent(&status).reasons.iter().any(is_failure);
     let lacks_version = status.deploy.as_ref().is_some_and(|deploy| deploy.lacks.is_some());
     Ok(if has_failed || lacks_version { Exit::Failed } else { Exit::Done })
 }
@@ -63,8 +67,7 @@ fn print_status(
 fn text(status: &AgentStatus, all: bool, style: ResultStyle) -> String {
     let graph = &status.graph;
     let facts = HealthFacts::of_status(status);
-    let verdict = verdict(&facts, Consumer::Run);
-    let is_unsettled = verdict.is_stuck();
+    let is_unsettled = verdict(&facts, Consumer::Run).is_stuck();
     let activity = match &status.quiet_since {
         Some(since) if is_unsettled => format!("not converged, idle since {since}"),
         Some(since) => format!("converged, idle since {since}"),
@@ -83,13 +86,9 @@ fn text(status: &AgentStatus, all: bool, style: ResultStyle) -> String {
             counted(graph.edges, "edge")
         )),
     ];
-    if let Some(error) = &graph.error {
-        let error = format!("cannot reload the graph: {}", Escaped(error));
-        lines.push(style.line(Colour::Red, "error: ", &error));
-    }
+    lines.extend(health_lines(status, style));
     let deploy = status.deploy.iter().flat_map(crate::cli::deploy::obey::status_lines);
     lines.extend(deploy.map(|line| style.fold(&Escaped(&line).to_string())));
-    lines.extend(verdict.conditions_with(Grade::Unmet).map(|it| style.line(Colour::Red, "warning: ", &it.to_string())));
     lines.extend(pause_lines(status, style));
     let counts: Vec<_> = status.counts.iter().map(|(state, count)| format!("{count} {}", state_label(state))).collect();
     let (changes, failures) = (counted(status.changes, "change"), counted(status.failures, "failure"));
@@ -107,18 +106,39 @@ fn text(status: &AgentStatus, all: bool, style: ResultStyle) -> String {
     lines.concat() + &members_table(status.peers.as_deref().unwrap_or_default(), all, style)
 }
 
-/// Why nothing is changed, the warnings and notes of the agent, and the pauses.
+/// The grade, and its reasons apart from the resources, which have lines of their own.
+fn health_lines(status: &AgentStatus, style: ResultStyle) -> Vec<String> {
+    let colour = |grade| match grade {
+        HealthGrade::Ok => Colour::Green,
+        HealthGrade::Warning => Colour::Yellow,
+        HealthGrade::Critical | HealthGrade::Unknown => Colour::Red,
+    };
+    let health = health_of_agent(status);
+    let reasons = health.host_reasons().map(|reason| {
+        let is_error = matches!(reason.topic, HealthTopic::Graph | HealthTopic::Settings);
+        let label = if is_error { "error".to_owned() } else { reason.label() };
+        style.line(colour(reason.grade), &format!("{label}: "), &reason_text(reason))
+    });
+    [style.line(colour(health.grade), &format!("health: {}", health.grade), "")].into_iter().chain(reasons).collect()
+}
+
+fn reason_text(reason: &HealthReason) -> String {
+    let consequence = match reason.topic {
+        HealthTopic::Graph => "cannot reload the graph: ",
+        HealthTopic::Settings => "repairs are disabled: ",
+        _ => "",
+    };
+    format!("{consequence}{}", Escaped(&reason.text))
+}
+
+/// The notes of the agent, and the pauses.
 fn pause_lines(status: &AgentStatus, style: ResultStyle) -> Vec<String> {
     let line = |colour, mark: &str, text: &str| style.line(colour, mark, &Escaped(text).to_string());
-    let refusal =
-        status.checks_only.iter().map(|why| line(Colour::Red, "error: ", &format!("repairs are disabled: {why}")));
-    let full_store = status.store_problem.iter().map(|problem| line(Colour::Red, "critical: ", problem));
-    let warnings = status.warnings.iter().map(|warning| line(Colour::Yellow, "warning: ", warning));
     let pauses =
         status.pauses.iter().map(|pause| line(Colour::Yellow, &format!("{}: ", Printable(&pause.target)), &pause.text));
     let notes = status.notes.iter().map(|note| line(Colour::Cyan, "note: ", note));
     let etcd_api = status.etcd_api.iter().map(|url| line(Colour::Cyan, "etcd API: ", url));
-    refusal.chain(full_store).chain(warnings).chain(notes).chain(etcd_api).chain(pauses).collect()
+    notes.chain(etcd_api).chain(pauses).collect()
 }
 
 fn resource_line(resource: &ResourceStatus, style: ResultStyle) -> String {
@@ -166,16 +186,13 @@ fn members_table(peers: &[PeerStatus], all: bool, style: ResultStyle) -> String 
     let mut shown: Vec<_> = peers.iter().map(|peer| (peer, member_problems(peer))).collect();
     let mut summary = None;
     if !all && peers.len() > MEMBERS_SHOWN_MAX {
-        for (peer, problems) in shown.iter_mut().filter(|(_, problems)| problems.is_empty()) {
-            let warnings = peer.summary.as_ref().map(|summary| summary.warnings).filter(|count| *count > 0);
-            problems.extend(
-                warnings.map(|count| format!("{} (run `mgmt status` on that host)", counted(count, "warning"))),
-            );
-        }
         shown.retain(|(_, problems)| !problems.is_empty());
         // Many hosts that only warn or are off must not hide a master, or a host on which something fails.
         shown.sort_by_cached_key(|(peer, _)| {
-            (member_problems(peer).is_empty(), peer.member.role != MemberRole::Master, !peer.answered)
+            let only_warns = health_of_peer(peer).grade == HealthGrade::Warning
+                && peer.resources.is_empty()
+                && peer.standstill().is_none();
+            (only_warns, peer.member.role != MemberRole::Master, !peer.answered)
         });
         let (well, more) = (peers.len() - shown.len(), shown.len().saturating_sub(MEMBERS_SHOWN_MAX));
         shown.truncate(MEMBERS_SHOWN_MAX);
@@ -183,7 +200,8 @@ fn members_table(peers: &[PeerStatus], all: bool, style: ResultStyle) -> String 
         let parts: Vec<_> = parts.map(|(count, what)| format!("{} {what}", counted(count as u64, "host"))).collect();
         summary = Some(format!("not listed: {}; `mgmt status --all` lists all", parts.join(", ")));
     }
-    let header = ["host", "role", "state", "revision", "graph", "resources", "idle since", "changes", "failures"];
+    let header =
+        ["host", "role", "state", "revision", "graph", "resources", "idle since", "changes", "failures", "health"];
     let rows = [header.map(str::to_owned).to_vec()].into_iter().chain(shown.iter().map(|(peer, _)| member_row(peer)));
     let table = if shown.is_empty() { String::new() } else { style.table(rows.collect(), &LEAST_IMPORTANT_COLUMNS) };
     let problems = shown.iter().flat_map(|(peer, problems)| {
@@ -206,19 +224,14 @@ fn member_row(peer: &PeerStatus) -> Vec<String> {
         if is_working { "working".to_owned() } else { cell(peer.converged_since.as_ref()) },
         cell(peer.changes),
         cell(peer.failures),
+        health_of_peer(peer).grade.to_string(),
     ]
 }
 
 /// What needs attention on a member, as fragments that follow its name.
 fn member_problems(peer: &PeerStatus) -> Vec<String> {
     let mut problems = Vec::from_iter(peer.why.as_ref().map(|why| Escaped(why).to_string()));
-    if let Some(error) = peer.graph.as_ref().and_then(|graph| graph.error.as_ref()) {
-        problems.push(format!("cannot reload the graph: {}", Escaped(error)));
-    } else if let Some(why) = peer.summary.as_ref().and_then(|summary| summary.refusal.as_ref()) {
-        problems.push(Escaped(why).to_string());
-    } else if let Some((done, runs)) = peer.summary.as_ref().and_then(|it| it.lacks.zip(it.deployed)) {
-        problems.push(HostCondition::OlderVersion { done, runs }.to_string());
-    }
+    problems.extend(health_of_peer(peer).host_reasons().map(reason_text));
     problems.extend(peer.standstill());
     for problem in &peer.resources {
         let (standing, name) = (Printable(state_label(&problem.standing)), Printable(&problem.resource));
@@ -378,10 +391,10 @@ mod tests {
             members_table(&[up, silent, down].each_ref().map(read::<PeerStatus>), false, ResultStyle::default());
         expect_test::expect![[r#"
 
-            HOST  ROLE     STATE      REVISION  GRAPH  RESOURCES  IDLE SINCE                CHANGES  FAILURES
-            a     leader   up         9         site   12         2026-07-24T12:00:00.123Z  4        1
-            b     learner  no answer  -         -      -          -                         -        -
-            c     learner  down       7         -      -          -                         -        -
+            HOST  ROLE     STATE      REVISION  GRAPH  RESOURCES  IDLE SINCE                CHANGES  FAILURES  HEALTH
+            a     leader   up         9         site   12         2026-07-24T12:00:00.123Z  4        1         CRITICAL
+            b     learner  no answer  -         -      -          -                         -        -         UNKNOWN
+            c     learner  down       7         -      -          -                         -        -         UNKNOWN
               a: failed file[x\u{1b}[2J]: no such user\nx
               a: and 2 more
               b: b cannot be reached
@@ -406,9 +419,9 @@ mod tests {
         silence(&mut peers[0]);
         expect_test::expect![[r#"
 
-            HOST  ROLE   STATE      REVISION  GRAPH  RESOURCES  IDLE SINCE  CHANGES  FAILURES
-            h99   agent  up         -         -      -          working     -        -
-            h0    agent  no answer  -         -      -          -           -        -
+            HOST  ROLE   STATE      REVISION  GRAPH  RESOURCES  IDLE SINCE  CHANGES  FAILURES  HEALTH
+            h99   agent  up         -         -      -          working     -        -         CRITICAL
+            h0    agent  no answer  -         -      -          -           -        -         UNKNOWN
               h99: failed file[x]
               h0: no answer
             not listed: 98 hosts without problems; `mgmt status --all` lists all

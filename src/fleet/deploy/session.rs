@@ -30,8 +30,6 @@ use super::link::AgentLink;
 use super::signing::{SigningKey, choose_keys, sign_with};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// Commands warn this long before the keys end.
-const END_WARNING_S: u64 = 30 * 86_400;
 
 /// What this machine remembers of a site.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -181,11 +179,8 @@ impl SiteSession {
         let trust = trust.ok_or_else(|| {
             Failure::new(Exit::Failed, format!("this mesh does not know the site {name}: check --site and --via"))
         })?;
-        if trust.list().ends < unix_ms() / 1000 + END_WARNING_S {
-            tracing::warn!(
-                "the signing keys of {name} expire on {:.10}: run `mgmt deploy keys renew`",
-                mgmt_base::time::rfc3339_of_ms(trust.list().ends * 1000)
-            );
+        if let Some(warning) = trust.list().expiry_warning(unix_ms()) {
+            tracing::warn!("{warning}");
         }
         let mut session = Self {
             link,

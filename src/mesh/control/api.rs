@@ -121,6 +121,14 @@ impl MeshControl {
         }
     }
 
+    /// On the leader: the masters whose full disks stop writes. They still answer, so the mesh seems to have its quorum.
+    #[must_use]
+    pub fn full_masters(&self) -> Option<Vec<String>> {
+        let node = self.mesh_handle.node()?;
+        // A full disk of its own is a problem of this host already.
+        node.member_health.full_masters().filter(|_| status::full_disk(&node).is_none())
+    }
+
     /// Why the mesh of this host may not be intended, or may soon stop.
     #[must_use]
     pub fn warning(&self) -> Option<String> {

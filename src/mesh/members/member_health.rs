@@ -150,6 +150,17 @@ impl MemberHealthTable {
         self.state.lock().cluster_view.clone()
     }
 
+    /// The masters with a full disk, if the others are no quorum. Only the leader knows.
+    #[must_use]
+    pub fn full_masters(&self) -> Option<Vec<String>> {
+        let state = self.state.lock();
+        let view = state.cluster_view.as_ref()?;
+        let is_full = |peer| state.health.get(&(peer, false)).is_some_and(|(_, report)| report.disk_full);
+        let masters = view.voters().iter().filter_map(|id| Some(&view.members.get(id)?.member));
+        let full: Vec<_> = masters.filter(|it| is_full(it.peer)).map(|it| it.host.clone()).collect();
+        (!full.is_empty() && 2 * full.len() >= view.voters().len()).then_some(full)
+    }
+
     /// Whether a peer has reported that the CA with this key hash signed its certificate.
     #[must_use]
     pub fn is_signed_by(&self, peer: PeerId, key_hash: &[u8; 32]) -> bool {

@@ -198,9 +198,7 @@ impl PeerQueryServer {
             return PeerQueryAnswer::refused(RejectionKind::TryAgain, "too many concurrent queries");
         };
         match query {
-            PeerQuery::Status {} => {
-                self.status().await.map_or_else(|refusal| refusal, |status| PeerQueryAnswer::Status(Box::new(status)))
-            }
+            PeerQuery::Status {} => self.status_for(from).await,
             PeerQuery::Standing {} => match self.convergence_report() {
                 Some(report) => PeerQueryAnswer::Standing(report),
                 None => PeerQueryAnswer::refused(RejectionKind::TryAgain, "no agent is running on that host"),
@@ -253,6 +251,18 @@ impl PeerQueryServer {
     #[must_use]
     pub fn is_admin(&self, member: &RaftMember) -> bool {
         self.store.read(|keyspace| keyspace.host_of(member.peer).is_some_and(|(_, role)| role == PeerRole::Admin))
+    }
+
+    async fn status_for(&self, reader: &RaftMember) -> PeerQueryAnswer {
+        let mut status = match self.status().await {
+            Ok(status) => status,
+            Err(refusal) => return refusal,
+        };
+        let health = status.summary.as_mut().and_then(|summary| summary.health.as_mut());
+        if let Some(health) = health.filter(|_| !self.is_admin(reader)) {
+            health.restrict();
+        }
+        PeerQueryAnswer::Status(Box::new(status))
     }
 
     async fn status(&self) -> Result<HostStatus, PeerQueryAnswer> {

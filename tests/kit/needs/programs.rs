@@ -5,6 +5,7 @@ pub(crate) const PROGRAMS: &[(&str, &str)] = &[
     ("age", "age"),
     ("etcd", "etcd-server"),
     ("etcdctl", "etcd-client"),
+    ("promtool", "prometheus"),
     ("script", "bsdutils"),
     ("ssh-keygen", "openssh-client"),
     ("strace", "strace"),

@@ -177,6 +177,10 @@ impl<'a> FleetLife<'a> {
         }
         let is_reachable = matches!(outage, HostOutage::Pause | HostOutage::FullDisk);
         self.judge_service(&judges, &if is_reachable { self.machines.all() } else { judges.healthy.clone() });
+        // The hosts are not OK, and the laptop can still log in everywhere.
+        if outage == HostOutage::Pause {
+            self.judge_views();
+        }
         struck.iter().for_each(|machine| self.end_outage(outage, machine));
     }
 
@@ -276,6 +280,12 @@ impl<'a> FleetLife<'a> {
             self.client.acknowledged().counts().into_iter().zip(before).all(|(now, before)| now > before)
         });
         self.assert_content(Duration::ZERO, || judges.data(&self.client.acknowledged()));
+    }
+
+    /// The views are read one after the other, so they may differ while the health of a host changes.
+    pub(super) fn judge_views(&self) {
+        let judges = self.judges_without(&[]);
+        self.assert_content(COMPLAINT_TIME_MAX, || judges.views());
     }
 
     fn judge_service(&self, judges: &FleetJudges<'_>, machines: &[Arc<FleetMachine>]) {

@@ -1,14 +1,20 @@
-//! The four judges. They look through psql, etcdctl, ssh, curl and openssl, and at the disks. Of mgmt they take only the
-//! claim that they test: that a host is OK with a version, or that some masters may fail.
+//! The five judges. Four look through psql, etcdctl, ssh, curl and openssl, and at the disks. Of mgmt they take only the
+//! claim that they test: that a host is OK with a version, or that some masters may fail. The fifth compares
+//! the views of the health of each host.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use mgmt_base::control::status::AgentStatus;
+use mgmt_testkit::health_views::HealthViews;
 
 use super::client::{AcknowledgedWrites, KEY_PREFIX, payload};
 use super::machines::{FleetMachine, FleetMachines, HOSTS, HostRole, OPERATOR};
 use super::site::{PEOPLE, SiteVersion, VHOSTS};
+
+/// Prints what the page gets about the fleet.
+const PAGE_STATE: &str = r#"url=$(mktemp); mgmt page --port 0 >$url & page=$!
+    until [ -s $url ] || ! kill -0 $page; do sleep 0.1; done; curl -sm 20 "$(cat $url)state"; kill $page; rm $url"#;
 
 /// Each is a sentence. A judge that is content has none.
 pub(super) type Complaints = Vec<String>;
@@ -122,6 +128,19 @@ impl FleetJudges<'_> {
         let (present, settings) = (self.machines.all(), self.machines.get(host).shell("cat /etc/haproxy/haproxy.cfg"));
         let gone = HOSTS.iter().filter(|name| settings.contains(*name) && present.iter().all(|it| it.name != **name));
         unused.chain(gone.map(|name| format!("it still lists {name}"))).collect()
+    }
+
+    /// The commands on a host and those on the laptop show the same grade for it.
+    pub(super) fn views(&self) -> Complaints {
+        let page = self.machines.on_laptop(PAGE_STATE).out;
+        let table = self.machines.on_laptop("mgmt status --all").out;
+        let answers = self.machines.on_laptop("mgmt on '*' -- status").out;
+        let complaint = |machine: &Arc<FleetMachine>| {
+            let mut views = HealthViews::on_host(|line| machine.run_any(&["sh", "-c", &format!("mgmt {line}")]));
+            views.add_fleet(machine.name, &table, &answers, &page);
+            views.common_grade().is_none().then(|| format!("{}: the views disagree: {views}", machine.name))
+        };
+        self.healthy.iter().filter_map(complaint).collect()
     }
 
     /// The mesh takes a write from each healthy host.

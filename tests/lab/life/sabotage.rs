@@ -22,6 +22,12 @@ pub(super) fn assert_each_judge_can_fail(life: &FleetLife<'_>) {
     let upload = writes.uploads.last().unwrap();
     let web = upload.machine.upgrade().unwrap();
 
+    // A program earlier in the path answers for the gauge.
+    web.sh(r#"printf '#!/bin/sh\n[ $1 = metrics ] && echo mgmt_health_status 2 || exec %s "$@"\n' $(command -v mgmt) >/tmp/mgmt
+        install /tmp/mgmt /usr/local/sbin/mgmt"#);
+    assert_complains(&["the views disagree", "metrics: CRITICAL"], || judges.views());
+    web.sh("rm /usr/local/sbin/mgmt");
+
     web.sh(&format!("truncate -s -1 {}", upload.path));
     machines.sql(&format!("UPDATE writes SET payload = '' WHERE number = {}", writes.rows[0])).expect_code(0);
     machines.etcdctl(web.name, &["del", &format!("{KEY_PREFIX}{}", writes.keys[0])]).expect_code(0);

@@ -203,4 +203,4 @@ upgrade:
     mgmt prune --yes
     prints '' units 'mgmt-backup*'
     prints '' find /etc/systemd -name 'mgmt-backup*'
-    eventually prints 0 sh -c 'mgmt status | grep -c "remnant cron"'
+    eventually prints 0 sh -c 'mgmt status | grep -c "remnant.* cron"'

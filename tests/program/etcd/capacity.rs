@@ -6,6 +6,7 @@ use mgmt_etcd::messages::{
     TxnRequest,
 };
 use mgmt_testkit::grpc::GrpcClient;
+use mgmt_testkit::health_views::HealthViews;
 use mgmt_testkit::process::{ProgramOutput, TestProcess};
 
 use super::access::{address_of, connect_as, exchange, outcome, put, range, start};
@@ -114,6 +115,7 @@ fn a_full_store_is_reported_and_keeps_room_for_small_users() {
         assert_eq!(std::iter::repeat_with(|| add(&mut client, bytes)).find(|end| end != "ok").unwrap(), NO_SPACE);
     }
     assert_has(&host.ends(2, "status --check").out, &["CRITICAL", "is full"]);
+    assert_eq!(HealthViews::on_host(|line| host.mgmt(line.split(' '))).common_grade(), Some("CRITICAL"));
     assert_has(&host.mgmt(["status"]).out, &["critical: the mesh's store is full"]);
     assert_has(
         &host.ok("metrics"),

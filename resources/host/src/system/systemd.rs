@@ -10,6 +10,7 @@ mod changed_files;
 mod follow;
 pub mod journal;
 mod manager;
+mod parts;
 mod registry;
 mod reloads;
 mod unit;
@@ -23,6 +24,7 @@ use crate::system::watches::FileWatches;
 pub use calls::LinkChange;
 pub use manager::JobType;
 pub use manager::{ServiceManager, UnitProperty};
+pub use parts::FailedPart;
 pub use registry::{EventMute, KeptUnitStates, SubscriberId, UnitSubscription};
 pub use unit::{ActiveState, JobResult, LoadState, SystemdUnit, UnitActivity};
 

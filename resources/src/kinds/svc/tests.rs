@@ -19,6 +19,7 @@ fn unit() -> SystemdUnit {
         drop_in_paths: Vec::new(),
         source_path: None,
         triggered_by: Vec::new(),
+        parts: std::collections::BTreeSet::new(),
         is_wanted: false,
         needs_reload: false,
         job: None,

@@ -105,7 +105,7 @@ impl SiteOffer {
                 && trust.check_manifest(&other, now_ms).is_ok()
         });
         has_twin.then(|| {
-            format!("two different versions have the number {}: a master or a key may be compromised", runs.number)
+            format!("two different versions have the number {}: a master or a key may be compromised. Review `mgmt deploy keys`, then deploy a new version", runs.number)
         })
     }
 }

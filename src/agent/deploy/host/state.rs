@@ -197,9 +197,10 @@ impl HostDeployState {
         self.runs.as_ref().zip(self.trust.as_ref()).is_some_and(|(runs, trust)| runs.site == trust.site())
     }
 
-    /// The version that is done, if the host has gone back from it, or runs none and is not on its first trial.
+    /// The version that is done, if the host has gone back from it, or runs an older one or none and is not on trial.
     pub fn lacks(&self) -> Option<u64> {
-        self.done.filter(|done| self.refuses(*done) || (self.runs.is_none() && self.trial.is_none()))
+        let runs = self.runs.as_ref().filter(|_| self.has_version()).map(|runs| runs.number);
+        self.done.filter(|done| self.refuses(*done) || (runs < Some(*done) && self.trial.is_none()))
     }
 
     /// The baseline of a trial that begins with these resources, without its witnesses.

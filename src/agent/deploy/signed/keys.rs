@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use mgmt_base::time::rfc3339_of_ms;
 use serde::{Deserialize, Serialize};
 
 use super::text::{OperatorKey, SIGNATURES_MAX, Signed, SignedKind};
@@ -10,6 +11,8 @@ use crate::obeyed_site::check_name;
 
 /// How long a list is valid: a year.
 pub const KEY_LIST_LIFE_S: u64 = 366 * 86_400;
+/// Commands and agents warn this long before a list ends.
+const END_WARNING_S: u64 = 30 * 86_400;
 /// The highest version of a list. Each stays in the store, because a new host starts at the first.
 pub const KEY_LISTS_MAX: u32 = 200;
 const KEYS_MAX: usize = 32;
@@ -72,6 +75,16 @@ pub struct KeyList {
 }
 
 impl KeyList {
+    /// The warning if the list ends soon, or has ended.
+    pub fn expiry_warning(&self, now_ms: u64) -> Option<String> {
+        let now_s = now_ms / 1000;
+        let verb = if self.ends < now_s { "expired" } else { "expire" };
+        (self.ends < now_s + END_WARNING_S).then(|| {
+            let date = rfc3339_of_ms(self.ends * 1000);
+            format!("the signing keys of {} {verb} on {date:.10}: run `mgmt deploy keys renew`", self.name)
+        })
+    }
+
     /// The names of the keys with this right that have signed a text.
     pub fn signers<T: SignedKind>(&self, text: &Signed<T>, right: KeyRight) -> Vec<&str> {
         self.keys

@@ -3,11 +3,12 @@
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
+use mgmt_base::control::health::HealthGrade;
 use mgmt_base::control::host_report::{
     HistoryLine, HostDetails, HostSummary, ModuleDetails, PlacedProblem, ReportedPause, ResourceDetails,
 };
 use mgmt_base::diff::{DIFF_LINES_MAX, format_diff};
-use mgmt_base::verdict::{Consumer, Grade, HealthFacts, ResourceFacts, verdict};
+use mgmt_base::verdict::{Consumer, Grade, ResourceFacts};
 use mgmt_base::wording::describe_drift;
 use mgmt_engine::Graph;
 use mgmt_engine::reason::Reason;
@@ -75,8 +76,11 @@ pub(super) enum DetailsReader {
 impl AgentControlHandler {
     /// May read the end of the history once, so it blocks.
     pub(super) fn summary(&self, snapshot: &EngineSnapshot) -> HostSummary {
-        let (index, host) = (self.records.index(), HealthFacts::new(self.conditions(), &[]));
-        let host = verdict(&host, Consumer::Check);
+        let index = self.records.index();
+        let health = self.reported_grade();
+        let host_reasons = |grade| health.host_reasons().filter(move |reason| reason.grade == grade);
+        let refusal = host_reasons(HealthGrade::Critical).next().map(|reason| reason.text.clone());
+        let warnings = host_reasons(HealthGrade::Warning).count() as u64;
         // What an operator has asked for is only counted.
         let unasked = snapshot.vertices.iter().filter(|it| !matches!(it.reason, Some(Reason::Pause | Reason::Noop)));
         let mut problems: Vec<_> = unasked.filter_map(|it| Some((ResourceFacts::of_vertex(it)?, it))).collect();
@@ -97,15 +101,13 @@ impl AgentControlHandler {
             site: site.map(|site| site.label()),
             labels: self.options().site.facts.labels,
             last_change: self.records.last_change(),
-            refusal: host
-                .conditions_with(Grade::Critical)
-                .next()
-                .map(|why| printable(&why.to_string().replace('\n', " "))),
+            refusal,
             failing: problems.iter().filter(|(facts, _)| facts.is_failing()).count() as u64,
             problems: problems.iter().take(REPORTED_RESOURCES_MAX).map(place).collect(),
             more_problems: problems.len().saturating_sub(REPORTED_RESOURCES_MAX) as u64,
             pauses: self.reported_pauses().into_iter().take(REPORTED_RESOURCES_MAX).map(public).collect(),
-            warnings: (self.remarks().0.len() + host.conditions_with(Grade::Warning).count()) as u64,
+            warnings,
+            health: Some(health),
         }
     }
 
@@ -159,8 +161,10 @@ impl AgentControlHandler {
             vertices.retain(|vertex| failing_state(vertex).is_some() || self.drift_of(vertex).is_some());
             details.pauses.iter_mut().for_each(|pause| pause.message = None);
         } else {
-            (details.warnings, details.notes) = self.remarks();
-            details.warnings.extend(self.deploys.condition().map(|condition| condition.to_string()));
+            let health = self.grade(self.health());
+            let warnings = health.host_reasons().filter(|reason| reason.grade == HealthGrade::Warning);
+            details.warnings = warnings.map(|reason| reason.text.clone()).collect();
+            details.notes = self.notes();
         }
         // A pause of the whole host must not push the resources that differ out of the answer.
         vertices.sort_by_cached_key(|vertex| {

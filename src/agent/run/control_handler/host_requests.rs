@@ -162,6 +162,7 @@ impl AgentControlHandler {
             repairs: &self.records.repairs,
             host: &self.host,
             is_converged: self.engine.convergence().1 && !verdict(&health, Consumer::Run).is_stuck(),
+            grade: self.grade(health).grade,
             deploy: self.deploys.status().unwrap_or_default(),
             is_loaded: self.refusal().is_none(),
             started: self.started,

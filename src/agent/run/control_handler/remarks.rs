@@ -5,6 +5,8 @@
 
 use mgmt_base::diagnostic::{Escaped, GraphProblems, Severity};
 use mgmt_base::plural::counted;
+use mgmt_host::shell::quoted_if_needed;
+use mgmt_host::system::systemd::FailedPart;
 
 use super::AgentControlHandler;
 
@@ -67,18 +69,22 @@ impl AgentControlHandler {
         (!names.is_empty()).then(|| format!("polled, because changes cannot be watched: {}", names.join(", ")))
     }
 
-    /// The warnings and the notes.
-    pub(super) fn remarks(&self) -> (Vec<String>, Vec<String>) {
-        let objections = self.guards.objections(&self.engine);
+    /// Each says how to clear it.
+    pub(super) fn warnings(&self) -> Vec<String> {
         let mut warnings = self.records.hooks.warnings(&self.host);
         warnings.extend(self.warnings.lock().values().cloned());
-        warnings.extend(objections.warnings);
+        warnings.extend(self.guards.objections(&self.engine).warnings);
+        warnings.extend(self.failed_part_warnings());
         warnings.extend(self.mesh.warning());
         warnings.extend(self.mesh.filling_store());
         let etcd = self.etcd_listener.lock().clone();
-        warnings.extend(etcd.as_ref().and_then(|listener| listener.warning(&self.host)));
+        warnings.extend(etcd.and_then(|listener| listener.warning(&self.host)));
         if self.host.noop {
-            warnings.push("`noop` is on: drift is reported, but not repaired".to_owned());
+            warnings.push(
+                "`noop` is on: drift is reported, but not repaired. To repair drift, remove `noop` from the agent's \
+                 settings or command line"
+                    .to_owned(),
+            );
         }
         if let lost @ 1.. = self.records.history.missed() {
             let lines = counted(lost, "line");
@@ -87,17 +93,33 @@ impl AgentControlHandler {
                  to clear this warning"
             ));
         }
+        warnings.extend(self.pruner.remnants().warnings().iter().map(|text| format!("{text}. See `mgmt prune`")));
+        warnings.extend(self.deploys.leftover_remarks().0);
+        warnings
+    }
+
+    fn failed_part_warnings(&self) -> impl Iterator<Item = String> {
+        let managers = [(self.host.systemd.system(), "systemctl"), (self.host.systemd.session(), "systemctl --user")];
+        managers.into_iter().flat_map(|(manager, systemctl)| {
+            manager.failed_parts().into_iter().map(move |FailedPart { part, wrapper }| {
+                let name = quoted_if_needed(&part);
+                format!(
+                    "{part} failed, although its wrapper {wrapper} is active. Find the cause with `{systemctl} status \
+                     {name}`, then run `{systemctl} restart {name}`"
+                )
+            })
+        })
+    }
+
+    pub(super) fn notes(&self) -> Vec<String> {
         let mut notes = self.graph_warnings.lock().clone();
-        notes.extend(objections.notes);
-        let remnants = self.pruner.remnants();
-        warnings.extend(remnants.warnings());
-        notes.extend(remnants.notes());
+        notes.extend(self.guards.objections(&self.engine).notes);
+        notes.extend(self.pruner.remnants().notes());
         notes.extend(self.polled_note());
+        let etcd = self.etcd_listener.lock().clone();
         notes.extend(etcd.iter().flat_map(|listener| listener.notes(&self.host)));
-        let (unrestored, kept) = self.deploys.leftover_remarks();
-        warnings.extend(unrestored);
-        notes.extend(kept);
+        notes.extend(self.deploys.leftover_remarks().1);
         notes.extend(self.host.safety.undo.as_ref().and_then(|store| store.shortage_warning()));
-        (warnings, notes)
+        notes
     }
 }

@@ -90,7 +90,8 @@ impl Agent {
             files,
         };
         let failure = tokio::task::block_in_place(|| record.save(&self.settings.host_directory)).err();
-        let consequence = "repairs continue, but `mgmt plan` may not find the agent's current graph";
+        let consequence = "repairs continue, but `mgmt plan` may not find the agent's current graph. Fix the \
+            cause, then run `systemctl reload mgmt`";
         self.control.set_warning("record", failure.map(|failure| format!("{}; {consequence}", failure.message)));
     }
 
@@ -102,7 +103,8 @@ impl Agent {
             Err(fault) => (
                 None,
                 Some(format!(
-                    "staying on mgmt {}, because the installed binary is not usable: {fault}",
+                    "staying on mgmt {}, because the installed binary is not usable: {fault}. Reinstall mgmt, then \
+                     run `systemctl reload mgmt`",
                     env!("CARGO_PKG_VERSION")
                 )),
             ),
@@ -178,7 +180,9 @@ impl Agent {
         let result = RetentionLimits { undo: new.undo, history: new.history }.save(&self.settings.host_directory);
         self.control.set_warning(
             "limits",
-            result.err().map(|error| format!("cannot save the undo and history limits: {error}")),
+            result.err().map(|error| {
+                format!("cannot save the undo and history limits: {error}. Fix the cause, then restart the agent")
+            }),
         );
     }
 
@@ -301,7 +305,9 @@ impl Agent {
     fn notify_systemd(&self, message: &[NotifyState<'_>]) {
         self.control.set_warning(
             "systemd",
-            sd_notify::notify(message).err().map(|error| format!("cannot notify systemd: {error}")),
+            sd_notify::notify(message)
+                .err()
+                .map(|error| format!("cannot notify systemd: {error}. Run `systemctl restart mgmt`")),
         );
     }
 }

@@ -11,30 +11,28 @@ use mgmt_agent::service::unit::{LOCAL_UNIT, PACKAGED_UNITS, outdated_directives,
 use mgmt_base::control::status::AgentStatus;
 use mgmt_base::failure::Failure;
 use mgmt_base::host_dir::HostDirArgs;
-use mgmt_base::verdict::{Consumer, Grade, HealthFacts, verdict};
+use mgmt_base::verdict::health_of_agent;
 use mgmt_host::Machine;
 use mgmt_host::system::files::paths_in;
 use mgmt_mesh::admin::doctor::Finding;
 use mgmt_site::site_files::is_graph_member;
 
-use crate::cli::host::monitoring::{notes, problem_lines};
+use super::finding::ShownFinding;
+use crate::cli::host::monitoring::notes;
 use crate::cli::operate::local::OperatedHost;
 
 /// `status` is `None` if no agent answers.
-pub(super) fn check_service(args: &HostDirArgs, status: Option<&AgentStatus>) -> Vec<Finding> {
-    let facts = status.map(HealthFacts::of_status).unwrap_or_default();
-    let verdict = verdict(&facts, Consumer::Check);
-    // A resource that fails is no fault of the agent.
-    let faults = verdict.conditions_with(Grade::Critical).count();
-    let to_finding =
-        |(number, text)| Finding { ok: number >= faults, ..Finding::warning("resources", text, "see mgmt status") };
-    let mut findings: Vec<_> = problem_lines(&verdict).into_iter().enumerate().map(to_finding).collect();
-    let notes = status.into_iter().flat_map(|status| notes(args, status));
-    findings.extend(notes.map(|note| Finding::warning("notes", note, "see mgmt status")));
+pub(super) fn check_service(args: &HostDirArgs, status: Option<&AgentStatus>) -> Vec<ShownFinding> {
+    let mut shown = Vec::new();
+    if let Some(status) = status {
+        shown.extend(ShownFinding::of_health(&health_of_agent(status)));
+        shown.extend(notes(args, status).into_iter().map(|note| ShownFinding::note("notes", note)));
+    }
+    let mut findings = Vec::new();
     let results = [
         ("unit", check_unit(&mut findings)),
         ("graph", check_files(status, &mut findings)),
-        ("state", check_state(args, &mut findings)),
+        ("state", check_pauses(args, &mut findings)),
     ];
     for (check, result) in results {
         findings.extend(
@@ -43,7 +41,11 @@ pub(super) fn check_service(args: &HostDirArgs, status: Option<&AgentStatus>) ->
                 .map(|failure| Finding::warning(check, failure.message, "fix the problem, and run mgmt doctor again")),
         );
     }
-    findings
+    shown.extend(findings.into_iter().map(ShownFinding::from));
+    shown.extend(history_finding(args).unwrap_or_else(|failure| {
+        Some(Finding::warning("history", failure.message, "fix the problem, and run mgmt doctor again").into())
+    }));
+    shown
 }
 
 fn members(directory: &Path) -> Result<Vec<PathBuf>, Failure> {
@@ -113,7 +115,7 @@ fn check_files(status: Option<&AgentStatus>, findings: &mut Vec<Finding>) -> Res
     Ok(())
 }
 
-fn check_state(args: &HostDirArgs, findings: &mut Vec<Finding>) -> Result<(), Failure> {
+fn check_pauses(args: &HostDirArgs, findings: &mut Vec<Finding>) -> Result<(), Failure> {
     let host = OperatedHost::find(args)?;
     let pauses = host.pauses.in_force()?;
     if !pauses.is_empty() {
@@ -130,21 +132,20 @@ fn check_state(args: &HostDirArgs, findings: &mut Vec<Finding>) -> Result<(), Fa
             ));
         }
     }
-    let history = HistoryFiles::open(&host.directory)?;
-    if history.0.exists() {
-        findings.push(match verify_history(&history, None) {
-            Ok(chain) => match chain.losses() {
-                None => Finding::good("history", format!("complete up to entry {}", chain.head.seq)),
-                Some(losses) => {
-                    Finding::warning("history", losses, "the missing entries are in the journal: mgmt logs")
-                }
-            },
-            Err(failure) => Finding::warning(
-                "history",
-                failure.message,
-                "compare the history with the journal; to start a new history, move its directory away",
-            ),
-        });
-    }
     Ok(())
+}
+
+fn history_finding(args: &HostDirArgs) -> Result<Option<ShownFinding>, Failure> {
+    let history = HistoryFiles::open(&OperatedHost::find(args)?.directory)?;
+    Ok(history.0.exists().then(|| match verify_history(&history, None) {
+        Ok(chain) => match chain.losses() {
+            None => Finding::good("history", format!("complete up to entry {}", chain.head.seq)).into(),
+            // Nothing can fill the gap. The agent warns of a new one until it restarts.
+            Some(losses) => ShownFinding::note("history", format!("{losses}; they are in the journal: mgmt logs")),
+        },
+        Err(failure) => {
+            let remedy = "compare the history with the journal; to start a new history, move its directory away";
+            Finding::warning("history", failure.message, remedy).into()
+        }
+    }))
 }

@@ -3,12 +3,14 @@
 const PROBLEMS_SHOWN = 6, PROBLEMS_MAX = 200;
 const WAVES = [["first", "Canary"], ["tenth", "10% of hosts"], ["rest", "Remaining hosts"], [null, "Not yet in a wave"]];
 const DEPLOY_STATES = { open: "is in progress", held: "is halted", stopped: "stopped", done: "is deployed" };
+const HEALTH_RANKS = ["unknown", "critical", "warning", "ok"];
 const fleetName = fleet => fleet.sites.join(", ") || `Fleet of ${fleet.via}`;
 const labelsOf = row => Object.entries(row.labels).map(([name, value]) => `${name}=${value}`).join(" ");
 // `value` sorts. The first click on a column of counts or times puts the largest first.
 const COLUMNS = [
   { key: "host", label: "Host", value: row => row.host },
   { key: "state", label: "State", value: row => rank(row.state) },
+  { key: "health", label: "Health", value: row => HEALTH_RANKS.indexOf(row.health), shown: place => HEALTH_RANKS[place].toUpperCase() },
   { key: "labels", label: "Labels", value: row => labelsOf(row) || null },
   { key: "role", label: "Mesh", value: row => row.mesh || null },
   { key: "failed", label: "Failed", value: row => row.failed, tone: "bad", descends: true },
@@ -85,7 +87,7 @@ function deploySection(deploy, number) {
 function hostRow(row) {
   const cells = COLUMNS.slice(2).map(column => {
     const value = column.value(row), shown = column.shown ? column.shown(value) : value;
-    return html("td", { class: value ? column.tone : "nothing", "data-label": column.label }, shown ?? "–");
+    return html("td", { class: value || column.key === "health" ? column.tone : "nothing", "data-label": column.label }, shown ?? "–");
   });
   return html("tr", { "data-key": row.host },
     html("th", { scope: "row" }, hostLink(row.host)), html("td", { title: row.why }, badge(row.state)), cells);
@@ -112,7 +114,7 @@ function hostsSection(fleet) {
   const troubled = new Set(fleet.problems.filter(problem => matches(problem.subject, problem.text, problem.at))
     .flatMap(problem => problem.hosts.map(([host]) => host)));
   const rows = fleet.hosts
-    .filter(row => hasChosenState(row.state) && (troubled.has(row.host) || matches(row.host, row.state, row.mesh, labelsOf(row), row.version)))
+    .filter(row => hasChosenState(row.state) && (troubled.has(row.host) || matches(row.host, row.state, row.health, row.mesh, labelsOf(row), row.version)))
     .sort((one, other) => compare(one, other) || compareNames(one.host, other.host));
   const heads = COLUMNS.map(column => {
     const next = (column === sorted ? !descends : column.descends) ? `-${column.key}` : column.key;

@@ -1,14 +1,15 @@
 //! Decides what the page shows of the fleet: the state of each host, and which problems are equal. Pure.
 //!
-//! A host is `ok` only if it has answered, and all of its resources are known to be right.
+//! The state of a host only says which sort of its grade it has. It is `ok` only if all resources are known to be right.
 
 use std::collections::BTreeMap;
 
 use mgmt_agent::deploy::messages::SiteSnapshot;
+use mgmt_base::control::health::{HealthGrade, HealthReason, HostHealth};
 use mgmt_base::control::host_report::{HostSummary, PlacedProblem};
 use mgmt_base::control::members::{Member, MemberRole, MemberState, PeerGraph, PeerStatus, ResourceProblem};
 use mgmt_base::control::status::{AgentStatus, MeshStage};
-use mgmt_base::verdict::{Consumer, Grade, ResourceFacts};
+use mgmt_base::verdict::{Consumer, Grade, ResourceFacts, health_of_agent, health_of_peer};
 use mgmt_base::wording::without_word;
 use mgmt_engine::report::VertexState;
 use serde::Serialize;
@@ -52,6 +53,7 @@ pub(super) enum HostState {
 #[derive(Debug, Serialize)]
 pub(super) struct HostRow {
     pub(super) host: String,
+    health: HealthGrade,
     pub(super) state: HostState,
     /// What it is in the mesh. Not "role", which is a usual name of a label.
     mesh: String,
@@ -155,7 +157,7 @@ fn own_peer(status: &AgentStatus, summary: Option<HostSummary>) -> PeerStatus {
         converged: Some(status.converged),
         counts: status.counts.clone(),
         resources: problems.collect(),
-        summary,
+        summary: summary.map(|summary| HostSummary { health: Some(health_of_agent(status)), ..summary }),
         ..PeerStatus::default()
     }
 }
@@ -175,7 +177,6 @@ fn summary_of(peer: &PeerStatus) -> HostSummary {
         at: None,
     };
     peer.summary.clone().unwrap_or_else(|| HostSummary {
-        refusal: peer.graph.as_ref().and_then(|graph| graph.error.clone()),
         failing: failing.fold(0, |sum, (_, count)| count.saturating_add(sum)),
         problems: peer.resources.iter().cloned().map(placed).collect(),
         more_problems: peer.more_resources,
@@ -192,25 +193,29 @@ fn problem_kind(standing: &str) -> HostState {
     }
 }
 
-fn host_state(peer: &PeerStatus, summary: &HostSummary) -> HostState {
+fn host_state(peer: &PeerStatus, summary: &HostSummary, health: &HostHealth) -> HostState {
     let right = count(peer, &[VertexState::Clean, VertexState::Changed]);
     let all = peer.counts.values().fold(0, |sum: u64, count| sum.saturating_add(*count));
-    let worst = summary.problems.iter().map(|problem| problem_kind(&problem.standing)).min();
-    let states = [
-        (!peer.answered, HostState::Silent),
-        (summary.refusal.is_some(), HostState::Refusing),
-        (worst.is_some() || summary.failing > 0, worst.unwrap_or(HostState::Failing)),
-        (summary.warnings > 0, HostState::Warning),
-        (!summary.pauses.is_empty() || count(peer, &[VertexState::Paused]) > 0, HostState::Paused),
-        (count(peer, &[VertexState::WouldChange]) > 0, HostState::WouldChange),
+    let has_problem = |kind| summary.problems.iter().any(|problem| problem_kind(&problem.standing) == kind);
+    let has_host_reason = health.host_reasons().any(|reason| reason.grade == health.grade);
+    match health.grade {
+        _ if !peer.answered => HostState::Silent,
+        HealthGrade::Critical if has_host_reason => HostState::Refusing,
+        HealthGrade::Critical => HostState::Failing,
+        HealthGrade::Warning if has_problem(HostState::Waiting) => HostState::Waiting,
+        HealthGrade::Warning if has_host_reason || has_problem(HostState::Warning) => HostState::Warning,
+        HealthGrade::Warning if count(peer, &[VertexState::Paused]) > 0 => HostState::Paused,
+        HealthGrade::Warning if count(peer, &[VertexState::WouldChange]) > 0 => HostState::WouldChange,
+        HealthGrade::Warning | HealthGrade::Unknown => HostState::Warning,
         // The empty graph of a host that still compiles its first one is not right.
-        (right < all || (all == 0 && peer.converged != Some(true)), HostState::Working),
-    ];
-    states.into_iter().find(|(holds, _)| *holds).map_or(HostState::Ok, |(_, state)| state)
+        HealthGrade::Ok if right < all || (all == 0 && peer.converged != Some(true)) => HostState::Working,
+        HealthGrade::Ok => HostState::Ok,
+    }
 }
 
 fn host_row(peer: &PeerStatus, is_member: bool) -> HostRow {
     let summary = summary_of(peer);
+    let health = health_of_peer(peer);
     let role = match peer.leads {
         _ if !is_member => "",
         true => "leader",
@@ -219,7 +224,8 @@ fn host_row(peer: &PeerStatus, is_member: bool) -> HostRow {
     };
     HostRow {
         host: peer.member.host.clone(),
-        state: host_state(peer, &summary),
+        health: health.grade,
+        state: host_state(peer, &summary, &health),
         mesh: if peer.member.admin { format!("{role}, admin") } else { role.to_owned() },
         labels: summary.labels,
         why: peer.why.clone(),
@@ -255,13 +261,15 @@ fn problems_of(peer: &PeerStatus) -> Vec<ProblemGroup> {
         return vec![ProblemGroup { since, ..group(HostState::Silent, String::new(), text.to_owned()) }];
     }
     let summary = summary_of(peer);
-    let mut groups = Vec::from_iter(summary.refusal.map(|why| group(HostState::Refusing, String::new(), why)));
+    let of_reason = |reason: &HealthReason| {
+        let kind = if reason.grade == HealthGrade::Critical { HostState::Refusing } else { HostState::Warning };
+        group(kind, String::new(), reason.text.clone())
+    };
+    let mut groups: Vec<_> = health_of_peer(peer).host_reasons().map(of_reason).collect();
     groups.extend(summary.problems.into_iter().map(|PlacedProblem { resource, standing, fault, since, at }| {
         let kind = problem_kind(&standing);
         ProblemGroup { standing: Some(standing), since, at, ..group(kind, resource, fault.unwrap_or_default()) }
     }));
-    let warning = || group(HostState::Warning, String::new(), "The host has warnings.".to_owned());
-    groups.extend((summary.warnings > 0).then(warning));
     groups.extend(summary.pauses.into_iter().map(|pause| ProblemGroup {
         since: Some(pause.since),
         until: Some(pause.until),
@@ -323,7 +331,7 @@ mod tests {
             (json!({"counts": {"clean": 1}, "graph": {"error": "line 3"}}), HostState::Refusing),
             (json!({"counts": {"clean": 1}, "summary": {"refusal": "damaged pauses"}}), HostState::Refusing),
             (json!({"counts": {"held": 1, "paused": 1}}), HostState::Failing),
-            (json!({"counts": {"busy": 1}, "summary": {"failing": 1}}), HostState::Failing),
+            (json!({"counts": {"busy": 1}, "summary": {"health": {"grade": "critical"}}}), HostState::Failing),
             (json!({"counts": {"waiting": 1}, "resources": [{"standing": "waiting"}]}), HostState::Waiting),
             (json!({"counts": {"clean": 1}, "summary": {"warnings": 1}}), HostState::Warning),
             (json!({"counts": {"paused": 1}}), HostState::Paused),

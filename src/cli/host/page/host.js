@@ -64,7 +64,7 @@ function showHost(name, fleet, answer) {
       html("p", {}, problem.subject && [html("code", {}, problem.subject), " "], problem.text),
       problem.hosts.length === 1 ? problem : { at: problem.at }));
   const facts = [
-    row && labelsOf(row), row?.mesh, row?.deployed && `version ${row.deployed} of ${row.site?.split(":")[0]}`, row?.version && `mgmt ${row.version}`,
+    row && `health ${row.health.toUpperCase()}`, row && labelsOf(row), row?.mesh, row?.deployed && `version ${row.deployed} of ${row.site?.split(":")[0]}`, row?.version && `mgmt ${row.version}`,
     row?.last_change && ["last change ", time(row.last_change)],
   ];
   document.title = `${name} · ${fleetName(fleet)} · mgmt`;

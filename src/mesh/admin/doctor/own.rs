@@ -5,14 +5,13 @@ use std::path::Path;
 
 use mgmt_base::control::members::MemberRole;
 use mgmt_base::control::status::{AgentStatus, MeshStage, MeshStatus};
+use mgmt_base::state_disk::StateDisk;
 use mgmt_base::time::unix_ms;
 
 use crate::admin::doctor::Finding;
 use crate::credentials::member_credentials::MemberCredentials;
 use crate::state_dir::MeshStateDir;
 
-/// Less free disk space for the state directory is reported.
-const FREE_BYTES_MIN: u64 = 512 << 20;
 /// A certificate that expires within this time should have been renewed.
 const CERTIFICATE_LEFT_S_MIN: u64 = 14 * 86_400;
 /// Fewer inotify watches are too few for a large graph.
@@ -50,22 +49,12 @@ fn state_dir_finding(state_dir: &Path) -> Finding {
 }
 
 fn disk_finding(state_dir: &Path) -> Finding {
-    let existing_dir = state_dir.ancestors().find(|directory| directory.exists()).unwrap_or(Path::new("/"));
-    match rustix::fs::statvfs(existing_dir) {
-        Ok(stats) => {
-            let free_bytes = stats.f_bavail.saturating_mul(stats.f_frsize);
-            let found = format!("{} MiB are free for {}", free_bytes >> 20, state_dir.display());
-            if free_bytes >= FREE_BYTES_MIN {
-                Finding::good("disk", found)
-            } else {
-                Finding::bad(
-                    "disk",
-                    format!("only {found}; at least {} MiB should be", FREE_BYTES_MIN >> 20),
-                    "free some space: a host with less cannot become a master, and deploys may have to wait",
-                )
-            }
-        }
-        Err(error) => Finding::bad("disk", format!("{}: {error}", existing_dir.display()), "check the disk: dmesg"),
+    match StateDisk::measure(state_dir) {
+        Ok(disk) => match disk.shortage() {
+            None => Finding::good("disk", disk.description()),
+            Some(shortage) => Finding::bad("disk", shortage, StateDisk::REMEDY),
+        },
+        Err(error) => Finding::bad("disk", format!("{}: {error}", state_dir.display()), "check the disk: dmesg"),
     }
 }
 

@@ -1,6 +1,6 @@
 //! A systemd service manager, with the D-Bus calls to it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -19,6 +19,7 @@ use crate::system::systemd::calls::{
 };
 use crate::system::systemd::changed_files;
 use crate::system::systemd::follow::{BusState, SignalListener};
+use crate::system::systemd::parts::FailedPart;
 use crate::system::systemd::registry::{EventMute, KeptUnitStates, SubscriberId, UnitSubscription, UnitSubscriptions};
 use crate::system::systemd::reloads::{LinkRequest, ReloadQueue};
 use crate::system::systemd::unit::{self, JobResult, SystemdUnit, UnitActivity};
@@ -137,6 +138,30 @@ impl ServiceManager {
                 Err(Fault::new(format!("this is the same unit as {other}, which another resource keeps {state}")))
             }
         }
+    }
+
+    /// Follows whether these parts of the subscriber's unit have failed, until the next call or the end of the
+    /// subscription.
+    ///
+    /// # Errors
+    /// systemd cannot be reached.
+    pub async fn follow_parts(
+        &self,
+        subscriber: SubscriberId,
+        wrapper: &str,
+        parts: &BTreeSet<String>,
+    ) -> Result<(), Fault> {
+        self.registry.follow_parts(subscriber, wrapper, parts);
+        for part in parts {
+            self.registry.record_part(part, self.read_activity(part).await?.active);
+        }
+        Ok(())
+    }
+
+    /// The followed parts that have failed. Makes no call.
+    #[must_use]
+    pub fn failed_parts(&self) -> BTreeSet<FailedPart> {
+        self.registry.failed_parts()
     }
 
     /// Suppresses events for a subscriber while it changes the unit itself, until the returned value is dropped. What

@@ -8,7 +8,8 @@ use tokio::sync::oneshot;
 
 use mgmt_engine::resource::Signal;
 
-use crate::system::systemd::unit::{self, SystemdUnit, UnitStateDigest};
+use crate::system::systemd::parts::{FailedPart, UnitParts};
+use crate::system::systemd::unit::{self, ActiveState, SystemdUnit, UnitStateDigest};
 
 /// How many ended jobs are remembered during a call whose job is not known yet. A caller that misses one looks it up
 /// itself.
@@ -24,6 +25,7 @@ struct Inner {
     subscriptions: BTreeMap<u64, Subscription>,
     /// Subscriptions by a unit's path on the bus.
     by_path: BTreeMap<String, BTreeSet<u64>>,
+    parts: UnitParts,
     /// Calls whose job is not known yet.
     calls: usize,
     /// Jobs that have ended during such a call, with their results, by path.
@@ -72,6 +74,7 @@ impl Drop for UnitSubscription {
     fn drop(&mut self) {
         let mut inner = self.registry.lock();
         let removed = inner.subscriptions.remove(&self.number);
+        inner.parts.forget(self.number);
         for path in removed.iter().flat_map(|removed| &removed.paths) {
             if let Some(numbers) = inner.by_path.get_mut(path) {
                 numbers.remove(&self.number);
@@ -225,6 +228,26 @@ impl UnitSubscriptions {
         })
     }
 
+    /// Notes the events of these units from now on. They raise no signal.
+    pub(super) fn follow_parts(&self, subscriber: SubscriberId, wrapper: &str, parts: &BTreeSet<String>) {
+        let mut inner = self.lock();
+        if inner.subscriptions.contains_key(&subscriber.0) {
+            inner.parts.follow(subscriber.0, wrapper, parts);
+        }
+    }
+
+    pub(super) fn record_part(&self, name: &str, active: ActiveState) {
+        self.lock().parts.record_read(name, active);
+    }
+
+    /// Without those that a subscriber keeps running or stopped, and so reports itself.
+    pub(super) fn failed_parts(&self) -> BTreeSet<FailedPart> {
+        let inner = self.lock();
+        let kept = inner.subscriptions.values().filter_map(|subscription| subscription.kept.as_ref());
+        let is_kept = |name: &str| kept.clone().any(|(id, [state, _])| id == name && state.is_some());
+        inner.parts.failed().filter(|failed| !is_kept(&failed.part)).cloned().collect()
+    }
+
     pub(super) fn seen_unit(&self, subscriber: SubscriberId) -> Option<SystemdUnit> {
         self.lock().subscriptions.get(&subscriber.0)?.seen_unit.clone()
     }
@@ -255,6 +278,9 @@ impl UnitSubscriptions {
 
     /// Handles an event for the unit at this path. `now` is the new state, if the event reports it completely.
     pub(super) fn handle_change(&self, path: &str, state: Option<&UnitStateDigest>) {
+        if let Some(state) = state {
+            self.lock().parts.record_event(path, state.active);
+        }
         self.raise_matching(path, |subscription| match state {
             Some(state) if subscription.mute_count > 0 => {
                 subscription.missed_state = Some(state.clone());

@@ -1,6 +1,6 @@
 //! A unit's state, as reported by systemd.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use zbus::zvariant::Value;
@@ -71,6 +71,8 @@ pub struct SystemdUnit {
     pub source_path: Option<PathBuf>,
     /// The sockets, timers and other units that start it.
     pub triggered_by: Vec<String>,
+    /// The units that it wants or requires, and that are `PartOf=` it.
+    pub parts: BTreeSet<String>,
     /// Whether another unit, such as a target, wants it.
     pub is_wanted: bool,
     /// Whether the files on disk have changed since systemd loaded them.
@@ -130,6 +132,7 @@ impl SystemdUnit {
             drop_in_paths: parse_texts(properties.get("DropInPaths")).into_iter().map(PathBuf::from).collect(),
             source_path: path("SourcePath"),
             triggered_by: parse_texts(properties.get("TriggeredBy")),
+            parts: parse_parts(properties),
             is_wanted: ["WantedBy", "RequiredBy"].iter().any(|key| !parse_texts(properties.get(*key)).is_empty()),
             needs_reload: flag("NeedDaemonReload"),
             job: parse_job(properties.get("Job")),
@@ -165,7 +168,7 @@ impl SystemdUnit {
 /// The part of a unit's state that events report. Shows whether a subscriber has already seen what an event reports.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct UnitStateDigest {
-    active: ActiveState,
+    pub(super) active: ActiveState,
     sub_state: String,
     invocation_id: String,
     pub(super) job: Option<u32>,
@@ -279,6 +282,11 @@ fn parse_unmet(value: Option<&Value<'_>>) -> Vec<String> {
         several if several.len() > 1 => vec![format!("one of {}", several.join(", "))],
         one => one,
     })
+}
+
+fn parse_parts(properties: &BTreeMap<String, Value<'_>>) -> BTreeSet<String> {
+    let wanted = ["Wants", "Requires"].map(|key| parse_texts(properties.get(key))).concat();
+    parse_texts(properties.get("ConsistsOf")).into_iter().filter(|part| wanted.contains(part)).collect()
 }
 
 fn parse_texts(value: Option<&Value<'_>>) -> Vec<String> {

@@ -51,7 +51,10 @@ impl AgentControlHandler {
             return FleetAnswer::NotMeant;
         }
         let answer = match question {
-            FleetQuestion::Status(_) => FleetAnswer::Answer(to_json(block_in_place(|| self.brief_status()))),
+            FleetQuestion::Status(_) => {
+                let is_admin = node.setup.query_server.is_admin(from);
+                FleetAnswer::Answer(to_json(block_in_place(|| self.brief_status(is_admin))))
+            }
             FleetQuestion::Facts(..) if !node.setup.query_server.is_admin(from) => FleetAnswer::Refused(
                 "this query requires a host with the admin role: specify one with --via".to_owned(),
             ),
@@ -75,11 +78,14 @@ impl AgentControlHandler {
         }
     }
 
-    fn brief_status(&self) -> BriefStatus {
+    fn brief_status(&self, is_for_admin: bool) -> BriefStatus {
         let status = self.status();
+        let mut health = status.summary.and_then(|summary| summary.health);
+        health.iter_mut().filter(|_| !is_for_admin).for_each(|health| health.restrict());
         let brief = |pause: &HostPause| BriefPause { target: pause.target.to_string(), by: pause.by.clone() };
         let pauses = self.pauses.in_force().iter().map(brief).collect();
         BriefStatus {
+            health,
             version: status.version,
             deployed: self.deploys.status().and_then(|deploy| deploy.runs),
             converged: status.converged,

@@ -180,7 +180,9 @@ impl SiteFollower {
         }
         control.set_warning(
             "unrestored",
-            result.as_ref().err().map(|error| format!("retrying the restore failed: {error}")),
+            result.as_ref().err().map(|error| {
+                format!("retrying the restore failed: {error}. Fix the cause; the agent retries automatically")
+            }),
         );
         self.retry_within((!result.is_ok_and(|(_, left)| left.is_empty())).then_some(LEFTOVER_INTERVAL));
     }

@@ -129,7 +129,8 @@ impl VerificationHost {
                 self.judge_arrivals().await?;
                 self.follower.report_offer(offer).await;
             }
-            DeployAction::Warn(why) => control.set_warning("deploy", Some(format!("deploy: {why}"))),
+            DeployAction::Warn(why) => control
+                .set_warning("deploy", Some(format!("deploy: {why}. Fix the cause; the agent retries automatically"))),
             DeployAction::Plan(manifest) => return Ok(DeployEvent::Planned(self.follower.plan(&manifest).await)),
             DeployAction::Claim(claim) => {
                 return self.claim(&claim.0, &claim.1, &claim.2).await.map(DeployEvent::Claimed);

@@ -1,0 +1,57 @@
+//! Decides what keeps a host from receiving the deploys of its site, now or soon. Pure.
+
+use std::time::Duration;
+
+use mgmt_base::verdict::HostCondition;
+
+use crate::deploy::host::state::HostDeployState;
+use crate::deploy::records::{DeployTurn, HostStage, OfferReport};
+use crate::obeyed_site::ObeyedSite;
+
+/// The time that a host has to join a mesh after its agent has started, or after `mgmt obey`.
+pub(super) const JOIN_GRACE: Duration = Duration::from_secs(20);
+
+/// A host that obeys a site and takes versions.
+pub(super) struct SiteStanding<'a> {
+    pub(super) site: &'a ObeyedSite,
+    pub(super) state: &'a HostDeployState,
+    /// Its report on a version that it has not tried.
+    pub(super) offer: Option<&'a OfferReport>,
+    /// The newest deploy; `None` while the host is no member of a mesh.
+    pub(super) turn: Option<DeployTurn>,
+    pub(super) is_grace_over: bool,
+    pub(super) now_ms: u64,
+}
+
+impl SiteStanding<'_> {
+    pub(super) fn conditions(&self) -> Vec<HostCondition> {
+        // The keys are the first thing that a host gets from the mesh of its site, and it keeps them.
+        let Some(trust) = self.state.trust.as_ref().filter(|trust| trust.site() == self.site.id) else {
+            return Vec::from_iter(
+                self.is_grace_over.then(|| HostCondition::SiteNotJoined { site: self.site.name.clone() }),
+            );
+        };
+        let warnings = [self.outside_mesh(), self.waiting_deploy(), trust.list().expiry_warning(self.now_ms)];
+        warnings.into_iter().flatten().map(HostCondition::DeployWarning).collect()
+    }
+
+    fn outside_mesh(&self) -> Option<String> {
+        (self.turn.is_none() && self.is_grace_over).then(|| {
+            format!(
+                "this host obeys site {}, but is not in a mesh, so it receives no deploys. Rejoin with `mgmt join`, \
+                 or run `mgmt obey --none`",
+                self.site.name
+            )
+        })
+    }
+
+    /// A stopped deploy needs nothing from this host, and after a completed one the host lacks a version.
+    fn waiting_deploy(&self) -> Option<String> {
+        let turn = self.turn.as_ref().filter(|turn| turn.state.is_under_way())?;
+        let offer = self.offer.filter(|offer| offer.number == turn.number && offer.stage == HostStage::Waits)?;
+        Some(format!(
+            "this host cannot apply version {}. Fix the cause, or run `mgmt deploy stop`: {}",
+            offer.number, offer.why
+        ))
+    }
+}

@@ -2,6 +2,7 @@
 //!
 //! It must not know the command line.
 
+pub mod action;
 pub mod content_hash;
 pub mod deploy;
 pub mod exchange;

@@ -50,7 +50,8 @@ pub fn resolve(given: Option<&str>, prefix: Option<&Path>) -> Result<String, Fai
     Err(Failure::new(Exit::Usage, message))
 }
 
-fn is_valid(name: &str) -> bool {
+/// Whether a host can have this name.
+pub fn is_valid(name: &str) -> bool {
     let is_allowed = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'.' || b == b'-';
     name.len() <= HOSTNAME_BYTES_MAX
         && name.bytes().all(is_allowed)

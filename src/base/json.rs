@@ -11,6 +11,18 @@ pub fn to_json(record: impl Serialize) -> Value {
     serde_json::to_value(record).expect("a record has only texts and numbers")
 }
 
+/// The number of bytes of a record as JSON. One that cannot be written fits nowhere.
+pub fn json_size(record: &impl Serialize) -> usize {
+    serde_json::to_vec(record).map_or(usize::MAX, |json| json.len())
+}
+
+/// Keeps the first items that have at most this size as JSON, and returns the number of the others.
+pub fn keep_within<T: Serialize>(items: &mut Vec<T>, mut bytes: usize) -> u64 {
+    let fits = |item: &&T| bytes.checked_sub(json_size(item).saturating_add(1)).map(|rest| bytes = rest).is_some();
+    let kept = items.iter().take_while(fits).count();
+    items.drain(kept..).len() as u64
+}
+
 /// An answer that is read as a `T`, and is written again exactly as it has arrived. So `--json` shows the fields of a
 /// newer agent, and invents none for an older one.
 #[derive(Debug)]
@@ -55,6 +67,12 @@ mod tests {
     struct Record {
         second: u8,
         first: u8,
+    }
+
+    #[test]
+    fn a_list_is_cut_at_the_first_item_that_does_not_fit() {
+        let mut items = vec!["a", "\"\"", "long enough", "b"];
+        assert_eq!((keep_within(&mut items, 15), items), (2, vec!["a", "\"\""]));
     }
 
     #[test]

@@ -153,8 +153,8 @@ pub(super) fn improve(error: &mut Error, arguments: &[OsString]) {
 /// Says what `mgmt on` can do, if the parser knows no similar question.
 pub(super) fn improve_question(error: &mut Error) {
     if error.kind() == ErrorKind::InvalidSubcommand && error.get(ContextKind::SuggestedSubcommand).is_none() {
-        let advice = "`mgmt on` supports status, facts, plan, pause, resume and prune. Run other commands on the host \
-            itself, such as `ssh HOST sudo mgmt logs`";
+        let advice = "`mgmt on` supports status, facts, plan, pause, resume, recheck, prune, events and who. Run other \
+            commands on the host itself, such as `ssh HOST sudo mgmt logs`";
         replace_advice(error, advice.to_owned());
     }
 }

@@ -1,10 +1,14 @@
 //! Shows the work on a fleet on standard output and standard error, and asks its questions.
 
+use std::collections::BTreeMap;
 use std::io::{self, IsTerminal as _, Write as _};
 
+use mgmt_agent::deploy::messages::FleetAnswer;
 use mgmt_base::diagnostic::Escaped;
 use mgmt_base::failure::{Failure, print_message};
+use mgmt_base::json::to_json;
 use mgmt_fleet::console::{Console, PlanRow, StatusLine, Tone};
+use serde::Serialize;
 use serde_json::Value;
 
 use crate::cli::logging::ColorMode;
@@ -21,9 +25,35 @@ pub(super) struct StandardStreams {
     pub(super) style: ResultStyle,
 }
 
+/// The answer of one host, for `--json`.
+#[derive(Serialize)]
+struct AnswerRecord<'a> {
+    host: &'a str,
+    /// Also true for a refusal.
+    answered: bool,
+    answer: &'a Value,
+    error: Option<&'a str>,
+}
+
 impl StandardStreams {
     pub(super) fn new(output: OutputArgs) -> Self {
         Self { output, ..Self::default() }
+    }
+
+    /// A record for each host. They are dropped if the operator wants lines.
+    pub(super) fn answer_records(&self, answers: &BTreeMap<String, FleetAnswer>) -> Result<(), Failure> {
+        let record = |(host, answer): (&String, &FleetAnswer)| {
+            let (answer, error, answered) = match answer {
+                FleetAnswer::Answer(value) => (value, None, true),
+                FleetAnswer::Refused(why) => (&Value::Null, Some(why.as_str()), true),
+                FleetAnswer::Silent(why) => (&Value::Null, Some(why.as_str()), false),
+                FleetAnswer::Pending | FleetAnswer::NotMeant => {
+                    (&Value::Null, Some("the host is still working"), false)
+                }
+            };
+            to_json(AnswerRecord { host, answered, answer, error })
+        };
+        self.host_records(answers.iter().map(record).collect())
     }
 
     /// Prints an escaped line. On a terminal, a long line is broken between words.

@@ -3,7 +3,6 @@
 pub(super) mod accept;
 pub(super) mod dialog;
 pub(super) mod edit;
-pub(super) mod history;
 pub(super) mod local;
 pub(super) mod logs;
 pub(super) mod pause;

@@ -1,5 +1,6 @@
 //! What a command needs of the operator who waits for it. The command line decides where and how it is shown.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
 use mgmt_base::failure::Failure;
@@ -100,4 +101,16 @@ pub trait Console: Sync {
 
     /// Fails if that person declines. Without one, or with `yes`, it does not ask.
     fn confirm(&self, question: &str, yes: bool) -> Result<(), Failure>;
+}
+
+/// Equal lines are shown once, with the names of all their hosts.
+pub(crate) fn grouped<T>(answers: &BTreeMap<String, T>, lines_of: impl Fn(&str, &T) -> Vec<String>) -> Vec<String> {
+    let mut groups = BTreeMap::<_, Vec<&str>>::new();
+    answers.iter().for_each(|(host, answer)| groups.entry(lines_of(host, answer)).or_default().push(host));
+    let with_names = |(lines, hosts): (Vec<String>, Vec<&str>)| match (hosts.join(", "), &lines[..]) {
+        (names, _) if names.is_empty() => lines,
+        (names, [only]) if !only.starts_with(['-', ' ']) => vec![format!("{names}: {only}")],
+        (names, _) => [format!("{names}:")].into_iter().chain(lines.iter().map(|line| format!("  {line}"))).collect(),
+    };
+    groups.into_iter().filter(|(lines, _)| !lines.is_empty()).flat_map(with_names).collect()
 }

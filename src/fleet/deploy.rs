@@ -13,7 +13,6 @@ mod older_members;
 mod outlook;
 pub mod plan;
 pub mod progress;
-pub mod prune;
 pub mod release;
 pub mod session;
 pub(crate) mod signing;

@@ -2,6 +2,8 @@
 //!
 //! It never prints. Results and questions go to the [`console::Console`] of the caller.
 
+pub mod actions;
+pub mod advice;
 pub mod caller;
 pub mod console;
 pub mod deploy;

@@ -6,7 +6,7 @@ use mgmt_agent::prune::{PruneAnswer, RemnantStanding};
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::plural::{counted, some_of};
 
-use crate::console::Console;
+use crate::console::{Console, grouped};
 use crate::options::PruneChoice;
 
 /// By the names of the hosts. The name of this host is empty.
@@ -100,16 +100,4 @@ fn result_lines(shown: &PruneAnswer, result: &PruneAnswer, keep: bool) -> Vec<St
         result.done.len()
     );
     result.problems.iter().map(|problem| format!("! {problem}")).chain([total]).collect()
-}
-
-/// Equal lines are shown once, with the names of all their hosts.
-fn grouped(answers: &PruneAnswers, lines_of: impl Fn(&str, &PruneAnswer) -> Vec<String>) -> Vec<String> {
-    let mut groups = BTreeMap::<_, Vec<&str>>::new();
-    answers.iter().for_each(|(host, answer)| groups.entry(lines_of(host, answer)).or_default().push(host));
-    let with_names = |(lines, hosts): (Vec<String>, Vec<&str>)| match (hosts.join(", "), &lines[..]) {
-        (names, _) if names.is_empty() => lines,
-        (names, [only]) if !only.starts_with(['-', ' ']) => vec![format!("{names}: {only}")],
-        (names, _) => [format!("{names}:")].into_iter().chain(lines.iter().map(|line| format!("  {line}"))).collect(),
-    };
-    groups.into_iter().filter(|(lines, _)| !lines.is_empty()).flat_map(with_names).collect()
 }

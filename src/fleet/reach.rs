@@ -46,10 +46,19 @@ impl ReachArgs {
         KnownMesh::sites().is_ok_and(|sites| !sites.is_empty())
     }
 
+    /// Whether the command names no state directory of this machine, and has a way to other hosts.
+    pub fn may_mean_a_fleet(&self) -> bool {
+        !means_this_machine(&self.host_dir) && (self.via.destination().is_some() || Self::knows_a_fleet())
+    }
+
     /// A connection for one request.
     pub fn connect(&self) -> Result<ControlClient, Failure> {
         self.reach()?.connect()
     }
+}
+
+fn means_this_machine(host_dir: &HostDirArgs) -> bool {
+    host_dir.hostname.is_some() || host_dir.prefix.is_some() || std::env::var_os("MGMT_PREFIX").is_some()
 }
 
 impl AgentReach {
@@ -69,9 +78,7 @@ impl AgentReach {
 
     fn choose(via: &ViaArgs, host_dir: &HostDirArgs, site: Option<&str>, subject: Subject) -> Result<Self, Failure> {
         let needs_site = matches!(subject, Subject::Site | Subject::SignedTexts);
-        let means_this_machine =
-            host_dir.hostname.is_some() || host_dir.prefix.is_some() || std::env::var_os("MGMT_PREFIX").is_some();
-        if via.destination().is_some() || means_this_machine {
+        if via.destination().is_some() || means_this_machine(host_dir) {
             return Ok(Self::named(via, host_dir));
         }
         let (sites, local) = (KnownMesh::sites()?, Self::Local(host_dir.clone()));

@@ -20,6 +20,8 @@ pub use mgmt_base::hex::{HexBlob, HexBytes, HexId};
 
 /// Size limit of a message, unless its family has another one.
 pub const MESSAGE_BYTES_MAX: usize = 64 << 10;
+/// The longest text that is shown to another host, or from one.
+const SHOWN_CHARS_MAX: usize = 300;
 
 /// The version of a message. Another version cannot be decoded. It only changes if older programs must not ignore the
 /// new fields.
@@ -91,13 +93,35 @@ pub fn read_message_within<T: DeserializeOwned>(bytes: &[u8], bytes_max: usize) 
 /// Makes text from other hosts safe to show: limits the length and replaces control characters.
 #[must_use]
 pub fn printable(text: &str) -> String {
-    const SHOWN_MAX: usize = 300;
-    text.chars().take(SHOWN_MAX).map(|c| if c.is_control() { '\u{fffd}' } else { c }).collect()
+    text.chars().take(SHOWN_CHARS_MAX).map(|c| if c.is_control() { '\u{fffd}' } else { c }).collect()
+}
+
+/// Like [`printable`], for a problem in one line. If its last sentence is a command to type, the cut comes before that.
+pub fn abridged(text: &str) -> String {
+    const REMEDY_CHARS_MAX: usize = 200;
+    let text = text.replace('\n', " ");
+    let is_remedy = |last: &str| last.contains("mgmt ") && last.chars().count() <= REMEDY_CHARS_MAX;
+    match text.rsplit_once(". ") {
+        Some((problem, remedy)) if text.chars().count() > SHOWN_CHARS_MAX && is_remedy(remedy) => {
+            let problem: String = problem.chars().take(SHOWN_CHARS_MAX - remedy.chars().count() - 2).collect();
+            printable(&format!("{problem}… {remedy}"))
+        }
+        _ => printable(&text),
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_long_problem_keeps_its_remedy() {
+        let remedy = "To accept the current state: mgmt resume 'exec[a]' --accept";
+        let short = abridged(&format!("failed ({}). {remedy}", "é\n".repeat(500)));
+        assert!(short.starts_with("failed (é é") && short.ends_with(&format!("… {remedy}")), "{short}");
+        assert_eq!(short.chars().count(), SHOWN_CHARS_MAX);
+        assert_eq!(abridged(&format!("failed. {remedy}")), format!("failed. {remedy}"));
+    }
 
     #[derive(Debug, PartialEq, Serialize, Deserialize)]
     struct Sent {

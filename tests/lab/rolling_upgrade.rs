@@ -304,6 +304,26 @@ fn expect_etcd_api(field: &TestMesh) {
     }
 }
 
+/// Only `upgraded` and p4 run this program. `anna` uses the last release, through p1.
+fn expect_old_hosts_to_refuse_new_actions(anna: &SiteOperator, upgraded: &str, peers: &[HostRecipe]) {
+    let through = |host: &str| SiteOperator {
+        via: peers.iter().find(|peer| peer.host == host).unwrap().clone(),
+        home: anna.home.clone(),
+    };
+    let too_old = "refused: the host's mgmt is too old for this request";
+    through(upgraded).run("on p4,p5 -- recheck").shows(1, &["p4: ", &format!("p5: {too_old}")]);
+    through(upgraded)
+        .run("on p4,p5 -- resume --accept")
+        .shows(1, &["p4: nothing to accept", &format!("p5: {too_old}")]);
+    through(upgraded).run("on p5 -- events").shows(1, &[&format!("p5: {too_old}")]);
+    through("p1").run("on p4 -- who file[it]").shows(76, &["cannot forward the request", "too old", "--via"]);
+    for operator in [anna, &through(upgraded)] {
+        operator.run("on p4,p5 -- pause").shows(0, &["paused until"]);
+        operator.run("on p4,p5 -- resume").shows(0, &["resumed: everything"]);
+        operator.run("on p4,p5 -- prune").shows(0, &["p4, p5: no remnants"]);
+    }
+}
+
 #[test]
 fn the_last_release_is_upgraded_under_load_between_deploys() {
     needs!(MEDIUM.long(), NETWORK_NEEDS, &[Requirement::Program("ssh-keygen", "openssh-client")]);
@@ -350,6 +370,9 @@ fn upgrade_between_deploys(release: &EarlierRelease) {
         let admin = field.admin();
         wait_until("the new program leads", || admin.run_command(["cluster", "transfer", follower]).code == 0);
         deploy(&field, &anna, 2);
+        if release.name == LAST_RELEASE.name {
+            expect_old_hosts_to_refuse_new_actions(&anna, follower, &peers);
+        }
         // The old program reads what the new one has stored.
         restart(&mut field, "p4", &earlier);
         restart(&mut field, follower, &earlier);

@@ -1,6 +1,7 @@
 //! Deploys and questions to many hosts: with real agents on this machine, and the decisions alone on a stepped clock.
 //! The lab has the stories that need systemd or a network.
 
+mod actions;
 mod bad_input;
 mod checkouts;
 mod choices;

@@ -81,6 +81,8 @@ pub(crate) struct HostDeploys {
     /// Held while a plan is made.
     pub(crate) planning: tokio::sync::Mutex<()>,
     pub(crate) commands: CommandResults,
+    /// The same for unsigned actions, which must not use up the room of signed ones.
+    pub(crate) queries: CommandResults,
     pub(crate) logins: LoginSessions,
 }
 
@@ -120,6 +122,7 @@ impl HostDeploys {
             damage: Mutex::default(),
             planning: tokio::sync::Mutex::default(),
             commands: CommandResults::default(),
+            queries: CommandResults::default(),
             logins: LoginSessions::new(),
         };
         match deploys.resume(settings, host).await {

@@ -17,6 +17,7 @@ use super::signed::command::{OperatorAction, OperatorCommand};
 use super::signed::keys::KeyList;
 use super::signed::manifest::{BundleId, DeployManifest};
 use super::signed::text::Signed;
+use crate::action::HostAction;
 use crate::content_hash::ContentHash;
 use crate::plan::entries::PlanEntry;
 
@@ -24,6 +25,9 @@ use crate::plan::entries::PlanEntry;
 pub const HOST_ANSWER_BYTES_MAX: usize = 64 << 10;
 /// About a host whose agent keeps no ledger.
 pub const TOO_OLD_TO_PRUNE: &str = "the host's mgmt is older than 0.2.0, and does not track remnants: upgrade it";
+/// About a host whose agent cannot read a [`HostAction`].
+pub const TOO_OLD_TO_ACT: &str = "the host's mgmt is too old for this request, which needs 0.3.0 or later: \
+    upgrade it, or run the command on the host";
 
 /// A signed text for the store.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -55,22 +59,30 @@ pub enum FleetQuestion {
     /// A signed command.
     #[serde(rename = "order")]
     Command(Signed<OperatorCommand>),
+    /// An action that needs no signature. `time_ms` tells a repeated question from a new one.
+    Act { hosts: HostSelector, action: HostAction, time_ms: u64 },
 }
 
 impl FleetQuestion {
     /// The hosts that it is for.
     pub fn hosts(&self) -> &HostSelector {
         match self {
-            Self::Status(hosts) | Self::Facts(hosts, _) => hosts,
+            Self::Status(hosts) | Self::Facts(hosts, _) | Self::Act { hosts, .. } => hosts,
             Self::Command(command) => &command.hosts,
         }
     }
 
     /// What it means if an agent cannot read it.
     pub fn why_unsupported(&self) -> Option<&'static str> {
-        let Self::Command(command) = self else { return None };
-        matches!(command.action, OperatorAction::Remnants { .. } | OperatorAction::Prune { .. })
-            .then_some(TOO_OLD_TO_PRUNE)
+        match self {
+            Self::Status(_) | Self::Facts(..) => None,
+            Self::Act { .. } => Some(TOO_OLD_TO_ACT),
+            Self::Command(command) => match command.action {
+                OperatorAction::Remnants { .. } | OperatorAction::Prune { .. } => Some(TOO_OLD_TO_PRUNE),
+                OperatorAction::Act(_) => Some(TOO_OLD_TO_ACT),
+                _ => None,
+            },
+        }
     }
 }
 
@@ -78,8 +90,8 @@ impl FleetQuestion {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum FleetAnswer {
-    /// Its answer. The question decides what it is: a [`BriefStatus`], facts, a [`HostPlan`], [`PausesBegun`],
-    /// [`PausesEnded`] or a `PruneAnswer`.
+    /// Its answer. The question decides what it is: a [`BriefStatus`], facts, a [`HostPlan`], or the
+    /// answer to a [`HostAction`].
     Answer(Value),
     /// Why it does not do it.
     Refused(String),
@@ -125,26 +137,14 @@ pub struct BriefPause {
     pub by: String,
 }
 
-/// The result of a signed command to pause.
+/// The result of a recheck.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct PausesBegun {
-    /// The targets of the new pauses.
-    pub paused: Vec<String>,
-    /// Descriptions of the pauses of these targets that were made on the host itself, and so stay.
-    pub kept: Vec<String>,
-    /// The operator that has signed.
-    pub by: String,
-}
-
-/// The result of a signed command to resume.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct PausesEnded {
-    /// The targets of the pauses that have ended.
-    pub resumed: Vec<String>,
-    /// As [`PausesBegun::kept`].
-    pub kept: Vec<String>,
+pub struct RecheckAnswer {
+    /// Whether `mgmt recheck` on the host would exit with 1.
+    pub failed: bool,
+    #[serde(flatten)]
+    pub status: BriefStatus,
 }
 
 /// A request from one member to another.
@@ -198,6 +198,8 @@ pub enum OperatorRequest {
     Publish(ContentHash, Publication),
     /// Ask `hosts`, or else all that may be meant, and wait this long → a [`FleetAnswer`] by host.
     Ask { question: FleetQuestion, hosts: Option<BTreeSet<String>>, wait_ms: u64 },
+    /// Carry out an action on this host → its answer.
+    Act(HostAction),
     /// As [`FleetRequest::Details`], of this host or another one.
     Details { host: String },
     /// → the keys and values that a member reads which collects these kinds. A kind with a slash is a prefix of keys.

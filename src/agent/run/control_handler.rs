@@ -1,5 +1,6 @@
 //! Answers requests on the control socket of a running agent.
 
+mod actions;
 mod deploys;
 pub(super) mod etcd_listener;
 mod grade;

@@ -68,7 +68,8 @@ impl UnfinishedFile {
     }
 
     pub(crate) fn file(&self) -> StateFile<Vec<StoredFailure>> {
-        let advice = "The file lists repairs that failed partway. Look them up in `mgmt history`, then remove the file";
+        let advice = "The file lists repairs that failed partway. Look them up with `mgmt events --since 30d`, then \
+            remove the file";
         StateFile::new(self.directory.join("unfinished"), 1, Damage::Refuse(advice))
     }
 

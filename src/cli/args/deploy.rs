@@ -1,12 +1,13 @@
 //! The arguments of deploys, and of questions to many hosts.
 
 use std::path::PathBuf;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use clap::{Args, Subcommand};
 use mgmt_agent::deploy::signed::keys::KeyRight;
 use mgmt_agent::obeyed_site::ObeyedSite;
 use mgmt_base::host_dir::HostDirArgs;
+use mgmt_base::time::parse_past;
 use mgmt_fleet::options::{KeyChangeArgs, OperatorArgs, PruneChoice, VerificationArgs};
 use mgmt_site::host_choice::HostSelector;
 
@@ -247,13 +248,19 @@ fn parse_label_change(text: &str) -> Result<(String, Option<String>), &'static s
   plan                             what the running graph would change
   pause [RESOURCE]... --for TIME   suspend repairs, for up to 24 hours
   resume [RESOURCE]...             end pauses that were set with `mgmt on`
+  resume [RESOURCE]... --accept    confirm held changes or an unfinished resource
+  recheck                          check everything now, and retry what failed
   prune [PATTERN]... [--keep] [-y] remove orphaned resources
+  events --since TIME              the history (admins only)
+  who RESOURCE                     what manages and changed a path (admins only)
 
-plan, pause, resume and prune require one of the site's signing keys.
+plan, pause, resume, recheck and prune require one of the site's signing keys.
+resume --accept requires the same keys as a deploy.
 
 Examples:
   mgmt on 'web*' -- status
-  mgmt on role=web -- pause 'svc[nginx]' --for 10m")]
+  mgmt on role=web -- pause 'svc[nginx]' --for 10m
+  mgmt on web1 -- events --since 1d --resource /etc/motd")]
 pub struct OnArgs {
     /// Comma-separated host names, patterns such as 'web*', or labels such as role=web
     #[arg(value_name = "HOSTS")]
@@ -314,11 +321,37 @@ pub enum OnQuestion {
         #[command(flatten)]
         terms: PauseTermsArgs,
     },
-    /// End pauses that were set with `mgmt on`
+    /// End pauses that were set with `mgmt on`, or confirm held changes
     Resume {
-        /// The resource exactly as passed to `pause` [default: all]
+        /// The resource exactly as passed to `pause`; with --accept, any name, pattern or absolute path [default: all]
         #[arg(value_name = "RESOURCE")]
         targets: Vec<String>,
+        /// Confirm a held removal (once, for the items listed), or mark the given unfinished resource as done
+        #[arg(long)]
+        accept: bool,
+        /// Do not ask for confirmation
+        #[arg(short, long)]
+        yes: bool,
+    },
+    /// Check all resources now, retry a version that was rolled back, and show the status
+    Recheck,
+    /// Show the history of each host
+    Events {
+        /// Show events since TIME: an age such as 7d, or a date
+        #[arg(long, value_name = "TIME", value_parser = parse_past)]
+        since: Option<SystemTime>,
+        /// Show events of a `kind[name]`, a pattern, or an absolute path
+        #[arg(long, value_name = "RESOURCE")]
+        resource: Option<String>,
+        /// Show only the last N events of each host [default: 20, unless you give --since or --resource]
+        #[arg(long, visible_alias = "tail", value_name = "N")]
+        last: Option<usize>,
+    },
+    /// Show which resource manages a path, its pauses and its last changes
+    Who {
+        /// An absolute path, or a resource
+        #[arg(value_name = "RESOURCE")]
+        target: String,
     },
     /// Remove orphaned resources that are no longer in the graph
     Prune(PruneChoice),

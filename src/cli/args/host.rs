@@ -249,15 +249,20 @@ pub struct UndoArgs {
 
 /// `mgmt who`
 #[derive(Debug, ArgGroup)]
-#[command(after_help = "Example:\n  \
+#[command(after_help = "With --via, or on a workstation that has no history of its own, all hosts are queried; \
+    `mgmt on HOSTS -- who` selects hosts.\n\n\
+    Example:\n  \
     mgmt who /etc/nginx/nginx.conf")]
 pub struct WhoArgs {
     /// A path, or a resource
     #[arg(value_name = "RESOURCE", value_parser = ResourceSelector::parse)]
     pub target: ResourceSelector,
-    /// Host name and state directory.
+    /// Query only this host, or the one of --via
+    #[arg(long)]
+    pub local: bool,
+    /// The host, or the way to others.
     #[command(flatten)]
-    pub host_dir: HostDirArgs,
+    pub agent: ReachArgs,
     /// The form of the output.
     #[command(flatten)]
     pub output: OutputArgs,
@@ -319,18 +324,20 @@ pub struct PageArgs {
 
 /// `mgmt events`
 #[derive(Debug, ArgGroup)]
-#[command(after_help = "Examples:\n  \
+#[command(after_help = "--since and --resource read this host's history. With --via, or on a workstation that has \
+    no history of its own, they read the histories of all hosts; `mgmt on HOSTS -- events` selects hosts.\n\n\
+    Examples:\n  \
     mgmt events --follow\n  \
     mgmt events --since 7d --resource /etc/motd")]
 pub struct EventsArgs {
     /// The agent to ask.
     #[command(flatten)]
     pub agent: ReachArgs,
-    /// Show this host's history since TIME: an age such as 7d, or a date
-    #[arg(long, value_name = "TIME", value_parser = parse_past, conflicts_with_all = ["follow", "via"])]
+    /// Show the history since TIME: an age such as 7d, or a date
+    #[arg(long, value_name = "TIME", value_parser = parse_past, conflicts_with = "follow")]
     pub since: Option<SystemTime>,
-    /// Show this host's history for a `kind[name]`, a pattern, or a path
-    #[arg(long, value_name = "RESOURCE", value_parser = ResourceSelector::parse, conflicts_with_all = ["follow", "via"])]
+    /// Show the history for a `kind[name]`, a pattern, or a path
+    #[arg(long, value_name = "RESOURCE", value_parser = ResourceSelector::parse, conflicts_with = "follow")]
     pub resource: Option<ResourceSelector>,
     /// Show only the last N events
     #[arg(long, visible_alias = "tail", value_name = "N")]
@@ -375,7 +382,8 @@ pub struct StatusArgs {
 #[command(after_help = "The agent reloads its settings and graph, checks all resources (including polled \
     ones), retries failed resources, runs guards, and repairs any drift. Commands that already succeeded are \
     not rerun unless they have `meta.poll`. mgmt then prints the status, and exits with 1 if anything failed \
-    or was rejected.")]
+    or was rejected.\n\n\
+    For other hosts, use `mgmt on HOSTS -- recheck`.")]
 pub struct RecheckArgs {
     /// The agent to ask.
     #[command(flatten)]

@@ -3,29 +3,38 @@
 use std::collections::BTreeMap;
 
 use clap::Parser as _;
-use mgmt_agent::deploy::messages::{BriefStatus, FleetAnswer, FleetQuestion, HostPlan, PausesBegun, PausesEnded};
+use mgmt_agent::action::history::HistoryQuery;
+use mgmt_agent::action::pauses::{PausesBegun, PausesEnded};
+use mgmt_agent::action::{HostAction, Permission};
+use mgmt_agent::deploy::messages::{BriefStatus, FleetAnswer, FleetQuestion, HostPlan, RecheckAnswer};
 use mgmt_agent::deploy::signed::command::OperatorAction;
 use mgmt_agent::service::selector::ResourceSelector;
 use mgmt_base::control::members::ResourceProblem;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::plural::{counted, some_of};
-use mgmt_base::time::time_after;
+use mgmt_base::time::{rfc3339, time_after};
 use mgmt_base::verdict::{Consumer, Grade, ResourceFacts};
 use mgmt_base::wording::state_label;
+use mgmt_fleet::actions::history::{self, FleetHistory};
+use mgmt_fleet::actions::hosts::{ActionOutcome, RemoteHosts};
+use mgmt_fleet::actions::{accept, prune};
+use mgmt_fleet::advice::remote_form;
 use mgmt_fleet::deploy::asking::{ask_hosts, no_host_matches};
 use mgmt_fleet::deploy::link::AgentLink;
 use mgmt_fleet::deploy::plan::show_running;
-use mgmt_fleet::deploy::prune;
 use mgmt_fleet::deploy::session::SiteSession;
 use mgmt_fleet::plan_text::Extent;
 use mgmt_fleet::reach::{AgentReach, Subject};
-use serde::{Deserialize as _, Serialize};
+use serde::Deserialize as _;
 use serde_json::Value;
 
 use crate::cli::args::{OnArgs, OnQuestion, OnQuestionArgs, OperatorArgs};
 use crate::cli::console::StandardStreams;
 use crate::cli::operate::dialog::print_line;
 use crate::cli::print;
+
+/// The events of each host that `events` shows without options.
+const RECENT_EVENTS: usize = 20;
 
 pub(in crate::cli) fn run(args: &OnArgs, style: print::ResultStyle) -> Result<Exit, Failure> {
     let OnQuestionArgs { verb, json } = match OnQuestionArgs::try_parse_from(&args.question) {
@@ -39,26 +48,29 @@ pub(in crate::cli) fn run(args: &OnArgs, style: print::ResultStyle) -> Result<Ex
         }
     };
     let is_data = json || args.json;
-    if let OnQuestion::Prune(choice) = &verb {
-        let console = StandardStreams::new(print::OutputArgs { json: is_data, format: None });
-        let (answers, exit) = prune::run(&args.operator, &args.hosts, args.wait, choice, &console)?;
-        return if is_data { print_json(&answers).map(|()| exit) } else { Ok(exit) };
+    let console = StandardStreams { output: print::OutputArgs { json: is_data, format: None }, style };
+    if let Some((answers, exit)) = run_dialog(args, &verb, &console)? {
+        return console.answer_records(&answers).map(|()| exit);
     }
     let (link, question) = prepare(args, &verb)?;
     let (mut answered, mut has_failed) = (0, false);
     ask_hosts(&link, &question, None, args.wait, |mut answers| {
         answered += answers.len();
         has_failed |= answers.values().any(|answer| !matches!(answer, FleetAnswer::Answer(_)));
+        has_failed |= matches!(verb, OnQuestion::Recheck) && answers.values().any(is_failed_recheck);
         if is_data {
-            return print_json(&answers);
+            return console.answer_records(&answers);
         } else if let OnQuestion::Plan { full_diff } = verb {
-            show_running(&mut answers, Extent::of(full_diff), &StandardStreams { style, ..Default::default() })?;
+            show_running(&mut answers, Extent::of(full_diff), &console)?;
         }
         let mut groups = BTreeMap::<_, Vec<_>>::new();
         answers.into_iter().for_each(|(host, answer)| {
             groups.entry((!matches!(answer, FleetAnswer::Answer(_)), describe(&verb, &answer))).or_default().push(host)
         });
-        groups.into_iter().try_for_each(|((_, lines), hosts)| print_group(&hosts, &lines))
+        groups.into_iter().try_for_each(|((_, lines), hosts)| match verb {
+            OnQuestion::Status | OnQuestion::Recheck => print_group(&hosts, &with_remote_advice(&hosts, &lines)),
+            _ => print_group(&hosts, &lines),
+        })
     })?;
     if answered == 0 {
         return Err(no_host_matches(&args.hosts));
@@ -66,18 +78,49 @@ pub(in crate::cli) fn run(args: &OnArgs, style: print::ResultStyle) -> Result<Ex
     Ok(if has_failed { Exit::Failed } else { Exit::Done })
 }
 
-fn prepare(args: &OnArgs, verb: &OnQuestion) -> Result<(AgentLink, FleetQuestion), Failure> {
-    let checked = |targets: &[String]| {
-        let check =
-            |target: &String| match ResourceSelector::parse(target).map_err(|why| Failure::new(Exit::Usage, why))? {
-                ResourceSelector::Path(_) if !target.starts_with('/') => Err(Failure::new(
-                    Exit::Usage,
-                    format!("{target:?} is neither kind[name], a pattern nor an absolute path"),
-                )),
-                _ => Ok(target.clone()),
-            };
-        targets.iter().map(check).collect::<Result<Vec<_>, _>>()
+/// Runs a verb that takes several questions. `None` for the others, whose answers are shown as they arrive.
+fn run_dialog(args: &OnArgs, verb: &OnQuestion, console: &StandardStreams) -> Result<Option<ActionOutcome>, Failure> {
+    let hosts = |permission| RemoteHosts::in_mesh(&args.operator, &args.hosts, args.wait, permission);
+    let outcome = match verb {
+        OnQuestion::Prune(choice) => prune::run(hosts(Permission::Order)?, choice, console)?,
+        OnQuestion::Resume { targets, accept: true, yes } => {
+            let targets = targets.iter().map(|target| remote_target(target)).collect::<Result<Vec<_>, _>>()?;
+            accept::run(hosts(Permission::Deploy)?, &targets, *yes, console)?
+        }
+        OnQuestion::Who { target } => {
+            let target = remote_target(target)?;
+            history::who(hosts(Permission::Admin)?, &target, console)?
+        }
+        OnQuestion::Events { since, resource, last } => {
+            let target = resource.as_deref().map_or(Ok(ResourceSelector::Everything), remote_target)?;
+            let last = last.or((since.is_none() && resource.is_none()).then_some(RECENT_EVENTS));
+            let query = HistoryQuery { target, since: since.map(rfc3339), before: None, last };
+            let history = FleetHistory::read(hosts(Permission::Admin)?, &query, console)?;
+            history.show(console)?;
+            history.outcome()
+        }
+        _ => return Ok(None),
     };
+    Ok(Some(outcome))
+}
+
+/// A relative path would depend on the directory of this machine.
+fn remote_target(target: &str) -> Result<ResourceSelector, Failure> {
+    match ResourceSelector::parse(target).map_err(|why| Failure::new(Exit::Usage, why))? {
+        ResourceSelector::Path(_) if !target.starts_with('/') => {
+            Err(Failure::new(Exit::Usage, format!("{target:?} is neither kind[name], a pattern nor an absolute path")))
+        }
+        selector => Ok(selector),
+    }
+}
+
+fn is_failed_recheck(answer: &FleetAnswer) -> bool {
+    matches!(answer, FleetAnswer::Answer(value) if RecheckAnswer::deserialize(value).ok().is_none_or(|it| it.failed))
+}
+
+fn prepare(args: &OnArgs, verb: &OnQuestion) -> Result<(AgentLink, FleetQuestion), Failure> {
+    let checked =
+        |targets: &[String]| targets.iter().try_for_each(|it| remote_target(it).map(drop)).map(|()| targets.to_vec());
     let OperatorArgs { via, host_dir, .. } = &args.operator;
     let link = || AgentReach::find(via, host_dir, via.site.as_deref(), Subject::Site).map(AgentLink);
     let action = match verb {
@@ -85,14 +128,18 @@ fn prepare(args: &OnArgs, verb: &OnQuestion) -> Result<(AgentLink, FleetQuestion
         OnQuestion::Facts { name } => {
             return Ok((link()?, FleetQuestion::Facts(args.hosts.clone(), name.clone())));
         }
-        OnQuestion::Prune(_) => unreachable!("it has a dialog of its own"),
+        OnQuestion::Prune(_) | OnQuestion::Events { .. } | OnQuestion::Who { .. } => {
+            unreachable!("it has a dialog of its own")
+        }
         OnQuestion::Plan { .. } => OperatorAction::Plan { files: None, guards: true },
-        OnQuestion::Pause { targets, terms } => OperatorAction::Pause {
+        OnQuestion::Pause { targets, terms } => HostAction::Pause {
             targets: checked(targets)?,
             length_ms: u64::try_from(terms.length.as_millis()).unwrap_or(u64::MAX),
             message: terms.message.clone(),
-        },
-        OnQuestion::Resume { targets } => OperatorAction::Resume { targets: checked(targets)? },
+        }
+        .into(),
+        OnQuestion::Resume { targets, .. } => HostAction::Resume { targets: checked(targets)? }.into(),
+        OnQuestion::Recheck => HostAction::Recheck.into(),
     };
     let mut session = SiteSession::open(&args.operator, None)?;
     session.check_selector(&args.hosts)?;
@@ -100,29 +147,9 @@ fn prepare(args: &OnArgs, verb: &OnQuestion) -> Result<(AgentLink, FleetQuestion
     Ok((session.link, FleetQuestion::Command(command)))
 }
 
-/// One line of `--json`.
-#[derive(Serialize)]
-struct AnswerRecord<'a> {
-    host: &'a str,
-    /// Also true for a refusal.
-    answered: bool,
-    answer: &'a Value,
-    error: Option<&'a str>,
-}
-
-fn json_line(host: &str, answer: &FleetAnswer) -> Value {
-    let (value, error, is_silent) = match answer {
-        FleetAnswer::Answer(value) => (value, None, false),
-        FleetAnswer::Refused(why) => (&Value::Null, Some(why.as_str()), false),
-        FleetAnswer::Silent(why) => (&Value::Null, Some(why.as_str()), true),
-        FleetAnswer::Pending | FleetAnswer::NotMeant => (&Value::Null, Some("the host is still working"), true),
-    };
-    print::versioned(AnswerRecord { host, answered: !is_silent, answer: value, error })
-}
-
-fn print_json(answers: &BTreeMap<String, FleetAnswer>) -> Result<(), Failure> {
-    let mut lines = answers.iter().map(|(host, answer)| format!("{}\n", json_line(host, answer)));
-    lines.try_for_each(|line| print::text(&line, &mut std::io::stdout()))
+fn with_remote_advice(hosts: &[String], lines: &[String]) -> Vec<String> {
+    let names: Vec<_> = hosts.iter().map(String::as_str).collect();
+    lines.iter().map(|line| remote_form(line, &names)).collect()
 }
 
 fn print_group(hosts: &[String], lines: &[String]) -> Result<(), Failure> {
@@ -144,13 +171,19 @@ fn describe(verb: &OnQuestion, answer: &FleetAnswer) -> Vec<String> {
     let value = match answer {
         FleetAnswer::Answer(value) => value,
         FleetAnswer::Refused(why) => return vec![format!("refused: {why}")],
+        FleetAnswer::Pending if matches!(verb, OnQuestion::Recheck) => {
+            return vec!["still working: the recheck continues, and `mgmt status` will show the result".to_owned()];
+        }
         FleetAnswer::Silent(_) | FleetAnswer::Pending | FleetAnswer::NotMeant => return Vec::new(),
     };
     let lines = match verb {
         OnQuestion::Status => BriefStatus::deserialize(value).map(status_lines),
         // A plan that can be parsed has been shown already.
         OnQuestion::Plan { .. } => HostPlan::deserialize(value).map(|_| Vec::new()),
-        OnQuestion::Prune(_) => unreachable!("it has a dialog of its own"),
+        OnQuestion::Prune(_) | OnQuestion::Events { .. } | OnQuestion::Who { .. } => {
+            unreachable!("it has a dialog of its own")
+        }
+        OnQuestion::Recheck => RecheckAnswer::deserialize(value).map(|answer| status_lines(answer.status)),
         OnQuestion::Facts { name } => Ok(fact_lines(name.as_deref(), value)),
         OnQuestion::Pause { terms, .. } => PausesBegun::deserialize(value).map(|PausesBegun { paused, kept, by }| {
             let summary = match paused.is_empty() {

@@ -2,6 +2,7 @@
 
 use std::io::Write;
 
+use mgmt_agent::action::has_recheck_failed;
 use mgmt_base::control::connect_to_agent;
 use mgmt_base::control::health::{HealthGrade, HealthReason, HealthTopic};
 use mgmt_base::control::host::HostControlRequest;
@@ -18,6 +19,7 @@ use mgmt_base::verdict::{Consumer, Grade, HealthFacts, ResourceFacts, health_of_
 use mgmt_base::wording::{describe_drift, state_label};
 use mgmt_engine::reason::Reason;
 use mgmt_engine::report::VertexState;
+use mgmt_fleet::advice::remote_form;
 use mgmt_fleet::reach::Subject;
 
 use crate::cli::args;
@@ -30,7 +32,7 @@ use crate::cli::print::{Colour, OutputArgs, ResultStyle, cell};
 pub fn run(args: &args::StatusArgs, style: ResultStyle) -> Result<Exit, Failure> {
     let agent = if args.local { args.agent.reach_named()? } else { args.agent.reach_for(Subject::HostOrMesh)? };
     let status: Verbatim<AgentStatus> = agent.connect()?.status(args.all, args.local)?;
-    print_status(&status, &args.output, args.all, style).map(|()| Exit::Done)
+    print_status(&status, &args.output, args.all, agent.remote().is_some(), style).map(|()| Exit::Done)
 }
 
 /// Runs `mgmt recheck`.
@@ -38,28 +40,34 @@ pub fn run(args: &args::StatusArgs, style: ResultStyle) -> Result<Exit, Failure>
 /// # Errors
 /// There is no agent, or output cannot be written.
 pub fn recheck(args: &args::RecheckArgs, style: ResultStyle) -> Result<Exit, Failure> {
-    let agent = connect_to_agent(&args.host_dir)?;
+    let agent = connect_to_agent(&args.host_dir).map_err(|mut failure| {
+        if args::ReachArgs::knows_a_fleet() {
+            failure.message += ". For other hosts, use `mgmt on HOSTS -- recheck`";
+        }
+        failure
+    })?;
     tracing::info!("rechecking all resources; Ctrl-C stops waiting, and the agent continues");
     agent.request_host::<()>(HostControlRequest::Recheck)?;
     let status: Verbatim<AgentStatus> = connect_to_agent(&args.host_dir)?.status(false, true)?;
-    print_status(&status, &args.output, false, style)?;
-    // Rechecking cannot restore a quorum, so its loss leaves the exit code alone.
-    let is_failure =
-        |reason: &HealthReason| reason.grade == HealthGrade::Critical && reason.topic != HealthTopic::Quorum;
-    let has_failed = health_of_agent(&status).reasons.iter().any(is_failure);
-    let lacks_version = status.deploy.as_ref().is_some_and(|deploy| deploy.lacks.is_some());
-    Ok(if has_failed || lacks_version { Exit::Failed } else { Exit::Done })
+    print_status(&status, &args.output, false, false, style)?;
+    Ok(if has_recheck_failed(&status) { Exit::Failed } else { Exit::Done })
 }
 
 fn print_status(
     status: &Verbatim<AgentStatus>,
     output: &OutputArgs,
     all: bool,
+    is_remote: bool,
     style: ResultStyle,
 ) -> Result<(), Failure> {
     let mut out = std::io::stdout().lock();
-    let result =
-        if output.is_data() { output.write(status, &mut out) } else { write!(out, "{}", text(status, all, style)) };
+    let shown = || {
+        let obeys_a_site = status.deploy.as_ref().is_some_and(|deploy| deploy.site.is_some());
+        let text = text(status, all, style);
+        // The advice of other members has its remote form already, which stays as it is.
+        if is_remote && obeys_a_site { remote_form(&text, &[&status.hostname]) } else { text }
+    };
+    let result = if output.is_data() { output.write(status, &mut out) } else { write!(out, "{}", shown()) };
     result.map_err(|e| Failure::output(&e))
 }
 
@@ -205,7 +213,11 @@ fn members_table(peers: &[PeerStatus], all: bool, style: ResultStyle) -> String 
     let rows = [header.map(str::to_owned).to_vec()].into_iter().chain(shown.iter().map(|(peer, _)| member_row(peer)));
     let table = if shown.is_empty() { String::new() } else { style.table(rows.collect(), &LEAST_IMPORTANT_COLUMNS) };
     let problems = shown.iter().flat_map(|(peer, problems)| {
-        problems.iter().map(|problem| format!("  {}: {problem}", Printable(&peer.member.host)))
+        let obeys_a_site = peer.summary.as_ref().is_some_and(|summary| summary.site.is_some());
+        problems.iter().map(move |problem| {
+            let problem = if obeys_a_site { &remote_form(problem, &[&peer.member.host]) } else { problem };
+            format!("  {}: {problem}", Printable(&peer.member.host))
+        })
     });
     let lines: String = problems.chain(summary).map(|line| style.fold(&line)).collect();
     if peers.is_empty() { String::new() } else { format!("\n{table}{lines}") }

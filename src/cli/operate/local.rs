@@ -148,7 +148,7 @@ impl OperatedHost {
     }
 
     /// Returns when a running agent obeys the files, with the paused resources whose repair had begun.
-    pub(super) fn notify_agent(&self) -> Result<Option<Vec<String>>, Failure> {
+    pub(in crate::cli) fn notify_agent(&self) -> Result<Option<Vec<String>>, Failure> {
         self.ask(HostControlRequest::ReadPauses)
     }
 
@@ -214,7 +214,7 @@ impl OperatedHost {
     }
 }
 
-pub(super) fn no_such_resource(target: &ResourceSelector, index: &HostIndex) -> Failure {
+pub(in crate::cli) fn no_such_resource(target: &ResourceSelector, index: &HostIndex) -> Failure {
     let (text, names): (_, Vec<_>) =
         (target.to_string(), index.resources.iter().map(|resource| resource.id.0.to_string()).collect());
     let paths = index.resources.iter().flat_map(|resource| &resource.paths).filter_map(|path| path.to_str());

@@ -111,11 +111,11 @@ fn check_target(target: &ResourceSelector, index: &HostIndex, has_agent: bool) -
 
 pub(in crate::cli) fn resume(args: &ResumeArgs, style: ResultStyle) -> Result<Exit, Failure> {
     let (host, targets) = (OperatedHost::find_for_change(&args.host_dir)?, or_everything(&args.targets));
+    if args.accept {
+        return accept::accept_all(&host, &args.targets, args.yes);
+    }
     let index = host.index()?;
     let selected: Vec<_> = targets.iter().flat_map(|target| target.select(&index)).collect();
-    if args.accept {
-        return accept::accept_all(&host, &selected, &args.targets, args.yes);
-    }
     let pauses = match host.pauses.in_force() {
         Err(failure) if failure.exit == Exit::Disk && args.targets.is_empty() => {
             return remove_damaged(&host, args.yes);

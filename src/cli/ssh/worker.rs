@@ -1,8 +1,8 @@
 //! `mgmt ssh-worker`: gives the worker the commands of this program.
 
 use clap::Parser as _;
+use mgmt_agent::action::{HostAction, perform_blocking};
 use mgmt_agent::progress::ProgressLine;
-use mgmt_agent::prune::{PruneAnswer, PruneRequest};
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::host_dir::HostDir;
 use mgmt_fleet::ssh::protocol::ApplySummary;
@@ -11,8 +11,8 @@ use mgmt_site::assemble::AssembledGraph;
 use tokio::time::Instant;
 
 use crate::cli::args::{CliArgs, CliCommand, SshWorkerArgs};
+use crate::cli::graph::apply;
 use crate::cli::graph::plan::{self, GraphPlan};
-use crate::cli::graph::{apply, prune};
 use crate::cli::operate::local::OperatedHost;
 
 struct OwnCommands {
@@ -51,7 +51,7 @@ impl HostCommands for OwnCommands {
         apply::run_unattended(&args, operator, command.prune, self.progress.clone(), self.start)
     }
 
-    fn prune(&self, host_dir: &HostDir, request: &PruneRequest, operator: &str) -> Result<PruneAnswer, Failure> {
-        prune::answer(&OperatedHost::find_for_change(&OperatedHost::at(host_dir).args)?, request, operator)
+    fn act(&self, host_dir: &HostDir, action: &HostAction, operator: &str) -> Result<serde_json::Value, Failure> {
+        perform_blocking(&OperatedHost::find_for_change(&OperatedHost::at(host_dir).args)?, action, operator)
     }
 }

@@ -21,6 +21,16 @@ pub fn no_host_matches(hosts: &HostSelector) -> Failure {
     Failure::new(Exit::Failed, format!("no host matches '{hosts}': `mgmt members` lists the hosts"))
 }
 
+fn explain_old_agent(failure: Failure, question: &FleetQuestion) -> Failure {
+    match (failure.exit, question.why_unsupported()) {
+        (Exit::Outdated, Some(why)) => Failure::new(
+            Exit::Outdated,
+            format!("the agent cannot forward the request: {why}. To connect through another host, use --via"),
+        ),
+        _ => failure,
+    }
+}
+
 /// Asks `hosts`, or else all that the question may mean. `on_answers` gets the final answers of each round, and at
 /// the end the hosts that were silent for `wait` or are still at work.
 pub fn ask_hosts(
@@ -31,13 +41,18 @@ pub fn ask_hosts(
     mut on_answers: impl FnMut(BTreeMap<String, FleetAnswer>) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
     let (start, mut round, mut has_told) = (Instant::now(), FIRST_ROUND.min(wait), false);
+    // A host that is at work may restart, so its silence counts from its last answer.
+    let mut heard = BTreeMap::new();
     while hosts.as_ref().is_none_or(|hosts| !hosts.is_empty()) {
         let (round_start, wait_ms) = (Instant::now(), u64::try_from(round.as_millis()).unwrap_or(u64::MAX));
-        let answers: BTreeMap<String, FleetAnswer> =
-            link.call(&OperatorRequest::Ask { question: question.clone(), hosts, wait_ms })?;
-        let is_open = |(_, answer): &(String, FleetAnswer)| match answer {
+        let answers: BTreeMap<String, FleetAnswer> = link
+            .call(&OperatorRequest::Ask { question: question.clone(), hosts, wait_ms })
+            .map_err(|failure| explain_old_agent(failure, question))?;
+        let working = answers.iter().filter(|(_, answer)| **answer == FleetAnswer::Pending);
+        heard.extend(working.map(|(host, _)| (host.clone(), Instant::now())));
+        let is_open = |(host, answer): &(String, FleetAnswer)| match answer {
             FleetAnswer::Pending => start.elapsed() < WORK_WAIT.max(wait),
-            FleetAnswer::Silent(_) => start.elapsed() < wait,
+            FleetAnswer::Silent(_) => heard.get(host).unwrap_or(&start).elapsed() < wait,
             _ => false,
         };
         let (open, ended): (BTreeMap<_, _>, _) =

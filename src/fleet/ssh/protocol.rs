@@ -6,11 +6,12 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
+use mgmt_agent::action::HostAction;
 use mgmt_agent::content_hash::ContentHash;
 use mgmt_agent::deploy::files::bundle::BundleList;
 use mgmt_agent::deploy::messages::HostPlan;
 use mgmt_agent::obeyed_site::ObeyedSite;
-use mgmt_agent::prune::{Operator, PruneOptions, PruneRequest, RemnantList};
+use mgmt_agent::prune::{Operator, PruneOptions, RemnantList};
 use mgmt_base::control::mesh::JsonBytes;
 use mgmt_base::control::status::{AgentStatus, NodeStatus};
 use mgmt_base::failure::{Exit, Failure};
@@ -43,8 +44,8 @@ pub(crate) enum WorkerRequest {
     Plan { options: Vec<String>, sender: SiteSender, is_enrolled: bool },
     /// Answers with the [`HostPlan`] of that copy as a deployed version. Its `collects` are complete.
     PlanAsMember(FutureMember),
-    /// Answers as `mgmt prune` does. `operator` is for the history.
-    Prune { request: PruneRequest, operator: String },
+    /// Answers as the action does. `operator` is for the history.
+    Act { action: HostAction, operator: String },
     /// Starts to apply the copy. The run outlives the worker.
     Start { run: String, job: ApplyJob },
     /// Answers with a [`JobState`] after a moment. The run gets one TERM for each of `stops`.

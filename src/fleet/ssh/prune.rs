@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use mgmt_agent::action::HostAction;
 use mgmt_agent::deploy::messages::TOO_OLD_TO_PRUNE;
 use mgmt_agent::prune::{PruneAnswer, PruneRequest};
 use mgmt_base::failure::{Exit, Failure};
@@ -57,6 +58,10 @@ pub fn run(remote: &SshChoiceArgs, choice: &PruneChoice, console: &dyn Console) 
     Ok(if exit == Exit::Done { hosts.setbacks.exit() } else { exit })
 }
 
+fn worker_request(request: PruneRequest) -> WorkerRequest {
+    WorkerRequest::Act { action: HostAction::Prune(request), operator: operator_address() }
+}
+
 impl SshHosts {
     fn ask_all(&mut self, ask: impl Fn(&mut SurveyedHost) -> Result<PruneAnswer, Setback> + Sync) -> PruneAnswers {
         let mut answers = PruneAnswers::new();
@@ -72,7 +77,7 @@ impl SshHosts {
 
 impl PrunedHosts for SshHosts {
     fn list(&mut self, patterns: &[String]) -> Result<PruneAnswers, Failure> {
-        let request = WorkerRequest::Prune { request: PruneRequest::listing(patterns), operator: operator_address() };
+        let request = worker_request(PruneRequest::listing(patterns));
         Ok(self.ask_all(|host| match &host.survey.agent {
             Some(agent) if agent.version.starts_with(RELEASE_WITHOUT_LEDGER) => {
                 Err(SetbackKind::Refused.because(TOO_OLD_TO_PRUNE))
@@ -86,7 +91,7 @@ impl PrunedHosts for SshHosts {
         Ok(self.ask_all(|host| {
             host.lock(Duration::ZERO)?;
             let request = shown[&host.survey.name].request(&choice.patterns, choice.keep);
-            let result = host.worker.ask(&WorkerRequest::Prune { request, operator: operator_address() });
+            let result = host.worker.ask(&worker_request(request));
             result.map_err(|lost| match lost.kind {
                 SetbackKind::NotReached => {
                     SetbackKind::Unknown.because(format!("{}. `mgmt prune --ssh` shows what is left", lost.why))

@@ -13,7 +13,6 @@ use std::io::{self, BufRead as _, Read as _, Write};
 use std::path::Path;
 use std::sync::mpsc;
 
-use mgmt_agent::prune::PruneStep;
 use mgmt_base::control::mesh::MeshControlReply;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::host_dir::HostDir;
@@ -122,9 +121,9 @@ impl Worker {
             WorkerRequest::PlanAsMember(member) => to_json(
                 self.site.as_ref().ok_or_else(out_of_order)?.plan_as_member(&self.host_dir()?, &member, commands)?,
             ),
-            WorkerRequest::Prune { request, operator } => {
-                let host_dir = if request.step == PruneStep::List { self.host_dir() } else { self.locked_host_dir() }?;
-                to_json(commands.prune(&host_dir, &request, &operator)?)
+            WorkerRequest::Act { action, operator } => {
+                let host_dir = if action.is_decision() { self.locked_host_dir() } else { self.host_dir() }?;
+                commands.act(&host_dir, &action, &operator)?
             }
             WorkerRequest::Start { run, job } => {
                 job::start(&self.locked_host_dir()?, self.site.take().ok_or_else(out_of_order)?, &run, job)?;

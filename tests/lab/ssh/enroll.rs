@@ -145,6 +145,10 @@ fn operate(hosts: &SshHosts) {
         ("echo '1 GET app/a' | mgmt kv pipe", "one"),
         ("mgmt snapshot save backup && mgmt snapshot inspect backup", "intact: revision"),
         ("mgmt on '*' -- status", "db2"),
+        ("mgmt on db2 -- recheck", "db2: "),
+        ("mgmt events --since 1h", "db2: 20"),
+        ("mgmt events --since 1h --local --via ops@db1", "db1: 20"),
+        ("mgmt who /etc/role", "db2:\n  file["),
         ("mgmt members --via ops@web2 --sudo-password-file /srv/password", "db2"),
         ("mgmt members --via ops@db1", "db2"),
     ] {
@@ -154,6 +158,8 @@ fn operate(hosts: &SshHosts) {
     for line in ["mgmt cluster leave --yes", "mgmt status --local", "mgmt recheck"] {
         hosts.expect(line, 69, &["no agent is running"]);
     }
+    hosts.expect("mgmt recheck", 69, &["`mgmt on HOSTS -- recheck`"]);
+    hosts.expect("mgmt resume --accept", 1, &["`mgmt on HOSTS -- resume --accept`"]);
     hosts.laptop.write("/srv/secret/graph.yaml", "values: {a: }\nlayers: [{file: s.yaml.age}]\nresources: {}\n");
     let encrypt =
         "cd /srv/secret; cp ~/.ssh/id_ed25519.pub operators.pub; echo 'a: b' >s.yaml; mgmt secret encrypt s.yaml";

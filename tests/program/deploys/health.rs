@@ -193,9 +193,11 @@ impl Observer {
             let answer = mgmt(&self.via, &format!("on {} -- status", host.host));
             let mut views = HealthViews::on_host(|line| mgmt(host, line));
             views.add_fleet(&host.host, &table, &answer.out, page.split_once("\r\n\r\n").unwrap().1);
-            let texts = [mgmt(host, "status --check").out, mgmt(&self.via, "status --json").out, answer.out];
-            seen = format!("{views}\n{table}\n{}\n{}{}", texts[0], texts[2], answer.err);
-            views.common_grade() == Some(grade) && texts.iter().all(|text| text.contains(reason)) && answer.code == 0
+            let texts = [mgmt(host, "status --check").out, mgmt(&self.via, "status --json").out];
+            let has_reason = texts.iter().all(|text| text.contains(reason))
+                && answer.out.contains(&mgmt_fleet::advice::remote_form(reason, &[&host.host]));
+            seen = format!("{views}\n{table}\n{}\n{}{}", texts[0], answer.out, answer.err);
+            views.common_grade() == Some(grade) && has_reason && answer.code == 0
         });
         assert!(agree.is_some(), "expected {grade} and `{reason}`:\n{seen}");
         assert_alerts(host, grade);

@@ -1,18 +1,11 @@
 //! What leaves a deployed site is pruned, by the deploy or by `mgmt on`.
 
-use std::collections::BTreeMap;
-
-use mgmt_agent::deploy::messages::{FleetAnswer, FleetQuestion, OperatorRequest};
-use mgmt_agent::deploy::signed::command::{OperatorAction, OperatorCommand};
+use mgmt_agent::deploy::messages::FleetQuestion;
+use mgmt_agent::deploy::signed::command::OperatorAction;
 use mgmt_agent::deploy::signed::keys::KeyRight;
-use mgmt_agent::deploy::signed::text::{PrivateKeyFile, Signed, SignedKind as _};
-use mgmt_agent::obeyed_site::ObeyedSite;
 use mgmt_agent::prune::PruneAnswer;
-use mgmt_base::control::{ControlRequest, connect_to_agent};
-use mgmt_base::host_dir::HostDirArgs;
-use mgmt_base::json::to_json;
-use mgmt_base::time::unix_ms;
 
+use super::actions::{assert_answer, signed_by};
 use super::local_fleet::LocalFleet;
 
 const SWITCH: &str = "prune: shop\n";
@@ -80,25 +73,7 @@ fn consent(fleet: &LocalFleet) -> FleetQuestion {
     let list: PruneAnswer = serde_json::from_value(fleet.anna.json("on lb1 prune")["answer"].take()).unwrap();
     let action = OperatorAction::Prune { patterns: Vec::new(), keep: false, shown: vec![list.digest("lb1", false)] };
     assert_eq!(action.authority(), (KeyRight::Deploy, true));
-    let site = fleet.site.parse::<ObeyedSite>().unwrap().id;
-    let command = OperatorCommand { site, time_ms: unix_ms(), hosts: "*".parse().unwrap(), action };
-    let key = std::fs::read_to_string(fleet.anna.public_key().trim_end_matches(".pub")).unwrap();
-    let key = PrivateKeyFile::parse(&key).unwrap();
-    let sign = |text: &str| Ok(Vec::from_iter(key.sign(OperatorCommand::NAMESPACE, text)));
-    FleetQuestion::Command(Signed::new(&command, sign).unwrap())
-}
-
-#[track_caller]
-fn assert_answer(fleet: &LocalFleet, question: &FleetQuestion, text: &str) {
-    let args = HostDirArgs { hostname: Some("lb1".to_owned()), prefix: Some(fleet.recipe("lb1").prefix.clone()) };
-    let question = to_json(OperatorRequest::Ask { question: question.clone(), hosts: None, wait_ms: 2000 });
-    let (request, mut answer) = (ControlRequest::Fleet { question }, None);
-    fleet.wait_until("lb1 answers", || {
-        let answers = connect_to_agent(&args).and_then(|agent| agent.request_single(&request));
-        answer = answers.ok().and_then(|mut all: BTreeMap<String, FleetAnswer>| all.remove("lb1"));
-        matches!(answer, Some(FleetAnswer::Answer(_) | FleetAnswer::Refused(_)))
-    });
-    assert!(format!("{answer:?}").contains(text), "{answer:?}");
+    signed_by(fleet, &fleet.anna, action)
 }
 
 #[mgmt_testkit::needs("ssh-keygen")]

@@ -9,11 +9,11 @@ pub(crate) const TABLE: [(&str, &[Row]); 9] = [
     (
         "src/fleet",
         &[
-            (&["caller", "console", "options", "parallel", "patterns"], ImportAbove),
+            (&["advice", "caller", "console", "options", "parallel", "patterns"], ImportAbove),
             (&["login", "plan_text", "prune_dialog"], ImportAbove),
             (&["reach"], ImportAbove),
             (&["deploy"], ImportAbove),
-            (&["ssh"], ImportAbove),
+            (&["actions", "ssh"], ImportAbove),
             (&["enroll"], ImportAbove),
         ],
     ),
@@ -25,6 +25,7 @@ pub(crate) const TABLE: [(&str, &[Row]); 9] = [
             (&["exchange", "kinds", "progress", "service"], ImportAbove),
             (&["prune"], ImportAbove),
             (&["plan", "run_result", "settings", "upgrade"], ImportAbove),
+            (&["action"], ImportAbove),
             (&["deploy"], ImportAbove),
             (&["handover"], ImportAbove),
             (&["run", "service_view"], ImportAbove),

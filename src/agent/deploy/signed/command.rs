@@ -6,7 +6,9 @@ use serde::{Deserialize, Serialize};
 use super::keys::KeyRight;
 use super::manifest::BundleId;
 use super::text::SignedKind;
+use crate::action::{HostAction, Permission};
 use crate::content_hash::ContentHash;
+use crate::prune::{PruneRequest, PruneStep};
 
 /// A signed command counts for this long after its time, and before it on a host whose clock is late.
 pub const COMMAND_LIFE_MS: u64 = 600_000;
@@ -45,6 +47,8 @@ pub enum OperatorAction {
     Remnants { patterns: Vec<String> },
     /// Remove or forget them. `shown` has a digest for each host, of its name and of the list that the operator has seen.
     Prune { patterns: Vec<String>, keep: bool, shown: Vec<String> },
+    /// Any other action on a host. `Pause`, `Resume`, `Remnants` and `Prune` are the spellings that 0.2.0 reads.
+    Act(HostAction),
 }
 
 /// New values of labels, by name. `None` removes a label.
@@ -62,18 +66,48 @@ pub enum DeployDecision {
     Back,
 }
 
+/// Uses the spelling of 0.2.0 where there is one.
+impl From<HostAction> for OperatorAction {
+    fn from(action: HostAction) -> Self {
+        match action {
+            HostAction::Pause { targets, length_ms, message } => Self::Pause { targets, length_ms, message },
+            HostAction::Resume { targets } => Self::Resume { targets },
+            HostAction::Prune(PruneRequest { patterns, step: PruneStep::List, shown: None }) => {
+                Self::Remnants { patterns }
+            }
+            HostAction::PruneListed { patterns, keep, shown } => Self::Prune { patterns, keep, shown },
+            action => Self::Act(action),
+        }
+    }
+}
+
 impl OperatorAction {
+    /// The action on a host that it carries, in either spelling.
+    pub fn host_action(&self) -> Option<HostAction> {
+        Some(match self.clone() {
+            Self::Pause { targets, length_ms, message } => HostAction::Pause { targets, length_ms, message },
+            Self::Resume { targets } => HostAction::Resume { targets },
+            Self::Remnants { patterns } => HostAction::Prune(PruneRequest::listing(&patterns)),
+            Self::Prune { patterns, keep, shown } => HostAction::PruneListed { patterns, keep, shown },
+            Self::Act(action) => action,
+            Self::Plan { .. } | Self::Decide { .. } | Self::Label { .. } => return None,
+        })
+    }
+
     /// The right that it takes, and whether as many keys must sign as for a version: new guards run as root.
-    pub const fn authority(&self) -> (KeyRight, bool) {
+    pub fn authority(&self) -> (KeyRight, bool) {
         match self {
             Self::Plan { files: Some(_), guards } => (KeyRight::Deploy, *guards),
             // Labels choose what runs.
             Self::Label { plan, .. } => (KeyRight::Deploy, !*plan),
-            Self::Prune { .. } => (KeyRight::Deploy, true),
             Self::Decide { .. } => (KeyRight::Deploy, false),
-            Self::Plan { files: None, .. } | Self::Pause { .. } | Self::Resume { .. } | Self::Remnants { .. } => {
-                (KeyRight::Command, false)
-            }
+            Self::Plan { files: None, .. } => (KeyRight::Command, false),
+            _ => match self.host_action().map(|action| action.permission()) {
+                Some(Permission::Order) => (KeyRight::Command, false),
+                Some(Permission::DeployKey) => (KeyRight::Deploy, false),
+                // Hosts refuse a signed action that needs an admin, whoever has signed it.
+                Some(Permission::Deploy | Permission::Admin) | None => (KeyRight::Deploy, true),
+            },
         }
     }
 }
@@ -82,8 +116,8 @@ impl SignedKind for OperatorCommand {
     const NAMESPACE: &'static str = "order@mgmt";
 
     fn validate(&self) -> Result<(), String> {
-        match self.action {
-            OperatorAction::Pause { length_ms, .. } if length_ms > REMOTE_PAUSE_MS_MAX => {
+        match self.action.host_action() {
+            Some(HostAction::Pause { length_ms, .. }) if length_ms > REMOTE_PAUSE_MS_MAX => {
                 Err("a remote pause is limited to 24 hours: use a shorter --for, or run `mgmt pause` on the host"
                     .to_owned())
             }

@@ -25,7 +25,7 @@ pub enum KeyRight {
     Keys,
     /// Plan, deploy, stop and take back versions
     Deploy,
-    /// Pause, resume and plan with `mgmt on`
+    /// Pause, resume, recheck and plan with `mgmt on`
     #[serde(rename = "order")]
     #[value(name = "order")]
     Command,

@@ -8,14 +8,14 @@ use mgmt_base::control::host_report::{
     HistoryLine, HostDetails, HostSummary, ModuleDetails, PlacedProblem, ReportedPause, ResourceDetails,
 };
 use mgmt_base::diff::{DIFF_LINES_MAX, format_diff};
+use mgmt_base::json::keep_within;
 use mgmt_base::verdict::{Consumer, Grade, ResourceFacts};
 use mgmt_base::wording::describe_drift;
 use mgmt_engine::Graph;
 use mgmt_engine::reason::Reason;
 use mgmt_engine::report::{VertexDetails, VertexState};
 use mgmt_engine::runner::EngineSnapshot;
-use mgmt_mesh::messages::printable;
-use serde::Serialize;
+use mgmt_mesh::messages::{abridged, printable};
 use tokio::task::block_in_place;
 use tokio::time::{Instant, timeout_at};
 
@@ -52,16 +52,6 @@ fn shortened(mut text: String) -> String {
     text
 }
 
-/// Keeps the first items that have at most this size as JSON, and returns the number of the others.
-fn keep_within<T: Serialize>(items: &mut Vec<T>, mut bytes: usize) -> u64 {
-    let fits = |item: &&T| {
-        let size = serde_json::to_vec(item).map_or(usize::MAX, |json| json.len() + 1);
-        bytes.checked_sub(size).map(|rest| bytes = rest).is_some()
-    };
-    let kept = items.iter().take_while(fits).count();
-    items.drain(kept..).len() as u64
-}
-
 /// The sender of a request for the details of this host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum DetailsReader {
@@ -89,7 +79,7 @@ impl AgentControlHandler {
         let place = |(facts, vertex): &(ResourceFacts, &VertexDetails)| PlacedProblem {
             resource: printable(&facts.name),
             standing: facts.lasting_state().word().to_owned(),
-            fault: facts.text.as_ref().map(|text| printable(&text.replace('\n', " "))),
+            fault: facts.text.as_deref().map(abridged),
             since: self.failing_since(vertex),
             at: index.get(&vertex.id).map(|resource| printable(&resource.at)),
         };
@@ -244,16 +234,5 @@ impl AgentControlHandler {
             }
         };
         (entries.into_iter().map(line).collect(), error)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_list_is_cut_at_the_first_item_that_does_not_fit() {
-        let mut items = vec!["a", "\"\"", "long enough", "b"];
-        assert_eq!((keep_within(&mut items, 15), items), (2, vec!["a", "\"\""]));
     }
 }

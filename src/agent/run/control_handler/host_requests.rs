@@ -15,6 +15,7 @@ use mgmt_engine::report::VertexState;
 use mgmt_engine::resource::CheckEffect;
 use serde_json::Value;
 
+use crate::action::ActionHost as _;
 use crate::deploy::agent_state::graph_choice::SiteSwitch;
 use crate::plan::{PlanAnswer, PlannedResult, plan_vertex};
 use crate::service::http::{HttpAnswer, HttpRequest, StatusCode};
@@ -41,12 +42,9 @@ impl AgentControlHandler {
                 let part = tokio::task::block_in_place(|| index.part(targets.flat_map(|target| target.select(&index))));
                 serde_json::to_value(&part).map_err(|error| Failure::new(Exit::Failed, error))?
             }
-            HostControlRequest::ReadPauses => tokio::task::block_in_place(|| {
-                self.pauses.review_and_announce();
-                self.pauses.recheck_held();
-                self.load_failed_repairs();
-                to_json(self.pauses.begun_work())
-            }),
+            HostControlRequest::ReadPauses => {
+                tokio::task::block_in_place(|| self.reread_decisions().map(|_| to_json(self.pauses.begun_work())))?
+            }
             HostControlRequest::Preview { resources, draft: Some(draft), .. } => {
                 to_json(self.check_draft(&parse_ids(&resources), &draft).await)
             }
@@ -56,7 +54,7 @@ impl AgentControlHandler {
                 self.engine.refresh(|id| ids.contains(id));
                 Value::Null
             }
-            HostControlRequest::Recheck => self.recheck().await.map(|()| Value::Null)?,
+            HostControlRequest::Recheck => self.recheck_everything().await.map(|()| Value::Null)?,
             HostControlRequest::Prune => to_json(self.prune_now().await?),
             HostControlRequest::Metrics => self.metrics().await?.into(),
             HostControlRequest::Overview => to_json(self.overview().await),
@@ -77,7 +75,7 @@ impl AgentControlHandler {
     }
 
     /// Does at once what events, polls and retries would do some time. It runs no command that they would not run.
-    async fn recheck(&self) -> Result<(), Failure> {
+    pub(super) async fn recheck_everything(&self) -> Result<(), Failure> {
         self.deploys.retry_failed_version(|| self.pauses.state().in_force.is_empty()).await;
         self.deploys.switch(SiteSwitch::Reload).await.map_err(|why| Failure::new(Exit::Unavailable, why))?;
         let graph = self.engine.graph();

@@ -2,10 +2,17 @@
 
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::verdict::ResourceFacts;
+use mgmt_mesh::messages::printable;
+use tokio::task::block_in_place;
 
 use super::AgentControlHandler;
 use crate::deploy::agent_state::graph_choice::SiteSwitch;
-use crate::prune::{Operator, PruneOptions, PruneProgress, Runner};
+use crate::deploy::messages::HOST_ANSWER_BYTES_MAX;
+use crate::prune::{Operator, PruneAnswer, PruneOptions, PruneProgress, PruneRequest, PruneStep, Runner};
+
+/// With these two, the list of remnants and the result of pruning them each fit into an answer.
+const REMNANTS_BYTES_MAX: usize = HOST_ANSWER_BYTES_MAX / 2;
+const PROBLEMS_MAX: usize = 20;
 
 impl AgentControlHandler {
     /// Adds the service and the version that it runs.
@@ -20,6 +27,35 @@ impl AgentControlHandler {
             replaces: self.pruner.graph(),
             ..given
         }
+    }
+
+    pub(super) fn list_remnants(&self, request: &PruneRequest) -> Result<PruneAnswer, Failure> {
+        let list = |only| block_in_place(|| request.enter(&self.pruner.file, only, &self.host));
+        let graph = self.pruner.graph();
+        let own = if graph.is_some() { list(graph)? } else { Vec::new() };
+        let of_other_graphs = list(None)?.iter().filter(|it| Some(it.graph) != graph).count();
+        Ok(PruneAnswer { of_other_graphs, ..PruneAnswer::listing_within(own, REMNANTS_BYTES_MAX) })
+    }
+
+    pub(super) async fn prune_for(&self, operator: &str, request: &PruneRequest) -> Result<PruneAnswer, Failure> {
+        // A rollback would restore the ledger.
+        if self.deploys.state().trial.is_some() {
+            let message =
+                "the host is verifying a new version: try again when `mgmt deploy status` shows that it has finished";
+            return Err(Failure::new(Exit::TryAgain, message));
+        }
+        let graph = self.pruner.graph();
+        let enter = |request: &PruneRequest| block_in_place(|| request.enter(&self.pruner.file, graph, &self.host));
+        let remnants = enter(request)?;
+        remnants.iter().for_each(|it| self.records.history.push(request.history_entry(it, operator)));
+        let progress = self.prune_now().await?;
+        let problems = if request.step == PruneStep::Prune { progress.problems } else { Vec::new() };
+        let left = enter(&PruneRequest { step: PruneStep::List, ..request.clone() })?;
+        let mut answer = PruneAnswer::result(&remnants, &left, problems);
+        let more = answer.problems.len().saturating_sub(PROBLEMS_MAX);
+        let first = answer.problems.iter().take(PROBLEMS_MAX).map(|it| printable(it));
+        answer.problems = first.chain((more > 0).then(|| format!("and {more} more"))).collect();
+        Ok(answer)
     }
 
     /// Makes the removals to which the ledger has consent, and returns when nothing is at work.

@@ -12,6 +12,7 @@ use mgmt_base::control::status::{AgentStatus, MeshStage};
 use mgmt_base::verdict::{Consumer, Grade, ResourceFacts, health_of_agent, health_of_peer};
 use mgmt_base::wording::without_word;
 use mgmt_engine::report::VertexState;
+use mgmt_fleet::advice::remote_form;
 use serde::Serialize;
 
 use super::waves::{DeployView, VersionNote};
@@ -108,10 +109,16 @@ impl FleetView {
             peers.push(own_peer(&status, own));
         }
         let is_member = status.mesh.as_ref().is_some_and(|mesh| mesh.stage == MeshStage::Member);
+        let mut problems = group_problems(peers.iter().flat_map(problems_of).collect());
+        let obey_a_site = peers.iter().any(|peer| peer.summary.as_ref().is_some_and(|summary| summary.site.is_some()));
+        for ProblemGroup { problem, hosts, .. } in problems.iter_mut().filter(|_| is_member && obey_a_site) {
+            let names: Vec<_> = hosts.iter().map(|(host, _)| host.as_str()).collect();
+            problem.text = remote_form(&problem.text, &names);
+        }
         Self {
             notices: mesh_notice(&status).into_iter().collect(),
             hosts: peers.iter().map(|peer| host_row(peer, is_member)).collect(),
-            problems: group_problems(peers.iter().flat_map(problems_of).collect()),
+            problems,
             deploys: Vec::new(),
             sites: Vec::new(),
             via: status.hostname,

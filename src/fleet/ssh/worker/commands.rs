@@ -2,8 +2,9 @@
 
 use std::path::Path;
 
+use mgmt_agent::action::HostAction;
 use mgmt_agent::plan::Plan;
-use mgmt_agent::prune::{PruneAnswer, PruneOptions, PruneRequest, RemnantList};
+use mgmt_agent::prune::{PruneOptions, RemnantList};
 use mgmt_base::failure::Failure;
 use mgmt_base::host_dir::HostDir;
 use mgmt_engine::Graph;
@@ -52,5 +53,5 @@ pub trait HostCommands {
 
     fn apply(&self, command: GraphCommand<'_>, operator: String) -> Result<ApplySummary, Failure>;
 
-    fn prune(&self, host_dir: &HostDir, request: &PruneRequest, operator: &str) -> Result<PruneAnswer, Failure>;
+    fn act(&self, host_dir: &HostDir, action: &HostAction, operator: &str) -> Result<serde_json::Value, Failure>;
 }

@@ -18,6 +18,7 @@ use mgmt_store::{ExportView, Key, PeerRole, Space};
 use serde_json::Value;
 use tokio::runtime::Handle;
 
+use crate::action::Carrier;
 use crate::content_hash::ContentHash;
 use crate::deploy::files::blobs::BlobPart;
 use crate::deploy::host::reach::{witness, witness_mesh_port};
@@ -161,6 +162,7 @@ impl AgentControlHandler {
                 );
                 to_json(state.phase(version))
             }
+            OperatorRequest::Act(action) => self.act(&action, Carrier::Socket, "").await?,
             OperatorRequest::Details { host } if host == self.hostname => {
                 to_json(self.details(DetailsReader::Local).await)
             }

@@ -1,0 +1,223 @@
+//! What waits for `mgmt resume --accept`: held removals, changes that an upgrade holds, and unfinished repairs.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use mgmt_base::failure::Failure;
+use mgmt_base::json::{json_size, keep_within, to_json};
+use mgmt_host::safety::inherited::UPGRADE_HOLD;
+use mgmt_host::safety::removals::{HeldRemoval, RemovalGuard};
+use mgmt_host::system::paths::RealPaths;
+use serde::{Deserialize, Serialize};
+
+use super::host::ActionHost;
+use crate::content_hash::ContentHash;
+use crate::service::history::entry::HistoryEntry;
+use crate::service::selector::ResourceSelector;
+use crate::service::unfinished::{StoredFailure, UnfinishedFile};
+use crate::upgrade::HoldKind;
+
+/// For a request that matches no hold.
+pub const NOTHING_TO_ACCEPT: &str = "nothing to accept: no held removal matches, and no unfinished resource was \
+    specified; `mgmt status` lists both. To end a pause, omit --accept";
+
+/// One thing that waits for confirmation.
+#[derive(Debug, Clone, PartialEq)]
+pub enum Hold {
+    Removal(HeldRemoval),
+    Unfinished(StoredFailure),
+}
+
+/// A hold as an operator sees it.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct HoldRecord {
+    pub resource: String,
+    /// What follows the resource in a sentence.
+    pub reason: String,
+    /// The paths, packages or changes.
+    pub items: Vec<String>,
+    /// The number of items for which the answer has no room. A confirmation covers them too.
+    pub more_items: u64,
+    /// Stands for the host and the whole hold in a signed command. `None` if the hold cannot be accepted.
+    pub digest: Option<String>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct HoldList {
+    pub holds: Vec<HoldRecord>,
+    /// The number of holds for which the answer has no room.
+    pub unlisted: u64,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct AcceptedHolds {
+    pub digests: Vec<String>,
+}
+
+impl HoldRecord {
+    /// Not escaped.
+    pub fn lines(&self) -> Vec<String> {
+        let items = self.items.iter().map(|item| format!("- {item}"));
+        let more = (self.more_items > 0).then(|| format!("- and {} more", self.more_items));
+        items.chain(more).chain([format!("{} {}", self.resource, self.reason)]).collect()
+    }
+}
+
+impl Hold {
+    /// The holds of the resources that `targets` select, or of all if there is no target.
+    pub fn find(host: &impl ActionHost, targets: &[ResourceSelector]) -> Result<Vec<Self>, Failure> {
+        let index = host.index()?;
+        let selectors = if targets.is_empty() { &[ResourceSelector::Everything] } else { targets };
+        let selected = selectors.iter().flat_map(|target| target.select(&index));
+        let names: BTreeSet<_> = selected.map(|resource| resource.id.0.to_string()).collect();
+        let mut held = all_held(host.directory())?;
+        held.retain(|held| is_about(held, &names) || (targets.is_empty() && HoldKind::of(held) != HoldKind::Removal));
+        // An unfinished repair has to be named, so that consent to an upgrade does not cover half a migration.
+        let mut unfinished = if targets.is_empty() {
+            Vec::new()
+        } else {
+            UnfinishedFile::in_directory(host.directory()).unfinished()?
+        };
+        unfinished.retain(|failure| {
+            let name = failure.resource.0.to_string();
+            // After a rollback, the resource is in no graph.
+            names.contains(&name) || targets.iter().any(|target| target.names(&name, &[], &mut RealPaths::default()))
+        });
+        Ok(unfinished.into_iter().map(Self::Unfinished).chain(held.into_iter().map(Self::Removal)).collect())
+    }
+
+    pub fn resource(&self) -> String {
+        match self {
+            Self::Removal(held) => held.resource.clone(),
+            Self::Unfinished(failure) => failure.resource.0.to_string(),
+        }
+    }
+
+    pub fn record(&self, host: &str) -> HoldRecord {
+        let digest = |whole| format!("{:.24}", ContentHash::of(to_json((host, whole)).to_string()));
+        match self {
+            Self::Removal(held @ HeldRemoval { resource, reason, items }) => HoldRecord {
+                resource: self.resource(),
+                reason: reason.clone(),
+                items: items.iter().cloned().collect(),
+                more_items: 0,
+                digest: (HoldKind::of(held) != HoldKind::UpgradeWithError)
+                    .then(|| digest(to_json((resource, reason, items)))),
+            },
+            Self::Unfinished(failure) => HoldRecord {
+                resource: self.resource(),
+                reason: format!("failed: {}", failure.fault),
+                digest: Some(digest(to_json(failure))),
+                ..HoldRecord::default()
+            },
+        }
+    }
+
+    /// Stores the confirmation. It takes effect when the agent reads it.
+    pub fn accept(&self, host: &impl ActionHost, operator: &str) -> Result<(), Failure> {
+        let directory = host.directory();
+        let text = match self {
+            Self::Removal(held) => {
+                let result = RemovalGuard::in_directory(directory).accept(held);
+                result.map_err(|error| Failure::path("save the confirmation in", directory, &error))?;
+                held.reason.clone()
+            }
+            Self::Unfinished(failure) => {
+                UnfinishedFile::in_directory(directory).accept(failure)?;
+                format!("marked as done after: {}", failure.fault)
+            }
+        };
+        let note = HistoryEntry::note("accepted", text);
+        host.add_to_history(vec![HistoryEntry {
+            resource: Some(self.resource()),
+            by: Some(operator.to_owned()),
+            ..note
+        }])
+    }
+}
+
+/// The held removals, and the changes that an upgrade holds, of the resources with these names.
+pub fn held_removals(directory: &Path, names: &BTreeSet<String>) -> Result<Vec<HeldRemoval>, Failure> {
+    Ok(all_held(directory)?.into_iter().filter(|held| is_about(held, names)).collect())
+}
+
+fn all_held(directory: &Path) -> Result<Vec<HeldRemoval>, Failure> {
+    let held = RemovalGuard::in_directory(directory).held();
+    held.map_err(|error| Failure::path("read the held removals in", directory, &error))
+}
+
+fn is_about(held: &HeldRemoval, names: &BTreeSet<String>) -> bool {
+    let names_item = |item: &String| item.match_indices("] at ").any(|(end, _)| names.contains(&item[..=end]));
+    names.contains(held.resource.strip_prefix(UPGRADE_HOLD).unwrap_or(&held.resource))
+        || (HoldKind::of(held) != HoldKind::Removal && held.items.iter().any(names_item))
+}
+
+pub(super) fn list(host: &impl ActionHost, targets: &[ResourceSelector]) -> Result<HoldList, Failure> {
+    let records = Hold::find(host, targets)?.iter().map(|hold| hold.record(host.name())).collect();
+    Ok(list_within(records, host.list_bytes_max()))
+}
+
+/// One long hold must not push the others out, so the items of each get an equal share of half the room.
+fn list_within(mut holds: Vec<HoldRecord>, bytes_max: usize) -> HoldList {
+    /// With less, a hold would show too few items to judge it. The remaining holds wait for the next run.
+    const SHARE_BYTES_MIN: usize = 1 << 10;
+    if json_size(&holds) >= bytes_max {
+        let share = (bytes_max / 2 / holds.len().max(1)).max(SHARE_BYTES_MIN);
+        holds.iter_mut().for_each(|hold| hold.more_items = keep_within(&mut hold.items, share));
+    }
+    let unlisted = keep_within(&mut holds, bytes_max);
+    HoldList { holds, unlisted }
+}
+
+pub(super) fn accept_shown(
+    host: &impl ActionHost,
+    targets: &[ResourceSelector],
+    shown: &[String],
+    operator: &str,
+) -> Result<AcceptedHolds, Failure> {
+    let mut digests = Vec::new();
+    let result = Hold::find(host, targets)?.iter().try_for_each(|hold| {
+        match hold.record(host.name()).digest.filter(|digest| shown.contains(digest)) {
+            Some(digest) => hold.accept(host, operator).map(|()| digests.push(digest)),
+            None => Ok(()),
+        }
+    });
+    // Those that were stored before a failure count.
+    host.reread_decisions()?;
+    result.map(|()| AcceptedHolds { digests })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn removal(resource: &str, count: usize) -> Hold {
+        let items = (0..count).map(|number| format!("/srv/{number:0>50}")).collect();
+        Hold::Removal(HeldRemoval { resource: resource.to_owned(), reason: "would remove files".to_owned(), items })
+    }
+
+    #[test]
+    fn a_digest_stands_for_the_host_and_all_items() {
+        let digest = |count, host| removal("file[a]", count).record(host).digest.unwrap();
+        assert_eq!(digest(30, "web1"), digest(30, "web1"));
+        assert_ne!(digest(30, "web1"), digest(31, "web1"));
+        assert_ne!(digest(30, "web1"), digest(30, "web2"));
+    }
+
+    #[test]
+    fn a_long_list_counts_what_it_leaves_out() {
+        const ROOM: usize = 8 << 10;
+        let list = |counts: &[usize]| {
+            let list = list_within(counts.iter().map(|count| removal("file[a]", *count).record("a")).collect(), ROOM);
+            assert!(json_size(&list.holds) <= ROOM + 1);
+            let sizes: Vec<_> = list.holds.iter().map(|hold| (hold.items.len(), hold.more_items)).collect();
+            (sizes, list.unlisted)
+        };
+        assert_eq!(list(&[100, 2]), (vec![(100, 0), (2, 0)], 0));
+        assert_eq!(list(&[10_000, 2]), (vec![(35, 9965), (2, 0)], 0));
+        assert_eq!(list(&[100; 20]), (vec![(17, 83); 7], 13));
+    }
+}

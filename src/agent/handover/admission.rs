@@ -79,13 +79,14 @@ pub(crate) fn admit(offer: &SiteOffer, present: &PresentGraph) -> Result<(), Fai
 fn unrelated_graph(offer: &SiteOffer, present: &PresentGraph) -> Option<String> {
     let graph = present.graph.as_ref().or(present.is_source_code.then_some(&present.setting))?;
     if graph.starts_with(&present.site_directory) && !present.is_source_code {
-        let (old, new) = present.name.as_ref().zip(offer.name.as_ref()).filter(|(old, new)| old != new)?;
+        let old = present.name.as_ref().filter(|_| present.name != offer.name)?;
+        let new =
+            offer.name.as_ref().map_or_else(|| "no such name".to_owned(), |it| format!("`prune: {}`", Printable(it)));
         let site = word(&present.site_directory);
         return Some(format!(
-            "the agent runs an unrelated site: {site} has `prune: {}`, but this site has `prune: {}`. To replace it \
+            "the agent runs an unrelated site: {site} has `prune: {}`, but this site has {new}. To replace it \
              anyway, run `mv {site} {}` first",
             Printable(old),
-            Printable(new),
             word(&present.site_directory.with_extension("old"))
         ));
     }

@@ -104,6 +104,11 @@ impl InputGate {
         }
     }
 
+    /// Whether files were read, and are not in use yet.
+    pub(super) const fn is_waiting(&self) -> bool {
+        self.retry_at.is_some()
+    }
+
     fn is_out_of_patience(&self) -> bool {
         self.writer.as_ref().zip(self.patience).is_some_and(|((_, since), patience)| since.elapsed() >= patience)
     }

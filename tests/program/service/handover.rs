@@ -201,11 +201,36 @@ fn other_graphs_deploys_and_options_that_would_not_last_are_refused() {
     assert_has(&host.ends(64, "apply etc/site --agent").err, &["the agent's own copy"]);
     host.edit("work/graph.yaml", "prune: web", "prune: db");
     assert_has(&host.ends(1, "apply work --agent").err, &["unrelated site", "run `mv "]);
+    host.write("nameless.yaml", "resources: {noop: [{name: a}]}");
+    assert_has(&host.ends(1, "apply nameless.yaml --agent").err, &["unrelated site", "no such name"]);
     host.shell("mv etc/site etc/site.old");
     host.ok("apply work --agent");
 
     host.write("etc/agent.yaml", format!("obey: prod:SHA256:{}@1\nmesh: {{no_network: true}}\n", "a".repeat(64)));
     assert_has(&host.ends(1, "apply work --agent").err, &["takes deploys from the site prod", "mgmt deploy"]);
+}
+
+#[test]
+fn a_graph_that_the_agent_has_not_loaded_yet_is_not_replaced() {
+    let (host, agent) = host_with(SITE);
+    host.ok("apply work --agent");
+    agent.stop();
+    // The next agent waits for the files that have vanished.
+    host.shell("rm -r etc/site etc/agent.d/site.yaml");
+    host.write("etc/graph.d/a.yaml", "resources: {noop: [{name: other}]}");
+    let _agent = host.agent("agent --config etc --hostname h".split(' '));
+    wait_until("the agent answers", || host.mgmt(["status"]).code == 0);
+    assert_has(&host.ends(1, "apply work --agent").err, &["unrelated graph"]);
+}
+
+#[test]
+fn a_setting_that_was_just_removed_counts() {
+    let (host, _agent) = host_with(SITE);
+    host.ok("apply work --agent");
+    host.ok("apply work --agent");
+    host.write("etc/graph.d/a.yaml", "resources: {noop: [{name: other}]}");
+    host.shell("rm -r etc/site etc/agent.d/site.yaml");
+    assert_has(&host.ends(1, "apply work --agent").err, &["unrelated graph"]);
 }
 
 #[test]

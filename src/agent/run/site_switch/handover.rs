@@ -55,10 +55,9 @@ impl Agent {
             return Err(Failure::new(Exit::Graph, format!("the agent cannot apply anything: {problem}")));
         }
         let restart = &self.operator.restart;
-        let Some(settings) = start.settings.as_ref().filter(|_| !restart.has_other_settings && !restart.is_certain)
-        else {
-            return Ok(None);
-        };
+        // Settings that were just removed or are being written take effect a moment later.
+        let may_restart = restart.has_other_settings || restart.is_certain || self.operator.settings_gate.is_waiting();
+        let Some(settings) = start.settings.as_ref().filter(|_| !may_restart) else { return Ok(None) };
         let present = block_in_place(|| self.present_graph(&start.source, &settings.graph, offer));
         admit(offer, &present).map(|()| Some(SiteDirectory::of(&start.source)))
     }
@@ -68,8 +67,10 @@ impl Agent {
         let graph = graph_path(setting);
         let has_files = !is_graph_directory(&graph)
             || list_directory(&graph).map_or(true, |paths| paths.iter().any(|path| is_graph_member(path)));
-        let has_no_resources =
-            self.engine.graph_size().1 == 0 && self.control.graph_error.lock().is_none() && !self.site.is_outdated();
+        let runs_what_is_on_disk = self.control.graph_error.lock().is_none()
+            && !self.site.is_outdated()
+            && !self.site_watch.edits.is_waiting();
+        let has_no_resources = runs_what_is_on_disk && self.engine.graph_size().1 == 0;
         let obeyed = deploys.obedience().map(|site| site.name);
         PresentGraph {
             // Without its stored state, the agent cannot tell which site it obeys.

@@ -286,6 +286,13 @@ impl HostDeploys {
         }
     }
 
+    /// Waits for the end of a verification, as long as it can end.
+    pub(crate) async fn wait_for_verification(&self, is_unpaused: impl Fn() -> bool) {
+        while self.state().trial.is_some() && self.mesh.node().is_some() && is_unpaused() {
+            tokio::time::sleep(RETRY_POLL_INTERVAL).await;
+        }
+    }
+
     /// The paths in which a version differs from the last good one. Blocks. Unpacking reports a damaged list.
     pub(crate) fn changed_files(&self, bundle: BundleId) -> Vec<PathBuf> {
         let entries = |bundle: Option<BundleId>| Some(self.blobs.list(bundle?).ok()?.entries);

@@ -92,7 +92,8 @@ impl<'s> AccessFindings<'s> {
         let explained: BTreeSet<_> = unloaded_sshd_config.values().flatten().collect();
         let unexplained = untested.iter().filter(|host| !explained.contains(host)).copied().collect();
         let unloaded = unloaded_sshd_config.iter().map(|(resource, hosts)| {
-            let now = "For this change, keep a session open, reload sshd, and check that you can still log in";
+            let now = "Adding `notify` now does not test this change: keep a session open, reload sshd, and check that \
+                you can still log in";
             format!("SSH login was not tested on {}: {}. {now}", some_of(hosts), unloaded_config_text(resource))
         });
         let logins = [

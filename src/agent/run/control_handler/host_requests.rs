@@ -76,7 +76,9 @@ impl AgentControlHandler {
 
     /// Does at once what events, polls and retries would do some time. It runs no command that they would not run.
     pub(super) async fn recheck_everything(&self) -> Result<(), Failure> {
-        self.deploys.retry_failed_version(|| self.pauses.state().in_force.is_empty()).await;
+        let lacks_version = self.deploys.condition().is_some();
+        let is_unpaused = || self.pauses.state().in_force.is_empty();
+        self.deploys.retry_failed_version(is_unpaused).await;
         self.deploys.switch(SiteSwitch::Reload).await.map_err(|why| Failure::new(Exit::Unavailable, why))?;
         let graph = self.engine.graph();
         self.engine.recheck(|id, state| {
@@ -88,6 +90,10 @@ impl AgentControlHandler {
         });
         self.wait_until_idle().await;
         self.guards.ask_all(&self.engine, &self.host).await;
+        if lacks_version {
+            // A host that was left behind may get its turn only now.
+            self.deploys.wait_for_verification(is_unpaused).await;
+        }
         Ok(())
     }
 

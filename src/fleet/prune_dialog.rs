@@ -41,9 +41,11 @@ pub fn run(
     let count = counted(shown.values().flat_map(|it| it.meant(keep)).count() as u64, "remnant");
     let place = if shown.contains_key("") { String::new() } else { format!(" on {}", some_of(shown.keys())) };
     if shown.is_empty() {
-        console.lines(Vec::from_iter(
-            (!has_none).then(|| "nothing to prune; to stop tracking these remnants, add --keep".to_owned()),
-        ))?;
+        console.lines(Vec::from_iter((!has_none).then(|| {
+            "nothing was removed: mgmt leaves the remnants above in place unless you act on them. To stop listing \
+                 them, add --keep"
+                .to_owned()
+        })))?;
     } else if !choice.yes && (console.wants_records() || !console.can_ask()) {
         console.lines(vec![format!(
             "nothing was changed: add --yes to {} {count}{place}",

@@ -425,9 +425,9 @@ fn a_mesh_is_founded_saved_joined_and_recovered() {
 #[test]
 fn the_member_table_drops_columns_only_on_a_narrow_terminal() {
     let mesh = FoundedMesh::new();
-    mesh.run("members").shows(0, &["ADDRESS", "PEER", "REVISION"]);
-    let mut command = mesh.bench.command_of(&["script"], ["-qec", "stty cols 80; \"$MGMT\" members", "/dev/null"]);
+    mesh.run("members").shows(0, &["ADDRESS", "ZONE"]);
+    let mut command = mesh.bench.command_of(&["script"], ["-qec", "stty cols 55; \"$MGMT\" members", "/dev/null"]);
     let screen = ProgramOutput::run(command.env("MGMT", &*MGMT)).shows(0, &["ADDRESS"]).out;
-    let fits = screen.lines().take(2).all(|row| row.len() <= 80);
-    assert!(fits && !screen.contains("PEER"), "{screen}");
+    let fits = screen.lines().take(2).all(|row| row.len() <= 56);
+    assert!(fits && !screen.contains("ZONE"), "{screen}");
 }

@@ -58,7 +58,7 @@ impl fmt::Display for RemnantRecord {
 pub(super) fn title(thing: &Thing, resource: &Id) -> String {
     let is_said = *resource.name == thing.name || resource.to_string() == thing.name;
     match (&thing.sign, is_said) {
-        (Sign::Key { comment, .. }, true) if !comment.is_empty() => comment.clone(),
+        (Sign::Key { comment, .. }, true) if !comment.is_empty() => format!("the SSH key {comment}"),
         (Sign::Key { comment, .. }, false) if !comment.is_empty() => format!("{} ({comment})", thing.name),
         (_, true) => "it".to_owned(),
         (_, false) => thing.shown_name().to_owned(),

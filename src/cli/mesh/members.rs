@@ -2,7 +2,7 @@
 
 use std::io::Write;
 
-use mgmt_base::control::members::{MemberList, MemberState};
+use mgmt_base::control::members::{MemberList, MemberRole, MemberState};
 use mgmt_base::control::mesh::MeshControlRequest;
 use mgmt_base::diagnostic::Escaped;
 use mgmt_base::failure::{Exit, Failure};
@@ -42,6 +42,9 @@ fn text(list: &MemberList, style: ResultStyle) -> String {
         ]);
     }
     let mut text = style.table(rows, &["zone", "last seen"]);
+    if list.members.iter().any(|member| member.role == MemberRole::Learner) {
+        text += "Learners are full members that do not vote. Deploys need a quorum of masters.\n";
+    }
     if let Some(why) = &list.removed {
         text += &format!("This list is out of date, because {}.\n", Escaped(why));
     } else if list.leader.is_none() {
@@ -90,6 +93,7 @@ mod tests {
             HOST  ROLE           STATE       ADDRESS        ZONE  ADMIN  LAST SEEN
             a     master, leads  up          10.0.0.1:6468  eu/1  yes    now
             b     learner        down, away  -              -     no     -
+            Learners are full members that do not vote. Deploys need a quorum of masters.
             Failure tolerance: 0 masters.
             Only one host is an admin, which can add and remove hosts: see `mgmt doctor`.
         "#]]

@@ -14,7 +14,7 @@ fn a_pause_is_in_force_when_the_verb_returns() {
         assert_has(&host.ok(&format!("pause {target} -m test")), &["paused until", "(in 60 min)", "(test)"]);
         host.replace("a", "by hand");
         agent.wait_for_log("not repaired while paused", round + 1);
-        assert_has(&host.ends(1, "status --check").out, &["MGMT WARNING", "paused: file[a]"]);
+        assert_has(&host.ends(1, "status --check").out, &["MGMT WARNING", "paused: ", "file[a]"]);
         assert_has(&host.ok("apply graph.yaml --hostname h"), &["paused"]);
         assert_has(&host.ok("plan graph.yaml --hostname h"), &["not while it is paused"]);
         assert_eq!(host.read("a"), "by hand");

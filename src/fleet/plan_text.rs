@@ -180,6 +180,14 @@ impl<'p> Layout<'p> {
         }
     }
 
+    /// A diff that its host has shortened, so that `--full-diff` alone would not show all of it.
+    fn add_cut_diff(&mut self, diff: &str, unsent_lines: usize, host: &str) {
+        let shown: Vec<_> = diff.lines().take(self.extent.limit(DIFF_LINES_MAX)).collect();
+        let more = counted((diff.lines().count() - shown.len() + unsent_lines) as u64, "more line");
+        self.rows.push(PlanRow::Diff { indent: GROUP_INDENT, text: shown.join("\n") });
+        self.add_text(&format!("    (… {more}; `mgmt plan SITE --ssh {host} --full-diff` shows the whole diff)"));
+    }
+
     /// The diffs of one entry of the group's first host, each with its hosts unless all have the same.
     fn add_diffs(&mut self, group: &'p [ShownPlan<'p>], entry: &'p PlanEntry) {
         let name = without_word(&entry.resource, group[0].host);
@@ -187,13 +195,14 @@ impl<'p> Layout<'p> {
         for (number, shown) in group.iter().enumerate() {
             let own = if number == 0 { Some(entry) } else { shown.positions.get(&name).map(|at| &shown.entries[*at]) };
             if let Some(diff) = own.and_then(|entry| entry.diff.as_deref()) {
-                variants.entry(diff).or_default().insert(shown.host);
+                let unsent_lines = own.map_or(0, |entry| entry.unsent_lines);
+                variants.entry((diff, unsent_lines)).or_default().insert(shown.host);
             }
         }
         let mut variants: Vec<_> = variants.into_iter().collect();
         variants.sort_by_key(|(_, hosts)| (std::cmp::Reverse(hosts.len()), hosts.first().copied()));
         let others = variants.split_off(variants.len().min(self.extent.limit(DIFF_VARIANTS_MAX)));
-        for (diff, hosts) in variants {
+        for ((diff, unsent_lines), hosts) in variants {
             if hosts.len() < group.len() {
                 self.add_text(&format!("  on {}:", some_of(&hosts)));
             }
@@ -202,6 +211,7 @@ impl<'p> Layout<'p> {
                 earlier if earlier != host && diff.contains('\n') => {
                     self.add_text(&format!("    (same diff as on {earlier})"));
                 }
+                _ if unsent_lines > 0 => self.add_cut_diff(diff, unsent_lines, host),
                 _ => self.rows.push(diff_row(diff, GROUP_INDENT, self.extent)),
             }
         }

@@ -263,6 +263,13 @@ fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResourc
     Ok(BuiltResource { resource: Arc::new(resource), relations, warnings })
 }
 
+/// The directory that a resource manages, if its mode keeps other users out.
+pub fn closed_directory(resource: &mgmt_engine::dyn_resource::AnyResource) -> Option<&Path> {
+    let desired = &(&**resource as &dyn std::any::Any).downcast_ref::<FileResource>()?.desired;
+    let is_closed = matches!(desired.entry_type, DesiredType::Directory(_)) && desired.new_mode() & 0o001 == 0;
+    is_closed.then_some(&desired.path)
+}
+
 impl FileResource {
     /// A file that always exists and whose contents come from `producer`. For other kinds. Reads the parameters `path`,
     /// `mode`, `owner` and `group`.

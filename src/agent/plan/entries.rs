@@ -40,6 +40,9 @@ pub struct PlanEntry {
     /// The unified diff, or the summary of a hidden one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub diff: Option<String>,
+    /// The lines at the end of the diff that did not fit into the host's answer.
+    #[serde(default)]
+    pub unsent_lines: usize,
 }
 
 /// What the reader of a plan may see of the contents of a resource.
@@ -54,7 +57,7 @@ pub enum Disclosure {
 
 impl PlanEntry {
     fn new(resource: String, mark: PlanMark, text: String) -> Self {
-        Self { resource, mark, text, diff: None }
+        Self { resource, mark, text, diff: None, unsent_lines: 0 }
     }
 
     pub fn change(resource: String, drift: &str, is_removal: bool) -> Self {

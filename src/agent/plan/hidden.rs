@@ -16,7 +16,7 @@ pub(super) enum HiddenBecause {
     Pruned,
     Sensitive,
     Private,
-    /// The plan leaves the host, and not every user of the host can read the contents.
+    /// The plan leaves the host, and the contents are not known to be public.
     Remote,
 }
 
@@ -36,7 +36,7 @@ impl HiddenBecause {
             Self::Pruned => None,
             Self::Sensitive => Some("contents hidden: the resource is sensitive"),
             Self::Private => Some("contents hidden: the file is not world-readable"),
-            Self::Remote => Some("contents not sent: not every user of the host can read them"),
+            Self::Remote => Some("contents not sent: they may be private"),
         }
     }
 }

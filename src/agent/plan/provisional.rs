@@ -7,9 +7,10 @@ use std::path::{Path, PathBuf};
 use mgmt_engine::resource::{Cause, CheckContext, PlannedEffect, PlannedEffects, Purpose};
 use mgmt_engine::{Graph, Id};
 
+use super::certain::{CertainResults, PredictedChanges, combine_changes};
+use super::earlier::EarlierRuns;
 use super::packages::PlannedPackages;
 use super::predict::{PlanAnswer, PlannedResult, Prediction, predict};
-use super::{CertainResults, EarlierRuns, PredictedChanges, combine_changes};
 
 /// What would happen to an unknown vertex under a condition.
 #[derive(Debug, Clone, PartialEq)]

@@ -50,8 +50,6 @@ struct Attendant {
 }
 
 pub(crate) struct HostRecords {
-    /// The state directory of the host.
-    pub(super) directory: PathBuf,
     pub(crate) history: Arc<HistoryWriter>,
     pub(super) history_files: HistoryFiles,
     problem_notes: Mutex<ProblemNotes>,
@@ -92,7 +90,6 @@ impl HostRecords {
             host: Arc::clone(host),
             saved_index: Mutex::new(Arc::downgrade(&index)),
             index: watch::Sender::new(index),
-            directory: directory.to_owned(),
             index_directory,
             operator,
             attendant: Mutex::default(),

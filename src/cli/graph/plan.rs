@@ -68,7 +68,8 @@ pub(in crate::cli) struct GraphPlan {
 impl GraphPlan {
     /// What `--json` prints.
     pub(in crate::cli) fn to_json(&self) -> serde_json::Value {
-        versioned(record::of(self))
+        let age = self.age.as_ref().map(|(_, record)| record);
+        versioned(record::of(&self.graph, &self.plan, self.part.as_ref(), &self.remnants.records, age))
     }
 }
 
@@ -114,7 +115,8 @@ pub(in crate::cli) fn make(
     let name = assembled.declares_name.then(|| graph.name());
     let owners: Vec<_> = files.map(|file| RefreshOwner::new(name, Some(file))).collect();
     mgmt_agent::run::state_files::refuse_newer(&host_dir.path())?;
-    let earlier = EarlierRuns::load(&host_dir.path(), &owners, &graph, None)?;
+    let mut earlier = EarlierRuns::load(&host_dir.path(), &owners, &graph, None)?;
+    earlier.has_restore_point = matches!(applier, Applier::Deploy);
     let pauses = PauseFile::in_directory(&host_dir.path()).in_force()?;
     host.safety.set_paused_paths(pauses.iter().flat_map(HostPause::paths).collect());
     let mut input = PlanInput { guards: !args.no_guards, earlier, ..PlanInput::default() };
@@ -160,7 +162,7 @@ fn planned_host(
     applier: Applier<'_>,
 ) -> Result<std::sync::Arc<mgmt_host::HostServices>, Failure> {
     let mut host = source::local_host(host_dir, source, true)?;
-    if matches!(applier, Applier::Agent) || source.file().is_some_and(|graph| service.runs(graph)) {
+    if matches!(applier, Applier::Agent | Applier::Deploy) || source.file().is_some_and(|graph| service.runs(graph)) {
         let services = std::sync::Arc::get_mut(&mut host).expect("nothing else uses the host yet");
         services.extensions = std::mem::take(&mut services.extensions).with(service.boot_records(&host_dir.path()));
         if let Some((guard, settings)) = services.safety.removals.as_ref().zip(service.settings()) {
@@ -196,12 +198,6 @@ pub(super) fn print(
         PlanAnswer::Unknown if differing > 0 => format!("{count} unknown ({differing} likely to change)"),
         _ => format!("{count} {}", answer.name()),
     };
-    let parts: Vec<_> = counts(&plan.results).into_iter().map(part).collect();
+    let parts: Vec<_> = plan.counts().into_iter().map(part).collect();
     writeln!(out, "plan: {}; nothing was changed", parts.join(", "))
-}
-
-fn counts(results: &[PlannedResult]) -> Vec<(PlanAnswer, usize)> {
-    let answers = [PlanAnswer::WouldChange, PlanAnswer::Unknown, PlanAnswer::WouldFail, PlanAnswer::Ok];
-    let counts = answers.map(|answer| (answer, results.iter().filter(|result| result.answer() == answer).count()));
-    counts.into_iter().filter(|(answer, count)| *count > 0 || *answer == PlanAnswer::Ok).collect()
 }

@@ -114,7 +114,7 @@ impl Worker {
                     &self.host_dir()?,
                     &options,
                     sender,
-                    if is_enrolled { Applier::Agent } else { Applier::Command },
+                    if is_enrolled { Applier::Deploy } else { Applier::Command },
                     commands,
                 )?)
             }

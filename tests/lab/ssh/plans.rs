@@ -49,8 +49,7 @@ fn all_plans_agree_on_diffs_pending_restarts_and_removals() {
     hosts.write_site(
         &edited.replace(r#"/etc/leaves, content: "one\ntwo\n""#, "/etc/new, content: new, after: ['exec[build]']"),
     );
-    let changes =
-        ["- file[/etc/leaves]: would be removed", "(would delete 2 lines)", "unless exec[build] changes this"];
+    let changes = ["file[/etc/leaves]: would be removed", "(would delete 2 lines)", "unless exec[build] changes this"];
     assert_same_plans(&hosts, &of_site, &[&pending[..], &changes].concat());
     hosts.expect("mgmt apply /srv/site --ssh a", 69, &["use `mgmt deploy`"]);
 }

@@ -31,6 +31,8 @@ fn each_public_diff_is_shown_once_and_no_private_one_leaves_its_host() {
         file("private", "hidden-1", "mode: '0640'"),
         file("sensitive", "hidden-2", "mode: '0644', sensitive: true"),
         file("closed/file", "hidden-3", "mode: '0644'"),
+        format!("  - {{path: '{top}/new/', state: exists, mode: '0750'}}\n"),
+        file("new/file", "hidden-4", "mode: '0644'"),
     ];
     fleet.write_site(&format!("  file:\n{}", files.concat()));
     let texts = ["on web1, web2:\n      @@ -0,0 +1 @@\n      +serve\n", "on lb1:\n", "+balance\n", "contents not sent"];
@@ -38,6 +40,11 @@ fn each_public_diff_is_shown_once_and_no_private_one_leaves_its_host() {
     assert_eq!(plan.matches("+workers 400").count(), 1, "{plan}");
     let record = fleet.anna.json("deploy site --plan").to_string();
     assert!(record.contains("+workers 400") && !record.contains("hidden-") && !plan.contains("hidden-"), "{record}");
+
+    fleet.anna.run("deploy site").shows(0, &["Deploy complete"]);
+    fleet.write_site(&format!("  file:\n{}", file("sensitive", "retired", "mode: '0644'")));
+    let plan = fleet.anna.run("deploy site --plan").shows(0, &["contents not sent"]).out;
+    assert!(!plan.contains("hidden-"), "{plan}");
 }
 
 #[mgmt_testkit::needs("ssh-keygen")]

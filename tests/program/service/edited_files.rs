@@ -39,14 +39,14 @@ fn many_lines_are_written_together_and_each_is_repaired_and_reported_by_itself()
     let damaged = [right.replace("h7 k", "h7 K"), format!("{right}h8 old\n"), right.replace(&(line(9) + "\n"), "")];
     for (number, text) in (7..).zip(&damaged) {
         bench.replace("keys", text);
-        agent.wait_for_log(&format!("line[h{number}]: line "), 2);
+        agent.wait_for_log(&format!("line[h{number}]: "), 2);
         agent.wait_until("the line is repaired", is_right);
     }
     // Each part would read it at least twice for each damage.
     let reads = (bytes_read() - before) / right.len() as u64;
     assert!(reads < (damaged.len() * COUNT) as u64, "the file was read {reads} times");
     assert_eq!(
-        agent.log_count("line added") + agent.log_count("line set"),
+        agent.log_count("line added") + agent.log_count("line set") + agent.log_count("matching lines removed"),
         COUNT + damaged.len(),
         "{}",
         agent.log_tail()

@@ -54,6 +54,7 @@ resources:
     host.shell("cp -r live draft");
     host.edit("draft/graph.yaml", "../old", "../new");
     assert_has(&host.ok("plan draft"), &["\n- file[", "2 would change, 1 ok"]);
+    host.shell("rm graph.yaml");
     let bare = host.mgmt(["plan"]);
     assert!(bare.err.contains("note: using the agent's graph, ") && !bare.err.contains("different site"), "{bare:?}");
     host.shell("cp draft/graph.yaml .");

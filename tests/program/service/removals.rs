@@ -56,7 +56,10 @@ fn a_source_that_became_empty_holds_every_run() {
     let host = site(PURGING);
     host.ok("apply graph.yaml");
     host.shell("rm source/index; head -c 2000000 /dev/zero >site/large");
-    assert_has(&host.ok("plan graph.yaml"), &["held", "is empty (not mounted?)", "1 of the removals cannot be undone"]);
+    assert_has(
+        &host.ok("plan graph.yaml"),
+        &["needs confirmation", "is empty (not mounted?)", "1 of the removals cannot be undone"],
+    );
     host.ends(1, "apply graph.yaml");
     host.ends(1, "run -t 0 graph.yaml");
     assert_eq!(host.count("site"), 2);

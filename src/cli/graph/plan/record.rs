@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use mgmt_agent::plan::{Condition, PlanAnswer, PlannedResult, Provisional};
+use mgmt_agent::plan::{Condition, Plan, PlanAnswer, PlannedResult, Provisional};
 use mgmt_agent::prune::RemnantRecord;
 use mgmt_base::diff::format_diff;
+use mgmt_engine::Graph;
 use mgmt_site::assemble::PartSummary;
 use serde::Serialize;
 
-use super::{GraphPlan, counts};
 use crate::cli::graph::source::ExportsAgeRecord;
 
 #[derive(Serialize)]
@@ -104,20 +104,26 @@ fn provisional_record(Provisional { result, condition }: &Provisional) -> Provis
     ProvisionalRecord { result: result_record(result), condition }
 }
 
-pub(super) fn of(GraphPlan { graph, plan, part, remnants, age }: &GraphPlan) -> PlanRecord<'_> {
+pub(super) fn of<'a>(
+    graph: &'a Graph,
+    plan: &'a Plan,
+    partial: Option<&'a PartSummary>,
+    remnants: &'a [RemnantRecord],
+    collected_as_of: Option<&'a ExportsAgeRecord>,
+) -> PlanRecord<'a> {
     let resource = |number: usize| ResourceRecord {
         resource: graph.vertices()[number].id.to_string(),
         result: result_record(&plan.results[number]),
         provisional: plan.provisional.get(&number).map(provisional_record),
     };
-    let counts = counts(&plan.results).into_iter().map(|(answer, count)| (answer.name().replace(' ', "_"), count));
+    let counts = plan.counts().into_iter().map(|(answer, count)| (answer.name().replace(' ', "_"), count));
     PlanRecord {
         graph: graph.name(),
         counts: counts.collect(),
         resources: graph.order().into_iter().map(resource).collect(),
         warnings: &plan.warnings,
-        remnants: &remnants.records,
-        partial: part.as_ref(),
-        collected_as_of: age.as_ref().map(|(_, record)| record),
+        remnants,
+        partial,
+        collected_as_of,
     }
 }

@@ -27,6 +27,8 @@ pub enum Applier<'a> {
     Command,
     /// The host's agent, in place of the graph that it runs.
     Agent,
+    /// The same in a deploy, which can be rolled back.
+    Deploy,
     /// The agent of a host that is about to be enrolled.
     NewMember(&'a FutureMember),
 }

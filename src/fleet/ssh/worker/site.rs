@@ -75,7 +75,7 @@ impl StagedSite {
     ) -> Result<SitePlan, Failure> {
         let site = self.directory.path().join("site");
         let (mut warnings, mut patterns) = (Vec::new(), None);
-        let is_enrolled = matches!(applier, Applier::Agent);
+        let is_enrolled = matches!(applier, Applier::Deploy);
         let prune = match is_enrolled {
             true => PruneOptions { operator: sender.login, ..self.as_version(host_dir) },
             false => PruneOptions { applied_as: Some(applied_site(host_dir).join(&self.graph)), ..sender.into() },

@@ -52,7 +52,7 @@ fn first_names(names: impl IntoIterator<Item = String>) -> BTreeSet<String> {
 
 fn share_entry(name: &str) -> PlanEntry {
     let text = "the values shared with other hosts change".to_owned();
-    PlanEntry { resource: format!("export[{name}]"), mark: PlanMark::Change, text, diff: None }
+    PlanEntry { resource: format!("export[{name}]"), mark: PlanMark::Change, text, diff: None, unsent_lines: 0 }
 }
 
 fn share_line(name: &str) -> PlannedLine {
@@ -289,7 +289,8 @@ impl AgentControlHandler {
             first_names(changed.iter().filter(|id| !index.traits(id).is_reversible).map(ToString::to_string));
         let shares = self.changed_shares(exchange);
         let lines = lines.into_iter().map(|(_, line)| line).chain(shares.iter().map(|name| share_line(name))).collect();
-        let mut entries = block_in_place(|| plan.entries(graph, |id| reader.disclosure(index, id)));
+        let private = disclosure::private_paths(&self.engine.graph(), &self.records.index(), graph);
+        let mut entries = block_in_place(|| plan.entries(graph, |id| reader.disclosure(index, id, &private)));
         let old_failures: BTreeSet<_> = old_failures.iter().map(ToString::to_string).collect();
         for entry in entries.iter_mut().filter(|entry| old_failures.contains(&entry.resource)) {
             entry.text.push_str(" (not caused by this version)");
@@ -322,7 +323,7 @@ impl AgentControlHandler {
     ) -> Result<(EarlierRuns, BTreeSet<Id>), Failure> {
         let graph = planned.graph;
         let is_new = planned.changed.is_some();
-        let earlier = block_in_place(|| EarlierRuns::load(&self.records.directory, owners, graph, Some(&self.engine)))?;
+        let earlier = block_in_place(|| EarlierRuns::load(&self.state_dir, owners, graph, Some(&self.engine)))?;
         let difference = diff_graphs(&self.engine.graph(), graph);
         let kept =
             graph.vertices().iter().zip(&difference.vertices).filter(|(_, diff)| matches!(diff, VertexDiff::Kept(_)));

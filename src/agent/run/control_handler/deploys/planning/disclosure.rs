@@ -1,10 +1,12 @@
 //! Decides which diffs leave this host with a plan, and keeps the plan within the limit of an answer.
 
+use std::collections::BTreeSet;
 use std::os::unix::fs::PermissionsExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use mgmt_base::json::to_json;
-use mgmt_engine::Id;
+use mgmt_engine::{Graph, Id};
+use mgmt_resources::kinds::file::closed_directory;
 use serde::Deserialize as _;
 
 use crate::deploy::messages::{FleetAnswer, HOST_ANSWER_BYTES_MAX, HostPlan};
@@ -24,14 +26,26 @@ pub(crate) enum PlanReader {
 }
 
 impl PlanReader {
-    pub(super) fn disclosure(self, index: &HostIndex, id: &Id) -> Disclosure {
+    /// Nothing at or below the paths in `private` is sent.
+    pub(super) fn disclosure(self, index: &HostIndex, id: &Id, private: &BTreeSet<PathBuf>) -> Disclosure {
+        let is_public = |path: &PathBuf| !path.ancestors().any(|it| private.contains(it)) && is_world_readable(path);
         let paths = index.get(id).map(|resource| &resource.paths[..]).unwrap_or_default();
         match self {
             Self::Other => Disclosure::Nothing,
-            Self::Deployer if !paths.is_empty() && paths.iter().all(|path| is_world_readable(path)) => Disclosure::Diff,
+            Self::Deployer if !paths.is_empty() && paths.iter().all(is_public) => Disclosure::Diff,
             Self::Deployer => Disclosure::Summary,
         }
     }
+}
+
+/// What the modes on disk do not tell: the paths that sensitive resources of the running graph have written, and the
+/// directories that the planned graph closes.
+pub(super) fn private_paths(running: &Graph, running_index: &HostIndex, planned: &Graph) -> BTreeSet<PathBuf> {
+    let sensitive = running.vertices().iter().filter(|vertex| vertex.meta.sensitive);
+    let with_secrets =
+        sensitive.filter_map(|vertex| running_index.get(&vertex.id)).flat_map(|it| it.paths.iter().cloned());
+    let closed = planned.vertices().iter().filter_map(|vertex| closed_directory(&vertex.resource));
+    with_secrets.chain(closed.map(Path::to_owned)).collect()
 }
 
 /// Whether every user can reach and read as much of the path as exists.
@@ -73,19 +87,15 @@ pub(super) fn fit(mut plan: HostPlan) -> HostPlan {
 }
 
 fn with_diff_within(entry: &PlanEntry, bytes_max: usize) -> PlanEntry {
-    let shorten = |diff: &String| {
-        if diff.len() <= bytes_max {
-            return diff.clone();
-        }
-        let end = diff.as_bytes()[..bytes_max].iter().rposition(|byte| *byte == b'\n').map_or(0, |at| at + 1);
-        let (sent, rest) = diff.split_at(end);
-        format!("{sent}(… {} more lines were not sent; `mgmt plan --ssh` shows them)", rest.lines().count())
-    };
+    let Some(diff) = entry.diff.as_ref().filter(|diff| diff.len() > bytes_max) else { return entry.clone() };
+    let end = diff.as_bytes()[..bytes_max].iter().rposition(|byte| *byte == b'\n').map_or(0, |at| at + 1);
+    let (sent, rest) = diff.split_at(end);
     PlanEntry {
         resource: entry.resource.clone(),
         mark: entry.mark,
         text: entry.text.clone(),
-        diff: entry.diff.as_ref().map(shorten),
+        diff: Some(sent.to_owned()),
+        unsent_lines: rest.lines().count(),
     }
 }
 
@@ -117,7 +127,7 @@ mod tests {
     fn a_long_diff_is_cut_and_a_short_one_stays() {
         let plan = fitted(vec![entry(0, 100_000), entry(1, 3)]);
         let entries = plan.entries.unwrap();
-        assert!(entries[0].diff.as_ref().unwrap().contains("more lines were not sent"));
+        assert_eq!(entries[0].diff.as_ref().unwrap().lines().count() + entries[0].unsent_lines, 100_000);
         assert_eq!((&entries[1], plan.more_entries), (&entry(1, 3), 0));
     }
 

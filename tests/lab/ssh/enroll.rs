@@ -216,7 +216,7 @@ fn enroll_resumes_after_a_kill_and_the_mesh_outlives_its_founder() {
     through_another("mgmt deploy status", "version 1 is deployed");
     hosts.expect("mgmt enroll a,b,c,d", 69, &["refused: a: the host is a member of another mesh"]);
     hosts["a"].sh("systemctl stop mgmt; rm -r /var/lib/mgmt; systemctl start mgmt");
-    hosts.expect("mgmt enroll a,b,c,d", 0, &["replace member", "~ file[/etc/one]: missing", "4 of 4"]);
+    hosts.expect("mgmt enroll a,b,c,d", 0, &["replace member", "~ file[/etc/one]: would change: missing", "4 of 4"]);
     hosts["a"].wait_for("cat /etc/one", "one");
     assert_members(&hosts, &all);
     upgrade(&hosts);

@@ -18,8 +18,6 @@ use super::ledger::{Doubt, GraphNumber};
 
 /// The remnants that a plan, a run or the status lists. `mgmt prune` lists all.
 const LINES_MAX: usize = 20;
-/// Explains the word "remnant" in the first line of a list.
-const SYNONYM: &str = " (orphaned resource)";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -198,8 +196,7 @@ impl RemnantList {
 
     fn lines(&self, are_doubtful: bool) -> Vec<String> {
         let mut chosen = self.left().filter(|it| (it.standing == RemnantStanding::Doubtful) == are_doubtful);
-        let line = |(number, record)| format!("remnant{} {record}", if number == 0 { SYNONYM } else { "" });
-        let mut lines: Vec<_> = chosen.by_ref().take(LINES_MAX).enumerate().map(line).collect();
+        let mut lines: Vec<_> = chosen.by_ref().take(LINES_MAX).map(|record| format!("remnant {record}")).collect();
         if let more @ 1.. = chosen.count() {
             lines.push(format!("and {}", counted(more as u64, "more remnant")));
         }
@@ -208,11 +205,9 @@ impl RemnantList {
 
     /// Logs the lines that are new.
     pub(crate) fn log_since(&self, before: &Self) {
-        let plain = |line: &String| line.replacen(SYNONYM, "", 1);
-        let known: Vec<_> = before.warnings().iter().chain(&before.notes()).map(plain).collect();
-        let is_new = |line: &&String| !known.contains(&plain(line));
-        self.warnings().iter().filter(is_new).for_each(|it| tracing::warn!("{}", Escaped(it)));
-        self.notes().iter().filter(is_new).for_each(|it| tracing::info!("{}", Escaped(it)));
+        let known = [before.warnings(), before.notes()].concat();
+        self.warnings().iter().filter(|it| !known.contains(it)).for_each(|it| tracing::warn!("{}", Escaped(it)));
+        self.notes().iter().filter(|it| !known.contains(it)).for_each(|it| tracing::info!("{}", Escaped(it)));
     }
 
     pub fn warnings(&self) -> Vec<String> {
@@ -226,7 +221,7 @@ impl RemnantList {
     /// For a reader who prunes with this command.
     pub fn notes_for(&self, command: &str) -> Vec<String> {
         let remedy = &*format!(
-            "review and remove remnants with `{command}`, or stop tracking \
+            "remnants are orphaned resources: review and remove them with `{command}`, or stop tracking \
              them with `{command} --keep`"
         );
         let taken = "this run prunes nothing, because the agent's graph has the same `prune:` name";

@@ -199,7 +199,7 @@ fn write_files(hosts: &SshHosts, names: &str, rest: &str) {
 
 fn prune_on_request(hosts: &SshHosts) {
     write_files(hosts, "base", "");
-    hosts.expect(APPLY, 0, &["note on a: remnant (orphaned resource) file[/etc/web]", "`mgmt prune --ssh HOSTS`"]);
+    hosts.expect(APPLY, 0, &["note on a: remnant file[/etc/web]", "`mgmt prune --ssh HOSTS`"]);
     hosts.expect("mgmt prune --ssh a,b", 0, &["a:\n  - file[/etc/web]", "b: no remnants", "nothing was changed"]);
     hosts.expect("mgmt prune --ssh a,b --on a --json", 0, &[r#""result":"would-change""#]);
     hosts.expect("mgmt prune --ssh a,off=b:23 --yes", 69, &["not reached: off", "a: pruned: 1 of 1"]);
@@ -215,11 +215,7 @@ fn prune_under_one_name(hosts: &SshHosts) {
     hosts.expect(apply, 0, &[]);
     write_files(hosts, "base one two", switch);
     hosts.expect("cp -r /srv/site copy; sed -i /one/d copy/graph.yaml; mgmt plan copy --ssh a", 0, &["another path"]);
-    hosts.expect(
-        apply,
-        0,
-        &["- file[/etc/three]", "warning on a: remnant (orphaned resource) user[root]", "could lock you out"],
-    );
+    hosts.expect(apply, 0, &["- file[/etc/three]", "warning on a: remnant user[root]", "could lock you out"]);
     hosts["a"].sh("test ! -e /etc/three && ! grep lost ~root/.ssh/authorized_keys");
 
     write_files(hosts, "base one", switch);

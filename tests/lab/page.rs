@@ -107,7 +107,8 @@ fn problems_and_waves_are_live(fleet: &PageFleet, browser: &LabBrowser<'_>) {
     fleet.sh("systemctl kill -s STOP web6");
     browser.wait_for(ROWS, &["web6", "no answer", "role=web"]);
     browser.wait_for(ROWS, &["lb1", "leader, admin"]);
-    browser.wait_for("#totals", &["1 no answer", "3 failed", "1 paused"]);
+    // The pause keeps web4 from applying the version, which is a warning.
+    browser.wait_for("#totals", &["1 no answer", "3 failed", "1 warning"]);
     browser.wait_for(".waves", &["no answer web6"]);
     browser.save_picture("page");
     browser.set_dark(true);

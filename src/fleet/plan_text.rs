@@ -10,7 +10,7 @@ use mgmt_base::wording::without_word;
 
 use crate::console::{PlanRow, StatusLine, Tone};
 
-/// The groups that are shown with their entries. Further ones are only named.
+/// The groups that are shown with their entries. Further groups get only a heading.
 const DETAILED_GROUPS_MAX: usize = 10;
 /// The different diffs of one resource in one group. A template may render differently on every host.
 const DIFF_VARIANTS_MAX: usize = 5;

@@ -140,7 +140,7 @@ fn stop_deploy_and_resume(fleet: &mut LocalFleet) {
 fn undrain_and_recheck(fleet: &mut LocalFleet) {
     mgmt(fleet.recipe("web1"), "recheck").shows(1, &["Cause: the check"]);
     fs::remove_file(fleet.path("web1", "drained")).unwrap();
-    // The host may also have begun by itself.
+    // The host may also have started automatically.
     mgmt(fleet.recipe("web1"), "recheck").shows(0, &["version 3"]);
 }
 
@@ -273,7 +273,7 @@ fn all_views_show_each_condition_of_a_member_of_a_site() {
 #[mgmt_testkit::needs("ssh-keygen")]
 #[test]
 fn only_an_admin_reads_the_warnings_of_another_host() {
-    let fleet = LocalFleet::start_with(|founder| founder.with_args(&["--noop"]), &[("web1", "--label role=web")]);
+    let fleet = LocalFleet::start_with(|first| first.with_args(&["--noop"]), &[("web1", "--label role=web")]);
     for line in ["status", "on lb1 -- status"] {
         let restricted =
             mgmt(fleet.recipe("web1"), line).shows(0, &["WARNING", "1 warning (run `mgmt status` on that"]);

@@ -197,7 +197,7 @@ impl HostDeployState {
         self.runs.as_ref().zip(self.trust.as_ref()).is_some_and(|(runs, trust)| runs.site == trust.site())
     }
 
-    /// The version that is done, if the host has gone back from it, or runs an older one or none and is not on trial.
+    /// The completed version, if the host rolled it back, or runs an older one or none and is not verifying one.
     pub fn lacks(&self) -> Option<u64> {
         let runs = self.runs.as_ref().filter(|_| self.has_version()).map(|runs| runs.number);
         self.done.filter(|done| self.refuses(*done) || (runs < Some(*done) && self.trial.is_none()))

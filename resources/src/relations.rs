@@ -56,6 +56,8 @@ pub struct ResourceRelations {
     pub purges: Option<PathBuf>,
     /// The directory whose members it copies into the one that it owns.
     pub copies_from: Option<PathBuf>,
+    /// Whether it leaves copies alone that somebody has edited.
+    pub keeps_edited_copies: bool,
     /// Whether it changes members of the directory that it owns, so that it has to know the paths of other resources.
     pub manages_members: bool,
     /// Whether it replaces the whole directory that it owns, with everything that others have put there.
@@ -170,11 +172,11 @@ impl ResourceRelations {
             also_writes, writes_into, mount_exemption, has_check, edits, exclusive_name, closed_to_exports, keeps,
             purges, copies_from, manages_members, replaces_directory, shares_directory, decides_member_attributes,
             links_to, uses, home, only_members, provides, wants, teardown, package, unread_environment, ticks,
-            needs_refresh, acts_later, needs_mesh, health_map,
+            needs_refresh, acts_later, needs_mesh, health_map, keeps_edited_copies,
         } = self;
         (has_unknown_things, only_polled, owns, also_owns, also_writes).hash(state);
         (writes_into, mount_exemption, has_check, exclusive_name, closed_to_exports).hash(state);
-        (keeps, purges, copies_from, manages_members, replaces_directory).hash(state);
+        (keeps, purges, copies_from, keeps_edited_copies, manages_members, replaces_directory).hash(state);
         (shares_directory, decides_member_attributes, links_to, uses, home).hash(state);
         (only_members, provides, wants, teardown, unread_environment).hash(state);
         (ticks, needs_refresh, acts_later, needs_mesh, health_map).hash(state);
@@ -251,6 +253,13 @@ pub enum DependencyKey {
     Named(String),
 }
 
+impl DependencyKey {
+    /// Provided by a resource that removes the undeclared things of another kind.
+    pub fn purge_of(kind: &str) -> Self {
+        Self::Named(format!("the purge of {kind}"))
+    }
+}
+
 /// The steps of the work on packages, in their order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum PackageStep {
@@ -308,6 +317,21 @@ pub trait FilePart: fmt::Debug + Send + Sync {
     fn edit(&self, contents: &[u8]) -> Option<Vec<u8>> {
         self.try_edit(contents).ok()?
     }
+
+    /// Offers it the position of a block that is no longer declared. Returns whether it is that block under a new name.
+    fn take_place_of(&self, _: &FormerBlock, _contents: &[u8]) -> bool {
+        false
+    }
+}
+
+/// A block that is no longer declared, but is still in its file.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct FormerBlock {
+    /// Its marker lines.
+    pub(crate) begin: String,
+    pub(crate) end: String,
+    /// Whether it is pruned now, so that one write can replace it.
+    pub(crate) is_pruned: bool,
 }
 
 /// A shared [`WholeContents`]. Always equal, because it repeats what other fields decide.

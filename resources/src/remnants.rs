@@ -1,13 +1,16 @@
 //! Looks for a [`Thing`] on the host, and builds the resource that removes it. Nothing here changes the host.
 
+pub mod access;
+pub mod administrators;
 mod removal;
+mod trees;
 
 use std::fs;
 use std::io::{self, ErrorKind};
-use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use mgmt_engine::dyn_resource::AnyResource;
 use mgmt_host::HostServices;
 use mgmt_host::system::files::{FileStamp, read_regular};
 use mgmt_host::system::paths::mount_table::MountTable;
@@ -15,11 +18,12 @@ use mgmt_host::system::paths::{RealPaths, remote_mounts};
 
 use crate::kind::{BuildContext, BuiltResource, FilePart, KindInfo, ParamType, ParamValue, Params};
 use crate::kinds::file::edited::read::EDITED_BYTES_MAX;
-use crate::kinds::{file, ini, line, svc, user};
+use crate::kinds::{file, ini, line, script, svc, user};
 use crate::things::{Declaration, Presence, Sign, Thing, line_digest};
 
 pub use removal::is_removal;
 pub use svc::things::{unit_files, units_in_force};
+pub use trees::SourceTree;
 pub use user::things::{key_fingerprint, keys_file, process_count};
 
 /// A file that is small enough to have parts; `None` if there is none.
@@ -127,14 +131,20 @@ fn look_at_part(thing: &Thing, path: &Path, host: &Arc<HostServices>) -> io::Res
     })
 }
 
-/// Like [`presence`], before a repair. A part that would replace other lines is [`Presence::Changed`].
+/// Whether a line is a comment in the usual syntaxes. `#include` and `#!` are not.
+pub fn is_comment(line: &[u8]) -> bool {
+    let starts_with = |prefixes: &[&str]| prefixes.iter().any(|it| line.trim_ascii_start().starts_with(it.as_bytes()));
+    starts_with(&["#", ";", "//"]) && !starts_with(&["#include ", "#includedir ", "#!/", "#! /"])
+}
+
+/// Like [`presence`], before a repair. A part that would replace more than comments is [`Presence::Changed`].
 pub fn presence_before(thing: &Thing, part: Option<&dyn FilePart>, host: &Arc<HostServices>) -> Presence {
     let replaces = || {
         let before = read_edited(thing.sign.edited_file()?).ok()??;
         let Ok(after) = part?.try_edit(&before) else { return None };
         let after = after?;
         let mut rest = lines(&after);
-        Some(!lines(&before).all(|line| rest.any(|other| other == line)))
+        Some(!lines(&before).filter(|line| !is_comment(line)).all(|line| rest.any(|other| other == line)))
     };
     match presence(thing, host) {
         Presence::Gone if replaces() == Some(true) => Presence::Changed,
@@ -159,6 +169,38 @@ pub fn part_removal(thing: &Thing, host: &Arc<HostServices>) -> Option<Arc<dyn F
     part(thing, Aim::End, host)
 }
 
+/// Lets a renamed block take the position of this one, which is no longer declared. `parts` edit the same file.
+pub fn pass_on_position<'p>(block: &Thing, is_pruned: bool, mut parts: impl Iterator<Item = &'p dyn FilePart>) {
+    if let (Sign::Block(path), Some(removal)) = (&block.sign, &block.removal)
+        && let Some(former) = line::former_block(removal, is_pruned)
+        && let Ok(Some(contents)) = read_edited(path)
+    {
+        parts.any(|part| part.take_place_of(&former, &contents));
+    }
+}
+
+/// Finds out whether a thing that only its script can see is still there.
+#[derive(Clone)]
+pub struct Probe(AnyResource);
+
+impl Probe {
+    /// `None` if the host shows the thing, or if its kind cannot tell.
+    pub fn new(
+        thing: &Thing,
+        find_kind: &dyn Fn(&str) -> Option<&'static KindInfo>,
+        context: &BuildContext<'_>,
+    ) -> Option<Self> {
+        let declaration = thing.removal.as_ref().filter(|_| thing.sign == Sign::Unseen)?;
+        Some(Self(build(declaration, Aim::End, find_kind(&declaration.kind)?, context).ok()?.resource))
+    }
+
+    /// # Errors
+    /// Why the script cannot tell, or refuses to remove the thing.
+    pub async fn is_present(&self) -> Result<bool, String> {
+        script::has_work(&self.0).await
+    }
+}
+
 fn build(
     declaration: &Declaration,
     aim: Aim,
@@ -169,6 +211,11 @@ fn build(
     let ending = declaration.ending.iter().filter(|_| aim == Aim::End);
     let mut params = Params::default();
     for (name, value) in stored.chain(ending.map(|(name, word)| (name, ParamValue::Text(word.clone())))) {
+        let is_flag = info.fields.iter().any(|field| field.name == name && field.param_type == ParamType::Bool);
+        let value = match value {
+            ParamValue::Text(word) if is_flag => ParamValue::Bool(word == "true"),
+            value => value,
+        };
         // The kind of a site may have been edited since.
         let fits = |wanted: ParamType| match (&value, wanted) {
             (ParamValue::Text(word), ParamType::Choice(words)) => words.contains(&word.as_str()),
@@ -229,22 +276,4 @@ pub fn removal(
 /// It cannot be read.
 pub fn members(directory: &Path, count_max: usize) -> io::Result<Vec<PathBuf>> {
     fs::read_dir(directory)?.take(count_max + 1).map(|member| Ok(member?.path())).collect()
-}
-
-/// The first files that a directory gets from its source.
-pub fn copied_members(directory: &Path, source: &Path, count_max: usize) -> Vec<Thing> {
-    let mut things = Vec::new();
-    let mut add = |member: &Path, _: &fs::Metadata| {
-        let path = member.strip_prefix(source).ok().filter(|_| member != source).map(|rest| directory.join(rest));
-        let remedy = "delete it by hand, or give its directory `purge`";
-        things.extend(path.map(|path| Thing::named(path.to_string_lossy(), Sign::Copy(directory.into()), remedy)));
-        if things.len() < count_max { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
-    };
-    if !remote_mounts::any_remote([directory, source].into_iter())
-        && let Err(error) = file::visit_files(source, 0, &mut add)
-    {
-        // The check of its resource fails with that.
-        tracing::debug!("cannot list {}: {error}", source.display());
-    }
-    things
 }

@@ -1,6 +1,7 @@
 //! The things that a resource puts on a host, and how each is removed when it has left the graph.
 //!
-//! Plain values without secrets. The ledger stores them, so their JSON is a stored format. Must not know any kind.
+//! Plain values without secrets. The ledger stores them, so their JSON is a stored format: a host can be downgraded
+//! only if it gains optional fields, and no variants. Must not know any kind.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -19,6 +20,8 @@ use crate::params::{ParamValue, Params};
 pub const WRITE_ABSENT: &str = "describe it with `state: absent`";
 /// The way for a kind without such a state.
 pub const BY_HAND: &str = "take it back by hand";
+/// Why a file is not pruned of which a graph has only set attributes, or the first contents.
+pub(crate) const UNMANAGED_CONTENTS: &str = "mgmt has not managed its contents";
 
 /// For `skip_serializing_if`.
 pub fn is_default<T: Default + PartialEq>(value: &T) -> bool {
@@ -35,12 +38,18 @@ pub struct Thing {
     pub rule: PruneRule,
     #[serde(default, skip_serializing_if = "is_default")]
     pub role: ThingRole,
-    /// The resource that removes it. Paths and access need none.
+    /// The resource that removes it, and whose check can find it. Paths and accounts need none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub removal: Option<SharedDeclaration>,
     /// The given parameters whose values stay in force when they are dropped.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub settings: Vec<Cow<'static, str>>,
+    /// Whether it lets somebody in. Accounts and files need not say so, because the host shows that.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub grants_access: bool,
+    /// For a member of a copied tree: the top of the copy.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub copied_into: Option<Box<Path>>,
 }
 
 /// How the host shows that a thing is there, as mgmt has left it.
@@ -67,7 +76,7 @@ pub enum Sign {
     Job(String, Vec<PathBuf>, String),
     /// A sensitive line with this digest in this file.
     HiddenLine(PathBuf, String),
-    /// Anything at the path, which was copied into this directory.
+    /// Anything at the path, which was copied into this directory, and is not tracked further.
     Copy(PathBuf),
     /// A thing with another name, which has this path.
     Exists(PathBuf),
@@ -244,9 +253,22 @@ impl Thing {
     pub(crate) const HIDDEN_PART: &str = "the sensitive part ";
     /// The setting of a link. It is in force for as long as the link serves as a directory.
     pub const LINK: &str = "symlink";
+    /// The setting of an account whose password the graph sets.
+    pub const PASSWORD: &str = "password";
+    /// The setting of a key that can only run one command.
+    pub(crate) const FORCED_COMMAND: &str = "command=";
 
     pub fn new(name: impl Into<String>, sign: Sign, rule: PruneRule) -> Self {
-        Self { name: name.into(), sign, rule, role: ThingRole::Wanted, removal: None, settings: Vec::new() }
+        Self {
+            name: name.into(),
+            sign,
+            rule,
+            role: ThingRole::Wanted,
+            removal: None,
+            settings: Vec::new(),
+            grants_access: false,
+            copied_into: None,
+        }
     }
 
     /// A path that is pruned if mgmt has made it.
@@ -296,6 +318,15 @@ impl Thing {
         if let Sign::Exists(path) = &self.sign { Some(path) } else { self.sign.edited_file().or(self.path()) }
     }
 
+    /// The top of the copied tree of which it is a member.
+    pub fn tree(&self) -> Option<&Path> {
+        if let Sign::Copy(top) = &self.sign { Some(top) } else { self.copied_into.as_deref() }
+    }
+
+    pub fn has_setting(&self, name: &str) -> bool {
+        self.settings.iter().any(|setting| setting == name)
+    }
+
     /// The file of a sensitive part, of which the ledger has only the name.
     pub fn file_of_hidden_part(&self) -> Option<&Path> {
         Some(Path::new(self.name.strip_prefix(Self::HIDDEN_PART)?.rsplit_once("] in ")?.1))
@@ -310,7 +341,7 @@ impl Thing {
             self.name = [&self.name, " in ", &path.to_string_lossy()].concat();
         } else if let Some(path) = self.path().filter(|path| !real.has_real_parent(path)) {
             self.name = real.of_entry(path).to_string_lossy().into_owned();
-        } else if let (Sign::Unseen, Some(_), Some(start)) = (&self.sign, &self.removal, self.name.find(" /")) {
+        } else if let (Sign::Unseen, PruneRule::IfMade, Some(start)) = (&self.sign, &self.rule, self.name.find(" /")) {
             // The name ends with a key that is a path.
             let (words, path) = self.name.split_at(start + 1);
             self.name = format!("{words}{}", real.of_entry(Path::new(path)).display());

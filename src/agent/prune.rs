@@ -1,4 +1,4 @@
-//! What leaves the graph leaves the host, or is named.
+//! Removes what mgmt created and the graph no longer declares, unless it is data or in use. Reports the rest.
 //!
 //! The ledger records the things that graphs have described. `decide` compares it with a new graph, and `removals` adds
 //! ordinary resources to that graph. Runs and plans share both. Must not know any kind, nor print.
@@ -9,11 +9,13 @@ mod described;
 mod host_view;
 mod ledger;
 mod ledger_file;
+mod probes;
 mod pruner;
 mod removals;
 mod report;
 mod requests;
 mod secrets;
+mod site_folder;
 mod update;
 mod witness;
 
@@ -26,3 +28,4 @@ pub(crate) use pruner::Pruner;
 pub use pruner::plan;
 pub use report::{RemnantList, RemnantRecord, RemnantStanding};
 pub use requests::{PruneProgress, PruneRequest, PruneStep};
+pub(crate) use site_folder::QUIET_SITE_NOTE;

@@ -8,6 +8,7 @@ mod engine_start;
 pub mod event_reporter;
 mod exchange;
 mod file_watches;
+mod first_load;
 mod loading;
 mod mesh_convergence;
 mod mesh_start;
@@ -67,7 +68,7 @@ use engine_start::{operation_failure, start_engine};
 use event_reporter::RunCounters;
 use exchange::AgentExchange;
 use file_watches::wait_for_earlier_events;
-use loading::{GraphCause, LoadedGraph, load_quietly, with_logged_problems};
+use loading::{GraphCause, LoadedGraph};
 use mesh_convergence::MeshConvergenceWait;
 use operator_inputs::OperatorInputs;
 use signals::{ProcessSignals, SignalRequest};
@@ -78,9 +79,6 @@ const SETTLED_IDLE_TIME: Duration = Duration::from_secs(1);
 const SETTLE_ROUNDS_MAX: usize = 200;
 
 const STOPPING: &str = "letting running resources finish, starting no others; repeat to cancel them";
-
-/// How often a run reads its graph at the start, if that changes each time.
-const START_READS_MAX: usize = 20;
 
 /// The result of a run.
 #[derive(Debug)]
@@ -161,23 +159,11 @@ pub fn run(mut settings: RunSettings, host: &Arc<HostServices>, program_start: I
     let deploys = runtime.block_on(HostDeploys::open(&mut settings, host, exchange_state.clone()))?;
     let (mut site, upgrade) = (settings.source.open(), UpgradeHold::open(&settings.host_directory));
     // The service stays even if its graph has errors, so it loads the graph as it does after an edit.
-    let mut graph = None;
-    for _ in (0..START_READS_MAX).filter(|_| !host.is_service) {
-        if graph.is_some() {
-            site = site.reopen();
-        }
-        graph = Some(load_quietly(
-            &mut site,
-            GraphCause::FileRead,
-            (&settings, &upgrade),
-            &exchange_state.status().exports,
-            host,
-        ));
-        if !runtime.block_on(whole_input::wait_for_writer(&site))? {
-            break;
-        }
-    }
-    let graph = graph.map(with_logged_problems).transpose().map_err(|problems| loading::invalid_graph(&problems))?;
+    let graph = (!host.is_service).then(|| {
+        let inputs = (&settings, &upgrade, &exchange_state.status().exports);
+        first_load::load_when_complete(&mut site, inputs, &pruner, host, &runtime)
+    });
+    let graph = graph.transpose()?;
     let mended_rules = MendedRuleHold::open(&settings.host_directory);
     let outcome: Result<RunOutcome, Failure> = runtime.block_on(async {
         let mut agent = Agent::start(
@@ -208,6 +194,7 @@ pub fn run(mut settings: RunSettings, host: &Arc<HostServices>, program_start: I
         }
         agent.deploy_tasks = agent.control.start_deploy_tasks();
         agent.ask_guards_regularly();
+        agent.probe_remnants_regularly();
         agent.reboot_on_request();
         agent.run_loop().await;
         Ok(Box::pin(agent.shut_down()).await)
@@ -348,6 +335,9 @@ impl Agent {
         let part = loaded.part.as_ref().map(|part| part.cut_from(&graph));
         self.part = loaded.part.map(|part| part.summary);
         self.has_graph = true;
+        if cause == GraphCause::FileRead {
+            *self.control.awaits_quiet_site.lock() = false;
+        }
         self.notify_ready();
         self.exchange.set_problems(&problems);
         self.control.set_graph_warnings(&problems);

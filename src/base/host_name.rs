@@ -1,5 +1,6 @@
 //! The name of this host. `PREFIX/.name` has the name and the machine id of the first start, so that a host keeps its
-//! identity when the machine is renamed. Another machine id means a cloned disk, which uses its own name.
+//! identity when the machine is renamed. Another machine id means a cloned disk, which uses its own name, and
+//! adds the name of its original as a third line.
 
 use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::MetadataExt as _;
@@ -148,7 +149,33 @@ pub fn remember(prefix: &Path, name: &str) -> io::Result<()> {
             path.display()
         );
     }
-    save(&path, name, &machine_id())
+    match original_name(prefix, name, &machine_id()).filter(|_| !machine_id().is_empty()) {
+        Some(original) => save(&path, name, &format!("{}\n{original}", machine_id())),
+        None => save(&path, name, &machine_id()),
+    }
+}
+
+/// The name under which this machine had its state before it was cloned, if `name` is that of the machine.
+pub fn cloned_from(prefix: &Path, name: &str) -> Option<String> {
+    if name != machine_name() && remembered(prefix).as_deref() != Some(name) {
+        return None;
+    } else if prefix.join(NAME_FILE).exists() {
+        return original_name(prefix, name, &machine_id());
+    }
+    // `mgmt apply` saves no name. A directory in which an agent has run belongs to a name that was chosen.
+    let names = std::fs::read_dir(prefix).ok()?.flatten().filter_map(|entry| entry.file_name().into_string().ok());
+    let has_part = |name: &String, part| prefix.join(name).join(part).exists();
+    let mut others = Vec::from_iter(names.filter(|it| it != name && has_part(it, "apply") && !has_part(it, "lock")));
+    others.pop().filter(|_| others.is_empty())
+}
+
+fn original_name(prefix: &Path, name: &str, machine_id: &str) -> Option<String> {
+    let text = read_short(&prefix.join(NAME_FILE))?;
+    let saved = SavedName::parse(&text)?;
+    if saved.name == name {
+        return text.lines().nth(2).map(normalize_hostname).filter(|original| is_valid(original));
+    }
+    (saved.machine_id != machine_id).then_some(saved.name)
 }
 
 /// Makes an enrolled name valid only under the current machine id. Without a persistent id, the name stays unbound.
@@ -190,6 +217,18 @@ mod tests {
             std::fs::write(prefix.path().join(NAME_FILE), text).unwrap();
             assert_eq!(earlier_name(prefix.path(), "web2", "id").as_deref(), expected, "{text:?}");
         }
+    }
+
+    #[test]
+    fn a_clone_knows_its_original() {
+        let prefix = tempfile::tempdir().unwrap();
+        let original = |text: &str| {
+            std::fs::write(prefix.path().join(NAME_FILE), text).unwrap();
+            original_name(prefix.path(), "stage", "new-id")
+        };
+        assert_eq!(original("web1\nold-id\n").as_deref(), Some("web1"));
+        assert_eq!(original("stage\nnew-id\nweb1\n").as_deref(), Some("web1"));
+        assert_eq!((original("web1\nnew-id\n"), original("stage\nnew-id\n../x\n")), (None, None));
     }
 
     #[test]

@@ -39,8 +39,7 @@ pub enum ColorMode {
     Never,
 }
 
-/// The target of remarks for the operator. They have no timestamp, and are shown also by commands that log no progress.
-pub const NOTE: &str = "note";
+pub use mgmt_base::wording::NOTE_TARGET as NOTE;
 
 /// The settings of the log.
 #[derive(Debug, Clone, Copy)]

@@ -58,6 +58,7 @@ pub use top_level::declares_name;
 pub use unknown_keys::META_KEYS_UNSUPPORTED as META_UNSUPPORTED;
 pub use update::{ChangedVertex, GraphUpdate, GraphUpdater, UpdateTarget};
 pub use vertices::gates::gates_of;
+pub use vertices::sensitive_files::SensitiveFiles;
 
 pub use collect::ITEM_KEYS as COLLECT_KEYS;
 pub use resources::COMMON_KEYS;

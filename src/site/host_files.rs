@@ -5,6 +5,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use mgmt_host::system::checksum::short_digest;
 use parking_lot::Mutex;
 
 use crate::document;
@@ -62,6 +63,18 @@ impl HostFiles {
 
     pub(super) fn asked_paths(&self) -> BTreeSet<PathBuf> {
         self.asked.lock().keys().cloned().collect()
+    }
+
+    /// A hash of what was found at each path. It is empty for a missing file.
+    pub(super) fn digests(&self) -> BTreeMap<PathBuf, String> {
+        let mut digests = BTreeMap::new();
+        for (path, answer) in &*self.asked.lock() {
+            digests.insert(path.clone(), if *answer == Ok(true) { "exists" } else { "" }.to_owned());
+        }
+        for (path, file) in &*self.read.lock() {
+            digests.insert(path.clone(), file.as_ref().map(|it| short_digest(it.text.as_bytes())).unwrap_or_default());
+        }
+        digests
     }
 
     /// Whether a file has changed since it was read. Files of the kernel may differ at each read, and do not count.

@@ -4,6 +4,7 @@
 //! tests replay the corpora. Random bytes hardly ever have a correct checksum, so each function reads its input twice:
 //! unchanged, and with corrected checksums.
 
+pub mod access;
 pub mod archives;
 pub mod credentials;
 pub mod crontabs;
@@ -63,6 +64,8 @@ pub const TARGETS: &[Target] = &[
     Target { name: "package_sources", check: kinds::sources, read: |bytes| kinds::read_start(kinds::sources, bytes) },
     Target { name: "package_keys", check: kinds::keys, read: |bytes| kinds::read_start(kinds::keys, bytes) },
     Target { name: "acl", check: kinds::acl, read: |bytes| kinds::read_start(kinds::acl, bytes) },
+    Target { name: "sudoers", check: access::sudoers, read: |bytes| kinds::read_start(access::sudoers, bytes) },
+    Target { name: "sshd_config", check: access::sshd, read: |bytes| kinds::read_start(access::sshd, bytes) },
     Target { name: "etcd_frames", check: etcd::frames, read: |bytes| kinds::read_start(etcd::frames, bytes) },
     Target { name: "etcd_grpc", check: etcd::grpc, read: |bytes| kinds::read_start(etcd::grpc, bytes) },
     Target { name: "etcd_json", check: etcd::json, read: |bytes| kinds::read_start(etcd::json, bytes) },

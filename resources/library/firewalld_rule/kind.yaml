@@ -52,6 +52,14 @@ parameters:
     type: [present, absent]
     doc: Whether the zone has the entry.
     default: present
+  keep_last:
+    type: boolean
+    doc: With `state: absent`, fail rather than delete the last rule that admits SSH or the mesh. `mgmt prune` sets this.
+    compare: never
+    rare: true
+access:
+  unless: {zone: block|drop, rich_rule: '.* (drop|reject)( .*)?'}
+  revoke: {state: absent, keep_last: true}
 needs:
   programs: [firewall-cmd]
   units: [firewalld.service]

@@ -28,7 +28,6 @@ parameters:
     doc: >-
       Whether this locale is `LANG` in /etc/default/locale, for new logins. Existing `LC_ALL` and other `LC_` lines are
       kept and take precedence. Set on only one locale per host.
-removal: {state: absent}
 needs:
   programs: [locale-gen]
 writes: [/etc/locale.gen, /etc/default/locale, /etc/locale.conf, /usr/lib/locale/locale-archive]

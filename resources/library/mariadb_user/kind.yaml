@@ -36,8 +36,8 @@ notes: |
 
   mgmt sends only the password's `mysql_native_password` hash to the server. An account created without a password uses
   `unix_socket`, which admits only the system user of the same name. Adding a password keeps `unix_socket` enabled.
-  Setting a password fails if the account uses a method other than `mysql_native_password` or `unix_socket`. Locked
-  accounts and expired passwords only cause a warning. `REQUIRE SSL` and resource limits are unmanaged.
+  Setting a password fails if the account uses a method other than `mysql_native_password` or `unix_socket`. An expired
+  password only causes a warning, as does a locked account without `login`. `REQUIRE SSL` and resource limits are unmanaged.
 
   ## Replication
 
@@ -77,6 +77,9 @@ parameters:
     type: [exists, absent]
     doc: Whether the account exists.
     default: exists
+  login:
+    type: boolean
+    doc: Whether the account can log in. `false` locks it, as `mgmt prune` does.
   password:
     type: secret
     doc: The plaintext password, on one line. Hashes are rejected.
@@ -100,6 +103,9 @@ parameters:
     type: boolean
     doc: Whether to revoke all privileges and roles not in `grants`.
     compare: script
+access:
+  unless: {login: 'false'}
+  revoke: {login: false}
 needs:
   programs: [mariadb]
   units: [mariadb.service]

@@ -66,7 +66,7 @@ parameters:
     compare: script
   login:
     type: boolean
-    doc: Whether the role can log in. New roles default to true.
+    doc: Whether the role can log in. New roles default to true. `mgmt prune` sets this to false.
   superuser:
     type: boolean
     doc: Whether the role is a superuser.
@@ -93,6 +93,9 @@ parameters:
     type: boolean
     doc: Whether to revoke all memberships not in `member_of`.
     compare: script
+access:
+  unless: {login: 'false'}
+  revoke: {login: false}
 needs:
   resources: ['postgresql_user[$p_member_of $p_port]']
   programs: [psql, pg_isready, setpriv]

@@ -93,6 +93,14 @@ parameters:
       not allowed.
     match: '[^''\n]*'
     compare: never
+  keep_last:
+    type: boolean
+    doc: With `action: absent`, fail rather than delete the last rule that admits SSH or the mesh. `mgmt prune` sets this.
+    compare: never
+    rare: true
+access:
+  unless: {action: deny|reject}
+  revoke: {action: absent, keep_last: true}
 needs:
   programs: [ufw, unshare]
   paths: [/etc/default/ufw]

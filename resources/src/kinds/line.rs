@@ -10,11 +10,14 @@ pub(super) mod text_file;
 
 use std::collections::BTreeMap;
 use std::path::Path;
+use std::sync::OnceLock;
 
 use mgmt_host::system::lines::pattern::LinePattern;
 use mgmt_host::system::lines::pattern::substitution::{Substitution, SubstitutionError};
 
-use crate::kind::{BuildContext, BuiltResource, KindInfo, ParamInfo, ParamProblem, ParamType, Params, field};
+use crate::kind::{
+    BuildContext, BuiltResource, FormerBlock, KindInfo, ParamInfo, ParamProblem, ParamType, Params, field,
+};
 use crate::kinds::common::check_command::FILE_CHECK;
 use crate::things::{Declaration, PruneRule, Sign, StoredValue, Thing, line_digest};
 use crate::traits::{Identity, KindTraits, MadePaths, Subject};
@@ -219,7 +222,8 @@ fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResourc
         _ => thing(&part, &path, &setting, removal),
     };
     let things = part_things(thing.unwanted_if(absent), create && !absent, context);
-    let edit = PartEdit { part, absent, position, append, create, sensitive: context.sensitive };
+    let edit =
+        PartEdit { part, absent, position, append, create, sensitive: context.sensitive, former: OnceLock::new() };
     let mut built = build_resource(&path, edit, params, context)?;
     (built.relations.edits, built.relations.things) = (edits, things);
     Ok(built)
@@ -241,6 +245,20 @@ fn thing(part: &ManagedPart, path: &Path, setting: &BTreeMap<String, StoredValue
         ManagedPart::Line { .. } => format!("the line ({})", Vec::from_iter(words).join(", ")),
     };
     Thing::new(name, Sign::Line(path.into()), PruneRule::IfMade).removed_by(removal)
+}
+
+fn default_marker(name: &str) -> String {
+    format!("# {{}} mgmt {name}")
+}
+
+/// The markers of the block that this declaration removes.
+pub(crate) fn former_block(removal: &Declaration, is_pruned: bool) -> Option<FormerBlock> {
+    let marker = match removal.params.get("marker") {
+        Some(StoredValue::Text(marker)) => marker.trim_end_matches('\n').to_owned(),
+        _ => default_marker(&removal.name),
+    };
+    let ManagedPart::Block { begin, end, .. } = ManagedPart::block("", &marker).ok()? else { return None };
+    Some(FormerBlock { begin, end, is_pruned })
 }
 
 fn parse_replacement(params: &mut Params, replacement: &str, problems: &mut Vec<ParamProblem>) -> Option<ReplaceEdit> {
@@ -322,7 +340,7 @@ fn parse_part(params: &mut Params, name: &str, absent: bool, problems: &mut Vec<
             return Some(ManagedPart::Line { line, versions });
         }
         (None, None, Some(block)) => {
-            match ManagedPart::block(&block, &marker.unwrap_or_else(|| format!("# {{}} mgmt {name}"))) {
+            match ManagedPart::block(&block, &marker.unwrap_or_else(|| default_marker(name))) {
                 Ok(part) => return Some(part),
                 Err(problem) => problem,
             }

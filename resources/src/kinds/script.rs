@@ -9,12 +9,14 @@ mod declaration;
 mod description;
 pub mod exercise;
 pub mod manifest;
+mod probe;
 pub mod program;
 mod resource;
 mod shared;
 pub mod undo;
 
 pub use declaration::{register, show_graph};
+pub(crate) use probe::has_work;
 
 /// A script kind that the program contains.
 #[derive(Debug)]

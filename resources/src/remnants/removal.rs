@@ -11,6 +11,7 @@ use mgmt_engine::resource::{
     Applied, ApplyContext, CheckContext, CheckResult, ContentChange, Drift, Fault, PlannedEffect, PlannedEffects,
     Purpose, RepairTarget, Resource, ResourceTraits, ResourceWatch, Signal,
 };
+use mgmt_host::safety::undo::NO_UNDO;
 
 use crate::things::{Presence, Sign, Thing};
 
@@ -56,7 +57,8 @@ struct RemovalDrift {
 
 impl fmt::Display for RemovalDrift {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.text)
+        f.write_str(&self.text)?;
+        self.undo_refusal().iter().try_for_each(|why| write!(f, "; {NO_UNDO}: {why}"))
     }
 }
 
@@ -119,6 +121,13 @@ impl Resource for Removal {
         let context = CheckContext { planned_effects: PlannedEffects::none(), ..context.clone() };
         let result =
             if self.must_stay() { CheckResult::Converged } else { Arc::clone(&self.inner).check(context).await? };
+        let result = match result {
+            // A resource that only disables a login would create a missing one.
+            CheckResult::Drifted(repair) if self.thing.grants_access && repair.is_of_missing_thing() => {
+                CheckResult::Converged
+            }
+            result => result,
+        };
         self.is_done.fetch_or(!is_plan && matches!(result, CheckResult::Converged), Ordering::Relaxed);
         Ok(result.map(|repair| drift(Some(repair))))
     }

@@ -4,32 +4,39 @@
 
 mod confirmation;
 mod graphs;
+mod host_users;
+mod lockout;
 mod model;
 #[cfg(test)]
 mod tests;
 mod verdicts;
+
+use std::collections::BTreeSet;
 
 use mgmt_resources::things::{Presence, PruneRule, Sign, Thing, ThingRole};
 
 use super::ledger::{Departure, Doubt, Entry, GraphNumber, Ledger, Origin, Usage};
 
 pub(super) use graphs::continued_graph;
-pub(super) use model::{Completeness, Described, GraphRun, HostView, Remnant, Stay, Verdict};
+pub(super) use model::{
+    Completeness, Described, GraphRun, HostChange, HostView, Postponement, Reference, Remnant, Stay, Verdict,
+};
 pub use model::{Occasion, Operator, Runner};
 pub(super) use model::{is_key, is_sudo_rule};
 pub(super) use verdicts::judge;
 
-use model::Descriptions;
+use model::{Descriptions, is_unit_template};
 
 /// Whether an entry matters to [`decide`] only as a number, as long as its description stays the same.
 ///
-/// Access and units matter to the remnants beside them.
+/// Access and units matter to the remnants beside them, and secrets to each graph that writes their files.
 pub(super) fn is_dormant(entry: &Entry) -> bool {
     let thing = &entry.thing;
     entry.is_final()
         && entry.claims.iter().all(|claim| claim.left.is_none())
         && !(thing.sign.account().is_some() || is_key(thing) || is_sudo_rule(thing))
-        && !matches!(thing.sign, Sign::Unit(_))
+        && !(matches!(thing.sign, Sign::Unit(_)) || is_unit_template(thing))
+        && entry.file_with_secret().is_none()
 }
 
 /// The description that counts for each name: in order, and by name.
@@ -40,7 +47,7 @@ pub(super) fn choose<'d>(
     described.reserve(things.size_hint().0);
     for thing in things.clone() {
         let known = described.entry(&thing.entry.thing.name).or_insert(thing);
-        if known.entry.thing.role == ThingRole::Implied || matches!(known.entry.thing.sign, Sign::Copy(_)) {
+        if known.entry.thing.role == ThingRole::Implied || known.entry.thing.tree().is_some() {
             *known = thing;
         }
     }
@@ -60,15 +67,22 @@ pub(super) fn decide<'d>(
     let graph = graphs::identify(ledger, run, &described);
     let size_before =
         ledger.entries.values().filter(|it| it.is_described_by(graph)).count() + ledger.unloaded_of(graph);
-    let news = chosen.into_iter().filter(|thing| record(ledger, graph, thing, host)).count();
+    let secrets = FormerSecrets::of(ledger);
+    let news = chosen.iter().filter(|thing| record(ledger, graph, thing, host)).count();
+    secrets.mark_ending(ledger, &chosen);
+    let mut successors = Vec::new();
     if run.completeness != Completeness::Partial {
+        forget_delivered_notifications(ledger, graph);
         let leaving = mark_departures(ledger, graph, run, &described, host);
         let edit =
             confirmation::Edit { run, graph, leaving: &leaving, size_before, adds_something: news > 0, goes_back };
-        edit.mark_doubts(ledger, host);
+        successors = edit.mark_doubts(ledger, host);
     }
     graphs::finish(ledger, graph, run);
-    let remnants = judge(ledger, graph, run.now_ms, host);
+    let mut remnants = judge(ledger, graph, run.now_ms, host);
+    for remnant in remnants.iter_mut().filter(|it| lockout::concerns_access(&it.entry.thing)) {
+        remnant.waits_for.extend(successors.iter().cloned());
+    }
     for remnant in remnants.iter().filter(|_| run.completeness != Completeness::Partial) {
         if let Some(departure) = ledger.entries.get_mut(remnant.name()).and_then(|entry| entry.departure_mut(graph)) {
             departure.is_begun = remnant.verdict == Verdict::Prune;
@@ -89,8 +103,46 @@ pub(super) fn record_changes(
     graphs::finish(ledger, graph, run);
 }
 
+/// The secrets that the ledger knew before a graph entered it.
+struct FormerSecrets {
+    names: BTreeSet<String>,
+    files: BTreeSet<std::path::PathBuf>,
+}
+
+impl FormerSecrets {
+    fn of(ledger: &Ledger) -> Self {
+        // An account has no text that a plan could show.
+        let has_text = |thing: &Thing| thing.sign.account().is_none() && !matches!(thing.sign, Sign::User(_));
+        let entries = ledger.entries.values().filter(|it| (it.is_sensitive || it.had_secret) && has_text(&it.thing));
+        Self {
+            names: entries.clone().map(|entry| entry.thing.name.clone()).collect(),
+            files: entries.filter_map(Entry::file_with_secret).map(Into::into).collect(),
+        }
+    }
+
+    fn mark_ending(&self, ledger: &mut Ledger, things: &[&Described]) {
+        for thing in things.iter().filter(|_| !self.names.is_empty()).map(|described| &described.entry.thing) {
+            let Some(entry) = ledger.entries.get_mut(&thing.name).filter(|it| !it.is_sensitive) else { continue };
+            let is_overwritten = entry.is_new && thing.path().is_some_and(|path| self.files.contains(path));
+            if thing.role != ThingRole::Implied && (is_overwritten || self.names.contains(&thing.name)) {
+                (entry.had_secret, entry.is_new) = (true, true);
+            }
+        }
+    }
+}
+
+/// A resource that has missed a notification gets another one from each change that notifies it.
+fn forget_delivered_notifications(ledger: &mut Ledger, graph: GraphNumber) {
+    let is_delivered = |lost: &&Entry| ledger.new_entries(graph).any(|it| it.notifies.contains(&lost.resource));
+    let lost = ledger.entries.values().filter(|entry| entry.is_lost_notification());
+    for name in Vec::from_iter(lost.filter(is_delivered).map(|entry| entry.thing.name.clone())) {
+        ledger.entries.entry(name).and_modify(|entry| entry.drop_claim(graph));
+    }
+}
+
 fn origin_of(described: &Entry, host: &dyn HostView) -> Origin {
-    let matters = matches!(described.thing.rule, PruneRule::IfMade | PruneRule::ByName(_));
+    let matters = matches!(described.thing.rule, PruneRule::IfMade | PruneRule::ByName(_))
+        || matches!(described.thing.sign, Sign::Login(_));
     let is_missing =
         described.thing.sign == Sign::Unseen || (matters && host.presence_before(described) == Presence::Gone);
     if is_missing { Origin::Expected } else { Origin::Found }
@@ -150,7 +202,8 @@ fn record(ledger: &mut Ledger, graph: GraphNumber, described: &Described, host: 
 
 fn dropped_settings(old: &Entry, new: &Thing) -> Vec<String> {
     // A file replaces a link, and a copy replaces anything.
-    if matches!((&old.thing.sign, &new.sign), (Sign::Link(_), Sign::Contents(..) | Sign::Stamp(_)) | (_, Sign::Copy(_)))
+    if matches!((&old.thing.sign, &new.sign), (Sign::Link(_), Sign::Contents(..) | Sign::Stamp(_)))
+        || new.tree().is_some()
     {
         return Vec::new();
     }
@@ -212,7 +265,7 @@ fn mark_departures(
                 .is_none_or(|it| it.doubt == Some(Doubt::Incomplete) || is_released(it))
                 .then(|| name.clone()),
         );
-        entry.set_claim(graph, Some(Departure { usage, ..known.unwrap_or_default() }));
+        entry.set_claim(graph, Some(Departure { usage, ..known.unwrap_or_else(Departure::now) }));
     }
     leaving
 }

@@ -12,21 +12,37 @@ use mgmt_engine::{Id, Vertex};
 use mgmt_host::HostServices;
 use mgmt_host::safety::removals::{DEFAULT_REMOVALS_MAX, RemovalOwner};
 use mgmt_host::system::checksum::short_digest;
-use mgmt_host::system::paths::{RealPaths, normalize_path};
+use mgmt_host::system::paths::normalize_path;
 use mgmt_resources::kind::ResourceRelations;
-use mgmt_resources::remnants::copied_members;
+use mgmt_resources::remnants::SourceTree;
 use mgmt_resources::things::{BY_HAND, PruneRule, Sign, Thing, ThingRole};
-use mgmt_site::assemble::{AssembleOptions, GraphExchange, GraphSite, PruneSwitch};
+use mgmt_site::assemble::{AssembleOptions, GraphExchange, GraphSite, HostInputs, PruneSwitch};
 
 use super::decide::{Completeness, Described, GraphRun, Occasion, Operator, Runner};
+use super::host_view::planned_paths;
 use super::ledger::{Entry, GraphInputs, GraphNumber};
 use crate::service::index::StoredId;
 
 /// A move may take two saves. After the first one, an agent waits this long for the second.
 pub(crate) const SECOND_SAVE_WAIT: Duration = Duration::from_secs(60);
 
-/// The files of a copied tree that are named when they leave its source. A larger tree would slow down each load.
-const COPIED_MEMBERS_MAX: usize = 1000;
+/// Starts the digest of a source directory among the inputs of a graph.
+const TREE_DIGEST: &str = "tree:";
+
+/// A directory of the site that a resource copies.
+#[derive(Debug, Clone)]
+pub(super) struct SiteTree {
+    pub(super) resource: Id,
+    pub(super) source: PathBuf,
+    digest: String,
+}
+
+impl SiteTree {
+    /// Whether a member has come or gone. Blocks.
+    pub(super) fn has_changed(&self) -> bool {
+        SourceTree::read(&self.source).is_ok_and(|tree| tree.digest() != self.digest)
+    }
+}
 
 /// What the ledger has to know about a run, besides its graph.
 #[derive(Debug, Clone, Default)]
@@ -44,6 +60,8 @@ pub struct PruneOptions {
     pub version: Option<u64>,
     /// The run has no graph of its own. It makes the removals of this one that an operator has asked for.
     pub stands_in_for: Option<GraphNumber>,
+    /// Whether the agent has refused the site that is on disk now, and runs an earlier one.
+    pub is_site_refused: bool,
 }
 
 /// A graph, which gets the removals.
@@ -58,7 +76,7 @@ pub struct PruneInput<'a> {
 }
 
 impl PruneInput<'_> {
-    pub(super) fn run(&self, given: &PruneOptions, delay: Duration) -> GraphRun {
+    pub(super) fn run(&self, given: &PruneOptions, delay: Duration, trees: &[SiteTree]) -> GraphRun {
         let (options, vertices) = (self.options, self.graph.vertices());
         // A catalog is known by its source code.
         let path = match self.site.path() {
@@ -74,9 +92,9 @@ impl PruneInput<'_> {
         let limit = self.host.safety.removals.as_ref().and_then(|guard| guard.limit_for(&owner));
         GraphRun {
             name: self.switch.map(|switch| switch.name.clone()),
-            inputs: self.switch.map_or_else(GraphInputs::default, |_| {
-                inputs_of(self.site, options, given.checkout.as_ref().unwrap_or(&path))
-            }),
+            inputs: self
+                .switch
+                .map_or_else(GraphInputs::default, |_| self.inputs(given.checkout.as_ref().unwrap_or(&path), trees)),
             path,
             directory: options.directory.clone(),
             runner: given.runner,
@@ -96,18 +114,22 @@ impl PruneInput<'_> {
         }
     }
 
-    pub(super) fn real_paths(&self) -> RealPaths {
-        RealPaths::with_planned_links(
-            self.relations
-                .iter()
-                .filter_map(|it| it.links_to.clone().and_then(|to| Some((it.owns.clone()?, to))))
-                .collect(),
-        )
+    fn inputs(&self, checkout: &Path, trees: &[SiteTree]) -> GraphInputs {
+        let mut inputs = inputs_of(self.site, self.options, checkout, &GraphInputs::default());
+        let directory = normalize_path(&self.options.directory);
+        for tree in trees {
+            let path = tree.source.strip_prefix(&directory).unwrap_or(&tree.source);
+            inputs.files.insert(path.to_owned(), format!("{TREE_DIGEST}{}", tree.digest));
+        }
+        // What the graph writes into its own directory is no edit.
+        let written = self.relations.iter().flat_map(ResourceRelations::written_paths);
+        written.filter_map(|path| path.strip_prefix(&directory).ok()).for_each(|path| _ = inputs.files.remove(path));
+        inputs
     }
 
-    /// Gives each vertex all of its things, with their final names.
-    pub(super) fn complete_things(&mut self) {
-        let mut real = self.real_paths();
+    /// Gives each vertex all of its things, with their final names. Returns the trees of the site that are tracked.
+    pub(super) fn complete_things(&mut self) -> Vec<SiteTree> {
+        let (mut real, mut trees) = (planned_paths(self.relations), Vec::new());
         let collected: foldhash::HashSet<&Id> = self.exchange.collected.iter().map(|it| &it.id).collect();
         let mut implied_later = None;
         for (vertex, relations) in self.graph.vertices().iter().zip(self.relations.iter_mut()).rev() {
@@ -121,10 +143,8 @@ impl PruneInput<'_> {
             if let Some(thing) = things.last().filter(|thing| thing.role == ThingRole::Implied) {
                 implied_later = Some(thing.clone());
             }
-            if let (Some(directory), Some(source), None) = (&relations.owns, &relations.copies_from, &relations.purges)
-            {
-                things.extend(copied_members(directory, source, COPIED_MEMBERS_MAX));
-            }
+            let prunes = self.switch.is_some() && !is_collected;
+            trees.extend(add_copies(&mut things, (&vertex.id, relations), prunes, &self.options.directory));
             for thing in &mut things {
                 if is_collected && thing.role != ThingRole::Unwanted {
                     only_name(thing);
@@ -137,6 +157,7 @@ impl PruneInput<'_> {
             }
             relations.things.0 = Some(things);
         }
+        trees
     }
 
     /// Equal for two runs that give the ledger the same. Another release may hash differently, which only costs time.
@@ -179,15 +200,56 @@ impl PruneInput<'_> {
     }
 }
 
-pub(super) fn inputs_of(site: &GraphSite, options: &AssembleOptions, checkout: &Path) -> GraphInputs {
+/// Whether a path is one of the site's own files, and not one of the host.
+fn is_in_site(path: &Path, directory: &Path) -> bool {
+    let directory = normalize_path(directory);
+    normalize_path(path).starts_with(&directory) && !Path::new("/etc").starts_with(&directory)
+}
+
+/// Adds the members of the tree that a resource copies. Returns its source if a change of that is an edit.
+fn add_copies(
+    things: &mut Vec<Thing>,
+    (id, relations): (&Id, &mut ResourceRelations),
+    prunes: bool,
+    site: &Path,
+) -> Option<SiteTree> {
+    let is_prunable = prunes && !relations.keeps_edited_copies;
+    let copy = relations.owns.as_ref().zip(relations.copies_from.as_ref());
+    let (directory, source) = copy.filter(|_| is_prunable || relations.purges.is_none())?;
+    let is_own = is_in_site(source, site);
+    // An empty directory elsewhere may be a disk that is not mounted. The resource reports a missing source.
+    let Some(tree) = SourceTree::read(source).ok().filter(|tree| is_own || !is_prunable || !tree.is_empty()) else {
+        relations.has_unknown_things |= is_prunable;
+        return None;
+    };
+    if !is_prunable {
+        things.extend(tree.reported_copies(directory));
+        return None;
+    }
+    things.extend(tree.prunable_copies(directory));
+    is_own.then(|| SiteTree { resource: id.clone(), source: normalize_path(source), digest: tree.digest() })
+}
+
+/// The copied trees are taken from `last`.
+pub(super) fn inputs_of(
+    site: &GraphSite,
+    options: &AssembleOptions,
+    checkout: &Path,
+    last: &GraphInputs,
+) -> GraphInputs {
     let mut digests = site.digests();
+    let mut read = site.host_inputs().map(HostInputs::digests).unwrap_or_default();
+    read.retain(|path, _| is_in_site(path, &options.directory) && !digests.contains_key(path));
+    let paths = Vec::from_iter(site.paths().into_iter().chain(read.keys().cloned()));
+    digests.extend(read);
     let directory = normalize_path(&options.directory);
     let file = |path: PathBuf| {
         let digest = digests.remove(&path).unwrap_or_default();
         let path = normalize_path(&path);
         (path.strip_prefix(&directory).map_or_else(|_| path.clone(), Path::to_owned), digest)
     };
-    let files = site.paths().into_iter().map(file).chain(site.text_digest().map(|it| ("-".into(), it))).collect();
+    let trees = last.files.clone().into_iter().filter(|(_, digest)| digest.starts_with(TREE_DIGEST));
+    let files = paths.into_iter().map(file).chain(site.text_digest().map(|it| ("-".into(), it))).chain(trees).collect();
     let set: BTreeSet<_> = options.site.set.iter().collect();
     let options = short_digest(serde_json::json!([set, options.site.facts.labels]).to_string());
     GraphInputs { checkout: checkout.to_owned(), files, options }

@@ -1,7 +1,11 @@
 //! Answers the questions of the decision from this host and its new graph. It changes nothing.
 
+mod outlook;
+mod path_users;
+mod references;
+
 use std::cell::{OnceCell, RefCell};
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -11,13 +15,19 @@ use mgmt_host::HostServices;
 use mgmt_host::system::paths::{RealPaths, paths_in_text};
 use mgmt_resources::kind::{DependencyKey, FilePart, ResourceRelations};
 use mgmt_resources::remnants;
+use mgmt_resources::remnants::administrators::AccessOutlook;
 use mgmt_resources::things::{Declaration, Presence, Sign, StoredValue, Thing, line_digest};
 use mgmt_resources::traits::Subject;
 
-use super::decide::HostView;
+use self::outlook::{FutureContents, Outlook};
+use self::path_users::{PathUsers, is_trigger};
+use self::references::{Targets, paths_in_line};
+use super::decide::{HostChange, HostView, Postponement, Reference};
 use super::described::PruneInput;
-use super::ledger::{Entry, Usage};
+use super::ledger::{Entry, Origin, Usage};
 use crate::service::index::StoredId;
+
+pub(super) use path_users::planned_paths;
 
 /// Stands for the unknown directory at which the relative paths of a text start.
 const RELATIVE: &str = "/\0";
@@ -32,14 +42,6 @@ fn texts_of(line: &Declaration) -> String {
     line.params.iter().map(text).collect()
 }
 
-/// The paths that a line of a file names, also one right after a flag, as in `EnvironmentFile=-/a` or `-f/a`.
-fn paths_in_line<'t>(line: &'t str, directory: Option<&'t Path>) -> impl Iterator<Item = PathBuf> + 't {
-    let words = line.split(|sign: char| sign.is_whitespace() || "='\"".contains(sign));
-    let flagged =
-        words.filter(|word| word.starts_with(['-', '+', '!', '@'])).filter_map(|word| word.get(word.find('/')?..));
-    paths_in_text(line, directory).chain(flagged.flat_map(|path| paths_in_text(path, None)))
-}
-
 pub(super) struct LocalView<'a> {
     pub(super) host: &'a Arc<HostServices>,
     pub(super) graph: &'a Graph,
@@ -49,22 +51,8 @@ pub(super) struct LocalView<'a> {
     last_directory: RefCell<Option<(String, bool)>>,
     /// Most graphs have no remnants.
     paths: OnceCell<PathUsers>,
-}
-
-/// Vertex numbers by resolved path.
-#[derive(Default)]
-struct PathUsers {
-    owners: BTreeMap<PathBuf, usize>,
-    editors: BTreeMap<PathBuf, Vec<usize>>,
-    users: BTreeMap<PathBuf, usize>,
-    /// In the text of a managed file, such as `ExecStart` or `include`.
-    mentions: BTreeMap<PathBuf, usize>,
-    job_users: BTreeMap<String, usize>,
-}
-
-/// Whether a unit starts the service of its name.
-fn is_trigger(unit: &Path) -> bool {
-    unit.extension().is_some_and(|ending| ["timer", "socket", "path"].iter().any(|it| ending == *it))
+    /// Only a run looks at its site again, and only if it has something to prune.
+    pub(super) postponement: &'a dyn Fn() -> Option<Postponement>,
 }
 
 fn has_no_entries(directory: &str) -> bool {
@@ -80,6 +68,7 @@ impl<'a> LocalView<'a> {
             real: RefCell::default(),
             last_directory: RefCell::default(),
             paths: OnceCell::new(),
+            postponement: &|| None,
         }
     }
 
@@ -96,44 +85,34 @@ impl<'a> LocalView<'a> {
     }
 
     fn paths(&self) -> &PathUsers {
-        self.paths.get_or_init(|| {
-            let mut paths = PathUsers::default();
-            for (number, relations) in self.relations.iter().enumerate() {
-                paths
-                    .owners
-                    .extend(relations.owns.iter().chain(&relations.also_owns).map(|it| (self.resolve(it), number)));
-                if let Some(file) = &relations.edited_file {
-                    paths.editors.entry(self.resolve(&file.path)).or_default().push(number);
-                }
-                let keys = relations.wants.iter().chain(&relations.provides);
-                let named =
-                    keys.filter_map(|key| if let DependencyKey::Path(path) = key { Some(&**path) } else { None });
-                let used = relations.uses.iter().chain(&relations.home).map(PathBuf::as_path);
-                for path in named.chain(used).chain(relations.written_paths()).filter(|_| !relations.tears_down()) {
-                    // A link on the way is used too.
-                    paths.users.extend([(self.resolve(path), number), (path.to_owned(), number)]);
-                }
-                if let Some(unit) = relations.owns.as_ref().filter(|it| is_trigger(it) && !relations.tears_down()) {
-                    paths.users.insert(self.resolve(&unit.with_extension("service")), number);
-                }
-                let is_crontab =
-                    relations.written_paths().any(|it| it.starts_with("/etc/cron.d") || it.ends_with("etc/crontab"));
-                // The text of a part is what it would write into an empty file.
-                let of_part = || relations.edited_file.as_ref()?.part.edit(b"");
-                let contents = relations.writes.as_ref().and_then(|it| it.0.read()).or_else(of_part);
-                let contents = contents.and_then(|bytes| String::from_utf8(bytes).ok());
-                let parts = relations.edits.iter().flat_map(|edits| &edits.wanted);
-                for line in
-                    contents.iter().chain(parts).flat_map(|text| text.lines()).filter(|it| !it.trim().starts_with('#'))
-                {
-                    paths.mentions.extend(paths_in_line(line, None).map(|path| (self.resolve(&path), number)));
-                    let user =
-                        line.split_whitespace().nth(if line.starts_with('@') { 1 } else { 5 }).filter(|_| is_crontab);
-                    paths.job_users.extend(user.map(|user| (user.to_owned(), number)));
-                }
-            }
-            paths
-        })
+        self.paths.get_or_init(|| PathUsers::new(self.relations))
+    }
+
+    fn with_outlook<T>(&self, change: &HostChange<'_>, ask: impl FnOnce(&Outlook<'_>) -> T) -> T {
+        let no_graph = PathUsers::default();
+        let users = if change.new.is_some() { self.paths() } else { &no_graph };
+        ask(&Outlook::new((users, self.relations), change, self.host))
+    }
+
+    fn with_access<T>(&self, change: &HostChange<'_>, ask: impl FnOnce(&AccessOutlook<'_>) -> T) -> T {
+        let (ending, beginning) = (&change.going, change.new.as_deref().unwrap_or_default());
+        self.with_outlook(change, |files| ask(&AccessOutlook { host: self.host, files, ending, beginning }))
+    }
+
+    /// The file from which a resource copies this member of its tree.
+    pub(super) fn source_of(&self, member: &Thing, relations: &ResourceRelations) -> Option<PathBuf> {
+        let top = self.real.borrow_mut().of_target(member.copied_into.as_deref()?);
+        Some(relations.copies_from.as_ref()?.join(member.path()?.strip_prefix(top).ok()?))
+    }
+
+    /// Whether the member of a copied tree is no longer tracked on its own.
+    fn is_left_to_tree(&self, member: &Entry, top: &Path) -> bool {
+        match self.paths().owners.get(&self.resolve(top)) {
+            // A purge has safeguards of its own.
+            Some(owner) => self.relations[*owner].purges.is_some() && member.thing.copied_into.is_some(),
+            // The directory is reported in its place.
+            None => member.origin != Origin::Made,
+        }
     }
 
     fn path_usage(&self, path: &Path) -> Option<Usage> {
@@ -249,9 +228,10 @@ impl HostView for LocalView<'_> {
             (Some(file), ..) if self.is_overwritten(file) => Some(Usage::Overwritten),
             (Some(file), ..) => self.part_usage(thing, file),
             (_, Some(account), _) => self.access_usage(remnant, account),
-            // The directory is named in its place.
-            (_, _, Sign::Copy(top)) if !self.paths().owners.contains_key(&self.resolve(top)) => {
-                Some(Usage::Overwritten)
+            _ if thing.tree().is_some_and(|top| self.is_left_to_tree(remnant, top)) => Some(Usage::Overwritten),
+            (_, _, Sign::Unseen) if thing.grants_access => {
+                let purge = DependencyKey::purge_of(remnant.resource.0.kind.as_str());
+                self.relations.iter().position(|it| it.provides.contains(&purge)).map(|it| Usage::Covered(self.id(it)))
             }
             (_, _, Sign::HiddenLine(file, digest)) => {
                 let is_wanted = self.wanted_lines(file).any(|line| line_digest(line.as_bytes()) == *digest);
@@ -355,5 +335,41 @@ impl HostView for LocalView<'_> {
 
     fn exists(&self, path: &Path) -> bool {
         path.symlink_metadata().is_ok()
+    }
+
+    fn grants_access(&self, thing: &Thing) -> bool {
+        remnants::access::grants_access(thing, self.host)
+    }
+
+    fn references(&self, paths: &BTreeSet<&Path>, sites: &[&Path]) -> Option<Vec<Reference>> {
+        references::search(&self.host.machine, paths, sites)
+    }
+
+    fn reference_ends(&self, references: &[Reference], change: &HostChange<'_>) -> Vec<Option<Vec<StoredId>>> {
+        let end = |outlook: &Outlook<'_>, Reference { file, target, .. }: &Reference| {
+            let (contents, writers) = outlook.contents(file).ok()?;
+            let lasts = match contents {
+                FutureContents::Gone | FutureContents::Unknown => false,
+                FutureContents::Text(text) => !Targets::new(&BTreeSet::from([&**target])).in_text(&text).is_empty(),
+                FutureContents::Unchanged => true,
+            };
+            (!lasts).then(|| writers.into_iter().map(|number| self.id(number)).collect())
+        };
+        if references.is_empty() {
+            return Vec::new();
+        }
+        self.with_outlook(change, |outlook| references.iter().map(|reference| end(outlook, reference)).collect())
+    }
+
+    fn administrators(&self, change: &HostChange<'_>) -> Option<BTreeSet<String>> {
+        self.with_access(change, |access| access.administrators().ok())
+    }
+
+    fn keeps_credentials(&self, account: &str, counts_password: bool, change: &HostChange<'_>) -> bool {
+        self.with_access(change, |access| access.keeps_credentials(account, counts_password).unwrap_or(true))
+    }
+
+    fn postponement(&self) -> Option<Postponement> {
+        (self.postponement)()
     }
 }

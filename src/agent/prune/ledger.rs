@@ -1,14 +1,19 @@
 //! The things that graphs have described on this host, as plain values. Their JSON is a stored format.
+//!
+//! A host can be downgraded only if that format gains optional fields, and no variants.
 
 use std::collections::BTreeMap;
 use std::hash::Hash;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use mgmt_host::system::files::FileStamp;
-use mgmt_resources::things::{Sign, Thing, is_default};
+use mgmt_resources::things::{Sign, Thing, ThingRole, is_default};
 use serde::{Deserialize, Serialize};
 
 use crate::service::index::StoredId;
+
+/// Starts the name of such a thing, which goes on with the resource.
+const LOST_NOTIFICATION: &str = "the notification of ";
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct GraphNumber(pub(super) u32);
@@ -78,6 +83,9 @@ pub(super) struct Entry {
     pub(super) dropped: Vec<String>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub(super) is_sensitive: bool,
+    /// Whether it was sensitive, and its resource has yet to replace those contents.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(super) had_secret: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -110,6 +118,18 @@ pub(super) struct Departure {
     pub(super) usage: Option<Usage>,
     /// Whether its removal has entered a graph. It stays there until it has succeeded and notified.
     pub(super) is_begun: bool,
+    /// False if it has left under 0.2.0. An upgrade removes no such remnant, and warns of none.
+    #[serde(default)]
+    pub(super) is_recent: bool,
+    /// Narrows [`Doubt::LastAccess`]: it is the login of a pre-existing account that has other credentials.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(super) is_shared_login: bool,
+}
+
+impl Departure {
+    pub(super) fn now() -> Self {
+        Self { is_recent: true, ..Self::default() }
+    }
 }
 
 /// Why a remnant waits for `mgmt prune`.
@@ -174,6 +194,30 @@ impl Entry {
             notifies: Vec::new(),
             dropped: Vec::new(),
             is_sensitive: false,
+            had_secret: false,
+        }
+    }
+
+    /// The remnant of a removal whose notification has not reached this resource.
+    pub(super) fn lost_notification(receiver: StoredId, removed: &Thing, graph: GraphNumber) -> Self {
+        let remedy = format!("run it by hand if it has to act on the removal of {}", removed.shown_name());
+        let thing = Thing::named(format!("{LOST_NOTIFICATION}{}", receiver.0), Sign::Unseen, &remedy);
+        let mut entry = Self { is_new: false, ..Self::new(thing, receiver) };
+        entry.set_claim(graph, Some(Departure::now()));
+        entry
+    }
+
+    pub(super) fn is_lost_notification(&self) -> bool {
+        self.thing.name.starts_with(LOST_NOTIFICATION)
+    }
+
+    pub(super) fn file_with_secret(&self) -> Option<&Path> {
+        match &self.thing.sign {
+            _ if !self.is_sensitive && !self.had_secret => None,
+            Sign::HiddenLine(file, _) => Some(file),
+            Sign::Container => None,
+            _ if self.thing.role == ThingRole::Implied => None,
+            _ => self.thing.path().or_else(|| self.thing.file_of_hidden_part()),
         }
     }
 
@@ -190,10 +234,11 @@ impl Entry {
             is_new: _,
             earlier: _,
             dropped: _,
+            had_secret: _,
         } = self;
-        let Thing { name, sign, rule, role, removal, settings } = thing;
+        let Thing { name, sign, rule, role, removal, settings, grants_access, copied_into } = thing;
         let sign = Some(sign).filter(|sign| !matches!(sign, Sign::Stamp(_)));
-        (name, sign, rule, role, removal, settings, resource, after, notifies, is_sensitive)
+        (name, sign, rule, role, removal, settings, grants_access, copied_into, resource, after, notifies, is_sensitive)
     }
 
     /// Whether no run has anything to add or to report.
@@ -254,11 +299,25 @@ impl Ledger {
         self.unloaded.get(&graph).copied().unwrap_or_default()
     }
 
+    /// Those that a graph describes, and whose resources have yet to succeed with them.
+    pub(super) fn new_entries(&self, graph: GraphNumber) -> impl Iterator<Item = &Entry> + Clone {
+        self.entries.values().filter(move |entry| entry.is_new && entry.is_described_by(graph))
+    }
+
+    /// This ledger on a clone of its host. Whatever the clone's graph lacks at first has not left by an edit.
+    pub(super) fn for_clone(mut self) -> Self {
+        for graph in self.graphs.values_mut() {
+            graph.inputs.files.clear();
+            graph.shortcut = None;
+        }
+        Self { version: 0, before_version: Vec::new(), ..self }
+    }
+
     pub(super) fn note(&mut self, name: &str, sighting: Sighting) {
         let Some(entry) = self.entries.get_mut(name) else { return };
         match sighting {
             Sighting::Origin(origin) if !entry.has_origin() => entry.origin = origin,
-            Sighting::Applied => (entry.is_new, entry.earlier) = (false, None),
+            Sighting::Applied => (entry.is_new, entry.earlier, entry.had_secret) = (false, None, false),
             Sighting::Stamp(stamp) if matches!(entry.thing.sign, Sign::Stamp(_)) => {
                 entry.thing.sign = Sign::Stamp(Some(stamp))
             }

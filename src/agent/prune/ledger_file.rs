@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use mgmt_base::failure::Failure;
+use mgmt_base::host_name;
 use mgmt_host::system::files::state::{Damage, StateError, StateFile};
 use parking_lot::{Mutex, MutexGuard};
 
@@ -37,9 +38,26 @@ impl LedgerFile {
         })
     }
 
+    pub(super) fn host_directory(&self) -> &Path {
+        self.path.parent().unwrap_or(&self.path)
+    }
+
+    /// That of the host from which this one was cloned, until the clone has one of its own.
+    fn inherited(&self) -> Result<Option<Ledger>, StateError> {
+        let directory = self.host_directory();
+        let place = directory.parent().zip(directory.file_name().and_then(|name| name.to_str()));
+        let original = place
+            .filter(|_| !self.path.exists())
+            .and_then(|(prefix, name)| Some(Self::in_directory(&prefix.join(host_name::cloned_from(prefix, name)?))));
+        Ok(original.map(|it| it.file().load()).transpose()?.flatten().map(|it| it.ledger.for_clone()))
+    }
+
     /// A missing or damaged ledger is empty.
     pub(super) fn load(&self) -> Result<Ledger, StateError> {
-        Ok(self.file().load()?.unwrap_or_default().ledger)
+        match self.inherited()? {
+            Some(ledger) => Ok(ledger),
+            None => Ok(self.file().load()?.unwrap_or_default().ledger),
+        }
     }
 
     fn current(&self) -> MutexGuard<'_, Option<OpenLedger>> {
@@ -72,6 +90,9 @@ impl LedgerFile {
         let _lock = lock.map_err(|error| Failure::path("lock", &path, &error))?;
         let (mut kept, file) = (self.current(), self.file());
         let mut open = kept.take().map_or_else(|| OpenLedger::read(&file), Ok)?;
+        if let Some(ledger) = self.inherited()? {
+            open.ledger = ledger;
+        }
         let result = change(&mut open).map_err(|error| Failure::path("read", &self.path, &error))?;
         open.save(&file).map_err(|error| Failure::path("write", &self.path, &error))?;
         *kept = Some(open);

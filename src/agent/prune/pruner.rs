@@ -1,5 +1,6 @@
 //! Carries the decision out: for a plan on a copy of the ledger, and for a run on the file.
 
+use std::cell::LazyCell;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,15 +19,18 @@ use mgmt_site::assemble::{AssembleOptions, AssembledGraph, GraphSite};
 use parking_lot::Mutex;
 
 use super::decide::{
-    Completeness, Described, GraphRun, Remnant, Stay, Verdict, continued_graph, decide, judge, record_changes,
+    Completeness, Described, GraphRun, Postponement, Remnant, Stay, Verdict, continued_graph, decide, judge,
+    record_changes,
 };
 use super::described::{PruneInput, PruneOptions, SECOND_SAVE_WAIT, inputs_of};
 use super::host_view::LocalView;
-use super::ledger::{Doubt, GraphNumber, Ledger, Origin, Sighting};
+use super::ledger::{Doubt, Entry, GraphNumber, Ledger, Origin, Sighting};
 use super::ledger_file::{LedgerFile, OpenLedger};
+use super::probes::{Probes, SiteKinds};
 use super::removals::{self, AddedRemoval, Surroundings};
 use super::report::RemnantList;
-use super::secrets::{files_with_secrets, mark_editors};
+use super::secrets::KnownSecrets;
+use super::site_folder::SiteFolder;
 use super::update::ChangedResources;
 use super::witness::{Making, Watched, WatchedThings, Witness};
 
@@ -36,6 +40,7 @@ struct Decision {
     graph: Option<GraphNumber>,
     remnants: Vec<Remnant>,
     around: Surroundings,
+    secrets: KnownSecrets,
     /// Whether the service has the name of this graph, which so prunes nothing.
     is_name_taken: bool,
 }
@@ -43,25 +48,69 @@ struct Decision {
 impl Decision {
     fn make<'d>(
         ledger: &mut Ledger,
-        input: &PruneInput<'_>,
+        view: &LocalView<'_>,
         run: &GraphRun,
         things: impl IntoIterator<Item = &'d Described, IntoIter: Clone>,
     ) -> Self {
-        let (graph, mut remnants) = decide(ledger, run, things, &LocalView::of(input));
+        let mut secrets = KnownSecrets::default();
+        secrets.add(ledger, &[]);
+        let (graph, mut remnants) = decide(ledger, run, things, view);
+        secrets.add(ledger, &remnants);
         for remnant in remnants.iter_mut().filter(|_| run.completeness == Completeness::Partial) {
             if remnant.verdict == Verdict::Prune {
                 remnant.verdict = Verdict::Doubtful(Doubt::Incomplete);
             }
         }
         let is_name_taken = run.name.is_some() && !ledger.graphs[&graph].prunes;
-        Self { graph: Some(graph), around: Surroundings::new(ledger, graph, &remnants), remnants, is_name_taken }
+        Self {
+            graph: Some(graph),
+            around: Surroundings::new(ledger, graph, &remnants),
+            remnants,
+            secrets,
+            is_name_taken,
+        }
     }
 
     /// Only the removals that an operator has asked for.
     fn on_request(ledger: &Ledger, input: &PruneInput<'_>, graph: GraphNumber) -> Self {
         let mut remnants = judge(ledger, graph, unix_ms(), &LocalView::of(input));
         remnants.retain(|it| it.entry.departure(graph).is_some_and(|it| it.consent.is_some()));
-        Self { graph: Some(graph), around: Surroundings::new(ledger, graph, &remnants), remnants, is_name_taken: false }
+        let mut secrets = KnownSecrets::default();
+        secrets.add(ledger, &[]);
+        let around = Surroundings::new(ledger, graph, &remnants);
+        Self { graph: Some(graph), around, remnants, secrets, is_name_taken: false }
+    }
+
+    /// For the remnants that get no removal. A removal looks for its thing anyway.
+    fn probes(&self, trust: SiteKinds, host: &Arc<HostServices>) -> Probes {
+        let staying = self.remnants.iter().filter(|it| it.has_left() && it.verdict != Verdict::Prune);
+        Probes::new(staying.map(|it| &it.entry), (&self.around.directory, trust), host)
+    }
+
+    /// Keeps the remnants in the order of their names.
+    fn add_lost_notification(&mut self, entry: &Entry) {
+        let position = self.remnants.binary_search_by(|it| it.name().cmp(&entry.thing.name));
+        if let (Err(position), Some(graph)) = (position, self.graph) {
+            let (entry, verdict) = (entry.clone(), Verdict::Stay(Stay::Rule));
+            self.remnants
+                .insert(position, Remnant { graph, entry, verdict, is_under_prune: true, waits_for: Vec::new() });
+        }
+    }
+
+    /// The path whose changes postpone a removal.
+    fn changing_path(&self) -> Option<&std::path::Path> {
+        self.remnants.iter().find_map(|remnant| match &remnant.verdict {
+            Verdict::Postponed(Postponement::Changing { path, .. }) => Some(&**path),
+            _ => None,
+        })
+    }
+
+    fn due_ms(&self) -> Option<u64> {
+        let due = |remnant: &Remnant| match remnant.verdict {
+            Verdict::Wait(due_ms) | Verdict::Postponed(Postponement::Changing { due_ms, .. }) => Some(due_ms),
+            _ => None,
+        };
+        self.remnants.iter().filter_map(due).min()
     }
 }
 
@@ -84,16 +133,18 @@ pub fn plan(
     };
     let Some(graph) = graph.as_mut().filter(|_| !ledger.entries.is_empty()) else { return Ok(RemnantList::default()) };
     let mut input = PruneInput { graph, relations, exchange, switch: expansion.prune.as_ref(), site, options, host };
-    input.complete_things();
-    let (run, things) = (input.run(given, Duration::ZERO), input.take_things(|_| true));
-    // Not only remnants count: the graph may be another one, or only a part.
-    let hidden_files = files_with_secrets(ledger.entries.values());
-    let Decision { mut remnants, around, .. } = Decision::make(&mut ledger, &input, &run, &things);
-    removals::add(&mut input, &mut remnants, &around);
-    mark_editors(&mut input, &hidden_files);
+    let trees = input.complete_things();
+    let (run, things) = (input.run(given, Duration::ZERO, &trees), input.take_things(|_| true));
+    let mut decision = Decision::make(&mut ledger, &LocalView::of(&input), &run, &things);
+    removals::add(&mut input, &mut decision.remnants, &decision.around);
+    let secret_paths = decision.secrets.hide(input.graph, input.relations);
+    if let Some(store) = &host.safety.undo {
+        store.add_secret_paths(secret_paths);
+    }
+    let answers = decision.probes(SiteKinds::Untrusted, host).ask();
+    let existing = decision.remnants.iter().filter(|it| answers.get(it.name()) != Some(&Ok(false)));
     // The line of the resource that covers it says more.
-    let shown = remnants.iter().filter(|it| it.verdict == Verdict::Prune || it.covered_by().is_none());
-    Ok(RemnantList::new(shown, input.host))
+    Ok(RemnantList::new(existing.filter(|it| it.verdict == Verdict::Prune || it.covered_by().is_none()), host))
 }
 
 #[derive(Default)]
@@ -103,7 +154,8 @@ struct RunningGraph {
     removals: Vec<AddedRemoval>,
     shortcut: Option<u64>,
     due_ms: Option<u64>,
-    /// Why the ledger cannot be used.
+    probes: Probes,
+    /// Why nothing is pruned.
     problem: Option<String>,
 }
 
@@ -113,6 +165,7 @@ pub(crate) struct Pruner {
     host: Arc<HostServices>,
     witness: Arc<Witness>,
     delay: Duration,
+    folder: SiteFolder,
     running: Mutex<RunningGraph>,
 }
 
@@ -122,6 +175,7 @@ impl Pruner {
         let witness = Arc::new(Witness::new(file.clone(), host));
         host.safety.witness.get_or_init(|| Arc::clone(&witness) as _);
         Self {
+            folder: SiteFolder::new(file.host_directory(), timers),
             file,
             host: Arc::clone(host),
             witness,
@@ -134,43 +188,97 @@ impl Pruner {
         self.running.lock().decision.graph
     }
 
+    /// Notes that the site on disk has just arrived as a whole.
+    pub(crate) fn note_complete_site(&self) {
+        self.folder.note_complete();
+    }
+
+    /// How long a graph should wait before it runs, because it removes something and its site may be half copied.
+    ///
+    /// Without its removals, a renamed service would run twice. The relations of `input` are used up. Blocks.
+    pub(crate) fn delay_before(&self, mut input: PruneInput<'_>, options: &PruneOptions) -> Option<Duration> {
+        input.switch.filter(|switch| !switch.is_noop && !self.host.noop && !input.options.is_partial())?;
+        let Postponement::Changing { due_ms, path } = self.folder.postponement(&input, false)? else { return None };
+        let trees = input.complete_things();
+        let (run, things) = (input.run(options, self.delay, &trees), input.take_things(|_| true));
+        let has_removals = self.file.change_part(|open| {
+            let changed = open.load_for(&run, &things)?;
+            let decision = Decision::make(&mut open.ledger.clone(), &LocalView::of(&input), &run, changed);
+            let was_described =
+                |it: &Remnant| open.ledger.entries.get(it.name()).is_some_and(|old| old.is_described_by(it.graph));
+            Ok(decision.remnants.iter().any(|it| match it.verdict {
+                Verdict::Prune => it.entry.departure(it.graph).is_some_and(|it| it.consent.is_none()),
+                // Half of a site would also raise doubts, and those last.
+                Verdict::Doubtful(doubt) => {
+                    doubt == Doubt::Incomplete || (doubt != Doubt::NoSwitch && was_described(it))
+                }
+                _ => false,
+            }))
+        });
+        // `prepare` meets the same error, and reports it.
+        let waits = has_removals.ok()? && self.folder.note_wait(Some(&path)).is_none();
+        waits.then(|| Duration::from_millis(due_ms.saturating_sub(unix_ms())))
+    }
+
     /// Records a graph that is about to run, and adds its removals. Blocks.
     pub(crate) fn prepare(&self, mut input: PruneInput<'_>, options: &PruneOptions) {
-        let run = input.run(options, self.delay);
-        input.complete_things();
+        let trees = input.complete_things();
+        let run = input.run(options, self.delay, &trees);
         let hash = input.shortcut(&run);
+        let (mut decision, failure) = self.decide(&mut input, (&run, hash), options);
+        let removals = removals::add(&mut input, &mut decision.remnants, &decision.around);
+        let secret_paths = decision.secrets.hide(input.graph, input.relations);
+        if let Some(store) = &self.host.safety.undo {
+            store.set_secret_paths(secret_paths);
+        }
+        let mut seen = self.witness.observations();
+        seen.watched.extend(removals.iter().flat_map(|removal| &removal.vertices).map(|id| (id.clone(), Vec::new())));
+        (seen.trees, seen.has_changed_tree) = (if self.host.single_run { Vec::new() } else { trees }, false);
+        drop(seen);
+        let shortcut =
+            (failure.is_none() && options.stands_in_for.is_none() && !decision.is_name_taken).then_some(hash);
+        let due_ms = decision.due_ms().into_iter().chain(failure.is_some().then(|| self.retry_time())).min();
+        let problem = failure.or(self.folder.note_wait(decision.changing_path()));
+        let trust = if options.stands_in_for.is_some() { SiteKinds::Untrusted } else { SiteKinds::Trusted };
+        let probes = decision.probes(trust, &self.host);
+        *self.running.lock() = RunningGraph { run, due_ms, decision, removals, shortcut, probes, problem };
+    }
+
+    /// Also returns why the ledger cannot be used.
+    fn decide(
+        &self,
+        input: &mut PruneInput<'_>,
+        (run, hash): (&GraphRun, u64),
+        options: &PruneOptions,
+    ) -> (Decision, Option<String>) {
         let known = self.file.graph_with_shortcut(hash).filter(|graph| run.replaces.is_none_or(|it| it == *graph));
         let things = input.take_things(|thing| known.is_none() || matches!(thing.sign, Sign::Stamp(_)));
+        let postponement = LazyCell::new(|| self.folder.postponement(input, options.is_site_refused));
+        let ask_folder = || postponement.clone().filter(|_| !self.host.noop);
+        let mut view = LocalView::of(input);
+        view.postponement = &ask_folder;
         let preview =
-            || self.file.load().map(|mut it| Decision::make(&mut it, &input, &run, &things)).map_err(Failure::from);
+            || self.file.load().map(|mut it| Decision::make(&mut it, &view, run, &things)).map_err(Failure::from);
         let result = match options.stands_in_for {
-            Some(graph) => self.file.load().map(|it| Decision::on_request(&it, &input, graph)).map_err(Failure::from),
+            Some(graph) => self.file.load().map(|it| Decision::on_request(&it, input, graph)).map_err(Failure::from),
             None if known.is_some() => {
                 self.witness.observations().watched =
-                    things_to_watch(&Ledger::default(), &LocalView::of(&input), &things, &BTreeSet::new());
+                    things_to_watch(&Ledger::default(), &view, &things, &BTreeSet::new());
                 Ok(Decision { graph: known, ..Decision::default() })
             }
             None if self.host.noop => preview(),
-            None => self.record(&input, &run, &things, hash),
+            None => self.record(&view, run, &things, hash),
         };
         let problem = result.as_ref().err().map(|failure| format!("nothing is pruned: {}", failure.message));
         // The warning above has the reason if the ledger cannot be read either.
         let mut decision =
             result.or_else(|_| preview()).unwrap_or_else(|_| Decision { graph: run.replaces, ..Decision::default() });
         for remnant in decision.remnants.iter_mut().filter(|_| problem.is_some()) {
-            if matches!(remnant.verdict, Verdict::Prune | Verdict::Wait(_)) {
+            if matches!(remnant.verdict, Verdict::Prune | Verdict::Wait(_) | Verdict::Postponed(_)) {
                 remnant.verdict = Verdict::Stay(Stay::NoRemoval("the ledger cannot be written".to_owned()));
             }
         }
-        let removals = removals::add(&mut input, &mut decision.remnants, &decision.around);
-        mark_editors(&mut input, &files_with_secrets(decision.remnants.iter().map(|it| &it.entry)));
-        let vertices = removals.iter().flat_map(|removal| &removal.vertices);
-        self.witness.observations().watched.extend(vertices.map(|id| (id.clone(), Vec::new())));
-        let shortcut =
-            (problem.is_none() && options.stands_in_for.is_none() && !decision.is_name_taken).then_some(hash);
-        let due = |remnant: &Remnant| if let Verdict::Wait(due_ms) = remnant.verdict { Some(due_ms) } else { None };
-        let due_ms = decision.remnants.iter().filter_map(due).chain(problem.is_some().then(|| self.retry_time())).min();
-        *self.running.lock() = RunningGraph { run, due_ms, decision, removals, shortcut, problem };
+        (decision, problem)
     }
 
     /// Like [`Self::prepare`], for a graph that differs from the running one only in the contents of these own
@@ -194,13 +302,14 @@ impl Pruner {
             || !running.removals.is_empty()
             || given.version != run.version
             || update.may_affect(&running.decision.remnants, &self.host)
+            || !running.decision.secrets.mark(&mut update.graph, &update.relations).is_empty()
         {
             return false;
         } else if self.host.noop {
             return true;
         }
         if let Some((site, options)) = edited.filter(|_| run.name.is_some()) {
-            run.inputs = inputs_of(site, options, given.checkout.as_ref().unwrap_or(&run.path));
+            run.inputs = inputs_of(site, options, given.checkout.as_ref().unwrap_or(&run.path), &run.inputs);
         }
         // The whole graph meets the same error, and reports it.
         let is_recorded = self.record_update(&mut update, &run).unwrap_or(false);
@@ -244,7 +353,7 @@ impl Pruner {
 
     fn record(
         &self,
-        input: &PruneInput<'_>,
+        view: &LocalView<'_>,
         run: &GraphRun,
         things: &[Described],
         hash: u64,
@@ -257,9 +366,9 @@ impl Pruner {
         let (decision, watched) = self.file.change_part(|open| {
             open.note(&seen.sightings)?;
             let (changed, ledger) = (open.load_for(run, things)?, &mut open.ledger);
-            let decision = Decision::make(ledger, input, run, changed);
+            let decision = Decision::make(ledger, view, run, changed);
             set_shortcut(ledger, decision.graph, Some(hash).filter(|_| !decision.is_name_taken));
-            Ok((decision, things_to_watch(ledger, &LocalView::of(input), things, &begun)))
+            Ok((decision, things_to_watch(ledger, view, things, &begun)))
         })?;
         (seen.watched, seen.sightings) = (watched, Vec::new());
         Ok(decision)
@@ -276,12 +385,16 @@ impl Pruner {
 
     /// The time until the next remnant is due.
     pub(crate) fn next_due(&self) -> Option<Duration> {
+        if self.witness.observations().has_changed_tree {
+            return Some(Duration::ZERO);
+        }
         self.running.lock().due_ms.map(|due_ms| Duration::from_millis(due_ms.saturating_sub(unix_ms())))
     }
 
     /// Whether that time has come. It says so once.
     pub(crate) fn take_due(&self) -> bool {
-        self.running.lock().due_ms.take_if(|due_ms| *due_ms <= unix_ms()).is_some()
+        let has_changed_tree = std::mem::take(&mut self.witness.observations().has_changed_tree);
+        self.running.lock().due_ms.take_if(|due_ms| *due_ms <= unix_ms()).is_some() || has_changed_tree
     }
 
     /// The vertices of the removals that have not ended.
@@ -289,7 +402,7 @@ impl Pruner {
         self.running.lock().removals.iter().flat_map(|removal| removal.vertices.clone()).collect()
     }
 
-    /// Writes what the run has seen. Returns whether a removal has ended. Blocks.
+    /// Writes what the run has seen. Returns whether a removal or a secret has ended. Blocks.
     pub(crate) fn settle(&self, snapshot: Option<&EngineSnapshot>) -> bool {
         if self.host.noop {
             return false;
@@ -303,25 +416,30 @@ impl Pruner {
         let ended: Vec<_> =
             running.removals.extract_if(.., |it| it.vertices.iter().all(|id| right.contains(id))).collect();
         let mut sightings = std::mem::take(&mut self.witness.observations().sightings);
-        let known = sightings.len();
-        for AddedRemoval { thing, .. } in &ended {
+        let (known, mut lost) = (sightings.len(), Vec::new());
+        let has_ended_secret =
+            sightings.iter().any(|(name, it)| *it == Sighting::Applied && running.decision.secrets.ends_with(name));
+        for AddedRemoval { thing, lost_notifications, .. } in ended {
             let remnants = &mut running.decision.remnants;
             let position =
                 remnants.binary_search_by(|it| it.name().cmp(&thing.name)).expect("each removal has its remnant");
             // A removal spares a file that has changed at the last moment.
             remnants[position].verdict = match (thing.file().is_some() || matches!(thing.sign, Sign::Job(..)))
-                .then(|| presence(thing, &self.host))
+                .then(|| presence(&thing, &self.host))
             {
                 None | Some(Presence::Gone) => {
                     sightings.push((thing.name.clone(), Sighting::Removed));
+                    lost.extend(lost_notifications);
                     Verdict::Silent
                 }
                 Some(_) => Verdict::Stay(Stay::Changed),
             };
         }
         let has_removed = sightings.len() > known;
+        lost.iter().for_each(|entry| running.decision.add_lost_notification(entry));
         let note_all = |open: &mut OpenLedger| {
             set_shortcut(&mut open.ledger, running.decision.graph, running.shortcut);
+            open.ledger.entries.extend(lost.into_iter().map(|entry| (entry.thing.name.clone(), entry)));
             open.note(&sightings)
         };
         if !sightings.is_empty()
@@ -331,24 +449,51 @@ impl Pruner {
             running.due_ms = running.due_ms.or(Some(self.retry_time()));
             self.witness.observations().sightings.splice(..0, sightings);
         }
-        has_removed
+        has_removed || has_ended_secret
+    }
+
+    /// Whether a remnant grants access, and only its script can tell when that has ended.
+    pub(crate) fn has_unseen_access(&self) -> bool {
+        let running = self.running.lock();
+        let is_open = |it: &Remnant| it.is_under_prune && it.entry.thing.grants_access && it.verdict != Verdict::Silent;
+        !running.probes.is_empty() && running.decision.remnants.iter().any(is_open)
+    }
+
+    pub(crate) fn has_probes(&self) -> bool {
+        !self.running.lock().probes.is_empty()
+    }
+
+    /// Forgets the remnants that their scripts no longer find. Blocks.
+    pub(crate) fn forget_vanished(&self) {
+        let probes = self.running.lock().probes.clone();
+        let answers = probes.ask();
+        let RunningGraph { decision, probes, .. } = &mut *self.running.lock();
+        // Another graph may have declared one again meanwhile.
+        let has_vanished = |it: &&mut Remnant| {
+            it.has_left() && it.verdict != Verdict::Prune && answers.get(it.name()) == Some(&Ok(false))
+        };
+        for remnant in decision.remnants.iter_mut().filter(has_vanished) {
+            remnant.verdict = Verdict::Silent;
+            probes.forget(remnant.name());
+            self.witness.observations().sightings.push((remnant.name().to_owned(), Sighting::Removed));
+            self.witness.has_news.notify_one();
+        }
     }
 
     /// Ends the run.
     pub(crate) fn close(&self, snapshot: &EngineSnapshot) -> RemnantList {
         self.witness.observations().note_missing(false, &self.host);
+        if self.host.single_run {
+            self.forget_vanished();
+        }
         self.settle(Some(snapshot));
-        for remnant in self
-            .running
-            .lock()
-            .decision
-            .remnants
-            .iter_mut()
-            .filter(|it| it.verdict == Verdict::Prune && !self.host.noop)
-        {
-            remnant.verdict = Verdict::Stay(Stay::NoRemoval(
-                "its removal is paused, failed, or is blocked by a new resource that failed".to_owned(),
-            ));
+        for remnant in self.running.lock().decision.remnants.iter_mut().filter(|_| !self.host.noop) {
+            let why = match remnant.verdict {
+                Verdict::Prune => "its removal is paused, failed, or is blocked by a new resource that failed",
+                Verdict::Postponed(_) => "the site's files were changing. The next run prunes it",
+                _ => continue,
+            };
+            remnant.verdict = Verdict::Stay(Stay::NoRemoval(why.to_owned()));
         }
         self.remnants()
     }
@@ -395,9 +540,10 @@ fn things_to_watch(
         };
         let is_new = entry.is_some_and(|entry| entry.is_new);
         if is_new || has_stamp || making != Making::Decided {
-            let file = input.graph.number(id).and_then(|number| input.relations[number].edited_file.as_ref());
-            let watched =
-                Watched { thing: thing.clone(), part: file.map(|file| Arc::clone(&file.part)), making, is_new };
+            let relations = input.graph.number(id).map(|number| &input.relations[number]);
+            let part = relations.and_then(|it| it.edited_file.as_ref()).map(|file| Arc::clone(&file.part));
+            let source = relations.and_then(|relations| input.source_of(thing, relations));
+            let watched = Watched { thing: thing.clone(), part, making, is_new, source };
             all.entry(id.clone()).or_insert_with(|| Vec::with_capacity(1)).push(watched);
         }
     }

@@ -2,16 +2,19 @@
 
 use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::path::Path;
 
 use mgmt_engine::graph::Edge;
 use mgmt_engine::graph::meta::Meta;
 use mgmt_engine::id::Kind;
 use mgmt_engine::{Id, Vertex};
+use mgmt_host::system::paths::RealPaths;
 use mgmt_resources::kind::{BuildContext, BuiltResource, Params};
 use mgmt_resources::kinds::flow::noop;
 use mgmt_resources::remnants;
-use mgmt_resources::things::{Sign, Thing, ThingRole};
+use mgmt_resources::remnants::access::{AccessFile, grants_access};
+use mgmt_resources::things::{PruneRule, Sign, Thing, ThingRole};
 use mgmt_resources::traits::Subject;
 use mgmt_site::assemble::{gates_of, shipped_kind, site_kinds};
 
@@ -35,7 +38,7 @@ pub(super) struct Surroundings {
     /// An account, and a new resource that takes over one of its keys, or a group that nobody else has.
     heirs: Vec<(String, Id)>,
     units: BTreeMap<Id, Thing>,
-    directory: std::path::PathBuf,
+    pub(super) directory: std::path::PathBuf,
 }
 
 impl Surroundings {
@@ -70,7 +73,7 @@ impl Surroundings {
             heirs,
             new_ways_in,
             new_sudo_files: rules.map(|it| it.resource.0.clone()).collect(),
-            new: own.filter(|it| it.is_new && it.is_described_by(graph)).map(|it| it.resource.0.clone()).collect(),
+            new: ledger.new_entries(graph).map(|it| it.resource.0.clone()).collect(),
             units: units.map(|entry| (entry.resource.0.clone(), entry.thing.clone())).collect(),
             directory: record.directory.clone(),
         }
@@ -83,10 +86,67 @@ pub(super) struct AddedRemoval {
     pub(super) thing: Thing,
     /// Its own, and those that are in the graph only to be refreshed by it.
     pub(super) vertices: Vec<Id>,
+    /// The remnants that it leaves: one for each resource that it should notify, and cannot.
+    pub(super) lost_notifications: Vec<Entry>,
+}
+
+/// Lets each renamed block take the position of its predecessor.
+fn pass_on_positions(input: &PruneInput<'_>, remnants: &[Remnant]) {
+    let is_noop = input.switch.is_some_and(|switch| switch.is_noop);
+    let mut real = RealPaths::default();
+    for Remnant { entry: Entry { thing, .. }, verdict, .. } in remnants.iter().filter(|it| it.is_under_prune) {
+        let Sign::Block(path) = &thing.sign else { continue };
+        if !matches!(thing.rule, PruneRule::ByName(_)) && *verdict != Verdict::Silent {
+            let files = input.relations.iter().flat_map(|relations| &relations.edited_file);
+            let parts = files.filter(|file| real.of_entry(&file.path) == *path).map(|file| &*file.part);
+            remnants::pass_on_position(thing, *verdict == Verdict::Prune && !is_noop, parts);
+        }
+    }
+}
+
+/// Whether a notification of this resource would have changed the host.
+fn acts_on_notification(id: &Id) -> bool {
+    let built_in = KINDS.iter().find(|info| info.name == id.kind.as_str());
+    built_in.is_none_or(|info| matches!(info.traits.subject, Subject::Unit | Subject::Command))
+}
+
+/// Connects each removal to the resources that its thing has notified. `removals` are the numbers of all removals.
+fn add_notifications(
+    input: &mut PruneInput<'_>,
+    (number, Remnant { graph, entry, is_under_prune, .. }): (usize, &Remnant),
+    removals: &Range<usize>,
+    around: &Surroundings,
+    edges: &mut Vec<Edge>,
+) -> AddedRemoval {
+    let (mut vertices, mut lost_notifications) = (vec![input.graph.vertices()[number].id.clone()], Vec::new());
+    for notified in &entry.notifies {
+        let id = &notified.0;
+        let receiver = input
+            .graph
+            .number(id)
+            .or_else(|| Some(add_vertex(input, id.clone(), remnants::refresher(around.units.get(id)?, input.host)?)));
+        match receiver {
+            Some(receiver) if removals.contains(&receiver) => {}
+            Some(receiver) => {
+                edges.push(Edge::dependency(number, receiver, true));
+                vertices.extend((receiver >= removals.end).then(|| id.clone()));
+            }
+            None if *is_under_prune && acts_on_notification(id) => {
+                let mut lost = Entry::lost_notification(notified.clone(), &entry.thing, *graph);
+                // sshd keeps a setting until it is reloaded.
+                lost.thing.grants_access = AccessFile::of(&entry.thing) == Some(AccessFile::SshdConfig)
+                    && grants_access(&entry.thing, input.host);
+                lost_notifications.push(lost);
+            }
+            None => {}
+        }
+    }
+    AddedRemoval { thing: entry.thing.clone(), vertices, lost_notifications }
 }
 
 /// A remnant whose removal cannot be built gets another verdict.
 pub(super) fn add(input: &mut PruneInput<'_>, remnants: &mut [Remnant], around: &Surroundings) -> Vec<AddedRemoval> {
+    pass_on_positions(input, remnants);
     let (own_count, own_kinds) = (input.graph.vertices().len(), LazyCell::new(|| site_kinds(&around.directory)));
     let find =
         |name: &str| own_kinds.get(name).map_or_else(|| shipped_kind(name, KINDS), |own| own.as_ref().ok().copied());
@@ -94,7 +154,9 @@ pub(super) fn add(input: &mut PruneInput<'_>, remnants: &mut [Remnant], around: 
     let mut going = Vec::new();
     for remnant in remnants.iter_mut().filter(|remnant| remnant.verdict == Verdict::Prune) {
         let Entry { thing, resource, notifies, is_sensitive, .. } = &remnant.entry;
-        let is_main = thing.sign.account().is_none() && (thing.role == ThingRole::Wanted || thing.path().is_none());
+        let is_main = thing.sign.account().is_none()
+            && thing.tree().is_none()
+            && (thing.role == ThingRole::Wanted || thing.path().is_none());
         let id = match is_main && input.graph.number(&resource.0).is_none() {
             true => resource.0.clone(),
             false => Id::new(resource.0.kind.as_str(), &thing.name),
@@ -112,22 +174,15 @@ pub(super) fn add(input: &mut PruneInput<'_>, remnants: &mut [Remnant], around: 
             Err(why) => remnant.verdict = Verdict::Stay(Stay::NoRemoval(why)),
         }
     }
-    let (removals_end, mut edges, mut added) = (input.graph.vertices().len(), Vec::new(), Vec::new());
-    for (number, Remnant { entry, .. }) in &going {
-        let mut vertices = vec![input.graph.vertices()[*number].id.clone()];
-        for id in entry.notifies.iter().map(|id| &id.0) {
-            let receiver = input.graph.number(id).or_else(|| {
-                Some(add_vertex(input, id.clone(), remnants::refresher(around.units.get(id)?, input.host)?))
-            });
-            let Some(receiver) = receiver.filter(|it| !(own_count..removals_end).contains(it)) else { continue };
-            edges.push(Edge::dependency(*number, receiver, true));
-            vertices.extend((receiver >= removals_end).then(|| id.clone()));
-        }
-        added.push(AddedRemoval { thing: entry.thing.clone(), vertices });
-    }
+    let (removals, mut edges) = (own_count..input.graph.vertices().len(), Vec::new());
+    let added = going.iter().map(|it| add_notifications(input, *it, &removals, around, &mut edges)).collect();
     if !going.is_empty() {
         edges.extend(reverse_order(&going));
         edges.extend(order_beside_new(input, &going, around));
+        for (number, remnant) in &going {
+            let awaited = remnant.waits_for.iter().filter_map(|id| input.graph.number(&id.0));
+            edges.extend(awaited.map(|awaited| Edge::dependency(awaited, *number, false)));
+        }
         edges.iter_mut().for_each(|edge| edge.automatic = true);
         input.graph.finish(&edges).expect("the graph had no cycle, and these edges are optional");
     }

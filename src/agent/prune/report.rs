@@ -1,6 +1,7 @@
 //! What plans, runs, the status and `mgmt prune` say about remnants.
 
 use std::fmt;
+use std::sync::Arc;
 use std::time::Duration;
 
 use mgmt_base::diagnostic::Escaped;
@@ -9,12 +10,13 @@ use mgmt_base::time::{time_after, unix_ms};
 use mgmt_engine::Id;
 use mgmt_host::HostServices;
 use mgmt_host::shell::quoted_if_needed;
+use mgmt_resources::remnants::access::grants_access;
 use mgmt_resources::remnants::process_count;
-use mgmt_resources::things::{PruneRule, Sign, Thing};
+use mgmt_resources::things::{PruneRule, Sign, Thing, is_default};
 use serde::{Deserialize, Serialize};
 
-use super::decide::{Remnant, Stay, Verdict};
-use super::ledger::{Doubt, GraphNumber};
+use super::decide::{Postponement, Remnant, Stay, Verdict};
+use super::ledger::{Doubt, Entry, GraphNumber};
 
 /// The remnants that a plan, a run or the status lists. `mgmt prune` lists all.
 const LINES_MAX: usize = 20;
@@ -26,7 +28,7 @@ pub enum RemnantStanding {
     Pruning,
     /// It may have left by accident. That is a warning.
     Doubtful,
-    /// The agent waits for a second save.
+    /// The agent waits for a second save, or for a complete and valid site.
     Waiting,
     /// `mgmt prune` removes it.
     Prunable,
@@ -42,6 +44,9 @@ pub struct RemnantRecord {
     pub standing: RemnantStanding,
     /// The thing and the reason, for people.
     pub text: String,
+    /// Whether it stays under `prune:`, and still lets somebody in. That is a warning.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub grants_access: bool,
     #[serde(skip)]
     pub graph: GraphNumber,
 }
@@ -63,17 +68,21 @@ pub(super) fn title(thing: &Thing, resource: &Id) -> String {
     }
 }
 
-const fn doubt_text(doubt: Doubt) -> &'static str {
+fn doubt_text(doubt: Doubt, remnant: &Remnant) -> &'static str {
+    let is_shared_login = remnant.entry.departure(remnant.graph).is_some_and(|it| it.is_shared_login);
     match doubt {
+        Doubt::LastAccess if is_shared_login => {
+            "the account existed before mgmt managed it, and expiring it would also block its other keys or password"
+        }
         Doubt::NoSwitch => "its graph had no `prune:` key, or a different `prune:` name",
         Doubt::Incomplete => "the graph is incomplete (waiting for a value, or only partly applied)",
         Doubt::EmptyGraph => "the graph is now empty",
         Doubt::TooMany => "more resources were removed from the graph than the `removals` limit allows",
-        Doubt::NoEdit => "it was dropped by a changed fact, host file or mesh value, not by an edit",
+        Doubt::NoEdit => "it was dropped by a changed host name, fact, host file or mesh value, not by an edit",
         Doubt::OtherOptions => "it was dropped in a run with different labels or --set values",
         Doubt::OtherCheckout => "a site at another path uses the same `prune:` name but lacks most of the resources",
         Doubt::OwnAccess => "removing it could lock you out",
-        Doubt::LastAccess => "the graph had no other SSH key or sudo rule to replace it",
+        Doubt::LastAccess => "removing it could leave nobody who can log in and become root",
     }
 }
 
@@ -82,13 +91,29 @@ fn remedy_text(stored: &str) -> String {
     stored.replace("describe it", "declare it").replace("take it back by hand", "revert it manually")
 }
 
-fn stay_text(why: &Stay, thing: &Thing) -> String {
-    let by_name = |why: &str| format!("{why}. To remove it: mgmt prune {}", quoted_if_needed(&thing.name));
+/// The shortest name by which `mgmt prune` finds exactly this remnant.
+fn exact_name(Entry { thing, resource, .. }: &Entry) -> String {
+    let is_named_by_resource = thing.removal.is_some() && thing.path().is_none() || thing.sign == Sign::Unseen;
+    quoted_if_needed(&if is_named_by_resource { resource.0.to_string() } else { thing.shown_name().to_owned() })
+        .to_string()
+}
+
+fn stay_text(why: &Stay, entry: &Entry) -> String {
+    let thing = &entry.thing;
+    // Such a removal may only disable a login.
+    let verb = if thing.grants_access { "revoke" } else { "remove" };
+    let by_name = |why: &str| format!("{why}. To {verb} it: mgmt prune {}", exact_name(entry));
     match (why, &thing.rule) {
         (Stay::Rule, PruneRule::ByName(why)) => by_name(why),
+        (Stay::Rule, PruneRule::Never(remedy)) if entry.is_lost_notification() => {
+            format!("{remedy}, then run `mgmt prune --keep {}`", exact_name(entry))
+        }
         (Stay::Rule, PruneRule::Never(remedy)) => format!("to remove it, {}", remedy_text(remedy)),
-        (Stay::Found | Stay::Changed, _) if thing.sign.edited_file().is_some() => {
-            "it was pre-existing, replaced another line, or was edited. Correct the file by hand".to_owned()
+        (Stay::Found, _) if thing.sign.edited_file().is_some() => {
+            by_name("it was pre-existing, or replaced another line")
+        }
+        (Stay::Changed, _) if thing.sign.edited_file().is_some() => {
+            "it was edited or duplicated. Correct the file by hand".to_owned()
         }
         (Stay::Found, _) if thing.sign == Sign::Unseen => by_name(
             "it may be pre-existing, since its kind never \
@@ -99,6 +124,10 @@ fn stay_text(why: &Stay, thing: &Thing) -> String {
         (Stay::Shipped, _) => by_name("it belongs to a package"),
         (Stay::Shared(graph), _) => by_name(&format!("the graph {graph} also declares it")),
         (Stay::Together(other), _) => by_name(&format!("{other} is kept and may need it")),
+        (Stay::Referenced(file), _) => by_name(&format!("{} uses it", file.display())),
+        (Stay::Unsearched, _) => by_name("/etc has too many files to check whether it is in use"),
+        (Stay::BeforeUpgrade, _) => by_name("it was removed from the graph before mgmt was upgraded"),
+        (Stay::Sensitive, _) => by_name("it is sensitive"),
         (Stay::Unreadable, _) => "it cannot be read, or is on a remote or unmounted disk".to_owned(),
         (Stay::Needed(user), _) => format!("{user} uses it"),
         (Stay::Linked(link), _) => format!("the link {link} uses it"),
@@ -116,61 +145,79 @@ fn stay_text(why: &Stay, thing: &Thing) -> String {
     }
 }
 
+fn state_text(why: &Stay, entry: &Entry, grants_access: bool, host: &HostServices) -> String {
+    match (&entry.thing.sign, why) {
+        (_, Stay::Dropped) => format!("keeps its {}, which the graph no longer sets", entry.dropped.join(", ")),
+        _ if entry.is_lost_notification() => "was not delivered".to_owned(),
+        (Sign::User(name), _) if let Some(count) = process_count(name, host) => {
+            format!("is kept with its home directory and running processes ({count}; stop them with `pkill -u {name}`)")
+        }
+        (Sign::User(_), _) => "is kept with its home directory".to_owned(),
+        _ if grants_access => "still grants access".to_owned(),
+        _ => "is kept".to_owned(),
+    }
+}
+
+fn standing_and_text(remnant: &Remnant, grants_access: bool, host: &HostServices) -> Option<(RemnantStanding, String)> {
+    let Remnant { graph, entry, verdict, .. } = remnant;
+    let stored_doubt = entry.departure(*graph).and_then(|it| it.doubt);
+    let time = |due_ms: &u64| time_after(Duration::from_millis(due_ms.saturating_sub(unix_ms())));
+    Some(match verdict {
+        Verdict::Silent => return None,
+        Verdict::Prune => {
+            // `mgmt prune` has to say that before it asks.
+            let doubt = stored_doubt.filter(|it| matches!(it, Doubt::OwnAccess | Doubt::LastAccess));
+            let risk = doubt.map_or_else(String::new, |it| format!(", but {}", doubt_text(it, remnant)));
+            (RemnantStanding::Pruning, format!("is no longer declared{risk}"))
+        }
+        Verdict::Wait(due_ms) => {
+            (RemnantStanding::Waiting, format!("will be pruned at {}, unless you declare it again", time(due_ms)))
+        }
+        Verdict::Postponed(Postponement::Changing { due_ms, .. }) => {
+            (RemnantStanding::Waiting, format!("will be pruned at {} if the site's files stop changing", time(due_ms)))
+        }
+        Verdict::Postponed(Postponement::Invalid) => {
+            (RemnantStanding::Waiting, "is kept until the site on disk is valid and loaded".to_owned())
+        }
+        Verdict::Doubtful(doubt) => {
+            // The source of a tree may be a directory that a program keeps changing.
+            let is_usual = *doubt == Doubt::NoSwitch || (*doubt == Doubt::NoEdit && entry.thing.tree().is_some());
+            let state = if grants_access { "still grants access" } else { "is kept" };
+            let text = format!("{state} until you confirm its removal, because {}", doubt_text(*doubt, remnant));
+            (if is_usual { RemnantStanding::Prunable } else { RemnantStanding::Doubtful }, text)
+        }
+        Verdict::Stay(why) => {
+            let is_needed_login =
+                entry.thing.sign.account().is_some() && matches!(why, Stay::Needed(_)) && stored_doubt.is_none();
+            let text = format!("{}: {}", state_text(why, entry, grants_access, host), stay_text(why, entry));
+            (if is_needed_login { RemnantStanding::Doubtful } else { RemnantStanding::Stays }, text)
+        }
+    })
+}
+
 impl RemnantRecord {
-    pub(super) fn new(Remnant { graph, entry, verdict }: &Remnant, host: &HostServices) -> Option<Self> {
-        let thing = &entry.thing;
-        let (standing, rest) = match verdict {
-            Verdict::Silent => return None,
-            Verdict::Prune => {
-                // `mgmt prune` has to say that before it asks.
-                let doubt = entry
-                    .departure(*graph)
-                    .and_then(|it| it.doubt)
-                    .filter(|it| matches!(it, Doubt::OwnAccess | Doubt::LastAccess));
-                let risk = doubt.map_or_else(String::new, |it| format!(", but {}", doubt_text(it)));
-                (RemnantStanding::Pruning, format!("is no longer declared{risk}"))
-            }
-            Verdict::Wait(due_ms) => {
-                let time = time_after(Duration::from_millis(due_ms.saturating_sub(unix_ms())));
-                (RemnantStanding::Waiting, format!("will be pruned at {time}, unless you declare it again"))
-            }
-            Verdict::Doubtful(doubt) => {
-                let standing =
-                    if *doubt == Doubt::NoSwitch { RemnantStanding::Prunable } else { RemnantStanding::Doubtful };
-                (standing, format!("is kept until you confirm its removal, because {}", doubt_text(*doubt)))
-            }
-            Verdict::Stay(why) => {
-                let state = match (&thing.sign, why) {
-                    (_, Stay::Dropped) => {
-                        format!("keeps its {}, which the graph no longer sets", entry.dropped.join(", "))
-                    }
-                    (Sign::User(name), _) if let Some(count) = process_count(name, host) => {
-                        format!(
-                            "is kept with its home directory and running processes ({count}; stop them \
-                             with `pkill -u {name}`)"
-                        )
-                    }
-                    (Sign::User(_), _) => "is kept with its home directory".to_owned(),
-                    _ => "is kept".to_owned(),
-                };
-                // Access that stays open is worth a warning.
-                let is_open = thing.sign.account().is_some()
-                    && matches!(why, Stay::Needed(_))
-                    && entry.departure(*graph).is_some_and(|it| it.doubt.is_none());
-                (
-                    if is_open { RemnantStanding::Doubtful } else { RemnantStanding::Stays },
-                    format!("{state}: {}", stay_text(why, thing)),
-                )
-            }
-        };
-        let text = format!("{} {rest}", title(thing, &entry.resource.0));
+    pub(super) fn new(remnant: &Remnant, host: &Arc<HostServices>) -> Option<Self> {
+        let Remnant { graph, entry: Entry { thing, resource, .. }, verdict, .. } = remnant;
+        // A resource that is about to remove it reports its own failure.
+        let grants_access = remnant.is_under_prune
+            && matches!(verdict, Verdict::Doubtful(_) | Verdict::Stay(_))
+            && remnant.covered_by().is_none()
+            && grants_access(thing, host);
+        let (standing, rest) = standing_and_text(remnant, grants_access, host)?;
+        let is_said = thing.sign == Sign::Unseen && thing.grants_access && !remnant.entry.is_lost_notification();
+        let title = if is_said { "it".to_owned() } else { title(thing, &resource.0) };
         Some(Self {
-            resource: entry.resource.0.to_string(),
+            resource: resource.0.to_string(),
             thing: thing.shown_name().to_owned(),
             standing,
-            text,
+            text: format!("{title} {rest}"),
+            grants_access,
             graph: *graph,
         })
+    }
+
+    fn is_warning(&self) -> bool {
+        self.standing == RemnantStanding::Doubtful || self.grants_access
     }
 }
 
@@ -183,7 +230,7 @@ pub struct RemnantList {
 }
 
 impl RemnantList {
-    pub(super) fn new<'r>(remnants: impl Iterator<Item = &'r Remnant>, host: &HostServices) -> Self {
+    pub(super) fn new<'r>(remnants: impl Iterator<Item = &'r Remnant>, host: &Arc<HostServices>) -> Self {
         let mut records: Vec<_> = remnants.filter_map(|remnant| RemnantRecord::new(remnant, host)).collect();
         records.sort_by(|a, b| (a.standing, &a.resource).cmp(&(b.standing, &b.resource)));
         Self { records, ..Self::default() }
@@ -194,8 +241,8 @@ impl RemnantList {
         self.records.iter().filter(|record| record.standing != RemnantStanding::Pruning)
     }
 
-    fn lines(&self, are_doubtful: bool) -> Vec<String> {
-        let mut chosen = self.left().filter(|it| (it.standing == RemnantStanding::Doubtful) == are_doubtful);
+    fn lines(&self, are_warnings: bool) -> Vec<String> {
+        let mut chosen = self.left().filter(|it| it.is_warning() == are_warnings);
         let mut lines: Vec<_> = chosen.by_ref().take(LINES_MAX).map(|record| format!("remnant {record}")).collect();
         if let more @ 1.. = chosen.count() {
             lines.push(format!("and {}", counted(more as u64, "more remnant")));
@@ -205,7 +252,11 @@ impl RemnantList {
 
     /// Logs the lines that are new.
     pub(crate) fn log_since(&self, before: &Self) {
-        let known = [before.warnings(), before.notes()].concat();
+        let mut known = [before.warnings(), before.notes()].concat();
+        // Only the time of a removal that still waits has changed.
+        let is_waiting = |record: &&RemnantRecord| record.standing == RemnantStanding::Waiting;
+        let has_waited = |it: &&RemnantRecord| before.left().filter(is_waiting).any(|old| old.thing == it.thing);
+        known.extend(self.left().filter(is_waiting).filter(has_waited).map(|record| format!("remnant {record}")));
         self.warnings().iter().filter(|it| !known.contains(it)).for_each(|it| tracing::warn!("{}", Escaped(it)));
         self.notes().iter().filter(|it| !known.contains(it)).for_each(|it| tracing::info!("{}", Escaped(it)));
     }

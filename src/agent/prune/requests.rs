@@ -16,6 +16,7 @@ use super::decide::{HostView, Remnant, Stay, Verdict, judge};
 use super::host_view::LocalView;
 use super::ledger::{Consent, Entry, GraphNumber, Ledger};
 use super::ledger_file::LedgerFile;
+use super::probes::{ProbeAnswers, Probes, SiteKinds};
 use super::report::{RemnantList, RemnantRecord};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -87,6 +88,16 @@ impl PruneRequest {
         remnants.filter(|remnant| self.consent_to(&remnant.entry).is_some()).collect()
     }
 
+    /// Asks the scripts of the remnants that are meant.
+    fn probe(&self, ledger: &Ledger, graphs: &[GraphNumber], host: &Arc<HostServices>) -> ProbeAnswers {
+        let ask = |graph: &GraphNumber| {
+            let meant =
+                ledger.entries.values().filter(|it| it.departure(*graph).is_some() && self.consent_to(it).is_some());
+            Probes::new(meant, (&ledger.graphs[graph].directory, SiteKinds::Untrusted), host).ask()
+        };
+        graphs.iter().flat_map(ask).collect()
+    }
+
     fn note(&self, ledger: &mut Ledger, remnant: &Remnant) {
         let Some(entry) = ledger.entries.get_mut(remnant.name()) else { return };
         match self.step {
@@ -117,18 +128,36 @@ impl PruneRequest {
         host: &Arc<HostServices>,
     ) -> Result<Vec<RemnantRecord>, Failure> {
         let no_graph = Graph::default();
+        let meant_graphs = |ledger: &Ledger| {
+            Vec::from_iter(ledger.graphs.keys().copied().filter(|it| only.is_none_or(|only| only == *it)))
+        };
+        // The ledger is not locked while scripts run.
+        let mut unlocked = file.load()?;
+        let answers = self.probe(&unlocked, &meant_graphs(&unlocked), host);
         let work = |ledger: &mut Ledger| {
-            let graphs: Vec<_> =
-                ledger.graphs.keys().copied().filter(|it| only.is_none_or(|only| only == *it)).collect();
-            let remnants = self.preview(ledger.clone(), &graphs, &LocalView::new(host, &no_graph, &[]));
+            let graphs = meant_graphs(ledger);
+            let mut remnants = self.preview(ledger.clone(), &graphs, &LocalView::new(host, &no_graph, &[]));
+            remnants.retain_mut(|remnant| apply_answer(remnant, &answers));
             if self.step == PruneStep::Keep {
                 keep_needs(ledger, &graphs, &remnants, &LocalView::new(host, &no_graph, &[]));
             }
             remnants.iter().for_each(|remnant| self.note(ledger, remnant));
             RemnantList::new(remnants.iter(), host).records
         };
-        if self.step == PruneStep::List { Ok(work(&mut file.load()?)) } else { file.change(work) }
+        if self.step == PruneStep::List { Ok(work(&mut unlocked)) } else { file.change(work) }
     }
+}
+
+/// Returns whether the remnant still exists. A script may refuse to end an access, such as the last rule for SSH.
+fn apply_answer(remnant: &mut Remnant, answers: &ProbeAnswers) -> bool {
+    match answers.get(remnant.name()).filter(|_| remnant.has_left()) {
+        Some(Ok(is_present)) => return *is_present,
+        Some(Err(why)) if remnant.entry.thing.grants_access && remnant.verdict == Verdict::Prune => {
+            remnant.verdict = Verdict::Stay(Stay::NoRemoval(why.clone()));
+        }
+        _ => {}
+    }
+    true
 }
 
 /// Forgets the remnants that stay only for those which are kept. The next run would prune them otherwise.

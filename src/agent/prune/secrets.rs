@@ -1,41 +1,61 @@
-//! A file stays sensitive as a whole for as long as it holds a sensitive remnant.
+//! What the ledger knows about secrets that may still be on disk, although the new graph no longer has them.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use mgmt_host::system::paths::RealPaths;
-use mgmt_resources::things::Sign;
+use mgmt_engine::{Graph, Id};
+use mgmt_resources::kind::ResourceRelations;
+use mgmt_site::assemble::SensitiveFiles;
 
-use super::described::PruneInput;
-use super::ledger::Entry;
+use super::decide::Remnant;
+use super::ledger::{Entry, Ledger};
 
-pub(super) fn file_with_secret(Entry { thing, is_sensitive, .. }: &Entry) -> Option<&Path> {
-    match &thing.sign {
-        _ if !is_sensitive => None,
-        Sign::HiddenLine(file, _) => Some(file),
-        Sign::Container => None,
-        _ => thing.path().or_else(|| thing.file_of_hidden_part()),
-    }
+#[derive(Default)]
+pub(super) struct KnownSecrets {
+    files: BTreeSet<PathBuf>,
+    /// The resources that are about to overwrite or remove a secret.
+    resources: BTreeSet<Id>,
+    /// The things whose secrets end when their resources succeed.
+    ending: BTreeSet<String>,
 }
 
-pub(super) fn files_with_secrets<'e>(entries: impl Iterator<Item = &'e Entry>) -> BTreeSet<PathBuf> {
-    let mut real = RealPaths::default();
-    entries.filter_map(file_with_secret).map(|file| real.of_target(file)).collect()
-}
-
-/// Makes the resources and removals sensitive that edit one of these files.
-pub(super) fn mark_editors(input: &mut PruneInput<'_>, files: &BTreeSet<PathBuf>) {
-    if files.is_empty() {
-        return;
-    }
-    let mut real = RealPaths::default();
-    for (number, relations) in input.relations.iter().enumerate() {
-        if let Some(file) = relations.edited_file.as_ref().filter(|file| files.contains(&real.of_target(&file.path))) {
-            file.has_secrets.get_or_init(|| ());
-            let mut vertex = input.graph.vertices()[number].clone();
-            vertex.meta.shows_faults |= !vertex.meta.sensitive && !relations.has_check;
-            vertex.meta.sensitive = true;
-            input.graph.set_vertex(number, vertex);
+impl KnownSecrets {
+    /// Call it before a decision, which may drop entries, and after it.
+    pub(super) fn add(&mut self, ledger: &Ledger, remnants: &[Remnant]) {
+        self.files.extend(ledger.entries.values().filter_map(Entry::file_with_secret).map(Path::to_owned));
+        for entry in ledger.entries.values().filter(|entry| entry.had_secret) {
+            self.resources.insert(entry.resource.0.clone());
+            self.ending.insert(entry.thing.name.clone());
         }
+        let covered = remnants.iter().filter(|it| it.entry.is_sensitive && it.entry.thing.sign.account().is_none());
+        self.resources.extend(covered.filter_map(Remnant::covered_by).map(|id| id.0.clone()));
+    }
+
+    pub(super) fn ends_with(&self, name: &str) -> bool {
+        self.ending.contains(name)
+    }
+
+    /// Makes the resources and removals sensitive that could show a secret. Returns their numbers.
+    pub(super) fn mark(&self, graph: &mut Graph, all: &[ResourceRelations]) -> Vec<usize> {
+        let (mut files, mut marked) = (SensitiveFiles::default(), Vec::new());
+        self.files.iter().for_each(|file| files.add(file, false));
+        for (number, relations) in all.iter().enumerate().filter(|_| self.files.len() + self.resources.len() > 0) {
+            let vertex = &graph.vertices()[number];
+            let mut meta = vertex.meta.clone();
+            if !meta.sensitive && self.resources.contains(&vertex.id) {
+                SensitiveFiles::mark_resource(&mut meta, relations, false);
+            } else if !files.mark(&mut meta, relations) {
+                continue;
+            }
+            graph.set_vertex(number, mgmt_engine::Vertex { meta, ..vertex.clone() });
+            marked.push(number);
+        }
+        marked
+    }
+
+    /// Marks the graph, and returns the paths of which undo must keep no copy.
+    pub(super) fn hide(&self, graph: &mut Graph, relations: &[ResourceRelations]) -> BTreeSet<PathBuf> {
+        let written = self.mark(graph, relations).into_iter().flat_map(|number| relations[number].written_paths());
+        written.map(Path::to_owned).chain(self.files.iter().cloned()).collect()
     }
 }

@@ -41,12 +41,11 @@ impl ChangedResources {
         let (view, mut real) = (self.view(host), RealPaths::default());
         let edited = self.relations.iter().flat_map(|it| &it.edited_file).map(|file| real.of_entry(&file.path));
         let edited = Vec::from_iter(edited);
-        remnants.iter().any(|Remnant { graph, entry, verdict }| {
+        remnants.iter().any(|Remnant { graph, entry, verdict, .. }| {
             let Some(departure) = entry.departure(*graph) else { return false };
-            matches!(verdict, Verdict::Prune | Verdict::Wait(_))
+            matches!(verdict, Verdict::Prune | Verdict::Wait(_) | Verdict::Postponed(_))
                 || matches!(&departure.usage, Some(Usage::Needed(by) | Usage::Covered(by)) if self.graph.number(&by.0).is_some())
                 || entry.thing.sign.edited_file().is_some_and(|file| edited.iter().any(|it| it == file))
-                || (!edited.is_empty() && super::secrets::file_with_secret(entry).is_some())
                 || view.usage(entry).is_some()
         })
     }

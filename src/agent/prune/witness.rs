@@ -1,26 +1,32 @@
-//! A gate that is always open, and sees who makes a thing.
+//! A gate that sees who makes a thing.
 //!
 //! A path that was missing when the graph was loaded may come from a package or a person before its resource has its
 //! turn. So each new thing is looked at again right before its first repair. Settled things cost nothing.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use foldhash::HashMap;
 use mgmt_engine::Id;
 use mgmt_engine::gate::{Gate, GateAnswer, GateQuestion, Stage};
+use mgmt_engine::reason::{Deferral, Reason};
 use mgmt_engine::resource::{BoxedFuture, Drift, Fault};
 use mgmt_host::HostServices;
 use mgmt_host::system::files::FileStamp;
 use mgmt_host::system::paths::remote_mounts;
 use mgmt_resources::kind::FilePart;
 use mgmt_resources::remnants::{presence, presence_before};
-use mgmt_resources::things::{Presence, Sign, Thing, ThingRole};
+use mgmt_resources::things::{Presence, PruneRule, Sign, Thing, ThingRole};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
+use super::described::SiteTree;
 use super::ledger::{Origin, Sighting};
 use super::ledger_file::LedgerFile;
+
+/// The time in which the agent records the new members of a tree, before they are copied.
+const RECORDING_TIME: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Making {
@@ -37,6 +43,8 @@ pub(super) struct Watched {
     pub(super) part: Option<Arc<dyn FilePart>>,
     pub(super) making: Making,
     pub(super) is_new: bool,
+    /// That of a member of a copied tree. Without it, the copy is no longer kept as mgmt wrote it.
+    pub(super) source: Option<PathBuf>,
 }
 
 /// An empty list only asks for [`Witness::has_news`].
@@ -47,6 +55,9 @@ pub(super) struct Observations {
     pub(super) watched: WatchedThings,
     /// Those that the ledger does not have yet.
     pub(super) sightings: Vec<(String, Sighting)>,
+    /// The sources whose members the ledger has. No other event tells the agent when those change.
+    pub(super) trees: Vec<SiteTree>,
+    pub(super) has_changed_tree: bool,
 }
 
 #[derive(Debug)]
@@ -69,6 +80,13 @@ impl Witness {
 }
 
 impl Observations {
+    /// Returns true once if the members of the tree that this resource copies have changed.
+    fn notice_changed_tree(&mut self, id: &Id) -> bool {
+        let has_changed = self.trees.extract_if(.., |tree| tree.resource == *id && tree.has_changed()).count() > 0;
+        self.has_changed_tree |= has_changed;
+        has_changed
+    }
+
     /// Notes the things that this graph has not made. `is_running`: a repair that has begun may still do so.
     pub(super) fn note_missing(&mut self, is_running: bool, host: &Arc<HostServices>) {
         let is_missing = |it: &&Watched| match it.making {
@@ -113,6 +131,10 @@ impl Watched {
         match self.making {
             // Some resources are right without their thing, and only correct one that appears.
             Making::Awaited if is_gone() => return true,
+            Making::Begun if self.source.is_some() && is_gone() => {
+                self.making = Making::Awaited;
+                return true;
+            }
             Making::Awaited => note(Sighting::Origin(Origin::Found)),
             Making::Begun => note(Sighting::Origin(Origin::Made)),
             Making::Decided => {}
@@ -120,6 +142,7 @@ impl Watched {
         self.making = Making::Decided;
         let Sign::Stamp(last) = &mut self.thing.sign else { return false };
         let path = Some(Path::new(name)).filter(|path| !remote_mounts::is_remote(path));
+        let path = path.filter(|_| self.source.as_ref().is_none_or(|source| source.symlink_metadata().is_ok()));
         if let Some(stamp) = path.and_then(FileStamp::of).filter(|stamp| last.replace(*stamp) != Some(*stamp)) {
             note(Sighting::Stamp(stamp));
         }
@@ -132,16 +155,22 @@ impl Gate for Witness {
         let (Stage::BeforeChange(Some(drift)), Some(_)) = (question.stage, question.signal) else {
             return GateAnswer::Open;
         };
-        let Observations { watched, sightings } = &mut *self.observations();
+        let mut observations = self.observations();
+        if observations.notice_changed_tree(question.id) {
+            self.has_news.notify_one();
+            let deferral = Deferral::new(Reason::OpenWriter, "the edited site to load");
+            return GateAnswer::Closed(Deferral { ask_again: Some(RECORDING_TIME), ..deferral });
+        }
+        let Observations { watched, sightings, .. } = &mut *observations;
         let Some((things, host)) = watched.get_mut(question.id).zip(self.host.upgrade()) else {
             return GateAnswer::Open;
         };
         for watched in things {
             let Some(sighting) = watched.before_repair(drift, &host).map(Sighting::Origin) else { continue };
-            let Thing { name, sign, removal, .. } = &watched.thing;
+            let Thing { name, sign, rule, .. } = &watched.thing;
             sightings.push((name.clone(), sighting));
             // After a crash, the result of this repair would tell another origin.
-            if (*sign != Sign::Unseen || removal.is_some())
+            if (*sign != Sign::Unseen || *rule == PruneRule::IfMade)
                 && let Err(failure) = self.file.change_part(|open| open.note(&[(name.clone(), sighting)]))
             {
                 tracing::warn!("{}", failure.message);
@@ -151,7 +180,11 @@ impl Gate for Witness {
     }
 
     fn note_success(&self, id: &Id) -> Option<BoxedFuture<Result<(), Fault>>> {
-        let Observations { watched, sightings } = &mut *self.observations();
+        let mut observations = self.observations();
+        if observations.notice_changed_tree(id) {
+            self.has_news.notify_one();
+        }
+        let Observations { watched, sightings, .. } = &mut *observations;
         let (things, host, known) = (watched.get_mut(id)?, self.host.upgrade()?, sightings.len());
         let is_removal = things.is_empty();
         things.retain_mut(|thing| thing.after_success(&host, sightings));

@@ -8,7 +8,7 @@ pub(super) mod guards;
 mod handover;
 mod host_report;
 mod host_requests;
-mod pruning;
+pub(super) mod pruning;
 mod remarks;
 
 use std::collections::BTreeMap;
@@ -65,6 +65,9 @@ pub(crate) struct AgentControlHandler {
     pub(crate) options: Mutex<AssembleOptions>,
     pub(crate) deploys: HostDeploys,
     pub(crate) pruner: crate::prune::Pruner,
+    /// Whether an edit with removals waits for the site's files to stop changing.
+    pub(crate) awaits_quiet_site: Mutex<bool>,
+    pub(crate) remnant_probes: pruning::ProbeTurns,
     pub(crate) started: SystemTime,
     pub(crate) graph_error: Mutex<Option<String>>,
     /// Whether the first compilation of the graph runs. The empty graph in its place does not count as converged.
@@ -95,6 +98,7 @@ impl AgentControlHandler {
     ) -> std::io::Result<()> {
         match request {
             ControlRequest::Status { all, local } => {
+                self.probe_remnants_for_status().await;
                 let mut status = self.host_status(all);
                 if !local {
                     status.peers = Some(self.mesh.peers().await);
@@ -115,6 +119,11 @@ impl AgentControlHandler {
             ControlRequest::Site { question } => Box::pin(self.answer_handover(question, connection)).await,
             ControlRequest::Mesh { question } => self.mesh.answer(question, connection).await,
         }
+    }
+
+    /// Whether a graph is on its way, so that the one that runs does not count as converged.
+    fn awaits_graph(&self) -> bool {
+        self.is_compiling.load(Ordering::Relaxed) || *self.awaits_quiet_site.lock()
     }
 
     pub(crate) fn options(&self) -> AssembleOptions {
@@ -195,7 +204,7 @@ impl AgentControlHandler {
             store_problem: self.mesh.full_store(),
             exchange: self.exchange_report.status(),
             deploy: self.deploys.status(),
-            converged: snapshot.converged && !self.is_compiling.load(Ordering::Relaxed),
+            converged: snapshot.converged && !self.awaits_graph(),
             waiting_for_values: self.exchange_report.graph_exchange().waiting.len() as u64,
             in_desired_state: snapshot.vertices.iter().all(|vertex| vertex.state.is_right()),
             quiet_since: snapshot.quiet_since.map(|moment| timestamp(&snapshot, moment)),
@@ -254,7 +263,7 @@ impl StatusProvider for AgentControlHandler {
             vertices: vertices as u64,
             edges: edges as u64,
             graph_error: self.graph_error.lock().as_deref().map(printable),
-            converged: snapshot.converged && !self.is_compiling.load(Ordering::Relaxed),
+            converged: snapshot.converged && !self.awaits_graph(),
             converged_since: converged_since.map(|moment| timestamp(&snapshot, moment)),
             changes: self.counters.changes(),
             failures: self.counters.failures(),

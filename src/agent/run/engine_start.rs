@@ -89,6 +89,8 @@ pub(super) fn start_engine(
         deploys,
         handovers,
         pruner,
+        awaits_quiet_site: false.into(),
+        remnant_probes: Default::default(),
         started: Clock::wall(),
         graph_error: Mutex::new(None),
         is_compiling: false.into(),

@@ -11,6 +11,7 @@ use mgmt_etcd::server::EtcdServer;
 
 use super::control_handler::etcd_listener::EtcdListener;
 use super::control_handler::guards::GUARD_INTERVAL;
+use crate::run::control_handler::pruning::PROBE_INTERVAL;
 use crate::service::http::HttpServer;
 
 use super::Agent;
@@ -39,6 +40,11 @@ impl Agent {
         }
         let (control, interval) = (Arc::clone(&self.control), self.settings.timer_divisor.shorten(GUARD_INTERVAL));
         self.upkeep.spawn(async move { control.guards.follow(&control.engine, &control.host, interval).await });
+    }
+
+    pub(super) fn probe_remnants_regularly(&mut self) {
+        let (control, interval) = (Arc::clone(&self.control), self.settings.timer_divisor.shorten(PROBE_INTERVAL));
+        self.upkeep.spawn(async move { control.follow_remnants(interval).await });
     }
 
     /// Call it after the first graph.

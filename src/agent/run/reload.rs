@@ -1,7 +1,7 @@
 //! Makes a new graph when its files, the facts of the host, or what other hosts share have changed.
 
 mod in_place;
-mod pruning;
+pub(super) mod pruning;
 mod source_code;
 
 use std::time::Duration;
@@ -110,10 +110,14 @@ impl Agent {
         // The options may have changed.
         self.exchange.updater = None;
         let exports = self.exchange.state.status().exports;
-        let result = tokio::task::block_in_place(|| {
+        let mut result = tokio::task::block_in_place(|| {
             load_quietly(&mut site, GraphCause::FileRead, (&self.settings, &self.upgrade), &exports, &self.host)
         });
-        let Some(result) = self.is_whole(&site).then(|| with_logged_problems(result)) else { return false };
+        if !self.is_whole(&site) || result.as_mut().is_ok_and(|loaded| self.postpones_edit(&site, loaded)) {
+            return false;
+        }
+        *self.control.awaits_quiet_site.lock() = false;
+        let result = with_logged_problems(result);
         let is_empty = self.host.is_service && site.directory().is_some() && site.paths().is_empty();
         let renamed = site.ignored_files().into_iter().find(|file| {
             let old_name = file.with_extension("yaml");

@@ -104,6 +104,11 @@ impl InputGate {
         }
     }
 
+    /// For files that are complete as far as this gate can tell, but may not be used yet.
+    pub(super) fn read_again_in(&mut self, delay: Duration) {
+        (self.retry_at, self.writer) = (Some(Instant::now() + delay), None);
+    }
+
     /// Whether files were read, and are not in use yet.
     pub(super) const fn is_waiting(&self) -> bool {
         self.retry_at.is_some()

@@ -114,6 +114,7 @@ fn apply<T>(
         consent,
         operator,
         prune,
+        timer_divisor: mgmt_base::timer_divisor::TimerDivisor::from_environment()?,
         ..RunSettings::new(&host_dir, state, source, options, progress)
     };
     let outcome = mgmt_agent::run::run(settings, &host, start)?;

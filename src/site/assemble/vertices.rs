@@ -4,7 +4,7 @@ mod announcements;
 pub(super) mod gates;
 pub(super) mod outline;
 mod rejected;
-mod sensitive_files;
+pub(super) mod sensitive_files;
 pub(super) mod timetable;
 mod waiting;
 

@@ -1,13 +1,13 @@
 //! What leaves a graph of files and lines is pruned or named. Units, jobs and accounts are in the lab.
 
-use mgmt_testkit::process::MGMT;
+use mgmt_testkit::process::{MACHINE_ROOT, MGMT, TestProcess};
 use mgmt_testkit::wait::wait_until;
 
 use crate::site::{SiteDirectory, assert_has, site};
 
 /// Each paragraph is a story on a new host. `= FILES; KINDS` writes and applies a site with a name, `~` one without,
 /// and `:` only writes one. A word in `FILES` is a file. `$` is a command that succeeds, in which `m` is mgmt.
-/// `>` is in the last output, and `!>` is not.
+/// `>` is in the last output, and `!>` is not. `HERE` is the site's directory, and `ROOT` the machine's, outside of it.
 const STORIES: &str = r#"
 # a made file is planned, pruned once, and can be brought back
 = a
@@ -39,18 +39,45 @@ $ mkdir real; ln -s real link
 > 4 ok
 $ test -e a; test -e real/b; test -e c
 
-# found, changed and sensitive files go only by their names
+# found and changed files go only by their names
 $ echo old >a
 = a, b, {path: c, content: hunter2, sensitive: true}
-$ echo more >>b
+$ echo more >>b; echo more >>c
 =
 > it existed before mgmt managed it
 > it has changed
-> it is sensitive
 $ m prune '*' --yes; test -e a; test -e b; test -e c
 $ m prune $PWD/a $PWD/b --yes; test ! -e a; test ! -e b; m prune --keep --yes; test -e c
 =
 !> remnant
+
+# a sensitive file is pruned without a copy, and the plan says so
+= {path: a, content: hunter2, sensitive: true}, {path: b, content: hunter2, sensitive: true, replace: false}
+:
+$ m plan graph.yaml
+> sensitive contents are never kept
+!> hunter2
+=
+$ test ! -e a; test -e b; ! grep -r hunter2 state
+
+# without `prune:`, a sensitive file goes only by its name
+~ {path: a, content: hunter2, sensitive: true}
+~
+$ m prune --yes; test -e a
+> it is sensitive
+
+# a secret stays hidden until it has been overwritten, also after a failure
+= {path: a, content: hunter2, sensitive: true, mode: '0644'}, {path: b, content: hunter2, sensitive: true, mode: '0644'}
+: {path: a, content: new, check: 'false %'}, {path: b, content: new, check: 'false %'}
+$ m plan graph.yaml || true; ! m apply graph.yaml
+!> hunter2
+: {path: a, content: new}, {path: b, state: absent}
+$ m plan graph.yaml; m apply graph.yaml; ! grep -r hunter2 state
+> sensitive contents are never kept
+!> hunter2
+: {path: a, content: newer}
+$ m plan graph.yaml
+> +newer
 
 # a removal by name that is refused fails
 = {path: d/, state: exists}
@@ -117,6 +144,21 @@ $ printf 'Port 1\nfound\n' >f; printf '[s]\n' >i
 > line[c]
 $ test "$(xargs <f)" = 'Port 2 found'; test ! -e new; test "$(cat i)" = '[s]'
 
+# a line that has replaced only a comment goes
+$ printf '#Port 22\nMode 1\n' >f
+= ; line: [{name: a, path: f, line: Port 2, match: '^#?Port'}, {name: b, path: f, line: Mode 2, starts: Mode}]
+=
+> To remove it: mgmt prune 'line[b]'
+$ test "$(cat f)" = 'Mode 2'; m prune 'line[b]' --yes; test ! -s f
+
+# a renamed block keeps its position, and is never there twice
+$ echo top >f; printf '#!/bin/sh\ntest $(grep -c one "$1") = 1\n' >once; chmod +x once
+= ; line: [{name: old, path: f, block: one}, {name: other, path: f, block: two, after: ['line[old]']}]
+$ echo bottom >>f
+= ; line: [{name: new, path: f, block: one, check: HERE/once %}, {name: unrelated, path: f, block: three}]
+> block renamed
+$ test "$(grep -v '#' f | xargs)" = 'top one bottom three'; ! grep old f
+
 # a line that the graph still wants stays
 $ touch f g
 = ; line: [{name: a, path: f, line: x}, {name: b, path: g, line: x}]
@@ -154,14 +196,65 @@ $ test ! -e b; m prune --keep $PWD/c --yes
 =
 $ test -e a; test -e www/index
 
-# a file that has left the source of a tree is named
-$ mkdir s; touch s/a s/b
+# the members of a tree are pruned like single files
+$ mkdir -p s/sub d; touch s/a s/b s/found s/edited s/sub/c d/found
 = {path: d/, source: s/, recurse: true}
+$ rm s/a; m apply graph.yaml; test ! -e d/a
+!> remnant
+$ echo data >d/edited
+=
+> d/edited is kept: it has changed
+!> d/found
+$ test "$(ls d | xargs)" = 'edited found'
+
+# each member of a tree counts toward the limit, and holds up nothing else
+$ mkdir s; cd s; touch $(seq 21)
+= a, {path: d/, source: s/, recurse: true}
+=
+> `removals` limit allows
+$ test ! -e a; test -e d/1; m prune --yes; test ! -e d
+
+# a source that is missing, or empty outside the site, removes nothing
+$ mkdir s ROOT/s; touch s/a ROOT/s/a
+= {path: d/, source: s/, recurse: true}, {path: e/, source: ROOT/s/, recurse: true}
+: b, {path: d/, source: s/, recurse: true}, {path: e/, source: ROOT/s/, recurse: true}
+$ rm -r s ROOT/s/a; m apply graph.yaml || true; test -e b; test -e d/a; test -e e/a
+
+# without `prune:`, a file that has left the source of a tree is named
+$ mkdir s; touch s/a s/b
+~ {path: d/, source: s/, recurse: true}
 $ rm s/a; m apply graph.yaml
 > d/a is kept
-=
+~
 > it is not empty
 !> d/b
+
+# a path stays while a file, link or crontab of the host refers to it
+= a, b, c, d, e
+$ mkdir -p ROOT/etc/.git ROOT/etc/x.wants ROOT/var/spool/cron; cd ROOT/etc; echo "secret HERE/a" >app.conf; ln -s HERE/b link
+$ cd ROOT; echo "@daily HERE/c" >var/spool/cron/ann; cd etc; ln -s HERE/d x.wants/d; echo HERE/d | tee .git/x app.conf.bak
+$ printf '# HERE/d\nHERE/d2\n' >>ROOT/etc/app.conf; echo HERE/e >ROOT/etc/other
+=
+> etc/app.conf uses it
+> etc/link uses it
+> cron/ann uses it
+!> secret
+$ test "$(ls ? | xargs)" = 'a b c e'; m prune --yes; m prune HERE/a --yes; rm ROOT/etc/other; m apply graph.yaml
+$ test "$(ls ? | xargs)" = 'b c'
+
+# a reference that goes in the same change keeps nothing, unless that change fails
+$ mkdir ROOT/etc; touch ROOT/etc/lines
+= a, b, c, {path: ROOT/etc/goes, content: HERE/a}, {path: ROOT/etc/stays, content: HERE/b}; line: [{name: l, path: ROOT/etc/lines, line: use HERE/c, starts: use}]
+: {path: ROOT/etc/stays, content: none}; line: [{name: l, path: ROOT/etc/lines, line: use none, starts: use, check: 'false %'}]
+$ ! m apply graph.yaml; test "$(ls ? | xargs)" = c
+= {path: ROOT/etc/stays, content: none}; line: [{name: l, path: ROOT/etc/lines, line: use none, starts: use}]
+$ test ! -e c
+
+# a release goes when the link to it moves on
+= {path: v1/run, content: x, parents: true}, {path: current, source: v1, symlink: true}, {path: unit, content: HERE/current/run}
+= {path: v2/run, content: x, parents: true}, {path: current, source: v2, symlink: true}, {path: unit, content: HERE/current/run}
+!> remnant
+$ test ! -e v1
 
 # a link that serves as a directory is named
 $ mkdir d
@@ -189,7 +282,10 @@ $ test ! -e a
 $ rm told
 = ; exec: [{name: e, cmd: touch HERE/told, refreshonly: true}]
 > exec[gone] is not notified
-$ test -e told
+$ test -e told; m apply graph.yaml
+> the notification of exec[gone] was not delivered
+= {path: a, content: x, notify: ['exec[gone]']}; exec: [{name: gone, cmd: 'true'}]
+!> remnant
 
 # pauses, noop and partial runs prune nothing
 = {name: a, path: a, content: x}, b
@@ -215,11 +311,18 @@ $ m apply graph.yaml --label role=web
 $ test -e a; test ! -e b; m apply graph.yaml --label role=web
 !> remnant
 
-# a flapping value is no edit
-$ echo 1 >value
-= {path: a, content: x, when: "'1' in file('HERE/value')"}
-$ : >value; m apply graph.yaml; test -e a
+# a flapping value is no edit, but any file of the site is
+$ echo 1 >ROOT/value; echo 1 >value; touch flag
+= {path: a, content: x, when: "'1' in file('ROOT/value')"}, {path: b, content: x, when: "'1' in file('value')"}, {path: c, content: x, when: "exists('HERE/flag')"}
+$ : >ROOT/value; m apply graph.yaml; test -e a
 > not by an edit
+$ : >value; m apply graph.yaml; test ! -e b; rm flag; m apply graph.yaml; test ! -e c
+
+# a clone reports what it has inherited
+: {path: a, content: x, hosts: [original]}
+$ m apply graph.yaml --hostname original; printf 'original\nanother-id\n' >state/.name; m plan graph.yaml
+> changed host name
+$ m apply graph.yaml; test -e a; m prune --yes; test ! -e a
 
 # too many, and all
 = {for: 'n in range(21)', path: 'f{{ n }}', content: x}
@@ -258,6 +361,13 @@ $ echo x >a
 $ test -e a
 "#;
 
+/// The wait for a quiet site takes half a second with it.
+const SHORT_WAITS: (&str, &str) = ("MGMT_TEST_TIMER_DIVISOR", "10");
+
+fn with_paths(text: &str, site: &SiteDirectory) -> String {
+    text.replace("HERE/", "HERE").replace("HERE", &site.path("").display().to_string())
+}
+
 fn write_graph(site: &SiteDirectory, switch: &str, resources: &str) {
     let (files, kinds) = resources.split_once("; ").unwrap_or((resources, ""));
     let file = |item: &str| {
@@ -268,37 +378,86 @@ fn write_graph(site: &SiteDirectory, switch: &str, resources: &str) {
         "{switch}\nresources: {{file: [{{name: base, path: base, content: x}}, {}], {kinds}}}",
         files.join(", ")
     );
-    site.replace("graph.yaml", graph.replace("HERE/", "HERE").replace("HERE", &site.path("").display().to_string()));
+    site.replace("graph.yaml", with_paths(&graph, site));
+}
+
+fn run_story(story: &str) {
+    let (site, machine, mut output) = (site(""), tempfile::tempdir().unwrap(), String::new());
+    let root = machine.path().display().to_string();
+    let mgmt = format!("{}={} {MACHINE_ROOT}={root} {:?}", SHORT_WAITS.0, SHORT_WAITS.1, *MGMT);
+    let shell = |line: &str| {
+        site.shell(&with_paths(&format!("m() {{ {mgmt} \"$@\" --prefix HERE/state 2>&1; }}; {line}"), &site))
+    };
+    for line in story.replace("ROOT", &root).lines() {
+        println!("{line}");
+        match line.split_once(' ').unwrap_or((line, "")) {
+            ("#", _) => {}
+            (":", resources) => write_graph(&site, "prune: site", resources),
+            (sign @ ("=" | "~"), resources) => {
+                write_graph(&site, if sign == "=" { "prune: site" } else { "" }, resources);
+                output = shell("m apply graph.yaml");
+            }
+            ("$", command) => output = shell(command),
+            (">", text) => assert_has(&output, &[text]),
+            ("!>", text) => assert!(!output.contains(text), "{output}"),
+            _ => panic!("unknown step"),
+        }
+    }
 }
 
 #[test]
 fn what_leaves_the_graph_is_pruned_or_named() {
-    for story in STORIES.trim().split("\n\n") {
-        let (site, mut output) = (site(""), String::new());
-        let shell = |line: &str| site.shell(&format!("m() {{ {:?} \"$@\" --prefix state 2>&1; }}; {line}", *MGMT));
-        for line in story.lines() {
-            println!("{line}");
-            match line.split_once(' ').unwrap_or((line, "")) {
-                ("#", _) => {}
-                (":", resources) => write_graph(&site, "prune: site", resources),
-                (sign @ ("=" | "~"), resources) => {
-                    write_graph(&site, if sign == "=" { "prune: site" } else { "" }, resources);
-                    output = shell("m apply graph.yaml");
-                }
-                ("$", command) => output = shell(command),
-                (">", text) => assert_has(&output, &[text]),
-                ("!>", text) => assert!(!output.contains(text), "{output}"),
-                _ => panic!("unknown step"),
-            }
+    let stories = Vec::from_iter(STORIES.trim().split("\n\n"));
+    // Most of their time is spent waiting for a quiet site.
+    std::thread::scope(|scope| {
+        for some in stories.chunks(stories.len().div_ceil(4)) {
+            scope.spawn(move || some.iter().copied().for_each(run_story));
         }
-    }
+    });
+}
+
+fn start_agent(site: &SiteDirectory) -> TestProcess {
+    let mut command = site.command(["run", "-v", "graph.yaml"]);
+    let agent = TestProcess::spawn_logged(command.env(SHORT_WAITS.0, SHORT_WAITS.1));
+    agent.wait_for_log("converged after", 1);
+    agent
+}
+
+#[test]
+#[ignore = "slow: .ci/run"]
+fn an_agent_prunes_nothing_while_the_site_keeps_changing_or_is_invalid() {
+    let site = site("");
+    write_graph(&site, "prune: site", "a, b");
+    // With the real five seconds, no busy machine makes the copy look finished.
+    let _agent = site.start("graph.yaml");
+    write_graph(&site, "prune: site", "a, c");
+    wait_until("the wait is long", || {
+        site.write("upload", "");
+        site.mgmt(["status", "--check"]).code == 1
+    });
+    assert_has(&site.ok("status"), &["keep changing"]);
+    site.replace("graph.yaml", "prune: site\nresources: {file: [{pth: x}]}");
+    site.wait_for_output("status", "until the site on disk is valid");
+    assert!(site.path("b").exists() && site.path("c").exists());
+    write_graph(&site, "prune: site", "a, c");
+    wait_until("b is pruned", || !site.path("b").exists());
+}
+
+#[test]
+fn an_agent_follows_the_members_of_a_tree_in_its_site() {
+    let site = site("\n== s/a");
+    write_graph(&site, "prune: site", "{path: d/, source: s/, recurse: true}");
+    let agent = start_agent(&site);
+    std::fs::remove_file(site.path("s/a")).unwrap();
+    wait_until("d/a is pruned", || !site.path("d/a").exists());
+    agent.wait_for_log("d/a", 1);
 }
 
 #[test]
 fn an_agent_prunes_a_rename_at_once_and_a_mere_removal_on_request() {
     let site = site("");
     write_graph(&site, "prune: site", "a, b");
-    let _agent = site.start("graph.yaml");
+    let _agent = start_agent(&site);
     write_graph(&site, "prune: site", "a, c");
     wait_until("b is pruned", || !site.path("b").exists());
     site.wait_for_output("status", "3 resources");
@@ -311,18 +470,18 @@ fn an_agent_prunes_a_rename_at_once_and_a_mere_removal_on_request() {
 
 #[test]
 fn an_edit_of_contents_alone_reaches_the_ledger() {
-    let site = site("");
+    let (site, host) = (site(""), site(""));
     let write = |files: &str| {
-        let optional = "{path: c, content: x, when: \"'1' in file('HERE/value')\"}";
+        let optional = format!("{{path: c, content: x, when: \"'1' in file('{}')\"}}", host.path("value").display());
         write_graph(&site, "prune: site", &format!("{optional}, {files}"));
     };
-    site.replace("value", "1");
+    host.replace("value", "1");
     write("{path: a, content: one}");
-    let _agent = site.start("graph.yaml");
+    let _agent = start_agent(&site);
     write("{path: a, content: two}");
     site.wait_for_file("a", "two");
     // That edit is no reason for what leaves later.
-    site.replace("value", "0");
+    host.replace("value", "0");
     site.wait_for_output("status", "not by an edit");
     write("{path: a, content: three}");
     site.wait_for_file("a", "three");
@@ -337,7 +496,7 @@ fn an_edit_of_contents_prunes_a_remnant_that_nothing_keeps_any_longer() {
     let site = site("");
     let write = |files: &str| write_graph(&site, "prune: site", files);
     write("{path: d/, state: exists}, {path: a, content: one}");
-    let _agent = site.start("graph.yaml");
+    let _agent = start_agent(&site);
     site.replace("d/foreign", "");
     write("{path: a, content: two}");
     site.wait_for_file("a", "two");

@@ -11,6 +11,7 @@ mod prune;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeSet;
 use std::ffi::OsStr;
 use std::fs::File;
 use std::io;
@@ -75,6 +76,8 @@ pub struct UndoStore {
     has_grown: AtomicBool,
     /// Whether the last version could not be kept. Only the first failure in a row is logged.
     is_failing: AtomicBool,
+    /// Files that may still hold a secret, although the resources that now write them are not sensitive.
+    secret_paths: Mutex<BTreeSet<PathBuf>>,
 }
 
 impl UndoStore {
@@ -84,7 +87,27 @@ impl UndoStore {
     }
 
     pub(super) fn at(directory: PathBuf) -> Self {
-        Self { directory, limits: Mutex::default(), has_grown: false.into(), is_failing: false.into() }
+        Self {
+            directory,
+            limits: Mutex::default(),
+            has_grown: false.into(),
+            is_failing: false.into(),
+            secret_paths: Mutex::default(),
+        }
+    }
+
+    /// Keeps no versions of these files, in addition to those that were given before.
+    pub fn add_secret_paths(&self, paths: BTreeSet<PathBuf>) {
+        self.secret_paths.lock().extend(paths);
+    }
+
+    /// Keeps no versions of exactly these files.
+    pub fn set_secret_paths(&self, paths: BTreeSet<PathBuf>) {
+        *self.secret_paths.lock() = paths;
+    }
+
+    pub fn is_secret(&self, path: &Path) -> bool {
+        self.secret_paths.lock().contains(path)
     }
 
     /// The present limits.

@@ -317,6 +317,14 @@ impl Accounts {
         Ok(Some(user))
     }
 
+    /// The names of all users in the machine's own files.
+    ///
+    /// # Errors
+    /// The file cannot be read.
+    pub fn local_user_names(&self) -> Result<Vec<String>, Fault> {
+        Ok(self.users.read()?.by_name.keys().cloned().collect())
+    }
+
     /// The number of a group from the machine's own files.
     ///
     /// # Errors

@@ -21,7 +21,7 @@ use crate::kinds::common::check_command::CheckCommand;
 use crate::kinds::file::contents::DesiredContents;
 use crate::kinds::file::desired::options::{FileOptions, parse_mode};
 use crate::kinds::file::modes::FileMode;
-use crate::things::{DeclaredThings, PruneRule, Sign, Thing};
+use crate::things::{DeclaredThings, PruneRule, Sign, Thing, UNMANAGED_CONTENTS};
 
 /// The permission bits of a new file without a given mode.
 pub(super) const FILE_MODE: u32 = 0o644;
@@ -492,6 +492,7 @@ impl FileSpec {
                 DesiredType::Directory(source) if self.is_tree() => source.clone(),
                 _ => None,
             },
+            keeps_edited_copies: self.options.keeps_type(),
             // A command that names the directory may mount something on it, and needs it first.
             writes_into: Vec::from_iter(
                 (self.is_tree() && !self.graph_paths.used.contains(&self.path)).then(|| self.path.clone()),
@@ -514,13 +515,14 @@ impl FileSpec {
 /// The things of a path, for the ledger.
 fn things(spec: &FileSpec) -> DeclaredThings {
     let at = |sign| Thing::at(&spec.path, sign);
-    let by_name = |why: &str| Thing { rule: PruneRule::ByName(why.to_owned()), ..at(Sign::Entry) };
+    let unmanaged = || Thing { rule: PruneRule::ByName(UNMANAGED_CONTENTS.to_owned()), ..at(Sign::Entry) };
     let thing = match &spec.entry_type {
         DesiredType::Absent { .. } => return [at(Sign::Entry).unwanted_if(true)].into(),
         DesiredType::Directory(_) => at(Sign::Directory),
-        _ if spec.sensitive => by_name("it is sensitive"),
-        _ if spec.options.keeps_type() => by_name("mgmt has not managed its contents"),
-        DesiredType::File(DesiredContents::Unmanaged) => by_name("mgmt has not managed its contents"),
+        _ if spec.options.keeps_type() => unmanaged(),
+        DesiredType::File(DesiredContents::Unmanaged) => unmanaged(),
+        // Not even a digest of a secret is stored.
+        _ if spec.sensitive => at(Sign::Stamp(None)),
         DesiredType::File(DesiredContents::Inline(bytes)) => at(Sign::of_contents(bytes)),
         DesiredType::File(_) => at(Sign::Stamp(None)),
         DesiredType::Link(target) => at(Sign::Link(target.clone())),

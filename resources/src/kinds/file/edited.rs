@@ -30,7 +30,7 @@ use mgmt_engine::resource::{
 };
 
 use crate::kind::BuildContext;
-use crate::kind::{EditedFile, FilePart};
+use crate::kind::{EditedFile, FilePart, FormerBlock};
 use crate::kinds::common::check_command::CheckCommand;
 use crate::kinds::file::check::PathForecast;
 use crate::kinds::file::contents::{DesiredContents, INLINE_BYTES_MAX};
@@ -79,6 +79,11 @@ pub(crate) trait FileEdit: PartialEq + fmt::Debug + Send + Sync + 'static {
     /// # Errors
     /// The place of the part cannot be determined.
     fn new_version(&self, before: Option<&[u8]>) -> Result<Option<EditedVersion>, Fault>;
+
+    /// See [`FilePart::take_place_of`].
+    fn take_place_of(&self, _: &FormerBlock, _contents: &[u8]) -> bool {
+        false
+    }
 }
 
 /// A new version of a file.
@@ -109,6 +114,10 @@ struct ManagedEdit<E>(Arc<E>);
 impl<E: FileEdit> FilePart for ManagedEdit<E> {
     fn try_edit(&self, contents: &[u8]) -> Result<Option<Vec<u8>>, Fault> {
         Ok(self.0.new_version(Some(contents))?.map(|version| version.after))
+    }
+
+    fn take_place_of(&self, former: &FormerBlock, contents: &[u8]) -> bool {
+        self.0.take_place_of(former, contents)
     }
 }
 

@@ -1,13 +1,14 @@
 //! Edits the text of a file so that one part is right. Pure. The meaning of the other lines does not matter.
 
 use std::path::Path;
+use std::sync::OnceLock;
 
 use mgmt_engine::resource::Fault;
 use mgmt_host::system::lines::TextLines;
 use mgmt_host::system::lines::change::TextChange;
 use mgmt_host::system::lines::pattern::{EditedLines, LinePattern};
 
-use crate::kind::ParamProblem;
+use crate::kind::{FormerBlock, ParamProblem};
 use crate::kinds::file::edited::sleep::PartScope;
 use crate::kinds::file::edited::{EditedVersion, FileEdit};
 use crate::kinds::line::text_file::{PartChange, edit_text};
@@ -25,6 +26,8 @@ pub(super) struct PartEdit {
     pub(super) create: bool,
     /// Whether lines are hidden in messages.
     pub(super) sensitive: bool,
+    /// The same block under its previous name. A missing block takes its position.
+    pub(super) former: OnceLock<FormerBlock>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -93,6 +96,35 @@ impl FileEdit for PartEdit {
             ManagedPart::Block { lines: wanted, begin, end } => self.edit_block(lines, wanted, begin, end),
         })
     }
+
+    fn take_place_of(&self, former: &FormerBlock, contents: &[u8]) -> bool {
+        let ManagedPart::Block { lines: wanted, begin, .. } = &self.part else { return false };
+        let mut is_renamed = false;
+        let compared = edit_text(Some(contents), false, false, |lines| {
+            let is_missing = lines.find(|body| body == begin.as_bytes()).is_none();
+            is_renamed = is_missing
+                && find_former(lines, former).is_some_and(|(first, last)| {
+                    lines.texts(first + 1, last).eq(wanted.iter().map(String::as_bytes))
+                        || name_in_module(begin).is_some_and(|name| name_in_module(&former.begin) == Some(name))
+                });
+            Ok(None)
+        });
+        compared.is_ok() && is_renamed && !self.absent && self.append && self.former.set(former.clone()).is_ok()
+    }
+}
+
+/// The positions of both markers.
+fn find_former(lines: &TextLines<'_>, former: &FormerBlock) -> Option<(usize, usize)> {
+    let positions = [&former.begin, &former.end].map(|marker| lines.positions(|body| body == marker.as_bytes()));
+    match (&positions[0][..], &positions[1][..]) {
+        ([first], [last]) if first < last => Some((*first, *last)),
+        _ => None,
+    }
+}
+
+/// The name in a default marker, without the modules that the resource is in.
+fn name_in_module(begin: &str) -> Option<&str> {
+    begin.strip_prefix("# BEGIN mgmt ")?.rsplit('/').next()
 }
 
 impl PartScope for PartEdit {
@@ -192,11 +224,9 @@ impl PartEdit {
         let (first, last) = match (begins.as_slice(), ends.as_slice()) {
             ([], []) if self.absent || !self.append => return Ok(None),
             ([], []) => {
-                let index = self.insert_index(lines)?;
                 let block: Vec<&str> =
                     std::iter::once(begin).chain(wanted.iter().map(String::as_str)).chain([end]).collect();
-                lines.insert(index, &block);
-                return Ok(Some(("block is missing", "block added")));
+                return self.add_block(lines, &block);
             }
             ([first], [last]) if first < last => (*first, *last),
             _ => return Err(damaged_markers(&begins, &ends)),
@@ -212,6 +242,21 @@ impl PartEdit {
         lines.remove(|number, _| number > first && number < last);
         lines.insert(first + 1, &wanted.iter().map(String::as_str).collect::<Vec<_>>());
         Ok(Some(("block differs", "block replaced")))
+    }
+
+    fn add_block(&self, lines: &mut TextLines<'_>, block: &[&str]) -> Result<PartChange, Fault> {
+        let former = self.former.get().and_then(|former| Some((find_former(lines, former)?, former.is_pruned)));
+        let index = match former {
+            Some(((first, last), true)) => {
+                lines.remove(|number, _| (first..=last).contains(&number));
+                lines.insert(first, block);
+                return Ok(Some(("block has its previous name", "block renamed")));
+            }
+            Some(((first, _), false)) => first,
+            None => self.insert_index(lines)?,
+        };
+        lines.insert(index, block);
+        Ok(Some(("block is missing", "block added")))
     }
 
     /// The number of the line before which a missing part is inserted.
@@ -265,7 +310,15 @@ mod tests {
     };
 
     fn text(part: ManagedPart) -> PartEdit {
-        PartEdit { part, absent: false, position: InsertPosition::End, append: true, create: true, sensitive: false }
+        PartEdit {
+            part,
+            absent: false,
+            position: InsertPosition::End,
+            append: true,
+            create: true,
+            sensitive: false,
+            former: OnceLock::new(),
+        }
     }
 
     fn line(line: &str) -> PartEdit {

@@ -14,7 +14,7 @@ use tokio::sync::Semaphore;
 
 use super::answer::Argument;
 use super::description::Description;
-use super::manifest::{Comparison, Manifest, Parameter, ValueType};
+use super::manifest::{AccessRule, Comparison, Manifest, Parameter, ValueType};
 use super::program::{ScriptFolder, SeenResources, list_entry, public_variables};
 use super::resource::{ScriptKind, ScriptResource, program_paths};
 use super::shared::{Member, SharedWork};
@@ -149,7 +149,11 @@ fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResourc
     let is_meant = |info: &KindInfo| context.kind.is_some_and(|meant| std::ptr::eq(meant, info));
     let entry = registry().by_digest.values().find(|(info, _)| is_meant(info)).copied();
     let (info, kind) = entry.expect("only registered entries have this function, and the context names the entry");
-    let is_kept = |it: &&Parameter| it.is_required || matches!(it.comparison, Comparison::Key | Comparison::Never);
+    // The ledger gets the other parameters of a sensitive resource only if pruning needs them.
+    let keeps_options = !context.sensitive || kind.manifest.removal.is_some();
+    let is_kept = |it: &&Parameter| {
+        it.comparison == Comparison::Key || (keeps_options && (it.is_required || it.comparison == Comparison::Never))
+    };
     let kept = kind.manifest.parameters.iter().filter(|it| is_kept(it) && it.value_type != ValueType::Secret);
     let removal =
         Declaration::absent(info.name, context.original_name, params, &kept.map(|it| &*it.name).collect::<Vec<_>>());
@@ -182,22 +186,34 @@ fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResourc
 
 fn thing(name: String, resource: &ScriptResource, removal: Declaration) -> Thing {
     let (manifest, arguments) = (&resource.kind.manifest, &resource.member.arguments);
-    let remedy = match arguments.iter().find(|argument| argument.tells_absence()) {
-        Some(state) => format!("describe it with `{}: absent`", state.name),
-        None => BY_HAND.to_owned(),
+    let state = arguments.iter().find(|argument| argument.tells_absence()).map(|state| &state.name);
+    let ending =
+        |values: &[(String, String)]| Declaration { ending: values.iter().cloned().collect(), ..removal.clone() };
+    let absent = |state: &String| ending(&[(state.clone(), super::manifest::ABSENT.to_owned())]);
+    let access = manifest.access.as_ref().filter(|rule| grants_access(rule, arguments));
+    let thing = match (&manifest.removal, access, state) {
+        (Some(state), ..) => Thing::new(name, Sign::Unseen, PruneRule::IfMade).removed_by(absent(state)),
+        (None, Some(rule), _) if !rule.revoke.is_empty() => {
+            let by_name = PruneRule::ByName("this kind is never pruned automatically".to_owned());
+            Thing::new(name, Sign::Unseen, by_name).removed_by(ending(&rule.revoke))
+        }
+        // The declaration only serves to find out whether the thing still exists.
+        (None, _, Some(state)) => {
+            Thing::named(name, Sign::Unseen, &format!("describe it with `{state}: absent`")).removed_by(absent(state))
+        }
+        (None, _, None) => Thing::named(name, Sign::Unseen, BY_HAND),
     };
-    let thing = match &manifest.removal {
-        Some(state) => Thing::new(name, Sign::Unseen, PruneRule::IfMade).removed_by(Declaration {
-            ending: [(state.clone(), super::manifest::ABSENT.to_owned())].into(),
-            ..removal
-        }),
-        None => Thing::named(name, Sign::Unseen, &remedy),
-    };
+    let thing = Thing { grants_access: access.is_some(), ..thing };
     let is_compared =
         |it: &Argument| it.value.is_some() && !matches!(it.comparison, Comparison::Key | Comparison::Never);
     thing
         .with_settings(arguments.iter().map(|it| (it.name.to_string(), is_compared(it))))
         .unwanted_if(resource.wants_absence())
+}
+
+fn grants_access(rule: &AccessRule, arguments: &[Argument]) -> bool {
+    let value = |name: &str| arguments.iter().find(|argument| argument.name == name)?.value.as_deref();
+    !rule.unless.iter().any(|(name, pattern)| value(name).is_some_and(|value| pattern.matches(value.as_bytes())))
 }
 
 /// Gives each resource of a kind with `sees` the others. `kind_of` takes a position in `all`, and answers `None` for a
@@ -248,6 +264,10 @@ fn relations(resource: &ScriptResource) -> ResourceRelations {
         thing_name(kind, &keys.map(|key| key.value.as_deref().unwrap_or_default()).collect::<Vec<_>>().join(" "));
     let (owned, changed) = (resource.paths(owns), resource.changed_paths());
     let mut provides: Vec<_> = owned.iter().cloned().map(DependencyKey::Path).collect();
+    if resource.member.arguments.iter().any(|it| it.name == "purge" && it.value.as_deref() == Some("true")) {
+        let others = resource.kind.manifest.sees.iter().filter(|seen| *seen != kind);
+        provides.extend(others.map(|seen| DependencyKey::purge_of(seen)));
+    }
     let mut wants = wanted_first(resource);
     let removal = |name: &str| DependencyKey::Named(format!("the removal of all that needs {name}"));
     for reference in resource.texts(&needs.resources) {

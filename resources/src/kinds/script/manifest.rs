@@ -45,6 +45,17 @@ pub struct Manifest {
     pub sees: Vec<String>,
     /// The parameter that is `absent` in the removal of a thing which has left the graph. Without one, it is only named.
     pub removal: Option<String>,
+    /// Set if its things can let somebody in.
+    pub access: Option<AccessRule>,
+}
+
+/// Which resources of a kind grant access, and how that ends.
+#[derive(Debug, Default)]
+pub struct AccessRule {
+    /// A resource grants nothing if one of these parameters matches its expression.
+    pub unless: Vec<(String, LinePattern)>,
+    /// The values that end the access, by parameter.
+    pub revoke: Vec<(String, String)>,
 }
 
 /// The prerequisites of a resource.

@@ -36,7 +36,7 @@ pub(super) fn things(name: &str, absent: bool, desired: &Desired, host: &HostSer
         if name == "root" { BY_HAND } else { WRITE_ABSENT },
     )
     .with_settings([
-        ("password", desired.password.is_some()),
+        (Thing::PASSWORD, desired.password.is_some()),
         ("expires", desired.expires.is_some()),
         ("shell", desired.shell.is_some()),
         ("comment", desired.comment.is_some()),
@@ -50,7 +50,8 @@ pub(super) fn things(name: &str, absent: bool, desired: &Desired, host: &HostSer
         let (fingerprint, comment) = fingerprint_and_comment(line.as_bytes())?;
         let label = format!("the key {fingerprint} of {name}");
         let comment = blank_secrets(&comment).to_string();
-        Some(Thing::new(label, Sign::Key { user: user(), fingerprint, comment }, PruneRule::Always))
+        let key = Thing::new(label, Sign::Key { user: user(), fingerprint, comment }, PruneRule::Always);
+        Some(key.with_settings([(Thing::FORCED_COMMAND, has_forced_command(line))]))
     });
     let groups = desired.groups.iter().flatten().map(|group| {
         let group = group_name(group, host);
@@ -61,6 +62,11 @@ pub(super) fn things(name: &str, absent: bool, desired: &Desired, host: &HostSer
         )
     });
     [account, login].map(|it| it.unwanted_if(absent)).into_iter().chain(keys.chain(groups).filter(|_| !absent)).into()
+}
+
+/// Whether the key in this line gives no shell.
+pub(crate) fn has_forced_command(line: &str) -> bool {
+    line.contains("command=\"")
 }
 
 fn expiry_day(name: &str) -> Result<Option<i64>, Fault> {

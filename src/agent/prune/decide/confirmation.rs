@@ -4,9 +4,11 @@ use std::collections::BTreeSet;
 
 use mgmt_resources::things::{PruneRule, Sign, Thing, ThingRole};
 
+use super::lockout::{Lockout, concerns_access};
 use super::model::{Completeness, GraphRun, HostView, Occasion, Operator, Runner, is_key, is_sudo_rule};
-use super::verdicts::is_used;
+use super::verdicts::{is_prunable, is_used};
 use crate::prune::ledger::{Doubt, Entry, GraphInputs, GraphNumber, Ledger, Origin};
+use crate::service::index::StoredId;
 
 /// The step from the last graph to this one.
 pub(super) struct Edit<'a> {
@@ -20,21 +22,56 @@ pub(super) struct Edit<'a> {
 }
 
 impl Edit<'_> {
-    pub(super) fn mark_doubts(&self, ledger: &mut Ledger, host: &dyn HostView) {
+    /// Returns the new resources that have to succeed before any access ends.
+    pub(super) fn mark_doubts(&self, ledger: &mut Ledger, host: &dyn HostView) -> Vec<StoredId> {
         let run = self.run;
         let (of_all, access) = (self.doubt_of_all(ledger, host), GuardedAccess::new(self, ledger, host));
+        let lockout = self.lockout(ledger, &access, host);
+        let has_too_many_copies = self.has_too_many_copies(ledger);
         let is_save = run.occasion == Occasion::Save;
         for (name, entry) in &mut ledger.entries {
-            let of_access = self.is_unquestioned(entry).then(|| access.doubt(&entry.thing, host)).flatten();
+            let is_shared_login = lockout.shared_logins.contains(name);
+            let by_graph = self.is_unquestioned(entry).then(|| access.doubt(&entry.thing, host)).flatten();
+            let by_host = (is_shared_login || lockout.last_access.contains(name)).then_some(Doubt::LastAccess);
+            let of_access = by_graph.filter(|doubt| *doubt == Doubt::OwnAccess || !lockout.is_known).or(by_host);
+            let of_copies = (has_too_many_copies && entry.thing.copied_into.is_some()).then_some(Doubt::TooMany);
             let Some(departure) = entry.departure_mut(self.graph) else { continue };
             if self.leaving.binary_search(name).is_ok() {
-                (departure.doubt, departure.due_ms) = (of_all, if is_save { u64::MAX } else { 0 });
+                (departure.doubt, departure.due_ms) = (of_all.or(of_copies), if is_save { u64::MAX } else { 0 });
             }
             departure.doubt = departure.doubt.or(of_access);
+            departure.is_shared_login |= is_shared_login;
             // The bound also holds after the clock was set back.
             departure.due_ms =
                 departure.due_ms.min(if is_save && self.adds_something { 0 } else { run.now_ms + run.delay_ms });
         }
+        lockout.successors
+    }
+
+    fn lockout(&self, ledger: &Ledger, access: &GuardedAccess, host: &dyn HostView) -> Lockout {
+        let goes = |entry: &&Entry| {
+            ledger.graphs[&self.graph].prunes
+                && self.is_unquestioned(entry)
+                && concerns_access(&entry.thing)
+                && access.doubt(&entry.thing, host) != Some(Doubt::OwnAccess)
+                && is_prunable(ledger, self.graph, entry, host)
+        };
+        Lockout::judge(ledger, self.graph, &Vec::from_iter(ledger.entries.values().filter(goes)), host)
+    }
+
+    /// The new remnants that their rules would remove.
+    fn would_go<'l>(&self, ledger: &'l Ledger) -> impl Iterator<Item = &'l Entry> {
+        self.leaving.iter().map(|name| &ledger.entries[name]).filter(|entry| {
+            entry.departure(self.graph).is_some_and(|it| !is_used(&it.usage))
+                && (entry.thing.rule == PruneRule::Always
+                    || (&entry.thing.rule, entry.origin) == (&PruneRule::IfMade, Origin::Made))
+        })
+    }
+
+    /// Each file of a copied tree counts toward the limit, but a large tree holds up nothing else.
+    fn has_too_many_copies(&self, ledger: &Ledger) -> bool {
+        let is_copied_file = |it: &&Entry| it.thing.copied_into.is_some() && it.thing.role == ThingRole::Wanted;
+        self.would_go(ledger).filter(is_copied_file).count() > self.run.removals_max
     }
 
     /// Whether it is on its way out. An access that has waited for a successor is the last one if that leaves again.
@@ -46,13 +83,7 @@ impl Edit<'_> {
 
     fn doubt_of_all(&self, ledger: &Ledger, host: &dyn HostView) -> Option<Doubt> {
         let (run, last) = (self.run, &ledger.graphs[&self.graph]);
-        let would_go = |entry: &&Entry| {
-            entry.departure(self.graph).is_some_and(|it| !is_used(&it.usage))
-                && (entry.thing.rule == PruneRule::Always
-                    || (&entry.thing.rule, entry.origin) == (&PruneRule::IfMade, Origin::Made))
-        };
-        let resources: BTreeSet<_> =
-            self.leaving.iter().map(|name| &ledger.entries[name]).filter(would_go).map(|it| &it.resource).collect();
+        let resources: BTreeSet<_> = self.would_go(ledger).map(|entry| &entry.resource).collect();
         let is_confirmed = run.occasion == Occasion::Labels || self.goes_back;
         let doubts = [
             (run.completeness != Completeness::Complete, Doubt::Incomplete),
@@ -82,7 +113,7 @@ fn has_credentials(thing: &Thing) -> bool {
     matches!((&thing.sign, &thing.rule), (Sign::Key { .. } | Sign::Login(_), PruneRule::Always))
 }
 
-/// The access whose end could lock the operator out, or everybody.
+/// The access whose end could lock the operator out. Without an operator: the last access in the graph.
 struct GuardedAccess {
     doubt: Doubt,
     /// Their logins and groups.

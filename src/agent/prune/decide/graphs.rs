@@ -84,10 +84,9 @@ pub(super) fn identify(ledger: &mut Ledger, run: &GraphRun, described: &Descript
             for entry in ledger.entries.values_mut().filter(|it| it.claim(number).is_some() && it.claim(own).is_none())
             {
                 let stays = entry.is_described_by(number) && is_described(entry);
-                entry.set_claim(
-                    own,
-                    (!stays).then(|| Departure { doubt: Some(Doubt::NoSwitch), ..Departure::default() }),
-                );
+                let is_recent = entry.departure(number).is_none_or(|it| it.is_recent);
+                let departure = Departure { doubt: Some(Doubt::NoSwitch), is_recent, ..Departure::default() };
+                entry.set_claim(own, (!stays).then_some(departure));
             }
         } else if prunes && known.is_none() && !other.prunes && !other.is_service {
             for entry in

@@ -1,11 +1,12 @@
 //! The inputs and the results of the decision.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use mgmt_resources::things::{Presence, Sign, Thing};
 use serde::{Deserialize, Serialize};
 
-use crate::prune::ledger::{Doubt, Entry, GraphInputs, GraphNumber, Usage};
+use crate::prune::ledger::{Consent, Doubt, Entry, GraphInputs, GraphNumber, Usage};
 use crate::service::index::StoredId;
 
 /// A thing of the new graph.
@@ -78,6 +79,40 @@ pub(in crate::prune) struct GraphRun {
     pub(in crate::prune) delay_ms: u64,
 }
 
+/// What is about to happen to the host.
+#[derive(Debug, Clone)]
+pub(in crate::prune) struct HostChange<'a> {
+    /// The remnants that are removed.
+    pub(in crate::prune) going: Vec<&'a Thing>,
+    /// The things that the new graph adds or changes. `None` leaves out all that this graph does.
+    pub(in crate::prune) new: Option<Vec<&'a Thing>>,
+}
+
+impl HostChange<'_> {
+    /// The same change if these remnants stay.
+    pub(super) fn without(&self, stays: impl Fn(&Thing) -> bool) -> Self {
+        Self { going: self.going.iter().copied().filter(|thing| !stays(thing)).collect(), new: self.new.clone() }
+    }
+}
+
+/// A file or link of the host that names a path.
+#[derive(Debug, Clone)]
+pub(in crate::prune) struct Reference {
+    pub(in crate::prune) file: PathBuf,
+    pub(in crate::prune) target: PathBuf,
+    /// False if it only names something below the target.
+    pub(in crate::prune) is_exact: bool,
+}
+
+/// Why the site on disk cannot be trusted to be complete.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(in crate::prune) enum Postponement {
+    /// It is not the site that runs.
+    Invalid,
+    /// This path has just changed. The site counts as complete at that time, unless more changes follow.
+    Changing { due_ms: u64, path: PathBuf },
+}
+
 /// The host and the new graph. Paths have resolved parents.
 pub(in crate::prune) trait HostView {
     fn presence(&self, thing: &Thing) -> Presence;
@@ -98,6 +133,16 @@ pub(in crate::prune) trait HostView {
     /// The absolute paths in the text of a thing, and the last parts of its other words. `None` if it cannot be read.
     fn paths_in(&self, thing: &Thing) -> Option<Vec<PathBuf>>;
     fn exists(&self, path: &Path) -> bool;
+    fn grants_access(&self, thing: &Thing) -> bool;
+    /// The references to these paths from outside of these sites. `None` if the host has too many files to search.
+    fn references(&self, paths: &BTreeSet<&Path>, sites: &[&Path]) -> Option<Vec<Reference>>;
+    /// For each reference: `None` if it outlasts the change, or else the resources that end it.
+    fn reference_ends(&self, references: &[Reference], change: &HostChange<'_>) -> Vec<Option<Vec<StoredId>>>;
+    /// The accounts that can log in and become root after a change. `None` if the host cannot tell.
+    fn administrators(&self, change: &HostChange<'_>) -> Option<BTreeSet<String>>;
+    /// Whether an account may still have a key, or with `counts_password` a password, after a change.
+    fn keeps_credentials(&self, account: &str, counts_password: bool, change: &HostChange<'_>) -> bool;
+    fn postponement(&self) -> Option<Postponement>;
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -105,6 +150,7 @@ pub(in crate::prune) enum Verdict {
     Prune,
     /// It is pruned at this time.
     Wait(u64),
+    Postponed(Postponement),
     /// `mgmt prune` would remove it.
     Doubtful(Doubt),
     Stay(Stay),
@@ -124,6 +170,14 @@ pub(in crate::prune) enum Stay {
     Shared(String),
     /// This resource or remnant needs it.
     Needed(String),
+    /// This file of the host names it.
+    Referenced(PathBuf),
+    /// The host has too many files to tell that.
+    Unsearched,
+    /// It has left under 0.2.0, which has kept it.
+    BeforeUpgrade,
+    /// It is sensitive, and its graph has no `prune:`.
+    Sensitive,
     /// This link to it stays.
     Linked(String),
     NotEmpty,
@@ -141,9 +195,23 @@ pub(in crate::prune) struct Remnant {
     pub(in crate::prune) graph: GraphNumber,
     pub(in crate::prune) entry: Entry,
     pub(in crate::prune) verdict: Verdict,
+    /// Whether its graph has `prune:`, and it has not left before an upgrade from 0.2.0.
+    pub(in crate::prune) is_under_prune: bool,
+    /// The resources that have to succeed before it is removed.
+    pub(in crate::prune) waits_for: Vec<StoredId>,
 }
 
 impl Remnant {
+    /// False if only some of its settings have left.
+    pub(in crate::prune) fn has_left(&self) -> bool {
+        self.entry.departure(self.graph).is_some()
+    }
+
+    /// Whether an operator has asked for its removal by its exact name.
+    pub(in crate::prune) fn is_named(&self) -> bool {
+        self.entry.departure(self.graph).is_some_and(|it| it.consent == Some(Consent::ExactName))
+    }
+
     pub(in crate::prune) fn name(&self) -> &str {
         &self.entry.thing.name
     }
@@ -171,4 +239,9 @@ pub(in crate::prune) fn is_sudo_rule(thing: &Thing) -> bool {
 
 pub(in crate::prune) fn is_key(thing: &Thing) -> bool {
     matches!(thing.sign, Sign::Key { .. }) || thing.file().is_some_and(|path| path.ends_with("authorized_keys"))
+}
+
+/// Whether it is the file of a unit such as `worker@.service`.
+pub(super) fn is_unit_template(thing: &Thing) -> bool {
+    thing.path().and_then(Path::file_stem).is_some_and(|stem| stem.as_encoded_bytes().ends_with(b"@"))
 }

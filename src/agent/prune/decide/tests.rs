@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use mgmt_engine::Id;
 
 use super::*;
-use crate::prune::ledger::{GraphInputs, Sighting};
+use crate::prune::ledger::{Consent, GraphInputs, Sighting};
 use crate::service::index::StoredId;
 
 #[derive(Debug, Clone, Copy)]
@@ -20,7 +20,16 @@ struct ModelFile {
 }
 
 #[derive(Default)]
-struct ModelHost(BTreeMap<String, ModelFile>);
+struct ModelHost {
+    files: BTreeMap<String, ModelFile>,
+    /// For each file that names another one: that path. A site may manage both.
+    references: BTreeMap<String, String>,
+    is_being_copied: bool,
+    /// Each way to become root, as the things that it needs. Without any, the host cannot tell.
+    administrators: Vec<(&'static str, &'static str)>,
+    /// The accounts with a key that no graph has.
+    shared_accounts: Vec<&'static str>,
+}
 
 fn sign(text: usize) -> Sign {
     Sign::Contents(text as u64, String::new())
@@ -28,7 +37,7 @@ fn sign(text: usize) -> Sign {
 
 impl HostView for ModelHost {
     fn presence(&self, thing: &Thing) -> Presence {
-        match self.0.get(&thing.name) {
+        match self.files.get(&thing.name) {
             _ if thing.sign.account().is_some() => Presence::Intact,
             Some(file) if sign(file.text) == thing.sign => Presence::Intact,
             Some(_) => Presence::Changed,
@@ -65,6 +74,28 @@ impl HostView for ModelHost {
     fn exists(&self, _: &Path) -> bool {
         true
     }
+    fn grants_access(&self, thing: &Thing) -> bool {
+        thing.sign.account().is_some()
+    }
+    fn references(&self, paths: &BTreeSet<&Path>, _: &[&Path]) -> Option<Vec<Reference>> {
+        let all = self.references.iter().filter(|(_, target)| paths.contains(Path::new(target)));
+        Some(all.map(|(file, target)| Reference { file: file.into(), target: target.into(), is_exact: true }).collect())
+    }
+    fn reference_ends(&self, references: &[Reference], change: &HostChange<'_>) -> Vec<Option<Vec<StoredId>>> {
+        let goes = |file: &Path| change.going.iter().any(|thing| thing.path() == Some(file));
+        references.iter().map(|reference| goes(&reference.file).then(Vec::new)).collect()
+    }
+    fn administrators(&self, change: &HostChange<'_>) -> Option<BTreeSet<String>> {
+        let stays = |name: &str| change.going.iter().all(|thing| thing.name != name);
+        let ways = self.administrators.iter().filter(|(_, needs)| needs.split(' ').all(stays));
+        Some(ways.map(|(account, _)| (*account).to_owned()).collect())
+    }
+    fn keeps_credentials(&self, account: &str, _: bool, _: &HostChange<'_>) -> bool {
+        self.shared_accounts.contains(&account)
+    }
+    fn postponement(&self) -> Option<Postponement> {
+        self.is_being_copied.then(|| Postponement::Changing { due_ms: 0, path: PathBuf::new() })
+    }
 }
 
 fn described(thing: Thing) -> Described {
@@ -91,7 +122,11 @@ struct World {
     /// What each site has described in its last complete run.
     applied: [BTreeMap<String, usize>; 3],
     sites: [BTreeMap<String, usize>; 3],
+    /// The things whose removals have entered a graph, and have not succeeded.
+    begun: BTreeSet<String>,
     pruned: usize,
+    kept_for_references: usize,
+    postponed: usize,
 }
 
 impl World {
@@ -116,13 +151,44 @@ impl World {
     /// A person's text differs from all of mgmt: an equal file would be no loss.
     fn meddle(&mut self) {
         let path = self.path();
-        let file = self.host.0.entry(path).or_insert(ModelFile { text: 0, is_made: false, is_changed: true });
+        let file = self.host.files.entry(path).or_insert(ModelFile { text: 0, is_made: false, is_changed: true });
         (file.text, file.is_changed) = (99, true);
     }
 
-    /// With `has_faults`, values are missing, repairs fail, people interfere, and the run may crash.
+    /// Lets a file of the host, or one of a site, name a path, or no longer name one.
+    fn refer(&mut self) {
+        let (own, target) = (self.path(), self.path());
+        let file = if self.below(2) == 0 && self.host.files.contains_key(&own) { own } else { "/etc/job".to_owned() };
+        if self.host.references.remove(&file).is_none() {
+            self.host.references.insert(file, target);
+        }
+    }
+
+    /// Fails if one of the removals must not be made.
+    fn check_removals(&mut self, site: usize, run: &GraphRun, remnants: &[Remnant]) {
+        let going = BTreeSet::from_iter(remnants.iter().filter(|it| it.verdict == Verdict::Prune).map(Remnant::name));
+        for &name in &going {
+            assert!(site > 0 && run.completeness == Completeness::Complete, "{name} is pruned by {run:?}");
+            assert!(self.applied[1..].iter().all(|graph| !graph.contains_key(name)), "{name} is still wanted");
+            assert!(self.host.files.get(name).is_none_or(|it| it.is_made && !it.is_changed), "{name} is not from mgmt");
+            let mut users = self.host.references.iter().filter(|(_, target)| *target == name);
+            assert!(users.all(|(file, _)| going.contains(&**file)), "{name} is in use");
+            assert!(!self.host.is_being_copied || self.begun.contains(name), "{name} is pruned during a copy");
+        }
+        self.begun.extend(going.into_iter().map(str::to_owned));
+        for remnant in remnants {
+            self.kept_for_references += usize::from(matches!(remnant.verdict, Verdict::Stay(Stay::Referenced(_))));
+            self.postponed += usize::from(matches!(remnant.verdict, Verdict::Postponed(_)));
+        }
+    }
+
+    /// With `has_faults`, values or files of the site are missing, repairs fail, people interfere, and the run may crash.
     fn apply(&mut self, site: usize, edit: usize, has_faults: bool) {
         let (mut run, mut wanted) = (run_of(site, edit), self.sites[site].clone());
+        self.host.is_being_copied = has_faults && self.below(6) == 0;
+        if self.host.is_being_copied {
+            wanted.retain(|_, _| self.below(2) == 0);
+        }
         if has_faults && self.below(5) == 0 {
             run.completeness = Completeness::Waiting;
             wanted.retain(|_, _| self.below(2) == 0);
@@ -132,13 +198,12 @@ impl World {
         let things: Vec<_> =
             wanted.iter().map(|(path, text)| described(Thing::at(path.as_ref(), sign(*text)))).collect();
         let (_, remnants) = decide(&mut self.ledger, &run, &things, &self.host);
+        self.check_removals(site, &run, &remnants);
         let mut sightings = Vec::new();
         for name in remnants.iter().filter(|it| it.verdict == Verdict::Prune).map(Remnant::name) {
-            assert!(site > 0 && run.completeness == Completeness::Complete, "{name} is pruned by {run:?}");
-            assert!(self.applied[1..].iter().all(|graph| !graph.contains_key(name)), "{name} is still wanted");
-            assert!(self.host.0.get(name).is_none_or(|it| it.is_made && !it.is_changed), "{name} is not from mgmt");
             if !has_faults || self.below(5) > 0 {
-                self.pruned += usize::from(self.host.0.remove(name).is_some());
+                self.pruned += usize::from(self.host.files.remove(name).is_some());
+                self.host.references.remove(name);
                 sightings.push((name.to_owned(), Sighting::Removed));
             }
         }
@@ -151,23 +216,26 @@ impl World {
                 continue;
             }
             // What the witness does before a repair.
-            let present = self.host.0.get(&path).copied();
+            let present = self.host.files.get(&path).copied();
             present.iter().for_each(|_| self.ledger.note(&path, Sighting::Origin(Origin::Found)));
-            self.host.0.insert(
+            self.host.files.insert(
                 path.clone(),
                 ModelFile { text, is_made: present.is_none_or(|it| it.is_made), is_changed: false },
             );
             sightings.extend([(path.clone(), Sighting::Origin(Origin::Made)), (path, Sighting::Applied)]);
         }
         if !has_faults || self.below(4) > 0 {
-            sightings.into_iter().for_each(|(name, sighting)| self.ledger.note(&name, sighting));
+            for (name, sighting) in sightings {
+                self.ledger.note(&name, sighting);
+                self.begun.retain(|begun| *begun != name);
+            }
         }
     }
 }
 
 #[test]
-fn no_file_that_mgmt_did_not_make_or_that_has_changed_is_pruned() {
-    let mut pruned = 0;
+fn only_unchanged_and_unused_files_of_mgmt_are_pruned_and_only_by_a_whole_site() {
+    let mut counts = [0; 3];
     for seed in 0..500 {
         println!("seed {seed}");
         let mut world = World { random: seed, ..World::default() };
@@ -176,13 +244,14 @@ fn no_file_that_mgmt_did_not_make_or_that_has_changed_is_pruned() {
             match world.below(100) {
                 0 => (world.ledger, world.applied) = Default::default(),
                 1..4 => world.meddle(),
-                4..60 => world.edit(site),
+                4..9 => world.refer(),
+                9..60 => world.edit(site),
                 _ => world.apply(site, edit, true),
             }
         }
-        pruned += world.pruned;
+        counts = [counts[0] + world.pruned, counts[1] + world.kept_for_references, counts[2] + world.postponed];
     }
-    assert!(pruned > 200, "only {pruned} files were pruned, which shows little");
+    assert!(counts.iter().all(|count| *count > 100), "too few files were pruned, kept or postponed: {counts:?}");
 }
 
 #[test]
@@ -191,7 +260,9 @@ fn an_undisturbed_host_equals_a_fresh_one_after_each_edit() {
     for edit in 0..2000 {
         world.edit(1);
         world.apply(1, edit, false);
-        assert!(world.host.0.keys().eq(world.sites[1].keys()) && world.ledger.entries.keys().eq(world.sites[1].keys()));
+        assert!(
+            world.host.files.keys().eq(world.sites[1].keys()) && world.ledger.entries.keys().eq(world.sites[1].keys())
+        );
     }
 }
 
@@ -207,7 +278,7 @@ fn going_back_restores_what_the_ledger_knew() {
         verdicts
     };
     deploy(1, &things, &host, Sighting::Origin(Origin::Made));
-    host.0.insert("/a".to_owned(), file);
+    host.files.insert("/a".to_owned(), file);
     assert_eq!(deploy(2, &[], &host, Sighting::Removed), [Verdict::Prune]);
     // The restore point has brought the file back.
     assert_eq!(deploy(1, &things, &host, Sighting::Applied), []);
@@ -277,4 +348,46 @@ fn an_access_is_the_last_one_when_its_successor_leaves_again() {
         verdicts.extend(decide(&mut ledger, &run_of(1, edit), &things, &host).1.first().map(|it| it.verdict.clone()));
     }
     assert_eq!(verdicts, [Verdict::Prune, Verdict::Doubtful(Doubt::LastAccess)]);
+}
+
+#[test]
+fn the_host_decides_which_access_is_the_last() {
+    let all = "anna anna:a anna+sudo ben ben:b /etc/sudoers.d/ben";
+    let (anna, ben) = (("anna", "anna anna:a anna+sudo"), ("ben", "ben ben:b /etc/sudoers.d/ben"));
+    let anna_with_own_key = ("anna", "anna anna+sudo");
+    for (administrators, shared_accounts, staying, doubtful) in [
+        (vec![anna, ben, ("installer", "")], vec![], "", ""),
+        (vec![anna, ben], vec![], "ben ben:b /etc/sudoers.d/ben", ""),
+        (vec![anna], vec![], "ben ben:b /etc/sudoers.d/ben", "anna anna:a anna+sudo"),
+        (vec![ben], vec![], "anna anna:a anna+sudo ben ben:b", "/etc/sudoers.d/ben"),
+        (vec![anna_with_own_key], vec![], "", "anna anna+sudo"),
+        (vec![anna_with_own_key, ben], vec!["anna"], "anna+sudo", "anna"),
+    ] {
+        let mut host = ModelHost { administrators, shared_accounts, ..ModelHost::default() };
+        let sudo_file = described(Thing::new("/etc/sudoers.d/ben", sign(0), PruneRule::Always));
+        host.files.insert(sudo_file.entry.thing.name.clone(), ModelFile { text: 0, is_made: true, is_changed: false });
+        let thing = |word: &str| if word.starts_with('/') { sudo_file.clone() } else { access(word) };
+        let things = |words: &str| words.split_whitespace().map(thing).collect::<Vec<_>>();
+        let mut ledger = Ledger::default();
+        decide(&mut ledger, &run_of(1, 0), &things(all), &host);
+        let (_, remnants) = decide(&mut ledger, &run_of(1, 1), &things(staying), &host);
+        let held: BTreeSet<_> = remnants.iter().filter(|it| it.verdict != Verdict::Prune).map(Remnant::name).collect();
+        assert_eq!(held, doubtful.split_whitespace().collect(), "{:?} leaves {staying}", host.administrators);
+    }
+}
+
+#[test]
+fn what_the_last_release_has_kept_goes_only_by_its_name() {
+    let (mut ledger, mut host) = (Ledger::default(), ModelHost::default());
+    decide(&mut ledger, &run_of(1, 0), &[described(Thing::at("/a".as_ref(), sign(1)))], &host);
+    host.files.insert("/a".to_owned(), ModelFile { text: 1, is_made: true, is_changed: false });
+    ledger.note("/a", Sighting::Origin(Origin::Made));
+    let stored = r#"{"doubt":null,"due_ms":0,"consent":null,"usage":null,"is_begun":false}"#;
+    for (consent, expected) in [(None, Verdict::Stay(Stay::BeforeUpgrade)), (Some(Consent::ExactName), Verdict::Prune)]
+    {
+        let departure = Departure { consent, ..serde_json::from_str(stored).unwrap() };
+        ledger.entries.get_mut("/a").unwrap().set_claim(GraphNumber(0), Some(departure));
+        let remnants = decide(&mut ledger, &run_of(1, 1), &[], &host).1;
+        assert_eq!((&remnants[0].verdict, remnants[0].is_under_prune), (&expected, false));
+    }
 }

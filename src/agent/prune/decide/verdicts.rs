@@ -6,7 +6,8 @@ use std::path::Path;
 use mgmt_host::system::paths::normalize_path;
 use mgmt_resources::things::{Presence, PruneRule, Sign, Thing, ThingRole};
 
-use super::model::{HostView, Remnant, Stay, Verdict, is_sudo_rule};
+use super::host_users::HostUsers;
+use super::model::{HostView, Remnant, Stay, Verdict, is_sudo_rule, is_unit_template};
 use crate::prune::ledger::{Consent, Departure, Doubt, Entry, GraphNumber, Ledger, Origin, Usage};
 use crate::service::index::StoredId;
 
@@ -16,27 +17,29 @@ pub(super) const fn is_used(usage: &Option<Usage>) -> bool {
 
 /// In the order of their names.
 pub(in crate::prune) fn judge(ledger: &Ledger, graph: GraphNumber, now_ms: u64, host: &dyn HostView) -> Vec<Remnant> {
+    let (prunes, is_complete) = ledger.graphs.get(&graph).map_or((false, false), |it| (it.prunes, it.is_complete));
     let remnant = |entry: &Entry| {
         let verdict = match entry.claim(graph)?.left.as_deref() {
             Some(departure) => judge_alone(ledger, graph, entry, departure, host)?,
             None if entry.dropped.is_empty() => return None,
             None => Verdict::Stay(Stay::Dropped),
         };
-        Some(Remnant { graph, entry: entry.clone(), verdict })
+        let is_under_prune = prunes && entry.departure(graph).is_some_and(|it| it.is_recent);
+        Some(Remnant { graph, entry: entry.clone(), verdict, is_under_prune, waits_for: Vec::new() })
     };
     let mut remnants: Vec<_> = ledger.entries.values().filter_map(remnant).collect();
-    let unnamed = remnants.iter().filter(|it| it.verdict == Verdict::Prune && !is_named(it));
+    let unnamed = remnants.iter().filter(|it| it.verdict == Verdict::Prune && !it.is_named());
     let shipped = host.shipped(&unnamed.filter_map(|it| it.entry.thing.path()).collect::<Vec<_>>());
     for remnant in remnants.iter_mut().filter(|it| shipped.iter().any(|path| path.as_os_str() == it.name())) {
         remnant.verdict = Verdict::Stay(Stay::Shipped);
     }
-    let units =
-        ledger.entries.values().filter(|it| matches!(it.thing.sign, Sign::Unit(_))).map(|it| &it.resource).collect();
+    let (units, users) = (KnownUnits::new(ledger, host), HostUsers::search(ledger, graph, &remnants, host));
     // This comes before the doubts too, so that only what consent would remove is doubtful.
-    keep_together(&mut remnants, &units, host);
-    let (prunes, is_complete) = ledger.graphs.get(&graph).map_or((false, false), |it| (it.prunes, it.is_complete));
+    keep_together(&mut remnants, &units, &users, host);
     for remnant in remnants.iter_mut().filter(|it| it.verdict == Verdict::Prune) {
-        let Some(&Departure { doubt, due_ms, consent, .. }) = remnant.entry.departure(graph) else { continue };
+        let Some(&Departure { doubt, due_ms, consent, is_begun, .. }) = remnant.entry.departure(graph) else {
+            continue;
+        };
         remnant.verdict = match (consent, doubt) {
             (Some(Consent::ExactName), _) => Verdict::Prune,
             // Only a graph with a name warns.
@@ -44,10 +47,11 @@ pub(in crate::prune) fn judge(ledger: &Ledger, graph: GraphNumber, now_ms: u64, 
             (None, Some(doubt)) => Verdict::Doubtful(doubt),
             _ if !is_complete => Verdict::Doubtful(Doubt::Incomplete),
             (None, None) if due_ms > now_ms => Verdict::Wait(due_ms),
+            (None, None) if !is_begun => host.postponement().map_or(Verdict::Prune, Verdict::Postponed),
             _ => Verdict::Prune,
         };
     }
-    keep_together(&mut remnants, &units, host);
+    keep_together(&mut remnants, &units, &users, host);
     for remnant in remnants.iter_mut().filter(|it| it.entry.thing.role == ThingRole::Implied) {
         let has_rest = remnant.entry.thing.sign == Sign::Container && remnant.verdict == Verdict::Stay(Stay::NotEmpty);
         if !has_rest && matches!(&remnant.verdict, Verdict::Stay(why) if *why != Stay::Dropped) {
@@ -57,8 +61,14 @@ pub(in crate::prune) fn judge(ledger: &Ledger, graph: GraphNumber, now_ms: u64, 
     remnants
 }
 
-fn is_named(remnant: &Remnant) -> bool {
-    remnant.entry.departure(remnant.graph).is_some_and(|it| it.consent == Some(Consent::ExactName))
+/// Whether nothing about the thing itself keeps it.
+pub(super) fn is_prunable(ledger: &Ledger, graph: GraphNumber, entry: &Entry, host: &dyn HostView) -> bool {
+    entry.departure(graph).and_then(|it| judge_alone(ledger, graph, entry, it, host)) == Some(Verdict::Prune)
+}
+
+/// Whether 0.2.0 had settled on keeping it. Its rules for accounts still apply.
+fn was_kept_before_upgrade(thing: &Thing, departure: &Departure) -> bool {
+    !departure.is_recent && !departure.is_begun && departure.doubt.is_none() && thing.sign.account().is_none()
 }
 
 /// `None` if it has gone.
@@ -80,6 +90,7 @@ fn judge_alone(
     // An `apply` of the service's own site is no second owner.
     let mut owners = others.filter(|other| other.prunes || other.name.is_none() || other.name.as_ref() != own_name);
     let is_found = thing.rule == PruneRule::IfMade && entry.origin != Origin::Made;
+    let prunes = ledger.graphs.get(&graph).is_some_and(|graph| graph.prunes);
     Some(Verdict::Stay(match (&departure.usage, presence, &thing.rule) {
         (_, Presence::Gone, _) if !departure.is_begun => return None,
         (Some(Usage::Wanted), ..) => return Some(Verdict::Silent),
@@ -95,17 +106,40 @@ fn judge_alone(
         (_, Presence::Changed, _) => Stay::Changed,
         // The end of an access is tried all the same, so that it fails visibly.
         (_, Presence::Unreadable, _) if thing.sign.account().is_none() => Stay::Unreadable,
+        _ if !is_named && was_kept_before_upgrade(thing, departure) => Stay::BeforeUpgrade,
+        _ if !prunes && !is_named && entry.is_sensitive && matches!(thing.sign, Sign::Stamp(_)) => Stay::Sensitive,
         _ => return Some(Verdict::Prune),
     }))
 }
 
-/// Keeps each remnant that cannot go without one which stays.
-fn keep_together(remnants: &mut [Remnant], units: &BTreeSet<&StoredId>, host: &dyn HostView) {
+/// What the ledger knows about units, whether they have left or not.
+struct KnownUnits<'l> {
+    resources: BTreeSet<&'l StoredId>,
+    /// The template units that mgmt has created.
+    own_templates: BTreeSet<&'l Path>,
+}
+
+impl<'l> KnownUnits<'l> {
+    fn new(ledger: &'l Ledger, host: &dyn HostView) -> Self {
+        let units = ledger.entries.values().filter(|it| matches!(it.thing.sign, Sign::Unit(_)));
+        let is_own = |it: &&Entry| {
+            is_unit_template(&it.thing) && it.origin == Origin::Made && host.presence(&it.thing) != Presence::Gone
+        };
+        Self {
+            resources: units.map(|entry| &entry.resource).collect(),
+            own_templates: ledger.entries.values().filter(is_own).filter_map(|entry| entry.thing.path()).collect(),
+        }
+    }
+}
+
+/// Keeps each remnant that cannot go without something which stays.
+fn keep_together(remnants: &mut [Remnant], units: &KnownUnits<'_>, users: &HostUsers<'_>, host: &dyn HostView) {
     while remnants.iter().any(|it| it.verdict == Verdict::Prune) {
-        let others = Neighbours::new(remnants, units, host);
+        let others = Neighbours::new(remnants, &units.resources, host);
         let going = remnants.iter().enumerate().filter(|(_, it)| it.verdict == Verdict::Prune);
-        let kept: Vec<_> = going.filter_map(|(number, it)| Some((number, others.reason_to_stay(it, host)?))).collect();
-        if kept.is_empty() {
+        let reason = |(number, it)| Some((number, others.reason_to_stay(it, &units.own_templates, host)?));
+        let kept: Vec<_> = going.filter_map(reason).collect();
+        if kept.is_empty() && !users.keep_used(remnants, host) {
             return;
         }
         kept.into_iter().for_each(|(number, why)| remnants[number].verdict = Verdict::Stay(why));
@@ -193,14 +227,22 @@ impl<'r> Neighbours<'r> {
         keys.find_map(|key| self.staying_mentions.get(&key).copied())
     }
 
-    fn reason_to_stay(&self, remnant: &'r Remnant, host: &dyn HostView) -> Option<Stay> {
+    fn reason_to_stay(
+        &self,
+        remnant: &'r Remnant,
+        own_templates: &BTreeSet<&Path>,
+        host: &dyn HostView,
+    ) -> Option<Stay> {
         let Entry { thing, notifies, .. } = &remnant.entry;
         if let Sign::Unit(unit) = &thing.sign {
             let files = host.unit_files(unit);
             let is_begun = remnant.entry.departure(remnant.graph).is_some_and(|it| it.is_begun);
-            let is_own = files.iter().all(|file| self.going_paths.contains(&**file)) && (is_begun || !files.is_empty());
+            // An instance goes on its own, since the template serves the others.
+            let is_declared = thing.role == ThingRole::Wanted && (remnant.is_under_prune || remnant.is_named());
+            let goes = |file: &Path| self.going_paths.contains(file) || (is_declared && own_templates.contains(file));
+            let is_own = files.iter().all(|file| goes(file)) && (is_begun || !files.is_empty());
             return (!is_own).then_some(Stay::ForeignUnit);
-        } else if thing.sign == Sign::Unseen && !is_named(remnant) {
+        } else if thing.sign == Sign::Unseen && !remnant.is_named() {
             // The end of a diversion would replace the file that stays.
             return self.staying_after.get(&remnant.entry.resource).map(|file| Stay::Needed((*file).to_owned()));
         }
@@ -210,7 +252,7 @@ impl<'r> Neighbours<'r> {
             return Some(Stay::NotEmpty);
         } else if let Some(link) = self.staying_links.get(thing.path()?) {
             return Some(Stay::Linked((*link).to_owned()));
-        } else if is_named(remnant) || is_sudo_rule(thing) {
+        } else if remnant.is_named() || is_sudo_rule(thing) || (remnant.is_under_prune && host.grants_access(thing)) {
             return None;
         } else if let Some(unit) = host.units_of(file).into_iter().find(|unit| !self.going_units.contains(&**unit)) {
             return Some(Stay::Needed(format!("the unit {unit}")));

@@ -1,9 +1,14 @@
 //! What the ledger has to know about this agent, and its part in `mgmt prune`.
 
+use std::sync::Arc;
+use std::time::Duration;
+
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::verdict::ResourceFacts;
 use mgmt_mesh::messages::printable;
-use tokio::task::block_in_place;
+use tokio::sync::{Mutex, Notify};
+use tokio::task::{block_in_place, spawn_blocking};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::AgentControlHandler;
 use crate::deploy::agent_state::graph_choice::SiteSwitch;
@@ -13,8 +18,55 @@ use crate::prune::{Operator, PruneAnswer, PruneOptions, PruneProgress, PruneRequ
 /// With these two, the list of remnants and the result of pruning them each fit into an answer.
 const REMNANTS_BYTES_MAX: usize = HOST_ANSWER_BYTES_MAX / 2;
 const PROBLEMS_MAX: usize = 20;
+/// How often scripts are asked whether a remnant still grants access.
+pub(in crate::run) const PROBE_INTERVAL: Duration = Duration::from_secs(60);
+/// A status uses answers of this age, and waits this long for new ones.
+const PROBE_AGE_MAX: Duration = Duration::from_secs(1);
+const PROBE_WAIT_MAX: Duration = Duration::from_secs(3);
+
+/// Lets one search for vanished remnants run at a time.
+#[derive(Default)]
+pub(crate) struct ProbeTurns {
+    last_end: Arc<Mutex<Option<Instant>>>,
+    pub(in crate::run) graph_changed: Notify,
+}
 
 impl AgentControlHandler {
+    /// Dropping the future does not stop the scripts.
+    async fn probe_remnants(self: &Arc<Self>) {
+        let mut last_end = Arc::clone(&self.remnant_probes.last_end).lock_owned().await;
+        if last_end.is_some_and(|end| end.elapsed() < PROBE_AGE_MAX) {
+            return;
+        }
+        let control = Arc::clone(self);
+        let probe = move || {
+            control.pruner.forget_vanished();
+            *last_end = Some(Instant::now());
+        };
+        if let Err(error) = spawn_blocking(probe).await {
+            tracing::warn!("cannot check whether the remnants still exist: {error}");
+        }
+    }
+
+    pub(super) async fn probe_remnants_for_status(self: &Arc<Self>) {
+        if self.pruner.has_probes() {
+            // A slow script only leaves its remnant on the list.
+            timeout(PROBE_WAIT_MAX, self.probe_remnants()).await.ok();
+        }
+    }
+
+    /// Clears the warnings about access that somebody has ended by hand. Without any, it needs no timer.
+    pub(in crate::run) async fn follow_remnants(self: &Arc<Self>, interval: Duration) {
+        loop {
+            if self.pruner.has_unseen_access() {
+                sleep(interval).await;
+                self.probe_remnants().await;
+            } else {
+                self.remnant_probes.graph_changed.notified().await;
+            }
+        }
+    }
+
     /// Adds the service and the version that it runs.
     pub(crate) fn prune_options(&self, given: PruneOptions) -> PruneOptions {
         let state = self.deploys.state();

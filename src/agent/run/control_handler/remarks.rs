@@ -114,6 +114,7 @@ impl AgentControlHandler {
     pub(super) fn notes(&self) -> Vec<String> {
         let mut notes = self.graph_warnings.lock().clone();
         notes.extend(self.guards.objections(&self.engine).notes);
+        notes.extend(self.awaits_quiet_site.lock().then(|| crate::prune::QUIET_SITE_NOTE.to_owned()));
         notes.extend(self.pruner.remnants().notes());
         notes.extend(self.polled_note());
         let etcd = self.etcd_listener.lock().clone();

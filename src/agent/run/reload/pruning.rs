@@ -1,29 +1,76 @@
 //! Gives each graph of the agent its removals, and takes them out again when they have succeeded.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use mgmt_engine::Vertex;
+use mgmt_host::HostServices;
 use mgmt_resources::kind::ResourceRelations;
 use mgmt_site::assemble::GraphSite;
 use tokio::task::block_in_place;
 use tokio::time::Instant;
 
-use crate::prune::{Occasion, PruneInput, PruneOptions};
+use crate::prune::{Occasion, PruneInput, PruneOptions, Pruner, QUIET_SITE_NOTE};
 use crate::run::Agent;
 use crate::run::loading::LoadedGraph;
+use crate::settings::RunSettings;
 
 /// The repairs of this time share one write of the ledger.
 const SETTLE_DELAY: Duration = Duration::from_millis(300);
+
+/// See [`Pruner::delay_before`]. Blocks.
+pub(in crate::run) fn delay_before(
+    pruner: &Pruner,
+    (site, LoadedGraph { graph, relations, exchange, switch, .. }): (&GraphSite, &mut LoadedGraph),
+    settings: &RunSettings,
+    given: &PruneOptions,
+    host: &Arc<HostServices>,
+) -> Option<Duration> {
+    let (switch, options) = (Some(switch.as_ref()?), &settings.options);
+    let input = PruneInput { graph, relations: &mut relations.clone(), exchange, switch, site, options, host };
+    pruner.delay_before(input, given)
+}
 
 impl Agent {
     pub(in crate::run) fn add_removals(&self, loaded: &mut LoadedGraph) {
         self.prepare_pruning(loaded, Occasion::Other);
     }
 
-    pub(super) fn add_removals_after_edit(&self, loaded: &mut LoadedGraph) {
+    fn occasion_of_edit(&self) -> Occasion {
         let may_wait = self.has_graph && !self.settings.exit_when_converged;
         let given = self.settings.prune.occasion;
-        self.prepare_pruning(loaded, if may_wait && given == Occasion::Other { Occasion::Save } else { given });
+        if may_wait && given == Occasion::Other { Occasion::Save } else { given }
+    }
+
+    pub(super) fn add_removals_after_edit(&self, loaded: &mut LoadedGraph) {
+        self.prepare_pruning(loaded, self.occasion_of_edit());
+    }
+
+    /// Whether an edited site has to be read again later, because it removes something and may be half copied.
+    pub(super) fn postpones_edit(&mut self, site: &GraphSite, loaded: &mut LoadedGraph) -> bool {
+        let occasion = self.occasion_of_edit();
+        let given = self.control.prune_options(PruneOptions { occasion, ..self.settings.prune.clone() });
+        let delay = block_in_place(|| {
+            self.settle_ledger_before_load();
+            delay_before(&self.control.pruner, (site, loaded), &self.settings, &given, &self.host)
+        });
+        // Only this load knows that the labels were confirmed.
+        let delay = delay.filter(|_| occasion != Occasion::Labels);
+        let was_waiting = std::mem::replace(&mut *self.control.awaits_quiet_site.lock(), delay.is_some());
+        if let Some(delay) = delay {
+            self.site_watch.edits.read_again_in(delay);
+            if !was_waiting {
+                tracing::info!("{QUIET_SITE_NOTE}");
+            }
+        }
+        delay.is_some()
+    }
+
+    /// A removal that has succeeded but is not recorded would look like a new one. Blocks.
+    fn settle_ledger_before_load(&self) {
+        if self.control.pruner.has_removals() {
+            self.settle_ledger();
+        }
     }
 
     /// See [`crate::prune::Pruner::update`].
@@ -40,14 +87,15 @@ impl Agent {
         let LoadedGraph { graph, relations, exchange, switch, .. } = loaded;
         let (site, options, host) = (&self.site, &self.settings.options, &self.host);
         let input = PruneInput { graph, relations, exchange, switch: switch.as_ref(), site, options, host };
-        let given = self.control.prune_options(PruneOptions { occasion, ..self.settings.prune.clone() });
+        let is_site_refused = self.site_watch.rejected_site.is_some();
+        let given =
+            self.control.prune_options(PruneOptions { occasion, is_site_refused, ..self.settings.prune.clone() });
         let pruner = &self.control.pruner;
         block_in_place(|| {
-            if pruner.has_removals() {
-                self.settle_ledger();
-            }
+            self.settle_ledger_before_load();
             let before = pruner.remnants();
             pruner.prepare(input, &given);
+            self.control.remnant_probes.graph_changed.notify_one();
             // `apply` prints them at its end.
             if self.settings.state.directory() == self.settings.host_directory {
                 pruner.remnants().log_since(&before);

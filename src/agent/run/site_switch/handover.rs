@@ -99,6 +99,7 @@ impl Agent {
             self.site_watch.rejected_site = None;
             self.site_watch.sources.forget_sources();
             self.settings.prune.operator.clone_from(&offer.operator);
+            self.control.pruner.note_complete_site();
             self.accept(&mut loaded);
             self.add_removals(&mut loaded);
             self.apply_graph(loaded);

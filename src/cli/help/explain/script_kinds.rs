@@ -104,6 +104,17 @@ pub const SCRIPT_KINDS: ProseTopic = ProseTopic {
             "`{state: absent}` lets mgmt prune an object that it created, once the resource is removed from the graph. \
              Avoid this for objects that hold data.",
         ),
+        key_doc(
+            "access.revoke",
+            "",
+            "Marks a kind that grants access, so that its remnants are warnings under `prune:`. `mgmt prune RESOURCE` \
+             applies these values, such as `{login: false}`.",
+        ),
+        key_doc(
+            "access.unless",
+            "",
+            "Resources that grant no access: a regular expression for each parameter, as in `{action: deny}`.",
+        ),
         key_doc("sees", "", "Script kinds whose resources' parameters are also passed to each call."),
     ],
     example: "\

@@ -355,6 +355,11 @@ impl HostInputs {
         of_facts.chain(self.files.paths()).collect()
     }
 
+    /// A hash of what `file()` and `exists()` have found at each path. It is empty for a missing file.
+    pub fn digests(&self) -> BTreeMap<PathBuf, String> {
+        self.files.digests()
+    }
+
     /// Whether any of them has changed since.
     pub fn are_outdated(&self, options: &AssembleOptions) -> bool {
         self.files.are_outdated() || self.facts.differ_from(&Self::new(options).facts)

@@ -7,7 +7,7 @@ use mgmt_base::time::parse_seconds;
 use mgmt_host::system::lines::pattern::LinePattern;
 use mgmt_host::system::watches::polls::USUAL_POLL;
 use mgmt_resources::kinds::script::manifest::{
-    CallRules, Comparison, Manifest, Needs, Parameter, VARIABLE_PREFIX, ValueType, Watches, fill_in,
+    AccessRule, CallRules, Comparison, Manifest, Needs, Parameter, VARIABLE_PREFIX, ValueType, Watches, fill_in,
 };
 use mgmt_resources::vocabulary::TimeUnit;
 
@@ -16,7 +16,7 @@ use crate::document::{Document, YamlNode, YamlPair, YamlValue};
 /// The only version so far.
 const PROTOCOL: &str = "1";
 const TOP_KEYS: &str = "protocol summary notes example parameters needs owns writes watch timeout read_only serial undo \
- predict refresh batch sees removal";
+ predict refresh batch sees removal access";
 /// Keys that mean something in every resource.
 const TAKEN_NAMES: &str = "names meta hosts after order_after notify sensitive for when";
 /// The range of a poll or a timeout, in seconds.
@@ -192,8 +192,47 @@ impl ManifestReader<'_> {
             refresh: self.flag(top, "refresh") == Some(true),
             sees: self.list(top, "sees").into_iter().map(|(kind, _)| kind).collect(),
             removal: self.removal(root.get("removal")),
+            access: root.get("access").map(|node| self.access(node)),
             parameters: std::mem::take(&mut self.parameters),
         }
+    }
+
+    fn access(&mut self, node: YamlNode<'_>) -> AccessRule {
+        self.section(Some(node), "unless revoke");
+        let mut rule = AccessRule::default();
+        for (name, text, place) in self.parameter_values(node.get("unless")) {
+            match LinePattern::expression(&text).and_then(|_| LinePattern::expression(&format!("^(?:{text})$"))) {
+                Ok(pattern) => rule.unless.push((name, pattern)),
+                Err(why) => self.report(place, format!("this is not a regular expression: {why}"), "correct it"),
+            }
+        }
+        for (name, text, place) in self.parameter_values(node.get("revoke")) {
+            let fits = |it: &Parameter| match &it.value_type {
+                ValueType::Words(words) => words.contains(&text),
+                ValueType::Boolean => text == "true" || text == "false",
+                _ => false,
+            };
+            if !self.parameters.iter().any(|it| it.name == name && fits(it)) {
+                let hint = "use a boolean parameter or one with a list of values, as in `revoke: {state: absent}`";
+                self.report(place, format!("revoke cannot set {name} to '{}'", Printable(&text)), hint);
+            }
+            rule.revoke.push((name, text));
+        }
+        rule
+    }
+
+    /// A map from parameters to texts.
+    fn parameter_values(&mut self, map: Section<'_>) -> Vec<(String, String, SourceLocation)> {
+        let mut values = Vec::new();
+        for pair in self.pairs(map) {
+            if self.parameters.iter().all(|parameter| parameter.name != pair.key) {
+                let hint = suggest_word(pair.key, self.parameters.iter().map(|parameter| &*parameter.name));
+                self.report(pair.location, format!("unknown parameter '{}'", Printable(pair.key)), hint);
+            } else if let Some(text) = self.text(map, pair.key) {
+                values.push((pair.key.to_owned(), text, pair.location));
+            }
+        }
+        values
     }
 
     fn removal(&mut self, node: Section<'_>) -> Option<String> {

@@ -16,7 +16,6 @@ cases:
   states: [{declare: {state: absent}, prints: ANSI_X3.4-1968 0}]
   damages: [localedef --delete-from-archive en_GB.iso885915, sed -i /^en_GB/d /etc/locale.gen]
   absent: {declare: {name: en_GB.iso885915, state: absent}, prints: ANSI_X3.4-1968 0}
-  pruned: {prints: ANSI_X3.4-1968 0}
 - name: another default
   declare: {name: de_DE@euro, default: true}
   plan_says: default is false

@@ -152,7 +152,7 @@ impl<'a> UndoChange<'a> {
             FileType::Directory => 0,
             _ => return Ok(None),
         };
-        if self.refusal(size).is_some() {
+        if store.is_secret(path) || self.refusal(size).is_some() {
             return Ok(None);
         }
         let (origin, kept_name) = self.version_name(path, &stat);

@@ -25,6 +25,16 @@ impl PasswordHash {
         Self(if hash.starts_with('$') && text.starts_with('!') { format!("!{hash}") } else { text })
     }
 
+    /// Whether the account is locked, which sshd without PAM also applies to keys.
+    pub fn is_locked(&self) -> bool {
+        self.0.starts_with('!')
+    }
+
+    /// Whether some password matches it.
+    pub fn is_usable(&self) -> bool {
+        !self.0.is_empty() && !self.0.starts_with(['!', '*'])
+    }
+
     /// The text itself, only for the program that stores it.
     pub fn reveal(&self) -> &str {
         &self.0

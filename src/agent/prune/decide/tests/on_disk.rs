@@ -65,7 +65,7 @@ impl TwoLedgers {
         let mut sightings = Vec::new();
         for Thing { name, sign: wanted, role, .. } in things.iter().map(|it| &it.entry.thing) {
             let file = ModelFile { text: usize::from(*wanted == sign(1)), is_made: true, is_changed: false };
-            self.world.host.0.insert(name.clone(), file);
+            self.world.host.files.insert(name.clone(), file);
             let end = if *role == ThingRole::Unwanted { Sighting::Removed } else { Sighting::Applied };
             sightings.extend([Sighting::Origin(Origin::Made), end].map(|it| (name.clone(), it)));
         }

@@ -289,7 +289,7 @@ impl AgentControlHandler {
             first_names(changed.iter().filter(|id| !index.traits(id).is_reversible).map(ToString::to_string));
         let shares = self.changed_shares(exchange);
         let lines = lines.into_iter().map(|(_, line)| line).chain(shares.iter().map(|name| share_line(name))).collect();
-        let private = disclosure::private_paths(&self.engine.graph(), &self.records.index(), graph);
+        let private = disclosure::private_paths(graph);
         let mut entries = block_in_place(|| plan.entries(graph, |id| reader.disclosure(index, id, &private)));
         let old_failures: BTreeSet<_> = old_failures.iter().map(ToString::to_string).collect();
         for entry in entries.iter_mut().filter(|entry| old_failures.contains(&entry.resource)) {

@@ -38,14 +38,9 @@ impl PlanReader {
     }
 }
 
-/// What the modes on disk do not tell: the paths that sensitive resources of the running graph have written, and the
-/// directories that the planned graph closes.
-pub(super) fn private_paths(running: &Graph, running_index: &HostIndex, planned: &Graph) -> BTreeSet<PathBuf> {
-    let sensitive = running.vertices().iter().filter(|vertex| vertex.meta.sensitive);
-    let with_secrets =
-        sensitive.filter_map(|vertex| running_index.get(&vertex.id)).flat_map(|it| it.paths.iter().cloned());
-    let closed = planned.vertices().iter().filter_map(|vertex| closed_directory(&vertex.resource));
-    with_secrets.chain(closed.map(Path::to_owned)).collect()
+/// What the modes on disk do not tell yet: the directories that the planned graph closes.
+pub(super) fn private_paths(planned: &Graph) -> BTreeSet<PathBuf> {
+    planned.vertices().iter().filter_map(|vertex| closed_directory(&vertex.resource)).map(Path::to_owned).collect()
 }
 
 /// Whether every user can reach and read as much of the path as exists.

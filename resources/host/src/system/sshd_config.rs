@@ -1,0 +1,206 @@
+//! Reads sshd's configuration with its includes, and finds the values that apply to an account.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::path::Path;
+
+use super::config_files::{ConfigFiles, IncludeBudget};
+use super::paths::glob::{self, NameGlob};
+
+pub const MAIN_FILE: &str = "/etc/ssh/sshd_config";
+
+/// One line of the configuration.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SshdSetting {
+    /// In lower case.
+    pub keyword: String,
+    pub arguments: Vec<String>,
+    /// The arguments of each `Match` line that the setting is below, including those of the files that include it.
+    conditions: Vec<Vec<String>>,
+}
+
+impl SshdSetting {
+    /// `None` for a comment or an empty line.
+    pub fn parse(line: &str) -> Option<Self> {
+        let line = line.trim_start_matches('\u{feff}').trim();
+        let (keyword, rest) = line.split_once(|sign: char| sign.is_whitespace() || sign == '=')?;
+        let words = rest.trim_start().trim_start_matches('=').split_whitespace();
+        let arguments = words.take_while(|word| !word.starts_with('#')).map(|word| word.trim_matches('"').to_owned());
+        let setting = Self { keyword: keyword.to_lowercase(), arguments: arguments.collect(), conditions: Vec::new() };
+        (!keyword.starts_with('#')).then_some(setting)
+    }
+}
+
+/// A connection, as `Match` lines see it.
+#[derive(Debug, Clone, Copy)]
+pub struct SshdClient<'a> {
+    pub user: &'a str,
+    pub groups: &'a BTreeSet<String>,
+    /// The answer to all other criteria, such as `Address`.
+    pub meets_other_criteria: bool,
+}
+
+/// Whether a list of patterns matches any of the names. A negated pattern that matches overrules all others.
+fn matches_list<'n>(list: &str, names: impl Iterator<Item = &'n str> + Clone) -> bool {
+    let matches = |pattern: &str| names.clone().any(|name| glob::matches(pattern, name));
+    list.split(',').any(matches) && !list.split(',').filter_map(|pattern| pattern.strip_prefix('!')).any(matches)
+}
+
+impl SshdClient<'_> {
+    fn is_in_groups(&self, list: &str) -> bool {
+        matches_list(list, self.groups.iter().map(String::as_str))
+    }
+
+    fn meets(&self, criteria: &[String]) -> bool {
+        criteria.chunks(2).all(|criterion| match (&*criterion[0].to_lowercase(), criterion.get(1)) {
+            ("all", _) => true,
+            ("user", Some(list)) => matches_list(list, [self.user].into_iter()),
+            ("group", Some(list)) => self.is_in_groups(list),
+            _ => self.meets_other_criteria,
+        })
+    }
+}
+
+#[derive(Debug, Default)]
+pub struct SshdConfig {
+    /// In the order in which sshd reads them.
+    settings: Vec<SshdSetting>,
+}
+
+impl SshdConfig {
+    /// `None` if there is no main file.
+    ///
+    /// # Errors
+    /// A file cannot be read, or the includes do not end.
+    pub fn read(main_file: &Path, files: &dyn ConfigFiles) -> io::Result<Option<Self>> {
+        let Some(text) = files.read(main_file)? else { return Ok(None) };
+        let directory = main_file.parent().unwrap_or(main_file);
+        let mut reader = Reader { files, directory, budget: IncludeBudget::default(), settings: Vec::new() };
+        reader.add(&text, &[], 0)?;
+        Ok(Some(Self { settings: reader.settings }))
+    }
+
+    /// All settings with a keyword, which has to be in lower case.
+    pub fn all<'s>(&'s self, keyword: &'s str) -> impl Iterator<Item = &'s SshdSetting> + Clone {
+        self.settings.iter().filter(move |setting| setting.keyword == keyword)
+    }
+
+    /// The lines that apply. Those in a matching `Match` block replace the global ones.
+    fn applying<'s>(&'s self, keyword: &'s str, client: SshdClient<'_>) -> Vec<&'s SshdSetting> {
+        let applying = self.all(keyword).filter(|it| it.conditions.iter().all(|criteria| client.meets(criteria)));
+        let (global, matched): (Vec<_>, Vec<_>) = applying.partition(|setting| setting.conditions.is_empty());
+        if matched.is_empty() { global } else { matched }
+    }
+
+    /// The arguments of a keyword whose first occurrence wins.
+    pub fn arguments<'s>(&'s self, keyword: &'s str, client: SshdClient<'_>) -> Option<&'s [String]> {
+        self.applying(keyword, client).first().map(|setting| &setting.arguments[..])
+    }
+
+    /// The first of those arguments, in lower case.
+    pub fn value(&self, keyword: &str, client: SshdClient<'_>) -> Option<String> {
+        Some(self.arguments(keyword, client)?.first()?.to_lowercase())
+    }
+
+    /// Whether `AllowUsers`, `DenyUsers`, `AllowGroups` and `DenyGroups` let the account in from some host.
+    pub fn lists_admit(&self, client: SshdClient<'_>) -> bool {
+        let patterns = |keyword| self.applying(keyword, client).into_iter().flat_map(|setting| &setting.arguments);
+        let is_user = |pattern: &String| glob::matches(pattern.split('@').next().unwrap_or_default(), client.user);
+        let is_member = |pattern: &String| client.is_in_groups(pattern);
+        !patterns("denyusers").any(is_user)
+            && !patterns("denygroups").any(is_member)
+            && (patterns("allowusers").next().is_none() || patterns("allowusers").any(is_user))
+            && (patterns("allowgroups").next().is_none() || patterns("allowgroups").any(is_member))
+    }
+}
+
+struct Reader<'a> {
+    files: &'a dyn ConfigFiles,
+    /// Where relative includes start.
+    directory: &'a Path,
+    budget: IncludeBudget,
+    settings: Vec<SshdSetting>,
+}
+
+impl Reader<'_> {
+    /// A `Match` block ends with its file.
+    fn add(&mut self, text: &str, outer: &[Vec<String>], depth: usize) -> io::Result<()> {
+        let mut conditions = outer.to_vec();
+        for setting in text.lines().filter_map(SshdSetting::parse) {
+            match &*setting.keyword {
+                "match" => conditions = [outer, &[setting.arguments]].concat(),
+                "include" => {
+                    for pattern in &setting.arguments {
+                        self.include(&self.directory.join(pattern), &conditions, depth + 1)?;
+                    }
+                }
+                _ => self.settings.push(SshdSetting { conditions: conditions.clone(), ..setting }),
+            }
+        }
+        Ok(())
+    }
+
+    fn include(&mut self, pattern: &Path, conditions: &[Vec<String>], depth: usize) -> io::Result<()> {
+        let name = |path: &Path| path.file_name().unwrap_or_default().to_string_lossy().into_owned();
+        let directory = pattern.parent().unwrap_or(pattern);
+        let glob = NameGlob::parse(&name(pattern)).filter(|_| !directory.to_string_lossy().contains(['*', '?', '[']));
+        let glob = glob.ok_or_else(|| io::Error::other("an `Include` pattern is not supported"))?;
+        for path in self.files.list(directory)? {
+            // Wildcards skip hidden files.
+            if glob.matches(&name(&path)) && (path == pattern || !name(&path).starts_with('.')) {
+                self.budget.spend(depth)?;
+                self.add(&self.files.read(&path)?.unwrap_or_default(), conditions, depth)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+    use std::path::PathBuf;
+
+    use super::*;
+
+    fn config(main: &str, drop_in: &str) -> io::Result<SshdConfig> {
+        let files = [(MAIN_FILE, main), ("/etc/ssh/d/a.conf", drop_in), ("/etc/ssh/d/a.conf.bak", "Port 9")];
+        let files = BTreeMap::from(files.map(|(path, text)| (PathBuf::from(path), text.to_owned())));
+        SshdConfig::read(Path::new(MAIN_FILE), &files).map(Option::unwrap)
+    }
+
+    #[test]
+    fn the_first_value_wins_unless_a_match_block_applies() {
+        let groups = BTreeSet::from(["staff".to_owned()]);
+        let client = SshdClient { user: "ann", groups: &groups, meets_other_criteria: false };
+        for (main, drop_in, expected) in [
+            ("Include d/*.conf\nBanner a", "# Banner c\r\nbanner = \"B\" # why\r\n", "b"),
+            ("Banner a\nInclude /etc/ssh/d/*.conf", "Banner b", "a"),
+            ("Include d/*.conf\nBanner a", "Match User bob\nBanner b", "a"),
+            ("Banner a\nMatch User bob,a*\nBanner b", "", "b"),
+            ("Banner a\nMatch User *,!ann\nBanner b", "", "a"),
+            ("Banner a\nMatch Group staff Address 10.*\nBanner b\nMatch all\nBanner c", "", "c"),
+            ("Banner a\nMatch User bob\nInclude d/*.conf", "Match all\nBanner b", "a"),
+        ] {
+            let config = config(main, drop_in).unwrap();
+            assert_eq!(config.value("banner", client).as_deref(), Some(expected), "{main}");
+            assert_eq!(config.value("port", client), None);
+        }
+        assert!(config("Include d/*.conf", "Include d/*.conf").is_err());
+    }
+
+    #[test]
+    fn lists_of_users_and_groups_add_up() {
+        let groups = BTreeSet::from(["staff".to_owned()]);
+        let client = SshdClient { user: "ann", groups: &groups, meets_other_criteria: false };
+        for (text, expected) in [
+            ("", true),
+            ("AllowUsers bob", false),
+            ("AllowUsers bob\nAllowUsers eve ann@10.*", true),
+            ("AllowUsers ann\nAllowGroups ssh", false),
+            ("AllowGroups st*\nDenyUsers ann", false),
+        ] {
+            assert_eq!(config(text, "").unwrap().lists_admit(client), expected, "{text}");
+        }
+    }
+}

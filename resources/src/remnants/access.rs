@@ -1,0 +1,127 @@
+//! Whether a thing lets somebody in. For files and their parts, the text on the host decides.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use mgmt_host::HostServices;
+use mgmt_host::system::config_files::ConfigFiles;
+use mgmt_host::system::files::paths_in;
+use mgmt_host::system::sshd_config::{self, SshdConfig, SshdSetting};
+use mgmt_host::system::sudoers;
+
+use super::{key_fingerprint, lines, part_removal, read_edited};
+use crate::things::{PruneRule, Sign, Thing, UNMANAGED_CONTENTS, line_digest};
+
+/// sshd's keywords that admit more people, or let them do more, with any value but these.
+const GRANTING_KEYWORDS: [(&str, &[&str]); 15] = [
+    ("authorizedkeyscommand", &["none"]),
+    ("authorizedprincipalscommand", &["none"]),
+    ("authorizedprincipalsfile", &["none"]),
+    ("challengeresponseauthentication", &["no"]),
+    ("gatewayports", &["no"]),
+    ("gssapiauthentication", &["no"]),
+    ("hostbasedauthentication", &["no"]),
+    ("kbdinteractiveauthentication", &["no"]),
+    ("kerberosauthentication", &["no"]),
+    ("passwordauthentication", &["no"]),
+    ("permitemptypasswords", &["no"]),
+    ("permitrootlogin", &["no", "prohibit-password", "without-password", "forced-commands-only"]),
+    ("permittunnel", &["no"]),
+    ("permituserenvironment", &["no"]),
+    ("trustedusercakeys", &["none"]),
+];
+
+/// The sorts of files that decide about access.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum AccessFile {
+    Sudoers,
+    SshdConfig,
+    Keys,
+}
+
+impl AccessFile {
+    pub fn at(path: &Path) -> Option<Self> {
+        let has_part = |start: &str| path.iter().any(|part| part.as_encoded_bytes().starts_with(start.as_bytes()));
+        let name = path.file_name()?.to_string_lossy();
+        // Public keys are no grant in these files.
+        let lists_hosts = ["known_hosts", "ssh_host_", "revoked", "ssh_config"].iter().any(|it| name.contains(it));
+        if path == Path::new(sudoers::MAIN_FILE) || path.starts_with("/etc/sudoers.d") {
+            Some(Self::Sudoers)
+        } else if path == Path::new(sshd_config::MAIN_FILE) || path.starts_with("/etc/ssh/sshd_config.d") {
+            Some(Self::SshdConfig)
+        } else {
+            (has_part("authorized_keys") || (path.starts_with("/etc/ssh") && !lists_hosts)).then_some(Self::Keys)
+        }
+    }
+
+    /// That of a file whose contents were managed, or of a part.
+    pub fn of(thing: &Thing) -> Option<Self> {
+        match (&thing.sign, &thing.rule) {
+            (Sign::Directory | Sign::Container, _) => None,
+            (_, PruneRule::ByName(why)) if why == UNMANAGED_CONTENTS && !thing.has_setting("content") => None,
+            _ => Self::at(text_file(thing)?),
+        }
+    }
+}
+
+fn text_file(thing: &Thing) -> Option<&Path> {
+    if let Sign::HiddenLine(file, _) = &thing.sign { Some(file) } else { thing.file().or(thing.file_of_hidden_part()) }
+}
+
+/// The files on this host's disks.
+pub struct PresentFiles;
+
+impl ConfigFiles for PresentFiles {
+    fn read(&self, path: &Path) -> std::io::Result<Option<String>> {
+        Ok(read_edited(path)?.map(|bytes| String::from_utf8_lossy(&bytes).into_owned()))
+    }
+
+    fn list(&self, directory: &Path) -> std::io::Result<Vec<std::path::PathBuf>> {
+        let mut paths = paths_in(directory)?;
+        paths.retain(|path| !path.is_dir());
+        Ok(paths)
+    }
+}
+
+/// The lines of its file that a thing consists of. For a part that cannot be located, that is the whole file.
+fn own_text(thing: &Thing, text: &[u8], host: &Arc<HostServices>) -> String {
+    let rest = thing.sign.edited_file().and_then(|_| part_removal(thing, host)?.try_edit(text).ok());
+    let rest = rest.map(|edited| edited.unwrap_or_else(|| text.to_vec())).unwrap_or_default();
+    let mut others = lines(&rest).peekable();
+    let is_own = |line: &&[u8]| match &thing.sign {
+        Sign::HiddenLine(_, digest) => line_digest(line) == *digest,
+        _ => others.next_if_eq(line).is_none(),
+    };
+    Vec::from_iter(lines(text).filter(is_own).map(String::from_utf8_lossy)).join("\n")
+}
+
+fn sshd_grants(text: &str, host: &HostServices) -> bool {
+    let settings = Vec::from_iter(text.lines().filter_map(SshdSetting::parse));
+    // On its own, such a list only restricts. Beside another one, it admits more people.
+    let extends_list = |keyword: &str| {
+        let own = settings.iter().filter(|it| it.keyword == keyword).count();
+        let config = SshdConfig::read(&host.machine.path(sshd_config::MAIN_FILE), &PresentFiles);
+        matches!(config, Ok(Some(config)) if config.all(keyword).count() > own)
+    };
+    settings.iter().any(|SshdSetting { keyword, arguments, .. }| {
+        let value = arguments.first().map(|word| word.to_lowercase()).unwrap_or_default();
+        match GRANTING_KEYWORDS.iter().find(|(name, _)| name == keyword) {
+            Some((_, restricting)) => !restricting.contains(&&*value),
+            None => matches!(&**keyword, "allowusers" | "allowgroups") && extends_list(keyword),
+        }
+    })
+}
+
+/// A file that cannot be read may grant anything. May block briefly.
+pub fn grants_access(thing: &Thing, host: &Arc<HostServices>) -> bool {
+    let Some((sort, file)) = AccessFile::of(thing).zip(text_file(thing)) else {
+        return thing.grants_access || thing.sign.account().is_some();
+    };
+    let Ok(contents) = read_edited(file) else { return true };
+    let text = own_text(thing, &contents.unwrap_or_default(), host);
+    match sort {
+        AccessFile::Sudoers => sudoers::grants_anything(&text),
+        AccessFile::SshdConfig => sshd_grants(&text, host),
+        AccessFile::Keys => text.lines().any(|line| key_fingerprint(line).is_some()),
+    }
+}

@@ -1,0 +1,71 @@
+//! Keeps the paths to which other files of the host refer.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+
+use mgmt_resources::things::Thing;
+
+use super::model::{HostChange, HostView, Reference, Remnant, Stay, Verdict};
+use crate::prune::ledger::{GraphNumber, Ledger};
+
+/// The result of one search of the host.
+#[derive(Default)]
+pub(super) struct HostUsers<'l> {
+    /// The remnants that a reference would keep.
+    searched: BTreeSet<String>,
+    /// `None` if the host has too many files.
+    references: Option<Vec<Reference>>,
+    new: Vec<&'l Thing>,
+}
+
+impl<'l> HostUsers<'l> {
+    pub(super) fn search(ledger: &'l Ledger, graph: GraphNumber, remnants: &[Remnant], host: &dyn HostView) -> Self {
+        let may_be_kept = |it: &&Remnant| {
+            it.verdict == Verdict::Prune
+                && it.is_under_prune
+                && !it.is_named()
+                && it.entry.thing.path().is_some()
+                && !host.grants_access(&it.entry.thing)
+        };
+        let things = Vec::from_iter(remnants.iter().filter(may_be_kept).map(|it| &it.entry.thing));
+        if things.is_empty() {
+            return Self::default();
+        }
+        // A tree that leaves as a whole is used as a whole.
+        let is_leaving = |top: &&Path| remnants.iter().any(|it| it.has_left() && Path::new(it.name()) == *top);
+        let mut paths = BTreeSet::from_iter(things.iter().filter_map(|thing| thing.tree()));
+        paths.retain(is_leaving);
+        paths.extend(things.iter().filter_map(|thing| thing.path()));
+        let sites = Vec::from_iter(ledger.graphs.values().flat_map(|graph| [&*graph.directory, &*graph.path]));
+        Self {
+            references: host.references(&paths, &sites),
+            searched: things.iter().map(|thing| thing.name.clone()).collect(),
+            new: ledger.new_entries(graph).map(|entry| &entry.thing).collect(),
+        }
+    }
+
+    /// Returns whether it has kept any. The others wait for the resources that end the references to them.
+    pub(super) fn keep_used(&self, remnants: &mut [Remnant], host: &dyn HostView) -> bool {
+        let references = self.references.as_deref().unwrap_or_default();
+        let going = remnants.iter().filter(|it| it.verdict == Verdict::Prune).map(|it| &it.entry.thing);
+        let ends = host.reference_ends(references, &HostChange { going: going.collect(), new: Some(self.new.clone()) });
+        let mut by_target = BTreeMap::<&Path, Vec<_>>::new();
+        references.iter().zip(ends).for_each(|it| by_target.entry(&it.0.target).or_default().push(it));
+        let mut has_kept = false;
+        for remnant in remnants.iter_mut().filter(|it| it.verdict == Verdict::Prune) {
+            let thing = &remnant.entry.thing;
+            let to = |path: Option<&Path>| path.and_then(|path| by_target.get(path)).into_iter().flatten();
+            let mut all = to(thing.path()).chain(to(thing.tree()).filter(|(reference, _)| reference.is_exact));
+            if !self.searched.contains(&thing.name) {
+                continue;
+            }
+            remnant.waits_for = all.clone().filter_map(|(_, end)| end.clone()).flatten().collect();
+            let lasting = all.find(|(_, end)| end.is_none()).map(|(reference, _)| reference.file.clone());
+            if lasting.is_some() || self.references.is_none() {
+                remnant.verdict = Verdict::Stay(lasting.map_or(Stay::Unsearched, Stay::Referenced));
+                has_kept = true;
+            }
+        }
+        has_kept
+    }
+}

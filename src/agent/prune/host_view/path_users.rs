@@ -1,0 +1,83 @@
+//! Which resources of a graph own, edit, use or mention each path.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use mgmt_host::system::paths::RealPaths;
+use mgmt_resources::kind::{DependencyKey, ResourceRelations};
+
+use super::references::paths_in_line;
+
+/// Vertex numbers by resolved path.
+#[derive(Default)]
+pub(super) struct PathUsers {
+    pub(super) owners: BTreeMap<PathBuf, usize>,
+    /// Of the files that a resource writes beside the one that it owns, such as the service of a timer.
+    pub(super) generators: BTreeMap<PathBuf, usize>,
+    pub(super) editors: BTreeMap<PathBuf, Vec<usize>>,
+    pub(super) users: BTreeMap<PathBuf, usize>,
+    /// In the text of a managed file, such as `ExecStart` or `include`.
+    pub(super) mentions: BTreeMap<PathBuf, usize>,
+    pub(super) job_users: BTreeMap<String, usize>,
+}
+
+/// Whether a unit starts the service of its name.
+pub(super) fn is_trigger(unit: &Path) -> bool {
+    unit.extension().is_some_and(|ending| ["timer", "socket", "path"].iter().any(|it| ending == *it))
+}
+
+/// Resolves paths through the links as the graph will leave them.
+pub(in crate::prune) fn planned_paths(relations: &[ResourceRelations]) -> RealPaths {
+    let links = relations.iter().filter_map(|it| it.links_to.clone().and_then(|to| Some((it.owns.clone()?, to))));
+    RealPaths::with_planned_links(links.collect())
+}
+
+impl PathUsers {
+    pub(super) fn new(all: &[ResourceRelations]) -> Self {
+        let (mut paths, mut real) = (Self::default(), planned_paths(all));
+        for (number, relations) in all.iter().enumerate() {
+            let owned = relations.owns.iter().chain(&relations.also_owns);
+            paths.owners.extend(owned.map(|path| (real.of_entry(path), number)));
+            let is_provided = |path: &&PathBuf| relations.provides.contains(&DependencyKey::Path((*path).clone()));
+            let generated = relations.also_writes.iter().filter(is_provided);
+            paths.generators.extend(generated.map(|path| (real.of_entry(path), number)));
+            if let Some(file) = &relations.edited_file {
+                paths.editors.entry(real.of_entry(&file.path)).or_default().push(number);
+            }
+            if !relations.tears_down() {
+                paths.add_uses(number, relations, &mut real);
+            }
+            paths.add_mentions(number, relations, &mut real);
+        }
+        paths
+    }
+
+    fn add_uses(&mut self, number: usize, relations: &ResourceRelations, real: &mut RealPaths) {
+        let keys = relations.wants.iter().chain(&relations.provides);
+        let named = keys.filter_map(|key| if let DependencyKey::Path(path) = key { Some(&**path) } else { None });
+        let used = relations.uses.iter().chain(&relations.home).map(PathBuf::as_path);
+        for path in named.chain(used).chain(relations.written_paths()) {
+            // A link on the way is used too.
+            self.users.extend([(real.of_entry(path), number), (path.to_owned(), number)]);
+        }
+        if let Some(unit) = relations.owns.as_ref().filter(|it| is_trigger(it)) {
+            self.users.insert(real.of_entry(&unit.with_extension("service")), number);
+        }
+    }
+
+    fn add_mentions(&mut self, number: usize, relations: &ResourceRelations, real: &mut RealPaths) {
+        let is_crontab =
+            relations.written_paths().any(|it| it.starts_with("/etc/cron.d") || it.ends_with("etc/crontab"));
+        // The text of a part is what it would write into an empty file.
+        let of_part = || relations.edited_file.as_ref()?.part.edit(b"");
+        let contents = relations.writes.as_ref().and_then(|it| it.0.read()).or_else(of_part);
+        let contents = contents.and_then(|bytes| String::from_utf8(bytes).ok());
+        let parts = relations.edits.iter().flat_map(|edits| &edits.wanted);
+        let lines = contents.iter().chain(parts).flat_map(|text| text.lines());
+        for line in lines.filter(|line| !line.trim().starts_with('#')) {
+            self.mentions.extend(paths_in_line(line, None).map(|path| (real.of_entry(&path), number)));
+            let user = line.split_whitespace().nth(if line.starts_with('@') { 1 } else { 5 }).filter(|_| is_crontab);
+            self.job_users.extend(user.map(|user| (user.to_owned(), number)));
+        }
+    }
+}

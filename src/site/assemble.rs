@@ -49,6 +49,7 @@ use top_level::TopLevelKeys;
 pub use crate::exports::{CollectedResource, ExportedResource, GraphExchange, SkippedExport};
 pub use crate::known_exports::{GoneExporters, KnownExports};
 
+pub use claims::real_paths_of;
 pub use expand::{EarlierRules, Expansion, GraphSite, HostInputs, RuleChange, ShownValue, SiteProbe};
 pub use kinds::folder::{check_kind_name, shipped_kinds, site_kinds};
 pub use kinds::manifest::read_manifest;

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use mgmt_host::system::sshd_config::{self, SshdClient, SshdConfig};
-use mgmt_host::system::sudoers::{self, SudoPolicy};
+use mgmt_host::system::accounts::sshd_config::{self, SshdClient, SshdConfig};
+use mgmt_host::system::accounts::sudoers::{self, SudoPolicy};
 
 fn only_file(path: &str, bytes: &[u8]) -> BTreeMap<PathBuf, String> {
     BTreeMap::from([(PathBuf::from(path), String::from_utf8_lossy(bytes).into_owned())])

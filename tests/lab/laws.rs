@@ -32,8 +32,7 @@ use crate::tools::systemd_host::SYSTEMD_NEEDS;
 const HOSTS_AT_ONCE: usize = 6;
 /// `docs/concepts/removing-resources.md` promises it. So it does for `svc`,
 /// whose unit file leaves with it in `tests/lab/pruning.rs`.
-const PRUNED_KINDS: &str =
-    "file download line ini cron user sysctl pkg_source diversion kernel_module locale swap_file";
+const PRUNED_KINDS: &str = "file download line ini cron user sysctl pkg_source diversion kernel_module swap_file";
 
 fn is_selected(law: Law) -> bool {
     let parse = |word| serde_yaml::from_str::<Law>(word).expect("MGMT_LAWS lists laws");

@@ -4,10 +4,10 @@ use std::path::Path;
 use std::sync::Arc;
 
 use mgmt_host::HostServices;
-use mgmt_host::system::config_files::ConfigFiles;
+use mgmt_host::system::accounts::config_files::ConfigFiles;
+use mgmt_host::system::accounts::sshd_config::{self, SshdConfig, SshdSetting};
+use mgmt_host::system::accounts::sudoers;
 use mgmt_host::system::files::paths_in;
-use mgmt_host::system::sshd_config::{self, SshdConfig, SshdSetting};
-use mgmt_host::system::sudoers;
 
 use super::{key_fingerprint, lines, part_removal, read_edited};
 use crate::things::{PruneRule, Sign, Thing, UNMANAGED_CONTENTS, line_digest};

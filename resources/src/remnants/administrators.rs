@@ -9,10 +9,10 @@ use std::time::UNIX_EPOCH;
 
 use mgmt_engine::Clock;
 use mgmt_host::HostServices;
+use mgmt_host::system::accounts::config_files::ConfigFiles;
 use mgmt_host::system::accounts::shadow::{self, SHADOW_FILE, ShadowEntry};
-use mgmt_host::system::config_files::ConfigFiles;
-use mgmt_host::system::sshd_config::{self, SshdClient, SshdConfig};
-use mgmt_host::system::sudoers::{self, FullSudo, SudoPolicy};
+use mgmt_host::system::accounts::sshd_config::{self, SshdClient, SshdConfig};
+use mgmt_host::system::accounts::sudoers::{self, FullSudo, SudoPolicy};
 
 use super::key_fingerprint;
 use crate::kinds::user::things::has_forced_command;

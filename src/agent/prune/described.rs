@@ -16,10 +16,9 @@ use mgmt_host::system::paths::normalize_path;
 use mgmt_resources::kind::ResourceRelations;
 use mgmt_resources::remnants::SourceTree;
 use mgmt_resources::things::{BY_HAND, PruneRule, Sign, Thing, ThingRole};
-use mgmt_site::assemble::{AssembleOptions, GraphExchange, GraphSite, HostInputs, PruneSwitch};
+use mgmt_site::assemble::{AssembleOptions, GraphExchange, GraphSite, HostInputs, PruneSwitch, real_paths_of};
 
 use super::decide::{Completeness, Described, GraphRun, Occasion, Operator, Runner};
-use super::host_view::planned_paths;
 use super::ledger::{Entry, GraphInputs, GraphNumber};
 use crate::service::index::StoredId;
 
@@ -129,7 +128,7 @@ impl PruneInput<'_> {
 
     /// Gives each vertex all of its things, with their final names. Returns the trees of the site that are tracked.
     pub(super) fn complete_things(&mut self) -> Vec<SiteTree> {
-        let (mut real, mut trees) = (planned_paths(self.relations), Vec::new());
+        let (mut real, mut trees) = (real_paths_of(&*self.relations), Vec::new());
         let collected: foldhash::HashSet<&Id> = self.exchange.collected.iter().map(|it| &it.id).collect();
         let mut implied_later = None;
         for (vertex, relations) in self.graph.vertices().iter().zip(self.relations.iter_mut()).rev() {

@@ -27,8 +27,6 @@ use super::described::PruneInput;
 use super::ledger::{Entry, Origin, Usage};
 use crate::service::index::StoredId;
 
-pub(super) use path_users::planned_paths;
-
 /// Stands for the unknown directory at which the relative paths of a text start.
 const RELATIVE: &str = "/\0";
 

@@ -67,7 +67,9 @@ pub(crate) struct AgentControlHandler {
     pub(crate) pruner: crate::prune::Pruner,
     /// Whether an edit with removals waits for the site's files to stop changing.
     pub(crate) awaits_quiet_site: Mutex<bool>,
-    pub(crate) remnant_probes: pruning::ProbeTurns,
+    /// When scripts were last asked about their remnants. It is locked while they run.
+    pub(crate) probed_at: Arc<tokio::sync::Mutex<Option<tokio::time::Instant>>>,
+    pub(crate) remnants_changed: tokio::sync::Notify,
     pub(crate) started: SystemTime,
     pub(crate) graph_error: Mutex<Option<String>>,
     /// Whether the first compilation of the graph runs. The empty graph in its place does not count as converged.

@@ -8,8 +8,7 @@ use mgmt_host::HostServices;
 use mgmt_site::assemble::GraphSite;
 use tokio::runtime::Runtime;
 
-use super::loading::{GraphCause, LoadedGraph, invalid_graph, load_quietly, with_logged_problems};
-use super::reload::pruning::delay_before;
+use super::loading::{GraphCause, LoadedGraph, delay_before, invalid_graph, load_quietly, with_logged_problems};
 use super::whole_input::wait_for_writer;
 use crate::exchange::state::VersionedExports;
 use crate::prune::{Pruner, QUIET_SITE_NOTE};
@@ -38,7 +37,7 @@ pub(super) fn load_when_complete(
                 if !std::mem::replace(&mut has_waited, true) {
                     tracing::info!(target: NOTE_TARGET, "{QUIET_SITE_NOTE}");
                 }
-                std::thread::sleep(delay);
+                runtime.block_on(async { tokio::time::sleep(delay).await });
             }
             // The files that `file()` reads may have arrived later too.
             let inputs = site.host_inputs();

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use mgmt_base::diagnostic::GraphProblem;
 use mgmt_base::diagnostic::{GraphProblems, Severity};
@@ -15,6 +16,7 @@ use mgmt_site::assemble::{self, AssembledGraph, GraphExchange, GraphPart, GraphU
 
 use crate::exchange::state::VersionedExports;
 use crate::kinds::KINDS;
+use crate::prune::{PruneInput, PruneOptions, Pruner};
 use crate::service::index::IndexRules;
 use crate::service::trust::{is_own_file_in, is_private_directory, untrusted_file};
 use crate::settings::RunSettings;
@@ -113,6 +115,19 @@ pub(super) fn load_quietly(
         problems,
         held,
     })
+}
+
+/// See [`Pruner::delay_before`]. Blocks.
+pub(super) fn delay_before(
+    pruner: &Pruner,
+    (site, LoadedGraph { graph, relations, exchange, switch, .. }): (&GraphSite, &mut LoadedGraph),
+    settings: &RunSettings,
+    given: &PruneOptions,
+    host: &Arc<HostServices>,
+) -> Option<Duration> {
+    let (switch, options) = (Some(switch.as_ref()?), &settings.options);
+    let input = PruneInput { graph, relations: &mut relations.clone(), exchange, switch, site, options, host };
+    pruner.delay_before(input, given)
 }
 
 pub(super) fn log_rendered(templates: usize) {

@@ -1,7 +1,7 @@
 //! Makes a new graph when its files, the facts of the host, or what other hosts share have changed.
 
 mod in_place;
-pub(super) mod pruning;
+mod pruning;
 mod source_code;
 
 use std::time::Duration;

@@ -20,7 +20,7 @@ pub(super) use lines::Claimant;
 use lines::LineIndex;
 
 /// Resolves paths with the symbolic links of this host and those that the graph creates.
-pub(super) fn real_paths_of<'a>(relations: impl IntoIterator<Item = &'a ResourceRelations>) -> RealPaths {
+pub fn real_paths_of<'a>(relations: impl IntoIterator<Item = &'a ResourceRelations>) -> RealPaths {
     let links = relations.into_iter().filter_map(|found| Some((found.links_to.as_ref()?, found.owns.as_ref()?)));
     RealPaths::with_planned_links(links.map(|(target, path)| (path.clone(), target.clone())).collect())
 }

@@ -71,6 +71,8 @@ pub(super) struct Case {
     pub(super) states: Vec<OtherState>,
     pub(super) absent: Option<OtherState>,
     pub(super) pruned: Option<OtherState>,
+    pub(super) revoked: Option<OtherState>,
+    pub(super) revocation_refused: Option<String>,
     pub(super) damages: Vec<Damage>,
     pub(super) costs: Option<Cost>,
     pub(super) reboot: bool,

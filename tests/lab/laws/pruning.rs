@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 use serde_json::{Value, json};
 
 use super::case::{DeclaredState, merged};
-use super::trial::{Run, Trial};
+use super::host::quoted;
+use super::trial::{Run, Trial, expect_words};
 
 pub(super) fn check_pruning(trial: &Trial<'_>) {
     let (case, state) = (trial.case, trial.case.first_state());
@@ -22,6 +23,7 @@ pub(super) fn check_pruning(trial: &Trial<'_>) {
         trial.expect_no_change("the run that adds `prune:`");
         check_new_spellings(trial);
         check_removal(trial, &named);
+        check_revocation(trial, &named);
         trial.declare(&state.declare);
     }
     if case.pruned.is_some() {
@@ -70,6 +72,26 @@ fn check_removal(trial: &Trial<'_>, leaving: &BTreeSet<String>) {
         let is_true = plan.is_green && plan.with_answer("would change") == &changed - &plan.with_answer("unknown");
         assert!(is_true && plan.remnants() == named, "the plan was false: {}\nThe run: {}", plan.output, run.output);
     }
+    trial.expect_kept();
+}
+
+/// Access that remains is a warning, and ends only by its exact name.
+fn check_revocation(trial: &Trial<'_>, remnants: &BTreeSet<String>) {
+    let (case, state) = (trial.case, trial.case.first_state());
+    if case.revoked.is_none() && case.revocation_refused.is_none() {
+        return;
+    }
+    let apply = || trial.host.sh(&format!("mgmt apply {}", trial.graph()));
+    expect_words(&apply(), "warning: remnant");
+    let output = trial.host.sh("mgmt prune --yes; mgmt prune '*' --yes");
+    trial.expect_agreement(&state.probes, &output);
+    let names = Vec::from_iter(remnants.iter().map(|name| quoted(name))).join(" ");
+    let (code, output) = trial.host.run(&format!("mgmt prune --yes {names}"));
+    assert_eq!(code == 0, case.revoked.is_some(), "{output}");
+    expect_words(&output, case.revocation_refused.as_deref().unwrap_or("pruned:"));
+    let probes = case.revoked.as_ref().map_or(state.probes, |revoked| case.other_state(revoked).probes);
+    trial.expect_agreement(&probes, &output);
+    assert_eq!(apply().contains("warning: remnant"), case.revoked.is_none());
     trial.expect_kept();
 }
 

@@ -26,7 +26,7 @@ prepare() {
 key() { cat "/srv/keys/$1.pub"; }
 save() { cat >/srv/saved && mv /srv/saved "$1"; }
 describe() { echo "resources: {$1}" | save $SITE/story.yaml; }
-apply() { describe "$1" && mgmt apply $SITE "${@:2}"; }
+apply() { describe "$1" && MGMT_TEST_TIMER_DIVISOR=10 mgmt apply $SITE "${@:2}"; }
 start_service() { cp $SITE/* /etc/mgmt/graph.d && SITE=/etc/mgmt/graph.d && mgmt setup; }
 # vhost NAME [DIRECTIVE]: nginx refuses two of them.
 vhost() {

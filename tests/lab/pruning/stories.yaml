@@ -13,6 +13,9 @@ access:
     people "bob: $(key 0)"; start_service; eventually is_settled
     prints 'root refused root' logins bob
     people ''
+    eventually prints 'refused refused user' logins bob
+    says 1 'WARNING' mgmt status --check
+    says 0 'would also block its other keys' mgmt prune --yes
     eventually prints 'user[bob] stays' remnants
     prints 'refused refused refused' logins bob
     prints 'bob staff' id -nG bob
@@ -83,8 +86,55 @@ access:
     describe ''
     says 0 'could lock you out' su bob -c "sudo mgmt apply $SITE"
     says 0 root su bob -c 'sudo -n whoami'
+  the last administrator of the host stays: |
+    save $SITE/base.yaml <<<"{prune: lab, resources: {user: [{name: deploy, authorized_keys: ['$(key 1)']}]}}"
+    rule="file: [{path: /etc/sudoers.d/bob, content: \"bob ALL=(ALL) NOPASSWD: ALL\\n\"},
+      {path: /etc/sudoers.d/deploy, content: \"deploy ALL=NOPASSWD: /bin/true\\n\"}]"
+    apply "$rule, user: [{name: bob, authorized_keys: ['$(key 0)']}]"
+    says 0 'nobody who can log in' apply "$rule"
+    prints 'root refused refused' logins bob
+  an administrator that no graph knows makes confirmation needless: |
+    bob_by_hand 0; apply ''
+    echo '{prune: lab, resources: {msg: [{name: hello}]}}' | save $SITE/base.yaml
+    apply ''
+    prints 2 expiry anna
+  an administrator whom sshd refuses does not count: |
+    bob_by_hand 0; echo 'DenyUsers bob' >/etc/ssh/sshd_config.d/deny.conf; apply ''
+    echo '{prune: lab, resources: {msg: [{name: hello}]}}' | save $SITE/base.yaml
+    says 0 'nobody who can log in' apply ''
+    prints '' expiry anna
+  remaining access warns until it ends or is accepted: |
+    useradd bob; echo 'bob ALL=NOPASSWD: ALL' >/etc/sudoers.d/bob; echo 'Defaults lecture' >/etc/sudoers.d/options
+    printf 'PermitRootLogin no\nPasswordAuthentication yes\n' >/etc/ssh/sshd_config.d/old.conf
+    describe "file: [{path: /etc/sudoers.d/bob, content: \"bob ALL=(ALL) NOPASSWD: ALL\\n\"}, {path: /etc/sudoers.d/options, content: \"Defaults !lecture\\n\"}],
+      line: [{name: root, path: /etc/ssh/sshd_config.d/old.conf, starts: PermitRoot, line: PermitRootLogin yes},
+        {name: passwords, path: /etc/ssh/sshd_config.d/old.conf, starts: Password, line: PasswordAuthentication no}]"
+    start_service; eventually is_settled; describe ''
+    granting() { mgmt prune --json | python3 -c 'import json, sys; print(*[it["resource"] for it in json.load(sys.stdin)["remnants"] if "grants_access" in it])'; }
+    eventually prints 'file[/etc/sudoers.d/bob] line[root]' granting
+    mgmt prune '*' --yes; says 1 WARNING mgmt status --check
+    mgmt prune 'line[root]' --yes; says 1 '' grep PermitRoot /etc/ssh/sshd_config.d/old.conf
+    mgmt prune --keep /etc/sudoers.d/bob --yes; mgmt status --check
+    says 0 root su bob -c 'sudo -n whoami'
 
 services:
+  one instance of a unit is stopped: |
+    workers() {
+      apply "file: [{path: /etc/systemd/system/worker@.service, content: \"[Service]\nExecStart=sleep 1d\n[Install]\nWantedBy=multi-user.target\n\"}],
+        svc: [{for: n in $1, name: 'worker@{{ n }}', state: running, startup: enabled}]"
+    }
+    workers 'range(3)'; workers 'range(2)'
+    prints 'worker@0.service active worker@1.service active' units 'worker@*'
+    prints '' find /etc -name 'worker@2*'
+  a script stays only for a job that stays: |
+    jobs() {
+      apply "file: [{path: /srv/$1, content: x}, {path: /srv/by-hand-$1, content: x}], cron: [{name: timer, schedule: daily, cmd: /srv/$1},
+        {name: tab, schedule: 0 1 * * *, cmd: /srv/$1 a, crontab: true}, {name: $1, schedule: daily, cmd: /srv/$1},
+        {name: tab-$1, schedule: 0 1 * * *, cmd: /srv/$1 b, crontab: true}]"
+    }
+    jobs old; (crontab -l; echo '@daily /srv/by-hand-old') | crontab -
+    says 0 'crontabs/root uses it' jobs new
+    prints /srv/by-hand-old ls /srv/*old
   a job, a vhost and a unit are renamed: |
     named() {
       local unit="[Service]\nExecStart=flock -n /run/port sleep 1d\nExecStop=sleep 1\nExecStop=touch /run/stopped-$1\n"

@@ -4,9 +4,12 @@
 //! A name that the files have costs at most two `stat` calls. The files are parsed again only after they have changed.
 //! A child process gets 5 seconds, and its output is bounded. This module must not know its callers or their purpose.
 
+pub mod config_files;
 pub mod database;
 pub mod editing;
 pub mod shadow;
+pub mod sshd_config;
+pub mod sudoers;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use mgmt_host::HostServices;
-use mgmt_host::system::config_files::ConfigFiles;
+use mgmt_host::system::accounts::config_files::ConfigFiles;
 use mgmt_resources::kind::{FilePart, ResourceRelations};
 use mgmt_resources::remnants::access::PresentFiles;
 use mgmt_resources::remnants::{part_removal, read_edited};

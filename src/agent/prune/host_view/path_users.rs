@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use mgmt_host::system::paths::RealPaths;
 use mgmt_resources::kind::{DependencyKey, ResourceRelations};
+use mgmt_site::assemble::real_paths_of;
 
 use super::references::paths_in_line;
 
@@ -26,15 +27,9 @@ pub(super) fn is_trigger(unit: &Path) -> bool {
     unit.extension().is_some_and(|ending| ["timer", "socket", "path"].iter().any(|it| ending == *it))
 }
 
-/// Resolves paths through the links as the graph will leave them.
-pub(in crate::prune) fn planned_paths(relations: &[ResourceRelations]) -> RealPaths {
-    let links = relations.iter().filter_map(|it| it.links_to.clone().and_then(|to| Some((it.owns.clone()?, to))));
-    RealPaths::with_planned_links(links.collect())
-}
-
 impl PathUsers {
     pub(super) fn new(all: &[ResourceRelations]) -> Self {
-        let (mut paths, mut real) = (Self::default(), planned_paths(all));
+        let (mut paths, mut real) = (Self::default(), real_paths_of(all));
         for (number, relations) in all.iter().enumerate() {
             let owned = relations.owns.iter().chain(&relations.also_owns);
             paths.owners.extend(owned.map(|path| (real.of_entry(path), number)));

@@ -6,7 +6,6 @@ use std::time::Duration;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::verdict::ResourceFacts;
 use mgmt_mesh::messages::printable;
-use tokio::sync::{Mutex, Notify};
 use tokio::task::{block_in_place, spawn_blocking};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -24,17 +23,10 @@ pub(in crate::run) const PROBE_INTERVAL: Duration = Duration::from_secs(60);
 const PROBE_AGE_MAX: Duration = Duration::from_secs(1);
 const PROBE_WAIT_MAX: Duration = Duration::from_secs(3);
 
-/// Lets one search for vanished remnants run at a time.
-#[derive(Default)]
-pub(crate) struct ProbeTurns {
-    last_end: Arc<Mutex<Option<Instant>>>,
-    pub(in crate::run) graph_changed: Notify,
-}
-
 impl AgentControlHandler {
     /// Dropping the future does not stop the scripts.
     async fn probe_remnants(self: &Arc<Self>) {
-        let mut last_end = Arc::clone(&self.remnant_probes.last_end).lock_owned().await;
+        let mut last_end = Arc::clone(&self.probed_at).lock_owned().await;
         if last_end.is_some_and(|end| end.elapsed() < PROBE_AGE_MAX) {
             return;
         }
@@ -62,7 +54,7 @@ impl AgentControlHandler {
                 sleep(interval).await;
                 self.probe_remnants().await;
             } else {
-                self.remnant_probes.graph_changed.notified().await;
+                self.remnants_changed.notified().await;
             }
         }
     }

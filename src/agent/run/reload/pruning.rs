@@ -1,35 +1,19 @@
 //! Gives each graph of the agent its removals, and takes them out again when they have succeeded.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use mgmt_engine::Vertex;
-use mgmt_host::HostServices;
 use mgmt_resources::kind::ResourceRelations;
 use mgmt_site::assemble::GraphSite;
 use tokio::task::block_in_place;
 use tokio::time::Instant;
 
-use crate::prune::{Occasion, PruneInput, PruneOptions, Pruner, QUIET_SITE_NOTE};
+use crate::prune::{Occasion, PruneInput, PruneOptions, QUIET_SITE_NOTE};
 use crate::run::Agent;
-use crate::run::loading::LoadedGraph;
-use crate::settings::RunSettings;
+use crate::run::loading::{LoadedGraph, delay_before};
 
 /// The repairs of this time share one write of the ledger.
 const SETTLE_DELAY: Duration = Duration::from_millis(300);
-
-/// See [`Pruner::delay_before`]. Blocks.
-pub(in crate::run) fn delay_before(
-    pruner: &Pruner,
-    (site, LoadedGraph { graph, relations, exchange, switch, .. }): (&GraphSite, &mut LoadedGraph),
-    settings: &RunSettings,
-    given: &PruneOptions,
-    host: &Arc<HostServices>,
-) -> Option<Duration> {
-    let (switch, options) = (Some(switch.as_ref()?), &settings.options);
-    let input = PruneInput { graph, relations: &mut relations.clone(), exchange, switch, site, options, host };
-    pruner.delay_before(input, given)
-}
 
 impl Agent {
     pub(in crate::run) fn add_removals(&self, loaded: &mut LoadedGraph) {
@@ -95,7 +79,7 @@ impl Agent {
             self.settle_ledger_before_load();
             let before = pruner.remnants();
             pruner.prepare(input, &given);
-            self.control.remnant_probes.graph_changed.notify_one();
+            self.control.remnants_changed.notify_one();
             // `apply` prints them at its end.
             if self.settings.state.directory() == self.settings.host_directory {
                 pruner.remnants().log_since(&before);

@@ -19,6 +19,19 @@ cases:
   spellings: [{zone: public}]
   damages: [firewall-cmd --remove-service=http]
   absent: {prints: 'no'}
+  revoked: {prints: 'no'}
+- name: the only entry for SSH
+  before: ready; both --remove-service=ssh; mkdir -p /etc/ssh; echo 'Port 22' >/etc/ssh/sshd_config
+  declare: {rich_rule: rule family=ipv4 source address=198.51.100.0/24 service name=ssh accept}
+  judge: reachable 198.51.100.7 22 23
+  prints: '22'
+  revocation_refused: the last rule that admits port 22/tcp
+- name: a second entry for SSH
+  before: ready; mkdir -p /etc/ssh; echo 'Port 22' >/etc/ssh/sshd_config
+  declare: {port: 22-23/tcp}
+  judge: reachable 198.51.100.7 22 23
+  prints: 22 23
+  revoked: {prints: '22'}
 - name: networks in other spellings, in one configuration
   before: |
     ready; firewall-cmd --permanent --zone=trusted --add-source=198.51.100.9/24

@@ -42,6 +42,20 @@ cases:
   - {run: sql 'DROP USER shop@localhost', noticed_by: poll}
   - {run: sql 'GRANT SELECT ON *.* TO shop@localhost', noticed_by: recheck}
   absent: {prints: ''}
+  revoked: {judge: "can shop first; grants shop | grep -c shop", prints: '1'}
+
+- name: a locked account is unlocked
+  before: sql "CREATE USER shop@localhost IDENTIFIED BY 'first' ACCOUNT LOCK"
+  declare: {login: true}
+  prints: login
+  states: [{declare: {login: false}, prints: ''}]
+
+- name: the account with which mgmt connects
+  declare: {user: root}
+  expect: same
+  judge: sql 'SELECT current_user()'
+  prints: root@localhost
+  revocation_refused: mgmt or the server uses the account
 
 - name: purge and revoked reach every sort of grant
   before: |

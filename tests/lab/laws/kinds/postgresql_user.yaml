@@ -33,6 +33,14 @@ cases:
   - {run: sql 'DROP ROLE shop', noticed_by: poll}
   - {run: sql 'GRANT staff TO shop WITH ADMIN OPTION; GRANT pg_monitor TO shop; ALTER ROLE shop SUPERUSER', noticed_by: recheck}
   absent: {prints: ''}
+  revoked: {judge: "can shop first; sql \"SELECT 'kept' FROM pg_roles WHERE rolname = 'shop'\"", prints: kept}
+
+- name: the role with which mgmt connects
+  declare: {name: postgres, superuser: true}
+  expect: same
+  judge: sql 'SELECT current_user'
+  prints: postgres
+  revocation_refused: mgmt connects as the role postgres
 
 - name: odd texts, an old hash, and a password for postgres
   before: |

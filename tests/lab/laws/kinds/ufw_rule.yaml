@@ -19,6 +19,19 @@ cases:
   states: [{declare: {action: deny}, prints: 25 1}]
   damages: [ufw --force delete 1]
   absent: {declare: {action: absent}, prints: 25 0}
+  revoked: {prints: 25 0}
+- name: the only rule for SSH
+  before: mkdir -p /etc/ssh; echo 'Port 2222' >/etc/ssh/sshd_config; ufw allow from 2001:db8::/64 to any port 2222 proto tcp
+  declare: {port: '2000:3000'}
+  judge: rules | grep -c 2000
+  prints: '1'
+  revocation_refused: the last rule that admits port 2222/tcp
+- name: a wide rule for SSH beside a narrow one
+  before: mkdir -p /etc/ssh; echo 'Port 22' >/etc/ssh/sshd_config; ufw allow from 198.51.100.0/24 to any port 22 proto tcp
+  declare: {port: 22}
+  judge: reachable 198.51.100.7 22; reachable 203.0.113.7 22
+  prints: 22 22
+  revoked: {prints: '22'}
 - name: absent finds other spellings, and they come back as they were
   before: |
     ufw allow log WWW comment web; ufw deny 25/tcp

@@ -5,7 +5,7 @@ use std::io;
 use std::path::Path;
 
 use super::config_files::{ConfigFiles, IncludeBudget};
-use super::paths::glob::{self, NameGlob};
+use crate::system::paths::glob::{self, NameGlob};
 
 pub const MAIN_FILE: &str = "/etc/ssh/sshd_config";
 

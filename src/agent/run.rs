@@ -335,9 +335,6 @@ impl Agent {
         let part = loaded.part.as_ref().map(|part| part.cut_from(&graph));
         self.part = loaded.part.map(|part| part.summary);
         self.has_graph = true;
-        if cause == GraphCause::FileRead {
-            *self.control.awaits_quiet_site.lock() = false;
-        }
         self.notify_ready();
         self.exchange.set_problems(&problems);
         self.control.set_graph_warnings(&problems);
@@ -378,6 +375,7 @@ impl Agent {
         self.note_graph_start(cause);
         self.control.load_failed_repairs();
         if cause == GraphCause::FileRead {
+            *self.control.awaits_quiet_site.lock() = false;
             crate::service::unfinished::warn_of_edits(&self.engine.failed_repairs(), graph);
         }
         if cause == GraphCause::FileRead && !self.settings.exit_when_converged {

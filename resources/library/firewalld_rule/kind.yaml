@@ -54,7 +54,8 @@ parameters:
     default: present
   keep_last:
     type: boolean
-    doc: With `state: absent`, fail rather than delete the last rule that admits SSH or the mesh. `mgmt prune` sets this.
+    doc: >-
+      With `state: absent`, fail rather than delete the last rule that admits SSH or the mesh. `mgmt prune` sets this.
     compare: never
     rare: true
 access:

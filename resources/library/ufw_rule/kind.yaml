@@ -95,7 +95,8 @@ parameters:
     compare: never
   keep_last:
     type: boolean
-    doc: With `action: absent`, fail rather than delete the last rule that admits SSH or the mesh. `mgmt prune` sets this.
+    doc: >-
+      With `action: absent`, fail rather than delete the last rule that admits SSH or the mesh. `mgmt prune` sets this.
     compare: never
     rare: true
 access:

@@ -3,6 +3,7 @@
 //! Only this module uses petgraph. Vertices are numbered in the order they were added.
 
 pub mod diff;
+pub mod later_packages;
 pub mod meta;
 
 use std::cmp::Reverse;
@@ -107,6 +108,7 @@ pub struct Graph {
     numbers: HashMap<Id, usize>,
     edges: Vec<Edge>,
     pairs: HashMap<(usize, usize), usize>,
+    late_notifications: Vec<Edge>,
 }
 
 impl Graph {
@@ -189,6 +191,18 @@ impl Graph {
         }
     }
 
+    /// Removes and returns the edges that order vertices.
+    pub fn take_edges(&mut self) -> Vec<Edge> {
+        self.pairs.clear();
+        std::mem::take(&mut self.edges)
+    }
+
+    /// Lets a change of `from` refresh `to`, without ordering the two: `to` may run first. The refresh follows when all
+    /// late notifiers of `to` are clean.
+    pub fn notify_late(&mut self, from: usize, to: usize) {
+        self.late_notifications.push(Edge::dependency(from, to, true));
+    }
+
     /// The number of the vertex with this id.
     pub fn number(&self, id: &Id) -> Option<usize> {
         self.numbers.get(id).copied()
@@ -199,9 +213,19 @@ impl Graph {
         &self.vertices
     }
 
-    /// All edges, in the order they were added.
+    /// The edges that order vertices, in the order they were added.
     pub fn edges(&self) -> &[Edge] {
         &self.edges
+    }
+
+    /// See [`notify_late`](Self::notify_late).
+    pub fn late_notifications(&self) -> &[Edge] {
+        &self.late_notifications
+    }
+
+    /// The edges and the late notifications. Together they may form cycles.
+    pub fn all_edges(&self) -> impl Iterator<Item = &Edge> {
+        self.edges.iter().chain(&self.late_notifications)
     }
 
     /// The vertices in topological order. Where several could be next, the one with the lowest number is. Vertices on

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::redaction::blank_secrets;
+use crate::redaction::blank_in_message;
 use crate::vertex_state::VertexState;
 
 /// Declares the reasons together with their list and their words, so that none can be left out.
@@ -153,10 +153,10 @@ impl Deferral {
 
     /// Without secrets. See [`Meta::hides_faults`](crate::Meta::hides_faults).
     #[must_use]
-    pub fn redacted(self, hides_faults: bool) -> Self {
+    pub fn redacted(self, is_sensitive: bool, hides_faults: bool) -> Self {
         let text = match hides_faults && self.reason.is_left_alone() {
             true => "drift detected; the reason is hidden: sensitive resource".into(),
-            false => blank_secrets(&self.text).into(),
+            false => blank_in_message(&self.text, is_sensitive).into(),
         };
         Self { text, ..self }
     }

@@ -92,6 +92,9 @@ pub struct ResourceTraits {
     /// Whether it changes something that packages ship, such as a unit or a file to edit. Then it does not start during
     /// an installation, when these are incomplete.
     pub uses_shipped_things: bool,
+    /// Set if its creation takes an ID from a sequence that it shares with other resources. A drift counts as a creation
+    /// if its overlap is [`PackageOverlap::None`] or [`PackageOverlap::Creates`].
+    pub id_allocation: Option<IdAllocation>,
     pub disturbed_by: Disturbance,
     /// Whether its repair waits until no other vertex is at work.
     pub runs_last: bool,
@@ -111,12 +114,26 @@ impl ResourceTraits {
         only_supplies_packages: false,
         installs_package: false,
         uses_shipped_things: false,
+        id_allocation: None,
         disturbed_by: Disturbance::Nothing,
         runs_last: false,
         stands_in_for: None,
     };
     /// The defaults, for a check that is proof.
     pub const PROVABLE: Self = Self { check_is_proof: true, ..Self::DEFAULT };
+}
+
+/// How a new thing, such as an account, gets its ID.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum IdAllocation {
+    Declared,
+    NextFree,
+}
+
+impl IdAllocation {
+    pub const fn of(declared_id: Option<u32>) -> Self {
+        if declared_id.is_some() { Self::Declared } else { Self::NextFree }
+    }
 }
 
 /// The work of the system that makes a resource look wrong for a while.
@@ -279,11 +296,13 @@ pub struct PlannedPackage {
     pub resource: String,
     /// Whether edges lead from it to the resource. Otherwise it is only the first of the packages.
     pub is_predecessor: bool,
+    /// Whether a single edge does. Only then is it likely to be the package that provides the missing thing.
+    pub is_direct_predecessor: bool,
 }
 
 impl Display for PlannedPackage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(if self.is_predecessor { &self.resource } else { "a package" })
+        f.write_str(if self.is_direct_predecessor { &self.resource } else { "a package" })
     }
 }
 

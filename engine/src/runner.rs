@@ -359,7 +359,7 @@ impl Engine {
     /// The name of the present graph, and its number of vertices and of edges.
     pub fn graph_size(&self) -> (String, usize, usize) {
         let core = self.shared.lock();
-        (core.graph.name().to_owned(), core.graph.vertices().len(), core.graph.edges().len())
+        (core.graph.name().to_owned(), core.graph.vertices().len(), core.graph.all_edges().count())
     }
 
     /// Ends all watches and worker threads. Call it after draining: it does not wait for actions that run as tasks.

@@ -17,11 +17,14 @@ pub mod backoff;
 mod cluster_semaphores;
 mod contradictions;
 pub mod convergence;
+mod creation_turns;
 mod echoes;
 mod failures;
+mod late_refreshes;
 mod local_semaphores;
 mod mere_order;
 mod outcomes;
+mod package_progress;
 mod package_waits;
 mod pause;
 mod repair_chain;
@@ -43,10 +46,12 @@ use crate::reason::{Deferral, Reason};
 use crate::report::{KindCounts, Report, ReportKind};
 use crate::resource::{Applied, Cause, Fault, VertexTicket};
 use crate::schedule::convergence::{Activity, ActivityCounts, Convergence};
+use crate::schedule::creation_turns::CreationTurns;
 use crate::schedule::echoes::EchoDecision;
 use crate::schedule::local_semaphores::LocalSemaphores;
+use crate::schedule::package_progress::PackageProgress;
 use crate::schedule::repair_chain::RecentRepairs;
-use crate::schedule::successors::{MereOrder, Successors};
+use crate::schedule::successors::{LateNotifications, MereOrder, Successors};
 use crate::schedule::vertex::{Phase, ScheduledVertex, SemaphoreRequestId};
 
 pub use vertex::{ActionKind, CheckSummary};
@@ -186,6 +191,7 @@ pub struct Schedule {
     /// The dependencies.
     successors: Successors,
     order: MereOrder,
+    late: LateNotifications,
     /// Slot of each vertex of the present graph, by number.
     slots: Vec<u32>,
     free_slots: Vec<u32>,
@@ -197,6 +203,7 @@ pub struct Schedule {
     alarms: BinaryHeap<Reverse<(Moment, u32, u32, Alarm)>>,
     local_semaphores: LocalSemaphores,
     packages: PackageProgress,
+    creations: CreationTurns,
     paused: PausedVertices,
     /// Vertices whose repair waits until no other vertex is at work.
     last_waiters: Vec<VertexTicket>,
@@ -233,6 +240,7 @@ impl Schedule {
             vertices: Vec::new(),
             successors: Successors::default(),
             order: MereOrder::default(),
+            late: LateNotifications::default(),
             slots: Vec::new(),
             free_slots: Vec::new(),
             freed_slots: Vec::new(),
@@ -240,6 +248,7 @@ impl Schedule {
             alarms: BinaryHeap::new(),
             local_semaphores: LocalSemaphores::default(),
             packages: PackageProgress::default(),
+            creations: CreationTurns::default(),
             paused: PausedVertices::default(),
             last_waiters: Vec::new(),
             counts: BTreeMap::new(),
@@ -306,11 +315,16 @@ impl Schedule {
                 self.withdraw_repair(slot, now);
                 continue;
             }
+            let turn = vertex.creation_turn.filter(|_| kind == ActionKind::Apply && vertex.is_creating);
+            if turn.is_some_and(|turn| self.creations.park(turn)) {
+                continue;
+            }
             if vertex.after_probe.is_some() {
                 break (slot, kind);
             } else if kind != ActionKind::Check || vertex.blockers == 0 {
                 if kind == ActionKind::Check && self.awaits_packages(slot) {
                     self.await_packages(slot);
+                    self.update_convergence(now);
                     continue;
                 }
                 break (slot, kind);
@@ -564,8 +578,8 @@ impl Schedule {
             pause.tick_due = true;
             return;
         }
-        for edge in self.successors.edges_of(ticket.slot) {
-            let (slot, _) = self.successors.edge(edge);
+        let successors: Vec<u32> = self.successors.of(ticket.slot).chain(self.late.receivers.of(ticket.slot)).collect();
+        for slot in successors {
             self.vertices[slot as usize].release_throttle_on_schedule();
             self.raise(self.ticket_of(slot), Cause::Tick, now);
         }
@@ -738,9 +752,9 @@ impl Schedule {
     /// Changes the phase of a vertex. All changes must go through here, because they are counted.
     fn set_phase(&mut self, slot: u32, phase: Phase) {
         let vertex = &mut self.vertices[slot as usize];
-        if vertex.leads_to_package {
-            self.packages.busy -= usize::from(vertex.phase.makes_progress());
-            self.packages.busy += usize::from(phase.makes_progress());
+        self.packages.count(vertex.package_rank, vertex.phase.makes_progress(), phase.makes_progress());
+        if let Some(turn) = vertex.creation_turn {
+            self.creations.record_phase(turn, slot, phase);
         }
         vertex.phase = phase;
         self.order.touch(slot);
@@ -760,7 +774,11 @@ impl Schedule {
     fn update_convergence(&mut self, now: Moment) {
         // First, because it may start packages. Last, because the waiters change their phases.
         self.update_order(now);
+        self.deliver_late_refreshes(now);
         self.release_package_waiters(now);
+        if let Some(slot) = self.creations.release_next() {
+            self.ready.push_front(slot);
+        }
         self.release_last_waiter(now);
         self.update_order(now);
         let mut convergence = self.convergence;
@@ -774,8 +792,8 @@ impl Schedule {
     /// Whether a vertex that runs last has to wait after its check. If so, it is noted as waiting.
     fn awaits_all_others(&mut self, ticket: VertexTicket) -> bool {
         let vertex = &mut self.vertices[ticket.slot as usize];
-        let waits = vertex.traits.runs_last
-            && (self.running > 1 || !self.ready.is_empty() || !self.packages.waiters.is_empty());
+        let waits =
+            vertex.traits.runs_last && (self.running > 1 || !self.ready.is_empty() || self.packages.has_waiters());
         if waits {
             vertex.deferral = Some(Box::new(Deferral::new(Reason::RunsLast, "all other resources")));
             self.last_waiters.retain(|waiter| waiter.slot != ticket.slot);
@@ -802,15 +820,4 @@ impl Schedule {
             })
         })
     }
-}
-
-/// The packages of the graph, and the vertices that wait for them.
-#[derive(Debug, Default)]
-struct PackageProgress {
-    /// Slots of the vertices that install packages.
-    slots: Vec<u32>,
-    /// Number of vertices that make progress and lead to a package.
-    busy: usize,
-    /// Slots of the vertices that wait until the packages are settled.
-    waiters: Vec<u32>,
 }

@@ -12,8 +12,8 @@ use crate::dyn_resource::PendingRepair;
 use crate::gate::GatedResource;
 use crate::graph::diff::{GraphDiff, VertexDiff};
 use crate::graph::{Graph, Vertex};
-use crate::reason::Reason;
-use crate::redaction::blank_secrets;
+use crate::reason::{Deferral, Reason};
+use crate::redaction::blank_in_message;
 use crate::report::Report;
 use crate::resource::{Applied, CheckResult, Fault, LeaseWatch, StopSignal, Urgency, VertexTicket};
 use crate::runner::job::{ActionJob, ActionResult, SemaphoreTask};
@@ -187,8 +187,8 @@ impl EngineCore {
         let event = match result {
             ActionResult::Checked(Ok(CheckResult::Drifted(repair))) => {
                 let text = if secrecy.sensitive { repair.sensitive_text() } else { repair.to_string() };
-                let summary =
-                    CheckSummary::Drifted(blank_secrets(&text).into_owned(), repair.package_overlap(), repair.target());
+                let text = blank_in_message(&text, false).into_owned();
+                let summary = CheckSummary::Drifted(text, repair.package_overlap(), repair.target());
                 slot.repair = Some(repair);
                 ScheduleEvent::Checked(ticket, Ok(summary))
             }
@@ -200,7 +200,7 @@ impl EngineCore {
                 ScheduleEvent::Checked(ticket, Err(secrecy.of_fault(Fault::new(why))))
             }
             ActionResult::Checked(Ok(CheckResult::Deferred(deferral))) => {
-                ScheduleEvent::Checked(ticket, Ok(CheckSummary::Deferred(deferral.redacted(secrecy.hides_faults))))
+                ScheduleEvent::Checked(ticket, Ok(CheckSummary::Deferred(secrecy.of_deferral(deferral))))
             }
             ActionResult::Checked(Err(fault)) => ScheduleEvent::Checked(ticket, Err(secrecy.of_fault(fault))),
             ActionResult::NotArmed(fault) => ScheduleEvent::NotArmed(ticket, secrecy.of_fault(fault)),
@@ -224,9 +224,13 @@ impl Secrecy {
         // The words of a gate say nothing about the resource.
         let message = match self.hides_faults && fault.reason() != Reason::Mount {
             true => "failed; the reason is hidden: sensitive resource".to_owned(),
-            false => blank_secrets(&fault.to_string()).into_owned(),
+            false => blank_in_message(&fault.to_string(), self.sensitive).into_owned(),
         };
         fault.with_message(message)
+    }
+
+    fn of_deferral(self, deferral: Deferral) -> Deferral {
+        deferral.redacted(self.sensitive, self.hides_faults)
     }
 
     fn of_change(self, result: Result<Applied, Fault>) -> Result<Applied, Fault> {
@@ -236,7 +240,7 @@ impl Secrecy {
                 Applied::Changed { summary: HIDDEN.into(), refreshed }
             }
             Applied::Deferred { deferral, done } => Applied::Deferred {
-                deferral: deferral.redacted(self.hides_faults),
+                deferral: self.of_deferral(deferral),
                 done: done.map(|summary| if self.sensitive { HIDDEN.to_owned() } else { summary }),
             },
             other => other,

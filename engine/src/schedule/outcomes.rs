@@ -54,6 +54,8 @@ impl Schedule {
         let result = vertex.watch_fault.take().map_or(result, Err);
         let is_refresh_due = vertex.is_refresh_due();
         vertex.only_restores &= !matches!(result, Ok(CheckSummary::Drifted(.., RepairTarget::Moving)));
+        vertex.is_creating =
+            matches!(result, Ok(CheckSummary::Drifted(_, PackageOverlap::None | PackageOverlap::Creates, _)));
         self.count_check(slot, &result, may_change);
         let mut summary = match result {
             Ok(summary) => summary,
@@ -334,13 +336,12 @@ impl Schedule {
         let from = self.vertices[slot as usize].replacement.unwrap_or(slot);
         let chain = self.recent_repairs.chain_of(slot);
         let only_restores = self.vertices[slot as usize].only_restores;
+        self.notify_late(from, chain, only_restores);
         for edge in self.successors.edges_of(from) {
             let (to, notify) = self.successors.edge(edge);
             let revision = self.next_revision();
             let vertex = &mut self.vertices[to as usize];
-            if notify && !(only_restores && vertex.traits.ignores_restorations) {
-                vertex.only_restores &= only_restores;
-                vertex.refresh_chain = chain;
+            if notify && vertex.accept_notification(chain, only_restores) {
                 vertex.request_refresh(revision);
                 self.update_pending_refresh(to);
             }
@@ -358,18 +359,15 @@ impl Schedule {
     /// begins and there are such successors.
     pub(super) fn mark_possible_refreshes(&mut self, slot: u32, begin: bool) -> Option<PendingRefreshes> {
         let from = self.vertices[slot as usize].replacement.unwrap_or(slot);
-        let mut may_refresh = false;
-        for edge in self.successors.edges_of(from) {
-            let (to, notify) = self.successors.edge(edge);
-            if notify {
-                may_refresh = true;
-                let vertex = &mut self.vertices[to as usize];
-                vertex.running_notifiers =
-                    if begin { vertex.running_notifiers + 1 } else { vertex.running_notifiers.saturating_sub(1) };
-                self.update_pending_refresh(to);
-            }
+        let edges = self.successors.edges_of(from).map(|edge| self.successors.edge(edge));
+        let notified = edges.filter_map(|(to, notify)| notify.then_some(to));
+        let notified: Vec<u32> = notified.chain(self.late.receivers.of(from)).collect();
+        for to in &notified {
+            let count = &mut self.vertices[*to as usize].running_notifiers;
+            *count = if begin { *count + 1 } else { count.saturating_sub(1) };
+            self.update_pending_refresh(*to);
         }
-        (may_refresh && begin).then(|| self.pending_refreshes())
+        (begin && !notified.is_empty()).then(|| self.pending_refreshes())
     }
 
     /// Updates the set of pending refreshes for one vertex.

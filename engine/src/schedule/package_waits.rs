@@ -1,15 +1,17 @@
 //! Packages bring files, units, accounts and programs. A vertex that lacks one of these waits while a package of the
 //! graph may still bring it, instead of failing. What appears during the installation is left alone until its end.
 //!
-//! Only vertices that no package depends on wait, so there is no deadlock. Packages are settled when none of them, and
+//! A vertex waits for every package that is not ordered after it. Those packages are settled when none of them, and
 //! nothing before them, makes progress: all are installed, have failed, or are blocked.
 
 use crate::clock::Moment;
 use crate::graph::Graph;
+use crate::graph::later_packages::{LaterPackages, PackageRank};
 use crate::reason::{Deferral, Reason};
 use crate::resource::{Cause, Fault, PackageOverlap};
-use crate::schedule::vertex::{ActionKind, LastCheck, Phase};
-use crate::schedule::{Schedule, slot_number};
+use crate::schedule::Schedule;
+use crate::schedule::package_progress::{PackageProgress, ReleasedWaiters};
+use crate::schedule::vertex::{ActionKind, LastCheck, Phase, ScheduledVertex};
 
 /// What follows from something that does not exist.
 pub(super) enum MissingOutcome {
@@ -24,84 +26,76 @@ pub(super) enum MissingOutcome {
 impl Schedule {
     /// Finds the packages of a new graph, and the vertices that come before them. Vertices that waited start again.
     pub(super) fn find_packages(&mut self, graph: &Graph) {
-        for slot in std::mem::take(&mut self.packages.waiters) {
-            if self.vertices[slot as usize].phase == Phase::AwaitingPackages {
-                self.vertices[slot as usize].deferral = None;
-                self.set_phase(slot, Phase::Idle);
-            }
+        for slot in self.packages.take_all_waiters() {
+            self.end_package_wait(slot);
         }
-        let had_packages = !self.packages.slots.is_empty();
-        self.packages.slots.clear();
-        for (vertex, slot) in graph.vertices().iter().zip(&self.slots) {
-            if vertex.resource.traits().installs_package {
-                self.packages.slots.push(*slot);
-            }
-        }
-        if self.packages.slots.is_empty() && !had_packages {
-            return;
-        }
-        for slot in &self.slots {
-            self.vertices[*slot as usize].leads_to_package = false;
-        }
-        for slot in &self.packages.slots {
-            self.vertices[*slot as usize].leads_to_package = true;
-        }
-        for number in graph.order().into_iter().rev() {
-            let slot = self.slots[number];
-            let leads = |edge| self.vertices[self.successors.edge(edge).0 as usize].leads_to_package;
-            if self.successors.edges_of(slot).any(leads) {
-                self.vertices[slot as usize].leads_to_package = true;
-            }
-        }
+        let later = LaterPackages::of(graph);
         // A removed package counts until its transaction has ended.
-        let is_busy = |slot: &u32| {
-            let vertex = &self.vertices[*slot as usize];
-            vertex.leads_to_package && vertex.phase.makes_progress()
-        };
-        self.packages.busy = (0..slot_number(self.vertices.len())).filter(is_busy).count();
+        for vertex in self.vertices.iter_mut().filter(|vertex| vertex.removed) {
+            vertex.package_rank = if vertex.traits.installs_package { PackageRank::REMOVED } else { PackageRank::NONE };
+        }
+        for (number, slot) in self.slots.iter().enumerate() {
+            self.vertices[*slot as usize].package_rank = later.rank(number);
+        }
+        let packages = self.slots.iter().copied().filter(|slot| self.vertices[*slot as usize].traits.installs_package);
+        self.packages = PackageProgress::new(packages.collect(), later);
+        for vertex in &self.vertices {
+            self.packages.count(vertex.package_rank, false, vertex.phase.makes_progress());
+        }
+    }
+
+    /// The packages that are not ordered after this vertex.
+    fn packages_for(&self, slot: u32) -> impl Iterator<Item = &ScheduledVertex> {
+        let rank = self.vertices[slot as usize].package_rank;
+        let packages = self.packages.slots.iter().map(|package| &self.vertices[*package as usize]);
+        packages.filter(move |package| self.packages.may_wait_for(rank, package.package_rank))
     }
 
     /// Whether a queued check has to wait, because a package may be bringing what the vertex works on.
     pub(super) fn awaits_packages(&self, slot: u32) -> bool {
         let vertex = &self.vertices[slot as usize];
-        if self.packages.busy == 0 || vertex.leads_to_package {
-            return false;
-        }
-        vertex.lacks_something || (vertex.traits.uses_shipped_things && !vertex.was_right() && self.is_installing())
+        (vertex.lacks_something && self.packages.must_wait(vertex.package_rank))
+            || (vertex.traits.uses_shipped_things && !vertex.was_right() && self.is_installing_for(slot))
     }
 
-    /// Whether a package is being installed.
-    fn is_installing(&self) -> bool {
-        let is_applying = |slot: &u32| {
-            matches!(
-                self.vertices[*slot as usize].phase,
-                Phase::Queued(ActionKind::Apply) | Phase::Running(ActionKind::Apply, _)
-            )
+    /// Whether a package is being installed that is not ordered after this vertex.
+    fn is_installing_for(&self, slot: u32) -> bool {
+        let is_applying = |package: &ScheduledVertex| {
+            matches!(package.phase, Phase::Queued(ActionKind::Apply) | Phase::Running(ActionKind::Apply, _))
         };
-        self.packages.busy > 0 && self.packages.slots.iter().any(is_applying)
+        self.packages.is_busy_for(self.vertices[slot as usize].package_rank) && self.packages_for(slot).any(is_applying)
     }
 
-    /// Lets a vertex wait until the packages are settled.
+    /// Lets a vertex wait until its packages are settled.
     pub(super) fn await_packages(&mut self, slot: u32) {
         self.set_phase(slot, Phase::AwaitingPackages);
         self.release_semaphores(slot);
-        let is_unsettled = |slot: &&u32| !self.vertices[**slot as usize].is_clean();
-        let package = self.packages.slots.iter().find(is_unsettled).map(|slot| &self.vertices[*slot as usize].id);
-        let awaited = package.map_or_else(|| "packages".to_owned(), ToString::to_string);
-        self.vertices[slot as usize].deferral = Some(Box::new(Deferral::new(Reason::OwnPackages, awaited)));
-        self.packages.waiters.push(slot);
+        let package = self.packages_for(slot).find(|package| !package.is_clean());
+        let awaited = package.map_or_else(|| "packages".to_owned(), |package| package.id.to_string());
+        let vertex = &mut self.vertices[slot as usize];
+        vertex.deferral = Some(Box::new(Deferral::new(Reason::OwnPackages, awaited)));
+        self.packages.add_waiter(vertex.package_rank, slot);
     }
 
-    /// Starts the vertices that waited for packages, once these are settled.
-    pub(super) fn release_package_waiters(&mut self, now: Moment) {
-        if self.packages.busy > 0 {
-            return;
+    /// Returns whether the vertex was still waiting.
+    fn end_package_wait(&mut self, slot: u32) -> bool {
+        let is_waiting = self.vertices[slot as usize].phase == Phase::AwaitingPackages;
+        if is_waiting {
+            self.vertices[slot as usize].deferral = None;
+            self.set_phase(slot, Phase::Idle);
         }
-        for slot in std::mem::take(&mut self.packages.waiters) {
-            if self.vertices[slot as usize].phase == Phase::AwaitingPackages {
-                self.vertices[slot as usize].deferral = None;
-                self.set_phase(slot, Phase::Idle);
-                self.start_if_ready(slot, now);
+        is_waiting
+    }
+
+    /// Starts the waiting vertices whose packages are settled.
+    pub(super) fn release_package_waiters(&mut self, now: Moment) {
+        while let Some(ReleasedWaiters { slots, is_provisional }) = self.packages.release_next() {
+            for slot in slots {
+                if self.end_package_wait(slot) {
+                    // Otherwise it would wait again before its check.
+                    self.vertices[slot as usize].lacks_something &= !is_provisional;
+                    self.start_if_ready(slot, now);
+                }
             }
         }
     }
@@ -112,27 +106,23 @@ impl Schedule {
             let id = &self.vertices[earlier as usize].id;
             return MissingOutcome::WouldWait(format!("would wait for {id}: {fault}"));
         }
-        let vertex = &mut self.vertices[slot as usize];
-        vertex.lacks_something = true;
-        if vertex.leads_to_package || self.packages.slots.is_empty() {
+        self.vertices[slot as usize].lacks_something = true;
+        if self.packages_for(slot).next().is_none() {
             return MissingOutcome::Fail(fault.clone());
         }
-        if self.packages.busy > 0 {
+        if self.packages.must_wait(self.vertices[slot as usize].package_rank) {
             return MissingOutcome::Wait;
         }
-        if let (true, Some(package)) = (self.options.noop, self.package_in_state(LastCheck::WouldChange)) {
+        if let (true, Some(package)) = (self.options.noop, self.package_in_state(slot, LastCheck::WouldChange)) {
             return MissingOutcome::WouldWait(format!("would wait for {package}: {fault}"));
         }
-        let is_after_package = self
-            .packages
-            .slots
-            .iter()
-            .any(|package| self.successors.edges_of(*package).any(|edge| self.successors.edge(edge).0 == slot));
-        if is_after_package {
+        let is_package_or_after = |package: &u32| *package == slot || self.successors.of(*package).any(|to| to == slot);
+        if self.packages.slots.iter().any(is_package_or_after) {
             return MissingOutcome::Fail(fault.clone());
         }
         // Nothing says that a failed package has to do with it, so that is only named as a fact.
-        let failed = self.package_in_state(LastCheck::Failed).map(|id| format!(" ({id} failed)")).unwrap_or_default();
+        let failed = self.package_in_state(slot, LastCheck::Failed);
+        let failed = failed.map(|id| format!(" ({id} failed)")).unwrap_or_default();
         MissingOutcome::Fail(Fault::missing(format!(
             "{fault}; if a package provides it{failed}, add after: [\"pkg[NAME]\"]"
         )))
@@ -140,32 +130,29 @@ impl Schedule {
 
     /// What a repair has to wait for: `None` if it may run.
     pub(super) fn judge_overlap(&mut self, slot: u32, drift: &str, overlap: PackageOverlap) -> Option<MissingOutcome> {
-        let vertex = &self.vertices[slot as usize];
         match overlap {
-            _ if vertex.leads_to_package => None,
             PackageOverlap::None => None,
             PackageOverlap::Creates => self.judge_creation(slot, drift),
-            PackageOverlap::ChangesRequired if vertex.was_right() => None,
+            PackageOverlap::ChangesRequired if self.vertices[slot as usize].was_right() => None,
             PackageOverlap::ChangesRequired | PackageOverlap::ChangesOptional => {
-                self.is_installing().then_some(MissingOutcome::Wait)
+                self.is_installing_for(slot).then_some(MissingOutcome::Wait)
             }
         }
     }
 
     fn judge_creation(&mut self, slot: u32, drift: &str) -> Option<MissingOutcome> {
         let vertex = &mut self.vertices[slot as usize];
-        if self.packages.busy > 0 {
+        if self.packages.must_wait(vertex.package_rank) {
             vertex.lacks_something = true;
             return Some(MissingOutcome::Wait);
         }
-        let package = self.package_in_state(LastCheck::WouldChange).filter(|_| self.options.noop)?;
-        Some(MissingOutcome::WouldWait(format!("{drift}, unless {package} provides it")))
+        let is_conditional = self.options.noop && self.package_in_state(slot, LastCheck::WouldChange).is_some();
+        is_conditional.then(|| MissingOutcome::WouldWait(format!("{drift}, unless a package provides it")))
     }
 
-    /// The first package whose last check had this result.
-    fn package_in_state(&self, state: LastCheck) -> Option<String> {
-        let mut vertices = self.packages.slots.iter().map(|slot| &self.vertices[*slot as usize]);
-        vertices.find(|vertex| vertex.last_check == state).map(|vertex| vertex.id.to_string())
+    /// The first package for this vertex whose last check had this result.
+    fn package_in_state(&self, slot: u32, state: LastCheck) -> Option<String> {
+        self.packages_for(slot).find(|package| package.last_check == state).map(|package| package.id.to_string())
     }
 
     /// After a package was installed: checks the vertices again that failed for lack of something.
@@ -173,6 +160,7 @@ impl Schedule {
         if !self.packages.slots.contains(&package) {
             return;
         }
+        self.packages.record_installation();
         for number in 0..self.slots.len() {
             let slot = self.slots[number];
             let vertex = &self.vertices[slot as usize];

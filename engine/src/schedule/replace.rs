@@ -8,6 +8,7 @@ use crate::graph::{Graph, Vertex};
 use crate::id::Id;
 use crate::reason::Reason;
 use crate::resource::Cause;
+use crate::schedule::creation_turns::CreationTurns;
 use crate::schedule::successors::Successors;
 use crate::schedule::vertex::{ActionKind, LastCheck, Phase, ScheduledVertex};
 use crate::schedule::{Schedule, slot_number};
@@ -29,6 +30,7 @@ impl Schedule {
     ) -> (Vec<u32>, Vec<u32>) {
         let cause = if self.slots.is_empty() && self.generation_count == 0 { Cause::First } else { Cause::Reload };
         let old_slots = std::mem::take(&mut self.slots);
+        self.ready.extend(self.creations.release_all());
         let new_slots = (graph.vertices().len() - difference.kept()).saturating_sub(self.free_slots.len());
         self.vertices.reserve(new_slots);
         self.ready.reserve(new_slots);
@@ -62,6 +64,7 @@ impl Schedule {
         self.link_replacements(graph);
         self.replace_edges(graph);
         self.find_packages(graph);
+        self.assign_creation_turns(graph);
         self.find_unrepaired(graph);
         for number in 0..self.slots.len() {
             self.start_if_ready(self.slots[number], now);
@@ -76,8 +79,9 @@ impl Schedule {
     pub fn replace_in_place(&mut self, graph: &Graph, numbers: &[usize], now: Moment) -> Option<Vec<u32>> {
         let slots: Vec<u32> = numbers.iter().map(|number| self.slots[*number]).collect();
         let is_simple = |(number, slot): (&usize, &u32)| {
-            self.vertices[*slot as usize].phase == Phase::Idle
-                && graph.vertices()[*number].resource.traits().installs_package == self.packages.slots.contains(slot)
+            let (old, new) = (&self.vertices[*slot as usize], graph.vertices()[*number].resource.traits());
+            old.phase == Phase::Idle
+                && (old.traits.installs_package, old.traits.id_allocation) == (new.installs_package, new.id_allocation)
         };
         // Without repairs, a vertex also matters to all that come after it.
         if self.options.noop || !numbers.iter().zip(&slots).all(is_simple) {
@@ -88,14 +92,25 @@ impl Schedule {
             let mut new = self.new_vertex(&graph.vertices()[*number], Cause::Reload, refresh_pending, now);
             let old = &mut self.vertices[*slot as usize];
             (new.blockers, new.running_notifiers) = (old.blockers, old.running_notifiers);
-            (new.successors_may_run, new.leads_to_package) = (old.successors_may_run, old.leads_to_package);
-            new.may_have_changed = old.may_have_changed;
+            (new.package_rank, new.creation_turn) = (old.package_rank, old.creation_turn);
+            (new.successors_may_run, new.may_have_changed) = (old.successors_may_run, old.may_have_changed);
             *old = new;
+            self.postpone_inherited_refresh(*slot);
             self.update_successors(*slot, now);
         }
         slots.iter().for_each(|slot| self.start_if_ready(*slot, now));
         self.update_convergence(now);
         Some(slots)
+    }
+
+    fn assign_creation_turns(&mut self, graph: &Graph) {
+        self.creations = CreationTurns::default();
+        self.vertices.iter_mut().for_each(|vertex| vertex.creation_turn = None);
+        for (turn, number) in (0..).zip(CreationTurns::order(graph)) {
+            let vertex = &mut self.vertices[self.slots[number] as usize];
+            vertex.creation_turn = Some(turn);
+            self.creations.record_phase(turn, self.slots[number], vertex.phase);
+        }
     }
 
     fn recheck_if_failed(&mut self, slot: u32, now: Moment) {
@@ -216,6 +231,7 @@ impl Schedule {
             self.vertices[to as usize].blockers += u32::from(!self.vertices[from as usize].successors_may_run);
         }
         self.replace_order(graph);
+        self.replace_late_notifications(graph);
         let previous = std::mem::take(&mut self.pending_refreshes);
         for slot in 0..slot_number(self.vertices.len()) {
             let vertex = &self.vertices[slot as usize];

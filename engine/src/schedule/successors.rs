@@ -1,6 +1,8 @@
 //! The successors of each vertex: one list of edges, grouped by the vertex that they start at. Rebuilt with every
 //! graph.
 
+use std::collections::BTreeSet;
+
 /// Edges by the slot they start at. The list is empty for a slot without edges, and for one that was added later.
 #[derive(Debug, Default)]
 pub(super) struct Successors {
@@ -54,6 +56,19 @@ impl Successors {
             .flat_map(|(from, range)| (range[0]..range[1]).map(move |number| (from, number)))
             .map(|(from, number)| (from, self.edges[number as usize].0))
     }
+}
+
+/// The late notifications of a graph, and the refreshes that they have caused.
+#[derive(Debug, Default)]
+pub(super) struct LateNotifications {
+    /// By the slot of the notifier.
+    pub(super) receivers: Successors,
+    /// By the slot of the receiver.
+    pub(super) notifiers: Successors,
+    /// By the slot of the receiver: the vertices that depend on it and on one of its notifiers.
+    pub(super) readers: Successors,
+    /// The receivers whose refresh has not been delivered.
+    pub(super) owed: BTreeSet<u32>,
 }
 
 /// The state of a vertex as its successors have counted it.

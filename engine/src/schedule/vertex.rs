@@ -10,6 +10,7 @@ use std::time::Duration;
 use crate::clock::Moment;
 use crate::failed_repairs::DeclarationDigest;
 use crate::graph::Vertex;
+use crate::graph::later_packages::PackageRank;
 use crate::graph::meta::{Meta, Semaphore};
 use crate::id::Id;
 use crate::reason::{Deferral, Reason};
@@ -65,8 +66,12 @@ pub(crate) struct ScheduledVertex {
     pub(crate) removed: bool,
     /// Slot of the vertex with the same id in the new graph, if this one was removed.
     pub(crate) replacement: Option<u32>,
-    /// It installs a package, or a package comes after it.
-    pub(crate) leads_to_package: bool,
+    /// The packages that come after it.
+    pub(crate) package_rank: PackageRank,
+    /// Its position among the vertices that allocate IDs.
+    pub(crate) creation_turn: Option<u32>,
+    /// Its last check found that the thing does not exist. Only meaningful with a `creation_turn`.
+    pub(crate) is_creating: bool,
     /// With `meta.pass_refresh` taken into account.
     pub(crate) traits: ResourceTraits,
     pub(crate) declaration: DeclarationDigest,
@@ -98,6 +103,8 @@ pub(crate) struct ScheduledVertex {
     pub(crate) asks_change_gates: bool,
     /// A refresh waits without blocking the successors.
     pub(crate) has_kept_refresh: bool,
+    /// A refresh waits for the late notifiers, without blocking the successors.
+    pub(crate) has_late_refresh: bool,
     /// See [`VertexDetails::is_tried`](crate::report::VertexDetails::is_tried).
     pub(crate) is_tried: bool,
     /// A repair has stopped halfway without failing.
@@ -170,7 +177,9 @@ impl ScheduledVertex {
             running_notifiers: 0,
             removed: false,
             replacement: None,
-            leads_to_package: false,
+            package_rank: PackageRank::NONE,
+            creation_turn: None,
+            is_creating: false,
             traits: ResourceTraits { passes_refresh: vertex.passes_refresh(), ..vertex.resource.traits() },
             declaration: vertex.declaration,
             pause: None,
@@ -187,6 +196,7 @@ impl ScheduledVertex {
             is_reopened: false,
             asks_change_gates: false,
             has_kept_refresh: false,
+            has_late_refresh: false,
             is_tried: false,
             may_have_changed: false,
             after_probe: None,
@@ -321,6 +331,16 @@ impl ScheduledVertex {
         self.meta.poll.is_none().then_some(u64::from(self.generation) << u32::BITS | u64::from(self.full_checks))
     }
 
+    /// Records the origin of a notification. Returns whether the notification causes a refresh.
+    pub(crate) fn accept_notification(&mut self, chain: Option<u64>, only_restores: bool) -> bool {
+        if only_restores && self.traits.ignores_restorations {
+            return false;
+        }
+        self.only_restores &= only_restores;
+        self.refresh_chain = chain;
+        true
+    }
+
     /// Records that a predecessor changed, over a notify edge.
     pub(crate) fn request_refresh(&mut self, revision: u64) {
         self.set_cause(Cause::Refresh);
@@ -342,6 +362,15 @@ impl ScheduledVertex {
     pub(crate) fn inherit_refresh(&mut self, revision: u64) {
         self.only_restores = false;
         self.refresh_requested = revision;
+    }
+
+    /// Turns the pending refresh of a vertex that was never checked into a late one. Returns whether there was one.
+    pub(crate) fn postpone_inherited_refresh(&mut self) -> bool {
+        let is_inherited = self.checking_revision == 0 && self.has_pending_refresh();
+        if is_inherited {
+            (self.refresh_requested, self.has_late_refresh) = (self.refresh_done, true);
+        }
+        is_inherited
     }
 
     /// Takes a token for a check that an event caused. If there is none, returns the moment at which there will be one.
@@ -667,7 +696,7 @@ impl ScheduledVertex {
 
     /// Whether a refresh is due, now or later.
     pub(crate) fn owes_refresh(&self) -> bool {
-        self.has_pending_refresh() || self.has_kept_refresh
+        self.has_pending_refresh() || self.has_kept_refresh || self.has_late_refresh
     }
 
     pub(crate) fn deferral_reason(&self) -> Option<Reason> {

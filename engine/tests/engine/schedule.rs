@@ -3,7 +3,8 @@
 //! A script is a list of blocks. Each block has the events, a line `----`, the actions and reports that follow, and an
 //! empty line. Events:
 //!
-//! - `graph a -> b, b => c, d`: replaces the graph on behalf of a user; `=>` notifies, `~>` only orders.
+//! - `graph a -> b, b => c, d`: replaces the graph on behalf of a user; `=>` notifies, `~>` only orders, and
+//!   `..>` notifies late. A vertex whose name starts with `user` takes the next free ID, and `uid` a declared one.
 //!   A vertex whose name starts with `pass` passes refreshes on. Vertices keep their meta from
 //!   earlier `meta` lines. `a'` is another version of `a`. `update` replaces the graph because of other hosts.
 //!   A vertex whose name starts with `pkg` installs a package, and one that starts with `svc` uses what packages ship.
@@ -30,8 +31,8 @@ use mgmt_engine::failed_repairs::{Aftermath, DeclarationDigest};
 use mgmt_engine::graph::diff::diff_graphs;
 use mgmt_engine::reason::{Deferral, Reason};
 use mgmt_engine::resource::{
-    Applied, ApplyContext, CheckContext, CheckResult, Drift, Fault, FaultEffect, PackageOverlap, RepairTarget,
-    Resource, ResourceTraits, VertexTicket,
+    Applied, ApplyContext, CheckContext, CheckResult, Drift, Fault, FaultEffect, IdAllocation, PackageOverlap,
+    RepairTarget, Resource, ResourceTraits, VertexTicket,
 };
 use mgmt_engine::schedule::vertex::SemaphoreRequestId;
 use mgmt_engine::schedule::{
@@ -61,6 +62,9 @@ impl Resource for Version {
             passes_refresh: self.1.starts_with("pass"),
             runs_last: self.1 == "last",
             uses_shipped_things: self.1.starts_with("svc"),
+            id_allocation: [("user", IdAllocation::NextFree), ("uid", IdAllocation::Declared)]
+                .into_iter()
+                .find_map(|(prefix, allocation)| self.1.starts_with(prefix).then_some(allocation)),
             check_is_proof: self.1.starts_with("file"),
             check_starts_processes: self.1.starts_with("script"),
             ..ResourceTraits::DEFAULT
@@ -125,6 +129,11 @@ impl ScriptRun {
                 graph.insert_edge(mgmt_engine::graph::Edge::order(from, to));
                 continue;
             }
+            if let Some((from, to)) = part.split_once("..>") {
+                let (from, to) = (add(&mut graph, from.trim()), add(&mut graph, to.trim()));
+                graph.notify_late(from, to);
+                continue;
+            }
             let (notify, ends) = match part.split_once("=>") {
                 Some(ends) => (true, Some(ends)),
                 None => (false, part.split_once("->")),
@@ -142,7 +151,7 @@ impl ScriptRun {
         graph.finish(&[]).expect("scripts have no cycles");
         let difference = diff_graphs(&self.graph, &graph);
         let ids = |graph: &Graph| Vec::from_iter(graph.vertices().iter().map(|vertex| vertex.id.clone()));
-        let has_same_shape = ids(&graph) == ids(&self.graph) && graph.edges() == self.graph.edges();
+        let has_same_shape = ids(&graph) == ids(&self.graph) && graph.all_edges().eq(self.graph.all_edges());
         let tries_in_place = self.in_place && has_same_shape && !recheck_failed;
         if !tries_in_place || self.schedule.replace_in_place(&graph, &difference.removed_vertices, self.now).is_none() {
             self.schedule.replace(&graph, &difference, &BTreeSet::new(), recheck_failed, self.now);

@@ -1,0 +1,69 @@
+//! Orders the creation of things that get their IDs from one sequence, so that identical hosts get identical IDs.
+//!
+//! A creation waits only for earlier vertices whose action is queued or running. A vertex that fails, is blocked or
+//! waits for something therefore delays no other vertex.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::graph::Graph;
+use crate::resource::IdAllocation;
+use crate::schedule::vertex::Phase;
+
+#[derive(Debug, Default)]
+pub(super) struct CreationTurns {
+    /// The slots of the vertices whose action is queued or running, by turn.
+    active: BTreeMap<u32, u32>,
+    /// The turns of the queued repairs that were taken out of the queue.
+    parked: BTreeSet<u32>,
+}
+
+impl CreationTurns {
+    /// The numbers of the vertices that allocate IDs, in the order of their turns.
+    ///
+    /// Declared IDs come first, so that no other vertex takes them. The rest follows in the order of the graph, except
+    /// that a vertex moves up to the first one that waits for it, as a group does for its first member.
+    pub(super) fn order(graph: &Graph) -> Vec<usize> {
+        let allocation = |number: usize| graph.vertices()[number].resource.traits().id_allocation;
+        let mut numbers: Vec<usize> = (0..graph.vertices().len()).filter(|it| allocation(*it).is_some()).collect();
+        if numbers.len() < 2 {
+            return numbers;
+        }
+        let own_key = |number: usize| (allocation(number).unwrap_or(IdAllocation::NextFree), number);
+        let mut first_waiter = BTreeMap::new();
+        for edge in graph.edges().iter().filter(|edge| allocation(edge.from).and(allocation(edge.to)).is_some()) {
+            let key = first_waiter.entry(edge.from).or_insert_with(|| own_key(edge.from));
+            *key = own_key(edge.to).min(*key);
+        }
+        numbers.sort_by_cached_key(|number| {
+            (first_waiter.get(number).copied().unwrap_or_else(|| own_key(*number)), own_key(*number))
+        });
+        numbers
+    }
+
+    /// Records the new phase of the vertex with this turn.
+    pub(super) fn record_phase(&mut self, turn: u32, slot: u32, phase: Phase) {
+        self.parked.remove(&turn);
+        match phase {
+            Phase::Queued(_) | Phase::Running(..) => self.active.insert(turn, slot),
+            _ => self.active.remove(&turn),
+        };
+    }
+
+    /// Parks a queued repair if an earlier vertex is active. Returns whether it was parked.
+    pub(super) fn park(&mut self, turn: u32) -> bool {
+        let must_wait = self.active.keys().next().is_some_and(|first| *first < turn);
+        self.parked.extend(must_wait.then_some(turn));
+        must_wait
+    }
+
+    /// Takes the slot of the parked repair whose turn has come.
+    pub(super) fn release_next(&mut self) -> Option<u32> {
+        let (turn, slot) = self.active.first_key_value()?;
+        self.parked.remove(turn).then_some(*slot)
+    }
+
+    /// Takes the slots of all parked repairs.
+    pub(super) fn release_all(&mut self) -> Vec<u32> {
+        std::mem::take(&mut self.parked).iter().map(|turn| self.active[turn]).collect()
+    }
+}

@@ -3,26 +3,49 @@
 include database
 print_end_mark="SELECT '$end_mark';"
 
-# The options win over those of ~root/.my.cnf.
+# The options win over those of ~root/.my.cnf. If `login_options` is set, the client reads that text as its option file.
+login_options=''
 exec_client() {
-  exec mariadb --host=localhost --protocol=socket --default-character-set=utf8mb4 --batch --raw --unbuffered --skip-force \
+  set -- --host=localhost --protocol=socket --default-character-set=utf8mb4 --batch --raw --unbuffered --skip-force \
     --skip-reconnect --skip-table --skip-vertical --skip-safe-updates --skip-column-names "$@"
+  [ -n "$login_options" ] || exec mariadb "$@"
+  exec mariadb --defaults-file=/dev/fd/5 "$@" 5<<END
+$login_options
+END
 }
 
 # Sets `own_account`. The mode decides how the server quotes.
-try_connect() {
+try_login() {
   open_session exec_client
   try_sql "SET sql_mode = 'NO_AUTO_CREATE_USER', sql_quote_show_create = 1, autocommit = 1,
     collation_connection = utf8mb4_bin; SELECT current_user();" && own_account=$rows
 }
 
-# Waiting helps if the server does not listen (2002), but not if it refuses root.
-connect() {
-  try_connect || case $errors in
-    *"ERROR 2002"*) not_ready "MariaDB on its socket" ;;
-    *) fail "$errors. If root needs a password, put it into ~root/.my.cnf" ;;
-  esac
+login_retries=0
+try_connect() {
+  until try_login; do
+    case $errors in *"ERROR 1045"*) [ "$login_retries" -gt 0 ] ;; *) false ;; esac || return 1
+    login_retries=$((login_retries - 1))
+    sleep 1
+  done
 }
+
+# Whether the server has refused the login (1045) of the account of this resource, which declares a password.
+is_refused_account() {
+  case $errors in *"ERROR 1045"*" '$p_user'@'$p_host'"*) is_given password || is_given password_file ;; *) false ;; esac
+}
+
+# The graph manages the password of the refused account, so ~root/.my.cnf is probably about to get a new one.
+await_new_password() { ! is_refused_account || not_ready "the current password of $p_user@$p_host in ~root/.my.cnf"; }
+
+# Waiting helps if the server does not listen (2002), or during a change of mgmt's own password.
+fail_to_connect() {
+  case $errors in *"ERROR 2002"*) not_ready "MariaDB on its socket" ;; esac
+  [ -n "$login_options" ] || each_seen mariadb_user await_new_password
+  fail "$errors. If root needs a password, put it into ~root/.my.cnf"
+}
+
+connect() { try_connect || fail_to_connect; }
 
 is_fresh_host() { [ ! -e /var/lib/mysql ] && ! command -v mariadbd >/dev/null; }
 is_hash() { case $1 in '*'*) is_hex "${1#?}" 40 ;; *) false ;; esac; }
@@ -34,7 +57,11 @@ is_replica() {
   [ -n "${replication:-}" ] || replication=$(exec_client --vertical --column-names --execute "
     SELECT @@read_only AS read_only; SELECT max(variable_value) AS running FROM information_schema.global_status
     WHERE variable_name = 'SLAVES_RUNNING'; SHOW ALL SLAVES STATUS; SHOW SLAVE HOSTS" 2>&1) ||
-    case $replication in *"ERROR 1227"*) ;; *) fail "$replication" ;; esac
+    case $replication in
+      *"ERROR 1227"*) ;;
+      *"ERROR 1045"*) errors=$replication; fail_to_connect ;;
+      *) fail "$replication" ;;
+    esac
   printf '%s\n' "$replication" | awk '
     $1 == "read_only:" { read_only = $2 != 0 && $2 != "OFF" }
     $1 == "running:" { follows = $2 + 0 }
@@ -44,4 +71,6 @@ is_replica() {
 }
 on_replica='this server is a replica or read-only, so the change has to come from its primary'
 report_replica() { if is_replica; then echo "!warning_if_differs=$on_replica"; fi; }
-connect_to_primary() { connect; ! is_replica || fail "$on_replica"; }
+
+# A repair cannot answer "not ready", so it retries a login that a concurrent change of mgmt's password has broken.
+connect_to_primary() { login_retries=5; connect; ! is_replica || fail "$on_replica"; }

@@ -245,6 +245,11 @@ pub enum DependencyKey {
     User(String),
     /// The group with this name.
     Group(String),
+    /// The group that is created with the user of this name. Only provided: it stands in for a [`DependencyKey::Group`]
+    /// that no resource provides.
+    OwnGroup(String),
+    /// Only provided: the resources that write this file come later.
+    Precedes(PathBuf),
     /// The removal of a user from the group with this name. Wanted by the resource that deletes the group.
     MemberRemoval(String),
     /// The resources with this kind, this id, or this [`ResourceRelations::exclusive_name`], and those that provide it.

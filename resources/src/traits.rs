@@ -24,6 +24,8 @@ pub struct KindTraits {
     pub is_merged: bool,
     /// From which hosts it may be collected.
     pub sharing: Sharing,
+    /// The parameter that `template` fills.
+    pub template_field: Option<&'static str>,
     /// The parameters in which values of other hosts may stand. In a map, the keys may not.
     pub foreign_fields: &'static [&'static str],
     /// The parameters that may hold a secret, because no other user can read them in transit.
@@ -45,6 +47,7 @@ impl KindTraits {
         reports_removals: false,
         is_merged: false,
         sharing: Sharing::Never,
+        template_field: None,
         foreign_fields: &[],
         private_fields: &[],
         secret_fields: &[],
@@ -83,7 +86,7 @@ pub enum Identity {
 /// The sorts of things that graphs, deploys or commands treat in a way of their own.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Subject {
-    /// A whole file. It may come from a template, and an export is confined to a directory.
+    /// A whole file. An export is confined to a directory.
     File,
     /// A part of a file that it does not own.
     FilePart,

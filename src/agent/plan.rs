@@ -6,6 +6,7 @@ mod certain;
 mod earlier;
 pub mod entries;
 mod hidden;
+mod late_refreshes;
 mod order;
 mod packages;
 mod predict;
@@ -64,6 +65,7 @@ pub async fn plan_graph(graph: &Graph, input: &PlanInput) -> Plan {
         }
     }
     let mut provisional = provisional::compare(graph, &incoming, &certain, &input.earlier).await;
+    late_refreshes::add(graph, &mut certain, &mut provisional, input.guards).await;
     let mut results = certain.results;
     let numbered = provisional.iter_mut().map(|(number, it)| (*number, &mut it.result));
     for (number, result) in results.iter_mut().enumerate().chain(numbered) {

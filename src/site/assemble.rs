@@ -252,13 +252,18 @@ fn assemble_plain(
     if strict && !options.site.is_for_no_host {
         edges::check_edges_elsewhere(&graph, &vertices, &all_items, &mut problems);
     }
-    let optional_edges = optional_edges(&mut edges, &graph, &mut vertices, options);
-    match &expansion.translation {
-        Some(code) => edges::translated::finish(&mut graph, code, &vertices, optional_edges, &mut problems),
-        None => match graph.finish(&optional_edges) {
-            Ok(left_out) => automatic::report_left_out(&graph, &vertices, left_out, declares_name, &mut problems),
-            Err(cycle) => edges.report_cycle(&cycle, &mut problems),
-        },
+    let (optional, weak) = optional_edges(&mut edges, &graph, &mut vertices, options);
+    if let Some(code) = &expansion.translation {
+        edges::translated::finish(&mut graph, code, &vertices, optional, &mut problems);
+    } else {
+        let result = edges.modules.finish(&mut graph, &vertices.duplicates, &optional).and_then(|left_out| {
+            automatic::report_left_out(&graph, &vertices, left_out, declares_name, &mut problems);
+            if !weak.is_empty() {
+                graph.finish(&weak)?;
+            }
+            edges.modules.order_around_receivers(&mut graph)
+        });
+        result.unwrap_or_else(|cycle| edges.report_cycle(&cycle, &mut problems));
     }
     vertices::gates::add_gates(&mut graph, &mut vertices, builder.host);
     vertices::outline::forget_warned(&graph, &mut vertices, &problems);
@@ -279,13 +284,14 @@ fn assemble_plain(
     }
 }
 
-/// The edges that are left out where they would close a circle, the most important first.
+/// The edges that are left out where they would close a cycle, the most important first; then those that are left out
+/// without a warning.
 fn optional_edges(
     added: &mut edges::EdgeLocations,
     graph: &Graph,
     vertices: &mut VertexTable,
     options: &AssembleOptions,
-) -> Vec<Edge> {
+) -> (Vec<Edge>, Vec<Edge>) {
     let mut optional = std::mem::take(&mut added.optional);
     let mut found = automatic::AutomaticEdges::default();
     if !options.no_autoedge {
@@ -295,7 +301,7 @@ fn optional_edges(
     for edges in [&mut found.forward, &mut added.order, &mut found.reversed, &mut added.leftover] {
         optional.append(edges);
     }
-    optional
+    (optional, found.weak)
 }
 
 fn needs_mesh(graph: &Graph, vertices: &VertexTable) -> bool {

@@ -51,3 +51,4 @@ watch:
   poll: 60
 predict: true
 batch: true
+sees: [mariadb_user]

@@ -39,6 +39,10 @@ notes: |
   Setting a password fails if the account uses a method other than `mysql_native_password` or `unix_socket`. Locked
   accounts and expired passwords only cause a warning. `REQUIRE SSL` and resource limits are unmanaged.
 
+  To rotate root's password, change it in this resource and in the resource that writes /root/.my.cnf. mgmt changes the
+  account first and the file afterwards, so do not order this resource after the file. Until the file has the new
+  password, other MariaDB resources wait for up to a minute.
+
   ## Replication
 
   On a replica, mgmt writes nothing and reports drift as a non-blocking warning, so the primary and replicas can share a
@@ -105,6 +109,8 @@ needs:
   units: [mariadb.service]
   paths: [$p_password_file]
 writes: []
+# For root, this is the file with the login of mgmt.
+precedes: [/$p_user/.my.cnf]
 watch:
   paths: [$p_password_file]
   poll: 60

@@ -8,6 +8,7 @@ mod command;
 mod crontab;
 mod crontab_entry;
 mod declaration;
+mod duplicates;
 pub mod examine;
 mod schedule;
 mod units;
@@ -16,6 +17,7 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use mgmt_engine::reason::Deferral;
 use mgmt_engine::resource::{
     Applied, ApplyContext, CheckContext, CheckResult, Disturbance, Fault, PlannedEffect, Purpose, RepairTarget,
     Resource, ResourceTraits, ResourceWatch, Signal,
@@ -32,6 +34,7 @@ use mgmt_host::system::tools::{self, Tool};
 
 use crate::kinds::common::unit_state::keep_unit_state;
 use crate::kinds::cron::clock_change::{ClockChanges, LOCAL_ZONE};
+use crate::kinds::cron::duplicates::DuplicateSearch;
 use crate::kinds::cron::schedule::Schedule;
 use crate::kinds::cron::units::CronJob;
 use crate::kinds::file::{self, FileResource};
@@ -81,8 +84,8 @@ struct Drift {
     timer: Option<file::FileDrift>,
     service: Option<file::FileDrift>,
     changes: UnitChanges,
-    /// In a plan: how the runs differ from those of cron.
-    difference: Option<String>,
+    /// In a plan: how the runs differ from those of cron, and which other jobs run the command.
+    remarks: Vec<String>,
 }
 
 impl fmt::Display for Drift {
@@ -101,7 +104,7 @@ impl fmt::Display for Drift {
         ];
         parts.extend(unit_states.into_iter().filter(|(applies, _)| *applies).map(|(_, text)| text.to_owned()));
         f.write_str(&parts.join(", "))?;
-        self.difference.as_ref().map_or(Ok(()), |difference| write!(f, "; {difference}"))
+        self.remarks.iter().try_for_each(|remark| write!(f, "; {remark}"))
     }
 }
 
@@ -172,6 +175,18 @@ impl Cron {
         let job = self.job.as_ref()?;
         let Schedule::Calendar(events) = &job.schedule else { return None };
         ClockChanges::read(Path::new(LOCAL_ZONE))?.difference(&job.schedule_text, events)
+    }
+
+    fn duplicates(&self) -> Option<DuplicateSearch> {
+        let job = self.job.as_ref()?;
+        Some(DuplicateSearch::new(job.user.as_deref().unwrap_or("root"), &job.command.shell_text, &self.host))
+    }
+
+    async fn report_duplicates(&self) -> Result<Option<Deferral>, Fault> {
+        match self.duplicates() {
+            Some(search) => search.report(None).await,
+            None => Ok(None),
+        }
     }
 
     /// Why the user of the job cannot run it.
@@ -261,7 +276,8 @@ impl Resource for Cron {
         );
         let has_user = self.job.as_ref().is_some_and(|job| job.user.is_some());
         let accounts = has_user.then(|| self.host.accounts.watch(&self.host.watches, signal)).transpose()?;
-        Ok(ResourceWatch::Guard(Box::new((files, units, accounts))))
+        let crontabs = self.duplicates().map(|search| search.watch(true, signal)).transpose()?;
+        Ok(ResourceWatch::Guard(Box::new((files, units, accounts, crontabs))))
     }
 
     async fn check(&self, context: &CheckContext) -> Result<CheckResult<Drift>, Fault> {
@@ -301,16 +317,24 @@ impl Resource for Cron {
         let schedule = self.job.as_ref().map(|job| &job.schedule);
         let changes = unit_changes(schedule, changed, &timer_unit, &service_unit);
         if !changed && changes == UnitChanges::default() {
-            return Ok(CheckResult::Converged);
+            return Ok(self.report_duplicates().await?.map_or(CheckResult::Converged, CheckResult::Deferred));
         }
         if context.purpose != Purpose::Converge && !rights::is_root() {
             return Ok(CheckResult::Unknown("the timer differs, and changing it needs root or a polkit rule".into()));
         }
-        let difference = (context.purpose != Purpose::Converge).then(|| self.difference_from_cron()).flatten();
-        Ok(CheckResult::Drifted(Drift { timer, service, changes, difference }))
+        let mut remarks = Vec::new();
+        if context.purpose != Purpose::Converge {
+            remarks.extend(self.difference_from_cron());
+            remarks.extend(self.report_duplicates().await?.map(|report| report.to_string()));
+        }
+        Ok(CheckResult::Drifted(Drift { timer, service, changes, remarks }))
     }
 
     async fn apply(&self, drift: Drift, context: &ApplyContext) -> Result<Applied, Fault> {
-        self.repair(drift, context).await.map(Applied::changed)
+        let done = self.repair(drift, context).await?;
+        Ok(match self.report_duplicates().await? {
+            None => Applied::changed(done),
+            Some(deferral) => Applied::Deferred { deferral, done: Some(done.to_owned()) },
+        })
     }
 }

@@ -81,6 +81,7 @@ pub static INFO: KindInfo = KindInfo {
         identity: Identity::Path,
         paths: MadePaths::At(&["path", "dirname", "name"]),
         subject: Subject::File,
+        template_field: Some("content"),
         is_merged: true,
         foreign_fields: &["content"],
         private_fields: &["source", "fragments"],

@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use mgmt_engine::resource::{
-    self, Applied, ApplyContext, CheckContext, CheckResult, Fault, LeftAlone, PackageOverlap, PlannedEffect, Removals,
-    RepairTarget, Resource, ResourceTraits, ResourceWatch, Signal,
+    self, Applied, ApplyContext, CheckContext, CheckResult, Fault, IdAllocation, LeftAlone, PackageOverlap,
+    PlannedEffect, Removals, RepairTarget, Resource, ResourceTraits, ResourceWatch, Signal,
 };
 use mgmt_host::HostRef;
 use mgmt_host::system::accounts::database::GroupUsers;
@@ -181,7 +181,11 @@ impl Resource for Group {
     type Drift = Drift;
 
     fn traits(&self) -> ResourceTraits {
-        ResourceTraits::PROVABLE
+        let id_allocation = match self.wanted {
+            WantedGroup::Exists { gid } => Some(IdAllocation::of(gid)),
+            WantedGroup::Absent => None,
+        };
+        ResourceTraits { id_allocation, ..ResourceTraits::PROVABLE }
     }
 
     fn watch(&self, signal: &Signal) -> Result<ResourceWatch, Fault> {

@@ -14,7 +14,9 @@ use std::path::Path;
 use mgmt_host::system::lines::pattern::LinePattern;
 use mgmt_host::system::lines::pattern::substitution::{Substitution, SubstitutionError};
 
-use crate::kind::{BuildContext, BuiltResource, KindInfo, ParamInfo, ParamProblem, ParamType, Params, field};
+use crate::kind::{
+    BuildContext, BuiltResource, KindInfo, ParamInfo, ParamProblem, ParamType, ParamValue, Params, field,
+};
 use crate::kinds::common::check_command::FILE_CHECK;
 use crate::things::{Declaration, PruneRule, Sign, StoredValue, Thing, line_digest};
 use crate::traits::{Identity, KindTraits, MadePaths, Subject};
@@ -30,6 +32,7 @@ pub static INFO: KindInfo = KindInfo {
         identity: Identity::Label,
         subject: Subject::FilePart,
         paths: MadePaths::At(&["path"]),
+        template_field: Some("block"),
         foreign_fields: &["line", "block"],
         ..KindTraits::RESTORED
     },
@@ -64,8 +67,8 @@ quiet splash`, the resource fails without writing.
 
 ## Blocks
 
-A `block` is written between two marker lines. If one marker is missing, duplicated or out of order, the resource
-fails, reports the lines, and writes nothing until you fix or remove the markers.
+A `block`, or the result of `template`, is written between two marker lines. If one marker is missing, duplicated or
+out of order, the resource fails, reports the lines, and writes nothing until you fix or remove the markers.
 
 ## Where lines are inserted
 
@@ -186,6 +189,17 @@ static FIELDS: &[ParamInfo] = &[
 ];
 
 fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResource, Vec<ParamProblem>> {
+    let is_anchored = |value: &ParamValue| matches!(value, ParamValue::Text(text) if text.starts_with('^'));
+    let positions = params.iter().filter(|(field, _)| ["below", "above", "after", "before"].contains(field));
+    let message = "is a literal string, not a regular expression: remove the leading ^";
+    let anchored = positions.filter(|(_, value)| is_anchored(value));
+    let warnings: Vec<_> = anchored.map(|(field, _)| ParamProblem::new(field, message)).collect();
+    let mut built = build_edit(params, context)?;
+    built.warnings.extend(warnings);
+    Ok(built)
+}
+
+fn build_edit(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResource, Vec<ParamProblem>> {
     let mut problems = Vec::new();
     let removal = Declaration::absent(INFO.name, context.name, params, &["path", "line", "marker", "above", "check"]);
     let setting = Declaration::absent(INFO.name, context.name, params, &["starts", "match", "below", "above"]).params;

@@ -76,10 +76,10 @@ still install a package by putting an exact version in `state`.
 
 A resource may need a file, directory, unit, account or program that does not exist yet. If mgmt is installing any
 packages, a resource with a missing prerequisite waits for the installation instead of failing. A `line` resource with
-`create` also waits instead of creating its file, in case a package provides the file. A resource that must run before a
-`pkg` resource never waits for a package to supply its prerequisites. If a package installs a unit, or a file that mgmt
-edits, mgmt leaves it alone until the installation ends. To make a resource always wait for a package, add a dependency
-such as `after: [\"pkg[sudo]\"]`.
+`create` also waits instead of creating its file, in case a package provides the file. It waits for every package that is not
+ordered after it, for example in a later module. If a package installs a unit, or a file that mgmt edits, mgmt leaves
+it alone until the installation ends. To make a resource always wait for a package, add a dependency such
+as `after: [\"pkg[sudo]\"]`.
 
 ## Package managers and proxies
 

@@ -19,8 +19,8 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 
 use mgmt_engine::resource::{
-    self, Applied, ApplyContext, CheckContext, CheckResult, Fault, LeftAlone, PackageOverlap, PlannedEffect, Purpose,
-    Removals, RepairTarget, Resource, ResourceWatch, Signal,
+    self, Applied, ApplyContext, CheckContext, CheckResult, Fault, IdAllocation, LeftAlone, PackageOverlap,
+    PlannedEffect, Purpose, Removals, RepairTarget, Resource, ResourceTraits, ResourceWatch, Signal,
 };
 use mgmt_host::HostRef;
 use mgmt_host::system::accounts::database::AccountUser;
@@ -158,6 +158,14 @@ impl resource::Drift for Drift {
 
 impl Resource for User {
     type Drift = Drift;
+
+    fn traits(&self) -> ResourceTraits {
+        let id_allocation = match &self.wanted {
+            WantedUser::Exists(desired) => Some(IdAllocation::of(desired.uid)),
+            WantedUser::Absent => None,
+        };
+        ResourceTraits { id_allocation, ..ResourceTraits::DEFAULT }
+    }
 
     fn watch(&self, signal: &Signal) -> Result<ResourceWatch, Fault> {
         let accounts = self.host.accounts.watch(&self.host.watches, signal)?;

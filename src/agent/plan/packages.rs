@@ -1,11 +1,12 @@
 //! What packages mean for a plan. A package that would be installed may bring what other resources lack. These would
 //! wait for it, or create it only if the package does not.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use mgmt_engine::Graph;
+use mgmt_engine::graph::later_packages::LaterPackages;
 use mgmt_engine::resource::{
     Cause, CheckContext, CheckEffect, ContentChange, Forecast, PlannedEffect, PlannedPackage, Purpose,
 };
@@ -14,16 +15,17 @@ use crate::plan::predict::{PlannedResult, Prediction, predict};
 
 /// The packages of a plan.
 pub(super) struct PlannedPackages {
-    /// Whether each vertex installs a package, or comes before one.
-    leads_to_package: Vec<bool>,
+    later: LaterPackages,
     /// The first package that would be installed before each vertex.
     before: Vec<Option<String>>,
     /// Whether each vertex would wait for a package.
     awaiting: Vec<bool>,
     /// Whether the change of each vertex depends on the contents of a package.
     uncertain: Vec<bool>,
-    /// The first package that would be installed.
-    first: Option<String>,
+    /// The packages that would be installed, by vertex number.
+    installed: BTreeMap<usize, String>,
+    /// The packages that have no prediction yet.
+    unpredicted: BTreeSet<usize>,
     /// What all other resources would change, once a package needs to know it.
     source_effects: Option<Arc<BTreeMap<PathBuf, (PlannedEffect, String)>>>,
 }
@@ -31,30 +33,24 @@ pub(super) struct PlannedPackages {
 impl PlannedPackages {
     pub(super) fn new(graph: &Graph) -> Self {
         let count = graph.vertices().len();
-        let mut leads_to_package: Vec<bool> =
-            graph.vertices().iter().map(|vertex| vertex.resource.traits().installs_package).collect();
-        if leads_to_package.contains(&true) {
-            let mut successors = vec![Vec::new(); count];
-            graph.edges().iter().for_each(|edge| successors[edge.from].push(edge.to));
-            for number in graph.order().into_iter().rev() {
-                leads_to_package[number] |= successors[number].iter().any(|to| leads_to_package[*to]);
-            }
-        }
+        let is_package = |number: &usize| graph.vertices()[*number].resource.traits().installs_package;
         Self {
-            leads_to_package,
+            later: LaterPackages::of(graph),
             before: vec![None; count],
             awaiting: vec![false; count],
             uncertain: vec![false; count],
-            first: None,
+            installed: BTreeMap::new(),
+            unpredicted: (0..count).filter(is_package).collect(),
             source_effects: None,
         }
     }
 
-    /// The order of the vertices, with packages and all that comes before them first.
+    /// The order of the vertices, with each package as early as possible.
     pub(super) fn order(&self, graph: &Graph) -> Vec<usize> {
-        let (first, last): (Vec<_>, Vec<_>) =
-            graph.order().into_iter().partition(|number| self.leads_to_package[*number]);
-        [first, last].concat()
+        graph.order_by(|number| match graph.vertices()[number].resource.traits().installs_package {
+            true => 0,
+            false => self.later.rank(number).position().saturating_add(1),
+        })
     }
 
     /// Whether this vertex would only wait, such as for a package. Those after it are predicted all the same.
@@ -62,16 +58,40 @@ impl PlannedPackages {
         self.awaiting[number]
     }
 
-    /// The first package that would be installed and may bring what this vertex lacks.
-    fn expected_package(&self, number: usize, incoming: &[(usize, bool)]) -> Option<String> {
-        let before = incoming.iter().find_map(|(from, _)| self.before[*from].clone());
-        before.or_else(|| self.first.clone().filter(|_| !self.leads_to_package[number]))
+    fn may_wait_for(&self, number: usize, package: usize) -> bool {
+        self.later.may_wait_for(self.later.rank(number), self.later.rank(package))
     }
 
-    /// The same for the check of this vertex.
+    /// A package that would be installed and may bring what this vertex lacks; the nearest one, if there are several.
     pub(super) fn planned_for(&self, number: usize, incoming: &[(usize, bool)]) -> Option<PlannedPackage> {
-        let is_predecessor = incoming.iter().any(|(from, _)| self.before[*from].is_some());
-        Some(PlannedPackage { resource: self.expected_package(number, incoming)?, is_predecessor })
+        let direct = incoming.iter().find_map(|(from, _)| self.installed.get(from));
+        let earlier = direct.or_else(|| incoming.iter().find_map(|(from, _)| self.before[*from].as_ref()));
+        let unordered = || self.installed.iter().find(|(package, _)| self.may_wait_for(number, **package));
+        Some(PlannedPackage {
+            resource: earlier.or_else(|| unordered().map(|(_, id)| id))?.clone(),
+            is_predecessor: earlier.is_some(),
+            is_direct_predecessor: direct.is_some(),
+        })
+    }
+
+    /// Predicts the packages that this vertex would wait for, although they come later in the order of the plan.
+    async fn look_ahead(&mut self, graph: &Graph, number: usize) {
+        let awaited: Vec<_> = self.unpredicted.iter().copied().filter(|it| self.may_wait_for(number, *it)).collect();
+        for package in awaited {
+            let context = CheckContext { purpose: Purpose::PlanAhead, ..CheckContext::for_cause(Cause::First) };
+            let result = predict(graph, package, context).await.result;
+            self.note_package(graph, package, &result);
+        }
+    }
+
+    fn note_package(&mut self, graph: &Graph, number: usize, result: &PlannedResult) {
+        self.unpredicted.remove(&number);
+        match result {
+            PlannedResult::WouldChange { noop: false, .. } => {
+                self.installed.insert(number, graph.vertices()[number].id.to_string())
+            }
+            _ => self.installed.remove(&number),
+        };
     }
 
     /// Corrects the prediction for a vertex whose refresh depends on the contents of a package.
@@ -109,12 +129,17 @@ impl PlannedPackages {
         number: usize,
         incoming: &[(usize, bool)],
         mut context: CheckContext,
-        prediction: Prediction,
+        mut prediction: Prediction,
     ) -> Prediction {
-        if let (Some(directory), Some(package)) =
-            (&prediction.missing_directory, self.expected_package(number, incoming))
-        {
-            context.planned_effects = context.planned_effects.with_directory(directory, &package);
+        if prediction.lacks_something && context.planned_effects.package().is_none() {
+            self.look_ahead(graph, number).await;
+            if let Some(package) = self.planned_for(number, incoming) {
+                context.planned_effects = context.planned_effects.with_package(Some(package));
+                prediction = predict(graph, number, context.clone()).await;
+            }
+        }
+        if let (Some(directory), Some(package)) = (&prediction.missing_directory, self.planned_for(number, incoming)) {
+            context.planned_effects = context.planned_effects.with_directory(directory, &package.resource);
             return Prediction { lacks_something: true, ..predict(graph, number, context).await };
         }
         let installs_package = graph.vertices()[number].resource.traits().installs_package;
@@ -133,14 +158,11 @@ impl PlannedPackages {
 
     /// Records which package would have been installed when this vertex is done.
     pub(super) fn note(&mut self, graph: &Graph, number: usize, incoming: &[(usize, bool)], result: &PlannedResult) {
-        let vertex = &graph.vertices()[number];
-        self.before[number] = incoming.iter().find_map(|(from, _)| self.before[*from].clone());
-        if vertex.resource.traits().installs_package && matches!(result, PlannedResult::WouldChange { noop: false, .. })
-        {
-            let id = vertex.id.to_string();
-            self.first.get_or_insert_with(|| id.clone());
-            self.before[number] = Some(id);
+        if graph.vertices()[number].resource.traits().installs_package {
+            self.note_package(graph, number, result);
         }
+        let earlier = || incoming.iter().find_map(|(from, _)| self.before[*from].clone());
+        self.before[number] = self.installed.get(&number).cloned().or_else(earlier);
     }
 
     /// The result of a vertex and its effects, with regard to packages that would be installed.
@@ -154,32 +176,32 @@ impl PlannedPackages {
         let vertex = &graph.vertices()[number];
         let Prediction { result, effects, lacks_something, forecast, .. } = prediction;
         self.uncertain[number] = forecast == Some(Forecast::LikelyChange);
-        let before = incoming.iter().find_map(|(from, _)| self.before[*from].clone());
         self.note(graph, number, incoming, &result);
         self.awaiting[number] = vertex.resource.traits().check_effect == CheckEffect::Observes;
         if vertex.resource.traits().installs_package {
             // What a package changes is described by `before`.
             return (result, Vec::new());
         }
-        let expected = self.expected_package(number, incoming).filter(|_| lacks_something || before.is_some());
-        let Some(package) = expected else { return (result, effects) };
+        let expected = self.planned_for(number, incoming).filter(|package| lacks_something || package.is_predecessor);
+        let Some(provider) = expected else { return (result, effects) };
+        let package = &provider.resource;
         let result = match result {
             PlannedResult::WouldFail { fault } if lacks_something => {
                 self.awaiting[number] = true;
                 PlannedResult::Unknown { reason: format!("it would wait for {package}: {fault}") }
             }
-            PlannedResult::WouldFail { fault } if before.is_some() => {
+            PlannedResult::WouldFail { fault } if provider.is_predecessor => {
                 let reason = format!("{package} would be installed first; without it, this would fail: {fault}");
                 PlannedResult::Unknown { reason }
             }
-            PlannedResult::WouldChange { .. } if before.is_some() && may_change_anything(&effects) => {
+            PlannedResult::WouldChange { .. } if provider.is_predecessor && may_change_anything(&effects) => {
                 self.awaiting[number] = true;
                 return (PlannedResult::Unknown { reason: format!("{package} would be installed first") }, effects);
             }
             PlannedResult::WouldChange { drift, change, summary, noop }
                 if lacks_something || creates(change.as_ref(), &effects) =>
             {
-                let drift = format!("{drift}, unless {package} provides it");
+                let drift = format!("{drift}, unless {provider} provides it");
                 PlannedResult::WouldChange { drift, change, summary, noop }
             }
             result => result,

@@ -6,7 +6,7 @@ use mgmt_engine::Graph;
 use mgmt_engine::dyn_resource::PendingRepair;
 use mgmt_engine::gate::{CheckUse, GatedResource};
 use mgmt_engine::reason::{Deferral, Reason};
-use mgmt_engine::redaction::blank_secrets;
+use mgmt_engine::redaction::{blank_in_message, blank_secrets};
 use mgmt_engine::report::VertexState;
 use mgmt_engine::resource::{CheckContext, CheckResult, ContentChange, Fault, Forecast, PackageOverlap, PlannedEffect};
 use mgmt_host::safety::undo::NO_UNDO;
@@ -163,7 +163,8 @@ pub(super) async fn predict(graph: &Graph, number: usize, context: CheckContext)
             .await
             .unwrap_or_else(|_| Err(Fault::new("check took longer than meta.timeout"))),
     };
-    let noop = vertex.meta.noop;
+    let (noop, is_sensitive) = (vertex.meta.noop, vertex.meta.sensitive);
+    let blank = |message: &str| blank_in_message(message, is_sensitive).into_owned();
     match result {
         Ok(CheckResult::Converged) => match vertex.resource.traits().planned_refresh.filter(|_| refresh_pending) {
             Some(refresh) => {
@@ -175,11 +176,9 @@ pub(super) async fn predict(graph: &Graph, number: usize, context: CheckContext)
         Ok(CheckResult::Unknown(_)) if vertex.meta.hides_faults() => {
             Prediction::new(PlannedResult::Unknown { reason: "the reason is hidden: sensitive resource".to_owned() })
         }
-        Ok(CheckResult::Unknown(reason)) => {
-            Prediction::new(PlannedResult::Unknown { reason: blank_secrets(&reason).into_owned() })
-        }
+        Ok(CheckResult::Unknown(reason)) => Prediction::new(PlannedResult::Unknown { reason: blank(&reason) }),
         Ok(CheckResult::Deferred(deferral)) => {
-            Prediction::new(PlannedResult::Deferred(deferral.redacted(vertex.meta.hides_faults())))
+            Prediction::new(PlannedResult::Deferred(deferral.redacted(is_sensitive, vertex.meta.hides_faults())))
         }
         Ok(CheckResult::Drifted(drift)) => {
             let change = drift.content_change();
@@ -190,7 +189,7 @@ pub(super) async fn predict(graph: &Graph, number: usize, context: CheckContext)
             let effects = if noop { Vec::new() } else { drift.planned_effects() };
             let lacks_something = drift.package_overlap() == PackageOverlap::Creates;
             let text = match drift.undo_refusal() {
-                _ if !vertex.meta.sensitive => blank_secrets(&drift.to_string()).into_owned(),
+                _ if !is_sensitive => blank(&drift.to_string()),
                 Some(why) => format!("{}; {NO_UNDO}: {why}", drift.sensitive_text()),
                 None => drift.sensitive_text(),
             };
@@ -205,7 +204,7 @@ pub(super) async fn predict(graph: &Graph, number: usize, context: CheckContext)
             let (lacks_something, missing_directory) = (fault.is_missing(), fault.directory().map(Into::into));
             let fault = match vertex.meta.hides_faults() {
                 true => "the reason is hidden: sensitive resource".to_owned(),
-                false => blank_secrets(&fault.to_string()).into_owned(),
+                false => blank(&fault.to_string()),
             };
             let fault = vertex.meta.with_origin(fault);
             Prediction { lacks_something, missing_directory, ..Prediction::new(PlannedResult::WouldFail { fault }) }

@@ -195,7 +195,7 @@ impl Agent {
                 let difference = diff_graphs(&current, &loaded.graph);
                 is_new = !difference.removed_vertices.is_empty()
                     || difference.kept() < difference.vertices.len()
-                    || current.edges() != loaded.graph.edges();
+                    || current.all_edges().ne(loaded.graph.all_edges());
                 if is_new { self.apply_graph(loaded) } else { self.share(loaded.exchange, loaded.cause) }
             }
             Err(problems) => {

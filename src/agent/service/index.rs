@@ -180,7 +180,7 @@ impl HostIndex {
             .inspect(|(vertex, (relations, _))| inputs.add(vertex, relations))
             .map(|(vertex, (relations, at))| IndexedResource::new(vertex, relations, at))
             .collect();
-        for edge in graph.edges().iter().filter(|edge| edge.notify) {
+        for edge in graph.all_edges().filter(|edge| edge.notify) {
             resources[edge.from].notifies.push(StoredId(vertices[edge.to].id.clone()));
         }
         inputs.add_edges(graph, |number| !resources[number].traits.writes_contents());

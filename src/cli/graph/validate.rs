@@ -140,7 +140,7 @@ struct ValidationReport<'a> {
 impl<'a> ValidationReport<'a> {
     fn new(file: &'a str, host: Option<&'a str>, assembled: AssembledGraph) -> Self {
         let (vertices, edges) =
-            assembled.graph.as_ref().map(|graph| (graph.vertices().len(), graph.edges().len())).unzip();
+            assembled.graph.as_ref().map(|graph| (graph.vertices().len(), graph.all_edges().count())).unzip();
         let waiting =
             assembled.exchange.waiting.iter().map(|(id, reason)| (id.to_string(), reason.to_string())).collect();
         Self {

@@ -49,7 +49,7 @@ pub fn schema(kinds: &[&KindInfo]) -> Value {
 fn resource(info: &KindInfo) -> Value {
     let further = authoring::RESOURCE_KEY_DOCS
         .iter()
-        .filter(|key| key.name != "template" || info.traits.subject == Subject::File);
+        .filter(|key| key.name != "template" || info.traits.template_field.is_some());
     let mut schema = object(format::RESOURCE_KEY_DOCS.iter().chain(further));
     for field in info.fields.iter().filter(|field| !matches!(field.name, "after" | "name")) {
         let shape = if (info.traits.subject, field.name) == (Subject::MeshKey, "value") {
@@ -89,7 +89,7 @@ fn key_schema(key: &str) -> Value {
             list_of(object(collect::ITEM_KEY_DOCS.iter().chain(authoring::COLLECT.keys).chain(when)))
         }
         "name" | "names" | "hosts" | "after" | "order_after" | "notify" | "for" | "when" | "allow" | "sema"
-        | "window" => parameter(ParamType::Texts),
+        | "window" | "pass" | "public" => parameter(ParamType::Texts),
         "sensitive" | "optional" | "noop" | "autoedge" | "autogroup" | "hidden" | "pass_refresh" => {
             parameter(ParamType::Bool)
         }

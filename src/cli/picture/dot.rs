@@ -18,7 +18,7 @@ pub fn dot(graph: &Graph, states: Option<&[VertexState]>) -> String {
         let state_attributes = state_attributes.unwrap_or_default();
         out += &format!("\tv{number} [label={}{state_attributes}];\n", quoted(&label(graph, number)));
     }
-    for edge in graph.edges() {
+    for edge in graph.all_edges() {
         out += &format!("\tv{} -> v{}{};\n", edge.from, edge.to, attributes(edge));
     }
     out + "}\n"

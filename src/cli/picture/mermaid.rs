@@ -17,7 +17,7 @@ pub fn mermaid(graph: &Graph, states: Option<&[VertexState]>) -> String {
         let class = state.map(|state| format!(":::{}", class(state))).unwrap_or_default();
         out += &format!("    v{number}[\"{}\"]{class}\n", escape(&label(graph, number)));
     }
-    for edge in graph.edges() {
+    for edge in graph.all_edges() {
         let text = edge_label(edge).map(|text| format!("|{text}|")).unwrap_or_default();
         out += &format!("    v{} {}{text} v{}\n", edge.from, arrow(edge), edge.to);
     }

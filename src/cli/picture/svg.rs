@@ -35,16 +35,19 @@ pub struct DrawingTooLarge {
 /// # Errors
 /// The graph is too large.
 pub fn svg(graph: &Graph, states: Option<&[VertexState]>) -> Result<String, DrawingTooLarge> {
-    let (vertices, edges) = (graph.vertices().len(), graph.edges().len());
+    let (vertices, edges) = (graph.vertices().len(), graph.all_edges().count());
     if vertices > SVG_VERTICES_MAX || edges > EDGES_MAX {
         return Err(DrawingTooLarge { vertices, edges });
     }
     let labels: Vec<_> = (0..vertices).map(|number| label(graph, number)).collect();
     let widths: Vec<_> = labels.iter().map(|label| text_width(label) + 2.0 * PADDING).collect();
-    let ends: Vec<_> = graph.edges().iter().map(|edge| (edge.from, edge.to)).collect();
-    let layout = layout::compute_layout(&widths, &ends);
+    // A late notification points against the order, so it is laid out in reverse.
+    let late = graph.late_notifications().iter().map(|edge| (edge.to, edge.from));
+    let ends: Vec<_> = graph.edges().iter().map(|edge| (edge.from, edge.to)).chain(late).collect();
+    let mut layout = layout::compute_layout(&widths, &ends);
+    layout.edges[graph.edges().len()..].iter_mut().for_each(|points| points.reverse());
     let mut out = header(layout.size, &title(graph));
-    for (edge, points) in graph.edges().iter().zip(&layout.edges) {
+    for (edge, points) in graph.all_edges().zip(&layout.edges) {
         draw_edge(&mut out, edge, points);
     }
     for (number, label) in labels.iter().enumerate() {

@@ -25,6 +25,8 @@ enum ProvidedKey<'a> {
     Unit(&'a str),
     User(&'a str),
     Group(&'a str),
+    OwnGroup(&'a str),
+    Precedes(&'a Path),
     Leaves(&'a str),
     Named(&'a str),
 }
@@ -42,6 +44,8 @@ impl<'a> ProvidedKey<'a> {
             DependencyKey::Unit(name) => Self::Unit(name),
             DependencyKey::User(name) => Self::User(name),
             DependencyKey::Group(name) => Self::Group(name),
+            DependencyKey::OwnGroup(name) => Self::OwnGroup(name),
+            DependencyKey::Precedes(path) => Self::Precedes(path),
             DependencyKey::MemberRemoval(name) => Self::Leaves(name),
             DependencyKey::Named(name) => Self::Named(name),
             DependencyKey::NearestParent(_) | DependencyKey::ChildrenOf(_) | DependencyKey::PackageOf(_) => {
@@ -60,6 +64,8 @@ pub(super) struct AutomaticEdges {
     pub(super) forward: Vec<Edge>,
     /// Those between removals. They give way to every other order, without a warning.
     pub(super) reversed: Vec<Edge>,
+    /// Those from a side effect of a resource. They give way to all others, without a warning.
+    pub(super) weak: Vec<Edge>,
 }
 
 /// Finds the edges. Their order depends only on the order of the vertices.
@@ -106,7 +112,25 @@ pub(super) fn find_automatic_edges(graph: &Graph, relations: &[ResourceRelations
     }
     between_steps.sort_by_key(|edge| edge.order_only);
     edges.append(&mut between_steps);
-    AutomaticEdges { forward: edges, reversed }
+    AutomaticEdges { forward: edges, reversed, weak: find_weak_edges(&participants, &providers) }
+}
+
+/// The edges from a user to what needs the user's own group, and from a resource to the files that it precedes.
+fn find_weak_edges<'a>(participants: &[(usize, &'a ResourceRelations)], providers: &Providers<'a>) -> Vec<Edge> {
+    let has_preceded_files = providers.keys().any(|key| matches!(key, ProvidedKey::Precedes(_)));
+    let mut edges = Vec::new();
+    for (number, relations) in participants {
+        let groups = relations.wants.iter().filter_map(|key| match key {
+            DependencyKey::Group(name) if !providers.contains_key(&ProvidedKey::Group(name)) => {
+                Some(ProvidedKey::OwnGroup(name))
+            }
+            _ => None,
+        });
+        let files = relations.written_paths().filter(|_| has_preceded_files).map(ProvidedKey::Precedes);
+        let found = groups.chain(files).filter_map(|key| providers.get(&key)).flatten().filter(|from| *from != number);
+        edges.extend(found.map(|from| Edge { automatic: true, ..Edge::dependency(*from, *number, false) }));
+    }
+    edges
 }
 
 /// Adds the vertices whose kind, id or exclusive name is wanted.
@@ -158,15 +182,15 @@ fn without_overruled(graph: &Graph, mut left_out: Vec<Edge>) -> Vec<Edge> {
     left_out.retain(|edge| {
         let is_overruled = edge.automatic
             && (successors[edge.to].contains(&edge.from)
-                || (searches.next().is_some() && reachable(&successors, edge.to)[edge.from]));
+                || (searches.next().is_some() && reachable(&successors, [edge.to])[edge.from]));
         !is_overruled
     });
     left_out
 }
 
-/// Whether a path leads from a vertex to each of the others.
-pub(super) fn reachable(successors: &[Vec<usize>], from: usize) -> Vec<bool> {
-    let (mut is_after, mut unvisited) = (vec![false; successors.len()], vec![from]);
+/// For each vertex, whether a path leads to it from one of these.
+pub(super) fn reachable(successors: &[Vec<usize>], from: impl IntoIterator<Item = usize>) -> Vec<bool> {
+    let (mut is_after, mut unvisited) = (vec![false; successors.len()], Vec::from_iter(from));
     while let Some(vertex) = unvisited.pop() {
         unvisited.extend(successors[vertex].iter().filter(|next| !std::mem::replace(&mut is_after[**next], true)));
     }

@@ -1,6 +1,7 @@
 //! Explicit edges: items of `edges`, and the keys `after`, `order_after` and `notify` of resources.
 
 pub(super) mod environments;
+mod modules;
 pub(super) mod translated;
 mod written_order;
 
@@ -21,6 +22,8 @@ use crate::assemble::options::AssembleOptions;
 use crate::assemble::unknown_keys::KeyOwner;
 use crate::document::{YamlNode, YamlPair, YamlValue};
 
+use modules::ModuleEdges;
+
 /// The positions of a graph's edges in the file, and the edges that may be left out.
 pub(super) struct EdgeLocations {
     locations: HashMap<(usize, usize), SourceLocation>,
@@ -32,6 +35,7 @@ pub(super) struct EdgeLocations {
     pub(super) order: Vec<Edge>,
     /// Notifications of stopped units by removed files. They count least.
     pub(super) leftover: Vec<Edge>,
+    pub(super) modules: ModuleEdges,
 }
 
 /// What one end of an edge refers to.
@@ -59,7 +63,8 @@ pub(super) fn add_edges(
     problems: &mut GraphProblems,
 ) -> EdgeLocations {
     let (mut locations, mut optional, mut order) = (HashMap::new(), Vec::new(), Vec::new());
-    let (mut idle_notifications, mut leftover) = (BTreeMap::new(), Vec::new());
+    let (mut idle_notifications, mut leftover, mut modules) = (BTreeMap::new(), Vec::new(), ModuleEdges::default());
+    let module_places = &vertices.gaps.module_order_places;
     for edge in &expand_groups(vertices.edges.iter().chain(&listed_edges), &vertices.groups) {
         let ends = [("from", &edge.from), ("to", &edge.to)]
             .map(|(side, id)| resolve_end(graph, (vertices, &vertices.items), edge, side, id, problems));
@@ -83,6 +88,11 @@ pub(super) fn add_edges(
                 leftover.push(Edge::dependency(from_number, to_number, true));
             } else if matches!((from, to), (EdgeEnd::Own(_), EdgeEnd::Own(_))) {
                 graph.connect(from_number, to_number, edge.notify);
+                if !edge.notify && !module_places.is_empty() {
+                    let is_generated = edge.key.is_none() && module_places.contains(&edge.location);
+                    if is_generated { &mut modules.generated } else { &mut modules.written }
+                        .insert((from_number, to_number));
+                }
                 if edge.notify && !uses_notification(graph, vertices, to_number) {
                     idle_notifications.entry(edge.location).or_insert_with(|| (edge.subject.clone(), edge.to.clone()));
                 }
@@ -98,7 +108,7 @@ pub(super) fn add_edges(
             }
         }
     }
-    EdgeLocations { locations, idle_notifications, optional, order, leftover }
+    EdgeLocations { locations, idle_notifications, optional, order, leftover, modules }
 }
 
 fn uses_notification(graph: &Graph, vertices: &VertexTable, number: usize) -> bool {
@@ -352,7 +362,15 @@ impl EdgeLocations {
     /// Reports a cycle at the position of its first edge in the file.
     pub(super) fn report_cycle(&self, cycle: &Cycle, problems: &mut GraphProblems) {
         let next = cycle.vertices.iter().skip(1).chain(cycle.vertices.first());
-        let location = cycle.vertices.iter().zip(next).filter_map(|(from, to)| self.locations.get(&(*from, *to))).min();
-        problems.push(GraphProblem::error(location.copied(), "", cycle.to_string()));
+        let edges: Vec<_> = cycle.vertices.iter().zip(next).map(|(from, to)| Edge::order(*from, *to)).collect();
+        let location = edges.iter().filter_map(|edge| self.locations.get(&(edge.from, edge.to))).min();
+        let hint = match edges.iter().any(|edge| self.modules.is_only_generated(edge)) {
+            true => {
+                "a module's `after` makes all its resources wait: remove one `after` on this path, or move the resource \
+                 that needs a later module into that module"
+            }
+            false => "each resource has to run before the next: remove one `after` or `notify` on this path",
+        };
+        problems.push(GraphProblem::error(location.copied(), "", cycle.to_string()).hint(hint.to_owned()));
     }
 }

@@ -12,6 +12,7 @@ mod items;
 mod layers;
 mod merge;
 mod module_order;
+mod module_values;
 mod modules;
 mod output;
 mod plain_yaml;

@@ -52,7 +52,7 @@ const KEYS: &[ForeignKeys] = &[
         "a file, line or svc has `check`, in a graph file without `graph:`",
     ),
     keys("dest destination target filename file", &["path", "key"], "this kind has no path"),
-    keys("template erb epp", &["template"], "only a file has a template"),
+    keys("template erb epp", &["template"], "only `file` and `line` have a template"),
     keys("src", &["source", "content"], "this kind has no source"),
     keys("exclude excludes except ignore keep exclude_pat", &["ignore"], "this kind has no exclusions"),
     keys("maxdepth recurselimit", &["depth"], "this kind has no depth"),

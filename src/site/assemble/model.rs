@@ -1,6 +1,6 @@
 //! The plain types that the steps of assembling a graph share.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::path::PathBuf;
 
 use mgmt_base::diagnostic::SourceLocation;
@@ -71,6 +71,8 @@ pub(super) struct ExpansionGaps {
     pub(super) has_unnamed_modules: bool,
     /// The files whose top-level `meta` has `noop`. Their `collect` items cannot carry it.
     pub(super) noop_sources: Vec<u32>,
+    /// The positions of the `edges` items that were generated to order modules.
+    pub(super) module_order_places: HashSet<SourceLocation>,
 }
 
 /// The key of a resource for an order without a dependency.
@@ -214,6 +216,8 @@ pub(super) struct VertexTable {
     pub(super) missing: HashMap<Id, MissingVertex>,
     /// Further names of vertices: equal resources that the second format merges.
     pub(super) other_names: HashMap<Id, usize>,
+    /// The vertices with several declarations.
+    pub(super) duplicates: HashSet<usize>,
     /// Collected vertices, by their kind and the name on the exporting host.
     pub(super) collected: HashMap<Id, Vec<usize>>,
     /// The `collect` items, which may bring more resources later.

@@ -119,6 +119,11 @@ impl GraphPart {
                 None => bridges[to] = before,
             }
         }
+        for edge in whole.late_notifications() {
+            if let (Some(from), Some(to)) = (numbers[edge.from], numbers[edge.to]) {
+                part.notify_late(from, to);
+            }
+        }
         part
     }
 }
@@ -130,7 +135,8 @@ fn edges_by(graph: &Graph, end: impl Fn(&Edge) -> usize) -> Vec<Vec<Edge>> {
 }
 
 fn find_members(graph: &Graph, choices: &[Choice]) -> BTreeMap<usize, Membership> {
-    let (incoming, outgoing) = (edges_by(graph, |edge| edge.to), edges_by(graph, |edge| edge.from));
+    let (incoming, mut outgoing) = (edges_by(graph, |edge| edge.to), edges_by(graph, |edge| edge.from));
+    graph.late_notifications().iter().for_each(|edge| outgoing[edge.from].push(*edge));
     let chosen = (0..choices.len()).filter(|number| choices[*number] == Choice::Chosen);
     let mut unvisited: Vec<_> = chosen.map(|number| (number, Membership::Needed)).collect();
     let mut members = BTreeMap::new();

@@ -372,7 +372,7 @@ impl<'a, 'd> ResourceReader<'a, 'd> {
     ) {
         let fields = declared.info.fields.iter();
         let ignored = fields.clone().filter(|field| field.param_type == ParamType::Ignored);
-        let template = (declared.info.traits.subject == Subject::File).then_some("template");
+        let template = declared.info.traits.template_field.map(|_| "template");
         let known =
             COMMON_KEYS.into_iter().chain(fields.map(|field| field.name)).chain(["for", "when"]).chain(template);
         let known: Vec<_> =

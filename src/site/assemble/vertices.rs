@@ -1,6 +1,7 @@
 //! Builds vertices from declared resources, merges duplicates, and adds the collected resources of other hosts.
 
 mod announcements;
+mod differences;
 pub(super) mod gates;
 pub(super) mod outline;
 mod rejected;
@@ -86,6 +87,7 @@ impl VertexBuilder<'_> {
             meta.origin = problems.origin(location).map(Into::into);
             let timetable = timetable::gate(times, &id, &mut meta, self.host);
             vertices.timetables.extend(timetable.map(|gate| (vertices.locations.len(), gate)));
+            vertices.duplicates.extend(note.has_duplicate.then_some(vertices.locations.len()));
             vertices.placeholders.extend(note.is_placeholder.then_some(vertices.locations.len()));
             let awaited = note.waits_for.filter(|it| it.reason != Reason::UpgradeHold);
             vertices.exchange.waiting.extend(awaited.map(|reason| (id.clone(), reason)));
@@ -180,7 +182,8 @@ impl VertexBuilder<'_> {
                         std::mem::swap(&mut earlier[number], declared);
                         kept[number] = built;
                     }
-                    let problem = duplicate_problem(declared, &problems.place(earlier[number].location));
+                    let keys = differences::differing_keys(&earlier[number], declared);
+                    let problem = duplicate_problem(declared, &problems.place(earlier[number].location), &keys);
                     problems.push(declared.excuse(problem));
                 }
             } else if let Some(number) = owner.filter(|number| {
@@ -253,7 +256,8 @@ impl VertexBuilder<'_> {
             };
             match exports.get(*numbers.entry(export.id.clone()).or_insert(exports.len())) {
                 Some(first) if !first.is_equal_to(&export) => {
-                    problems.push(duplicate_problem(&declared, &problems.place(first.location)))
+                    let keys = differences::differing_params(&first.params, &export.params);
+                    problems.push(duplicate_problem(&declared, &problems.place(first.location), &keys));
                 }
                 Some(_) => {}
                 None => exports.push(export),
@@ -492,8 +496,9 @@ fn rejected_item<'d>(item: &CollectItem) -> Option<BuiltDeclaration<'d>> {
     Some((declared, rejected::rejected(&item.rejections, ResourceRelations::default())))
 }
 
-fn duplicate_problem(declared: &DeclaredResource<'_>, first: &str) -> GraphProblem {
-    let message = "is declared twice with different parameters";
+fn duplicate_problem(declared: &DeclaredResource<'_>, first: &str, keys: &[&str]) -> GraphProblem {
+    let colon = if keys.is_empty() { "" } else { ": " };
+    let message = format!("is declared twice with different parameters{colon}{}", keys.join(", "));
     let hint = format!("also at {first}");
     GraphProblem::error(declared.location, declared.id.to_string(), message).hint(hint)
 }

@@ -92,9 +92,12 @@ impl JinjaError {
     pub(super) fn unknown_name(name: &str, range: Range<usize>, scope: &ValueScope) -> Self {
         let names = scope.names();
         let hint = match closest_word(name, names.iter().map(String::as_str)) {
+            _ if name == "ansible_managed" => {
+                "to keep the file as Ansible wrote it, declare `ansible_managed: Ansible managed` under `values`"
+                    .to_owned()
+            }
             Some(word) => format!("did you mean '{word}'?"),
             None if name.starts_with("inventory_hostname") => "write 'host'".to_owned(),
-            None if name == "ansible_managed" => "write the comment as literal text".to_owned(),
             None if name.starts_with("ansible_") || name == "grains" => {
                 "facts are under 'facts': see `mgmt facts`".to_owned()
             }

@@ -97,6 +97,8 @@ struct FileNames {
     values: Mutex<BTreeMap<Box<str>, Binding>>,
     /// While they are recorded.
     read: Mutex<Option<ReadNames>>,
+    /// The names that were asked for while they had no binding.
+    missed: Mutex<BTreeSet<Box<str>>>,
     facts: Arc<LazyFacts>,
     file_function: Value,
     exists_function: Value,
@@ -129,11 +131,9 @@ impl ValueScope {
         };
         let (file_function, exists_function) = (function(read_file), function(path_exists));
         let values = Mutex::new(BTreeMap::from([("host".into(), Ok(Datum::new(host, SourceLocation::START)))]));
-        Arc::new(Self {
-            file: Arc::new(FileNames { values, read: Mutex::default(), facts, file_function, exists_function }),
-            variables: Vec::new(),
-            marks,
-        })
+        let (read, missed) = Default::default();
+        let file = Arc::new(FileNames { values, read, missed, facts, file_function, exists_function });
+        Arc::new(Self { file, variables: Vec::new(), marks })
     }
 
     /// The scope inside a `for` or `when`, whose expression had these marks.
@@ -153,8 +153,18 @@ impl ValueScope {
             if let Some(read) = self.file.read.lock().as_mut().filter(|read| !read.contains(name)) {
                 read.insert(name.into());
             }
-            self.peek(name)
+            let binding = self.peek(name);
+            if binding.is_none() && !self.file.missed.lock().contains(name) {
+                self.file.missed.lock().insert(name.into());
+            }
+            binding
         })
+    }
+
+    /// The names that expressions of this graph file have asked for, and that it does not declare.
+    pub(crate) fn undefined_names(&self) -> Vec<String> {
+        let missed = self.file.missed.lock();
+        missed.iter().filter(|name| self.peek(name).is_none()).map(ToString::to_string).collect()
     }
 
     /// A value of the graph file. This does not count as reading it.
@@ -172,7 +182,7 @@ impl ValueScope {
         &self.file.facts
     }
 
-    pub(super) fn names(&self) -> Vec<String> {
+    pub(crate) fn names(&self) -> Vec<String> {
         let variables = self.variables.iter().map(|(name, _)| name.to_string());
         variables.chain(self.file.values.lock().keys().map(ToString::to_string)).chain(["facts".to_owned()]).collect()
     }

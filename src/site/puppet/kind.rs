@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use mgmt_engine::Id;
+use mgmt_engine::redaction::blank_secrets;
 use mgmt_engine::resource::{
     Applied, ApplyContext, CheckContext, CheckEffect, CheckResult, Disturbance, Drift, Fault, Resource, ResourceTraits,
     Urgency,
@@ -151,9 +152,10 @@ impl PuppetResource {
             return Err(Fault::new(format!("this {type_name} needs Puppet. {NOT_INSTALLED}")));
         }
         let known = self.known.clone().ok_or_else(|| Fault::new("Puppet cannot apply it without its graph"))?;
-        match submit(action, Arc::clone(&self.declaration), known, self.position).await.map_err(Fault::new)? {
-            PuppetOutcome::Failed { reason, lacks_provider: true } => Err(Fault::missing(reason)),
-            PuppetOutcome::Failed { reason, .. } => Err(Fault::new(reason)),
+        let outcome = submit(action, Arc::clone(&self.declaration), known, self.position).await;
+        match outcome.map_err(|reason| Fault::new(blank_secrets(&reason)))? {
+            PuppetOutcome::Failed { reason, lacks_provider: true } => Err(Fault::missing(blank_secrets(&reason))),
+            PuppetOutcome::Failed { reason, .. } => Err(Fault::new(blank_secrets(&reason))),
             outcome => Ok(outcome),
         }
     }

@@ -3,7 +3,7 @@
 use mgmt_engine::Id;
 use mgmt_engine::gate::{Gate, GateAnswer, GateQuestion, Stage};
 use mgmt_engine::reason::{Deferral, Reason};
-use mgmt_engine::redaction::blank_secrets;
+use mgmt_engine::redaction::blank_in_message;
 use mgmt_engine::resource::{BoxedFuture, Fault};
 
 use crate::safety::inherited::{MENDED_RULE, UPGRADE_HOLD};
@@ -34,7 +34,7 @@ impl Gate for UpgradeGate {
         };
         let difference = match self.is_sensitive {
             true => "differs (sensitive)".to_owned(),
-            false => blank_secrets(&drift.to_string()).into_owned(),
+            false => blank_in_message(&drift.to_string(), false).into_owned(),
         };
         let text = format!(
             "the upgrade of mgmt found drift that the previous release ignored ({difference}). See `mgmt plan`. To \

@@ -8,9 +8,10 @@ use std::sync::Arc;
 
 use tokio::sync::Mutex;
 
+use mgmt_engine::reason::Deferral;
 use mgmt_engine::resource::{
-    Applied, ApplyContext, Cause, CheckContext, CheckResult, Drift, Fault, PlannedEffect, RepairTarget, Resource,
-    ResourceTraits, ResourceWatch, Signal,
+    Applied, ApplyContext, Cause, CheckContext, CheckResult, Drift, Fault, PlannedEffect, Purpose, RepairTarget,
+    Resource, ResourceTraits, ResourceWatch, Signal,
 };
 use mgmt_host::HostRef;
 use mgmt_host::safety::change::{Keep, PathChange};
@@ -20,10 +21,8 @@ use mgmt_host::system::tools::{Tool, format_status};
 
 use crate::kind::BuildContext;
 use crate::kinds::cron::crontab_entry::{CRONTAB_BYTES_MAX, CrontabEntry, EditedCrontab};
+use crate::kinds::cron::duplicates::{DeclaredMarker, DuplicateSearch, SPOOL_DIRS};
 use crate::kinds::file::edited::part_watch::PartWatch;
-
-/// The directories with the crontabs of users: on Debian, on Red Hat, and on SUSE.
-const SPOOL_DIRS: [&str; 3] = ["/var/spool/cron/crontabs", "/var/spool/cron", "/var/spool/cron/tabs"];
 
 /// Held from reading a crontab to writing it. Edits are rare and short, so all users share it.
 static EDIT_LOCK: Mutex<()> = Mutex::const_new(());
@@ -33,6 +32,9 @@ static EDIT_LOCK: Mutex<()> = Mutex::const_new(());
 pub(super) struct Crontab {
     user: String,
     entry: CrontabEntry,
+    marker: DeclaredMarker,
+    /// `None` if there should be no job.
+    duplicates: Option<DuplicateSearch>,
     /// One for each of its possible files.
     watches: [PartWatch; 3],
     /// `crontab`, except in tests.
@@ -78,7 +80,8 @@ impl Resource for Crontab {
             watch.arm(Arc::new(self.entry.clone()), signal, subscribe)
         });
         let files = files.collect::<Result<Vec<_>, Fault>>()?;
-        Ok(ResourceWatch::Guard(Box::new((files, self.host.accounts.watch(watches, signal)?))))
+        let others = self.duplicates.as_ref().map(|search| search.watch(false, signal)).transpose()?;
+        Ok(ResourceWatch::Guard(Box::new((files, others, self.host.accounts.watch(watches, signal)?))))
     }
 
     async fn check(&self, context: &CheckContext) -> Result<CheckResult<CrontabDrift>, Fault> {
@@ -90,13 +93,17 @@ impl Resource for Crontab {
             Err(fault) => return editing::fail_or_unknown(context, fault),
         }
         Ok(match self.new_version(context.cause).await? {
+            None if let Some(report) = self.report_duplicates(None).await? => CheckResult::Deferred(report),
             None => {
                 let is_right = |text: &[u8]| self.entry.edit(&String::from_utf8_lossy(text), Cause::Drift).is_none();
                 self.watches.iter().for_each(|watch| watch.sleep_if(context, is_right));
                 CheckResult::Converged
             }
-            Some(EditedCrontab { difference, lost_jobs, .. }) => {
-                let difference = self.with_lost_jobs(difference, &lost_jobs);
+            Some(EditedCrontab { difference, lost_jobs, after, .. }) => {
+                let mut difference = self.with_lost_jobs(difference, &lost_jobs);
+                if context.purpose != Purpose::Converge {
+                    difference.extend(self.report_duplicates(Some(after)).await?.map(|report| format!("; {report}")));
+                }
                 CheckResult::Drifted(CrontabDrift { difference, spool_files: self.spool_files() })
             }
         })
@@ -128,7 +135,11 @@ impl Resource for Crontab {
             change.done(None);
         }
         result.map_err(|fault| fault.untouched_if(is_untouched))?;
-        Ok(Applied::changed(self.with_lost_jobs(version.change, &version.lost_jobs)))
+        let done = self.with_lost_jobs(version.change, &version.lost_jobs);
+        Ok(match self.report_duplicates(None).await? {
+            None => Applied::changed(done),
+            Some(deferral) => Applied::Deferred { deferral, done: Some(done) },
+        })
     }
 }
 
@@ -136,7 +147,17 @@ impl Crontab {
     pub(super) fn new(user: String, entry: CrontabEntry, context: &BuildContext<'_>) -> Self {
         let host = HostRef(context.host.clone());
         let watches = SPOOL_DIRS.map(|directory| PartWatch::new(&Path::new(directory).join(&user)));
-        Self { user, entry, watches, program: "crontab".to_owned(), sensitive: context.sensitive, host }
+        let marker = DeclaredMarker::new(&user, &entry.marker);
+        let duplicates = entry.job().map(|job| DuplicateSearch::new(&user, job.command, &host));
+        let (program, sensitive) = ("crontab".to_owned(), context.sensitive);
+        Self { user, entry, marker, duplicates, watches, program, sensitive, host }
+    }
+
+    async fn report_duplicates(&self, crontab: Option<String>) -> Result<Option<Deferral>, Fault> {
+        match &self.duplicates {
+            Some(search) => search.report(crontab).await,
+            None => Ok(None),
+        }
     }
 
     /// The possible files of the crontab.
@@ -210,7 +231,8 @@ esac
     }
 
     fn job(bed: &TestBed, user: &str, name: &str, exists: bool) -> AnyResource {
-        let entry = CrontabEntry { marker: format!("# {name}"), lines: exists.then(|| vec![format!("@daily {name}")]) };
+        let lines = exists.then(|| vec![format!("@daily {name}")]);
+        let entry = CrontabEntry { marker: format!("# {name}"), ansible_marker: format!("#Ansible: {name}"), lines };
         let crontab = Crontab::new(user.to_owned(), entry, &BuildContext::new(&bed.host, name));
         Arc::new(Crontab { program: bed.path("crontab").to_str().unwrap().to_owned(), ..crontab })
     }

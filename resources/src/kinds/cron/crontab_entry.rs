@@ -11,12 +11,18 @@ use crate::kinds::file::edited::sleep::PartScope;
 
 /// A crontab of this size or more is refused, because only the end of it has been read.
 pub(super) const CRONTAB_BYTES_MAX: usize = 4 << 20;
+/// The default marker, before the name of the resource.
+pub(super) const OWN_MARKER: &str = "# mgmt ";
+/// Ansible's marker, before the name of the job. Ansible overwrites the line below it, so nothing may come in between.
+pub(super) const ANSIBLE_MARKER: &str = "#Ansible: ";
 
 /// The wanted entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct CrontabEntry {
     /// The comment that starts the entry, without blanks around it.
     pub(super) marker: String,
+    /// Ansible's marker for a job with the name of the resource. Directly above the job, it is a part of the entry.
+    pub(super) ansible_marker: String,
     /// The variables and then the job. `None`: there should be no entry.
     pub(super) lines: Option<Vec<String>>,
 }
@@ -37,10 +43,11 @@ impl CrontabEntry {
         let mut require = |holds: bool, field, message: &str| {
             problems.extend((!holds).then(|| ParamProblem::new(field, message)));
         };
-        let marker = params.text("marker").unwrap_or_else(|| format!("# mgmt {name}")).trim_ascii().to_owned();
+        let marker = params.text("marker").unwrap_or_else(|| format!("{OWN_MARKER}{name}")).trim_ascii().to_owned();
+        let ansible_marker = format!("{ANSIBLE_MARKER}{name}");
         require(is_comment(&marker) && is_one_line(&marker), "marker", "has to be one line that starts with #");
         if params.text("state").as_deref() == Some("absent") {
-            return Self { marker, lines: None };
+            return Self { marker, ansible_marker, lines: None };
         }
         let mut lines = params.texts("crontab_env");
         let are_variables = lines.iter().all(|line| is_variable(line) && is_one_line(line));
@@ -55,25 +62,29 @@ impl CrontabEntry {
         require(!cmd.trim_ascii().is_empty(), "cmd", "is required");
         require(is_one_line(cmd), "cmd", "has to be one line, because it is written into a crontab");
         lines.push(job);
-        Self { marker, lines: Some(lines) }
+        Self { marker, ansible_marker, lines: Some(lines) }
     }
 
     /// The crontab with this entry, or `None` if it is right. Further entries with the same marker are removed.
     pub(super) fn edit(&self, before: &str, cause: Cause) -> Option<EditedCrontab> {
         let present: Vec<&str> = before.split_terminator('\n').collect();
-        let mut wanted =
-            self.lines.as_ref().map(|lines| std::iter::once(&self.marker).chain(lines).map(String::as_str));
         let entries = self.marked_entries(&present, cause);
         let jobs: Vec<_> = entries.iter().filter_map(|entry| JobLine::parse(present[entry.end - 1])).collect();
-        let adopted = self.unmarked_job(&present).filter(|_| jobs.is_empty());
+        let equal = self.unmarked_job(&present).filter(|_| jobs.is_empty());
+        // A second job would run twice, and a marker of mgmt would make Ansible add one.
+        let is_ansibles = equal.as_ref().is_some_and(|job| job.len() > 1 && !self.is_shared(present[job.start]));
+        let adopted = equal.filter(|_| !is_ansibles);
+        let replaced: Vec<_> = entries.iter().chain(&adopted).cloned().flatten().collect();
+        let is_shared = replaced.iter().any(|number| self.is_shared(present[*number]));
+        let mut wanted = self.wanted_lines(is_shared).filter(|_| !is_ansibles);
         // In the place of the adopted line, variables would reach the later jobs of others.
         let has_variables = self.lines.as_ref().is_some_and(|lines| lines.len() > 1);
-        let place = entries.first().map(|entry| entry.start).or(adopted.filter(|_| !has_variables));
+        let place = entries.first().or(adopted.as_ref().filter(|_| !has_variables)).map(|entry| entry.start);
         let mut after = Vec::new();
         for (number, line) in present.iter().enumerate() {
             if place == Some(number) {
                 after.extend(wanted.take().into_iter().flatten());
-            } else if adopted != Some(number) && !entries.iter().any(|entry| entry.contains(&number)) {
+            } else if !replaced.contains(&number) {
                 after.push(*line);
             }
         }
@@ -81,6 +92,7 @@ impl CrontabEntry {
         let (difference, change) = match &self.lines {
             _ if after == present => return None,
             None => ("in the crontab, wanted absent", "removed from the crontab"),
+            _ if is_ansibles => ("Ansible has taken over the job under another name", "marker removed"),
             _ if adopted.is_some() => ("in the crontab without its marker", "adopted in the crontab"),
             _ if entries.is_empty() => ("not in the crontab", "added to the crontab"),
             _ => ("its entry in the crontab differs", "set in the crontab"),
@@ -91,7 +103,18 @@ impl CrontabEntry {
         Some(EditedCrontab { after, difference, change, lost_jobs: lost.map(JobLine::beginning).collect() })
     }
 
-    fn job(&self) -> Option<JobLine<'_>> {
+    /// Whether a line is Ansible's marker for this job, in addition to the entry's own marker.
+    fn is_shared(&self, line: &str) -> bool {
+        line.trim_ascii() == self.ansible_marker && self.ansible_marker != self.marker
+    }
+
+    fn wanted_lines(&self, is_shared: bool) -> Option<Vec<&str>> {
+        let (job, variables) = self.lines.as_ref()?.split_last()?;
+        let above = std::iter::once(&self.marker).chain(variables).chain(is_shared.then_some(&self.ansible_marker));
+        Some(above.chain([job]).map(String::as_str).collect())
+    }
+
+    pub(super) fn job(&self) -> Option<JobLine<'_>> {
         JobLine::parse(self.lines.as_ref()?.last()?)
     }
 
@@ -106,7 +129,7 @@ impl CrontabEntry {
         let is_own = |line: &&&str| self.lines.iter().flatten().any(|own| own == **line);
         let entry = |start: usize| {
             let below = &present[start + 1..];
-            match entry_length(below) {
+            match self.entry_length(below) {
                 length if is_foreign(present[start + length]) => {
                     start..start + 1 + below.iter().take_while(is_own).count()
                 }
@@ -116,17 +139,33 @@ impl CrontabEntry {
         (0..present.len()).filter(|number| present[*number].trim_ascii() == self.marker).map(entry).collect()
     }
 
-    /// The last line with the wanted job that is no entry of another resource.
-    fn unmarked_job(&self, present: &[&str]) -> Option<usize> {
+    /// How many of the lines below a marker belong to its entry: variables, and the job right after them. After an empty
+    /// line or a comment other than `ansible_marker`, a job is another one.
+    fn entry_length(&self, below: &[&str]) -> usize {
+        let variables = below.iter().take_while(|line| is_variable(line)).count();
+        let is_job = |line: &str| !is_comment(line) && !is_variable(line) && !line.trim_ascii().is_empty();
+        match below[variables..] {
+            [comment, job, ..] if self.is_shared(comment) && is_job(job) => variables + 2,
+            [job, ..] if is_job(job) => variables + 1,
+            _ => variables,
+        }
+    }
+
+    /// The last line with the wanted job that is no entry of another resource, with Ansible's marker if it has one.
+    fn unmarked_job(&self, present: &[&str]) -> Option<Range<usize>> {
         let own = self.job()?;
         // Markers from one source begin alike, as with `# Puppet Name:`.
         let is_marker = |line: &&str| {
             let begins_like = |marker: &str| line.split_whitespace().take(2).eq(marker.split_whitespace().take(2));
             begins_like("# mgmt") || begins_like(&self.marker)
         };
-        (0..present.len()).rfind(|number| {
-            JobLine::parse(present[*number]).is_some_and(|job| job == own)
-                && !present[..*number].iter().rfind(|line| !is_variable(line)).is_some_and(is_marker)
+        let equal = (0..present.len()).filter(|number| JobLine::parse(present[*number]).is_some_and(|job| job == own));
+        let with_comment = |number: usize| {
+            let has_comment = present[..number].last().is_some_and(|line| line.starts_with(ANSIBLE_MARKER));
+            number - usize::from(has_comment)..number + 1
+        };
+        equal.map(with_comment).rfind(|job| {
+            job.len() > 1 || !present[..job.start].iter().rfind(|line| !is_variable(line)).is_some_and(is_marker)
         })
     }
 }
@@ -134,20 +173,24 @@ impl CrontabEntry {
 impl PartScope for CrontabEntry {
     fn is_concerned_by(&self, change: &TextChange<'_>) -> bool {
         let is_marker = |line: &[u8]| line.trim_ascii() == self.marker.as_bytes();
-        change.touches_block(is_marker, self.lines.as_ref().map_or(0, Vec::len))
+        // A duplicate of the job has to be reported.
+        let program = self.job().and_then(|job| job.command.split_whitespace().next());
+        let is_similar = |line: &[u8]| program.is_some_and(|program| String::from_utf8_lossy(line).contains(program));
+        change.touches_block(is_marker, self.lines.as_ref().map_or(0, |lines| lines.len() + 1))
+            || change.changed_lines().iter().any(|line| is_similar(line))
             || change.texts().iter().any(|text| text.len() >= CRONTAB_BYTES_MAX)
     }
 }
 
 /// A job, without the blanks that mean nothing.
 #[derive(PartialEq, Eq)]
-struct JobLine<'l> {
-    schedule: Vec<&'l str>,
-    command: &'l str,
+pub(super) struct JobLine<'l> {
+    pub(super) schedule: Vec<&'l str>,
+    pub(super) command: &'l str,
 }
 
 impl<'l> JobLine<'l> {
-    fn parse(line: &'l str) -> Option<Self> {
+    pub(super) fn parse(line: &'l str) -> Option<Self> {
         let (mut schedule, mut command) = (Vec::new(), line.trim_ascii());
         for _ in 0..if command.starts_with('@') { 1 } else { 5 } {
             let (field, rest) = command.split_once([' ', '\t'])?;
@@ -164,19 +207,12 @@ impl<'l> JobLine<'l> {
     }
 }
 
-/// How many of the lines below a marker belong to its entry: variables, and the job right after them. After a comment or
-/// an empty line, a job is another one.
-fn entry_length(below: &[&str]) -> usize {
-    let variables = below.iter().take_while(|line| is_variable(line)).count();
-    variables + usize::from(below.get(variables).is_some_and(|line| !is_comment(line) && !line.trim_ascii().is_empty()))
-}
-
 fn is_comment(line: &str) -> bool {
     line.trim_ascii_start().starts_with('#')
 }
 
 /// Whether a line is `NAME=value`. cron allows blanks around the sign, and quotes around the name.
-fn is_variable(line: &str) -> bool {
+pub(super) fn is_variable(line: &str) -> bool {
     let Some((name, _)) = line.split_once('=') else { return false };
     let name = name.trim_ascii();
     let is_word = !name.is_empty() && !name.contains([' ', '\t']) && !name.starts_with(['#', '@', '*']);
@@ -250,6 +286,20 @@ mod tests {
     }
 
     #[test]
+    fn ansibles_marker_stays_directly_above_the_job() {
+        let job = "0,30  2 * * mon date +%F\n";
+        let shared = format!("# mgmt a b\nA=1\n#Ansible: a b\n{job}");
+        assert_eq!(edited("exists", &format!("#Ansible: a b\n{job}@daily x\n")), format!("@daily x\n{shared}"));
+        assert_eq!(edited("exists", "# mgmt a b\n#Ansible: a b\n@daily old\n"), shared);
+        assert_eq!(edited("absent", &format!("{shared}@daily x\n")), "@daily x\n");
+        assert_eq!(edited("absent", &format!("#Ansible: a b\n{job}")), "=");
+        let other_name = format!("#Ansible: c\n{job}");
+        assert_eq!(edited("exists", &other_name), "=");
+        assert_eq!(edited("exists", &format!("# mgmt a b\n{other_name}")), other_name);
+        assert_eq!(edited("absent", &format!("# mgmt a b\n{other_name}")), other_name);
+    }
+
+    #[test]
     fn another_job_below_the_marker_stays_or_is_named() {
         let (entry, other) = (parsed(&[], "date +%F").unwrap(), "B=2\n@daily dump -psecret\n");
         let edit = |cause| entry.edit(&format!("# mgmt a b\nA=1\n{other}"), cause).unwrap();
@@ -280,8 +330,8 @@ mod tests {
     fn a_sleeping_part_misses_no_change() {
         let lines = ["# m", " # m ", "# mgmt other", "A=1", "B=2", "@daily a", "@daily b", "* * * * * c", ""];
         let part = |wanted: Option<&str>| {
-            let entry =
-                CrontabEntry { marker: "# m".into(), lines: wanted.map(|it| it.lines().map(Into::into).collect()) };
+            let lines = wanted.map(|it| it.lines().map(Into::into).collect());
+            let entry = CrontabEntry { marker: "# m".into(), ansible_marker: "#Ansible: m".into(), lines };
             let scope = std::sync::Arc::new(entry.clone());
             let judge = move |text: Option<&[u8]>| {
                 Ok(entry

@@ -17,7 +17,7 @@ use crate::kinds::common::account_fields::account_name_problem;
 use crate::kinds::common::unit_settings::UnitSettings;
 use crate::kinds::cron::command::{self, CronCommand};
 use crate::kinds::cron::crontab::Crontab;
-use crate::kinds::cron::crontab_entry::CrontabEntry;
+use crate::kinds::cron::crontab_entry::{ANSIBLE_MARKER, CrontabEntry};
 use crate::kinds::cron::schedule::Schedule;
 use crate::kinds::cron::units::{self, CronJob};
 use crate::kinds::cron::{Cron, ScheduleValidated};
@@ -76,10 +76,20 @@ avoids this mistake only if the agent is running during your edit, and the next 
 schedule and command. The plan and the log show any job that mgmt replaces.
 
 If you change `crontab`, `marker` or `user`, mgmt creates a new timer or crontab entry. The old one remains until you
-prune (remove) it.",
+prune (remove) it.
+
+## Duplicate jobs and Ansible
+
+If an undeclared job runs the same command as the same user, mgmt reports that job as a warning and never removes it.
+mgmt searches the user's crontab, /etc/crontab, /etc/cron.d, /etc/cron.daily and its siblings, /etc/anacrontab, and
+enabled systemd timers. Spacing and redirections to /dev/null do not make a command different.
+
+With `crontab: true`, mgmt shares an identical job that Ansible's `cron` module wrote under the resource's name, so both
+tools can run in turn. If Ansible's job has another name, mgmt reports it and adds no second job. To take that job over,
+set `marker: '#Ansible: NAME'`.",
     watches: "\
 Watches both unit files, and whether the timer is enabled and running. With `crontab: true`, watches the crontab under
-/var/spool/cron instead. Notifying this resource has no effect.",
+/var/spool/cron instead. Also watches crontabs for duplicate jobs. Notifying this resource has no effect.",
     undo: "\
 A rollback restores the timer or crontab, but does not undo what the job did. `mgmt undo PATH` restores an earlier
 unit file or crontab.",
@@ -180,6 +190,9 @@ fn build_crontab(params: &mut Params, context: &BuildContext<'_>) -> Result<Buil
     } else {
         relations.teardown = Some(Teardown::releasing(vec![DependencyKey::User(user.clone())]));
     }
+    let separates_marker = entry.marker.starts_with(ANSIBLE_MARKER) && entry.lines.iter().flatten().count() > 1;
+    let message = "comes between Ansible's marker and the job, so Ansible's next run would add a second job";
+    let warnings = Vec::from_iter(separates_marker.then(|| ParamProblem::new("crontab_env", message)));
     let (marker, is_absent) = (entry.marker.clone(), entry.lines.is_none());
     let job = entry.lines.iter().flatten().last().map_or_else(String::new, |line| line_digest(line.as_bytes()));
     let crontab = Crontab::new(user, entry, context);
@@ -187,7 +200,7 @@ fn build_crontab(params: &mut Params, context: &BuildContext<'_>) -> Result<Buil
     relations.things =
         relations.exclusive_name.clone().map(|name| thing(name).removed_by(removal).unwanted_if(is_absent)).into();
     relations.also_writes = crontab.spool_files().into();
-    Ok(BuiltResource { resource: Arc::new(crontab), relations, warnings: Vec::new() })
+    Ok(BuiltResource { resource: Arc::new(crontab), relations, warnings })
 }
 
 fn build_timer(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResource, Vec<ParamProblem>> {

@@ -242,12 +242,13 @@ fn mount_exemption(folder: &ScriptFolder, paths: &[std::path::PathBuf]) -> Optio
 }
 
 fn relations(resource: &ScriptResource) -> ResourceRelations {
-    let (Manifest { needs, owns, .. }, kind) = (&resource.kind.manifest, &resource.kind.folder.name);
+    let (Manifest { needs, owns, precedes, .. }, kind) = (&resource.kind.manifest, &resource.kind.folder.name);
     let keys = resource.member.arguments.iter().filter(|argument| argument.comparison == Comparison::Key);
     let thing =
         thing_name(kind, &keys.map(|key| key.value.as_deref().unwrap_or_default()).collect::<Vec<_>>().join(" "));
     let (owned, changed) = (resource.paths(owns), resource.changed_paths());
     let mut provides: Vec<_> = owned.iter().cloned().map(DependencyKey::Path).collect();
+    provides.extend(resource.paths(precedes).into_iter().map(DependencyKey::Precedes));
     let mut wants = wanted_first(resource);
     let removal = |name: &str| DependencyKey::Named(format!("the removal of all that needs {name}"));
     for reference in resource.texts(&needs.resources) {

@@ -29,6 +29,8 @@ pub struct Manifest {
     pub owns: Vec<String>,
     /// The paths that it changes and shares. `None` if the manifest names no paths at all, and so any may change.
     pub writes: Option<Vec<String>>,
+    /// The files that other resources write only after it.
+    pub precedes: Vec<String>,
     /// What leads to a check.
     pub watch: Watches,
     /// How `run` is called.

@@ -89,7 +89,7 @@ impl Drift for ScriptDrift {
     }
 
     fn undo_refusal(&self) -> Option<&'static str> {
-        (!self.differences.losses.is_empty()).then_some("it loses data")
+        (!self.differences.losses.is_empty()).then_some("mgmt keeps no copy of what it replaces or removes")
     }
 
     fn removals(&self) -> Option<&Removals> {

@@ -3,6 +3,7 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use mgmt_engine::Clock;
+use mgmt_engine::redaction::blank_secrets;
 use mgmt_engine::resource::{Applied, ApplyContext, Cause, Fault, FaultEffect, Urgency};
 use mgmt_host::safety::change::{EarlierState, Keep, PathChange};
 use mgmt_host::system::systemd::{ActiveState, JobResult, JobType, LinkChange, SystemdUnit, UnitActivity};
@@ -439,7 +440,7 @@ impl Svc {
         // The failure is reported even without its journal.
         let output = tool.within(JOURNAL_TIMEOUT).output_bytes_max(JOURNAL_BYTES_MAX).run_successfully().await.ok()?;
         let lines: Vec<&str> = output.stdout.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
-        let text: String = lines.join(" | ").chars().filter(|c| !c.is_control()).collect();
+        let text: String = blank_secrets(&lines.join(" | ")).chars().filter(|c| !c.is_control()).collect();
         (!text.is_empty()).then_some(text)
     }
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::path::{Path, PathBuf};
 
+use mgmt_engine::redaction::blank_secrets;
 use mgmt_engine::resource::{Fault, Removals};
 use mgmt_host::system::accounts::Accounts;
 use mgmt_host::system::accounts::database::AccountUser;
@@ -161,7 +162,7 @@ impl fmt::Display for UserDifference {
                 let actual = actual.to_string_lossy();
                 write!(f, "shell is {}, wanted {}", actual.escape_debug(), wanted.display())
             }
-            Self::Comment { actual, wanted } => write!(f, "comment is {actual:?}, wanted {wanted:?}"),
+            Self::Comment { actual, wanted } => write!(f, "comment is {:?}, wanted {wanted:?}", blank_secrets(actual)),
             Self::NotInGroups(groups) => write!(f, "not in groups {}", groups.join(" ")),
             Self::Expiry(wanted) => write!(f, "expiry date differs, wanted {}", wanted.shown()),
             Self::AccessEnded(_) => f.write_str("expired on 1970-01-03, which marks a removed user"),

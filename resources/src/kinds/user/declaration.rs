@@ -12,7 +12,7 @@ use crate::kind::{
     ResourceRelations, Teardown, field,
 };
 use crate::kinds::common::account_fields;
-use crate::kinds::user::compare::{Desired, Expiry, is_own_home};
+use crate::kinds::user::compare::{Desired, Expiry, is_own_home, primary_group};
 use crate::kinds::user::{KeysWatch, User, WantedUser, authorized_keys, password};
 use crate::traits::{KindTraits, Subject};
 
@@ -33,6 +33,10 @@ Creates, changes or removes a user in /etc/passwd. The resource name is the user
 managed: new users get the distribution's defaults, and existing users keep their settings.
 
 mgmt uses useradd, usermod, userdel and chpasswd, and waits up to a minute if the account files are locked.
+
+Users and groups that are ready at the same time are created in the order in which you wrote them, so identical hosts
+get identical IDs. Accounts with a declared `uid` or `gid` go first. An account that fails or waits does not delay the
+others, so declare the ID if it must never differ.
 
 ## Home directory and groups
 
@@ -110,7 +114,12 @@ static FIELDS: &[ParamInfo] = &[
         "Supplementary groups, by name or GID, which must exist in /etc/group. The user is removed from unlisted \
          groups.",
     ),
-    field("append", ParamType::Bool, "false", "Add the user to `groups` without removing other memberships."),
+    field(
+        "append",
+        ParamType::Bool,
+        "false",
+        "Add the user to `groups` without removing other memberships. Ignored without `groups`.",
+    ),
     field(
         "homedir",
         ParamType::Path,
@@ -222,9 +231,6 @@ fn parse_desired(params: &mut Params, problems: &mut Vec<ParamProblem>) -> Desir
     if desired.comment.as_ref().is_some_and(|comment| comment.contains(|c: char| c == ':' || c.is_control())) {
         problems.push(ParamProblem::new("comment", "has to be one line without a colon or a control character"));
     }
-    if desired.append && desired.groups.is_none() {
-        problems.push(ParamProblem::new("append", "needs groups, which are not given"));
-    }
     desired
 }
 
@@ -316,6 +322,7 @@ fn relations(name: &str, absent: bool, desired: &Desired) -> ResourceRelations {
     }
     let names = std::iter::once(name.to_owned()).chain(desired.uid.map(|uid| uid.to_string()));
     let mut provides: Vec<DependencyKey> = names.map(DependencyKey::User).collect();
+    provides.extend(primary_group(desired).is_none().then(|| DependencyKey::OwnGroup(name.to_owned())));
     let mut wants: Vec<DependencyKey> = groups.into_iter().map(DependencyKey::Group).collect();
     if let Some(home) = desired.home.as_ref().filter(|home| is_own_home(home)) {
         provides.push(DependencyKey::Path(home.clone()));

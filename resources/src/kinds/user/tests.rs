@@ -75,7 +75,6 @@ fn bad_values_are_refused_with_their_field() {
     assert!(refused("a", &[("groups", list(&["adm", "x,y"]))]).starts_with("groups: 'x,y' is not one group"));
     assert!(refused("a", &[("homedir", text("/a:b"))]).starts_with("homedir: /a:b has to be an absolute path"));
     assert!(refused("a", &[("allowduplicateuid", ParamValue::Bool(true))]).starts_with("allowduplicateuid: needs uid"));
-    assert_eq!(refused("a", &[("append", ParamValue::Bool(true))]), "append: needs groups, which are not given");
     let only = [("exact_keys", ParamValue::Bool(true))];
     assert_eq!(refused("a", &only), "exact_keys: needs authorized_keys, which are not given");
     assert!(refused("a", &[("expires", text("31.1.2027"))]).starts_with("expires: '31.1.2027' is not a date"));
@@ -98,7 +97,8 @@ fn a_password_is_never_shown() {
 fn a_directory_that_users_share_is_not_provided_by_one_of_them() {
     for home in ["/", "/srv", "/var", "/usr/sbin", "/nonexistent", "/dev/null"] {
         let relations = built("metrics", &[("homedir", text(home))]).unwrap().relations;
-        assert_eq!(relations.provides, [DependencyKey::User("metrics".into())], "{home}");
+        let provided = [DependencyKey::User("metrics".into()), DependencyKey::OwnGroup("metrics".into())];
+        assert_eq!(relations.provides, provided, "{home}");
         let desired = Desired { home: Some(home.into()), ..Desired::default() };
         assert_eq!(create_command("x", &desired, false), account_command("useradd", &format!("-M -d {home} -- x")));
     }
@@ -108,7 +108,8 @@ fn a_directory_that_users_share_is_not_provided_by_one_of_them() {
 fn a_user_comes_after_its_groups_and_is_removed_before_them() {
     let relations =
         built("bob", &[("uid", ParamValue::Count(7)), ("groups", list(&["adm", "100"]))]).unwrap().relations;
-    assert_eq!(relations.provides, [DependencyKey::User("bob".into()), DependencyKey::User("7".into())]);
+    let own_group = DependencyKey::OwnGroup("bob".into());
+    assert_eq!(relations.provides, [DependencyKey::User("bob".into()), DependencyKey::User("7".into()), own_group]);
     assert_eq!(relations.wants, ["100", "adm", "bob"].map(|group| DependencyKey::Group(group.into())));
     let relations = built("bob", &[("group", text("web")), ("homedir", text("/srv/bob/"))]).unwrap().relations;
     assert_eq!(relations.provides, [DependencyKey::User("bob".into()), DependencyKey::Path("/srv/bob".into())]);

@@ -133,7 +133,7 @@ impl AgentControlHandler {
             if reader != DetailsReader::Member {
                 let positions: HashMap<_, _> = numbers.into_iter().zip(0..details.resources.len()).collect();
                 let position = |number| positions.get(&number).copied();
-                let edges = graph.edges().iter();
+                let edges = graph.all_edges();
                 details.edges =
                     edges.filter_map(|edge| Some((position(edge.from)?, position(edge.to)?, edge.notify))).collect();
                 details.more_edges = keep_within(&mut details.edges, room / 8);

@@ -67,7 +67,7 @@ impl AgentControlHandler {
     async fn overview(&self) -> HostOverview {
         let (mut status, graph) = (self.host_status(true), self.engine.graph());
         let name = |number: usize| graph.vertices()[number].id.to_string();
-        let edges = graph.edges().iter().map(|edge| (name(edge.from), name(edge.to), edge.notify)).collect();
+        let edges = graph.all_edges().map(|edge| (name(edge.from), name(edge.to), edge.notify)).collect();
         let events = self.events.follow(OVERVIEW_EVENTS).0;
         let events = events.iter().map(|event| (event.time.clone(), event.shortened().to_string())).collect();
         status.peers = Some(self.mesh.peers().await);

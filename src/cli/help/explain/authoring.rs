@@ -36,7 +36,11 @@ pub const TOP_KEY_DOCS: [KeyDoc; 8] = [
 pub const RESOURCE_KEY_DOCS: [KeyDoc; 3] = [
     key_doc("for", "", FOR_DOC),
     key_doc("when", "", "Apply only if this expression, or every expression in a list, is true."),
-    key_doc("template", "", "The Jinja template for a `file` resource (`mgmt explain templates`)."),
+    key_doc(
+        "template",
+        "",
+        "The Jinja template for a `file`, or for the block of a `line` (`mgmt explain templates`).",
+    ),
 ];
 
 /// The topic `values`.
@@ -162,6 +166,7 @@ pub const LAYERS: ProseTopic = ProseTopic {
         key_doc("file", "", "A value file, relative to the graph file. Files ending in .age are secrets."),
         key_doc("optional", "", "Whether the file may be missing."),
         key_doc("as", "", "The value that receives the whole contents of `file`, such as a private key."),
+        key_doc("public", "", "Values in a secret `file` that are not confidential, and that mgmt need not hide."),
     ],
     example: r#"values:
   port: 80
@@ -210,8 +215,8 @@ resources:
 pub const TEMPLATES: ProseTopic = ProseTopic {
     names: &["templates", "template", "jinja", "filters"],
     paragraphs: &[
-        "template: the Jinja template for a `file` resource, relative to the graph file. Templates can use that graph \
-         file's values, the `for` variables, `facts` and `host`. Templates and expressions support most Jinja filters, \
+        "template: the Jinja template for a `file` or a `line` block, relative to the graph file. Templates can use that \
+         graph file's values, the `for` variables, `facts` and `host`. Templates and expressions support most Jinja filters, \
          methods such as .items() and .split(), and the following:",
         "An undefined name or key is an error; use `is defined` or |default(…). Output is not escaped. Lines \
          containing only {% %} tags are removed, and the final newline is kept. Set options on the first line, as in \
@@ -268,6 +273,7 @@ pub const MODULES: ProseTopic = ProseTopic {
         key_doc("module", "", "A path, or a NAME to load modules/NAME/graph.yaml from this or a parent directory."),
         key_doc("name", "", "The instance name. Required to include a module again."),
         key_doc("with", "", "Values for the module: a map, or an expression that gives one."),
+        key_doc("pass", "", "Values to pass on under their own names. `app_*` passes all that both files declare."),
         key_doc("after", "", "Dependencies of the whole module: module[NAME], or a resource such as pkg[curl]."),
         key_doc("notify", "", "Resources to refresh when any resource in the module changes."),
         key_doc("hosts", "", HOSTS_DOC),

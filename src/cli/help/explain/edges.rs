@@ -10,9 +10,9 @@ pub const AUTOMATIC_EDGE_DOCS: [KeyDoc; 11] = [
     key_doc(
         "file",
         "",
-        "Its nearest parent directory; its source and fragments; its owner and group; the package that provides the \
-         file or a parent directory, except widely shared directories such as /etc and /usr/bin. The same applies to \
-         `download`, `archive`, `line` and `mount`.",
+        "Its nearest parent directory; its source and fragments; its owner; its group, or the user that it is \
+         created with; the package that provides the file or a parent directory, except widely shared directories \
+         such as /etc and /usr/bin. The same applies to `download`, `archive`, `line` and `mount`.",
     ),
     key_doc("exec", "", "The executables that it runs and their packages; its user, group and working directory."),
     key_doc("svc", "", "Its unit file and drop-in files, and the package that ships the unit."),

@@ -4,7 +4,6 @@ use serde::Serialize;
 
 use mgmt_resources::KindInfo;
 use mgmt_resources::kind::{ParamInfo, ParamType, UNDO_HEADING, WATCHES_HEADING, field};
-use mgmt_resources::traits::Subject;
 
 use super::topics::{KeyDoc, paragraph};
 use super::{authoring, format};
@@ -13,13 +12,13 @@ use crate::cli::print;
 /// Column where the descriptions of parameters start.
 pub(super) const DESCRIPTION_COLUMN: usize = 18;
 
-/// A parameter of files that their table lacks, because it has become `content` before a resource is built.
+/// A parameter that the tables of kinds lack, because it has filled another parameter before a resource is built.
 static TEMPLATE: ParamInfo = field(
     "template",
     ParamType::Path,
     "",
-    "A Jinja template for the contents (`mgmt explain templates`). Not allowed with `content`, `source` or \
-     `fragments`, or in the legacy format.",
+    "A Jinja template that provides the text to write, instead of any other parameter (`mgmt explain templates`). Not \
+     allowed in the legacy format.",
 );
 
 const MERGED: &str = "Duplicate declarations, for example in two modules, are merged into one resource (except in the \
@@ -77,8 +76,8 @@ pub fn common_keys() -> Vec<KeyDoc> {
 }
 
 fn parameters(info: &KindInfo) -> impl Iterator<Item = &'static ParamInfo> {
-    let is_file = info.traits.subject == Subject::File;
-    let template_after = move |field: &ParamInfo| (is_file && field.name == "content").then_some(&TEMPLATE);
+    let filled = info.traits.template_field;
+    let template_after = move |field: &ParamInfo| (filled == Some(field.name)).then_some(&TEMPLATE);
     info.fields.iter().flat_map(move |field| std::iter::once(field).chain(template_after(field)))
 }
 

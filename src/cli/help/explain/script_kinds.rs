@@ -73,6 +73,7 @@ pub const SCRIPT_KINDS: ProseTopic = ProseTopic {
             "Shared paths that the script modifies. Without `owns` or `writes`, a plan shows a changing resource's \
              dependents as `unknown`. Use `writes: []` if no other resource is affected.",
         ),
+        key_doc("precedes", "", "Files whose resources are applied after this one, such as a client's saved password."),
         key_doc(
             "watch.paths",
             "",

@@ -25,7 +25,7 @@ pub(in crate::assemble) fn report_unread(graph: &Graph, vertices: &mut VertexTab
         let managed = managed.inspect(|(number, _)| unit_files.push(*number));
         let texts = managed.filter_map(|(_, file)| file.writes.as_ref()?.0.read());
         let files: Vec<_> = texts.flat_map(|text| environment_files_in(&text)).chain(on_host.iter().cloned()).collect();
-        let senders = graph.edges().iter().filter(|edge| edge.notify && edge.to == number);
+        let senders = graph.all_edges().filter(|edge| edge.notify && edge.to == number);
         let mut written = senders.flat_map(|edge| vertices.relations[edge.from].written_paths());
         if let Some(file) = written.find(|path| files.iter().any(|file| file == path)) {
             let message =

@@ -71,7 +71,7 @@ fn without_implied(graph: &Graph, mut automatic: Vec<Edge>) -> Vec<Edge> {
     let mut successors = vec![Vec::new(); graph.vertices().len()];
     graph.edges().iter().for_each(|edge| successors[edge.from].push(edge.to));
     for from in counts.into_keys() {
-        let is_after = reachable(&successors, from);
+        let is_after = reachable(&successors, [from]);
         automatic.retain(|edge| edge.from != from || !is_after[edge.to]);
     }
     automatic

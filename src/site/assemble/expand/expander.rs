@@ -11,7 +11,7 @@ use mgmt_base::diagnostic::{
 use mgmt_engine::reason::{Deferral, Reason};
 use mgmt_host::system::paths::normalize_path;
 
-use super::output::{ExpandedItem, Expansion, ExpansionMemory, HostInputs, ModuleEdge};
+use super::output::{ExpandedItem, Expansion, ExpansionMemory, HostInputs, ModuleCaller, ModuleEdge};
 use super::trail::TrailWalk;
 use crate::assemble::kinds::KindTable;
 use crate::assemble::options::AssembleOptions;
@@ -68,6 +68,8 @@ pub(super) struct ExpansionPass {
     pub(super) module_edges: Vec<ModuleEdge>,
     /// The modules that are being expanded, outermost first.
     pub(super) open_modules: Vec<PathBuf>,
+    /// The `use` of each of them.
+    pub(super) callers: Vec<ModuleCaller>,
     /// The names that the files of the site itself declare.
     pub(super) site_values: BTreeSet<String>,
     /// How often each memory key has occurred.
@@ -95,6 +97,8 @@ pub(super) struct Expander<'a> {
     mesh: OnceCell<Arc<MeshValues>>,
     sources: HashMap<(PathBuf, FileOrigin), u32>,
     secret_sources: BTreeSet<u32>,
+    /// The positions in those files whose values a layer lists as `public`.
+    public_places: HashSet<SourceLocation>,
     /// An item in a loop has the same problem in each round, and each use of a module may have it.
     reported: HashSet<(Option<String>, String)>,
     /// Failures with values from outside. They are warnings, unless the dry run shows a mistake at their position.
@@ -118,6 +122,7 @@ impl<'a> Expander<'a> {
             mesh: OnceCell::new(),
             sources: HashMap::new(),
             secret_sources: BTreeSet::new(),
+            public_places: HashSet::new(),
             reported: HashSet::new(),
             outside_failures: BTreeMap::new(),
             is_stopped: false,
@@ -163,7 +168,18 @@ impl<'a> Expander<'a> {
 
     /// The marks of a value that is written at this position.
     pub(super) fn marks_at(&self, place: SourceLocation) -> Marks {
-        if self.secret_sources.contains(&place.source) { Marks::SECRET } else { Marks::NONE }
+        let is_secret = self.secret_sources.contains(&place.source) && !self.public_places.contains(&place);
+        if is_secret { Marks::SECRET } else { Marks::NONE }
+    }
+
+    /// Treats a value in a secret file, with all its members, like one in a plain file.
+    pub(super) fn make_public(&mut self, node: YamlNode<'_>) {
+        self.public_places.insert(node.place());
+        match node.value() {
+            YamlValue::Scalar(_) => {}
+            YamlValue::List(items) => items.for_each(|item| self.make_public(item)),
+            YamlValue::Map(pairs) => pairs.for_each(|pair| self.make_public(pair.value)),
+        }
     }
 
     /// Parses a YAML file, and reports why that fails.
@@ -203,6 +219,12 @@ impl<'a> Expander<'a> {
             return;
         }
         self.walk.note((&place, &problem.subject, &problem.message, &problem.hint));
+        self.report_once(problem);
+    }
+
+    /// The same for a problem that an update need not find again.
+    pub(super) fn report_once(&mut self, problem: GraphProblem) {
+        let place = problem.location.map(|location| self.problems.place(location));
         if self.reported.insert((place, problem.message.clone())) {
             self.outside_failures.remove(&problem.location);
             self.problems.push(problem);

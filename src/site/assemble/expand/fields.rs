@@ -24,13 +24,16 @@ pub(super) type EarlierItems<'m> = HashMap<Cow<'m, str>, &'m ExpandedItem>;
 pub(super) const SHOWN_KEYS: [&str; 10] =
     ["name", "names", "path", "dirname", "basename", "key", "after", "order_after", "notify", "meta"];
 
+/// Keys that say what to write, as `template` does.
+const CONTENT_KEYS: [&str; 6] = ["content", "source", "fragments", "block", "line", "replace"];
+
 /// The pairs of an item that stay in the plain graph.
 fn plain_pairs(node: YamlNode<'_>, section: ItemSection) -> impl Iterator<Item = YamlPair<'_>> {
     let pairs = if let YamlValue::Map(pairs) = node.value() { Some(pairs) } else { None };
     pairs.into_iter().flatten().filter(move |pair| match pair.key {
         "when" => false,
         "for" | "hosts" => matches!(section, ItemSection::Collect),
-        "template" => !section.is_about(Subject::File),
+        "template" => section.traits().template_field.is_none(),
         _ => true,
     })
 }
@@ -250,11 +253,9 @@ impl Expander<'_> {
         scope: &Arc<ValueScope>,
         last: Option<&ExpandedItem>,
     ) -> Result<(), Unavailable> {
-        if !item.section.is_about(Subject::File) {
-            return Ok(());
-        }
+        let Some(field) = item.section.traits().template_field else { return Ok(()) };
         let Some((name, named)) = self.text_setting(node, "template", scope)? else { return Ok(()) };
-        if let Some(other) = ["content", "source", "fragments"].into_iter().find(|key| item.get(key).is_some()) {
+        if let Some(other) = CONTENT_KEYS.into_iter().find(|key| item.get(key).is_some()) {
             return Err(self.mistake(
                 named.place,
                 format!("`template` cannot be combined with `{other}`"),
@@ -284,7 +285,7 @@ impl Expander<'_> {
         self.warn_of_template(named.place, &rendered);
         let mut content = rendered.text.clone();
         (content.place, content.is_quoted) = (named.place, true);
-        item.set("content", content);
+        item.set(field, content);
         item.rendered = Some(rendered);
         Ok(())
     }

@@ -11,13 +11,13 @@ use super::expander::{ErrorHandling, Expander};
 use super::shapes::{AssignedValue, Assignment, split_operation};
 use super::values::ValueTable;
 use crate::assemble::{convert, top_level};
-use crate::document::{self, Document, YamlNode};
+use crate::document::{self, Document, YamlNode, YamlValue};
 use crate::jinja::{Datum, Marks, Unavailable};
 use crate::secrets::{SecretError, is_secret_file};
 use crate::site_files::SiteFile;
 
 /// The keys of a layer.
-pub const LAYER_KEYS: [&str; 6] = ["hosts", "when", "values", "file", "optional", "as"];
+pub const LAYER_KEYS: [&str; 7] = ["hosts", "when", "values", "file", "optional", "as", "public"];
 /// The name of `--set` in positions.
 const ARGUMENTS: &str = "--set";
 /// How the values of a test come into the graph.
@@ -74,6 +74,13 @@ impl Expander<'_> {
                 name.place(),
                 "`as` needs a `file`",
                 "`as` loads the file's contents into a value",
+            ));
+        }
+        if let Some(names) = layer.get("public").filter(|_| layer.get("file").is_none() || layer.get("as").is_some()) {
+            return Err(self.mistake(
+                names.place(),
+                "`public` needs a `file` with several values",
+                "`public` lists the values in a secret file that are not confidential",
             ));
         }
         if layer.get("file").is_some() == layer.get("values").is_some() {
@@ -174,7 +181,25 @@ impl Expander<'_> {
             return Ok(waiting(table, None, named.place, &Unavailable::Reported));
         };
         self.checked(|problems| top_level::check_tags(&document, problems));
+        self.read_public_values(table, layer, &document)?;
         Ok(self.assignments(&document, Some(document.root()), "a value file"))
+    }
+
+    fn read_public_values(
+        &mut self,
+        table: &ValueTable<'_>,
+        layer: YamlNode<'_>,
+        document: &Document,
+    ) -> Result<(), Unavailable> {
+        for entry in self.setting(layer, "public", &table.scope)?.iter().flat_map(Datum::as_list) {
+            let name = self.single_text(entry, "an entry of public")?;
+            if !table.declares(&name) && !name.contains('/') {
+                self.report_undeclared(table, &name, entry.place);
+            } else if let YamlValue::Map(pairs) = document.root().value() {
+                pairs.filter(|pair| split_operation(pair.key).0 == name).for_each(|pair| self.make_public(pair.value));
+            }
+        }
+        Ok(())
     }
 
     /// The plain text of a secret file. Without a key: the names of its values if they are known, and what they wait for.

@@ -77,6 +77,8 @@ pub(super) fn order_modules(pass: &mut ExpansionPass) -> Vec<GraphProblem> {
     }
     let ModuleOrder { added, problems, .. } = order;
     replaced.into_iter().for_each(|(number, after)| Arc::make_mut(&mut pass.items[number]).set("after", after));
+    let edges = added.iter().filter(|item| matches!(item.section, ItemSection::Edges));
+    pass.result.gaps.module_order_places.extend(edges.map(|edge| edge.place));
     pass.items.extend(added);
     problems
 }

@@ -7,7 +7,7 @@ use mgmt_base::diagnostic::{GraphProblem, Printable, closest_word, suggest_word}
 use mgmt_host::system::paths::normalize_path;
 
 use super::expander::{ErrorHandling, Expander};
-use super::output::{ItemSection, ModuleEdge, ModuleUse};
+use super::output::{ItemSection, ModuleCaller, ModuleEdge, ModuleUse};
 use super::rounds::ItemRound;
 use super::shapes::{AssignedValue, Assignment};
 use super::trail::PassKind;
@@ -22,7 +22,7 @@ use crate::jinja::{Datum, Marks, Unavailable, ValueScope};
 use crate::site_files::{ModuleSearch, USUAL_GRAPH_FILE, is_planted, list_directory};
 
 /// The keys of an item of `use`.
-pub const USE_KEYS: [&str; 8] = ["module", "name", "with", "after", "notify", "hosts", "for", "when"];
+pub const USE_KEYS: [&str; 9] = ["module", "name", "with", "pass", "after", "notify", "hosts", "for", "when"];
 /// Deepest nesting of modules.
 const MODULE_DEPTH_MAX: usize = 16;
 /// What one use of a module counts against the limit of nodes.
@@ -98,6 +98,9 @@ impl Expander<'_> {
             return self.visit_readers(document, &module, &file);
         }
         self.expand_sections(root, export_items, &module, &file);
+        if file.applies {
+            self.note_unpassed_values(&table);
+        }
         // A value of `--set` may belong to another file of the directory.
         let is_own = |assignment: &&Assignment| !module.prefix.is_empty() || !self.is_argument(assignment);
         for assignment in module.for_modules.iter().filter(is_own).collect::<Vec<_>>() {
@@ -342,8 +345,11 @@ impl Expander<'_> {
             ));
         }
         self.note_module_edges(item, &prefix, user, &round.scope)?;
+        let given = [self.passed_values(item, &round.scope, &document)?, given].concat();
         self.pass.open_modules.push(path.clone());
+        self.pass.callers.push(ModuleCaller::new(item, &name, &round.scope, &given));
         self.expand_file(&path, &document, prefix, given, round.scope.marks, &user.meta);
+        self.pass.callers.pop();
         self.pass.open_modules.pop();
         Ok(())
     }

@@ -20,7 +20,9 @@ use crate::facts::{self, HostFacts};
 use crate::front_end::Translation;
 use crate::host_choice::review::SitePatterns;
 use crate::host_files::HostFiles;
-use crate::jinja::{Binding, DataEntry, Datum, LazyFacts, Marks, MissingValue, RenderedTemplate, Unavailable};
+use crate::jinja::{
+    Binding, DataEntry, Datum, LazyFacts, Marks, MissingValue, RenderedTemplate, Unavailable, ValueScope,
+};
 
 /// The text that replaces a secret in output.
 pub(super) const HIDDEN_TEXT: &str = "(sensitive)";
@@ -38,6 +40,17 @@ pub(super) struct ModuleUse {
     pub(super) meta: Vec<DataEntry>,
     /// What layers and `--set` assign to the modules that it uses, as in `app/port`.
     pub(super) for_modules: Vec<Assignment>,
+}
+
+/// The `use` of a module that is being expanded.
+pub(super) struct ModuleCaller {
+    /// The name that it gives to the module.
+    pub(super) name: String,
+    pub(super) place: SourceLocation,
+    /// The values of the file in which it is written.
+    pub(super) scope: Arc<ValueScope>,
+    /// The values that it sets in the module.
+    pub(super) passed: HashSet<String>,
 }
 
 /// One entry of `after` or `notify` of a `use`.

@@ -15,8 +15,8 @@ use crate::document::{Document, YamlNode, YamlPair, YamlValue};
 
 /// The only version so far.
 const PROTOCOL: &str = "1";
-const TOP_KEYS: &str = "protocol summary notes example parameters needs owns writes watch timeout read_only serial undo \
- predict refresh batch sees removal";
+const TOP_KEYS: &str = "protocol summary notes example parameters needs owns writes precedes watch timeout read_only \
+ serial undo predict refresh batch sees removal";
 /// Keys that mean something in every resource.
 const TAKEN_NAMES: &str = "names meta hosts after order_after notify sensitive for when";
 /// The range of a poll or a timeout, in seconds.
@@ -141,7 +141,7 @@ impl ManifestReader<'_> {
                     };
                     self.report(*place, message, hint);
                 }
-                Ok(path) if matches!(key, "paths" | "owns" | "writes") && !path.starts_with('/') => {
+                Ok(path) if matches!(key, "paths" | "owns" | "writes" | "precedes") && !path.starts_with('/') => {
                     self.report(*place, format!("{key}: this is not an absolute path"), "begin it with a slash");
                 }
                 Ok(_) => {}
@@ -170,6 +170,7 @@ impl ManifestReader<'_> {
             needs: Needs { programs, paths, units, users, groups, resources },
             writes: (!owns.is_empty() || root.get("writes").is_some()).then_some(writes),
             owns,
+            precedes: self.templates(top, "precedes"),
             watch: Watches {
                 paths: self.templates(watch, "paths"),
                 units: self.templates(watch, "units"),

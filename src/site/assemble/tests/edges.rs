@@ -111,7 +111,7 @@ fn invalid_edges_and_cycles_are_reported() {
 - {{name: e4, from: {{kind: noop, name: other}}, to: {{kind: noop, name: b}}}}"
         ),
         expect![[r#"
-            g:6:3: dependency cycle: noop[a] → noop[b] → noop[c] → noop[a]
+            g:6:3: dependency cycle: noop[a] → noop[b] → noop[c] → noop[a] (each resource has to run before the next: remove one `after` or `notify` on this path)
         "#]],
     );
 }

@@ -107,6 +107,10 @@ fn sites_expand_as_recorded() {
             let [from, to] = [edge.from, edge.to].map(|number| &graph.vertices()[number].id);
             record += &format!("{from} {} {to}\n", if edge.notify { "~>" } else { "->" });
         }
+        for edge in graph.late_notifications() {
+            let [from, to] = [edge.from, edge.to].map(|number| &graph.vertices()[number].id);
+            record += &format!("{from} ~> {to}, late\n");
+        }
         record.extend(assembled.expansion.rule_changes.iter().map(|change| format!("changed: {change}\n")));
     }
     expect_file!["../../testdata/sites-expanded.txt"].assert_eq(&record);

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use mgmt_engine::redaction::blank_secrets;
+
 use crate::system::tools::ToolOutput;
 
 /// How many lines of the tool are shown, and how many characters of each.
@@ -54,9 +56,10 @@ impl TransactionError {
     }
 }
 
-/// Joins lines into one, without control characters and duplicates.
+/// Joins lines into one, without secrets, control characters and duplicates.
 pub(super) fn join_lines<'l>(lines: impl IntoIterator<Item = &'l str>) -> String {
-    let shorten = |line: &str| line.chars().filter(|c| !c.is_control()).take(CHARS_MAX).collect::<String>();
+    let shorten =
+        |line: &str| blank_secrets(line).chars().filter(|c| !c.is_control()).take(CHARS_MAX).collect::<String>();
     let mut shown: Vec<String> = Vec::new();
     for line in lines.into_iter().map(|line| shorten(line.trim())).filter(|line| !line.is_empty()) {
         if shown.len() < LINES_MAX && !shown.contains(&line) {

@@ -5,6 +5,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::time::Duration;
 
+use mgmt_engine::redaction::blank_secrets;
 use mgmt_engine::resource::Fault;
 use mgmt_host::system::files::paths_in;
 use mgmt_host::system::packages::model::Provider;
@@ -150,7 +151,7 @@ fn apt_failure(output: &ToolOutput) -> Option<String> {
     // The reason for a refused signature is a warning before the error.
     let reason =
         output.stderr.lines().find(|line| is_failure(line) || (line.starts_with("W: ") && line.contains("signature")));
-    Some(reason.map_or_else(|| output.last_lines(), |line| line[3..].to_owned()))
+    Some(reason.map_or_else(|| output.last_lines(), |line| blank_secrets(&line[3..]).into_owned()))
 }
 
 pub(super) async fn run(tool: Tool) -> Result<ToolOutput, Fault> {

@@ -62,7 +62,11 @@ pub(super) fn exposed_secrets(items: &[Arc<ExpandedItem>], is_here: bool) -> Vec
                 }
             };
             let name = item.names().next().and_then(Datum::text).unwrap_or_default();
-            warnings.push(GraphProblem::warning(place, format!("{kind}[{name}]"), message).hint(hint.to_owned()));
+            let is_from_layer = field.datum.totals().marks.has(Marks::SECRET);
+            let other =
+                if is_from_layer { "; if the value is not confidential, list it in its layer's `public`" } else { "" };
+            warnings
+                .push(GraphProblem::warning(place, format!("{kind}[{name}]"), message).hint(format!("{hint}{other}")));
         }
     }
     warnings

@@ -6,7 +6,6 @@ use std::sync::Arc;
 
 use mgmt_base::diagnostic::{GraphProblem, Printable, SourceLocation};
 use mgmt_host::system::paths::{glob, normalize_path};
-use mgmt_resources::traits::Subject;
 
 use crate::assemble::convert;
 use crate::assemble::kinds::KindTable;
@@ -142,7 +141,7 @@ impl NamedFiles {
                 let kind = mgmt_resources::KINDS.iter().find(|info| info.name == KindTable::canonical(list.key));
                 let folders = graph.ancestors().skip(1).map(|above| above.join(KINDS_FOLDER).join(list.key));
                 self.kinds.extend(folders.filter(|folder| folder.join(KIND_MANIFEST).is_file()).take(1));
-                let has_templates = kind.is_some_and(|info| info.traits.subject == Subject::File);
+                let has_templates = kind.is_some_and(|info| info.traits.template_field.is_some());
                 for item in items(Some(list.value)) {
                     let sources = items(item.get("fragments")).chain(item.get("source"));
                     self.opaque.extend(sources.flat_map(|name| find_files(graph, name)));

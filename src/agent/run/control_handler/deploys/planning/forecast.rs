@@ -33,6 +33,8 @@ impl PlannedGraph<'_> {
         self.graph.edges().iter().filter(|edge| !edge.order_only).for_each(|edge| incoming[edge.to].push(edge));
         let mut waiting = BTreeMap::<usize, ResourceFacts>::new();
         let would_change = |number: usize| matches!(results[number], PlannedResult::WouldChange { noop: false, .. });
+        let notified = self.graph.all_edges().filter(|edge| edge.notify && would_change(edge.from));
+        let notified: BTreeSet<_> = notified.map(|edge| edge.to).collect();
         for number in self.graph.order() {
             let (id, edges) = (&self.graph.vertices()[number].id, &incoming[number]);
             let deferral = match &results[number] {
@@ -48,7 +50,7 @@ impl PlannedGraph<'_> {
             let role = match before.filter(|it| baseline.excuses(it)) {
                 _ if changed.contains(id) => VerificationRole::New,
                 Some(_) => VerificationRole::Ignored,
-                None if edges.iter().any(|edge| edge.notify && would_change(edge.from)) => VerificationRole::New,
+                None if notified.contains(&number) => VerificationRole::New,
                 None => VerificationRole::Known,
             };
             let earlier = edges.iter().filter_map(|edge| waiting.get(&edge.from));

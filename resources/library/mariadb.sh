@@ -21,14 +21,16 @@ try_login() {
     collation_connection = utf8mb4_bin; SELECT current_user();" && own_account=$rows
 }
 
+# retry_login FUNCTION. Repeats a function that has set `errors` to a refused login (1045).
 login_retries=0
-try_connect() {
-  until try_login; do
+retry_login() {
+  until "$1"; do
     case $errors in *"ERROR 1045"*) [ "$login_retries" -gt 0 ] ;; *) false ;; esac || return 1
     login_retries=$((login_retries - 1))
     sleep 1
   done
 }
+try_connect() { retry_login try_login; }
 
 # Whether the server has refused the login (1045) of the account of this resource, which declares a password.
 is_refused_account() {
@@ -50,18 +52,19 @@ connect() { try_connect || fail_to_connect; }
 is_fresh_host() { [ ! -e /var/lib/mysql ] && ! command -v mariadbd >/dev/null; }
 is_hash() { case $1 in '*'*) is_hex "${1#?}" 40 ;; *) false ;; esac; }
 
-# root can write in spite of read_only, which stops the replication. Two writable servers that follow each other are primaries.
 # The question needs a client of its own, because an account may lack the right to the last two answers (1227).
 # Beside max() in one SELECT, @@read_only can be 0 although it is set.
-is_replica() {
-  [ -n "${replication:-}" ] || replication=$(exec_client --vertical --column-names --execute "
+query_replication() {
+  replication=$(exec_client --vertical --column-names --execute "
     SELECT @@read_only AS read_only; SELECT max(variable_value) AS running FROM information_schema.global_status
     WHERE variable_name = 'SLAVES_RUNNING'; SHOW ALL SLAVES STATUS; SHOW SLAVE HOSTS" 2>&1) ||
-    case $replication in
-      *"ERROR 1227"*) ;;
-      *"ERROR 1045"*) errors=$replication; fail_to_connect ;;
-      *) fail "$replication" ;;
-    esac
+    case $replication in *"ERROR 1227"*) ;; *) errors=$replication; false ;; esac
+}
+
+# root can write in spite of read_only, which stops the replication. Two writable servers that follow each other are primaries.
+is_replica() {
+  [ -n "${replication:-}" ] || retry_login query_replication ||
+    case $errors in *"ERROR 1045"*) fail_to_connect ;; *) fail "$errors" ;; esac
   printf '%s\n' "$replication" | awk '
     $1 == "read_only:" { read_only = $2 != 0 && $2 != "OFF" }
     $1 == "running:" { follows = $2 + 0 }

@@ -31,7 +31,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use mgmt_engine::graph::meta::Semaphore;
-use mgmt_engine::graph::{Edge, Graph, Vertex};
+use mgmt_engine::graph::{Cycle, Edge, Graph, Vertex};
 use mgmt_host::HostServices;
 use mgmt_resources::KindInfo;
 use mgmt_resources::kind::ResourceRelations;
@@ -256,14 +256,8 @@ fn assemble_plain(
     if let Some(code) = &expansion.translation {
         edges::translated::finish(&mut graph, code, &vertices, optional, &mut problems);
     } else {
-        let result = edges.modules.finish(&mut graph, &vertices.duplicates, &optional).and_then(|left_out| {
-            automatic::report_left_out(&graph, &vertices, left_out, declares_name, &mut problems);
-            if !weak.is_empty() {
-                graph.finish(&weak)?;
-            }
-            edges.modules.order_around_receivers(&mut graph)
-        });
-        result.unwrap_or_else(|cycle| edges.report_cycle(&cycle, &mut problems));
+        finish_graph(&mut graph, &edges, &vertices, (&optional, &weak), declares_name, &mut problems)
+            .unwrap_or_else(|cycle| edges.report_cycle(&cycle, &mut problems));
     }
     vertices::gates::add_gates(&mut graph, &mut vertices, builder.host);
     vertices::outline::forget_warned(&graph, &mut vertices, &problems);
@@ -282,6 +276,23 @@ fn assemble_plain(
         rejected: vertices.rejected,
         exchange: vertices.exchange,
     }
+}
+
+/// Resolves the cycles between modules, and adds those of the [optional edges](optional_edges) that close no cycle.
+fn finish_graph(
+    graph: &mut Graph,
+    added: &edges::EdgeLocations,
+    vertices: &VertexTable,
+    (optional, weak): (&[Edge], &[Edge]),
+    declares_name: bool,
+    problems: &mut GraphProblems,
+) -> Result<(), Cycle> {
+    let left_out = added.modules.finish(graph, &vertices.duplicates, optional)?;
+    automatic::report_left_out(graph, vertices, left_out, declares_name, problems);
+    if !weak.is_empty() {
+        graph.finish(weak)?;
+    }
+    added.modules.order_around_receivers(graph)
 }
 
 /// The edges that are left out where they would close a cycle, the most important first; then those that are left out

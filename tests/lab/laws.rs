@@ -4,6 +4,7 @@
 mod agent;
 mod case;
 mod host;
+mod layout;
 mod pruning;
 pub(crate) mod roots;
 mod runs;
@@ -20,6 +21,7 @@ use mgmt_testkit::random::first_seed;
 
 use self::case::{Case, CaseFile, DeclaredState, Law, all_files, kind_files, load_file};
 use self::host::LawHost;
+use self::layout::Layout;
 use self::roots::Root;
 use self::selection::{DEBIAN_12, DEBIAN_13, ReleaseStage};
 use self::trial::Trial;
@@ -54,12 +56,16 @@ fn attempt<T>(failures: &Mutex<Vec<String>>, name: String, step: impl FnOnce() -
 }
 
 fn check_case(host: &LawHost, file: &CaseFile, case: &Case, failures: &Mutex<Vec<String>>) {
-    let name = |part: &str| format!("{}/{}: {part}", file.name, case.name);
+    let layout = Layout::choose(file, case);
+    let in_modules = if layout == Layout::Flat { "" } else { ", in modules" };
+    let name = |part: &str| format!("{}/{}: {part}{in_modules}", file.name, case.name);
     let applies = |law| case.is_held_to(law) && is_selected(law);
-    let start = || Trial::start(host, file, case);
+    let start = || Trial::start(host, file, case, layout);
     let go_back = || {
         if applies(Law::GoingBack) {
-            attempt(failures, name("going_back"), || agent::check_rollback(&start()));
+            // Its witness has to run after the declared resources, also without a notification.
+            let check = || agent::check_rollback(&Trial::start(host, file, case, Layout::Flat));
+            attempt(failures, name("going_back"), check);
         }
     };
     if case.needs_mesh {

@@ -433,7 +433,7 @@ resources:
 ";
     host.write("/etc/mgmt/once.yaml", graph);
     let plan = host.shell("mgmt plan --hostname once --prefix /var/lib/once /etc/mgmt/once.yaml");
-    for words in ["would wait for pkg[odd-name]", "unless pkg[odd-name] provides it"] {
+    for words in ["would wait for pkg[odd-name]", "unless a package provides it"] {
         assert!(plan.contains(words), "{words}: {plan}");
     }
     let output = host.apply_ok(graph);

@@ -7,6 +7,7 @@ mod mesh;
 mod mistakes;
 mod parts;
 mod pruning;
+mod restructuring;
 mod reviews;
 mod secret_files;
 mod secrets;

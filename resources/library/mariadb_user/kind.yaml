@@ -39,7 +39,7 @@ notes: |
   Setting a password fails if the account uses a method other than `mysql_native_password` or `unix_socket`. Locked
   accounts and expired passwords only cause a warning. `REQUIRE SSL` and resource limits are unmanaged.
 
-  To rotate root's password, change it in this resource and in the resource that writes /root/.my.cnf. mgmt changes the
+  To rotate root's password, change it in this resource and in the resource that writes ~root/.my.cnf. mgmt changes the
   account first and the file afterwards, so do not order this resource after the file. Until the file has the new
   password, other MariaDB resources wait for up to a minute.
 

@@ -12,7 +12,6 @@ mod items;
 mod layers;
 mod merge;
 mod module_order;
-mod module_values;
 mod modules;
 mod output;
 mod plain_yaml;

@@ -448,9 +448,9 @@ types:
         expect![[r#"
             g:5:5: file[a]: without `state`, a missing file or directory is not created (write `state: exists`, or `create: false` if this is intended)
             g:6:5: file[a]: without `state`, a missing file or directory is not created (write `state: exists`, or `create: false` if this is intended)
-            g:7:5: file[b]: is declared twice with different parameters (also at g:12:5)
+            g:7:5: file[b]: is declared twice with different parameters: content (also at g:12:5)
             g:7:5: file[b]: without `state`, a missing file or directory is not created (write `state: exists`, or `create: false` if this is intended)
-            g:9:5: file[c]: is declared twice with different parameters (also at g:8:5)
+            g:9:5: file[c]: is declared twice with different parameters: meta (also at g:8:5)
         "#]],
     );
     check(
@@ -561,7 +561,7 @@ edges:
             g:9:11: file[b]: mode: expected a string, found a list
             g:10:19: file[b]: meta.retry: expected a whole number, not below 0, found 'often' (-1 means "forever")
             g:13:5: file[c]: unknown key 'stat': the resource is not applied (did you mean 'state'?)
-            g:14:5: file[c]: is declared twice with different parameters (also at g:11:5)
+            g:14:5: file[c]: is declared twice with different parameters: path (also at g:11:5)
             g:16:3: unknown kind 'svc' (`mgmt explain` lists the kinds)
             g:18:3: unknown kind 'nosuch' (`mgmt explain` lists the kinds)
             g:20:3: edge[e]: to: there is no file[zzz]

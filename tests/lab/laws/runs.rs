@@ -105,7 +105,7 @@ pub(super) fn check_interruption(trial: &Trial<'_>) {
         last = trial.apply();
     }
     if !last.is_green {
-        let failed: Vec<_> = last.with_answer("failed").iter().map(|id| quoted(id)).collect();
+        let failed: Vec<_> = last.failed_full_ids().map(quoted).collect();
         let (code, output) = host.run(&format!("mgmt resume --accept --yes {}", failed.join(" ")));
         assert!(code == 0, "nothing ends the failure: {}\n{output}", last.output);
         last = trial.apply();

@@ -9,10 +9,9 @@ use serde_json::{Value, json};
 
 use super::case::{Case, CaseFile, DeclaredState, Law, Probe, merged};
 use super::host::{LawHost, quoted};
+use super::layout::Layout;
 use super::roots::Root;
 
-/// The resource that the harness adds to the graph, and that each declared one notifies.
-const WITNESS: &str = "exec[laws-witness]";
 const NOTE_REFRESH: &str = "echo >/run/laws/notified";
 /// A run that takes longer does not end.
 const RUN_SECONDS_MAX: u32 = 400;
@@ -59,6 +58,9 @@ struct ResourceJson {
     resource: String,
     #[serde(alias = "standing")]
     answer: String,
+    /// With the prefix of its module, which `resource` loses.
+    #[serde(skip)]
+    full_id: String,
 }
 
 /// The result of `plan` or `apply`.
@@ -82,6 +84,11 @@ impl Run {
         self.remnants.iter().filter(|it| it.answer != "pruning").map(|it| it.resource.clone()).collect()
     }
 
+    /// The failed resources, as commands accept them.
+    pub(super) fn failed_full_ids(&self) -> impl Iterator<Item = &str> {
+        self.resources.iter().filter(|it| it.answer == "failed").map(|it| &*it.full_id)
+    }
+
     pub(super) fn with_answer(&self, answer: &str) -> BTreeSet<String> {
         self.resources.iter().filter(|it| it.answer == answer).map(|it| it.resource.clone()).collect()
     }
@@ -100,16 +107,17 @@ pub(super) struct Trial<'a> {
     pub(super) host: &'a LawHost,
     pub(super) case: &'a Case,
     file: &'a CaseFile,
+    layout: Layout,
     kept: String,
 }
 
 impl<'a> Trial<'a> {
-    pub(super) fn start(host: &'a LawHost, file: &'a CaseFile, case: &'a Case) -> Self {
+    pub(super) fn start(host: &'a LawHost, file: &'a CaseFile, case: &'a Case, layout: Layout) -> Self {
         host.restore();
         host.sh(&case.before);
         let kept = case.kept.as_ref().map_or(String::new(), |command| host.sh(command));
         assert!(case.kept.is_none() || !kept.trim().is_empty(), "`kept` prints nothing to compare");
-        Self { host, case, file, kept }
+        Self { host, case, file, layout, kept }
     }
 
     pub(super) fn declare(&self, declare: &Value) {
@@ -131,7 +139,8 @@ impl<'a> Trial<'a> {
         for resource in &mut declared {
             let given = resource["notify"].take();
             let targets = given.as_array().cloned().unwrap_or_else(|| vec![given]);
-            resource["notify"] = targets.into_iter().filter(|it| !it.is_null()).chain([WITNESS.into()]).collect();
+            resource["notify"] =
+                targets.into_iter().filter(|it| !it.is_null()).chain([self.layout.witness().into()]).collect();
         }
         let mut resources = self.case.beside.clone();
         resources.entry(self.file.name.clone()).or_default().extend(declared);
@@ -152,10 +161,10 @@ impl<'a> Trial<'a> {
         self.write_graph(resources, &json!({"cmd": NOTE_REFRESH, "refreshonly": true}));
     }
 
-    fn write_graph(&self, mut resources: BTreeMap<String, Vec<Value>>, witness: &Value) {
+    fn write_graph(&self, resources: BTreeMap<String, Vec<Value>>, witness: &Value) {
         let witness = merged(&json!({"name": "laws-witness", "shell": "/bin/sh"}), witness);
-        resources.entry("exec".into()).or_default().push(witness);
-        self.host.sh(&format!("echo {} >/srv/site/graph.yaml", quoted(&json!({"resources": resources}).to_string())));
+        let write = |(name, graph): (String, Value)| format!("echo {} >/srv/site/{name}", quoted(&graph.to_string()));
+        self.host.sh(&self.layout.files(resources, witness).into_iter().map(write).collect::<Vec<_>>().join("\n"));
     }
 
     /// The arguments that name the graph.
@@ -174,13 +183,17 @@ impl<'a> Trial<'a> {
         let (json, log) = output.split_once('\u{1}').unwrap();
         // A graph that is refused has only a log.
         let json = if json.is_empty() && code != 0 { r#"{"resources": []}"# } else { json };
-        let RunJson { mut resources, events, remnants } = serde_json::from_str(json).unwrap();
+        let RunJson { mut resources, events, mut remnants } = serde_json::from_str(json).unwrap();
         let has_failure = events.iter().any(|it| it.event == "failed");
-        resources.retain(|it| it.resource != WITNESS);
+        resources.retain(|it| !self.layout.is_from_harness(&it.resource));
+        for it in resources.iter_mut().chain(&mut remnants) {
+            it.full_id = std::mem::take(&mut it.resource);
+            it.resource = self.layout.flattened(&it.full_id);
+        }
         Run {
             is_green: code == 0,
             has_failure,
-            output: texts_of(&serde_json::from_str(json).unwrap()) + log,
+            output: self.layout.flattened(&(texts_of(&serde_json::from_str(json).unwrap()) + log)),
             resources,
             remnants,
         }
@@ -255,7 +268,7 @@ impl<'a> Trial<'a> {
         let unknown = plan.with_answer("unknown");
         assert!(self.case.unknown_max.is_none_or(|most| unknown.len() <= most), "the plan does not know {unknown:?}");
         if !says.is_empty() {
-            expect_words(&self.host.run(&format!("mgmt plan {}", self.graph())).1, says);
+            expect_words(&self.layout.flattened(&self.host.run(&format!("mgmt plan {}", self.graph())).1), says);
         }
         Some(plan)
     }

@@ -93,6 +93,33 @@ fn a_whole_file_is_a_secret_byte_for_byte() {
 }
 
 #[test]
+fn a_secret_file_masks_the_output_of_commands_but_not_the_words_of_mgmt() {
+    let site = with_secret(
+        "
+  file: [{path: out, content: '{{ key }}', mode: '0600'}, {path: other, content: a, group: notes}]
+  exec: [{name: a, cmd: 'cat out; false', shell: /bin/sh, cwd: ., after: ['file[out]']}]",
+    );
+    site.edit("graph.yaml", "s.yaml.age}", "s.yaml.age}, {file: conf.age, as: key}");
+    site.write("conf", "# ignored if this does not exist\nphrase correct horse battery\n");
+    site.ok(&format!("secret encrypt conf {FOR_FLEET}"));
+    let ended = site.ends(1, "apply . --host-key db1");
+    let output = ended.out + &ended.err;
+    assert_has(&output, &["group notes does not exist", "(secret)"]);
+    assert!(!output.contains("horse"), "{output}");
+}
+
+#[test]
+fn only_the_public_values_of_a_secret_may_be_names() {
+    let site = with_secret(" {noop: [{name: '{{ a }}', comment: '{{ password }}'}]}");
+    site.write("s.yaml", "a: shop\npassword: Tr0ub4dor\n");
+    site.ok(&format!("secret encrypt s.yaml --force {FOR_FLEET}"));
+    assert_has(&site.ends(65, "validate . --host-key db1").err, &["derived from a secret"]);
+    site.edit("graph.yaml", "s.yaml.age}", "s.yaml.age, public: [a]}");
+    let expanded = site.ok("expand . --host-key db1");
+    assert!(expanded.contains("name: shop") && !expanded.contains("Tr0ub4dor"), "{expanded}");
+}
+
+#[test]
 fn git_shows_and_merges_secrets() {
     let site = with_secret(" {}");
     let mgmt = &*MGMT;

@@ -26,6 +26,7 @@ fn each_gets_a_remedy() {
         (0, "file:\n  - path: /a\n    content:\n      a={{ host }}\n      b=2", "`content: |`"),
         (0, "file:\n  - path: /a\n    content: |\n      a\n      mode: '0600'", "indent `mode`"),
         (0, "file: [{path: /etc/cron.d/a, content: '@daily root true'}]", "add the newline"),
+        (0, "line: [{name: a, path: /a, line: b, above: '^exit'}]", "remove the leading ^"),
         (0, "user: [{name: a, shell: /bin/bsah}]", "mean '/bin/bash'"),
         (0, "svc: [{name: ngnix, state: stopped}]", "mean 'nginx'"),
         (0, "svc: [{name: nginx}]", "`state: running`"),

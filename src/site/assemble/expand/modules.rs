@@ -1,5 +1,7 @@
 //! Expands one graph file, and the modules that it uses.
 
+mod passed_values;
+
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 

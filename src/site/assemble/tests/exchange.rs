@@ -555,7 +555,7 @@ collect:
             g:6:5: file[p]: a file with fragments cannot be exported
             g:6:5: file[p]: without `state`, a missing file or directory is not created (write `state: exists`, or `create: false` if this is intended)
             g:7:5: file[twice]: without `state`, a missing file or directory is not created (write `state: exists`, or `create: false` if this is intended)
-            g:8:5: file[twice]: is declared twice with different parameters (also at g:7:5)
+            g:8:5: file[twice]: is declared twice with different parameters: content (also at g:7:5)
             g:8:5: file[twice]: without `state`, a missing file or directory is not created (write `state: exists`, or `create: false` if this is intended)
             g:9:45: file[wrong]: mode: banana is not a mode such as 0644 or u+rwx,go-w
             g:10:5: file[edges]: without `state`, a missing file or directory is not created (write `state: exists`, or `create: false` if this is intended)

@@ -71,3 +71,19 @@ cases:
   obstacle: null
   tools: [crontab]
   except: {pruning: 'A pruned entry comes back at the end, and the judge sees the order.'}
+- name: a job that Ansible wrote is shared
+  before: "(crontab -l; printf '#Ansible: it\\n30 2 * * * echo own\\n') | crontab -"
+  declare: {crontab: true}
+  judge: crontab -l | grep -vE 'ops|other'
+  prints: '# mgmt it #Ansible: it 30 2 * * * echo own'
+  damages: [crontab -l | sed s/^30/40/ | crontab -]
+  obstacle: null
+  tools: [crontab]
+  except: {pruning: The case of a plain entry covers it.}
+- name: the same command in another place is reported and kept
+  before: echo '0 3 * * * root echo  own >/dev/null 2>&1' >/etc/cron.d/old
+  expect: warning
+  plan_says: also runs from /etc/cron.d/old
+  run_says: also runs from /etc/cron.d/old
+  prints: active enabled *-*-* 02:30:00
+  kept: cat /etc/cron.d/old

@@ -130,3 +130,14 @@ cases:
   plan_says: the server has only shop
   judge: sql "SHOW DATABASES LIKE 'Shop'"
   prints: ''
+- name: a new password for the login of mgmt
+  before: |
+    sql "ALTER USER root@localhost IDENTIFIED BY 'first'"
+    printf '[client]\npassword=first\n' >~root/.my.cnf
+  declare: [{user: root, password: 'se"c\ond #$x'}, {user: shop, password: first, grants: [ALL ON shop.*]}]
+  beside:
+    file: [{dirname: /root, basename: .my.cnf, mode: '0600', content: "[client]\npassword='se\"c\\\\ond #$x'\n"}]
+    mariadb_database: [{name: blog}]
+  judge: mariadb --no-defaults -pfirst -Ne 'SELECT 1' 2>/dev/null; sql "SHOW DATABASES LIKE 'blog'"; can shop first
+  prints: blog login read delete ship
+  except: {going_back: The other cases cover it., interruption: The other cases cover it., pruning: The other cases cover it.}

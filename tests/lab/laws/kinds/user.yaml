@@ -109,3 +109,9 @@ cases:
   run_says: key 1 is damaged
   judge: login; id -nG bob
   prints: admitted bob web
+- name: written order, and a file with only the own group of a new user
+  declare: [{name: zoe}, {name: bob}, {name: max}, {name: eve}]
+  beside: {file: [{path: /srv/file, content: x, group: eve}]}
+  judge: tail -n 4 /etc/passwd | sort -nt':' -k3 | cut -d':' -f1; stat -c %G /srv/file
+  prints: zoe bob max eve eve
+  except: {pruning: The other cases cover it., interruption: A failed creation gives up its turn.}

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use mgmt_base::diagnostic::{GraphProblem, Printable, SourceLocation, suggest_word};
 use mgmt_host::system::paths::glob;
 
-use super::expander::Expander;
-use super::output::ModuleCaller;
-use super::shapes::{AssignedValue, Assignment, split_operation};
-use super::trail::PassKind;
-use super::values::ValueTable;
+use crate::assemble::expand::expander::Expander;
+use crate::assemble::expand::output::ModuleCaller;
+use crate::assemble::expand::shapes::{AssignedValue, Assignment, split_operation};
+use crate::assemble::expand::trail::PassKind;
+use crate::assemble::expand::values::ValueTable;
 use crate::document::{Document, YamlNode, YamlValue};
 use crate::jinja::{Binding, Datum, Unavailable, ValueScope};
 

@@ -1,0 +1,179 @@
+//! Splitting a graph into ordered modules does not change the result.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use mgmt_engine::graph::diff::diff_graphs;
+use mgmt_engine::resource::{Applied, Fault, PackageOverlap, RepairTarget};
+use mgmt_engine::schedule::{ActionKind, CheckSummary, Schedule, ScheduleEvent, ScheduleOptions, ScheduledAction};
+use mgmt_engine::{Graph, Moment};
+use mgmt_host::HostServices;
+use mgmt_resources::KINDS;
+use mgmt_site::assemble::{AssembleOptions, GraphSite, KnownExports, assemble};
+use mgmt_testkit::random::{Random, first_seed};
+use serde_json::{Value, json};
+
+use crate::site::{SiteDirectory, assert_has, site};
+
+/// A resource of a random graph. It refers to others by their position.
+#[derive(Debug)]
+struct RandomResource {
+    kind: &'static str,
+    module: usize,
+    after: Option<usize>,
+    notifies: Option<usize>,
+    /// A package that it cannot do without, although no edge says so.
+    needs: Option<usize>,
+}
+
+fn random_resources(random: &mut Random) -> Vec<RandomResource> {
+    let kinds: Vec<_> = (0..random.range(4..14)).map(|_| random.pick(&["pkg", "svc", "file", "file"])).collect();
+    let mut module = 0;
+    let resource = |(position, kind): (usize, &&'static str)| {
+        module += usize::from(position > 0 && random.chance(35));
+        let mut pick = |end: usize, wanted: &[&str], percent| {
+            let candidates: Vec<_> = (0..end).filter(|other| wanted.contains(&kinds[*other])).collect();
+            (!candidates.is_empty() && random.chance(percent)).then(|| random.pick(&candidates))
+        };
+        RandomResource {
+            kind,
+            module,
+            after: pick(position, &["pkg", "file"], 30),
+            notifies: pick(kinds.len(), &["svc"], 70).filter(|_| *kind == "file"),
+            needs: pick(position, &["pkg"], 70).filter(|_| *kind != "pkg"),
+        }
+    };
+    kinds.iter().enumerate().map(resource).collect()
+}
+
+/// The graph file with the resources of one module, or with all of them.
+fn graph_text(resources: &[RandomResource], module: Option<usize>) -> String {
+    let name = |position: usize| {
+        if resources[position].kind == "file" { format!("/r{position}") } else { format!("r{position}") }
+    };
+    let ids = |other: Option<usize>| Vec::from_iter(other.map(|it| format!("{}[{}]", resources[it].kind, name(it))));
+    let mut by_kind = BTreeMap::<_, Vec<Value>>::new();
+    for (position, it) in resources.iter().enumerate().filter(|(_, it)| module.is_none_or(|only| it.module == only)) {
+        let mut item = json!({"name": name(position), "after": ids(it.after), "notify": ids(it.notifies)});
+        item["state"] = json!({"pkg": "installed", "svc": "running", "file": "exists"})[it.kind].clone();
+        by_kind.entry(it.kind).or_default().push(item);
+    }
+    json!({"resources": by_kind}).to_string()
+}
+
+fn in_modules(resources: &[RandomResource]) -> SiteDirectory {
+    let modules = 0..=resources.last().unwrap().module;
+    let entry = |number: usize| {
+        let after = Vec::from_iter(number.checked_sub(1).map(|previous| format!("m{previous}")));
+        json!({"module": format!("m{number}"), "after": after})
+    };
+    let site = site(&json!({"use": Vec::from_iter(modules.clone().map(entry))}).to_string());
+    modules
+        .for_each(|number| site.write(&format!("modules/m{number}/graph.yaml"), graph_text(resources, Some(number))));
+    site
+}
+
+/// A host on which every resource is missing at first.
+struct SimulatedHost<'r> {
+    resources: &'r [RandomResource],
+    repaired: BTreeSet<usize>,
+    /// The services that have not seen a change of a notifier.
+    stale: BTreeSet<usize>,
+}
+
+impl SimulatedHost<'_> {
+    fn finish(&mut self, action: &ScheduledAction, position: Option<usize>) -> ScheduleEvent {
+        let Some(position) = position else {
+            assert_eq!(action.kind, ActionKind::Check, "only the end of a module has no position");
+            return ScheduleEvent::Checked(action.ticket, Ok(CheckSummary::Converged));
+        };
+        let resource = &self.resources[position];
+        if action.kind == ActionKind::Check {
+            let result = match resource.needs {
+                Some(package) if !self.repaired.contains(&package) => Err(Fault::missing("no such file")),
+                _ if self.repaired.contains(&position) => Ok(CheckSummary::Converged),
+                _ => Ok(CheckSummary::Drifted("missing".into(), PackageOverlap::None, RepairTarget::Fixed)),
+            };
+            return ScheduleEvent::Checked(action.ticket, result);
+        }
+        assert!(resource.after.is_none_or(|earlier| self.repaired.contains(&earlier)), "r{position} ran too early");
+        self.repaired.insert(position);
+        self.stale.remove(&position);
+        self.stale.extend(resource.notifies);
+        let applied = Ok(Applied::Changed { summary: "done".into(), refreshed: true });
+        match action.kind {
+            ActionKind::Refresh => ScheduleEvent::Refreshed(action.ticket, applied),
+            _ => ScheduleEvent::Applied(action.ticket, applied),
+        }
+    }
+}
+
+/// Runs the site's graph, with the actions ending in random order. Returns the positions in the order of their repairs.
+fn converge(site: &SiteDirectory, resources: &[RandomResource], random: &mut Random) -> Result<Vec<usize>, String> {
+    let (path, host) = (site.path("graph.yaml"), Arc::new(HostServices::for_tests()));
+    let options = AssembleOptions::for_file(&path).unwrap();
+    let assembled = assemble(&mut GraphSite::open(&path), &options, &KnownExports::default(), KINDS, &host);
+    let graph = assembled.graph.as_ref().ok_or_else(|| assembled.problems.to_string())?;
+    let mut schedule = Schedule::new(ScheduleOptions { noop: false, recheck: false, converged: Duration::ZERO });
+    schedule.replace(graph, &diff_graphs(&Graph::default(), graph), &BTreeSet::new(), true, Moment::START);
+    let mut host = SimulatedHost { resources, repaired: BTreeSet::new(), stale: BTreeSet::new() };
+    let (mut running, mut order) = (Vec::new(), Vec::new());
+    loop {
+        running.extend(std::iter::from_fn(|| schedule.next(Moment::START)));
+        if running.is_empty() {
+            break;
+        }
+        let action = running.swap_remove(random.below(running.len()));
+        let name = &schedule.id_of(action.ticket).unwrap().name;
+        let position = name.trim_start_matches(['/', 'r']).parse().ok();
+        order.extend(position.filter(|_| action.kind == ActionKind::Apply));
+        schedule.step(host.finish(&action, position), Moment::START);
+    }
+    let reports = format!("{:?}", schedule.take_reports());
+    match reports.contains("Failed") || host.repaired.len() < resources.len() || !host.stale.is_empty() {
+        true => Err(format!("repaired {order:?}, not refreshed {:?}: {reports}", host.stale)),
+        false => Ok(order),
+    }
+}
+
+#[test]
+fn ordered_modules_keep_the_waits_and_notifications_of_a_flat_graph() {
+    for seed in (0..150).map(|round| first_seed().wrapping_add(round)) {
+        let mut random = Random::new(seed);
+        let resources = random_resources(&mut random);
+        let mut converge = |site: &SiteDirectory, layout: &str| {
+            converge(site, &resources, &mut random)
+                .unwrap_or_else(|failure| panic!("MGMT_SEED={seed}, {layout}: {failure}\n{resources:#?}"))
+        };
+        converge(&site(&graph_text(&resources, None)), "flat");
+        let order = converge(&in_modules(&resources), "in modules");
+        assert!(order.is_sorted_by_key(|position| resources[*position].module), "MGMT_SEED={seed}: {order:?}");
+    }
+}
+
+#[test]
+fn a_later_module_notifies_an_earlier_one_in_plans_and_runs() {
+    let site = site(
+        "use: [{module: server}, {module: app, after: [server]}]
+== modules/server/graph.yaml
+resources: {exec: [{name: reload, cmd: 'cat ../app/a ../app/b >>seen', shell: /bin/sh, cwd: ., refreshonly: true}]}
+== modules/app/graph.yaml
+resources: {file: [{for: \"name in ['a', 'b']\", path: '{{ name }}', content: '{{ name }}', notify: ['exec[server/reload]']}]}",
+    );
+    assert_has(&site.ok("plan ."), &["exec[server/reload]: would", "3 would change"]);
+    for _ in 0..2 {
+        site.ok("apply .");
+        assert_eq!(site.read("modules/server/seen"), "ab");
+    }
+}
+
+#[test]
+fn a_value_that_is_not_passed_gets_a_note_that_fails_nothing() {
+    let site = site("values: {port: 81}\nuse: [{module: app}]\n== modules/app/graph.yaml\nvalues: {port: 80}");
+    for line in ["validate --fail-on-warnings .", "plan ."] {
+        assert_has(&site.ends(0, line).err, &["note: 'port' is not passed to module[app]"]);
+    }
+    site.edit("graph.yaml", "module: app", "module: app, pass: [port]");
+    assert_eq!(site.ends(0, "validate .").err, "");
+}

@@ -78,15 +78,16 @@ fn a_host_is_taken_over_from_ansible() {
     needs!(LIGHT, SYSTEMD_NEEDS, NETWORK_NEEDS, SITE_NEEDS, READER_NEEDS);
     let mut reader = PageReader::boot(&["web1"], &["cron", "openssh-server"]);
     reader.prepare("web1", &format!("{INSTALL_SSHD} && ssh-keygen -qt ed25519 -N '' -f ~/.ssh/id_ed25519"));
-    // What the role on the page has left on the host.
+    // The role on the page, and what it has left on the host.
     reader.prepare(
         "web1",
         "apt-get install -qy cron && useradd -m archiver \
-         && printf '# Ansible managed\\nkeep = 30\\n' >/etc/backup.conf \
+         && printf '; Ansible managed\\nkeep = 30\\n' >/etc/backup.conf && mkdir -p roles/backup/templates \
+         && printf '; {{ ansible_managed }}\\nkeep = {{ backup_keep }}\\n' >roles/backup/templates/backup.conf.j2 \
          && printf '#Ansible: nightly backup\\n30 2 * * * /usr/local/bin/backup\\n' | crontab -u archiver -",
     );
     reader.follow_with_event(&how_to("take-over-from-ansible"), "Convert the vault", |reader| {
-        reader.prepare("web1", "echo '{db_password: Tr0ub4dor, admin_email: anna@example.com}' >site/vault.yaml");
+        reader.prepare("web1", "echo '{password: Tr0ub4dor, admin_email: anna@example.com}' >site/vault.yaml");
     });
 }
 

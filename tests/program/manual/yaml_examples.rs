@@ -3,7 +3,8 @@
 //! The examples of a page share a directory, so a graph can use a module, a kind or a template that the page has shown
 //! before. Such a block starts with its path in a comment. Templates and secrets that a page does not show get
 //! stand-ins. A block for another tool starts with a comment that names it, as in `# Ansible`, and only has to parse.
-//! A graph that is wrong on purpose has a comment `# error: TEXT`, and must be refused with that text.
+//! A graph that is wrong on purpose has a comment `# error: TEXT`, and must be refused with that text. With
+//! `# note: TEXT`, it must get that note.
 
 use std::path::Path;
 
@@ -39,11 +40,11 @@ impl CodeBlock<'_> {
 
     /// Compares the result of a validation with the error that the block announces, if any.
     fn compare(&self, result: Result<(), String>) -> Result<(), String> {
-        const MARK: &str = "# error: ";
-        let Some((_, expected)) = self.text.lines().find_map(|line| line.split_once(MARK)) else { return result };
+        let announced = |mark| Some((mark, self.text.lines().find_map(|line| line.split_once(mark))?.1));
+        let Some((mark, expected)) = announced("# error: ").or_else(|| announced("# note: ")) else { return result };
         let errors = result.err().unwrap_or_default();
         // Errors quote the line with the comment.
-        let is_refused = errors.lines().any(|line| line.contains(expected) && !line.contains(MARK));
+        let is_refused = errors.lines().any(|line| line.contains(expected) && !line.contains(mark));
         if is_refused { Ok(()) } else { Err(format!("expected the error: {expected}\n{errors}")) }
     }
 

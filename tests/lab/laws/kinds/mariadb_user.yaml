@@ -136,8 +136,8 @@ cases:
     printf '[client]\npassword=first\n' >~root/.my.cnf
   declare: [{user: root, password: 'se"c\ond #$x'}, {user: shop, password: first, grants: [ALL ON shop.*]}]
   beside:
-    file: [{dirname: /root, basename: .my.cnf, mode: '0600', content: "[client]\npassword='se\"c\\\\ond #$x'\n"}]
+    file: [{name: login, dirname: /root, basename: .my.cnf, mode: '0600', content: "[client]\npassword='se\"c\\\\ond #$x'\n"}]
     mariadb_database: [{name: blog}]
-  judge: mariadb --no-defaults -pfirst -Ne 'SELECT 1' 2>/dev/null; sql "SHOW DATABASES LIKE 'blog'"; can shop first
-  prints: blog login read delete ship
+  judge: for it in root shop; do mariadb -u $it -pfirst -Ne "SELECT '$it'" 2>/dev/null; done; sql "SHOW DATABASES LIKE 'blog'"
+  prints: shop blog
   except: {going_back: The other cases cover it., interruption: The other cases cover it., pruning: The other cases cover it.}

@@ -97,11 +97,11 @@ cases:
     refused 'no privilege SELCT' 'mariadb_user: [{user: other, revoked: [SELCT ON shop.*]}]'
     refused 'no privilege FILE' 'mariadb_user: [{user: new, grants: [FILE ON shop.*]}]'
     refused 'no such table' 'mariadb_user: [{user: other, grants: [SELECT ON shop.missing]}]'
-    refused 'another method' 'mariadb_user: [{user: ed, password: first}]'
+    refused 'does not authenticate with' 'mariadb_user: [{user: ed, password: first}]'
     refused 'not empty' 'mariadb_user: [{user: shop, password_file: /srv/empty}]'
     refused 'is a hash' 'mariadb_user: [{user: shop, password_file: /srv/hash}]'
     refused 'would lock out' 'mariadb_user: [{user: monitor, grants: [PROCESS ON *.*]}]'
-    refused 'must keep its rights' 'mariadb_user: [{user: root, purge: true}]'
+    refused 'must keep its privileges' 'mariadb_user: [{user: root, purge: true}]'
     refused 'would remove' 'mariadb_user: [{user: other, purge: true, meta: {removals: 1}}]'
     [[ $(rights) == "$earlier" ]]
   declare: {revoked: [DROP ON shop.*]}

@@ -124,8 +124,8 @@ pub fn blank_secrets(text: &str) -> Cow<'_, str> {
     SECRETS.read().unwrap_or_else(PoisonError::into_inner).blank(text)
 }
 
-/// A message that mgmt has worded, without the secrets that a sensitive resource may have as parameters. As a second line
-/// of defence, any other part of a secret is blanked if it cannot be one of mgmt's words, because it has a digit or symbol.
+/// A message that mgmt has worded, without the secrets that a sensitive resource may have as parameters. As a
+/// safeguard, any other part of a secret is blanked if it has a digit or symbol, and so cannot be one of mgmt's words.
 pub fn blank_in_message(message: &str, is_sensitive: bool) -> Cow<'_, str> {
     SECRETS.read().unwrap_or_else(PoisonError::into_inner).blank_in_message(message, is_sensitive)
 }

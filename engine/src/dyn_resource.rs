@@ -67,6 +67,10 @@ impl<R: Resource> Debug for BoundDrift<R> {
 }
 
 impl<R: Resource> Drift for BoundDrift<R> {
+    fn sensitive_text(&self) -> String {
+        self.drift.sensitive_text()
+    }
+
     fn inner(&self) -> Option<&dyn Drift> {
         Some(&self.drift)
     }

@@ -247,6 +247,11 @@ pub enum DependencyKey {
     User(String),
     /// The group with this name.
     Group(String),
+    /// The group that is created with the user of this name. Only provided: it stands in for a [`DependencyKey::Group`]
+    /// that no resource provides.
+    OwnGroup(String),
+    /// Only provided: the resources that write this file come later.
+    Precedes(PathBuf),
     /// The removal of a user from the group with this name. Wanted by the resource that deletes the group.
     MemberRemoval(String),
     /// The resources with this kind, this id, or this [`ResourceRelations::exclusive_name`], and those that provide it.
@@ -257,6 +262,16 @@ impl DependencyKey {
     /// Provided by a resource that removes the undeclared things of another kind.
     pub fn purge_of(kind: &str) -> Self {
         Self::Named(format!("the purge of {kind}"))
+    }
+
+    /// Provided by a resource that removes this user from all groups that it does not list.
+    pub fn exact_groups_of(user: &str) -> Self {
+        Self::purge_of(&format!("the groups of {user}"))
+    }
+
+    /// The same for SSH keys.
+    pub fn exact_keys_of(user: &str) -> Self {
+        Self::purge_of(&format!("the keys of {user}"))
     }
 }
 

@@ -31,7 +31,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use mgmt_engine::graph::meta::Semaphore;
-use mgmt_engine::graph::{Edge, Graph, Vertex};
+use mgmt_engine::graph::{Cycle, Edge, Graph, Vertex};
 use mgmt_host::HostServices;
 use mgmt_resources::KindInfo;
 use mgmt_resources::kind::ResourceRelations;
@@ -254,13 +254,12 @@ fn assemble_plain(
     if strict && !options.site.is_for_no_host {
         edges::check_edges_elsewhere(&graph, &vertices, &all_items, &mut problems);
     }
-    let optional_edges = optional_edges(&mut edges, &graph, &mut vertices, options);
-    match &expansion.translation {
-        Some(code) => edges::translated::finish(&mut graph, code, &vertices, optional_edges, &mut problems),
-        None => match graph.finish(&optional_edges) {
-            Ok(left_out) => automatic::report_left_out(&graph, &vertices, left_out, declares_name, &mut problems),
-            Err(cycle) => edges.report_cycle(&cycle, &mut problems),
-        },
+    let (optional, weak) = optional_edges(&mut edges, &graph, &mut vertices, options);
+    if let Some(code) = &expansion.translation {
+        edges::translated::finish(&mut graph, code, &vertices, optional, &mut problems);
+    } else {
+        finish_graph(&mut graph, &edges, &vertices, (&optional, &weak), declares_name, &mut problems)
+            .unwrap_or_else(|cycle| edges.report_cycle(&cycle, &mut problems));
     }
     vertices::gates::add_gates(&mut graph, &mut vertices, builder.host);
     vertices::outline::forget_warned(&graph, &mut vertices, &problems);
@@ -281,13 +280,31 @@ fn assemble_plain(
     }
 }
 
-/// The edges that are left out where they would close a circle, the most important first.
+/// Resolves the cycles between modules, and adds those of the [optional edges](optional_edges) that close no cycle.
+fn finish_graph(
+    graph: &mut Graph,
+    added: &edges::EdgeLocations,
+    vertices: &VertexTable,
+    (optional, weak): (&[Edge], &[Edge]),
+    declares_name: bool,
+    problems: &mut GraphProblems,
+) -> Result<(), Cycle> {
+    let left_out = added.modules.finish(graph, &vertices.duplicates, optional)?;
+    automatic::report_left_out(graph, vertices, left_out, declares_name, problems);
+    if !weak.is_empty() {
+        graph.finish(weak)?;
+    }
+    added.modules.order_around_receivers(graph)
+}
+
+/// The edges that are left out where they would close a cycle, the most important first; then those that are left out
+/// without a warning.
 fn optional_edges(
     added: &mut edges::EdgeLocations,
     graph: &Graph,
     vertices: &mut VertexTable,
     options: &AssembleOptions,
-) -> Vec<Edge> {
+) -> (Vec<Edge>, Vec<Edge>) {
     let mut optional = std::mem::take(&mut added.optional);
     let mut found = automatic::AutomaticEdges::default();
     if !options.no_autoedge {
@@ -297,7 +314,7 @@ fn optional_edges(
     for edges in [&mut found.forward, &mut added.order, &mut found.reversed, &mut added.leftover] {
         optional.append(edges);
     }
-    optional
+    (optional, found.weak)
 }
 
 fn needs_mesh(graph: &Graph, vertices: &VertexTable) -> bool {

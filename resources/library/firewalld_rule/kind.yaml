@@ -55,7 +55,8 @@ parameters:
   keep_last:
     type: boolean
     doc: >-
-      With `state: absent`, fail rather than delete the last rule that admits SSH or the mesh. `mgmt prune` sets this.
+      With `state: absent`, fail rather than delete the last rule that admits SSH or the mesh, and accept other rules that
+      open the port. `mgmt prune` sets this.
     compare: never
     rare: true
 access:

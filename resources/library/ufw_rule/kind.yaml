@@ -96,7 +96,8 @@ parameters:
   keep_last:
     type: boolean
     doc: >-
-      With `action: absent`, fail rather than delete the last rule that admits SSH or the mesh. `mgmt prune` sets this.
+      With `action: absent`, fail rather than delete the last rule that admits SSH or the mesh, and accept other rules that
+      open the port. `mgmt prune` sets this.
     compare: never
     rare: true
 access:

@@ -54,6 +54,14 @@ impl AccessFile {
         }
     }
 
+    fn is_granted_by(self, text: &str, host: &HostServices) -> bool {
+        match self {
+            Self::Sudoers => sudoers::grants_anything(text),
+            Self::SshdConfig => sshd_grants(text, host),
+            Self::Keys => text.lines().any(|line| key_fingerprint(line).is_some()),
+        }
+    }
+
     /// That of a file whose contents were managed, or of a part.
     pub fn of(thing: &Thing) -> Option<Self> {
         match (&thing.sign, &thing.rule) {
@@ -118,10 +126,26 @@ pub fn grants_access(thing: &Thing, host: &Arc<HostServices>) -> bool {
         return thing.grants_access || thing.sign.account().is_some();
     };
     let Ok(contents) = read_edited(file) else { return true };
-    let text = own_text(thing, &contents.unwrap_or_default(), host);
-    match sort {
-        AccessFile::Sudoers => sudoers::grants_anything(&text),
-        AccessFile::SshdConfig => sshd_grants(&text, host),
-        AccessFile::Keys => text.lines().any(|line| key_fingerprint(line).is_some()),
+    sort.is_granted_by(&own_text(thing, &contents.unwrap_or_default(), host), host)
+}
+
+/// Whether a file elsewhere grants access because this one links to it, includes it, or names it as a file of keys.
+pub fn grants_through(file: &Path, target: &Path, host: &HostServices) -> bool {
+    let text_of = |path| PresentFiles.read(path).ok().flatten().unwrap_or_default();
+    let includes = || text_of(file).to_lowercase().contains(&format!("include {}", target.display()).to_lowercase());
+    match AccessFile::at(file) {
+        Some(sort) if file.is_symlink() || includes() => sort.is_granted_by(&text_of(target), host),
+        Some(AccessFile::SshdConfig) => {
+            lists_keys(&text_of(file), target) && AccessFile::Keys.is_granted_by(&text_of(target), host)
+        }
+        _ => false,
     }
+}
+
+/// Whether sshd admits the keys in this file.
+fn lists_keys(config: &str, file: &Path) -> bool {
+    config.lines().filter_map(SshdSetting::parse).any(|setting| {
+        matches!(&*setting.keyword, "authorizedkeysfile" | "trustedusercakeys")
+            && setting.arguments.iter().any(|argument| Path::new(argument) == file)
+    })
 }

@@ -109,7 +109,7 @@ impl PlanEntry {
 
     fn under(self, condition: &Condition) -> Self {
         let text = match condition {
-            Condition::Unless(id) => format!("{}, unless {id} changes this", self.text),
+            Condition::Unless(id) => format!("{} ({id} runs first, and may change this result)", self.text),
             Condition::IfChanged(id) => format!("{}, if {id} changes", self.text),
         };
         Self { mark: PlanMark::ProvisionalChange, text, ..self }
@@ -153,7 +153,11 @@ impl Plan {
             }
         }
         entries.extend(ok_so_far.into_iter().map(|(source, ids)| {
-            PlanEntry::new(some_of(ids), PlanMark::Unknown, format!("currently ok, unless {source} changes this"))
+            PlanEntry::new(
+                some_of(ids),
+                PlanMark::Unknown,
+                format!("currently ok ({source} runs first, and may change this result)"),
+            )
         }));
         entries
     }

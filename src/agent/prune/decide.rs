@@ -36,7 +36,7 @@ pub(super) fn is_dormant(entry: &Entry) -> bool {
         && entry.claims.iter().all(|claim| claim.left.is_none())
         && !(thing.sign.account().is_some() || is_key(thing) || is_sudo_rule(thing))
         && !(matches!(thing.sign, Sign::Unit(_)) || is_unit_template(thing))
-        && entry.file_with_secret().is_none()
+        && entry.files_with_secret().is_empty()
 }
 
 /// The description that counts for each name: in order, and by name.
@@ -116,7 +116,7 @@ impl FormerSecrets {
         let entries = ledger.entries.values().filter(|it| (it.is_sensitive || it.had_secret) && has_text(&it.thing));
         Self {
             names: entries.clone().map(|entry| entry.thing.name.clone()).collect(),
-            files: entries.filter_map(Entry::file_with_secret).map(Into::into).collect(),
+            files: entries.flat_map(Entry::files_with_secret).map(Into::into).collect(),
         }
     }
 

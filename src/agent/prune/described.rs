@@ -167,7 +167,7 @@ impl PruneInput<'_> {
         for (Vertex { id, meta, .. }, it) in self.graph.vertices().iter().zip(self.relations.iter()) {
             (id, meta.sensitive, meta.noop, &it.things.0, it.has_unknown_things).hash(&mut hasher);
         }
-        self.graph.edges().iter().for_each(|it| (it.from, it.to, it.notify, it.order_only).hash(&mut hasher));
+        self.graph.all_edges().for_each(|it| (it.from, it.to, it.notify, it.order_only).hash(&mut hasher));
         hasher.finish()
     }
 
@@ -182,6 +182,7 @@ impl PruneInput<'_> {
                 .extend((!(edge.automatic && self.relations[edge.from].owns_directory())).then_some(edge.from));
             notified[edge.from].extend(edge.notify.then_some(edge.to));
         }
+        self.graph.late_notifications().iter().for_each(|edge| notified[edge.from].push(edge.to));
         let ids = |numbers: &[usize]| numbers.iter().map(|it| StoredId(vertices[*it].id.clone())).collect();
         let mut described = Vec::with_capacity(count);
         for (number, vertex) in vertices.iter().enumerate() {

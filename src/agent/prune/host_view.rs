@@ -160,16 +160,22 @@ impl<'a> LocalView<'a> {
         self.editors(file).any(|(_, part)| part.edit(&rest).is_some()).then_some(Usage::Wanted)
     }
 
+    fn covered_by(&self, purge: &DependencyKey) -> Option<Usage> {
+        self.relations.iter().position(|it| it.provides.contains(purge)).map(|number| Usage::Covered(self.id(number)))
+    }
+
     fn access_usage(&self, remnant: &Entry, account: &str) -> Option<Usage> {
         if self.graph.number(&remnant.resource.0).is_some_and(|number| self.relations[number].tears_down()) {
             return Some(Usage::Covered(remnant.resource.clone()));
         }
         match &remnant.thing.sign {
+            Sign::Member { .. } => self.covered_by(&DependencyKey::exact_groups_of(account)),
             Sign::Key { fingerprint, .. } => {
                 let file = remnants::keys_file(account, self.host)?;
                 let is_wanted =
                     self.wanted_lines(&file).any(|line| remnants::key_fingerprint(line).as_ref() == Some(fingerprint));
-                (is_wanted || self.is_overwritten(&file)).then_some(Usage::Overwritten)
+                let overwritten = (is_wanted || self.is_overwritten(&file)).then_some(Usage::Overwritten);
+                overwritten.or_else(|| self.covered_by(&DependencyKey::exact_keys_of(account)))
             }
             Sign::Login(_) => {
                 // An account that only owns something can expire. cron runs no job for it then.
@@ -228,8 +234,7 @@ impl HostView for LocalView<'_> {
             (_, Some(account), _) => self.access_usage(remnant, account),
             _ if thing.tree().is_some_and(|top| self.is_left_to_tree(remnant, top)) => Some(Usage::Overwritten),
             (_, _, Sign::Unseen) if thing.grants_access => {
-                let purge = DependencyKey::purge_of(remnant.resource.0.kind.as_str());
-                self.relations.iter().position(|it| it.provides.contains(&purge)).map(|it| Usage::Covered(self.id(it)))
+                self.covered_by(&DependencyKey::purge_of(remnant.resource.0.kind.as_str()))
             }
             (_, _, Sign::HiddenLine(file, digest)) => {
                 let is_wanted = self.wanted_lines(file).any(|line| line_digest(line.as_bytes()) == *digest);
@@ -340,7 +345,9 @@ impl HostView for LocalView<'_> {
     }
 
     fn references(&self, paths: &BTreeSet<&Path>, sites: &[&Path]) -> Option<Vec<Reference>> {
-        references::search(&self.host.machine, paths, sites)
+        let mut references = references::search(&self.host.machine, paths, sites)?;
+        references.retain(|it| !remnants::access::grants_through(&it.file, &it.target, self.host));
+        Some(references)
     }
 
     fn reference_ends(&self, references: &[Reference], change: &HostChange<'_>) -> Vec<Option<Vec<StoredId>>> {

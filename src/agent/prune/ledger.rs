@@ -211,13 +211,12 @@ impl Entry {
         self.thing.name.starts_with(LOST_NOTIFICATION)
     }
 
-    pub(super) fn file_with_secret(&self) -> Option<&Path> {
+    pub(super) fn files_with_secret(&self) -> Vec<&Path> {
         match &self.thing.sign {
-            _ if !self.is_sensitive && !self.had_secret => None,
-            Sign::HiddenLine(file, _) => Some(file),
-            Sign::Container => None,
-            _ if self.thing.role == ThingRole::Implied => None,
-            _ => self.thing.path().or_else(|| self.thing.file_of_hidden_part()),
+            _ if (!self.is_sensitive && !self.had_secret) || self.thing.role == ThingRole::Implied => Vec::new(),
+            Sign::HiddenLine(file, _) => vec![file],
+            Sign::Job(_, files, _) => files.iter().map(PathBuf::as_path).collect(),
+            _ => Vec::from_iter(self.thing.path().or_else(|| self.thing.file_of_hidden_part())),
         }
     }
 

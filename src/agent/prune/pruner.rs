@@ -144,7 +144,8 @@ pub fn plan(
     let answers = decision.probes(SiteKinds::Untrusted, host).ask();
     let existing = decision.remnants.iter().filter(|it| answers.get(it.name()) != Some(&Ok(false)));
     // The line of the resource that covers it says more.
-    Ok(RemnantList::new(existing.filter(|it| it.verdict == Verdict::Prune || it.covered_by().is_none()), host))
+    let is_shown = |it: &&Remnant| it.verdict == Verdict::Prune || it.covered_by().is_none() || it.risks_lockout();
+    Ok(RemnantList::new(existing.filter(is_shown), host))
 }
 
 #[derive(Default)]
@@ -252,7 +253,7 @@ impl Pruner {
         options: &PruneOptions,
     ) -> (Decision, Option<String>) {
         let known = self.file.graph_with_shortcut(hash).filter(|graph| run.replaces.is_none_or(|it| it == *graph));
-        let things = input.take_things(|thing| known.is_none() || matches!(thing.sign, Sign::Stamp(_)));
+        let things = input.take_things(|thing| known.is_none() || matches!(thing.sign, Sign::Stamp(_) | Sign::Job(..)));
         let postponement = LazyCell::new(|| self.folder.postponement(input, options.is_site_refused));
         let ask_folder = || postponement.clone().filter(|_| !self.host.noop);
         let mut view = LocalView::of(input);
@@ -264,7 +265,10 @@ impl Pruner {
             None if known.is_some() => {
                 self.witness.observations().watched =
                     things_to_watch(&Ledger::default(), &view, &things, &BTreeSet::new());
-                Ok(Decision { graph: known, ..Decision::default() })
+                let mut decision = Decision { graph: known, ..Decision::default() };
+                // Other jobs share a crontab with the sensitive ones.
+                decision.secrets.add_files(things.iter().map(|it| &it.entry));
+                Ok(decision)
             }
             None if self.host.noop => preview(),
             None => self.record(&view, run, &things, hash),

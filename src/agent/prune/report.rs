@@ -88,7 +88,10 @@ fn doubt_text(doubt: Doubt, remnant: &Remnant) -> &'static str {
 
 /// The ledger stores and compares remedies, so they keep the wording of earlier releases there.
 fn remedy_text(stored: &str) -> String {
-    stored.replace("describe it", "declare it").replace("take it back by hand", "revert it manually")
+    stored
+        .replace("describe it", "declare it")
+        .replace("take it back by hand", "revert it manually")
+        .replace(", or give the resource `starts`", ". With `starts`, a line replaces its earlier values")
 }
 
 /// The shortest name by which `mgmt prune` finds exactly this remnant.
@@ -102,11 +105,14 @@ fn stay_text(why: &Stay, entry: &Entry) -> String {
     let thing = &entry.thing;
     // Such a removal may only disable a login.
     let verb = if thing.grants_access { "revoke" } else { "remove" };
-    let by_name = |why: &str| format!("{why}. To {verb} it: mgmt prune {}", exact_name(entry));
+    let by_name = |why: &str| format!("{why}. To {verb} it, run `mgmt prune {}`", exact_name(entry));
     match (why, &thing.rule) {
         (Stay::Rule, PruneRule::ByName(why)) => by_name(why),
         (Stay::Rule, PruneRule::Never(remedy)) if entry.is_lost_notification() => {
             format!("{remedy}, then run `mgmt prune --keep {}`", exact_name(entry))
+        }
+        (Stay::Rule, _) if matches!(&thing.sign, Sign::User(name) if name == "root") => {
+            "revert them manually".to_owned()
         }
         (Stay::Rule, PruneRule::Never(remedy)) => format!("to remove it, {}", remedy_text(remedy)),
         (Stay::Found, _) if thing.sign.edited_file().is_some() => {
@@ -119,6 +125,7 @@ fn stay_text(why: &Stay, entry: &Entry) -> String {
             "it may be pre-existing, since its kind never \
              reported it as absent",
         ),
+        (Stay::Found, _) if thing.sign == Sign::Directory => "it existed before mgmt managed it".to_owned(),
         (Stay::Rule | Stay::Found, _) => by_name("it existed before mgmt managed it"),
         (Stay::Changed, _) => by_name("it has changed since mgmt wrote it"),
         (Stay::Shipped, _) => by_name("it belongs to a package"),
@@ -149,6 +156,7 @@ fn state_text(why: &Stay, entry: &Entry, grants_access: bool, host: &HostService
     match (&entry.thing.sign, why) {
         (_, Stay::Dropped) => format!("keeps its {}, which the graph no longer sets", entry.dropped.join(", ")),
         _ if entry.is_lost_notification() => "was not delivered".to_owned(),
+        (Sign::User(name), _) if name == "root" => "keeps its settings".to_owned(),
         (Sign::User(name), _) if let Some(count) = process_count(name, host) => {
             format!("is kept with its home directory and running processes ({count}; stop them with `pkill -u {name}`)")
         }
@@ -179,11 +187,19 @@ fn standing_and_text(remnant: &Remnant, grants_access: bool, host: &HostServices
         Verdict::Postponed(Postponement::Invalid) => {
             (RemnantStanding::Waiting, "is kept until the site on disk is valid and loaded".to_owned())
         }
+        Verdict::Doubtful(doubt) if let Some(resource) = remnant.covered_by().filter(|_| remnant.risks_lockout()) => {
+            let text =
+                format!("is removed by {} without confirmation, although {}", resource.0, doubt_text(*doubt, remnant));
+            (RemnantStanding::Doubtful, text)
+        }
         Verdict::Doubtful(doubt) => {
             // The source of a tree may be a directory that a program keeps changing.
             let is_usual = *doubt == Doubt::NoSwitch || (*doubt == Doubt::NoEdit && entry.thing.tree().is_some());
             let state = if grants_access { "still grants access" } else { "is kept" };
-            let text = format!("{state} until you confirm its removal, because {}", doubt_text(*doubt, remnant));
+            let text = format!(
+                "{state} until you confirm its removal with `mgmt prune`, because {}",
+                doubt_text(*doubt, remnant)
+            );
             (if is_usual { RemnantStanding::Prunable } else { RemnantStanding::Doubtful }, text)
         }
         Verdict::Stay(why) => {

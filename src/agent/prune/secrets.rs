@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use mgmt_engine::{Graph, Id};
 use mgmt_resources::kind::ResourceRelations;
+use mgmt_resources::remnants::is_removal;
 use mgmt_site::assemble::SensitiveFiles;
 
 use super::decide::Remnant;
@@ -22,13 +23,17 @@ pub(super) struct KnownSecrets {
 impl KnownSecrets {
     /// Call it before a decision, which may drop entries, and after it.
     pub(super) fn add(&mut self, ledger: &Ledger, remnants: &[Remnant]) {
-        self.files.extend(ledger.entries.values().filter_map(Entry::file_with_secret).map(Path::to_owned));
+        self.add_files(ledger.entries.values());
         for entry in ledger.entries.values().filter(|entry| entry.had_secret) {
             self.resources.insert(entry.resource.0.clone());
             self.ending.insert(entry.thing.name.clone());
         }
         let covered = remnants.iter().filter(|it| it.entry.is_sensitive && it.entry.thing.sign.account().is_none());
         self.resources.extend(covered.filter_map(Remnant::covered_by).map(|id| id.0.clone()));
+    }
+
+    pub(super) fn add_files<'e>(&mut self, entries: impl Iterator<Item = &'e Entry>) {
+        self.files.extend(entries.flat_map(Entry::files_with_secret).map(Path::to_owned));
     }
 
     pub(super) fn ends_with(&self, name: &str) -> bool {
@@ -41,6 +46,10 @@ impl KnownSecrets {
         self.files.iter().for_each(|file| files.add(file, false));
         for (number, relations) in all.iter().enumerate().filter(|_| self.files.len() + self.resources.len() > 0) {
             let vertex = &graph.vertices()[number];
+            // The removal of a whole file shows nothing of it anyway.
+            if is_removal(&vertex.resource) && relations.edited_file.is_none() {
+                continue;
+            }
             let mut meta = vertex.meta.clone();
             if !meta.sensitive && self.resources.contains(&vertex.id) {
                 SensitiveFiles::mark_resource(&mut meta, relations, false);

@@ -195,7 +195,7 @@ pub(super) fn print(
     write!(out, "{}", style.remnants(remnants))?;
     let differing = plan.provisional.values().filter(|it| it.result != PlannedResult::Ok).count();
     let part = |(answer, count): (PlanAnswer, usize)| match answer {
-        PlanAnswer::Unknown if differing > 0 => format!("{count} unknown ({differing} likely to change)"),
+        PlanAnswer::Unknown if differing > 0 => format!("{count} unknown (probable changes among them: {differing})"),
         _ => format!("{count} {}", answer.name()),
     };
     let parts: Vec<_> = plan.counts().into_iter().map(part).collect();

@@ -5,7 +5,9 @@
 use std::collections::BTreeSet;
 
 use mgmt_agent::progress::ProgressLine;
-use mgmt_agent::prune::{GraphNumber, LedgerFile, PruneAnswer, PruneOptions, PruneProgress, PruneRequest, PruneStep};
+use mgmt_agent::prune::{
+    GraphNumber, LedgerFile, PruneAnswer, PruneOptions, PruneProgress, PruneRequest, PruneStep, RemnantRecord,
+};
 use mgmt_agent::settings::{GraphSource, RunSettings};
 use mgmt_base::control::host::HostControlRequest;
 use mgmt_base::failure::{Exit, Failure};
@@ -64,14 +66,19 @@ pub(in crate::cli) fn answer(
     let mut problems =
         agent.filter(|it| it.graph.is_some_and(|own| graphs.remove(&own))).map_or_else(Vec::new, |it| it.problems);
     for graph in graphs {
-        problems.extend(run_removals(&host_dir, graph, operator)?);
+        problems.extend(run_removals(&host_dir, graph, &remnants, operator)?);
     }
     let left = PruneRequest { step: PruneStep::List, ..request.clone() }.enter(&file, None, &services)?;
     Ok(PruneAnswer::result(&remnants, &left, problems))
 }
 
 /// Returns the problems.
-fn run_removals(host_dir: &HostDir, graph: GraphNumber, operator: &str) -> Result<Vec<String>, Failure> {
+fn run_removals(
+    host_dir: &HostDir,
+    graph: GraphNumber,
+    meant: &[RemnantRecord],
+    operator: &str,
+) -> Result<Vec<String>, Failure> {
     let (source, state) = (GraphSource::Empty, LockedHostDir::acquire(host_dir, Some("prune"))?);
     let (mut host, options) =
         (source::local_host(host_dir, &source, false)?, source::assemble_options(&source, &host_dir.hostname)?);
@@ -87,6 +94,7 @@ fn run_removals(host_dir: &HostDir, graph: GraphNumber, operator: &str) -> Resul
         ..RunSettings::new(host_dir, state, source, options, ProgressLine::new())
     };
     let outcome = mgmt_agent::run::run(settings, &host, tokio::time::Instant::now())?;
-    let unbuilt = outcome.remnants.left().map(ToString::to_string);
+    let unbuilt =
+        outcome.remnants.left().filter(|left| meant.iter().any(|it| it.thing == left.thing)).map(ToString::to_string);
     Ok(outcome.health.resources.iter().map(ToString::to_string).chain(unbuilt).collect())
 }

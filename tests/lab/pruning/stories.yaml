@@ -103,6 +103,19 @@ access:
     echo '{prune: lab, resources: {msg: [{name: hello}]}}' | save $SITE/base.yaml
     says 0 'nobody who can log in' apply ''
     prints '' expiry anna
+  a group that the declaration itself removes is not said to wait: |
+    apply "user: [{name: bob, groups: [sudo, adm], authorized_keys: ['$(key 0)']}]"
+    describe "user: [{name: bob, groups: [adm], authorized_keys: ['$(key 0)']}]"
+    says 0 'without confirmation, although removing it could lock you out' su bob -c "sudo mgmt plan $SITE"
+  a link keeps no sudo rule: |
+    useradd bob; apply 'file: [{path: /srv/rule, content: "bob ALL=NOPASSWD: ALL\n", mode: "0440"}]'
+    ln -s /srv/rule /etc/sudoers.d/bob; says 0 root su bob -c 'sudo -n whoami'
+    apply ''
+    says 1 sudo su bob -c 'sudo -n whoami'
+  a crontab with a secret is never backed up: |
+    secret='{name: secret, crontab: true, schedule: 0 1 * * *, cmd: echo hunter2, sensitive: true}'
+    apply "cron: [$secret, {name: other, crontab: true, schedule: 0 2 * * *, cmd: 'true'}]"; apply "cron: [$secret]"
+    says 1 '' grep -r hunter2 /var/lib/mgmt
   remaining access warns until it ends or is accepted: |
     useradd bob; echo 'bob ALL=NOPASSWD: ALL' >/etc/sudoers.d/bob; echo 'Defaults lecture' >/etc/sudoers.d/options
     printf 'PermitRootLogin no\nPasswordAuthentication yes\n' >/etc/ssh/sshd_config.d/old.conf

@@ -55,6 +55,7 @@ $ m prune $PWD/a $PWD/b --yes; test ! -e a; test ! -e b; m prune --keep --yes; t
 = {path: a, content: hunter2, sensitive: true}, {path: b, content: hunter2, sensitive: true, replace: false}
 :
 $ m plan graph.yaml
+> because it is no longer declared
 > sensitive contents are never kept
 !> hunter2
 =
@@ -148,7 +149,7 @@ $ test "$(xargs <f)" = 'Port 2 found'; test ! -e new; test "$(cat i)" = '[s]'
 $ printf '#Port 22\nMode 1\n' >f
 = ; line: [{name: a, path: f, line: Port 2, match: '^#?Port'}, {name: b, path: f, line: Mode 2, starts: Mode}]
 =
-> To remove it: mgmt prune 'line[b]'
+> To remove it, run `mgmt prune 'line[b]'`
 $ test "$(cat f)" = 'Mode 2'; m prune 'line[b]' --yes; test ! -s f
 
 # a renamed block keeps its position, and is never there twice

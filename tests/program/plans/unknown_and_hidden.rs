@@ -24,14 +24,14 @@ fn resources_behind_a_command_are_compared_and_no_guard_runs() {
     directory.write("config", "port = 443\n");
     directory.write("same", "same");
     let texts = [
-        "? file[config]: would change: content differs, unless exec[build] changes this\n",
+        "? file[config]: would change: content differs (exec[build] runs first, and may change this result)\n",
         "    -port = 443\n    +port = 80\n",
-        "? exec[reload]: would run because it is notified, unless exec[build] changes this\n",
+        "? exec[reload]: would run because it is notified (exec[build] runs first, and may change this result)\n",
         "? exec[migrate]: unknown, because",
         "? exec[report]: would run because it is notified, if exec[migrate] changes\n",
-        "? file[new]: would change: missing, unless exec[build] changes this\n",
-        "? file[same]: currently ok, unless exec[build] changes this\n",
-        "plan: 1 would change, 6 unknown (4 likely to change), 0 ok",
+        "? file[new]: would change: missing (exec[build] runs first, and may change this result)\n",
+        "? file[same]: currently ok (exec[build] runs first, and may change this result)\n",
+        "plan: 1 would change, 6 unknown (probable changes among them: 4), 0 ok",
     ];
     directory.mgmt(["plan", "graph.yaml"]).shows(0, &texts);
     let plan: Value = serde_json::from_str(&directory.mgmt(["plan", "graph.yaml", "--json"]).out).unwrap();

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use mgmt_resources::things::{PruneRule, Sign, Thing, ThingRole};
 
-use super::lockout::{Lockout, concerns_access};
+use super::lockout::Lockout;
 use super::model::{Completeness, GraphRun, HostView, Occasion, Operator, Runner, is_key, is_sudo_rule};
 use super::verdicts::{is_prunable, is_used};
 use crate::prune::ledger::{Doubt, Entry, GraphInputs, GraphNumber, Ledger, Origin};
@@ -52,7 +52,7 @@ impl Edit<'_> {
         let goes = |entry: &&Entry| {
             ledger.graphs[&self.graph].prunes
                 && self.is_unquestioned(entry)
-                && concerns_access(&entry.thing)
+                && (entry.thing.sign.account().is_some() || entry.thing.file().is_some())
                 && access.doubt(&entry.thing, host) != Some(Doubt::OwnAccess)
                 && is_prunable(ledger, self.graph, entry, host)
         };

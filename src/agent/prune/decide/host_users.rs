@@ -5,7 +5,7 @@ use std::path::Path;
 
 use mgmt_resources::things::Thing;
 
-use super::model::{HostChange, HostView, Reference, Remnant, Stay, Verdict};
+use super::model::{HostChange, HostView, Reference, Remnant, Stay, Verdict, is_sudo_rule};
 use crate::prune::ledger::{GraphNumber, Ledger};
 
 /// The result of one search of the host.
@@ -25,6 +25,7 @@ impl<'l> HostUsers<'l> {
                 && it.is_under_prune
                 && !it.is_named()
                 && it.entry.thing.path().is_some()
+                && !is_sudo_rule(&it.entry.thing)
                 && !host.grants_access(&it.entry.thing)
         };
         let things = Vec::from_iter(remnants.iter().filter(may_be_kept).map(|it| &it.entry.thing));

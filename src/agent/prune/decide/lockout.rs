@@ -76,6 +76,9 @@ fn needed_by(administrators: &BTreeSet<String>, change: &HostChange<'_>, host: &
     let is_enough = |held: &Vec<&Thing>| {
         host.administrators(&change.without(|thing| held.contains(&thing))).is_some_and(|it| !it.is_empty())
     };
-    let held = [without_keys, theirs].into_iter().find(is_enough).unwrap_or_else(|| change.going.clone());
+    let held = [without_keys, theirs]
+        .into_iter()
+        .find(is_enough)
+        .unwrap_or_else(|| change.without(|it| !concerns_access(it)).going);
     held.into_iter().map(|thing| thing.name.clone()).collect()
 }

@@ -207,6 +207,10 @@ impl Remnant {
         self.entry.departure(self.graph).is_some()
     }
 
+    pub(in crate::prune) const fn risks_lockout(&self) -> bool {
+        matches!(self.verdict, Verdict::Doubtful(Doubt::OwnAccess | Doubt::LastAccess))
+    }
+
     /// Whether an operator has asked for its removal by its exact name.
     pub(in crate::prune) fn is_named(&self) -> bool {
         self.entry.departure(self.graph).is_some_and(|it| it.consent == Some(Consent::ExactName))

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use mgmt_host::HostServices;
 use mgmt_host::system::accounts::config_files::ConfigFiles;
+use mgmt_host::system::paths::RealPaths;
 use mgmt_resources::kind::{FilePart, ResourceRelations};
 use mgmt_resources::remnants::access::PresentFiles;
 use mgmt_resources::remnants::{part_removal, read_edited};
@@ -118,10 +119,15 @@ impl<'a> Outlook<'a> {
 
 impl ConfigFiles for Outlook<'_> {
     fn read(&self, path: &Path) -> io::Result<Option<String>> {
-        match self.contents(path)?.0 {
+        let contents = match self.contents(path)?.0 {
+            FutureContents::Unchanged if path.is_symlink() => self.contents(&RealPaths::default().of_target(path))?.0,
+            contents => contents,
+        };
+        match contents {
             FutureContents::Gone => Ok(None),
             FutureContents::Unknown => Err(io::Error::other("its new contents are not known")),
             FutureContents::Text(text) => Ok(Some(String::from_utf8_lossy(&text).into_owned())),
+            FutureContents::Unchanged if !path.exists() && path.is_symlink() => Ok(None),
             FutureContents::Unchanged => PresentFiles.read(path),
         }
     }

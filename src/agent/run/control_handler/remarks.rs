@@ -93,7 +93,8 @@ impl AgentControlHandler {
                  to clear this warning"
             ));
         }
-        warnings.extend(self.pruner.remnants().warnings().iter().map(|text| format!("{text}. See `mgmt prune`")));
+        let with_advice = |text: String| if text.contains("`mgmt prune") { text } else { text + ". See `mgmt prune`" };
+        warnings.extend(self.pruner.remnants().warnings().into_iter().map(with_advice));
         warnings.extend(self.deploys.leftover_remarks().0);
         warnings
     }

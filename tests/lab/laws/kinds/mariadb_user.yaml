@@ -111,11 +111,11 @@ cases:
     refused 'no privilege SELCT' 'mariadb_user: [{user: other, revoked: [SELCT ON shop.*]}]'
     refused 'no privilege FILE' 'mariadb_user: [{user: new, grants: [FILE ON shop.*]}]'
     refused 'no such table' 'mariadb_user: [{user: other, grants: [SELECT ON shop.missing]}]'
-    refused 'another method' 'mariadb_user: [{user: ed, password: first}]'
+    refused 'does not authenticate with' 'mariadb_user: [{user: ed, password: first}]'
     refused 'not empty' 'mariadb_user: [{user: shop, password_file: /srv/empty}]'
     refused 'is a hash' 'mariadb_user: [{user: shop, password_file: /srv/hash}]'
     refused 'would lock out' 'mariadb_user: [{user: monitor, grants: [PROCESS ON *.*]}]'
-    refused 'must keep its rights' 'mariadb_user: [{user: root, purge: true}]'
+    refused 'must keep its privileges' 'mariadb_user: [{user: root, purge: true}]'
     refused 'would remove' 'mariadb_user: [{user: other, purge: true, meta: {removals: 1}}]'
     [[ $(rights) == "$earlier" ]]
   declare: {revoked: [DROP ON shop.*]}
@@ -144,3 +144,14 @@ cases:
   plan_says: the server has only shop
   judge: sql "SHOW DATABASES LIKE 'Shop'"
   prints: ''
+- name: a new password for the login of mgmt
+  before: |
+    sql "ALTER USER root@localhost IDENTIFIED BY 'first'"
+    printf '[client]\npassword=first\n' >~root/.my.cnf
+  declare: [{user: root, password: 'se"c\ond #$x'}, {user: shop, password: first, grants: [ALL ON shop.*]}]
+  beside:
+    file: [{name: login, dirname: /root, basename: .my.cnf, mode: '0600', content: "[client]\npassword='se\"c\\\\ond #$x'\n"}]
+    mariadb_database: [{name: blog}]
+  judge: for it in root shop; do mariadb -u $it -pfirst -Ne "SELECT '$it'" 2>/dev/null; done; sql "SHOW DATABASES LIKE 'blog'"
+  prints: shop blog
+  except: {going_back: The other cases cover it., interruption: The other cases cover it., pruning: The other cases cover it.}

@@ -44,6 +44,10 @@ impl PartialEq for dyn DynResource {
 
 /// The drift of a resource that wraps another one.
 impl Drift for Box<dyn PendingRepair> {
+    fn sensitive_text(&self) -> String {
+        (**self).sensitive_text()
+    }
+
     fn inner(&self) -> Option<&dyn Drift> {
         Some(&**self)
     }

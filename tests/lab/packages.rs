@@ -379,7 +379,7 @@ fn many_packages_are_one_transaction_and_bad_ones_are_told_apart() {
     for words in [
         "is held at 1.0 (apt-mark unhold held)",
         "installed bad package post-installation script subprocess returned error exit status 1",
-        "no package source has a package with this name",
+        "the package lists have no package with this name",
     ] {
         assert!(output.contains(words), "{words}: {output}");
     }
@@ -467,7 +467,7 @@ fn packages_recover_from_a_lost_repository_and_a_full_disk() {
     host.run(&["mv", "/srv/lab-repo", "/srv/gone"]);
     let (code, output) = host.apply(&graph(&[("pa", "installed"), ("nosuch", "installed")]));
     assert_eq!(code, 1, "{output}");
-    assert!(output.contains("Failed to fetch") && output.contains("refreshing the package lists failed"), "{output}");
+    assert!(output.contains("Failed to fetch") && output.contains("refreshing them failed"), "{output}");
     host.run(&["mv", "/srv/gone", "/srv/lab-repo"]);
     host.apply_ok(&graph(&[("pa", "installed")]));
 

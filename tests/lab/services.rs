@@ -303,7 +303,7 @@ resources:
     LabService(&host, "static").wait_for_state("active", "static", "the start");
     LabService(&host, "behind").wait_for_state("active", "enabled", "the start");
     for words in [
-        "its start job ended with 'failed', Result=exit-code; its journal: ",
+        "systemd could not start it, Result=exit-code; journal: ",
         "configuration is bad: line 7",
         "there is no unit missing.service on this host",
         "once.service started and exited immediately",
@@ -317,7 +317,7 @@ resources:
     crate::tools::requirements::print_result(&format!(
         "four services that cannot run: {steady} lines of log, then nothing"
     ));
-    assert!(log_count(&host, "its start job ended with 'failed', Result=exit-code") <= 3, "{}", host.log());
+    assert!(log_count(&host, "systemd could not start it, Result=exit-code") <= 3, "{}", host.log());
     assert_eq!(log_count(&host, "static.service is static"), 1);
     // They are started once the cause is removed.
     host.write("/etc/systemd/system/missing.service", IDLE_UNIT);

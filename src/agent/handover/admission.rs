@@ -49,7 +49,8 @@ pub(crate) fn admit(offer: &SiteOffer, present: &PresentGraph) -> Result<(), Fai
     let site = word(&present.site_directory);
     if let Some(obeyed) = &present.obeyed {
         let message = format!(
-            "this host takes deploys from the site {obeyed}: use `mgmt deploy`, or run `mgmt obey --none` first"
+            "this host is enrolled in {obeyed} and gets its configuration from deploys, so use `mgmt deploy DIR`. \
+             To stop receiving deploys and manage this host locally, first run `mgmt obey --none`"
         );
         return Err(Failure::new(Exit::Failed, message));
     }

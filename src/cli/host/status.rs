@@ -14,7 +14,7 @@ use mgmt_base::control::status::{
 use mgmt_base::diagnostic::{Escaped, Printable};
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::json::Verbatim;
-use mgmt_base::plural::counted;
+use mgmt_base::plural::{counted, some_of};
 use mgmt_base::verdict::{Consumer, Grade, HealthFacts, ResourceFacts, health_of_agent, health_of_peer, verdict};
 use mgmt_base::wording::{describe_drift, state_label};
 use mgmt_engine::reason::Reason;
@@ -127,7 +127,18 @@ fn health_lines(status: &AgentStatus, style: ResultStyle) -> Vec<String> {
         let label = if is_error { "error".to_owned() } else { reason.label() };
         style.line(colour(reason.grade), &format!("{label}: "), &reason_text(reason))
     });
-    [style.line(colour(health.grade), &format!("health: {}", health.grade), "")].into_iter().chain(reasons).collect()
+    let others = other_hosts_note(&status.hostname, status.peers.as_deref().unwrap_or_default());
+    let grade = style.line(colour(health.grade), &format!("health: {}", health.grade), &others);
+    [grade].into_iter().chain(reasons).collect()
+}
+
+/// Keeps the grade of `host` from being read as that of the mesh. Empty if all other members are OK.
+fn other_hosts_note(host: &str, peers: &[PeerStatus]) -> String {
+    let unwell = peers.iter().filter(|peer| peer.member.host != host && health_of_peer(peer).grade != HealthGrade::Ok);
+    match &*some_of(unwell.map(|peer| Printable(&peer.member.host))) {
+        "" => String::new(),
+        names => format!(" on {}; other hosts need attention: {names} (see below)", Printable(host)),
+    }
 }
 
 fn reason_text(reason: &HealthReason) -> String {
@@ -399,8 +410,10 @@ mod tests {
             "revision": 9, "graph": {"name": "site", "vertices": 12, "error": null}, "converged": true,
             "converged_since": "2026-07-24T12:00:00.123Z", "changes": 4, "failures": 1, "more_resources": 2,
             "resources": [{"resource": "file[x\u{1b}[2J]", "standing": "failed", "fault": "no such user\nx"}]});
-        let table =
-            members_table(&[up, silent, down].each_ref().map(read::<PeerStatus>), false, ResultStyle::default());
+        let peers = [up, silent, down].each_ref().map(read::<PeerStatus>);
+        assert_eq!(other_hosts_note("a", &peers[..2]), " on a; other hosts need attention: b (see below)");
+        assert_eq!(other_hosts_note("a", &peers[..1]), "");
+        let table = members_table(&peers, false, ResultStyle::default());
         expect_test::expect![[r#"
 
             HOST  ROLE     STATE      REVISION  GRAPH  RESOURCES  IDLE SINCE                CHANGES  FAILURES  HEALTH

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use mgmt_agent::obeyed_site::ObeyedSite;
 use mgmt_base::attempts::attempts;
-use mgmt_base::control::members::{Member, MemberList, MemberState};
+use mgmt_base::control::members::{Member, MemberList, MemberRole, MemberState};
 use mgmt_base::diagnostic::Escaped;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::plural::{counted, some_of};
@@ -132,8 +132,16 @@ pub(super) fn carry_out(
 
 fn explain_tolerance(members: &MemberList) -> String {
     match members.may_fail {
-        Some(0) => "Failure tolerance: 0 masters. If a master goes down, deploys stop, but hosts keep repairing drift."
-            .to_owned(),
+        Some(0) => {
+            let masters = members.members.iter().filter(|member| member.role == MemberRole::Master);
+            let names: Vec<_> = masters.map(|master| master.host.as_str()).collect();
+            format!(
+                "Deploys depend on {}: if {} goes down, deploys stop, but hosts keep repairing drift.\n\
+                 With three healthy hosts or more, the mesh can survive the loss of one.",
+                some_of(&names),
+                if names.len() == 1 { "it" } else { "one of them" }
+            )
+        }
         Some(count) => format!(
             "Failure tolerance: {}. Deploys keep working if that many voting hosts go down.",
             counted(count, "master")

@@ -55,7 +55,7 @@ $ m prune $PWD/a $PWD/b --yes; test ! -e a; test ! -e b; m prune --keep --yes; t
 = {path: a, content: hunter2, sensitive: true}, {path: b, content: hunter2, sensitive: true, replace: false}
 :
 $ m plan graph.yaml
-> because it is no longer declared
+> is no longer declared
 > sensitive contents are never kept
 !> hunter2
 =

@@ -43,7 +43,7 @@ fn each_public_diff_is_shown_once_and_no_private_one_leaves_its_host() {
 
     fleet.anna.run("deploy site").shows(0, &["Deploy complete"]);
     fleet.write_site(&format!("  file:\n{}", file("sensitive", "retired", "mode: '0644'")));
-    let plan = fleet.anna.run("deploy site --plan").shows(0, &["contents not sent"]).out;
+    let plan = fleet.anna.run("deploy site --plan").shows(0, &["contents hidden"]).out;
     assert!(!plan.contains("hidden-"), "{plan}");
 }
 

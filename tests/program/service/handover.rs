@@ -207,7 +207,7 @@ fn other_graphs_deploys_and_options_that_would_not_last_are_refused() {
     host.ok("apply work --agent");
 
     host.write("etc/agent.yaml", format!("obey: prod:SHA256:{}@1\nmesh: {{no_network: true}}\n", "a".repeat(64)));
-    assert_has(&host.ends(1, "apply work --agent").err, &["takes deploys from the site prod", "mgmt deploy"]);
+    assert_has(&host.ends(1, "apply work --agent").err, &["is enrolled in prod", "mgmt deploy"]);
 }
 
 #[test]

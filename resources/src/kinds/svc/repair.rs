@@ -394,7 +394,10 @@ impl Svc {
 
     /// The fault for a failed job, with systemd's reason, the unit's result and the last lines of its journal.
     async fn job_fault(&self, action: &str, result: &str, unit: &UnitActivity) -> Fault {
-        let mut text = format!("its {action} job ended with '{result}'");
+        let mut text = match result {
+            "failed" => format!("systemd could not {action} it"),
+            _ => format!("systemd could not {action} it: the job ended with '{result}'"),
+        };
         if result == "assert"
             && let Ok(unmet) = self.manager().unmet_conditions(&self.unit).await
         {
@@ -415,7 +418,7 @@ impl Svc {
             text.push_str(&format!(", Result={unit_result}"));
         }
         if let Some(lines) = self.journal_tail(unit).await {
-            text.push_str(&format!("; its journal: {lines}"));
+            text.push_str(&format!("; journal: {lines}"));
         }
         Fault::new(text)
     }

@@ -7,6 +7,7 @@ use mgmt_agent::deploy::records::{HostStage, LoginState, TurnState};
 use mgmt_base::plural::{counted, some_of};
 
 use crate::console::{StatusLine, Tone};
+use crate::deploy::findings::is_off;
 
 use super::state::{good_hosts, is_ahead, is_good, remark, runs};
 
@@ -70,7 +71,14 @@ pub(super) fn reasons(snapshot: &SiteSnapshot) -> Vec<String> {
     if turn.state == TurnState::Done {
         let late = snapshot.hosts.iter().filter(|(_, host)| !is_good(host, turn.number));
         let text = |host| remark(host).unwrap_or_else(|| "is catching up now".to_owned());
-        return late.map(|(name, host)| format!("Not updated: {name} {}", text(host))).collect();
+        let mut lines: Vec<_> =
+            late.clone().map(|(name, host)| format!("Not updated: {name} {}", text(host))).collect();
+        if late.into_iter().any(|(_, host)| is_off(host)) {
+            lines.push(
+                "Offline hosts update automatically when they return. Check with `mgmt deploy status`.".to_owned(),
+            );
+        }
+        return lines;
     }
     let failed = hosts_with(snapshot, &[HostResult::RollingBack, HostResult::RolledBack]);
     let is_shown = turn.why.split_once(' ').is_some_and(|(subject, _)| failed.contains(&subject));

@@ -70,11 +70,11 @@ pub(super) fn join_lines<'l>(lines: impl IntoIterator<Item = &'l str>) -> String
 }
 
 /// The errors of a refresh of the package lists, from these lines of its output; `None` if it succeeded completely.
-pub(super) fn refresh_errors<'l>(output: &ToolOutput, lines: impl Iterator<Item = &'l str>) -> Option<String> {
-    let message = join_lines(lines);
-    if message.is_empty() && !output.status.success() {
-        Some(output.last_lines())
-    } else {
-        Some(message).filter(|message| !message.is_empty())
+pub(super) fn refresh_errors<'l>(output: &ToolOutput, mut lines: impl Iterator<Item = &'l str>) -> Option<String> {
+    // Without a network, every source fails in the same way.
+    match (lines.next(), lines.count()) {
+        (None, _) => (!output.status.success()).then(|| output.last_lines()),
+        (Some(first), 0) => Some(join_lines([first])),
+        (Some(first), more) => Some(format!("{}, and {more} more", join_lines([first]))),
     }
 }

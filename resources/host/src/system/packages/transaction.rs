@@ -177,8 +177,9 @@ impl<'t> PackageTransaction<'t> {
         {
             return None;
         }
-        let refresh_message =
-            refresh_error.map(|error| format!(" (refreshing the package lists failed: {error})")).unwrap_or_default();
+        let refresh_message = refresh_error
+            .map(|error| format!(". The package lists may be outdated, because refreshing them failed: {error}"))
+            .unwrap_or_default();
         if let Some(providers) = self.providers.get(&member.name).filter(|providers| !providers.is_empty()) {
             let providers = list_packages(providers);
             let message = format!("it is a virtual package: specify one of the packages that provide it: {providers}");
@@ -187,7 +188,7 @@ impl<'t> PackageTransaction<'t> {
         let Some(AvailableVersions { newest, versions, partial }) = self.available.get(&member.name) else {
             let hint = self.backend.hint_for_unknown(&member.name).map(|hint| format!(": {hint}")).unwrap_or_default();
             return Some(Exclusion::temporary(format!(
-                "no package source has a package with this name{hint}{refresh_message}"
+                "the package lists have no package with this name{hint}{refresh_message}"
             )));
         };
         match &member.wanted {

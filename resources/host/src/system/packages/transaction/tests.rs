@@ -169,13 +169,14 @@ async fn members_that_cannot_succeed_are_sorted_out_first() {
         results,
         [
             "installed 2, with one other package of the graph",
-            "no package source has a package with this name (refreshing the package lists failed: no route)",
-            "it is a virtual package: specify one of the packages that provide it: one, two \
-             (refreshing the package lists failed: \
-             no route)",
+            "the package lists have no package with this name. \
+             The package lists may be outdated, because refreshing them failed: no route",
+            "it is a virtual package: specify one of the packages that provide it: one, two. \
+             The package lists may be outdated, because refreshing them failed: no route",
             "it is 1, the newest is 2, but is held at 1 (unhold held)",
             "nothing",
-            "version 3 is not available, only 2, 1 (refreshing the package lists failed: no route)",
+            "version 3 is not available, only 2, 1. \
+             The package lists may be outdated, because refreshing them failed: no route",
             "installed 1, with one other package of the graph",
         ]
     );
@@ -270,7 +271,7 @@ async fn a_forecast_tells_what_would_fail_and_what_would_be_removed() {
         "false it is 1, the newest is 2, but is held at 1 (unhold held)",
         "old",
         "",
-        "true no package source has a package with this name",
+        "true the package lists have no package with this name",
     ];
     assert_eq!(shown.collect::<Vec<_>>(), expected);
     let PackageBackend::Scripted(scripted) = backend else { unreachable!() };

@@ -59,7 +59,7 @@ impl JinjaError {
 
     /// The warning for a text that was used as a boolean. It does not quote the text, which may be a secret.
     pub(super) fn doubtful_condition(point: &SourcePoint, is_template: bool) -> Self {
-        let message = "this is a string such as 'no' or NO, not a boolean: every non-empty string is true";
+        let message = "this is a string such as 'no', NO or '0', not a boolean: every non-empty string is true";
         let hint = "write the value as true or false, without quotes, or convert it with |bool";
         let template = is_template.then(|| point.source_name.clone());
         Self { template, ..Self::mistake(point.offset..point.offset + 1, message, hint) }

@@ -36,10 +36,13 @@ cases:
   result: true false false
 - template: "{{ 'y' if country else 'n' }}"
   result: y
-  warning: "1:11: file[/out]: this is a string such as 'no' or NO"
+  warning: "1:11: file[/out]: this is a string such as 'no', NO or '0'"
 - template: "\n{% if flag and quoted %}y{% endif %}"
   result: "\ny"
-  warning: "2:16: file[/out]: this is a string such as 'no' or NO"
+  warning: "2:16: file[/out]: this is a string such as 'no', NO or '0'"
+- template: "{{ 'y' if 0|string else 'n' }}"
+  result: y
+  warning: not a boolean
 - template: "{{ [quoted]|select|length }}"
   result: '1'
   warning: not a boolean

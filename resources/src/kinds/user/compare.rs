@@ -96,7 +96,10 @@ impl GroupNumbers {
                 Err(_) => accounts.local_group(group)?,
             };
             gid.ok_or_else(|| {
-                Fault::missing(format!("group {group} is not in /etc/group, so mgmt cannot add members to it"))
+                Fault::missing(format!(
+                    "group {group} is not in /etc/group: declare group[{group}] (with modules, in this user's \
+                     first one)"
+                ))
             })
         };
         let supplementary = match &desired.groups {

@@ -109,7 +109,11 @@ fn a_user_comes_after_its_groups_and_is_removed_before_them() {
     let relations =
         built("bob", &[("uid", ParamValue::Count(7)), ("groups", list(&["adm", "100"]))]).unwrap().relations;
     let own_group = DependencyKey::OwnGroup("bob".into());
-    assert_eq!(relations.provides, [DependencyKey::User("bob".into()), DependencyKey::User("7".into()), own_group]);
+    let purge = DependencyKey::Named("the purge of the groups of bob".into());
+    assert_eq!(
+        relations.provides,
+        [DependencyKey::User("bob".into()), DependencyKey::User("7".into()), purge, own_group]
+    );
     assert_eq!(relations.wants, ["100", "adm", "bob"].map(|group| DependencyKey::Group(group.into())));
     let relations = built("bob", &[("group", text("web")), ("homedir", text("/srv/bob/"))]).unwrap().relations;
     assert_eq!(relations.provides, [DependencyKey::User("bob".into()), DependencyKey::Path("/srv/bob".into())]);
@@ -172,7 +176,10 @@ fn missing_groups_are_reported() {
     let both = Desired { group: group("www"), gid: Some(35), ..Desired::default() };
     assert_eq!(fault(both), "group www has GID 34, but gid is 35: give only one of them");
     let unlisted = Desired { groups: set(&["none"]), ..Desired::default() };
-    assert_eq!(fault(unlisted), "group none is not in /etc/group, so mgmt cannot add members to it");
+    assert_eq!(
+        fault(unlisted),
+        "group none is not in /etc/group: declare group[none] (with modules, in this user's first one)"
+    );
 }
 
 #[test]

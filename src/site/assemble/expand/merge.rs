@@ -97,9 +97,8 @@ fn merged_fields(group: &[&ExpandedItem]) -> Option<Vec<DataEntry>> {
     }
     let mut merged = Vec::new();
     if group[0].section.is_about(Subject::Account) {
-        for list in USER_LISTS {
-            merged.extend(merged_list(group, list)?);
-        }
+        // Lists that contradict each other stay different, and are reported as such.
+        merged.extend(USER_LISTS.into_iter().filter_map(|list| merged_list(group, list)).flatten());
     }
     let is_list_key = |key: &str| USER_LISTS.iter().any(|(list, flag, _)| key == *list || key == *flag);
     let mut seen = std::collections::HashSet::new();

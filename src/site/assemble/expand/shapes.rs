@@ -122,6 +122,9 @@ pub(super) fn fit_type(datum: &Datum, wanted_type: WantedType, what: impl FnOnce
         (DataType::Number, DataType::Text) => return Ok(datum.with_text(&datum.text().unwrap_or_default())),
         _ if wanted_type.is_switch && datum.as_bool().is_some() => return Ok(datum.clone()),
         (_, DataType::Number) if datum.is_numeric() => return Ok(datum.clone()),
+        (DataType::Text, DataType::Boolean) => {
+            "write true or false without quotes; to allow any string, change the default to a string such as ''"
+        }
         (_, DataType::Boolean) => "write true or false without quotes",
         (_, DataType::Number) => "write a number without quotes",
         (_, DataType::List) => "write a list: [a, b]",

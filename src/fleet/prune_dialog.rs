@@ -42,8 +42,8 @@ pub fn run(
     let place = if shown.contains_key("") { String::new() } else { format!(" on {}", some_of(shown.keys())) };
     if shown.is_empty() {
         console.lines(Vec::from_iter((!has_none).then(|| {
-            "nothing was removed: mgmt leaves the remnants above in place unless you act on them. To stop listing \
-                 them, add --keep"
+            "nothing was removed: mgmt leaves the remnants above in place unless you act on them. To accept one \
+                 and stop listing it, add its name and --keep"
                 .to_owned()
         })))?;
     } else if !choice.yes && (console.wants_records() || !console.can_ask()) {

@@ -31,6 +31,8 @@ const GRANTING_KEYWORDS: [(&str, &[&str]); 15] = [
     ("trustedusercakeys", &["none"]),
 ];
 
+const DROP_IN_DIRECTORIES: [&str; 2] = ["/etc/sudoers.d", "/etc/ssh/sshd_config.d"];
+
 /// The sorts of files that decide about access.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AccessFile {
@@ -52,6 +54,12 @@ impl AccessFile {
         } else {
             (has_part("authorized_keys") || (path.starts_with("/etc/ssh") && !lists_hosts)).then_some(Self::Keys)
         }
+    }
+
+    /// That of a file elsewhere, to which a link in a drop-in directory leads.
+    fn linked_to(file: &Path) -> Option<Self> {
+        let mut entries = DROP_IN_DIRECTORIES.iter().flat_map(|it| paths_in(Path::new(it)).unwrap_or_default());
+        Self::at(&entries.find(|link| link.is_symlink() && link.canonicalize().is_ok_and(|target| target == file))?)
     }
 
     fn is_granted_by(self, text: &str, host: &HostServices) -> bool {
@@ -122,7 +130,8 @@ fn sshd_grants(text: &str, host: &HostServices) -> bool {
 
 /// A file that cannot be read may grant anything. May block briefly.
 pub fn grants_access(thing: &Thing, host: &Arc<HostServices>) -> bool {
-    let Some((sort, file)) = AccessFile::of(thing).zip(text_file(thing)) else {
+    let sort = AccessFile::of(thing).or_else(|| AccessFile::linked_to(text_file(thing)?));
+    let Some((sort, file)) = sort.zip(text_file(thing)) else {
         return thing.grants_access || thing.sign.account().is_some();
     };
     let Ok(contents) = read_edited(file) else { return true };

@@ -74,7 +74,7 @@ impl Probes {
             let answer = tokio::time::timeout(TIMEOUT, probe.is_present()).await;
             (name.clone(), answer.unwrap_or_else(|_| Err("its check timed out".to_owned())))
         };
-        let answers = futures_util::stream::iter(&self.0).map(|it| ask(it)).buffer_unordered(CONCURRENT_MAX).collect();
+        let answers = futures_util::stream::iter(&self.0).map(ask).buffer_unordered(CONCURRENT_MAX).collect();
         if let Ok(runtime) = Handle::try_current() {
             return tokio::task::block_in_place(|| runtime.block_on(answers));
         }

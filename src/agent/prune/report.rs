@@ -188,8 +188,9 @@ fn standing_and_text(remnant: &Remnant, grants_access: bool, host: &HostServices
             (RemnantStanding::Waiting, "is kept until the site on disk is valid and loaded".to_owned())
         }
         Verdict::Doubtful(doubt) if let Some(resource) = remnant.covered_by().filter(|_| remnant.risks_lockout()) => {
+            let (resource, risk) = (&resource.0, doubt_text(*doubt, remnant));
             let text =
-                format!("is removed by {} without confirmation, although {}", resource.0, doubt_text(*doubt, remnant));
+                format!("is removed by {resource} without confirmation, although {risk}. To keep it, edit {resource}");
             (RemnantStanding::Doubtful, text)
         }
         Verdict::Doubtful(doubt) => {

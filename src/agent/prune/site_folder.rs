@@ -2,13 +2,14 @@
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use mgmt_base::time::unix_ms;
 use mgmt_base::timer_divisor::TimerDivisor;
 use mgmt_host::system::files::paths_in;
 use mgmt_host::system::paths::{is_shared_directory, normalize_path, remote_mounts};
 use parking_lot::Mutex;
+use tokio::time::Instant;
 
 use super::decide::Postponement;
 use super::described::PruneInput;

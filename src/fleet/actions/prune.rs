@@ -1,9 +1,10 @@
 //! `mgmt on HOSTS -- prune`: one signed command lists the remnants, and a second one consents to exactly those lists.
 
 use mgmt_agent::action::HostAction;
-use mgmt_agent::prune::PruneRequest;
+use mgmt_agent::prune::{PruneRequest, RemnantStanding};
 use mgmt_base::failure::Failure;
 
+use crate::advice::remote_form;
 use crate::console::Console;
 use crate::options::PruneChoice;
 use crate::prune_dialog::{self, PruneAnswers, PrunedHosts};
@@ -18,7 +19,16 @@ pub fn run(mut hosts: RemoteHosts, choice: &PruneChoice, console: &dyn Console) 
 
 impl PrunedHosts for RemoteHosts {
     fn list(&mut self, patterns: &[String]) -> Result<PruneAnswers, Failure> {
-        self.ask_all(HostAction::Prune(PruneRequest::listing(patterns)))
+        let mut answers: PruneAnswers = self.ask_all(HostAction::Prune(PruneRequest::listing(patterns)))?;
+        // All hosts get the same advice, so that equal lists are still shown once.
+        let hosts = Vec::from_iter(answers.keys().cloned());
+        let hosts = Vec::from_iter(hosts.iter().map(String::as_str));
+        // The text of a removal is part of the digest.
+        let remnants = answers.values_mut().flat_map(|answer| &mut answer.remnants);
+        for remnant in remnants.filter(|it| it.standing != RemnantStanding::Pruning) {
+            remnant.text = remote_form(&remnant.text, &hosts);
+        }
+        Ok(answers)
     }
 
     fn prune(&mut self, shown: &PruneAnswers, choice: &PruneChoice) -> Result<PruneAnswers, Failure> {

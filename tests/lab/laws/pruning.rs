@@ -26,7 +26,7 @@ pub(super) fn check_pruning(trial: &Trial<'_>) {
         check_revocation(trial, &named);
         trial.declare(&state.declare);
     }
-    if case.pruned.is_some() {
+    if case.pruned.is_some() || case.revoked.is_some() {
         trial.converge(&DeclaredState { plan_says: String::new(), ..state });
     }
 }
@@ -85,7 +85,7 @@ fn check_revocation(trial: &Trial<'_>, remnants: &BTreeSet<String>) {
     expect_words(&apply(), "warning: remnant");
     let output = trial.host.sh("mgmt prune --yes; mgmt prune '*' --yes");
     trial.expect_agreement(&state.probes, &output);
-    let names = Vec::from_iter(remnants.iter().map(|name| quoted(name))).join(" ");
+    let names = Vec::from_iter(trial.apply().full_ids_of(remnants).map(quoted)).join(" ");
     let (code, output) = trial.host.run(&format!("mgmt prune --yes {names}"));
     assert_eq!(code == 0, case.revoked.is_some(), "{output}");
     expect_words(&output, case.revocation_refused.as_deref().unwrap_or("pruned:"));

@@ -84,6 +84,11 @@ impl Run {
         self.remnants.iter().filter(|it| it.answer != "pruning").map(|it| it.resource.clone()).collect()
     }
 
+    /// These remnants, as commands accept them.
+    pub(super) fn full_ids_of<'r>(&'r self, remnants: &'r BTreeSet<String>) -> impl Iterator<Item = &'r str> {
+        self.remnants.iter().filter(|it| remnants.contains(&it.resource)).map(|it| &*it.full_id)
+    }
+
     /// The failed resources, as commands accept them.
     pub(super) fn failed_full_ids(&self) -> impl Iterator<Item = &str> {
         self.resources.iter().filter(|it| it.answer == "failed").map(|it| &*it.full_id)

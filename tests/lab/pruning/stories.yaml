@@ -112,6 +112,15 @@ access:
     ln -s /srv/rule /etc/sudoers.d/bob; says 0 root su bob -c 'sudo -n whoami'
     apply ''
     says 1 sudo su bob -c 'sudo -n whoami'
+  an edited sudo rule behind a link is a warning: |
+    useradd bob; apply 'file: [{path: /srv/rule, content: "bob ALL=NOPASSWD: ALL\n", mode: "0440"}]'
+    ln -s /srv/rule /etc/sudoers.d/bob; echo '# edited' >>/srv/rule
+    says 0 'warning: remnant file./srv/rule.: it still grants access' apply ''
+  an edited sudo rule is no lockout while the host has another administrator: |
+    bob_by_hand 0; echo '{prune: lab, resources: {msg: [{name: hello}]}}' | save $SITE/base.yaml
+    apply 'file: [{path: /etc/sudoers.d/carl, content: "carl ALL=NOPASSWD: ALL\n", mode: "0440"}]'
+    echo '# edited' >>/etc/sudoers.d/carl; apply ''
+    says 0 'no longer declared.pruned: 1 of 1' mgmt prune /etc/sudoers.d/carl --yes
   a crontab with a secret is never backed up: |
     secret='{name: secret, crontab: true, schedule: 0 1 * * *, cmd: echo hunter2, sensitive: true}'
     apply "cron: [$secret, {name: other, crontab: true, schedule: 0 2 * * *, cmd: 'true'}]"; apply "cron: [$secret]"

@@ -390,7 +390,6 @@ fn run_story(story: &str) {
         site.shell(&with_paths(&format!("m() {{ {mgmt} \"$@\" --prefix HERE/state 2>&1; }}; {line}"), &site))
     };
     for line in story.replace("ROOT", &root).lines() {
-        println!("{line}");
         match line.split_once(' ').unwrap_or((line, "")) {
             ("#", _) => {}
             (":", resources) => write_graph(&site, "prune: site", resources),

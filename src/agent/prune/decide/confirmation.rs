@@ -27,13 +27,14 @@ impl Edit<'_> {
         let run = self.run;
         let (of_all, access) = (self.doubt_of_all(ledger, host), GuardedAccess::new(self, ledger, host));
         let lockout = self.lockout(ledger, &access, host);
+        let is_judged_by_host = lockout.is_known || self.is_safe_without_guarded(ledger, &access, host);
         let has_too_many_copies = self.has_too_many_copies(ledger);
         let is_save = run.occasion == Occasion::Save;
         for (name, entry) in &mut ledger.entries {
             let is_shared_login = lockout.shared_logins.contains(name);
             let by_graph = self.is_unquestioned(entry).then(|| access.doubt(&entry.thing, host)).flatten();
             let by_host = (is_shared_login || lockout.last_access.contains(name)).then_some(Doubt::LastAccess);
-            let of_access = by_graph.filter(|doubt| *doubt == Doubt::OwnAccess || !lockout.is_known).or(by_host);
+            let of_access = by_graph.filter(|doubt| *doubt == Doubt::OwnAccess || !is_judged_by_host).or(by_host);
             let of_copies = (has_too_many_copies && entry.thing.copied_into.is_some()).then_some(Doubt::TooMany);
             let Some(departure) = entry.departure_mut(self.graph) else { continue };
             if self.leaving.binary_search(name).is_ok() {
@@ -57,6 +58,18 @@ impl Edit<'_> {
                 && is_prunable(ledger, self.graph, entry, host)
         };
         Lockout::judge(ledger, self.graph, &Vec::from_iter(ledger.entries.values().filter(goes)), host)
+    }
+
+    /// Whether the host keeps an administrator even if `mgmt prune` ends the last access that the graph had.
+    fn is_safe_without_guarded(&self, ledger: &Ledger, access: &GuardedAccess, host: &dyn HostView) -> bool {
+        let is_guarded = |entry: &&Entry| {
+            ledger.graphs[&self.graph].prunes
+                && self.is_unquestioned(entry)
+                && access.doubt(&entry.thing, host) == Some(Doubt::LastAccess)
+        };
+        let guarded = Vec::from_iter(ledger.entries.values().filter(is_guarded));
+        let lockout = Lockout::judge(ledger, self.graph, &guarded, host);
+        lockout.is_known && lockout.last_access.is_empty()
     }
 
     /// The new remnants that their rules would remove.

@@ -46,6 +46,9 @@ const USUAL_PATHS: [&str; 20] = [
     "/var/spool/*",
 ];
 
+/// Packages whose names do not give away a directory that they configure when they are installed.
+const KNOWN_PATHS: [(&str, &str); 1] = [("openssh-server", "/etc/ssh")];
+
 /// The packages that ship each wanted path. Paths that no resource needs are not stored.
 pub(super) struct ShippingPackages(HashMap<Vec<u8>, Vec<usize>>);
 
@@ -77,6 +80,7 @@ impl ShippingPackages {
             // File names do not contain the architecture.
             let package_name = name.split(':').next().unwrap_or(name);
             USUAL_PATHS.iter().for_each(|path| add_package(path.replace('*', package_name).as_bytes()));
+            KNOWN_PATHS.iter().filter(|(name, _)| *name == package_name).for_each(|it| add_package(it.1.as_bytes()));
             paths.iter().for_each(|path| add_package(path.as_os_str().as_bytes()));
         }
         packages_by_path.retain(|_, numbers| !numbers.is_empty());
@@ -181,6 +185,8 @@ mod tests {
             assert_eq!(before(&packages, DependencyKey::PackageOf(path.into())), [0], "{path}");
         }
         assert_eq!(before(&packages, DependencyKey::PackageOf("/etc/webs".into())), [0; 0]);
+        let config = DependencyKey::NearestParent("/etc/ssh/sshd_config".into());
+        assert_eq!(before(&[package("openssh-server", &[])], config), [0]);
     }
 
     #[test]

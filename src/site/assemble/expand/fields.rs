@@ -24,8 +24,10 @@ pub(super) type EarlierItems<'m> = HashMap<Cow<'m, str>, &'m ExpandedItem>;
 pub(super) const SHOWN_KEYS: [&str; 10] =
     ["name", "names", "path", "dirname", "basename", "key", "after", "order_after", "notify", "meta"];
 
-/// Keys that say what to write, as `template` does.
-const CONTENT_KEYS: [&str; 6] = ["content", "source", "fragments", "block", "line", "replace"];
+/// The keys that say what to write, as a `template` for this field does.
+fn content_keys(template_field: &str) -> [&'static str; 3] {
+    if template_field == "block" { ["block", "line", "replace"] } else { ["content", "source", "fragments"] }
+}
 
 /// The pairs of an item that stay in the plain graph.
 fn plain_pairs(node: YamlNode<'_>, section: ItemSection) -> impl Iterator<Item = YamlPair<'_>> {
@@ -255,7 +257,7 @@ impl Expander<'_> {
     ) -> Result<(), Unavailable> {
         let Some(field) = item.section.traits().template_field else { return Ok(()) };
         let Some((name, named)) = self.text_setting(node, "template", scope)? else { return Ok(()) };
-        if let Some(other) = CONTENT_KEYS.into_iter().find(|key| item.get(key).is_some()) {
+        if let Some(other) = content_keys(field).into_iter().find(|key| item.get(key).is_some()) {
             return Err(self.mistake(
                 named.place,
                 format!("`template` cannot be combined with `{other}`"),

@@ -45,7 +45,7 @@ fn is_same(one: YamlNode<'_>, other: YamlNode<'_>) -> bool {
             one.count() == other.count() && one.zip(other).all(|(one, other)| is_same(one, other))
         }
         (YamlValue::Map(mut pairs), YamlValue::Map(other_pairs)) => {
-            pairs.clone().count() == other_pairs.count()
+            pairs.count() == other_pairs.count()
                 && pairs.all(|pair| other.get(pair.key).is_some_and(|value| is_same(pair.value, value)))
         }
         _ => false,

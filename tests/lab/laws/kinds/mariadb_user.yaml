@@ -30,7 +30,7 @@ defaults:
   not_restored: mariadb_user[
 cases:
 - name: a new account
-  declare: {password: first, grants: [ALL ON shop.*], purge: true}
+  declare: {password: first, login: true, grants: [ALL ON shop.*], purge: true}
   prints: login read delete ship
   spellings: [{grants: [all privileges on shop.*]}, {grants: [select on shop.*], purge: null, password: null}]
   states:

@@ -21,7 +21,7 @@ defaults:
   not_restored: postgresql_user[
 cases:
 - name: a new role
-  declare: {password: first, superuser: false, member_of: [staff], purge: true}
+  declare: {password: first, login: true, superuser: false, member_of: [staff], purge: true}
   prints: login read
   spellings: [{password: null, member_of: null, purge: null}]
   states:

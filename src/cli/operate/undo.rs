@@ -57,7 +57,9 @@ pub(in crate::cli) fn run(args: &UndoArgs, style: ResultStyle) -> Result<Exit, F
     } else if versions.is_empty() {
         let (size, days) = (store.limits().file_size >> 10, store.limits().days);
         let rule = format!(
-            "replaced files of up to {size} KiB are kept for {days} days, unless they are sensitive; a nearly full disk keeps only the newest"
+            "mgmt saves a file only when it overwrites or removes one. To delete a file that it created, declare \
+             `state: absent`. Saved versions expire after {days} days (sooner on a nearly full disk), and files that \
+             are sensitive or larger than {size} KiB are not saved"
         );
         return Err(Failure::new(Exit::Failed, format!("no saved version of {path:?}: {rule}")));
     } else {

@@ -417,6 +417,10 @@ fn show_plan(
     plan.show(crate::plan_text::Extent::of(args.full_diff), console)?;
     if invalid.is_empty() {
         console.marked_lines(outlook.lines())?;
+        let is_unchanged = plan.hosts.len() == plan.size() && plan.hosts.values().all(|plan| plan.changes == 0);
+        if is_unchanged && plan.size() > 0 && !args.plan {
+            console.line("No resource changes: hosts only move to the new version number.")?;
+        }
     }
     if let Some(warning) = outlook.checkout.and_then(CheckoutGap::warning).filter(|_| console.wants_records()) {
         tracing::warn!("{}", mgmt_base::diagnostic::Escaped(&warning));

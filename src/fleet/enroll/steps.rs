@@ -92,6 +92,7 @@ pub(super) fn carry_out(
     setbacks: &mut Setbacks,
     console: &dyn Console,
 ) -> Result<String, Failure> {
+    let were_enrolled = hosts.iter().all(|host| !host.steps.has_work());
     let new_site = site.create()?;
     let mut mesh = mesh.map_or_else(|| found(hosts, new_site, access), Ok)?;
     mesh.remember(hosts.iter().map(|host| &host.host), &mesh.members()?)?;
@@ -125,7 +126,10 @@ pub(super) fn carry_out(
         (true, 0) => "Next, deploy your site with `mgmt deploy DIR`.",
         (true, _) => "",
     };
-    let outcome = format!("{} of {total} enrolled in {}{others}.", hosts.len(), obeyed.name);
+    let mut outcome = format!("{} of {total} enrolled in {}{others}.", hosts.len(), obeyed.name);
+    if were_enrolled && others.is_empty() {
+        outcome += &format!(" Nothing had to change. The mesh has {}.", counted(members.members.len() as u64, "host"));
+    }
     let tolerance: Vec<_> = [explain_tolerance(&members)].into_iter().chain(members.disk_notes()).collect();
     Ok(format!("{outcome}\nSite ID: {}\n{}\n{next}", obeyed.label(), tolerance.join("\n")))
 }

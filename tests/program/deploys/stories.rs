@@ -167,7 +167,7 @@ fn late_hosts_take_only_the_newest_version_that_is_done() {
             "Deploy complete",
             "Version 3 is on 2 of 3 hosts",
             "Not updated: web2 has been offline for",
-            "Offline hosts update automatically",
+            "hosts catch up automatically",
         ],
     );
     fleet.write_site("  exec:\n  - {name: broken, cmd: 'false'}\n");

@@ -20,7 +20,7 @@ fn the_exit_code_can_cover_all_hosts() {
     anna.run("deploy site --plan").shows(0, &["1 of 2 hosts cannot apply this version now: web1"]);
     anna.run("deploy site --plan --require-all").shows(5, &["web1 would wait"]);
     let ended = anna.run("deploy site --require-all").shows(5, &["Deploy complete", "Version 1 is on 1 of 2 hosts"]);
-    assert!(ended.out.lines().last().unwrap().starts_with("Not updated: web1 is waiting"), "{ended:?}");
+    assert!(ended.out.lines().nth_back(1).unwrap().starts_with("Not updated: web1 is waiting"), "{ended:?}");
     anna.run("deploy status").shows(0, &["1 of 2 hosts does not run version 1"]);
     assert_eq!(anna.json("deploy status")["missing"], 1);
     fleet.recipe("web1").run_command(["resume"]).shows(0, &[]);

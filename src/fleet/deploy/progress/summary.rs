@@ -65,6 +65,10 @@ pub(super) fn totals(snapshot: &SiteSnapshot) -> StatusLine {
     StatusLine::new(tone, mark, format!(": {}. {state}.", counts.collect::<Vec<_>>().join(", ")))
 }
 
+fn is_held_up(host: &SiteHost) -> bool {
+    host.report.offer.as_ref().is_some_and(|offer| offer.stage == HostStage::Waits)
+}
+
 /// Why hosts were not updated, unless a `FAILED` line has said so.
 pub(super) fn reasons(snapshot: &SiteSnapshot) -> Vec<String> {
     let turn = &snapshot.turn;
@@ -73,10 +77,8 @@ pub(super) fn reasons(snapshot: &SiteSnapshot) -> Vec<String> {
         let text = |host| remark(host).unwrap_or_else(|| "is catching up now".to_owned());
         let mut lines: Vec<_> =
             late.clone().map(|(name, host)| format!("Not updated: {name} {}", text(host))).collect();
-        if late.into_iter().any(|(_, host)| is_off(host)) {
-            lines.push(
-                "Offline hosts update automatically when they return. Check with `mgmt deploy status`.".to_owned(),
-            );
+        if late.into_iter().any(|(_, host)| is_off(host) || is_held_up(host)) {
+            lines.push("No new deploy is needed: offline and waiting hosts catch up automatically.".to_owned());
         }
         return lines;
     }

@@ -159,7 +159,7 @@ mod tests {
     fn deploys_code_final_settings_and_the_copy_itself_are_refused() {
         let with_option = |present: &mut PresentGraph| present.origin = SettingOrigin::Final("command line".into());
         for (found, reason) in [
-            (refusal("/srv/site", |present| present.obeyed = Some("prod".into())), "use `mgmt deploy`"),
+            (refusal("/srv/site", |present| present.obeyed = Some("prod".into())), "use `mgmt deploy DIR`"),
             (refusal("/srv/site", |present| present.is_source_code = true), "unrelated graph"),
             (refusal("/srv/site", with_option), "(command line)"),
             (refusal("/etc/mgmt/site", |_| {}), "the agent's own copy"),

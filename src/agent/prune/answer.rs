@@ -50,8 +50,7 @@ impl PruneAnswer {
     pub fn result(before: &[RemnantRecord], left: &[RemnantRecord], mut problems: Vec<String>) -> Self {
         let staying: BTreeSet<_> = left.iter().map(|it| &it.thing).collect();
         let done = before.iter().map(|it| &it.thing).filter(|it| !staying.contains(it)).cloned().collect();
-        let hint = if problems.is_empty() { ". If it is paused, it is removed when the pause ends" } else { "" };
-        problems.extend(left.iter().map(|it| format!("{}: {} is still present{hint}", it.resource, it.thing)));
+        problems.extend(left.iter().map(|it| format!("{}: {} is still present", it.resource, it.thing)));
         Self { done, problems, ..Self::default() }
     }
 

@@ -49,7 +49,8 @@ fn remnants_of_many_hosts_are_listed_pruned_and_forgotten() {
         .shows(0, &["lb1, web1: left in place and no longer tracked: 1 of 1"]);
 
     anna.run("on web1 pause").shows(0, &[]);
-    anna.run("on * -- prune --yes").shows(1, &["lb1: pruned: 2 of 2", "web1/d is still present"]);
+    anna.run("on * -- prune --yes")
+        .shows(1, &["lb1: pruned: 2 of 2", "when the pause ends", "web1/d is still present"]);
     assert_eq!([files(&fleet, "lb1"), files(&fleet, "web1")], ["a c", "a c d"]);
     anna.run("on web1 plan").shows(0, &["- file[d]: "]);
     fleet.hosts.get("web1").kill();

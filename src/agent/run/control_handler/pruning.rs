@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::verdict::ResourceFacts;
+use mgmt_engine::reason::Reason;
 use mgmt_mesh::messages::printable;
 use tokio::task::{block_in_place, spawn_blocking};
 use tokio::time::{Instant, sleep, timeout};
@@ -123,7 +124,10 @@ impl AgentControlHandler {
         let describe = |it| {
             ResourceFacts::of_vertex(it).map_or_else(
                 || format!("{}: {}", it.id, mgmt_base::wording::state_label(it.state.word())),
-                |it| it.to_string(),
+                |it| match it.reason {
+                    Some(Reason::Pause) => format!("{}: it is paused, so this happens when the pause ends", it.name),
+                    _ => it.to_string(),
+                },
             )
         };
         let problems = unfinished.map(describe).collect();

@@ -238,7 +238,7 @@ fn check_dnf_states(host: &SystemdHost) {
     let bad = [("torn", "installed"), ("pa", "installed"), ("nosuch", "installed"), ("pc", "9-9")];
     let (code, output) = host.apply(&graph_with_provider(&bad, "dnf"));
     assert_eq!((code, stand().trim()), (1, "pa-1.0 pb-3.0 pc-1.0"), "{output}");
-    for words in ["nothing provides nowhere", "has a package with this name", "No match for argument: pc-9-9"] {
+    for words in ["nothing provides nowhere", "have no package with this name", "No match for argument: pc-9-9"] {
         assert!(output.contains(words), "{words}: {output}");
     }
 }
@@ -322,7 +322,7 @@ fn packagekit_errors_are_reported_and_a_killed_daemon_is_replaced() {
     let wanted = [("pa", "installed"), ("nosuch", "installed"), ("bad", "installed"), ("torn", "installed")];
     let (code, output) = host.apply(&graph_with_provider(&wanted, "packagekit"));
     assert_eq!((code, host.package_version("pa").as_str()), (1, "1.0"), "{output}");
-    for words in ["has a package with this name", "installed bad package post-installation script", "nowhere"] {
+    for words in ["have no package with this name", "installed bad package post-installation script", "nowhere"] {
         assert!(output.contains(words), "{words}: {output}");
     }
     host.apply_ok(&graph_with_provider(&[("bad", "uninstalled"), ("pa", "uninstalled")], "packagekit"));

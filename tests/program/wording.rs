@@ -142,7 +142,7 @@ fn advice_names_the_service() {
     for command in ["status", "events -f", "events -F"] {
         directory.mgmt(command.split(' ')).shows(69, &["systemctl start mgmt"]);
     }
-    assert!(directory.mgmt(["doctor"]).out.contains("start one with `systemctl start mgmt`"));
+    assert!(directory.mgmt(["doctor"]).out.contains("`systemctl start mgmt`"));
     directory.write("graph.d/a.yaml", "resources: {noop: [{name: a}]}");
     let service = directory.agent(["agent", "--config", "agent.yaml", "--no-network"]);
     service.wait_for_log("converged after", 1);

@@ -45,7 +45,7 @@ pub enum FaultEffect {
 
 /// Follows the message of [`Fault::missing_directory`] once it is certain that nothing will bring the directory.
 pub const DIRECTORY_REMEDY: &str = ". To create that directory, declare a file with `state: exists` and a path that ends in \
-                                a slash; a file can also have `parents: true`";
+                                a slash, or give a file in it `parents: true`";
 /// How the standard library and rustix end the message of an error for a path that does not exist.
 const NOT_FOUND_ENDING: &str = "(os error 2)";
 

@@ -70,9 +70,9 @@ fn no_agent(host_dir: &HostDir, error: &io::Error) -> Failure {
             Failure::new(Exit::NotAllowed, format!("no access to the agent under {prefix}: it belongs to another user"))
         }
         io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused => {
-            let remedy = "install the service with `mgmt setup`, or start it with `systemctl start mgmt`. To manage \
-                other hosts from this machine, first run `mgmt enroll HOSTS`";
-            Failure::new(Exit::Unavailable, format!("no agent is running under {prefix}; {remedy}"))
+            let remedy = "To manage this machine, run `mgmt setup` (or `systemctl start mgmt` if you already have). \
+                To manage other hosts instead, run `mgmt enroll HOSTS`";
+            Failure::new(Exit::Unavailable, format!("no agent is running under {prefix}. {remedy}"))
         }
         _ => Failure::new(Exit::Unavailable, format!("cannot connect to the agent under {prefix}: {error}")),
     }

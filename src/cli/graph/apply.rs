@@ -333,7 +333,7 @@ impl ApplyReport<'_> {
         let would_change = self.count(&[VertexState::WouldChange]).saturating_sub(reported_only.len());
         let (ending, colour) = match self.result.ending {
             RunEnding::TimedOut => ("timed out after", Colour::Red),
-            RunEnding::Stopped => ("stopped after", Colour::Red),
+            RunEnding::Stopped => ("interrupted after", Colour::Red),
             _ if self.result.is_stuck => ("not converged after", Colour::Red),
             // Under `noop`, the host is as wrong as it was before.
             _ if would_change > 0 && self.count(&[VertexState::Changed]) == 0 => ("checked in", Colour::Yellow),

@@ -253,7 +253,8 @@ fn member_row(peer: &PeerStatus) -> Vec<String> {
 
 /// What needs attention on a member, as fragments that follow its name.
 fn member_problems(peer: &PeerStatus) -> Vec<String> {
-    let mut problems = Vec::from_iter(peer.why.as_ref().map(|why| Escaped(why).to_string()));
+    let remedy = if peer.answered { "" } else { "; check that it is up, and run `systemctl status mgmt` there" };
+    let mut problems = Vec::from_iter(peer.why.as_ref().map(|why| format!("{}{remedy}", Escaped(why))));
     problems.extend(health_of_peer(peer).host_reasons().map(reason_text));
     problems.extend(peer.standstill());
     for problem in &peer.resources {

@@ -418,7 +418,8 @@ impl Svc {
             text.push_str(&format!(", Result={unit_result}"));
         }
         if let Some(lines) = self.journal_tail(unit).await {
-            text.push_str(&format!("; journal: {lines}"));
+            let scope = if self.session { " --user" } else { "" };
+            text.push_str(&format!("; journal: {lines} (full log: `journalctl{scope} -u {}`)", self.unit));
         }
         Fault::new(text)
     }

@@ -75,6 +75,6 @@ pub(super) fn refresh_errors<'l>(output: &ToolOutput, mut lines: impl Iterator<I
     match (lines.next(), lines.count()) {
         (None, _) => (!output.status.success()).then(|| output.last_lines()),
         (Some(first), 0) => Some(join_lines([first])),
-        (Some(first), more) => Some(format!("{}, and {more} more", join_lines([first]))),
+        (Some(first), more) => Some(format!("{} (the first of {} errors)", join_lines([first]), more + 1)),
     }
 }

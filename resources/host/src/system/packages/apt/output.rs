@@ -373,7 +373,7 @@ E: Sub-process /usr/bin/dpkg returned an error code (1)
         );
         assert_eq!(
             update_errors(&output(0, &text.repeat(3))).as_deref(),
-            Some("Failed to fetch http://x/InRelease  Could not connect, and 2 more")
+            Some("Failed to fetch http://x/InRelease  Could not connect (the first of 3 errors)")
         );
         assert!(lists_locked(&output(100, "E: Could not get lock /var/lib/apt/lists/lock. It is held by process 1\n")));
     }

@@ -423,8 +423,8 @@ mod tests {
             c     learner  down       7         -      -          -                         -        -         UNKNOWN
               a: failed file[x\u{1b}[2J]: no such user\nx
               a: and 2 more
-              b: b cannot be reached
-              c: b cannot be reached
+              b: b cannot be reached; check that it is up, and run `systemctl status mgmt` there
+              c: b cannot be reached; check that it is up, and run `systemctl status mgmt` there
         "#]]
         .assert_eq(&table);
         assert_eq!(members_table(&[], false, ResultStyle::default()), "");
@@ -449,7 +449,7 @@ mod tests {
             h99   agent  up         -         -      -          working     -        -         CRITICAL
             h0    agent  no answer  -         -      -          -           -        -         UNKNOWN
               h99: failed file[x]
-              h0: no answer
+              h0: no answer; check that it is up, and run `systemctl status mgmt` there
             not listed: 98 hosts without problems; `mgmt status --all` lists all
         "#]]
         .assert_eq(&table(&peers, false));

@@ -119,7 +119,7 @@ pub fn add_secret(text: &str) {
     SECRETS.write().unwrap_or_else(PoisonError::into_inner).add(text);
 }
 
-/// A text from outside mgmt, such as a tool's output, without the known secrets in any letter case.
+/// Text from outside mgmt, such as a tool's output, without the known secrets in any letter case.
 pub fn blank_secrets(text: &str) -> Cow<'_, str> {
     SECRETS.read().unwrap_or_else(PoisonError::into_inner).blank(text)
 }

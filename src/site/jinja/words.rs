@@ -62,7 +62,7 @@ pub(super) fn meaning(value: &Value) -> Value {
 /// Whether a value counts as true. A text such as `'no'` does, with a warning.
 pub(super) fn is_true(state: &State<'_, '_>, value: &Value) -> bool {
     truth(value).unwrap_or_else(|| {
-        // The number 0 becomes a text when it overrides a default that is one.
+        // The number 0 becomes a string when it overrides a default that is one.
         if value.as_str().is_some_and(|text| text == "0" || boolean_of(text) == Some(false)) {
             warn_of_text(state);
         }

@@ -56,7 +56,7 @@ impl Layout {
         id == self.witness() || (self != Self::Flat && is_in_other_module)
     }
 
-    /// A text with the names that the resources have in a flat graph.
+    /// The text with the names that the resources have in a flat graph.
     pub(super) fn flattened(self, text: &str) -> String {
         if self == Self::Flat { text.to_owned() } else { text.replace(MODULE_PREFIX, "") }
     }

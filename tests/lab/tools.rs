@@ -15,4 +15,5 @@ pub(crate) mod slots;
 pub(crate) mod systemd_host;
 pub(crate) mod test_mesh;
 pub(crate) mod test_size;
+pub(crate) mod traits;
 pub(crate) mod watchdog;

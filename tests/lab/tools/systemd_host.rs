@@ -58,6 +58,11 @@ impl SystemdHost {
         host
     }
 
+    /// The name of the host for the lab's scripts.
+    pub(crate) fn name(&self) -> &str {
+        &self.name
+    }
+
     /// Runs a command of `systemd-host` for this host, such as `freeze`.
     pub(crate) fn control(&self, command: &str, options: &[&str]) {
         script("systemd-host", &[&[command, &self.name], options].concat());
@@ -217,7 +222,7 @@ pub(crate) fn scripts(name: &str) -> PathBuf {
 
 #[track_caller]
 pub(crate) fn script(name: &str, words: &[&str]) -> String {
-    let downloads = matches!((name, words), ("make-root", _) | ("packagekit-repo", ["debian", ..]));
+    let downloads = matches!((name, words), ("make-root", _) | ("profile-host", ["root", ..]) | ("packagekit-repo", ["debian", ..]));
     let _setup = downloads.then(SharedSetup::begin);
     // Processes of the host keep inherited files open, so the output goes to a file and not to a pipe.
     let log = tempfile::NamedTempFile::new().unwrap();

@@ -2,8 +2,10 @@
 //! stable, serve requests, and have broken no rule.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::future::poll_fn;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
 use mgmt_consensus::autopilot::MastersPolicy;
@@ -178,6 +180,17 @@ fn not_reached(law: &'static str, stage: &SimulationRun) -> Violation {
     Violation { rule: law, evidence: format!("ideal {}\n  {}", stage.site().ideal(), what.join("\n  ")) }
 }
 
+/// Starts a part of the workload. Its panic ends the run with the panic's message, not with a later timeout.
+fn spawn_actor(stage: &SimulationRun, actor: impl Future<Output = ()> + Send + 'static) {
+    let (stage, mut actor) = (stage.clone(), Box::pin(actor));
+    drop(SimRuntime::spawn(poll_fn(move |context| {
+        catch_unwind(AssertUnwindSafe(|| actor.as_mut().poll(context))).unwrap_or_else(|_| {
+            stage.book().report_violation(Violation { rule: "the simulation does not panic", evidence: last_panic() });
+            Poll::Ready(())
+        })
+    })));
+}
+
 /// The whole run, from the first election to the last answer. Returns the index that all hosts have applied.
 async fn run_phases(stage: &SimulationRun, random: &mut Random) -> Result<u64, Violation> {
     let plan = stage.plan().clone();
@@ -192,13 +205,13 @@ async fn run_phases(stage: &SimulationRun, random: &mut Random) -> Result<u64, V
         return Err(not_reached("a group is completed", stage));
     }
     for number in 0..plan.clients {
-        drop(SimRuntime::spawn(SimClient::new(number, stage.clone(), random.fork()).run()));
+        spawn_actor(stage, SimClient::new(number, stage.clone(), random.fork()).run());
     }
     for _ in 0..plan.watchers {
-        drop(SimRuntime::spawn(SimWatcher::new(stage.clone(), random.fork()).run()));
+        spawn_actor(stage, SimWatcher::new(stage.clone(), random.fork()).run());
     }
     if let Some(pause_max) = plan.edit_pause_max {
-        drop(SimRuntime::spawn(GraphEditor::new(stage.clone(), random.fork(), pause_max).run()));
+        spawn_actor(stage, GraphEditor::new(stage.clone(), random.fork(), pause_max).run());
     }
     let mut nemesis = FaultInjector::new(stage.clone(), random.fork());
     nemesis.run().await;

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use mgmt_store::client::watch::{Filter, StoreWatch, StoreWatches, WatchError, WatchPosition};
+use mgmt_store::model::event::KeyEvent;
 use mgmt_testkit::random::Random;
 use openraft::AsyncRuntime as _;
 use openraft_rt_sim::SimRuntime;
@@ -67,14 +68,15 @@ impl SimWatcher {
             let patience = self.random.millis(1, 700);
             let looking = asked.life.run(async move {
                 let next = SimRuntime::timeout(patience, watch.next()).await;
-                (watch, next.ok())
+                let next = next.ok().map(|batch| complete_revision(&mut watch, batch?.events));
+                (watch, next)
             });
             let Ok(Some((back, next))) = SimRuntime::timeout(patience + Duration::from_secs(2), looking).await else {
                 return;
             };
             watch = back;
             let events = match next {
-                Some(Ok(batch)) => batch.events.iter().map(translate::event).collect(),
+                Some(Ok(events)) => events.iter().map(translate::event).collect(),
                 Some(Err(WatchError::Compacted { oldest })) => {
                     self.record.seen.push(WatchStep::Compacted { oldest: oldest.0 });
                     self.read(asked);
@@ -83,7 +85,7 @@ impl SimWatcher {
                 Some(Err(error)) => panic!("{error}"),
                 None => Vec::new(),
             };
-            assert_eq!(watch.position().part, 0, "a batch is never split here");
+            assert_eq!(watch.position().part, 0, "a host has the whole of a revision that it has begun to show");
             self.position = watch.position();
             self.record.seen.push(WatchStep::Batch { events, through: self.position.revision.0 });
             if self.has_all() {
@@ -100,4 +102,14 @@ impl SimWatcher {
         self.record.seen.push(WatchStep::Read { revision, found });
         self.position = mgmt_store::Revision(revision).into();
     }
+}
+
+/// Adds the rest of a revision that did not fit into a batch, because the checker compares whole revisions.
+fn complete_revision(watch: &mut StoreWatch, mut events: Vec<KeyEvent>) -> Result<Vec<KeyEvent>, WatchError> {
+    while watch.position().part > 0
+        && let Some(batch) = watch.try_next()?
+    {
+        events.extend(batch.events);
+    }
+    Ok(events)
 }

@@ -226,11 +226,22 @@ pub trait Drift: Display + Debug + Send + 'static {
         self.inner()?.removals()
     }
 
-    /// Whether an earlier release called the host right as it is: each difference was found by a rule that has been
-    /// mended since. The upgrade hold then holds the repair. With any other difference beside them, the answer is false.
-    fn by_mended_rule(&self) -> bool {
-        self.inner().is_some_and(Drift::by_mended_rule)
+    /// The first release that repairs this drift, if earlier ones ignored or refused each of its differences. After an
+    /// upgrade from one of those, the repair is held. With any other difference beside them, the answer is `None`.
+    fn mended_in(&self) -> Option<MendedIn> {
+        self.inner()?.mended_in()
     }
+}
+
+/// A release that mended rules of kinds. The number is the revision of those rules, and is stored on hosts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum MendedIn {
+    V0_2 = 1,
+    V0_3 = 2,
+}
+
+impl MendedIn {
+    pub const LATEST: Self = Self::V0_3;
 }
 
 /// The files or other things that a repair would remove, although the graph does not name them.

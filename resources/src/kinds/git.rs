@@ -21,8 +21,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mgmt_engine::resource::{
-    Applied, ApplyContext, Cause, CheckContext, CheckResult, Drift, Fault, PlannedEffect, Resource, ResourceTraits,
-    ResourceWatch, Signal, StopSignal,
+    Applied, ApplyContext, Cause, CheckContext, CheckResult, Drift, Fault, MendedIn, PlannedEffect, Resource,
+    ResourceTraits, ResourceWatch, Signal, StopSignal,
 };
 use mgmt_host::HostRef;
 use mgmt_host::gates::rights;
@@ -77,8 +77,8 @@ impl fmt::Display for CheckoutDrift {
 }
 
 impl Drift for CheckoutDrift {
-    fn by_mended_rule(&self) -> bool {
-        self.by_mended_rule
+    fn mended_in(&self) -> Option<MendedIn> {
+        self.by_mended_rule.then_some(MendedIn::V0_2)
     }
 
     fn planned_effects(&self) -> Vec<(PathBuf, PlannedEffect)> {

@@ -19,7 +19,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 
 use mgmt_engine::resource::{
-    self, Applied, ApplyContext, CheckContext, CheckResult, Fault, IdAllocation, LeftAlone, PackageOverlap,
+    self, Applied, ApplyContext, CheckContext, CheckResult, Fault, IdAllocation, LeftAlone, MendedIn, PackageOverlap,
     PlannedEffect, Purpose, Removals, RepairTarget, Resource, ResourceTraits, ResourceWatch, Signal,
 };
 use mgmt_host::HostRef;
@@ -126,8 +126,8 @@ impl resource::Drift for Drift {
         self.left_groups.as_ref()
     }
 
-    fn by_mended_rule(&self) -> bool {
-        self.differences == [UserDifference::AccessEnded(None)]
+    fn mended_in(&self) -> Option<MendedIn> {
+        (self.differences == [UserDifference::AccessEnded(None)]).then_some(MendedIn::V0_2)
     }
 
     fn target(&self) -> RepairTarget {

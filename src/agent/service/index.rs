@@ -9,6 +9,7 @@ use std::sync::OnceLock;
 use std::time::SystemTime;
 
 use foldhash::HashMap;
+use mgmt_engine::resource::MendedIn;
 use mgmt_engine::{Graph, Id, Vertex};
 use mgmt_host::system::files::Durability;
 use mgmt_host::system::files::state::{Damage, StateFile};
@@ -125,8 +126,8 @@ pub enum IndexRules {
 }
 
 /// The revision of the rules by which kinds have judged the host. The default is that of this release.
-#[derive(Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct KindRules(u32);
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct KindRules(pub(crate) u32);
 
 impl KindRules {
     /// That of the releases that did not write it.
@@ -135,7 +136,7 @@ impl KindRules {
 
 impl Default for KindRules {
     fn default() -> Self {
-        Self(1)
+        Self(MendedIn::LATEST as u32)
     }
 }
 
@@ -228,8 +229,8 @@ impl HostIndex {
         Self::file(directory).load_or_warn().unwrap_or_default()
     }
 
-    /// When the index in a state directory was written, for each set of rules of which it has the earlier ones.
-    pub(crate) fn written_by_earlier_release(directory: &Path) -> Option<Vec<(RuleSet, SystemTime)>> {
+    /// By which rules and when the index in a state directory was written. `None` if all are those of this release.
+    pub(crate) fn written_by_other_release(directory: &Path) -> Option<(IndexRules, KindRules, SystemTime)> {
         #[derive(Serialize, Deserialize)]
         struct OnlyRules {
             #[serde(default)]
@@ -243,11 +244,7 @@ impl HostIndex {
         }
         let written = file.load_or_warn()?;
         let time = file.path().metadata().ok()?.modified().ok()?;
-        let earlier = [
-            matches!(written.rules, IndexRules::Earlier).then_some((RuleSet::Language, time)),
-            (written.kind_rules < Some(KindRules::default())).then_some((RuleSet::Kinds, time)),
-        ];
-        Some(earlier.into_iter().flatten().collect())
+        Some((written.rules, written.kind_rules.unwrap_or(KindRules::EARLIEST), time))
     }
 
     /// Writes the index into a state directory, unless it is there.

@@ -66,7 +66,7 @@ impl MendedRuleHold {
         }
         if !save(&record, directory) {
             // The list of resources then tells the next run of the upgrade.
-            index.kind_rules = KindRules::EARLIEST;
+            index.kind_rules = record.kind_rules();
         } else if record.get(&path) == Some(&GraphUpgrade::Ended) {
             *ended = Some((path, inheritance.clone()));
         }
@@ -116,12 +116,14 @@ fn decide(
             graph.vertices().is_empty() || record.may_have_run(graph, &files)
         }
     };
-    let mut inheritance = Inheritance::default();
+    let mut inheritance = Inheritance { kind_rules: record.kind_rules().0, ..Inheritance::default() };
+    // Later releases record by themselves which declarations they have run.
+    let lacks_records = record.kind_rules() == KindRules::EARLIEST;
     if is_held {
         record.set(&path, GraphUpgrade::Held(files), graph);
         let vertices = graph.vertices().iter().map(|vertex| (vertex.id.to_string(), vertex));
         for (id, vertex) in vertices.filter(|(id, _)| record.managed.contains(id)) {
-            if vertex.declaration != DeclarationDigest::default() && !vertex.is_stand_in() {
+            if lacks_records && vertex.declaration != DeclarationDigest::default() && !vertex.is_stand_in() {
                 record.declarations.entry(id.clone()).or_insert(vertex.declaration.0);
             }
             inheritance.held.insert(id);

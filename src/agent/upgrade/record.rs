@@ -9,7 +9,7 @@ use mgmt_host::system::files::state::{Damage, StateFile};
 use mgmt_site::assemble::{EarlierRules, GraphSite};
 use serde::{Deserialize, Serialize};
 
-use crate::service::index::{HostIndex, RuleSet};
+use crate::service::index::{HostIndex, IndexRules, KindRules, RuleSet};
 
 /// A hash of each file of a graph.
 pub(super) type FileDigests = BTreeMap<PathBuf, String>;
@@ -36,6 +36,9 @@ pub(crate) struct UpgradeRecord {
     /// For the rules of kinds: the last good deployed version at the upgrade, or 0 if there was none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) version: Option<u64>,
+    /// For the rules of kinds: their revision in the earlier release. Missing for the earliest one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    kind_rules: Option<KindRules>,
     /// For the rules of the language: whether the earlier release was the third one.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     only_raw_blocks: bool,
@@ -51,20 +54,28 @@ pub(super) fn is_unedited(known: &FileDigests, files: &FileDigests) -> bool {
     files.iter().all(|(path, digest)| known.get(path).is_none_or(|known| known == digest))
 }
 
-/// A list of resources that was written by the earlier rules of this set.
+/// A list of resources that another release has written.
 struct EarlierList {
     directory: PathBuf,
-    rules: RuleSet,
+    language: IndexRules,
+    kind_rules: KindRules,
     written_at: SystemTime,
 }
 
 impl EarlierList {
     fn find(host_directory: &Path) -> Vec<Self> {
         let find_in = |directory: PathBuf| {
-            let earlier = HostIndex::written_by_earlier_release(&directory).into_iter().flatten();
-            earlier.map(move |(rules, written_at)| Self { directory: directory.clone(), rules, written_at })
+            let (language, kind_rules, written_at) = HostIndex::written_by_other_release(&directory)?;
+            Some(Self { directory, language, kind_rules, written_at })
         };
-        [host_directory.to_owned(), host_directory.join("apply")].into_iter().flat_map(find_in).collect()
+        [host_directory.to_owned(), host_directory.join("apply")].into_iter().filter_map(find_in).collect()
+    }
+
+    fn has_earlier(&self, rules: RuleSet) -> bool {
+        match rules {
+            RuleSet::Language => matches!(self.language, IndexRules::Earlier),
+            RuleSet::Kinds => self.kind_rules < KindRules::default(),
+        }
     }
 }
 
@@ -76,6 +87,7 @@ impl UpgradeRecord {
             graphs: BTreeMap::new(),
             declarations: BTreeMap::new(),
             version: None,
+            kind_rules: None,
             only_raw_blocks: false,
         }
     }
@@ -96,10 +108,11 @@ impl UpgradeRecord {
             Some(Self::new(Clock::wall(), BTreeSet::new()))
         });
         let lists = EarlierList::find(host_directory);
-        let record = Self::from_lists(&lists, rules, saved.as_ref()).or(saved);
+        let record = Self::from_lists(lists.iter().filter(|list| list.has_earlier(rules)), saved.as_ref()).or(saved);
         // The lists of the third release call its language current. They are known by their rules of kinds.
+        let of_third = lists.iter().filter(|list| list.kind_rules == KindRules::EARLIEST);
         let third = match rules {
-            RuleSet::Language => Self::from_lists(&lists, RuleSet::Kinds, record.as_ref()),
+            RuleSet::Language => Self::from_lists(of_third, record.as_ref()),
             RuleSet::Kinds => None,
         };
         match (record, third) {
@@ -116,18 +129,26 @@ impl UpgradeRecord {
         !self.only_raw_blocks && self.graphs.values().any(|graph| *graph != GraphUpgrade::Ended)
     }
 
+    pub(super) fn kind_rules(&self) -> KindRules {
+        self.kind_rules.unwrap_or(KindRules::EARLIEST)
+    }
+
     pub(super) const fn language_hold(&self) -> EarlierRules {
         if self.only_raw_blocks { EarlierRules::HoldRawBlocks } else { EarlierRules::Hold }
     }
 
     /// A new record, if an earlier release has written a list of resources since the known one.
-    fn from_lists(lists: &[EarlierList], rules: RuleSet, known: Option<&Self>) -> Option<Self> {
-        let earlier = lists.iter().filter(|list| list.rules == rules);
+    fn from_lists<'l>(earlier: impl Iterator<Item = &'l EarlierList> + Clone, known: Option<&Self>) -> Option<Self> {
         let last = earlier.clone().map(|list| list.written_at).max();
         let listed_at = last.filter(|last| known.is_none_or(|known| known.listed_at < *last))?;
+        // A hold that the earlier release has kept goes on.
+        let still_held = known.filter(|known| known.has_older_hold()).map(Self::kind_rules);
+        let kind_rules = earlier.clone().map(|list| list.kind_rules).chain(still_held).min();
+        let kind_rules = kind_rules.filter(|rules| *rules != KindRules::EARLIEST);
+        let declarations = known.map(|known| known.declarations.clone()).unwrap_or_default();
         let resources = earlier.flat_map(|list| HostIndex::load(&list.directory).resources);
         let managed = resources.map(|resource| resource.id.0.to_string()).collect();
-        Some(Self::new(listed_at, managed))
+        Some(Self { declarations, kind_rules, ..Self::new(listed_at, managed) })
     }
 
     pub(super) fn get(&self, path: &str) -> Option<&GraphUpgrade> {

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use mgmt_engine::resource::MendedIn;
 use parking_lot::{Mutex, MutexGuard};
 
 /// The released format of `held/` has no field for what is held. This beginning of the name tells, so it is part of that
@@ -16,6 +17,8 @@ pub const MENDED_RULE: &str = "has found a difference that the earlier release l
 pub struct Inheritance {
     /// The resources whose graph is still the one that the earlier release ran.
     pub held: BTreeSet<String>,
+    /// The revision of the rules of kinds in that release.
+    pub kind_rules: u32,
     /// The digest of each declaration at the upgrade. It outlasts edits of the graph.
     pub declarations: Arc<BTreeMap<String, u64>>,
 }
@@ -32,6 +35,7 @@ impl SharedInheritance {
     pub fn add(&self, more: Inheritance) {
         let mut present = self.lock();
         present.held.extend(more.held);
+        present.kind_rules = more.kind_rules;
         present.declarations = more.declarations;
     }
 
@@ -45,7 +49,12 @@ impl SharedInheritance {
         !self.lock().held.is_empty()
     }
 
-    pub(crate) fn is_held(&self, resource: &impl ToString) -> bool {
+    /// Whether the earlier release lacked the rules that were mended in this one.
+    pub fn predates(&self, release: MendedIn) -> bool {
+        self.lock().kind_rules < release as u32
+    }
+
+    pub fn is_held(&self, resource: &impl ToString) -> bool {
         let present = self.lock();
         !present.held.is_empty() && present.held.contains(&resource.to_string())
     }

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use mgmt_engine::resource::{
     Applied, ApplyContext, Cause, CheckContext, CheckResult, ContentChange, Disturbance, Drift, Fault, FaultEffect,
-    PackageOverlap, PlannedEffect, Purpose, Resource, ResourceTraits, ResourceWatch, Signal, StopSignal,
+    MendedIn, PackageOverlap, PlannedEffect, Purpose, Resource, ResourceTraits, ResourceWatch, Signal, StopSignal,
 };
 use mgmt_host::system::blocking::run_blocking;
 use mgmt_host::system::watches::polls;
@@ -80,8 +80,8 @@ impl fmt::Display for ModuleDrift {
 }
 
 impl Drift for ModuleDrift {
-    fn by_mended_rule(&self) -> bool {
-        self.by_mended_rule
+    fn mended_in(&self) -> Option<MendedIn> {
+        self.by_mended_rule.then_some(MendedIn::V0_2)
     }
 
     fn content_change(&self) -> Option<ContentChange> {

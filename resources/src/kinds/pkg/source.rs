@@ -25,8 +25,8 @@ use std::time::Duration;
 
 use mgmt_engine::reason::{Deferral, Reason};
 use mgmt_engine::resource::{
-    Applied, ApplyContext, Cause, CheckContext, CheckResult, ContentChange, Disturbance, Drift, Fault, PlannedEffect,
-    PlannedEffects, Resource, ResourceTraits, ResourceWatch, Signal, StopSignal,
+    Applied, ApplyContext, Cause, CheckContext, CheckResult, ContentChange, Disturbance, Drift, Fault, MendedIn,
+    PlannedEffect, PlannedEffects, Resource, ResourceTraits, ResourceWatch, Signal, StopSignal,
 };
 use mgmt_host::HostRef;
 use mgmt_host::system::checksum::short_digest;
@@ -199,8 +199,8 @@ impl fmt::Display for SourceDrift {
 }
 
 impl Drift for SourceDrift {
-    fn by_mended_rule(&self) -> bool {
-        self.by_mended_rule
+    fn mended_in(&self) -> Option<MendedIn> {
+        self.by_mended_rule.then_some(MendedIn::V0_2)
     }
 
     fn content_change(&self) -> Option<ContentChange> {

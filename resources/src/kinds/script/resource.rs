@@ -8,8 +8,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use mgmt_engine::reason::{Deferral, Reason};
 use mgmt_engine::resource::{
     Applied, ApplyContext, Cause, CheckContext, CheckResult, ContentChange, Disturbance, Drift, Fault, LeftAlone,
-    PackageOverlap, PlannedEffect, PlannedEffects, Purpose, Removals, Resource, ResourceTraits, ResourceWatch, Signal,
-    Urgency,
+    MendedIn, PackageOverlap, PlannedEffect, PlannedEffects, Purpose, Removals, Resource, ResourceTraits,
+    ResourceWatch, Signal, Urgency,
 };
 use mgmt_host::HostRef;
 use mgmt_host::gates::rights::is_unreadable;
@@ -100,8 +100,8 @@ impl Drift for ScriptDrift {
         self.differences.is_missing
     }
 
-    fn by_mended_rule(&self) -> bool {
-        self.differences.by_mended_rule
+    fn mended_in(&self) -> Option<MendedIn> {
+        self.differences.by_mended_rule.then_some(MendedIn::V0_2)
     }
 
     fn package_overlap(&self) -> PackageOverlap {

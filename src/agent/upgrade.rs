@@ -13,6 +13,7 @@ use std::path::{Path, PathBuf};
 use mgmt_base::diagnostic::Severity;
 use mgmt_host::safety::inherited::UPGRADE_HOLD;
 use mgmt_host::safety::removals::{HeldRemoval, RemovalGuard};
+use mgmt_host::system::accounts::directory::WAS_IN_DIRECTORY;
 use mgmt_site::assemble::{AssembledGraph, EarlierRules, GraphSite};
 use parking_lot::Mutex;
 
@@ -26,6 +27,8 @@ const NEEDS_EDIT: &str = "needs an edit of the graph, which has an error now: ";
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum HoldKind {
     Removal,
+    /// The local creation of an account that came from a directory service.
+    LocalAccount,
     /// It is accepted as a whole, because its resources may depend on each other.
     Upgrade,
     /// The graph has an error by the current rules. That cannot be accepted.
@@ -35,6 +38,7 @@ pub enum HoldKind {
 impl HoldKind {
     pub fn of(held: &HeldRemoval) -> Self {
         match (held.resource.starts_with(UPGRADE_HOLD), held.reason.starts_with(NEEDS_EDIT)) {
+            (false, _) if held.reason.starts_with(WAS_IN_DIRECTORY) => Self::LocalAccount,
             (false, _) => Self::Removal,
             (true, false) => Self::Upgrade,
             (true, true) => Self::UpgradeWithError,

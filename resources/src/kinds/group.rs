@@ -12,7 +12,9 @@ use mgmt_engine::resource::{
     PlannedEffect, Removals, RepairTarget, Resource, ResourceTraits, ResourceWatch, Signal,
 };
 use mgmt_host::HostRef;
+use mgmt_host::safety::removals::RemovalOwner;
 use mgmt_host::system::accounts::database::GroupUsers;
+use mgmt_host::system::accounts::directory::AccountName;
 use mgmt_host::system::accounts::editing::{self, AccountCommand};
 use mgmt_host::system::blocking::run_blocking;
 
@@ -21,6 +23,7 @@ use crate::kind::{
     field,
 };
 use crate::kinds::common::account_fields;
+use crate::kinds::common::directory_accounts::wait_for_directory;
 use crate::things::{Sign, Thing, WRITE_ABSENT};
 use crate::traits::{KindTraits, MadePaths};
 
@@ -57,8 +60,11 @@ password; remove it with `gpasswd -r`.
 
 ## Protected groups
 
-mgmt never removes the root group or a user's primary group. A group that getent finds only in a directory service,
-such as LDAP, counts as existing, but is never changed or removed.",
+mgmt never removes the root group or a user's primary group.
+
+A group that getent finds only in a directory service, such as LDAP, counts as existing, but is never changed or
+removed. If the directory later stops returning the group, mgmt does not create a local group: the agent waits, and
+`mgmt apply` fails. To create the group locally, run `mgmt resume 'group[NAME]' --accept`.",
     watches: "\
 Watches /etc/group and /etc/passwd, and with `only_members` /etc/gshadow. Notifying this resource has no effect.",
     undo: "",
@@ -104,6 +110,7 @@ struct Group {
     /// Whether a new group is one of the system.
     system: bool,
     only_members: Option<BTreeSet<String>>,
+    owner: RemovalOwner,
     host: HostRef,
 }
 
@@ -201,7 +208,13 @@ impl Resource for Group {
         let present = self.host.accounts.local_group(&self.name)?;
         let problem = match (self.wanted, present) {
             (WantedGroup::Exists { gid }, None) => match self.directory_gid().await? {
-                None => Some(GroupProblem::Missing),
+                None => {
+                    let missing = [AccountName::Group(&self.name)];
+                    if let Some(wait) = wait_for_directory(&missing, &self.owner, context, &self.host)? {
+                        return Ok(wait);
+                    }
+                    Some(GroupProblem::Missing)
+                }
                 Some(_) if self.only_members.is_some() => {
                     return Err(Fault::new("it comes from a directory service, so its members are managed there"));
                 }
@@ -247,7 +260,10 @@ impl Resource for Group {
             Some(GroupProblem::Present) => Some("removed".to_owned()),
             Some(GroupProblem::Number { wanted, .. }) => Some(format!("gid set to {wanted}")),
             Some(GroupProblem::Missing) => match self.host.accounts.local_group(&self.name)? {
-                Some(gid) => Some(format!("created, gid {gid}")),
+                Some(gid) => {
+                    self.host.accounts.directory_records.remove(AccountName::Group(&self.name))?;
+                    Some(format!("created, gid {gid}"))
+                }
                 None => return Err(Fault::new("the group was created, but another process removed it again")),
             },
         };
@@ -381,7 +397,8 @@ fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResourc
     };
     let wanted = if absent { WantedGroup::Absent } else { WantedGroup::Exists { gid } };
     let system = params.bool("system").unwrap_or(false);
-    let resource = Group { name, wanted, system, only_members, host: HostRef(Arc::clone(context.host)) };
+    let owner = context.removal_owner(INFO.name);
+    let resource = Group { name, wanted, system, only_members, owner, host: HostRef(Arc::clone(context.host)) };
     Ok(BuiltResource { resource: Arc::new(resource), relations, warnings: Vec::new() })
 }
 
@@ -427,6 +444,7 @@ mod tests {
             wanted,
             system: false,
             only_members: None,
+            owner: RemovalOwner { resource: "group[web]".into(), limit: None },
             host: HostRef(Arc::new(HostServices::for_tests())),
         };
         let existing = group(WantedGroup::Exists { gid: Some(7) });

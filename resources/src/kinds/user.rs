@@ -7,6 +7,7 @@ mod authorized_keys;
 mod compare;
 mod creation;
 mod declaration;
+mod memberships;
 mod password;
 mod public_key;
 mod ssh_directory;
@@ -23,7 +24,9 @@ use mgmt_engine::resource::{
     PlannedEffect, Purpose, Removals, RepairTarget, Resource, ResourceTraits, ResourceWatch, Signal,
 };
 use mgmt_host::HostRef;
+use mgmt_host::safety::removals::RemovalOwner;
 use mgmt_host::system::accounts::database::AccountUser;
+use mgmt_host::system::accounts::directory::AccountName;
 use mgmt_host::system::accounts::editing::{self, AccountCommand};
 use mgmt_host::system::accounts::shadow::{self, SHADOW_FILE};
 use mgmt_host::system::blocking::run_blocking;
@@ -31,6 +34,7 @@ use mgmt_host::system::tools::ToolOutput;
 use mgmt_host::system::watches::{FileWatchGuard, FileWatches};
 use parking_lot::Mutex;
 
+use crate::kinds::common::directory_accounts::wait_for_directory;
 use crate::kinds::user::compare::Desired;
 
 use compare::{ACCESS_ENDED_DAY, GroupNumbers, UserDifference};
@@ -46,7 +50,7 @@ struct User {
     name: String,
     wanted: WantedUser,
     /// Only its own `meta.removals` counts. The limit of the service must not keep a user in a group.
-    limits_removals: bool,
+    owner: RemovalOwner,
     host: HostRef,
     keys_watch: KeysWatch,
 }
@@ -108,6 +112,7 @@ struct Drift {
     /// In a plan: the file of keys, if it changes or ends with the user.
     keys: Option<Box<resource::ContentChange>>,
     left_groups: Option<Removals>,
+    mended_in: Option<MendedIn>,
 }
 
 impl fmt::Display for Drift {
@@ -127,7 +132,7 @@ impl resource::Drift for Drift {
     }
 
     fn mended_in(&self) -> Option<MendedIn> {
-        (self.differences == [UserDifference::AccessEnded(None)]).then_some(MendedIn::V0_2)
+        self.mended_in
     }
 
     fn target(&self) -> RepairTarget {
@@ -182,7 +187,7 @@ impl Resource for User {
             is_plan.then(|| ssh_directory::planned_change(present.as_ref(), wanted))?.map(Box::new)
         };
         let desired = match (&self.wanted, &present) {
-            (WantedUser::Absent, None) => return Ok(CheckResult::Converged),
+            (WantedUser::Absent, None) => return self.check_in_no_local_group(),
             (WantedUser::Absent, Some(_)) => {
                 let commands = vec![AccountCommand::new("userdel").arg("--").arg(&self.name)];
                 return self.drifted(Drift {
@@ -194,27 +199,28 @@ impl Resource for User {
             }
             (WantedUser::Exists(desired), _) => desired,
         };
-        let remote = match present {
-            Some(_) => None,
-            None => self.directory_user().await?,
-        };
+        if present.is_none() {
+            if let Some(user) = self.directory_user().await? {
+                return self.check_directory_user(desired, &user, context).await;
+            }
+            if let Some(wait) =
+                wait_for_directory(&self.new_accounts(desired).await?, &self.owner, context, &self.host)?
+            {
+                return Ok(wait);
+            }
+        }
         let numbers = match self.group_numbers(desired).await {
             Ok(numbers) => numbers,
-            Err(_) if present.is_none() && remote.is_none() && self.would_be_created(desired, context) => {
+            Err(_) if present.is_none() && self.would_be_created(desired, context) => {
                 let keys = desired.authorized_keys.as_ref().and_then(|keys| planned_keys(Some(keys)));
                 return self.drifted(Drift { keys, ..self.plan_repair(desired, vec![UserDifference::Missing], None)? });
             }
             Err(fault) => return editing::fail_or_unknown(context, fault),
         };
-        let mut differences = match present.as_ref().or(remote.as_ref()) {
+        let mut differences = match &present {
             Some(user) => compare::differences(desired, &numbers, user, &self.host.accounts),
             None => vec![UserDifference::Missing],
         };
-        if remote.is_some() && desired.needs_root() {
-            return Err(Fault::new(
-                "it is in a directory service, so its password, expiry date and keys are managed there",
-            ));
-        }
         if let Some(user) = present.as_ref().filter(|_| desired.needs_root()) {
             if let Some(why) = self.private_obstacle(context, user)? {
                 return Ok(CheckResult::Unknown(why));
@@ -228,10 +234,6 @@ impl Resource for User {
         if differences.is_empty() {
             let obstacle = self.obstacle_to_login().await?;
             return Ok(obstacle.map_or(CheckResult::Converged, |why| CheckResult::left_alone(LeftAlone::Error, why)));
-        }
-        if remote.is_some() {
-            let drift = Drift { differences, ..Drift::default() };
-            return Err(Fault::new(format!("it is in a directory service, which mgmt does not change: {drift}")));
         }
         if let Err(fault) = self.check_uid_free(desired, &differences) {
             return editing::fail_or_unknown(context, fault);
@@ -265,7 +267,13 @@ impl Resource for User {
             run_blocking(move || ssh_directory::write(&user, &keys, &host.safety, cause)).await??;
         }
         let done = match (drift.differences.as_slice(), user) {
-            ([UserDifference::Missing], Some(user)) => format!("created, uid {}", user.uid),
+            ([UserDifference::Missing], Some(user)) => {
+                accounts.directory_records.remove(AccountName::User(&self.name))?;
+                if accounts.local_group(&self.name)?.is_some() {
+                    accounts.directory_records.remove(AccountName::Group(&self.name))?;
+                }
+                format!("created, uid {}", user.uid)
+            }
             ([UserDifference::Missing], None) => {
                 return Err(Fault::new("it was created, but another process removed it again"));
             }
@@ -287,6 +295,60 @@ impl User {
             self.host.accounts.check_not_just_failed(command)?;
         }
         Ok(CheckResult::Drifted(drift))
+    }
+
+    /// Compares a user of a directory service. Only its local groups can be repaired.
+    async fn check_directory_user(
+        &self,
+        desired: &Desired,
+        user: &AccountUser,
+        context: &CheckContext,
+    ) -> Result<CheckResult<Drift>, Fault> {
+        if desired.needs_root() {
+            return Err(Fault::new(
+                "it is in a directory service, so its password, expiry date and keys are managed there",
+            ));
+        }
+        match self.group_numbers(desired).await {
+            Ok(numbers) => self
+                .compare_local_groups(&user.name, compare::differences(desired, &numbers, user, &self.host.accounts)),
+            Err(fault) => editing::fail_or_unknown(context, fault),
+        }
+    }
+
+    /// `/etc/group` may list a user that `/etc/passwd` lacks. That grants access whenever a directory knows the name.
+    fn check_in_no_local_group(&self) -> Result<CheckResult<Drift>, Fault> {
+        let actual = self.host.accounts.local_groups_of(&self.name)?;
+        let difference = (!actual.is_empty()).then_some(UserDifference::Groups { actual, wanted: Vec::new() });
+        self.compare_local_groups(&self.name, Vec::from_iter(difference))
+    }
+
+    /// The result for a user that `/etc/passwd` lacks. `name` is spelled as in the directory.
+    fn compare_local_groups(&self, name: &str, differences: Vec<UserDifference>) -> Result<CheckResult<Drift>, Fault> {
+        if differences.is_empty() {
+            return Ok(CheckResult::Converged);
+        }
+        let (commands, left_groups) = (memberships::commands(name, &differences), self.left_groups(&differences));
+        let drift = Drift { differences, left_groups, mended_in: Some(MendedIn::V0_3), ..Drift::default() };
+        match commands {
+            Some(commands) => self.drifted(Drift { commands, ..drift }),
+            None => Err(Fault::new(format!("it is in a directory service, which mgmt does not change: {drift}"))),
+        }
+    }
+
+    /// The missing user, and its own group if useradd would create that in place of one from a directory.
+    async fn new_accounts(&self, desired: &Desired) -> Result<Vec<AccountName<'_>>, Fault> {
+        let mut missing = vec![AccountName::User(&self.name)];
+        let group = AccountName::Group(&self.name);
+        if compare::primary_group(desired).is_none() && self.host.accounts.directory_records.contains(group)? {
+            let (host, name) = (self.host.clone(), self.name.clone());
+            missing.extend(run_blocking(move || host.accounts.remote_group(&name)).await??.is_none().then_some(group));
+        }
+        Ok(missing)
+    }
+
+    fn left_groups(&self, differences: &[UserDifference]) -> Option<Removals> {
+        differences.iter().find_map(UserDifference::left_groups).filter(|_| self.owner.limit.is_some())
     }
 
     /// Whether the account has the date that ends access. A process that cannot read the date could not change it either.
@@ -355,7 +417,8 @@ impl User {
         let password = desired.password.clone().filter(|_| sets_password);
         let password = password.map(|password| AccountCommand::set_password(&self.name, password));
         Ok(Drift {
-            left_groups: differences.iter().find_map(UserDifference::left_groups).filter(|_| self.limits_removals),
+            left_groups: self.left_groups(&differences),
+            mended_in: (differences == [UserDifference::AccessEnded(None)]).then_some(MendedIn::V0_2),
             differences,
             commands: command.into_iter().chain(password).collect(),
             effects,

@@ -74,7 +74,12 @@ impl Hold {
         let selected = selectors.iter().flat_map(|target| target.select(&index));
         let names: BTreeSet<_> = selected.map(|resource| resource.id.0.to_string()).collect();
         let mut held = all_held(host.directory())?;
-        held.retain(|held| is_about(held, &names) || (targets.is_empty() && HoldKind::of(held) != HoldKind::Removal));
+        held.retain(|held| match HoldKind::of(held) {
+            HoldKind::Removal => is_about(held, &names),
+            // It has to be named, so that consent to an upgrade during an outage creates no account.
+            HoldKind::LocalAccount => !targets.is_empty() && is_about(held, &names),
+            HoldKind::Upgrade | HoldKind::UpgradeWithError => targets.is_empty() || is_about(held, &names),
+        });
         // An unfinished repair has to be named, so that consent to an upgrade does not cover half a migration.
         let mut unfinished = if targets.is_empty() {
             Vec::new()

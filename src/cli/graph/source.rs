@@ -16,7 +16,10 @@ use mgmt_base::host_dir::{HostDir, LockedHostDir};
 use mgmt_base::time::rfc3339;
 use mgmt_engine::Clock;
 use mgmt_host::Machine;
+use mgmt_host::system::accounts::Accounts;
+use mgmt_host::system::accounts::directory::DirectoryRecords;
 use mgmt_host::system::files::writers::writers_at_start;
+use mgmt_host::system::saved_state::SavedState;
 use mgmt_host::system::watches::FileWatches;
 use mgmt_host::{Extensions, HostServices};
 use mgmt_mesh::control::handle::MeshHandle;
@@ -246,8 +249,11 @@ pub fn local_host(host_dir: &HostDir, source: &GraphSource, noop: bool) -> Resul
     {
         protected_paths.push(mgmt_host::system::paths::normalize_path(&path));
     }
+    let saved_state = || SavedState::new(host_dir.path().join("memory"));
+    let records = if noop { DirectoryRecords::ReadOnly } else { DirectoryRecords::Writable };
     Ok(Arc::new(HostServices {
-        saved_state: mgmt_host::system::saved_state::SavedState::new(host_dir.path().join("memory")),
+        accounts: Accounts::with_records(records(saved_state())),
+        saved_state: saved_state(),
         noop,
         protected_paths,
         safety,

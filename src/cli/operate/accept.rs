@@ -66,6 +66,7 @@ fn accept(host: &OperatedHost, hold: &Hold, yes: bool) -> Result<(), Failure> {
         Hold::Unfinished(_) => "Mark it as done, unless its check finds drift?",
         Hold::Removal(held) => match HoldKind::of(held) {
             HoldKind::Removal => "Remove them?",
+            HoldKind::LocalAccount => "Create it locally?",
             HoldKind::Upgrade => "Make these changes?",
             HoldKind::UpgradeWithError => {
                 return Err(Failure::new(Exit::Graph, format!("{} {}", held.resource, held.reason)));

@@ -82,6 +82,22 @@ impl SystemdHost {
         self.run(&["sh", "-ec", &format!("export DEBIAN_FRONTEND=noninteractive no_proxy='*'; {lines}")])
     }
 
+    /// Applies a site with these resources, in flow style. It must end with this code, and print these texts.
+    #[track_caller]
+    pub(crate) fn expect_apply(&self, resources: &str, code: i32, texts: &[&str]) -> String {
+        self.write("/srv/site/graph.yaml", &format!("resources: {{{resources}}}"));
+        let ended = self.run_any(&["mgmt", "apply", "/srv/site"]);
+        let output = ended.out + &ended.err;
+        let is_expected = ended.code == code && texts.iter().all(|text| output.contains(text));
+        assert!(is_expected, "{resources}: not {code} with {texts:?}, but {}:\n{output}", ended.code);
+        output
+    }
+
+    /// Makes the state look as if 0.2.0 had run the last graph.
+    pub(crate) fn pretend_upgrade_from_0_2(&self) {
+        self.sh(r#"find /var/lib/mgmt -name resources -exec sed -i 's/"kind_rules":[0-9]*/"kind_rules":1/' {} +"#);
+    }
+
     /// Starts `mgmt run` as the unit `agent`.
     pub(crate) fn start_agent(&self, arguments: &str) {
         self.sh(&format!(

@@ -222,7 +222,10 @@ pub(crate) fn scripts(name: &str) -> PathBuf {
 
 #[track_caller]
 pub(crate) fn script(name: &str, words: &[&str]) -> String {
-    let downloads = matches!((name, words), ("make-root", _) | ("profile-host", ["root", ..]) | ("packagekit-repo", ["debian", ..]));
+    let downloads = matches!(
+        (name, words),
+        ("make-root", _) | ("profile-host", ["root", ..]) | ("packagekit-repo", ["debian", ..])
+    );
     let _setup = downloads.then(SharedSetup::begin);
     // Processes of the host keep inherited files open, so the output goes to a file and not to a pipe.
     let log = tempfile::NamedTempFile::new().unwrap();

@@ -43,7 +43,7 @@ impl Gate for UpgradeGate {
         );
         let held = HeldRemoval { resource, reason: MENDED_RULE.to_owned(), items: [difference].into() };
         // A plan stores nothing.
-        match question.signal.map_or(Ok(()), |_| guard.write(&held, "held")) {
+        match question.signal.map_or(Ok(()), |_| guard.record_held(&held)) {
             Ok(()) => GateAnswer::Closed(Deferral::new(Reason::UpgradeHold, text)),
             Err(error) => GateAnswer::Failed(Fault::new(format!(
                 "cannot record that the resource is held after the upgrade: {error}"

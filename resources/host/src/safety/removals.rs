@@ -94,11 +94,19 @@ impl RemovalGuard {
         let quoted = crate::shell::quoted(resource);
         Deferral::new(
             Reason::Removals,
-            match self.write(removal, "held") {
+            match self.record_held(removal) {
                 Ok(()) => format!("{reason}. To continue: mgmt resume {quoted} --accept"),
                 Err(error) => format!("{reason}. The list cannot be saved in {}: {error}", self.directory.display()),
             },
         )
+    }
+
+    /// Stores what an operator may accept.
+    ///
+    /// # Errors
+    /// It cannot be written.
+    pub fn record_held(&self, held: &HeldRemoval) -> io::Result<()> {
+        Ok(HeldRemoval::file(self.path(&held.resource, "held")).save_if_changed(held)?)
     }
 
     /// Forgets the held or accepted removal of a resource.
@@ -144,7 +152,7 @@ impl RemovalGuard {
     /// # Errors
     /// The consent cannot be written.
     pub fn accept(&self, removal: &HeldRemoval) -> io::Result<()> {
-        self.write(removal, "accepted")
+        Ok(HeldRemoval::file(self.path(&removal.resource, "accepted")).save(removal)?)
     }
 
     /// Whether the source of this directory had files at the last check that was not held.
@@ -162,10 +170,6 @@ impl RemovalGuard {
         if let Err(error) = result {
             tracing::warn!("cannot record in {} whether the source of {directory:?} is empty: {error}", path.display());
         }
-    }
-
-    pub(crate) fn write(&self, removal: &HeldRemoval, ending: &str) -> io::Result<()> {
-        Ok(HeldRemoval::file(self.path(&removal.resource, ending)).save(removal)?)
     }
 
     fn path(&self, name: impl AsRef<std::ffi::OsStr>, ending: &str) -> PathBuf {

@@ -6,6 +6,7 @@
 
 pub mod config_files;
 pub mod database;
+pub mod directory;
 pub mod editing;
 pub mod shadow;
 pub mod sshd_config;
@@ -21,6 +22,7 @@ use tokio::time::{Instant, sleep};
 use mgmt_engine::resource::{Fault, ResourceWatch, Signal, StopSignal, Urgency};
 
 use crate::system::accounts::database::AccountUser;
+use crate::system::accounts::directory::{AccountName, DirectoryRecords};
 use crate::system::accounts::editing::{
     ACCOUNT_FILES, AccountCommand, LOCK_RETRY_DELAY, LOCK_TIMEOUT, OWN_EVENTS_WINDOW, is_locked,
 };
@@ -83,6 +85,8 @@ impl Accounts {
     ) -> Result<ToolOutput, Fault> {
         let _one_at_a_time = self.command_lock.lock().await;
         let output = Self::run_when_unlocked(command, stop).await;
+        // These answers include local groups.
+        self.getent_cache.lock().retain(|(table, _), _| *table != GetentTable::Memberships);
         // The tools of shadow check first: the syntax, each value, and whether a name or number is unknown or in use.
         let is_refused = output.as_ref().is_ok_and(|output| matches!(output.status.code(), Some(2..=4 | 6 | 8 | 9)));
         output
@@ -143,6 +147,8 @@ pub struct Accounts {
     recent_failures: Mutex<Vec<FailedCommand>>,
     /// Cached answers of `getent` by table and key, each with its time. `None` means that there is no such account.
     getent_cache: Mutex<GetentCache>,
+    /// The accounts that only `getent` has known.
+    pub directory_records: DirectoryRecords,
 }
 
 #[derive(Debug)]
@@ -187,6 +193,11 @@ impl Accounts {
         Self { getent: getent::find(), ..Self::with_root(Path::new("/")) }
     }
 
+    /// The same, with a record of the accounts that come from a directory service.
+    pub fn with_records(directory_records: DirectoryRecords) -> Self {
+        Self { directory_records, ..Self::new() }
+    }
+
     /// The accounts in `etc` below another root directory, without `getent`.
     pub fn with_root(root: &Path) -> Self {
         Self {
@@ -197,6 +208,7 @@ impl Accounts {
             command_lock: tokio::sync::Mutex::default(),
             recent_failures: Mutex::default(),
             getent_cache: Mutex::default(),
+            directory_records: DirectoryRecords::None,
         }
     }
 
@@ -311,13 +323,26 @@ impl Accounts {
     /// # Errors
     /// A file cannot be read.
     pub fn local_user(&self, name: &str) -> Result<Option<AccountUser>, Fault> {
-        let Some(mut user) = self.users.read()?.by_name.get(name).cloned() else { return Ok(None) };
+        self.users.read()?.by_name.get(name).map(|user| self.with_local_groups(user.clone())).transpose()
+    }
+
+    /// The names of the groups in the machine's own files that list this user, who may come from anywhere.
+    ///
+    /// # Errors
+    /// The file cannot be read.
+    pub fn local_groups_of(&self, user: &str) -> Result<Vec<String>, Fault> {
+        let groups = self.groups.read()?;
+        let listing = groups.by_name.values().filter(|group| group.members.iter().any(|member| member == user));
+        Ok(listing.map(|group| group.name.clone()).collect())
+    }
+
+    fn with_local_groups(&self, mut user: AccountUser) -> Result<AccountUser, Fault> {
         let mut others = self.memberships(&user, true)?;
         others.sort_unstable();
         others.dedup();
         user.groups.push(user.gid);
         user.groups.extend(others);
-        Ok(Some(user))
+        Ok(user)
     }
 
     /// The names of all users in the machine's own files.
@@ -358,16 +383,15 @@ impl Accounts {
         Ok(self.users.read()?.by_name.values().filter(|user| user.gid == gid).map(|user| user.name.clone()).collect())
     }
 
-    /// Looks up a user that the account files lack in the directory service. May block on a child process, so it must
-    /// not run on the engine's worker threads.
+    /// Looks up a user that the account files lack in the directory service. Its groups are those of a
+    /// [local user](Self::local_user). May block on a child process, so it must not run on the engine's worker threads.
     ///
     /// # Errors
     /// The user cannot be looked up.
     pub fn remote_user(&self, name: &str) -> Result<Option<AccountUser>, Fault> {
-        match self.getent_line(GetentTable::Users, name)? {
-            None => Ok(None),
-            Some(_) => self.user(name).map(Some),
-        }
+        let Some(line) = self.getent_line(GetentTable::Users, name)? else { return Ok(None) };
+        let user = database::parse_user(&line).ok_or_else(|| unparsable_answer(GetentTable::Users, &line))?;
+        self.with_local_groups(user).map(Some)
     }
 
     /// Looks up the number of a group that the account files lack in the directory service. May block on a child
@@ -402,12 +426,29 @@ impl Accounts {
             None => None,
         };
         let answer = answer.and_then(|lines| lines.lines().next().map(str::to_owned));
+        if let Some((name, _)) = answer.as_ref().and_then(|line| line.split_once(':')) {
+            // A directory may ignore case, or add a domain.
+            for name in [name, key].into_iter().filter(|name| parse_id(name) == Ok(None)) {
+                self.record_directory_account(table, name)?;
+            }
+        }
         let mut answers = self.getent_cache.lock();
         if answers.len() >= CACHED_ANSWERS_MAX {
             answers.clear();
         }
         answers.insert((table, key.to_owned()), (Instant::now(), answer.clone()));
         Ok(answer)
+    }
+
+    /// Records an account that `getent` has found, unless it was added to the files meanwhile.
+    fn record_directory_account(&self, table: GetentTable, name: &str) -> Result<(), Fault> {
+        let account = match table {
+            GetentTable::Users if !self.users.read()?.by_name.contains_key(name) => AccountName::User(name),
+            GetentTable::Groups if self.local_group(name)?.is_none() => AccountName::Group(name),
+            _ => return Ok(()),
+        };
+        self.directory_records.add(account);
+        Ok(())
     }
 
     /// A cached answer of `getent` that is still fresh. Without `getent`, a name that the files lack does not exist.
@@ -499,6 +540,25 @@ mod tests {
         accounts.getent_cache.lock().insert((GetentTable::Users, "ldap".to_owned()), (Instant::now(), line));
         // Its groups are not cached, and asking for them would fail here.
         assert_eq!(accounts.cached_uid("ldap"), Ok(Some(7)));
+    }
+
+    #[test]
+    fn an_account_that_only_getent_knows_is_recorded_unless_nothing_may_be_written() {
+        let root = tempfile::tempdir().unwrap();
+        let state = || crate::system::saved_state::SavedState::new(root.path().join("memory"));
+        let (user, group) = (AccountName::User("root"), AccountName::Group("root"));
+        let with = |directory_records| Accounts {
+            getent: getent::find(),
+            directory_records,
+            ..Accounts::with_root(root.path())
+        };
+        let (plan, run) = (with(DirectoryRecords::ReadOnly(state())), with(DirectoryRecords::Writable(state())));
+        plan.uid("root").unwrap();
+        assert_eq!(plan.directory_records.contains(user), Ok(false));
+        run.user("0").unwrap();
+        assert_eq!([user, group].map(|it| plan.directory_records.contains(it).unwrap()), [true, false]);
+        run.directory_records.remove(user).unwrap();
+        assert_eq!(plan.directory_records.contains(user), Ok(false));
     }
 
     #[test]

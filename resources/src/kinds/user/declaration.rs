@@ -71,8 +71,19 @@ If the account cannot be removed, mgmt disables it by setting its expiry date to
 from all supplementary groups, such as sudo. Running processes keep their groups. Switching back to `state: exists`
 restores the disabled account's previous expiry date, unless you set `expires`.
 
-root is never removed. A user that getent finds only in a directory service, such as LDAP, counts as existing, but is
-never changed or removed.",
+root is never removed.
+
+## LDAP and other directory services
+
+A user that getent finds only in a directory service counts as existing. mgmt manages only that user's membership in
+local groups: `groups` and `append` apply to /etc/group, and `state: absent` removes the user from all local groups. If
+any other parameter differs, the resource fails.
+
+getent reports an unreachable directory as a missing account, so mgmt remembers every user and group that a directory
+has returned on this host. If that account goes missing, mgmt does not create a local account, which would hide the
+real one. The agent waits for the directory, and `mgmt apply` fails. To create the account locally, run
+`mgmt resume 'user[NAME]' --accept`. mgmt cannot protect an account that it has never seen, so on a new host, order the
+resource after the directory client's service.",
     watches: "Watches /etc/passwd, /etc/group, and the files with managed passwords and keys. Ignores notifications.",
     undo: "However, both a rollback and `mgmt undo PATH` restore the authorized_keys file.",
     example: "\
@@ -202,7 +213,7 @@ pub(super) fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<B
     let warnings = damaged_key.map(|why| ParamProblem::new("authorized_keys", why.clone())).collect();
     let wanted = if absent { WantedUser::Absent } else { WantedUser::Exists(Box::new(desired)) };
     let resource =
-        User { name, wanted, limits_removals: context.removals.is_some(), host, keys_watch: KeysWatch::default() };
+        User { name, wanted, owner: context.removal_owner(INFO.name), host, keys_watch: KeysWatch::default() };
     Ok(BuiltResource { resource: Arc::new(resource), relations, warnings })
 }
 

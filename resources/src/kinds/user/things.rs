@@ -102,19 +102,20 @@ fn group_name(group: &str, host: &HostServices) -> String {
 }
 
 pub(crate) fn presence(sign: &Sign, host: &HostServices) -> Result<Presence, Fault> {
-    let Some(user) = sign.account().map(|name| host.accounts.local_user(name)).transpose()?.flatten() else {
-        return Ok(Presence::Gone);
-    };
-    let is_there = match sign {
-        Sign::Key { fingerprint, .. } => {
+    let user = sign.account().map(|name| host.accounts.local_user(name)).transpose()?.flatten();
+    let is_there = match (sign, user) {
+        // The user may come from a directory service.
+        (Sign::Member { user, group }, None) => host.accounts.local_groups_of(user)?.contains(&group_name(group, host)),
+        (_, None) => false,
+        (Sign::Key { fingerprint, .. }, Some(user)) => {
             user.home.exists() && ssh_directory::would_edit(&user, &KeyRemoval(fingerprint.clone()))?
         }
-        Sign::Member { group, .. } => match host.accounts.local_group(&group_name(group, host))? {
+        (Sign::Member { group, .. }, Some(user)) => match host.accounts.local_group(&group_name(group, host))? {
             Some(gid) => gid != user.gid && user.groups.contains(&gid),
             None => false,
         },
-        _ if user.uid < FIRST_PERSON || user.uid == NOBODY => return Ok(Presence::Changed),
-        _ => expiry_day(&user.name)? != Some(ACCESS_ENDED_DAY),
+        (_, Some(user)) if user.uid < FIRST_PERSON || user.uid == NOBODY => return Ok(Presence::Changed),
+        (_, Some(user)) => expiry_day(&user.name)? != Some(ACCESS_ENDED_DAY),
     };
     Ok(if is_there { Presence::Intact } else { Presence::Gone })
 }
@@ -184,17 +185,17 @@ impl Resource for AccessEnd {
 
     async fn apply(&self, _: OpenAccess, context: &ApplyContext) -> Result<Applied, Fault> {
         let (Self { account, sign, host }, cause) = (self.clone(), context.cause);
-        let Some(user) = host.accounts.local_user(&account)? else { return Ok(Applied::Unchanged) };
-        let (command, summary) = match sign {
-            Sign::Key { fingerprint, .. } => {
+        let (command, summary) = match (sign, host.accounts.local_user(&account)?) {
+            (Sign::Member { group, .. }, _) => (
+                AccountCommand::new("gpasswd").arg("-d").arg(&account).arg("--").arg(group_name(&group, &host)),
+                "removed",
+            ),
+            (_, None) => return Ok(Applied::Unchanged),
+            (Sign::Key { fingerprint, .. }, Some(user)) => {
                 let keys = KeyRemoval(fingerprint);
                 run_blocking(move || ssh_directory::write(&user, &keys, &host.safety, cause)).await??;
                 return Ok(Applied::changed("removed"));
             }
-            Sign::Member { group, .. } => (
-                AccountCommand::new("gpasswd").arg("-d").arg(&account).arg("--").arg(group_name(&group, &host)),
-                "removed",
-            ),
             _ => {
                 save_present_expiry(&account, &host)?;
                 (

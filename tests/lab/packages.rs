@@ -193,6 +193,7 @@ fn dnf5_installs_updates_and_removes() {
 fn check_dnf(host: &SystemdHost) {
     check_dnf_states(host);
     check_dnf_removals(host);
+    check_dnf_substitutes(host);
     check_dnf_errors(host);
     check_dnf_is_idle(host);
 }
@@ -268,8 +269,45 @@ fn check_dnf_removals(host: &SystemdHost) {
     }
 }
 
+/// A package replaces its minimal variant, and a name stands for its only provider.
+fn check_dnf_substitutes(host: &SystemdHost) {
+    for (name, more) in [
+        ("curl", ""),
+        ("curl-minimal", "Provides: curl\nConflicts: curl"),
+        ("base", "Requires: curl"),
+        ("vim-enhanced", "Provides: vim editor"),
+        ("nano", "Provides: editor"),
+    ] {
+        rpm(host, name, "1", more);
+    }
+    let reset = || host.sh("rpm -e --nodeps curl || true; dnf -qy --refresh install curl-minimal base");
+    let installed = || host.sh("rpm -qa --qf '%{NAME}\\n' base 'curl*' 'vim*' nano | sort | xargs");
+    let packages = |list: &str| format!("pkg: [{}]", list.replace('{', "{provider: dnf, name: "));
+    let expect = |list, code, texts: &[&str]| host.expect_apply(&packages(list), code, texts);
+    host.sh("rm -rf /var/lib/mgmt");
+    reset();
+    expect("{curl}, {vim}, {nano}", 0, &["removed curl-minimal", "installed vim-enhanced"]);
+    assert_eq!(installed(), "base curl nano vim-enhanced\n");
+
+    host.sh("rpm -e vim-enhanced nano");
+    reset();
+    host.pretend_upgrade_from_0_2();
+    expect("{curl}, {vim}, {nano}", 1, &["1 changed", "2 held"]);
+    host.sh("rpm -e nano");
+    expect("{curl}, {curl-minimal}", 1, &["installing curl would remove curl-minimal"]);
+    host.expect_apply("pkg: [{provider: dnf, name: curl, meta: {removals: 0}}]", 1, &["would remove 1 package"]);
+    expect("{editor}", 1, &["specify one of the packages that provide it: nano, vim-enhanced"]);
+    expect("{'nano:20'}", 1, &["dnf -y module enable nano:20"]);
+    assert_eq!(installed(), "base curl-minimal\n");
+
+    expect("{vim}", 0, &[]);
+    expect("{vim}, {vim-enhanced, state: uninstalled}", 1, &["would also remove vim"]);
+    expect("{curl-minimal, state: uninstalled}, {curl}", 0, &[]);
+    assert_eq!(installed(), "base curl vim-enhanced\n");
+}
+
 fn check_dnf_errors(host: &SystemdHost) {
-    rpm(host, "left", "1", "Conflicts: pb");
+    rpm(host, "left", "1", "Conflicts: pb\nRequires: pb");
     rpm(host, "dated", "1.0", "Epoch: 2");
     rpm(host, "unsigned", "1", "");
     host.run(&["dnf", "-q", "--refresh", "makecache"]);

@@ -16,8 +16,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use mgmt_engine::resource::{
-    Applied, ApplyContext, CheckContext, CheckResult, Disturbance, Drift, Fault, Purpose, Resource, ResourceTraits,
-    ResourceWatch, Signal,
+    Applied, ApplyContext, CheckContext, CheckResult, Disturbance, Drift, Fault, MendedIn, Purpose, Resource,
+    ResourceTraits, ResourceWatch, Signal,
 };
 use mgmt_host::gates::rights;
 use mgmt_host::safety::removals::{HeldRemoval, RemovalOwner};
@@ -115,10 +115,15 @@ delete their data. Dependent packages that are removed along with a purged packa
 
 With apt and dnf, removing a package also removes its dependents, and installing a package removes those it conflicts
 with or obsoletes. The plan, log and events list these additional removals. If a change would remove a package that the
-graph declares as installed, the change fails, reports both packages and removes nothing.
+graph declares as installed, the change fails, reports both packages and removes nothing. For example, with dnf,
+`curl` replaces `curl-minimal`, and packages that accept either one stay installed.
 
 A virtual package such as `awk` counts as installed if an installed package provides it. To install a virtual package,
-declare a package that provides it, such as `gawk`.
+declare a package that provides it, such as `gawk`. With dnf, a name that has a single provider also works: `vim`
+installs `vim-enhanced`. To upgrade, pin or remove the provider, use its own name.
+
+dnf groups (`@Development Tools`) and module streams (`nodejs:20`) are not packages. Declare a group's packages, or run
+dnf in an `exec`.
 
 ## Transactions
 
@@ -129,6 +134,9 @@ its own transaction. Transactions run one at a time.
 A running transaction continues even if mgmt stops, and mgmt picks up the result when it next starts. mgmt never cancels
 an apt or dnf transaction, but cancels a PackageKit transaction that stalls for 5 minutes. mgmt waits for other package
 managers, and first completes any interrupted dpkg run.
+
+needrestart still restarts services after a transaction, except the service in which mgmt runs. mgmt excludes that
+service with a temporary file in /etc/needrestart/conf.d.
 
 While a package manager is changing packages, mgmt postpones repairs to all packages, services and scheduled jobs. mgmt
 still repairs files, except those that the package manager is changing. `mgmt status` shows which program mgmt is
@@ -215,15 +223,22 @@ struct Pkg {
 
 /// What is wrong with the package. It keeps the default planned effects: installing a package may change any path.
 #[derive(Debug, PartialEq, Eq)]
-struct PkgDrift(Vec<String>);
+struct PkgDrift {
+    parts: Vec<String>,
+    mended_in: Option<MendedIn>,
+}
 
 impl fmt::Display for PkgDrift {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0.join("; "))
+        f.write_str(&self.parts.join("; "))
     }
 }
 
-impl Drift for PkgDrift {}
+impl Drift for PkgDrift {
+    fn mended_in(&self) -> Option<MendedIn> {
+        self.mended_in
+    }
+}
 
 impl Resource for Pkg {
     type Drift = PkgDrift;
@@ -267,10 +282,11 @@ impl Resource for Pkg {
             }
             return self.check_settings(&change, context).await;
         };
+        let mended_in = Box::pin(self.mended_in(&change)).await?;
         if context.purpose == Purpose::Converge {
-            return Ok(CheckResult::Drifted(PkgDrift(vec![difference.to_string()])));
+            return Ok(CheckResult::Drifted(PkgDrift { parts: vec![difference.to_string()], mended_in }));
         }
-        Box::pin(self.forecast(&change, difference, context)).await
+        Box::pin(self.forecast(&change, difference, mended_in, context)).await
     }
 
     async fn apply(&self, _: PkgDrift, context: &ApplyContext) -> Result<Applied, Fault> {
@@ -302,6 +318,15 @@ impl Pkg {
         self.file.as_ref()?.path()
     }
 
+    /// Whether earlier releases refused this change. Asking dnf takes seconds, so only a held resource does.
+    async fn mended_in(&self, change: &PackageChange) -> Result<Option<MendedIn>, Fault> {
+        let HostServices { safety, packages, .. } = &*self.host;
+        let is_new = safety.inherited.is_held(&self.removal_owner.resource)
+            && change.origin != PackageOrigin::UnreadFile
+            && packages.needs_substitution(self.provider, change).await?;
+        Ok(is_new.then_some(MendedIn::V0_3))
+    }
+
     /// The rest of the check, for a package that needs no transaction as far as is known.
     async fn check_settings(
         &self,
@@ -319,7 +344,7 @@ impl Pkg {
             differences.push(words);
         }
         if !differences.is_empty() {
-            return drifted(PkgDrift(differences));
+            return drifted(PkgDrift { parts: differences, mended_in: None });
         }
         if is_plan
             && change.wanted == DesiredPackageState::Newest
@@ -389,6 +414,7 @@ impl Pkg {
         &self,
         change: &PackageChange,
         difference: PackageDrift,
+        mended_in: Option<MendedIn>,
         context: &CheckContext,
     ) -> Result<CheckResult<PkgDrift>, Fault> {
         // PackageKit may allow users to change packages.
@@ -404,7 +430,7 @@ impl Pkg {
         parts.extend((change.hold == Some(true)).then(|| "would be put on hold".to_owned()));
         if change.origin == PackageOrigin::UnreadFile {
             parts.push("the package file and its dependencies are only checked when applying".to_owned());
-            return Ok(CheckResult::Drifted(PkgDrift(parts)));
+            return Ok(CheckResult::Drifted(PkgDrift { parts, mended_in }));
         }
         let gets_new_lists = packages.expects_other_versions(planned)
             || packages.maintenance(self.provider).lacks_lists()
@@ -431,7 +457,7 @@ impl Pkg {
             }
             Err(error) => return Err(error.fault),
         }
-        Ok(CheckResult::Drifted(PkgDrift(parts)))
+        Ok(CheckResult::Drifted(PkgDrift { parts, mended_in }))
     }
 
     fn relations(&self) -> ResourceRelations {
@@ -453,6 +479,9 @@ impl Pkg {
             relations.package = Some(PackageFiles { name: name.clone(), paths });
             relations.wants = step.earlier();
             relations.wants.extend(self.file.as_ref().and_then(PackageFile::dependency));
+        } else if let Some(full) = name.strip_suffix("-minimal").filter(|_| self.provider == Provider::Dnf) {
+            // The full package takes over its dependents, which a removal would take along.
+            relations.wants.push(DependencyKey::Named(format!("the package {full}")));
         }
         relations
     }
@@ -546,6 +575,12 @@ fn package_name_problem(name: &str) -> Option<&'static str> {
     if name.is_empty() || name.len() > NAME_BYTES_MAX {
         return Some("is not a package name: it needs 1 to 200 characters");
     }
+    if name.starts_with('@') {
+        return Some(
+            "is a dnf group or module, which `pkg` does not manage: declare its packages, or run `dnf -y install` with \
+             this name in an `exec` that has `creates`",
+        );
+    }
     if let Some((_, architecture)) = name.split_once(':')
         && (architecture.is_empty() || architecture.contains(':'))
     {
@@ -634,6 +669,9 @@ mod tests {
         for bad in ["", "-y", "foo-", "foo=1", "foo/stable", "foo*", "^foo", "foo bar", "a:b:c", "a:", ".", "ä", "a\nb"]
         {
             assert!(package_name_problem(bad).is_some(), "{bad}");
+        }
+        for group in ["@Development Tools", "@nodejs:20"] {
+            assert!(package_name_problem(group).unwrap().starts_with("is a dnf group or module"), "{group}");
         }
         let messages = built("foo=1", Some("nonsense")).unwrap_err();
         assert_eq!(messages.len(), 2, "{messages:?}");

@@ -63,8 +63,17 @@ pub(super) fn start(host_dir: &HostDir, site: StagedSite, run: &str, job: ApplyJ
 fn spawn(directory: &Path) -> io::Result<()> {
     let has_systemd = matches!(sd_notify::booted(), Ok(true));
     let mut command = Command::new(if has_systemd { "systemd-run" } else { "env" });
-    // SELinux lets systemd start `env`, but no program below /var. Daemons that commands start live on.
-    let unit = ["--quiet", "--collect", "--unit=mgmt-apply", "--property=KillMode=process", "/usr/bin/env"];
+    let unit = [
+        "--quiet",
+        "--collect",
+        "--unit=mgmt-apply",
+        // Daemons that commands start live on.
+        "--property=KillMode=process",
+        // needrestart would restart the unit after the upgrade of a library that one of its commands uses.
+        "--property=RefuseManualStop=yes",
+        // SELinux lets systemd start `env`, but no program below /var.
+        "/usr/bin/env",
+    ];
     command.args(unit.into_iter().filter(|_| has_systemd)).arg(std::env::current_exe()?);
     command.args(["ssh-worker", "--job"]).arg(directory).env_clear().env("PATH", TOOL_PATH).stdin(Stdio::null());
     if !has_systemd {

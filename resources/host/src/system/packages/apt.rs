@@ -3,6 +3,7 @@
 //! The tools ask no questions, and keep changed configuration files. They wait while another process holds the lock of
 //! dpkg. They are never interrupted, not even when mgmt or its service ends.
 
+pub(super) mod needrestart;
 mod output;
 pub(super) mod sources;
 mod units;

@@ -13,9 +13,10 @@ use mgmt_engine::resource::{BoxedFuture, Fault};
 
 use crate::machine::Machine;
 use crate::system::bus::Bus;
+use crate::system::packages::apt::needrestart::RestartException;
 use crate::system::packages::apt::{self, AptBackend};
-use crate::system::packages::change::{PackageAction, PackageChange, TransactionPreview};
-use crate::system::packages::dnf::DnfBackend;
+use crate::system::packages::change::{Conflicts, PackageAction, PackageChange, TransactionPreview};
+use crate::system::packages::dnf::{self, DnfBackend};
 use crate::system::packages::dpkg::debconf;
 use crate::system::packages::error::TransactionError;
 use crate::system::packages::model::{
@@ -63,6 +64,7 @@ impl PackageBackend {
         run: impl Future<Output = Result<(), TransactionError>>,
     ) -> (Result<(), TransactionError>, bool) {
         let version = || if let Self::Apt(apt) = self { Some(apt.dpkg.version()) } else { None };
+        let _exception = if let Self::Apt(_) = self { RestartException::add().await } else { None };
         let before = version();
         let (result, is_untouched) = (run.await, before.is_some() && before == version());
         let synced = match self {
@@ -152,10 +154,11 @@ impl PackageBackend {
         &self,
         action: PackageAction,
         members: &[PackageChange],
+        conflicts: Conflicts,
     ) -> Result<(), TransactionError> {
         match self {
             Self::Apt(apt) => apt.run_transaction(action, members).await,
-            Self::Dnf(dnf) => dnf.run_transaction(action, members).await,
+            Self::Dnf(dnf) => dnf.run_transaction(action, members, conflicts).await,
             Self::PackageKit(daemon) => daemon.run_transaction(action, members).await,
             #[cfg(test)]
             Self::Scripted(scripted) => scripted.run_transaction(action, members),
@@ -193,10 +196,16 @@ impl PackageBackend {
         found
     }
 
+    /// Whether the name of a virtual package is enough to install its only provider.
+    pub(super) const fn installs_sole_providers(&self) -> bool {
+        matches!(self, Self::Dnf(_))
+    }
+
     /// Why no source can have a package of this name, if the reason is known.
     pub(super) fn hint_for_unknown(&self, name: &str) -> Option<String> {
         match self {
             Self::Apt(apt) => apt.hint_for_unknown(name),
+            Self::Dnf(_) => dnf::hint_for_unknown(name),
             _ => None,
         }
     }

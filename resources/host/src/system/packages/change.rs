@@ -51,6 +51,13 @@ pub(super) struct TransactionPreview {
     pub(super) removed: Vec<String>,
 }
 
+/// What an installation does about installed packages that conflict with it. Only dnf has the choice.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Conflicts {
+    Fail,
+    Remove,
+}
+
 /// A transaction for all packages of the host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum UpgradeStep {

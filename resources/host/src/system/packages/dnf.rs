@@ -13,7 +13,8 @@ use tokio::time::{Instant, sleep};
 use mgmt_engine::resource::Fault;
 
 use crate::system::packages::change::{
-    PackageAction, PackageChange, PackageOrigin, StatesByPackage, TransactionPreview, UpgradePreview, UpgradeStep,
+    Conflicts, PackageAction, PackageChange, PackageOrigin, StatesByPackage, TransactionPreview, UpgradePreview,
+    UpgradeStep,
 };
 use crate::system::packages::command::run_to_end;
 use crate::system::packages::dpkg::split_architecture;
@@ -73,6 +74,12 @@ const GENERAL_ERRORS: [(&str, &str); 7] = [
     ("Read-only file system", "the file system is read-only"),
     ("rpmdb", "the package database is damaged"),
 ];
+
+/// The starts of the names of rpm's architectures.
+const ARCHITECTURES: [&str; 13] =
+    ["x86_64", "i386", "i486", "i586", "i686", "aarch64", "arm", "ppc", "s390", "riscv", "loongarch", "mips", "noarch"];
+/// Lets dnf remove the packages that are in the way. Only a successful preview may decide on that.
+const ALLOW_ERASING: &str = "--allowerasing";
 
 /// The tools, and cached results.
 #[derive(Debug)]
@@ -149,8 +156,8 @@ impl DnfBackend {
         let mut states = BTreeMap::new();
         for name in names {
             let version = version_of(&installed.versions, name);
-            let mut provided_by =
-                installed.providers.get(split_architecture(name).0).filter(|_| version.is_none()).cloned();
+            let provider = installed.providers.get(split_architecture(name).0);
+            let mut provided_by = provider.filter(|_| version.is_none() && !is_module_stream(name)).cloned();
             // A real package with the name has to be installed itself.
             if provided_by.is_some() && !self.available_versions(&[name]).await?.is_empty() {
                 provided_by = None;
@@ -205,14 +212,25 @@ impl DnfBackend {
         output.map(|output| parse_packages(&output.stdout).into_keys().collect()).unwrap_or_default()
     }
 
-    /// The packages that a transaction would remove: those that new ones make obsolete, or all that need removed ones.
+    /// Whether installing this missing package relies on a sole provider, or on the removal of conflicting packages.
+    pub(super) async fn needs_substitution(&self, member: &PackageChange) -> Result<bool, Fault> {
+        if member.origin == PackageOrigin::Sources && self.available_versions(&[&member.name]).await?.is_empty() {
+            return Ok(self.providers(&member.name).await.len() == 1);
+        }
+        let members = std::slice::from_ref(member);
+        Ok(self.preview_installation(members, Conflicts::Fail).await.is_err()
+            && self.preview_installation(members, Conflicts::Remove).await.is_ok())
+    }
+
+    /// The packages that a transaction would remove: those that new ones exclude or make obsolete, or all that need
+    /// removed ones.
     pub(super) async fn preview(
         &self,
         action: PackageAction,
         members: &[PackageChange],
     ) -> Result<TransactionPreview, TransactionError> {
         if action == PackageAction::Install {
-            return self.preview_installation(members).await;
+            return self.preview_installation(members, Conflicts::Remove).await;
         }
         let mut removed = Vec::new();
         let mut names: BTreeSet<String> = members.iter().map(spec).collect();
@@ -232,11 +250,15 @@ impl DnfBackend {
         Ok(TransactionPreview { removed })
     }
 
-    async fn preview_installation(&self, members: &[PackageChange]) -> Result<TransactionPreview, TransactionError> {
+    async fn preview_installation(
+        &self,
+        members: &[PackageChange],
+        conflicts: Conflicts,
+    ) -> Result<TransactionPreview, TransactionError> {
         let mut removed = BTreeSet::new();
         for (subcommand, members) in self.subcommands(PackageAction::Install, members).await? {
             let specs: BTreeMap<_, _> = members.iter().map(|member| (spec(member), member.name.as_str())).collect();
-            removed.extend(simulate(vec![subcommand.to_owned()], &specs).await?.removed);
+            removed.extend(simulate(arguments(subcommand, &members, conflicts), &specs).await?.removed);
         }
         Ok(TransactionPreview { removed: removed.into_iter().collect() })
     }
@@ -264,28 +286,21 @@ impl DnfBackend {
         &self,
         action: PackageAction,
         members: &[PackageChange],
+        conflicts: Conflicts,
     ) -> Result<(), TransactionError> {
         let mut errors = TransactionError::default();
         for (subcommand, members) in self.subcommands(action, members).await? {
-            if let Err(error) = self.run(subcommand, &members).await {
+            if let Err(error) = Self::run(subcommand, &members, conflicts).await {
                 errors.add(error);
             }
         }
         if errors == TransactionError::default() { Ok(()) } else { Err(errors) }
     }
 
-    async fn run(&self, subcommand: &str, members: &[&PackageChange]) -> Result<(), TransactionError> {
+    async fn run(subcommand: &str, members: &[&PackageChange], conflicts: Conflicts) -> Result<(), TransactionError> {
         let specs: BTreeMap<String, &str> = members.iter().map(|member| (spec(member), member.name.as_str())).collect();
-        let mut command = Self::command(&[subcommand]);
-        if subcommand == "remove" {
-            // Keeps the dependencies of the removed packages.
-            command = command.args(["--setopt=clean_requirements_on_remove=False"]);
-        }
-        if let Some(is_on) = members.first().and_then(|member| member.recommends) {
-            command = command.args([format!("--setopt=install_weak_deps={is_on}")]);
-        }
         // No `--` before the names: dnf 5 refuses it, and no name of a package starts with a dash.
-        let command = command.args(specs.keys());
+        let command = Self::command(&[]).args(arguments(subcommand, members, conflicts)).args(specs.keys());
         Self::run_command(command, &specs).await
     }
 
@@ -323,6 +338,31 @@ impl DnfBackend {
     }
 }
 
+/// The subcommand and its options, which are the same for a preview and for the run.
+fn arguments(subcommand: &str, members: &[&PackageChange], conflicts: Conflicts) -> Vec<String> {
+    // The option keeps the dependencies of removed packages.
+    let mut arguments = vec![subcommand.to_owned(), "--setopt=clean_requirements_on_remove=False".to_owned()];
+    arguments.extend((subcommand == "install" && conflicts == Conflicts::Remove).then(|| ALLOW_ERASING.to_owned()));
+    let recommends = members.first().and_then(|member| member.recommends);
+    arguments.extend(recommends.map(|is_on| format!("--setopt=install_weak_deps={is_on}")));
+    arguments
+}
+
+/// Whether a name such as `nodejs:20` has a stream in the place of an architecture.
+fn is_module_stream(name: &str) -> bool {
+    split_architecture(name).1.is_some_and(|suffix| !ARCHITECTURES.iter().any(|start| suffix.starts_with(start)))
+}
+
+/// Why no source can have a package of this name, if the reason is known.
+pub(super) fn hint_for_unknown(name: &str) -> Option<String> {
+    is_module_stream(name).then(|| {
+        format!(
+            "a colon precedes an architecture, and `pkg` does not manage module streams. Run `dnf -y module enable \
+             {name}` in an `exec`, and declare the package after it"
+        )
+    })
+}
+
 /// What a step would do that leaves these packages as they are.
 pub(super) async fn simulate_upgrade(
     step: UpgradeStep,
@@ -330,7 +370,7 @@ pub(super) async fn simulate_upgrade(
 ) -> Result<UpgradePreview, TransactionError> {
     let words: &[&str] = match step {
         UpgradeStep::Safe => &["upgrade"],
-        UpgradeStep::Full => &["upgrade", "--allowerasing"],
+        UpgradeStep::Full => &["upgrade", ALLOW_ERASING],
         UpgradeStep::Autoremove => &["autoremove"],
     };
     let excluded = kept.keys().map(|name| format!("--exclude={}", split_architecture(name).0));
@@ -434,7 +474,7 @@ fn parse_table(table: &str) -> UpgradePreview {
 /// versions are installed, as with kernels, the last one counts.
 fn version_of(packages: &RpmVersions, requested: &str) -> Option<String> {
     let (name, architecture) = split_architecture(requested);
-    let versions = packages.get(name)?;
+    let versions = packages.get(name).filter(|_| !is_module_stream(requested))?;
     let wanted = architecture.unwrap_or(std::env::consts::ARCH);
     let matching = versions.iter().rev().find(|(_, architecture)| architecture == wanted || architecture == "noarch");
     matching.or_else(|| versions.last().filter(|_| architecture.is_none())).map(|(version, _)| version.clone())
@@ -523,6 +563,7 @@ mod tests {
         assert_eq!(version_of(&packages, "glibc:aarch64"), None);
         assert_eq!(version_of(&packages, "vim").as_deref(), Some("2:9.1-1"), "the only architecture there is");
         assert_eq!(version_of(&packages, "none"), None);
+        assert_eq!(version_of(&packages, "a:20"), None, "a module stream is no architecture");
     }
 
     #[test]

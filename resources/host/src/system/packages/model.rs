@@ -90,7 +90,7 @@ impl fmt::Display for PackageDrift {
 pub struct PackageResult {
     /// The version before.
     pub before: Option<String>,
-    /// The version after.
+    /// The version after. For a virtual package, that is the name of its provider.
     pub after: Option<String>,
     /// How many other packages were in the same transaction.
     pub others: usize,

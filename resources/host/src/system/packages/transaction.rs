@@ -14,7 +14,7 @@ use mgmt_engine::resource::Fault;
 
 use crate::system::packages::backend::PackageBackend;
 use crate::system::packages::change::{
-    KnownPackageState, PackageAction, PackageChange, PackageOrigin, RemovalAllowances, StatesByPackage,
+    Conflicts, KnownPackageState, PackageAction, PackageChange, PackageOrigin, RemovalAllowances, StatesByPackage,
     TransactionPreview,
 };
 use crate::system::packages::error::TransactionError;
@@ -181,6 +181,10 @@ impl<'t> PackageTransaction<'t> {
             .map(|error| format!(". The package lists may be outdated, because refreshing them failed: {error}"))
             .unwrap_or_default();
         if let Some(providers) = self.providers.get(&member.name).filter(|providers| !providers.is_empty()) {
+            let is_any_version = matches!(member.wanted, DesiredPackageState::Installed | DesiredPackageState::Newest);
+            if providers.len() == 1 && is_any_version && self.backend.installs_sole_providers() {
+                return None;
+            }
             let providers = list_packages(providers);
             let message = format!("it is a virtual package: specify one of the packages that provide it: {providers}");
             return Some(Exclusion::temporary(format!("{message}{refresh_message}")));
@@ -216,9 +220,30 @@ impl<'t> PackageTransaction<'t> {
         }
     }
 
+    /// Asks the tool what the transaction would do. A wanted name counts as removed together with its sole provider,
+    /// which its resource would install again.
+    async fn preview(&self, group: &[PackageChange]) -> Result<TransactionPreview, TransactionError> {
+        let mut preview = self.backend.preview(self.action, group).await?;
+        let removed_members = group.iter().filter(|_| self.action == PackageAction::Remove).map(|member| &member.name);
+        let removed: BTreeSet<_> = preview.removed.iter().chain(removed_members).cloned().collect();
+        if removed.is_empty() || !self.backend.installs_sole_providers() {
+            return Ok(preview);
+        }
+        let wanted = self.wanted.installed_names();
+        let states = self.backend.current_states(&Vec::from_iter(wanted.iter().map(String::as_str))).await;
+        for (name, state) in states.map_err(|fault| TransactionError::general(fault.to_string()))? {
+            if let Some(provider) = state.provided_by.filter(|provider| removed.contains(provider))
+                && self.backend.providers(&[&name]).await.get(&name).is_some_and(|all| *all == [provider])
+            {
+                preview.removed.push(name);
+            }
+        }
+        Ok(preview)
+    }
+
     /// Asks the tool what the transaction would do, and judges it.
     async fn impact(&self, group: &[PackageChange], allowances: &RemovalAllowances) -> TransactionImpact {
-        let impact = judge(self.action, group, self.backend.preview(self.action, group).await, self.wanted);
+        let impact = judge(self.action, group, self.preview(group).await, self.wanted);
         if let TransactionImpact::Run(removed) = &impact
             && !removed.is_empty()
         {
@@ -272,7 +297,9 @@ impl<'t> PackageTransaction<'t> {
             };
             let error = match self.backend.store_answers(self.action, &group, self.wanted).await {
                 Ok(()) => {
-                    let run = Box::pin(self.backend.run_transaction(self.action, &group));
+                    // After a failed preview, nothing is known about removals, so none is allowed.
+                    let conflicts = if removed.is_empty() { Conflicts::Fail } else { Conflicts::Remove };
+                    let run = Box::pin(self.backend.run_transaction(self.action, &group, conflicts));
                     let (result, is_untouched) = self.backend.observe(run).await;
                     self.touched.extend(group.iter().filter(|_| !is_untouched).map(|member| member.name.clone()));
                     result.err()
@@ -314,7 +341,9 @@ impl<'t> PackageTransaction<'t> {
                     let before = self.before.get(&member.name).and_then(|state| state.version.clone());
                     Ok(Some(PackageResult {
                         before,
-                        after: current.version,
+                        after: current
+                            .version
+                            .or(current.provided_by.filter(|_| self.action == PackageAction::Install)),
                         others: group.len() - 1,
                         removed: std::mem::take(&mut removed),
                     }))
@@ -470,7 +499,7 @@ impl PackageTransaction<'_> {
             }
             runs += 1;
             let together: Vec<PackageChange> = accepted.iter().chain(&group).cloned().collect();
-            let preview = self.backend.preview(self.action, &together).await;
+            let preview = self.preview(&together).await;
             let error = preview.as_ref().err().map(|error| error.message_for(&group[0].name).to_owned());
             let forecast = match (error, judge(self.action, &group, preview, self.wanted)) {
                 (Some(message), _) => Some(Err(permanent(Fault::new(message)))),

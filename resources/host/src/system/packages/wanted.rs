@@ -59,6 +59,13 @@ impl WantedPackages {
         self.lock().keys().any(|(_, change)| change.wanted != DesiredPackageState::Uninstalled && is_same(&change.name))
     }
 
+    /// The names that resources want installed.
+    pub(super) fn installed_names(&self) -> Vec<String> {
+        let wanted = self.lock();
+        let changes = wanted.keys().map(|(_, change)| change);
+        changes.filter(|it| it.wanted != DesiredPackageState::Uninstalled).map(|it| it.name.clone()).collect()
+    }
+
     /// Whether a resource names this package, whatever the architecture.
     pub(super) fn is_named(&self, name: &str) -> bool {
         self.lock().keys().any(|(_, change)| change.name.split(':').next() == name.split(':').next())

@@ -26,15 +26,16 @@ resources:
     - unattended-upgrades
     - sudo
 
-  # Edits individual lines, and keeps the rest of the packaged file.
-  line:
-  - for: "key, value in sshd"
-    name: "{{ key }}"
-    path: /etc/ssh/sshd_config
-    match: "^#?{{ key }} "
-    # Below a Match line, a setting would apply only to that block.
-    above: 'Match '
-    line: "{{ key }} {{ value }}"
+  file:
+  # `sshd -t` needs this directory, even while the service is stopped.
+  - path: /run/sshd/
+    state: exists
+  # sshd uses the first value that it reads, so this drop-in overrides the packaged file and cloud-init's drop-in.
+  - path: /etc/ssh/sshd_config.d/00-security.conf
+    content: |
+      {% for key, value in sshd|items %}
+      {{ key }} {{ value }}
+      {% endfor %}
     check: sshd -t -f %
     after:
     - pkg[tools]
@@ -42,11 +43,6 @@ resources:
     notify:
     - svc[ssh.socket]
     - svc[ssh]
-
-  file:
-  # `sshd -t` needs this directory, even while the service is stopped.
-  - path: /run/sshd/
-    state: exists
   - path: /etc/sudoers.d/admins
     content: |
       {{ admins|join(',') }} ALL=(ALL) NOPASSWD: ALL
@@ -69,14 +65,11 @@ resources:
       logtarget = SYSTEMD-JOURNAL
     notify:
     - svc[fail2ban]
-  - path: /etc/apt/apt.conf.d/50unattended-upgrades
+  # The distribution's own 50unattended-upgrades lists the sources of its security updates.
+  - path: /etc/apt/apt.conf.d/52unattended-upgrades-local
     content: |
       APT::Periodic { Update-Package-Lists "1"; Download-Upgradeable-Packages "1"; AutocleanInterval "7"; Unattended-Upgrade "1"; };
       Unattended-Upgrade { Automatic-Reboot "{{ reboot }}"; Automatic-Reboot-Time "03:00"; };
-      Unattended-Upgrade::Origins-Pattern {
-        "origin=Debian,codename=${distro_codename},label=Debian-Security";
-        "origin=Debian,codename=${distro_codename}-security,label=Debian-Security";
-      };
     check: apt-config -c % dump Unattended-Upgrade
     after:
     - pkg[tools]

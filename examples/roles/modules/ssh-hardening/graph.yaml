@@ -1,4 +1,4 @@
-# Strict settings for the SSH server and client. This module replaces both configuration files.
+# Strict settings for the SSH server and client. This module replaces the client's configuration file.
 values:
   port: 22
   revoked_keys: []
@@ -76,8 +76,9 @@ resources:
     - svc[ssh.socket]
     - svc[ssh]
   # The single-item loop passes the settings as `own`, so both files can share one template.
+  # sshd uses the first value that it reads, so this drop-in overrides the packaged file and later drop-ins.
   - for: "own in [server]"
-    path: /etc/ssh/sshd_config
+    path: /etc/ssh/sshd_config.d/00-hardening.conf
     template: settings.j2
     mode: '0600'
     # Validates the new file (%) first, because a mistake could lock you out.

@@ -25,15 +25,15 @@ declare -A AREA_TESTS=(
   [build]='installation'
   [cli]='page tutorial'
   [agent]='agent_growth busy_host event_floods failing_commands page plans_of_examples reboots safeguards yield_to'
-  [kinds]='accounts debian_releases file_power_cuts full_disks git_clones killed_writes other_programs script_kinds services
-    services_together unmounted_disks waits whole_server'
+  [kinds]='accounts debian_releases directory_accounts file_power_cuts full_disks git_clones killed_writes other_programs script_kinds services
+    services_together sshd unmounted_disks waits whole_server'
   [site]='plans_of_examples site_tools sites'
   [mesh]='batch_runs bootstrap endurance fleet hostile_peers leaving linearizability log_power_cuts master_disks masters
     mesh_addresses mesh_forming partitions quorum_loss reboots semaphores'
   [etcd]='etcd patroni'
   [exchange]='exchange exchange_faults exchange_malicious_host exchange_many_hosts sites'
-  [fleet]='ssh tutorial'
-  [packages]='package_stories packages'
+  [fleet]='needrestart ssh tutorial'
+  [packages]='needrestart package_stories packages'
   [pruning]='pruning tutorial'
   [puppet]='puppet'
   [ansible]='ansible'

@@ -19,3 +19,5 @@ pub mod script;
 pub mod svc;
 pub mod sysctl;
 pub mod user;
+
+pub use common::sshd_overrides::with_sshd_warning;

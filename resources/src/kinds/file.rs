@@ -266,7 +266,9 @@ fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResourc
 
 /// The directory that a resource manages, if its mode keeps other users out.
 pub fn closed_directory(resource: &mgmt_engine::dyn_resource::AnyResource) -> Option<&Path> {
-    let desired = &(&**resource as &dyn std::any::Any).downcast_ref::<FileResource>()?.desired;
+    let desired = &(&**super::common::sshd_overrides::unwrapped(resource) as &dyn std::any::Any)
+        .downcast_ref::<FileResource>()?
+        .desired;
     let is_closed = matches!(desired.entry_type, DesiredType::Directory(_)) && desired.new_mode() & 0o001 == 0;
     is_closed.then_some(&desired.path)
 }

@@ -68,7 +68,7 @@ first `Match` or `Host` line is changed. In /etc/default, /etc/sysconfig, /etc/e
 lines have no spaces around `=`, and `export` may precede a key.
 
 mgmt checks only this key in this file, so it does not notice when an included file or another key overrides your value.
-For sshd, check the result with `sshd -T`.",
+The exception is sshd, for which mgmt warns: see `mgmt explain line`.",
     watches: "\
 Watches the file. While the resource is OK, edits to other lines do not trigger a check. Ignores notifications.",
     undo: "\

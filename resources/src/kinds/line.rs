@@ -96,7 +96,19 @@ file open for writing, mgmt waits, and fails after a minute.
 mgmt does not wait if the file has been unchanged for 30 seconds, or if mgmt was started by the program that has the
 file open. In these cases, mgmt replaces the file while the program still has the old version open. Anything that the
 program appends within 5 seconds of the edit is copied to the new file. Anything appended after those 5 seconds is lost,
-and mgmt warns. The 5-second grace period and the warning require fanotify, which most containers lack.",
+and mgmt warns. The 5-second grace period and the warning require fanotify, which most containers lack.
+
+## Overridden sshd settings
+
+sshd uses the first value that it reads, and most distributions include `sshd_config.d/*.conf` at the top of
+`sshd_config`. A drop-in such as cloud-init's `50-cloud-init.conf` therefore overrides the main file and later drop-ins.
+Put your settings in an early drop-in, such as `00-logins.conf`.
+
+If a `line`, `ini` or `file` resource under /etc/ssh manages a setting, and sshd uses a different value from another
+line, the resource warns and reports that file and line. It also warns about a `.conf` drop-in that sshd does not read.
+The warning does not block dependent resources, and ends as soon as the conflict is gone. mgmt ignores `Match` blocks,
+keywords that add up, such as `Port` and `AllowUsers`, and a few whose precedence depends on the OpenSSH release, such
+as `MaxStartups`.",
     watches: "\
 Watches the file. While the resource is OK, edits to other lines do not trigger a check. Ignores notifications.",
     undo: "\
@@ -106,10 +118,10 @@ the file exceeds the undo limits (by default 1 MiB).",
 resources:
   line:
   - name: no-root-login
-    path: /etc/ssh/sshd_config
+    path: /etc/ssh/sshd_config.d/00-logins.conf
+    create: true
     match: '^#?PermitRootLogin '
     line: PermitRootLogin no
-    above: 'Match '
   - name: https-mirrors
     path: /etc/apt/sources.list
     match: '^(deb|deb-src) http:'

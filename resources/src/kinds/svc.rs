@@ -10,6 +10,7 @@ mod init_script;
 pub mod name;
 mod refresh_command;
 mod repair;
+mod sockets;
 pub(crate) mod things;
 
 use std::collections::BTreeSet;
@@ -78,6 +79,16 @@ settings on reload, set `refresh: restart` or `refreshcmd`.
 A reload cannot change a process's environment, so mgmt restarts instead of reloading if the unit file or an
 `EnvironmentFile` changed since the unit started. If you set `refresh: reload` or `refreshcmd`, mgmt instead warns when
 the service still has its old environment.
+
+## Socket activation and ports
+
+A socket-activated service gets its port from its socket unit. On Ubuntu, a generator copies sshd's `Port` into
+`ssh.socket`. When you notify such a service or its socket, mgmt performs a daemon-reload first. If the socket's
+addresses changed, mgmt restarts the socket and the running service. A service with `refresh: reload` or `refreshcmd`
+keeps its old port.
+
+If `ssh.socket` still listens on different ports than sshd's configuration sets, mgmt warns. That happens on Debian,
+which has no such generator: set `ListenStream=` in a drop-in of the socket, or stop and disable the socket.
 
 ## Unit files and daemon-reload
 
@@ -300,7 +311,9 @@ impl Svc {
                 Ok(CheckResult::Converged)
             }
             UnitDecision::Wait(awaited) => Ok(CheckResult::not_ready(awaited)),
-            UnitDecision::Drifted(drift) => Ok(CheckResult::Drifted(drift)),
+            UnitDecision::Drifted(drift) => {
+                Ok(CheckResult::Drifted(UnitDrift { is_notified: context.refresh_pending, ..drift }))
+            }
         }
     }
 

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use mgmt_host::HostServices;
-use mgmt_host::system::accounts::config_files::ConfigFiles;
+use mgmt_host::system::accounts::config_files::{ConfigFiles as _, PresentFiles};
 use mgmt_host::system::accounts::sshd_config::{self, SshdConfig, SshdSetting};
 use mgmt_host::system::accounts::sudoers;
 use mgmt_host::system::files::paths_in;
@@ -82,21 +82,6 @@ impl AccessFile {
 
 fn text_file(thing: &Thing) -> Option<&Path> {
     if let Sign::HiddenLine(file, _) = &thing.sign { Some(file) } else { thing.file().or(thing.file_of_hidden_part()) }
-}
-
-/// The files on this host's disks.
-pub struct PresentFiles;
-
-impl ConfigFiles for PresentFiles {
-    fn read(&self, path: &Path) -> std::io::Result<Option<String>> {
-        Ok(read_edited(path)?.map(|bytes| String::from_utf8_lossy(&bytes).into_owned()))
-    }
-
-    fn list(&self, directory: &Path) -> std::io::Result<Vec<std::path::PathBuf>> {
-        let mut paths = paths_in(directory)?;
-        paths.retain(|path| !path.is_dir());
-        Ok(paths)
-    }
 }
 
 /// The lines of its file that a thing consists of. For a part that cannot be located, that is the whole file.

@@ -25,6 +25,7 @@ use mgmt_resources::kind::{
     BuildContext, BuiltResource, GraphPaths, NO_PATHS, ParamProblem, ParamType, ParamValue, Params, ResourceRelations,
 };
 use mgmt_resources::kinds::script::show_graph;
+use mgmt_resources::kinds::with_sshd_warning;
 use mgmt_resources::traits::{Sharing, Subject};
 
 use super::expand::Expansion;
@@ -409,7 +410,8 @@ impl VertexBuilder<'_> {
             confined_to: confined_to.as_deref(),
         };
         match (info.build)(params, &context) {
-            Ok(mut built) => {
+            Ok(built) => {
+                let mut built = with_sshd_warning(built, self.host);
                 let warnings = std::mem::take(&mut built.warnings);
                 if !rejections.is_empty() {
                     built = rejected::rejected(rejections, built.relations);

@@ -5,6 +5,7 @@ use crate::tools::requirements::print_result;
 use crate::tools::site_hosts::SITE_NEEDS;
 use crate::tools::slots::MEDIUM;
 use crate::tools::systemd_host::SYSTEMD_NEEDS;
+use crate::tools::traits::Trait;
 
 use super::{PASSWORD, SSH_NEEDS, SshHosts};
 
@@ -119,6 +120,22 @@ fn the_only_host_tells_a_lockout_from_a_rate_limit_and_from_a_killed_command() {
         assert_eq!(hosts["a"].sh("getent group sudo | cut -d: -f4"), "ops\n");
     }
     deploy(&hosts, &command("echo ops:other | chpasswd"), "", 5, &["still locked out: sudo rejected the password"]);
+}
+
+#[test]
+#[ignore = "long: .ci/release lab"]
+fn a_rollback_moves_the_socket_back_to_its_port() {
+    needs!(MEDIUM.long(), SYSTEMD_NEEDS, NETWORK_NEEDS, SITE_NEEDS, SSH_NEEDS);
+    let hosts = enrolled(&["a"]);
+    hosts["a"].add_traits(&[Trait::SshSocket]);
+    deploy(&hosts, "svc: [{name: ssh}]", "", 0, &[]);
+    let port = "file: [{path: /etc/ssh/sshd_config.d/00-port.conf, content: Port 2222, notify: 'svc[ssh]'}]";
+    for requirement in ["true", "rm -r /etc/systemd/system/ssh.service.requires; systemctl daemon-reload"] {
+        hosts["a"].sh(requirement);
+        deploy(&hosts, &format!("{port}, svc: [{{name: ssh}}]"), "", 5, &["rolled back"]);
+        hosts.expect("ssh -S none a true", 0, &[]);
+        assert_eq!(hosts["a"].sh("systemctl is-active ssh.socket; ss -Htln sport = 2222"), "active\n");
+    }
 }
 
 #[test]

@@ -98,6 +98,8 @@ pub(super) struct UnitDrift {
     pub(super) failed: bool,
     /// The ID of the unit's last run.
     pub(super) invocation_id: String,
+    /// A refresh is pending, which a start has to carry out too.
+    pub(super) is_notified: bool,
 }
 
 impl UnitDrift {

@@ -13,6 +13,7 @@ use tokio::time::Instant;
 use super::crashes::CRASHES_MAX;
 use super::decide::{RefreshAction, UnitDecision, UnitDrift};
 use super::refresh_command::RefreshCommand;
+use super::sockets::PortSockets;
 use super::{Svc, describe_triggers};
 use crate::kinds::svc::init_script::InitScript;
 
@@ -37,6 +38,7 @@ impl Svc {
     /// Repairs the differences that the check has found.
     pub(super) async fn repair(&self, mut drift: UnitDrift, context: &ApplyContext) -> Result<Applied, Fault> {
         let mut summaries: Vec<String> = Vec::new();
+        let is_notified = drift.is_notified;
         for _ in 0..RELOADS_MAX {
             if !drift.reload {
                 break;
@@ -74,11 +76,11 @@ impl Svc {
         }
         summaries.extend(self.set_startup(&drift).await?.map(str::to_owned));
         let mut refreshed = false;
-        if drift.start
-            && self.start(&drift, context).await.map_err(|fault| fault.after_change(!summaries.is_empty()))?
-        {
-            summaries.push("started".to_owned());
-            refreshed = true;
+        if drift.start {
+            let started = self.start(&UnitDrift { is_notified, ..drift }, context).await;
+            let started = started.map_err(|fault| fault.after_change(!summaries.is_empty()))?;
+            refreshed = started.is_some();
+            summaries.extend(started);
         }
         summaries.extend(stopped);
         if summaries.is_empty() {
@@ -138,9 +140,24 @@ impl Svc {
         }
     }
 
-    /// Starts the unit. Returns false if another program has requested something else meanwhile.
-    async fn start(&self, drift: &UnitDrift, context: &ApplyContext) -> Result<bool, Fault> {
+    /// Starts the unit, and returns the summary. `None` if another program has requested something else meanwhile.
+    async fn start(&self, drift: &UnitDrift, context: &ApplyContext) -> Result<Option<String>, Fault> {
         self.run_check(context).await?;
+        if !drift.is_notified {
+            return Ok(self.start_unit(drift, context).await?.then(|| "started".to_owned()));
+        }
+        let sockets = PortSockets::of(&self.checked_unit().await?, self.session, &self.host).await?;
+        let summary = match &sockets.update(None, context).await?[..] {
+            [] => "started".to_owned(),
+            restarted => format!("started, after a restart of {}", restarted.join(", ")),
+        };
+        match self.start_unit(drift, context).await? {
+            true => self.with_port_warning(summary, &sockets).await.map(Some),
+            false => Ok(None),
+        }
+    }
+
+    async fn start_unit(&self, drift: &UnitDrift, context: &ApplyContext) -> Result<bool, Fault> {
         let held = self.manager().hold(&self.unit).await;
         let started = self.start_held(drift, context).await;
         // Without the hold, only the reason of an unmet condition may be missing.
@@ -279,6 +296,7 @@ impl Svc {
     /// Carries out a refresh.
     pub(super) async fn reload_or_restart(&self, context: &ApplyContext) -> Result<Applied, Fault> {
         let mut unit = self.read_unit().await?;
+        let sockets = PortSockets::of(&unit, self.session, &self.host).await?;
         if unit.needs_reload {
             self.history.record_outdated(&unit);
             self.manager().reload().await?;
@@ -289,19 +307,68 @@ impl Svc {
             self.manager().wait_for_job(job, &context.stop).await?;
             unit = self.read_unit().await?;
         }
-        if !matches!(unit.active, ActiveState::Active | ActiveState::Reloading | ActiveState::Activating) {
-            return Ok(Applied::Unchanged);
-        }
-        if let Some(command) = &self.refreshcmd {
-            return self.run_refreshcmd(command, &unit, context).await;
-        }
+        let is_running = matches!(unit.active, ActiveState::Active | ActiveState::Reloading | ActiveState::Activating);
+        let applied = match &self.refreshcmd {
+            _ if !is_running => self.refresh_stopped(&sockets, context).await?,
+            Some(command) => self.run_refreshcmd(command, &unit, context).await?,
+            None => self.refresh_running(&unit, &sockets, context).await?,
+        };
+        Ok(match applied {
+            Applied::Changed { summary, .. } => {
+                Applied::changed(self.with_port_warning(summary.into(), &sockets).await?)
+            }
+            unchanged => self.port_warning(&sockets).await.map(|_| unchanged)?,
+        })
+    }
+
+    /// The next connection starts the service with its new configuration, but only on the port of its socket.
+    async fn refresh_stopped(&self, sockets: &PortSockets<'_>, context: &ApplyContext) -> Result<Applied, Fault> {
+        Ok(match &sockets.update(None, context).await?[..] {
+            [] => Applied::Unchanged,
+            restarted => Applied::changed(format!("restarted {}", restarted.join(", "))),
+        })
+    }
+
+    /// Logs and returns why a configured port is not in effect.
+    async fn port_warning(&self, sockets: &PortSockets<'_>) -> Result<Option<String>, Fault> {
+        let remedy = match self.refreshcmd.is_some() || self.on_refresh == Some(RefreshAction::Reload) {
+            true => "Use `refresh: restart`, and run `systemctl daemon-reload` before you restart the socket by hand",
+            false => "Set ListenStream= in a drop-in of the socket, or stop and disable the socket",
+        };
+        let problem = sockets.ignored_ssh_ports().await?;
+        Ok(problem.inspect(|problem| tracing::warn!("svc: {}: {problem}. {remedy}", self.unit)))
+    }
+
+    async fn with_port_warning(&self, done: String, sockets: &PortSockets<'_>) -> Result<String, Fault> {
+        Ok(match self.port_warning(sockets).await? {
+            Some(problem) => format!("{done}, but {problem}"),
+            None => done,
+        })
+    }
+
+    async fn refresh_running(
+        &self,
+        unit: &SystemdUnit,
+        sockets: &PortSockets<'_>,
+        context: &ApplyContext,
+    ) -> Result<Applied, Fault> {
         self.run_check(context).await?;
+        if self.on_refresh != Some(RefreshAction::Reload) {
+            let restarted = sockets.update(Some(&unit.id), context).await?;
+            if restarted == [&unit.id] {
+                return Ok(Applied::changed("restarted"));
+            } else if !restarted.is_empty() {
+                self.environment.record(&self.files);
+                self.confirm_running("restart", context).await?;
+                return Ok(Applied::changed(format!("restarted, together with {}", restarted.join(", "))));
+            }
+        }
         // Between two automatic restarts, no process runs that could reload anything.
-        if !unit.awaits_restart() && self.reload_suffices(&unit).await? {
+        if !unit.awaits_restart() && self.reload_suffices(unit).await? {
             match self.run_job(JobType::Reload, "reload", context).await {
                 Ok(true) => {
                     self.confirm_running("reload", context).await?;
-                    return self.report_refresh("reloaded", &unit).await;
+                    return self.report_refresh("reloaded", unit).await;
                 }
                 Ok(false) => return Err(job_replaced_fault("reload")),
                 // It has just ended, and systemd is about to restart it.

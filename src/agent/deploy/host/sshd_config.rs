@@ -3,20 +3,18 @@
 use std::path::Path;
 
 use mgmt_engine::Id;
+use mgmt_host::system::accounts::sshd_config::{DROP_IN_DIRECTORY, MAIN_FILE};
 use mgmt_mesh::messages::printable;
 
 use crate::service::index::{HostIndex, MemberUse};
 
 const SSH_DIRECTORY: &str = "/etc/ssh";
-const MAIN_FILE: &str = "/etc/ssh/sshd_config";
-const INCLUDED_DIRECTORY: &str = "/etc/ssh/sshd_config.d";
-
 /// A directory counts only if its resource manages the files in it.
 fn is_sshd_config(path: &Path, members: Option<MemberUse>) -> bool {
-    if path == Path::new(SSH_DIRECTORY) || path == Path::new(INCLUDED_DIRECTORY) {
+    if path == Path::new(SSH_DIRECTORY) || path == Path::new(DROP_IN_DIRECTORY) {
         members.is_some()
     } else {
-        path == Path::new(MAIN_FILE) || path.starts_with(INCLUDED_DIRECTORY)
+        path == Path::new(MAIN_FILE) || path.starts_with(DROP_IN_DIRECTORY)
     }
 }
 

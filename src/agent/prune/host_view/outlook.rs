@@ -6,10 +6,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use mgmt_host::HostServices;
-use mgmt_host::system::accounts::config_files::ConfigFiles;
+use mgmt_host::system::accounts::config_files::{ConfigFiles, PresentFiles};
 use mgmt_host::system::paths::RealPaths;
 use mgmt_resources::kind::{FilePart, ResourceRelations};
-use mgmt_resources::remnants::access::PresentFiles;
 use mgmt_resources::remnants::{part_removal, read_edited};
 use mgmt_resources::things::{Sign, Thing};
 use mgmt_resources::traits::Subject;

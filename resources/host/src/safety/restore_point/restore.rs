@@ -102,7 +102,12 @@ pub async fn restore(directory: &Path, paused: &[PathBuf]) -> RestoreOutcome {
         results.push(result.map(drop));
     }
     results.extend(reload_managers(&entries).await);
-    for unit in units() {
+    // A service gets its port from its socket when it starts.
+    let (sockets, others): (Vec<_>, Vec<_>) = units().partition(|unit| unit.name.ends_with(".socket"));
+    for socket in &sockets {
+        results.push(stop_service_of(socket, &others).await);
+    }
+    for unit in sockets.into_iter().chain(others) {
         results.push(revive_unit(unit, entries.contains(&EarlierState::Restarted(unit.name.clone()))).await);
     }
     let problems = results.into_iter().filter_map(Result::err).collect();
@@ -149,6 +154,15 @@ async fn withdraw_unit(unit: &EarlierUnit) -> Result<(), Fault> {
         command_unit(unit, "disable").await?;
     }
     Ok(())
+}
+
+/// systemd refuses to start a socket while its service runs. Only a recorded service is stopped, because it is revived.
+async fn stop_service_of(socket: &EarlierUnit, recorded: &[&EarlierUnit]) -> Result<(), Fault> {
+    let triggers = unit_property(socket, "Triggers").await?;
+    match recorded.iter().find(|unit| unit.name == triggers && unit.session == socket.session) {
+        Some(service) if socket.was_running => command_unit(service, "stop").await,
+        _ => Ok(()),
+    }
 }
 
 async fn revive_unit(unit: &EarlierUnit, was_restarted: bool) -> Result<(), Fault> {

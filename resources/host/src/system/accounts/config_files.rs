@@ -3,6 +3,10 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use crate::system::files::{paths_in, read_regular};
+
+/// No configuration file comes near this size.
+const FILE_BYTES_MAX: u64 = 16 << 20;
 /// The most files that one configuration may consist of, which also ends a cycle of includes.
 const FILES_MAX: usize = 1000;
 
@@ -18,6 +22,21 @@ pub trait ConfigFiles {
     /// # Errors
     /// The directory cannot be read.
     fn list(&self, directory: &Path) -> io::Result<Vec<PathBuf>>;
+}
+
+/// The files on this host's disks.
+pub struct PresentFiles;
+
+impl ConfigFiles for PresentFiles {
+    fn read(&self, path: &Path) -> io::Result<Option<String>> {
+        Ok(read_regular(path, FILE_BYTES_MAX)?.map(|bytes| String::from_utf8_lossy(&bytes).into_owned()))
+    }
+
+    fn list(&self, directory: &Path) -> io::Result<Vec<PathBuf>> {
+        let mut paths = paths_in(directory)?;
+        paths.retain(|path| !path.is_dir());
+        Ok(paths)
+    }
 }
 
 /// Files in memory, by their paths.

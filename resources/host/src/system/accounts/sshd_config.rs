@@ -1,20 +1,28 @@
 //! Reads sshd's configuration with its includes, and finds the values that apply to an account.
 
+mod precedence;
+
 use std::collections::BTreeSet;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use super::config_files::{ConfigFiles, IncludeBudget};
 use crate::system::paths::glob::{self, NameGlob};
 
 pub const MAIN_FILE: &str = "/etc/ssh/sshd_config";
+pub const DROP_IN_DIRECTORY: &str = "/etc/ssh/sshd_config.d";
 
 /// One line of the configuration.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct SshdSetting {
     /// In lower case.
     pub keyword: String,
     pub arguments: Vec<String>,
+    /// The keyword as it is written.
+    pub spelling: String,
+    /// The file and the line, counted from 1. Empty and 0 for a line that was parsed by itself.
+    pub file: PathBuf,
+    pub line: usize,
     /// The arguments of each `Match` line that the setting is below, including those of the files that include it.
     conditions: Vec<Vec<String>>,
 }
@@ -26,7 +34,12 @@ impl SshdSetting {
         let (keyword, rest) = line.split_once(|sign: char| sign.is_whitespace() || sign == '=')?;
         let words = rest.trim_start().trim_start_matches('=').split_whitespace();
         let arguments = words.take_while(|word| !word.starts_with('#')).map(|word| word.trim_matches('"').to_owned());
-        let setting = Self { keyword: keyword.to_lowercase(), arguments: arguments.collect(), conditions: Vec::new() };
+        let setting = Self {
+            keyword: keyword.to_lowercase(),
+            arguments: arguments.collect(),
+            spelling: keyword.to_owned(),
+            ..Self::default()
+        };
         (!keyword.starts_with('#')).then_some(setting)
     }
 }
@@ -65,6 +78,7 @@ impl SshdClient<'_> {
 pub struct SshdConfig {
     /// In the order in which sshd reads them.
     settings: Vec<SshdSetting>,
+    files: BTreeSet<PathBuf>,
 }
 
 impl SshdConfig {
@@ -75,9 +89,33 @@ impl SshdConfig {
     pub fn read(main_file: &Path, files: &dyn ConfigFiles) -> io::Result<Option<Self>> {
         let Some(text) = files.read(main_file)? else { return Ok(None) };
         let directory = main_file.parent().unwrap_or(main_file);
-        let mut reader = Reader { files, directory, budget: IncludeBudget::default(), settings: Vec::new() };
-        reader.add(&text, &[], 0)?;
-        Ok(Some(Self { settings: reader.settings }))
+        let mut reader = Reader { files, directory, budget: IncludeBudget::default(), config: Self::default() };
+        reader.add(main_file, &text, &[], 0)?;
+        Ok(Some(reader.config))
+    }
+
+    /// Whether sshd reads this file.
+    pub fn includes(&self, file: &Path) -> bool {
+        self.files.contains(file)
+    }
+
+    /// The settings outside of `Match` blocks.
+    pub fn global(&self) -> impl Iterator<Item = &SshdSetting> {
+        self.settings.iter().filter(|setting| setting.conditions.is_empty())
+    }
+
+    /// The ports that `Port` and `ListenAddress` ask for. Empty if they leave that to the default.
+    pub fn ports(&self) -> BTreeSet<u16> {
+        let first_arguments = |keyword| self.all(keyword).filter_map(|setting| setting.arguments.first());
+        let port_of = |address: &String| {
+            let (host, port) = address.rsplit_once(':')?;
+            port.parse().ok().filter(|_| host.ends_with(']') || !host.contains(':'))
+        };
+        let of_addresses: Vec<Option<u16>> = first_arguments("listenaddress").map(port_of).collect();
+        // `Port` only applies to addresses without one.
+        let is_used = of_addresses.is_empty() || of_addresses.contains(&None);
+        let plain = first_arguments("port").filter(|_| is_used).filter_map(|port| port.parse().ok());
+        plain.chain(of_addresses.into_iter().flatten()).collect()
     }
 
     /// All settings with a keyword, which has to be in lower case.
@@ -119,14 +157,16 @@ struct Reader<'a> {
     /// Where relative includes start.
     directory: &'a Path,
     budget: IncludeBudget,
-    settings: Vec<SshdSetting>,
+    config: SshdConfig,
 }
 
 impl Reader<'_> {
     /// A `Match` block ends with its file.
-    fn add(&mut self, text: &str, outer: &[Vec<String>], depth: usize) -> io::Result<()> {
+    fn add(&mut self, file: &Path, text: &str, outer: &[Vec<String>], depth: usize) -> io::Result<()> {
+        self.config.files.insert(file.to_owned());
         let mut conditions = outer.to_vec();
-        for setting in text.lines().filter_map(SshdSetting::parse) {
+        for (setting, line) in text.lines().zip(1..).filter_map(|(text, line)| Some((SshdSetting::parse(text)?, line)))
+        {
             match &*setting.keyword {
                 "match" => conditions = [outer, &[setting.arguments]].concat(),
                 "include" => {
@@ -134,7 +174,10 @@ impl Reader<'_> {
                         self.include(&self.directory.join(pattern), &conditions, depth + 1)?;
                     }
                 }
-                _ => self.settings.push(SshdSetting { conditions: conditions.clone(), ..setting }),
+                _ => {
+                    let (file, conditions) = (file.to_owned(), conditions.clone());
+                    self.config.settings.push(SshdSetting { file, line, conditions, ..setting });
+                }
             }
         }
         Ok(())
@@ -149,7 +192,7 @@ impl Reader<'_> {
             // Wildcards skip hidden files.
             if glob.matches(&name(&path)) && (path == pattern || !name(&path).starts_with('.')) {
                 self.budget.spend(depth)?;
-                self.add(&self.files.read(&path)?.unwrap_or_default(), conditions, depth)?;
+                self.add(&path, &self.files.read(&path)?.unwrap_or_default(), conditions, depth)?;
             }
         }
         Ok(())
@@ -159,7 +202,6 @@ impl Reader<'_> {
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeMap;
-    use std::path::PathBuf;
 
     use super::*;
 
@@ -187,6 +229,18 @@ mod tests {
             assert_eq!(config.value("port", client), None);
         }
         assert!(config("Include d/*.conf", "Include d/*.conf").is_err());
+    }
+
+    #[test]
+    fn ports_come_from_port_and_from_addresses() {
+        for (text, expected) in [
+            ("", &[][..]),
+            ("Port 22\nport=2222", &[22, 2222]),
+            ("Port 22\nListenAddress [::1]:23\nListenAddress 10.0.0.1:24", &[23, 24]),
+            ("Port 22\nListenAddress fe80::1\nListenAddress localhost:24", &[22, 24]),
+        ] {
+            assert_eq!(Vec::from_iter(config(text, "").unwrap().ports()), expected, "{text}");
+        }
     }
 
     #[test]

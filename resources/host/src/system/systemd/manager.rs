@@ -303,12 +303,37 @@ impl ServiceManager {
     /// # Errors
     /// systemd cannot be reached.
     pub async fn environment_files(&self, unit: &str) -> Result<Vec<String>, Fault> {
-        let property = ("org.freedesktop.systemd1.Service", "EnvironmentFiles");
-        let reply = self.try_call(&unit::unit_path(unit), "org.freedesktop.DBus.Properties", "Get", &property).await?;
+        let files = self.list_property::<(String, bool)>(unit, "org.freedesktop.systemd1.Service", "EnvironmentFiles");
+        Ok(files.await?.into_iter().map(|(path, _)| path).collect())
+    }
+
+    /// The type and the address of everything on which a socket unit listens, such as `Stream` and `[::]:22`.
+    ///
+    /// # Errors
+    /// systemd cannot be reached.
+    pub async fn listen_addresses(&self, socket: &str) -> Result<Vec<(String, String)>, Fault> {
+        self.list_property(socket, "org.freedesktop.systemd1.Socket", "Listen").await
+    }
+
+    /// The units in a dependency of this one, such as `Triggers`.
+    ///
+    /// # Errors
+    /// systemd cannot be reached.
+    pub async fn related_units(&self, unit: &str, dependency: &str) -> Result<Vec<String>, Fault> {
+        self.list_property(unit, "org.freedesktop.systemd1.Unit", dependency).await
+    }
+
+    /// Empty if the unit has no such property.
+    async fn list_property<T>(&self, unit: &str, interface: &str, name: &str) -> Result<Vec<T>, Fault>
+    where
+        Vec<T>: for<'v> TryFrom<Value<'v>, Error = zbus::zvariant::Error>,
+    {
+        let reply =
+            self.try_call(&unit::unit_path(unit), "org.freedesktop.DBus.Properties", "Get", &(interface, name)).await?;
         let Ok(reply) = reply else { return Ok(Vec::new()) };
         let body = reply.body();
-        let files = body.deserialize::<Value<'_>>().and_then(|value| Ok(Vec::<(String, bool)>::try_from(value)?));
-        Ok(files.map_err(|error| unreadable_reply(&error))?.into_iter().map(|(path, _)| path).collect())
+        let list = body.deserialize::<Value<'_>>().and_then(|value| Ok(Vec::<T>::try_from(value)?));
+        list.map_err(|error| unreadable_reply(&error))
     }
 
     /// Changes the links of a unit at once, without a reload. Returns whether a link was created or removed.

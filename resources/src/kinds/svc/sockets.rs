@@ -1,0 +1,180 @@
+//! Moves a socket-activated service to its new port.
+//!
+//! The port belongs to the socket unit, and a generator may take it from the service's own configuration. systemd runs
+//! generators only in a reload, and opens the new port only when the socket restarts.
+
+mod listeners;
+
+use std::collections::BTreeSet;
+
+use mgmt_engine::resource::{ApplyContext, Fault};
+use mgmt_host::HostServices;
+use mgmt_host::safety::change::EarlierState;
+use mgmt_host::system::accounts::config_files::PresentFiles;
+use mgmt_host::system::accounts::sshd_config::{self, SshdConfig};
+use mgmt_host::system::blocking::run_blocking;
+use mgmt_host::system::systemd::{ActiveState, JobResult, JobType, ServiceManager, SystemdUnit};
+
+use crate::kinds::common::unit_state::keep_unit_state;
+
+use listeners::TcpListeners;
+
+const SSH_SOCKETS: [&str; 2] = ["ssh.socket", "sshd.socket"];
+/// The dependencies of a socket through which systemd restarts other units along with it.
+const RESTARTED_ALONG: [&str; 3] = ["RequiredBy", "BoundBy", "ConsistsOf"];
+
+/// What a socket unit listens on, by type and address.
+#[derive(Debug, PartialEq, Eq)]
+struct Addresses(Vec<(String, String)>);
+
+impl Addresses {
+    fn ports(&self, wanted_type: &str) -> BTreeSet<u16> {
+        let of_type = self.0.iter().filter(|(address_type, _)| address_type == wanted_type);
+        let on_network = of_type.filter(|(_, address)| address.starts_with(|c: char| c == '[' || c.is_ascii_digit()));
+        // An interface may follow the port.
+        on_network.filter_map(|(_, address)| address.rsplit_once(':')?.1.split('%').next()?.parse().ok()).collect()
+    }
+
+    fn tcp_ports(&self) -> BTreeSet<u16> {
+        self.ports("Stream")
+    }
+
+    fn has_port(&self) -> bool {
+        !self.tcp_ports().is_empty() || !self.ports("Datagram").is_empty()
+    }
+}
+
+#[derive(Debug)]
+struct PortSocket {
+    name: String,
+    /// Before mgmt has reloaded systemd.
+    addresses: Addresses,
+}
+
+/// The sockets with a port that concern a unit: the unit itself, or the active ones that start it.
+#[derive(Debug)]
+pub(super) struct PortSockets<'a> {
+    sockets: Vec<PortSocket>,
+    host: &'a HostServices,
+    session: bool,
+}
+
+impl<'a> PortSockets<'a> {
+    pub(super) async fn of(unit: &SystemdUnit, session: bool, host: &'a HostServices) -> Result<Self, Fault> {
+        let mut found = Self { sockets: Vec::new(), host, session };
+        for name in unit.triggered_by.iter().chain([&unit.id]).filter(|name| name.ends_with(".socket")) {
+            let addresses = found.addresses(name).await?;
+            if addresses.has_port() && (*name == unit.id || found.is_active(name).await?) {
+                found.sockets.push(PortSocket { name: name.clone(), addresses });
+            }
+        }
+        Ok(found)
+    }
+
+    /// Reloads systemd, and restarts each active socket whose ports have changed, or that is the unit `refreshed`. The
+    /// running service of such a socket is restarted too. Returns the names of those sockets.
+    pub(super) async fn update(&self, refreshed: Option<&str>, context: &ApplyContext) -> Result<Vec<&str>, Fault> {
+        if !self.sockets.is_empty() {
+            self.manager().reload().await?;
+        }
+        let mut restarted = Vec::new();
+        for socket in &self.sockets {
+            let name = socket.name.as_str();
+            if self.is_active(name).await? && (refreshed == Some(name) || self.is_outdated(socket).await?) {
+                self.restart(name, context).await?;
+                restarted.push(name);
+            }
+        }
+        Ok(restarted)
+    }
+
+    /// Why sshd does not listen on the ports of its configuration. Not every distribution has a generator for them.
+    pub(super) async fn ignored_ssh_ports(&self) -> Result<Option<String>, Fault> {
+        let Some(PortSocket { name, .. }) = self.sockets.iter().find(|socket| self.is_of_sshd(socket)) else {
+            return Ok(None);
+        };
+        let path = self.host.machine.path(sshd_config::MAIN_FILE);
+        let wanted = match run_blocking(move || SshdConfig::read(&path, &PresentFiles)).await? {
+            Ok(config) => config.unwrap_or_default().ports(),
+            Err(error) => return Ok(Some(format!("mgmt cannot compare sshd's ports with those of {name}: {error}"))),
+        };
+        let actual = self.addresses(name).await?.tcp_ports();
+        let listed = |ports: &BTreeSet<u16>| Vec::from_iter(ports.iter().map(u16::to_string)).join(" and ");
+        Ok((!wanted.is_empty() && wanted != actual).then(|| {
+            format!("sshd's port {} is not in effect: {name} listens on port {}", listed(&wanted), listed(&actual))
+        }))
+    }
+
+    fn manager(&self) -> &ServiceManager {
+        if self.session { self.host.systemd.session() } else { self.host.systemd.system() }
+    }
+
+    fn is_of_sshd(&self, socket: &PortSocket) -> bool {
+        !self.session && SSH_SOCKETS.contains(&socket.name.as_str())
+    }
+
+    async fn addresses(&self, socket: &str) -> Result<Addresses, Fault> {
+        self.manager().listen_addresses(socket).await.map(Addresses)
+    }
+
+    async fn is_active(&self, unit: &str) -> Result<bool, Fault> {
+        let activity = self.manager().read_activity(unit).await?.active;
+        Ok(matches!(activity, ActiveState::Active | ActiveState::Reloading | ActiveState::Activating))
+    }
+
+    /// An earlier reload may have changed the addresses already, so the kernel is asked too.
+    async fn is_outdated(&self, socket: &PortSocket) -> Result<bool, Fault> {
+        let addresses = self.addresses(&socket.name).await?;
+        let (wanted, listeners) = (addresses.tcp_ports(), run_blocking(TcpListeners::read).await??);
+        let mut is_outdated = addresses != socket.addresses || !wanted.is_subset(&listeners.ports());
+        // Other services may open further ports by themselves.
+        if self.is_of_sshd(socket) {
+            for service in self.manager().related_units(&socket.name, "Triggers").await? {
+                let pid = self.manager().type_property(&service, "MainPID").await?.and_then(|pid| pid.parse().ok());
+                is_outdated |= pid.is_some_and(|pid| !listeners.ports_of(pid).is_subset(&wanted));
+            }
+        }
+        Ok(is_outdated)
+    }
+
+    /// systemd refuses to start a socket while its service runs.
+    async fn restart(&self, socket: &str, context: &ApplyContext) -> Result<(), Fault> {
+        let (mut running, mut restarted_along) = (Vec::new(), Vec::new());
+        for service in self.manager().related_units(socket, "Triggers").await? {
+            // A connection may start it on the new port, so a rollback has to know it in any case.
+            self.keep_for_rollback(&service).await?;
+            running.extend(self.is_active(&service).await?.then_some(service));
+        }
+        self.keep_for_rollback(socket).await?;
+        for dependency in RESTARTED_ALONG {
+            restarted_along.extend(self.manager().related_units(socket, dependency).await?);
+        }
+        for service in running.iter().filter(|service| !restarted_along.contains(service)) {
+            self.run_job(JobType::Stop, "stop", service, context).await?;
+        }
+        self.run_job(JobType::Restart, "restart", socket, context).await?;
+        for service in &running {
+            self.run_job(JobType::Start, "start", service, context).await?;
+        }
+        Ok(())
+    }
+
+    async fn keep_for_rollback(&self, unit: &str) -> Result<(), Fault> {
+        keep_unit_state(self.host, self.session, unit).await?;
+        self.host.safety.change_state(EarlierState::Restarted(unit.to_owned()))
+    }
+
+    async fn run_job(&self, job: JobType, action: &str, unit: &str, context: &ApplyContext) -> Result<(), Fault> {
+        let result = match self.manager().run_job(job, unit, &context.stop).await? {
+            JobResult::Done => return Ok(()),
+            JobResult::Unknown if self.is_active(unit).await? == (job != JobType::Stop) => return Ok(()),
+            JobResult::Unknown => "unknown".to_owned(),
+            JobResult::Cancelled => "canceled".to_owned(),
+            JobResult::Other(result) => result,
+        };
+        let scope = if self.session { " --user" } else { "" };
+        Err(Fault::new(format!(
+            "systemd could not {action} {unit}: the job ended with '{result}'. See `journalctl{scope} -u {unit}`"
+        )))
+    }
+}

@@ -1,0 +1,67 @@
+//! The TCP ports on which this host listens, according to the kernel.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::{fs, io};
+
+use mgmt_engine::resource::Fault;
+use mgmt_host::system::files::paths_in;
+
+const TABLES: [&str; 2] = ["/proc/net/tcp", "/proc/net/tcp6"];
+/// The state of a listening socket in those tables.
+const LISTENING: &str = "0A";
+
+/// The port and the inode of each listening socket.
+#[derive(Debug)]
+pub(super) struct TcpListeners(Vec<(u16, String)>);
+
+impl TcpListeners {
+    /// Blocks: a busy server has long tables.
+    ///
+    /// # Errors
+    /// A table cannot be read.
+    pub(super) fn read() -> Result<Self, Fault> {
+        let mut listeners = Vec::new();
+        for table in TABLES {
+            match fs::read_to_string(table) {
+                Ok(text) => listeners.extend(text.lines().filter_map(parse_listener)),
+                // The kernel has no IPv6.
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                Err(error) => return Err(Fault::path("read", Path::new(table), error)),
+            }
+        }
+        Ok(Self(listeners))
+    }
+
+    pub(super) fn ports(&self) -> BTreeSet<u16> {
+        self.0.iter().map(|(port, _)| *port).collect()
+    }
+
+    /// The ports of one process. One that has ended, or belongs to another user, has none.
+    pub(super) fn ports_of(&self, pid: u32) -> BTreeSet<u16> {
+        let descriptors = paths_in(Path::new(&format!("/proc/{pid}/fd"))).unwrap_or_default();
+        let targets: BTreeSet<_> = descriptors.iter().filter_map(|path| path.read_link().ok()).collect();
+        let is_held = |inode: &String| targets.contains(Path::new(&format!("socket:[{inode}]")));
+        self.0.iter().filter(|(_, inode)| is_held(inode)).map(|(port, _)| *port).collect()
+    }
+}
+
+fn parse_listener(line: &str) -> Option<(u16, String)> {
+    let [_, local, _, LISTENING, _, _, _, _, _, inode, ..] = line.split_whitespace().collect::<Vec<_>>()[..] else {
+        return None;
+    };
+    Some((u16::from_str_radix(local.rsplit_once(':')?.1, 16).ok()?, inode.to_owned()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_listener_belongs_to_its_process() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let (port, listeners) = (listener.local_addr().unwrap().port(), TcpListeners::read().unwrap());
+        assert!(listeners.ports().contains(&port) && listeners.ports_of(std::process::id()).contains(&port));
+        assert!(!listeners.ports_of(std::os::unix::process::parent_id()).contains(&port));
+    }
+}

@@ -36,7 +36,7 @@ fn needrestart_restarts_other_services_but_no_running_apply() {
         let sshd_run = || host.sh("systemctl show -p InvocationID ssh");
         let before = sshd_run();
         let output = host.sh(&format!("rm -f /run/began /run/after; dpkg -P library; {apply} 2>&1"));
-        assert!(output.contains("3 changed"), "{output}");
+        assert!(host.read("/run/after").is_some(), "{output}");
         assert_eq!(host.sh("journalctl -qo cat -u own@unit -u mgmt-apply | grep ^Stopping || true"), "");
         assert_ne!(sshd_run(), before, "needrestart did not restart sshd");
         assert_eq!(host.sh("ls /etc/needrestart/conf.d | grep mgmt || true"), "");

@@ -56,7 +56,7 @@ fn a_directory_user_joins_and_leaves_local_groups() {
     for (resources, expected) in [
         (join, "adm sudo\n"),
         ("user: [{name: dora, groups: [adm, mail, staff]}]", "adm mail staff\n"),
-        ("user: [{name: dora, groups: [mail, staff]}]", "mail staff\n"),
+        ("user: [{name: dora, groups: [mail, staff, staffers, '20513']}]", "mail staff\n"),
     ] {
         host.expect_apply(resources, 0, &["1 changed"]);
         host.expect_apply(resources, 0, &["1 ok"]);

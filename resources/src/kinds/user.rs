@@ -309,6 +309,9 @@ impl User {
                 "it is in a directory service, so its password, expiry date and keys are managed there",
             ));
         }
+        let (host, name, desired) = (self.host.clone(), user.name.clone(), desired.clone());
+        let desired =
+            &run_blocking(move || memberships::without_directory_groups(&name, desired, &host.accounts)).await??;
         match self.group_numbers(desired).await {
             Ok(numbers) => self
                 .compare_local_groups(&user.name, compare::differences(desired, &numbers, user, &self.host.accounts)),

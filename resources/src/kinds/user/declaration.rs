@@ -77,7 +77,7 @@ root is never removed.
 
 A user that getent finds only in a directory service counts as existing. mgmt manages only that user's membership in
 local groups: `groups` and `append` apply to /etc/group, and `state: absent` removes the user from all local groups. If
-any other parameter differs, the resource fails.
+any other parameter differs, or the user is not in a listed group of the directory, the resource fails.
 
 getent reports an unreachable directory as a missing account, so mgmt remembers every user and group that a directory
 has returned on this host. If that account goes missing, mgmt does not create a local account, which would hide the

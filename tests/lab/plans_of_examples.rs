@@ -74,7 +74,11 @@ fn apply_changes_nothing_that_the_plan_has_omitted() {
     let host = &site["web1"];
     provide_node_exporter(&[host]);
     host.write("/srv/site/graph.yaml", GRAPH);
+    host.write("/etc/ssh/sshd_config.d/50-cloud-init.conf", "PasswordAuthentication yes\n");
     assert!(assert_plan_shows_all(host, "a fresh host") >= 10);
+    // The module `security` wins over cloud-init, and keeps the distribution's sources of updates.
+    host.sh("sshd -T | grep -x 'passwordauthentication no'
+        cmp /usr/share/unattended-upgrades/50unattended-upgrades /etc/apt/apt.conf.d/50unattended-upgrades");
     let damages = damages(host);
     assert!(damages.len() >= 12, "{damages:?}");
     print_result(&format!("the drift before the plans has MGMT_SEED={}", first_seed()));

@@ -32,10 +32,7 @@ resources:
     state: exists
   # sshd uses the first value that it reads, so this drop-in overrides the packaged file and cloud-init's drop-in.
   - path: /etc/ssh/sshd_config.d/00-security.conf
-    content: |
-      {% for key, value in sshd|items %}
-      {{ key }} {{ value }}
-      {% endfor %}
+    template: sshd.conf.j2
     check: sshd -t -f %
     after:
     - pkg[tools]

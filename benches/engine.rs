@@ -108,7 +108,7 @@ fn time_in_degree_order(count: usize, edges: &[(usize, usize)]) -> Duration {
 fn engine(runtime: &tokio::runtime::Runtime) -> Engine {
     let options = ScheduleOptions { noop: false, recheck: true, converged: Duration::ZERO };
     Engine::start(
-        Config { options, workers: None },
+        Config { options, workers: None, clock: mgmt_engine::Clock::start() },
         runtime.handle().clone(),
         Box::new(NullObserver),
         Box::new(NullObserver),

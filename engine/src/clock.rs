@@ -23,6 +23,12 @@ impl Moment {
         Duration::from_nanos(self.0.saturating_sub(earlier.0))
     }
 
+    /// This moment minus a duration, but not before the start.
+    #[must_use]
+    pub fn before(self, duration: Duration) -> Self {
+        Self(self.0.saturating_sub(u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)))
+    }
+
     /// This moment plus a duration; saturates after 584 years.
     #[must_use]
     pub fn after(self, duration: Duration) -> Self {
@@ -45,6 +51,11 @@ impl Clock {
     /// The present moment.
     pub fn now(&self) -> Moment {
         Moment(u64::try_from(self.start.elapsed().as_nanos()).unwrap_or(u64::MAX))
+    }
+
+    /// The instant of one of this clock's moments.
+    pub fn instant(&self, moment: Moment) -> Instant {
+        self.start + moment.since(Moment::START)
     }
 
     /// Wall-clock time, for display and records only, never for ordering or waiting.

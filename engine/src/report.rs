@@ -18,6 +18,9 @@ pub struct Report {
     pub at: Moment,
     /// What happened.
     pub kind: ReportKind,
+    /// The earliest moment of the change behind its latest event. `None` if no event has asked for the check, or if the
+    /// vertex differed already.
+    pub drift_start: Option<Moment>,
 }
 
 /// What happened to a vertex.

@@ -79,6 +79,8 @@ pub struct Config {
     pub options: ScheduleOptions,
     /// Largest number of worker threads; `None`: depends on the number of cores.
     pub workers: Option<usize>,
+    /// The clock of all moments in reports and snapshots.
+    pub clock: Clock,
 }
 
 /// State of the engine and of every vertex at one moment.
@@ -173,7 +175,7 @@ impl Engine {
             failure_store: Mutex::default(),
             failures_version: AtomicU64::new(0),
             tried_failures_version: AtomicU64::new(0),
-            clock: Clock::start(),
+            clock: config.clock,
             runtime,
             cores: cores.min(count),
             state: latest::Sender::new(EngineState::Working),

@@ -586,8 +586,9 @@ impl Schedule {
     }
 
     fn push_reports(&mut self, slot: u32, kinds: Vec<ReportKind>, now: Moment) {
-        let id = &self.vertices[slot as usize].id;
-        self.reports.extend(kinds.into_iter().map(|kind| Report { id: id.clone(), at: now, kind }));
+        let ScheduledVertex { id, drift_start, .. } = &self.vertices[slot as usize];
+        let report = |kind| Report { id: id.clone(), at: now, kind, drift_start: *drift_start };
+        self.reports.extend(kinds.into_iter().map(report));
     }
 
     fn delay(&mut self, slot: u32, until: Moment) {

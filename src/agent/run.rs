@@ -184,7 +184,7 @@ pub fn run(mut settings: RunSettings, host: &Arc<HostServices>, program_start: I
                 agent.exchange.follow(&mut graph);
                 agent.start_mesh_if_needed(graph.needs_mesh)?;
                 agent.site_watch.edits.accept(&agent.site.paths());
-                agent.yield_like_the_service();
+                agent.use_machine_settings();
                 agent.warn_of_upgrade(&graph);
                 agent.add_removals(&mut graph);
                 agent.apply_graph(graph);

@@ -11,6 +11,7 @@ use tokio::sync::{broadcast, watch};
 
 use mgmt_engine::report::{Report, ReportKind};
 use mgmt_engine::resource::Cause;
+use mgmt_host::system::watches::origins::Origin;
 
 use crate::time::{as_millis_f64, rfc3339};
 use crate::wording::{EventCause, EventKind, describe_drift, describe_planned, describe_repair};
@@ -52,6 +53,9 @@ pub struct EventRecord {
     /// Duration of the repair, or the time until the next attempt, in milliseconds.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub took_ms: Option<f64>,
+    /// The process that caused the drift.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub origin: Option<Box<Origin>>,
 }
 
 impl EventRecord {
@@ -67,6 +71,7 @@ impl EventRecord {
             text: None,
             since_event_ms: None,
             took_ms: None,
+            origin: None,
         }
     }
 
@@ -139,7 +144,18 @@ impl fmt::Display for EventRecord {
             EventKind::Settled => f.write_str("no longer contested: unchanged for a minute"),
             other if text.is_empty() => f.write_str(other.word()),
             other => write!(f, "{}: {text}", other.word()),
-        }
+        }?;
+        f.write_str(&describe_origin(&self.event, self.origin.as_deref()))
+    }
+}
+
+/// The words that end the line of an event, if its origin is known.
+pub fn describe_origin(event: &EventKind, origin: Option<&Origin>) -> String {
+    match (origin, event) {
+        (None, _) => String::new(),
+        // These lines end with the cause: `(drift) by sed`.
+        (Some(origin), EventKind::Changed | EventKind::WouldChange) => format!(" {origin}"),
+        (Some(origin), _) => format!("; changed {origin}"),
     }
 }
 
@@ -221,6 +237,13 @@ impl EventHistory {
         self.latest.send_replace(history.total);
     }
 
+    /// The origin of the latest event of a resource that has one, among its last `last` events.
+    pub fn recent_origin(&self, resource: &str, last: usize) -> Option<Box<Origin>> {
+        let history = self.history.lock();
+        let events = history.events.iter().rev().filter(|event| event.resource == resource);
+        events.take(last).find_map(|event| event.origin.clone())
+    }
+
     /// The last `last` events, and a receiver for all later ones.
     pub fn follow(&self, last: usize) -> (Vec<EventRecord>, broadcast::Receiver<EventRecord>) {
         let history = self.history.lock();
@@ -273,16 +296,18 @@ impl Default for EventHistory {
 
 impl EventRecord {
     fn bytes(&self) -> usize {
-        let Self { resource, cause, drift, text, .. } = self;
+        let Self { resource, cause, drift, text, origin, .. } = self;
         let cause = cause.as_ref().map(ToString::to_string);
         let texts = [Some(resource), cause.as_ref(), drift.as_ref(), text.as_ref()];
-        EVENT_BYTES + texts.into_iter().flatten().map(String::len).sum::<usize>()
+        let origin = origin.as_ref().map_or(0, |origin| EVENT_BYTES + origin.bytes());
+        EVENT_BYTES + origin + texts.into_iter().flatten().map(String::len).sum::<usize>()
     }
 
     /// A copy with texts shortened to fit on a page.
     #[must_use]
     pub fn shortened(&self) -> Self {
         let mut event = self.clone();
+        event.origin.iter_mut().for_each(|origin| origin.shorten());
         let Self { host: _, time, resource, event: name, cause, drift, text, .. } = &mut event;
         let name = if let EventKind::Other(word) = name { Some(word) } else { None };
         let cause =
@@ -313,7 +338,7 @@ mod tests {
 
     fn event(n: usize) -> EventRecord {
         let id = mgmt_engine::Id::new("noop", &n.to_string());
-        let report = Report { id, at: mgmt_engine::Moment::START, kind: ReportKind::Recovered };
+        let report = Report { id, at: mgmt_engine::Moment::START, kind: ReportKind::Recovered, drift_start: None };
         EventRecord::from_report(&report, SystemTime::UNIX_EPOCH)
     }
 

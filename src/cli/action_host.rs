@@ -8,6 +8,7 @@ use mgmt_agent::deploy::messages::OperatorRequest;
 use mgmt_agent::prune::{PruneAnswer, PruneRequest};
 use mgmt_agent::service::history::entry::HistoryEntry;
 use mgmt_agent::service::index::HostIndex;
+use mgmt_base::control::connect_to_agent;
 use mgmt_base::failure::Failure;
 use mgmt_fleet::deploy::link::AgentLink;
 use mgmt_fleet::reach::AgentReach;
@@ -31,6 +32,11 @@ impl ActionHost for OperatedHost {
 
     fn index(&self) -> Result<Arc<HostIndex>, Failure> {
         Self::index(self).map(Arc::new)
+    }
+
+    fn origins_limitation(&self) -> Option<String> {
+        // The history can be read without an agent.
+        connect_to_agent(&self.args).and_then(|agent| agent.local_status()).ok()?.watches.origins_limitation
     }
 
     fn add_to_history(&self, entries: Vec<HistoryEntry>) -> Result<(), Failure> {

@@ -234,7 +234,7 @@ impl PendingRefreshStore for NullRefreshStore {
 async fn apply(graph: Graph) -> (Vec<VertexDetails>, Vec<Report>) {
     let heard = ReportRecorder::default();
     let options = EngineOptions { noop: false, recheck: false, converged: Duration::ZERO };
-    let config = Config { options, workers: Some(2) };
+    let config = Config { options, workers: Some(2), clock: mgmt_engine::Clock::start() };
     let runtime = tokio::runtime::Handle::current();
     let engine = Engine::start(config, runtime, Box::new(heard.clone()), Box::new(NullRefreshStore)).unwrap();
     engine.replace(graph, &BTreeSet::new());

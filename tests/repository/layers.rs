@@ -59,7 +59,14 @@ const DOORS: &[(&str, &[&str])] = &[
     ("similar", &["src/base/diff"]),
     ("hyper", &["src/agent/service/http", "src/etcd/server"]),
     ("prost", &["src/etcd/codec", "src/etcd/messages"]),
-    ("nix", &["resources/host/src/system/files/writers", "src/agent/service/program"]),
+    (
+        "nix",
+        &[
+            "resources/host/src/system/files/writers",
+            "resources/host/src/system/watches/origins/fanotify",
+            "src/agent/service/program",
+        ],
+    ),
     ("prometheus_client", &["src/agent/service/metrics"]),
     (
         "base64",

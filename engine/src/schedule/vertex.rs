@@ -23,6 +23,9 @@ use crate::schedule::convergence::Activity;
 use crate::schedule::echoes::EchoDetector;
 use crate::schedule::repair_chain::RepairChain;
 
+/// A watch is taken to report a change within this time.
+const EVENT_DELAY_MAX: Duration = Duration::from_secs(1);
+
 /// Identifies one request for cluster semaphores.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SemaphoreRequestId(pub(crate) u64);
@@ -141,6 +144,10 @@ pub(crate) struct ScheduledVertex {
     refresh_done: u64,
     /// When the first event came since the vertex was last clean.
     raised_at: Option<Moment>,
+    /// When it was last found or made right, unless a later check has left a difference.
+    right_at: Option<Moment>,
+    /// See [`Report::drift_start`](crate::report::Report::drift_start).
+    pub(crate) drift_start: Option<Moment>,
     /// When the last event came, until a check begins.
     last_raised_at: Option<Moment>,
     /// How often something other than its watch has asked for a check.
@@ -215,6 +222,8 @@ impl ScheduledVertex {
             refresh_started: 0,
             refresh_done: 0,
             raised_at: None,
+            right_at: None,
+            drift_start: None,
             last_raised_at: None,
             full_checks: 0,
             drift: String::new(),
@@ -308,7 +317,11 @@ impl ScheduledVertex {
         }
         self.raised_revision = revision;
         self.full_checks = self.full_checks.wrapping_add(u32::from(cause != Cause::Drift));
-        self.raised_at.get_or_insert(now);
+        if self.raised_at.is_none() {
+            let right_at = self.right_at.filter(|_| cause == Cause::Drift);
+            self.drift_start = right_at.map(|moment| moment.max(now.before(EVENT_DELAY_MAX)));
+            self.raised_at = Some(now);
+        }
         self.last_raised_at = self.last_raised_at.max(Some(now));
         if let Some(detector) = self.flap_detector.as_mut().filter(|detector| detector.is_contested()) {
             detector.record_change(now);
@@ -344,6 +357,7 @@ impl ScheduledVertex {
     /// Records that a predecessor changed, over a notify edge.
     pub(crate) fn request_refresh(&mut self, revision: u64) {
         self.set_cause(Cause::Refresh);
+        self.drift_start.take_if(|_| self.raised_at.is_none());
         self.full_checks = self.full_checks.wrapping_add(1);
         self.only_polled = false;
         self.reported_fault = None;
@@ -410,7 +424,10 @@ impl ScheduledVertex {
         report: &mut impl FnMut(ReportKind),
     ) -> FollowUp {
         let drift = match summary {
-            CheckSummary::Converged => return self.converged(noop, report),
+            CheckSummary::Converged => {
+                self.right_at = Some(now);
+                return self.converged(noop, report);
+            }
             CheckSummary::Drifted(drift, ..) => drift,
             CheckSummary::Deferred(deferral) => return self.defer(deferral, now, report),
         };
@@ -454,6 +471,7 @@ impl ScheduledVertex {
     fn finish_check(&mut self, state: LastCheck) -> FollowUp {
         self.checked_revision = self.checking_revision;
         self.last_check = state;
+        self.right_at.take_if(|_| state != LastCheck::Clean);
         self.deferral = None;
         self.lacks_something = false;
         self.attempts = 0;
@@ -497,7 +515,7 @@ impl ScheduledVertex {
             return (self.defer(deferral, now, report), true);
         }
         // The report of the change also tells that an earlier failure is over.
-        self.last_check = LastCheck::Clean;
+        (self.last_check, self.right_at) = (LastCheck::Clean, Some(start));
         let next = self.converged(false, report);
         if self.raised_revision != self.checked_revision {
             // The repair made it clean, so the events that came meanwhile are a new drift.

@@ -134,7 +134,7 @@ impl TestEngine {
     fn converging(converged: Duration) -> Self {
         let reports = RecordingObserver::default();
         let options = ScheduleOptions { noop: false, recheck: false, converged };
-        let config = Config { options, workers: None };
+        let config = Config { options, workers: None, clock: mgmt_engine::Clock::start() };
         let runtime = tokio::runtime::Handle::current();
         let engine = Engine::start(config, runtime, Box::new(reports.clone()), Box::new(NoRefreshStore));
         Self {

@@ -122,6 +122,9 @@ pub struct WhoAnswer {
     /// As [`HistoryPage::damaged`].
     #[serde(skip_serializing_if = "is_default")]
     pub damaged: u64,
+    /// Why changes have no origin.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub origins_limitation: Option<String>,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -150,6 +153,7 @@ impl WhoAnswer {
         if self.omitted > 0 {
             lines.push(format!("{} more did not fit in the response: specify a single resource", self.omitted));
         }
+        lines.extend(self.origins_limitation.clone());
         lines
     }
 }
@@ -173,7 +177,7 @@ pub fn who(host: &impl ActionHost, target: &ResourceSelector) -> Result<WhoAnswe
     };
     let mut resources = selected.iter().map(declared).collect();
     let omitted = omitted + keep_within(&mut resources, room / 4) + keep_within(&mut pauses, room / 4);
-    Ok(WhoAnswer { resources, pauses, changes, omitted, damaged })
+    Ok(WhoAnswer { resources, pauses, changes, omitted, damaged, origins_limitation: host.origins_limitation() })
 }
 
 #[cfg(test)]

@@ -22,6 +22,9 @@ pub trait ActionHost: Sync {
 
     fn index(&self) -> Result<Arc<HostIndex>, Failure>;
 
+    /// Why the agent cannot tell who causes drift.
+    fn origins_limitation(&self) -> Option<String>;
+
     fn add_to_history(&self, entries: Vec<HistoryEntry>) -> Result<(), Failure>;
 
     /// Makes the agent obey the pauses and confirmations on disk. Returns whether an agent runs.

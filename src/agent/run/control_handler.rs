@@ -178,6 +178,7 @@ impl AgentControlHandler {
             awaits: vertex.waiting_for.clone(),
             waits_for: vertex.waits_for.iter().map(ToString::to_string).collect(),
             running_ms: vertex.running_since.and_then(|moment| snapshot.now.since(moment).as_millis().try_into().ok()),
+            origin: self.rival_of(vertex),
         };
         let (listed, mut postponed): (Vec<_>, Vec<_>) =
             snapshot.vertices.iter().partition(|vertex| all || !vertex.state.is_right());
@@ -226,6 +227,7 @@ impl AgentControlHandler {
                 polled: watches.polled,
                 overflows: watches.overflows,
                 shortage: watches.shortage.map(str::to_owned),
+                origins_limitation: self.host.watches.origins_limitation(),
             },
             peers: None,
         }

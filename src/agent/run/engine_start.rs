@@ -49,7 +49,9 @@ pub(super) fn start_engine(
         host,
         settings.operator.clone(),
     )?;
+    let clock = Clock::start();
     let reporter = EventReporter {
+        clock,
         events: Arc::clone(&events),
         counters: Arc::clone(&counters),
         status_file: settings.status_file.take_if(|_| !settings.mesh_converged),
@@ -63,7 +65,7 @@ pub(super) fn start_engine(
         recheck: !settings.exit_when_converged,
         converged: settings.idle_time,
     };
-    let config = Config { options, workers: None };
+    let config = Config { options, workers: None, clock };
     let engine = Engine::start(config, Handle::current(), Box::new(reporter), Box::new(refresh_file.clone()))
         .map(Arc::new)
         .map_err(|error| operation_failure("start threads", &error))?;

@@ -59,6 +59,8 @@ pub(super) struct EventReporter {
     pub(super) records: Arc<HostRecords>,
     /// Whether events go to the journal with fields of their own.
     pub(super) uses_journal: bool,
+    /// The clock of the engine.
+    pub(super) clock: Clock,
 }
 
 impl Observer for EventReporter {
@@ -106,6 +108,7 @@ impl EventReporter {
         {
             event.cause = Some(EventCause::Collected(host));
         }
+        event.origin = self.records.origins.attribute(report, &event, &self.records.index(), &self.clock);
         match &self.listener {
             Some(listen) => listen(&event),
             None => self.log_event(report, &event),

@@ -1,5 +1,7 @@
 //! The records of a run that outlast it or leave the host: index, history, undo store, metrics and hooks.
 
+mod notices;
+mod origins;
 mod problem_notes;
 pub mod state_files;
 
@@ -20,6 +22,7 @@ use tokio::sync::{Notify, mpsc, watch};
 use tokio::task::{JoinSet, block_in_place};
 use tokio::time::{Instant, sleep};
 
+use self::origins::DriftOrigins;
 use self::problem_notes::ProblemNotes;
 use crate::service::history::entry::HistoryEntry;
 use crate::service::history::files::HistoryFiles;
@@ -56,6 +59,7 @@ pub(crate) struct HostRecords {
     /// Read from the history when it is first needed.
     earlier_change: OnceLock<Option<String>>,
     pub(super) hooks: AgentHooks,
+    pub(super) origins: DriftOrigins,
     pub(super) repairs: RepairMetrics,
     pub(super) host: Arc<HostServices>,
     index: watch::Sender<Arc<HostIndex>>,
@@ -86,6 +90,7 @@ impl HostRecords {
             problem_notes: Mutex::default(),
             earlier_change: OnceLock::new(),
             hooks: AgentHooks::default(),
+            origins: DriftOrigins::new(Arc::clone(host), directory),
             repairs: RepairMetrics::default(),
             host: Arc::clone(host),
             saved_index: Mutex::new(Arc::downgrade(&index)),

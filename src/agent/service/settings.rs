@@ -59,6 +59,9 @@ pub struct AgentSettings {
     /// The programs that repairs wait for.
     #[serde(default)]
     pub yield_to: yield_to::YieldSettings,
+    /// Whether the agent records who causes drift, and tells them.
+    #[serde(default)]
+    pub origins: OriginsMode,
     /// How many earlier versions of files are kept.
     #[serde(with = "super::limits::UndoKeys")]
     pub undo: UndoLimits,
@@ -73,6 +76,17 @@ pub struct AgentSettings {
     pub on_failure: HookCommand,
     /// Runs when a departure is repaired.
     pub on_drift: HookCommand,
+}
+
+/// The values of the setting `origins`.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum OriginsMode {
+    /// Record who causes drift, and write a notice to their terminal.
+    #[default]
+    Tell,
+    Record,
+    Off,
 }
 
 /// The mesh options of `run`, by their names.

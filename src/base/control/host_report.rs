@@ -115,6 +115,9 @@ pub struct ResourceDetails {
     /// The difference that a pause or `noop` keeps from being repaired.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub drift: Option<String>,
+    /// Who has recently changed it, if it is contested, such as `by cp, cron.service`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub changed_by: Option<String>,
     /// The difference of its contents, as `plan` shows it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub diff: Option<String>,

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use mgmt_engine::report::VertexState;
+use mgmt_host::system::watches::origins::Origin;
 use serde::{Deserialize, Serialize};
 
 use super::health::HostHealth;
@@ -106,6 +107,9 @@ pub struct ResourceStatus {
     /// Some predecessors that are not clean.
     pub waits_for: Vec<String>,
     pub running_ms: Option<u64>,
+    /// Who has recently changed it, if it is contested.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub origin: Option<Box<Origin>>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -131,6 +135,9 @@ pub struct WatchStatus {
     pub overflows: u64,
     /// Why the kernel watches fewer directories than needed, with the remedy.
     pub shortage: Option<String>,
+    /// Why the origins of drift are missing. Only `doctor` and `who` show it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub origins_limitation: Option<String>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

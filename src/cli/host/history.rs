@@ -122,12 +122,6 @@ pub(in crate::cli) fn who(args: &WhoArgs) -> Result<Exit, Failure> {
         return args.output.print(&print::versioned(answer), &mut stdout()).map(|()| Exit::Done);
     }
     answer.lines(target).into_iter().try_for_each(print_line)?;
-    if let ResourceSelector::Path(_) = target {
-        print_line(format!(
-            "mgmt cannot tell which other process changed the file. If you have an audit rule, run: ausearch -f \
-             {target}"
-        ))?;
-    }
     Ok(Exit::Done)
 }
 

@@ -182,6 +182,9 @@ fn resource_line(resource: &ResourceStatus, style: ResultStyle) -> String {
     } else if let Some(drift) = &resource.drift {
         text += &format!(": {}", Escaped(&describe_drift(drift)));
     }
+    if let Some(origin) = &resource.origin {
+        text += &format!(": recently changed {}", Printable(&origin.to_string()));
+    }
     let colour = match facts.grade(Consumer::Check) {
         Grade::Critical => Colour::Red,
         Grade::Ok if facts.state.is_right() => Colour::Green,

@@ -166,7 +166,8 @@ mod tests {
 
     #[test]
     fn a_page_of_long_texts_fits_into_an_answer() {
-        let report = Report { id: Id::new("noop", "a"), at: Moment::START, kind: ReportKind::Recovered };
+        let report =
+            Report { id: Id::new("noop", "a"), at: Moment::START, kind: ReportKind::Recovered, drift_start: None };
         let event = EventRecord::from_report(&report, SystemTime::UNIX_EPOCH);
         let events = EventHistory::new();
         for _ in 0..100 {

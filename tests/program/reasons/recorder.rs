@@ -222,7 +222,7 @@ pub(super) struct Chain {
 
 fn start_engine(runtime: &Handle, stored: &StoredRefreshes) -> Engine {
     let options = ScheduleOptions { noop: false, recheck: true, converged: Duration::ZERO };
-    let config = Config { options, workers: Some(1) };
+    let config = Config { options, workers: Some(1), clock: mgmt_engine::Clock::start() };
     Engine::start(config, runtime.clone(), Box::new(NoObserver), Box::new(stored.clone())).unwrap()
 }
 

@@ -9,8 +9,10 @@
 //! memory mapping before the file is closed, and `truncate(2)` by path. This module must not know what a resource is,
 //! nor the schedule. It only stores signals and raises them, and records the paths of events for those who ask.
 
+mod bursts;
 mod kernel;
 mod mounts;
+pub mod origins;
 pub mod polls;
 pub mod procfs;
 mod reader;
@@ -32,6 +34,7 @@ use rustix::event::EventfdFlags;
 use crate::system::paths::{is_normalized, normalize_path, split_path};
 use crate::system::watches::kernel::KernelWatches;
 use crate::system::watches::mounts::MountWatch;
+use crate::system::watches::origins::OriginObserver;
 use crate::system::watches::reader::{EventReader, WatchShared};
 use crate::system::watches::registry::{FollowedId, WatchRegistry};
 use crate::system::watches::touched::TouchedPaths;
@@ -244,6 +247,41 @@ impl FileWatches {
     pub fn stop_before_exit(&self) {
         self.0.0.stop();
         self.0.0.registry().remove_kernel_watches();
+    }
+
+    /// Starts or stops recording which processes change the watched paths.
+    pub fn observe_origins(&self, is_wanted: bool) {
+        let mut registry = self.0.0.registry();
+        let mut origins = self.0.0.origins.lock();
+        if origins.is_some() == is_wanted {
+            return;
+        }
+        if let Some(Ok(observer)) = std::mem::replace(&mut *origins, is_wanted.then(OriginObserver::start)) {
+            observer.stop();
+        }
+        drop(origins);
+        registry.set_observer(self.origins());
+    }
+
+    /// `None` unless origins are being recorded.
+    pub fn origins(&self) -> Option<Arc<OriginObserver>> {
+        self.0.0.origins.lock().clone()?.ok()
+    }
+
+    /// Why origins are missing, for all paths or for some, as a sentence for users.
+    pub fn origins_limitation(&self) -> Option<String> {
+        let origins = self.0.0.origins.lock().clone();
+        let (what, reason) = match origins {
+            None => ("a resource".to_owned(), "the setting `origins` is off".to_owned()),
+            Some(Err(reason)) => ("a resource".to_owned(), reason),
+            Some(Ok(observer)) => {
+                let refused = observer.marks.refused();
+                let others = if refused.len() > 1 { " and other directories" } else { "" };
+                let what = format!("the files in {}{others}", refused.first()?.display());
+                (what, "this kernel's fanotify does not support their file system".to_owned())
+            }
+        };
+        Some(format!("mgmt cannot tell who changes {what}: {reason}. Repairs are not affected"))
     }
 
     /// Counters for `mgmt status` and for tests.

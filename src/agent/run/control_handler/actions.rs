@@ -45,6 +45,10 @@ impl ActionHost for AgentControlHandler {
         Ok(self.records.index())
     }
 
+    fn origins_limitation(&self) -> Option<String> {
+        self.host.watches.origins_limitation()
+    }
+
     fn add_to_history(&self, entries: Vec<HistoryEntry>) -> Result<(), Failure> {
         entries.into_iter().for_each(|entry| self.records.history.push(entry));
         Ok(())

@@ -15,6 +15,7 @@ use mgmt_engine::Graph;
 use mgmt_engine::reason::Reason;
 use mgmt_engine::report::{VertexDetails, VertexState};
 use mgmt_engine::runner::EngineSnapshot;
+use mgmt_host::system::watches::origins::Origin;
 use mgmt_mesh::messages::{abridged, printable};
 use tokio::task::block_in_place;
 use tokio::time::{Instant, timeout_at};
@@ -24,6 +25,8 @@ use crate::plan::{PlannedResult, plan_vertex};
 use crate::service::history::entry::HistoryEntry;
 use crate::service::pauses::HostPause;
 
+/// Not every change has a known origin, so this many events of a contested resource are searched for one.
+const RIVAL_EVENTS_MAX: usize = 20;
 const HISTORY_LINES_MAX: usize = 200;
 /// The files whose contents are compared for one answer, and the time for all of them.
 const DIFFS_MAX: usize = 20;
@@ -107,6 +110,12 @@ impl AgentControlHandler {
         if state == VertexState::Contested { note.contested_since.clone() } else { note.failing_since.clone() }
     }
 
+    /// Who keeps changing a contested resource.
+    pub(super) fn rival_of(&self, vertex: &VertexDetails) -> Option<Box<Origin>> {
+        let is_contested = failing_state(vertex) == Some(VertexState::Contested);
+        is_contested.then(|| self.events.recent_origin(&vertex.id.to_string(), RIVAL_EVENTS_MAX)).flatten()
+    }
+
     fn reported_pauses(&self) -> Vec<ReportedPause> {
         let report = |pause: &HostPause| {
             let status = pause.status();
@@ -188,6 +197,7 @@ impl AgentControlHandler {
             since: self.failing_since(vertex),
             waits_for: vertex.waiting_for.clone().or(predecessors),
             drift: self.drift_of(vertex).map(|drift| shortened(describe_drift(&drift))),
+            changed_by: self.rival_of(vertex).map(|origin| origin.to_string()),
             ..ResourceDetails::default()
         }
     }

@@ -46,7 +46,7 @@ impl Agent {
         self.operator.settings = FileSetWatch::of_paths(&self.host, files);
         // The graph may start while the settings are being written again.
         let first = self.settings.service.iter().filter_map(|start| start.settings.as_ref());
-        first.for_each(|settings| self.host.safety.programs.set_rules(settings.yield_to.rules()));
+        first.for_each(|settings| self.apply_machine_settings(settings));
         self.reload_service().await;
         // A member takes part in its mesh even without a graph.
         let decision = self.settings.mesh.as_ref().map(mgmt_mesh::MeshSettings::decide_start);
@@ -155,8 +155,8 @@ impl Agent {
         self.control.pauses.recheck_held();
     }
 
-    /// For `run` and `apply`: `yield_to` describes the machine, so it holds for every graph there.
-    pub(in crate::run) fn yield_like_the_service(&self) {
+    /// For `run` and `apply`: `yield_to` and `origins` describe the machine, so they hold for every graph there.
+    pub(in crate::run) fn use_machine_settings(&self) {
         let source = match ServiceRecord::load(&self.settings.host_directory) {
             Ok(Some(record)) => record.settings,
             _ => SettingsSource { file: self.host.machine.path(SETTINGS_FILE), options: Vec::new() },
@@ -169,11 +169,19 @@ impl Agent {
         {
             tracing::warn!("the `yield_to` list may be incomplete: {}", Escaped(problem));
         }
-        self.host.safety.programs.set_rules(loaded.settings().yield_to.rules());
+        self.apply_machine_settings(&loaded.settings());
+    }
+
+    fn apply_machine_settings(&self, settings: &AgentSettings) {
+        self.host.safety.programs.set_rules(settings.yield_to.rules());
+        // A run that ends when it has converged meets no drift.
+        if !self.settings.exit_when_converged {
+            self.control.records.origins.set_mode(settings.origins);
+        }
     }
 
     fn apply_limits(&self, new: &AgentSettings) {
-        self.host.safety.programs.set_rules(new.yield_to.rules());
+        self.apply_machine_settings(new);
         self.host.safety.removals.iter().for_each(|guard| guard.set_limit(new.removals));
         self.host.safety.undo.iter().for_each(|store| store.set_limits(new.undo));
         self.control.records.history.set_limits(new.history);

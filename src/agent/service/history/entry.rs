@@ -3,11 +3,12 @@
 use std::fmt;
 use std::path::PathBuf;
 
-use mgmt_base::event_log::EventRecord;
+use mgmt_base::event_log::{EventRecord, describe_origin};
 use mgmt_base::hex::hex;
 use mgmt_base::time::rfc3339;
 use mgmt_base::wording::{EventCause, EventKind, describe_drift, describe_planned, describe_repair};
 use mgmt_engine::Clock;
+use mgmt_host::system::watches::origins::Origin;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
@@ -52,6 +53,9 @@ pub struct HistoryEntry {
     /// The operator.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub by: Option<String>,
+    /// The process that caused the drift.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub origin: Option<Box<Origin>>,
     /// The reason or error.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub text: Option<String>,
@@ -85,7 +89,7 @@ impl HistoryEntry {
 
     /// An event of a resource.
     pub fn of_event(event: EventRecord, indexed: Option<&IndexedResource>) -> Self {
-        let EventRecord { time, resource, event, cause, drift: before, text, took_ms, .. } = event;
+        let EventRecord { time, resource, event, cause, drift: before, text, took_ms, origin, .. } = event;
         let (after, text) = if event == EventKind::Changed { (text, None) } else { (None, text) };
         let paths = indexed.map(|indexed| indexed.paths.to_vec()).filter(|paths| !paths.is_empty());
         let at = indexed.map(|indexed| indexed.at.to_string());
@@ -99,6 +103,7 @@ impl HistoryEntry {
             before,
             after,
             took_ms,
+            origin,
             text,
             ..Self::default()
         }
@@ -138,13 +143,15 @@ impl fmt::Display for HistoryEntry {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} ", self.time)?;
         self.resource.iter().try_for_each(|resource| write!(f, "{resource}: "))?;
+        let origin = describe_origin(&self.event, self.origin.as_deref());
         match (&self.event, &self.before, &self.after, &self.cause) {
             (EventKind::Changed, Some(drift), Some(summary), Some(cause)) => {
-                f.write_str(&describe_repair(drift, summary, cause, None))?;
-                self.by.iter().try_for_each(|by| write!(f, "; by {by}"))?;
+                write!(f, "{}{origin}", describe_repair(drift, summary, cause, None))?;
+                let action = if origin.is_empty() { "" } else { "applied " };
+                self.by.iter().try_for_each(|by| write!(f, "; {action}by {by}"))?;
             }
             (EventKind::WouldChange, Some(drift), _, Some(cause)) => {
-                write!(f, "{} ({})", describe_planned(drift), cause.label())?;
+                write!(f, "{} ({}){origin}", describe_planned(drift), cause.label())?;
             }
             _ => {
                 f.write_str(self.event.word())?;
@@ -152,6 +159,7 @@ impl fmt::Display for HistoryEntry {
                 self.before.iter().try_for_each(|drift| write!(f, ": {}", describe_drift(drift)))?;
                 [&self.after, &self.text].into_iter().flatten().try_for_each(|text| write!(f, ": {text}"))?;
                 self.cause.iter().try_for_each(|cause| write!(f, " ({})", cause.label()))?;
+                f.write_str(&origin)?;
             }
         }
         self.count.iter().try_for_each(|count| write!(f, "; the last of {count} such events"))

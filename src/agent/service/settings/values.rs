@@ -36,6 +36,12 @@ pub(super) fn convert_setting(key: &str, node: YamlNode<'_>, directory: &Path) -
                 .map_err(|_| invalid("expected an IP address, without a port".to_owned()))?
         ),
         "obey" => json!(text()?.parse::<ObeyedSite>().map_err(invalid)?),
+        "origins" => match &*text()?.to_ascii_lowercase() {
+            word @ ("tell" | "record" | "off") => json!(word),
+            // A YAML 1.1 tool, such as Ansible, turns `off` into `false`.
+            "false" | "no" => json!("off"),
+            _ => return Err(invalid("expected tell, record or off".to_owned())),
+        },
         "removals" => json!(convert::removal_limit(node)?),
         "undo.versions" | "undo.files" => json!(convert::count(node)?),
         "undo.days" | "history.days" => json!(convert::whole_time(node, TimeUnit::Days)?),

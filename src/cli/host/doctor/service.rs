@@ -27,6 +27,7 @@ pub(super) fn check_service(args: &HostDirArgs, status: Option<&AgentStatus>) ->
     if let Some(status) = status {
         shown.extend(ShownFinding::of_health(&health_of_agent(status)));
         shown.extend(notes(args, status).into_iter().map(|note| ShownFinding::note("notes", note)));
+        shown.extend(status.watches.origins_limitation.clone().map(|note| ShownFinding::note("origins", note)));
     }
     let mut findings = Vec::new();
     let results = [

@@ -9,7 +9,8 @@ function diffLines(diff) {
 
 function resourceList(resources, details) {
   const entries = resources.slice(0, LISTED_MAX).map(one => {
-    const lines = [one.fault, one.drift, one.waits_for && `waits for ${one.waits_for}`].filter(Boolean);
+    const lines = [one.fault, one.drift, one.changed_by && `recently changed ${one.changed_by}`,
+      one.waits_for && `waits for ${one.waits_for}`].filter(Boolean);
     const name = html("a", { href: linkTo({ find: one.resource, state: null }) }, html("code", {}, one.resource));
     const body = [name, lines.map(line => html("p", {}, line)), one.diff && diffLines(one.diff)];
     return entry(one.resource, one.standing, body, { at: placeOf(one, details), since: one.since });

@@ -58,7 +58,8 @@ async fn ask(server: &PeerQueryServer, from: u64, query: PeerQuery) -> PeerQuery
 }
 
 fn event(name: &str) -> EventRecord {
-    let report = Report { id: Id::new("noop", name), at: Moment::START, kind: ReportKind::Recovered };
+    let report =
+        Report { id: Id::new("noop", name), at: Moment::START, kind: ReportKind::Recovered, drift_start: None };
     EventRecord::from_report(&report, std::time::SystemTime::UNIX_EPOCH)
 }
 

@@ -17,6 +17,7 @@ use mgmt_engine::Clock;
 use rustix::fs::{AtFlags, CWD, FileType, Mode, OFlags, StatxFlags, statx};
 use rustix::process::{Flock, FlockType, fcntl_getlk};
 
+pub(crate) use kernel::fanotify_may_kill;
 use kernel::{KernelAnswer, ask_kernel};
 
 /// A program that has written nothing for this long only keeps the file open, as some daemons do for good.

@@ -91,6 +91,10 @@ impl AptBackend {
             .collect()
     }
 
+    pub(super) fn status_file(&self) -> std::path::PathBuf {
+        self.dpkg.status_file()
+    }
+
     pub(super) fn files(&self, name: &str) -> Vec<Box<Path>> {
         self.dpkg.files(name)
     }

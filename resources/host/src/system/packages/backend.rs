@@ -281,6 +281,11 @@ impl PackageBackend {
         }
     }
 
+    /// The file that only changes of installed packages write. rpm has none: its queries write to the database too.
+    pub(super) fn status_file(&self) -> Option<std::path::PathBuf> {
+        if let Self::Apt(apt) = self { Some(apt.status_file()) } else { None }
+    }
+
     pub(super) fn files(&self, name: &str) -> Vec<Box<Path>> {
         match self {
             Self::Apt(apt) => apt.files(name),

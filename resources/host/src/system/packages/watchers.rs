@@ -12,6 +12,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tokio::sync::watch as latest;
 use tokio::task::AbortHandle;
+use tokio::time::Instant;
 
 use mgmt_engine::resource::{Fault, Signal, SignalReceiver};
 
@@ -125,11 +126,16 @@ impl PackageWatchers {
         if watchers.task.as_ref().is_none_or(AbortHandle::is_finished) {
             let (package_watchers, notifier) = (Arc::downgrade(self), Arc::clone(&self.notifier));
             let follow_signals = self.backend.follow_signals();
+            let watches = watches.clone();
             let listen = async move {
+                let mut compared_at = Instant::now();
                 loop {
                     notifier.changed.notified().await;
                     let Some(package_watchers) = package_watchers.upgrade() else { return };
-                    package_watchers.notify_changed().await;
+                    // Fails only if the queue is gone. Then no transaction runs.
+                    package_watchers.running_transaction.clone().wait_for(Option::is_none).await.ok();
+                    let previous = std::mem::replace(&mut compared_at, Instant::now());
+                    package_watchers.notify_changed(&watches, previous).await;
                 }
             };
             watchers.task = Some(tokio::spawn(async { tokio::join!(follow_signals, listen) }).abort_handle());
@@ -181,9 +187,7 @@ impl PackageWatchers {
     }
 
     /// Compares all watched packages with their last known state, and notifies the resources of changed ones.
-    async fn notify_changed(&self) {
-        // Fails only if the queue is gone. Then no transaction runs.
-        self.running_transaction.clone().wait_for(Option::is_none).await.ok();
+    async fn notify_changed(&self, watches: &FileWatches, previous_comparison: Instant) {
         let names: Vec<_> = {
             let watchers = self.watchers.lock();
             watchers.by_number.values().map(|watcher| watcher.name.clone()).collect::<BTreeSet<_>>()
@@ -205,7 +209,7 @@ impl PackageWatchers {
             return;
         };
         let mut watchers = self.watchers.lock();
-        let mut changed = BTreeSet::new();
+        let (mut changed, mut with_new_state) = (BTreeSet::new(), Vec::new());
         for name in names {
             let current = states.remove(&name).unwrap_or_default();
             let before = watchers.known_states.get(&name);
@@ -214,6 +218,7 @@ impl PackageWatchers {
                 true => available.get(&name).and_then(|versions| versions.newest.clone()),
                 false => known_newest,
             };
+            with_new_state.extend(before.is_none_or(|before| before.state != current).then(|| name.clone()));
             let current = KnownPackageState { state: current, newest };
             if before != Some(&current) {
                 watchers.known_states.insert(name.clone(), current);
@@ -223,6 +228,9 @@ impl PackageWatchers {
         let affected = watchers.by_number.values().filter(|watcher| changed.contains(&watcher.name));
         let signals: Vec<_> = affected.map(|watcher| watcher.signal.clone()).collect();
         drop(watchers);
+        if let Some((origins, database)) = watches.origins().zip(self.backend.status_file()) {
+            origins.note_packages(&with_new_state, &database, previous_comparison);
+        }
         tracing::debug!(provider = %self.provider, packages = changed.len(), "packages have changed");
         Signal::raise_all(&signals);
     }

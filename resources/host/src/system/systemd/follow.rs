@@ -215,6 +215,17 @@ impl SignalListener {
                 }
                 SignalEffect::Nothing
             }
+            "JobNew" => {
+                let body = message.body();
+                if let Some(origins) = self.watches.origins()
+                    && let Ok((_, _, unit)) = body.deserialize::<(u32, ObjectPath<'_>, &str)>()
+                    && let Some(mut names) = self.registry.names_if_not_muted(&unit_path(unit))
+                {
+                    names.insert(unit.to_owned());
+                    origins.note_unit_job(names);
+                }
+                SignalEffect::Nothing
+            }
             "JobRemoved" => {
                 let body = message.body();
                 if let Ok((id, job, unit, result)) = body.deserialize::<(u32, ObjectPath<'_>, &str, &str)>() {

@@ -291,6 +291,13 @@ impl UnitSubscriptions {
         });
     }
 
+    /// The names under which the unit at this path is subscribed, unless a subscriber is changing the unit itself.
+    pub(super) fn names_if_not_muted(&self, path: &str) -> Option<BTreeSet<String>> {
+        let inner = self.lock();
+        let subscriptions = inner.by_path.get(path)?.iter().filter_map(|number| inner.subscriptions.get(number));
+        subscriptions.map(|it| (it.mute_count == 0).then(|| it.name.clone())).collect()
+    }
+
     /// Handles the end of a job. Raises subscribers that have seen the unit with this job.
     pub(super) fn handle_job_end(&self, path: &str, job: u32) {
         self.raise_matching(path, |subscription| {

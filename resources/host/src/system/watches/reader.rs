@@ -15,20 +15,15 @@ use tokio::time::Instant;
 
 use mgmt_engine::resource::Signal;
 
+use crate::system::watches::bursts::BurstDamper;
 use crate::system::watches::kernel;
 use crate::system::watches::mounts::MountWatch;
+use crate::system::watches::origins::OriginObserver;
 use crate::system::watches::registry::WatchRegistry;
 use crate::system::watches::trie::WatchTurn;
 
 /// The size of the read buffer, enough for about 2,000 events.
 const BUFFER_BYTES: usize = 64 * 1024;
-
-/// After this many waits in a row that were shorter than [`BURST_GAP`], the thread waits for [`BURST_DELAY`]. So it
-/// handles the events of a burst in batches, and does not take a core from their writer for each. A single repair causes
-/// fewer events.
-const BURST_TURNS: u32 = 12;
-const BURST_GAP: Duration = Duration::from_micros(300);
-const BURST_DELAY: Duration = Duration::from_millis(2);
 
 /// Overflows within this time of each other are logged only once.
 const OVERFLOW_BURST_SECONDS: u64 = 60;
@@ -52,6 +47,8 @@ pub(super) struct WatchShared {
     /// One for each call of [`Self::catch_up`] since the last turn.
     waiters: Mutex<Vec<mpsc::SyncSender<()>>>,
     stop: AtomicBool,
+    /// `None` while origins are not wanted. The error tells why this machine does not allow them.
+    pub(super) origins: Mutex<Option<Result<Arc<OriginObserver>, String>>>,
     /// The interval at which polled subscriptions are raised.
     pub(super) poll_seconds: u64,
 }
@@ -63,6 +60,7 @@ impl WatchShared {
             wake_event,
             waiters: Mutex::default(),
             stop: AtomicBool::new(false),
+            origins: Mutex::default(),
             poll_seconds,
         }
     }
@@ -91,6 +89,9 @@ impl WatchShared {
         self.stop.store(true, Ordering::Release);
         self.waiters.lock().clear();
         self.wake();
+        if let Some(Ok(observer)) = self.origins.lock().take() {
+            observer.stop();
+        }
     }
 }
 
@@ -119,12 +120,11 @@ impl EventReader {
         let mut poll_at: Option<Instant> = None;
         let mut overflow_logged_at: Option<Instant> = None;
         let mut delay = RECOVERY_DELAY_SECONDS;
-        let mut quick_turns = 0;
+        let mut damper = BurstDamper::default();
         loop {
             let wait_start = Instant::now();
             let reasons = self.wait(poll_at);
-            let is_quick = reasons.events && wait_start.elapsed() < BURST_GAP;
-            quick_turns = if is_quick { BURST_TURNS.min(quick_turns + 1) } else { 0 };
+            damper.note_wait(wait_start, reasons.events);
             if self.shared.stop.load(Ordering::Acquire) {
                 return;
             }
@@ -135,9 +135,7 @@ impl EventReader {
                 Ok(()) => RECOVERY_DELAY_SECONDS,
                 Err(_) => self.recover(delay),
             };
-            if quick_turns == BURST_TURNS {
-                std::thread::sleep(BURST_DELAY);
-            }
+            damper.rest();
         }
     }
 

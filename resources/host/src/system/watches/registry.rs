@@ -8,12 +8,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
 use std::path::{Component, Path, PathBuf};
+use std::sync::Arc;
 
 use foldhash::{HashMap, HashMapExt as _, HashSet, HashSetExt as _};
 use inotify::Inotify;
 use mgmt_engine::resource::Signal;
 
 use crate::system::watches::kernel::{self, AddWatchResult, KernelWatches, NameEvent, WatchDescriptor, WatchMode};
+use crate::system::watches::origins::{MarkedDirectory, OriginObserver};
 use crate::system::watches::trie::{NodeId, ROOT, SubscriptionId, Trie, WatchProblem, WatchTurn};
 
 /// How often a node is armed in one turn. Usually that is once, or twice if a symbolic link and its target depend on
@@ -54,6 +56,8 @@ pub(super) struct WatchRegistry {
     pub(super) followed: FollowedPaths,
     /// The number of nested symbolic links that are being followed.
     link_depth: u8,
+    /// Observes the directories whose entries are watched.
+    observer: Option<Arc<OriginObserver>>,
 }
 
 impl WatchRegistry {
@@ -71,6 +75,7 @@ impl WatchRegistry {
             overflows: 0,
             followed: FollowedPaths::default(),
             link_depth: 0,
+            observer: None,
         };
         // There are no subscriptions yet, so this raises nothing and follows no link.
         registry.arm(ROOT);
@@ -93,6 +98,26 @@ impl WatchRegistry {
         self.needs_full_check = true;
     }
 
+    /// Tells this observer about all present and future subscriptions.
+    pub(super) fn set_observer(&mut self, observer: Option<Arc<OriginObserver>>) {
+        self.observer = observer;
+        if let Some(observer) = &self.observer {
+            self.trie.subscribed_names().for_each(|name| observer.marks.add_name(name));
+            self.trie.node_ids().for_each(|id| self.update_mark(id));
+        }
+    }
+
+    fn update_mark(&self, id: NodeId) {
+        let Some(observer) = &self.observer else { return };
+        let number = self.trie.node(id).watch_number.filter(|_| self.trie.needs_entry_events_now(id));
+        let directory = number.map(|watch_number| MarkedDirectory {
+            path: self.trie.path(id),
+            watch_number,
+            is_in_tree: self.trie.is_in_tree(id),
+        });
+        observer.set_directory(id, directory);
+    }
+
     /// Removes all watches from the kernel. No more events come.
     pub(super) fn remove_kernel_watches(&mut self) {
         self.kernel_watches.drain().for_each(|(_, watch)| self.kernel.remove(watch.descriptor));
@@ -110,6 +135,9 @@ impl WatchRegistry {
         let node = self.node_for(directory);
         let had_entry_events = self.trie.needs_entry_events_now(node);
         let id = self.trie.subscribe(node, name, signal.clone());
+        if let Some((observer, name)) = self.observer.as_ref().zip(name) {
+            observer.marks.add_name(name);
+        }
         if name.is_none() {
             turn.nodes.push(node);
         } else if !had_entry_events {
@@ -123,8 +151,9 @@ impl WatchRegistry {
     /// Ends a subscription, and removes the watches that only it needed.
     pub(super) fn unsubscribe(&mut self, id: SubscriptionId) -> Signal {
         let ended = self.trie.unsubscribe(id);
-        if ended.tree {
-            self.remove_tree_nodes(ended.node);
+        match &ended.name {
+            None => self.remove_tree_nodes(ended.node),
+            Some(name) => self.observer.iter().for_each(|observer| observer.marks.remove_name(name)),
         }
         self.reduce_events(ended.node);
         self.remove_unneeded(ended.node);
@@ -278,6 +307,7 @@ impl WatchRegistry {
         {
             self.detach(id);
         }
+        self.update_mark(id);
         if problem.is_none() {
             self.problem_nodes.remove(&id);
         } else if self.problem_nodes.insert(id) {
@@ -413,6 +443,7 @@ impl WatchRegistry {
         }
         self.set_links(id, Vec::new());
         self.detach(id);
+        self.update_mark(id);
         self.problem_nodes.remove(&id);
         self.trie.remove(id);
     }
@@ -432,6 +463,7 @@ impl WatchRegistry {
 
     /// Reduces the events of a directory after the last subscription to one of its entries has ended.
     fn reduce_events(&mut self, id: NodeId) {
+        self.update_mark(id);
         let Some(number) = self.trie.node(id).watch_number else { return };
         let Some(watch) = self.kernel_watches.get_mut(&number) else { return };
         if !watch.with_entries || watch.nodes.iter().any(|node| self.trie.needs_entry_events_now(*node)) {

@@ -89,8 +89,8 @@ struct PathSubscription {
 #[derive(Debug)]
 pub(super) struct EndedSubscription {
     pub(super) node: NodeId,
-    /// Whether the subscription was for a whole tree.
-    pub(super) tree: bool,
+    /// The name of its entry; `None` for a tree.
+    pub(super) name: Option<Name>,
     /// Returned to the caller, because dropping it may run other code, which must not happen under a lock.
     pub(super) signal: Signal,
 }
@@ -123,6 +123,15 @@ impl Trie {
 
     pub(super) fn subs_count(&self) -> usize {
         self.subscriptions.len()
+    }
+
+    pub(super) fn node_ids(&self) -> impl Iterator<Item = NodeId> {
+        self.nodes.iter().map(|(id, _)| id)
+    }
+
+    /// The name of each subscription to an entry.
+    pub(super) fn subscribed_names(&self) -> impl Iterator<Item = &OsStr> {
+        self.subscriptions.iter().filter_map(|(_, subscription)| subscription.name.as_deref())
     }
 
     pub(super) fn node(&self, id: NodeId) -> &DirectoryNode {
@@ -291,7 +300,7 @@ impl Trie {
             self.trees -= 1;
         }
         self.add_uses(subscription.node, -1, -1);
-        EndedSubscription { node: subscription.node, tree: subscription.name.is_none(), signal: subscription.signal }
+        EndedSubscription { node: subscription.node, name: subscription.name, signal: subscription.signal }
     }
 
     /// Records that the link at `from` depends on `to`.

@@ -47,10 +47,14 @@ pub(super) fn link_to(file: &impl AsRawFd) -> String {
     format!("/proc/self/fd/{}", file.as_raw_fd())
 }
 
+/// Whether this process has a system call filter. `SystemCallFilter=@system-service` of systemd kills users of fanotify.
+pub(crate) fn fanotify_may_kill() -> bool {
+    secure_computing_mode() == Ok(SecureComputingMode::Filter)
+}
+
 impl WriterProbe {
     fn open() -> io::Result<Self> {
-        // `SystemCallFilter=@system-service` of systemd does so.
-        if secure_computing_mode() == Ok(SecureComputingMode::Filter) {
+        if fanotify_may_kill() {
             return Err(io::Error::other("a system call filter might kill this process for using fanotify"));
         }
         let init = |flags| Fanotify::init(InitFlags::FAN_CLOEXEC | flags, EventFFlags::O_RDONLY);

@@ -60,6 +60,8 @@ mod lines;
 mod lost_events;
 #[path = "host/mesh.rs"]
 mod mesh;
+#[path = "host/origins.rs"]
+mod origins;
 #[path = "host/priorities.rs"]
 mod priorities;
 #[path = "host/process.rs"]
@@ -96,6 +98,7 @@ const ROWS: &[Row] = &[
     ("recheck", files::recheck),
     ("commands", commands::layers),
     ("drift", drift::repairs),
+    ("origins", origins::cost),
     ("put", mesh::one_client),
     ("rate", mesh::many_clients),
     ("etcd-api", mesh::etcd_api),

@@ -24,8 +24,21 @@ impl<'a> BenchAgent<'a> {
 
     /// The same with these words before the file.
     pub(crate) fn start_with(binary: &'a MgmtBinary, words: &[&str], file: &Path) -> Self {
+        Self::start_in(binary, words, file, None)
+    }
+
+    /// The same for `run`, with this text as the machine's `agent.yaml`.
+    pub(crate) fn start_with_settings(binary: &'a MgmtBinary, graph: &Path, settings: &str) -> Self {
+        let machine = graph.with_file_name("machine");
+        std::fs::create_dir_all(machine.join("etc/mgmt")).expect("space");
+        std::fs::write(machine.join("etc/mgmt/agent.yaml"), settings).expect("space");
+        Self::start_in(binary, &["run"], graph, Some(&machine))
+    }
+
+    fn start_in(binary: &'a MgmtBinary, words: &[&str], file: &Path, machine: Option<&Path>) -> Self {
         let state = file.with_file_name("agent");
         let mut command = binary.command_for(&[words, &[text_of(file)]].concat(), "bench", &state);
+        command.envs(machine.map(|root| ("MGMT_TEST_MACHINE_ROOT", root)));
         let agent = Self { process: BenchProcess::spawn(&mut command), binary, state };
         agent.wait_until_converged();
         agent

@@ -74,11 +74,11 @@ pub(crate) fn time_repair(path: &Path, number: usize, damage: Damage) -> f64 {
 }
 
 /// Real-time priority for the probe, until dropped. Without it, a woken thread may wait behind the polling probe.
-struct RealTimePriority;
+pub(crate) struct RealTimePriority;
 
 impl RealTimePriority {
     /// Puts these processes above the probe. `None` if the machine does not allow it.
-    fn set<'a>(mut processes: impl Iterator<Item = &'a BenchProcess>) -> Option<Self> {
+    pub(crate) fn set<'a>(mut processes: impl Iterator<Item = &'a BenchProcess>) -> Option<Self> {
         let is_set = processes.all(|process| chrt("--rr", "2", process.pid())) && chrt("--rr", "1", std::process::id());
         is_set.then(|| Self)
     }

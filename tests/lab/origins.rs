@@ -119,7 +119,7 @@ fn is_complete(found: &Origin, truth: &Origin) -> bool {
 
 const OTHER_RESOURCES: &str = "  - {path: /srv/tree/, state: exists, mode: '0755', recurse: true, purge: true}
   - {path: /srv/plain/, state: exists, mode: '0755'}
-  line: [{path: /etc/link.conf, line: kept}]
+  line: [{name: kept, path: /etc/link.conf, line: kept}]
   group: [{name: crew}]
   user: [{name: carl, shell: /bin/sh}]
   svc: [{name: idle, state: running}]

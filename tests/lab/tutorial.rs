@@ -96,12 +96,12 @@ fn the_program_that_keeps_changing_a_file_is_found() {
     needs!(LIGHT, SYSTEMD_NEEDS, NETWORK_NEEDS, SITE_NEEDS, READER_NEEDS);
     let mut reader = boot_with_site(&["web1"], &[], &[]);
     let graph = "resources: {file: [{path: /etc/motd, content: \"This host is managed by mgmt.\\n\"}]}";
-    let script =
-        "while sleep 0.1; do echo Problems? Call the helpdesk. >/etc/motd.new; mv /etc/motd.new /etc/motd; done";
-    let unit = format!("[Service]\nExecStart=sh -c '{script}'\n[Install]\nWantedBy=multi-user.target\n");
+    let script = "#!/bin/sh\nwhile sleep 0.1; do echo Problems? Call the helpdesk. >/etc/motd; done\n";
+    let unit = "[Service]\nExecStart=/usr/local/sbin/update-banner\n[Install]\nWantedBy=multi-user.target\n";
     reader.prepare("web1", &format!("echo '{graph}' >site/graph.yaml && mgmt apply site --agent"));
-    reader.machine("web1").write("/etc/systemd/system/banner.service", &unit);
-    reader.prepare("web1", "systemctl enable --now banner");
+    reader.machine("web1").write("/usr/local/sbin/update-banner", script);
+    reader.machine("web1").write("/etc/systemd/system/banner.service", unit);
+    reader.prepare("web1", "chmod +x /usr/local/sbin/update-banner && systemctl enable --now banner");
     reader.follow(&how_to("find-what-keeps-changing"));
 }
 

@@ -24,7 +24,7 @@ pub(super) struct Login {
 impl Login {
     pub(super) fn open(host: &SystemdHost, user: &str) -> Self {
         let mut command = host.command(&["sh", "-c", &format!("TERM=xterm exec {} -tt", ssh_as(user))]);
-        let mut ssh = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+        let mut ssh = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
         let (mut output, terminal) = (ssh.stdout.take().unwrap(), Arc::<Mutex<Vec<u8>>>::default());
         let received = Arc::clone(&terminal);
         std::thread::spawn(move || {

@@ -55,6 +55,10 @@ fn the_person_is_told_and_the_offered_command_works() {
         host.wait_for("pgrep -fc '^sudo mgmt undo'", "0");
     }
 
+    let shown = include_str!("../../../README.md").replace("/etc/nginx/conf.d/hello.conf", "/etc/w/edited");
+    let notice: Vec<_> = shown.lines().skip_while(|line| !line.starts_with("mgmt: /etc/w/edited")).take(2).collect();
+    assert!(notice.len() == 2 && anna.output().contains(&notice.join("\r\n")), "the README shows {notice:?}");
+
     let mut bela = Login::open(&host, "bela");
     let offered = offered_command(&host, &mut bela, "removed", "sudo rm /etc/w/removed");
     assert_eq!(offered, "sudo mgmt pause /etc/w/removed", "there is no copy to restore");
@@ -84,7 +88,8 @@ fn scripts_and_people_who_want_no_notice_get_none() {
 
     // Output is stopped with ^S while the change is made. The notice is dropped, and repairs go on.
     let mut bela = Login::open(&host, "bela");
-    bela.type_in("echo wait''ing; until test -e /srv/go; do sleep 0.1; done; rm -f /etc/w/a; sleep 1\n");
+    let remove = "python3 -c 'import os, time; os.remove(\"/etc/w/a\"); time.sleep(2)'";
+    bela.type_in(&format!("echo wait''ing; until test -e /srv/go; do sleep 0.1; done; {remove}\n"));
     assert!(bela.shows_within(mgmt_testkit::wait::WAIT_MAX, "waiting"));
     bela.type_in("\x13");
     delay_for(NOTICE_TIME);

@@ -27,6 +27,9 @@ static VARYING: LazyLock<Vec<(Regex, &str)>> = LazyLock::new(|| {
         (r"(?m)^TIME waiting for .*", ""),
         (r"(?m)^  [a-z0-9]+ +rolling back$", ""),
         (r"(?-u:\b)[0-9.]+ (ms|s|min|h|d)( [0-9]+ (s|min|h))?(?-u:\b)", "DURATION"),
+        // The reader has no terminal and no login, and a quick command may exit unseen. `origins` tests these.
+        (r"(?m)^mgmt: .* is managed, .*\n +To .*", ""),
+        (r"(?m)(\(drift[^)]*\)) (by|while) .*", "$1"),
         (r"process [0-9]+", "process ID"),
         (r"mgmt [0-9]+\.[0-9]+\.[0-9]+", "mgmt VERSION"),
         (r"master, leads", "master"),

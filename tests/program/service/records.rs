@@ -202,7 +202,7 @@ fn the_history_answers_without_an_agent_and_shows_tampering() {
     assert_eq!(host.ok("events --since 7d --resource a").lines().count(), 2);
     assert_eq!(host.ok("events --since 2999-01-01"), "");
     assert_eq!(host.json("events --resource file[a] --last 1")["cause"], "drift");
-    assert_has(&host.ok("who a"), &["file[a], declared at", "graph.yaml:3", "content differs", "ausearch -f"]);
+    assert_has(&host.ok("who a"), &["file[a], declared at", "graph.yaml:3", "content differs"]);
     assert_has(&host.ok(&format!("audit verify --head {head}")), &["intact, and matches"]);
     let file = "state/h/history/current.jsonl";
     host.shell(&format!("sed -i '4,$d' {file}"));

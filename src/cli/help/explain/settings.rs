@@ -58,6 +58,11 @@ pub(super) const SETTINGS: ProseTopic = ProseTopic {
             "Removal limit: larger purges and package removals wait for `mgmt resume --accept`. .inf is unlimited.",
         ),
         key_doc(
+            "origins",
+            "tell",
+            "`tell` records who caused a drift and notifies their terminal; `record` sends no notice; `off` does neither.",
+        ),
+        key_doc(
             "yield_to.certbot.lock",
             "/etc/letsencrypt/.certbot.lock",
             "The program's lock file (fcntl, not flock). The file and its directories must be writable only by root.",

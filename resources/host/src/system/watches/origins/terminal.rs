@@ -5,6 +5,7 @@ use std::os::fd::AsRawFd as _;
 use std::time::Duration;
 
 use rustix::fs::{FileType, Mode, OFlags};
+use rustix::termios::{OutputModes, tcgetattr};
 
 use super::process::{self, ProcessStat};
 
@@ -46,10 +47,12 @@ impl Terminal {
         if !is_terminal || !accepts_messages || !self.has_interactive_shell() {
             return Ok(());
         }
-        // The terminal may be in raw mode, and the cursor behind a prompt.
-        let text = format!("\n{}\n", compose(file.st_uid)).replace('\n', "\r\n");
         let flags = OFlags::WRONLY | OFlags::NONBLOCK | OFlags::NOCTTY | OFlags::CLOEXEC;
         let writer = rustix::fs::open(format!("/proc/self/fd/{}", terminal.as_raw_fd()), flags, Mode::empty())?;
+        // The cursor may be behind a prompt, and an editor or sudo may have put the terminal into raw mode.
+        let text = format!("\n{}\n", compose(file.st_uid));
+        let adds_returns = tcgetattr(&writer)?.output_modes.contains(OutputModes::OPOST | OutputModes::ONLCR);
+        let text = if adds_returns { text } else { text.replace('\n', "\r\n") };
         std::fs::File::from(writer).write_all(text.as_bytes())
     }
 

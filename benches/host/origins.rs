@@ -1,0 +1,43 @@
+//! What recording the origin of a drift adds to its repair.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use crate::agent::BenchAgent;
+use crate::drift::{Damage, RealTimePriority, time_repair};
+use crate::figure::{Figure, FigureTarget, FigureUnit};
+use crate::tools::{BenchRun, FileSite, NO_LIMIT_LINE, in_turn, json_output, medians};
+
+/// Measures only the first binary, because an older one may lack the setting.
+pub(crate) fn cost(bench: &BenchRun) -> Vec<Figure> {
+    let sites = [(); 2].map(|()| FileSite::new(bench, 1, NO_LIMIT_LINE));
+    let start = |at: usize, settings| BenchAgent::start_with_settings(&bench.binaries[0], &sites[at].graph, settings);
+    let agents = [start(0, "origins: record"), start(1, "origins: off")];
+    let status = json_output(agents[0].command(&["status", "--json"])).expect("it runs");
+    if let Some(limitation) = status["watches"]["origins_limitation"].as_str() {
+        println!("origins is not measured: {limitation}");
+        return Vec::new();
+    }
+    let measure = |machine: &str| {
+        let times = in_turn(bench.size_for(400, 15), 2, |at| time_repair(&sites[at].file(0), 0, Damage::Delete));
+        let times = medians(&times);
+        Figure::new(format!("deleted file restored, {machine}"), FigureUnit::Millis, &times[..1])
+            .beside("origins: off", times[1])
+            .target(FigureTarget::RatioAtMost(1.05))
+    };
+    let mut figures = vec![measure("idle machine"), beside_busy_cores(|| measure("all cores busy"))];
+    let priority = RealTimePriority::set(agents.iter().map(|agent| &agent.process));
+    figures.extend(priority.as_ref().map(|_| measure("real-time priority, as in `drift`")));
+    figures
+}
+
+fn beside_busy_cores<T>(work: impl FnOnce() -> T) -> T {
+    let is_done = AtomicBool::new(false);
+    std::thread::scope(|scope| {
+        for _ in 0..mgmt_engine::runner::cores() {
+            scope.spawn(|| while !is_done.load(Ordering::Relaxed) {});
+        }
+        let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(work));
+        is_done.store(true, Ordering::Relaxed);
+        result.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    })
+}

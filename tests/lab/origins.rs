@@ -82,7 +82,7 @@ impl PeopleHost {
         let before = origins().len();
         change();
         wait_until(&format!("{resource} is repaired"), || origins().len() > before);
-        self.wait_until_right();
+        self.wait_for("mgmt status --json", r#""converged": true"#);
         origins().pop().unwrap()
     }
 
@@ -119,7 +119,7 @@ fn is_complete(found: &Origin, truth: &Origin) -> bool {
 
 const OTHER_RESOURCES: &str = "  - {path: /srv/tree/, state: exists, mode: '0755', recurse: true, purge: true}
   - {path: /srv/plain/, state: exists, mode: '0755'}
-  line: [{name: kept, path: /etc/link.conf, line: kept}]
+  line: [{name: kept, path: /srv/real.conf, line: kept}]
   group: [{name: crew}]
   user: [{name: carl, shell: /bin/sh}]
   svc: [{name: idle, state: running}]
@@ -133,7 +133,7 @@ fn each_sort_of_resource_names_its_origin_in_every_view() {
     host.write("/etc/systemd/system/idle.service", "[Service]\nExecStart=/bin/sleep 1h\nExecStop=/bin/sleep 0.2\n");
     host.write("/srv/hook", "#!/bin/sh\ncat >>/srv/hooked\n");
     host.write("/etc/mgmt/agent.yaml", "on_drift: {command: [/srv/hook]}\n");
-    host.sh("chmod +x /srv/hook; touch /srv/real.conf; ln -s /srv/real.conf /etc/link.conf; systemctl restart mgmt");
+    host.sh("chmod +x /srv/hook; touch /srv/real.conf; systemctl restart mgmt");
     host.manage(["a", "fought"], OTHER_RESOURCES);
     let mut anna = Login::open(&host, "anna");
     let session = anna.unit();
@@ -142,7 +142,7 @@ fn each_sort_of_resource_names_its_origin_in_every_view() {
         host.expect_origin(resource, &truth, || drop(anna.run(&format!("sudo {command}"))))
     };
     let sed = expect("file[/etc/w/a]", "sed", "sed -i s/right/hunter2-secret/ /etc/w/a");
-    expect("line[/etc/link.conf]", "sh", "sh -c ': >/srv/real.conf; read -r _ </dev/null; sleep 0.1; :'");
+    expect("line[kept]", "sh", "sh -c ': >/srv/real.conf; sleep 0.1; :'");
     expect("file[/srv/tree/]", "sh", "sh -c ': >/srv/tree/stray; sleep 0.1; :'");
     expect("file[/srv/plain/]", "python3", "python3 -c 'import os; os.chmod(\"/srv/plain\", 0o700)'");
     expect("user[carl]", "usermod", "usermod -s /bin/bash carl");

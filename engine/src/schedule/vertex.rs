@@ -24,7 +24,7 @@ use crate::schedule::echoes::EchoDetector;
 use crate::schedule::repair_chain::RepairChain;
 
 /// A watch is taken to report a change within this time.
-const EVENT_DELAY_MAX: Duration = Duration::from_secs(1);
+const WATCH_DELAY_MAX: Duration = Duration::from_secs(1);
 
 /// Identifies one request for cluster semaphores.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -319,7 +319,7 @@ impl ScheduledVertex {
         self.full_checks = self.full_checks.wrapping_add(u32::from(cause != Cause::Drift));
         if self.raised_at.is_none() {
             let right_at = self.right_at.filter(|_| cause == Cause::Drift);
-            self.drift_start = right_at.map(|moment| moment.max(now.before(EVENT_DELAY_MAX)));
+            self.drift_start = right_at.map(|moment| moment.max(now.before(WATCH_DELAY_MAX)));
             self.raised_at = Some(now);
         }
         self.last_raised_at = self.last_raised_at.max(Some(now));

@@ -13,6 +13,7 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Debug, Display};
 use std::future::Future;
+use std::hash::{BuildHasher as _, Hash};
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::sync::Arc;
@@ -212,6 +213,12 @@ pub trait Drift: Display + Debug + Send + 'static {
         self.inner()?.changed_paths()
     }
 
+    /// For a resource with many parts, such as the files of a tree: the parts that differ. Only repeated repairs of the
+    /// same part make it contested.
+    fn parts(&self) -> DriftParts {
+        self.inner().map(Drift::parts).unwrap_or_default()
+    }
+
     /// The file whose other contents the repair has to keep.
     fn edited_file(&self) -> Option<&Path> {
         self.inner()?.edited_file()
@@ -242,6 +249,21 @@ pub enum MendedIn {
 
 impl MendedIn {
     pub const LATEST: Self = Self::V0_3;
+}
+
+/// Hashes of the parts that a repair changes, in order. Without any, it changes the resource as a whole.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct DriftParts(Box<[u64]>);
+
+impl DriftParts {
+    pub fn of<T: Hash>(parts: impl IntoIterator<Item = T>) -> Self {
+        let hash = |part| foldhash::quality::FixedState::default().hash_one(part);
+        Self(parts.into_iter().map(hash).collect::<BTreeSet<_>>().into_iter().collect())
+    }
+
+    pub(crate) fn hashes(&self) -> &[u64] {
+        if self.0.is_empty() { &[0] } else { &self.0 }
+    }
 }
 
 /// The files or other things that a repair would remove, although the graph does not name them.

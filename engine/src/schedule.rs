@@ -20,6 +20,7 @@ pub mod convergence;
 mod creation_turns;
 mod echoes;
 mod failures;
+pub mod flapping;
 mod late_refreshes;
 mod local_semaphores;
 mod mere_order;
@@ -236,7 +237,7 @@ impl Schedule {
     pub fn new(options: ScheduleOptions) -> Self {
         Self {
             options,
-            flapping_quiet_time: backoff::FLAPPING_QUIET_TIME,
+            flapping_quiet_time: flapping::FLAPPING_QUIET_TIME,
             vertices: Vec::new(),
             successors: Successors::default(),
             order: MereOrder::default(),
@@ -271,7 +272,7 @@ impl Schedule {
         }
     }
 
-    /// Sets another time than [`backoff::FLAPPING_QUIET_TIME`], for tests.
+    /// Sets another time than [`flapping::FLAPPING_QUIET_TIME`], for tests.
     pub const fn set_flapping_quiet_time(&mut self, time: Duration) {
         self.flapping_quiet_time = time;
     }

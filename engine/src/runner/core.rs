@@ -188,7 +188,7 @@ impl EngineCore {
             ActionResult::Checked(Ok(CheckResult::Drifted(repair))) => {
                 let text = if secrecy.sensitive { repair.sensitive_text() } else { repair.to_string() };
                 let text = blank_in_message(&text, false).into_owned();
-                let summary = CheckSummary::Drifted(text, repair.package_overlap(), repair.target());
+                let summary = CheckSummary::Drifted(text, repair.package_overlap(), repair.target(), repair.parts());
                 slot.repair = Some(repair);
                 ScheduleEvent::Checked(ticket, Ok(summary))
             }

@@ -1,8 +1,7 @@
-//! Backoff: growing delays between attempts, detection of flapping vertices, and a token bucket for events.
+//! Backoff: growing delays between attempts, and a token bucket for events.
 //!
 //! Plain arithmetic on moments. The caller provides the time.
 
-use std::collections::VecDeque;
 use std::time::Duration;
 
 use crate::clock::Moment;
@@ -97,104 +96,8 @@ impl RepairThrottle {
     }
 }
 
-/// Repairs of one vertex that are normal …
-pub const REPAIRS_MAX: usize = 20;
-/// … within this time. With more, something else must be changing it too: the vertex is contested.
-pub const REPAIRS_WITHIN: Duration = Duration::from_secs(10);
-const REPAIR_DELAY_MIN: Duration = Duration::from_secs(1);
-const REPAIR_DELAY_MAX: Duration = Duration::from_secs(5 * 60);
-/// Slow repairs get more time, so that this number of them counts as a fight if they take up half of it.
-const REPAIR_TIMES_MAX: u32 = 2 * REPAIRS_MAX as u32 + 2;
-/// A contested vertex is no longer contested after this time without a change from outside.
-pub const FLAPPING_QUIET_TIME: Duration = Duration::from_secs(60);
-
-/// Detects a vertex that is repaired again and again because something else keeps changing it.
-#[derive(Debug, Clone)]
-pub struct FlapDetector {
-    repairs: VecDeque<Moment>,
-    backoff: Option<(ExponentialBackoff, Moment)>,
-    last_change: Moment,
-    /// How long the slowest of these repairs took.
-    repair_time: Duration,
-}
-
-/// Whether a repair may run now.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum RepairDecision {
-    /// Repair it.
-    Repair,
-    /// Repair it. This repair makes the vertex contested.
-    RepairContested,
-    /// Do not repair it before this moment.
-    Delay(Moment),
-}
-
-impl FlapDetector {
-    /// Creates a detector without repairs.
-    pub const fn new() -> Self {
-        Self { repairs: VecDeque::new(), backoff: None, last_change: Moment::START, repair_time: Duration::ZERO }
-    }
-
-    /// Whether the vertex is contested.
-    pub const fn is_contested(&self) -> bool {
-        self.backoff.is_some()
-    }
-
-    /// Records how long a repair took.
-    pub fn record_repair_time(&mut self, took: Duration) {
-        self.repair_time = self.repair_time.max(took);
-    }
-
-    /// Records a change from outside. It only counts while the vertex is contested.
-    pub fn record_change(&mut self, now: Moment) {
-        self.last_change = now;
-    }
-
-    /// Records that a repair is due, and decides whether it may run.
-    pub fn decide_repair(&mut self, now: Moment) -> RepairDecision {
-        if let Some((backoff, until)) = &mut self.backoff {
-            if now < *until {
-                return RepairDecision::Delay(*until);
-            }
-            *until = now.after(backoff.next_delay());
-            return RepairDecision::Repair;
-        }
-        let within = REPAIRS_WITHIN.max(self.repair_time * REPAIR_TIMES_MAX);
-        while self.repairs.front().is_some_and(|oldest| now.since(*oldest) >= within) {
-            self.repairs.pop_front();
-        }
-        if self.repairs.is_empty() {
-            self.repair_time = Duration::ZERO;
-        }
-        self.repairs.push_back(now);
-        if self.repairs.len() <= REPAIRS_MAX {
-            return RepairDecision::Repair;
-        }
-        self.repairs = VecDeque::new();
-        self.last_change = now;
-        let mut backoff = ExponentialBackoff::new(REPAIR_DELAY_MIN, REPAIR_DELAY_MAX);
-        self.backoff = Some((backoff, now.after(backoff.next_delay())));
-        self.backoff = self.backoff.map(|(_, until)| (backoff, until));
-        RepairDecision::RepairContested
-    }
-
-    /// Ends the contested state after `quiet_time`; an error is the moment to call this again. `None`: it is not
-    /// contested.
-    pub fn try_settle(&mut self, now: Moment, quiet_time: Duration) -> Option<Result<(), Moment>> {
-        self.backoff.as_ref()?;
-        if now.since(self.last_change) < quiet_time {
-            return Some(Err(self.last_change.after(quiet_time)));
-        }
-        self.backoff = None;
-        Some(Ok(()))
-    }
-}
-
-impl Default for FlapDetector {
-    fn default() -> Self {
-        Self::new()
-    }
-}
+/// The first delay after a failed repair, and between the repairs of a contested vertex.
+pub(super) const REPAIR_DELAY_MIN: Duration = Duration::from_secs(1);
 
 /// A token bucket. It is full at the start.
 #[derive(Debug, Clone, Copy)]
@@ -244,67 +147,6 @@ mod tests {
         }
         backoff.reset();
         assert_eq!(backoff.next_delay().as_secs(), 1);
-    }
-
-    #[test]
-    fn a_contested_vertex_gets_at_most_25_repairs_in_ten_seconds() {
-        let mut detector = FlapDetector::new();
-        let (mut repairs, mut reports) = (0, 0);
-        for millis in 0..10_000 {
-            match detector.decide_repair(Moment::from_millis(millis)) {
-                RepairDecision::Repair => repairs += 1,
-                RepairDecision::RepairContested => {
-                    repairs += 1;
-                    reports += 1;
-                }
-                RepairDecision::Delay(_) => {}
-            }
-        }
-        assert!(repairs <= 25, "{repairs} repairs");
-        assert_eq!(reports, 1);
-    }
-
-    #[test]
-    fn two_repairs_a_second_do_not_make_a_vertex_contested() {
-        let mut detector = FlapDetector::new();
-        for number in 0..1000 {
-            assert_eq!(
-                detector.decide_repair(Moment::from_millis(number * 500)),
-                RepairDecision::Repair,
-                "20 repairs within 10 s are allowed"
-            );
-        }
-    }
-
-    #[test]
-    fn slow_repairs_that_take_half_of_the_time_make_a_vertex_contested() {
-        let contested_after = |period: u64| {
-            let mut detector = FlapDetector::new();
-            (1..100).find(|number| {
-                let decision = detector.decide_repair(Moment::from_millis(number * period));
-                detector.record_repair_time(Duration::from_secs(5));
-                decision == RepairDecision::RepairContested
-            })
-        };
-        assert_eq!(contested_after(10_000), Some(21));
-        assert_eq!(contested_after(20_000), None);
-    }
-
-    #[test]
-    fn a_contested_vertex_settles_after_a_minute_without_changes() {
-        let mut detector = FlapDetector::new();
-        for number in 0..21 {
-            detector.decide_repair(Moment::from_millis(number));
-        }
-        assert!(detector.is_contested());
-        detector.record_change(Moment::from_millis(50_000));
-        assert_eq!(
-            detector.try_settle(Moment::from_millis(60_021), FLAPPING_QUIET_TIME),
-            Some(Err(Moment::from_millis(110_000)))
-        );
-        assert_eq!(detector.try_settle(Moment::from_millis(110_000), FLAPPING_QUIET_TIME), Some(Ok(())));
-        assert_eq!(detector.try_settle(Moment::from_millis(110_000), FLAPPING_QUIET_TIME), None);
-        assert_eq!(detector.decide_repair(Moment::from_millis(110_001)), RepairDecision::Repair);
     }
 
     #[test]

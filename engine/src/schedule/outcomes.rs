@@ -39,7 +39,7 @@ impl Schedule {
         let unfinished = self.unfinished_instead_of(slot, &result);
         let vertex = &mut self.vertices[slot as usize];
         let may_change = vertex.standstill(self.options.noop).is_none();
-        let as_drift = |text: String| Ok(CheckSummary::Drifted(text, PackageOverlap::None, RepairTarget::Moving));
+        let as_drift = |text: String| Ok(CheckSummary::plain_drift(text));
         let result = match unfinished.map_or(result, Err) {
             // Work by hand may leave a state that no repair could handle. That must not block the successors.
             Err(fault) if vertex.pause.is_some() && fault.reason() != Reason::Unfinished => as_drift(fault.to_string()),
@@ -53,9 +53,9 @@ impl Schedule {
         };
         let result = vertex.watch_fault.take().map_or(result, Err);
         let is_refresh_due = vertex.is_refresh_due();
-        vertex.only_restores &= !matches!(result, Ok(CheckSummary::Drifted(.., RepairTarget::Moving)));
+        vertex.only_restores &= !matches!(result, Ok(CheckSummary::Drifted(_, _, RepairTarget::Moving, _)));
         vertex.is_creating =
-            matches!(result, Ok(CheckSummary::Drifted(_, PackageOverlap::None | PackageOverlap::Creates, _)));
+            matches!(result, Ok(CheckSummary::Drifted(_, PackageOverlap::None | PackageOverlap::Creates, ..)));
         self.count_check(slot, &result, may_change);
         let mut summary = match result {
             Ok(summary) => summary,
@@ -63,7 +63,7 @@ impl Schedule {
             Err(fault) => return self.action_failed(slot, &fault, now),
         };
         let obstacle = match &mut summary {
-            CheckSummary::Drifted(drift, overlap, _) => match self.judge_overlap(slot, drift, *overlap) {
+            CheckSummary::Drifted(drift, overlap, ..) => match self.judge_overlap(slot, drift, *overlap) {
                 Some(MissingOutcome::Wait) => Some(FollowUp::AwaitPackages),
                 Some(MissingOutcome::WouldWait(words)) => {
                     *drift = words;
@@ -117,6 +117,11 @@ impl Schedule {
                 return self.end_contest(ticket.slot, self.contested_fault(ticket), now);
             }
             self.set_alarm(ticket.slot, Alarm::Settle, now.after(self.flapping_quiet_time));
+        }
+        if !self.options.recheck && matches!(next, FollowUp::Delay(_)) && self.vertices[ticket.slot as usize].is_paced()
+        {
+            let message = "new differences keep appearing, so this run cannot finish; the agent can keep up with them";
+            return self.end_contest(ticket.slot, Fault::new(message), now);
         }
         self.push_reports(ticket.slot, reports, now);
         next
@@ -279,7 +284,7 @@ impl Schedule {
         let next = match outcome {
             MissingOutcome::Wait => FollowUp::AwaitPackages,
             MissingOutcome::WouldWait(drift) => {
-                let summary = CheckSummary::Drifted(drift, PackageOverlap::None, RepairTarget::Moving);
+                let summary = CheckSummary::plain_drift(drift);
                 vertex.check_succeeded(summary, true, now, &mut |report| reports.push(report))
             }
             MissingOutcome::Fail(fault) => {

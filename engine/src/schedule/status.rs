@@ -39,7 +39,7 @@ impl Schedule {
     pub fn is_behind_failure(&self, id: &Id) -> bool {
         self.is_behind(id, |vertex| {
             let has_fault = vertex.fault.is_some() && vertex.last_check != LastCheck::Deferred;
-            has_fault || matches!(vertex.phase, Phase::Delayed(_))
+            has_fault || (matches!(vertex.phase, Phase::Delayed(_)) && !vertex.is_paced())
         })
     }
 
@@ -153,6 +153,7 @@ impl Schedule {
             _ if vertex.flap_detector.as_ref().is_some_and(|detector| detector.is_contested()) => {
                 VertexState::Contested
             }
+            (Phase::Delayed(_), _) if vertex.is_paced() && vertex.fault.is_none() => VertexState::Busy,
             (Phase::Delayed(_), _) => VertexState::Retrying,
             (Phase::AwaitingWatch | Phase::AwaitingProgram | Phase::AwaitingRetry(_), _) => {
                 vertex.deferral_reason().map_or(VertexState::Waiting, |reason| reason.rule().state)

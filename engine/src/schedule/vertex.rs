@@ -15,12 +15,11 @@ use crate::graph::meta::{Meta, Semaphore};
 use crate::id::Id;
 use crate::reason::{Deferral, Reason};
 use crate::report::{ReportKind, VertexState};
-use crate::resource::{Applied, Cause, Fault, FaultEffect, PackageOverlap, RepairTarget, ResourceTraits};
-use crate::schedule::backoff::{
-    ExponentialBackoff, FlapDetector, RECHECK_DELAY_MAX, RECHECK_DELAY_MIN, RepairDecision, RepairThrottle, TokenBucket,
-};
+use crate::resource::{Applied, Cause, DriftParts, Fault, FaultEffect, PackageOverlap, RepairTarget, ResourceTraits};
+use crate::schedule::backoff::{ExponentialBackoff, RECHECK_DELAY_MAX, RECHECK_DELAY_MIN, RepairThrottle, TokenBucket};
 use crate::schedule::convergence::Activity;
 use crate::schedule::echoes::EchoDetector;
+use crate::schedule::flapping::{FlapDetector, RepairDecision};
 use crate::schedule::repair_chain::RepairChain;
 
 /// A watch is taken to report a change within this time.
@@ -266,6 +265,11 @@ impl ScheduledVertex {
         matches!(self.last_check, LastCheck::Clean | LastCheck::WouldChange | LastCheck::Deferred)
     }
 
+    /// Whether its last repair had to wait only because other repairs have just run.
+    pub(crate) fn is_paced(&self) -> bool {
+        self.flap_detector.as_ref().is_some_and(|detector| detector.is_pacing())
+    }
+
     /// Whether it has failed, with no retries left.
     pub(crate) fn has_failed(&self) -> bool {
         self.last_check == LastCheck::Failed
@@ -423,12 +427,12 @@ impl ScheduledVertex {
         now: Moment,
         report: &mut impl FnMut(ReportKind),
     ) -> FollowUp {
-        let drift = match summary {
+        let (drift, parts) = match summary {
             CheckSummary::Converged => {
                 self.right_at = Some(now);
                 return self.converged(noop, report);
             }
-            CheckSummary::Drifted(drift, ..) => drift,
+            CheckSummary::Drifted(drift, .., parts) => (drift, parts),
             CheckSummary::Deferred(deferral) => return self.defer(deferral, now, report),
         };
         if let Some(reason) = self.standstill(noop) {
@@ -443,9 +447,10 @@ impl ScheduledVertex {
         }
         self.deferral = None;
         if self.meta.limit.is_none() {
-            match self.flap_detector.get_or_insert_default().decide_repair(now) {
+            match self.flap_detector.get_or_insert_default().decide_repair(&parts, now) {
                 RepairDecision::Repair => {}
                 RepairDecision::RepairContested => report(ReportKind::Contested),
+                RepairDecision::RepairSettled => report(ReportKind::Settled),
                 RepairDecision::Delay(until) => return FollowUp::Delay(until),
             }
         }
@@ -663,9 +668,16 @@ pub enum CheckSummary {
     /// As wanted.
     Converged,
     /// Not as wanted, with the drift in words.
-    Drifted(String, PackageOverlap, RepairTarget),
+    Drifted(String, PackageOverlap, RepairTarget, DriftParts),
     /// It is not repaired now.
     Deferred(Deferral),
+}
+
+impl CheckSummary {
+    /// A drift of which only the words are known.
+    pub fn plain_drift(text: String) -> Self {
+        Self::Drifted(text, PackageOverlap::None, RepairTarget::Moving, DriftParts::default())
+    }
 }
 
 /// What a vertex does next.

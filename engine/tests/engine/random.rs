@@ -91,10 +91,13 @@ impl World {
                     Some(gate) if matches!(gate.reason, Reason::Window | Reason::Mount) => CheckSummary::Deferred(gate),
                     _ if thing.looks_right && name != "command" => CheckSummary::Converged,
                     Some(gate) if action.usage.may_change => CheckSummary::Deferred(gate),
-                    _ if self.random.chance(20) => {
-                        CheckSummary::Drifted("absent".into(), PackageOverlap::Creates, RepairTarget::Fixed)
-                    }
-                    _ => CheckSummary::Drifted("wrong".into(), PackageOverlap::None, RepairTarget::Moving),
+                    _ if self.random.chance(20) => CheckSummary::Drifted(
+                        "absent".into(),
+                        PackageOverlap::Creates,
+                        RepairTarget::Fixed,
+                        Default::default(),
+                    ),
+                    _ => CheckSummary::plain_drift("wrong".into()),
                 };
                 ScheduleEvent::Checked(ticket, Ok(summary))
             }

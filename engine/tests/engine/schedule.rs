@@ -354,7 +354,7 @@ fn parse_summary(text: &str) -> CheckSummary {
         Some(("-", drift)) => (drift, PackageOverlap::ChangesOptional),
         _ => (text, PackageOverlap::None),
     };
-    CheckSummary::Drifted(drift.to_owned(), overlap, RepairTarget::Fixed)
+    CheckSummary::Drifted(drift.to_owned(), overlap, RepairTarget::Fixed, Default::default())
 }
 
 fn run(script: &str, options: ScheduleOptions, in_place: bool, mutant: Option<RepairMutant>) -> String {

@@ -8,7 +8,7 @@ use mgmt_base::journal::is_journal;
 use mgmt_engine::Clock;
 use mgmt_engine::runner::{Config, Engine};
 use mgmt_engine::schedule::ScheduleOptions;
-use mgmt_engine::schedule::backoff::FLAPPING_QUIET_TIME;
+use mgmt_engine::schedule::flapping::FLAPPING_QUIET_TIME;
 use mgmt_host::HostServices;
 use mgmt_mesh::control::api::MeshControl;
 use parking_lot::Mutex;

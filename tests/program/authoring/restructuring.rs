@@ -93,7 +93,12 @@ impl SimulatedHost<'_> {
             let result = match resource.needs {
                 Some(package) if !self.repaired.contains(&package) => Err(Fault::missing("no such file")),
                 _ if self.repaired.contains(&position) => Ok(CheckSummary::Converged),
-                _ => Ok(CheckSummary::Drifted("missing".into(), PackageOverlap::None, RepairTarget::Fixed)),
+                _ => Ok(CheckSummary::Drifted(
+                    "missing".into(),
+                    PackageOverlap::None,
+                    RepairTarget::Fixed,
+                    Default::default(),
+                )),
             };
             return ScheduleEvent::Checked(action.ticket, result);
         }

@@ -277,7 +277,12 @@ impl SimAgent {
                     let (found, fix) = match resource.check(look).await {
                         Ok(CheckResult::Converged) => (Ok(CheckSummary::Converged), None),
                         Ok(CheckResult::Drifted(fix)) => (
-                            Ok(CheckSummary::Drifted(fix.to_string(), fix.package_overlap(), fix.target())),
+                            Ok(CheckSummary::Drifted(
+                                fix.to_string(),
+                                fix.package_overlap(),
+                                fix.target(),
+                                fix.parts(),
+                            )),
                             Some((ticket, fix)),
                         ),
                         Ok(CheckResult::Unknown(what)) => (Err(Fault::new(what)), None),

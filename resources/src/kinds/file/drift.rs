@@ -12,7 +12,7 @@ use std::sync::Arc;
 use rustix::fs::{FileType, OFlags, Stat};
 use rustix::thread::CapabilitySet;
 
-use mgmt_engine::resource::{ContentChange, PackageOverlap, PlannedEffect, Removals, RepairTarget};
+use mgmt_engine::resource::{ContentChange, DriftParts, PackageOverlap, PlannedEffect, Removals, RepairTarget};
 use mgmt_host::gates::rights;
 use mgmt_host::system::accounts::Accounts;
 use mgmt_host::system::files::security::SecurityAttribute;
@@ -317,6 +317,15 @@ impl mgmt_engine::resource::Drift for FileDrift {
             (_, DesiredType::File(DesiredContents::Inline(_))) | (FileRepair::Link { .. }, _) => RepairTarget::Fixed,
             (FileRepair::Attributes, _) if self.steps.is_empty() => RepairTarget::Fixed,
             _ => RepairTarget::Moving,
+        }
+    }
+
+    fn parts(&self) -> DriftParts {
+        // If the directory itself differs, its members often do because of that.
+        if self.differences.is_empty() {
+            DriftParts::of(self.steps.iter().map(|step| &step.path))
+        } else {
+            DriftParts::default()
         }
     }
 

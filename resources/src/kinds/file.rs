@@ -429,15 +429,20 @@ impl FileResource {
         let may_remember = context.purpose == Purpose::Converge && !self.desired.slow && !self.desired.is_edit;
         let epoch = context.watch_epoch.filter(|_| may_remember);
         if !self.desired.slow {
-            match self.file_check(ids, security.clone(), forecast, epoch, warn, false)?.run() {
+            let memory = CheckMemory { epoch, ..CheckMemory::default() };
+            match self.file_check(ids, security.clone(), forecast, memory, warn, false)?.run() {
                 Ok(result) => return Ok(result),
                 Err(FileCheckError::Fault(fault)) => return Err(fault),
                 Err(FileCheckError::TooSlow) => {}
             }
         }
         let this = self.clone();
-        let result = run_blocking(move || this.file_check(ids, security, forecast, epoch, warn, true)?.run()).await?;
-        result.map_err(|error| match error {
+        let check = move || {
+            let tree = this.flags.0.tree.lock().upgrade();
+            let memory = epoch.map(|epoch| this.check_memory(epoch, tree.as_deref())).unwrap_or_default();
+            this.file_check(ids, security, forecast, memory, warn, true)?.run()
+        };
+        run_blocking(check).await?.map_err(|error| match error {
             FileCheckError::Fault(fault) => fault,
             FileCheckError::TooSlow => unreachable!("a check that may block is never too slow"),
         })
@@ -477,15 +482,15 @@ pub(crate) fn check_no_mounts(path: &Path) -> Result<(), Fault> {
 }
 
 impl FileResource {
-    fn file_check(
-        &self,
+    fn file_check<'a>(
+        &'a self,
         ids: OwnerIds,
         security: Option<Arc<WantedSecurity>>,
         forecast: PathForecast,
-        epoch: Option<u64>,
+        memory: CheckMemory<'a>,
         warn: bool,
         may_block: bool,
-    ) -> Result<FileCheck<'_>, Fault> {
+    ) -> Result<FileCheck<'a>, Fault> {
         let parent_dir = match forecast {
             PathForecast::Present => ParentDir::open(&self.desired)?,
             PathForecast::NewParent | PathForecast::NewAncestor(_) => ParentDir::planned(&self.desired),
@@ -501,17 +506,13 @@ impl FileResource {
             may_block,
             warn,
             kept_directory_logged,
-            memory: match epoch {
-                Some(epoch) if may_block => self.check_memory(epoch),
-                _ => CheckMemory { epoch, ..CheckMemory::default() },
-            },
+            memory,
         })
     }
 
-    fn check_memory(&self, epoch: u64) -> CheckMemory<'_> {
-        let FileFlags { tree, compared, .. } = &*self.flags.0;
-        let tree = tree.lock().upgrade();
-        let contents = compared.get_or_init(Arc::default).begin_check(epoch, &self.host.watches);
+    fn check_memory<'a>(&'a self, epoch: u64, tree: Option<&'a WatchedTree>) -> CheckMemory<'a> {
+        let tree = tree.map(WatchedTree::begin_check);
+        let contents = self.flags.0.compared.get_or_init(Arc::default).begin_check(epoch, &self.host.watches);
         CheckMemory { epoch: Some(epoch), tree, contents: Some(contents) }
     }
 

@@ -29,7 +29,7 @@ use crate::kinds::file::parent_dir::{self, ParentDir};
 use crate::kinds::file::protected::{self, PathRelation, ProtectedPaths};
 use crate::kinds::file::remove::{self, contains_mount};
 use crate::kinds::file::security::{SecuredEntry, WantedSecurity};
-use crate::kinds::file::tree::watched::{DueMembers, TreePremises, WatchedTree};
+use crate::kinds::file::tree::watched::{DueMembers, TreeCheck, TreePremises};
 use crate::kinds::file::tree::{TreeAction, TreeComparison, TreeScope, TreeStep};
 
 /// Why a check did not finish.
@@ -80,7 +80,7 @@ pub(super) struct FileCheck<'a> {
 pub(super) struct CheckMemory<'a> {
     /// `None` if nothing is remembered.
     pub(super) epoch: Option<u64>,
-    pub(super) tree: Option<Arc<WatchedTree>>,
+    pub(super) tree: Option<TreeCheck<'a>>,
     pub(super) contents: Option<ContentsMemory<'a>>,
 }
 

@@ -163,6 +163,36 @@ fn random_change(bench: &Bench, random: &mut Random, epoch: &mut u64) -> io::Res
     }
 }
 
+/// Replaces the top of a tree by two renames, as a release does.
+fn swap_top(bench: &Bench, random: &mut Random) -> io::Result<()> {
+    let (new, top) = (bench.path(&format!("new{}", random.next_u64())), bench.path(random.pick(&["to", "to", "from"])));
+    fs::create_dir(&new)?;
+    fs::write(new.join(random.pick(&["a", "b", "c"])), "released")?;
+    fs::rename(&top, new.with_extension("old"))?;
+    fs::rename(new, top)
+}
+
+/// Changes the tree after a check has opened it. Any result of that check is valid, but the next one must be exact.
+fn change_during_check(bench: &Bench, tree: &mut WatchedFile, random: &mut Random) {
+    let watched = tree.resource.flags.0.tree.lock().upgrade().unwrap();
+    let (sender, receiver) = std::sync::mpsc::sync_channel(0);
+    *watched.interruption.lock() = Some(sender);
+    let (mut epoch, checked) = (tree.epoch, &mut *tree);
+    std::thread::scope(|scope| {
+        scope.spawn(move || {
+            drop(WatchedFile::check(checked, Purpose::Converge));
+            // The check may have ended before it came to the members.
+            watched.interruption.lock().take();
+        });
+        if receiver.recv().is_ok() {
+            let _does_not_fit =
+                if random.chance(50) { swap_top(bench, random) } else { random_change(bench, random, &mut epoch) };
+            receiver.recv().unwrap();
+        }
+    });
+    tree.epoch = epoch;
+}
+
 /// The first check whose result is not that of a plan, which compares everything.
 fn first_wrong_check(seed: u64, mutant: Option<TreeMutant>) -> Option<String> {
     let (mut bench, mut random) = (Bench::new(), Random::new(seed));
@@ -173,6 +203,9 @@ fn first_wrong_check(seed: u64, mutant: Option<TreeMutant>) -> Option<String> {
     for round in 0..40 {
         for _ in 0..random.pick(&[0, 1, 1, 2, 3, 8]) {
             let _does_not_fit = random_change(&bench, &mut random, &mut tree.epoch);
+        }
+        if random.chance(20) {
+            change_during_check(&bench, &mut tree, &mut random);
         }
         let whole = describe(&tree.check(Purpose::Plan));
         let found = tree.check(Purpose::Converge);
@@ -200,14 +233,17 @@ fn after_any_events_a_tree_equals_one_that_was_compared_whole() {
 
 #[test]
 fn random_events_catch_each_defect() {
-    use TreeMutant::{DriftForgotten, FailureForgets, NewHardLinkIgnored, OthersNotLookedUp, RecheckIgnored};
+    use TreeMutant::{
+        DriftForgotten, EventsTakenLate, FailureForgets, NewHardLinkIgnored, OthersNotLookedUp, RecheckIgnored,
+    };
     // To save time, each search starts at a seed that has caught the defect.
     for (mutant, start) in [
         (DriftForgotten, 0),
-        (FailureForgets, 16),
-        (NewHardLinkIgnored, 52),
+        (EventsTakenLate, 0),
+        (FailureForgets, 0),
+        (NewHardLinkIgnored, 0),
         (OthersNotLookedUp, 0),
-        (RecheckIgnored, 25),
+        (RecheckIgnored, 0),
     ] {
         let caught = (start..500).find_map(|seed| first_wrong_check(seed, Some(mutant)));
         println!("{mutant:?}: {}", caught.unwrap_or_else(|| panic!("{mutant:?} is not caught")));

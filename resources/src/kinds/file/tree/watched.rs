@@ -4,6 +4,7 @@
 //! or its repair, and each check reports all that differs. Everything is due whenever something has changed that the
 //! watch does not report. This module must not know how members are compared.
 
+use std::cell::RefCell;
 use std::collections::HashSet;
 use std::path::{Path, PathBuf};
 
@@ -11,7 +12,7 @@ use mgmt_engine::resource::Fault;
 use mgmt_host::HostServices;
 use mgmt_host::system::watches::PathRecorder;
 use mgmt_host::system::watches::touched::{Touch, TouchedPaths};
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use rustix::fs::{FileType, Stat};
 
 use crate::kinds::file::attributes::{OwnerIds, file_type};
@@ -23,16 +24,27 @@ use crate::kinds::file::protected::ProtectedPaths;
 #[derive(Debug)]
 pub(in crate::kinds::file) struct WatchedTree {
     recorder: PathRecorder,
-    /// Locked during a comparison, because that of a cancelled check still runs to its end.
+    /// Locked during a check, because that of a cancelled check still runs to its end.
     known: Mutex<Option<KnownTree>>,
     #[cfg(test)]
     pub(in crate::kinds::file) mutant: std::sync::OnceLock<TreeMutant>,
+    /// The next check waits here twice, after it has opened the directory. A test changes the tree in between.
+    #[cfg(test)]
+    pub(in crate::kinds::file) interruption: Mutex<Option<std::sync::mpsc::SyncSender<()>>>,
+}
+
+/// One check of a watched tree.
+#[derive(Debug)]
+pub(in crate::kinds::file) struct TreeCheck<'a> {
+    tree: &'a WatchedTree,
+    known: RefCell<MutexGuard<'a, Option<KnownTree>>>,
 }
 
 /// A deliberate defect, which only tests can activate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::kinds::file) enum TreeMutant {
     DriftForgotten,
+    EventsTakenLate,
     FailureForgets,
     NewHardLinkIgnored,
     OthersNotLookedUp,
@@ -84,42 +96,22 @@ impl WatchedTree {
             known: Mutex::new(None),
             #[cfg(test)]
             mutant: std::sync::OnceLock::new(),
+            #[cfg(test)]
+            interruption: Mutex::default(),
         }
     }
 
-    /// Calls `compare` for the members that are due. Blocks.
-    pub(in crate::kinds::file) fn compare_due<T>(
-        &self,
-        desired: &FileSpec,
-        host: &HostServices,
-        premises: TreePremises,
-        compare: impl Fn(&TreePremises, &MembersOfOthers, &TouchedPaths) -> Result<(T, DueMembers), Fault>,
-    ) -> Result<T, Fault> {
+    /// Takes the events so far. Call it before anything is opened: an event that is taken later may be about a directory
+    /// that has replaced the open one, and would be used up on the wrong one. Blocks.
+    pub(in crate::kinds::file) fn begin_check(&self) -> TreeCheck<'_> {
         let mut known = self.known.lock();
+        self.take_events(&mut known);
+        TreeCheck { tree: self, known: RefCell::new(known) }
+    }
+
+    fn take_events(&self, known: &mut Option<KnownTree>) {
         let touched = self.recorder.take();
-        let valid = known.take().filter(|known| {
-            (known.premises == premises || self.has(TreeMutant::RecheckIgnored))
-                && (known.others.is_current(&desired.graph_paths, host) || self.has(TreeMutant::OthersNotLookedUp))
-        });
-        let KnownTree { premises, others, due } = known.insert(valid.unwrap_or_else(|| KnownTree {
-            premises,
-            others: MembersOfOthers::find(&desired.path, &desired.graph_paths, host),
-            due: DueMembers { paths: TouchedPaths::everything(), linked: HashSet::new() },
-        }));
-        due.paths.merge(&touched);
-        let result = compare(premises, others, &due.paths);
-        if result.is_err() && self.has(TreeMutant::FailureForgets) {
-            due.paths = TouchedPaths::default();
-        }
-        let (mut steps, mut still_due) = result?;
-        // The other names of a new hard link may be anywhere.
-        let may_have_new_link = still_due.paths.is_everything() || !still_due.linked.is_subset(&due.linked);
-        if may_have_new_link && !due.paths.is_everything() && !self.has(TreeMutant::NewHardLinkIgnored) {
-            due.paths = TouchedPaths::everything();
-            (steps, still_due) = compare(premises, others, &due.paths)?;
-        }
-        *due = if self.has(TreeMutant::DriftForgotten) { DueMembers::default() } else { still_due };
-        Ok(steps)
+        known.iter_mut().for_each(|known| known.due.paths.merge(&touched));
     }
 
     #[cfg(test)]
@@ -131,5 +123,47 @@ impl WatchedTree {
     #[expect(clippy::unused_self, reason = "tests replace the answer")]
     const fn has(&self, _: TreeMutant) -> bool {
         false
+    }
+}
+
+impl TreeCheck<'_> {
+    /// Calls `compare` for the members that are due. Blocks.
+    pub(in crate::kinds::file) fn compare_due<T>(
+        &self,
+        desired: &FileSpec,
+        host: &HostServices,
+        premises: TreePremises,
+        compare: impl Fn(&TreePremises, &MembersOfOthers, &TouchedPaths) -> Result<(T, DueMembers), Fault>,
+    ) -> Result<T, Fault> {
+        let (tree, mut known) = (self.tree, self.known.borrow_mut());
+        #[cfg(test)]
+        if let Some(test) = tree.interruption.lock().take() {
+            [(); 2].into_iter().try_for_each(|()| test.send(())).expect("the test waits");
+        }
+        if tree.has(TreeMutant::EventsTakenLate) {
+            tree.take_events(&mut known);
+        }
+        let valid = known.take().filter(|known| {
+            (known.premises == premises || tree.has(TreeMutant::RecheckIgnored))
+                && (known.others.is_current(&desired.graph_paths, host) || tree.has(TreeMutant::OthersNotLookedUp))
+        });
+        let KnownTree { premises, others, due } = known.insert(valid.unwrap_or_else(|| KnownTree {
+            premises,
+            others: MembersOfOthers::find(&desired.path, &desired.graph_paths, host),
+            due: DueMembers { paths: TouchedPaths::everything(), linked: HashSet::new() },
+        }));
+        let result = compare(premises, others, &due.paths);
+        if result.is_err() && tree.has(TreeMutant::FailureForgets) {
+            due.paths = TouchedPaths::default();
+        }
+        let (mut steps, mut still_due) = result?;
+        // The other names of a new hard link may be anywhere.
+        let may_have_new_link = still_due.paths.is_everything() || !still_due.linked.is_subset(&due.linked);
+        if may_have_new_link && !due.paths.is_everything() && !tree.has(TreeMutant::NewHardLinkIgnored) {
+            due.paths = TouchedPaths::everything();
+            (steps, still_due) = compare(premises, others, &due.paths)?;
+        }
+        *due = if tree.has(TreeMutant::DriftForgotten) { DueMembers::default() } else { still_due };
+        Ok(steps)
     }
 }

@@ -24,7 +24,7 @@ outer_ports() {
 # its cgroup or publishes these ports. Without `ss`, only the start finds out.
 require_free_ports() {
   if [ -z "$p_ports" ] || [ "$p_state" != running ] || has_line "$p_networks" host || ! command -v ss >/dev/null; then return 0; fi
-  sockets=$(ss --no-header --listening --numeric --tcp --udp --processes)
+  sockets=$(output_of ss --listening --numeric --tcp --udp --processes)
   taken=$({ outer_ports "${2:-}" | sed 's/^/own /'; outer_ports "$p_ports" | sed 's/^/wanted /'; printf '%s\n' "$sockets"; } | awk -v own="$1" '
     $1 == "own" { is_own[$3 "/" $4] = 1; next }
     $1 == "wanted" { wanted[$3 "/" $4] = wanted[$3 "/" $4] " " $2 " "; next }
@@ -113,6 +113,6 @@ verify_start() {
 # Runs the command when the script ends, also by a signal. By then, nobody may read its output any more, and `fail` has changed IFS.
 # shellcheck disable=SC2064 # The caller has quoted it.
 at_exit() {
-  trap "trap '' HUP INT TERM PIPE; IFS='$IFS'; { $1; } >/dev/null" EXIT
+  trap "trap '' HUP INT TERM PIPE USR1 USR2; IFS='$IFS'; { $1; } >/dev/null" EXIT
   trap 'exit 1' HUP INT TERM PIPE
 }

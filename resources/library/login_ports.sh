@@ -4,7 +4,7 @@
 # Prints the TCP ports. sshd may not listen itself, so its files count too.
 access_ports() {
   if command -v ss >/dev/null; then
-    ss -Hltnp | awk '/\("(sshd|mgmt)",/ && $4 !~ /^(127\.|\[::1\])/ { sub(/.*:/, "", $4); print $4 }'
+    output_of ss -ltnp | awk '/\("(sshd|mgmt)",/ && $4 !~ /^(127\.|\[::1\])/ { sub(/.*:/, "", $4); print $4 }'
   fi
   [ ! -e /etc/ssh/sshd_config ] || find -L /etc/ssh -type f \( -name sshd_config -o -path '*/sshd_config.d/*.conf' \) -exec awk '
     tolower($1) == "port" { print $2; is_given = 1 } END { if (!is_given) print 22 }' {} +
@@ -14,7 +14,7 @@ access_ports() {
 login_ports() {
   access_ports | sed 's|$|/tcp|'
   if command -v ss >/dev/null; then
-    ss -Hlunp | awk '/\("mgmt",/ && $4 !~ /^(127\.|\[::1\])/ { sub(/.*:/, "", $4); print $4 "/udp" }'
+    output_of ss -lunp | awk '/\("mgmt",/ && $4 !~ /^(127\.|\[::1\])/ { sub(/.*:/, "", $4); print $4 "/udp" }'
   fi
 }
 

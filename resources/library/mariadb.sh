@@ -14,9 +14,13 @@ $login_options
 END
 }
 
-# Sets `own_account`. The mode decides how the server quotes.
+# Sets `own_account` and `server_level`. The mode decides how the server quotes.
 try_login() {
   open_session exec_client
+  # Only MariaDB runs these comments, the second one since 10.4. The result of version() can be configured.
+  try_sql "SELECT concat('mysql' /*M! , '-mariadb' */ /*M!100400 , '-10.4' */);" || return
+  server_level=${rows##*-}
+  [ "$server_level" != mysql ] || fail 'this kind needs MariaDB, but the server is MySQL: use `exec` or an Ansible module'
   try_sql "SET sql_mode = 'NO_AUTO_CREATE_USER', sql_quote_show_create = 1, autocommit = 1,
     collation_connection = utf8mb4_bin; SELECT current_user();" && own_account=$rows
 }
@@ -58,19 +62,23 @@ query_replication() {
   replication=$(exec_client --vertical --column-names --execute "
     SELECT @@read_only AS read_only; SELECT max(variable_value) AS running FROM information_schema.global_status
     WHERE variable_name = 'SLAVES_RUNNING'; SHOW ALL SLAVES STATUS; SHOW SLAVE HOSTS" 2>&1) ||
-    case $replication in *"ERROR 1227"*) ;; *) errors=$replication; false ;; esac
+    case $replication in *"ERROR 1227"*) ;; *) errors=$replication; return 1 ;; esac
+  abort_if_empty mariadb "$replication"
 }
 
 # root can write in spite of read_only, which stops the replication. Two writable servers that follow each other are primaries.
 is_replica() {
   [ -n "${replication:-}" ] || retry_login query_replication ||
     case $errors in *"ERROR 1045"*) fail_to_connect ;; *) fail "$errors" ;; esac
-  printf '%s\n' "$replication" | awk '
+  capture awk '
     $1 == "read_only:" { read_only = $2 != 0 && $2 != "OFF" }
     $1 == "running:" { follows = $2 + 0 }
     $1 == "Master_Server_Id:" { follows = sources[$2] = 1 }
     $1 == "Server_id:" && $2 in sources { follows = 0 }
-    END { exit !(read_only || follows) }'
+    END { print (read_only || follows ? "replica" : "primary") }' <<END
+$replication
+END
+  [ "$captured" = replica ]
 }
 on_replica='this server is a replica or read-only, so the change has to come from its primary'
 report_replica() { if is_replica; then echo "!warning_if_differs=$on_replica"; fi; }

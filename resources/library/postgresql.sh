@@ -57,7 +57,7 @@ connect() {
   try_connect || case $errors in
     *'Hot standby mode is disabled'*) echo '!warning=this server is a standby without hot_standby, and cannot be queried'; exit 0 ;;
     *)
-      pg_isready -q -U postgres -p "$p_port" || not_ready "PostgreSQL on port $p_port"
+      capture -2 pg_isready -U postgres -p "$p_port" || not_ready "PostgreSQL on port $p_port"
       try_connect || fail "$errors. If postgres needs a password, put it into ~postgres/.pgpass" ;;
   esac
 }

@@ -43,12 +43,14 @@ make_tuple() {
   tuple="$route$p_action $p_protocol $p_port ${to:-$1} any ${from:-$1} ${way:-in}"
 }
 
-declared=
-declare_rule() { make_tuple any; declared=$declared$tuple$newline; }
+declared='' declared_count=0
+declare_rule() { make_tuple any; declared=$declared$tuple$newline declared_count=$((declared_count + 1)); }
 
 # Runs the awk program $1 on the rules in $declared, which are 1 to `declared`, and the saved ones, `first[FAMILY]` to `last[FAMILY]`.
+# The first line of the output shows whether awk has read all declared rules.
 with_rules() {
-  awk -v families="$families" '
+  local captured
+  capture awk -v families="$families" '
     function binary(number, width,   text) {
       for (text = ""; width--; number = int(number / 2)) text = number % 2 text
       return text
@@ -129,11 +131,17 @@ with_rules() {
       family = its_families[r]; number = r - first[family] + 1
       return (family == 6 ? count[4] : 0) + (number < count[family] ? number : count[family])
     }
-    NF { parse(declared = ++rules) }
-    END { read_saved(4); read_saved(6) }
+    # In mawk 20260302, the pattern `NF` would never match here.
+    /./ { parse(declared = ++rules) }
+    END { read_saved(4); read_saved(6); print declared + 0 }
   '"$1" <<END
 $declared
 END
+  case $captured in
+    "$declared_count") ;;
+    "$declared_count$newline"*) printf '%s\n' "${captured#*"$newline"}" ;;
+    *) abort 'awk did not read the declared rules: install another awk, such as gawk' ;;
+  esac
 }
 
 # call_ufw VERB TUPLE [COMMENT]. The verb is empty, `delete` or `insert NUMBER`. A comment in the tuple wins.
@@ -169,7 +177,7 @@ END
 # Runs ufw so that a stopped firewall stays off, and a loaded one gets the change, whatever ufw.conf says.
 change_rules() {
   local family
-  if iptables -w -S ufw-user-input >/dev/null 2>&1; then
+  if checked -1 iptables -w -S ufw-user-input >/dev/null 2>&1; then
     ufw "$@"
     is_yes "${ENABLED:-}" || for family in $families; do
       "ip${family#4}tables-restore" -w --noflush <"/etc/ufw/user${family#4}.rules"

@@ -30,6 +30,7 @@ parameters:
     compare: never
 needs:
   programs: [update-alternatives]
+  advice: this kind needs dpkg, as on Debian and Ubuntu
   paths: [$p_path]
 owns: [/etc/alternatives/$p_name]
 writes: [/etc/alternatives/, /var/lib/dpkg/alternatives/$p_name, $p_link]

@@ -74,11 +74,11 @@ parameters:
   key_owner:
     type: text
     doc: The key's owner, by name or UID. New keys default to root.
-    match: '[A-Za-z0-9_][A-Za-z0-9_.@-]*'
+    match: '[^\x00-\x20:+-][^\x00-\x1f:]*'
   key_group:
     type: text
     doc: The key's group, by name or GID.
-    match: '[A-Za-z0-9_][A-Za-z0-9_.@-]*'
+    match: '[^\x00-\x20:+-][^\x00-\x1f:]*'
   key_mode:
     type: text
     doc: The key's permissions, as four octal digits. New keys default to 0600.

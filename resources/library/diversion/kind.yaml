@@ -40,6 +40,7 @@ parameters:
 removal: {state: absent}
 needs:
   programs: [dpkg-divert]
+  advice: this kind needs dpkg, as on Debian and Ubuntu
 # No `writes`: it would have to list `path` for `absent`, and a `file` resource could then not manage that path.
 owns: ['${p_path}.distrib', $p_to]
 watch:

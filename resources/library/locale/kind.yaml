@@ -30,6 +30,7 @@ parameters:
       kept and take precedence. Set on only one locale per host.
 needs:
   programs: [locale-gen]
+  advice: on Debian or Ubuntu, add the package locales to the graph. On Red Hat, use `pkg` for glibc-langpack-LANGUAGE instead
 writes: [/etc/locale.gen, /etc/default/locale, /etc/locale.conf, /usr/lib/locale/locale-archive]
 watch:
   paths: [/etc/locale.gen, /etc/default/locale, /etc/locale.conf, /usr/lib/locale/locale-archive]

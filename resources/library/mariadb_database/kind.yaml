@@ -44,6 +44,7 @@ parameters:
     match: '[A-Za-z0-9_]+'
 needs:
   programs: [mariadb]
+  advice: add the client of MariaDB 10.4 or later to the graph. MySQL is not supported
   units: [mariadb.service]
 writes: [/var/lib/mysql/$p_name]
 watch:

@@ -112,6 +112,7 @@ access:
   revoke: {login: false}
 needs:
   programs: [mariadb]
+  advice: add the client of MariaDB 10.4 or later to the graph. MySQL is not supported
   units: [mariadb.service]
   paths: [$p_password_file]
 writes: []

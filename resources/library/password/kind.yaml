@@ -36,11 +36,11 @@ parameters:
   owner:
     type: text
     doc: The file's owner, by name or UID. New files default to root.
-    match: '[A-Za-z0-9_][A-Za-z0-9_.@-]*'
+    match: '[^\x00-\x20:+-][^\x00-\x1f:]*'
   group:
     type: text
     doc: The file's group, by name or GID.
-    match: '[A-Za-z0-9_][A-Za-z0-9_.@-]*'
+    match: '[^\x00-\x20:+-][^\x00-\x1f:]*'
   mode:
     type: text
     doc: The permissions, as four octal digits. New files default to 0600.

@@ -53,7 +53,7 @@ parameters:
   owner:
     type: text
     doc: The user who owns the environment and runs pip. Defaults to the directory's owner, or root for a new directory.
-    match: '[A-Za-z0-9_][A-Za-z0-9_.@-]*'
+    match: '[^\x00-\x20:+-][^\x00-\x1f:]*'
     compare: never
   python:
     type: text

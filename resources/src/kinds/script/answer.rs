@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use mgmt_engine::redaction::blank_secrets;
-use mgmt_engine::resource::{ContentChange, Fault, LeftAlone, Removals};
+use mgmt_engine::resource::{ContentChange, Fault, LeftAlone, MendedIn, Removals};
 use serde::{Deserialize, Serialize};
 
 use super::manifest::{ABSENT, Comparison, ValueType};
@@ -19,7 +19,7 @@ const ERROR: &str = "!error";
 const WARNING: &str = "!warning";
 const WARNING_IF_DIFFERS: &str = "!warning_if_differs";
 /// The lines that say more about the thing, and decide nothing about its state.
-const REMARKS: [&str; 7] = [UNDO, LOSES, REMOVES, AMONG, DETAIL, NOTE, MENDED_RULE];
+const REMARKS: [&str; 8] = [UNDO, LOSES, REMOVES, AMONG, DETAIL, NOTE, MENDED_RULE, MENDED_IN];
 const UNDO: &str = "!undo";
 const LOSES: &str = "!loses";
 const REMOVES: &str = "!removes";
@@ -27,6 +27,7 @@ const AMONG: &str = "!among";
 const DETAIL: &str = "!detail";
 const NOTE: &str = "!note";
 const MENDED_RULE: &str = "!mended_rule";
+const MENDED_IN: &str = "!mended_in";
 /// The start of the answer for one resource of a batch.
 const FRAME: &str = "!resource=";
 
@@ -81,7 +82,7 @@ pub struct Differences {
     /// What `set` destroys.
     pub(super) losses: Vec<String>,
     pub(super) removals: Option<Box<Removals>>,
-    pub(super) by_mended_rule: bool,
+    pub(super) mended_in: Option<MendedIn>,
     /// Whether the script has reported the thing as absent.
     pub(super) is_missing: bool,
     /// Warnings, which a thing without a difference may have too.
@@ -243,7 +244,8 @@ impl Answer {
             words.extend(found.losses.iter().map(|loss| format!("loses {loss}")));
         }
         let rules = self.shown_remarks(MENDED_RULE);
-        found.by_mended_rule = !rules.is_empty();
+        let release = if self.remarks(MENDED_IN).any(|it| it == "0.3") { MendedIn::V0_3 } else { MendedIn::V0_2 };
+        found.mended_in = (!rules.is_empty()).then_some(release);
         found.fragments.extend(rules);
     }
 

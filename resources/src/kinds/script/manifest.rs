@@ -65,7 +65,9 @@ pub struct AccessRule {
 pub struct Needs {
     /// Names or paths. Nothing is called without them.
     pub programs: Vec<String>,
-    /// Nothing is called without them either.
+    /// What to do about a missing program, if adding its package is not the whole answer.
+    pub advice: Option<String>,
+    /// Files and directories. Nothing is called without them.
     pub paths: Vec<String>,
     /// Units of systemd.
     pub units: Vec<String>,

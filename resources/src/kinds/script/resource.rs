@@ -101,7 +101,7 @@ impl Drift for ScriptDrift {
     }
 
     fn mended_in(&self) -> Option<MendedIn> {
-        self.differences.by_mended_rule.then_some(MendedIn::V0_2)
+        self.differences.mended_in
     }
 
     fn package_overlap(&self) -> PackageOverlap {
@@ -195,7 +195,8 @@ impl ScriptResource {
     pub(super) fn require_needs(&self) -> Result<(), Fault> {
         let needs = &self.kind.manifest.needs;
         if let Some(name) = self.texts(&needs.programs).iter().find(|name| !is_installed(name)) {
-            return Err(Fault::missing(format!("the program '{name}' is not installed: add its package to the graph")));
+            let advice = needs.advice.as_deref().map_or("add its package to the graph", str::trim);
+            return Err(Fault::missing(format!("the program '{name}' is not installed: {advice}")));
         }
         // What a thing was made from is usually removed with it.
         let paths = if self.wants_absence() { Vec::new() } else { self.paths(&needs.paths) };
@@ -349,7 +350,8 @@ impl ScriptResource {
 /// Whether the gates, which have let the `checked` differences pass, might hold the `present` ones.
 fn needs_gates_again(checked: &Differences, present: &Differences) -> bool {
     let was_checked = |now: &Removals| checked.removals.as_ref().is_some_and(|then| now.items.is_subset(&then.items));
-    !present.removals.as_deref().is_none_or(was_checked) || (present.by_mended_rule && !checked.by_mended_rule)
+    !present.removals.as_deref().is_none_or(was_checked)
+        || (present.mended_in.is_some() && present.mended_in != checked.mended_in)
 }
 
 /// The paths at which a resource or a package may bring a program.

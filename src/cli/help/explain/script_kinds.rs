@@ -54,6 +54,7 @@ pub const SCRIPT_KINDS: ProseTopic = ProseTopic {
             "",
             "Required commands. If one is missing, the resource waits for package installs before failing.",
         ),
+        key_doc("needs.advice", "add its package to the graph", "The remedy in the error about a missing program."),
         key_doc("needs.paths", "", "Required files and directories, handled like `needs.programs` and watched."),
         key_doc(
             "needs.units",

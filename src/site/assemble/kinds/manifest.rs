@@ -157,7 +157,7 @@ impl ManifestReader<'_> {
             let hint = "add one under `parameters`, such as `state: {type: [exists, absent], default: exists}`";
             self.report(root.place(), "no parameter is compared, so nothing could ever differ", hint);
         }
-        let needs = self.section(root.get("needs"), "programs paths units users groups resources");
+        let needs = self.section(root.get("needs"), "programs advice paths units users groups resources");
         let [programs, paths, units, users, groups, resources] =
             ["programs", "paths", "units", "users", "groups", "resources"].map(|key| self.templates(needs, key));
         let watch = self.section(root.get("watch"), "paths units command shared poll");
@@ -167,7 +167,7 @@ impl ManifestReader<'_> {
             summary: self.text(top, "summary").map_or("a kind of this site".to_owned(), |it| it.trim().to_owned()),
             notes: self.text(top, "notes").unwrap_or_default(),
             example: self.text(top, "example").unwrap_or_default(),
-            needs: Needs { programs, paths, units, users, groups, resources },
+            needs: Needs { programs, advice: self.text(needs, "advice"), paths, units, users, groups, resources },
             writes: (!owns.is_empty() || root.get("writes").is_some()).then_some(writes),
             owns,
             precedes: self.templates(top, "precedes"),

@@ -18,7 +18,7 @@ use rustix::io::Errno;
 use mgmt_engine::resource::Fault;
 
 use crate::kinds::archive::member::{ArchiveMember, NewEntry, member_fault};
-use crate::kinds::file::open_subdirectory;
+use crate::kinds::file::{TreeError, open_subdirectory};
 
 /// The mode of directories that the archive does not mention.
 const DIRECTORY_MODE: u32 = 0o755;
@@ -142,15 +142,15 @@ impl TreeWriter {
                 current_path.push(name);
                 directory = match open_subdirectory(&directory, Path::new(name)) {
                     Ok(opened) => opened,
-                    Err(Errno::NOENT) => {
+                    Err(TreeError(Errno::NOENT)) => {
                         mkdirat(&directory, name, Mode::RWXU).map_err(errno_text)?;
                         self.directories.push((current_path.clone(), DIRECTORY_MODE, None));
-                        open_subdirectory(&directory, Path::new(name)).map_err(errno_text)?
+                        open_subdirectory(&directory, Path::new(name)).map_err(|error| error.to_string())?
                     }
-                    Err(Errno::NOTDIR | Errno::LOOP) => {
+                    Err(TreeError(Errno::NOTDIR | Errno::LOOP)) => {
                         return Err(format!("{} is not a directory in this archive", current_path.display()));
                     }
-                    Err(error) => return Err(errno_text(error)),
+                    Err(error) => return Err(error.to_string()),
                 };
             }
             self.last_dir = Some((path.to_path_buf(), directory));

@@ -258,10 +258,7 @@ fn unreachable_fault(desired: &FileSpec, error: Errno) -> Fault {
             )
         }
         Errno::XDEV => format!("it leads out of {}", confining_dir.display()),
-        Errno::NOSYS => {
-            format!("confining a path below {} needs openat2 (Linux 5.6 or later)", confining_dir.display())
-        }
-        error => error.to_string(),
+        error => super::TreeError(error).to_string(),
     };
     Fault::path("reach", &desired.path, why)
 }

@@ -14,6 +14,7 @@ use rustix::io::Errno;
 use mgmt_engine::resource::{Fault, StopSignal, Urgency};
 use mgmt_host::safety::change::Change;
 
+use super::TreeError;
 use super::entry_ref::EntryRef;
 use crate::kinds::file::attributes::file_type;
 use crate::kinds::file::protected::is_mount_point;
@@ -22,11 +23,11 @@ use crate::kinds::file::protected::is_mount_point;
 pub(super) const DEPTH_MAX: usize = 200;
 
 /// Opens a directory in `parent`. Fails if it is on another file system or is reached through a symbolic link.
-pub(crate) fn open_subdirectory(parent: impl AsFd, name: &Path) -> Result<OwnedFd, Errno> {
+pub(crate) fn open_subdirectory(parent: impl AsFd, name: &Path) -> Result<OwnedFd, TreeError> {
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC | OFlags::NONBLOCK;
     let resolve_flags =
         ResolveFlags::NO_XDEV | ResolveFlags::NO_SYMLINKS | ResolveFlags::BENEATH | ResolveFlags::NO_MAGICLINKS;
-    openat2(parent, name, flags, Mode::empty(), resolve_flags)
+    Ok(openat2(parent, name, flags, Mode::empty(), resolve_flags)?)
 }
 
 /// The names in a directory, sorted.
@@ -44,7 +45,7 @@ pub(super) fn unsorted_names(directory: impl AsFd) -> Result<impl Iterator<Item 
 
 /// Whether an entry that is to be removed is a mount point or contains one. Fails if an entry inside could not be
 /// removed from its directory.
-pub(super) fn contains_mount(parent: impl AsFd, name: &OsStr, depth: usize) -> Result<bool, Errno> {
+pub(super) fn contains_mount(parent: impl AsFd, name: &OsStr, depth: usize) -> Result<bool, TreeError> {
     if is_mount_point(&parent, name)? {
         return Ok(true);
     }
@@ -53,10 +54,10 @@ pub(super) fn contains_mount(parent: impl AsFd, name: &OsStr, depth: usize) -> R
         return Ok(false);
     }
     if depth > DEPTH_MAX {
-        return Err(Errno::NAMETOOLONG);
+        return Err(Errno::NAMETOOLONG.into());
     }
     let directory = match open_subdirectory(&parent, Path::new(name)) {
-        Err(Errno::XDEV) => return Ok(true),
+        Err(TreeError(Errno::XDEV)) => return Ok(true),
         other => other?,
     };
     let names = entry_names(&directory)?;
@@ -82,7 +83,7 @@ pub(crate) fn remove(
     match contains_mount(&parent, name, 0) {
         Ok(false) => remove_recursively(&parent, name, path, change, stop, 0),
         Ok(true) => Err(Fault::path("remove", path, "it is or contains a mount point")),
-        Err(Errno::NOENT) => Ok(()),
+        Err(TreeError(Errno::NOENT)) => Ok(()),
         Err(error) => Err(Fault::path("remove", path, error)),
     }
 }
@@ -113,8 +114,8 @@ fn remove_recursively(
     let directory = match open_subdirectory(parent, Path::new(name)) {
         Ok(directory) => directory,
         // It is not a directory, so EPERM was the real reason why it could not be unlinked.
-        Err(Errno::NOTDIR | Errno::LOOP) => return Err(fault(Errno::PERM)),
-        Err(error) => return Err(fault(error)),
+        Err(TreeError(Errno::NOTDIR | Errno::LOOP)) => return Err(fault(Errno::PERM)),
+        Err(error) => return Err(Fault::path("remove", path, error)),
     };
     for member in entry_names(&directory).map_err(fault)? {
         remove_recursively(&directory, &member, &path.join(&member), change, stop, depth + 1)?;

@@ -18,6 +18,7 @@ use mgmt_host::system::watches::touched::{Touch, TouchedPaths};
 use rustix::fs::{Access, AtFlags, FileType, Mode, OFlags, Stat, accessat, openat, readlinkat, statat};
 use rustix::io::Errno;
 
+use crate::kinds::file::TreeError;
 use crate::kinds::file::attributes::{
     OwnerIds, check_chown, check_repairable, executable_as, file_type, kept_bits, permission_bits,
 };
@@ -297,7 +298,7 @@ impl TreeComparison<'_> {
                 self.check_attributes(relative, name, target_dir, (present, None))?;
                 self.walk_below(relative, Some(&source_dir), Some(&directory), depth)
             }
-            Err(Errno::XDEV) => {
+            Err(TreeError(Errno::XDEV)) => {
                 Err(Fault::path("copy into", &self.root.join(relative), "it is on another file system"))
             }
             Err(error) => Err(Fault::path("open", &self.root.join(relative), error)),
@@ -434,7 +435,7 @@ impl TreeComparison<'_> {
         depth: usize,
     ) -> Result<(), Fault> {
         let path = self.root.join(relative);
-        let fault = |error| Fault::path("inspect", &path, error);
+        let fault = |error| Fault::path("inspect", &path, TreeError(error));
         let contains_protected = match self.protected.relation(&self.resolved.join(relative)) {
             PathRelation::InProtected(_) => return Ok(()),
             PathRelation::ContainsProtected(_) => true,
@@ -457,7 +458,7 @@ impl TreeComparison<'_> {
             let must_stay = contains_protected || self.others.need(relative) || self.others.need_for_unit(relative);
             if !must_stay
                 && !self.contains_spared(relative, name, target_dir)?
-                && !contains_mount(target_dir, name, 0).map_err(fault)?
+                && !contains_mount(target_dir, name, 0).map_err(|TreeError(error)| fault(error))?
             {
                 self.add_step(relative, TreeAction::Remove, false);
                 return Ok(());
@@ -470,8 +471,8 @@ impl TreeComparison<'_> {
         // A kept directory may have members that have to go.
         match open_subdirectory(target_dir, Path::new(name)) {
             Ok(directory) => self.walk_below(relative, None, Some(&directory), depth),
-            Err(Errno::XDEV) => Ok(()),
-            Err(error) => Err(fault(error)),
+            Err(TreeError(Errno::XDEV)) => Ok(()),
+            Err(TreeError(error)) => Err(fault(error)),
         }
     }
 
@@ -549,21 +550,21 @@ fn link_target(directory: &OwnedFd, name: &OsStr) -> Result<PathBuf, Errno> {
 
 /// Whether the entry `name`, which is at this level below the managed directory, contains an ignored name or anything
 /// beyond `depth`.
-fn contains_spared(options: &FileOptions, parent: &OwnedFd, name: &OsStr, level: usize) -> Result<bool, Errno> {
+fn contains_spared(options: &FileOptions, parent: &OwnedFd, name: &OsStr, level: usize) -> Result<bool, TreeError> {
     if !options.ignore.has_globs() && options.depth.is_none() {
         return Ok(false);
     }
     match statat(parent, name, AtFlags::SYMLINK_NOFOLLOW) {
         Ok(stat) if file_type(&stat) == FileType::Directory => {}
         Ok(_) | Err(Errno::NOENT) => return Ok(false),
-        Err(error) => return Err(error),
+        Err(error) => return Err(error.into()),
     }
     if level > DEPTH_MAX {
-        return Err(Errno::NAMETOOLONG);
+        return Err(Errno::NAMETOOLONG.into());
     }
     let directory = match open_subdirectory(parent, Path::new(name)) {
         // Another file system is never removed either.
-        Err(Errno::XDEV) => return Ok(true),
+        Err(TreeError(Errno::XDEV)) => return Ok(true),
         other => other?,
     };
     for member in unsorted_names(&directory)? {

@@ -14,6 +14,7 @@ use rustix::io::Errno;
 use mgmt_engine::resource::{Fault, StopSignal, Urgency};
 use mgmt_host::safety::change::Change;
 
+use crate::kinds::file::TreeError;
 use crate::kinds::file::attributes::{self, file_type};
 use crate::kinds::file::compared::ComparedContents;
 use crate::kinds::file::contents::ContentStream;
@@ -162,7 +163,7 @@ fn write_copy<'a>(
 /// Opens a member of the source tree, without following symbolic links.
 fn open_source(drift: &FileDrift, relative: &Path) -> Result<File, Fault> {
     let DesiredType::Directory(Some(source)) = &drift.desired.entry_type else { unreachable!("a copy has a source") };
-    let fault = |error| Fault::path("read source", &source.join(relative), error);
+    let fault = |error| Fault::path("read source", &source.join(relative), TreeError(error));
     let root = attributes::open_directory(source)?;
     let parent = relative.parent().unwrap_or(Path::new(""));
     let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;

@@ -27,6 +27,8 @@ use crate::kinds::exec::start_errors::explain_start_error;
 
 /// The hidden first argument that selects [`become_and_exec`].
 pub const RUN_AS_VERB: &str = "__as";
+/// The umask of the agent and of `apply --ssh`.
+const USUAL_UMASK: u32 = 0o022;
 
 /// The user that a command runs as, with the values for its environment.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -69,10 +71,25 @@ impl CommandIdentity {
 
     /// A program of the host that runs with this identity.
     pub(crate) fn tool(&self, program: &'static str) -> Tool {
-        let setup = PreExecSetup { change_to: self.change_to.clone(), ..PreExecSetup::default() };
+        self.tool_with_umask(program, None)
+    }
+
+    /// The same with the umask of the agent, which `mgmt apply` does not have on a hardened host.
+    pub(crate) fn tool_with_usual_umask(&self, program: &'static str) -> Tool {
+        self.tool_with_umask(program, Some(USUAL_UMASK).filter(|usual| own_umask().is_some_and(|own| own != *usual)))
+    }
+
+    fn tool_with_umask(&self, program: &'static str, umask: Option<u32>) -> Tool {
+        let setup = PreExecSetup { umask, change_to: self.change_to.clone(), ..PreExecSetup::default() };
         let tool = Tool::new(program).env("HOME", &self.home).env("USER", &self.name);
         if setup.is_empty() { tool } else { tool.through_mgmt(setup.arguments()) }
     }
+}
+
+/// The system call cannot read the umask without changing it for all threads. `None` if /proc is missing.
+fn own_umask() -> Option<u32> {
+    let status = std::fs::read_to_string("/proc/self/status").ok()?;
+    u32::from_str_radix(status.lines().find_map(|line| line.strip_prefix("Umask:"))?.trim(), 8).ok()
 }
 
 /// A command for a program that sees the files read-only. Only root can have that view.

@@ -35,7 +35,8 @@ pub(crate) static INFO: KindInfo = KindInfo {
     notes: "\
 Clones `url` into `path` and checks out `ref`. For a branch, every check queries the remote, and fails if it is
 unreachable. To avoid depending on the server, use a tag or commit: once fetched, neither needs the network. If a
-fetched tag later moves on the remote, the clone stays at the old commit.
+fetched tag later moves on the remote, the clone stays at the old commit. Git runs with umask 022, whatever the
+umask of `mgmt apply` is; use `mode` to restrict access.
 
 An existing clone is adopted if its origin has the same host and path as `url`, over any protocol. Without `force`, the
 resource fails if `path` is a clone of another repository, or a plain directory that contains unmanaged files. The

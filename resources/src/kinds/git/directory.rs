@@ -4,13 +4,15 @@
 //! is complete it is renamed, and then its entries move up, `.git` last. After an interruption, a partial clone is
 //! removed and a complete one continues to move. The owner may change the directory meanwhile, so no link is followed.
 
-use std::fs::{self, DirBuilder, File, TryLockError};
+use std::fs::{self, File, TryLockError};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, fchown};
+use std::os::unix::fs::{MetadataExt as _, fchown};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use rustix::fs::{AtFlags, CWD, Mode, OFlags, RenameFlags, openat, renameat, renameat_with, statat, unlinkat};
+use rustix::fs::{
+    AtFlags, CWD, Mode, OFlags, RenameFlags, fchmod, fstat, mkdirat, openat, renameat, renameat_with, statat, unlinkat,
+};
 use rustix::io::Errno;
 
 use mgmt_engine::resource::{Fault, StopSignal, Urgency};
@@ -18,6 +20,7 @@ use mgmt_host::system::files::{if_present, paths_in};
 
 use super::managed::ManagedFiles;
 
+const NEW_DIRECTORY_MODE: u32 = 0o755;
 /// A process number follows, because the git of a killed run may still be writing.
 const PARTIAL_PREFIX: &str = ".mgmt-clone-";
 const COMPLETE: &str = ".mgmt-cloned";
@@ -78,6 +81,23 @@ pub(super) fn inspect(path: &Path, managed: &ManagedFiles) -> io::Result<(Conten
     Ok((contents, Some(owner)))
 }
 
+/// Creates what is missing of the path, readable for everyone whatever the umask is.
+fn create_directories(path: &Path) -> io::Result<()> {
+    let (Some(parent), Some(name), false) = (path.parent(), path.file_name(), path.is_dir()) else { return Ok(()) };
+    create_directories(parent)?;
+    let parent = openat(CWD, parent, OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?;
+    match mkdirat(&parent, name, Mode::from_raw_mode(NEW_DIRECTORY_MODE)) {
+        Err(Errno::EXIST) => return Ok(()),
+        result => result?,
+    }
+    let directory = openat(&parent, name, DIRECTORY | OFlags::NOFOLLOW, Mode::empty())?;
+    let bits = fstat(&directory)?.st_mode;
+    if bits & NEW_DIRECTORY_MODE != NEW_DIRECTORY_MODE {
+        fchmod(&directory, Mode::from_raw_mode(bits | NEW_DIRECTORY_MODE))?;
+    }
+    Ok(())
+}
+
 /// The open directory. Other runs of mgmt wait until it is dropped.
 pub(super) struct LockedDirectory {
     path: PathBuf,
@@ -87,8 +107,7 @@ pub(super) struct LockedDirectory {
 impl LockedDirectory {
     /// Creates the directory and its parents if they are missing.
     pub(super) async fn open(path: &Path, limit: Duration, stop: &StopSignal) -> Result<Self, Fault> {
-        let created = DirBuilder::new().recursive(true).mode(0o755).create(path);
-        let opened = created.and_then(|()| Ok(openat(CWD, path, DIRECTORY, Mode::empty())?));
+        let opened = create_directories(path).and_then(|()| Ok(openat(CWD, path, DIRECTORY, Mode::empty())?));
         let handle = File::from(opened.map_err(|error| Fault::path("create", path, error))?);
         let start = tokio::time::Instant::now();
         // NFS cannot lock a directory. The locks of git remain there.
@@ -110,7 +129,7 @@ impl LockedDirectory {
     }
 
     pub(super) fn set_mode(&self, bits: u32) -> io::Result<()> {
-        Ok(rustix::fs::fchmod(&self.handle, Mode::from_raw_mode(bits))?)
+        Ok(fchmod(&self.handle, Mode::from_raw_mode(bits))?)
     }
 
     pub(super) fn remove_partial_clones(&self) -> io::Result<()> {

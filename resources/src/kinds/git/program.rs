@@ -52,7 +52,7 @@ impl GitProgram<'_> {
     }
 
     pub(super) fn tool(&self, arguments: &[&str]) -> Tool {
-        let tool = self.identity.tool("git").arg("-C").arg(&self.directory);
+        let tool = self.identity.tool_with_usual_umask("git").arg("-C").arg(&self.directory);
         self.with_access(tool.args(SETTINGS.iter().flat_map(|setting| ["-c", *setting])))
             .args(arguments)
             // A damaged clone must not lead git to a repository above it.

@@ -55,6 +55,9 @@ With apt, manages /etc/apt/sources.list.d/mgmt-NAME.sources, /etc/apt/keyrings/m
 /etc/apt/preferences.d/zzzz-mgmt-NAME.pref. The key is trusted only for this repository. With dnf, manages
 /etc/yum.repos.d/mgmt-NAME.repo and /etc/pki/rpm-gpg/mgmt-NAME.asc. Without a key, the host's trusted keys apply.
 
+For the Ubuntu PPA `ppa:OWNER/NAME`, set `url` to `https://ppa.launchpadcontent.net/OWNER/NAME/ubuntu`, and copy the
+signing key from the PPA's page into `key`.
+
 mgmt tests a new or changed repository in a temporary directory before writing the files and refreshing the package
 lists. If the lists cannot be fetched or verified, the resource fails and changes nothing. `mgmt plan` does not test new
 or changed repositories. dnf verifies packages rather than lists, so a wrong key fails only at installation, unless

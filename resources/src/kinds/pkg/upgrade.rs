@@ -132,6 +132,10 @@ impl Resource for PkgUpgrade {
                 let remedy = if *step == UpgradeStep::Safe { ", and `upgrade: full` may help" } else { "" };
                 tracing::warn!("{resource}: kept back: {names}. `apt-get -s install NAME` shows why{remedy}");
             }
+            if !preview.phased.is_empty() {
+                let (resource, names) = (&self.removal_owner.resource, list_packages(&preview.phased));
+                tracing::info!("{resource}: deferred due to phasing: {names}. These updates will reach the host later");
+            }
             parts.extend(describe(&preview, ["to upgrade:", "to remove:"]));
         }
         if is_plan && (tool.lacks_lists() || packages.expects_other_versions(planned)) {

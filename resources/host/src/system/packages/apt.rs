@@ -327,10 +327,18 @@ pub(super) async fn simulate_upgrade(
     let text = run_simulation(&arguments).await?;
     // Unlike `Inst`, these lines also name the packages that an earlier upgrade has left unfinished.
     let upgraded = text.lines().filter_map(|line| line.strip_prefix("Conf ")?.split(' ').next()).map(str::to_owned);
+    let (mut kept_back, mut phased) = (output::parse_kept_back(&text), output::parse_phased(&text));
+    if !kept_back.is_empty() {
+        // Older versions of apt list phased updates among them.
+        let without_phasing = [&["-oAPT::Get::Always-Include-Phased-Updates=true".to_owned()], &arguments[..]].concat();
+        let blocked = output::parse_kept_back(&run_simulation(&without_phasing).await?);
+        phased.extend(kept_back.extract_if(.., |name| !blocked.contains(name)));
+    }
     Ok(UpgradePreview {
         upgraded: upgraded.collect(),
         removed: output::parse_simulation(&text).removed,
-        kept_back: output::parse_kept_back(&text),
+        kept_back,
+        phased,
         arguments,
     })
 }

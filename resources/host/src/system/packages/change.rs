@@ -77,6 +77,8 @@ pub struct UpgradePreview {
     pub removed: Vec<String>,
     /// The packages that do not get their new version. Only apt names them.
     pub kept_back: Vec<String>,
+    /// The packages whose new version the distribution releases gradually, and not yet to this host.
+    pub phased: Vec<String>,
     /// The arguments of the tool.
     pub(super) arguments: Vec<String>,
 }

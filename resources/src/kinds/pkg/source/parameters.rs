@@ -85,6 +85,16 @@ fn is_word(text: &str) -> bool {
 }
 
 /// Takes parameters, and collects their problems.
+/// A PPA without a name is called `ppa`.
+fn ppa_advice(archive: &str) -> String {
+    let (owner, name) = archive.split_once('/').unwrap_or((archive, "ppa"));
+    let (owner, name) = (owner.escape_debug(), name.escape_debug());
+    format!(
+        "cannot be the short name of a PPA: write https://ppa.launchpadcontent.net/{owner}/{name}/ubuntu, and put the \
+         signing key from the PPA's page into `key`"
+    )
+}
+
 struct ParamReader<'p> {
     params: &'p mut Params,
     problems: Vec<ParamProblem>,
@@ -106,6 +116,10 @@ impl ParamReader<'_> {
             self.require(is_absent, "url", "is required: the repository URL");
             return String::new();
         };
+        if let Some(archive) = url.strip_prefix("ppa:") {
+            self.require(false, "url", &ppa_advice(archive));
+            return url;
+        }
         self.require(
             is_word(&url) && url.contains(":/"),
             "url",

@@ -90,7 +90,16 @@ pub(super) fn parse_simulation(text: &str) -> TransactionPreview {
 
 /// The packages that an upgrade passes over.
 pub(super) fn parse_kept_back(text: &str) -> Vec<String> {
-    let lines = text.lines().skip_while(|line| *line != "The following packages have been kept back:").skip(1);
+    names_below(text, "The following packages have been kept back:")
+}
+
+/// The packages whose phased update has not reached this host yet. apt lists them separately since version 2.7.
+pub(super) fn parse_phased(text: &str) -> Vec<String> {
+    names_below(text, "The following upgrades have been deferred due to phasing:")
+}
+
+fn names_below(text: &str, heading: &str) -> Vec<String> {
+    let lines = text.lines().skip_while(|line| *line != heading).skip(1);
     lines.take_while(|line| line.starts_with(' ')).flat_map(str::split_whitespace).map(str::to_owned).collect()
 }
 

@@ -84,6 +84,12 @@ impl FactSettings {
         self.host_key.clone().unwrap_or_else(|| Machine::of_process().path("/etc/ssh/ssh_host_ed25519_key"))
     }
 
+    /// Whether the SSH server has host keys, but none that opens secrets, as in FIPS mode.
+    pub fn has_only_other_keys(&self) -> bool {
+        let [(_, ed25519), others @ ..] = self.public_keys();
+        !ed25519.exists() && others.iter().any(|(_, path)| path.exists())
+    }
+
     fn public_keys(&self) -> [(&'static str, PathBuf); 3] {
         let usual = |kind| (kind, Machine::of_process().path(format!("/etc/ssh/ssh_host_{kind}_key.pub")));
         [("ed25519", self.host_key().with_added_extension("pub")), usual("ecdsa"), usual("rsa")]

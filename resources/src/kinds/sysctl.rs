@@ -264,6 +264,11 @@ impl Sysctl {
                 "{PROC_SYS} is read-only, as in containers: set {} on the container's host",
                 self.key
             )),
+            Errno::ACCESS | Errno::PERM if rustix::process::geteuid().is_root() => Fault::new(format!(
+                "the kernel does not let root change {0}, because it is read-only or this is a container. In a \
+                 container, set {0} on the container's host",
+                self.key
+            )),
             Errno::ACCESS | Errno::PERM => Fault::path("write", &self.proc_path, format!("{error} (this needs root)")),
             Errno::INVAL => Fault::new(format!("the kernel rejects the value {} for {}", self.value, self.key)),
             error => Fault::path("write", &self.proc_path, error),

@@ -51,6 +51,9 @@ in /run/mgmt-reboot-requested, so dependent resources run before the reboot. Any
 pending requests. To cancel a reboot, delete the `if_exists` files, then /run/mgmt-reboot-requested. A graph can have
 only one `reboot` resource.
 
+dnf never creates /run/reboot-required. With dnf, let `pkg_upgrade` notify this resource, and set `if_exists: []`.
+Until you set `if_exists`, mgmt logs a warning there.
+
 Reverting a manual change, such as a `chmod`, needs no reboot. So when the agent merely reverts such a change, `reboot`
 ignores the resulting notification, even one passed on by an `exec`.
 
@@ -136,6 +139,8 @@ resources:
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct RebootResource {
     markers: Vec<PathBuf>,
+    /// Whether the graph leaves out `if_exists`.
+    has_default_marker: bool,
     pub(crate) windows: Vec<TimeWindow>,
     pub(crate) semaphore: Option<TurnSemaphore>,
     pub(crate) cooldown: Duration,
@@ -199,6 +204,16 @@ impl RebootResource {
         }
     }
 
+    fn warn_of_unused_marker(&self) {
+        static WARNING: std::sync::Once = std::sync::Once::new();
+        if self.has_default_marker && self.host.system_info.package_manager == Some("dnf") {
+            let remedy = "let `pkg_upgrade` notify the `reboot` resource, and set `if_exists: []`";
+            WARNING.call_once(|| {
+                tracing::warn!("dnf never creates {DEFAULT_MARKER}, so updates alone request no reboot: {remedy}");
+            });
+        }
+    }
+
     /// In a plan: a resource that may create a marker.
     fn planned_cause(&self, context: &CheckContext) -> Option<String> {
         let planned = &context.planned_effects;
@@ -226,6 +241,7 @@ impl Resource for RebootResource {
             let init = self.host.system_info.init_name();
             return Err(Fault::new(format!("this needs systemd, but the init process is {init}")));
         }
+        self.warn_of_unused_marker();
         let present = RebootRequest::load(&self.host.machine)?;
         let wanted = self.wanted_request(present.as_ref(), context.refresh_pending);
         if context.purpose == Purpose::Converge {
@@ -289,7 +305,8 @@ fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResourc
     if !problems.is_empty() {
         return Err(problems);
     }
-    let markers = if params.has("if_exists") { params.texts("if_exists") } else { vec![DEFAULT_MARKER.to_owned()] };
+    let has_default_marker = !params.has("if_exists");
+    let markers = if has_default_marker { vec![DEFAULT_MARKER.to_owned()] } else { params.texts("if_exists") };
     let relations = ResourceRelations {
         exclusive_name: Some("the reboot of this host".to_owned()),
         needs_mesh: semaphore.is_some(),
@@ -298,6 +315,7 @@ fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResourc
     };
     let resource = Arc::new(RebootResource {
         markers: markers.into_iter().map(PathBuf::from).collect(),
+        has_default_marker,
         windows,
         semaphore,
         cooldown: params.duration("cooldown").unwrap_or(DEFAULT_COOLDOWN),

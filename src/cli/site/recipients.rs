@@ -193,7 +193,8 @@ impl SiteSecrets {
                 }
                 _ => tracing::warn!(
                     "{host} cannot decrypt {shown}: the host reports no ed25519 SSH host key. Run \
-                     `ssh-keygen -A` there, and then `mgmt secret rekey`"
+                     `ssh-keygen -A` there, and then `mgmt secret rekey`. In FIPS mode, which has no such key, \
+                     secrets are not supported"
                 ),
             }
         }

@@ -81,7 +81,10 @@ pub(super) fn assign(
                     (hosts[number].steps.is_admin, count) = (true, count + 1);
                 }
                 Err(setback) if is_named => results[number] = Err(setback),
-                Err(_) => misses += 1,
+                Err(setback) => {
+                    hosts[number].steps.admin_obstacle = Some(setback.why);
+                    misses += 1;
+                }
             }
         }
     }

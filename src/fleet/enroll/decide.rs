@@ -67,6 +67,8 @@ pub(super) struct HostSteps {
     /// Those of them that the list lacks.
     pub(super) unlisted: HostLabels,
     pub(super) is_admin: bool,
+    /// Why it joins as an agent, although the mesh wants another admin.
+    pub(super) admin_obstacle: Option<String>,
     pub(super) address: Option<IpAddr>,
 }
 
@@ -183,6 +185,7 @@ pub(super) fn steps_for(
         labels,
         unlisted,
         is_admin: member.is_some_and(|member| member.admin) && entry == Entry::None,
+        admin_obstacle: None,
         address: address.filter(|_| stays),
     })
 }
@@ -272,6 +275,7 @@ impl HostSteps {
     /// Shown below the table, to keep it narrow.
     pub(super) fn notes(&self, host: &Survey) -> Vec<String> {
         let mut notes = Vec::new();
+        notes.extend(self.admin_obstacle.iter().map(|why| format!("joins as an agent, not as an admin: {why}")));
         if self.service == ServiceStep::KeepOther {
             notes.push("runs a different mgmt binary: see --upgrade".to_owned());
         }

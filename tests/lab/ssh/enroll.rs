@@ -308,3 +308,13 @@ fn upgrade(hosts: &SshHosts) {
     assert!(hashes().all(|hash| hash == new));
     assert_eq!(hosts["d"].sh("ls /var/lib/mgmt/.programs | wc -l"), "2\n");
 }
+
+#[test]
+#[ignore = "long: .ci/release ssh"]
+fn a_host_whose_firewall_keeps_it_from_being_an_admin_gets_the_reason() {
+    needs!(HEAVY.long(), SYSTEMD_NEEDS, NETWORK_NEEDS, SITE_NEEDS, SSH_NEEDS);
+    let hosts = SshHosts::boot(&["a", "b"], &[]);
+    hosts["b"].sh("nft 'add table inet t; add chain inet t c { type filter hook input priority 0; }'
+        nft add rule inet t c udp dport 6468 drop");
+    hosts.expect("mgmt enroll a,b --plan", 2, &["b: joins as an agent, not as an admin: ", "Allow UDP port 6468"]);
+}

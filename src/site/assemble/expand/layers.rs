@@ -217,6 +217,10 @@ impl Expander<'_> {
             Err(SecretError::NoKey { names }) => {
                 let reason = match site.other_host {
                     Some(_) => format!("the secret {shown}, which is not decrypted here: add --identity KEY"),
+                    None if host_key.is_none() && site.facts.has_only_other_keys() => format!(
+                        "the secret {shown}, which this host cannot decrypt without an ed25519 SSH host key: run \
+                         `ssh-keygen -A`, and then `mgmt secret rekey`. FIPS mode is not supported"
+                    ),
                     None => format!("the secret {shown}, which this host cannot decrypt: run `mgmt secret rekey`"),
                 };
                 Ok(Err((names, Unavailable::Waiting(Deferral::new(Reason::Secret, reason)))))

@@ -41,6 +41,7 @@ tests_of() {
       printf ':!tests/lab/%s*\n' "${MANUAL_LAB_MODULES[@]}" durations.txt
       ;;
     life-?) marked_tests life ;;
+    profiles) echo .ci/check-host .packaging && marked_tests profiles ;;
     speed | benches) echo benches && marked_tests "$1" ;;
     busy-root | odd-user) echo tests/program .ci/awkward-machine ;;
     aarch64) echo .ci/aarch64-rustc .ci/mixed-mesh ;;
@@ -56,7 +57,7 @@ areas_of() {
   case $1 in
     install | aarch64 | busy-root | odd-user) echo build ;;
     earlier-releases | life-?) echo mesh fleet pruning ;;
-    debian | selinux | roles | other-setups) echo kinds ;;
+    debian | selinux | roles | other-setups | other-profiles) echo kinds ;;
     ansible) echo ansible ;;
     simulation) echo mesh etcd agent site ;;
     crates | benches) echo mesh agent kinds ;;
@@ -82,6 +83,7 @@ inputs_of() {
   declare -f "part_$1"
   code_id ".ci/steps.sh tests/kit $(tests_of "$1")"
   [[ $1 != manual ]] || files_id README.md docs examples
+  [[ $1 != profiles ]] || files_id README.md
   if is_in_gate "$1"; then
     binary_id
   else

@@ -1,4 +1,5 @@
-# Runs the README's two commands on each change. A tag such as v0.2.0 also publishes the packages for both processors.
+# Runs the README's two commands on each change, and .ci/check-host as root on Ubuntu and AlmaLinux.
+# A tag such as v0.2.0 also publishes the packages for both processors.
 # .ci/run and .ci/release are not run here: they need root on a Debian machine for tests. Both must pass before a tag.
 name: CI
 
@@ -42,6 +43,74 @@ jobs:
         fi
     - run: cargo run --locked -- demo
     - run: cargo test --locked --no-fail-fast
+
+  quick-packages:
+    strategy:
+      matrix:
+        runner: [ubuntu-24.04, ubuntu-24.04-arm]
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 60
+    steps:
+    - uses: actions/checkout@v5
+      with:
+        persist-credentials: false
+    - name: Install the tools
+      run: |
+        rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --no-self-update
+        sudo apt-get update
+        sudo apt-get install -y --no-install-recommends binutils rpm xz-utils
+    - run: .packaging/build --quick --out target/checked
+    - uses: actions/upload-artifact@v6
+      with:
+        name: quick-${{ runner.arch }}
+        path: target/checked
+        if-no-files-found: error
+        retention-days: 1
+
+  # The runners are virtual machines with Ubuntu's own kernel, systemd and sshd.
+  ubuntu:
+    needs: quick-packages
+    strategy:
+      fail-fast: false
+      matrix:
+        runner: [ubuntu-22.04, ubuntu-24.04, ubuntu-24.04-arm]
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 20
+    steps:
+    - uses: actions/checkout@v5
+      with:
+        persist-credentials: false
+    - uses: actions/download-artifact@v7
+      with:
+        name: quick-${{ runner.arch }}
+        path: packages
+    - run: sudo .ci/check-host --disposable packages/*.deb
+
+  # The containers have AlmaLinux's systemd, dnf and package names, but neither its kernel nor SELinux.
+  almalinux:
+    needs: quick-packages
+    strategy:
+      fail-fast: false
+      matrix:
+        version: [8, 9, 10]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 20
+    env:
+      IMAGE: almalinux/${{ matrix.version }}-init
+    steps:
+    - uses: actions/checkout@v5
+      with:
+        persist-credentials: false
+    - uses: actions/download-artifact@v7
+      with:
+        name: quick-${{ runner.arch }}
+        path: packages
+    - name: Boot the container
+      run: |
+        docker run --detach --name host --privileged --volume "$PWD:/project:ro" "$IMAGE"
+        # A container is often degraded, because some units need hardware.
+        timeout 120 sh -c 'until docker exec host systemctl is-system-running | grep -xE "running|degraded"; do sleep 1; done'
+    - run: docker exec --workdir /project host .ci/check-host --disposable packages/*.rpm
 
   package:
     if: github.ref_type == 'tag'

@@ -3,6 +3,7 @@
 
 mod agent;
 mod case;
+mod helpers;
 mod host;
 mod layout;
 mod pruning;
@@ -22,19 +23,22 @@ use mgmt_testkit::random::first_seed;
 use self::case::{Case, CaseFile, DeclaredState, Law, all_files, kind_files, load_file};
 use self::host::LawHost;
 use self::layout::Layout;
-use self::roots::Root;
+use self::roots::{Root, System};
 use self::selection::{DEBIAN_12, DEBIAN_13, ReleaseStage};
 use self::trial::Trial;
 use crate::debian_releases::RELEASE_NEEDS;
 use crate::tools::requirements::{Requirement, print_result, require};
 use crate::tools::slots::{HEAVY, LIGHT, MEDIUM, TakenSlots, raise_priority};
 use crate::tools::systemd_host::SYSTEMD_NEEDS;
+use crate::tools::traits::Profile;
 
 /// Each host keeps its disk in memory.
 const HOSTS_AT_ONCE: usize = 6;
 /// `docs/concepts/removing-resources.md` promises it. So it does for `svc`,
 /// whose unit file leaves with it in `tests/lab/pruning.rs`.
 const PRUNED_KINDS: &str = "file download line ini cron user sysctl pkg_source diversion kernel_module swap_file";
+
+type CaseCheck = fn(&LawHost, &CaseFile, &Case, &Mutex<Vec<String>>);
 
 fn is_selected(law: Law) -> bool {
     let parse = |word| serde_yaml::from_str::<Law>(word).expect("MGMT_LAWS lists laws");
@@ -117,11 +121,21 @@ fn check_case(host: &LawHost, file: &CaseFile, case: &Case, failures: &Mutex<Vec
     go_back();
 }
 
+fn check_helpers(host: &LawHost, file: &CaseFile, case: &Case, failures: &Mutex<Vec<String>>) {
+    let check = || helpers::check_broken_helpers(&Trial::start(host, file, case, Layout::Flat));
+    attempt(failures, format!("{}/{}: broken helpers", file.name, case.name), check);
+}
+
 /// Returns the steps that broke a law.
-fn check_files(suite: &str, mut files: Vec<CaseFile>) -> Vec<String> {
-    require(&[SYSTEMD_NEEDS, RELEASE_NEEDS, &[Requirement::Strace, Requirement::Program("mke2fs", "e2fsprogs")]]);
+fn check_files(suite: &'static str, mut files: Vec<CaseFile>) -> Vec<String> {
     files.retain(|file| file.only_on.as_deref().is_none_or(|only| only == suite));
     assert!(!files.is_empty(), "no case is selected for {suite}");
+    run_files(System::Debian(suite), &files, check_case)
+}
+
+/// Runs a check for each case, and returns its failures.
+fn run_files(system: System, files: &[CaseFile], check: CaseCheck) -> Vec<String> {
+    require(&[SYSTEMD_NEEDS, RELEASE_NEEDS, &[Requirement::Strace, Requirement::Program("mke2fs", "e2fsprogs")]]);
     let (queue, failures) = (Mutex::new(files.iter()), Mutex::default());
     let next_file = || queue.lock().unwrap().next();
     let work = || {
@@ -141,11 +155,11 @@ fn check_files(suite: &str, mut files: Vec<CaseFile>) -> Vec<String> {
                 }
                 slots
             };
-            let prepare = || (take_turn("prepare"), LawHost::prepare(file, suite)).1;
+            let prepare = || (take_turn("prepare"), LawHost::prepare(file, system)).1;
             let Some(host) = attempt(&failures, format!("{}: prepare", file.name), prepare) else { continue };
             for case in &file.cases {
                 let _slots = take_turn(&case.name);
-                check_case(&host, file, case, &failures);
+                check(&host, file, case, &failures);
             }
         }
     };
@@ -178,7 +192,7 @@ fn a_case_of_each_small_kind_keeps_the_laws() {
     assert_eq!(check_files(DEBIAN_12, selection::sample()), [""; 0], "MGMT_SEED={}", first_seed());
 }
 
-fn check_stage(stage: ReleaseStage, suite: &str) {
+fn check_stage(stage: ReleaseStage, suite: &'static str) {
     assert_eq!(check_files(suite, selection::for_release(stage, suite)), [""; 0], "MGMT_SEED={}", first_seed());
 }
 
@@ -204,6 +218,49 @@ fn other_cases_on_debian_12() {
 #[ignore = "long: .ci/release other-setups"]
 fn other_cases_on_debian_13() {
     check_stage(ReleaseStage::Extended, DEBIAN_13);
+}
+
+/// `MGMT_PROFILE` limits the run to one profile.
+fn check_profiles(stage: ReleaseStage) {
+    let only = std::env::var("MGMT_PROFILE").ok();
+    let profiles = Profile::ALL.into_iter().filter(|profile| only.as_deref().is_none_or(|only| only == profile.name()));
+    let (mut failures, mut case_count) = (Vec::new(), 0);
+    for profile in profiles {
+        let files = selection::for_profile(stage, profile);
+        let kinds = Vec::from_iter(files.iter().map(|file| &*file.name));
+        print_result(&format!("{}: {}", profile.name(), kinds.join(" ")));
+        case_count += files.len();
+        let broken = run_files(System::Imitation(profile), &files, check_case);
+        failures.extend(broken.into_iter().map(|failure| format!("{}: {failure}", profile.name())));
+    }
+    assert_ne!(case_count, 0, "no case is selected");
+    assert_eq!(failures, [""; 0], "MGMT_SEED={}", first_seed());
+}
+
+#[test]
+#[ignore = "long: .ci/release profiles"]
+fn cases_on_profiles() {
+    check_profiles(ReleaseStage::Gate);
+}
+
+#[test]
+#[ignore = "long: .ci/release other-profiles"]
+fn other_cases_on_profiles() {
+    check_profiles(ReleaseStage::Extended);
+}
+
+#[test]
+fn a_broken_helper_fails_the_check_of_each_small_library_kind() {
+    let mut files = selection::for_broken_helpers();
+    // The quickest kind never rotates, so that the test always checks something.
+    files.retain(|file| selection::is_due_for_each_commit(file) || file.name == "password");
+    assert_eq!(run_files(System::Debian(DEBIAN_12), &files, check_helpers), [""; 0]);
+}
+
+#[test]
+#[ignore = "long: .ci/release setups"]
+fn a_broken_helper_fails_the_check_of_each_library_kind() {
+    assert_eq!(run_files(System::Debian(DEBIAN_13), &selection::for_broken_helpers(), check_helpers), [""; 0]);
 }
 
 #[test]

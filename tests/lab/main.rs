@@ -66,6 +66,7 @@ mod partitions;
 mod patroni;
 mod permissions;
 mod plans_of_examples;
+mod profiles;
 mod pruning;
 mod puppet;
 mod quorum_loss;

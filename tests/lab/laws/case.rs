@@ -8,6 +8,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::roots::Root;
+use crate::tools::traits::Profile;
 
 #[derive(Deserialize, Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 #[serde(rename_all = "snake_case")]
@@ -82,6 +83,8 @@ pub(super) struct Case {
     pub(super) not_restored: Option<String>,
     pub(super) scratch: Vec<String>,
     pub(super) except: BTreeMap<Law, String>,
+    /// The profiles to which the case does not apply, each with the reason.
+    pub(super) not_on: BTreeMap<Profile, String>,
 }
 
 #[derive(Deserialize, Default, Debug, Clone, Copy, PartialEq, Eq)]
@@ -193,13 +196,14 @@ impl Case {
     /// Why the case would prove less than it seems to.
     pub(super) fn defect(&self) -> Option<&'static str> {
         let cannot_fail = self.tools.is_empty() && self.obstacle.is_none();
+        let mut reasons = self.except.values().chain(self.not_on.values());
         let defects = [
             (self.name.is_empty(), "it has no name"),
             (self.prints.is_some() && self.judge.is_none(), "`prints` needs a `judge`"),
             (self.converges() && self.first_state().probes.is_empty(), "it needs `judge` and `prints`"),
             (!self.converges() && self.run_says.is_empty(), "a failure or warning needs `run_says`"),
             (self.is_held_to(Law::Interruption) && cannot_fail, "it needs `tools`, an `obstacle` or an exception"),
-            (self.except.values().any(|reason| reason.split(' ').count() < 3), "an exception needs its reason"),
+            (reasons.any(|reason| reason.split(' ').count() < 3), "an exception needs its reason"),
         ];
         defects.into_iter().find_map(|(is_there, defect)| is_there.then_some(defect))
     }
@@ -226,7 +230,7 @@ pub(super) fn parse(text: &str) -> Result<CaseFile, serde_yaml::Error> {
     let mut file: Value = serde_yaml::from_value(yaml)?;
     let defaults = file.as_object_mut().unwrap().remove("defaults").unwrap_or(Value::Null);
     for case in file["cases"].as_array_mut().unwrap() {
-        for key in ["declare", "except"] {
+        for key in ["declare", "except", "not_on"] {
             if case[key].is_object() && defaults[key].is_object() {
                 case[key] = merged(&defaults[key], &case[key]);
             }

@@ -10,7 +10,7 @@ use mgmt_testkit::process::MGMT;
 use tempfile::TempDir;
 
 use super::case::CaseFile;
-use super::roots::Root;
+use super::roots::{Root, System, profile_root};
 use crate::tools::systemd_host::{SystemdHost, script, scripts};
 
 const SERVER: &str = "/usr/lib/laws/serve";
@@ -111,8 +111,11 @@ fn install_files(file: &CaseFile, root: &Path) {
 
 impl LawHost {
     /// The host is shut down afterwards, until [`Self::restore`].
-    pub(super) fn prepare(file: &CaseFile, suite: &str) -> Self {
-        let root = file.root.make(suite);
+    pub(super) fn prepare(file: &CaseFile, system: System) -> Self {
+        let root = match system {
+            System::Debian(suite) => file.root.make(suite),
+            System::Imitation(profile) => profile_root(profile),
+        };
         let machine = if file.root == Root::Kernel {
             let directory = tempfile::tempdir_in("/var/tmp").unwrap();
             install_files(file, &directory.path().join("files"));
@@ -132,6 +135,10 @@ impl LawHost {
                 let install = "DEBIAN_FRONTEND=noninteractive apt-get install -qq --no-install-recommends";
                 host.sh(&format!("apt-get update -qq; {install} {}", file.packages.join(" ")));
             }
+        }
+        if let (System::Imitation(profile), Machine::Container(container)) = (system, &host.machine) {
+            host.end_session();
+            container.apply_profile(profile);
         }
         host.sh(&file.prepare);
         host.end_session();

@@ -3,6 +3,7 @@
 use serde::Deserialize;
 
 use crate::tools::systemd_host::script;
+use crate::tools::traits::Profile;
 
 const INSTALLED: &str = "curl iproute2 openssh-client openssl ca-certificates git python3 gnupg apt-utils acl attr \
                          libcap2-bin e2fsprogs zstd xz-utils zip";
@@ -24,6 +25,23 @@ pub(crate) enum Root {
     Machine,
 }
 
+/// What a host runs: a release of Debian as it is, or one with the traits of a profile.
+#[derive(Clone, Copy)]
+pub(super) enum System {
+    Debian(&'static str),
+    Imitation(Profile),
+}
+
+fn all_packages(suite: &str) -> String {
+    let newer = if suite == "bookworm" { "" } else { LARGE_SINCE_13 };
+    format!("{INSTALLED} --offer {OFFERED} {LARGE} {newer}").trim_end().to_owned()
+}
+
+/// Makes the root of a profile, which serves both small and large cases, unless it exists. Returns its path.
+pub(crate) fn profile_root(profile: Profile) -> String {
+    profile.make_root(&all_packages(&profile.release()))
+}
+
 impl Root {
     pub(super) fn is_large_download(self) -> bool {
         matches!(self, Self::Large | Self::Kernel)
@@ -35,8 +53,7 @@ impl Root {
             (Self::Machine, _) => return "/".into(),
             (Self::Kernel, _) => format!("{suite} {KERNEL}"),
             (Self::Small, "bookworm") => format!("{suite} {INSTALLED} --offer {OFFERED}"),
-            (Self::Large, "bookworm") => format!("{suite} {INSTALLED} --offer {OFFERED} {LARGE}"),
-            _ => format!("{suite} {INSTALLED} --offer {OFFERED} {LARGE} {LARGE_SINCE_13}"),
+            _ => format!("{suite} {}", all_packages(suite)),
         };
         script("make-root", &words.split(' ').collect::<Vec<_>>()).trim().into()
     }

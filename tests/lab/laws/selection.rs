@@ -3,10 +3,13 @@
 
 use std::collections::BTreeSet;
 
-use mgmt_testkit::random::{Random, first_seed};
+use mgmt_resources::kinds::script::{LIBRARY, LibraryKind};
+use mgmt_testkit::random::{Random, first_seed, scramble};
 
 use super::case::{CaseFile, all_files, kind_files, load_file};
+use super::helpers;
 use super::roots::Root;
+use crate::tools::traits::Profile;
 
 pub(super) const DEBIAN_12: &str = "bookworm";
 pub(super) const DEBIAN_13: &str = "trixie";
@@ -22,11 +25,16 @@ fn seed() -> usize {
     usize::try_from(first_seed()).unwrap()
 }
 
-/// One case of each kind that needs no large root, except for the kinds in `MGMT_SKIPPED_KINDS`.
-pub(super) fn sample() -> Vec<CaseFile> {
+/// Whether the kind needs no large root, and is not in `MGMT_SKIPPED_KINDS`.
+pub(super) fn is_due_for_each_commit(file: &CaseFile) -> bool {
     let skipped = std::env::var("MGMT_SKIPPED_KINDS").unwrap_or_default();
+    !file.root.is_large_download() && !skipped.split_whitespace().any(|kind| kind == file.name)
+}
+
+/// One case of each kind that is due for each commit.
+pub(super) fn sample() -> Vec<CaseFile> {
     let mut files: Vec<_> = kind_files().iter().map(|name| load_file(name)).collect();
-    files.retain(|file| !file.root.is_large_download() && !skipped.split_whitespace().any(|kind| kind == file.name));
+    files.retain(is_due_for_each_commit);
     // Scrambled, because the same seed decides which kinds are skipped.
     let mut random = Random::new(first_seed());
     for file in &mut files {
@@ -54,6 +62,57 @@ fn by_seed(stage: ReleaseStage, suite: &str, seed: usize) -> Vec<CaseFile> {
     }
     files.retain(|file| !file.cases.is_empty());
     files
+}
+
+/// The first case of each kind of the library that creates something and, if possible, removes it again.
+pub(super) fn for_broken_helpers() -> Vec<CaseFile> {
+    if let Ok(list) = std::env::var("MGMT_CASES") {
+        let mut files = named(&list);
+        files.iter_mut().for_each(|file| file.cases.retain(helpers::suits));
+        return files;
+    }
+    let choose = |kind: &LibraryKind| {
+        let mut file = load_file(kind.name);
+        let best = file.cases.drain(..).filter(helpers::suits).min_by_key(|case| case.absent.is_none());
+        file.cases = vec![best.unwrap_or_else(|| panic!("{} has no case that changes the host", kind.name))];
+        file
+    };
+    LIBRARY.iter().map(choose).collect()
+}
+
+/// The cases that a stage runs on one profile. `MGMT_CASES` overrides the choice.
+pub(super) fn for_profile(stage: ReleaseStage, profile: Profile) -> Vec<CaseFile> {
+    let Ok(list) = std::env::var("MGMT_CASES") else { return profile_sample(stage, profile, first_seed()) };
+    let mut files = named(&list);
+    files.retain_mut(|file| keep_applicable(file, profile));
+    files
+}
+
+/// Drops the cases that do not apply to the profile, and returns whether any is left.
+fn keep_applicable(file: &mut CaseFile, profile: Profile) -> bool {
+    // Of the profiles, only this one has packages that are newer than those of Debian 12.
+    let has_packages = file.only_on.is_none() || profile == Profile::Ubuntu2604;
+    let has_root = matches!(file.root, Root::Small | Root::Large);
+    file.cases.retain(|case| has_packages && has_root && !case.not_on.contains_key(&profile));
+    !file.cases.is_empty()
+}
+
+/// Each profile gets one case of each kind that applies to it. For each kind, the seed puts one profile into the gate.
+fn profile_sample(stage: ReleaseStage, profile: Profile, seed: u64) -> Vec<CaseFile> {
+    let mut chosen = Vec::new();
+    for (number, name) in (0..).zip(kind_files()) {
+        let mut random = Random::new(scramble(seed) ^ number);
+        let mut runs = Vec::from_iter(Profile::ALL.map(|profile| (profile, load_file(&name))));
+        runs.retain_mut(|(profile, file)| keep_applicable(file, *profile));
+        let in_gate = random.below(runs.len().max(1));
+        for (position, (its_profile, mut file)) in runs.into_iter().enumerate() {
+            file.cases = vec![file.cases.swap_remove(random.below(file.cases.len()))];
+            if its_profile == profile && (position == in_gate) == (stage == ReleaseStage::Gate) {
+                chosen.push(file);
+            }
+        }
+    }
+    chosen
 }
 
 fn named(list: &str) -> Vec<CaseFile> {
@@ -84,5 +143,18 @@ fn the_gate_runs_each_case_once_and_the_extended_checks_run_the_rest() {
             cases_in_gate += in_gate;
         }
         assert_eq!(cases_in_gate, if file.root == Root::Kernel { 1 } else { file.cases.len() }, "{}", file.name);
+    }
+}
+
+#[test]
+fn the_gate_runs_each_kind_on_one_profile_and_the_extended_checks_on_the_others() {
+    let kinds_of = |stage| Profile::ALL.map(|profile| profile_sample(stage, profile, first_seed()));
+    let (gate, extended) = (kinds_of(ReleaseStage::Gate), kinds_of(ReleaseStage::Extended));
+    for name in kind_files() {
+        let count = |files: &[CaseFile]| files.iter().filter(|file| file.name == name).count();
+        let applies = Profile::ALL.map(|profile| usize::from(keep_applicable(&mut load_file(&name), profile)));
+        let runs = [0, 1, 2, 3].map(|profile| count(&gate[profile]) + count(&extended[profile]));
+        assert_eq!(runs, applies, "{name}");
+        assert_eq!(gate.iter().map(|files| count(files)).sum::<usize>(), usize::from(applies.contains(&1)), "{name}");
     }
 }

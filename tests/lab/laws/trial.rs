@@ -182,7 +182,8 @@ impl<'a> Trial<'a> {
     }
 
     fn run(&self, verb: &str) -> Run {
-        let command = format!("timeout {RUN_SECONDS_MAX} mgmt {verb} --json {} 2>/run/laws/log", self.graph());
+        let command =
+            format!("laws_log_in; timeout {RUN_SECONDS_MAX} mgmt {verb} --json {} 2>/run/laws/log", self.graph());
         let (code, output) = self.host.run(&format!("trap 'printf \"\\1%s\" \"$(</run/laws/log)\"' EXIT; {command}"));
         assert!(![101, 124].contains(&code), "`mgmt {verb}` panicked, or did not end: {output}");
         let (json, log) = output.split_once('\u{1}').unwrap();

@@ -58,6 +58,8 @@ pub(crate) enum Profile {
 }
 
 impl Profile {
+    pub(crate) const ALL: [Self; 4] = [Self::Ubuntu2404, Self::Ubuntu2604, Self::RedHat9, Self::Hardened];
+
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Ubuntu2404 => "ubuntu-24.04",
@@ -65,6 +67,11 @@ impl Profile {
             Self::RedHat9 => "red-hat-9",
             Self::Hardened => "hardened",
         }
+    }
+
+    /// The Debian release that it is built from.
+    pub(crate) fn release(self) -> String {
+        script("profile-host", &["release", self.name()]).trim().into()
     }
 
     /// Makes the profile's root unless it exists, and returns its path. `packages` are words for `make-root`.

@@ -66,3 +66,17 @@ fill_disk() {
   ! cat /dev/zero >/run/laws/disk/filler
 }
 free_disk() { rm /run/laws/disk/filler; }
+
+# Puts `breakable-helper` before every program in the search path.
+laws_wrap_helpers() {
+  local programs=(/usr/bin/* /usr/sbin/*)
+  mkdir /run/laws/broken
+  install -m 666 /dev/null /run/laws/helpers
+  cd /usr/local/sbin || return
+  tee -- "${programs[@]##*/}" </usr/lib/laws/breakable-helper >/dev/null
+  /usr/bin/chmod +x ./*
+}
+
+# Gives the commands that follow the umask of a login.
+# shellcheck source=/dev/null
+laws_log_in() { [[ ! -e /etc/profile.d/hardening.sh ]] || . /etc/profile.d/hardening.sh; }

@@ -1,5 +1,6 @@
 packages: [nano, vim-tiny]
 defaults:
+  not_on: {red-hat-9: The kind needs dpkg.}
   declare: {name: editor, path: /usr/bin/vim.tiny}
   judge: readlink -f /usr/bin/editor; update-alternatives --query editor | grep Status; update-alternatives --list editor | wc -l
   prints: '/usr/bin/vim.tiny Status: manual 2'

@@ -8,6 +8,7 @@ prepare: |
   done
   dpkg -i /srv/tool-1.deb
 defaults:
+  not_on: {red-hat-9: The kind needs dpkg.}
   declare: {path: /usr/bin/tool}
   judge: dpkg-divert --truename /usr/bin/tool; cat /usr/bin/tool*
   tools: [mv, dpkg-divert]

@@ -4,6 +4,7 @@ prepare: |
   printf 'nb_NO ISO-8859-1' >>/etc/locale.gen; localedef -i nb_NO -f ISO-8859-1 nb_NO
   printf 'export LANG="nb_NO"\nLC_TIME=nb_NO\n' >/etc/default/locale
 defaults:
+  not_on: {red-hat-9: The kind needs locale-gen.}
   judge: LC_ALL=en_GB.ISO-8859-15 locale charmap 2>/dev/null; grep -c ^en_GB /etc/locale.gen
   kept: LC_ALL=nb_NO locale charmap; grep -h -e ^nb_NO -e LC_TIME /etc/locale.gen /etc/default/locale; stat -c %F /etc/default/locale
   tools: [localedef, sed]

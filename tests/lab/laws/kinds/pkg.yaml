@@ -9,6 +9,7 @@ prepare: |
   deb stable/main ask 1 '' '. /usr/share/debconf/confmodule; db_get ask/name || RET=old; [ ! -e /run/busy ]; echo "$RET" >/srv/answer'
   publish stable; apt-get update -qq; ln -s $WWW/debian/pool/files/main /srv/files
 defaults:
+  not_on: {red-hat-9: The cases use apt.}
   judge: version db; apt-mark showhold
   obstacle: touch /run/busy; echo 'post-invoke=test ! -e /run/busy' >/etc/dpkg/dpkg.cfg.d/lab
   recovery: rm /run/busy

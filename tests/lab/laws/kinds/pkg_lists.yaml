@@ -5,6 +5,7 @@ prepare: |
   deb stable/main db 1; publish stable; apt-get update -qq
   sleep 1; deb stable/main db 2; publish stable
 defaults:
+  not_on: {red-hat-9: The cases use apt.}
   judge: candidate db
   except:
     pruning: Lists go with their source.

@@ -7,6 +7,7 @@ prepare: |
   (SOURCE=maker; deb stable/main web 2; deb stable/main web 3; publish stable 'Origin: Maker')
   apt-get update -qq
 defaults:
+  not_on: {red-hat-9: The cases use apt.}
   declare: {url: 'http://127.0.0.1:8000/debian', suites: stable}
   judge: priorities
   obstacle: mount --bind -o ro /etc/apt/sources.list.d /etc/apt/sources.list.d

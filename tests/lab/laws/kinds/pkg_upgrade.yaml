@@ -6,6 +6,7 @@ prepare: |
   deb stable/main linux 2; deb stable/main held 2; deb stable/main db 2 '' '[ ! -e /run/busy ]'; deb stable/main web 2 'Conflicts: rival'
   publish stable; apt-get update -qq; apt-get install -qq linux=1 db=1 held=1; apt-mark hold held
 defaults:
+  not_on: {red-hat-9: The cases use apt.}
   judge: version linux db
   prints: 2 2
   obstacle: touch /run/busy
@@ -26,6 +27,12 @@ cases:
   run_says: 'kept back: web.'
   judge: version web rival
   prints: 1 1
+- name: a phased update has not arrived
+  before: |
+    apt-get install -qq linux db
+    deb stable/main db 3 'Phased-Update-Percentage: 0'; publish stable; apt-get update -qq
+  expect: same
+  run_says: 'deferred due to phasing: db.'
 - name: a full upgrade names what it removes, and spares a version of the graph
   before: apt-get install -qq web=1 rival
   declare: {upgrade: full}

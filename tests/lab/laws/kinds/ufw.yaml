@@ -3,6 +3,7 @@ shell: |
   rules() { ufw show added | sed '1d; s/^ufw //'; }
   start() { ufw --force enable; }
 defaults:
+  not_on: {red-hat-9: The host runs firewalld.}
   declare: {incoming: deny}
   beside: {ufw_rule: [{port: 22}]}
   judge: reachable 198.51.100.7 22 23; grep ^ENABLED /etc/ufw/ufw.conf; systemctl is-enabled ufw

@@ -6,6 +6,7 @@ shell: |
     ufw allow 80,443/tcp; ufw allow 24/tcp; ufw deny 25/tcp; ufw deny from 203.0.113.7; ufw allow from 198.51.100.0/24
   }
 defaults:
+  not_on: {red-hat-9: The host runs firewalld.}
   judge: rules
   tools: [ufw]
 cases:

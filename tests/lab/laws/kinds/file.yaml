@@ -2,7 +2,7 @@ shell: |
   # No result may depend on it.
   umask 077
   listing() (
-    cd /srv/$1; all=$(find . | sort); stat -c '%N %a' $all; getfacl -P $all; getcap $all; grep -r . | sort
+    cd /srv/$1; all=$(find . | sort); stat -c '%N %a' $all; getfacl $(find . ! -type l | sort); getcap $all; grep -r . | sort
     getfattr --only-values -n security.selinux config | tr -d '\0'
   )
 prepare: umask 022; mkdir -p /srv/data/tree /srv/source; echo old | tee /srv/data/{conf,other,tree/old}; echo new >/srv/source/new

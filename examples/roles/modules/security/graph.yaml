@@ -27,16 +27,13 @@ resources:
     - sudo
 
   file:
-  # `sshd -t` needs this directory, even while the service is stopped.
-  - path: /run/sshd/
-    state: exists
   # sshd uses the first value that it reads, so this drop-in overrides the packaged file and cloud-init's drop-in.
   - path: /etc/ssh/sshd_config.d/00-security.conf
     template: sshd.conf.j2
-    check: sshd -t -f %
+    # `sshd -t` needs /run/sshd, which systemd removes whenever the service stops.
+    check: sh -c 'mkdir -p /run/sshd && sshd -t -f "$0"' %
     after:
     - pkg[tools]
-    - file[/run/sshd/]
     notify:
     - svc[ssh.socket]
     - svc[ssh]

@@ -64,11 +64,6 @@ resources:
   - name: openssh-client
 
   file:
-  # `sshd -t` needs this directory, even while the service is stopped.
-  - path: /run/sshd/
-    state: exists
-    after:
-    - pkg[openssh-server]
   - path: /etc/ssh/revoked_keys
     content: "{{ revoked_keys|join('\n') }}"
     mode: '0600'
@@ -82,9 +77,10 @@ resources:
     template: settings.j2
     mode: '0600'
     # Validates the new file (%) first, because a mistake could lock you out.
-    check: sshd -t -f %
+    # `sshd -t` needs /run/sshd, which systemd removes whenever the service stops.
+    check: sh -c 'mkdir -p /run/sshd && sshd -t -f "$0"' %
     after:
-    - file[/run/sshd/]
+    - pkg[openssh-server]
     notify:
     - svc[ssh.socket]
     - svc[ssh]

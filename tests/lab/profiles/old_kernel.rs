@@ -8,7 +8,7 @@ use mgmt_testkit::process::{MGMT, ProgramOutput};
 
 use crate::debian_releases::RELEASE_NEEDS;
 use crate::tools::requirements::Requirement;
-use crate::tools::slots::HEAVY;
+use crate::tools::slots::{HEAVY, raise_priority};
 use crate::tools::systemd_host::{script, scripts};
 use crate::tools::watchdog::test_time_max;
 
@@ -26,6 +26,8 @@ fn files_commands_and_a_mesh_work_on_linux_5_10() {
     fs::write(programs.join("check"), include_str!("old_kernel.sh")).unwrap();
     script("kernel-host", &["make", root, path, "bash /usr/local/bin/check 2>&1 </dev/null | cat"]);
 
+    // The demo gives up on a mesh whose emulated processor waits behind other tests.
+    raise_priority();
     let mut boot = Command::new(scripts("kernel-host"));
     boot.args(["boot", root, path]).stdin(Stdio::null());
     let output = ProgramOutput::run_within(test_time_max(), &mut boot).expect_code(0).out;

@@ -21,7 +21,7 @@ resources:
   - {path: /srv/file, content: one, owner: www-data, mode: '0640'}
   - {path: /srv/copy/, source: /srv/source/, recurse: true, state: exists}
   - {path: /srv/old/, state: absent, recurse: true, force: true}
-  - {path: /srv/owned/, owner: www-data, recurse: true}
+  - {path: /srv/owned/, owner: www-data, recurse: true, state: exists}
   archive: [{path: /srv/unpacked, source: /srv/source.tar.gz}]
   line: [{name: line, path: /srv/lines, line: added, create: true}]
   exec: [{name: touch, cmd: touch /tmp/ran, user: www-data, creates: /tmp/ran}]

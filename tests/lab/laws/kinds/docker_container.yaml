@@ -29,7 +29,7 @@ shell: |
     kill -KILL $mgmt; wait
   }
 defaults:
-  not_on: {red-hat-9: The preparation uses apt.}
+  not_on: {red-hat-9: The preparation uses apt., hardened: Docker runs nothing from a noexec /var.}
   declare: {image: box, command: httpd -f, ports: ['8080:80']}
   judge: page 8080; containers
   prints: hello /it running unless-stopped

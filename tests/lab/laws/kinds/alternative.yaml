@@ -20,20 +20,20 @@ cases:
   before: update-alternatives --set editor /usr/bin/vim.tiny; rm /usr/bin/editor
 - name: a program is registered
   before: update-alternatives --set editor /usr/bin/vim.tiny
-  declare: {path: /usr/bin/cat, link: /usr/bin/editor}
-  prints: '/usr/bin/cat Status: manual 3'
+  declare: {path: /usr/bin/more, link: /usr/bin/editor}
+  prints: '/usr/bin/more Status: manual 3'
 - name: a new group
-  declare: {name: show, path: /usr/bin/cat, link: /usr/local/bin/show}
+  declare: {name: show, path: /usr/bin/more, link: /usr/local/bin/show}
   judge: /usr/local/bin/show <<<text 2>/dev/null; update-alternatives --get-selections | grep ^show
-  prints: text show manual /usr/bin/cat
+  prints: text show manual /usr/bin/more
 - name: a program that is not registered
-  declare: {path: /usr/bin/cat}
+  declare: {path: /usr/bin/more}
   expect: failure
   run_says: is not registered for editor
   prints: '/usr/bin/nano Status: auto 2'
 - name: a file in the place of the link stays
   before: echo script >/usr/local/bin/show
-  declare: {name: show, path: /usr/bin/cat, link: /usr/local/bin/show}
+  declare: {name: show, path: /usr/bin/more, link: /usr/local/bin/show}
   expect: failure
   plan_says: 1 would fail
   run_says: is not a symbolic link

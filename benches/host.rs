@@ -44,6 +44,8 @@ mod files;
 mod fleet;
 #[path = "host/floor.rs"]
 mod floor;
+#[path = "host/growth.rs"]
+mod growth;
 #[path = "host/kv_pipe.rs"]
 mod kv_pipe;
 #[path = "host/light.rs"]
@@ -111,6 +113,8 @@ const ROWS: &[Row] = &[
     ("start", process_costs::start),
     ("busy-server", busy_server::costs),
     ("more-files", files::growth),
+    ("more-removals", growth::removals),
+    ("more-trees", growth::planned_trees),
     ("tree", trees::one_member),
     ("more-hosts", exchange::growth_with_hosts),
     ("more-exports", exchange::growth_with_exports),

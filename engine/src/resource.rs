@@ -483,6 +483,8 @@ pub struct CheckContext {
     pub purpose: Purpose,
     /// In a plan: the effects of earlier resources.
     pub planned_effects: PlannedEffects,
+    /// In a plan: when it began. A plan changes nothing, so its checks may share what was read since then.
+    pub plan_start: Option<tokio::time::Instant>,
     /// If the watch was armed before: the least time since anything last asked for this check. What was read in that
     /// time may be used, because the watch reports each later change.
     pub event_age: Option<Duration>,
@@ -502,6 +504,7 @@ impl CheckContext {
             has_restore_point: false,
             purpose: Purpose::Converge,
             planned_effects: PlannedEffects::none(),
+            plan_start: None,
             event_age: None,
             watch_epoch: None,
         }

@@ -2,6 +2,8 @@
 //!
 //! Automatic edges, conflicts and the limits of a purge follow from this. Must not know any kind.
 
+pub(crate) mod resolved_paths;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::hash::{Hash as _, Hasher};
@@ -9,6 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
 use mgmt_host::gates::MountExemption;
+use mgmt_host::system::lines::change::TextChange;
 use mgmt_host::system::lines::pattern::EditedLines;
 
 use crate::things::DeclaredThings;
@@ -333,6 +336,11 @@ pub trait FilePart: fmt::Debug + Send + Sync {
         self.try_edit(contents).ok()?
     }
 
+    /// Whether these changed lines may matter to it. The answer does not read the whole text.
+    fn is_concerned_by(&self, _: &TextChange<'_>) -> bool {
+        true
+    }
+
     /// Offers it the position of a block that is no longer declared. Returns whether it is that block under a new name.
     fn take_place_of(&self, _: &FormerBlock, _contents: &[u8]) -> bool {
         false
@@ -418,6 +426,7 @@ pub struct GraphPaths {
     pub links: BTreeMap<PathBuf, PathBuf>,
     /// Directories whose purge waits until the exports of other hosts are known.
     pub waiting_purges: BTreeSet<PathBuf>,
+    last_resolution: resolved_paths::LastResolution,
 }
 
 impl GraphPaths {

@@ -27,6 +27,7 @@ pub(super) fn action_future(job: ActionJob, signal: Signal) -> BoxedFuture<Actio
     match action.kind {
         ActionKind::Check => {
             let context = CheckContext {
+                plan_start: None,
                 has_restore_point: false,
                 cause: action.cause,
                 refresh_pending: action.refresh_pending,

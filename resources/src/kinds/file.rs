@@ -438,11 +438,11 @@ impl FileResource {
                 Err(FileCheckError::TooSlow) => {}
             }
         }
-        let this = self.clone();
+        let (this, plan_start) = (self.clone(), context.plan_start);
         let check = move || {
             let tree = this.flags.0.tree.lock().upgrade();
             let memory = epoch.map(|epoch| this.check_memory(epoch, tree.as_deref())).unwrap_or_default();
-            this.file_check(ids, security, forecast, memory, warn, true)?.run()
+            this.file_check(ids, security, forecast, CheckMemory { plan_start, ..memory }, warn, true)?.run()
         };
         run_blocking(check).await?.map_err(|error| match error {
             FileCheckError::Fault(fault) => fault,
@@ -515,7 +515,7 @@ impl FileResource {
     fn check_memory<'a>(&'a self, epoch: u64, tree: Option<&'a WatchedTree>) -> CheckMemory<'a> {
         let tree = tree.map(WatchedTree::begin_check);
         let contents = self.flags.0.compared.get_or_init(Arc::default).begin_check(epoch, &self.host.watches);
-        CheckMemory { epoch: Some(epoch), tree, contents: Some(contents) }
+        CheckMemory { epoch: Some(epoch), plan_start: None, tree, contents: Some(contents) }
     }
 
     async fn wanted_security(&self) -> Result<Option<Arc<WantedSecurity>>, Fault> {

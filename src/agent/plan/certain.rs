@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use mgmt_engine::resource::{Cause, CheckContext, DIRECTORY_REMEDY, PlannedEffect, PlannedEffects, Purpose};
 use mgmt_engine::{Graph, Id};
+use tokio::time::Instant;
 
 use super::earlier::EarlierRuns;
 use super::order;
@@ -26,6 +27,8 @@ pub(super) struct CertainResults {
     pub(super) effects: Vec<Vec<(PathBuf, PlannedEffect)>>,
     /// The vertices that pass a refresh on.
     pub(super) passing: BTreeSet<usize>,
+    /// When the plan began.
+    pub(super) start: Instant,
 }
 
 pub(super) async fn predict_all(
@@ -34,7 +37,7 @@ pub(super) async fn predict_all(
     guards: bool,
     earlier: &EarlierRuns,
 ) -> CertainResults {
-    let mut passing = BTreeSet::new();
+    let (start, mut passing) = (Instant::now(), BTreeSet::new());
     let mut own_effects = vec![Vec::new(); graph.vertices().len()];
     let (mut lacking, mut without_directory) = (BTreeSet::new(), Vec::new());
     let mut results = vec![PlannedResult::Ok; graph.vertices().len()];
@@ -60,6 +63,7 @@ pub(super) async fn predict_all(
                 context.refresh_pending |= is_owed;
                 context.is_unfinished = earlier.is_unfinished(vertex);
                 context.has_restore_point = earlier.has_restore_point;
+                context.plan_start = Some(start);
                 let mut prediction = predict(graph, number, context.clone()).await;
                 let notifies = (context.refresh_pending && vertex.passes_refresh()) || earlier.owes_refreshes(vertex);
                 if notifies && !matches!(prediction.result, PlannedResult::Deferred(_)) {
@@ -94,7 +98,7 @@ pub(super) async fn predict_all(
     }
     order::excuse_failures(graph, &mut results, &lacking);
     advise_on_directories(&mut results, &without_directory);
-    CertainResults { results, effects: own_effects, passing }
+    CertainResults { results, effects: own_effects, passing, start }
 }
 
 /// Adds the remedy to the failures of the vertices whose directory is missing.
@@ -209,6 +213,7 @@ fn check_context(
         refresh_pending: incoming.iter().any(|(from, notify)| *notify && would_change(*from)),
         purpose: if guards { Purpose::Plan } else { Purpose::PlanWithoutGuards },
         planned_effects: earlier.map_or_else(PlannedEffects::none, |changes| PlannedEffects::new((*changes).clone())),
+        plan_start: None,
         event_age: None,
         watch_epoch: None,
         is_unfinished: false,

@@ -163,6 +163,7 @@ impl Comparison<'_> {
         let mut context = CheckContext {
             refresh_pending: is_refreshed,
             purpose: Purpose::PlanAhead,
+            plan_start: Some(self.certain.start),
             planned_effects: effects.with_package(self.packages.planned_for(number, &self.incoming[number])),
             is_unfinished: self.earlier.is_unfinished(vertex),
             has_restore_point: self.earlier.has_restore_point,

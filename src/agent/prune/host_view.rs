@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use mgmt_engine::Graph;
 use mgmt_host::HostServices;
+use mgmt_host::system::lines::change::TextChange;
 use mgmt_host::system::paths::{RealPaths, paths_in_text};
 use mgmt_resources::kind::{DependencyKey, FilePart, ResourceRelations};
 use mgmt_resources::remnants;
@@ -145,10 +146,29 @@ impl<'a> LocalView<'a> {
         self.editors(file).flat_map(|(number, _)| &self.relations[number].edits).flat_map(|it| &it.wanted)
     }
 
+    /// The parts that match or want a line that this removal takes out. Each edit reads the whole file, so trying all
+    /// parts for all removals would cost the cube of its length.
+    fn editors_of_removed_lines(
+        &self,
+        file: &Path,
+        text: &[u8],
+        removal: &dyn FilePart,
+    ) -> Vec<(usize, &dyn FilePart)> {
+        let Some(rest) = removal.edit(text) else { return Vec::new() };
+        let change = TextChange::between(text, &rest);
+        let is_concerned = |(number, part): &(usize, &dyn FilePart), change: &TextChange<'_>| {
+            let mut wanted = self.relations[*number].edits.iter().flat_map(|it| &it.wanted);
+            part.is_concerned_by(change)
+                || wanted.any(|line| change.changed_lines().iter().any(|removed| removed == line.as_bytes()))
+        };
+        self.editors(file).filter(|editor| change.as_ref().is_none_or(|change| is_concerned(editor, change))).collect()
+    }
+
     /// Tries the removal on the file as the other parts will leave it.
     fn part_usage(&self, thing: &Thing, file: &Path) -> Option<Usage> {
         let (removal, mut text) = (remnants::part_removal(thing, self.host)?, remnants::read_edited(file).ok()??);
-        for (number, part) in self.editors(file) {
+        let editors = self.editors_of_removed_lines(file, &text, &*removal);
+        for &(number, part) in &editors {
             let Some(edited) = part.edit(&text) else { continue };
             text = edited;
             if removal.edit(&text).is_none() {
@@ -157,7 +177,7 @@ impl<'a> LocalView<'a> {
         }
         // Its other lines have to go. The event of that brings back the one that is still wanted.
         let rest = removal.edit(&text).filter(|_| !matches!(thing.sign, Sign::Block(_)))?;
-        self.editors(file).any(|(_, part)| part.edit(&rest).is_some()).then_some(Usage::Wanted)
+        editors.iter().any(|(_, part)| part.edit(&rest).is_some()).then_some(Usage::Wanted)
     }
 
     fn covered_by(&self, purge: &DependencyKey) -> Option<Usage> {

@@ -17,6 +17,7 @@ use rustix::fs::{FileType, OFlags, Stat, fstat, readlinkat};
 use rustix::io::Errno;
 use rustix::process::geteuid;
 use rustix::thread::CapabilitySet;
+use tokio::time::Instant;
 
 use crate::kinds::file::attributes::{self, OwnerIds, file_type};
 use crate::kinds::file::compared::{ContentsMemory, is_worth_remembering};
@@ -80,6 +81,7 @@ pub(super) struct FileCheck<'a> {
 pub(super) struct CheckMemory<'a> {
     /// `None` if nothing is remembered.
     pub(super) epoch: Option<u64>,
+    pub(super) plan_start: Option<Instant>,
     pub(super) tree: Option<TreeCheck<'a>>,
     pub(super) contents: Option<ContentsMemory<'a>>,
 }
@@ -407,7 +409,9 @@ impl FileCheck<'_> {
         if let Some(tree) = self.memory.tree.as_ref().filter(|_| purge == self.desired.purge) {
             return tree.compare_due(self.desired, self.host, premises, compare);
         }
-        let others = MembersOfOthers::find(self.path(), &self.desired.graph_paths, self.host);
+        let graph = &self.desired.graph_paths;
+        let resolved = graph.resolve(self.host, self.memory.plan_start.unwrap_or_else(Instant::now));
+        let others = MembersOfOthers::find(self.path(), graph, resolved);
         Ok(compare(&premises, &others, &TouchedPaths::everything())?.0)
     }
 

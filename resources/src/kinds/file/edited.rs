@@ -20,6 +20,7 @@ use std::sync::{Arc, OnceLock};
 
 use mgmt_engine::resource::BoxedFuture;
 use mgmt_host::system::blocking::run_blocking;
+use mgmt_host::system::lines::change::TextChange;
 use mgmt_host::system::paths::normalize_path;
 use mgmt_host::system::paths::remote_mounts;
 use tokio::sync::{Mutex, MutexGuard};
@@ -80,6 +81,11 @@ pub(crate) trait FileEdit: PartialEq + fmt::Debug + Send + Sync + 'static {
     /// The place of the part cannot be determined.
     fn new_version(&self, before: Option<&[u8]>) -> Result<Option<EditedVersion>, Fault>;
 
+    /// The lines that matter to it. `None`: all.
+    fn scope(&self) -> Option<&dyn PartScope> {
+        None
+    }
+
     /// See [`FilePart::take_place_of`].
     fn take_place_of(&self, _: &FormerBlock, _contents: &[u8]) -> bool {
         false
@@ -114,6 +120,10 @@ struct ManagedEdit<E>(Arc<E>);
 impl<E: FileEdit> FilePart for ManagedEdit<E> {
     fn try_edit(&self, contents: &[u8]) -> Result<Option<Vec<u8>>, Fault> {
         Ok(self.0.new_version(Some(contents))?.map(|version| version.after))
+    }
+
+    fn is_concerned_by(&self, change: &TextChange<'_>) -> bool {
+        self.0.scope().is_none_or(|scope| scope.is_concerned_by(change))
     }
 
     fn take_place_of(&self, former: &FormerBlock, contents: &[u8]) -> bool {

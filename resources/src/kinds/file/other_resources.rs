@@ -4,21 +4,19 @@
 //! link. This module must not know what happens to the members.
 
 use std::collections::BTreeSet;
-use std::ffi::{OsStr, OsString};
-use std::io::Read as _;
+use std::ffi::OsStr;
+use std::ops::Bound;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
-use mgmt_host::HostServices;
 use mgmt_host::system::paths::RealPaths;
 
 use crate::kind::GraphPaths;
-
-/// How much of a unit file is read to find the units that are enabled together with it.
-const UNIT_FILE_BYTES_MAX: u64 = 64 << 10;
+use crate::relations::resolved_paths::{ResolvedPaths, is_unit_directory};
 
 /// Members of a directory, relative to it.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct MembersOfOthers {
     /// The directory with all symbolic links resolved.
     real_root: PathBuf,
@@ -36,78 +34,42 @@ pub(super) struct MembersOfOthers {
     kept_trees: BTreeSet<PathBuf>,
     /// Homes of users, who own what is in them.
     homes: BTreeSet<PathBuf>,
-    /// The systemd units that resources use. Links with these names enable them.
-    units: BTreeSet<OsString>,
-    lookups: HostLookups,
+    resolved: Arc<ResolvedPaths>,
+    /// The lookups for the directory itself.
+    real: RealPaths,
 }
 
-/// What the members depend on, besides the graph.
-#[derive(Debug, Default)]
-struct HostLookups {
-    real: RealPaths,
-    paused: Vec<PathBuf>,
-    present_homes: Vec<PathBuf>,
-    /// The path of each unit, and where it leads.
-    unit_files: Vec<(PathBuf, PathBuf)>,
+/// The paths below `root`, relative to it. `after_root` has all paths that sort after it.
+fn members<'p>(root: &Path, after_root: impl Iterator<Item = &'p PathBuf>) -> BTreeSet<PathBuf> {
+    after_root.map_while(|path| path.strip_prefix(root).ok()).map(Path::to_path_buf).collect()
 }
 
 impl MembersOfOthers {
     /// Finds the members of `root`, a normalised path, among the paths of the graph.
-    pub(super) fn find(root: &Path, graph: &GraphPaths, host: &HostServices) -> Self {
-        let mut real = RealPaths::with_planned_links(graph.links.clone());
+    pub(super) fn find(root: &Path, graph: &GraphPaths, resolved: Arc<ResolvedPaths>) -> Self {
+        let mut real = resolved.real.without_answers();
         let real_root = real.of_target(root);
-        let below = |real: PathBuf| {
-            let relative = real.strip_prefix(&real_root).ok()?;
-            (!relative.as_os_str().is_empty()).then(|| relative.to_path_buf())
-        };
-        let (mut members, mut unit_files) = (Self::default(), Vec::new());
-        let (paused, present_homes) = (host.safety.paused_paths(), present_homes(graph, host));
-        let mut add_unit = |path: &Path, target: &Path| {
-            if path.parent().is_some_and(is_unit_directory) {
-                unit_files.push((path.to_owned(), target.to_owned()));
-            }
-        };
-        for path in &graph.owned {
-            members.owned.extend(below(real.of_entry(path)));
-            add_unit(path, path);
-        }
-        members.filled = graph.filled.keys().filter_map(|path| below(real.of_target(path))).collect();
+        let after_root = (Bound::Excluded(&*real_root), Bound::Unbounded);
+        let below = |paths: &BTreeSet<PathBuf>| members(&real_root, paths.range::<Path, _>(after_root));
+        let (paused, homes) = (below(&resolved.paused), below(&resolved.homes));
+        let owned = &below(&resolved.owned) | &paused;
+        let filled = &members(&real_root, resolved.filled.range::<Path, _>(after_root).map(|it| it.0)) | &paused;
+        let attributed = &(&below(&resolved.attributed) | &paused) | &homes;
+        let kept_trees = &(&below(&resolved.used) | &homes) | &filled;
+        let links = &below(resolved.real.followed()) | &below(real.followed());
+        let kept = &(&owned | &kept_trees) | &links;
+        let mut outer_sources = Vec::new();
         // A directory with a source of its own gets nothing from the one above it.
-        if !graph.filled.contains_key(root) {
-            let sources = graph
-                .filled
-                .iter()
-                .filter_map(|(path, source)| Some(source.join(real_root.strip_prefix(real.of_target(path)).ok()?)));
-            members.outer_sources = sources.collect();
+        for above in real_root.ancestors().filter(|_| !graph.filled.contains_key(root)) {
+            let rest = real_root.strip_prefix(above).expect("it is an ancestor");
+            outer_sources.extend(resolved.filled.get(above).into_iter().flatten().map(|source| source.join(rest)));
         }
-        members.attributed = graph.attributed.iter().filter_map(|path| below(real.of_target(path))).collect();
-        for path in &graph.used {
-            let target = real.of_target(path);
-            add_unit(path, &target);
-            members.kept_trees.extend([real.of_entry(path), target].into_iter().filter_map(below));
-        }
-        for member in paused.iter().filter_map(|path| below(real.of_entry(path))) {
-            members.owned.insert(member.clone());
-            members.attributed.insert(member.clone());
-            members.filled.insert(member);
-        }
-        let homes = graph.homes.iter().chain(&present_homes);
-        members.homes = homes.filter_map(|path| below(real.of_target(path))).collect();
-        members.attributed.extend(members.homes.iter().cloned());
-        members.kept_trees.extend(members.homes.iter().chain(&members.filled).cloned());
-        members.kept.extend(members.owned.iter().chain(&members.kept_trees).cloned());
-        members.kept.extend(real.followed().iter().cloned().filter_map(below));
-        let units = unit_names(&unit_files);
-        Self { real_root, units, lookups: HostLookups { real, paused, present_homes, unit_files }, ..members }
+        Self { real_root, owned, filled, outer_sources, attributed, kept, kept_trees, homes, resolved, real }
     }
 
-    /// Whether [`Self::find`] would find the same now. It looks at directories and used paths, not at each owned one.
-    pub(super) fn is_current(&self, graph: &GraphPaths, host: &HostServices) -> bool {
-        let HostLookups { real, paused, present_homes: homes, unit_files } = &self.lookups;
-        real.is_current()
-            && *paused == host.safety.paused_paths()
-            && *homes == present_homes(graph, host)
-            && self.units == unit_names(unit_files)
+    /// Whether [`Self::find`] would find the same with these paths.
+    pub(super) fn is_current(&self, resolved: &Arc<ResolvedPaths>) -> bool {
+        Arc::ptr_eq(&self.resolved, resolved) && self.real.is_current()
     }
 
     /// Whether another resource decides the type, contents and attributes of a member.
@@ -157,7 +119,7 @@ impl MembersOfOthers {
                 .into_iter()
                 .flatten()
                 .filter_map(Path::file_name)
-                .any(|name| self.units.contains(name))
+                .any(|name| self.resolved.units.contains(name))
         };
         if is_link_directory(directory) {
             return is_needed(&path);
@@ -170,7 +132,7 @@ impl MembersOfOthers {
         }
         if is_link_directory(&path) {
             // A unit may be enabled between this check and the removal.
-            return !self.units.is_empty();
+            return !self.resolved.units.is_empty();
         }
         is_needed(&path) || self.has_drop_ins_of_unit(&path)
     }
@@ -179,34 +141,8 @@ impl MembersOfOthers {
     fn has_drop_ins_of_unit(&self, path: &Path) -> bool {
         let unit = path.file_name().and_then(|name| name.as_bytes().strip_suffix(b".d"));
         path.parent().is_some_and(is_unit_directory)
-            && unit.is_some_and(|unit| self.units.contains(OsStr::from_bytes(unit)))
+            && unit.is_some_and(|unit| self.resolved.units.contains(OsStr::from_bytes(unit)))
     }
-}
-
-fn present_homes(graph: &GraphPaths, host: &HostServices) -> Vec<PathBuf> {
-    graph.users.iter().filter_map(|user| Some(host.accounts.local_user(user).ok()??.home)).collect()
-}
-
-/// The names of these units, at both paths, and of the units that are enabled together with them.
-fn unit_names(unit_files: &[(PathBuf, PathBuf)]) -> BTreeSet<OsString> {
-    let mut units = BTreeSet::new();
-    for (path, target) in unit_files {
-        units.extend([path, target].into_iter().filter_map(|path| path.file_name()).map(OsStr::to_os_string));
-        let mut text = Vec::new();
-        let file = std::fs::File::open(target).ok().filter(|file| file.metadata().is_ok_and(|file| file.is_file()));
-        if file.is_some_and(|file| file.take(UNIT_FILE_BYTES_MAX).read_to_end(&mut text).is_ok()) {
-            let text = String::from_utf8_lossy(&text);
-            let together =
-                text.lines().filter_map(|line| line.trim().strip_prefix("Also=")).flat_map(str::split_whitespace);
-            units.extend(together.map(OsString::from));
-        }
-    }
-    units
-}
-
-/// Whether systemd reads units from this directory.
-fn is_unit_directory(path: &Path) -> bool {
-    path.ends_with("systemd/system") || path.ends_with("systemd/user")
 }
 
 /// Whether systemd reads links from this directory that make one unit start another.

@@ -108,6 +108,10 @@ struct KeyLine<'a> {
 type NumberedLine<'a> = (usize, &'a [u8]);
 
 impl FileEdit for IniSetting {
+    fn scope(&self) -> Option<&dyn PartScope> {
+        Some(self)
+    }
+
     fn new_version(&self, before: Option<&[u8]>) -> Result<Option<EditedVersion>, Fault> {
         let edited = |text: Option<&[u8]>| edit_text(text, self.absent, self.create, |lines| self.edit(lines));
         let Some(version) = edited(before)? else { return Ok(None) };

@@ -90,6 +90,10 @@ impl ManagedPart {
 }
 
 impl FileEdit for PartEdit {
+    fn scope(&self) -> Option<&dyn PartScope> {
+        Some(self)
+    }
+
     fn new_version(&self, before: Option<&[u8]>) -> Result<Option<EditedVersion>, Fault> {
         edit_text(before, self.absent, self.create, |lines| match &self.part {
             ManagedPart::Line { line, versions } => self.edit_line(lines, line.as_deref(), versions.as_ref()),

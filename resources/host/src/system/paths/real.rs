@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::path::{Component, Path, PathBuf};
+use std::sync::Arc;
 
 use crate::system::paths::remote_mounts;
 
@@ -13,7 +14,7 @@ const LINKS_MAX: u32 = 40;
 #[derive(Debug, Default)]
 pub struct RealPaths {
     /// Symbolic links that do not exist yet, but will.
-    planned_links: BTreeMap<PathBuf, PathBuf>,
+    planned_links: Arc<BTreeMap<PathBuf, PathBuf>>,
     /// Directories as written, with the links of their whole path resolved.
     known: HashMap<PathBuf, PathBuf>,
     /// All symbolic links that were followed.
@@ -26,7 +27,13 @@ impl RealPaths {
     /// Counts these links as existing.
     #[must_use]
     pub fn with_planned_links(planned_links: BTreeMap<PathBuf, PathBuf>) -> Self {
-        Self { planned_links, ..Self::default() }
+        Self { planned_links: Arc::new(planned_links), ..Self::default() }
+    }
+
+    /// Has the same planned links, and looks everything up again.
+    #[must_use]
+    pub fn without_answers(&self) -> Self {
+        Self { planned_links: Arc::clone(&self.planned_links), ..Self::default() }
     }
 
     /// All symbolic links that were followed so far.
@@ -76,7 +83,7 @@ impl RealPaths {
 
     /// Whether all answers so far would be the same now.
     pub fn is_current(&self) -> bool {
-        let mut now = Self::with_planned_links(self.planned_links.clone());
+        let mut now = self.without_answers();
         self.known.iter().all(|(path, real)| now.of_target(path) == *real) && now.followed == self.followed
     }
 

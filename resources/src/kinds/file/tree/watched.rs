@@ -14,6 +14,7 @@ use mgmt_host::system::watches::PathRecorder;
 use mgmt_host::system::watches::touched::{Touch, TouchedPaths};
 use parking_lot::{Mutex, MutexGuard};
 use rustix::fs::{FileType, Stat};
+use tokio::time::Instant;
 
 use crate::kinds::file::attributes::{OwnerIds, file_type};
 use crate::kinds::file::desired::FileSpec;
@@ -143,13 +144,14 @@ impl TreeCheck<'_> {
         if tree.has(TreeMutant::EventsTakenLate) {
             tree.take_events(&mut known);
         }
+        let resolved = desired.graph_paths.resolve(host, Instant::now());
         let valid = known.take().filter(|known| {
             (known.premises == premises || tree.has(TreeMutant::RecheckIgnored))
-                && (known.others.is_current(&desired.graph_paths, host) || tree.has(TreeMutant::OthersNotLookedUp))
+                && (known.others.is_current(&resolved) || tree.has(TreeMutant::OthersNotLookedUp))
         });
         let KnownTree { premises, others, due } = known.insert(valid.unwrap_or_else(|| KnownTree {
             premises,
-            others: MembersOfOthers::find(&desired.path, &desired.graph_paths, host),
+            others: MembersOfOthers::find(&desired.path, &desired.graph_paths, resolved),
             due: DueMembers { paths: TouchedPaths::everything(), linked: HashSet::new() },
         }));
         let result = compare(premises, others, &due.paths);

@@ -1,0 +1,69 @@
+//! Ordinary edits of large graphs: ten times the size may cost at most 15 times the CPU.
+
+use std::fs;
+use std::path::Path;
+
+use crate::figure::{Figure, FigureTarget, FigureUnit};
+use crate::process::command_cpu_millis;
+use crate::tools::{BenchRun, MgmtBinary, text_of};
+
+const TARGET: FigureTarget = FigureTarget::RatioAtMost(15.0);
+
+/// Writes a graph with `count` resources of a kind. In `fields`, `DIR` is the directory and `N` the resource's number.
+fn write_graph(directory: &Path, (kind, fields): (&str, &str), count: usize) {
+    let item = |number: usize| {
+        format!("  - {{{}}}\n", fields.replace('N', &number.to_string()).replace("DIR", text_of(directory)))
+    };
+    let items: String = (0..count).map(item).collect();
+    fs::create_dir_all(directory.join("site")).expect("space");
+    fs::write(directory.join("site/graph.yaml"), format!("prune: bench-1\nresources:\n  {kind}:\n{items}"))
+        .expect("space");
+}
+
+fn cpu_of(binary: &MgmtBinary, verb: &str, directory: &Path) -> f64 {
+    command_cpu_millis(binary.command_for(&[verb, text_of(&directory.join("site"))], "bench", &directory.join("state")))
+}
+
+fn compare(bench: &BenchRun, what: &str, large: usize, cost: impl Fn(&MgmtBinary, &Path, usize) -> f64) -> Figure {
+    let counts = [large / 10, large];
+    let [few, many] = bench.two_cases(bench.size_for(3, 1), |binary, case| {
+        cost(&bench.binaries[binary], bench.short_lived_directory().path(), counts[case])
+    });
+    Figure::new(format!("{large} {what}, CPU"), FigureUnit::Millis, &many)
+        .beside_each(&format!("{} of them", counts[0]), &few)
+        .target(TARGET)
+}
+
+pub(crate) fn removals(bench: &BenchRun) -> Vec<Figure> {
+    let cases = [
+        ("lines", 1_000, ("line", "name: kN, path: DIR/hosts, create: true, starts: 'kN ', line: 'kN value'")),
+        ("`ini` keys", 1_000, ("ini", "name: kN, path: DIR/app.ini, create: true, key: kN, value: value")),
+        ("files", 10_000, ("file", "path: DIR/fN, content: text, durable: false")),
+    ];
+    let figure = |(what, large, resource): (&str, usize, (&str, &str))| {
+        compare(
+            bench,
+            &format!("{what}, of which a tenth is pruned"),
+            bench.size_for(large, 100),
+            |binary, directory, count| {
+                write_graph(directory, resource, count);
+                cpu_of(binary, "apply", directory);
+                write_graph(directory, resource, count - count / 10);
+                let plan = cpu_of(binary, "plan", directory);
+                plan + cpu_of(binary, "apply", directory)
+            },
+        )
+    };
+    cases.map(figure).into()
+}
+
+pub(crate) fn planned_trees(bench: &BenchRun) -> Vec<Figure> {
+    let tree = ("file", "path: DIR/tN/, source: DIR/source/, recurse: true, purge: true, durable: false");
+    vec![compare(bench, "trees, planned", bench.size_for(1_000, 100), |binary, directory, count| {
+        fs::create_dir(directory.join("source")).expect("space");
+        fs::write(directory.join("source/member"), "text").expect("space");
+        write_graph(directory, tree, count);
+        cpu_of(binary, "apply", directory);
+        cpu_of(binary, "plan", directory)
+    })]
+}

@@ -240,10 +240,10 @@ fn random_events_catch_each_defect() {
     for (mutant, start) in [
         (DriftForgotten, 0),
         (EventsTakenLate, 0),
-        (FailureForgets, 0),
-        (NewHardLinkIgnored, 0),
+        (FailureForgets, 12),
+        (NewHardLinkIgnored, 3),
         (OthersNotLookedUp, 0),
-        (RecheckIgnored, 0),
+        (RecheckIgnored, 22),
     ] {
         let caught = (start..500).find_map(|seed| first_wrong_check(seed, Some(mutant)));
         println!("{mutant:?}: {}", caught.unwrap_or_else(|| panic!("{mutant:?} is not caught")));

@@ -53,7 +53,7 @@ fail_to_connect() {
 
 connect() { try_connect || fail_to_connect; }
 
-is_fresh_host() { [ ! -e /var/lib/mysql ] && ! command -v mariadbd >/dev/null; }
+is_fresh_host() { [ ! -e /var/lib/mysql ] && [ ! -e /var/lib/mariadb ] && ! command -v mariadbd >/dev/null; }
 is_hash() { case $1 in '*'*) is_hex "${1#?}" 40 ;; *) false ;; esac; }
 
 # The question needs a client of its own, because an account may lack the right to the last two answers (1227).

@@ -46,9 +46,9 @@ needs:
   programs: [mariadb]
   advice: add the client of MariaDB 10.4 or later to the graph. MySQL is not supported
   units: [mariadb.service]
-writes: [/var/lib/mysql/$p_name]
+writes: [/var/lib/mysql/$p_name, /var/lib/mariadb/$p_name]
 watch:
-  paths: [/var/lib/mysql/$p_name/db.opt]
+  paths: [/var/lib/mysql/$p_name/db.opt, /var/lib/mariadb/$p_name/db.opt]
   poll: 60
 predict: true
 batch: true

@@ -5,7 +5,7 @@ shell: |
   sql() { systemctl start mariadb; mariadb --no-defaults --default-character-set=utf8mb4 -Ne "$@"; }
   primary() { mariadb -S /run/mysqld/primary.sock -Ne "$1"; }
   start_replica() {
-    systemctl start mariadb; systemctl stop mariadb; cp -a /var/lib/mysql /var/lib/primary
+    systemctl start mariadb; systemctl stop mariadb; cp -a "$(dirname /var/lib/m*/ibdata1)" /var/lib/primary
     printf '%s\n' '[mysqld]' server_id=2 log_bin log_slave_updates gtid_strict_mode=1 read_only=1 >/etc/mysql/mariadb.conf.d/90.cnf
     systemctl start mariadb
     systemd-run -u primary mariadbd --no-defaults --user=mysql --datadir=/var/lib/primary --socket=/run/mysqld/primary.sock \

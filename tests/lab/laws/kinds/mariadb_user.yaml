@@ -95,7 +95,7 @@ cases:
   judge: can jörg "-n'; \"ü\\t\$x %s canary"; can daemon first; can shop first
   prints: login read a_b login read delete a_b axb login read
   probes:
-  - {run: grep -c canary /var/lib/mysql/all.log; sql "SELECT host FROM mysql.user WHERE user = ''", prints: '0'}
+  - {run: grep -c canary /var/lib/m*/all.log; sql "SELECT host FROM mysql.user WHERE user = ''", prints: '0'}
   - {run: grants admin | grep -c '^ALL PRIVILEGES', prints: '2'}
   - {run: runuser -u daemon -- sh -c "mariadb -Ne 'SELECT 1'; mariadb -u root -plab-only -Ne 'SELECT 2'", prints: 1 2}
 

@@ -26,7 +26,6 @@ mod stale_temp;
 #[cfg(test)]
 mod tests;
 mod tree;
-mod tree_error;
 mod write;
 
 use std::cell::LazyCell;
@@ -73,8 +72,8 @@ pub(crate) use remove::{open_subdirectory, remove as remove_tree};
 pub use security::examine;
 pub use stale_temp::DRAFT_PREFIX;
 pub(crate) use stale_temp::UNPACK_PREFIX;
+pub(crate) use tree::error::TreeError;
 pub(crate) use tree::removals::visit_files;
-pub(crate) use tree_error::TreeError;
 
 /// The kind's table entry.
 pub static INFO: KindInfo = KindInfo {

@@ -316,5 +316,5 @@ fn a_host_whose_firewall_keeps_it_from_being_an_admin_gets_the_reason() {
     let hosts = SshHosts::boot(&["a", "b"], &[]);
     hosts["b"].sh("nft 'add table inet t; add chain inet t c { type filter hook input priority 0; }'
         nft add rule inet t c udp dport 6468 drop");
-    hosts.expect("mgmt enroll a,b --plan", 2, &["b: joins as an agent, not as an admin: ", "Allow UDP port 6468"]);
+    hosts.expect("mgmt enroll a,b --plan", 0, &["b: joins as an agent, not as an admin: ", "Allow UDP port 6468"]);
 }

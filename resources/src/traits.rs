@@ -96,8 +96,6 @@ pub enum Subject {
     Package,
     /// An account, with lists of groups and SSH keys.
     Account,
-    /// A group of accounts.
-    Group,
     /// A key of the mesh, which every host can read.
     MeshKey,
     /// A command, which a further check may run again.

@@ -198,6 +198,11 @@ fn misleading_changes_give_no_wrong_login() {
     });
     assert_eq!((origin.login, origin.unit), (None, None), "two people have written");
 
+    anna.run("exec 3>>/etc/w/a; echo x >&3");
+    let origin = origin_after(&mut || drop(bela.run(": >>/etc/w/a")));
+    assert_eq!(origin, Origin::default(), "the real writer has not closed the file yet");
+    anna.run("exec 3>&-");
+
     anna.run("tmux new -d -s shared");
     bela.type_in("tmux attach -t shared\n");
     host.wait_for("tmux list-clients", "shared");

@@ -25,13 +25,12 @@ use crate::kind::{
 use crate::kinds::common::account_fields;
 use crate::kinds::common::directory_accounts::wait_for_directory;
 use crate::things::{Sign, Thing, WRITE_ABSENT};
-use crate::traits::{KindTraits, MadePaths, Subject};
+use crate::traits::{KindTraits, MadePaths};
 
 /// The kind's table entry.
 pub static INFO: KindInfo = KindInfo {
     name: "group",
     traits: KindTraits {
-        subject: Subject::Group,
         paths: MadePaths::Nowhere,
         is_reversible: false,
         is_merged: true,

@@ -130,7 +130,7 @@ fn choose(
     time: Option<SystemTime>,
     limits: UndoLimits,
 ) -> Result<(Vec<&KeptVersion>, bool), Failure> {
-    let Some(time) = time.or(versions.last().map(|last| last.replaced_at)) else { return Ok((Vec::new(), true)) };
+    let Some(time) = time.or_else(|| start_of_last_change(versions)) else { return Ok((Vec::new(), true)) };
     let mut later: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for version in versions.iter().filter(|version| version.replaced_at >= time) {
         later.entry(&version.path).or_default().push(version);
@@ -164,6 +164,20 @@ fn choose(
         ))?;
     }
     Ok((chosen, unknown.is_empty()))
+}
+
+/// Several resources may each revert their part of one edit. The versions between those repairs are nobody's work.
+fn start_of_last_change(versions: &[KeptVersion]) -> Option<SystemTime> {
+    let mut first = versions.last()?;
+    for earlier in
+        versions.iter().rev().skip(1).filter(|earlier| Some(&earlier.path) == versions.last().map(|it| &it.path))
+    {
+        if earlier.strayed_at.is_none() || first.strayed_at.is_none() || !first.took_place_of(earlier) {
+            break;
+        }
+        first = earlier;
+    }
+    Some(first.replaced_at)
 }
 
 enum VersionAt<'v> {

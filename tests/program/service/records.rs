@@ -161,6 +161,18 @@ fn undo_to_a_time_passes_over_later_edits_and_a_kept_version_is_a_file_of_its_ow
 }
 
 #[test]
+fn undo_restores_the_whole_edit_that_two_lines_have_reverted() {
+    let line = |name| format!("{{name: {name}, path: a, starts: {name}=, line: {name}=1}}");
+    let host = site(&format!("resources: {{line: [{}, {}]}}\n== a\nx=1\ny=1\n", line("x"), line("y")));
+    let _agent = host.service();
+    host.replace("a", "x=2\ny=2\n");
+    host.wait_for_file("a", "x=1\ny=1\n");
+    host.wait_until_idle();
+    host.ok("undo a");
+    assert_eq!(host.read("a"), "x=2\ny=2\n");
+}
+
+#[test]
 fn repaired_edits_do_not_push_the_original_out() {
     let host =
         site("resources: {file: [{path: a, content: right}]}\n== agent.yaml\nundo: {versions: 4}\n== a\noriginal");

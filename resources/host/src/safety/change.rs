@@ -1,10 +1,13 @@
 //! The one way for a repair to record what it changes. It feeds the undo store and the restore point of a deploy.
 
+use std::fs::File;
 use std::io;
 use std::os::fd::BorrowedFd;
 use std::path::{Path, PathBuf};
 
 use mgmt_engine::resource::{Cause, Fault};
+use parking_lot::Mutex;
+use rustix::fs::{Mode, OFlags, openat};
 
 use super::Safeguards;
 use super::restore_point::UntouchedPaths;
@@ -35,6 +38,9 @@ pub struct Change<'a> {
     safety: Option<&'a Safeguards>,
     undo: UndoChange<'a>,
     untouched: UntouchedPaths,
+    repairs_drift: bool,
+    /// In a repair of drift: the first file that was replaced, until it has been asked for a writer.
+    replaced: Mutex<Option<(PathBuf, File)>>,
 }
 
 impl Safeguards {
@@ -60,7 +66,7 @@ impl Safeguards {
                 },
             }
         }
-        Ok(Change { safety: Some(self), undo, untouched })
+        Ok(Change { safety: Some(self), undo, untouched, repairs_drift: cause == Cause::Drift, replaced: None.into() })
     }
 
     /// For a plan: why undo would not keep the tree that a [`PathChange::Tree`] replaces.
@@ -107,7 +113,8 @@ fn whole_tree(top: &Path, room: &UndoChange<'_>) -> io::Result<WholeTree> {
 impl Change<'_> {
     /// For temporary files of this program.
     pub fn unrecorded() -> Self {
-        Self { safety: None, undo: UndoChange::begin(None), untouched: UntouchedPaths::default() }
+        let (undo, untouched) = (UndoChange::begin(None), UntouchedPaths::default());
+        Self { safety: None, undo, untouched, repairs_drift: false, replaced: None.into() }
     }
 
     /// Keeps the entry `name` of `directory`, whose full path is `path`, and then calls `replace`.
@@ -121,6 +128,10 @@ impl Change<'_> {
         path: &Path,
         replace: impl FnOnce() -> Result<(), E>,
     ) -> Result<(), E> {
+        if self.repairs_drift && self.replaced.lock().is_none() {
+            let old = openat(directory, name, OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty());
+            *self.replaced.lock() = old.ok().map(|old| (path.to_owned(), old.into()));
+        }
         self.undo.replacing(directory, name, path, replace)
     }
 
@@ -140,6 +151,10 @@ impl Change<'_> {
     /// Makes the versions that were kept so far durable, together with the syncs of other repairs.
     pub async fn sync(&self, batcher: &FsyncBatcher) {
         self.undo.finish_in_batch(batcher).await;
+        let replaced = self.replaced.lock().take();
+        if let Some((safety, (path, old))) = self.safety.zip(replaced) {
+            safety.open_writers.note_replaced(path, old).await;
+        }
     }
 
     /// Like [`Change::sync`], on a thread that may block.

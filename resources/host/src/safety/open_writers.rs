@@ -1,6 +1,7 @@
 //! Finds the program that is writing a file. After an edit has replaced the file, its further output would be lost.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
+use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -11,13 +12,15 @@ use tokio::time::Instant;
 
 use crate::system::blocking::run_blocking;
 use crate::system::files::writers::{
-    FileWriter, IgnoredWriters, find_writers, has_no_writer, is_written_by_this_process, recent_write,
+    FileWriter, IgnoredWriters, find_writers, has_lasting_writer, has_no_writer, has_writer,
+    is_written_by_this_process, link_to, recent_write,
 };
 
 /// Most writers are done sooner, and are worth neither the search for their name nor a line in the log.
 pub const NAMED_AFTER: Duration = Duration::from_secs(1);
 /// Where the kernel's answer does not help, the edits of an unchanged file share a search of `/proc` for this long.
 const SEARCH_REUSE_TIME: Duration = Duration::from_millis(50);
+const REPLACED_FILES_MAX: usize = 256;
 
 #[derive(Debug, Clone)]
 pub struct OpenWriter {
@@ -46,9 +49,13 @@ struct Search {
     found: Option<OpenWriter>,
 }
 
-/// The last search for each edited file.
 #[derive(Debug, Default)]
-pub struct OpenWriters(Mutex<BTreeMap<PathBuf, Arc<tokio::sync::Mutex<Option<Search>>>>>);
+pub struct OpenWriters {
+    /// The last search for each edited file.
+    searches: Mutex<BTreeMap<PathBuf, Arc<tokio::sync::Mutex<Option<Search>>>>>,
+    /// The latest files that a repair of drift has replaced while a program had them open for writing.
+    replaced: Mutex<VecDeque<(PathBuf, Instant)>>,
+}
 
 /// When an edit asks for a writer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -68,9 +75,23 @@ impl OpenWriters {
         self.find_at(EditStep::Gate, path).await
     }
 
+    /// Records whether the file that was at `path` still has a writer.
+    pub(super) async fn note_replaced(&self, path: PathBuf, old: File) {
+        let is_lasting = move |old: File| has_lasting_writer(Path::new(&link_to(&old)));
+        if has_writer(&old) == Some(true) && run_blocking(move || is_lasting(old)).await != Ok(false) {
+            let mut replaced = self.replaced.lock();
+            replaced.truncate(REPLACED_FILES_MAX - 1);
+            replaced.push_front((path, Instant::now()));
+        }
+    }
+
+    pub fn was_replaced_while_open(&self, path: &Path, since: Instant) -> bool {
+        self.replaced.lock().iter().any(|(replaced, at)| replaced == path && *at >= since)
+    }
+
     async fn find_at(&self, step: EditStep, path: &Path) -> Result<Option<OpenWriter>, Fault> {
         let path = path.to_owned();
-        let last = Arc::clone(self.0.lock().entry(path.clone()).or_default());
+        let last = Arc::clone(self.searches.lock().entry(path.clone()).or_default());
         let mut last = last.lock_owned().await;
         let is_remote = crate::system::paths::remote_mounts::is_remote(&path);
         if !is_remote && (recent_write(&path).is_none() || has_no_writer(&path)) {

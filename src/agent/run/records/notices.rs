@@ -1,13 +1,14 @@
 //! Tells people on their terminals that their change was reverted, and how to make it anyway.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use mgmt_base::diagnostic::Printable;
+use mgmt_base::diagnostic::Escaped;
 use mgmt_base::host_dir::system_prefix;
-use mgmt_host::safety::undo::UndoStore;
+use mgmt_host::safety::undo::{KeptVersion, UndoStore};
 use mgmt_host::shell::quoted_if_needed;
 use mgmt_host::system::paths::RealPaths;
 use mgmt_host::system::watches::origins::Terminal;
@@ -26,20 +27,29 @@ const LIMIT_TIME: Duration = Duration::from_secs(60);
 /// Each notice has a thread, which a shell with hanging memory can block for good.
 const THREADS_MAX: usize = 32;
 
-/// How much of a change a repair has reverted.
-#[derive(Debug, Clone, PartialEq, Eq)]
+/// How a repair relates to the path that was changed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Extent {
-    Whole,
-    /// The change of this resource, which shares its file with other contents.
-    Part(String),
-    /// Whatever differed from this resource, which manages a directory above the path.
-    Member(String),
+    File,
+    /// The resource shares the file with other contents.
+    Part,
+    /// The resource manages a directory above the path.
+    Member,
+    /// The resource is no file, although it may be stored in one.
+    Other,
+}
+
+/// What the repair has left behind.
+#[derive(Debug, Clone, Copy)]
+struct Aftermath {
+    has_copy: bool,
+    exists: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct RevertedChange {
-    /// What commands select it by: a path, or else a resource.
-    target: String,
+    resource: String,
+    /// `None` for a resource without files.
     path: Option<PathBuf>,
     extent: Extent,
     repair_start: SystemTime,
@@ -47,39 +57,50 @@ pub(super) struct RevertedChange {
 
 impl RevertedChange {
     pub(super) fn new(resource: &IndexedResource, changed: &BTreeSet<PathBuf>, repair_start: SystemTime) -> Self {
-        let id = resource.id.0.to_string();
-        // In a command, `*` and `?` would make a pattern of a path.
-        let is_plain = |path: &&PathBuf| path.to_str().is_some_and(|text| !text.contains(['*', '?']));
-        let own = resource.paths.iter().find(|path| changed.contains(*path));
-        let (path, extent) = match (own, changed.first()) {
-            (None, Some(member)) if resource.members.is_some() && changed.len() == 1 => {
-                (Some(member), Extent::Member(id.clone()))
+        let (top, own) = (resource.paths.first(), resource.paths.iter().find(|path| changed.contains(*path)));
+        let (path, extent) = match (resource.traits.subject, changed.first()) {
+            (_, Some(first)) if own.is_none() && resource.members.is_some() => {
+                let has_all = changed.iter().all(|other| other.starts_with(first));
+                if has_all { (Some(first), Extent::Member) } else { (top, Extent::File) }
             }
-            (None, Some(_)) if resource.members.is_some() => (resource.paths.first(), Extent::Member(id.clone())),
-            _ if resource.traits.subject == Subject::File => (resource.paths.first(), Extent::Whole),
-            _ if resource.traits.subject == Subject::FilePart => (resource.paths.first(), Extent::Part(id.clone())),
-            (Some(path), _) => (Some(path), Extent::Part(id.clone())),
-            (None, _) => (None, Extent::Whole),
+            (Subject::File, _) => (top, Extent::File),
+            (Subject::FilePart, _) => (top, Extent::Part),
+            _ => (own, Extent::Other),
         };
-        match path.filter(is_plain) {
-            Some(path) => Self { target: path.display().to_string(), path: Some(path.clone()), extent, repair_start },
-            None => Self { target: id, path: None, extent: Extent::Whole, repair_start },
-        }
+        Self { resource: resource.id.0.to_string(), path: path.cloned(), extent, repair_start }
+    }
+
+    /// What the notice is about, and what `mgmt pause` takes. A pause of `/etc/passwd` would cover all users.
+    fn target(&self) -> Cow<'_, str> {
+        let path = self.path.as_deref().filter(|_| self.extent != Extent::Other);
+        path.map_or(Cow::Borrowed(&self.resource), Path::to_string_lossy)
     }
 
     /// `command` turns a verb into the start of a command line.
-    fn text(&self, has_copy: bool, command: impl Fn(&str) -> String) -> String {
-        let (target, argument) = (&self.target, quoted_if_needed(&self.target));
-        let outcome = match &self.extent {
-            Extent::Whole => format!("{target} is managed, so your change was reverted."),
-            Extent::Part(id) => format!("{target} is managed by {id}, so your change to that resource was reverted."),
-            Extent::Member(id) => format!("{target} is managed by {id}, so mgmt repaired it after your change."),
+    fn text(&self, aftermath: Aftermath, command: impl Fn(&str) -> String) -> String {
+        let (target, resource) = (self.target(), &self.resource);
+        let outcome = match self.extent {
+            Extent::Member if !aftermath.exists => {
+                format!("{target} does not belong in {resource}, so it was removed.")
+            }
+            Extent::Member if !aftermath.has_copy => {
+                format!("{target} is managed, so it was changed to match {resource}.")
+            }
+            Extent::Part => format!("{target} is partly managed, so your change to {resource} was reverted."),
+            _ => format!("{target} is managed, so your change was reverted."),
         };
-        let advice = match has_copy {
-            true => format!("To restore it and pause repairs: {} {argument}", command("undo")),
-            false => format!("To change it by hand, pause repairs first: {} {argument}", command("pause")),
+        let (purpose, verb, argument) = match self.path.as_deref().filter(|_| aftermath.has_copy) {
+            Some(path) => ("To restore it and pause repairs", "undo", path.to_string_lossy()),
+            None => ("To change it by hand, pause repairs first", "pause", target),
         };
-        format!("mgmt: {}\n      {}", Printable(&outcome), Printable(&advice))
+        // A pattern would select other resources, and an escaped name none.
+        let is_inexact =
+            |letter: char| letter.is_control() || ['*', '?', char::REPLACEMENT_CHARACTER].contains(&letter);
+        let advice = match argument.contains(is_inexact) {
+            true => format!("For details: {}", command("events")),
+            false => format!("{purpose}: {} {}", command(verb), quoted_if_needed(&argument)),
+        };
+        format!("mgmt: {}\n      {}", Escaped(&outcome), Escaped(&advice))
     }
 }
 
@@ -100,7 +121,7 @@ impl TerminalNotices {
         if Arc::strong_count(self) > THREADS_MAX {
             return;
         }
-        let Some(number) = self.admit(terminal, &change.target, Instant::now()) else { return };
+        let Some(number) = self.admit(terminal, &change.target(), Instant::now()) else { return };
         let notices = Arc::clone(self);
         let write = move || {
             std::thread::sleep(GATHER_TIME);
@@ -133,7 +154,8 @@ impl TerminalNotices {
         let prefix = self.state_directory.parent().filter(|prefix| *prefix != system_prefix());
         let option = prefix.map(|prefix| format!(" --prefix {}", quoted_if_needed(&prefix.to_string_lossy())));
         let command = |verb: &str| format!("{sudo}mgmt {verb}{}", option.as_deref().unwrap_or_default());
-        let mut text = change.text(self.has_copy(change), command);
+        let exists = change.path.as_deref().is_some_and(|path| path.symlink_metadata().is_ok());
+        let mut text = change.text(Aftermath { has_copy: self.has_copy(change), exists }, command);
         if number == NOTICES_MAX {
             text += &format!(
                 "\n      Further notices are limited to {NOTICES_MAX} a minute. See all repairs: {}",
@@ -143,11 +165,51 @@ impl TerminalNotices {
         text
     }
 
-    /// Whether the repair has saved what it replaced.
+    /// Whether the repair has saved what it replaced. A new file may be removed, and saved, before anything is written.
     fn has_copy(&self, change: &RevertedChange) -> bool {
         let Some(path) = &change.path else { return false };
         let (versions, real) = (UndoStore::in_directory(&self.state_directory).versions(), &mut RealPaths::default());
         let mut recent = versions.iter().flatten().filter(|version| version.replaced_at >= change.repair_start);
-        recent.any(|version| is_within(&version.path, path, real))
+        let has_contents = |version: &KeptVersion| version.stored.symlink_metadata().is_ok_and(|copy| copy.len() > 0);
+        recent.any(|version| is_within(&version.path, path, real) && has_contents(version))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_offered_command_covers_exactly_what_was_changed() {
+        let notice = |resource: &str, path: &str, extent, has_copy, exists| {
+            let (resource, path) = (resource.to_owned(), Some(path.into()));
+            let change = RevertedChange { resource, path, extent, repair_start: SystemTime::UNIX_EPOCH };
+            change.text(Aftermath { has_copy, exists }, |verb| format!("mgmt {verb}"))
+        };
+        let notices = [
+            notice("file[motd]", "/etc/it's here", Extent::File, true, true),
+            notice("file[/srv/*]", "/srv/*", Extent::File, false, true),
+            notice("line[port]", "/etc/app", Extent::Part, true, true),
+            notice("file[/www/]", "/www/\u{1b}[2J", Extent::Member, true, false),
+            notice("file[/www/]", "/www/upload", Extent::Member, false, true),
+            notice("user[dora]", "/etc/passwd", Extent::Other, false, true),
+        ];
+        assert_eq!(
+            Vec::from_iter(notices.iter().flat_map(|notice| notice.lines()).map(str::trim)),
+            [
+                "mgmt: /etc/it's here is managed, so your change was reverted.",
+                r"To restore it and pause repairs: mgmt undo '/etc/it'\''s here'",
+                "mgmt: /srv/* is managed, so your change was reverted.",
+                "For details: mgmt events",
+                "mgmt: /etc/app is partly managed, so your change to line[port] was reverted.",
+                "To restore it and pause repairs: mgmt undo /etc/app",
+                r"mgmt: /www/\u{1b}[2J does not belong in file[/www/], so it was removed.",
+                "For details: mgmt events",
+                "mgmt: /www/upload is managed, so it was changed to match file[/www/].",
+                "To change it by hand, pause repairs first: mgmt pause /www/upload",
+                "mgmt: user[dora] is managed, so your change was reverted.",
+                "To change it by hand, pause repairs first: mgmt pause 'user[dora]'",
+            ]
+        );
     }
 }

@@ -12,14 +12,16 @@ use mgmt_engine::Clock;
 use mgmt_engine::report::{Report, ReportKind};
 use mgmt_engine::resource::Cause;
 use mgmt_host::HostServices;
-use mgmt_host::system::accounts::editing::ACCOUNT_FILES;
-use mgmt_host::system::accounts::shadow::SHADOW_FILE;
+use mgmt_host::system::files::writers::has_lasting_writer;
 use mgmt_host::system::watches::origins::{DriftEvidence, DriftWindow, Observed, Origin};
 use mgmt_resources::traits::Subject;
 
 use super::notices::{RevertedChange, TerminalNotices};
 use crate::service::index::{HostIndex, IndexedResource};
 use crate::service::settings::OriginsMode;
+
+/// Of a change to a whole tree, only this many files are asked for further writers.
+const ASKED_PATHS_MAX: usize = 16;
 
 pub(in crate::run) struct DriftOrigins {
     host: Arc<HostServices>,
@@ -58,6 +60,14 @@ impl DriftOrigins {
         };
         let (observer, resource) = (self.host.watches.origins()?, index.get(&report.id)?);
         let found = observer.attribute(&evidence_of(resource), window)?;
+        // A process that still has the file open has raised no event yet, and may be the one that changed it.
+        let has_unseen_writer = |path: &PathBuf| match report.kind {
+            ReportKind::Changed { .. } => self.host.safety.open_writers.was_replaced_while_open(path, window.start),
+            _ => has_lasting_writer(path),
+        };
+        if found.paths.iter().take(ASKED_PATHS_MAX).any(has_unseen_writer) {
+            return None;
+        }
         if let (ReportKind::Changed { .. }, Some(terminal)) = (&report.kind, found.terminal)
             && self.sends_notices.load(Ordering::Relaxed)
         {
@@ -75,9 +85,6 @@ fn evidence_of(resource: &IndexedResource) -> DriftEvidence {
     match resource.traits.subject {
         Subject::Unit => observed.extend(name.map(Observed::Unit)),
         Subject::Package => observed.extend(name.map(Observed::Package)),
-        Subject::Account | Subject::Group => {
-            observed.extend(ACCOUNT_FILES.into_iter().chain([SHADOW_FILE]).map(PathBuf::from).map(Observed::Path));
-        }
         _ => {}
     }
     DriftEvidence { observed, trees: if resource.members.is_some() { resource.paths.to_vec() } else { Vec::new() } }

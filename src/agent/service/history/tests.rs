@@ -64,3 +64,13 @@ fn events_beyond_ten_a_minute_become_one_line() {
     assert_eq!(folded.fold(Vec::new(), later, false).iter().map(|line| line.count).collect::<Vec<_>>(), [Some(15)]);
     assert_eq!(folded.fold(entries(2), later, false).len(), 2);
 }
+
+#[test]
+fn a_folded_line_has_only_what_all_its_origins_share() {
+    let mut events = entries(13);
+    for (event, login) in events.iter_mut().skip(10).zip(["anna", "bela", "anna"]) {
+        event.origin = Some(serde_json::from_value(serde_json::json!({"program": "sed", "login": login})).unwrap());
+    }
+    let lines = FoldedEvents::default().fold(events, tokio::time::Instant::now(), true);
+    assert_eq!(lines[10].origin.as_ref().unwrap().to_string(), "by sed");
+}

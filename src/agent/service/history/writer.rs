@@ -204,7 +204,14 @@ impl FoldedEvents {
             self.has_lines |= *count > LINES_PER_PERIOD;
             match count.saturating_sub(LINES_PER_PERIOD) {
                 0 => lines.push(entry),
-                folded => *last = Some(Box::new(HistoryEntry { count: Some(folded), ..entry })),
+                1 => *last = Some(Box::new(HistoryEntry { count: Some(1), ..entry })),
+                folded => {
+                    // The line stands for all of its events, so it must not blame one person for another's change.
+                    let origins = last.take().and_then(|last| last.origin).zip(entry.origin);
+                    let shared = origins.map(|(earlier, origin)| Box::new(origin.shared_with(&earlier)));
+                    let origin = shared.filter(|origin| !origin.is_unknown());
+                    *last = Some(Box::new(HistoryEntry { count: Some(folded), origin, ..entry }));
+                }
             }
         }
         if is_last {

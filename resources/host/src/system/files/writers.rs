@@ -17,8 +17,8 @@ use mgmt_engine::Clock;
 use rustix::fs::{AtFlags, CWD, FileType, Mode, OFlags, StatxFlags, statx};
 use rustix::process::{Flock, FlockType, fcntl_getlk};
 
-pub(crate) use kernel::fanotify_may_kill;
 use kernel::{KernelAnswer, ask_kernel};
+pub(crate) use kernel::{fanotify_may_kill, link_to};
 
 /// A program that has written nothing for this long only keeps the file open, as some daemons do for good.
 const SILENCE_TIME: Duration = Duration::from_secs(30);
@@ -144,6 +144,16 @@ pub(crate) fn has_no_writer(path: &Path) -> bool {
 pub fn has_writer(file: &File) -> Option<bool> {
     let answer = ask_kernel(Path::new(&kernel::link_to(file)));
     (answer != KernelAnswer::Unknown).then_some(answer == KernelAnswer::Written)
+}
+
+/// Whether the kernel knows of a writer that is not just closing the file. Sleeps for a few milliseconds if there is one.
+pub fn has_lasting_writer(path: &Path) -> bool {
+    let is_written = || ask_kernel(path) == KernelAnswer::Written;
+    is_written()
+        && CLOSING_DELAYS.into_iter().all(|delay| {
+            std::thread::sleep(delay);
+            is_written()
+        })
 }
 
 pub(crate) fn is_written_by_this_process(path: &PathBuf) -> bool {

@@ -43,7 +43,7 @@ struct WriterProbe {
     turns: Mutex<BTreeMap<Device, Arc<Mutex<()>>>>,
 }
 
-pub(super) fn link_to(file: &impl AsRawFd) -> String {
+pub(crate) fn link_to(file: &impl AsRawFd) -> String {
     format!("/proc/self/fd/{}", file.as_raw_fd())
 }
 

@@ -41,7 +41,8 @@ pub(super) fn plain_name(name: &str) -> String {
 
 impl Origin {
     /// The fields in which both agree.
-    pub(super) fn shared_with(self, other: &Self) -> Self {
+    #[must_use]
+    pub fn shared_with(self, other: &Self) -> Self {
         let has_same_parents = self.program == other.program && self.parents == other.parents;
         Self {
             program: self.program.filter(|it| other.program.as_ref() == Some(it)),
@@ -54,7 +55,7 @@ impl Origin {
         }
     }
 
-    pub(super) const fn is_unknown(&self) -> bool {
+    pub const fn is_unknown(&self) -> bool {
         self.program.is_none() && self.unit.is_none() && self.login.is_none()
     }
 

@@ -23,7 +23,7 @@ shell: |
   interrupt() {
     web 'httpd -f -p 81' 'options: [--health-cmd=true, --health-interval=1h]' &
     until docker ps --no-trunc | grep -q 'p 81'; do sleep 0.3; done
-    local mgmt=$(children $!); local script=$(children $mgmt)
+    local mgmt=$(pgrep -ox mgmt); local script=$(children $mgmt)
     kill -STOP $mgmt; kill -$1 $script
     until grep -q zombie /proc/${script% }/status; do sleep 0.3; done
     kill -KILL $mgmt; wait

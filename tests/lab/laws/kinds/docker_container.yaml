@@ -124,7 +124,7 @@ cases:
   run_says: keeps crashing
 - name: a crash loop outlasts a wrong correction, and ends with the right one
   before: |
-    web 'sh -c false' 2>&1 | grep 'ends right after'
+    web 'sh -c false' 2>&1 | grep 'exited immediately after'
     until containers | grep restarting; do sleep 1; done
     web 'sh -c typo' 2>&1 | grep 'typo: not found'
     until containers | grep '/it restarting'; do sleep 1; done

@@ -13,14 +13,11 @@ use crate::tools::slots::HEAVY;
 use crate::tools::systemd_host::{SYSTEMD_NEEDS, SystemdHost};
 use crate::tools::traits::Profile;
 
-/// Debian has no RPMs, so these empty ones only tell dnf about the programs that are there already.
+/// Debian has no RPMs, so this empty one only tells dnf about the nginx that is there already.
 const OFFER_RPMS: &str = r#"
-    offer() {
-        printf '%s\n' "Name: $1" 'Version: 1' 'Release: 1' "Summary: $1" 'License: none' 'BuildArch: noarch' \
-            "Provides: $2" '%description' '%files' >/tmp/spec
-        rpmbuild -bb --quiet --define '_rpmdir /srv/rpm' /tmp/spec
-    }
-    offer nginx webserver; offer base '/bin/sh, systemd'; createrepo_c --quiet /srv/rpm"#;
+    printf '%s\n' 'Name: nginx' 'Version: 1' 'Release: 1' 'Summary: nginx' 'License: none' 'BuildArch: noarch' \
+        '%description' '%files' >/tmp/spec
+    rpmbuild -bb --quiet --define '_rpmdir /srv/rpm' /tmp/spec; createrepo_c --quiet /srv/rpm"#;
 
 /// Boots a host of the profile, with these packages of Debian.
 fn boot(profile: Profile, packages: &str) -> SystemdHost {

@@ -4,6 +4,7 @@
 //! which paths are protected; the caller checks that first.
 
 use std::ffi::{OsStr, OsString};
+use std::fmt;
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
@@ -14,13 +15,34 @@ use rustix::io::Errno;
 use mgmt_engine::resource::{Fault, StopSignal, Urgency};
 use mgmt_host::safety::change::Change;
 
-use super::TreeError;
 use super::entry_ref::EntryRef;
 use crate::kinds::file::attributes::file_type;
 use crate::kinds::file::protected::is_mount_point;
 
 /// The greatest depth of a tree. Each level holds a descriptor and a stack frame.
 pub(super) const DEPTH_MAX: usize = 200;
+
+/// An error of a walk through a tree. Such walks use `openat2`, so the message explains a kernel that lacks it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct TreeError(pub(crate) Errno);
+
+impl From<Errno> for TreeError {
+    fn from(error: Errno) -> Self {
+        Self(error)
+    }
+}
+
+impl fmt::Display for TreeError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.0 {
+            Errno::NOSYS => f.write_str(
+                "this needs Linux 5.6 or later, for the system call openat2: upgrade the kernel, or allow the call in \
+                 the container",
+            ),
+            error => error.fmt(f),
+        }
+    }
+}
 
 /// Opens a directory in `parent`. Fails if it is on another file system or is reached through a symbolic link.
 pub(crate) fn open_subdirectory(parent: impl AsFd, name: &Path) -> Result<OwnedFd, TreeError> {

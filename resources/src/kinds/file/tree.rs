@@ -3,7 +3,6 @@
 //! The comparison writes nothing, follows no symbolic link below the two roots, and leaves other file systems below the
 //! managed directory alone. This module must not know about the managed directory itself; the check handles it.
 
-pub(super) mod error;
 mod names;
 pub(super) mod removals;
 pub(super) mod watched;

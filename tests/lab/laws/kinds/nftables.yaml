@@ -1,4 +1,6 @@
 packages: [nftables]
+# On the Red Hat profile, firewalld would also close the port that the judge tries.
+prepare: if systemctl -q is-active firewalld; then firewall-cmd --permanent --add-port=23/tcp; fi
 shell: |
   by_hand() {
     nft 'table inet filter {

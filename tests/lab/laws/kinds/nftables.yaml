@@ -124,6 +124,7 @@ cases:
   run_says: Service out of range
   prints: 23 0
   kept: nft --stateless --handle list ruleset
+  not_on: {red-hat-9: firewalld changes the rule set that the case compares.}
 - <<: *refused
   name: a whole file as rules
   declare: {rules: 'table inet filter { chain input { }; }'}

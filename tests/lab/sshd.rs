@@ -92,6 +92,21 @@ fn a_new_port_takes_effect_under_a_socket_or_is_reported() {
     assert!(move_ports(&host, &[25], "ssh", "refresh: restart").0.contains("restarted"));
     assert_eq!(socket_run(), before, "a socket that keeps its port is not restarted");
 
+    host.sh("systemd-run --unit=other systemd-socket-activate --listen=0.0.0.0:26 cat
+        until grep -q ':001A 00000000:0000 0A' /proc/net/tcp; do sleep 0.1; done");
+    let to_taken_port =
+        "file: [{path: /etc/ssh/sshd_config.d/00-port.conf, content: \"Port 26\\n\", notify: 'svc[ssh]'}],
+        svc: [{name: ssh}]";
+    for _ in 0..2 {
+        host.expect_apply(to_taken_port, 1, &["another program listens on port 26"]);
+        host.sh("ssh-keyscan -p 25 -t ed25519 127.0.0.1 | grep -q .");
+    }
+    // A restart by hand fails, and takes sshd with it.
+    host.sh("systemctl stop ssh; ! systemctl restart ssh.socket");
+    host.expect_apply(to_taken_port, 1, &["another program listens on port 26"]);
+    assert_eq!(move_ports(&host, &[25], "ssh", "").1, "25");
+    host.sh("systemctl start ssh");
+
     let (output, open) = move_ports(&host, &[23], "ssh", "refreshcmd: 'true'");
     assert!(open == "25" && output.contains("port 23 is not in effect: ssh.socket listens on port 25"), "{output}");
     // As on Debian.

@@ -85,7 +85,7 @@ the service still has its old environment.
 A socket-activated service gets its port from its socket unit. On Ubuntu, a generator copies sshd's `Port` into
 `ssh.socket`. When you notify such a service or its socket, mgmt performs a daemon-reload first. If the socket's
 addresses changed, mgmt restarts the socket and the running service. A service with `refresh: reload` or `refreshcmd`
-keeps its old port.
+keeps its old port. If another program listens on sshd's new port, the resource fails without a restart.
 
 If `ssh.socket` still listens on different ports than sshd's configuration sets, mgmt warns. That happens on Debian,
 which has no such generator: set `ListenStream=` in a drop-in of the socket, or stop and disable the socket.

@@ -19,6 +19,7 @@ use crate::kinds::common::unit_state::keep_unit_state;
 
 use listeners::TcpListeners;
 
+const SYSTEMD_PID: u32 = 1;
 const SSH_SOCKETS: [&str; 2] = ["ssh.socket", "sshd.socket"];
 /// The dependencies of a socket through which systemd restarts other units along with it.
 const RESTARTED_ALONG: [&str; 3] = ["RequiredBy", "BoundBy", "ConsistsOf"];
@@ -39,6 +40,12 @@ impl Addresses {
         self.ports("Stream")
     }
 
+    /// The TCP ports on all addresses of the host, which no other program can share.
+    fn wildcard_ports(&self) -> BTreeSet<u16> {
+        let is_wildcard = |address: &str| address.starts_with("0.0.0.0:") || address.starts_with("[::]:");
+        Self(self.0.iter().filter(|(_, address)| is_wildcard(address)).cloned().collect()).tcp_ports()
+    }
+
     fn has_port(&self) -> bool {
         !self.tcp_ports().is_empty() || !self.ports("Datagram").is_empty()
     }
@@ -51,7 +58,7 @@ struct PortSocket {
     addresses: Addresses,
 }
 
-/// The sockets with a port that concern a unit: the unit itself, or the active ones that start it.
+/// The sockets with a port that concern a unit: the unit itself, or those that are meant to start it.
 #[derive(Debug)]
 pub(super) struct PortSockets<'a> {
     sockets: Vec<PortSocket>,
@@ -64,7 +71,8 @@ impl<'a> PortSockets<'a> {
         let mut found = Self { sockets: Vec::new(), host, session };
         for name in unit.triggered_by.iter().chain([&unit.id]).filter(|name| name.ends_with(".socket")) {
             let addresses = found.addresses(name).await?;
-            if addresses.has_port() && (*name == unit.id || found.is_active(name).await?) {
+            if addresses.has_port() && (*name == unit.id || found.is_active(name).await? || found.is_down(name).await?)
+            {
                 found.sockets.push(PortSocket { name: name.clone(), addresses });
             }
         }
@@ -72,7 +80,8 @@ impl<'a> PortSockets<'a> {
     }
 
     /// Reloads systemd, and restarts each active socket whose ports have changed, or that is the unit `refreshed`. The
-    /// running service of such a socket is restarted too. Returns the names of those sockets.
+    /// running service of such a socket is restarted too. So is a socket that has failed, as after a wrong port.
+    /// Returns the names of those sockets.
     pub(super) async fn update(&self, refreshed: Option<&str>, context: &ApplyContext) -> Result<Vec<&str>, Fault> {
         if !self.sockets.is_empty() {
             self.manager().reload().await?;
@@ -80,7 +89,17 @@ impl<'a> PortSockets<'a> {
         let mut restarted = Vec::new();
         for socket in &self.sockets {
             let name = socket.name.as_str();
-            if self.is_active(name).await? && (refreshed == Some(name) || self.is_outdated(socket).await?) {
+            let is_down = self.is_down(name).await?;
+            if !is_down && !self.is_active(name).await? {
+                continue;
+            }
+            if self.is_of_sshd(socket) {
+                self.require_free_ports(name).await?;
+            }
+            if is_down {
+                self.manager().reset_failed(name).await?;
+            }
+            if is_down || refreshed == Some(name) || self.is_outdated(socket).await? {
                 self.restart(name, context).await?;
                 restarted.push(name);
             }
@@ -122,6 +141,36 @@ impl<'a> PortSockets<'a> {
         Ok(matches!(activity, ActiveState::Active | ActiveState::Reloading | ActiveState::Activating))
     }
 
+    /// Whether the socket has failed, and its service does not run without it.
+    async fn is_down(&self, socket: &str) -> Result<bool, Fault> {
+        let has_failed = self.manager().read_activity(socket).await?.active == ActiveState::Failed;
+        Ok(has_failed && self.main_processes(socket).await?.is_empty())
+    }
+
+    async fn main_processes(&self, socket: &str) -> Result<Vec<u32>, Fault> {
+        let mut pids = Vec::new();
+        for service in self.manager().related_units(socket, "Triggers").await? {
+            let pid = self.manager().type_property(&service, "MainPID").await?.and_then(|pid| pid.parse().ok());
+            pids.extend(pid.filter(|pid: &u32| *pid != 0));
+        }
+        Ok(pids)
+    }
+
+    /// A restart gives up the old port before it finds the new one in use, which would lock everybody out.
+    async fn require_free_ports(&self, socket: &str) -> Result<(), Fault> {
+        let listeners = run_blocking(TcpListeners::read).await??;
+        let Some(mut own) = listeners.ports_of(SYSTEMD_PID) else { return Ok(()) };
+        own.extend(self.main_processes(socket).await?.into_iter().filter_map(|pid| listeners.ports_of(pid)).flatten());
+        let of_others = &listeners.ports() - &own;
+        match self.addresses(socket).await?.wildcard_ports().intersection(&of_others).next() {
+            None => Ok(()),
+            Some(port) => Err(Fault::new(format!(
+                "another program listens on port {port}, so mgmt did not restart {socket}. Choose another port, or \
+                 stop that program (`ss -ltnp` names it)"
+            ))),
+        }
+    }
+
     /// An earlier reload may have changed the addresses already, so the kernel is asked too.
     async fn is_outdated(&self, socket: &PortSocket) -> Result<bool, Fault> {
         let addresses = self.addresses(&socket.name).await?;
@@ -129,9 +178,8 @@ impl<'a> PortSockets<'a> {
         let mut is_outdated = addresses != socket.addresses || !wanted.is_subset(&listeners.ports());
         // Other services may open further ports by themselves.
         if self.is_of_sshd(socket) {
-            for service in self.manager().related_units(&socket.name, "Triggers").await? {
-                let pid = self.manager().type_property(&service, "MainPID").await?.and_then(|pid| pid.parse().ok());
-                is_outdated |= pid.is_some_and(|pid| !listeners.ports_of(pid).is_subset(&wanted));
+            for pid in self.main_processes(&socket.name).await? {
+                is_outdated |= listeners.ports_of(pid).is_some_and(|ports| !ports.is_subset(&wanted));
             }
         }
         Ok(is_outdated)
@@ -152,7 +200,8 @@ impl<'a> PortSockets<'a> {
         for service in running.iter().filter(|service| !restarted_along.contains(service)) {
             self.run_job(JobType::Stop, "stop", service, context).await?;
         }
-        self.run_job(JobType::Restart, "restart", socket, context).await?;
+        let restarted = self.run_job(JobType::Restart, "restart", socket, context).await;
+        restarted.map_err(|fault| Fault::new(format!("{fault}. The socket may no longer accept connections")))?;
         for service in &running {
             self.run_job(JobType::Start, "start", service, context).await?;
         }

@@ -37,12 +37,13 @@ impl TcpListeners {
         self.0.iter().map(|(port, _)| *port).collect()
     }
 
-    /// The ports of one process. One that has ended, or belongs to another user, has none.
-    pub(super) fn ports_of(&self, pid: u32) -> BTreeSet<u16> {
+    /// The ports of one process. `None` if it has ended, or mgmt may not inspect it.
+    pub(super) fn ports_of(&self, pid: u32) -> Option<BTreeSet<u16>> {
         let descriptors = paths_in(Path::new(&format!("/proc/{pid}/fd"))).unwrap_or_default();
         let targets: BTreeSet<_> = descriptors.iter().filter_map(|path| path.read_link().ok()).collect();
         let is_held = |inode: &String| targets.contains(Path::new(&format!("socket:[{inode}]")));
-        self.0.iter().filter(|(_, inode)| is_held(inode)).map(|(port, _)| *port).collect()
+        let held = self.0.iter().filter(|(_, inode)| is_held(inode));
+        (!targets.is_empty()).then(|| held.map(|(port, _)| *port).collect())
     }
 }
 
@@ -61,7 +62,7 @@ mod tests {
     fn a_listener_belongs_to_its_process() {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let (port, listeners) = (listener.local_addr().unwrap().port(), TcpListeners::read().unwrap());
-        assert!(listeners.ports().contains(&port) && listeners.ports_of(std::process::id()).contains(&port));
-        assert!(!listeners.ports_of(std::os::unix::process::parent_id()).contains(&port));
+        assert!(listeners.ports().contains(&port) && listeners.ports_of(std::process::id()).unwrap().contains(&port));
+        assert!(!listeners.ports_of(std::os::unix::process::parent_id()).unwrap_or_default().contains(&port));
     }
 }

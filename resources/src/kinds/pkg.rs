@@ -284,7 +284,16 @@ impl Resource for Pkg {
         };
         let mended_in = Box::pin(self.mended_in(&change)).await?;
         if context.purpose == Purpose::Converge {
-            return Ok(CheckResult::Drifted(PkgDrift { parts: vec![difference.to_string()], mended_in }));
+            let mut parts = vec![difference.to_string()];
+            // Whoever accepts a held change has to see what it removes.
+            if mended_in.is_some() {
+                match Box::pin(self.host.packages.forecast(self.provider, &change)).await {
+                    Ok(removed) if removed.is_empty() => {}
+                    Ok(removed) => parts.push(format!("would also remove {}", list_packages(&removed))),
+                    Err(error) => parts.push(format!("would fail: {}", error.fault)),
+                }
+            }
+            return Ok(CheckResult::Drifted(PkgDrift { parts, mended_in }));
         }
         Box::pin(self.forecast(&change, difference, mended_in, context)).await
     }

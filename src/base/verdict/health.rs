@@ -42,7 +42,7 @@ fn resource_reasons(verdict: &Verdict<'_>, grade: Grade) -> impl Iterator<Item =
         let remedy = match state {
             _ if grade == Grade::Critical => "",
             VertexState::Paused => " (to end the pause, run `mgmt resume`)",
-            VertexState::WouldChange => " (see `mgmt plan`, then fix the drift or remove `noop`)",
+            VertexState::WouldChange => " (see `mgmt plan`, then fix the cause, or remove `noop` if it is set)",
             _ => " (`mgmt status` shows the cause to fix)",
         };
         let text = format!("{} {}: {}{remedy}", names.len(), state_label(state.word()), some_of(&names));

@@ -98,7 +98,7 @@ impl GroupNumbers {
             gid.ok_or_else(|| {
                 Fault::missing(format!(
                     "group {group} is not in /etc/group: declare group[{group}] (with modules, in this user's \
-                     first one)"
+                     first one). mgmt cannot add members to a directory's groups"
                 ))
             })
         };

@@ -273,7 +273,8 @@ fn check_group(field: &'static str, group: &str, problems: &mut Vec<ParamProblem
         (true, Ok(number)) if number != u32::MAX => None,
         (true, _) => Some(format!("{group} is not a numeric GID")),
         (false, _) if group.contains([',', ' ']) => Some(format!(
-            "'{}' is not one group: for several, write a list such as `groups: [adm, sudo]`",
+            "'{}' is not one group: for several, write a list such as `groups: [adm, sudo]`. For a name with a space, \
+             use the GID",
             group.escape_debug()
         )),
         (false, _) => account_fields::account_name_problem(group).map(|why| format!("the group name {why}")),

@@ -178,7 +178,8 @@ fn missing_groups_are_reported() {
     let unlisted = Desired { groups: set(&["none"]), ..Desired::default() };
     assert_eq!(
         fault(unlisted),
-        "group none is not in /etc/group: declare group[none] (with modules, in this user's first one)"
+        "group none is not in /etc/group: declare group[none] (with modules, in this user's first one). mgmt cannot \
+         add members to a directory's groups"
     );
 }
 

@@ -176,8 +176,8 @@ impl OverrideSearch {
             }
         }
         let text = format!(
-            "{}. sshd uses the first value that it reads: remove the other line, or move the setting to an earlier \
-             file, such as {DROP_IN_DIRECTORY}/00-NAME.conf",
+            "{}. sshd uses the first value that it reads: remove the other line, or move the setting to a file in \
+             {DROP_IN_DIRECTORY} whose name sorts first, such as 00-NAME.conf",
             findings.join("; ")
         );
         Ok((!findings.is_empty()).then_some(Ineffective { causes, text }))

@@ -10,12 +10,16 @@ use std::hash::{Hash as _, Hasher};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
+use mgmt_host::HostServices;
 use mgmt_host::gates::MountExemption;
 use mgmt_host::system::lines::change::TextChange;
 use mgmt_host::system::lines::pattern::EditedLines;
+use tokio::time::Instant;
 
 use crate::things::DeclaredThings;
 use crate::traits::KindTraits;
+
+use resolved_paths::{DeclaredPaths, LastResolution, ResolvedPaths};
 
 /// How a resource relates to the others of its graph. Automatic edges and conflicts are derived from this.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -426,10 +430,20 @@ pub struct GraphPaths {
     pub links: BTreeMap<PathBuf, PathBuf>,
     /// Directories whose purge waits until the exports of other hosts are known.
     pub waiting_purges: BTreeSet<PathBuf>,
-    last_resolution: resolved_paths::LastResolution,
+    last_resolution: LastResolution,
 }
 
 impl GraphPaths {
+    /// Where the paths led at some time after `since`. It is the same [`Arc`] as long as nothing has changed. Blocks.
+    pub(crate) fn resolve(&self, host: &HostServices, since: Instant) -> Arc<ResolvedPaths> {
+        let Self { owned, filled, attributed, used, homes, users, links, .. } = self;
+        self.last_resolution.resolve(
+            DeclaredPaths { owned, filled, attributed, used, homes, users, links },
+            host,
+            since,
+        )
+    }
+
     /// Adds the paths of one resource.
     pub fn add(&mut self, relations: &ResourceRelations) {
         self.owned.extend(relations.owns.clone());

@@ -50,7 +50,7 @@ impl PeopleHost {
             ssh-keygen -qt ed25519 -N '' -f /srv/key; mkdir /etc/w
             for name in anna bela; do
                 useradd -m -s /bin/bash $name; echo \"$name ALL=(ALL) NOPASSWD:ALL\" >/etc/sudoers.d/$name
-                install -D -o $name /srv/key.pub /home/$name/.ssh/authorized_keys
+                install -D -o $name /srv/key.pub $(getent passwd $name | cut -d: -f6)/.ssh/authorized_keys
             done
             mgmt setup",
             packages.join(" ")
@@ -201,7 +201,8 @@ fn misleading_changes_give_no_wrong_login() {
     anna.run("exec 3>>/etc/w/a; echo x >&3");
     let origin = origin_after(&mut || drop(bela.run(": >>/etc/w/a")));
     assert_eq!(origin, Origin::default(), "the real writer has not closed the file yet");
-    anna.run("exec 3>&-");
+    // Closing counts as a write, until the next check.
+    anna.run("exec 3>&-; mgmt recheck");
 
     anna.run("tmux new -d -s shared");
     bela.type_in("tmux attach -t shared\n");

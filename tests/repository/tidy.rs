@@ -31,13 +31,14 @@ const LENGTH_EXCEPTIONS: [(&str, usize); 0] = [];
 const LOWER_AFTER_LINES: usize = 30;
 
 /// Files that may sleep, and why they have no condition to wait for.
-const SLEEP_EXCEPTIONS: [(&str, &str); 9] = [
+const SLEEP_EXCEPTIONS: [(&str, &str); 10] = [
     ("src/fleet/deploy/asking.rs", "a command without a runtime waits between two rounds of questions"),
     ("src/base/attempts.rs", "the same, while it waits for another process or host"),
     ("src/fleet/deploy/logins/tester.rs", "the same, between two signals to a host"),
     ("src/fleet/login/check.rs", "the same, until a firewall has forgotten its connections"),
     ("src/cli/mesh/lock.rs", "the same, while a waiter has no agent or no majority"),
     ("resources/host/src/system/watches/reader.rs", "a delay after an internal error"),
+    ("resources/host/src/system/watches/bursts.rs", "the kernel merges the events of a burst meanwhile"),
     ("resources/host/src/system/files/writers.rs", "no event tells that the close of a file is complete"),
     ("resources/src/kinds/file/compared.rs", "a second event may follow the first, or not"),
     ("tests/kit/wait.rs", "the polling loop, and periods in which nothing may happen"),

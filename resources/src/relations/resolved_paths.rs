@@ -12,12 +12,22 @@ use mgmt_host::system::paths::RealPaths;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::GraphPaths;
-
 /// How much of a unit file is read to find the units that are enabled together with it.
 const UNIT_FILE_BYTES_MAX: u64 = 64 << 10;
 
-/// The sets of [`GraphPaths`], with symbolic links resolved.
+/// The paths of a graph that symbolic links can redirect, as written.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct DeclaredPaths<'a> {
+    pub(super) owned: &'a BTreeSet<PathBuf>,
+    pub(super) filled: &'a BTreeMap<PathBuf, PathBuf>,
+    pub(super) attributed: &'a BTreeSet<PathBuf>,
+    pub(super) used: &'a BTreeSet<PathBuf>,
+    pub(super) homes: &'a BTreeSet<PathBuf>,
+    pub(super) users: &'a BTreeSet<String>,
+    pub(super) links: &'a BTreeMap<PathBuf, PathBuf>,
+}
+
+/// The paths of a graph, with symbolic links resolved.
 #[derive(Debug, Default)]
 pub(crate) struct ResolvedPaths {
     pub(crate) owned: BTreeSet<PathBuf>,
@@ -57,22 +67,21 @@ impl PartialEq for LastResolution {
 
 impl Eq for LastResolution {}
 
-impl GraphPaths {
-    /// Where the paths led at some time after `since`. It is the same [`Arc`] as long as nothing has changed. Blocks.
-    pub(crate) fn resolve(&self, host: &HostServices, since: Instant) -> Arc<ResolvedPaths> {
-        let mut last = self.last_resolution.0.lock();
+impl LastResolution {
+    pub(super) fn resolve(&self, graph: DeclaredPaths<'_>, host: &HostServices, since: Instant) -> Arc<ResolvedPaths> {
+        let mut last = self.0.lock();
         let now = Instant::now();
         let (resolved, verified_at) = match last.take() {
             Some((resolved, verified_at)) if verified_at > since => (resolved, verified_at),
-            Some((resolved, _)) if resolved.is_current(self, host) => (resolved, now),
-            _ => (Arc::new(ResolvedPaths::find(self, host)), now),
+            Some((resolved, _)) if resolved.is_current(graph, host) => (resolved, now),
+            _ => (Arc::new(ResolvedPaths::find(graph, host)), now),
         };
         Arc::clone(&last.insert((resolved, verified_at)).0)
     }
 }
 
 impl ResolvedPaths {
-    fn find(graph: &GraphPaths, host: &HostServices) -> Self {
+    fn find(graph: DeclaredPaths<'_>, host: &HostServices) -> Self {
         let mut real = RealPaths::with_planned_links(graph.links.clone());
         let mut paths = Self {
             paused_as_written: host.safety.paused_paths(),
@@ -80,14 +89,14 @@ impl ResolvedPaths {
             ..Self::default()
         };
         let is_unit = |path: &Path| path.parent().is_some_and(is_unit_directory);
-        for path in &graph.owned {
+        for path in graph.owned {
             paths.owned.insert(real.of_entry(path));
             paths.unit_files.extend(is_unit(path).then(|| (path.clone(), path.clone())));
         }
-        for (path, source) in &graph.filled {
+        for (path, source) in graph.filled {
             paths.filled.entry(real.of_target(path)).or_default().push(source.clone());
         }
-        for path in &graph.used {
+        for path in graph.used {
             let target = real.of_target(path);
             paths.unit_files.extend(is_unit(path).then(|| (path.clone(), target.clone())));
             paths.used.extend([real.of_entry(path), target]);
@@ -99,7 +108,7 @@ impl ResolvedPaths {
     }
 
     /// Whether [`Self::find`] would find the same now. It looks at directories and used paths, not at each owned one.
-    fn is_current(&self, graph: &GraphPaths, host: &HostServices) -> bool {
+    fn is_current(&self, graph: DeclaredPaths<'_>, host: &HostServices) -> bool {
         self.real.is_current()
             && self.paused_as_written == host.safety.paused_paths()
             && self.present_homes == present_homes(graph, host)
@@ -107,7 +116,7 @@ impl ResolvedPaths {
     }
 }
 
-fn present_homes(graph: &GraphPaths, host: &HostServices) -> Vec<PathBuf> {
+fn present_homes(graph: DeclaredPaths<'_>, host: &HostServices) -> Vec<PathBuf> {
     graph.users.iter().filter_map(|user| Some(host.accounts.local_user(user).ok()??.home)).collect()
 }
 

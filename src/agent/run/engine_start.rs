@@ -60,12 +60,7 @@ pub(super) fn start_engine(
         listener: settings.listener.take(),
         exchange_report: Arc::clone(&exchange_report),
     };
-    let options = ScheduleOptions {
-        noop: settings.options.noop,
-        recheck: !settings.exit_when_converged,
-        converged: settings.idle_time,
-    };
-    let config = Config { options, workers: None, clock };
+    let config = Config { options: schedule_options(settings), workers: None, clock };
     let engine = Engine::start(config, Handle::current(), Box::new(reporter), Box::new(refresh_file.clone()))
         .map(Arc::new)
         .map_err(|error| operation_failure("start threads", &error))?;
@@ -99,6 +94,14 @@ pub(super) fn start_engine(
         is_compiling: false.into(),
         exchange_report,
     }))
+}
+
+fn schedule_options(settings: &RunSettings) -> ScheduleOptions {
+    ScheduleOptions {
+        noop: settings.options.noop,
+        recheck: !settings.exit_when_converged,
+        converged: settings.idle_time,
+    }
 }
 
 /// A run that ends by itself has no status in which to warn of a damaged file, so it does not start.

@@ -1,7 +1,7 @@
 //! Finds out which process changed a watched path (docs/internals/decisions/0032).
 //!
 //! inotify drives the repairs, and does not tell who caused an event. So fanotify observes the same directories, and a
-//! thread looks each writer up in `/proc` before it exits. Nothing here delays a repair or blocks another program. When
+//! thread looks each writer up in `/proc` before it exits. No repair and no other program waits for it. When
 //! in doubt, the answer is that the writer is unknown.
 
 mod fanotify;

@@ -97,12 +97,13 @@ fn a_new_port_takes_effect_under_a_socket_or_is_reported() {
     let to_taken_port =
         "file: [{path: /etc/ssh/sshd_config.d/00-port.conf, content: \"Port 26\\n\", notify: 'svc[ssh]'}],
         svc: [{name: ssh}]";
-    for _ in 0..2 {
+    for before in ["true", "systemctl stop ssh"] {
+        host.sh(before);
         host.expect_apply(to_taken_port, 1, &["another program listens on port 26"]);
         host.sh("ssh-keyscan -p 25 -t ed25519 127.0.0.1 | grep -q .");
     }
     // A restart by hand fails, and takes sshd with it.
-    host.sh("systemctl stop ssh; ! systemctl restart ssh.socket");
+    host.sh("systemctl stop ssh; systemctl daemon-reload; ! systemctl restart ssh.socket");
     host.expect_apply(to_taken_port, 1, &["another program listens on port 26"]);
     assert_eq!(move_ports(&host, &[25], "ssh", "").1, "25");
     host.sh("systemctl start ssh");

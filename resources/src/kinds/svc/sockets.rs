@@ -6,6 +6,7 @@
 mod listeners;
 
 use std::collections::BTreeSet;
+use std::io;
 
 use mgmt_engine::resource::{ApplyContext, Fault};
 use mgmt_host::HostServices;
@@ -83,6 +84,14 @@ impl<'a> PortSockets<'a> {
     /// running service of such a socket is restarted too. So is a socket that has failed, as after a wrong port.
     /// Returns the names of those sockets.
     pub(super) async fn update(&self, refreshed: Option<&str>, context: &ApplyContext) -> Result<Vec<&str>, Fault> {
+        if let Some(socket) = self.ssh_socket() {
+            // Already the reload closes the old port of an idle socket. If sshd's files cannot be read, the check after
+            // the reload remains.
+            let config = self.sshd_config().await?.unwrap_or_default();
+            if config.all("listenaddress").next().is_none() {
+                self.require_free_ports(&socket.name, &config.ports()).await?;
+            }
+        }
         if !self.sockets.is_empty() {
             self.manager().reload().await?;
         }
@@ -94,7 +103,7 @@ impl<'a> PortSockets<'a> {
                 continue;
             }
             if self.is_of_sshd(socket) {
-                self.require_free_ports(name).await?;
+                self.require_free_ports(name, &self.addresses(name).await?.wildcard_ports()).await?;
             }
             if is_down {
                 self.manager().reset_failed(name).await?;
@@ -109,12 +118,9 @@ impl<'a> PortSockets<'a> {
 
     /// Why sshd does not listen on the ports of its configuration. Not every distribution has a generator for them.
     pub(super) async fn ignored_ssh_ports(&self) -> Result<Option<String>, Fault> {
-        let Some(PortSocket { name, .. }) = self.sockets.iter().find(|socket| self.is_of_sshd(socket)) else {
-            return Ok(None);
-        };
-        let path = self.host.machine.path(sshd_config::MAIN_FILE);
-        let wanted = match run_blocking(move || SshdConfig::read(&path, &PresentFiles)).await? {
-            Ok(config) => config.unwrap_or_default().ports(),
+        let Some(PortSocket { name, .. }) = self.ssh_socket() else { return Ok(None) };
+        let wanted = match self.sshd_config().await? {
+            Ok(config) => config.ports(),
             Err(error) => return Ok(Some(format!("mgmt cannot compare sshd's ports with those of {name}: {error}"))),
         };
         let actual = self.addresses(name).await?.tcp_ports();
@@ -126,6 +132,15 @@ impl<'a> PortSockets<'a> {
 
     fn manager(&self) -> &ServiceManager {
         if self.session { self.host.systemd.session() } else { self.host.systemd.system() }
+    }
+
+    fn ssh_socket(&self) -> Option<&PortSocket> {
+        self.sockets.iter().find(|socket| self.is_of_sshd(socket))
+    }
+
+    async fn sshd_config(&self) -> Result<io::Result<SshdConfig>, Fault> {
+        let path = self.host.machine.path(sshd_config::MAIN_FILE);
+        run_blocking(move || SshdConfig::read(&path, &PresentFiles).map(Option::unwrap_or_default)).await
     }
 
     fn is_of_sshd(&self, socket: &PortSocket) -> bool {
@@ -157,16 +172,16 @@ impl<'a> PortSockets<'a> {
     }
 
     /// A restart gives up the old port before it finds the new one in use, which would lock everybody out.
-    async fn require_free_ports(&self, socket: &str) -> Result<(), Fault> {
+    async fn require_free_ports(&self, socket: &str, ports: &BTreeSet<u16>) -> Result<(), Fault> {
         let listeners = run_blocking(TcpListeners::read).await??;
         let Some(mut own) = listeners.ports_of(SYSTEMD_PID) else { return Ok(()) };
         own.extend(self.main_processes(socket).await?.into_iter().filter_map(|pid| listeners.ports_of(pid)).flatten());
         let of_others = &listeners.ports() - &own;
-        match self.addresses(socket).await?.wildcard_ports().intersection(&of_others).next() {
+        match ports.intersection(&of_others).next() {
             None => Ok(()),
             Some(port) => Err(Fault::new(format!(
                 "another program listens on port {port}, so mgmt did not restart {socket}. Choose another port, or \
-                 stop that program (`ss -ltnp` names it)"
+                 stop that program (`ss -ltnp` names it). Until then, a daemon-reload or a reboot can take SSH down"
             ))),
         }
     }

@@ -153,7 +153,7 @@ impl Change<'_> {
         self.undo.finish_in_batch(batcher).await;
         let replaced = self.replaced.lock().take();
         if let Some((safety, (path, old))) = self.safety.zip(replaced) {
-            safety.open_writers.note_replaced(path, old).await;
+            safety.open_writers.note_replaced(path, &old);
         }
     }
 

@@ -12,8 +12,8 @@ use tokio::time::Instant;
 
 use crate::system::blocking::run_blocking;
 use crate::system::files::writers::{
-    FileWriter, IgnoredWriters, find_writers, has_lasting_writer, has_no_writer, has_writer,
-    is_written_by_this_process, link_to, recent_write,
+    FileWriter, IgnoredWriters, find_writers, has_lasting_writer, has_no_writer, is_written_by_this_process, link_to,
+    recent_write,
 };
 
 /// Most writers are done sooner, and are worth neither the search for their name nor a line in the log.
@@ -76,9 +76,11 @@ impl OpenWriters {
     }
 
     /// Records whether the file that was at `path` still has a writer.
-    pub(super) async fn note_replaced(&self, path: PathBuf, old: File) {
-        let is_lasting = move |old: File| has_lasting_writer(Path::new(&link_to(&old)));
-        if has_writer(&old) == Some(true) && run_blocking(move || is_lasting(old)).await != Ok(false) {
+    ///
+    /// The rare wait for a closing writer happens on this thread. The repair may hold one of the blocking threads
+    /// already, and waiting for a second one could deadlock.
+    pub(super) fn note_replaced(&self, path: PathBuf, old: &File) {
+        if has_lasting_writer(Path::new(&link_to(old))) {
             let mut replaced = self.replaced.lock();
             replaced.truncate(REPLACED_FILES_MAX - 1);
             replaced.push_front((path, Instant::now()));

@@ -31,7 +31,7 @@ const LENGTH_EXCEPTIONS: [(&str, usize); 0] = [];
 const LOWER_AFTER_LINES: usize = 30;
 
 /// Files that may sleep, and why they have no condition to wait for.
-const SLEEP_EXCEPTIONS: [(&str, &str); 10] = [
+const SLEEP_EXCEPTIONS: [(&str, &str); 11] = [
     ("src/fleet/deploy/asking.rs", "a command without a runtime waits between two rounds of questions"),
     ("src/base/attempts.rs", "the same, while it waits for another process or host"),
     ("src/fleet/deploy/logins/tester.rs", "the same, between two signals to a host"),
@@ -41,6 +41,7 @@ const SLEEP_EXCEPTIONS: [(&str, &str); 10] = [
     ("resources/host/src/system/watches/bursts.rs", "the kernel merges the events of a burst meanwhile"),
     ("resources/host/src/system/files/writers.rs", "no event tells that the close of a file is complete"),
     ("resources/src/kinds/file/compared.rs", "a second event may follow the first, or not"),
+    ("src/agent/run/records/notices.rs", "further repairs of the same edit may follow, or not"),
     ("tests/kit/wait.rs", "the polling loop, and periods in which nothing may happen"),
 ];
 

@@ -117,7 +117,7 @@ fn decide(
         }
     };
     let mut inheritance = Inheritance { kind_rules: record.kind_rules().0, ..Inheritance::default() };
-    // Later releases record by themselves which declarations they have run.
+    // Later releases already record which declarations they have run.
     let lacks_records = record.kind_rules() == KindRules::EARLIEST;
     if is_held {
         record.set(&path, GraphUpgrade::Held(files), graph);

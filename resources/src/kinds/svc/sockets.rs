@@ -191,7 +191,7 @@ impl<'a> PortSockets<'a> {
         let addresses = self.addresses(&socket.name).await?;
         let (wanted, listeners) = (addresses.tcp_ports(), run_blocking(TcpListeners::read).await??);
         let mut is_outdated = addresses != socket.addresses || !wanted.is_subset(&listeners.ports());
-        // Other services may open further ports by themselves.
+        // Other services may open additional ports of their own.
         if self.is_of_sshd(socket) {
             for pid in self.main_processes(&socket.name).await? {
                 is_outdated |= listeners.ports_of(pid).is_some_and(|ports| !ports.is_subset(&wanted));

@@ -20,7 +20,7 @@ pub struct SshdSetting {
     pub arguments: Vec<String>,
     /// The keyword as it is written.
     pub spelling: String,
-    /// The file and the line, counted from 1. Empty and 0 for a line that was parsed by itself.
+    /// The file and the line, counted from 1. Empty and 0 for a line parsed without its file.
     pub file: PathBuf,
     pub line: usize,
     /// The arguments of each `Match` line that the setting is below, including those of the files that include it.

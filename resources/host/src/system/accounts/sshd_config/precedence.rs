@@ -36,7 +36,7 @@ const VALUE_ALIASES: [(&str, &str, &str); 5] = [
     ("permitrootlogin", "without-password", "prohibit-password"),
 ];
 const DURATIONS: [&str; 3] = ["clientaliveinterval", "logingracetime", "unusedconnectiontimeout"];
-/// Keywords whose values are free text, in which case matters. A value with a slash is such a text too.
+/// Keywords whose values are free text, in which case matters. Case also matters in any value with a slash.
 const TEXTS: [&str; 5] =
     ["authorizedkeyscommanduser", "authorizedprincipalscommanduser", "forcecommand", "setenv", "versionaddendum"];
 

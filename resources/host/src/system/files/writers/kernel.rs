@@ -47,7 +47,7 @@ pub(crate) fn link_to(file: &impl AsRawFd) -> String {
     format!("/proc/self/fd/{}", file.as_raw_fd())
 }
 
-/// Whether this process has a system call filter. `SystemCallFilter=@system-service` of systemd kills users of fanotify.
+/// Whether this process has a system call filter. Under `SystemCallFilter=@system-service`, using fanotify is fatal.
 pub(crate) fn fanotify_may_kill() -> bool {
     secure_computing_mode() == Ok(SecureComputingMode::Filter)
 }

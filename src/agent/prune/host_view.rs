@@ -5,7 +5,7 @@ mod path_users;
 mod references;
 
 use std::cell::{OnceCell, RefCell};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -23,7 +23,7 @@ use mgmt_resources::traits::Subject;
 use self::outlook::{FutureContents, Outlook};
 use self::path_users::{PathUsers, is_trigger};
 use self::references::{Targets, paths_in_line};
-use super::decide::{HostChange, HostView, Postponement, Reference};
+use super::decide::{HostChange, HostView, Postponement, Reference, Remnant, Verdict};
 use super::described::PruneInput;
 use super::ledger::{Entry, Origin, Usage};
 use crate::service::index::StoredId;
@@ -56,6 +56,29 @@ pub(super) struct LocalView<'a> {
 
 fn has_no_entries(directory: &str) -> bool {
     std::fs::read_dir(directory).map_or_else(|error| error.kind() == ErrorKind::NotFound, |mut it| it.next().is_none())
+}
+
+/// The names of the parts that are not pruned themselves, but whose lines go with another part. That happens when two
+/// declarations have described the same line.
+pub(super) fn parts_taken_along<'r>(all: &'r [Remnant], host: &Arc<HostServices>) -> BTreeSet<&'r str> {
+    let mut by_file = BTreeMap::<_, (Vec<_>, Vec<_>)>::new();
+    for remnant in all {
+        let Some(file) = remnant.entry.thing.sign.edited_file() else { continue };
+        let Some(removal) = remnants::part_removal(&remnant.entry.thing, host) else { continue };
+        let (going, staying) = by_file.entry(file).or_default();
+        match remnant.verdict {
+            Verdict::Prune => going.push(removal),
+            _ => staying.push((remnant.name(), removal)),
+        }
+    }
+    let mut names = BTreeSet::new();
+    for (file, (going, staying)) in by_file.into_iter().filter(|(_, it)| !it.0.is_empty() && !it.1.is_empty()) {
+        let Ok(Some(before)) = remnants::read_edited(file) else { continue };
+        let after = going.iter().fold(before.clone(), |text, removal| removal.edit(&text).unwrap_or(text));
+        let goes_too = |removal: &dyn FilePart| removal.edit(&before).is_some() && removal.try_edit(&after) == Ok(None);
+        names.extend(staying.into_iter().filter(|(_, removal)| goes_too(&**removal)).map(|(name, _)| name));
+    }
+    names
 }
 
 impl<'a> LocalView<'a> {

@@ -23,7 +23,7 @@ use super::decide::{
     record_changes,
 };
 use super::described::{PruneInput, PruneOptions, SECOND_SAVE_WAIT, inputs_of};
-use super::host_view::LocalView;
+use super::host_view::{LocalView, parts_taken_along};
 use super::ledger::{Doubt, Entry, GraphNumber, Ledger, Origin, Sighting};
 use super::ledger_file::{LedgerFile, OpenLedger};
 use super::probes::{Probes, SiteKinds};
@@ -142,7 +142,9 @@ pub fn plan(
         store.add_secret_paths(secret_paths);
     }
     let answers = decision.probes(SiteKinds::Untrusted, host).ask();
-    let existing = decision.remnants.iter().filter(|it| answers.get(it.name()) != Some(&Ok(false)));
+    let taken_along = parts_taken_along(&decision.remnants, host);
+    let will_exist = |it: &&Remnant| answers.get(it.name()) != Some(&Ok(false)) && !taken_along.contains(it.name());
+    let existing = decision.remnants.iter().filter(will_exist);
     // The line of the resource that covers it says more.
     let is_shown = |it: &&Remnant| it.verdict == Verdict::Prune || it.covered_by().is_none() || it.risks_lockout();
     Ok(RemnantList::new(existing.filter(is_shown), host))

@@ -7,12 +7,19 @@ defaults:
   recovery: free_disk
 cases:
 - name: a line above a section
+  before: sed -i 1s/#// /srv/etc/conf
   declare: {line: Port 2222, match: '^#?Port ', above: 'Match '}
   prints: Port 2222 UsePAM yes Match User a Port 9
   spellings: [{match: null, starts: 'Port ', path: /srv//etc/./conf}]
   states: [{declare: {line: Port 80}, prints: Port 80 UsePAM yes Match User a Port 9}]
   damages: [sed -i s/2222/1/ /srv/etc/conf, sed -i '2a Port 3' /srv/etc/conf]
   absent: {prints: UsePAM yes Match User a Port 9}
+- name: a line that has replaced a comment is pruned
+  before: sed -i '1{h;d}; 2G' /srv/etc/conf
+  declare: {line: Port 2222, match: '^#?Port ', above: 'Match '}
+  prints: UsePAM yes Port 2222 Match User a Port 9
+  spellings: [{match: null, starts: 'Port '}]
+  pruned: {prints: UsePAM yes Match User a Port 9}
 - name: a block in a file with CR LF and no last line end
   before: printf 'Match\r\na\r\nb' >/srv/etc/conf
   declare: {block: "one\ntwo\n", marker: '#{}'}

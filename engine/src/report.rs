@@ -9,6 +9,9 @@ use crate::reason::Reason;
 use crate::resource::Cause;
 pub use crate::vertex_state::VertexState;
 
+/// The log target of remarks for the operator. They have no timestamp, and are shown also by commands that log no progress.
+pub const NOTE_TARGET: &str = "note";
+
 /// Something that happened to one vertex.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Report {
@@ -104,6 +107,13 @@ pub struct VertexDetails {
     pub deferred_refresh: bool,
     /// Number of repairs and refreshes since it entered the graph.
     pub changes: u64,
+}
+
+impl VertexDetails {
+    /// Whether there is more to say than that it is right.
+    pub fn is_notable(&self) -> bool {
+        self.reason.is_some() || !self.state.is_right()
+    }
 }
 
 /// How one check ended, together with the repair that followed from it.

@@ -7,9 +7,6 @@ mod events;
 
 pub use events::{EventCause, EventKind};
 
-/// The log target of remarks for the operator. They have no timestamp, and are shown also by commands that log no progress.
-pub const NOTE_TARGET: &str = "note";
-
 /// The name of a state for people, from its word in JSON.
 pub fn state_label(word: &str) -> &str {
     match word {

@@ -39,7 +39,7 @@ pub enum ColorMode {
     Never,
 }
 
-pub use mgmt_base::wording::NOTE_TARGET as NOTE;
+pub use mgmt_engine::report::NOTE_TARGET as NOTE;
 
 /// The settings of the log.
 #[derive(Debug, Clone, Copy)]

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use mgmt_base::failure::Failure;
-use mgmt_base::wording::NOTE_TARGET;
+use mgmt_engine::report::NOTE_TARGET;
 use mgmt_host::HostServices;
 use mgmt_site::assemble::GraphSite;
 use tokio::runtime::Runtime;

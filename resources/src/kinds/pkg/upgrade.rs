@@ -6,6 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use mgmt_engine::reason::Deferral;
+use mgmt_engine::report::NOTE_TARGET;
 use mgmt_engine::resource::{
     Applied, ApplyContext, CheckContext, CheckResult, Disturbance, Drift, Fault, Purpose, Resource, ResourceTraits,
     ResourceWatch, Signal,
@@ -134,7 +135,10 @@ impl Resource for PkgUpgrade {
             }
             if !preview.phased.is_empty() {
                 let (resource, names) = (&self.removal_owner.resource, list_packages(&preview.phased));
-                tracing::info!("{resource}: deferred due to phasing: {names}. These updates will reach the host later");
+                tracing::info!(
+                    target: NOTE_TARGET,
+                    "{resource}: deferred due to phasing: {names}. These updates will reach the host later"
+                );
             }
             parts.extend(describe(&preview, ["to upgrade:", "to remove:"]));
         }

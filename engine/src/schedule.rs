@@ -327,6 +327,9 @@ impl Schedule {
                     self.await_packages(slot);
                     self.update_convergence(now);
                     continue;
+                } else if kind == ActionKind::Check && self.postpones_check(slot) {
+                    self.update_convergence(now);
+                    continue;
                 }
                 break (slot, kind);
             }
@@ -343,6 +346,17 @@ impl Schedule {
         self.set_phase(slot, Phase::Running(kind, now));
         self.running += 1;
         Some(self.begin_action(ticket, kind, now))
+    }
+
+    /// Whether a check waits for the creations in progress. Only that of a vertex which was right, and which holds up no
+    /// other work, may wait.
+    fn postpones_check(&mut self, slot: u32) -> bool {
+        let vertex = &self.vertices[slot as usize];
+        let turn = vertex.creation_turn.filter(|_| vertex.was_right() && !vertex.has_pending_refresh());
+        turn.is_some_and(|turn| {
+            let mut later = self.successors.of(slot).chain(self.order.later.of(slot));
+            !later.any(|slot| self.vertices[slot as usize].wants_work()) && self.creations.postpone(turn)
+        })
     }
 
     fn begin_action(&mut self, ticket: VertexTicket, kind: ActionKind, now: Moment) -> ScheduledAction {
@@ -756,7 +770,7 @@ impl Schedule {
         let vertex = &mut self.vertices[slot as usize];
         self.packages.count(vertex.package_rank, vertex.phase.makes_progress(), phase.makes_progress());
         if let Some(turn) = vertex.creation_turn {
-            self.creations.record_phase(turn, slot, phase);
+            self.creations.record_phase(turn, slot, phase, vertex.is_creating);
         }
         vertex.phase = phase;
         self.order.touch(slot);
@@ -778,6 +792,7 @@ impl Schedule {
         self.update_order(now);
         self.deliver_late_refreshes(now);
         self.release_package_waiters(now);
+        self.ready.extend(self.creations.release_checks());
         if let Some(slot) = self.creations.release_next() {
             self.ready.push_front(slot);
         }

@@ -2,11 +2,15 @@
 //!
 //! A creation waits only for earlier vertices whose action is queued or running. A vertex that fails, is blocked or
 //! waits for something therefore delays no other vertex.
+//!
+//! These vertices watch the same files, so each creation raises all of them. Their checks wait for the end of a series
+//! of creations, which would otherwise cost the square of its length.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::graph::Graph;
 use crate::resource::IdAllocation;
+use crate::schedule::ActionKind;
 use crate::schedule::vertex::Phase;
 
 #[derive(Debug, Default)]
@@ -15,6 +19,10 @@ pub(super) struct CreationTurns {
     active: BTreeMap<u32, u32>,
     /// The turns of the queued repairs that were taken out of the queue.
     parked: BTreeSet<u32>,
+    /// The turns of the creations that are queued or running.
+    creating: BTreeSet<u32>,
+    /// The slots of the queued checks that wait for those creations, by turn. They are neither active nor in the queue.
+    postponed: BTreeMap<u32, u32>,
 }
 
 impl CreationTurns {
@@ -41,8 +49,15 @@ impl CreationTurns {
     }
 
     /// Records the new phase of the vertex with this turn.
-    pub(super) fn record_phase(&mut self, turn: u32, slot: u32, phase: Phase) {
+    pub(super) fn record_phase(&mut self, turn: u32, slot: u32, phase: Phase, is_creating: bool) {
         self.parked.remove(&turn);
+        self.postponed.remove(&turn);
+        match phase {
+            Phase::Queued(ActionKind::Apply) | Phase::Running(ActionKind::Apply, _) if is_creating => {
+                self.creating.insert(turn)
+            }
+            _ => self.creating.remove(&turn),
+        };
         match phase {
             Phase::Queued(_) | Phase::Running(..) => self.active.insert(turn, slot),
             _ => self.active.remove(&turn),
@@ -62,8 +77,29 @@ impl CreationTurns {
         self.parked.remove(turn).then_some(*slot)
     }
 
-    /// Takes the slots of all parked repairs.
+    /// Postpones a queued check if a creation is queued or running. Returns whether it was postponed.
+    pub(super) fn postpone(&mut self, turn: u32) -> bool {
+        let must_wait = !self.creating.is_empty();
+        if must_wait {
+            self.postponed.extend(self.active.remove_entry(&turn));
+        }
+        must_wait
+    }
+
+    /// Takes the slots of the postponed checks, once no creation is left.
+    pub(super) fn release_checks(&mut self) -> Vec<u32> {
+        if self.creating.is_empty() { self.take_postponed() } else { Vec::new() }
+    }
+
+    fn take_postponed(&mut self) -> Vec<u32> {
+        let slots = self.postponed.values().copied().collect();
+        self.active.extend(std::mem::take(&mut self.postponed));
+        slots
+    }
+
+    /// Takes the slots of all parked repairs and postponed checks.
     pub(super) fn release_all(&mut self) -> Vec<u32> {
-        std::mem::take(&mut self.parked).iter().map(|turn| self.active[turn]).collect()
+        let repairs = Vec::from_iter(std::mem::take(&mut self.parked).iter().map(|turn| self.active[turn]));
+        [repairs, self.take_postponed()].concat()
     }
 }

@@ -109,7 +109,7 @@ impl Schedule {
         for (turn, number) in (0..).zip(CreationTurns::order(graph)) {
             let vertex = &mut self.vertices[self.slots[number] as usize];
             vertex.creation_turn = Some(turn);
-            self.creations.record_phase(turn, self.slots[number], vertex.phase);
+            self.creations.record_phase(turn, self.slots[number], vertex.phase, vertex.is_creating);
         }
     }
 

@@ -13,6 +13,7 @@ use std::sync::Arc;
 use mgmt_engine::dyn_resource::AnyResource;
 use mgmt_host::HostServices;
 use mgmt_host::system::files::{FileStamp, read_regular};
+use mgmt_host::system::lines::split_lines;
 use mgmt_host::system::paths::mount_table::MountTable;
 use mgmt_host::system::paths::{RealPaths, remote_mounts};
 
@@ -102,7 +103,7 @@ fn look_at_path(path: &Path, sign: &Sign) -> io::Result<Presence> {
 
 /// The lines that are not blank. NULs are those of UTF-16.
 fn lines(text: &[u8]) -> impl Iterator<Item = &[u8]> {
-    text.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii).filter(|line| line.iter().any(|byte| *byte != 0))
+    split_lines(text).map(<[u8]>::trim_ascii).filter(|line| line.iter().any(|byte| *byte != 0))
 }
 
 fn look_at_job(marker: &str, files: &[PathBuf], digest: &str) -> io::Result<Presence> {

@@ -6,23 +6,31 @@ pub mod pattern;
 
 use std::borrow::Cow;
 
+/// The lines with their endings. Four times as quick as `split_inclusive`, which a thousand parts of one file would each
+/// pay for.
+#[inline]
+pub fn split_lines(text: &[u8]) -> impl Iterator<Item = &[u8]> {
+    let (ends, mut start) = (memchr::memchr_iter(b'\n', text).map(|at| at + 1).chain([text.len()]), 0);
+    ends.map(move |end| &text[std::mem::replace(&mut start, end)..end]).filter(|line| !line.is_empty())
+}
+
 /// The lines of a text, each with its line ending; only the last one may have none.
 pub struct TextLines<'a>(Vec<Cow<'a, [u8]>>);
 
 impl<'a> TextLines<'a> {
     /// Splits a text into lines.
     pub fn parse(text: &'a [u8]) -> Self {
-        // Four times as quick as `split_inclusive`, which a thousand parts of one file would each pay for.
-        let ends = memchr::memchr_iter(b'\n', text).map(|at| at + 1).chain([text.len()]);
-        let mut start = 0;
-        let lines = ends.map(|end| &text[std::mem::replace(&mut start, end)..end]);
-        Self(lines.filter(|line| !line.is_empty()).map(Into::into).collect())
+        let mut lines = Vec::with_capacity(memchr::memchr_iter(b'\n', text).count() + 1);
+        split_lines(text).for_each(|line| lines.push(Cow::Borrowed(line)));
+        Self(lines)
     }
 
     /// A line without its line ending.
-    fn without_ending(line: &[u8]) -> &[u8] {
-        let line = line.strip_suffix(b"\n").unwrap_or(line);
-        line.strip_suffix(b"\r").unwrap_or(line)
+    #[inline]
+    const fn without_ending(line: &[u8]) -> &[u8] {
+        match line {
+            [text @ .., b'\r', b'\n'] | [text @ .., b'\r' | b'\n'] | text => text,
+        }
     }
 
     /// The number of the first line that matches.
@@ -43,6 +51,11 @@ impl<'a> TextLines<'a> {
     /// The lines `from..to`, without their line endings.
     pub fn texts(&self, from: usize, to: usize) -> impl Iterator<Item = &[u8]> {
         self.0[from..to].iter().map(|line| Self::without_ending(line))
+    }
+
+    /// The line with this number, without its line ending.
+    pub fn text(&self, number: usize) -> &[u8] {
+        Self::without_ending(&self.0[number])
     }
 
     /// How many there are.

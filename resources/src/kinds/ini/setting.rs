@@ -115,19 +115,20 @@ impl FileEdit for IniSetting {
     fn new_version(&self, before: Option<&[u8]>) -> Result<Option<EditedVersion>, Fault> {
         let edited = |text: Option<&[u8]>| edit_text(text, self.absent, self.create, |lines| self.edit(lines));
         let Some(version) = edited(before)? else { return Ok(None) };
-        match edited(Some(&version.after))? {
-            None => Ok(Some(version)),
-            Some(_) => {
-                Err(Fault::new("the new line would not be parsed as this setting. Use `line` or `file` for this file"))
-            }
+        if !self.absent && edited(Some(&version.after))?.is_some() {
+            let why = "the new line would not be parsed as this setting. Use `line` or `file` for this file";
+            return Err(Fault::new(why));
         }
+        Ok(Some(version))
     }
 }
 
 impl PartScope for IniSetting {
     fn is_concerned_by(&self, change: &TextChange<'_>) -> bool {
         let own_section = self.section.as_deref().map(str::as_bytes);
-        let is_own = |line: &[u8]| self.parse(line).is_some() || self.check_spelling(0, line).is_err();
+        let is_own = |line: &[u8]| {
+            self.may_matter(line) && (self.parse(line).is_some() || self.check_spelling(0, line).is_err())
+        };
         change.changed_lines().iter().any(|line| self.starts_block(line))
             || change
                 .summary(TouchedLines::of)
@@ -139,12 +140,11 @@ impl PartScope for IniSetting {
 
 impl IniSetting {
     fn edit(&self, lines: &mut TextLines<'_>) -> Result<PartChange, Fault> {
-        let section = self.section_lines(lines);
-        let found: Vec<_> = section.iter().filter_map(|(number, line)| Some((*number, self.parse(line)?))).collect();
-        let all: Vec<&[u8]> = lines.texts(0, lines.count()).collect();
-        section.iter().try_for_each(|(number, line)| self.check_spelling(*number, line))?;
+        let similar = self.section_lines(lines, |line| self.may_matter(line));
+        let found: Vec<_> = similar.iter().filter_map(|(number, line)| Some((*number, self.parse(line)?))).collect();
+        similar.iter().try_for_each(|(number, line)| self.check_spelling(*number, line))?;
         if self.absent || self.value.is_some() {
-            found.iter().try_for_each(|(number, line)| self.check_whole(&all, *number, line))?;
+            found.iter().try_for_each(|(number, line)| self.check_whole(lines, *number, line))?;
         }
         if let Some((first, first_line)) = found.first().filter(|_| self.value.is_some() && !self.sets_all)
             && let Some((other, _)) = found.iter().find(|(_, line)| line.value != first_line.value)
@@ -162,10 +162,12 @@ impl IniSetting {
             return Ok(removed.then_some(("present, wanted absent", "key removed")));
         }
         if found.is_empty() {
-            let (above, line) = (self.line_above_new_key(&section, &all), self.new_line(&section, &all));
+            let section = self.section_lines(lines, |_| true);
+            let (above, line) = (self.line_above_new_key(&section, lines), self.new_line(&section, lines));
             // Otherwise an indented setting below it would continue its value.
-            let next = all.iter().skip(above.map_or(all.len(), |above| above + 1));
-            let next = next.copied().find(|line| !is_blank(line) && comment_text(line).is_none());
+            let next = lines
+                .texts(above.map_or(lines.count(), |above| above + 1), lines.count())
+                .find(|line| !is_blank(line) && comment_text(line).is_none());
             let indentation =
                 next.filter(|line| split_setting(line).is_some()).map_or(&[][..], |line| &line[..depth(line)]);
             let line = format!("{}{line}", String::from_utf8_lossy(indentation));
@@ -181,13 +183,24 @@ impl IniSetting {
         Ok((!replacements.is_empty()).then_some(("value differs", "value set")))
     }
 
+    /// Whether a line may set the key, or begin a section or a block. Each key of a file reads all of its lines, and
+    /// this rules out most of them by their first bytes.
+    #[inline]
+    fn may_matter(&self, line: &[u8]) -> bool {
+        let (text, key) = (line.trim_ascii_start(), self.key.as_bytes());
+        let is_same = |(wanted, byte): (&u8, &u8)| wanted.eq_ignore_ascii_case(byte);
+        match (text, self.syntax) {
+            ([b'[', ..] | [b'M', b'a', b't', ..], _)
+            | ([b'e', b'x', b'p', ..], FileSyntax::Shell)
+            | ([b'M' | b'm' | b'H' | b'h', ..], FileSyntax::Ssh) => true,
+            // From the end, because the keys of one file often begin alike.
+            _ => text.len() >= key.len() && key.iter().zip(text).rev().all(is_same),
+        }
+    }
+
     /// Fails for a line of the section that its program may read differently than [`IniSetting::parse`] does.
     fn check_spelling(&self, number: usize, line: &[u8]) -> Result<(), Fault> {
         let (text, key) = (line.trim_ascii(), self.key.as_bytes());
-        // Most lines are those of other keys.
-        if !text.starts_with(b"[") && !text.get(..key.len()).is_some_and(|start| start.eq_ignore_ascii_case(key)) {
-            return Ok(());
-        }
         let has_other_case = |(name, _): (&[u8], &[u8])| name != key && name.eq_ignore_ascii_case(key);
         let has_only_blanks = text.strip_prefix(key).and_then(<[u8]>::first).is_some_and(u8::is_ascii_whitespace)
             && !text.contains(&b'=');
@@ -208,15 +221,17 @@ impl IniSetting {
 
     /// Fails if the line with this number is only a part of a setting. Programs differ in which lines they join, so a
     /// guess could remove another setting, or leave a part of this one behind.
-    fn check_whole(&self, all: &[&[u8]], number: usize, line: &KeyLine<'_>) -> Result<(), Fault> {
-        let follows = number.checked_sub(1).filter(|above| ends_with_backslash(all[*above]));
+    fn check_whole(&self, all: &TextLines<'_>, number: usize, line: &KeyLine<'_>) -> Result<(), Fault> {
+        let follows = number.checked_sub(1).filter(|above| ends_with_backslash(all.text(*above)));
         let is_outer = |above: &usize| {
-            depth(all[*above]) < depth(all[number]) && !is_blank(all[*above]) && comment_text(all[*above]).is_none()
+            depth(all.text(*above)) < depth(all.text(number))
+                && !is_blank(all.text(*above))
+                && comment_text(all.text(*above)).is_none()
         };
         let holds_it = |above: &usize| {
-            all[*above].trim_ascii_end().ends_with(b"=") && self.last_line_of(all, *above, true) >= number
+            all.text(*above).trim_ascii_end().ends_with(b"=") && self.last_line_of(all, *above, true) >= number
         };
-        let outer = || (0..number).rev().take_while(|_| depth(all[number]) > 0).find(is_outer).filter(holds_it);
+        let outer = || (0..number).rev().take_while(|_| depth(all.text(number)) > 0).find(is_outer).filter(holds_it);
         let has_open_quote = self.syntax == FileSyntax::Shell && has_open_quote(line.value);
         match follows.or_else(outer).or(has_open_quote.then_some(number)).or_else(|| {
             self.last_line_of(all, number, line.value.is_empty() && line.has_separator).ne(&number).then_some(number)
@@ -231,18 +246,18 @@ impl IniSetting {
     }
 
     /// The last line of the value that begins in the line with this number.
-    fn last_line_of(&self, all: &[&[u8]], number: usize, is_empty: bool) -> usize {
+    fn last_line_of(&self, all: &TextLines<'_>, number: usize, is_empty: bool) -> usize {
         let is_indented = |line: &[u8]| {
             // Many files indent some of their keys.
             let is_setting = section_name(line).is_some() || (split_setting(line).is_some() && !is_empty);
             !self.has_blank_separator()
                 && self.syntax == FileSyntax::Ini
-                && depth(line) > depth(all[number])
+                && depth(line) > depth(all.text(number))
                 && !is_setting
         };
         let mut last = number;
-        for (next, line) in all.iter().enumerate().skip(number + 1) {
-            let is_joined = ends_with_backslash(all[last]);
+        for (next, line) in (number + 1..).zip(all.texts(number + 1, all.count())) {
+            let is_joined = ends_with_backslash(all.text(last));
             if comment_text(line).is_some() || (is_blank(line) && !is_joined) {
                 continue;
             } else if is_blank(line) || !(is_joined || is_indented(line)) {
@@ -257,15 +272,16 @@ impl IniSetting {
         self.separator.trim_ascii().is_empty()
     }
 
-    /// The lines of all sections with the wanted name, including their headers.
-    fn section_lines<'a>(&self, lines: &'a TextLines<'_>) -> Vec<NumberedLine<'a>> {
+    /// The chosen lines of all sections with the wanted name, including their headers. Each line that begins a section or
+    /// a block has to be chosen.
+    fn section_lines<'a>(&self, lines: &'a TextLines<'_>, is_chosen: impl Fn(&[u8]) -> bool) -> Vec<NumberedLine<'a>> {
         let wanted = self.section.as_deref().map(str::as_bytes);
         let mut current = None;
         let is_in_section = |&(_, line): &NumberedLine<'a>| {
             current = section_name(line).or(current);
             current == wanted
         };
-        let lines = lines.texts(0, lines.count()).enumerate();
+        let lines = lines.texts(0, lines.count()).enumerate().filter(|(_, line)| is_chosen(line));
         lines.take_while(|(_, line)| !self.starts_block(line)).filter(is_in_section).collect()
     }
 
@@ -341,7 +357,7 @@ impl IniSetting {
 
     /// The commented-out form of the key, or else the last line of the section that is not empty. A line in the middle
     /// of a value gives way to the end of that value.
-    fn line_above_new_key(&self, section: &[NumberedLine<'_>], all: &[&[u8]]) -> Option<usize> {
+    fn line_above_new_key(&self, section: &[NumberedLine<'_>], all: &TextLines<'_>) -> Option<usize> {
         let last = || section.iter().rfind(|(_, line)| !is_blank(line)).map(|(number, _)| *number);
         let above = self.commented_form(section).map(|(number, _)| number).or_else(last)?;
         let mut end = None;
@@ -354,8 +370,8 @@ impl IniSetting {
     }
 
     /// The line for a missing key.
-    fn new_line(&self, section: &[NumberedLine<'_>], all: &[&[u8]]) -> String {
-        let mut separators = all.iter().filter_map(|line| split_setting(line)).map(|(_, separator)| separator);
+    fn new_line(&self, section: &[NumberedLine<'_>], all: &TextLines<'_>) -> String {
+        let mut separators = all.texts(0, all.count()).filter_map(split_setting).map(|(_, separator)| separator);
         let of_file = separators.next().filter(|first| first.len() <= 3 && separators.all(|other| other == *first));
         let of_file = of_file.filter(|_| self.follows_file && self.syntax == FileSyntax::Ini);
         let separator = of_file.map_or(self.separator.as_str().into(), String::from_utf8_lossy);

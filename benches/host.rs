@@ -115,6 +115,7 @@ const ROWS: &[Row] = &[
     ("more-files", files::growth),
     ("more-removals", growth::removals),
     ("more-trees", growth::planned_trees),
+    ("more-users", growth::created_users),
     ("tree", trees::one_member),
     ("more-hosts", exchange::growth_with_hosts),
     ("more-exports", exchange::growth_with_exports),

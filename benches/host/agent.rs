@@ -24,7 +24,7 @@ impl<'a> BenchAgent<'a> {
 
     /// The same with these words before the file.
     pub(crate) fn start_with(binary: &'a MgmtBinary, words: &[&str], file: &Path) -> Self {
-        Self::start_in(binary, words, file, None)
+        Self::start_in(binary, words, file, std::convert::identity)
     }
 
     /// The same for `run`, with this text as the machine's `agent.yaml`.
@@ -32,13 +32,26 @@ impl<'a> BenchAgent<'a> {
         let machine = graph.with_file_name("machine");
         std::fs::create_dir_all(machine.join("etc/mgmt")).expect("space");
         std::fs::write(machine.join("etc/mgmt/agent.yaml"), settings).expect("space");
-        Self::start_in(binary, &["run"], graph, Some(&machine))
+        Self::start_in(binary, &["run"], graph, |mut command| {
+            command.env("MGMT_TEST_MACHINE_ROOT", &machine);
+            command
+        })
     }
 
-    fn start_in(binary: &'a MgmtBinary, words: &[&str], file: &Path, machine: Option<&Path>) -> Self {
+    /// The same for `run`, with a copy of `/etc` that only this agent and its commands see. Needs root.
+    pub(crate) fn start_with_own_etc(binary: &'a MgmtBinary, graph: &Path) -> Self {
+        const SCRIPT: &str = r#"mkdir "$0" && cp -a /etc/. "$0" && mount --bind "$0" /etc && exec "$@""#;
+        Self::start_in(binary, &["run"], graph, |agent| {
+            let mut command = Command::new("unshare");
+            command.args(["--mount", "sh", "-c", SCRIPT]).arg(graph.with_file_name("etc"));
+            command.arg(agent.get_program()).args(agent.get_args()).stdin(Stdio::null()).stdout(Stdio::null());
+            command
+        })
+    }
+
+    fn start_in(binary: &'a MgmtBinary, words: &[&str], file: &Path, adapt: impl FnOnce(Command) -> Command) -> Self {
         let state = file.with_file_name("agent");
-        let mut command = binary.command_for(&[words, &[text_of(file)]].concat(), "bench", &state);
-        command.envs(machine.map(|root| ("MGMT_TEST_MACHINE_ROOT", root)));
+        let mut command = adapt(binary.command_for(&[words, &[text_of(file)]].concat(), "bench", &state));
         let agent = Self { process: BenchProcess::spawn(&mut command), binary, state };
         agent.wait_until_converged();
         agent

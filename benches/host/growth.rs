@@ -3,8 +3,9 @@
 use std::fs;
 use std::path::Path;
 
+use crate::agent::BenchAgent;
 use crate::figure::{Figure, FigureTarget, FigureUnit};
-use crate::process::command_cpu_millis;
+use crate::process::{command_cpu_millis, cpu_millis};
 use crate::tools::{BenchRun, MgmtBinary, text_of};
 
 const TARGET: FigureTarget = FigureTarget::RatioAtMost(15.0);
@@ -65,5 +66,22 @@ pub(crate) fn planned_trees(bench: &BenchRun) -> Vec<Figure> {
         write_graph(directory, tree, count);
         cpu_of(binary, "apply", directory);
         cpu_of(binary, "plan", directory)
+    })]
+}
+
+/// Counts the agent alone: `useradd` rewrites the account files for each user.
+pub(crate) fn created_users(bench: &BenchRun) -> Vec<Figure> {
+    if !rustix::process::geteuid().is_root() {
+        println!("creating users needs root: not measured");
+        return Vec::new();
+    }
+    vec![compare(bench, "users, created", bench.size_for(500, 30), |binary, directory, count| {
+        write_graph(directory, ("user", "name: benchN, create_home: false"), count);
+        let graph = directory.join("graph.yaml");
+        fs::rename(directory.join("site/graph.yaml"), &graph).expect("a rename");
+        let agent = BenchAgent::start_with_own_etc(binary, &graph);
+        let passwd = fs::read_to_string(directory.join("etc/passwd")).expect("the copy exists");
+        assert_eq!(passwd.lines().filter(|line| line.starts_with("bench")).count(), count);
+        cpu_millis(&agent.process)
     })]
 }

@@ -86,8 +86,10 @@ pub struct Config {
 /// State of the engine and of every vertex at one moment.
 #[derive(Debug, Clone)]
 pub struct EngineSnapshot {
-    /// State of each vertex, by number.
+    /// State of each chosen vertex, in the order of the graph.
     pub vertices: Vec<VertexDetails>,
+    /// The number of vertices in each state, chosen or not.
+    pub states: BTreeMap<VertexState, u64>,
     /// Since when all vertices are quiet; `None` while one is busy.
     pub quiet_since: Option<Moment>,
     /// Whether all vertices have been quiet for long enough.
@@ -315,9 +317,17 @@ impl Engine {
 
     /// The state of the engine and of every vertex.
     pub fn snapshot(&self) -> EngineSnapshot {
+        self.snapshot_where(|_| true)
+    }
+
+    /// The same with only the chosen vertices, so that the size of the result need not follow that of the graph.
+    pub fn snapshot_where(&self, is_chosen: impl Fn(&VertexDetails) -> bool) -> EngineSnapshot {
         let core = self.shared.lock();
+        let mut states = BTreeMap::new();
+        let all = core.schedule.vertex_details().inspect(|vertex| *states.entry(vertex.state).or_default() += 1);
         EngineSnapshot {
-            vertices: core.schedule.vertex_details(),
+            vertices: all.filter(is_chosen).collect(),
+            states,
             quiet_since: core.schedule.quiet_since(),
             converged: core.schedule.is_converged(),
             now: self.shared.clock.now(),

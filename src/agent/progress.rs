@@ -143,6 +143,7 @@ mod tests {
                 vertex("b", VertexState::Waiting, None, &["a"]),
                 vertex("c", VertexState::Busy, Some(6800), &[]),
             ],
+            states: [(VertexState::Busy, 2), (VertexState::Waiting, 1)].into(),
             quiet_since: None,
             converged: false,
             now: Moment::from_millis(7000),

@@ -24,10 +24,10 @@ impl Schedule {
     }
 
     /// The state of each vertex of the present graph, by number.
-    pub fn vertex_details(&self) -> Vec<VertexDetails> {
+    pub fn vertex_details(&self) -> impl Iterator<Item = VertexDetails> {
         let blocked = self.blocked_slots();
         let waits_for = self.waits_for();
-        self.slots.iter().map(|slot| self.details_of_slot(*slot, blocked[*slot as usize], &waits_for)).collect()
+        self.slots.iter().map(move |slot| self.details_of_slot(*slot, blocked[*slot as usize], &waits_for))
     }
 
     /// Whether all vertices are right, and none has a reason.

@@ -140,7 +140,11 @@ impl AgentControlHandler {
 
     /// To the engine, unreadable settings are a pause. This has the true reason.
     pub(crate) fn snapshot(&self) -> EngineSnapshot {
-        let mut snapshot = self.engine.snapshot();
+        self.snapshot_where(|_| true)
+    }
+
+    fn snapshot_where(&self, is_chosen: impl Fn(&VertexDetails) -> bool) -> EngineSnapshot {
+        let mut snapshot = self.engine.snapshot_where(is_chosen);
         if self.pauses.state().problem().is_some() {
             let paused = snapshot.vertices.iter_mut().filter(|vertex| vertex.reason == Some(Reason::Pause));
             paused.for_each(|vertex| vertex.reason = Some(Reason::Unreadable));
@@ -158,13 +162,14 @@ impl AgentControlHandler {
     }
 
     pub(crate) fn health(&self) -> HealthFacts {
-        let vertices = if self.engine.is_all_right() { Vec::new() } else { self.snapshot().vertices };
+        let notable = || self.snapshot_where(VertexDetails::is_notable).vertices;
+        let vertices = if self.engine.is_all_right() { Vec::new() } else { notable() };
         HealthFacts::new(self.conditions(), &vertices)
     }
 
     /// The status of this host, without that of other members.
     fn host_status(&self, all: bool) -> AgentStatus {
-        let snapshot = self.snapshot();
+        let snapshot = self.snapshot_where(|vertex| all || vertex.is_notable());
         let (graph, vertices, edges) = self.engine.graph_size();
         let index = self.records.index();
         let describe = |vertex: &VertexDetails| ResourceStatus {
@@ -248,7 +253,7 @@ impl StatusProvider for AgentControlHandler {
     }
 
     fn status(&self) -> HostStatus {
-        let snapshot = self.engine.snapshot();
+        let snapshot = self.engine.snapshot_where(VertexDetails::is_notable);
         let (graph, vertices, edges) = self.engine.graph_size();
         let converged_since = snapshot.quiet_since.filter(|_| snapshot.converged);
         let to_problem =
@@ -295,8 +300,9 @@ fn timestamp(snapshot: &EngineSnapshot, moment: mgmt_engine::Moment) -> String {
 
 /// The number of resources in each state. States without resources are omitted.
 fn count_states(snapshot: &EngineSnapshot) -> BTreeMap<String, u64> {
-    snapshot.vertices.iter().fold(BTreeMap::new(), |mut counts, vertex| {
-        *counts.entry(vertex.state.word().to_owned()).or_default() += 1;
-        counts
-    })
+    let mut counts = BTreeMap::new();
+    for (state, count) in &snapshot.states {
+        *counts.entry(state.word().to_owned()).or_default() += count;
+    }
+    counts
 }

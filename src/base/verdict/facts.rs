@@ -212,7 +212,7 @@ impl ResourceFacts {
     /// `None` if there is nothing to judge.
     pub fn of_vertex(vertex: &VertexDetails) -> Option<Self> {
         let awaited = || vertex.waiting_for.as_ref().map(|what| format!("waits for {what}"));
-        (vertex.reason.is_some() || !vertex.state.is_right()).then(|| Self {
+        vertex.is_notable().then(|| Self {
             state: vertex.state,
             text: vertex.fault.clone().or_else(awaited).or_else(|| vertex.deferred_drift.clone()),
             waits_for: vertex.waits_for.iter().map(ToString::to_string).collect(),

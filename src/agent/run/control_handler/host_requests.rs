@@ -11,7 +11,7 @@ use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::json::to_json;
 use mgmt_base::verdict::{Consumer, HealthFacts, verdict};
 use mgmt_engine::Id;
-use mgmt_engine::report::VertexState;
+use mgmt_engine::report::{VertexDetails, VertexState};
 use mgmt_engine::resource::CheckEffect;
 use serde_json::Value;
 
@@ -59,7 +59,8 @@ impl AgentControlHandler {
             HostControlRequest::Metrics => self.metrics().await?.into(),
             HostControlRequest::Overview => to_json(self.overview().await),
             HostControlRequest::Summary => {
-                to_json(tokio::task::block_in_place(|| self.summary(&self.engine.snapshot())))
+                let snapshot = self.engine.snapshot_where(VertexDetails::is_notable);
+                to_json(tokio::task::block_in_place(|| self.summary(&snapshot)))
             }
         })
     }

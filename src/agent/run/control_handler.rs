@@ -26,7 +26,6 @@ use mgmt_base::control::members::ResourceProblem;
 use mgmt_base::control::status::{AgentStatus, GraphStatus, ResourceStatus, WatchStatus};
 use mgmt_base::control::{ControlConnection, ControlRequest};
 use mgmt_base::event_log::EventHistory;
-use mgmt_base::json::to_json;
 use mgmt_base::time::rfc3339;
 use mgmt_base::verdict::{Consumer, Grade, HealthFacts, HostCondition, grade_of};
 use mgmt_engine::Clock;
@@ -105,7 +104,7 @@ impl AgentControlHandler {
                 if !local {
                     status.peers = Some(self.mesh.peers().await);
                 }
-                connection.send_line(&to_json(status)).await
+                connection.send_line(&status).await
             }
             ControlRequest::Events { last, follow, local } => {
                 let mesh_events = if local { None } else { self.mesh.stream_events(&self.events, last, follow) };

@@ -12,6 +12,7 @@ use crate::prune::ledger::{Entry, GraphNumber, GraphRecord, Ledger};
 
 pub(super) const FORMAT_VERSION: u32 = 1;
 const SEGMENT_START: &[u8] = b"\n{\"format_version\":";
+const USUAL_LINE_BYTES: usize = 256;
 
 /// A position in the file. A state file is far smaller than 4 GiB.
 pub(super) type LineRange = Range<u32>;
@@ -108,7 +109,8 @@ pub(super) fn encode<'l>(
     removed: Vec<String>,
     start: usize,
 ) -> io::Result<(Vec<u8>, Vec<LineRange>)> {
-    let (mut rest, mut lines) = (Vec::new(), Vec::new());
+    // Growing in steps would leave as much freed memory behind, which the allocator keeps.
+    let (mut rest, mut lines) = (Vec::with_capacity(entries.size_hint().0 * USUAL_LINE_BYTES), Vec::new());
     for entry in entries {
         let before = rest.len();
         serde_json::to_writer(&mut rest, entry)?;

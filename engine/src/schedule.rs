@@ -180,6 +180,8 @@ enum Alarm {
     Repair,
     /// Its check has woken itself a while ago.
     Echo,
+    /// Its check has waited long enough for the creations of other vertices.
+    Postponement,
 }
 
 /// The schedule of one engine.
@@ -327,7 +329,7 @@ impl Schedule {
                     self.await_packages(slot);
                     self.update_convergence(now);
                     continue;
-                } else if kind == ActionKind::Check && self.postpones_check(slot) {
+                } else if kind == ActionKind::Check && self.postpone_check(slot, now) {
                     self.update_convergence(now);
                     continue;
                 }
@@ -346,17 +348,6 @@ impl Schedule {
         self.set_phase(slot, Phase::Running(kind, now));
         self.running += 1;
         Some(self.begin_action(ticket, kind, now))
-    }
-
-    /// Whether a check waits for the creations in progress. Only that of a vertex which was right, and which holds up no
-    /// other work, may wait.
-    fn postpones_check(&mut self, slot: u32) -> bool {
-        let vertex = &self.vertices[slot as usize];
-        let turn = vertex.creation_turn.filter(|_| vertex.was_right() && !vertex.has_pending_refresh());
-        turn.is_some_and(|turn| {
-            let mut later = self.successors.of(slot).chain(self.order.later.of(slot));
-            !later.any(|slot| self.vertices[slot as usize].wants_work()) && self.creations.postpone(turn)
-        })
     }
 
     fn begin_action(&mut self, ticket: VertexTicket, kind: ActionKind, now: Moment) -> ScheduledAction {
@@ -742,6 +733,9 @@ impl Schedule {
             Alarm::Repair if vertex.phase != Phase::Idle => {}
             Alarm::Repair if !vertex.throttle.as_ref().is_some_and(|throttle| throttle.is_due(now)) => {}
             Alarm::Repair | Alarm::Echo => self.raise(ticket, Cause::Poll, now),
+            Alarm::Postponement => {
+                self.ready.extend(vertex.creation_turn.and_then(|turn| self.creations.end_postponement(turn)));
+            }
             Alarm::Recheck => {
                 if vertex.recheck() {
                     self.raise(ticket, Cause::Poll, now);

@@ -3,18 +3,27 @@
 //! A creation waits only for earlier vertices whose action is queued or running. A vertex that fails, is blocked or
 //! waits for something therefore delays no other vertex.
 //!
-//! These vertices watch the same files, so each creation raises all of them. Their checks wait for the end of a series
-//! of creations, which would otherwise cost the square of its length.
+//! These vertices watch the same files, so each creation raises all of them. During a series of creations, their
+//! checks are postponed for a while. Otherwise the series would cost the square of its length.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
+use crate::clock::Moment;
 use crate::graph::Graph;
 use crate::resource::IdAllocation;
-use crate::schedule::ActionKind;
 use crate::schedule::vertex::Phase;
+use crate::schedule::{ActionKind, Alarm, Schedule};
+
+/// A check is postponed for at most this long, …
+const POSTPONEMENT_MIN: Duration = Duration::from_secs(1);
+/// … or for this long for each vertex with a turn, so that a longer series does not check them more often.
+const POSTPONEMENT_FOR_EACH: Duration = Duration::from_millis(10);
 
 #[derive(Debug, Default)]
 pub(super) struct CreationTurns {
+    /// The number of vertices with a turn.
+    count: u32,
     /// The slots of the vertices whose action is queued or running, by turn.
     active: BTreeMap<u32, u32>,
     /// The turns of the queued repairs that were taken out of the queue.
@@ -23,6 +32,8 @@ pub(super) struct CreationTurns {
     creating: BTreeSet<u32>,
     /// The slots of the queued checks that wait for those creations, by turn. They are neither active nor in the queue.
     postponed: BTreeMap<u32, u32>,
+    /// The turns of the queued or running checks that have waited long enough.
+    overdue: BTreeSet<u32>,
 }
 
 impl CreationTurns {
@@ -50,8 +61,12 @@ impl CreationTurns {
 
     /// Records the new phase of the vertex with this turn.
     pub(super) fn record_phase(&mut self, turn: u32, slot: u32, phase: Phase, is_creating: bool) {
+        self.count = self.count.max(turn + 1);
         self.parked.remove(&turn);
         self.postponed.remove(&turn);
+        if !matches!(phase, Phase::Queued(ActionKind::Check) | Phase::Running(ActionKind::Check, _)) {
+            self.overdue.remove(&turn);
+        }
         match phase {
             Phase::Queued(ActionKind::Apply) | Phase::Running(ActionKind::Apply, _) if is_creating => {
                 self.creating.insert(turn)
@@ -77,13 +92,26 @@ impl CreationTurns {
         self.parked.remove(turn).then_some(*slot)
     }
 
-    /// Postpones a queued check if a creation is queued or running. Returns whether it was postponed.
-    pub(super) fn postpone(&mut self, turn: u32) -> bool {
-        let must_wait = !self.creating.is_empty();
-        if must_wait {
-            self.postponed.extend(self.active.remove_entry(&turn));
-        }
-        must_wait
+    pub(super) fn may_postpone(&self, turn: u32) -> bool {
+        !self.creating.is_empty() && !self.overdue.contains(&turn)
+    }
+
+    /// Postpones a queued check. Returns the time after which to call [`Self::end_postponement`].
+    pub(super) fn postpone(&mut self, turn: u32) -> Duration {
+        self.postponed.extend(self.active.remove_entry(&turn));
+        POSTPONEMENT_MIN.max(POSTPONEMENT_FOR_EACH * self.count)
+    }
+
+    pub(super) fn is_postponed(&self, turn: u32) -> bool {
+        self.postponed.contains_key(&turn)
+    }
+
+    /// Takes the slot of this check, if it is still postponed.
+    pub(super) fn end_postponement(&mut self, turn: u32) -> Option<u32> {
+        let slot = self.postponed.remove(&turn)?;
+        self.active.insert(turn, slot);
+        self.overdue.insert(turn);
+        Some(slot)
     }
 
     /// Takes the slots of the postponed checks, once no creation is left.
@@ -101,5 +129,39 @@ impl CreationTurns {
     pub(super) fn release_all(&mut self) -> Vec<u32> {
         let repairs = Vec::from_iter(std::mem::take(&mut self.parked).iter().map(|turn| self.active[turn]));
         [repairs, self.take_postponed()].concat()
+    }
+}
+
+impl Schedule {
+    /// Takes a check out of the queue while creations are in progress. Returns whether it has.
+    pub(super) fn postpone_check(&mut self, slot: u32, now: Moment) -> bool {
+        let turn = self.vertices[slot as usize].creation_turn.filter(|turn| self.creations.may_postpone(*turn));
+        let Some(turn) = turn.filter(|_| self.only_confirms(slot) && !self.holds_up_work(slot)) else { return false };
+        let time = self.creations.postpone(turn);
+        self.set_alarm(slot, Alarm::Postponement, now.after(time));
+        true
+    }
+
+    /// Whether it has a turn, and its next check is expected to find it right.
+    fn only_confirms(&self, slot: u32) -> bool {
+        let vertex = &self.vertices[slot as usize];
+        let is_repairing =
+            matches!(vertex.phase, Phase::Queued(ActionKind::Apply) | Phase::Running(ActionKind::Apply, _));
+        vertex.creation_turn.is_some() && (vertex.was_right() || is_repairing) && !vertex.has_pending_refresh()
+    }
+
+    /// Whether more than such checks wait for it, directly or behind them.
+    fn holds_up_work(&self, slot: u32) -> bool {
+        let (mut unvisited, mut visited) = (vec![slot], BTreeSet::new());
+        while let Some(slot) = unvisited.pop() {
+            for later in self.successors.of(slot).chain(self.order.later.of(slot)) {
+                if self.only_confirms(later) {
+                    unvisited.extend(visited.insert(later).then_some(later));
+                } else if self.vertices[later as usize].wants_work() {
+                    return true;
+                }
+            }
+        }
+        false
     }
 }

@@ -145,7 +145,8 @@ impl Schedule {
     pub(super) fn state_of(&self, slot: u32, is_blocked: bool) -> VertexState {
         let vertex = &self.vertices[slot as usize];
         let by_reason = || self.reason_of(slot).map(|reason| reason.rule().state).filter(|state| !state.is_right());
-        match (vertex.phase, vertex.last_check) {
+        let is_postponed = vertex.creation_turn.is_some_and(|turn| self.creations.is_postponed(turn));
+        match (if is_postponed { Phase::Idle } else { vertex.phase }, vertex.last_check) {
             (Phase::Idle, _) if vertex.pause.is_some() && by_reason() != Some(VertexState::Failed) => {
                 VertexState::Paused
             }

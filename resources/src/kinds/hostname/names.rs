@@ -129,7 +129,7 @@ impl FileEdit for HostnameFile {
                 let mut lines = TextLines::parse(text);
                 lines.remove(|_, line| line.trim_ascii_start().starts_with(PRETTY_KEY.as_bytes()));
                 lines.insert(lines.count(), &[&format!("{PRETTY_KEY}\"{escaped}\"")]);
-                lines.to_bytes()
+                lines.into_bytes()
             }
             _ => format!("{}\n", self.wanted).into_bytes(),
         };

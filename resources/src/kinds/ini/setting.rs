@@ -158,8 +158,7 @@ impl IniSetting {
         }
         if self.absent {
             let numbers: Vec<usize> = found.iter().map(|(number, _)| *number).collect();
-            let removed = lines.remove(|number, _| numbers.binary_search(&number).is_ok());
-            return Ok(removed.then_some(("present, wanted absent", "key removed")));
+            return Ok(lines.remove_at(&numbers).then_some(("present, wanted absent", "key removed")));
         }
         if found.is_empty() {
             let section = self.section_lines(lines, |_| true);
@@ -177,22 +176,17 @@ impl IniSetting {
         let Some(value) = self.value.as_deref() else { return Ok(None) };
         let differing = found.iter().filter(|(_, line)| line.value != value.as_bytes());
         let replacements: Vec<_> = differing.map(|(number, line)| (*number, self.with_value(line, value))).collect();
-        for (number, line) in &replacements {
-            lines.replace(*number, line);
-        }
+        lines.replace_each(replacements.iter().map(|(number, line)| (*number, line.as_str())));
         Ok((!replacements.is_empty()).then_some(("value differs", "value set")))
     }
 
-    /// Whether a line may set the key, or begin a section or a block. Each key of a file reads all of its lines, and
-    /// this rules out most of them by their first bytes.
+    /// Whether a line may set the key, or be a misspelled header. This rules out most lines by their first bytes.
     #[inline]
     fn may_matter(&self, line: &[u8]) -> bool {
         let (text, key) = (line.trim_ascii_start(), self.key.as_bytes());
         let is_same = |(wanted, byte): (&u8, &u8)| wanted.eq_ignore_ascii_case(byte);
         match (text, self.syntax) {
-            ([b'[', ..] | [b'M', b'a', b't', ..], _)
-            | ([b'e', b'x', b'p', ..], FileSyntax::Shell)
-            | ([b'M' | b'm' | b'H' | b'h', ..], FileSyntax::Ssh) => true,
+            ([b'[', ..], _) | ([b'e', b'x', b'p', ..], FileSyntax::Shell) => true,
             // From the end, because the keys of one file often begin alike.
             _ => text.len() >= key.len() && key.iter().zip(text).rev().all(is_same),
         }
@@ -272,17 +266,21 @@ impl IniSetting {
         self.separator.trim_ascii().is_empty()
     }
 
-    /// The chosen lines of all sections with the wanted name, including their headers. Each line that begins a section or
-    /// a block has to be chosen.
+    /// The chosen lines of all sections with the wanted name, including their headers.
     fn section_lines<'a>(&self, lines: &'a TextLines<'_>, is_chosen: impl Fn(&[u8]) -> bool) -> Vec<NumberedLine<'a>> {
         let wanted = self.section.as_deref().map(str::as_bytes);
-        let mut current = None;
-        let is_in_section = |&(_, line): &NumberedLine<'a>| {
-            current = section_name(line).or(current);
-            current == wanted
-        };
-        let lines = lines.texts(0, lines.count()).enumerate().filter(|(_, line)| is_chosen(line));
-        lines.take_while(|(_, line)| !self.starts_block(line)).filter(is_in_section).collect()
+        let (mut chosen, mut is_inside) = (Vec::new(), wanted.is_none());
+        for (number, line) in lines.numbered() {
+            match line.trim_ascii_start() {
+                [b'[', ..] => is_inside = section_name(line).map_or(is_inside, |name| Some(name) == wanted),
+                [b'M' | b'm' | b'H' | b'h', ..] if self.starts_block(line) => break,
+                _ => {}
+            }
+            if is_inside && is_chosen(line) {
+                chosen.push((number, line));
+            }
+        }
+        chosen
     }
 
     /// Whether the settings from this line on hold only for some users or hosts.

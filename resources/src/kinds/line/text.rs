@@ -197,9 +197,8 @@ impl PartEdit {
             if find(&is_wanted).is_some() {
                 return Ok(None);
             }
-            for number in lines.positions(is_other_version).into_iter().filter(|number| (start..end).contains(number)) {
-                lines.replace(number, line);
-            }
+            let numbers = lines.positions(is_other_version).into_iter().filter(|number| (start..end).contains(number));
+            lines.replace_each(numbers.map(|number| (number, line)));
             return Ok(Some(("line differs", "line set")));
         }
         let replaced = lines.replace(position, line);

@@ -121,7 +121,7 @@ pub(crate) fn edit_text(
     let text = encoding.decode(before)?;
     let mut lines = TextLines::parse(&text);
     let Some((difference, change)) = edit(&mut lines)? else { return Ok(None) };
-    Ok(Some(EditedVersion { after: encoding.encode(lines.to_bytes()), difference, change }))
+    Ok(Some(EditedVersion { after: encoding.encode(lines.into_bytes()), difference, change }))
 }
 
 /// The things of a resource with this part. The ledger gets no text of a sensitive one.

@@ -70,7 +70,7 @@ impl FileEdit for FstabEntry {
                 return Err(Fault::new(why));
             }
         };
-        Ok(Some(EditedVersion { after: lines.to_bytes(), difference, change }))
+        Ok(Some(EditedVersion { after: lines.into_bytes(), difference, change }))
     }
 }
 

@@ -94,14 +94,14 @@ impl AuthorizedKeys {
         let is_managed = |key: Vec<u8>| self.exact || keys.contains(&key);
         let others = lines.positions(|line| key_of(line).is_some_and(is_managed) && !is_wanted(line));
         let removed = others.len();
-        lines.remove(|number, _| others.contains(&number));
+        lines.remove_at(&others);
         let change = match (set, removed) {
             (0, 0) => return None,
             (set, 0) => format!("{set} to set"),
             (0, removed) => format!("{removed} to remove"),
             (set, removed) => format!("{set} to set, {removed} to remove"),
         };
-        Some((lines.to_bytes(), change))
+        Some((lines.into_bytes(), change))
     }
 }
 
@@ -134,7 +134,7 @@ impl KeysEdit for KeyRemoval {
         let mut lines = TextLines::parse(before);
         lines
             .remove(|_, line| fingerprint_and_comment(line).is_some_and(|(key, _)| key == self.0))
-            .then(|| lines.to_bytes())
+            .then(|| lines.into_bytes())
     }
 }
 

@@ -4,7 +4,6 @@
 //! time, and only promises to miss no change.
 
 use std::any::Any;
-use std::borrow::Cow;
 use std::cell::RefCell;
 use std::ops::Range;
 use std::rc::Rc;
@@ -46,7 +45,7 @@ impl<'a> TextChange<'a> {
         };
         let texts = (is_plain(before) && is_plain(after)).then_some([before, after])?;
         let [before, after] = texts.map(TextLines::parse);
-        let hunks = find_hunks(&before.0, &after.0);
+        let hunks = find_hunks(&before, &after);
         let changed = hunks.iter().flat_map(|Hunk { removed, added }| {
             before.texts(removed.start, removed.end).chain(after.texts(added.start, added.end))
         });
@@ -98,7 +97,8 @@ impl<'a> TextChange<'a> {
     }
 }
 
-fn find_hunks(before: &[Cow<'_, [u8]>], after: &[Cow<'_, [u8]>]) -> Vec<Hunk> {
+fn find_hunks(before: &TextLines<'_>, after: &TextLines<'_>) -> Vec<Hunk> {
+    let [before, after] = [before, after].map(|lines| Vec::from_iter(lines.whole_lines()));
     let common_end = before.iter().rev().zip(after.iter().rev()).take_while(|(old, new)| old == new).count();
     let (before, after) = (&before[..before.len() - common_end], &after[..after.len() - common_end]);
     let (mut hunks, mut old, mut new) = (Vec::new(), 0, 0);
@@ -115,7 +115,7 @@ fn find_hunks(before: &[Cow<'_, [u8]>], after: &[Cow<'_, [u8]>]) -> Vec<Hunk> {
 }
 
 /// How many lines of each text come before the nearest place where they agree again.
-fn next_common_line(before: &[Cow<'_, [u8]>], after: &[Cow<'_, [u8]>]) -> (usize, usize) {
+fn next_common_line(before: &[&[u8]], after: &[&[u8]]) -> (usize, usize) {
     let searched = (before.len().min(SEARCHED_LINES_MAX), after.len().min(SEARCHED_LINES_MAX));
     // Empty lines are everywhere, and would pair paragraphs that have nothing to do with each other.
     let agree = |&(old, new): &(usize, usize)| {

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use mgmt_engine::dyn_resource::AnyResource;
 use mgmt_host::HostServices;
 use mgmt_host::system::files::{FileStamp, read_regular};
-use mgmt_host::system::lines::split_lines;
+use mgmt_host::system::lines::without_common_lines;
 use mgmt_host::system::paths::mount_table::MountTable;
 use mgmt_host::system::paths::{RealPaths, remote_mounts};
 
@@ -103,7 +103,7 @@ fn look_at_path(path: &Path, sign: &Sign) -> io::Result<Presence> {
 
 /// The lines that are not blank. NULs are those of UTF-16.
 fn lines(text: &[u8]) -> impl Iterator<Item = &[u8]> {
-    split_lines(text).map(<[u8]>::trim_ascii).filter(|line| line.iter().any(|byte| *byte != 0))
+    text.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii).filter(|line| line.iter().any(|byte| *byte != 0))
 }
 
 fn look_at_job(marker: &str, files: &[PathBuf], digest: &str) -> io::Result<Presence> {
@@ -121,13 +121,15 @@ fn look_at_part(thing: &Thing, path: &Path, host: &Arc<HostServices>) -> io::Res
     let Some((ending, kept)) = part_removal(thing, host).zip(part(thing, Aim::Keep, host)) else {
         return Ok(Presence::Unreadable);
     };
+    let lacks_one_line = |rest: &[u8]| {
+        let (before, after) = without_common_lines(&text, rest);
+        lines(before).count() == lines(after).count() + 1
+    };
     Ok(match ending.try_edit(&text) {
         Ok(None) => Presence::Gone,
         Ok(Some(_)) if matches!(thing.sign, Sign::Block(_)) => Presence::Intact,
         // Of two equal lines, one is not from mgmt.
-        Ok(Some(rest)) if lines(&text).count() == lines(&rest).count() + 1 && kept.edit(&text).is_none() => {
-            Presence::Intact
-        }
+        Ok(Some(rest)) if lacks_one_line(&rest) && kept.edit(&text).is_none() => Presence::Intact,
         Ok(Some(_)) | Err(_) => Presence::Changed,
     })
 }
@@ -144,8 +146,9 @@ pub fn presence_before(thing: &Thing, part: Option<&dyn FilePart>, host: &Arc<Ho
         let before = read_edited(thing.sign.edited_file()?).ok()??;
         let Ok(after) = part?.try_edit(&before) else { return None };
         let after = after?;
-        let mut rest = lines(&after);
-        Some(!lines(&before).filter(|line| !is_comment(line)).all(|line| rest.any(|other| other == line)))
+        let (before, after) = without_common_lines(&before, &after);
+        let mut rest = lines(after);
+        Some(!lines(before).filter(|line| !is_comment(line)).all(|line| rest.any(|other| other == line)))
     };
     match presence(thing, host) {
         Presence::Gone if replaces() == Some(true) => Presence::Changed,

@@ -6,6 +6,7 @@ use mgmt_base::plural::counted;
 use mgmt_engine::Vertex;
 use mgmt_engine::redaction::blank_secrets;
 use mgmt_engine::resource::ContentChange;
+use mgmt_host::system::lines::without_common_lines;
 use mgmt_resources::kinds::user::fingerprint_and_comment;
 use mgmt_resources::remnants::is_removal;
 
@@ -46,6 +47,7 @@ pub(super) fn summarize(change: &ContentChange, reason: HiddenBecause, lists_key
     let before = change.before.as_deref().unwrap_or_default();
     let after = change.after.as_deref().unwrap_or_default();
     let is_text = !before.contains(&0) && !after.contains(&0);
+    let (before, after) = without_common_lines(before, after);
     let removed = if is_text { lines_missing_from(before, after) } else { Vec::new() };
     let added = if is_text { lines_missing_from(after, before) } else { Vec::new() };
     let keys = if lists_keys { key_lines(&removed, &added) } else { Vec::new() };

@@ -48,6 +48,8 @@ pub(super) struct LocalView<'a> {
     real: RefCell<RealPaths>,
     /// The directory of the last new path that was missing, and whether it has no entries at all.
     last_directory: RefCell<Option<(String, bool)>>,
+    /// A decision asks for each part several times, and each answer takes the whole file. A removal looks again.
+    parts: RefCell<foldhash::HashMap<Thing, Presence>>,
     /// Most graphs have no remnants.
     paths: OnceCell<PathUsers>,
     /// Only a run looks at its site again, and only if it has something to prune.
@@ -89,6 +91,7 @@ impl<'a> LocalView<'a> {
             relations,
             real: RefCell::default(),
             last_directory: RefCell::default(),
+            parts: RefCell::default(),
             paths: OnceCell::new(),
             postponement: &|| None,
         }
@@ -189,6 +192,7 @@ impl<'a> LocalView<'a> {
 
     /// Tries the removal on the file as the other parts will leave it.
     fn part_usage(&self, thing: &Thing, file: &Path) -> Option<Usage> {
+        self.editors(file).next()?;
         let (removal, mut text) = (remnants::part_removal(thing, self.host)?, remnants::read_edited(file).ok()??);
         let editors = self.editors_of_removed_lines(file, &text, &*removal);
         for &(number, part) in &editors {
@@ -244,11 +248,15 @@ impl<'a> LocalView<'a> {
 
 impl HostView for LocalView<'_> {
     fn presence(&self, thing: &Thing) -> Presence {
-        match remnants::presence(thing, self.host) {
+        let look = || match remnants::presence(thing, self.host) {
             Presence::Gone if thing.file().is_some_and(|file| self.host.safety.mounts.hides(file)) => {
                 Presence::Unreadable
             }
             presence => presence,
+        };
+        match thing.sign.edited_file() {
+            Some(_) => *self.parts.borrow_mut().entry(thing.clone()).or_insert_with(look),
+            None => look(),
         }
     }
 

@@ -180,11 +180,9 @@ impl GuardedAccess {
         let (deserted, served): (Vec<_>, Vec<_>) = staying.clone().filter(|it| is_sudo_rule(it)).partition(is_deserted);
         let guards_all_sudo =
             served.is_empty() && !staying.clone().any(|it| is_key(it) && it.sign.account() == Some("root"));
-        let last = leaving
-            .clone()
-            .chain(deserted)
-            .filter(|it| (guards_key_files && is_key(it)) || (guards_all_sudo && is_sudo_rule(it)));
-        let is_served = |access: &&Thing| last.clone().any(|it| it == *access || applies_to(it, access));
+        let is_last = |it: &&Thing| (guards_key_files && is_key(it)) || (guards_all_sudo && is_sudo_rule(it));
+        let last = Vec::from_iter(leaving.clone().chain(deserted).filter(is_last));
+        let is_served = |access: &&Thing| last.iter().any(|it| it == access || applies_to(it, access));
         let accounts =
             leaving.clone().filter(is_served).filter_map(|it| it.sign.account()).map(str::to_owned).collect();
         Self { doubt: Doubt::LastAccess, accounts, keys, guards_key_files, guards_all_sudo }

@@ -32,10 +32,9 @@ pub use own::check_own_host;
 
 /// Time limit for a request. Answers take milliseconds; lost packets are repeated after 0.1, 0.3 and 0.7 s.
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(2_500);
-/// Time limit for the answer to a small packet.
-const PROBE_TIMEOUT: Duration = Duration::from_millis(1_500);
-/// Number of small packets, in case one is lost.
-const PROBE_COUNT: u32 = 3;
+/// The wait for an answer after each small packet. A member answers only one such packet in 20 ms, whoever has sent it.
+/// So the first waits are short, for hosts that probe together. The others make up for losses.
+const PROBE_WAITS_MS: [u64; 4] = [30, 60, 450, 960];
 /// Size of a packet that any network carries.
 const PROBE_BYTES: usize = 100;
 
@@ -272,10 +271,6 @@ async fn request_member_info(endpoint: &Endpoint, address: SocketAddr) -> Result
 /// Sends a small packet of an unknown connection. A member answers that it does not know the connection. A real
 /// handshake cannot be used for this, because its packets must have at least 1,200 bytes.
 pub async fn probe_network(address: SocketAddr) -> ProbeResult {
-    send_probes(address, PROBE_COUNT).await
-}
-
-async fn send_probes(address: SocketAddr, count: u32) -> ProbeResult {
     let local_address: SocketAddr = if address.is_ipv4() { ([0, 0, 0, 0], 0).into() } else { ([0_u16; 8], 0).into() };
     let Ok(socket) = UdpSocket::bind(local_address).await else { return ProbeResult::NoAnswer };
     if socket.connect(address).await.is_err() {
@@ -285,7 +280,7 @@ async fn send_probes(address: SocketAddr, count: u32) -> ProbeResult {
     let mut packet = [0xA5; PROBE_BYTES];
     packet[0] = 0x40;
     let mut buffer = [0_u8; 64];
-    for _ in 0..count {
+    for wait_ms in PROBE_WAITS_MS {
         if let Err(error) = socket.send(&packet).await {
             return if error.kind() == std::io::ErrorKind::ConnectionRefused {
                 ProbeResult::Closed
@@ -293,7 +288,7 @@ async fn send_probes(address: SocketAddr, count: u32) -> ProbeResult {
                 ProbeResult::NoAnswer
             };
         }
-        match tokio::time::timeout(PROBE_TIMEOUT / count, socket.recv(&mut buffer)).await {
+        match tokio::time::timeout(Duration::from_millis(wait_ms), socket.recv(&mut buffer)).await {
             Ok(Ok(_)) => return ProbeResult::Answered,
             Ok(Err(error)) if error.kind() == std::io::ErrorKind::ConnectionRefused => return ProbeResult::Closed,
             Ok(Err(_)) => return ProbeResult::NoAnswer,

@@ -8,14 +8,17 @@ use mgmt_base::control::members::{Member, MemberList, MemberRole};
 use mgmt_consensus::limits::{MASTER_ROUND_TRIP_MAX, RAFT_MEMBERS_MAX};
 use tokio::time::Instant;
 
-use crate::admin::doctor::{Finding, PROBE_COUNT, ProbeResult, send_probes};
+use crate::admin::doctor::{Finding, ProbeResult, probe_network};
+
+/// A lost packet makes a round trip look longer, so the shortest of these counts.
+const MEASUREMENTS: u32 = 3;
 
 /// Describes the round trip to an address, if it is too long for masters. One quick answer proves that it is not.
 pub async fn excessive_latency(address: SocketAddr) -> Option<String> {
     let mut shortest: Option<Duration> = None;
-    for _ in 0..PROBE_COUNT {
+    for _ in 0..MEASUREMENTS {
         let start = Instant::now();
-        if send_probes(address, 1).await != ProbeResult::Answered {
+        if probe_network(address).await != ProbeResult::Answered {
             break;
         }
         let round_trip = start.elapsed();

@@ -103,6 +103,8 @@ async fn closed_and_silent_ports_have_different_results() {
 async fn a_quic_endpoint_answers_a_small_packet() {
     let options = QuicOptions { reset_secret: Some([7; 32]), ..QuicOptions::lan("127.0.0.1:0".parse().unwrap()) };
     let endpoint = Endpoint::bind(options).unwrap();
-    assert_eq!(probe_network(endpoint.local_address()).await, ProbeResult::Answered);
+    // As the three witnesses of a deploy do.
+    let probes = futures_util::future::join_all([endpoint.local_address(); 3].map(probe_network)).await;
+    assert_eq!(probes, [ProbeResult::Answered; 3]);
     endpoint.close().await;
 }

@@ -45,7 +45,7 @@ pub(super) struct WatchedParts<S> {
 
 enum Difference<'a> {
     None,
-    Lines(TextChange<'a>),
+    Lines(Box<TextChange<'a>>),
     Unknown,
 }
 
@@ -101,7 +101,7 @@ impl<S: Clone> WatchedParts<S> {
                 Some(present) if present == version => Difference::None,
                 Some(present) => TextChange::between(version, present)
                     .filter(|change| change.changed_lines().len().saturating_mul(self.parts.len()) <= COMPARISONS_MAX)
-                    .map_or(Difference::Unknown, Difference::Lines),
+                    .map_or(Difference::Unknown, |change| Difference::Lines(Box::new(change))),
                 None => Difference::Unknown,
             }
         }));

@@ -145,6 +145,9 @@ directories get exactly `directory_mode` and files get exactly `mode`.
 `recurse` skips paths that have their own `file` resource, and the home directories of `user` resources. It also skips a
 subdirectory if another resource copies files into it, or sets the owner or mode of its contents.
 
+mgmt copies a missing directory again at once, so replacing it with two `mv` commands fails. Run `mgmt pause PATH`
+first, or swap it in one step with `mv --exchange` (coreutils 9.5 or later).
+
 ## Purging unmanaged files
 
 `purge` deletes entries that are not in `source`. It also deletes files installed by packages, so you can remove a

@@ -36,7 +36,8 @@ mgmt uses useradd, usermod, userdel and chpasswd, and waits up to a minute if th
 
 Users and groups that are ready at the same time are created in the order in which you wrote them, so identical hosts
 get identical IDs. Accounts with a declared `uid` or `gid` go first. An account that fails or waits does not delay the
-others, so declare the ID if it must never differ.
+others, so declare the ID if it must never differ. While accounts are being created, the repair of another account can
+wait for a second, or for 10 ms per managed account if that is longer.
 
 ## Home directory and groups
 

@@ -36,26 +36,37 @@ fn compare(bench: &BenchRun, what: &str, large: usize, cost: impl Fn(&MgmtBinary
 }
 
 pub(crate) fn removals(bench: &BenchRun) -> Vec<Figure> {
+    let line = ("line", "name: kN, path: DIR/out/hosts, create: true, starts: 'kN ', line: 'kN value'");
+    let ini = ("ini", "name: kN, path: DIR/out/app.ini, create: true, key: kN, value: value");
+    let file = ("file", "path: DIR/out/kN, content: text, durable: false");
     let cases = [
-        ("lines", 1_000, ("line", "name: kN, path: DIR/hosts, create: true, starts: 'kN ', line: 'kN value'")),
-        ("`ini` keys", 1_000, ("ini", "name: kN, path: DIR/app.ini, create: true, key: kN, value: value")),
-        ("files", 10_000, ("file", "path: DIR/fN, content: text, durable: false")),
+        ("lines", 1_000, 10, line),
+        ("lines", 1_000, 90, line),
+        ("`ini` keys", 1_000, 10, ini),
+        ("`ini` keys", 1_000, 90, ini),
+        ("files", 10_000, 10, file),
     ];
-    let figure = |(what, large, resource): (&str, usize, (&str, &str))| {
-        compare(
-            bench,
-            &format!("{what}, of which a tenth is pruned"),
-            bench.size_for(large, 100),
-            |binary, directory, count| {
-                write_graph(directory, resource, count);
-                cpu_of(binary, "apply", directory);
-                write_graph(directory, resource, count - count / 10);
-                let plan = cpu_of(binary, "plan", directory);
-                plan + cpu_of(binary, "apply", directory)
-            },
-        )
+    let figure = |(what, large, percent, (kind, fields)): (&str, usize, usize, (&str, &str))| {
+        let fields = format!("{fields}, meta: {{removals: {large}}}");
+        let what = format!("{what}, of which {percent} % are pruned");
+        compare(bench, &what, bench.size_for(large, 100), |binary, directory, count| {
+            let kept = count - count * percent / 100;
+            fs::create_dir(directory.join("out")).expect("space");
+            write_graph(directory, (kind, &fields), count);
+            cpu_of(binary, "apply", directory);
+            write_graph(directory, (kind, &fields), kept);
+            let cpu = cpu_of(binary, "plan", directory) + cpu_of(binary, "apply", directory);
+            assert_eq!(count_lines(&directory.join("out")), kept);
+            cpu
+        })
     };
     cases.map(figure).into()
+}
+
+/// The lines of all files in a directory.
+fn count_lines(directory: &Path) -> usize {
+    let files = fs::read_dir(directory).expect("it exists").map(|entry| entry.expect("it can be read").path());
+    files.map(|file| fs::read_to_string(file).expect("it is text").lines().count()).sum()
 }
 
 pub(crate) fn planned_trees(bench: &BenchRun) -> Vec<Figure> {

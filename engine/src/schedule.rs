@@ -696,6 +696,41 @@ impl Schedule {
     }
 }
 
+/// Decides which checks may wait for a series of creations: see [`creation_turns`].
+impl Schedule {
+    /// Takes a check out of the queue while creations are in progress. Returns whether it has.
+    fn postpone_check(&mut self, slot: u32, now: Moment) -> bool {
+        let turn = self.vertices[slot as usize].creation_turn.filter(|turn| self.creations.may_postpone(*turn));
+        let Some(turn) = turn.filter(|_| self.only_confirms(slot) && !self.holds_up_work(slot)) else { return false };
+        let time = self.creations.postpone(turn);
+        self.set_alarm(slot, Alarm::Postponement, now.after(time));
+        true
+    }
+
+    /// Whether it has a turn, and its next check is expected to find it right.
+    fn only_confirms(&self, slot: u32) -> bool {
+        let vertex = &self.vertices[slot as usize];
+        let is_repairing =
+            matches!(vertex.phase, Phase::Queued(ActionKind::Apply) | Phase::Running(ActionKind::Apply, _));
+        vertex.creation_turn.is_some() && (vertex.was_right() || is_repairing) && !vertex.has_pending_refresh()
+    }
+
+    /// Whether more than such checks wait for it, directly or behind them.
+    fn holds_up_work(&self, slot: u32) -> bool {
+        let (mut unvisited, mut visited) = (vec![slot], BTreeSet::new());
+        while let Some(slot) = unvisited.pop() {
+            for later in self.successors.of(slot).chain(self.order.later.of(slot)) {
+                if self.only_confirms(later) {
+                    unvisited.extend(visited.insert(later).then_some(later));
+                } else if self.vertices[later as usize].wants_work() {
+                    return true;
+                }
+            }
+        }
+        false
+    }
+}
+
 /// Alarms: the end of a delay, polls, rechecks, and contested vertices that have become quiet.
 impl Schedule {
     /// Handles all alarms up to this moment.

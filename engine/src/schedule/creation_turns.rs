@@ -9,11 +9,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::clock::Moment;
 use crate::graph::Graph;
 use crate::resource::IdAllocation;
-use crate::schedule::vertex::Phase;
-use crate::schedule::{ActionKind, Alarm, Schedule};
+use crate::schedule::vertex::{ActionKind, Phase};
 
 /// A check is postponed for at most this long, …
 const POSTPONEMENT_MIN: Duration = Duration::from_secs(1);
@@ -129,39 +127,5 @@ impl CreationTurns {
     pub(super) fn release_all(&mut self) -> Vec<u32> {
         let repairs = Vec::from_iter(std::mem::take(&mut self.parked).iter().map(|turn| self.active[turn]));
         [repairs, self.take_postponed()].concat()
-    }
-}
-
-impl Schedule {
-    /// Takes a check out of the queue while creations are in progress. Returns whether it has.
-    pub(super) fn postpone_check(&mut self, slot: u32, now: Moment) -> bool {
-        let turn = self.vertices[slot as usize].creation_turn.filter(|turn| self.creations.may_postpone(*turn));
-        let Some(turn) = turn.filter(|_| self.only_confirms(slot) && !self.holds_up_work(slot)) else { return false };
-        let time = self.creations.postpone(turn);
-        self.set_alarm(slot, Alarm::Postponement, now.after(time));
-        true
-    }
-
-    /// Whether it has a turn, and its next check is expected to find it right.
-    fn only_confirms(&self, slot: u32) -> bool {
-        let vertex = &self.vertices[slot as usize];
-        let is_repairing =
-            matches!(vertex.phase, Phase::Queued(ActionKind::Apply) | Phase::Running(ActionKind::Apply, _));
-        vertex.creation_turn.is_some() && (vertex.was_right() || is_repairing) && !vertex.has_pending_refresh()
-    }
-
-    /// Whether more than such checks wait for it, directly or behind them.
-    fn holds_up_work(&self, slot: u32) -> bool {
-        let (mut unvisited, mut visited) = (vec![slot], BTreeSet::new());
-        while let Some(slot) = unvisited.pop() {
-            for later in self.successors.of(slot).chain(self.order.later.of(slot)) {
-                if self.only_confirms(later) {
-                    unvisited.extend(visited.insert(later).then_some(later));
-                } else if self.vertices[later as usize].wants_work() {
-                    return true;
-                }
-            }
-        }
-        false
     }
 }

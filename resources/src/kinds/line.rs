@@ -78,7 +78,7 @@ If the `below` line is not found, the insertion fails. Existing lines are not mo
 
 `below` and `above` also limit where mgmt looks for existing lines. For example, `above: 'Match '` makes mgmt ignore the
 `Match` sections of sshd_config, and `below: '[mysqld]'` makes it ignore the sections before `[mysqld]`. `below_match`
-only chooses where to insert.
+only chooses where to insert, and so does `below` for a line that has neither `starts` nor `match`.
 
 ## Writing the file
 

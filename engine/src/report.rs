@@ -110,7 +110,7 @@ pub struct VertexDetails {
 }
 
 impl VertexDetails {
-    /// Whether there is more to say than that it is right.
+    /// Whether it is not OK, or has a reason to report.
     pub fn is_notable(&self) -> bool {
         self.reason.is_some() || !self.state.is_right()
     }

@@ -8,7 +8,7 @@ use std::borrow::Cow;
 use std::cell::OnceCell;
 use std::ops::Range;
 
-/// Two versions of a text without most of the lines that they share at their start and at their end. Far quicker than
+/// Two versions of a file without most of the lines that they share at their start and at their end. Far quicker than
 /// splitting them into lines.
 pub fn without_common_lines<'a>(one: &'a [u8], other: &'a [u8]) -> (&'a [u8], &'a [u8]) {
     const STEP: usize = 64;
@@ -50,10 +50,10 @@ const fn without_ending(line: &[u8]) -> &[u8] {
     }
 }
 
-/// The lines of a text, each with its line ending; only the last one may have none. Each edit copies the text.
+/// The lines of a file, each with its line ending; only the last one may have none. Each edit copies the text.
 pub struct TextLines<'a> {
     text: Cow<'a, [u8]>,
-    /// Found at the first use, because most edits are the last thing that happens to a text.
+    /// Found at the first use, because the result of most edits is not searched again.
     ends: OnceCell<Vec<usize>>,
 }
 

@@ -2,6 +2,7 @@
 
 use mgmt_engine::resource::ContentChange;
 use sha2::{Digest, Sha256};
+use similar::DiffTag;
 
 use crate::diagnostic::Escaped;
 use crate::hex::hex;
@@ -11,6 +12,16 @@ pub const DIFF_LINES_MAX: usize = 200;
 
 /// Contents before and after: a unified diff of texts, size and hash of binary data, nothing of hidden files.
 pub fn format_diff(change: &ContentChange, lines_max: usize) -> String {
+    format_redacted_diff(change, lines_max, |_| false, |_| false)
+}
+
+/// As [`format_diff`], with a placeholder for each line that is sensitive before or after. Lines count from 1.
+pub fn format_redacted_diff(
+    change: &ContentChange,
+    lines_max: usize,
+    was_sensitive: impl Fn(u32) -> bool,
+    is_sensitive: impl Fn(u32) -> bool,
+) -> String {
     if change.hidden {
         return "(contents hidden: the file is not world-readable)".to_owned();
     }
@@ -23,8 +34,26 @@ pub fn format_diff(change: &ContentChange, lines_max: usize) -> String {
         return format!("binary: {} → {}", size_and_hash(before), size_and_hash(after));
     };
     let diff = similar::TextDiff::from_lines(&old, &new);
-    let diff = diff.unified_diff().context_radius(3).to_string();
-    shorten_diff(&diff.lines().map(|line| Escaped(line).to_string()).collect::<Vec<_>>().join("\n"), lines_max)
+    let number = |index: usize| u32::try_from(index + 1).unwrap_or(u32::MAX);
+    let (in_old, in_new) = (|index| was_sensitive(number(index)), |index| is_sensitive(number(index)));
+    let mut text = String::new();
+    for hunk in diff.unified_diff().context_radius(3).iter_hunks() {
+        text += &format!("{}\n", hunk.header());
+        for edit in hunk.ops() {
+            // The line that a sensitive line replaces may have the same secret.
+            let replaces_secret =
+                edit.tag() == DiffTag::Replace && (edit.old_range().any(in_old) || edit.new_range().any(in_new));
+            for line in diff.iter_changes(edit) {
+                if replaces_secret || line.old_index().is_some_and(in_old) || line.new_index().is_some_and(in_new) {
+                    text += &format!("{}(sensitive)\n", line.tag());
+                } else {
+                    let ending = if line.missing_newline() { "\n\\ No newline at end of file\n" } else { "" };
+                    text += &format!("{}{}{ending}", line.tag(), line.value());
+                }
+            }
+        }
+    }
+    shorten_diff(&text.lines().map(|line| Escaped(line).to_string()).collect::<Vec<_>>().join("\n"), lines_max)
 }
 
 /// The first lines of a diff, and the number of the others.
@@ -54,6 +83,22 @@ mod tests {
 
     fn diff(before: Option<&[u8]>, after: Option<&[u8]>, hidden: bool) -> String {
         format_diff(&ContentChange { before: before.map(Into::into), after: after.map(Into::into), hidden }, 200)
+    }
+
+    #[test]
+    fn a_line_that_is_sensitive_on_either_side_is_redacted() {
+        let (before, after) = ("a\nsame\nb\nold\nc", "a\nsame\nb\nnew\nc");
+        let change = ContentChange { before: Some(before.into()), after: Some(after.into()), hidden: false };
+        expect![[r"
+            @@ -1,5 +1,5 @@
+             a
+             (sensitive)
+             b
+            -(sensitive)
+            +(sensitive)
+             c
+            \ No newline at end of file"]]
+        .assert_eq(&format_redacted_diff(&change, 200, |line| line == 2, |line| line == 4));
     }
 
     #[test]

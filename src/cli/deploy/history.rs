@@ -7,14 +7,15 @@ use mgmt_agent::deploy::records::TurnState;
 use mgmt_agent::deploy::signed::manifest::{DeployManifest, LimitedCheck};
 use mgmt_agent::deploy::signed::text::Signed;
 use mgmt_base::diagnostic::Printable;
-use mgmt_base::diff::format_diff;
+use mgmt_base::diff::format_redacted_diff;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::plural::some_of;
 use mgmt_base::time::{rfc3339_of_ms, rough_duration};
 use mgmt_engine::resource::ContentChange;
-use mgmt_fleet::deploy::history::{both_lists, read_content};
+use mgmt_fleet::deploy::history::{both_lists, read_content, sensitive_lines};
 use mgmt_fleet::deploy::progress::is_good;
 use mgmt_fleet::deploy::session::SiteSession;
+use mgmt_site::assemble::expand::SensitiveLines;
 use serde::Serialize;
 
 use crate::cli::args::{OperatorArgs, SiteQueryArgs};
@@ -167,6 +168,8 @@ pub(super) fn diff(
         session.version(from)?;
     }
     let (new, old) = both_lists(&session, &manifest, from)?;
+    let before = old.as_ref().map(|old| sensitive_lines(&session, old)).transpose()?.unwrap_or_default();
+    let after = sensitive_lines(&session, &new)?;
     for (path, mark) in new.changes_from(old.as_ref()) {
         let content = |list: Option<&BundleList>| match list.and_then(|list| list.entries.get(path)) {
             Some(BundleEntry::File { hash, size, .. }) => read_content(&session, *hash, *size).map(Some),
@@ -175,19 +178,22 @@ pub(super) fn diff(
         };
         let change = ContentChange { before: content(old.as_ref())?, after: content(Some(&new))?, hidden: false };
         print_line(format!("{mark} {path}"))?;
-        print_diff(&file_diff(&change), style)?;
+        print_diff(&file_diff(path, &change, &before, &after), style)?;
     }
     Ok(Exit::Done)
 }
 
-/// A diff of cipher text says nothing, since every line changes.
-fn file_diff(change: &ContentChange) -> String {
+/// A diff of ciphertext says nothing, since every line changes. The other side may be the same secret in plain text.
+fn file_diff(path: &str, change: &ContentChange, before: &SensitiveLines, after: &SensitiveLines) -> String {
     const AGE_HEADERS: [&[u8]; 2] = [b"-----BEGIN AGE ENCRYPTED FILE-----", b"age-encryption.org/"];
-    let mut sides = change.before.iter().chain(&change.after).peekable();
-    if sides.peek().is_some() && sides.all(|bytes| AGE_HEADERS.iter().any(|header| bytes.starts_with(header))) {
-        return "(encrypted secret, content not shown)\n".to_owned();
+    let mut sides = change.before.iter().chain(&change.after);
+    if sides.any(|bytes| AGE_HEADERS.iter().any(|header| bytes.starts_with(header))) {
+        "(encrypted secret, content not shown)".to_owned()
+    } else if before.has_file(path) || after.has_file(path) {
+        "(contents hidden: a sensitive resource uses this file)".to_owned()
+    } else {
+        format_redacted_diff(change, usize::MAX, |line| before.has_line(path, line), |line| after.has_line(path, line))
     }
-    format_diff(change, usize::MAX)
 }
 
 #[cfg(test)]
@@ -195,9 +201,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_cipher_text_is_left_out_of_a_diff() {
-        let diff = |text: &str| file_diff(&ContentChange { before: None, after: Some(text.into()), hidden: false });
-        assert!(!diff("-----BEGIN AGE ENCRYPTED FILE-----\nabc\n").contains("abc"));
-        assert!(diff("abc\n").contains("abc"));
+    fn encrypting_a_file_shows_neither_side() {
+        let none = SensitiveLines::default();
+        let diff = |after: &str| {
+            let change = ContentChange { before: Some("abc\n".into()), after: Some(after.into()), hidden: false };
+            file_diff("values", &change, &none, &none)
+        };
+        assert_eq!(diff("-----BEGIN AGE ENCRYPTED FILE-----\nxyz\n"), "(encrypted secret, content not shown)");
+        assert!(diff("xyz\n").contains("-abc\n+xyz"));
     }
 }

@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 
 use mgmt_agent::content_hash::ContentHash;
 use mgmt_agent::deploy::files::blobs::{BATCH_PARTS_MAX, BlobPart};
-use mgmt_agent::deploy::files::bundle::{BUNDLE_BYTES_MAX, BundleList};
+use mgmt_agent::deploy::files::bundle::{BUNDLE_BYTES_MAX, BundleEntry, BundleList};
 use mgmt_agent::deploy::messages::OperatorRequest;
 use mgmt_agent::deploy::signed::manifest::DeployManifest;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::plural::some_of;
+use mgmt_site::assemble::expand::SensitiveLines;
 
 use super::session::SiteSession;
 
@@ -54,6 +55,17 @@ pub fn both_lists(
 ) -> Result<(BundleList, Option<BundleList>), Failure> {
     let old = session.version(from).ok().map(|(old, _)| read_list(session, &old)).transpose()?;
     Ok((read_list(session, manifest)?, old))
+}
+
+/// What a diff of a version must not show.
+pub fn sensitive_lines(session: &SiteSession, list: &BundleList) -> Result<SensitiveLines, Failure> {
+    let is_yaml = |path: &str| path == list.graph || path.ends_with(".yaml") || path.ends_with(".yml");
+    let files = list.entries.iter().filter_map(|(path, entry)| match entry {
+        BundleEntry::File { hash, size, .. } if is_yaml(path) => Some((path.as_str(), *hash, *size)),
+        _ => None,
+    });
+    let contents = read_contents(session, files.clone().map(|(_, hash, size)| (hash, size)).collect())?;
+    Ok(SensitiveLines::find(files.map(|(path, hash, _)| (path, &contents[&hash][..]))))
 }
 
 /// The files that a version changes, in one line.

@@ -31,6 +31,7 @@ pub use modules::USE_KEYS;
 pub use output::{Expansion, HostInputs, RuleChange, ShownValue};
 pub(super) use site::changes::ChangedInputs;
 pub use site::named_files::NamedFiles;
+pub use site::sensitive_lines::SensitiveLines;
 pub use site::unread_files::UnreadFiles;
 pub use site::{EarlierRules, GraphSite, SiteProbe};
 pub(super) use trail::ExpansionTrail;

@@ -44,3 +44,20 @@ fn a_label_plan_warns_that_collectors_change_too() {
     let warning = "collected data 'file' changes on any host that collects it, without a staged rollout";
     fleet.anna.run("label web1 role=web --plan").shows(0, &[warning]);
 }
+
+#[mgmt_testkit::needs("ssh-keygen")]
+#[test]
+fn deploy_diff_hides_sensitive_resources_and_their_files() {
+    let fleet = LocalFleet::start(&[]);
+    for version in ["one", "two"] {
+        fleet.write_site(&format!(
+            "  file:\n  - path: 'HERE/literal'\n    content: hunter-{version}\n    sensitive: true\n  \
+             - {{path: 'HERE/copy', source: files/key, sensitive: true}}\n  \
+             - {{path: 'HERE/motd', content: public-{version}}}\n"
+        ));
+        fleet.anna.write("site/files/key", &format!("hunter-{version}"));
+        fleet.anna.run("deploy site").expect_code(0);
+        let diff = fleet.anna.run("deploy diff").shows(0, &["files/key", "/literal", &format!("public-{version}")]);
+        assert!(!diff.out.contains("hunter"), "{}", diff.out);
+    }
+}

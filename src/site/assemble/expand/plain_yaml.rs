@@ -15,6 +15,13 @@ use crate::document::{TEXT_TAG, YamlNode, YamlValue};
 
 /// Further keys that are shown for a sensitive resource, unless they are made from a secret.
 const HARMLESS_KEYS: [&str; 8] = ["sensitive", "state", "mode", "owner", "group", "user", "mapped", "refreshonly"];
+/// Its value is hidden in any resource.
+pub(super) const PASSWORD_KEY: &str = "password";
+
+/// Whether the value of a key is shown for a sensitive resource.
+pub(super) fn is_shown_key(key: &str) -> bool {
+    SHOWN_KEYS.contains(&key) || HARMLESS_KEYS.contains(&key)
+}
 
 struct PlainConverter<'e> {
     /// `None` for a file with `graph:`.
@@ -131,11 +138,10 @@ impl PlainConverter<'_> {
             YamlValue::Map(pairs) => {
                 let is_sensitive = node.get("sensitive").is_some_and(|flag| matches!(convert::boolean(flag), Ok(true)));
                 let fields = pairs.map(|pair| {
-                    let is_secret = pair.key == "password"
+                    let is_secret = pair.key == PASSWORD_KEY
                         || (depth > 1
                             && self.expansion.is_some_and(|all| all.secret_places.contains(&pair.value.place())));
-                    let is_hidden = is_secret
-                        || (is_sensitive && !SHOWN_KEYS.contains(&pair.key) && !HARMLESS_KEYS.contains(&pair.key));
+                    let is_hidden = is_secret || (is_sensitive && !is_shown_key(pair.key));
                     (
                         pair.key.into(),
                         if is_hidden { HIDDEN_TEXT.into() } else { self.convert(pair.value, position.below(pair.key)) },

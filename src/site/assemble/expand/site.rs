@@ -4,6 +4,7 @@ pub(super) mod changes;
 mod exposure;
 pub(super) mod named_files;
 mod rule_changes;
+pub(super) mod sensitive_lines;
 pub(super) mod unread_files;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -166,7 +166,7 @@ fn missing(place: SourceLocation, what: &str, name: &str) -> GraphProblem {
         .hint("create it, or correct the name".to_owned())
 }
 
-fn items(list: Option<YamlNode<'_>>) -> impl Iterator<Item = YamlNode<'_>> {
+pub(super) fn items(list: Option<YamlNode<'_>>) -> impl Iterator<Item = YamlNode<'_>> {
     let items = if let Some(YamlValue::List(items)) = list.map(YamlNode::value) { Some(items) } else { None };
     items.into_iter().flatten()
 }
@@ -177,7 +177,7 @@ fn has_open_ending(name: YamlNode<'_>) -> bool {
 }
 
 /// The name with `*` for each expression.
-fn pattern_of(name: YamlNode<'_>) -> Option<String> {
+pub(super) fn pattern_of(name: YamlNode<'_>) -> Option<String> {
     let mut parts = name.as_text()?.split("{{");
     let start = parts.next()?.to_owned();
     parts.try_fold(start, |pattern, part| Some(pattern + "*" + part.rsplit_once("}}")?.1))

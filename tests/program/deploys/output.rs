@@ -61,3 +61,20 @@ fn deploy_diff_hides_sensitive_resources_and_their_files() {
         assert!(!diff.out.contains("hunter"), "{}", diff.out);
     }
 }
+
+#[mgmt_testkit::needs("ssh-keygen")]
+#[test]
+fn who_lists_the_rollback_of_a_file() {
+    let fleet = LocalFleet::start(&[]);
+    let files =
+        "  file:\n  - {name: other, path: 'HERE/other', content: same}\n  - {name: conf, path: 'HERE/conf', content:";
+    fleet.write_site(&format!("{files} good}}\n"));
+    fleet.anna.run("deploy site").expect_code(0);
+    fleet.write_site(&format!("{files} bad}}\n  exec: [{{name: broken, cmd: 'false', after: 'file[conf]'}}]\n"));
+    fleet.anna.run("deploy site").shows(5, &["rolled back to version 1"]);
+    let who = |target: &str| fleet.recipe("lb1").run_command(["who", target]);
+    for target in ["file[conf]", fleet.path("lb1", "conf").to_str().unwrap()] {
+        who(target).shows(0, &["restored: rollback from version 2"]);
+    }
+    assert!(!who("file[other]").expect_code(0).out.contains("rollback"));
+}

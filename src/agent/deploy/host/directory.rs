@@ -14,6 +14,7 @@
 //! | `rescue` | the program that ran before a version on trial |
 //! | `scratch/` | versions while they are planned or unpacked |
 
+use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -34,6 +35,8 @@ use crate::content_hash::ContentHash;
 use crate::deploy::files::blobs::BlobStore;
 use crate::deploy::signed::manifest::BundleId;
 use crate::obeyed_site::ObeyedSite;
+use crate::service::history::entry::HistoryEntry;
+use crate::service::history::files::HistoryFiles;
 use crate::service::pauses::HostPause;
 use crate::service::selector::ResourceSelector;
 
@@ -204,6 +207,14 @@ impl DeployDirectory {
         names.filter(|name| name.starts_with(RESTORE_POINT)).try_for_each(|name| self.discard(name))
     }
 
+    /// Writes to the files directly, because a rollback also runs before the agent starts, and without an agent.
+    fn add_to_history(&self, restored: &BTreeSet<PathBuf>, number: u64) -> Result<(), Failure> {
+        let files = HistoryFiles::open(self.0.parent().expect("the folder is in a state directory"))?;
+        let entry = |path: &PathBuf| HistoryEntry::of_restored(path, format!("rollback from version {number}"));
+        let result = files.append(restored.iter().map(entry).collect()).and_then(|_| files.sync());
+        result.map_err(|error| Failure::path("write", &files.0, &error))
+    }
+
     /// Restores what the version on trial has changed, and runs its `undo` commands. Returns the remarks on that.
     /// The restore point is gone afterwards, so that a second call does nothing.
     pub async fn restore(&self, state: &HostDeployState, pauses: &[HostPause]) -> Vec<StateChange> {
@@ -217,6 +228,9 @@ impl DeployDirectory {
             chosen.any(|pause| pause.target.names(id, paths, &mut RealPaths::default()))
         };
         let outcome = restore(&self.path(name), &paths, &is_paused).await;
+        if let Err(failure) = self.add_to_history(&outcome.restored, trial.manifest.number) {
+            tracing::warn!("deploy: the history lacks the restored paths: {}", failure.message);
+        }
         let mut problems: Vec<_> = outcome.problems.iter().map(ToString::to_string).collect();
         let mut regained = None;
         if let Some(login) = &trial.baseline.login_groups {

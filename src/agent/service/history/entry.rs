@@ -1,7 +1,7 @@
 //! One line of the history, and its hash.
 
 use std::fmt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use mgmt_base::event_log::{EventRecord, describe_origin};
 use mgmt_base::hex::hex;
@@ -85,6 +85,12 @@ impl HistoryEntry {
             text: Some(text.into()),
             ..Self::default()
         }
+    }
+
+    /// A path that a rollback restored.
+    pub fn of_restored(path: &Path, text: impl Into<String>) -> Self {
+        let (resource, paths) = (Some(path.display().to_string()), Some(vec![path.to_owned()]));
+        Self { resource, paths, ..Self::note("restored", text) }
     }
 
     /// An event of a resource.

@@ -27,6 +27,8 @@ pub struct RestoreOutcome {
     pub problems: Vec<Fault>,
     /// The paths at which the work of other programs was in the way. [`RestoreLeftovers`](super::RestoreLeftovers) has it.
     pub kept: BTreeSet<PathBuf>,
+    /// The paths that have their earlier state again.
+    pub restored: BTreeSet<PathBuf>,
     /// `None` if the list cannot be read.
     entries: Option<Vec<EarlierState>>,
     /// The numbers of the entries to try again.
@@ -58,7 +60,7 @@ pub async fn restore(directory: &Path, paused: &[PathBuf]) -> RestoreOutcome {
     };
     let units =
         || entries.iter().filter_map(|entry| if let EarlierState::Unit(unit) = entry { Some(unit) } else { None });
-    let (mut results, mut failed) = (Vec::new(), BTreeSet::new());
+    let (mut results, mut failed, mut restored) = (Vec::new(), BTreeSet::new(), BTreeSet::new());
     for unit in units().rev() {
         results.push(withdraw_unit(unit).await);
     }
@@ -96,6 +98,9 @@ pub async fn restore(directory: &Path, paused: &[PathBuf]) -> RestoreOutcome {
         let has_retry = matches!(entry, EarlierState::Copy(..) | EarlierState::Attributes(..))
             || (matches!(entry, EarlierState::Absent(_)) && !path.is_dir());
         failed.extend((result.is_err() && has_retry).then_some(number));
+        if result.is_ok() && !matches!(entry, EarlierState::Unit(_) | EarlierState::Restarted(_)) {
+            restored.insert(path.clone());
+        }
         if let Some(names) = result.as_ref().ok().filter(|names| !names.is_empty()) {
             result = Err(Fault::new(format!("{} was restored, but differs in: {}", path.display(), names.join(", "))));
         }
@@ -111,7 +116,7 @@ pub async fn restore(directory: &Path, paused: &[PathBuf]) -> RestoreOutcome {
         results.push(revive_unit(unit, entries.contains(&EarlierState::Restarted(unit.name.clone()))).await);
     }
     let problems = results.into_iter().filter_map(Result::err).collect();
-    RestoreOutcome { problems, kept: restorer.kept.take(), entries: Some(entries), failed }
+    RestoreOutcome { problems, kept: restorer.kept.take(), restored, entries: Some(entries), failed }
 }
 
 /// Makes systemd read the restored files. It also has a unit for each line of `/etc/fstab`.

@@ -29,6 +29,7 @@ use crate::deploy::signed::manifest::DeployManifest;
 use crate::deploy::signed::text::Signed;
 use crate::obeyed_site::ObeyedSite;
 use crate::run::control_handler::AgentControlHandler;
+use crate::service::history::entry::HistoryEntry;
 
 /// The least time between two rounds, whatever the store does.
 const ROUND_INTERVAL: Duration = Duration::from_millis(20);
@@ -176,7 +177,7 @@ impl SiteFollower {
             block_in_place(|| Ok::<_, std::io::Error>((leftovers.retry(&is_excluded)?, leftovers.unrestored()?)));
         for path in result.iter().flat_map(|(restored, _)| restored) {
             tracing::info!("deploy: {path:?} is restored now");
-            control.records.note("deploy", format!("{} is restored now", path.display()));
+            control.records.history.push(HistoryEntry::of_restored(path, "retry of an incomplete rollback"));
         }
         control.set_warning(
             "unrestored",

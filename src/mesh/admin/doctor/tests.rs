@@ -103,8 +103,20 @@ async fn closed_and_silent_ports_have_different_results() {
 async fn a_quic_endpoint_answers_a_small_packet() {
     let options = QuicOptions { reset_secret: Some([7; 32]), ..QuicOptions::lan("127.0.0.1:0".parse().unwrap()) };
     let endpoint = Endpoint::bind(options).unwrap();
-    // As the three witnesses of a deploy do.
-    let probes = futures_util::future::join_all([endpoint.local_address(); 3].map(probe_network)).await;
-    assert_eq!(probes, [ProbeResult::Answered; 3]);
+    assert_eq!(probe_network(endpoint.local_address()).await, ProbeResult::Answered);
     endpoint.close().await;
+}
+
+/// An endpoint answers one probe in 20 ms, so the last of a deploy's three witnesses needs three attempts.
+#[tokio::test(start_paused = true)]
+async fn a_probe_makes_three_attempts_in_its_first_100_ms() {
+    let silent = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+    let mut probe = std::pin::pin!(probe_network(silent.local_addr().unwrap()));
+    tokio::select! {
+        result = &mut probe => panic!("the probe ended early: {result:?}"),
+        ready = silent.readable() => ready.unwrap(),
+    }
+    tokio::time::timeout(Duration::from_millis(100), probe).await.unwrap_err();
+    let silent = silent.into_std().unwrap();
+    assert_eq!(std::iter::from_fn(|| silent.recv(&mut [0; PROBE_BYTES]).ok()).count(), 3);
 }

@@ -22,6 +22,7 @@ mod witness;
 pub use answer::PruneAnswer;
 pub use decide::{Occasion, Operator, Runner};
 pub use described::{PruneInput, PruneOptions};
+pub use host_view::references::refers_to;
 pub use ledger::GraphNumber;
 pub use ledger_file::LedgerFile;
 pub(crate) use pruner::Pruner;

@@ -18,7 +18,7 @@ pub fn sudoers(bytes: &[u8]) {
     }
 }
 
-/// Without lists, a configuration admits everybody.
+/// Without lists, a configuration admits everybody. A line that overrides another is itself in effect.
 pub fn sshd(bytes: &[u8]) {
     let files = only_file(sshd_config::MAIN_FILE, bytes);
     let Ok(Some(config)) = SshdConfig::read(Path::new(sshd_config::MAIN_FILE), &files) else { return };
@@ -26,4 +26,9 @@ pub fn sshd(bytes: &[u8]) {
     let has_list = ["allowusers", "allowgroups", "denyusers", "denygroups"].iter().any(|it| config.all(it).count() > 0);
     assert!(config.lists_admit(client) || has_list);
     assert!(config.value("permitrootlogin", client).is_none() || config.all("permitrootlogin").count() > 0);
+    assert!(config.ports().len() <= config.all("port").chain(config.all("listenaddress")).count());
+    for setting in config.global() {
+        assert!(setting.means_the_same_as(setting));
+        assert!(config.overriding(setting).is_none_or(|first| config.overriding(first).is_none()));
+    }
 }

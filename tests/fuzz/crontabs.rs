@@ -2,7 +2,7 @@
 //!
 //! An input has a line each for a schedule, a command and a variable. The rest is a crontab.
 
-use mgmt_resources::kinds::cron::examine::{calendar_events, command_parts, edited_crontab};
+use mgmt_resources::kinds::cron::examine::{calendar_events, command_parts, compared_command, edited_crontab};
 
 /// Converts the job for systemd, and writes it into the crontab.
 pub fn crontab(bytes: &[u8]) {
@@ -15,6 +15,9 @@ pub fn crontab(bytes: &[u8]) {
     }
     if let Some((shell_text, input, _)) = command_parts(cmd) {
         assert!(cmd.contains("\\%") || (shell_text == cmd && input.is_none()), "only a crontab's command is changed");
+    }
+    for command in text.lines().filter_map(compared_command) {
+        assert!(command.trim() == command && !command.ends_with(">/dev/null"), "{command:?}");
     }
     let edit = |crontab: &str, state| edited_crontab(crontab, state, [schedule, cmd, variable]);
     let without = edit(before, "absent").expect("a job that is absent needs no valid parameters");

@@ -12,6 +12,7 @@ pub mod deploys;
 pub mod etcd;
 pub mod exchange;
 pub mod expressions;
+pub mod host_files;
 pub mod ini_files;
 pub mod kinds;
 pub mod log_files;
@@ -66,6 +67,21 @@ pub const TARGETS: &[Target] = &[
     Target { name: "acl", check: kinds::acl, read: |bytes| kinds::read_start(kinds::acl, bytes) },
     Target { name: "sudoers", check: access::sudoers, read: |bytes| kinds::read_start(access::sudoers, bytes) },
     Target { name: "sshd_config", check: access::sshd, read: |bytes| kinds::read_start(access::sshd, bytes) },
+    Target {
+        name: "proc_files",
+        check: host_files::proc_files,
+        read: |bytes| kinds::read_start(host_files::proc_files, bytes),
+    },
+    Target {
+        name: "fanotify",
+        check: host_files::fanotify,
+        read: |bytes| kinds::read_start(host_files::fanotify, bytes),
+    },
+    Target {
+        name: "references",
+        check: host_files::references,
+        read: |bytes| kinds::read_start(host_files::references, bytes),
+    },
     Target { name: "etcd_frames", check: etcd::frames, read: |bytes| kinds::read_start(etcd::frames, bytes) },
     Target { name: "etcd_grpc", check: etcd::grpc, read: |bytes| kinds::read_start(etcd::grpc, bytes) },
     Target { name: "etcd_json", check: etcd::json, read: |bytes| kinds::read_start(etcd::json, bytes) },

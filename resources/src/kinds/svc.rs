@@ -41,6 +41,7 @@ use crate::kinds::svc::refresh_command::RefreshCommand;
 use crate::traits::{KindTraits, Subject};
 
 pub use crate::kinds::common::unit_settings::environment_files_in;
+pub use crate::kinds::svc::sockets::listeners::parse_listener;
 
 /// The kind's table entry.
 pub static INFO: KindInfo = KindInfo {

@@ -2,7 +2,7 @@
 
 mod outlook;
 mod path_users;
-mod references;
+pub(super) mod references;
 
 use std::cell::{OnceCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};

@@ -51,7 +51,7 @@ impl DeclaredMarker {
 }
 
 /// The command without spacing, crontab escapes and discarded output.
-fn normalized(command: &str) -> String {
+pub(super) fn normalized(command: &str) -> String {
     let mut text = command.split_whitespace().collect::<Vec<_>>().join(" ").replace("\\%", "%").replace("> /", ">/");
     while let Some(rest) = DISCARDED_OUTPUT.iter().find_map(|ending| text.strip_suffix(ending)) {
         text.truncate(rest.trim_end().len());
@@ -195,7 +195,7 @@ fn settings<'u>(unit: &'u str, key: &'u str) -> impl Iterator<Item = &'u str> {
     pairs.filter(move |(name, _)| name.trim() == key).map(|(_, value)| value.trim())
 }
 
-fn after_fields(line: &str, count: usize) -> &str {
+pub(super) fn after_fields(line: &str, count: usize) -> &str {
     (0..count).fold(line, |rest, _| rest.trim_start().split_once([' ', '\t']).map_or("", |(_, rest)| rest))
 }
 

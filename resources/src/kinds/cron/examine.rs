@@ -4,7 +4,8 @@ use mgmt_engine::resource::Cause;
 
 use crate::kind::{ParamValue, Params};
 use crate::kinds::cron::command::{CronCommand, may_expect_input};
-use crate::kinds::cron::crontab_entry::CrontabEntry;
+use crate::kinds::cron::crontab_entry::{CrontabEntry, JobLine};
+use crate::kinds::cron::duplicates::{after_fields, normalized};
 use crate::kinds::cron::schedule::Schedule;
 
 /// The calendar events of a schedule, and whether they never come. `None` if it is invalid, or runs at boot.
@@ -36,4 +37,10 @@ pub fn edited_crontab(crontab: &str, state: &str, [schedule, cmd, variable]: [&s
     problems
         .is_empty()
         .then(|| entry.edit(crontab, Cause::First).map_or_else(|| crontab.to_owned(), |edited| edited.after))
+}
+
+/// The command in a line of a system crontab, as the search for duplicates compares it.
+#[must_use]
+pub fn compared_command(line: &str) -> Option<String> {
+    JobLine::parse(line).map(|job| normalized(after_fields(job.command, 1)))
 }

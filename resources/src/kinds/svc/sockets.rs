@@ -3,7 +3,7 @@
 //! The port belongs to the socket unit, and a generator may take it from the service's own configuration. systemd runs
 //! generators only in a reload, and opens the new port only when the socket restarts.
 
-mod listeners;
+pub(super) mod listeners;
 
 use std::collections::BTreeSet;
 use std::io;

@@ -112,6 +112,11 @@ impl<'p> Targets<'p> {
     }
 }
 
+/// For fuzzing: whether the text of a configuration file refers to this path.
+pub fn refers_to(text: &[u8], path: &Path) -> bool {
+    !Targets::new(&BTreeSet::from([path])).in_text(text).is_empty()
+}
+
 /// `None` if the host has more files than the search may read. What this user cannot read is skipped.
 pub(super) fn search(machine: &Machine, paths: &BTreeSet<&Path>, sites: &[&Path]) -> Option<Vec<Reference>> {
     let sites = sites.iter().filter(|site| !is_shared_directory(site.as_os_str().as_encoded_bytes()));

@@ -4,6 +4,7 @@
 //! thread looks each writer up in `/proc` before it exits. No repair and no other program waits for it. When
 //! in doubt, the answer is that the writer is unknown.
 
+pub mod examine;
 mod fanotify;
 mod marks;
 mod origin;

@@ -47,7 +47,8 @@ impl TcpListeners {
     }
 }
 
-fn parse_listener(line: &str) -> Option<(u16, String)> {
+/// The port and the inode in a line of a table, if its socket listens. Public for fuzzing.
+pub fn parse_listener(line: &str) -> Option<(u16, String)> {
     let [_, local, _, LISTENING, _, _, _, _, _, inode, ..] = line.split_whitespace().collect::<Vec<_>>()[..] else {
         return None;
     };

@@ -136,7 +136,7 @@ fn open_directory(path: &Path) -> io::Result<OwnedFd> {
 }
 
 /// Builds the handle of the only mark in a group's `fdinfo`.
-fn parse_handle(file_system: u64, description: &str) -> Option<DirectoryHandle> {
+pub(super) fn parse_handle(file_system: u64, description: &str) -> Option<DirectoryHandle> {
     let field = |name: &str| description.split_whitespace().find_map(|word| word.strip_prefix(name));
     let (digits, handle_type) = (field("f_handle:")?, u32::from_str_radix(field("fhandle-type:")?, 16).ok()?);
     let byte = |pair: &[u8]| u8::from_str_radix(str::from_utf8(pair).ok()?, 16).ok();
@@ -149,7 +149,7 @@ fn number_at(bytes: &[u8], offset: usize) -> Option<u32> {
     Some(u32::from_ne_bytes(*bytes.get(offset..)?.first_chunk()?))
 }
 
-fn parse_events(mut bytes: &[u8]) -> Vec<FanotifyEvent<'_>> {
+pub(super) fn parse_events(mut bytes: &[u8]) -> Vec<FanotifyEvent<'_>> {
     let mut events = Vec::new();
     while !bytes.is_empty() {
         let length = number_at(bytes, 0).map(|length| length as usize).filter(|length| *length >= METADATA_BYTES);

@@ -60,7 +60,7 @@ impl ProcessStat {
         Self::parse(&read_in(CWD, &format!("/proc/{pid}/stat"))?)
     }
 
-    fn parse(text: &str) -> Option<Self> {
+    pub(super) fn parse(text: &str) -> Option<Self> {
         // The name may contain anything, also brackets.
         let (pid, rest) = text.split_once(" (")?;
         let (name, rest) = rest.rsplit_once(") ")?;
@@ -105,7 +105,7 @@ fn open_process(pid: u32) -> Option<OwnedFd> {
     rustix::fs::open(format!("/proc/{pid}"), OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty()).ok()
 }
 
-fn systemd_cgroup(text: &str) -> Option<&str> {
+pub(super) fn systemd_cgroup(text: &str) -> Option<&str> {
     let in_hierarchy = |controllers: &str| {
         text.lines().find_map(|line| line.split_once(':')?.1.strip_prefix(controllers)?.strip_prefix(':'))
     };

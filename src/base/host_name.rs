@@ -104,9 +104,11 @@ impl SavedName {
 
 /// The names that have a mesh membership under the prefix.
 pub fn member_names(prefix: &Path) -> Vec<String> {
-    let entries = std::fs::read_dir(prefix).into_iter().flatten().flatten();
-    let members = entries.filter(|entry| entry.path().join(mgmt_consensus::identity::FILE).exists());
-    members.filter_map(|entry| entry.file_name().into_string().ok()).collect()
+    names_in(prefix).filter(|name| prefix.join(name).join(mgmt_consensus::identity::FILE).exists()).collect()
+}
+
+fn names_in(prefix: &Path) -> impl Iterator<Item = String> {
+    std::fs::read_dir(prefix).into_iter().flatten().flatten().filter_map(|entry| entry.file_name().into_string().ok())
 }
 
 /// The name that this machine saved under the prefix.
@@ -130,7 +132,7 @@ pub fn name_in_use(prefix: &Path) -> Option<String> {
     if saved.is_some() || prefix.join(NAME_FILE).exists() {
         return saved;
     }
-    let names = std::fs::read_dir(prefix).ok()?.flatten().filter_map(|entry| entry.file_name().into_string().ok());
+    let names = names_in(prefix);
     let has_state =
         |name: &String| ["lock", "apply", "history"].iter().any(|part| prefix.join(name).join(part).exists());
     names.filter(has_state).min_by_key(|name| (*name != machine_name(), name.clone()))
@@ -163,7 +165,7 @@ pub fn cloned_from(prefix: &Path, name: &str) -> Option<String> {
         return original_name(prefix, name, &machine_id());
     }
     // `mgmt apply` saves no name. A directory in which an agent has run belongs to a name that was chosen.
-    let names = std::fs::read_dir(prefix).ok()?.flatten().filter_map(|entry| entry.file_name().into_string().ok());
+    let names = names_in(prefix);
     let has_part = |name: &String, part| prefix.join(name).join(part).exists();
     let mut others = Vec::from_iter(names.filter(|it| it != name && has_part(it, "apply") && !has_part(it, "lock")));
     others.pop().filter(|_| others.is_empty())

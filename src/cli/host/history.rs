@@ -13,7 +13,7 @@ use mgmt_base::diagnostic::Escaped;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::json::to_json;
 use mgmt_base::time::rfc3339;
-use mgmt_fleet::actions::history::FleetHistory;
+use mgmt_fleet::actions::history::{FleetHistory, damage};
 use mgmt_fleet::actions::hosts::RemoteHosts;
 use mgmt_fleet::console::Console as _;
 use mgmt_site::host_choice::HostSelector;
@@ -53,8 +53,8 @@ impl HistoryOwner {
 }
 
 fn warn_of_damage(lines: u64) {
-    if lines > 0 {
-        tracing::warn!("skipped {lines} damaged lines of the history; `mgmt audit verify` shows the first");
+    if let Some(warning) = damage(lines) {
+        tracing::warn!("{warning}");
     }
 }
 

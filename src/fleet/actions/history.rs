@@ -91,7 +91,8 @@ fn omission(page: &HistoryPage) -> Option<String> {
     (page.omitted > 0).then(|| format!("{} not shown: {remedy}", counted(page.omitted, "earlier event")))
 }
 
-fn damage(lines: u64) -> Option<String> {
+/// The warning about lines that cannot be read, if there are any.
+pub fn damage(lines: u64) -> Option<String> {
     let remedy = "`mgmt audit verify` on the host shows the first";
     (lines > 0).then(|| format!("skipped {} of the history; {remedy}", counted(lines, "damaged line")))
 }

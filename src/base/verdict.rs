@@ -1,6 +1,6 @@
 //! The one judgement of the health of a host. Pure.
 //!
-//! Exit codes, monitoring, trials and reboots all ask [`verdict`]. None of them has a list of bad states of its own. For
+//! Exit codes, monitoring, deploys and reboots all call [`verdict`]. None of them has a list of bad states of its own. For
 //! monitoring, the agent asks through [`grade_host`], and every view shows that result.
 
 mod facts;

@@ -1,4 +1,4 @@
-//! Lays out plans for people: that of one host, or those of many with like ones together. Pure.
+//! Formats the plan of one host, or the plans of many hosts in groups. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -60,7 +60,7 @@ fn diff_row(diff: &str, indent: &'static str, extent: Extent) -> PlanRow {
     PlanRow::Diff { indent, text: shorten_diff(diff, extent.limit(DIFF_LINES_MAX)) }
 }
 
-/// The plan of a host, whichever release has made it.
+/// A host's plan, from any release of mgmt.
 struct ShownPlan<'p> {
     host: &'p str,
     plan: &'p HostPlan,

@@ -1,6 +1,7 @@
-//! The health of a host, as its agent has graded it. Every view shows this value, and none judges again.
+//! The health of a host, as its agent graded it. Every view shows this value, and none computes its own.
 //!
-//! It crosses the control socket and the mesh, and `--json` prints it. It has no times, so like hosts have equal values.
+//! It crosses the control socket and the mesh, and `--json` prints it. It has no times, so hosts in the same state
+//! have equal values.
 
 use std::fmt;
 

@@ -1,4 +1,4 @@
-//! `mgmt on HOSTS -- prune`: one signed command lists the remnants, and a second one consents to exactly those lists.
+//! `mgmt on HOSTS -- prune`: one signed command lists the remnants, and a second one confirms exactly those lists.
 
 use mgmt_agent::action::HostAction;
 use mgmt_agent::prune::{PruneRequest, RemnantStanding};

@@ -1,4 +1,4 @@
-//! Confirms a deploy by a new login on the first host of each group, and on the host through which the command came.
+//! Confirms a deploy by a new login on the canary of each group, and on the host through which the command came.
 
 pub(super) mod choice;
 mod tester;

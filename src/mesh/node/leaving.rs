@@ -240,7 +240,7 @@ impl Node {
     }
 
     /// Releases what a transient run holds: always its member id, and its registry entry if this run joined and the
-    /// next run can join again. A run that has founded the mesh and is its only content ends the mesh.
+    /// next run can join again. A run that created the mesh deletes the mesh if it holds nothing else.
     pub(super) async fn release_membership(&self) {
         if self.is_master() {
             if self.is_disposable_mesh() {
@@ -272,7 +272,7 @@ impl Node {
     }
 
     /// Whether the next run could not join with this run's token. The store tells, so the masters' version is
-    /// irrelevant. In doubt the host stays, because it could not undo leaving.
+    /// irrelevant. If that is unknown, the host stays, because it could not undo leaving.
     async fn has_used_up_token(&self) -> bool {
         let Some(token_id) = self.join_token_id.lock().clone() else { return false };
         // Other hosts may have taken the remaining uses during this run.

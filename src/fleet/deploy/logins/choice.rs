@@ -23,7 +23,7 @@ const FURTHER_MAX: usize = 20;
 /// The hosts of a group that are tried, until a login works before the change.
 const CANDIDATES_MAX: usize = 3;
 
-/// The logins that `mgmt enroll` has remembered, and the connection that the command came in by.
+/// The logins that `mgmt enroll` saved, and the connection that the command uses.
 pub(in crate::deploy) struct KnownLogins {
     mesh: Option<KnownMesh>,
     entry: Option<(String, LoginCheck)>,

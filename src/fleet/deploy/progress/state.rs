@@ -14,7 +14,7 @@ pub fn runs(host: &SiteHost) -> Option<u64> {
     host.report.runs.map(|(number, _)| number)
 }
 
-/// A host that waits for a secret has taken the version, and is not right with it.
+/// A host that waits for a secret has applied the version, but is not healthy.
 pub fn is_good(host: &SiteHost, number: u64) -> bool {
     runs(host) == Some(number) && host.report.offer_of(number).is_none_or(|offer| offer.stage != HostStage::Waits)
 }

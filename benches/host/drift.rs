@@ -6,6 +6,9 @@ use std::path::{Path, PathBuf};
 use std::process::{ChildStdout, Command, Stdio};
 use std::time::{Duration, Instant};
 
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::fs::inotify::{self, CreateFlags, WatchFlags};
+
 use crate::agent::BenchAgent;
 use crate::figure::{Figure, FigureTarget, FigureUnit};
 use crate::process::start_floor;
@@ -23,6 +26,7 @@ pub(crate) enum Damage {
 
 /// The delay between two changes. It is long enough for the sync of a repair, and for its threads to sleep again.
 pub(crate) const PROBE_INTERVAL: Duration = Duration::from_millis(20);
+const REPAIR_TIME_MAX: Timespec = Timespec { tv_sec: 10, tv_nsec: 0 };
 
 pub(crate) fn repairs(bench: &BenchRun) -> Vec<Figure> {
     let count = bench.size_for(200, 15);
@@ -53,10 +57,16 @@ pub(crate) fn repairs(bench: &BenchRun) -> Vec<Figure> {
     vec![deleted.target(FigureTarget::RatioAtMost(1.3)), overwritten, durable]
 }
 
-/// Damages the file, and returns the milliseconds until it is repaired. It polls without sleeping.
+/// Damages the file, and returns the milliseconds until it is repaired.
+///
+/// The probe sleeps until the directory changes. A polling probe would compete with the agent's threads for a core, and
+/// would count the time for which it was preempted after the repair.
 pub(crate) fn time_repair(path: &Path, number: usize, damage: Damage) -> f64 {
+    let changes = inotify::init(CreateFlags::CLOEXEC).expect("an inotify instance");
+    let flags = WatchFlags::CREATE | WatchFlags::MOVED_TO | WatchFlags::CLOSE_WRITE;
+    inotify::add_watch(&changes, path.parent().expect("a directory"), flags).expect("a watch");
     std::thread::sleep(PROBE_INTERVAL);
-    let wanted = contents(number);
+    let (wanted, mut events) = (contents(number), [0; 4096]);
     // The last close of a deleted file frees its blocks. On some disks that takes longer than the repair.
     let _held = File::open(path).expect("it exists");
     let began = Instant::now();
@@ -68,18 +78,20 @@ pub(crate) fn time_repair(path: &Path, number: usize, damage: Damage) -> f64 {
         }
     }
     while !has_contents(path, &wanted) {
-        assert!(began.elapsed() < Duration::from_secs(10), "{} is not repaired", path.display());
+        let ready = poll(&mut [PollFd::new(&changes, PollFlags::IN)], Some(&REPAIR_TIME_MAX)).expect("no signal");
+        assert_eq!(ready, 1, "{} is not repaired", path.display());
+        rustix::io::read(&changes, &mut events).expect("an event");
     }
     millis_since(began)
 }
 
-/// Real-time priority for the probe, until dropped. Without it, a woken thread may wait behind the polling probe.
+/// Real-time priority for the probe, until dropped, so that it reads the clock as soon as it is woken.
 pub(crate) struct RealTimePriority;
 
 impl RealTimePriority {
-    /// Puts these processes above the probe. `None` if the machine does not allow it.
+    /// Puts these processes below the probe, and above all others. `None` if the machine does not allow it.
     pub(crate) fn set<'a>(mut processes: impl Iterator<Item = &'a BenchProcess>) -> Option<Self> {
-        let is_set = processes.all(|process| chrt("--rr", "2", process.pid())) && chrt("--rr", "1", std::process::id());
+        let is_set = processes.all(|process| chrt("--rr", "1", process.pid())) && chrt("--rr", "2", std::process::id());
         is_set.then(|| Self)
     }
 }

@@ -278,6 +278,21 @@ fn a_new_alias_of_a_running_service_stands_for_it() {
     assert_eq!(LabService(&host, "behind").state(), ("inactive".to_owned(), "disabled".to_owned()));
 }
 
+/// Whether systemd loses the process depends on the order of a hash table. With this many aliases, it nearly always does.
+#[test]
+fn enabling_a_running_service_with_aliases_leaves_one_process() {
+    needs!(LIGHT, SYSTEMD_NEEDS);
+    let host = SystemdHost::boot();
+    let aliases = Vec::from_iter((0..50).map(|number| format!("alias{number}.service"))).join(" ");
+    host.write("/etc/systemd/system/behind.service", &format!("{IDLE_UNIT}Alias={aliases}\n"));
+    host.write("/etc/systemd/system/later.service", &format!("[Unit]\nAfter={aliases}\n{IDLE_UNIT}"));
+    host.write("/srv/graph.yaml", "resources: {svc: [{name: behind, state: running, startup: enabled}]}");
+    host.sh("systemctl start behind later; mgmt apply /srv/graph.yaml");
+    assert_eq!(LabService(&host, "behind").state(), ("active".to_owned(), "enabled".to_owned()));
+    assert_eq!(host.sh("pgrep -x sleep | wc -l"), "2\n");
+    assert_eq!(host.sh("systemctl stop behind later; pgrep -x sleep | wc -l"), "0\n");
+}
+
 #[test]
 fn a_service_that_cannot_start_is_reported_and_not_retried_forever() {
     needs!(LIGHT, SYSTEMD_NEEDS);

@@ -7,6 +7,7 @@ mod files;
 mod forecast;
 mod history;
 mod init_script;
+mod lost_process;
 pub mod name;
 mod refresh_command;
 mod repair;
@@ -104,6 +105,8 @@ generators, such as podman's Quadlet, can create it. A masked unit that is alrea
 
 `startup: masked` prevents a unit from starting, even before it is installed. Add `state: stopped` to stop it too. A
 unit whose file is in /etc/systemd/system cannot be masked. No `startup` value removes a mask: use `systemctl unmask`.
+
+Enabling a running service that has an `Alias=` can make systemd lose track of its process. mgmt then restarts the service.
 
 A unit without an `[Install]` section (static, generated or transient) can be started but not enabled. With
 `startup: enabled` on such a unit, mgmt logs a message once, and the resource does not fail. A generated unit starts at

@@ -12,6 +12,7 @@ use tokio::time::Instant;
 
 use super::crashes::CRASHES_MAX;
 use super::decide::{RefreshAction, UnitDecision, UnitDrift};
+use super::lost_process::LostProcess;
 use super::refresh_command::RefreshCommand;
 use super::sockets::PortSockets;
 use super::{Svc, describe_triggers};
@@ -74,7 +75,12 @@ impl Svc {
                 format!("stopped, but {}", describe_triggers(&triggers))
             });
         }
-        summaries.extend(self.set_startup(&drift).await?.map(str::to_owned));
+        let startup = self.set_startup(&drift).await?;
+        summaries.extend(startup.map(str::to_owned));
+        if startup.is_some() && drift.enable && !drift.start && self.stop_lost_process(context).await? {
+            summaries.push("stopped because systemd lost track of its process".to_owned());
+            drift.start = true;
+        }
         let mut refreshed = false;
         if drift.start {
             let started = self.start(&UnitDrift { is_notified, ..drift }, context).await;
@@ -115,6 +121,13 @@ impl Svc {
             self.history.record_not_enabled(&unit);
         }
         Ok(has_changed.then_some(summary))
+    }
+
+    /// Returns whether the unit had a [`LostProcess`].
+    async fn stop_lost_process(&self, context: &ApplyContext) -> Result<bool, Fault> {
+        let unit = self.checked_unit().await?;
+        let Some(process) = LostProcess::find(self.manager(), &unit.id).await? else { return Ok(false) };
+        process.stop(context).await.map(|()| true).map_err(|fault| fault.after_change(true))
     }
 
     /// The unit as the last read has found it.

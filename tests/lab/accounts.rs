@@ -36,6 +36,19 @@ fn a_logged_in_user_is_removed_after_the_logout() {
 }
 
 #[test]
+fn a_new_user_does_not_inherit_the_home_directory_of_a_deleted_one() {
+    needs!(LIGHT, SYSTEMD_NEEDS);
+    let host = SystemdHost::boot();
+    let uid = host.sh("useradd -m emil; id -u emil");
+    applied(&host, "resources: {user: [{name: emil, state: absent}]}");
+    applied(&host, "resources: {user: [{name: emil}]}");
+    assert_eq!(host.sh("id -u emil"), uid, "a returning user gets the home directory back");
+    applied(&host, "resources: {user: [{name: emil, state: absent}]}");
+    applied(&host, "resources: {user: [{name: intern}]}");
+    assert_ne!(host.sh("id -u intern"), uid);
+}
+
+#[test]
 fn a_damaged_key_fails_the_repair_itself_if_no_event_causes_another_check() {
     needs!(LIGHT, SYSTEMD_NEEDS);
     let host = SystemdHost::boot();

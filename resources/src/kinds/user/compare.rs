@@ -290,8 +290,16 @@ pub(super) fn differences(
 
 /// The command that creates the user. `group_exists`: a group of that name exists, which useradd refuses to use
 /// unasked.
-pub(super) fn create_command(name: &str, desired: &Desired, group_exists: bool) -> AccountCommand {
+pub(super) fn create_command(
+    name: &str,
+    desired: &Desired,
+    group_exists: bool,
+    uid_min: Option<u32>,
+) -> AccountCommand {
     let mut command = add_uid(AccountCommand::new("useradd"), desired);
+    if let Some(uid) = uid_min {
+        command = command.arg("-K").arg(format!("UID_MIN={uid}"));
+    }
     let primary = primary_group(desired).or_else(|| group_exists.then(|| name.to_owned()));
     if let Some(primary) = primary {
         command = command.arg("-g").arg(primary);

@@ -100,7 +100,10 @@ fn a_directory_that_users_share_is_not_provided_by_one_of_them() {
         let provided = [DependencyKey::User("metrics".into()), DependencyKey::OwnGroup("metrics".into())];
         assert_eq!(relations.provides, provided, "{home}");
         let desired = Desired { home: Some(home.into()), ..Desired::default() };
-        assert_eq!(create_command("x", &desired, false), account_command("useradd", &format!("-M -d {home} -- x")));
+        assert_eq!(
+            create_command("x", &desired, false, None),
+            account_command("useradd", &format!("-M -d {home} -- x"))
+        );
     }
 }
 
@@ -194,17 +197,17 @@ fn one_command_creates_a_user() {
         ..Desired::default()
     };
     assert_eq!(
-        create_command("x", &desired, true),
+        create_command("x", &desired, true, None),
         account_command("useradd", "-o -u 7 -g x -G a,b -m -d /srv/x -s /bin/sh -- x")
     );
     let plain = Desired { group: Some("g".into()), groups: set(&[]), ..Desired::default() };
-    assert_eq!(create_command("x", &plain, true), account_command("useradd", "-g g -- x"));
-    assert_eq!(create_command("x", &Desired::default(), false), account_command("useradd", "-- x"));
+    assert_eq!(create_command("x", &plain, true, None), account_command("useradd", "-g g -- x"));
+    assert_eq!(create_command("x", &Desired::default(), false, None), account_command("useradd", "-- x"));
     let expires = Some(Expiry { date: "2027-01-31".to_owned(), day: Some(20849) });
     let system = Desired { system: true, create_home: Some(false), expires, ..Desired::default() };
-    assert_eq!(create_command("x", &system, false), account_command("useradd", "-r -M -e 20849 -- x"));
+    assert_eq!(create_command("x", &system, false, None), account_command("useradd", "-r -M -e 20849 -- x"));
     let keys = Desired { authorized_keys: parse_keys(&[], false).ok(), ..Desired::default() };
-    assert_eq!(create_command("x", &keys, false), account_command("useradd", "-m -- x"));
+    assert_eq!(create_command("x", &keys, false, None), account_command("useradd", "-m -- x"));
 }
 
 #[test]
@@ -232,7 +235,7 @@ fn the_comment_is_managed() {
     let (drift_text, command) = compared(&commented("Web,,,"));
     assert_eq!(drift_text, r#"comment is "", wanted "Web,,,""#);
     assert_eq!(command, account_command("usermod", "-c Web,,, -- web"));
-    assert_eq!(create_command("x", &commented("X"), false), account_command("useradd", "-c X -- x"));
+    assert_eq!(create_command("x", &commented("X"), false, None), account_command("useradd", "-c X -- x"));
     let (_root, accounts) = accounts(PASSWD, GROUP);
     let root = accounts.local_user("root").unwrap().unwrap();
     let found = |comment| differences(&commented(comment), &GroupNumbers::default(), &root, &accounts);

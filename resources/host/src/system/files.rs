@@ -11,12 +11,17 @@ use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Read as _};
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
-use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Condvar, LazyLock, Mutex, MutexGuard, PoisonError};
 
 use rustix::fs::{Mode, OFlags};
 
 /// The byte-order mark that some editors write at the start of a text.
 pub const UTF8_MARK: &[u8] = b"\xef\xbb\xbf";
+
+/// Starts the names of the temporary files that resources write beside a managed file.
+pub const TEMP_PREFIX: &str = ".mgmt~";
+/// The same for the files of this process. A counter follows.
+pub static OWN_TEMP_PREFIX: LazyLock<String> = LazyLock::new(|| format!("{TEMP_PREFIX}{}-", std::process::id()));
 
 /// What a power failure may do to a replaced file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

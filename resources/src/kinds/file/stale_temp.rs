@@ -11,16 +11,14 @@ use std::ffi::{OsStr, OsString};
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
-use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use mgmt_host::system::files::{OWN_TEMP_PREFIX, TEMP_PREFIX};
 use parking_lot::Mutex;
 use rustix::fs::{AtFlags, Dir, FileType, FlockOperation, Mode, OFlags, flock, openat, statat, unlinkat};
 use rustix::io::Errno;
 use rustix::process::{Pid, geteuid, getpid, test_kill_process};
 
-/// The prefix of temporary files.
-const TEMP_PREFIX: &str = ".mgmt~";
 /// The prefix of the directories in which archives are unpacked. The next run removes those of an interrupted one.
 pub(crate) const UNPACK_PREFIX: &str = ".mgmt-unpack-";
 /// The prefix of the drafts of `mgmt edit`. They hold the work of a person, so only that person removes them.
@@ -36,9 +34,7 @@ static CLEANED_DIRECTORIES: Mutex<BTreeSet<OsString>> = Mutex::new(BTreeSet::new
 
 /// A name that no other temporary file of this process has.
 pub(super) fn temp_name() -> String {
-    // Cached, because the system call is slow and the value never changes.
-    static PID: LazyLock<i32> = LazyLock::new(|| getpid().as_raw_nonzero().get());
-    format!("{TEMP_PREFIX}{}-{}", *PID, TEMP_COUNTER.fetch_add(1, Ordering::Relaxed))
+    format!("{}{}", *OWN_TEMP_PREFIX, TEMP_COUNTER.fetch_add(1, Ordering::Relaxed))
 }
 
 /// Whether this is the name of a temporary file of any mgmt process.

@@ -14,6 +14,7 @@ use foldhash::{HashMap, HashMapExt as _, HashSet, HashSetExt as _};
 use inotify::Inotify;
 use mgmt_engine::resource::Signal;
 
+use crate::system::files::OWN_TEMP_PREFIX;
 use crate::system::watches::kernel::{self, AddWatchResult, KernelWatches, NameEvent, WatchDescriptor, WatchMode};
 use crate::system::watches::origins::{MarkedDirectory, OriginObserver};
 use crate::system::watches::trie::{NodeId, ROOT, SubscriptionId, Trie, WatchProblem, WatchTurn};
@@ -166,6 +167,10 @@ impl WatchRegistry {
         if event.overflow {
             self.overflows += 1;
             self.needs_full_check = true;
+        }
+        // Otherwise, a resource that watches a tree would be woken again and again by its own rejected draft.
+        if !event.directory && name.as_encoded_bytes().starts_with(OWN_TEMP_PREFIX.as_bytes()) {
+            return;
         }
         if event.watch_ended {
             let Some(watch) = self.kernel_watches.remove(&number) else { return };

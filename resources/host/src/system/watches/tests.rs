@@ -326,6 +326,18 @@ fn a_tree_that_fills_quickly_is_raised_after_the_last_file() {
 }
 
 #[test]
+fn a_temporary_file_of_this_process_raises_a_tree_only_when_it_is_renamed() {
+    let mut s = TestWatches::new();
+    s.mkdir("d");
+    let tree = s.tree("d");
+    let draft = format!("d/{}0", *crate::system::files::OWN_TEMP_PREFIX);
+    s.write(&draft);
+    s.assert_not_raised(tree);
+    s.rename(&draft, "d/f");
+    s.wait_for(tree);
+}
+
+#[test]
 fn other_names_and_reads_raise_no_signal() {
     let mut s = TestWatches::new();
     s.mkdir("d/sub");

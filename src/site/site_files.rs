@@ -53,6 +53,11 @@ pub fn prune_name(graph: &Path) -> Option<String> {
     Some(document.root().get("prune")?.as_text()?.to_owned())
 }
 
+/// Why a graph file is not valid YAML. Such a file has no [`prune_name`], whatever its text says.
+pub fn syntax_problem(graph: &Path) -> Option<GraphProblem> {
+    document::parse(&document::read(graph).ok()?).err()
+}
+
 /// Where a module is looked for.
 pub(super) struct ModuleSearch {
     /// Whether it is named by its path.

@@ -5,13 +5,13 @@ use std::io;
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _, lchown, symlink};
 use std::path::{Path, PathBuf};
 
-use mgmt_base::diagnostic::Printable;
+use mgmt_base::diagnostic::{GraphProblems, Printable};
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_host::shell::quoted_if_needed;
 use mgmt_host::system::files::{if_present, paths_in, sync_directory};
 use mgmt_host::system::paths::normalize_path;
 use mgmt_site::assemble::expand::NamedFiles;
-use mgmt_site::site_files::{USUAL_GRAPH_FILE, graph_path, prune_name};
+use mgmt_site::site_files::{USUAL_GRAPH_FILE, graph_path, prune_name, syntax_problem};
 
 use super::{CopyDestination, SiteOffer};
 use crate::deploy::files::folder::VERSION_CONTROL_NAMES;
@@ -65,14 +65,21 @@ impl SiteOrigin {
         self.graph.strip_prefix(&self.top).expect("`find` has checked that")
     }
 
-    pub fn offer(&self, operator: Operator) -> SiteOffer {
-        SiteOffer {
+    /// # Errors
+    /// The graph file has a syntax error, so the agent could not recognize the site by its name.
+    pub fn offer(&self, operator: Operator) -> Result<SiteOffer, GraphProblems> {
+        if let Some(problem) = syntax_problem(&self.graph) {
+            let mut problems = GraphProblems::for_file(shown(&self.graph));
+            problems.push(problem);
+            return Err(problems);
+        }
+        Ok(SiteOffer {
             origin: self.taken.clone(),
             origin_graph: self.graph.clone(),
             graph: self.relative_graph().to_owned(),
             name: prune_name(&self.graph),
             operator,
-        }
+        })
     }
 
     /// Makes the copy, and syncs it to disk.

@@ -199,7 +199,9 @@ fn other_graphs_deploys_and_options_that_would_not_last_are_refused() {
     host.shell("rm etc/graph.d/a.yaml");
     host.ok("apply work --agent");
     assert_has(&host.ends(64, "apply etc/site --agent").err, &["the agent's own copy"]);
-    host.edit("work/graph.yaml", "prune: web", "prune: db");
+    host.edit("work/graph.yaml", "prune: web", "prune: 'web");
+    assert_has(&host.ends(65, "apply work --agent").err, &["work/graph.yaml:", "keeps its current graph"]);
+    host.edit("work/graph.yaml", "prune: 'web", "prune: db");
     assert_has(&host.ends(1, "apply work --agent").err, &["unrelated site", "run `mv "]);
     host.write("nameless.yaml", "resources: {noop: [{name: a}]}");
     assert_has(&host.ends(1, "apply nameless.yaml --agent").err, &["unrelated site", "no such name"]);

@@ -67,7 +67,11 @@ struct AgentWork {
 pub(in crate::cli) fn run(args: &ApplyArgs, progress: ProgressLine, style: ResultStyle) -> Result<Exit, Failure> {
     let origin = SiteOrigin::find(&site_graph(args)?, args.remote.root.as_deref())?;
     let wait = ResultWait { by: operator_name(), limit: args.common.max_runtime };
-    let (mut session, destination) = HandoverSession::open(&args.host_dir, &origin.offer(local_operator()), wait)?;
+    let offer = origin.offer(local_operator()).map_err(|problems| {
+        print_message(problems.labelled());
+        with_old_site(invalid_site())
+    })?;
+    let (mut session, destination) = HandoverSession::open(&args.host_dir, &offer, wait)?;
     origin.copy_to(&destination).map_err(with_old_site)?;
     let plan = plan_copy(args, &origin, &destination, style).map_err(with_old_site)?;
     if !args.output.is_data() {
@@ -133,6 +137,10 @@ fn hand_over(session: &mut HandoverSession, print_event: Option<EventListener>) 
             _ => {}
         }
     }
+}
+
+fn invalid_site() -> Failure {
+    Failure::new(Exit::Graph, "the site is not valid")
 }
 
 fn with_old_site(failure: Failure) -> Failure {
@@ -210,7 +218,7 @@ fn plan_copy(
         }
     };
     let plan = plan::make(&plan_args, pruning, Applier::Agent, inspect)?;
-    let plan = plan.ok_or_else(|| Failure::new(Exit::Graph, "the site is not valid"))?;
+    let plan = plan.ok_or_else(invalid_site)?;
     let mut text = Vec::new();
     plan::print(&mut text, &plan, &plan_args, style).map_err(|error| Failure::output(&error))?;
     let text = String::from_utf8_lossy(&text).replace(&copy, &site);

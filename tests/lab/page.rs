@@ -111,6 +111,8 @@ fn problems_and_waves_are_live(fleet: &PageFleet, browser: &LabBrowser<'_>) {
     browser.wait_for("#totals", &["1 no answer", "3 failed", "1 warning"]);
     browser.wait_for(".waves", &["no answer web6"]);
     browser.save_picture("page");
+    let header_lines = "new Set([...document.querySelectorAll('thead th')].map(cell => cell.offsetTop)).size";
+    assert_eq!(browser.evaluate(header_lines), 1, "the grid has a column for each cell");
     browser.set_dark(true);
     assert_eq!(browser.evaluate("getComputedStyle(document.body).backgroundColor"), "rgb(18, 22, 29)");
     browser.resize(360, 740);

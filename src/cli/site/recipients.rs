@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use mgmt_base::diagnostic::{Printable, Severity};
-use mgmt_base::failure::{Exit, Failure};
+use mgmt_base::failure::{Exit, Failure, print_message};
 use mgmt_base::plural::counted;
 use mgmt_fleet::ssh::survey_fleet;
 use mgmt_site::document;
@@ -32,6 +32,8 @@ pub(super) struct SiteSecrets {
     mesh: Arc<MeshValues>,
     fleet: Fleet,
     skips_silent: bool,
+    /// Whether the hosts come from a file. One that is written by hand usually has no keys.
+    is_mock_mesh: bool,
     /// Whether this host counts as the only one just because no others are known.
     assumes_single_host: bool,
     pub(super) operators: Vec<SecretRecipient>,
@@ -136,6 +138,7 @@ impl SiteSecrets {
             mesh,
             fleet,
             skips_silent: args.skip_silent,
+            is_mock_mesh: args.fleet.mesh.is_some(),
             assumes_single_host,
             operators,
             hosts,
@@ -191,6 +194,10 @@ impl SiteSecrets {
                     keys.push(key);
                     names.push(host.clone());
                 }
+                (None, None) if self.is_mock_mesh => print_message(format_args!(
+                    "note: {host} cannot decrypt {shown} yet, because the --mesh file lists no SSH host key for it. \
+                     Run `mgmt secret rekey` once the host is enrolled\n"
+                )),
                 _ => tracing::warn!(
                     "{host} cannot decrypt {shown}: the host reports no ed25519 SSH host key. Run \
                      `ssh-keygen -A` there, and then `mgmt secret rekey`. In FIPS mode, which has no such key, \

@@ -193,7 +193,8 @@ fn every_example_site_is_valid_for_its_fleet() {
     site.shell("cp -r \"$EXAMPLES\"/. .; cp key.pub application/operators.pub");
     site.ok("secret encrypt application/secrets/staging.yaml application/secrets/production.yaml --mesh application/fleet.yaml");
     site.shell("cp key.pub patroni/operators.pub");
-    site.ok("secret encrypt patroni/secrets/passwords.yaml --mesh patroni/fleet.yaml");
+    let encrypted = site.ends(0, "secret encrypt patroni/secrets/passwords.yaml --mesh patroni/fleet.yaml");
+    assert!(encrypted.err.contains("note: db1 cannot decrypt") && !encrypted.err.contains("warning"), "{encrypted:?}");
     for graph in ["site/site.yaml", "users", "prometheus", "wireguard", "application", "roles", "patroni"] {
         let ended = site.ends(
             0,

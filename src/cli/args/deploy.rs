@@ -326,7 +326,8 @@ pub enum OnQuestion {
         /// The resource exactly as passed to `pause`; with --accept, any name, pattern or absolute path [default: all]
         #[arg(value_name = "RESOURCE")]
         targets: Vec<String>,
-        /// Confirm a held removal (once, for the items listed), or mark the given unfinished resource as done
+        /// Confirm held removals (once, for the items listed) and changes held after an upgrade, or mark the given unfinished
+        /// resource as done
         #[arg(long)]
         accept: bool,
         /// Do not ask for confirmation

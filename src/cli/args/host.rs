@@ -162,7 +162,8 @@ pub struct ResumeArgs {
     /// A `kind[name]`, a pattern, or a path, as for `pause` [default: all pauses]
     #[arg(value_name = "RESOURCE", value_parser = ResourceSelector::parse)]
     pub targets: Vec<ResourceSelector>,
-    /// Confirm a held removal (once, for the items listed), or mark the given unfinished resource as done
+    /// Confirm held removals (once, for the items listed) and changes held after an upgrade, or mark the given unfinished
+    /// resource as done
     #[arg(long)]
     pub accept: bool,
     /// Do not ask for confirmation

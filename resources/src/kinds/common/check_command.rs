@@ -70,7 +70,7 @@ impl CheckCommand {
         }
         let lines = output.stderr.lines().chain(output.stdout.lines()).map(str::trim).filter(|line| !line.is_empty());
         let mut words: String = lines.flat_map(|line| ["; ", line]).collect::<String>().replacen(';', ":", 1);
-        let mut kept = "the unit was not changed";
+        let mut kept = "the unit was not changed, and may not survive a restart or reboot";
         if let Some((new, own)) = &paths {
             (words, kept) = (words.replace(&**new, own), "the file was not changed");
         }

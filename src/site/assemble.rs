@@ -294,6 +294,7 @@ fn finish_graph(
     if !weak.is_empty() {
         graph.finish(weak)?;
     }
+    edges::modules::order_through_empty_modules(graph, vertices)?;
     added.modules.order_around_receivers(graph)
 }
 

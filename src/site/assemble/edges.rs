@@ -1,7 +1,7 @@
 //! Explicit edges: items of `edges`, and the keys `after`, `order_after` and `notify` of resources.
 
 pub(super) mod environments;
-mod modules;
+pub(super) mod modules;
 pub(super) mod translated;
 mod written_order;
 

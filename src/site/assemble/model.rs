@@ -73,6 +73,16 @@ pub(super) struct ExpansionGaps {
     pub(super) noop_sources: Vec<u32>,
     /// The positions of the `edges` items that were generated to order modules.
     pub(super) module_order_places: HashSet<SourceLocation>,
+    /// The order that no item expresses, because a module has no resources on this host.
+    pub(super) empty_module_order: Vec<EmptyModuleOrder>,
+}
+
+/// The `noop` at the end of a module waits for what the module's resources would have waited for.
+#[derive(Debug, Clone)]
+pub(super) struct EmptyModuleOrder {
+    /// The reference as a name inside its module, and as a name of the whole graph. The first that exists counts.
+    pub(super) from: [Id; 2],
+    pub(super) end: Id,
 }
 
 /// The key of a resource for an order without a dependency.

@@ -174,6 +174,34 @@ resources: {file: [{for: \"name in ['a', 'b']\", path: '{{ name }}', content: '{
 }
 
 #[test]
+fn the_order_continues_through_empty_modules() {
+    let modules = "
+== modules/first/graph.yaml
+resources: {exec: [{name: fails, cmd: 'false'}], file: [{path: ../../shared, content: x}]}
+== modules/empty/graph.yaml
+resources: {file: [{path: never, when: false}]}
+== modules/outer/graph.yaml
+use: [{module: empty, after: [first]}]
+== modules/last/graph.yaml
+resources: {file: [{path: ../../late, content: x}]}
+== modules/sharing/graph.yaml
+resources: {file: [{path: ../../late, content: x}, {path: ../../shared, content: x}]}";
+    for uses in [
+        "{module: empty, after: [first]}, {module: last, after: [empty]}",
+        "{module: empty, after: ['exec[first/fails]', 'svc[missing]']}, {module: last, after: [empty]}",
+        "{module: outer}, {module: last, after: [outer]}",
+        // Each of these would close a cycle at one resource.
+        "{module: empty, after: [first]}, {module: sharing, after: [empty]}",
+        "{module: empty, after: [first, two]}, {module: empty, name: two, after: [empty]}, \
+         {module: sharing, after: [two]}",
+    ] {
+        let site = site(&format!("use: [{{module: first}}, {uses}]{modules}"));
+        assert!(!site.ends(1, "apply .").err.contains("cycle"), "{uses}");
+        assert!(site.path("shared").exists() && !site.path("late").exists(), "{uses}");
+    }
+}
+
+#[test]
 fn a_value_that_is_not_passed_gets_a_note_that_fails_nothing() {
     let site = site("values: {port: 81}\nuse: [{module: app}]\n== modules/app/graph.yaml\nvalues: {port: 80}");
     for line in ["validate --fail-on-warnings .", "plan ."] {

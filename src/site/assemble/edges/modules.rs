@@ -5,9 +5,11 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
+use mgmt_engine::Id;
 use mgmt_engine::graph::{Cycle, Edge, Graph};
 
 use crate::assemble::automatic::reachable;
+use crate::assemble::model::{EmptyModuleOrder, VertexTable};
 
 /// The origins of the dependencies in a graph with ordered modules, as pairs of vertex numbers.
 #[derive(Default)]
@@ -93,4 +95,35 @@ impl ModuleEdges {
         edges.into_iter().for_each(|edge| graph.insert_edge(edge));
         graph.finish(&waits).map(drop)
     }
+}
+
+/// Continues the order of modules through those without resources.
+///
+/// Earlier releases lacked these edges, so they yield to all others. If the end of a module cannot wait without a
+/// cycle, each of its successors waits where it can.
+pub(in crate::assemble) fn order_through_empty_modules(graph: &mut Graph, vertices: &VertexTable) -> Result<(), Cycle> {
+    let numbers = |id: &Id| {
+        let members = vertices.groups.get(id).map_or(std::slice::from_ref(id), Vec::as_slice);
+        Vec::from_iter(members.iter().filter_map(|id| graph.number(id).or(vertices.other_names.get(id).copied())))
+    };
+    let mut pairs = BTreeSet::new();
+    for EmptyModuleOrder { from, end } in &vertices.gaps.empty_module_order {
+        let from = from.iter().map(numbers).find(|found| !found.is_empty()).unwrap_or_default();
+        pairs.extend(from.into_iter().filter_map(|from| Some((from, graph.number(end)?))));
+    }
+    let mut successors = BTreeMap::from_iter(pairs.iter().map(|(_, end)| (*end, Vec::new())));
+    let written = graph.edges().iter().filter(|edge| !edge.order_only).map(|edge| (edge.from, edge.to));
+    for (from, to) in written.chain(pairs.iter().copied()) {
+        successors.entry(from).and_modify(|later: &mut Vec<usize>| later.push(to));
+    }
+    let mut untried = Vec::from_iter(pairs.iter().copied());
+    while !untried.is_empty() {
+        let edges = Vec::from_iter(untried.iter().map(|(from, to)| Edge::dependency(*from, *to, false)));
+        untried.clear();
+        for Edge { from, to, .. } in graph.finish(&edges)? {
+            let later = successors.get(&to).into_iter().flatten().map(|later| (from, *later));
+            untried.extend(later.filter(|pair| pairs.insert(*pair)));
+        }
+    }
+    Ok(())
 }

@@ -3,7 +3,7 @@
 //! A module that others wait for gets a `noop` that comes after all its resources, so two modules need as many edges as
 //! they have resources, and not their product.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
 use mgmt_base::diagnostic::{GraphProblem, Printable, SourceLocation, suggest_word};
@@ -14,6 +14,7 @@ use super::expander::ExpansionPass;
 use super::merge::things;
 use super::output::{ExpandedItem, ItemOrigin, ItemSection, ModuleEdge, ModuleUse};
 use crate::assemble::kinds::{JUNCTION, KindTable};
+use crate::assemble::model::EmptyModuleOrder;
 use crate::jinja::{DataEntry, Datum};
 
 /// The kind and the name of a resource.
@@ -25,9 +26,18 @@ struct ModuleOrder<'p> {
     /// The names that its edges use are those of the whole graph.
     root: Arc<ModuleUse>,
     /// The modules that have their `noop`.
-    finished: HashSet<String>,
+    finished: BTreeSet<String>,
+    /// Each `after` of a `use`.
+    waits: Vec<ModuleWait<'p>>,
     added: Vec<Arc<ExpandedItem>>,
     problems: Vec<GraphProblem>,
+}
+
+struct ModuleWait<'p> {
+    edge: &'p ModuleEdge,
+    awaited: EdgeEnd,
+    /// The things that the awaited side declares too. Their resources do not wait.
+    shared: HashSet<(&'static str, String)>,
 }
 
 fn module_name(reference: &str) -> Option<&str> {
@@ -58,7 +68,8 @@ pub(super) fn order_modules(pass: &mut ExpansionPass) -> Vec<GraphProblem> {
         pass,
         noop,
         root: Arc::new(root),
-        finished: HashSet::new(),
+        finished: BTreeSet::new(),
+        waits: Vec::new(),
         added: Vec::new(),
         problems: Vec::new(),
     };
@@ -75,7 +86,9 @@ pub(super) fn order_modules(pass: &mut ExpansionPass) -> Vec<GraphProblem> {
         let after = item.get("after").map_or(&[][..], Datum::as_list);
         replaced.insert(number, Datum::list(after.iter().filter_map(resolve).collect(), item.place));
     }
+    let empty_module_order = order.empty_module_order();
     let ModuleOrder { added, problems, .. } = order;
+    pass.result.gaps.empty_module_order = empty_module_order;
     replaced.into_iter().for_each(|(number, after)| Arc::make_mut(&mut pass.items[number]).set("after", after));
     let edges = added.iter().filter(|item| matches!(item.section, ItemSection::Edges));
     pass.result.gaps.module_order_places.extend(edges.map(|edge| edge.place));
@@ -122,10 +135,7 @@ impl<'p> ModuleOrder<'p> {
             None => {
                 let hint = suggest_word(
                     name,
-                    pass.used_modules
-                        .keys()
-                        .map(|prefix| prefix.trim_end_matches('/'))
-                        .collect::<std::collections::BTreeSet<_>>(),
+                    pass.used_modules.keys().map(|prefix| prefix.trim_end_matches('/')).collect::<BTreeSet<_>>(),
                 );
                 self.problems.push(
                     GraphProblem::error(place, "after", format!("there is no module[{}]", Printable(name))).hint(hint),
@@ -145,7 +155,28 @@ impl<'p> ModuleOrder<'p> {
         Some(prefix)
     }
 
-    fn add_edges(&mut self, ModuleEdge { prefix, user, reference, notifies }: &ModuleEdge) {
+    /// The waits that reach the end of a module through none of its resources.
+    fn empty_module_order(&self) -> Vec<EmptyModuleOrder> {
+        let mut order = Vec::new();
+        for ModuleWait { edge, awaited: (kind, name), shared } in &self.waits {
+            for finished in &self.finished {
+                // One of the two modules may contain the other.
+                let (inner, outer) = match finished.len() > edge.prefix.len() {
+                    true => (finished, &edge.prefix),
+                    false => (&edge.prefix, finished),
+                };
+                let is_shared = |(_, thing)| shared.contains(&thing);
+                if inner.starts_with(outer) && self.members(inner).into_iter().flat_map(ends).all(is_shared) {
+                    let from = [&format!("{}{name}", edge.user.prefix), name].map(|name| Id::new(kind, name));
+                    order.push(EmptyModuleOrder { from, end: Id::new(JUNCTION.name, &end_name(finished)) });
+                }
+            }
+        }
+        order
+    }
+
+    fn add_edges(&mut self, edge: &'p ModuleEdge) {
+        let ModuleEdge { prefix, user, reference, notifies } = edge;
         let (text, place) = (reference.text().unwrap_or_default(), reference.place);
         let name = module_name(&text)
             .or(Some(&text).filter(|text| !text.is_empty() && !text.contains('[')).map(|text| &**text));
@@ -180,6 +211,7 @@ impl<'p> ModuleOrder<'p> {
         {
             self.push_edge(user, if *notifies { [&member, &other] } else { [&other, &member] }, *notifies, place);
         }
+        self.waits.extend((!notifies).then_some(ModuleWait { edge, awaited: other, shared }));
     }
 }
 

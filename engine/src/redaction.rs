@@ -31,6 +31,8 @@ enum SecretShape {
     Document,
     /// One line, which may be the value of a parameter.
     Value,
+    /// A line that is one long word, such as a password of letters only. No punctuation tells it from mgmt's words.
+    Word,
 }
 
 #[derive(Default)]
@@ -47,6 +49,8 @@ impl SecretTexts {
     fn add(&mut self, text: &str) {
         let shape = if text.trim().contains('\n') { SecretShape::Document } else { SecretShape::Value };
         for line in text.lines().map(|line| line.trim().to_ascii_lowercase()).filter(|line| line.len() >= BYTES_MIN) {
+            let is_word = line.len() >= PART_BYTES && line.bytes().all(|byte| byte.is_ascii_alphabetic());
+            let shape = if is_word { SecretShape::Word } else { shape };
             let length = line.len().min(PART_BYTES);
             self.lengths |= 1 << length;
             let room = PARTS_MAX.saturating_sub(self.parts.len());
@@ -76,7 +80,8 @@ impl SecretTexts {
 
     fn blank_in_message<'t>(&self, message: &'t str, is_sensitive: bool) -> Cow<'t, str> {
         self.replace(message, || {
-            let mut is_secret = self.find(message, |_, shape| is_sensitive && shape == SecretShape::Value);
+            let least = if is_sensitive { SecretShape::Value } else { SecretShape::Word };
+            let mut is_secret = self.find(message, |_, shape| shape >= least);
             let in_words = self.find(message, |part, _| !part.iter().any(u8::is_ascii_whitespace));
             let mut start = 0;
             for run in in_words.chunk_by(|one, other| one == other) {
@@ -126,6 +131,7 @@ pub fn blank_secrets(text: &str) -> Cow<'_, str> {
 
 /// A message that mgmt has worded, without the secrets that a sensitive resource may have as parameters. As a
 /// safeguard, any other part of a secret is blanked if it has a digit or symbol, and so cannot be one of mgmt's words.
+/// So is a secret, or a line of one, that is a single long word.
 pub fn blank_in_message(message: &str, is_sensitive: bool) -> Cow<'_, str> {
     SECRETS.read().unwrap_or_else(PoisonError::into_inner).blank_in_message(message, is_sensitive)
 }
@@ -154,11 +160,15 @@ mod tests {
         secrets.add("# this does not exist without permission\ngroup\nkey = abcdefghijklmn7\n");
         secrets.add("user\n");
         secrets.add("sword fish");
+        secrets.add("correcthorsebattery");
+        secrets.add("anna\nstaplestaple\n");
         for (message, is_sensitive, wanted) in [
             ("group notes does not exist", true, "group notes does not exist"),
             ("user anna: permission denied", false, "user anna: permission denied"),
             ("'sword fish' does not exist", true, "'(secret)' does not exist"),
             ("cannot parse 'ABCDEFGHIJKLMN7'", false, "cannot parse '(secret)'"),
+            ("owner is CorrectHorseBattery", false, "owner is (secret)"),
+            ("cannot read /srv/staplestaple", true, "cannot read /srv/(secret)"),
         ] {
             assert_eq!(secrets.blank_in_message(message, is_sensitive), wanted);
         }

@@ -22,7 +22,7 @@ const OPERATORS: [(&[&str], &[Ordering]); 6] = [
 ];
 
 /// How the message about different types begins.
-pub(super) const MIXED_TYPES: &str = "cannot compare";
+const MIXED_TYPES: &str = "cannot compare ";
 
 pub(super) fn add_comparisons(environment: &mut Environment<'static>) {
     for name in OPERATORS.iter().flat_map(|(names, _)| *names) {
@@ -112,7 +112,15 @@ pub(super) fn contains(state: &State<'_, '_>, container: &Value, item: &Value, i
 }
 
 fn mixed_types(left: &Value, right: &Value) -> Error {
-    invalid(format!("{MIXED_TYPES} {} with {}", DataType::of(left), DataType::of(right)))
+    invalid(format!("{MIXED_TYPES}{} with {}", DataType::of(left), DataType::of(right)))
+}
+
+/// Whether a message is exactly one of [`mixed_types`]. An author's message may begin alike, and go on with a secret.
+pub(super) fn is_about_mixed_types(message: &str) -> bool {
+    use DataType::{Boolean, List, Map, Nothing, Number, Text};
+    let is_type = |text: &str| [Nothing, Boolean, Number, Text, List, Map].iter().any(|it| it.to_string() == text);
+    let types = message.strip_prefix(MIXED_TYPES).and_then(|rest| rest.split_once(" with "));
+    types.is_some_and(|(left, right)| is_type(left) && is_type(right))
 }
 
 /// A number may be tested for equality with a text such as `''` or `'auto'`, which does not look like a number.

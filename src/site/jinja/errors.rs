@@ -6,7 +6,7 @@ use mgmt_base::diagnostic::{Printable, closest_word, suggest_word};
 use minijinja::machinery::Token;
 use minijinja::{Error, ErrorKind};
 
-use super::compare::MIXED_TYPES;
+use super::compare::is_about_mixed_types;
 use super::environment::AUTHOR_ERROR;
 use super::equivalents::equivalent;
 use super::filters::filter_names;
@@ -149,7 +149,7 @@ impl FailedEvaluation<'_> {
                     ..uncertain(message, "check its loops; large contents belong in a `source`")
                 }
             }
-            _ if detail.starts_with(MIXED_TYPES) => {
+            _ if is_about_mixed_types(&detail) => {
                 let hint = "convert one side with |int or |string; for versions: `is version('1.10', '>=')`";
                 JinjaError { is_certain: !marks.has(Marks::FOREIGN), ..uncertain(detail, hint) }
             }

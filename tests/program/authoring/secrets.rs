@@ -101,6 +101,7 @@ fn errors_do_not_quote_a_secret_and_it_cannot_leave_the_host() {
         ("user: [{name: a, uid: '{{ s }}'}]", "hidden"),
         ("noop: [{name: a, when: s}]", "this is a string"),
         ("noop: [{name: a, comment: '{{ error(s) }}'}]", "hidden"),
+        ("noop: [{name: a, comment: '{{ error(\"cannot compare \" ~ s) }}'}]", "hidden"),
         ("noop: [{name: a, comment: '{{ facts.os[s] }}'}]", "undefined"),
         ("exec: [{name: a, cmd: 'echo ${{ s }} | cat'}]", "hidden"),
     ] {

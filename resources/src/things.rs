@@ -255,6 +255,8 @@ impl Thing {
     pub const LINK: &str = "symlink";
     /// The setting of an account whose password the graph sets.
     pub const PASSWORD: &str = "password";
+    /// The setting of an account whose primary group the graph sets.
+    pub const PRIMARY_GROUP: &str = "group";
     /// The setting of a key that can only run one command.
     pub(crate) const FORCED_COMMAND: &str = "command=";
 

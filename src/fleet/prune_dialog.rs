@@ -81,6 +81,10 @@ pub fn run(
 fn list_lines(answer: &PruneAnswer, keep: bool) -> Vec<String> {
     let sign = |standing| if standing == RemnantStanding::Pruning && !keep { '-' } else { ' ' };
     let mut lines: Vec<_> = answer.remnants.iter().map(|it| format!("{} {it}", sign(it.standing))).collect();
+    if keep && let count @ 1.. = answer.remnants.iter().filter(|it| it.needs_exact_name).count() {
+        let count = counted(count as u64, "remnant");
+        lines.push(format!("{count} skipped: to accept remaining access, give its exact resource or path"));
+    }
     if answer.unlisted > 0 {
         lines.push(format!(
             "{} skipped: run the command again, or give a pattern",

@@ -1,15 +1,17 @@
 //! Whether a thing lets somebody in. For files and their parts, the text on the host decides.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 
 use mgmt_host::HostServices;
 use mgmt_host::system::accounts::config_files::{ConfigFiles as _, PresentFiles};
 use mgmt_host::system::accounts::sshd_config::{self, SshdConfig, SshdSetting};
-use mgmt_host::system::accounts::sudoers;
+use mgmt_host::system::accounts::sudoers::{self, SudoPolicy};
 use mgmt_host::system::files::paths_in;
 
 use super::{key_fingerprint, lines, part_removal, read_edited};
+use crate::kinds::user::things::has_expired;
 use crate::things::{PruneRule, Sign, Thing, UNMANAGED_CONTENTS, line_digest};
 
 /// sshd's keywords that admit more people, or let them do more, with any value but these.
@@ -121,6 +123,16 @@ pub fn grants_access(thing: &Thing, host: &Arc<HostServices>) -> bool {
     };
     let Ok(contents) = read_edited(file) else { return true };
     sort.is_granted_by(&own_text(thing, &contents.unwrap_or_default(), host), host)
+}
+
+/// The primary group of a local user, if its members may run any command as root and the account has not expired.
+/// An unreadable policy may grant anything.
+pub fn primary_sudo_group(name: &str, host: &HostServices) -> Option<String> {
+    let user = host.accounts.local_user(name).ok()?.filter(|user| user.uid != 0 && !has_expired(name))?;
+    let group = host.accounts.group_name(user.gid)?;
+    let policy = SudoPolicy::read(&host.machine.path(sudoers::MAIN_FILE), &PresentFiles);
+    // Without a user's name, only the rules for the group apply.
+    policy.map_or(true, |policy| policy.full_sudo("", &BTreeSet::from([group.clone()])).is_some()).then_some(group)
 }
 
 /// Whether a file elsewhere grants access because this one links to it, includes it, or names it as a file of keys.

@@ -5,9 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::time::UNIX_EPOCH;
 
-use mgmt_engine::Clock;
 use mgmt_host::HostServices;
 use mgmt_host::system::accounts::config_files::ConfigFiles;
 use mgmt_host::system::accounts::shadow::{self, SHADOW_FILE, ShadowEntry};
@@ -15,11 +13,8 @@ use mgmt_host::system::accounts::sshd_config::{self, SshdClient, SshdConfig};
 use mgmt_host::system::accounts::sudoers::{self, FullSudo, SudoPolicy};
 
 use super::key_fingerprint;
-use crate::kinds::user::things::has_forced_command;
+use crate::kinds::user::things::{DEFAULT_KEY_FILES, has_expired, has_forced_command};
 use crate::things::{Sign, Thing, ThingRole};
-
-const DEFAULT_KEY_FILES: [&str; 2] = [".ssh/authorized_keys", ".ssh/authorized_keys2"];
-const SECONDS_PER_DAY: u64 = 86_400;
 
 /// A host after some things have ended and others have begun.
 pub struct AccessOutlook<'a> {
@@ -106,13 +101,11 @@ impl AccessOutlook<'_> {
         let Some(full_sudo) = full_sudo else { return Ok(false) };
         let entry = shadow_entry(name)?;
         let has_login = |things| of_account(things, name).any(|thing| matches!(thing.sign, Sign::Login(_)));
-        let today = Clock::wall().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs() / SECONDS_PER_DAY;
-        let has_expired = entry.as_ref().and_then(|it| it.expires).is_some_and(|day| day.unsigned_abs() <= today);
         let has_password = entry.as_ref().is_some_and(|it| it.password.is_usable())
             || of_account(self.beginning, name).any(|thing| thing.has_setting(Thing::PASSWORD));
         let is_locked = !has_password && entry.is_none_or(|it| it.password.is_locked());
         if has_login(self.ending)
-            || (has_expired && !has_login(self.beginning))
+            || (has_expired(name) && !has_login(self.beginning))
             || (full_sudo == FullSudo::WithOwnPassword && !has_password)
         {
             return Ok(false);

@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use mgmt_base::json::to_json;
+use mgmt_base::json::{keep_within, to_json};
 use mgmt_resources::things::is_default;
 use serde::{Deserialize, Serialize};
 
@@ -36,14 +36,10 @@ impl PruneAnswer {
 
     /// Those that can go have room first, and the members of a directory before it: so each run makes progress.
     pub(crate) fn listing_within(mut remnants: Vec<RemnantRecord>, bytes_max: usize) -> Self {
-        let (count, mut bytes) = (remnants.len(), 0);
         remnants.sort_by_cached_key(|it| (it.standing, Reverse(it.thing.clone())));
-        remnants.retain(|it| {
-            bytes += to_json(it).to_string().len();
-            bytes <= bytes_max
-        });
+        let unlisted = keep_within(&mut remnants, bytes_max) as usize;
         remnants.sort_by(|a, b| (a.standing, &a.resource).cmp(&(b.standing, &b.resource)));
-        Self { unlisted: count - remnants.len(), ..Self::listing(remnants) }
+        Self { unlisted, ..Self::listing(remnants) }
     }
 
     /// The result of a request for the remnants `before`, of which some are `left`.
@@ -56,7 +52,9 @@ impl PruneAnswer {
 
     /// The listed remnants that would be removed, or with `keep` forgotten.
     pub fn meant(&self, keep: bool) -> impl Iterator<Item = &RemnantRecord> {
-        self.remnants.iter().filter(move |it| keep || it.standing == RemnantStanding::Pruning)
+        self.remnants
+            .iter()
+            .filter(move |it| if keep { !it.needs_exact_name } else { it.standing == RemnantStanding::Pruning })
     }
 
     /// A problem for each exact name of which nothing can be removed.
@@ -80,9 +78,9 @@ impl PruneAnswer {
 
     /// Stands for those in a signed command, which has no room for their names. It has 96 bits.
     pub fn digest(&self, host: &str, keep: bool) -> String {
-        // The text of a remnant that stays may count processes.
-        let shown: BTreeSet<_> =
-            self.meant(keep).map(|it| (&it.resource, &it.thing, (!keep).then_some(&it.text))).collect();
+        // With `keep`, it covers all remnants, as in 0.2.0, but not their texts, which may count processes.
+        let covered = self.remnants.iter().filter(|it| keep || it.standing == RemnantStanding::Pruning);
+        let shown: BTreeSet<_> = covered.map(|it| (&it.resource, &it.thing, (!keep).then_some(&it.text))).collect();
         format!("{:.24}", ContentHash::of(to_json((host, shown)).to_string()))
     }
 }

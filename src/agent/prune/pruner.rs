@@ -1,20 +1,23 @@
 //! Carries the decision out: for a plan on a copy of the ledger, and for a run on the file.
 
+use std::borrow::Cow;
 use std::cell::LazyCell;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use mgmt_base::failure::Failure;
 use mgmt_base::time::unix_ms;
 use mgmt_base::timer_divisor::TimerDivisor;
-use mgmt_engine::Vertex;
+use mgmt_engine::reason::Reason;
+use mgmt_engine::report::VertexDetails;
 use mgmt_engine::runner::EngineSnapshot;
+use mgmt_engine::{Id, Vertex};
 use mgmt_host::HostServices;
 use mgmt_host::system::files::state::StateError;
 use mgmt_resources::kind::ResourceRelations;
 use mgmt_resources::remnants::presence;
-use mgmt_resources::things::{Presence, PruneRule, Sign, ThingRole};
+use mgmt_resources::things::{Presence, PruneRule, Sign, Thing, ThingRole};
 use mgmt_site::assemble::{AssembleOptions, AssembledGraph, GraphSite};
 use parking_lot::Mutex;
 
@@ -91,9 +94,7 @@ impl Decision {
     fn add_lost_notification(&mut self, entry: &Entry) {
         let position = self.remnants.binary_search_by(|it| it.name().cmp(&entry.thing.name));
         if let (Err(position), Some(graph)) = (position, self.graph) {
-            let (entry, verdict) = (entry.clone(), Verdict::Stay(Stay::Rule));
-            self.remnants
-                .insert(position, Remnant { graph, entry, verdict, is_under_prune: true, waits_for: Vec::new() });
+            self.remnants.insert(position, Remnant::new(graph, entry.clone(), Verdict::Stay(Stay::Rule), true));
         }
     }
 
@@ -191,7 +192,7 @@ impl Pruner {
         self.running.lock().decision.graph
     }
 
-    /// Notes that the site on disk has just arrived as a whole.
+    /// Records that the site on disk is complete.
     pub(crate) fn note_complete_site(&self) {
         self.folder.note_complete();
     }
@@ -211,7 +212,7 @@ impl Pruner {
                 |it: &Remnant| open.ledger.entries.get(it.name()).is_some_and(|old| old.is_described_by(it.graph));
             Ok(decision.remnants.iter().any(|it| match it.verdict {
                 Verdict::Prune => it.entry.departure(it.graph).is_some_and(|it| it.consent.is_none()),
-                // Half of a site would also raise doubts, and those last.
+                // A half-copied site would also make remnants need confirmation, permanently.
                 Verdict::Doubtful(doubt) => {
                     doubt == Doubt::Incomplete || (doubt != Doubt::NoSwitch && was_described(it))
                 }
@@ -404,7 +405,7 @@ impl Pruner {
     }
 
     /// The vertices of the removals that have not ended.
-    pub(crate) fn vertices(&self) -> BTreeSet<mgmt_engine::Id> {
+    pub(crate) fn vertices(&self) -> BTreeSet<Id> {
         self.running.lock().removals.iter().flat_map(|removal| removal.vertices.clone()).collect()
     }
 
@@ -429,16 +430,12 @@ impl Pruner {
             let remnants = &mut running.decision.remnants;
             let position =
                 remnants.binary_search_by(|it| it.name().cmp(&thing.name)).expect("each removal has its remnant");
-            // A removal spares a file that has changed at the last moment.
-            remnants[position].verdict = match (thing.file().is_some() || matches!(thing.sign, Sign::Job(..)))
-                .then(|| presence(&thing, &self.host))
-            {
-                None | Some(Presence::Gone) => {
-                    sightings.push((thing.name.clone(), Sighting::Removed));
-                    lost.extend(lost_notifications);
-                    Verdict::Silent
-                }
-                Some(_) => Verdict::Stay(Stay::Changed),
+            remnants[position].verdict = if outlasts_removal(&thing, &self.host) {
+                Verdict::Stay(Stay::Changed)
+            } else {
+                sightings.push((thing.name.clone(), Sighting::Removed));
+                lost.extend(lost_notifications);
+                Verdict::Silent
             };
         }
         let has_removed = sightings.len() > known;
@@ -504,17 +501,63 @@ impl Pruner {
         self.remnants()
     }
 
-    /// Those that are still there. Blocks.
+    pub(crate) fn has_remnants(&self) -> bool {
+        !self.running.lock().decision.remnants.is_empty()
+    }
+
+    /// The remnants that still exist. Blocks.
     pub(crate) fn remnants(&self) -> RemnantList {
-        let RunningGraph { decision, problem, .. } = &*self.running.lock();
+        self.remnants_during(None)
+    }
+
+    /// Like [`Self::remnants`], but access counts as remaining while the snapshot shows that its removal is stalled.
+    pub(crate) fn remnants_during(&self, snapshot: Option<&EngineSnapshot>) -> RemnantList {
+        let RunningGraph { decision, problem, removals, .. } = &*self.running.lock();
+        let stalled = snapshot.map(stalled_vertices).unwrap_or_default();
+        let stalled_removals: BTreeMap<_, _> =
+            removals.iter().filter_map(|it| Some((&*it.thing.name, stalled.get(it.vertices.first()?)?))).collect();
+        let with_stall = |remnant| {
+            let why = match remnant {
+                &Remnant { verdict: Verdict::Prune, .. } => stalled_removals.get(remnant.name()).copied(),
+                _ => remnant.covered_by().and_then(|resource| stalled.get(&resource.0)),
+            };
+            match why.filter(|_| remnant.grants_access(&self.host)) {
+                Some(why) => Cow::Owned(Remnant {
+                    verdict: Verdict::Stay(Stay::NoRemoval((*why).to_owned())),
+                    ..remnant.clone()
+                }),
+                None => Cow::Borrowed(remnant),
+            }
+        };
         let is_there = |it: &&Remnant| match it.verdict {
             Verdict::Silent => false,
             Verdict::Prune | Verdict::Stay(Stay::Unreadable) => true,
             _ => presence(&it.entry.thing, &self.host) != Presence::Gone,
         };
-        let list = RemnantList::new(decision.remnants.iter().filter(is_there), &self.host);
+        let remnants = Vec::from_iter(decision.remnants.iter().filter(is_there).map(with_stall));
+        let list = RemnantList::new(remnants.iter().map(AsRef::as_ref), &self.host);
         RemnantList { problem: problem.clone(), is_name_taken: decision.is_name_taken, ..list }
     }
+}
+
+/// A removal spares a file or job that changed at the last moment, and a key's copy in `authorized_keys2`.
+fn outlasts_removal(thing: &Thing, host: &Arc<HostServices>) -> bool {
+    match thing.sign {
+        Sign::Key { .. } => presence(thing, host) == Presence::Changed,
+        _ => (thing.file().is_some() || matches!(thing.sign, Sign::Job(..))) && presence(thing, host) != Presence::Gone,
+    }
+}
+
+/// The vertices that make no progress, each with the reason as the text of a remnant gives it.
+fn stalled_vertices(snapshot: &EngineSnapshot) -> BTreeMap<&Id, &'static str> {
+    // While the engine is busy, a vertex without a reason only waits for its turn.
+    let is_stalled =
+        |it: &&VertexDetails| !it.state.is_right() && (it.reason.is_some() || snapshot.quiet_since.is_some());
+    let why = |reason| match reason {
+        Some(Reason::Pause) => "its removal is paused",
+        _ => "its removal is delayed or failed",
+    };
+    snapshot.vertices.iter().filter(is_stalled).map(|it| (&it.id, why(it.reason))).collect()
 }
 
 /// Saving takes it away again unless all entries of the graph are final.

@@ -10,7 +10,7 @@ use mgmt_base::time::{time_after, unix_ms};
 use mgmt_engine::Id;
 use mgmt_host::HostServices;
 use mgmt_host::shell::quoted_if_needed;
-use mgmt_resources::remnants::access::grants_access;
+use mgmt_resources::remnants::access::{grants_access, primary_sudo_group};
 use mgmt_resources::remnants::process_count;
 use mgmt_resources::things::{PruneRule, Sign, Thing, is_default};
 use serde::{Deserialize, Serialize};
@@ -47,6 +47,9 @@ pub struct RemnantRecord {
     /// Whether it stays under `prune:`, and still lets somebody in. That is a warning.
     #[serde(default, skip_serializing_if = "is_default")]
     pub grants_access: bool,
+    /// Whether `mgmt prune --keep` skips it, because it grants access and the request lacks its exact name.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub needs_exact_name: bool,
     #[serde(skip)]
     pub graph: GraphNumber,
 }
@@ -120,6 +123,9 @@ fn stay_text(why: &Stay, entry: &Entry) -> String {
         }
         (Stay::Changed, _) if thing.sign.edited_file().is_some() => {
             "it was edited or duplicated. Correct the file by hand".to_owned()
+        }
+        (Stay::Changed, _) if let Sign::Key { user, .. } = &thing.sign => {
+            format!("~{user}/.ssh/authorized_keys2 also lists the key. Remove it from that file by hand")
         }
         (Stay::Found, _) if thing.sign == Sign::Unseen => by_name(
             "it may be pre-existing, since its kind never \
@@ -203,6 +209,14 @@ fn standing_and_text(remnant: &Remnant, grants_access: bool, host: &HostServices
             );
             (if is_usual { RemnantStanding::Prunable } else { RemnantStanding::Doubtful }, text)
         }
+        Verdict::Stay(_) if let Some((user, group)) = remnant.sudo_group(host) => {
+            let text = format!(
+                "still has sudo through its primary group {group}: declare another `group`, or run \
+                 `usermod -g GROUP {}`",
+                quoted_if_needed(user)
+            );
+            (RemnantStanding::Stays, text)
+        }
         Verdict::Stay(why) => {
             let is_needed_login =
                 entry.thing.sign.account().is_some() && matches!(why, Stay::Needed(_)) && stored_doubt.is_none();
@@ -212,14 +226,37 @@ fn standing_and_text(remnant: &Remnant, grants_access: bool, host: &HostServices
     })
 }
 
+impl Remnant {
+    /// Whether it is under `prune:` and lets somebody in, whatever its verdict. May block briefly.
+    pub(super) fn grants_access(&self, host: &Arc<HostServices>) -> bool {
+        (self.is_under_prune && grants_access(&self.entry.thing, host)) || self.sudo_group(host).is_some()
+    }
+
+    /// The user and the primary group through which the user keeps sudo.
+    fn sudo_group(&self, host: &HostServices) -> Option<(&str, String)> {
+        match &self.entry.thing.sign {
+            Sign::User(user) if self.leaves_primary_group => Some((user, primary_sudo_group(user, host)?)),
+            _ => None,
+        }
+    }
+
+    /// Whether it is an SSH key that remains only in `authorized_keys2`, which mgmt never edits.
+    fn is_key_with_copy(&self) -> bool {
+        matches!((&self.entry.thing.sign, &self.verdict), (Sign::Key { .. }, Verdict::Stay(Stay::Changed)))
+    }
+}
+
 impl RemnantRecord {
     pub(super) fn new(remnant: &Remnant, host: &Arc<HostServices>) -> Option<Self> {
         let Remnant { graph, entry: Entry { thing, resource, .. }, verdict, .. } = remnant;
-        // A resource that is about to remove it reports its own failure.
-        let grants_access = remnant.is_under_prune
-            && matches!(verdict, Verdict::Doubtful(_) | Verdict::Stay(_))
-            && remnant.covered_by().is_none()
-            && grants_access(thing, host);
+        let remains = match verdict {
+            Verdict::Stay(Stay::NoRemoval(_)) => true,
+            _ if remnant.is_key_with_copy() => true,
+            // A resource that is about to remove it reports its own failure.
+            Verdict::Doubtful(_) | Verdict::Stay(_) => remnant.covered_by().is_none(),
+            _ => false,
+        };
+        let grants_access = remains && remnant.grants_access(host);
         let (standing, rest) = standing_and_text(remnant, grants_access, host)?;
         let is_said = thing.sign == Sign::Unseen && thing.grants_access && !remnant.entry.is_lost_notification();
         let title = if is_said { "it".to_owned() } else { title(thing, &resource.0) };
@@ -229,6 +266,7 @@ impl RemnantRecord {
             standing,
             text: format!("{title} {rest}"),
             grants_access,
+            needs_exact_name: false,
             graph: *graph,
         })
     }
@@ -248,7 +286,10 @@ pub struct RemnantList {
 
 impl RemnantList {
     pub(super) fn new<'r>(remnants: impl Iterator<Item = &'r Remnant>, host: &Arc<HostServices>) -> Self {
-        let mut records: Vec<_> = remnants.filter_map(|remnant| RemnantRecord::new(remnant, host)).collect();
+        Self::of_records(remnants.filter_map(|remnant| RemnantRecord::new(remnant, host)).collect())
+    }
+
+    pub(super) fn of_records(mut records: Vec<RemnantRecord>) -> Self {
         records.sort_by(|a, b| (a.standing, &a.resource).cmp(&(b.standing, &b.resource)));
         Self { records, ..Self::default() }
     }

@@ -117,6 +117,31 @@ impl PruneRequest {
         }
     }
 
+    fn is_exact_for(&self, remnant: &Remnant) -> bool {
+        self.consent_to(&remnant.entry) == Some(Consent::ExactName)
+    }
+
+    /// Accepting access ends its warning, so it takes the exact name, as revoking it does.
+    fn needs_exact_name(&self, remnant: &Remnant, host: &Arc<HostServices>) -> bool {
+        !self.is_exact_for(remnant) && remnant.grants_access(host)
+    }
+
+    /// Forgets the remnants that stay only for those which are kept. The next run would prune them otherwise.
+    fn keep_needs(&self, ledger: &mut Ledger, graphs: &[GraphNumber], kept: &[Remnant], view: &LocalView<'_>) {
+        let mut others: Vec<_> = graphs.iter().flat_map(|graph| judge(ledger, *graph, unix_ms(), view)).collect();
+        let mut unvisited: Vec<_> = kept.iter().map(|it| (it.name().to_owned(), self.is_exact_for(it))).collect();
+        while let Some((name, is_exact)) = unvisited.pop() {
+            let is_needed = |it: &mut Remnant| {
+                matches!(&it.verdict, Verdict::Stay(Stay::Together(by) | Stay::Linked(by)) if *by == name)
+                    && (is_exact || !it.grants_access(view.host))
+            };
+            for needed in others.extract_if(.., is_needed) {
+                ledger.entries.entry(needed.name().to_owned()).and_modify(|entry| entry.drop_claim(needed.graph));
+                unvisited.push((needed.entry.thing.name, is_exact));
+            }
+        }
+    }
+
     /// Returns the remnants that are meant, of one graph or of all. Those that consent removes are `pruning`.
     ///
     /// # Errors
@@ -139,10 +164,15 @@ impl PruneRequest {
             let mut remnants = self.preview(ledger.clone(), &graphs, &LocalView::new(host, &no_graph, &[]));
             remnants.retain_mut(|remnant| apply_answer(remnant, &answers));
             if self.step == PruneStep::Keep {
-                keep_needs(ledger, &graphs, &remnants, &LocalView::new(host, &no_graph, &[]));
+                remnants.retain(|remnant| !self.needs_exact_name(remnant, host));
+                self.keep_needs(ledger, &graphs, &remnants, &LocalView::new(host, &no_graph, &[]));
             }
             remnants.iter().for_each(|remnant| self.note(ledger, remnant));
-            RemnantList::new(remnants.iter(), host).records
+            let record = |it: &Remnant| {
+                let needs_exact_name = self.needs_exact_name(it, host);
+                Some(RemnantRecord { needs_exact_name, ..RemnantRecord::new(it, host)? })
+            };
+            RemnantList::of_records(remnants.iter().filter_map(record).collect()).records
         };
         if self.step == PruneStep::List { Ok(work(&mut unlocked)) } else { file.change(work) }
     }
@@ -158,19 +188,6 @@ fn apply_answer(remnant: &mut Remnant, answers: &ProbeAnswers) -> bool {
         _ => {}
     }
     true
-}
-
-/// Forgets the remnants that stay only for those which are kept. The next run would prune them otherwise.
-fn keep_needs(ledger: &mut Ledger, graphs: &[GraphNumber], kept: &[Remnant], host: &dyn HostView) {
-    let mut others: Vec<_> = graphs.iter().flat_map(|graph| judge(ledger, *graph, unix_ms(), host)).collect();
-    let mut unvisited: Vec<_> = kept.iter().map(|remnant| remnant.name().to_owned()).collect();
-    while let Some(name) = unvisited.pop() {
-        let is_needed = |it: &mut Remnant| matches!(&it.verdict, Verdict::Stay(Stay::Together(by) | Stay::Linked(by)) if *by == name);
-        for needed in others.extract_if(.., is_needed) {
-            ledger.entries.entry(needed.name().to_owned()).and_modify(|entry| entry.drop_claim(needed.graph));
-            unvisited.push(needed.entry.thing.name);
-        }
-    }
 }
 
 /// How far an agent has come with the removals of its graph.

@@ -125,6 +125,25 @@ access:
     secret='{name: secret, crontab: true, schedule: 0 1 * * *, cmd: echo hunter2, sensitive: true}'
     apply "cron: [$secret, {name: other, crontab: true, schedule: 0 2 * * *, cmd: 'true'}]"; apply "cron: [$secret]"
     says 1 '' grep -r hunter2 /var/lib/mgmt
+  a primary group with sudo is a warning: |
+    useradd bob; warning='warning: remnant user.bob.: the user bob still has sudo through its primary group sudo'
+    apply 'user: [{name: bob, group: sudo}]'
+    says 0 "$warning" apply 'user: [{name: bob}]'
+    says 0 "$warning" apply ''
+    says 0 root su bob -c 'sudo -n whoami'
+    usermod -g bob bob; says 0 'note: remnant user.bob.' apply ''
+  a primary group is no warning if the account expires: |
+    apply 'user: [{name: bob, group: sudo}]'; describe ''
+    says 0 'note: remnant user.bob.' mgmt plan $SITE
+    says 0 'note: remnant user.bob.' apply ''
+  a copy of a pruned key in authorized_keys2 is a warning: |
+    bob_by_hand 0; mv ~bob/.ssh/authorized_keys ~bob/.ssh/authorized_keys2
+    apply "user: [{name: bob, authorized_keys: ['$(key 0)']}]"
+    new="user: [{name: bob, authorized_keys: ['$(key 1)']}]"
+    for run in 1 2; do says 0 'warning: remnant.*authorized_keys2 also lists the key' apply "$new"; done
+    prints 'root root refused' logins bob
+    rm ~bob/.ssh/authorized_keys2; apply "$new"
+    prints '' remnants
   remaining access warns until it ends or is accepted: |
     useradd bob; echo 'bob ALL=NOPASSWD: ALL' >/etc/sudoers.d/bob; echo 'Defaults lecture' >/etc/sudoers.d/options
     printf 'PermitRootLogin no\nPasswordAuthentication yes\n' >/etc/ssh/sshd_config.d/old.conf

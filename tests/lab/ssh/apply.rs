@@ -225,7 +225,7 @@ fn prune_under_one_name(hosts: &SshHosts) {
         &["- file[/etc/two]", "All hosts run version 1."],
     );
     hosts.expect(
-        "mgmt prune --ssh a --keep --yes",
+        "mgmt prune --ssh a 'user[root]' --keep --yes",
         0,
         &["could lock you out", "a: left in place and no longer tracked: "],
     );

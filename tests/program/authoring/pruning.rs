@@ -468,6 +468,46 @@ fn an_agent_prunes_a_rename_at_once_and_a_mere_removal_on_request() {
     assert!(!site.path("c").exists() && !site.ok("status").contains("remnant"));
 }
 
+/// Two files of SSH keys, so that neither is the last one.
+fn site_with_key_files() -> (SiteDirectory, [String; 2]) {
+    let site = site("");
+    site.generate_key("key");
+    let key = site.read("key.pub");
+    let file =
+        |name| format!("{{name: {name}, path: {name}/authorized_keys, parents: true, content: '{}'}}", key.trim());
+    let files = ["anna", "bob"].map(file);
+    (site, files)
+}
+
+#[test]
+fn access_warns_while_its_removal_is_paused() {
+    let (site, [anna, bob]) = site_with_key_files();
+    write_graph(&site, "prune: site", &format!("{anna}, {bob}"));
+    let _agent = start_agent(&site);
+    site.ok("pause file[bob]");
+    write_graph(&site, "prune: site", &format!("{anna}, new"));
+    site.wait_for_output("status", "still grants access: its removal is paused");
+    site.ends(1, "status --check");
+    site.ok("resume --yes");
+    wait_until("the warning ends", || site.mgmt(["status", "--check"]).code == 0);
+    assert!(!site.path("bob/authorized_keys").exists());
+}
+
+#[test]
+fn remaining_access_is_accepted_only_by_its_exact_name() {
+    let (site, [anna, bob]) = site_with_key_files();
+    site.shell("mkdir bob; touch bob/authorized_keys other");
+    write_graph(&site, "prune: site", &format!("{anna}, {bob}, other"));
+    let _agent = start_agent(&site);
+    write_graph(&site, "prune: site", &format!("{anna}, new"));
+    site.wait_for_output("status", "still grants access");
+    assert_has(&site.ok("prune --keep --yes"), &["1 remnant skipped", "no longer tracked: 1 of 1"]);
+    assert_has(&site.ok("prune * --keep --yes"), &["1 remnant skipped"]);
+    site.ends(1, "status --check");
+    site.ok("prune file[bob] --keep --yes");
+    site.ok("status --check");
+}
+
 #[test]
 fn an_edit_of_contents_alone_reaches_the_ledger() {
     let (site, host) = (site(""), site(""));

@@ -1,16 +1,22 @@
 //! The things of an account, and the repairs that end one key, one membership, or its logins.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::UNIX_EPOCH;
 
+use mgmt_engine::Clock;
 use mgmt_engine::redaction::blank_secrets;
 use mgmt_engine::resource::{
     Applied, ApplyContext, CheckContext, CheckResult, Drift, Fault, PlannedEffect, Resource, ResourceTraits,
 };
+use mgmt_host::system::accounts::config_files::{ConfigFiles as _, PresentFiles};
+use mgmt_host::system::accounts::database::AccountUser;
 use mgmt_host::system::accounts::editing::AccountCommand;
 use mgmt_host::system::accounts::shadow::{self, SHADOW_FILE};
+use mgmt_host::system::accounts::sshd_config::{self, SshdClient, SshdConfig};
 use mgmt_host::system::blocking::run_blocking;
 use mgmt_host::system::files::paths_in;
 use mgmt_host::{HostRef, HostServices};
@@ -25,6 +31,9 @@ use crate::traits::KindTraits;
 /// Lower numbers belong to the system.
 const FIRST_PERSON: u32 = 1000;
 const NOBODY: u32 = 65534;
+const SECONDS_PER_DAY: u64 = 86_400;
+/// sshd's default for `AuthorizedKeysFile`.
+pub(crate) const DEFAULT_KEY_FILES: [&str; 2] = [".ssh/authorized_keys", ".ssh/authorized_keys2"];
 /// The name in the saved state of the expiry date that a pruned account had.
 const EARLIER_EXPIRY: &str = "expiry";
 
@@ -41,7 +50,7 @@ pub(super) fn things(name: &str, absent: bool, desired: &Desired, host: &HostSer
         ("shell", desired.shell.is_some()),
         ("comment", desired.comment.is_some()),
         ("home", desired.home.is_some()),
-        ("group", desired.group.is_some() || desired.gid.is_some()),
+        (Thing::PRIMARY_GROUP, desired.group.is_some() || desired.gid.is_some()),
     ]);
     let gives_access = desired.password.is_some() || desired.authorized_keys.is_some();
     let rule = if gives_access { PruneRule::Always } else { PruneRule::IfMade };
@@ -101,6 +110,29 @@ fn group_name(group: &str, host: &HostServices) -> String {
     group.parse().ok().and_then(|gid| host.accounts.group_name(gid)).unwrap_or_else(|| group.to_owned())
 }
 
+/// Whether an account's expiry date has passed. An unreadable date counts as none.
+pub(crate) fn has_expired(name: &str) -> bool {
+    let today = Clock::wall().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs() / SECONDS_PER_DAY;
+    expiry_day(name).is_ok_and(|day| day.is_some_and(|day| day.unsigned_abs() <= today))
+}
+
+/// Whether sshd admits a key through the user's `authorized_keys2`. An unreadable configuration counts as the default.
+fn is_in_second_key_file(user: &AccountUser, fingerprint: &str, host: &HostServices) -> bool {
+    let [_, file] = DEFAULT_KEY_FILES;
+    let Ok(Some(keys)) = PresentFiles.read(&user.home.join(file)) else { return false };
+    if !keys.lines().any(|line| key_fingerprint(line).is_some_and(|key| key == fingerprint)) {
+        return false;
+    }
+    let Ok(Some(config)) = SshdConfig::read(&host.machine.path(sshd_config::MAIN_FILE), &PresentFiles) else {
+        return true;
+    };
+    let groups = BTreeSet::from_iter(user.groups.iter().filter_map(|gid| host.accounts.group_name(*gid)));
+    [false, true].into_iter().any(|meets_other_criteria| {
+        let client = SshdClient { user: &user.name, groups: &groups, meets_other_criteria };
+        config.arguments("authorizedkeysfile", client).is_none_or(|files| files.iter().any(|it| it.ends_with(file)))
+    })
+}
+
 pub(crate) fn presence(sign: &Sign, host: &HostServices) -> Result<Presence, Fault> {
     let user = sign.account().map(|name| host.accounts.local_user(name)).transpose()?.flatten();
     let is_there = match (sign, user) {
@@ -108,7 +140,11 @@ pub(crate) fn presence(sign: &Sign, host: &HostServices) -> Result<Presence, Fau
         (Sign::Member { user, group }, None) => host.accounts.local_groups_of(user)?.contains(&group_name(group, host)),
         (_, None) => false,
         (Sign::Key { fingerprint, .. }, Some(user)) => {
-            user.home.exists() && ssh_directory::would_edit(&user, &KeyRemoval(fingerprint.clone()))?
+            let is_listed = user.home.exists() && ssh_directory::would_edit(&user, &KeyRemoval(fingerprint.clone()))?;
+            if !is_listed && is_in_second_key_file(&user, fingerprint, host) {
+                return Ok(Presence::Changed);
+            }
+            is_listed
         }
         (Sign::Member { group, .. }, Some(user)) => match host.accounts.local_group(&group_name(group, host))? {
             Some(gid) => gid != user.gid && user.groups.contains(&gid),

@@ -174,7 +174,7 @@ pub(in crate::prune) enum Stay {
     Referenced(PathBuf),
     /// The host has too many files to tell that.
     Unsearched,
-    /// It has left under 0.2.0, which has kept it.
+    /// It was removed from the graph under 0.2.0, which kept it.
     BeforeUpgrade,
     /// It is sensitive, and its graph has no `prune:`.
     Sensitive,
@@ -197,12 +197,23 @@ pub(in crate::prune) struct Remnant {
     pub(in crate::prune) verdict: Verdict,
     /// Whether its graph has `prune:`, and it has not left before an upgrade from 0.2.0.
     pub(in crate::prune) is_under_prune: bool,
+    /// Whether it is a user under `prune:` who keeps an undeclared primary group, and whose login is not a remnant.
+    pub(in crate::prune) leaves_primary_group: bool,
     /// The resources that have to succeed before it is removed.
     pub(in crate::prune) waits_for: Vec<StoredId>,
 }
 
 impl Remnant {
-    /// False if only some of its settings have left.
+    pub(in crate::prune) const fn new(
+        graph: GraphNumber,
+        entry: Entry,
+        verdict: Verdict,
+        is_under_prune: bool,
+    ) -> Self {
+        Self { graph, entry, verdict, is_under_prune, leaves_primary_group: false, waits_for: Vec::new() }
+    }
+
+    /// False if only some of its settings were removed from the graph.
     pub(in crate::prune) fn has_left(&self) -> bool {
         self.entry.departure(self.graph).is_some()
     }

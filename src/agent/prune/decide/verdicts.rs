@@ -25,7 +25,7 @@ pub(in crate::prune) fn judge(ledger: &Ledger, graph: GraphNumber, now_ms: u64, 
             None => Verdict::Stay(Stay::Dropped),
         };
         let is_under_prune = prunes && entry.departure(graph).is_some_and(|it| it.is_recent);
-        Some(Remnant { graph, entry: entry.clone(), verdict, is_under_prune, waits_for: Vec::new() })
+        Some(Remnant::new(graph, entry.clone(), verdict, is_under_prune))
     };
     let mut remnants: Vec<_> = ledger.entries.values().filter_map(remnant).collect();
     let unnamed = remnants.iter().filter(|it| it.verdict == Verdict::Prune && !it.is_named());
@@ -58,7 +58,29 @@ pub(in crate::prune) fn judge(ledger: &Ledger, graph: GraphNumber, now_ms: u64, 
             remnant.verdict = Verdict::Silent;
         }
     }
+    if prunes {
+        mark_primary_groups(&mut remnants);
+    }
     remnants
+}
+
+/// No removal can change a primary group. A login that is a remnant too is pruned, or has its own warning.
+fn mark_primary_groups(remnants: &mut [Remnant]) {
+    let login = |it: &Remnant| match &it.entry.thing.sign {
+        Sign::Login(user) if it.verdict != Verdict::Silent => Some(user.clone()),
+        _ => None,
+    };
+    let logins: BTreeSet<_> = remnants.iter().filter_map(login).collect();
+    for remnant in remnants {
+        let Entry { thing, dropped, .. } = &remnant.entry;
+        let Sign::User(user) = &thing.sign else { continue };
+        let is_dropped = dropped.iter().any(|it| it == Thing::PRIMARY_GROUP);
+        let is_undeclared = match remnant.has_left() {
+            true => remnant.is_under_prune && (is_dropped || thing.has_setting(Thing::PRIMARY_GROUP)),
+            false => is_dropped,
+        };
+        remnant.leaves_primary_group = is_undeclared && !logins.contains(user);
+    }
 }
 
 /// Whether nothing about the thing itself keeps it.
@@ -112,7 +134,7 @@ fn judge_alone(
     }))
 }
 
-/// What the ledger knows about units, whether they have left or not.
+/// What the ledger knows about units, whether they are still declared or not.
 struct KnownUnits<'l> {
     resources: BTreeSet<&'l StoredId>,
     /// The template units that mgmt has created.

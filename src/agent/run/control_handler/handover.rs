@@ -141,7 +141,7 @@ impl AgentControlHandler {
         }
     }
 
-    /// Unlike a single run, an agent waits for a missing disk or a flapping resource for ever. That is no work.
+    /// Unlike a single run, an agent waits forever for a missing disk or a flapping resource. Waiting is not work.
     fn has_work(&self) -> bool {
         let is_awaited = || {
             let health = self.health();
@@ -165,7 +165,7 @@ impl AgentControlHandler {
                 (ending, duration),
                 &vertices,
                 &health,
-                self.pruner.remnants(),
+                self.remnants(),
             ),
         }
     }

@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::AgentControlHandler;
 use crate::deploy::agent_state::graph_choice::SiteSwitch;
 use crate::deploy::messages::HOST_ANSWER_BYTES_MAX;
-use crate::prune::{Operator, PruneAnswer, PruneOptions, PruneProgress, PruneRequest, PruneStep, Runner};
+use crate::prune::{Operator, PruneAnswer, PruneOptions, PruneProgress, PruneRequest, PruneStep, RemnantList, Runner};
 
 /// With these two, the list of remnants and the result of pruning them each fit into an answer.
 const REMNANTS_BYTES_MAX: usize = HOST_ANSWER_BYTES_MAX / 2;
@@ -58,6 +58,12 @@ impl AgentControlHandler {
                 self.remnants_changed.notified().await;
             }
         }
+    }
+
+    /// The remnants as the status reports them. Blocks.
+    pub(super) fn remnants(&self) -> RemnantList {
+        let snapshot = self.pruner.has_remnants().then(|| self.snapshot_where(|it| !it.state.is_right()));
+        self.pruner.remnants_during(snapshot.as_ref())
     }
 
     /// Adds the service and the version that it runs.

@@ -94,7 +94,7 @@ impl AgentControlHandler {
             ));
         }
         let with_advice = |text: String| if text.contains("`mgmt prune") { text } else { text + ". See `mgmt prune`" };
-        warnings.extend(self.pruner.remnants().warnings().into_iter().map(with_advice));
+        warnings.extend(self.remnants().warnings().into_iter().map(with_advice));
         warnings.extend(self.deploys.leftover_remarks().0);
         warnings
     }
@@ -116,7 +116,7 @@ impl AgentControlHandler {
         let mut notes = self.graph_warnings.lock().clone();
         notes.extend(self.guards.objections(&self.engine).notes);
         notes.extend(self.awaits_quiet_site.lock().then(|| crate::prune::QUIET_SITE_NOTE.to_owned()));
-        notes.extend(self.pruner.remnants().notes());
+        notes.extend(self.remnants().notes());
         notes.extend(self.polled_note());
         let etcd = self.etcd_listener.lock().clone();
         notes.extend(etcd.iter().flat_map(|listener| listener.notes(&self.host)));

@@ -23,6 +23,8 @@ use crate::service::selector::ResourceSelector;
 
 pub use host::ActionHost;
 
+pub(crate) const NEEDS_ADMIN: &str = "this query requires a host with the admin role: specify one with --via";
+
 /// An action, with the type of its answer. Hosts of other releases read this, so variants and fields are only added.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
@@ -100,9 +102,7 @@ impl HostAction {
         match (carrier, self.permission()) {
             (Carrier::Socket, _) if self.is_decision() => Some(NEEDS_SIGNATURE),
             (Carrier::Socket, _) | (Carrier::Admin, Permission::Admin) => None,
-            (Carrier::Member | Carrier::Signed, Permission::Admin) => {
-                Some("this query requires a host with the admin role: specify one with --via")
-            }
+            (Carrier::Member | Carrier::Signed, Permission::Admin) => Some(NEEDS_ADMIN),
             (Carrier::Admin | Carrier::Member, _) => Some(NEEDS_SIGNATURE),
             (Carrier::Signed, _) => None,
         }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use mgmt_base::json::to_json;
+use mgmt_base::json::{json_size, to_json};
 use mgmt_base::time::unix_ms;
 use mgmt_consensus::RaftMember;
 use mgmt_mesh::messages::printable;
@@ -12,7 +12,7 @@ use serde_json::Value;
 use tokio::task::block_in_place;
 
 use super::planning::{PlanReader, without_diffs};
-use crate::action::{Carrier, HostAction};
+use crate::action::{Carrier, HostAction, NEEDS_ADMIN};
 use crate::content_hash::ContentHash;
 use crate::deploy::agent_state::command_results::{COMMANDS_MAX, still_counts};
 use crate::deploy::messages::{BriefPause, BriefStatus, FleetAnswer, FleetQuestion, HOST_ANSWER_BYTES_MAX};
@@ -37,9 +37,9 @@ impl AgentControlHandler {
                 let is_admin = node.setup.query_server.is_admin(from);
                 FleetAnswer::Answer(to_json(block_in_place(|| self.brief_status(is_admin))))
             }
-            FleetQuestion::Facts(..) if !node.setup.query_server.is_admin(from) => FleetAnswer::Refused(
-                "this query requires a host with the admin role: specify one with --via".to_owned(),
-            ),
+            FleetQuestion::Facts(..) if !node.setup.query_server.is_admin(from) => {
+                FleetAnswer::Refused(NEEDS_ADMIN.to_owned())
+            }
             FleetQuestion::Facts(_, None) => FleetAnswer::Answer(block_in_place(|| self.facts())),
             FleetQuestion::Facts(_, Some(name)) => match block_in_place(|| self.facts())
                 .pointer(&format!("/{}", name.replace('.', "/")))
@@ -55,7 +55,7 @@ impl AgentControlHandler {
                 self.answer_unsigned(from, action, carrier, time_ms).await
             }
         };
-        match to_json(&answer).to_string().len() {
+        match json_size(&answer) {
             ..=HOST_ANSWER_BYTES_MAX => answer,
             _ => FleetAnswer::Refused(format!(
                 "the response exceeds {} KiB: run the command on the host",

@@ -7,7 +7,7 @@ use std::time::Duration;
 use mgmt_base::control::host_report::HostDetails;
 use mgmt_base::control::mesh::{JsonBytes, MeshControlReply};
 use mgmt_base::failure::{Exit, Failure};
-use mgmt_base::json::to_json;
+use mgmt_base::json::{json_size, to_json};
 use mgmt_base::time::unix_ms;
 use mgmt_consensus::RaftMember;
 use mgmt_mesh::messages::printable;
@@ -238,7 +238,7 @@ async fn ask(
             // The command asks these hosts again.
             Some(Ok(FleetAnswer::Answer(_))) if bytes > ROUND_BYTES_MAX => FleetAnswer::Pending,
             Some(Ok(answer)) => {
-                bytes += to_json(&answer).to_string().len();
+                bytes += json_size(&answer);
                 answer
             }
             Some(Err(Failure { exit: Exit::Outdated, message })) => {

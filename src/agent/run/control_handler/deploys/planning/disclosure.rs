@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
-use mgmt_base::json::to_json;
+use mgmt_base::json::{json_size, to_json};
 use mgmt_engine::{Graph, Id};
 use mgmt_resources::kinds::file::closed_directory;
 use serde::Deserialize as _;
@@ -59,21 +59,17 @@ pub(crate) fn without_diffs(answer: FleetAnswer) -> FleetAnswer {
     FleetAnswer::Answer(to_json(plan))
 }
 
-fn size(value: &impl serde::Serialize) -> usize {
-    to_json(value).to_string().len()
-}
-
 /// Shortens the longest diffs first, and leaves out entries only if they do not fit even without diffs.
 pub(super) fn fit(mut plan: HostPlan) -> HostPlan {
     let Some(mut entries) = plan.entries.take() else { return plan };
     for entry in &mut entries {
         entry.text = entry.text.chars().take(TEXT_CHARS_MAX).collect();
     }
-    let room = PLAN_BYTES_MAX.saturating_sub(size(&plan));
+    let room = PLAN_BYTES_MAX.saturating_sub(json_size(&plan));
     let mut diff_bytes_max = room;
     loop {
         let shortened: Vec<_> = entries.iter().map(|entry| with_diff_within(entry, diff_bytes_max)).collect();
-        if size(&shortened) <= room || diff_bytes_max == 0 {
+        if json_size(&shortened) <= room || diff_bytes_max == 0 {
             let fitting = first_within(shortened, room);
             return HostPlan { more_entries: entries.len() - fitting.len(), entries: Some(fitting), ..plan };
         }
@@ -98,7 +94,7 @@ fn with_diff_within(entry: &PlanEntry, bytes_max: usize) -> PlanEntry {
 fn first_within(entries: Vec<PlanEntry>, mut room: usize) -> Vec<PlanEntry> {
     let mut numbered: Vec<_> = entries.into_iter().enumerate().collect();
     numbered.sort_by_key(|(_, entry)| entry.mark.min(PlanMark::Change));
-    numbered.retain(|(_, entry)| room.checked_sub(size(entry) + 1).inspect(|rest| room = *rest).is_some());
+    numbered.retain(|(_, entry)| room.checked_sub(json_size(entry) + 1).inspect(|rest| room = *rest).is_some());
     numbered.sort_by_key(|(number, _)| *number);
     numbered.into_iter().map(|(_, entry)| entry).collect()
 }
@@ -114,7 +110,7 @@ mod tests {
 
     fn fitted(entries: Vec<PlanEntry>) -> HostPlan {
         let plan = fit(HostPlan { entries: Some(entries), ..HostPlan::default() });
-        assert!(size(&FleetAnswer::Answer(to_json(&plan))) <= HOST_ANSWER_BYTES_MAX);
+        assert!(json_size(&FleetAnswer::Answer(to_json(&plan))) <= HOST_ANSWER_BYTES_MAX);
         plan
     }
 

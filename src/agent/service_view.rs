@@ -65,14 +65,14 @@ impl ServiceView {
         })
     }
 
-    /// The view for a copy that is about to replace the site of the service. It moves from the first directory to
-    /// the second then.
+    /// The view for a copy that is about to replace the agent's site. The copy then moves from the first directory
+    /// to the second.
     #[must_use]
     pub fn for_copy(self, later_move: Option<[String; 2]>) -> Self {
         Self { later_move, ..self }
     }
 
-    /// The commands that the service has run since the boot, for a plan.
+    /// The commands that the agent ran since boot, for a plan.
     pub fn boot_records(&self, host_directory: &Path) -> BootRecords {
         BootRecords::read_only(host_directory, self.later_move.clone())
     }

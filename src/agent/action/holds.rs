@@ -76,11 +76,11 @@ impl Hold {
         let mut held = all_held(host.directory())?;
         held.retain(|held| match HoldKind::of(held) {
             HoldKind::Removal => is_about(held, &names),
-            // It has to be named, so that consent to an upgrade during an outage creates no account.
+            // It needs a target, so that confirming an upgrade during an outage creates no account.
             HoldKind::LocalAccount => !targets.is_empty() && is_about(held, &names),
             HoldKind::Upgrade | HoldKind::UpgradeWithError => targets.is_empty() || is_about(held, &names),
         });
-        // An unfinished repair has to be named, so that consent to an upgrade does not cover half a migration.
+        // An unfinished repair needs a target, so that confirming an upgrade does not cover half a migration.
         let mut unfinished = if targets.is_empty() {
             Vec::new()
         } else {

@@ -253,7 +253,7 @@ impl HostDeploys {
         })
     }
 
-    /// What keeps the host from receiving deploys. Only monitoring heeds it.
+    /// What keeps the host from receiving deploys. Only monitoring uses it.
     pub(crate) fn site_conditions(&self) -> Vec<HostCondition> {
         let Some(site) = self.obedience().filter(|_| self.takes_versions) else { return Vec::new() };
         let turn =
@@ -279,7 +279,7 @@ impl HostDeploys {
         *self.retry.lock() = Some(RetryRequest::Made);
         self.obedience_changed.notify_one();
         let is_open = || self.retry.lock().is_some();
-        // A host that was left behind lacks nothing during the trial.
+        // A host that was left behind lacks nothing during verification.
         let is_undecided = || self.condition().is_some() || self.state.lock().trial.is_some();
         while is_open() && is_undecided() && self.mesh.node().is_some() && is_unpaused() {
             tokio::time::sleep(RETRY_POLL_INTERVAL).await;

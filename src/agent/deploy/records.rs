@@ -155,7 +155,7 @@ pub struct HostPermit {
     pub group: String,
     /// False if the deploy continues without this host.
     pub is_open: bool,
-    /// Whether a host of the group is good already, so that the shorter soak of the manifest applies.
+    /// Whether a host of the group already passed verification, so that the manifest's shorter soak applies.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_later: bool,
 }
@@ -263,7 +263,7 @@ pub struct HostReport {
 }
 
 impl HostReport {
-    /// Whether this is the host's last good version.
+    /// Whether this is the host's last verified version.
     pub fn runs_version(&self, manifest: &Signed<DeployManifest>) -> bool {
         self.runs == Some((manifest.number, manifest.hash()))
     }

@@ -35,7 +35,7 @@ fn shown(path: &Path) -> String {
 }
 
 impl SiteOrigin {
-    /// A `graph.yaml` brings its directory. A graph with another name may be one of many, and is copied alone.
+    /// A `graph.yaml` is copied with its directory. A graph with another name may be one of many, and is copied alone.
     ///
     /// # Errors
     /// There is no such graph, or it is outside `root`.

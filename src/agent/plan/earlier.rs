@@ -28,8 +28,8 @@ pub struct EarlierRuns {
 }
 
 impl EarlierRuns {
-    /// Reads what the state directory of a host holds for this graph, which stands for `owners`. Every plan starts from this. An agent passes its
-    /// `engine`, which also knows what could not be stored.
+    /// Reads what the state directory of a host holds for this graph, which stands for `owners`. Every plan starts
+    /// from this. An agent passes its `engine`, which also knows what could not be stored.
     ///
     /// # Errors
     /// The file of failed repairs is unreadable or too new.

@@ -62,7 +62,7 @@ impl PlannedPackages {
         self.later.may_wait_for(self.later.rank(number), self.later.rank(package))
     }
 
-    /// A package that would be installed and may bring what this vertex lacks; the nearest one, if there are several.
+    /// A package that would be installed and may provide what this vertex lacks; the nearest, if there are several.
     pub(super) fn planned_for(&self, number: usize, incoming: &[(usize, bool)]) -> Option<PlannedPackage> {
         let direct = incoming.iter().find_map(|(from, _)| self.installed.get(from));
         let earlier = direct.or_else(|| incoming.iter().find_map(|(from, _)| self.before[*from].as_ref()));

@@ -120,7 +120,7 @@ impl PruneInput<'_> {
             let path = tree.source.strip_prefix(&directory).unwrap_or(&tree.source);
             inputs.files.insert(path.to_owned(), format!("{TREE_DIGEST}{}", tree.digest));
         }
-        // What the graph writes into its own directory is no edit.
+        // What the graph writes into its own directory is not an edit.
         let written = self.relations.iter().flat_map(ResourceRelations::written_paths);
         written.filter_map(|path| path.strip_prefix(&directory).ok()).for_each(|path| _ = inputs.files.remove(path));
         inputs

@@ -61,7 +61,7 @@ fn has_no_entries(directory: &str) -> bool {
 }
 
 /// The names of the parts that are not pruned themselves, but whose lines go with another part. That happens when two
-/// declarations have described the same line.
+/// resources declared the same line.
 pub(super) fn parts_taken_along<'r>(all: &'r [Remnant], host: &Arc<HostServices>) -> BTreeSet<&'r str> {
     let mut by_file = BTreeMap::<_, (Vec<_>, Vec<_>)>::new();
     for remnant in all {

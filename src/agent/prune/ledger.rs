@@ -118,7 +118,7 @@ pub(super) struct Departure {
     pub(super) usage: Option<Usage>,
     /// Whether its removal has entered a graph. It stays there until it has succeeded and notified.
     pub(super) is_begun: bool,
-    /// False if it has left under 0.2.0. An upgrade removes no such remnant, and warns of none.
+    /// False if it was removed from the graph under 0.2.0. An upgrade neither prunes such a remnant nor warns of it.
     #[serde(default)]
     pub(super) is_recent: bool,
     /// Narrows [`Doubt::LastAccess`]: it is the login of a pre-existing account that has other credentials.

@@ -21,7 +21,7 @@ const PROBES_MAX: usize = 100;
 const CONCURRENT_MAX: usize = 4;
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Whether the kinds in a site's directory may run. Those of a site that has only been read, or that has run earlier, may not.
+/// Whether the kinds in a site's directory may run. They may not if the site was only read, or no longer runs.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum SiteKinds {
     Trusted,

@@ -1,4 +1,4 @@
-//! Loads the first graph of a run that is not the service, once nobody is writing its files.
+//! Loads the first graph of `mgmt run` or `mgmt apply`, once nobody is writing its files.
 
 use std::sync::Arc;
 

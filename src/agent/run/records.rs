@@ -171,14 +171,14 @@ impl HostRecords {
         receiver
     }
 
-    /// Notes that the next difference of these resources comes from the operator's site, and is no drift.
+    /// Notes that the next difference of these resources comes from the operator's site, and is not drift.
     pub(super) fn expect_new_sources(&self, readers: BTreeSet<Id>) {
         if let Some(attendant) = &mut *self.attendant.lock() {
             attendant.with_new_sources = readers;
         }
     }
 
-    /// Whether that was noted for this resource. It says so once.
+    /// Whether [`Self::expect_new_sources`] listed this resource. True only once.
     pub(super) fn take_new_source(&self, id: &Id) -> bool {
         self.attendant.lock().as_mut().is_some_and(|it| !it.queue.is_closed() && it.with_new_sources.remove(id))
     }

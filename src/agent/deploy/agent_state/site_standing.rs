@@ -17,7 +17,7 @@ pub(super) struct SiteStanding<'a> {
     pub(super) state: &'a HostDeployState,
     /// Its report on a version that it has not tried.
     pub(super) offer: Option<&'a OfferReport>,
-    /// The newest deploy; `None` while the host is no member of a mesh.
+    /// The newest deploy; `None` while the host is not in a mesh.
     pub(super) turn: Option<DeployTurn>,
     pub(super) is_grace_over: bool,
     pub(super) now_ms: u64,

@@ -139,7 +139,7 @@ fn check_version(
 
 /// How long a host must still wait that has known a manifest for `known_for`. Invented reports cannot hurry it.
 ///
-/// `running` are the files of its last good version. The same files need no canary, unless they now may remove more.
+/// `running` are the files of its last verified version. The same files need no canary, unless they may remove more.
 pub fn time_to_wait(
     manifest: &DeployManifest,
     host: &str,

@@ -1,6 +1,6 @@
 //! Records the groups of the account with which the operator tests the login, and restores them in a rollback.
 //!
-//! A rollback leaves all other accounts alone: it must not give back rights that a version has revoked. But an operator
+//! A rollback leaves all other accounts alone: it must not restore access that a version revoked. But an operator
 //! who has lost `sudo` could not deploy the fix. Comparing before and after covers every way to lose a group.
 
 use std::collections::BTreeSet;

@@ -54,7 +54,7 @@ struct PreparedVersion {
 #[derive(Debug)]
 struct OfferRound {
     offer: SiteOffer,
-    /// The files of the host's last good version of this site.
+    /// The files of the host's last verified version of this site.
     running: Option<BundleId>,
     /// The versions that are left.
     versions: VecDeque<OfferedVersion>,

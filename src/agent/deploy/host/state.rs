@@ -51,7 +51,7 @@ pub struct VerificationBaseline {
     /// The groups of that login's account.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub login_groups: Option<LoginGroups>,
-    /// Whether its permit said that a host of its group was good already.
+    /// Whether its permit said that a host of its group already passed verification.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_later: bool,
 }

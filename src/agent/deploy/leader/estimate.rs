@@ -50,7 +50,7 @@ pub fn estimate_rollout(
     };
     let mut turn = DeployTurn { number: manifest.number, state: TurnState::Open, logins, ..DeployTurn::default() };
     let mut now = RolloutTime::default();
-    // The indices of the active hosts, by the time at which they become good.
+    // The indices of the active hosts, by the time at which they pass verification.
     let mut active = BTreeMap::<RolloutTime, Vec<usize>>::new();
     loop {
         let mut step = decide_rollout(manifest, &turn, &hosts, Duration::ZERO);

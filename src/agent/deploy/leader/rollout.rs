@@ -112,7 +112,7 @@ impl RolloutHost {
 struct Rollout<'r> {
     manifest: &'r DeployManifest,
     hosts: Vec<(&'r RolloutHost, HostProgress)>,
-    /// The groups in which a host is good.
+    /// The groups in which a host passed verification.
     verified_groups: BTreeSet<&'r str>,
     step: RolloutStep,
 }

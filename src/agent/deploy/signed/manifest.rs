@@ -43,7 +43,7 @@ pub struct DeployPolicy {
     /// Further checks. They stand apart, so that older hosts can take the versions that have none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub limited_checks: Vec<LimitedCheck>,
-    /// The soak of a host whose group has a good host already. 0.2.0 rejects a manifest that has this field.
+    /// The soak of a host whose group has a verified host. 0.2.0 rejects a manifest that has this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub later_soak_ms: Option<u64>,
 }

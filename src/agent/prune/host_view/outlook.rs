@@ -92,7 +92,7 @@ impl<'a> Outlook<'a> {
         self.users.generators.get(file).map(|number| (FutureContents::Unknown, *number))
     }
 
-    /// With the numbers of the resources that bring that about.
+    /// Also returns the numbers of the resources that cause the change.
     pub(super) fn contents(&self, file: &Path) -> io::Result<(FutureContents, Vec<usize>)> {
         if self.removed.contains(file) {
             return Ok((FutureContents::Gone, Vec::new()));

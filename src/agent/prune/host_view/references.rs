@@ -90,7 +90,7 @@ impl<'p> Targets<'p> {
         let lines = text.trim_start_matches('\u{feff}').lines();
         for line in lines.filter(|line| line.contains('/') && !is_comment(line.as_bytes())) {
             let line = line.trim().split(" #").next().unwrap_or_default().split("\t#").next().unwrap_or_default();
-            // What follows a variable is no absolute path.
+            // What follows a variable is not an absolute path.
             let words = line.replace("}/", "$/").replace(['[', ']', '{', '}', '\\'], " ");
             paths_in_line(&words, None).for_each(|word| self.add(&word, &mut found));
             let spelled_out = self.with_separators.iter().filter(|path| line.contains(&*path.to_string_lossy()));

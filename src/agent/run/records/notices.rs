@@ -24,7 +24,7 @@ const GATHER_TIME: Duration = Duration::from_millis(100);
 /// A terminal gets at most this many notices in [`LIMIT_TIME`].
 const NOTICES_MAX: usize = 3;
 const LIMIT_TIME: Duration = Duration::from_secs(60);
-/// Each notice has a thread, which a shell with hanging memory can block for good.
+/// Each notice has a thread, which can block forever while it reads the memory of a hung shell.
 const THREADS_MAX: usize = 32;
 
 /// How a repair relates to the path that was changed.
@@ -35,7 +35,7 @@ enum Extent {
     Part,
     /// The resource manages a directory above the path.
     Member,
-    /// The resource is no file, although it may be stored in one.
+    /// The resource is not a file, although it may be stored in one.
     Other,
 }
 

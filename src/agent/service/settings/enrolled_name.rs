@@ -1,6 +1,6 @@
 //! Binds the name from `mgmt enroll` to a machine id, so that a clone does not act as its original.
 //!
-//! The binding is `PREFIX/.enrolled`. It is no setting, because older releases reject unknown keys. It is separate from
+//! The binding is `PREFIX/.enrolled`. It is not a setting, as older releases reject unknown keys. It is separate from
 //! `PREFIX/.name`, which any `mgmt run` overwrites, and whose id may be outdated when a host is upgraded.
 
 use std::io;

@@ -314,7 +314,7 @@ impl AgentControlHandler {
     }
 
     /// What the running engine leaves to the planned graph. Also returns the resources that already fail and that a new
-    /// version does not change: they are no change of that version.
+    /// version does not change: they do not count as changes of that version.
     fn earlier_runs(
         &self,
         planned: &PlannedGraph<'_>,

@@ -78,7 +78,7 @@ If the `below` line is not found, the insertion fails. Existing lines are not mo
 
 `below` and `above` also limit where mgmt looks for existing lines. For example, `above: 'Match '` makes mgmt ignore the
 `Match` sections of sshd_config, and `below: '[mysqld]'` makes it ignore the sections before `[mysqld]`. `below_match`
-only chooses where to insert, and so does `below` for a line that has neither `starts` nor `match`.
+only chooses where to insert.
 
 ## Writing the file
 
@@ -214,7 +214,8 @@ fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResourc
 
 fn build_edit(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResource, Vec<ParamProblem>> {
     let mut problems = Vec::new();
-    let removal = Declaration::absent(INFO.name, context.name, params, &["path", "line", "marker", "above", "check"]);
+    let identifying = ["path", "line", "marker", "below", "above", "check"];
+    let removal = Declaration::absent(INFO.name, context.name, params, &identifying);
     let setting = Declaration::absent(INFO.name, context.name, params, &["starts", "match", "below", "above"]).params;
     let path = parse_path(params, &mut problems);
     if let Some(replacement) = params.text("replace") {
@@ -417,8 +418,10 @@ fn take_line(params: &mut Params, field: &'static str, problems: &mut Vec<ParamP
 
 #[cfg(test)]
 mod tests {
+    use mgmt_engine::resource::{Cause, MendedIn};
+
     use super::*;
-    use crate::bed::TestBed;
+    use crate::bed::{TestBed, TestCheckResult, check_resource};
 
     #[test]
     fn invalid_parameters_are_refused_with_one_reason() {
@@ -495,6 +498,34 @@ mod tests {
             assert!(result.contains(wanted.err().unwrap_or("right")), "{expression}: {result}");
             assert_eq!(bed.read("f").unwrap(), wanted.unwrap_or(before), "{expression}");
         }
+    }
+
+    #[tokio::test]
+    async fn a_line_that_is_only_above_its_anchor_is_held_after_an_upgrade() {
+        let bed = TestBed::new();
+        let (plain, selected) = (&[][..], &[("starts", "k=")][..]);
+        for (others, before, wanted) in [
+            (plain, "k=1\n[b]\n", Some(MendedIn::V0_3)),
+            (plain, "[b]\n", None),
+            (&[("state", "absent")], "k=1\n[b]\nk=1\n", None),
+            (selected, "k=1\n[b]\n", None),
+        ] {
+            std::fs::write(bed.path("f"), before).unwrap();
+            let pairs = [&[("path", "f"), ("line", "k=1"), ("below", "[b]")], others].concat();
+            let resource = bed.build(&INFO, &build, &pairs).unwrap().resource;
+            let Ok(TestCheckResult::Drifted(drift)) = check_resource(&resource, Cause::First).await else {
+                panic!("no drift for {pairs:?} in {before:?}")
+            };
+            assert_eq!(drift.mended_in(), wanted, "{pairs:?} in {before:?}");
+        }
+    }
+
+    #[test]
+    fn pruning_removes_only_the_line_below_its_anchor() {
+        let bed = TestBed::new();
+        let built = bed.build(&INFO, &build, &[("path", "f"), ("line", "k=1"), ("below", "[b]")]).unwrap();
+        let removal = crate::remnants::part_removal(&built.relations.things.0.unwrap()[0], &bed.host).unwrap();
+        assert_eq!(removal.edit(b"k=1\n[b]\nk=1\n").unwrap(), b"k=1\n[b]\n");
     }
 
     #[test]

@@ -26,8 +26,8 @@ use mgmt_host::system::paths::remote_mounts;
 use tokio::sync::{Mutex, MutexGuard};
 
 use mgmt_engine::resource::{
-    self, Applied, ApplyContext, CheckContext, CheckResult, Fault, FaultEffect, PackageOverlap, Purpose, RepairTarget,
-    Resource as _, ResourceWatch, Signal,
+    self, Applied, ApplyContext, CheckContext, CheckResult, Fault, FaultEffect, MendedIn, PackageOverlap, Purpose,
+    RepairTarget, Resource as _, ResourceWatch, Signal,
 };
 
 use crate::kind::BuildContext;
@@ -86,6 +86,11 @@ pub(crate) trait FileEdit: PartialEq + fmt::Debug + Send + Sync + 'static {
         None
     }
 
+    /// For contents that need a new version: see [`resource::Drift::mended_in`].
+    fn mended_in(&self, _before: &[u8]) -> Option<MendedIn> {
+        None
+    }
+
     /// See [`FilePart::take_place_of`].
     fn take_place_of(&self, _: &FormerBlock, _contents: &[u8]) -> bool {
         false
@@ -137,6 +142,7 @@ pub(crate) struct PartDrift {
     file_drift: FileDrift,
     difference: Option<&'static str>,
     overlap: PackageOverlap,
+    mended_in: Option<MendedIn>,
 }
 
 impl fmt::Display for PartDrift {
@@ -163,6 +169,10 @@ impl resource::Drift for PartDrift {
 
     fn edited_file(&self) -> Option<&Path> {
         Some(&self.file_drift.desired.path)
+    }
+
+    fn mended_in(&self) -> Option<MendedIn> {
+        self.mended_in
     }
 }
 
@@ -258,6 +268,7 @@ impl<E: FileEdit> PartlyManagedFile<E> {
                 file_drift: FileDrift::sync_pending(&self.file.desired),
                 difference: None,
                 overlap: PackageOverlap::None,
+                mended_in: None,
             };
             return Ok(if unsynced { CheckResult::Drifted(sync_drift()) } else { CheckResult::Converged });
         };
@@ -269,6 +280,7 @@ impl<E: FileEdit> PartlyManagedFile<E> {
                 true if self.edit.new_version(None) == Ok(None) => PackageOverlap::ChangesOptional,
                 true => PackageOverlap::ChangesRequired,
             },
+            mended_in: before.as_ref().and_then(|before| self.edit.mended_in(before)),
         }))
     }
 

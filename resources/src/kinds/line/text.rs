@@ -1,9 +1,9 @@
-//! Edits the text of a file so that one part is right. Pure. The meaning of the other lines does not matter.
+//! Edits the text of a file so that one part is as declared. Pure. The meaning of the other lines does not matter.
 
 use std::path::Path;
 use std::sync::OnceLock;
 
-use mgmt_engine::resource::Fault;
+use mgmt_engine::resource::{Fault, MendedIn};
 use mgmt_host::system::lines::TextLines;
 use mgmt_host::system::lines::change::TextChange;
 use mgmt_host::system::lines::pattern::{EditedLines, LinePattern};
@@ -101,6 +101,15 @@ impl FileEdit for PartEdit {
         })
     }
 
+    /// 0.2.0 accepted a line without `starts` or `match` anywhere in the file, even above `below`.
+    fn mended_in(&self, before: &[u8]) -> Option<MendedIn> {
+        let (ManagedPart::Line { versions: None, .. }, InsertPosition::Below(_)) = (&self.part, &self.position) else {
+            return None;
+        };
+        let anywhere = Self { position: InsertPosition::End, ..self.clone() };
+        (anywhere.new_version(Some(before)) == Ok(None)).then_some(MendedIn::V0_3)
+    }
+
     fn take_place_of(&self, former: &FormerBlock, contents: &[u8]) -> bool {
         let ManagedPart::Block { lines: wanted, begin, .. } = &self.part else { return false };
         let mut is_renamed = false;
@@ -166,9 +175,7 @@ impl PartEdit {
         let is_other_version = |body: &[u8]| versions.is_some_and(|versions| versions.matches(body));
         let is_active_version = |body: &[u8]| versions.is_some_and(|versions| versions.matches_active(body));
         let start = match &self.position {
-            InsertPosition::Below(text) if versions.is_some() => {
-                self.find_place(lines, text).map_or(0, |number| number + 1)
-            }
+            InsertPosition::Below(text) => self.find_place(lines, text).map_or(0, |number| number + 1),
             _ => 0,
         };
         let end = match &self.position {
@@ -423,7 +430,7 @@ mod tests {
         let former = PartEdit { position: InsertPosition::Before("z".to_owned()), ..line("b") };
         assert_eq!((edited(&former, "z\nb\n"), edited(&former, "a\nz\n")), ("=".into(), "a\nb\nz\n".into()));
         assert_eq!(edited(&after("[s]"), "[s] x\n[s]\n"), "[s] x\n[s]\nb\n", "an equal line comes first");
-        assert_eq!(edited(&after("z"), "b\nz\n"), "=", "an existing line is not moved");
+        assert_eq!(edited(&after("z"), "z\na\nb\n"), "=", "an existing line is not moved");
         let hidden = PartEdit { sensitive: true, ..after("y") };
         assert_eq!(edited(&hidden, "z\n"), "cannot add the text: the file has no line '(hidden)' to insert it below");
     }
@@ -481,6 +488,20 @@ mod tests {
         assert_eq!(edited(&below, "port=3307\n[mysqld]\n"), "port=3307\n[mysqld]\nport=3307\n");
         let after = port(InsertPosition::After("[mysqld]".into()));
         assert_eq!(edited(&after, file), "[client]\nport=3307\n[mysqld]\n");
+    }
+
+    #[test]
+    fn below_also_limits_the_search_for_a_plain_line() {
+        let below = PartEdit { position: InsertPosition::Below("[s]".into()), ..line("b") };
+        assert_eq!(edited(&below, "b\n[s]\n"), "b\n[s]\nb\n");
+        assert_eq!(edited(&below, "b\n"), "=", "without the anchor, all lines count");
+        let absent = PartEdit { absent: true, ..below };
+        assert_eq!(edited(&absent, "b\n[s]\nb\n"), "b\n[s]\n");
+        // Puppet's `after` and Ansible's `insertafter` only choose where to insert.
+        let pattern = LinePattern::expression("s").unwrap();
+        for position in [InsertPosition::BelowMatch(pattern), InsertPosition::After("[s]".into())] {
+            assert_eq!(edited(&PartEdit { position, ..line("b") }, "b\n[s]\n"), "=");
+        }
     }
 
     #[test]

@@ -112,11 +112,11 @@ file, the resource fails.
 
 ## Permissions
 
-Without `mode`, a new file copied from `source` gets the source's permissions, minus write access for the group and
-others. When mgmt copies a whole directory, new files keep the source's write access for the group and others. An
-existing file keeps its permissions, but becomes executable if the source is executable. When mgmt copies a private
-source over a world-readable file, the plan and the log warn you to set `mode`. A plan shows a file's contents only if
-the file is world-readable.
+Without `mode`, a new copy of `source` gets the source's permissions, minus write access for the group and others.
+With `recurse`, so does an existing entry that has its world-writable source's permissions. Sticky directories keep
+their write access. Any other existing file keeps its permissions, but becomes executable if the source is executable.
+When mgmt copies a private source over a world-readable file, the plan and the log warn you to set `mode`. A plan shows
+a file's contents only if the file is world-readable.
 
 ## ACLs, capabilities and SELinux
 

@@ -76,6 +76,11 @@ pub(super) fn kept_bits(ids: OwnerIds, stat: &Stat) -> u32 {
     if drops_set_id { permission_bits(stat) & !0o6000 } else { permission_bits(stat) }
 }
 
+/// The permission bits that a new copy takes from its source: it is as private, but only its owner can write to it.
+pub(super) const fn copied_bits(source_bits: u32) -> u32 {
+    source_bits & !0o022
+}
+
 /// The permission bits of a copy that follows its source in being executable. A copy that is executable already stays
 /// so.
 pub(super) const fn executable_as(bits: u32, source_bits: u32) -> u32 {

@@ -18,6 +18,7 @@ use crate::kind::{
     self, BuildContext, DependencyKey, GraphPaths, OwnedState, ParamProblem, Params, ResourceRelations, StateDetails,
 };
 use crate::kinds::common::check_command::CheckCommand;
+use crate::kinds::file::attributes::copied_bits;
 use crate::kinds::file::contents::DesiredContents;
 use crate::kinds::file::desired::options::{FileOptions, parse_mode};
 use crate::kinds::file::modes::FileMode;
@@ -399,7 +400,7 @@ impl FileSpec {
 
     /// The desired mode of a directory, or of any other entry.
     pub(super) fn mode_for(&self, is_directory: bool) -> Option<&FileMode> {
-        self.options.directory_mode.as_ref().filter(|_| is_directory).or(self.mode.as_ref())
+        self.options.mode_for(self.mode.as_ref(), is_directory)
     }
 
     /// The last part of the path.
@@ -417,9 +418,8 @@ impl FileSpec {
         let default = match &self.entry_type {
             DesiredType::Directory(_) => DIRECTORY_MODE,
             _ if !self.options.source_modes => FILE_MODE,
-            // A copy is as private as its source, but never writable by others.
             DesiredType::File(contents @ DesiredContents::CopyOf(_)) => {
-                contents.source_bits().map_or(FILE_MODE, |bits| bits & DIRECTORY_MODE)
+                contents.source_bits().map_or(FILE_MODE, copied_bits)
             }
             DesiredType::File(contents) => contents.source_bits().map_or(FILE_MODE, |bits| bits & FILE_MODE),
             _ => FILE_MODE,

@@ -12,7 +12,9 @@ use std::sync::Arc;
 use rustix::fs::{FileType, OFlags, Stat};
 use rustix::thread::CapabilitySet;
 
-use mgmt_engine::resource::{ContentChange, DriftParts, PackageOverlap, PlannedEffect, Removals, RepairTarget};
+use mgmt_engine::resource::{
+    ContentChange, DriftParts, MendedIn, PackageOverlap, PlannedEffect, Removals, RepairTarget,
+};
 use mgmt_host::gates::rights;
 use mgmt_host::system::accounts::Accounts;
 use mgmt_host::system::files::security::SecurityAttribute;
@@ -327,6 +329,11 @@ impl mgmt_engine::resource::Drift for FileDrift {
         } else {
             DriftParts::default()
         }
+    }
+
+    fn mended_in(&self) -> Option<MendedIn> {
+        (self.repair == FileRepair::Members && self.steps.iter().all(|step| step.only_closes_copy))
+            .then_some(MendedIn::V0_3)
     }
 
     fn changed_paths(&self) -> Option<Vec<PathBuf>> {

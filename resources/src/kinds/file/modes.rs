@@ -4,7 +4,7 @@
 const PERMISSION_MASK: u32 = 0o7777;
 const SET_UID: u32 = 0o4000;
 const SET_GID: u32 = 0o2000;
-const STICKY: u32 = 0o1000;
+pub(super) const STICKY: u32 = 0o1000;
 /// The longest symbolic mode. Testing whether it is stable takes one try for each set of bits, and the mode may come
 /// from another host.
 const SYMBOLIC_BYTES_MAX: usize = 64;

@@ -20,20 +20,22 @@ use rustix::io::Errno;
 
 use crate::kinds::file::TreeError;
 use crate::kinds::file::attributes::{
-    OwnerIds, check_chown, check_repairable, executable_as, file_type, kept_bits, permission_bits,
+    OwnerIds, check_chown, check_repairable, copied_bits, executable_as, file_type, kept_bits, permission_bits,
 };
 use crate::kinds::file::compared::{ContentsMemory, is_worth_remembering};
 use crate::kinds::file::contents::ContentStream;
 use crate::kinds::file::desired::options::FileOptions;
 use crate::kinds::file::desired::{DIRECTORY_MODE, FILE_MODE};
 use crate::kinds::file::entry_ref::EntryRef;
-use crate::kinds::file::modes::FileMode;
+use crate::kinds::file::modes::{FileMode, STICKY};
 use crate::kinds::file::other_resources::MembersOfOthers;
 use crate::kinds::file::protected::{PathRelation, ProtectedPaths, is_mount_point};
 use crate::kinds::file::remove::{DEPTH_MAX, contains_mount, open_subdirectory, unsorted_names};
 use crate::kinds::file::stale_temp::{is_in_use, is_temporary};
 use crate::kinds::file::tree::names::{ignores_case, present_names};
 use crate::kinds::file::tree::watched::DueMembers;
+
+const WORLD_WRITABLE: u32 = 0o002;
 
 /// One change below the managed directory. Steps are sorted so that they can be carried out in order.
 #[derive(Debug)]
@@ -43,6 +45,8 @@ pub(super) struct TreeStep {
     pub(super) action: TreeAction,
     /// Whether the present entry has to be removed first.
     pub(super) remove_first: bool,
+    /// Whether it only removes the write access that a copy got from a world-writable source. 0.2.0 ignored that.
+    pub(super) only_closes_copy: bool,
 }
 
 /// What a step does.
@@ -73,6 +77,7 @@ impl fmt::Display for TreeStep {
             _ if self.remove_first => "has a different file type",
             TreeAction::Directory(_) | TreeAction::Copy { replaces: None, .. } => "missing",
             TreeAction::Copy { .. } | TreeAction::Link(_) => "differs",
+            TreeAction::SetAttributes(_) if self.only_closes_copy => "is world-writable, like its source",
             TreeAction::SetAttributes(_) => "has a different owner, group or mode",
             TreeAction::Remove => "will be deleted",
         };
@@ -288,14 +293,13 @@ impl TreeComparison<'_> {
         let is_directory = present.is_some_and(|stat| file_type(stat) == FileType::Directory);
         if !is_directory {
             let remove_first = self.must_remove_first(relative, name, target_dir, present, true)?;
-            let bits = if self.options.source_modes { permission_bits(wanted) } else { DIRECTORY_MODE };
-            self.add_step(relative, TreeAction::Directory(self.new_bits(bits, FileType::Directory)), remove_first);
+            self.add_step(relative, TreeAction::Directory(self.bits_of_new_copy(wanted)), remove_first);
             return self.walk_below(relative, Some(&source_dir), None, depth);
         }
         let Some(target_dir) = target_dir else { unreachable!("something was found in it") };
         match open_subdirectory(target_dir, Path::new(name)) {
             Ok(directory) => {
-                self.check_attributes(relative, name, target_dir, (present, None))?;
+                self.check_attributes(relative, name, target_dir, (present, Some(wanted)))?;
                 self.walk_below(relative, Some(&source_dir), Some(&directory), depth)
             }
             Err(TreeError(Errno::XDEV)) => {
@@ -328,12 +332,12 @@ impl TreeComparison<'_> {
             }
             check_chown(&path, self.ids.or_present(stat), None)?;
             let mode = self.wanted_bits(stat, Some(wanted));
+            let mode = if self.is_open_copy(relative, stat, wanted) { copied_bits(mode) } else { mode };
             self.add_step(relative, TreeAction::Copy { mode, replaces: Some(*stat) }, false);
             return Ok(());
         }
         let remove_first = self.must_remove_first(relative, name, target_dir, present, false)?;
-        let bits = if self.options.source_modes { permission_bits(wanted) & 0o777 } else { FILE_MODE };
-        let mode = self.new_bits(bits, FileType::RegularFile);
+        let mode = self.bits_of_new_copy(wanted);
         self.add_step(relative, TreeAction::Copy { mode, replaces: None }, remove_first);
         Ok(())
     }
@@ -495,13 +499,45 @@ impl TreeComparison<'_> {
         }
         let (path, wanted_bits) = (self.root.join(relative), self.wanted_bits(stat, source));
         let has_bits = file_type(stat) == FileType::Symlink || permission_bits(stat) == wanted_bits;
-        if has_bits && self.ids.differing_from(stat).is_empty() {
+        let has_attributes = has_bits && self.ids.differing_from(stat).is_empty();
+        let is_open = source.is_some_and(|source| self.is_open_copy(relative, stat, source));
+        if has_attributes && !is_open {
             return Ok(());
         }
         let entry = EntryRef { dir: target_dir.as_fd(), name: Path::new(name), path: &path, confined: self.confined };
         check_repairable(entry, self.ids, stat)?;
-        self.add_step(relative, TreeAction::SetAttributes(wanted_bits), false);
+        let bits = if is_open { copied_bits(wanted_bits) } else { wanted_bits };
+        self.add_step(relative, TreeAction::SetAttributes(bits), false).only_closes_copy = has_attributes;
         Ok(())
+    }
+
+    /// The permission bits of a new file or directory.
+    fn bits_of_new_copy(&self, source: &Stat) -> u32 {
+        let member_type = file_type(source);
+        let (default, source_bits) = match member_type {
+            FileType::Directory => (DIRECTORY_MODE, permission_bits(source)),
+            _ => (FILE_MODE, permission_bits(source) & 0o777),
+        };
+        let bits = match self.options.mode_for(self.mode, member_type == FileType::Directory) {
+            _ if !self.options.source_modes => default,
+            // An octal mode limits the write access itself.
+            Some(FileMode::Exact(_)) if self.scope.attributes => source_bits,
+            // Such a directory is shared on purpose, like /tmp.
+            _ if source_bits & STICKY != 0 => source_bits,
+            _ => copied_bits(source_bits),
+        };
+        self.new_bits(bits, member_type)
+    }
+
+    /// Whether a member has the permissions of its world-writable source, although no resource declares its mode.
+    fn is_open_copy(&self, relative: &Path, present: &Stat, source: &Stat) -> bool {
+        let (bits, member_type) = (permission_bits(present) & (STICKY | 0o777), file_type(present));
+        bits & (STICKY | WORLD_WRITABLE) == WORLD_WRITABLE
+            && bits == permission_bits(source) & (STICKY | 0o777)
+            && member_type != FileType::Symlink
+            && self.options.follows_source_mode()
+            && self.options.mode_for(self.mode, member_type == FileType::Directory).is_none()
+            && !relative.ancestors().any(|path| self.others.decide_attributes_in(path))
     }
 
     /// The desired permission bits of a present member.
@@ -524,10 +560,11 @@ impl TreeComparison<'_> {
         }
     }
 
-    fn add_step(&mut self, relative: &Path, action: TreeAction, remove_first: bool) {
+    fn add_step(&mut self, relative: &Path, action: TreeAction, remove_first: bool) -> &mut TreeStep {
         let touch = if matches!(action, TreeAction::SetAttributes(_)) { Touch::Attributes } else { Touch::Whole };
         self.still_due.add(relative, touch);
-        self.steps.push(TreeStep { path: relative.to_path_buf(), action, remove_first });
+        self.steps.push(TreeStep { path: relative.to_path_buf(), action, remove_first, only_closes_copy: false });
+        self.steps.last_mut().expect("a step was just added")
     }
 
     fn source_fault(&self, relative: &Path, error: Errno) -> Fault {

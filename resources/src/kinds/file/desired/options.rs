@@ -69,7 +69,16 @@ impl FileOptions {
         self.any_type || !self.replace
     }
 
-    /// Whether an existing copy becomes executable with its source.
+    /// Chooses between `mode` and `directory_mode`.
+    pub(in crate::kinds::file) fn mode_for<'a>(
+        &'a self,
+        mode: Option<&'a FileMode>,
+        is_directory: bool,
+    ) -> Option<&'a FileMode> {
+        self.directory_mode.as_ref().filter(|_| is_directory).or(mode)
+    }
+
+    /// Whether the permissions of an existing copy depend on those of its source.
     pub(in crate::kinds::file) const fn follows_source_mode(&self) -> bool {
         self.source_modes && self.replace
     }

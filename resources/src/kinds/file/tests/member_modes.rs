@@ -60,3 +60,56 @@ fn source_modes_also_applies_to_a_single_file() {
         assert_eq!(bench.mode(path), 0o644);
     }
 }
+
+/// A bench with a source tree that everyone can write to.
+fn bench_with_open_source() -> Bench {
+    let bench = bench_with_source();
+    for (name, mode) in [("from/d", 0o777), ("from/d/private", 0o666), ("from/script", 0o775)] {
+        bench.set_mode(name, mode);
+    }
+    bench
+}
+
+#[test]
+fn a_new_copy_takes_write_access_from_its_source_only_with_an_octal_mode() {
+    for (pairs, modes) in [
+        (&[][..], [0o755, 0o755, 0o644, 0o755]),
+        (&[("mode", "u+r")], [0o755, 0o755, 0o644, 0o755]),
+        (&[("directory_mode", "0777")], [0o777, 0o777, 0o644, 0o755]),
+        (&[("mode", "0775")], [0o775, 0o775, 0o664, 0o775]),
+    ] {
+        assert_eq!(copy_with(&bench_with_open_source(), pairs), modes, "{pairs:?}");
+    }
+    let bench = bench_with_open_source();
+    bench.set_mode("from/d", 0o1777);
+    assert_eq!(copy_with(&bench, &[])[1], 0o1777);
+}
+
+#[test]
+fn a_world_writable_copy_is_closed_with_an_upgrade_hold() {
+    let bench = bench_with_open_source();
+    let open_copy = || {
+        copy_with(&bench, &[]);
+        for (name, mode) in [("to/d", 0o777), ("to/d/private", 0o666), ("to/script", 0o775)] {
+            bench.set_mode(name, mode);
+        }
+    };
+    open_copy();
+    let repair = bench.pending_repair(&COPY);
+    assert_eq!(
+        repair.to_string(),
+        "d is world-writable, like its source, d/private is world-writable, like its source"
+    );
+    assert_eq!(repair.mended_in(), Some(mgmt_engine::resource::MendedIn::V0_3));
+    assert_eq!(copy_with(&bench, &[("source_modes", "false")]), [0o755, 0o777, 0o666, 0o775]);
+    assert_eq!(copy_with(&bench, &[]), [0o755, 0o755, 0o644, 0o775]);
+
+    open_copy();
+    bench.write("from/d/private", "changed");
+    assert_eq!(bench.pending_repair(&COPY).mended_in(), None, "0.2.0 would also have repaired this tree");
+    assert_eq!(copy_with(&bench, &[]), [0o755, 0o755, 0o644, 0o775]);
+
+    bench.set_mode("to/d", 0o1777);
+    bench.set_mode("to/d/private", 0o646);
+    assert_eq!(copy_with(&bench, &[]), [0o755, 0o1777, 0o646, 0o775], "these modes are not the source's");
+}

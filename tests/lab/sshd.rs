@@ -86,6 +86,12 @@ fn a_new_port_takes_effect_under_a_socket_or_is_reported() {
         assert_eq!(open, Vec::from_iter(ports.iter().map(u16::to_string)).join(" "), "{before}:\n{output}");
         assert!(!output.contains("warning"), "{output}");
     }
+    // A daemon-reload closes the port of an idle socket whose port has changed, but leaves the socket active.
+    host.sh("systemctl stop ssh; echo 'Port 23' >/etc/ssh/sshd_config.d/00-port.conf; systemctl daemon-reload");
+    host.expect_apply("svc: [{name: ssh.socket, state: running}]", 0, &["does not listen on port 23: restarted"]);
+    host.sh("ssh-keyscan -p 23 -t ed25519 127.0.0.1 | grep -q .");
+    assert_eq!(move_ports(&host, &[25], "ssh", "state: running").1, "25");
+
     let socket_run = || host.sh("systemctl show -p InvocationID ssh.socket");
     let before = socket_run();
     host.sh("echo >>/etc/ssh/sshd_config.d/00-port.conf");

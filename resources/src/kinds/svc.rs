@@ -87,7 +87,8 @@ the service still has its old environment.
 A socket-activated service gets its port from its socket unit. On Ubuntu, a generator copies sshd's `Port` into
 `ssh.socket`. When you notify such a service or its socket, mgmt performs a daemon-reload first. If the socket's
 addresses changed, mgmt restarts the socket and the running service. A service with `refresh: reload` or `refreshcmd`
-keeps its old port. If another program listens on sshd's new port, the resource fails without a restart.
+keeps its old port. If another program listens on sshd's new port, the resource fails without a restart. With
+`state: running`, mgmt also restarts an active socket that does not listen on its TCP ports.
 
 If `ssh.socket` still listens on different ports than sshd's configuration sets, mgmt warns. That happens on Debian,
 which has no such generator: set `ListenStream=` in a drop-in of the socket, or stop and disable the socket.
@@ -312,12 +313,25 @@ impl Svc {
                     self.confirm_running("restart", &ApplyContext::for_cause(context.cause)).await?;
                 }
                 self.warn_of_triggers(&unit).await?;
-                Ok(CheckResult::Converged)
+                // A refresh restarts the socket anyway.
+                let lost_ports = if context.refresh_pending { BTreeSet::new() } else { self.lost_ports(&unit).await? };
+                Ok(match lost_ports.is_empty() {
+                    true => CheckResult::Converged,
+                    false => CheckResult::Drifted(UnitDrift { lost_ports, ..UnitDrift::default() }),
+                })
             }
             UnitDecision::Wait(awaited) => Ok(CheckResult::not_ready(awaited)),
             UnitDecision::Drifted(drift) => {
                 Ok(CheckResult::Drifted(UnitDrift { is_notified: context.refresh_pending, ..drift }))
             }
+        }
+    }
+
+    /// The TCP ports of a socket unit that should be open, but are not.
+    async fn lost_ports(&self, unit: &SystemdUnit) -> Result<BTreeSet<u16>, Fault> {
+        match self.desired.state {
+            Some(RunState::Running) => sockets::lost_ports(unit, self.session, self.manager()).await,
+            _ => Ok(BTreeSet::new()),
         }
     }
 

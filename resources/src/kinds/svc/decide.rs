@@ -1,10 +1,13 @@
 //! Compares a unit with its desired state and decides what to do. Pure.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::path::PathBuf;
 
-use mgmt_engine::resource::{self, PackageOverlap, PlannedEffect, RepairTarget};
+use mgmt_engine::resource::{self, MendedIn, PackageOverlap, PlannedEffect, RepairTarget};
 use mgmt_host::system::systemd::{ActiveState, LoadState, SystemdUnit};
+
+use super::sockets::list_ports;
 
 /// The ends of systemd's errors for a name that it can load only after a reload: that of a running unit whose file was
 /// missing for a while (`EBUSY`), and a new alias of a loaded unit (`EEXIST`).
@@ -93,6 +96,8 @@ pub(super) struct UnitDrift {
     pub(super) mask: bool,
     pub(super) start: bool,
     pub(super) stop: bool,
+    /// The TCP ports on which an active socket unit does not listen. If there are any, they are the only difference.
+    pub(super) lost_ports: BTreeSet<u16>,
     /// The present enablement state, such as `static`, for messages.
     pub(super) file_state: String,
     pub(super) failed: bool,
@@ -132,6 +137,9 @@ impl fmt::Display for UnitDrift {
         if self.stop {
             differences.push("is running, wanted stopped".to_owned());
         }
+        if !self.lost_ports.is_empty() {
+            differences.push(format!("is active, but does not listen on port {}", list_ports(&self.lost_ports)));
+        }
         f.write_str(&differences.join("; "))
     }
 }
@@ -146,6 +154,10 @@ impl resource::Drift for UnitDrift {
             true => PackageOverlap::ChangesOptional,
             false => PackageOverlap::ChangesRequired,
         }
+    }
+
+    fn mended_in(&self) -> Option<MendedIn> {
+        (!self.lost_ports.is_empty()).then_some(MendedIn::V0_3)
     }
 
     /// No planned effects: systemd manages the links that enable units, and what a service writes is unknown.
@@ -176,7 +188,7 @@ pub(super) fn decide(desired: &DesiredUnitState, unit: &SystemdUnit) -> Result<U
         Some(state) => decide_run_state(state, unit, &mut drift)?,
         None => None,
     };
-    // Differences that do not conflict with the running job are repaired at once.
+    // Differences that do not conflict with the running job are repaired immediately.
     Ok(match awaited {
         _ if !drift.is_empty() => UnitDecision::Drifted(drift),
         Some(awaited) => UnitDecision::Wait(awaited.to_owned()),

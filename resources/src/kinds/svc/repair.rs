@@ -87,12 +87,27 @@ impl Svc {
             let started = started.map_err(|fault| fault.after_change(!summaries.is_empty()))?;
             refreshed = started.is_some();
             summaries.extend(started);
+        } else if !is_notified && self.unit.ends_with(".socket") {
+            // A daemon-reload of this repair may have closed a port too.
+            let reopened = self.reopen_ports(context).await;
+            summaries.extend(reopened.map_err(|fault| fault.after_change(!summaries.is_empty()))?);
         }
         summaries.extend(stopped);
         if summaries.is_empty() {
             return Ok(Applied::Unchanged);
         }
         Ok(Applied::Changed { summary: summaries.join(", ").into(), refreshed })
+    }
+
+    /// Restarts an active socket that does not listen on its ports, and returns the summary.
+    async fn reopen_ports(&self, context: &ApplyContext) -> Result<Option<String>, Fault> {
+        let unit = self.read_unit().await?;
+        if self.lost_ports(&unit).await?.is_empty() {
+            return Ok(None);
+        }
+        self.run_check(context).await?;
+        let sockets = PortSockets::of(&unit, self.session, &self.host).await?;
+        Ok((!sockets.update(Some(&unit.id), context).await?.is_empty()).then(|| "restarted".to_owned()))
     }
 
     async fn set_startup(&self, drift: &UnitDrift) -> Result<Option<&'static str>, Fault> {

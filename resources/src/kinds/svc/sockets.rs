@@ -24,6 +24,9 @@ const SYSTEMD_PID: u32 = 1;
 const SSH_SOCKETS: [&str; 2] = ["ssh.socket", "sshd.socket"];
 /// The dependencies of a socket through which systemd restarts other units along with it.
 const RESTARTED_ALONG: [&str; 3] = ["RequiredBy", "BoundBy", "ConsistsOf"];
+/// With other values of these properties, a socket's listeners are not in the host's TCP tables.
+const LISTENER_DEFAULTS: [(&str, &str); 3] =
+    [("PrivateNetwork", "false"), ("NetworkNamespacePath", ""), ("SocketProtocol", "0")];
 
 /// What a socket unit listens on, by type and address.
 #[derive(Debug, PartialEq, Eq)]
@@ -50,6 +53,35 @@ impl Addresses {
     fn has_port(&self) -> bool {
         !self.tcp_ports().is_empty() || !self.ports("Datagram").is_empty()
     }
+}
+
+pub(super) fn list_ports(ports: &BTreeSet<u16>) -> String {
+    Vec::from_iter(ports.iter().map(u16::to_string)).join(" and ")
+}
+
+/// The TCP ports on which an active socket unit does not listen. A daemon-reload closes the old port of a changed
+/// socket without opening the new one, and the unit stays active.
+pub(super) async fn lost_ports(
+    unit: &SystemdUnit,
+    session: bool,
+    manager: &ServiceManager,
+) -> Result<BTreeSet<u16>, Fault> {
+    if !unit.id.ends_with(".socket") || unit.active != ActiveState::Active {
+        return Ok(BTreeSet::new());
+    }
+    let wanted = Addresses(manager.listen_addresses(&unit.id).await?).tcp_ports();
+    if wanted.is_empty() {
+        return Ok(wanted);
+    }
+    for (property, default) in LISTENER_DEFAULTS {
+        if manager.type_property(&unit.id, property).await?.is_some_and(|value| value != default) {
+            return Ok(BTreeSet::new());
+        }
+    }
+    let listeners = run_blocking(TcpListeners::read).await??;
+    // Another program may have the port. systemd keeps its own listeners open even while their service runs.
+    let of_systemd = if session { None } else { listeners.ports_of(SYSTEMD_PID) };
+    Ok(&wanted - &of_systemd.unwrap_or_else(|| listeners.ports()))
 }
 
 #[derive(Debug)]
@@ -124,9 +156,9 @@ impl<'a> PortSockets<'a> {
             Err(error) => return Ok(Some(format!("mgmt cannot compare sshd's ports with those of {name}: {error}"))),
         };
         let actual = self.addresses(name).await?.tcp_ports();
-        let listed = |ports: &BTreeSet<u16>| Vec::from_iter(ports.iter().map(u16::to_string)).join(" and ");
         Ok((!wanted.is_empty() && wanted != actual).then(|| {
-            format!("sshd's port {} is not in effect: {name} listens on port {}", listed(&wanted), listed(&actual))
+            let (wanted, actual) = (list_ports(&wanted), list_ports(&actual));
+            format!("sshd's port {wanted} is not in effect: {name} listens on port {actual}")
         }))
     }
 
@@ -181,7 +213,7 @@ impl<'a> PortSockets<'a> {
             None => Ok(()),
             Some(port) => Err(Fault::new(format!(
                 "another program listens on port {port}, so mgmt did not restart {socket}. Choose another port, or \
-                 stop that program (`ss -ltnp` names it). Until then, a daemon-reload or a reboot can take SSH down"
+                 stop that program (`ss -ltnp` shows it). Until then, a daemon-reload or a reboot can take SSH down"
             ))),
         }
     }

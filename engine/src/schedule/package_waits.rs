@@ -117,10 +117,11 @@ impl Schedule {
             return MissingOutcome::WouldWait(format!("would wait for {package}: {fault}"));
         }
         let is_package_or_after = |package: &u32| *package == slot || self.successors.of(*package).any(|to| to == slot);
-        if self.packages.slots.iter().any(is_package_or_after) {
+        // If the resource was OK before, something deleted what it needs, and no order of resources would help.
+        if self.vertices[slot as usize].has_succeeded() || self.packages.slots.iter().any(is_package_or_after) {
             return MissingOutcome::Fail(fault.clone());
         }
-        // Nothing says that a failed package has to do with it, so that is only named as a fact.
+        // Nothing says that a failed package has to do with it, so the message only mentions that failure.
         let failed = self.package_in_state(slot, LastCheck::Failed);
         let failed = failed.map(|id| format!(" ({id} failed)")).unwrap_or_default();
         MissingOutcome::Fail(Fault::missing(format!(

@@ -143,7 +143,7 @@ pub(crate) struct ScheduledVertex {
     refresh_done: u64,
     /// When the first event came since the vertex was last clean.
     raised_at: Option<Moment>,
-    /// When it was last found or made right, unless a later check has left a difference.
+    /// When it was last found OK or repaired, unless a later check left drift unrepaired.
     right_at: Option<Moment>,
     /// See [`Report::drift_start`](crate::report::Report::drift_start).
     pub(crate) drift_start: Option<Moment>,
@@ -263,6 +263,11 @@ impl ScheduledVertex {
     /// Whether its last check has ended with nothing left that may be repaired.
     pub(crate) fn was_right(&self) -> bool {
         matches!(self.last_check, LastCheck::Clean | LastCheck::WouldChange | LastCheck::Deferred)
+    }
+
+    /// Whether it is OK, or was OK before its current failure.
+    pub(crate) const fn has_succeeded(&self) -> bool {
+        self.right_at.is_some()
     }
 
     /// Whether its last repair had to wait only because other repairs have just run.

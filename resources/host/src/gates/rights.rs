@@ -86,6 +86,6 @@ impl Gate for RightsGate {
         let accounts = &self.host.accounts;
         let user = self.users.iter().find(|name| accounts.uid(name) != Ok(geteuid().as_raw()));
         let other = user.or_else(|| self.groups.iter().find(|name| !accounts.gid(name).is_ok_and(is_member)))?;
-        Some(format!("acting as the user {other} may need root"))
+        Some(format!("acting as the user or group {other} may need root"))
     }
 }

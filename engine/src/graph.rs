@@ -198,7 +198,7 @@ impl Graph {
     }
 
     /// Lets a change of `from` refresh `to`, without ordering the two: `to` may run first. The refresh follows when all
-    /// late notifiers of `to` are clean.
+    /// late notifiers of `to` are OK.
     pub fn notify_late(&mut self, from: usize, to: usize) {
         self.late_notifications.push(Edge::dependency(from, to, true));
     }

@@ -184,7 +184,7 @@ pub trait Drift: Display + Debug + Send + 'static {
         self.inner()?.content_change()
     }
 
-    /// Whether the contents list the SSH keys that may log in. A plan names those keys even if it hides the contents.
+    /// Whether the contents list the SSH keys that may log in. A plan lists those keys even if it hides the contents.
     fn lists_ssh_keys(&self) -> bool {
         self.inner().is_some_and(Drift::lists_ssh_keys)
     }
@@ -240,7 +240,7 @@ pub trait Drift: Display + Debug + Send + 'static {
     }
 }
 
-/// A release that mended rules of kinds. The number is the revision of those rules, and is stored on hosts.
+/// A release that fixed how kinds detect drift. The number is the revision of those rules, and is stored on hosts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MendedIn {
     V0_2 = 1,

@@ -707,7 +707,7 @@ impl Schedule {
         true
     }
 
-    /// Whether it has a turn, and its next check is expected to find it right.
+    /// Whether it has a turn, and its next check is expected to find no drift.
     fn only_confirms(&self, slot: u32) -> bool {
         let vertex = &self.vertices[slot as usize];
         let is_repairing =
@@ -715,7 +715,7 @@ impl Schedule {
         vertex.creation_turn.is_some() && (vertex.was_right() || is_repairing) && !vertex.has_pending_refresh()
     }
 
-    /// Whether more than such checks wait for it, directly or behind them.
+    /// Whether any work other than confirming checks waits for this vertex, directly or indirectly.
     fn holds_up_work(&self, slot: u32) -> bool {
         let (mut unvisited, mut visited) = (vec![slot], BTreeSet::new());
         while let Some(slot) = unvisited.pop() {

@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::params::{ParamValue, Params};
 
-/// The usual way to remove a thing that is never pruned.
+/// The usual way to remove a thing that is never pruned. Ledgers store these remedies, and reports reword them.
 pub const WRITE_ABSENT: &str = "describe it with `state: absent`";
 /// The way for a kind without such a state.
 pub const BY_HAND: &str = "take it back by hand";

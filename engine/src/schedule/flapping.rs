@@ -14,15 +14,15 @@ pub const REPAIRS_MAX: usize = 20;
 /// … within this time. With more, something else must be changing it too: the vertex is contested.
 pub const REPAIRS_WITHIN: Duration = Duration::from_secs(10);
 const REPAIR_DELAY_MAX: Duration = Duration::from_secs(5 * 60);
-/// Slow repairs get more time, so that this number of them counts as a fight if they take up half of it.
+/// Slow repairs get more time, so that this number of them counts as flapping if they take up half of it.
 const REPAIR_TIMES_MAX: u32 = 2 * REPAIRS_MAX as u32 + 2;
 /// A contested vertex is no longer contested after this time without a change from outside.
 pub const FLAPPING_QUIET_TIME: Duration = Duration::from_secs(60);
-/// More than [`REPAIRS_MAX`] repairs of different parts are no fight. To save CPU they start at least this far apart, …
+/// More than [`REPAIRS_MAX`] repairs of different parts are not flapping. To save CPU they start this far apart, …
 const PACE_MIN: Duration = Duration::from_millis(250);
 /// … and this many times as far as the last one took.
 const PACE_FACTOR: u32 = 4;
-/// Of a repair with more parts, those with the lowest hashes are remembered. In a fight, those are the same each time.
+/// Of a repair with more parts, those with the lowest hashes are remembered. Flapping parts recur among them.
 const REMEMBERED_PARTS_MAX: usize = 64;
 
 #[derive(Debug, Clone, Default)]

@@ -1,7 +1,7 @@
 //! Refreshes over [late notifications](Graph::notify_late), whose receiver runs before its notifiers.
 //!
-//! The receiver stays clean while it is owed such a refresh, because its notifiers may depend on it. The refresh is
-//! delivered once all late notifiers are clean, or earlier for a vertex that depends on both the receiver and a notifier.
+//! The receiver stays OK while it is owed such a refresh, because its notifiers may depend on it. The refresh is
+//! delivered once all late notifiers are OK, or earlier for a vertex that depends on both the receiver and a notifier.
 
 use std::collections::BTreeSet;
 

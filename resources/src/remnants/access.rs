@@ -33,9 +33,9 @@ const GRANTING_KEYWORDS: [(&str, &[&str]); 15] = [
     ("trustedusercakeys", &["none"]),
 ];
 
-const DROP_IN_DIRECTORIES: [&str; 2] = ["/etc/sudoers.d", "/etc/ssh/sshd_config.d"];
+const DROP_IN_DIRECTORIES: [&str; 2] = [sudoers::DROP_IN_DIRECTORY, sshd_config::DROP_IN_DIRECTORY];
 
-/// The sorts of files that decide about access.
+/// The types of files that control access.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AccessFile {
     Sudoers,
@@ -49,16 +49,16 @@ impl AccessFile {
         let name = path.file_name()?.to_string_lossy();
         // Public keys are no grant in these files.
         let lists_hosts = ["known_hosts", "ssh_host_", "revoked", "ssh_config"].iter().any(|it| name.contains(it));
-        if path == Path::new(sudoers::MAIN_FILE) || path.starts_with("/etc/sudoers.d") {
+        if path == Path::new(sudoers::MAIN_FILE) || path.starts_with(sudoers::DROP_IN_DIRECTORY) {
             Some(Self::Sudoers)
-        } else if path == Path::new(sshd_config::MAIN_FILE) || path.starts_with("/etc/ssh/sshd_config.d") {
+        } else if path == Path::new(sshd_config::MAIN_FILE) || path.starts_with(sshd_config::DROP_IN_DIRECTORY) {
             Some(Self::SshdConfig)
         } else {
             (has_part("authorized_keys") || (path.starts_with("/etc/ssh") && !lists_hosts)).then_some(Self::Keys)
         }
     }
 
-    /// That of a file elsewhere, to which a link in a drop-in directory leads.
+    /// The type of a file that a symlink in a drop-in directory points to.
     fn linked_to(file: &Path) -> Option<Self> {
         let mut entries = DROP_IN_DIRECTORIES.iter().flat_map(|it| paths_in(Path::new(it)).unwrap_or_default());
         Self::at(&entries.find(|link| link.is_symlink() && link.canonicalize().is_ok_and(|target| target == file))?)
@@ -72,7 +72,7 @@ impl AccessFile {
         }
     }
 
-    /// That of a file whose contents were managed, or of a part.
+    /// The type of a file whose contents were managed, or of the file that contains a part.
     pub fn of(thing: &Thing) -> Option<Self> {
         match (&thing.sign, &thing.rule) {
             (Sign::Directory | Sign::Container, _) => None,
@@ -135,7 +135,7 @@ pub fn primary_sudo_group(name: &str, host: &HostServices) -> Option<String> {
     policy.map_or(true, |policy| policy.full_sudo("", &BTreeSet::from([group.clone()])).is_some()).then_some(group)
 }
 
-/// Whether a file elsewhere grants access because this one links to it, includes it, or names it as a file of keys.
+/// Whether a file elsewhere grants access because this one links to it, includes it, or lists it as a key file.
 pub fn grants_through(file: &Path, target: &Path, host: &HostServices) -> bool {
     let text_of = |path| PresentFiles.read(path).ok().flatten().unwrap_or_default();
     let includes = || text_of(file).to_lowercase().contains(&format!("include {}", target.display()).to_lowercase());

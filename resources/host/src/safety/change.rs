@@ -84,7 +84,7 @@ impl Safeguards {
         self.restore_point.keep(state)
     }
 
-    /// Whether a deploy may go back, so that states are recorded, and recording waits for the disk.
+    /// Whether a deploy may roll back, so that states are recorded, and recording waits for the disk.
     pub fn is_being_verified(&self) -> bool {
         self.restore_point.is_open()
     }

@@ -49,7 +49,7 @@ impl SharedInheritance {
         !self.lock().held.is_empty()
     }
 
-    /// Whether the earlier release lacked the rules that were mended in this one.
+    /// Whether the previous release lacked the fixes of `release`.
     pub fn predates(&self, release: MendedIn) -> bool {
         self.lock().kind_rules < release as u32
     }

@@ -7,7 +7,7 @@ use mgmt_host::safety::removals::{HeldRemoval, RemovalOwner};
 use mgmt_host::system::accounts::directory::{AccountName, WAS_IN_DIRECTORY};
 use mgmt_host::{HostServices, shell};
 
-/// No event tells that a directory answers again.
+/// A directory service cannot be watched, so it is polled.
 const LOOKUP_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The wait for a missing account that once came from a directory service. `None` if there is none, or if an operator

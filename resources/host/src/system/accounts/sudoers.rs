@@ -9,6 +9,7 @@ use std::path::Path;
 use super::config_files::{ConfigFiles, IncludeBudget};
 
 pub const MAIN_FILE: &str = "/etc/sudoers";
+pub const DROP_IN_DIRECTORY: &str = "/etc/sudoers.d";
 
 /// How an account may run any command as root.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

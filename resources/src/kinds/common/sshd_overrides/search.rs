@@ -21,7 +21,7 @@ const SSH_DIRECTORY: &str = "/etc/ssh";
 /// An `Include` may lead out of that directory, so a warning is checked again after this time.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The text that a resource decides on.
+/// The text that a resource manages.
 #[derive(Debug, Clone, PartialEq)]
 enum ManagedText {
     File(PathBuf, WrittenContents),
@@ -64,14 +64,14 @@ impl ManagedText {
         Some((path, String::from_utf8_lossy(&contents).into_owned()))
     }
 
-    /// Whether it decides on this setting of one of its files.
+    /// Whether the resource manages this setting in one of its files.
     fn sets(&self, setting: &SshdSetting, files: &dyn ConfigFiles) -> io::Result<bool> {
         let Self::Part(EditedFile { path, part, .. }) = self else { return Ok(true) };
         Ok(is_restored_by(&**part, setting, &files.read(path)?.unwrap_or_default()))
     }
 }
 
-/// Whether the part would bring this setting back if it had another value. That holds for every way to edit a file.
+/// Whether the part would restore this setting if it had another value. That holds for every way to edit a file.
 fn is_restored_by(part: &dyn FilePart, setting: &SshdSetting, text: &str) -> bool {
     let is_setting = |line: &str| SshdSetting::parse(line).is_some_and(|other| other.means_the_same_as(setting));
     let restores = |other_value: &str| {

@@ -145,15 +145,36 @@ pub fn presence_before(thing: &Thing, part: Option<&dyn FilePart>, host: &Arc<Ho
     let replaces = || {
         let before = read_edited(thing.sign.edited_file()?).ok()??;
         let Ok(after) = part?.try_edit(&before) else { return None };
-        let after = after?;
-        let (before, after) = without_common_lines(&before, &after);
-        let mut rest = lines(after);
-        Some(!lines(before).filter(|line| !is_comment(line)).all(|line| rest.any(|other| other == line)))
+        Some(loses_active_lines(&before, &after?))
     };
     match presence(thing, host) {
         Presence::Gone if replaces() == Some(true) => Presence::Changed,
         presence => presence,
     }
+}
+
+fn loses_active_lines(before: &[u8], after: &[u8]) -> bool {
+    let (before, after) = without_common_lines(before, after);
+    let mut rest = lines(after);
+    !lines(before).filter(|line| !is_comment(line)).all(|line| rest.any(|other| other == line))
+}
+
+/// What a part replaces when it takes over a line that was declared differently.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LineTakeover {
+    /// At most that line, and comments.
+    Alone,
+    WithOtherLines,
+}
+
+/// `None` unless the part keeps or replaces the line `former`.
+pub fn line_takeover(former: &Thing, part: &dyn FilePart, host: &Arc<HostServices>) -> Option<LineTakeover> {
+    let (removal, text) = (part_removal(former, host)?, read_edited(former.sign.edited_file()?).ok()??);
+    let (rest, after) = (removal.edit(&text)?, part.try_edit(&text).ok()?.unwrap_or(text));
+    let is_replaced = removal.edit(&after).is_none();
+    let is_kept = || part.edit(&rest).is_some_and(|restored| removal.edit(&restored).is_some());
+    let takeover = if loses_active_lines(&rest, &after) { LineTakeover::WithOtherLines } else { LineTakeover::Alone };
+    (is_replaced || is_kept()).then_some(takeover)
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]

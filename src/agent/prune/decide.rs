@@ -11,8 +11,9 @@ mod model;
 mod tests;
 mod verdicts;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
+use mgmt_resources::remnants::LineTakeover;
 use mgmt_resources::things::{Presence, PruneRule, Sign, Thing, ThingRole};
 
 use super::ledger::{Departure, Doubt, Entry, GraphNumber, Ledger, Origin, Usage};
@@ -67,6 +68,9 @@ pub(super) fn decide<'d>(
     let graph = graphs::identify(ledger, run, &described);
     let size_before =
         ledger.entries.values().filter(|it| it.is_described_by(graph)).count() + ledger.unloaded_of(graph);
+    if run.completeness != Completeness::Partial {
+        rename_lines(ledger, graph, &described, host);
+    }
     let secrets = FormerSecrets::of(ledger);
     let news = chosen.iter().filter(|thing| record(ledger, graph, thing, host)).count();
     secrets.mark_ending(ledger, &chosen);
@@ -137,6 +141,41 @@ fn forget_delivered_notifications(ledger: &mut Ledger, graph: GraphNumber) {
     let lost = ledger.entries.values().filter(|entry| entry.is_lost_notification());
     for name in Vec::from_iter(lost.filter(is_delivered).map(|entry| entry.thing.name.clone())) {
         ledger.entries.entry(name).and_modify(|entry| entry.drop_claim(graph));
+    }
+}
+
+fn is_prunable_line(thing: &Thing) -> bool {
+    matches!((&thing.sign, thing.role, &thing.rule), (Sign::Line(_), ThingRole::Wanted, PruneRule::IfMade))
+}
+
+/// Keeps the entry of a line whose resource now selects it differently, so that the edit is recorded like a new value.
+/// The name of a line contains its selector: as a new entry, the line would count as pre-existing.
+fn rename_lines(ledger: &mut Ledger, graph: GraphNumber, described: &Descriptions<'_>, host: &dyn HostView) {
+    let is_leaving = |entry: &&Entry| {
+        is_prunable_line(&entry.thing)
+            && entry.claims.len() == 1
+            && entry.is_described_by(graph)
+            && !described.contains_key(entry.thing.name.as_str())
+    };
+    let leaving = ledger.entries.values().filter(is_leaving);
+    let leaving: BTreeMap<_, _> = leaving.map(|entry| (entry.resource.clone(), entry.thing.name.clone())).collect();
+    if leaving.is_empty() {
+        return;
+    }
+    for Described { entry: new, .. } in described.values().filter(|it| !it.is_noop && is_prunable_line(&it.entry.thing))
+    {
+        let old_name = leaving.get(&new.resource).filter(|_| !ledger.entries.contains_key(&new.thing.name));
+        let Some((old_name, mut old)) = old_name.and_then(|name| ledger.entries.remove_entry(name)) else { continue };
+        let is_intact = old.thing.sign == new.thing.sign && settle_origin(&mut old, host) == Presence::Intact;
+        let Some(takeover) = is_intact.then(|| host.line_takeover(&old.thing, new)).flatten() else {
+            ledger.entries.insert(old_name, old);
+            continue;
+        };
+        if takeover == LineTakeover::WithOtherLines {
+            old.origin = Origin::Found;
+        }
+        old.thing.name.clone_from(&new.thing.name);
+        ledger.entries.insert(new.thing.name.clone(), old);
     }
 }
 

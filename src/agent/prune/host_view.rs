@@ -109,6 +109,10 @@ impl<'a> LocalView<'a> {
         StoredId(self.graph.vertices()[number].id.clone())
     }
 
+    fn part_of(&self, described: &Entry) -> Option<&dyn FilePart> {
+        Some(&*self.relations[self.graph.number(&described.resource.0)?].edited_file.as_ref()?.part)
+    }
+
     fn paths(&self) -> &PathUsers {
         self.paths.get_or_init(|| PathUsers::new(self.relations))
     }
@@ -268,13 +272,15 @@ impl HostView for LocalView<'_> {
         if is_empty == Some(true) {
             return Presence::Gone;
         }
-        let file =
-            self.graph.number(&described.resource.0).and_then(|number| self.relations[number].edited_file.as_ref());
-        let presence = remnants::presence_before(&described.thing, file.map(|file| &*file.part), self.host);
+        let presence = remnants::presence_before(&described.thing, self.part_of(described), self.host);
         if (presence, is_empty) == (Presence::Gone, None) {
             *last = directory.map(|it| (it.to_owned(), has_no_entries(&format!("{it}/"))));
         }
         presence
+    }
+
+    fn line_takeover(&self, former: &Thing, described: &Entry) -> Option<remnants::LineTakeover> {
+        remnants::line_takeover(former, self.part_of(described)?, self.host)
     }
 
     fn usage(&self, remnant: &Entry) -> Option<Usage> {

@@ -152,6 +152,30 @@ $ printf '#Port 22\nMode 1\n' >f
 > To remove it, run `mgmt prune 'line[b]'`
 $ test "$(cat f)" = 'Mode 2'; m prune 'line[b]' --yes; test ! -s f
 
+# a line stays created by mgmt when its selector changes, with or without its value
+$ printf '#Port 22\n' >f
+= ; line: [{name: a, path: f, line: Port 2, match: '^#?Port'}]
+: ; line: [{name: a, path: f, line: Port 3, starts: Port}]
+$ m plan graph.yaml
+!> would be removed
+= ; line: [{name: a, path: f, line: Port 3, starts: Port}]
+= ; line: [{name: a, path: f, line: Port 3}]
+= ; line: [{name: a, path: f, line: Port 4, starts: Po}]
+=
+!> remnant
+$ test ! -s f
+
+# a new selector that failed, missed the old line, or replaced a pre-existing line
+$ touch f g; echo 'Port 1' >h
+= ; line: [{name: f, path: f, line: Port 2}, {name: g, path: g, line: Port 2}, {name: h, path: h, line: Port 2}]
+: ; line: [{name: f, path: f, line: Port 3, starts: Port, check: 'false %'}, {name: g, path: g, line: Port 2}, {name: h, path: h, line: Port 2}]
+$ ! m apply graph.yaml
+= ; line: [{name: g, path: g, line: Mode 3, starts: Mode}, {name: h, path: h, line: Port 3, starts: Port}]
+$ test ! -s f; test "$(cat g)" = 'Mode 3'
+=
+> To remove it, run `mgmt prune 'line[h]'`
+$ test ! -s g; test "$(cat h)" = 'Port 3'
+
 # a renamed block keeps its position, and is never there twice
 $ echo top >f; printf '#!/bin/sh\ntest $(grep -c one "$1") = 1\n' >once; chmod +x once
 = ; line: [{name: old, path: f, block: one}, {name: other, path: f, block: two, after: ['line[old]']}]

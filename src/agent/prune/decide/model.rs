@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
+use mgmt_resources::remnants::LineTakeover;
 use mgmt_resources::things::{Presence, Sign, Thing};
 use serde::{Deserialize, Serialize};
 
@@ -118,6 +119,8 @@ pub(in crate::prune) trait HostView {
     fn presence(&self, thing: &Thing) -> Presence;
     /// The same for a thing of the new graph. It is not gone if its repair would replace something.
     fn presence_before(&self, described: &Entry) -> Presence;
+    /// Whether the resource of a new line keeps or replaces the line `former`, which is in the same file.
+    fn line_takeover(&self, former: &Thing, described: &Entry) -> Option<LineTakeover>;
     fn usage(&self, remnant: &Entry) -> Option<Usage>;
     /// Whether this resource is in the graph, but its things are not known.
     fn is_waiting(&self, resource: &StoredId) -> bool;

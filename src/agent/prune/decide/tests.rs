@@ -47,6 +47,9 @@ impl HostView for ModelHost {
     fn presence_before(&self, described: &Entry) -> Presence {
         self.presence(&described.thing)
     }
+    fn line_takeover(&self, _: &Thing, _: &Entry) -> Option<mgmt_resources::remnants::LineTakeover> {
+        None
+    }
     fn usage(&self, _: &Entry) -> Option<Usage> {
         None
     }

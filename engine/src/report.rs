@@ -12,6 +12,9 @@ pub use crate::vertex_state::VertexState;
 /// The log target of remarks for the operator. They have no timestamp, and are shown also by commands that log no progress.
 pub const NOTE_TARGET: &str = "note";
 
+/// Starts the drift of a [`ReportKind::WouldChange`] that is only a warning, and that no run would repair.
+pub const REPORTED_ONLY: &str = "reported only: ";
+
 /// Something that happened to one vertex.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Report {

@@ -5,6 +5,8 @@
 
 mod events;
 
+use mgmt_engine::report::REPORTED_ONLY;
+
 pub use events::{EventCause, EventKind};
 
 /// The name of a state for people, from its word in JSON.
@@ -25,7 +27,7 @@ pub fn describe_drift(drift: &str) -> String {
 pub fn describe_planned(drift: &str) -> String {
     match command_reason(drift, "is") {
         Some(reason) => format!("would run{reason}"),
-        None if drift.starts_with("would ") => drift.to_owned(),
+        None if drift.starts_with("would ") || drift.starts_with(REPORTED_ONLY) => drift.to_owned(),
         None => format!("would change: {drift}"),
     }
 }
@@ -74,6 +76,11 @@ fn command_reason(drift: &str, be: &str) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_warning_is_not_described_as_a_change() {
+        assert_eq!(describe_planned(&format!("{REPORTED_ONLY}is overridden")), "reported only: is overridden");
+    }
 
     #[test]
     fn states_are_shown_by_their_usual_names() {

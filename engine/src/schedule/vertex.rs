@@ -758,7 +758,10 @@ impl ScheduledVertex {
         let (fault, news) = match deferral.reason.rule().state {
             VertexState::Held => (Some(text.clone()), Some(ReportKind::Held { reason: text })),
             VertexState::Failed => (Some(text.clone()), Some(ReportKind::Failed { fault: text, again: None })),
-            VertexState::WouldChange => (None, Some(ReportKind::WouldChange { cause: self.cause, drift: text })),
+            VertexState::WouldChange => {
+                let prefix = if deferral.reason.is_left_alone() { crate::report::REPORTED_ONLY } else { "" };
+                (None, Some(ReportKind::WouldChange { cause: self.cause, drift: format!("{prefix}{text}") }))
+            }
             // Nothing was checked, so an earlier failure stands.
             _ => (self.fault.take(), None),
         };

@@ -288,6 +288,11 @@ impl ResourceFacts {
         !self.waits_for.is_empty() || self.reason.is_some_and(|reason| !reason.is_routine() || self.is_failing())
     }
 
+    /// Whether it only warns about drift. Its state is `would change`, although mgmt would never repair it.
+    pub fn only_warns(&self) -> bool {
+        self.reason == Some(Reason::LeftAloneWarning) && self.lasting_state() == VertexState::WouldChange
+    }
+
     pub fn description(&self) -> &str {
         self.text.as_deref().unwrap_or(state_label(self.state.word()))
     }

@@ -35,17 +35,22 @@ fn host_reasons(verdict: &Verdict<'_>, grade: Grade) -> impl Iterator<Item = Hea
 
 /// One reason for the resources in each state.
 fn resource_reasons(verdict: &Verdict<'_>, grade: Grade) -> impl Iterator<Item = HealthReason> {
-    VertexState::ALL.into_iter().filter_map(move |state| {
-        let resources = verdict.resources_with(grade).filter(|resource| resource.lasting_state() == state);
+    let groups = VertexState::ALL.into_iter().flat_map(|state| [(state, false), (state, true)]);
+    groups.filter_map(move |(state, only_warns)| {
+        let resources =
+            verdict.resources_with(grade).filter(|it| (it.lasting_state(), it.only_warns()) == (state, only_warns));
         let mut names: Vec<_> = resources.map(|resource| &resource.name).collect();
         names.sort();
         let remedy = match state {
             _ if grade == Grade::Critical => "",
             VertexState::Paused => " (to end the pause, run `mgmt resume`)",
-            VertexState::WouldChange => " (see `mgmt plan`, then fix the cause, or remove `noop` if it is set)",
+            VertexState::WouldChange if !only_warns => {
+                " (see `mgmt plan`, then fix the cause, or remove `noop` if it is set)"
+            }
             _ => " (`mgmt status` shows the cause to fix)",
         };
-        let text = format!("{} {}: {}{remedy}", names.len(), state_label(state.word()), some_of(&names));
+        let label = if only_warns { "reported only" } else { state_label(state.word()) };
+        let text = format!("{} {label}: {}{remedy}", names.len(), some_of(&names));
         (!names.is_empty()).then_some(HealthReason { grade: health_grade(grade), topic: HealthTopic::Resources, text })
     })
 }
@@ -53,7 +58,19 @@ fn resource_reasons(verdict: &Verdict<'_>, grade: Grade) -> impl Iterator<Item =
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::verdict::HostCondition;
+    use crate::verdict::{HostCondition, ResourceFacts};
+
+    #[test]
+    fn a_warning_is_not_listed_as_a_change() {
+        use mgmt_engine::reason::Reason;
+
+        let resource = |name: &str, reason| ResourceFacts::new(name.to_owned(), Some(reason));
+        let mut facts = HealthFacts::new(Vec::new(), &[]);
+        facts.resources = vec![resource("a", Reason::Noop), resource("b", Reason::LeftAloneWarning)];
+        let reasons = grade_host(&facts).reasons;
+        let starts = Vec::from_iter(reasons.iter().filter_map(|reason| reason.text.split(" (").next()));
+        assert_eq!(starts, ["1 would change: a", "1 reported only: b"]);
+    }
 
     #[test]
     fn conditions_for_monitoring_stop_no_run_verification_or_reboot() {

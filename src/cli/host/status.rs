@@ -190,7 +190,9 @@ fn resource_line(resource: &ResourceStatus, style: ResultStyle) -> String {
         Grade::Ok if facts.state.is_right() => Colour::Green,
         _ => Colour::Yellow,
     };
-    style.line(colour, &format!("  {:<12}", state_label(&Printable(&resource.standing).to_string())), &text)
+    let standing = Printable(&resource.standing).to_string();
+    let label = if facts.only_warns() { "warning" } else { state_label(&standing) };
+    style.line(colour, &format!("  {label:<12}"), &text)
 }
 
 fn printable_list(names: &[String]) -> String {

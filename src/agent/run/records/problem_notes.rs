@@ -36,7 +36,11 @@ impl ProblemNotes {
                 (note.failing_since, note.drift, self.last_change) = (None, None, Some(time.to_owned()));
             }
             ReportKind::Recovered | ReportKind::Deferred { .. } => (note.failing_since, note.drift) = (None, None),
-            ReportKind::WouldChange { drift, .. } => (note.failing_since, note.drift) = (None, Some(drift.clone())),
+            ReportKind::WouldChange { drift, .. } => {
+                // The status has the reason in a field of its own.
+                let drift = drift.trim_start_matches(mgmt_engine::report::REPORTED_ONLY);
+                (note.failing_since, note.drift) = (None, Some(drift.to_owned()));
+            }
             ReportKind::Failed { .. } | ReportKind::Held { .. } => {
                 note.failing_since.get_or_insert_with(|| time.to_owned());
             }

@@ -76,7 +76,8 @@ declare it too, for example `postfix@-`.
 
 When another resource changes and notifies the service (a refresh), mgmt reloads the unit, or restarts it if it does
 not support reloading. Units that are stopped or were just started are not refreshed. If a service ignores some
-settings on reload, set `refresh: restart` or `refreshcmd`.
+settings on reload, set `refresh: restart` or `refreshcmd`. mgmt cannot tell if a service rejects its
+configuration after a successful reload command, as nginx does for a port in use.
 
 A reload cannot change a process's environment, so mgmt restarts instead of reloading if the unit file or an
 `EnvironmentFile` changed since the unit started. If you set `refresh: reload` or `refreshcmd`, mgmt instead warns when

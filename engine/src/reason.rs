@@ -74,6 +74,8 @@ reasons! {
     Failed = "failed",
     /// Its repair has failed, and its check cannot see what is left to do.
     Unfinished = "unfinished",
+    /// An account cannot be removed until its processes end. It is disabled meanwhile.
+    InUse = "in-use",
 }
 
 /// What the schedule does with a vertex that has a reason.
@@ -98,7 +100,7 @@ impl Reason {
             Rule { state: VertexState::Waiting, successors_run: false, keeps_refresh: true, is_idle: false };
         const STEPS_ASIDE: Rule = Rule { successors_run: true, is_idle: true, ..WAITS };
         match self {
-            Self::UnknownKey | Self::Failed | Self::Unfinished => {
+            Self::UnknownKey | Self::Failed | Self::Unfinished | Self::InUse => {
                 Rule { state: VertexState::Failed, is_idle: true, ..WAITS }
             }
             // Only a new graph ends these.
@@ -126,6 +128,11 @@ impl Reason {
     /// Whether a healthy host has this reason every day. An earlier failure stays in sight behind it.
     pub const fn is_routine(self) -> bool {
         matches!(self, Self::Window | Self::Period | Self::Semaphore | Self::Program | Self::OpenWriter)
+    }
+
+    /// Whether the resource's own check or repair has failed, and is retried as usual.
+    pub const fn is_own_failure(self) -> bool {
+        matches!(self, Self::Failed | Self::InUse)
     }
 
     /// Whether the check has found the resource wrong, and will not repair it.

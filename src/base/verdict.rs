@@ -58,6 +58,8 @@ pub const fn grade_of(reason: Reason, consumer: Consumer) -> Grade {
         | Reason::Removals
         | Reason::Failed
         | Reason::Unfinished => (Critical, Critical, Critical),
+        // A rollback would give the revoked access back.
+        Reason::InUse => (Critical, Critical, Untried),
         // It may come only with a later wave.
         Reason::Value => (Unmet, Warning, Untried),
         // Going back would not bring these either.
@@ -119,6 +121,11 @@ impl ResourceFacts {
         self.reason.is_some_and(|reason| grade_of(reason, Consumer::Trial) == Grade::Unmet)
     }
 
+    /// Whether its repair has failed for a reason that a verification accepts.
+    fn has_accepted_failure(&self) -> bool {
+        self.reason.is_some_and(|it| it.is_own_failure() && grade_of(it, Consumer::Trial) == Grade::Untried)
+    }
+
     /// What this resource means by itself.
     pub fn grade(&self, consumer: Consumer) -> Grade {
         let awaits_rest = matches!(consumer, Consumer::Trial | Consumer::Reboot);
@@ -130,6 +137,7 @@ impl ResourceFacts {
         match (consumer, by_reason) {
             (Consumer::Reboot, _) if self.is_at_work() || !self.waits_for.is_empty() => Grade::Waits,
             (Consumer::Reboot, _) => by_reason,
+            (Consumer::Trial, _) if self.has_accepted_failure() => by_reason,
             // A gate whose patience has ended fails with its own reason.
             _ if matches!(self.state, VertexState::Failed | VertexState::Held) => Grade::Critical,
             (Consumer::Check, _) if self.is_retried() => Grade::Warning,
@@ -200,6 +208,8 @@ impl VerificationGraph<'_> {
         match (resource.role, own) {
             // A second deploy must not make a host good that still lacks a secret.
             (_, Grade::Unmet) if resource.reason == Some(Reason::Secret) => own,
+            // Its repair has run, but is not complete.
+            (VerificationRole::Known, _) if resource.has_accepted_failure() => own,
             (VerificationRole::Ignored, _) | (VerificationRole::Known, Grade::Untried) => Grade::Ok,
             _ => own,
         }
@@ -212,7 +222,9 @@ impl VerificationGraph<'_> {
             let Some(maker) = self.0.get(&**name).filter(|_| seen.insert(name)) else { continue };
             match maker.reason.map(|reason| grade_of(reason, Consumer::Trial)) {
                 None | Some(Grade::Unmet) => left.extend(maker.makers.iter().chain(&maker.waits_for)),
-                Some(Grade::Untried) if !maker.is_tried || maker.has_kept_refresh => return true,
+                Some(Grade::Untried) if !maker.is_tried || maker.has_kept_refresh || maker.has_accepted_failure() => {
+                    return true;
+                }
                 Some(Grade::Waits | Grade::Suspends | Grade::Critical) if maker.role == VerificationRole::Ignored => {
                     return true;
                 }

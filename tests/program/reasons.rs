@@ -43,14 +43,14 @@ fn while_it_lasts(reason: Reason, example: &Example) -> Observation {
         Reason::Removals => (Held, YES, YES, YES),
         // The rival is always faster than the successor.
         Reason::Contest => (Contested, YES, NO, NO),
-        Reason::Failed | Reason::Unfinished => (Failed, YES, NO, YES),
+        Reason::Failed | Reason::Unfinished | Reason::InUse => (Failed, YES, NO, YES),
     };
     Observation {
         state: Some(state).filter(|state| !state.is_right()),
         // The agent pauses everything, and gives that its own name.
         reason: Some(if reason == Reason::Unreadable { Reason::Pause } else { reason }),
         is_checked,
-        repairs: matches!(reason, Reason::Failed | Reason::Unfinished).into(),
+        repairs: matches!(reason, Reason::Failed | Reason::Unfinished | Reason::InUse).into(),
         refreshes: (reason == Reason::Contest).into(),
         successor_runs,
         successor_refreshes: 0,

@@ -125,7 +125,7 @@ impl Schedule {
             // A deferral does not show whether the check sees the damage.
             Ok(CheckSummary::Deferred(_)) => return,
             // It was cancelled, or a gate has answered in its place.
-            Err(fault) if self.draining || fault.reason() != Reason::Failed => return,
+            Err(fault) if self.draining || !fault.reason().is_own_failure() => return,
             _ => Aftermath::Visible,
         };
         self.set_failed_repair(slot, FailedRepair { aftermath, ..entry.clone() });

@@ -19,6 +19,7 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 
+use mgmt_engine::reason::Reason;
 use mgmt_engine::resource::{
     self, Applied, ApplyContext, CheckContext, CheckResult, Fault, IdAllocation, LeftAlone, MendedIn, PackageOverlap,
     PlannedEffect, Purpose, Removals, RepairTarget, Resource, ResourceTraits, ResourceWatch, Signal,
@@ -190,12 +191,14 @@ impl Resource for User {
             (WantedUser::Absent, None) => return self.check_in_no_local_group(),
             (WantedUser::Absent, Some(_)) => {
                 let commands = vec![AccountCommand::new("userdel").arg("--").arg(&self.name)];
-                return self.drifted(Drift {
-                    differences: vec![UserDifference::Present],
-                    commands,
-                    keys: planned_keys(None),
-                    ..Drift::default()
-                });
+                let differences = vec![UserDifference::Present];
+                return match self.drifted(Drift { differences, commands, keys: planned_keys(None), ..Drift::default() })
+                {
+                    Err(fault) if fault.reason() == Reason::InUse && !self.is_disabled().await? => {
+                        Err(fault.with_reason(Reason::Failed))
+                    }
+                    result => result,
+                };
             }
             (WantedUser::Exists(desired), _) => desired,
         };
@@ -364,10 +367,16 @@ impl User {
         Ok(entry.is_some_and(|entry| entry.expires == Some(ACCESS_ENDED_DAY)))
     }
 
-    /// Ends the access of a user whose removal has failed, and returns that failure.
+    /// Whether the account has expired, and has no supplementary groups.
+    async fn is_disabled(&self) -> Result<bool, Fault> {
+        let Some(user) = self.host.accounts.local_user(&self.name)? else { return Ok(true) };
+        Ok(user.groups.iter().all(|gid| *gid == user.gid) && self.has_access_ended().await?)
+    }
+
+    /// Ends the access of a user whose removal has failed, and returns that failure. [`Reason::InUse`] stays only if the
+    /// account is disabled, because a deploy passes with that reason.
     async fn end_access(&self, removal: Fault, context: &ApplyContext) -> Result<Fault, Fault> {
-        let Some(user) = self.host.accounts.local_user(&self.name)? else { return Ok(removal) };
-        if user.groups.iter().all(|gid| *gid == user.gid) && self.has_access_ended().await? {
+        if self.is_disabled().await? {
             return Ok(removal);
         }
         // Access has to end even if the date cannot be saved.
@@ -376,10 +385,11 @@ impl User {
         }
         let arguments = ["-e", &ACCESS_ENDED_DAY.to_string(), "-G", "", "--", &self.name];
         let command = arguments.iter().fold(AccountCommand::new("usermod"), AccountCommand::arg);
-        Ok(Fault::new(match self.host.accounts.run_command(&command, &context.stop, Ok).await {
-            Ok(_) => format!("{removal}. mgmt expired the account and removed the user from all supplementary groups"),
-            Err(fault) => format!("{removal}. The user can still log in: {fault}"),
-        }))
+        let done = "mgmt expired the account and removed the user from all supplementary groups";
+        Ok(match self.host.accounts.run_command(&command, &context.stop, Ok).await {
+            Ok(_) => Fault::new(format!("{removal}. {done}")).with_reason(removal.reason()),
+            Err(fault) => Fault::new(format!("{removal}. The user can still log in: {fault}")),
+        })
     }
 
     /// Whether a missing user can be created after the groups that a plan creates.
@@ -524,6 +534,7 @@ impl User {
         let message = output.last_lines();
         let message = message.split_once(": ").map_or(message.as_str(), |(_, message)| message);
         let remedy = format!("Stop the user's processes (pkill -u {0}, or loginctl terminate-user {0})", self.name);
-        Err(Fault::new(format!("{message}. {remedy}; mgmt will retry")))
+        let reason = if self.wanted == WantedUser::Absent { Reason::InUse } else { Reason::Failed };
+        Err(Fault::new(format!("{message}. {remedy}; mgmt will retry")).with_reason(reason))
     }
 }

@@ -265,7 +265,7 @@ impl ResourceFacts {
     }
 
     pub(super) fn is_retried(&self) -> bool {
-        self.is_at_work() && matches!(self.reason, Some(Reason::Failed))
+        self.is_at_work() && self.reason.is_some_and(Reason::is_own_failure)
     }
 
     /// Its state, which a running check does not change.

@@ -51,6 +51,7 @@ const fn words(reason: Reason) -> (&'static str, &'static str) {
         Reason::RunsLast => ("it is `pkg[mgmt]`", "other resources are idle"),
         Reason::Contest => ("it is [contested](#a-resource-keeps-changing)", "the backoff ends"),
         Reason::Failed => ("a [failure](#a-resource-failed)", "a repair or check succeeds"),
+        Reason::InUse => ("an absent `user` is disabled, but has processes", "they end"),
         Reason::Unfinished => (
             "an [unfinished repair](#a-resource-stays-failed-after-an-unfinished-repair)",
             "a successful repair, an edit, or `mgmt resume RESOURCE --accept`",

@@ -126,6 +126,7 @@ impl Example {
             Reason::Removals => self.item["purge"] == true,
             Reason::RunsLast => is_in("pkg[mgmt]"),
             Reason::Unfinished => !is_in(PROVABLE),
+            Reason::InUse => is_in("user"),
             _ => true,
         }
     }

@@ -139,9 +139,10 @@ impl Resource for Recorder {
         }
         let mut record = self.0.lock();
         record.repairs += 1;
-        record.is_right = acts_out != Some(Reason::Failed);
+        record.is_right = !matches!(acts_out, Some(Reason::Failed | Reason::InUse));
         match acts_out {
             Some(Reason::Failed | Reason::Unfinished) => Err(Fault::new("exit 1")),
+            Some(Reason::InUse) => Err(Fault::new("has processes").with_reason(Reason::InUse)),
             _ => Ok(Applied::changed("repaired")),
         }
     }

@@ -252,7 +252,7 @@ impl Scene {
             }
             Reason::NotReady | Reason::LeftAloneError | Reason::LeftAloneWarning => chain.subject.raise(),
             Reason::Pause | Reason::Unreadable => chain.engine.set_paused(PausedVertices::default()),
-            Reason::Removals | Reason::Failed | Reason::Unfinished => {
+            Reason::Removals | Reason::Failed | Reason::Unfinished | Reason::InUse => {
                 chain.subject.lock().is_right = false;
                 chain.engine.recheck(|_, state| !state.is_right());
             }

@@ -39,3 +39,17 @@ fn an_account_that_cannot_be_disabled_fails_the_deploy() {
     host.sh("ln -sf /bin/false $(command -v usermod)");
     deploy(&host, LEAVER).shows(5, &["FAILED  user[bela]", "rolled back to version 1"]);
 }
+
+#[test]
+fn a_rollback_reports_the_access_that_it_restores() {
+    needs!(LIGHT, SYSTEMD_NEEDS, DEPLOY_NEEDS);
+    let (host, broken) = (deploying_host(), "  exec: [{name: broken, cmd: 'false'}]\n");
+    let with_keys = |keys: &str| MEMBER.replace("}]", &format!(", exact_keys: true, authorized_keys: [{keys}]}}]"));
+    let member = with_keys(host.sh("cat /srv/anna/.ssh/id_ed25519.pub").trim());
+    deploy(&host, &member).expect_code(0);
+    let unrelated = deploy(&host, &format!("{member}{broken}")).shows(5, &["rolled back"]).out;
+    assert!(!unrelated.contains("revoked"), "{unrelated}");
+    deploy(&host, &format!("{}{broken}", with_keys(""))).shows(5, &["revoked ones: /", "bela/.ssh/authorized_keys"]);
+    deploy(&host, &format!("{LEAVER}{broken}")).shows(5, &["with any revoked access: user[bela]"]);
+    assert_eq!(host.sh(ACCESS), "bela adm expires=\n");
+}

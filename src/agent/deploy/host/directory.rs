@@ -247,7 +247,12 @@ impl DeployDirectory {
         problems.iter().for_each(|problem| tracing::error!("deploy: not restored: {}", Escaped(problem)));
         outcome.kept.iter().for_each(|path| tracing::warn!("deploy: saved for `mgmt undo`: {path:?}"));
         let kept = some_of(outcome.kept.iter().map(|path| path.display()));
-        let remarks = [("not restored", some_of(problems)), ("changed outside mgmt, and saved for `mgmt undo`", kept)];
+        let key_files = outcome.restored.iter().filter(|path| path.ends_with("authorized_keys") && path.exists());
+        let remarks = [
+            ("not restored", some_of(problems)),
+            ("changed outside mgmt, and saved for `mgmt undo`", kept),
+            ("SSH keys restored, with any revoked ones", some_of(key_files.map(|path| path.display()))),
+        ];
         let remarks = remarks.into_iter().filter(|(_, items)| !items.is_empty());
         remarks.map(|(title, items)| format!("{title}: {items}")).chain(regained).map(StateChange::Remark).collect()
     }

@@ -430,7 +430,13 @@ impl VerificationHost {
         }
         self.wait_until_idle(OLD_GRAPH_WAIT).await;
         safety.set_repeats_no_commands(false);
-        Ok(())
+        // The engine was empty before, so each change is the work of the earlier graph.
+        let vertices = self.control.snapshot().vertices;
+        let accounts = vertices.iter().filter(|it| it.changes > 0 && subject_of(&it.id) == Subject::Account);
+        match &*some_of(accounts.map(|it| &it.id)) {
+            "" => Ok(()),
+            names => deploys.save(&StateChange::Remark(format!("accounts reverted, with any revoked access: {names}"))),
+        }
     }
 
     async fn wait_until_idle(&self, limit: Duration) {

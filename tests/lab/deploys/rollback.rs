@@ -3,8 +3,9 @@
 use mgmt_testkit::process::ProgramOutput;
 
 use crate::tools::network::NETWORK_NEEDS;
+use crate::tools::one_host_site::{self, DEPLOY_NEEDS};
 use crate::tools::site_hosts::{SITE_NEEDS, SiteHosts};
-use crate::tools::slots::MEDIUM;
+use crate::tools::slots::{LIGHT, MEDIUM};
 use crate::tools::systemd_host::{SYSTEMD_NEEDS, SystemdHost};
 
 const HOSTS: [&str; 3] = ["lb1", "web1", "web2"];
@@ -178,4 +179,27 @@ fn failing_trials_lose_no_byte_of_a_program_that_writes() {
     let (found, written) = (found.lines().collect::<std::collections::BTreeSet<_>>(), web1.sh("cat /var/tmp/written"));
     assert!(written.lines().count() > 30, "{written}");
     assert_eq!(written.lines().find(|line| !found.contains(line)), None);
+}
+
+#[test]
+fn a_rollback_refreshes_only_the_units_that_the_deploy_refreshed() {
+    needs!(LIGHT, SYSTEMD_NEEDS, DEPLOY_NEEDS);
+    let host = one_host_site::deploying_host();
+    let unit = "[Service]\nExecStart=/bin/sleep infinity\n";
+    host.write("/etc/systemd/system/checked.service", unit);
+    host.write(
+        "/etc/systemd/system/reloaded.service",
+        &format!("{unit}ExecReload=/bin/sh -c 'cat /srv/app.conf >>/srv/loaded'\n"),
+    );
+    let graph = "  file: [{path: /srv/app.conf, content: one, notify: ['svc[checked]', 'svc[reloaded]']}]
+  svc:
+  - {name: checked, state: running, check: test ! -e /srv/garbage}
+  - {name: reloaded, state: running}
+";
+    one_host_site::deploy(&host, graph).expect_code(0);
+    let run = || host.sh("systemctl show -p ActiveState -p InvocationID checked");
+    let before = run();
+    host.sh("touch /srv/garbage; : >/srv/loaded");
+    one_host_site::deploy(&host, &graph.replace("one", "two")).shows(5, &["the check failed", "rolled back"]);
+    assert_eq!((run(), &*host.sh("cat /srv/loaded")), (before, "twoone"));
 }

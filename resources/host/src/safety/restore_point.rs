@@ -10,6 +10,7 @@ mod compare;
 mod entry;
 mod leftovers;
 mod paths;
+mod reloads;
 mod restore;
 mod security;
 mod stamps;
@@ -105,6 +106,9 @@ impl RestorePoint {
         create_private_directories(directory)?;
         let (entries, length) = entry::read_list(&directory.join(LIST_FILE))?;
         let file = OpenOptions::new().append(true).create(true).mode(0o600).open(directory.join(LIST_FILE))?;
+        if entries.is_empty() {
+            reloads::begin(directory)?;
+        }
         directory.ancestors().take(2).try_for_each(sync_directory)?;
         // A crash may have left copies without an entry.
         let numbers =
@@ -202,6 +206,11 @@ impl RestorePoint {
     /// Records the ACLs and the label of a path, in addition to [`PathChange::Attributes`].
     pub(super) fn keep_security(&self, path: &Path) -> Result<(), Fault> {
         self.append(|list, _| security::record(&list.directory, path))
+    }
+
+    /// Records that a unit is about to be reloaded, so that a rollback reloads it too.
+    pub fn keep_reload(&self, unit: &str) -> Result<(), Fault> {
+        self.append(|list, _| reloads::record(&list.directory, unit))
     }
 
     /// Records a state that is no file.

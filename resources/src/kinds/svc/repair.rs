@@ -458,7 +458,9 @@ impl Svc {
         if context.stop.urgency() >= Urgency::Cancel {
             return Err(Fault::new(format!("cancelled before its {action}")));
         }
-        if job_type != JobType::Reload {
+        if job_type == JobType::Reload {
+            self.host.safety.restore_point.keep_reload(&self.unit)?;
+        } else {
             self.environment.record(&self.files);
             self.host.safety.change_state(EarlierState::Restarted(self.unit.clone()))?;
         }

@@ -11,6 +11,7 @@ use super::LIST_FILE;
 use super::entry::{EarlierState, EarlierUnit, read_list};
 use super::leftovers::set_aside;
 use super::paths::PathRestorer;
+use super::reloads::may_have_reloaded;
 use crate::system::blocking::run_blocking;
 use crate::system::tools::Tool;
 
@@ -19,6 +20,7 @@ const TOOL_TIMEOUT: Duration = Duration::from_secs(200);
 /// The states of a unit file that a repair can change.
 const LINKED_STATES: [&str; 7] =
     ["enabled", "enabled-runtime", "disabled", "linked", "linked-runtime", "masked", "masked-runtime"];
+const RELOAD_VERB: &str = "reload-or-restart";
 
 /// What going back has achieved.
 #[derive(Debug, Default)]
@@ -50,7 +52,8 @@ impl RestoreOutcome {
 
 /// Restores everything but the paths at or below `paused`.
 ///
-/// New units stop while their files are there. Old ones are refreshed when their files are back.
+/// New units stop while their files are there. Old ones are refreshed when their files are back, if a repair has
+/// reloaded or restarted them.
 pub async fn restore(directory: &Path, paused: &[PathBuf]) -> RestoreOutcome {
     let unreadable =
         |error| RestoreOutcome { problems: vec![Fault::path("read", directory, error)], ..RestoreOutcome::default() };
@@ -113,7 +116,9 @@ pub async fn restore(directory: &Path, paused: &[PathBuf]) -> RestoreOutcome {
         results.push(stop_service_of(socket, &others).await);
     }
     for unit in sockets.into_iter().chain(others) {
-        results.push(revive_unit(unit, entries.contains(&EarlierState::Restarted(unit.name.clone()))).await);
+        let verb = revival_verb(directory, &entries, &unit.name);
+        results.push(revive_unit(unit, *verb.as_ref().unwrap_or(&RELOAD_VERB)).await);
+        results.push(verb.map(drop).map_err(|error| Fault::path("read", directory, error)));
     }
     let problems = results.into_iter().filter_map(Result::err).collect();
     RestoreOutcome { problems, kept: restorer.kept.take(), restored, entries: Some(entries), failed }
@@ -170,7 +175,18 @@ async fn stop_service_of(socket: &EarlierUnit, recorded: &[&EarlierUnit]) -> Res
     }
 }
 
-async fn revive_unit(unit: &EarlierUnit, was_restarted: bool) -> Result<(), Fault> {
+/// The `systemctl` command that brings back a unit which was running.
+pub(super) fn revival_verb(directory: &Path, entries: &[EarlierState], unit: &str) -> io::Result<&'static str> {
+    if entries.contains(&EarlierState::Restarted(unit.to_owned())) {
+        return Ok("restart");
+    }
+    // A reload of systemd alone can close the port of a socket.
+    let is_touched = unit.ends_with(".socket") || may_have_reloaded(directory, unit)?;
+    // `start` leaves a running unit alone. It still has its old configuration, and might not survive reading the files.
+    Ok(if is_touched { RELOAD_VERB } else { "start" })
+}
+
+async fn revive_unit(unit: &EarlierUnit, verb: &str) -> Result<(), Fault> {
     if unit.file_state == "enabled" && unit_property(unit, "UnitFileState").await? != "enabled" {
         command_unit(unit, "enable").await?;
     }
@@ -179,7 +195,7 @@ async fn revive_unit(unit: &EarlierUnit, was_restarted: bool) -> Result<(), Faul
         command_unit(unit, "reset-failed").await?;
     }
     if unit.was_running {
-        command_unit(unit, if was_restarted { "restart" } else { "reload-or-restart" }).await?;
+        command_unit(unit, verb).await?;
     }
     match unit_property(unit, "UnitFileState").await? {
         // The version has brought the unit file, which has gone again.

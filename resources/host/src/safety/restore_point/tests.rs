@@ -154,6 +154,27 @@ async fn a_copy_that_was_not_put_back_is_tried_again_until_another_program_write
     assert_eq!(fs::read_to_string(copy.stored).unwrap(), "old");
 }
 
+#[test]
+fn only_touched_units_are_refreshed_unless_an_earlier_release_began_the_list() {
+    let unit = |name: &str| {
+        let (name, file_state) = (name.to_owned(), "enabled".to_owned());
+        EarlierState::Unit(EarlierUnit { name, session: false, was_running: true, file_state })
+    };
+    for (earlier_list, of_untouched) in [(String::new(), "start"), (unit("idle").to_line(), "reload-or-restart")] {
+        let (scratch, point) = (tempfile::tempdir().unwrap(), RestorePoint::default());
+        let (directory, names) = (scratch.path(), ["idle", "reloaded", "restarted", "idle.socket"]);
+        fs::write(directory.join(LIST_FILE), earlier_list).unwrap();
+        point.open(directory).unwrap();
+        names.into_iter().for_each(|name| point.keep(unit(name)).unwrap());
+        point.keep_reload("reloaded").unwrap();
+        point.open(directory).unwrap();
+        point.keep(EarlierState::Restarted("restarted".to_owned())).unwrap();
+        let (entries, _) = entry::read_list(&directory.join(LIST_FILE)).unwrap();
+        let verbs = names.map(|name| restore::revival_verb(directory, &entries, name).unwrap());
+        assert_eq!(verbs, [of_untouched, "reload-or-restart", "restart", "reload-or-restart"]);
+    }
+}
+
 proptest! {
     #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(first_seed()), ..ProptestConfig::default() })]
 

@@ -76,6 +76,8 @@ pub(crate) struct HostDeploys {
     pub(crate) state: Mutex<HostDeployState>,
     /// The report on a version that the host has not tried.
     pub(crate) offer: Mutex<Option<OfferReport>>,
+    /// The health check that failed when the host last tried to begin a version.
+    pub(crate) blocking_check: Mutex<Option<String>>,
     /// Why the version that is to run cannot be unpacked.
     pub(crate) damage: Mutex<Option<String>>,
     /// Held while a plan is made.
@@ -119,6 +121,7 @@ impl HostDeploys {
             retry: Mutex::default(),
             state: Mutex::default(),
             offer: Mutex::default(),
+            blocking_check: Mutex::default(),
             damage: Mutex::default(),
             planning: tokio::sync::Mutex::default(),
             commands: CommandResults::default(),

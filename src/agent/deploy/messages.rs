@@ -327,6 +327,9 @@ pub struct HostPlan {
     pub group: String,
     /// Why the host would not take it now.
     pub waits: Option<String>,
+    /// The hash of a health check that has kept the host from an earlier version, and still fails.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failing_check: Option<ContentHash>,
     /// Whether the host is idle, and nothing fails there.
     pub is_quiet: bool,
     /// The changes that going back cannot undo.

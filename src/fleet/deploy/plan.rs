@@ -5,8 +5,10 @@ use std::time::Duration;
 
 use serde::{Deserialize as _, Serialize};
 
+use mgmt_agent::content_hash::ContentHash;
 use mgmt_agent::deploy::messages::{FleetAnswer, FleetQuestion, HostPlan, PlanAdditions, PlannedOutcome};
 use mgmt_agent::deploy::signed::command::OperatorCommand;
+use mgmt_agent::deploy::signed::manifest::{BLOCKING_CHECK_REMEDY, CheckTime, DeployPolicy};
 use mgmt_agent::deploy::signed::text::Signed;
 use mgmt_base::failure::Failure;
 use mgmt_base::plural::some_of;
@@ -116,6 +118,19 @@ impl FleetPlan {
                 collects: plan.collects.clone(),
             });
             self.additions.insert(host.clone(), additions);
+        }
+    }
+
+    /// Marks a host as waiting if the new version also requires its failing check before the change.
+    pub fn add_check_waits(&mut self, session: &SiteSession, policy: &DeployPolicy) {
+        for (name, plan) in &mut self.hosts {
+            let Some(failing) = plan.failing_check.take() else { continue };
+            let labels = session.snapshot.hosts.get(name).map(|host| host.labels.clone()).unwrap_or_default();
+            let checks = policy.checks_for(name, &labels, CheckTime::BeforeChange);
+            if let Some(check) = checks.iter().find(|check| ContentHash::of(check) == failing) {
+                plan.waits
+                    .get_or_insert(format!("the check `{check}` fails before the change: {BLOCKING_CHECK_REMEDY}"));
+            }
         }
     }
 

@@ -262,6 +262,7 @@ fn release(
     session.link.call::<()>(&OperatorRequest::Distribute(command.clone()))?;
     let mut plan = FleetPlan::ask(&mut session, command.clone())?;
     check_patterns(&session, draft, &mut plan)?;
+    plan.add_check_waits(&session, &draft.policy);
     let logins = KnownLogins::find(&session)?;
     let first = plan.first_host(&session, &draft.first, |host| {
         !args.accept_lockout && !args.no_wait && logins.check(host).is_some()

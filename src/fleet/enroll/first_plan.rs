@@ -3,8 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use mgmt_agent::deploy::messages::HostPlan;
+use mgmt_agent::deploy::signed::manifest::{CheckTime, DeployPolicy};
+use mgmt_base::diagnostic::Escaped;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::plural::some_of;
+use mgmt_site::host_choice::HostLabels;
 use mgmt_site::host_choice::review::KnownHosts;
 use mgmt_site::secrets::is_secret_file;
 
@@ -43,7 +46,8 @@ pub(super) fn show(
         }
     };
     console.line(&format!("Enrolling also applies version {number} on {names}:"))?;
-    let (mut plans, mut remarks) = (BTreeMap::new(), Vec::new());
+    let mut remarks = check_remarks(&version.policy, new.iter().map(|it| (it.name(), &it.steps.labels)));
+    let mut plans = BTreeMap::new();
     for (name, result) in in_parallel(new, |candidate| (candidate.name().to_owned(), plan(candidate, &files, mesh))) {
         match result {
             Ok(plan) => _ = plans.insert(name, plan),
@@ -65,6 +69,25 @@ pub(super) fn show(
             format!("no host was enrolled: fix the errors in version {number} and deploy again first\n{message}"),
         )
     })
+}
+
+/// One line for each health check that can keep new hosts from applying the version.
+fn check_remarks<'h>(policy: &DeployPolicy, hosts: impl Iterator<Item = (&'h str, &'h HostLabels)>) -> Vec<String> {
+    let mut checks = BTreeMap::<_, BTreeSet<_>>::new();
+    for (name, labels) in hosts {
+        for check in policy.checks_for(name, labels, CheckTime::BeforeChange) {
+            checks.entry(check).or_default().insert(name);
+        }
+    }
+    let remark = |(check, names): (String, BTreeSet<&str>)| {
+        format!(
+            "Nothing is applied on {} until the check `{}` passes there. If the check needs the version, set `before: \
+             false` on it and deploy again.",
+            some_of(names),
+            Escaped(&check)
+        )
+    };
+    checks.into_iter().map(remark).collect()
 }
 
 fn plan(
@@ -97,5 +120,24 @@ fn plan(
         };
         plan.warnings.push(format!("this plan omits the resources collected from other hosts: {why}"));
         return Ok(plan);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use mgmt_agent::deploy::signed::manifest::LimitedCheck;
+    use mgmt_site::host_choice::HostSelector;
+
+    use super::*;
+
+    #[test]
+    fn only_checks_that_must_pass_beforehand_are_announced() {
+        let later = LimitedCheck { cmd: "later".to_owned(), hosts: HostSelector::default(), before: false };
+        let policy =
+            DeployPolicy { checks: vec!["first".to_owned()], limited_checks: vec![later], ..DeployPolicy::default() };
+        let labels = HostLabels::new();
+        let remarks = check_remarks(&policy, [("a", &labels), ("b", &labels)].into_iter());
+        assert_eq!(remarks.len(), 1, "{remarks:?}");
+        assert!(remarks[0].starts_with("Nothing is applied on a, b until the check `first` passes"), "{remarks:?}");
     }
 }

@@ -53,6 +53,28 @@ fn a_check_can_be_for_some_hosts_and_for_afterwards() {
 #[mgmt_testkit::needs("ssh-keygen")]
 #[test]
 #[ignore = "slow: .ci/run"]
+fn a_plan_reports_the_check_that_keeps_a_host_waiting() {
+    let fleet = LocalFleet::start(&[("web1", "--label role=web")]);
+    let (anna, motd) = (&fleet.anna, fleet.path("web1", "motd"));
+    let with_check = |more: &str| {
+        let check = format!("{{cmd: 'test -e {}', hosts: role=web{more}}}", motd.display());
+        anna.write("site/graph.yaml", fleet.graph(MOTD).replace("soak:", &format!("checks: [{check}], soak:")));
+    };
+    with_check("");
+    let first = anna.run("deploy site --first lb1").shows(0, &["Not updated: web1 is waiting"]);
+    anna.run("deploy site --plan --require-all").shows(5, &["web1 would wait: the check `test -e", "`before: false`"]);
+    first.shows(0, &["Waiting hosts catch up only after you fix the cause"]);
+    anna.run("deploy site --plan --require-all --no-checks").expect_code(0);
+    with_check(", before: false");
+    anna.run("deploy site --plan --require-all").expect_code(0);
+    with_check("");
+    fs::write(&motd, "by hand").unwrap();
+    anna.run("deploy site --plan --require-all").expect_code(0);
+}
+
+#[mgmt_testkit::needs("ssh-keygen")]
+#[test]
+#[ignore = "slow: .ci/run"]
 fn what_a_program_writes_during_a_failing_trial_is_offered_by_undo() {
     let fleet = LocalFleet::start(&[]);
     let (anna, orders) = (&fleet.anna, fleet.path("lb1", "orders"));

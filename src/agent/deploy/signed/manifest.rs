@@ -60,6 +60,9 @@ pub struct LimitedCheck {
     pub before: bool,
 }
 
+/// What to do about a check that fails before the change.
+pub const BLOCKING_CHECK_REMEDY: &str = "fix the cause, set `before: false` on the check, or deploy with --no-checks";
+
 /// When checks run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CheckTime {

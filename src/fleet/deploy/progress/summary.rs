@@ -77,8 +77,11 @@ pub(super) fn reasons(snapshot: &SiteSnapshot) -> Vec<String> {
         let text = |host| remark(host).unwrap_or_else(|| "is catching up now".to_owned());
         let mut lines: Vec<_> =
             late.clone().map(|(name, host)| format!("Not updated: {name} {}", text(host))).collect();
-        if late.into_iter().any(|(_, host)| is_off(host) || is_held_up(host)) {
-            lines.push("No new deploy is needed: offline and waiting hosts catch up automatically.".to_owned());
+        if late.clone().any(|(_, host)| is_off(host)) {
+            lines.push("Offline hosts catch up automatically when they return.".to_owned());
+        }
+        if late.into_iter().any(|(_, host)| !is_off(host) && is_held_up(host)) {
+            lines.push("Waiting hosts catch up only after you fix the cause.".to_owned());
         }
         return lines;
     }

@@ -155,7 +155,9 @@ impl AgentControlHandler {
                     .await
                     .map_err(|failure| failure.message);
                 self.deploys.tidy(node).await;
-                plan.map(to_json)
+                let mut plan = plan?;
+                plan.failing_check = super::verification::repeat_blocking_check(&self.deploys).await;
+                Ok(to_json(plan))
             }
             OperatorAction::Label { changes, plan: true } => {
                 self.plan_labels(changes, reader).await.map(to_json).map_err(|failure| failure.message)

@@ -23,8 +23,8 @@ use tokio::task::block_in_place;
 use tokio::time::{Instant, sleep};
 
 use crate::content_hash::ContentHash;
-use crate::deploy::agent_state::RetryRequest;
 use crate::deploy::agent_state::graph_choice::SiteSwitch;
+use crate::deploy::agent_state::{HostDeploys, RetryRequest};
 use crate::deploy::host::choice::SiteOffer;
 use crate::deploy::host::directory::RESTORE_POINT;
 use crate::deploy::host::login_groups::LoginGroups;
@@ -34,7 +34,7 @@ use crate::deploy::host::state::{HostDeployState, StateChange, VerificationBasel
 use crate::deploy::host::verification::ResourceHealth;
 use crate::deploy::records::{HostStage, OfferReport};
 use crate::deploy::signed::keys::KeyRight;
-use crate::deploy::signed::manifest::{CheckTime, DeployManifest};
+use crate::deploy::signed::manifest::{BLOCKING_CHECK_REMEDY, CheckTime, DeployManifest};
 use crate::deploy::signed::text::Signed;
 use crate::kinds::subject_of;
 use crate::run::control_handler::AgentControlHandler;
@@ -95,20 +95,23 @@ pub(super) async fn run_machine(control: Arc<AgentControlHandler>) {
     }
 }
 
-async fn run_checks(checks: &[String]) -> Result<(), String> {
-    for check in checks {
-        let output = Tool::new("sh").args(["-c", check]).within(CHECK_TIMEOUT).run().await;
-        // All members can read the reason, so the output goes only to the log of this host.
-        match output {
-            Ok(output) if output.status.success() => {}
-            Ok(output) => {
-                tracing::warn!("deploy: the check `{}` failed: {}", Escaped(check), Escaped(&output.last_lines()));
-                return Err(format!("the check `{check}` failed ({})", output.status));
-            }
-            Err(fault) => return Err(format!("the check `{check}` failed: {fault}")),
+async fn run_check(check: &str) -> Result<(), String> {
+    // All members can read the reason, so the output goes only to the log of this host.
+    match Tool::new("sh").args(["-c", check]).within(CHECK_TIMEOUT).run().await {
+        Ok(output) if output.status.success() => Ok(()),
+        Ok(output) => {
+            tracing::warn!("deploy: the check `{}` failed: {}", Escaped(check), Escaped(&output.last_lines()));
+            Err(format!("the check `{check}` failed ({})", output.status))
         }
+        Err(fault) => Err(format!("the check `{check}` failed: {fault}")),
     }
-    Ok(())
+}
+
+/// The hash of the check that has kept the host from a version, if it still fails. A plan runs no other check, because
+/// those of the planned version are not signed yet.
+pub(super) async fn repeat_blocking_check(deploys: &HostDeploys) -> Option<ContentHash> {
+    let check = deploys.blocking_check.lock().clone()?;
+    run_check(&check).await.is_err().then(|| ContentHash::of(&check))
 }
 
 impl VerificationHost {
@@ -214,7 +217,18 @@ impl VerificationHost {
 
     async fn run_checks(&self, manifest: &DeployManifest, time: CheckTime) -> Result<(), String> {
         let labels = self.control.options().site.facts.labels;
-        run_checks(&manifest.policy.checks_for(&self.control.hostname, &labels, time)).await
+        let mut failure = None;
+        for check in manifest.policy.checks_for(&self.control.hostname, &labels, time) {
+            if let Err(why) = run_check(&check).await {
+                failure = Some((check, why));
+                break;
+            }
+        }
+        let (check, why) = failure.unzip();
+        if time == CheckTime::BeforeChange {
+            *self.control.deploys.blocking_check.lock() = check;
+        }
+        why.map_or(Ok(()), Err)
     }
 
     async fn probe(&self, trial: &VersionVerification) -> DeployEvent {
@@ -233,8 +247,7 @@ impl VerificationHost {
     ) -> Result<Option<VerificationBaseline>, Failure> {
         let (control, deploys) = (&self.control, &self.control.deploys);
         self.run_checks(manifest, CheckTime::BeforeChange).await.map_err(|why| {
-            let remedy = "fix the cause, set `before: false` on the check, or deploy with --no-checks";
-            Failure::new(Exit::Failed, format!("{why} before any change was made: {remedy}"))
+            Failure::new(Exit::Failed, format!("{why} before any change was made: {BLOCKING_CHECK_REMEDY}"))
         })?;
         let Some(node) = deploys.mesh.node() else { return Ok(None) };
         if self.reached.as_ref().is_none_or(|(hash, _)| *hash != manifest.hash()) {

@@ -104,26 +104,49 @@ fn a_path_that_is_no_regular_file_exits_with_65() {
     }
 }
 
-#[test]
-fn a_file_without_read_permission_exits_with_65() {
+/// Returns a function that builds a command to run mgmt as a user other than root, who can read every file.
+fn unprivileged(bench: &ProgramDirectory) -> impl Fn(&[&str]) -> std::process::Command {
     const NOBODY: u32 = 65534;
-    let bench = ProgramDirectory::new();
-    bench.write("unreadable", "graph: g\n");
-    fs::set_permissions(bench.path("unreadable"), fs::Permissions::from_mode(0o000)).unwrap();
-    // Root can read every file, and another user may not be able to reach the build directory.
+    // Another user may not be able to reach the build directory.
     let is_root = rustix::process::geteuid().is_root();
     let program = if is_root { bench.path("mgmt").display().to_string() } else { MGMT.clone() };
     if is_root {
         copy_program(program.as_ref());
         std::os::unix::fs::chown(&bench.root, Some(NOBODY), Some(NOBODY)).unwrap();
     }
-    for verb in ["validate", "plan", "apply", "run"] {
-        let mut command = bench.command_of(&[&program], [verb, "unreadable"]);
+    move |arguments: &[&str]| {
+        let mut command = bench.command_of(&[&program], arguments.iter().copied());
         if is_root {
             command.uid(NOBODY).gid(NOBODY);
         }
-        run_to_end(command).shows(65, &["cannot be read by this user"]);
+        command
     }
+}
+
+#[test]
+fn a_file_without_read_permission_exits_with_65() {
+    let bench = ProgramDirectory::new();
+    bench.write("unreadable", "graph: g\n");
+    fs::set_permissions(bench.path("unreadable"), fs::Permissions::from_mode(0o000)).unwrap();
+    let mgmt = unprivileged(&bench);
+    for verb in ["validate", "plan", "apply", "run"] {
+        run_to_end(mgmt(&[verb, "unreadable"])).shows(65, &["cannot be read by this user"]);
+    }
+}
+
+#[test]
+fn validate_does_not_warn_about_the_unreadable_state_of_another_user() {
+    let bench = ProgramDirectory::new();
+    bench.write("g.yaml", "resources: {noop: [{name: a}]}\n");
+    let state = bench.path("machine/var/lib/mgmt");
+    fs::create_dir_all(&state).unwrap();
+    let set_mode = |mode| fs::set_permissions(&state, fs::Permissions::from_mode(mode)).unwrap();
+    set_mode(0o000);
+    let mut command = unprivileged(&bench)(&["validate", "g.yaml"]);
+    command.env("MGMT_TEST_MACHINE_ROOT", bench.path("machine"));
+    let ended = run_to_end(command);
+    set_mode(0o700);
+    assert!(ended.code == 0 && !ended.err.contains("warning"), "{ended:?}");
 }
 
 #[test]

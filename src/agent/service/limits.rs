@@ -1,6 +1,7 @@
 //! The limits of the undo store and the history. The service saves its settings for them, so that `run`, `apply` and
 //! `undo` do not cut the same stores down to the built-in limits.
 
+use std::io::ErrorKind;
 use std::path::Path;
 
 use mgmt_host::safety::undo::UndoLimits;
@@ -36,7 +37,15 @@ impl RetentionLimits {
 
     /// Reads them from the directory of a host. Without a usable file, they are the defaults.
     pub fn load(directory: &Path) -> Self {
-        Self::file(directory).load_or_warn().unwrap_or_default()
+        match Self::file(directory).load() {
+            Ok(limits) => limits.unwrap_or_default(),
+            // A user who cannot read the limits cannot write the stores that they limit either.
+            Err(StateError::Io { error, .. }) if error.kind() == ErrorKind::PermissionDenied => Self::default(),
+            Err(error) => {
+                tracing::warn!("{error}");
+                Self::default()
+            }
+        }
     }
 
     pub(crate) fn save(self, directory: &Path) -> Result<(), StateError> {

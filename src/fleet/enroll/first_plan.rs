@@ -57,7 +57,7 @@ pub(super) fn show(
     let secrets = some_of(files.list.entries.keys().filter(|path| is_secret_file(path.as_ref())));
     if !secrets.is_empty() {
         remarks.push(format!(
-            "Resources that need {secrets} will wait until you run `mgmt secret rekey` and deploy again."
+            "If a new host needs {secrets} and cannot decrypt it, run `mgmt secret rekey` and deploy again."
         ));
     }
     remarks.push("SSH logins are not tested afterwards. Check the result with `mgmt deploy status`.".to_owned());

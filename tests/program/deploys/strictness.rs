@@ -165,3 +165,11 @@ fn checks_and_undo_do_not_wait_for_the_child_of_their_script() {
     failed.shows(5, &["rolled back to version 1"]);
     crate::site::assert_has(&std::fs::read_to_string(format!("{start}.ran")).unwrap(), &["check", "undo"]);
 }
+
+#[mgmt_testkit::needs("ssh-keygen")]
+#[test]
+fn a_secret_that_a_deploy_lacks_may_be_untracked() {
+    let fleet = LocalFleet::start(&[]);
+    fleet.write_site(&format!("{MOTD}layers: [{{file: secrets.yaml.age, hosts: lb1}}]\n"));
+    fleet.anna.run("deploy site --plan").shows(65, &["there is no secrets.yaml.age", "`git add` it"]);
+}

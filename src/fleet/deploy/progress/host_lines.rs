@@ -147,7 +147,7 @@ fn activity(host: &SiteHost, turn: &DeployTurn) -> Option<(HostEvent, Duration)>
         Some(HostStage::Has) if has_permit => {
             ("starting", " once its checks pass and it has waited for one soak", ROUTINE_DELAY)
         }
-        None => ("fetching", " and planning the version", UNUSUAL_DELAY),
+        None => ("no report", " yet: fetching and planning the version, or offline", UNUSUAL_DELAY),
         Some(_) => return None,
     };
     Some(((Tone::Active, mark, text.to_owned()), delay))

@@ -26,6 +26,17 @@ const TESTED: &str = "a test of";
 /// The names in a secret file that cannot be opened, if they are known, and what they wait for.
 type Unopened = (Option<Vec<String>>, Unavailable);
 
+/// `is_copy`: the site is a copy for a deploy, which has only the files that git tracks.
+fn missing_layer_hint(shown: &str, is_copy: bool) -> String {
+    match shown.strip_suffix(".age") {
+        Some(_) if is_copy => {
+            format!("if it exists, `git add` it; otherwise create it with `mgmt secret edit {shown}`")
+        }
+        Some(plain) => format!("create it with `mgmt secret edit {shown}` or `mgmt secret encrypt {plain}`"),
+        None => "create it, or write `optional: true`".to_owned(),
+    }
+}
+
 impl Expander<'_> {
     pub(super) fn apply_layers(&mut self, table: &mut ValueTable<'_>, document: &Arc<Document>, directory: &Path) {
         for layer in self.maps(document.root().get("layers"), "layers", "{hosts: [web1], values: {port: 8080}}") {
@@ -153,10 +164,7 @@ impl Expander<'_> {
         } else if file.is_missing && is_optional == Some(true) {
             return Ok(Vec::new());
         } else if file.is_missing {
-            let hint = match shown.strip_suffix(".age") {
-                Some(plain) => format!("create it with `mgmt secret edit {shown}` or `mgmt secret encrypt {plain}`"),
-                None => "create it, or write `optional: true`".to_owned(),
-            };
+            let hint = missing_layer_hint(&shown, self.input.options.site.later_move.is_some());
             return Err(self.refuse(&named, format!("there is no {shown}"), hint));
         }
         if is_secret_file(&path) && draft.is_none() && file.bytes.is_ok() {

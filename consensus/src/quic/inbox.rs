@@ -77,7 +77,6 @@ pub(super) struct QuicInbox {
 }
 
 impl QuicInbox {
-    /// The queues are consistent whenever the lock is free.
     fn lock(&self) -> MutexGuard<'_, Queues> {
         self.queues.lock()
     }

@@ -34,7 +34,6 @@ pub(crate) struct LaneCalls {
 }
 
 impl LaneCalls {
-    /// The calls are consistent whenever the lock is free.
     pub(crate) fn lock(&self) -> MutexGuard<'_, CallQueue> {
         self.calls.lock()
     }

@@ -53,7 +53,6 @@ struct MemoryNetworkInner<R: AsyncRuntime> {
 }
 
 impl<R: AsyncRuntime> MemoryNetworkInner<R> {
-    /// The state is consistent whenever the lock is free, even after a panic elsewhere.
     fn lock(&self) -> MutexGuard<'_, NetworkSwitch<R::Instant>> {
         self.switch.lock()
     }

@@ -178,7 +178,6 @@ impl SessionPool {
     }
 
     fn lock_free_sessions(&self) -> parking_lot::MutexGuard<'_, Vec<ClientSession>> {
-        // Taking a session and putting it back cannot panic in between.
         self.free_sessions.lock()
     }
 

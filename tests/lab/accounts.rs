@@ -36,16 +36,15 @@ fn a_logged_in_user_is_removed_after_the_logout() {
 }
 
 #[test]
-fn a_new_user_does_not_inherit_the_home_directory_of_a_deleted_one() {
+fn the_uid_of_a_kept_home_directory_is_reserved_for_its_user() {
     needs!(LIGHT, SYSTEMD_NEEDS);
     let host = SystemdHost::boot();
     let uid = host.sh("useradd -m emil; id -u emil");
     applied(&host, "resources: {user: [{name: emil, state: absent}]}");
-    applied(&host, "resources: {user: [{name: emil}]}");
-    assert_eq!(host.sh("id -u emil"), uid, "a returning user gets the home directory back");
-    applied(&host, "resources: {user: [{name: emil, state: absent}]}");
     applied(&host, "resources: {user: [{name: intern}]}");
     assert_ne!(host.sh("id -u intern"), uid);
+    applied(&host, "resources: {user: [{name: emil}]}");
+    assert_eq!(host.sh("id -u emil"), uid, "a returning user gets the home directory back");
 }
 
 #[test]

@@ -422,8 +422,8 @@ impl User {
             }
             None => {
                 let group_exists = self.host.accounts.local_group(&self.name)?.is_some();
-                let uid_min = creation::lowest_safe_uid(&self.name, desired, &self.host);
-                let command = compare::create_command(&self.name, desired, group_exists, uid_min);
+                let new_uid = creation::choose_uid(&self.name, desired, &self.host);
+                let command = compare::create_command(&self.name, desired, group_exists, new_uid);
                 (Some(command), creation::planned_effects(&self.name, desired))
             }
         };

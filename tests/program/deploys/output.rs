@@ -55,7 +55,7 @@ fn deploy_diff_hides_sensitive_resources_and_their_files() {
              - {{path: 'HERE/copy', source: files/key, sensitive: true}}\n  \
              - {{path: 'HERE/motd', content: public-{version}}}\n"
         ));
-        fleet.anna.write("site/files/key", &format!("hunter-{version}"));
+        fleet.anna.write("site/files/key", format!("hunter-{version}"));
         fleet.anna.run("deploy site").expect_code(0);
         let diff = fleet.anna.run("deploy diff").shows(0, &["files/key", "/literal", &format!("public-{version}")]);
         assert!(!diff.out.contains("hunter"), "{}", diff.out);

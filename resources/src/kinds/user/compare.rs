@@ -288,18 +288,23 @@ pub(super) fn differences(
     differences
 }
 
+/// The UID of a new user for whom the graph declares none.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum NewUid {
+    Default,
+    Exactly(u32),
+    Above(u32),
+}
+
 /// The command that creates the user. `group_exists`: a group of that name exists, which useradd refuses to use
 /// unasked.
-pub(super) fn create_command(
-    name: &str,
-    desired: &Desired,
-    group_exists: bool,
-    uid_min: Option<u32>,
-) -> AccountCommand {
+pub(super) fn create_command(name: &str, desired: &Desired, group_exists: bool, new_uid: NewUid) -> AccountCommand {
     let mut command = add_uid(AccountCommand::new("useradd"), desired);
-    if let Some(uid) = uid_min {
-        command = command.arg("-K").arg(format!("UID_MIN={uid}"));
-    }
+    command = match new_uid {
+        NewUid::Default => command,
+        NewUid::Exactly(uid) => command.arg("-u").arg(uid.to_string()),
+        NewUid::Above(uid) => command.arg("-K").arg(format!("UID_MIN={}", uid + 1)),
+    };
     let primary = primary_group(desired).or_else(|| group_exists.then(|| name.to_owned()));
     if let Some(primary) = primary {
         command = command.arg("-g").arg(primary);

@@ -8,7 +8,7 @@ use mgmt_host::HostServices;
 use mgmt_host::system::accounts::editing::PlannedAccount;
 use mgmt_host::system::files::paths_in;
 
-use crate::kinds::user::compare::{Desired, is_own_home, primary_group};
+use crate::kinds::user::compare::{Desired, NewUid, is_own_home, primary_group};
 
 /// `useradd` counts up from the highest local UID. An unknown UID further above that probably belongs to a directory
 /// service, whose range a new local user must not enter.
@@ -39,24 +39,28 @@ pub(super) fn planned_effects(name: &str, desired: &Desired) -> Vec<(PathBuf, Pl
     effects
 }
 
-/// The lowest UID with which a new user inherits nothing from a deleted one, whose home directory was kept. `None` if
-/// `useradd` may choose freely, as for a user who returns to their own home directory.
-pub(super) fn lowest_safe_uid(name: &str, desired: &Desired, host: &HostServices) -> Option<u32> {
-    let homes = host.machine.path("/home");
-    let own_home = desired.home.clone().unwrap_or_else(|| homes.join(name));
-    let orphaned_uid = |home: &PathBuf| {
-        let uid = home.symlink_metadata().ok()?.uid();
-        host.accounts.user_name(uid).is_none().then_some(uid)
-    };
-    if desired.uid.is_some() || desired.system || orphaned_uid(&own_home).is_some() {
-        return None;
+/// The home directory of a deleted user is kept. A returning user gets its UID, and any other user must not.
+pub(super) fn choose_uid(name: &str, desired: &Desired, host: &HostServices) -> NewUid {
+    if desired.uid.is_some() || desired.system {
+        return NewUid::Default;
     }
     let limit = |key| setting(host.machine.path("/etc/login.defs"), key)?.parse().ok();
     let range = limit("UID_MIN").unwrap_or(1000)..limit("UID_MAX").unwrap_or(60_000);
-    let is_local = |uid| uid == range.start || host.accounts.user_name(uid).is_some();
-    let is_next = |uid: &u32| range.contains(uid) && (uid.saturating_sub(UID_GAP_MAX)..=*uid).any(is_local);
-    let orphaned = paths_in(&homes).ok()?.iter().filter_map(orphaned_uid).filter(is_next).max()?;
-    Some(orphaned + 1)
+    let is_local = |uid| host.accounts.user_name(uid).is_some();
+    let is_near_local = |uid: u32| (uid.saturating_sub(UID_GAP_MAX)..=uid).any(|it| it == range.start || is_local(it));
+    let former_owner = |home: &PathBuf| {
+        let uid = home.symlink_metadata().ok()?.uid();
+        (range.contains(&uid) && !is_local(uid) && is_near_local(uid)).then_some(uid)
+    };
+    let homes = host.machine.path("/home");
+    // A directory with another name may have been somebody else's.
+    let own_home = desired.home.clone().unwrap_or_else(|| homes.join(name));
+    if let Some(uid) = former_owner(&own_home).filter(|_| own_home.ends_with(name)) {
+        return NewUid::Exactly(uid);
+    }
+    // Without a readable /home, there is nothing to inherit.
+    let highest = paths_in(&homes).unwrap_or_default().iter().filter_map(former_owner).max();
+    highest.map_or(NewUid::Default, NewUid::Above)
 }
 
 fn setting(file: impl AsRef<Path>, key: &str) -> Option<String> {

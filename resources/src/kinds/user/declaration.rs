@@ -65,8 +65,8 @@ block dependent resources.
 
 ## Removing a user
 
-`state: absent` removes the account but keeps the home directory. As long as that directory is in /home, mgmt does not
-give its UID to another new user. While a user is logged in or has running processes,
+`state: absent` removes the account but keeps the home directory. As long as that directory is in /home, its UID is
+reserved: mgmt gives it to a new user of the same name, and to no other. While a user is logged in or has running processes,
 removing the account or changing `uid` or `homedir` fails, and mgmt retries.
 
 If the account cannot be removed, mgmt disables it by setting its expiry date to 1970-01-03. mgmt also removes the user

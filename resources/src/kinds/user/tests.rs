@@ -11,7 +11,7 @@ use super::*;
 use crate::kind::{BuildContext, BuiltResource, DependencyKey, ParamProblem, ParamValue, Params};
 use crate::kinds::user::authorized_keys::parse_keys;
 use crate::kinds::user::compare::{
-    Desired, Expiry, GroupNumbers, UserDifference, create_command, differences, modify_command,
+    Desired, Expiry, GroupNumbers, NewUid, UserDifference, create_command, differences, modify_command,
 };
 use crate::kinds::user::declaration::build;
 
@@ -101,7 +101,7 @@ fn a_directory_that_users_share_is_not_provided_by_one_of_them() {
         assert_eq!(relations.provides, provided, "{home}");
         let desired = Desired { home: Some(home.into()), ..Desired::default() };
         assert_eq!(
-            create_command("x", &desired, false, None),
+            create_command("x", &desired, false, NewUid::Default),
             account_command("useradd", &format!("-M -d {home} -- x"))
         );
     }
@@ -197,17 +197,17 @@ fn one_command_creates_a_user() {
         ..Desired::default()
     };
     assert_eq!(
-        create_command("x", &desired, true, None),
+        create_command("x", &desired, true, NewUid::Default),
         account_command("useradd", "-o -u 7 -g x -G a,b -m -d /srv/x -s /bin/sh -- x")
     );
     let plain = Desired { group: Some("g".into()), groups: set(&[]), ..Desired::default() };
-    assert_eq!(create_command("x", &plain, true, None), account_command("useradd", "-g g -- x"));
-    assert_eq!(create_command("x", &Desired::default(), false, None), account_command("useradd", "-- x"));
+    assert_eq!(create_command("x", &plain, true, NewUid::Default), account_command("useradd", "-g g -- x"));
+    assert_eq!(create_command("x", &Desired::default(), false, NewUid::Default), account_command("useradd", "-- x"));
     let expires = Some(Expiry { date: "2027-01-31".to_owned(), day: Some(20849) });
     let system = Desired { system: true, create_home: Some(false), expires, ..Desired::default() };
-    assert_eq!(create_command("x", &system, false, None), account_command("useradd", "-r -M -e 20849 -- x"));
+    assert_eq!(create_command("x", &system, false, NewUid::Default), account_command("useradd", "-r -M -e 20849 -- x"));
     let keys = Desired { authorized_keys: parse_keys(&[], false).ok(), ..Desired::default() };
-    assert_eq!(create_command("x", &keys, false, None), account_command("useradd", "-m -- x"));
+    assert_eq!(create_command("x", &keys, false, NewUid::Default), account_command("useradd", "-m -- x"));
 }
 
 #[test]
@@ -235,7 +235,7 @@ fn the_comment_is_managed() {
     let (drift_text, command) = compared(&commented("Web,,,"));
     assert_eq!(drift_text, r#"comment is "", wanted "Web,,,""#);
     assert_eq!(command, account_command("usermod", "-c Web,,, -- web"));
-    assert_eq!(create_command("x", &commented("X"), false, None), account_command("useradd", "-c X -- x"));
+    assert_eq!(create_command("x", &commented("X"), false, NewUid::Default), account_command("useradd", "-c X -- x"));
     let (_root, accounts) = accounts(PASSWD, GROUP);
     let root = accounts.local_user("root").unwrap().unwrap();
     let found = |comment| differences(&commented(comment), &GroupNumbers::default(), &root, &accounts);

@@ -117,7 +117,7 @@ pub async fn restore(directory: &Path, paused: &[PathBuf]) -> RestoreOutcome {
     }
     for unit in sockets.into_iter().chain(others) {
         let verb = revival_verb(directory, &entries, &unit.name);
-        results.push(revive_unit(unit, *verb.as_ref().unwrap_or(&RELOAD_VERB)).await);
+        results.push(revive_unit(unit, verb.as_deref().unwrap_or(RELOAD_VERB)).await);
         results.push(verb.map(drop).map_err(|error| Fault::path("read", directory, error)));
     }
     let problems = results.into_iter().filter_map(Result::err).collect();

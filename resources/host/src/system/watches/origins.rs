@@ -111,7 +111,7 @@ impl OriginObserver {
         }
     }
 
-    /// Who caused a drift, as far as all writers agree. May wait for [`CATCH_UP_TIME_MAX`].
+    /// Who caused a drift, as far as all writers agree. May block briefly.
     pub fn attribute(&self, evidence: &DriftEvidence, window: DriftWindow) -> Option<Attribution> {
         let is_about_unit = evidence.observed.iter().any(|observed| matches!(observed, Observed::Unit(_)));
         if !self.catch_up(is_about_unit) {

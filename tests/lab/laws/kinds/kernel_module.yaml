@@ -28,10 +28,11 @@ cases:
   declare:
   - {name: br_netfilter, state: blocked}
   - {name: unheard, state: blocked}
-  - {name: sctp, state: blocked}
   - {name: nls_utf8}
   - {name: dummy}
   - {name: ipv6}
+  # Another file blocks it, so mgmt writes nothing that could become a remnant.
+  beside: {kernel_module: [{name: sctp, state: blocked}]}
   changes: ['kernel_module[br_netfilter]', 'kernel_module[unheard]', 'kernel_module[nls_utf8]']
   judge: loaded 'br_netfilter|nls_utf8|dummy'; grep netfilter /etc/modules
   prints: 'dummy nls_utf8 # br-netfilter'

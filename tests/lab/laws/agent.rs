@@ -78,7 +78,8 @@ fn count_processes(trial: &Trial<'_>, command: Option<&str>) -> usize {
     if command.is_some() {
         wait_for_rest(trial, 4);
     }
-    kill_process(Pid::from_child(&strace), Signal::TERM).unwrap();
+    // After SIGTERM, strace can wait forever to detach from a thread in `vfork`. It flushes each line, so none is lost.
+    kill_process(Pid::from_child(&strace), Signal::KILL).unwrap();
     strace.wait().unwrap();
     let is_process =
         |line: &&str| (line.contains("fork(") || line.contains("flags=")) && !line.contains("CLONE_THREAD");

@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# The side of the harness that runs on the host. The first two functions are meant for cases.
+# The side of the harness that runs on the host. The first three functions are meant for cases.
 
 apply() {
   printf 'resources:\n  %s\n' "${1//$'\n'/$'\n  '}" >/srv/site/graph.yaml
@@ -10,6 +10,25 @@ apply() {
 keep_running() {
   printf '[Service]\nExecStart=/usr/bin/env %s\n[Install]\nWantedBy=multi-user.target\n' "${*:2}" >"/etc/systemd/system/$1.service"
   systemctl enable --quiet --now "$1"
+}
+
+# interrupt_apply SIGNAL CONDITION: once the condition holds, sends the signal to the script that the `apply` in the
+# background is running. Its mgmt makes no further attempt.
+interrupt_apply() {
+  local mgmt script
+  until eval "$2"; do
+    kill -0 $! || { echo "apply has ended before: $2"; return 1; }
+    sleep 0.3
+  done
+  mgmt=$(pgrep -ox mgmt)
+  script=$(pgrep -oP "$mgmt")
+  kill -STOP "$mgmt"
+  # Threads stop one by one, and one that still runs would reap the script.
+  while grep -h ^State /proc/"$mgmt"/task/*/status | grep -qv stopped; do sleep 0.1; done
+  kill -"$1" "$script"
+  while grep ^State "/proc/$script/status" | grep -qv zombie; do sleep 0.3; done
+  kill -KILL "$mgmt"
+  wait
 }
 
 laws_start_agent() { systemd-run --quiet --collect --unit mgmt /usr/local/bin/mgmt run "$@"; }

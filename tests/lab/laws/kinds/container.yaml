@@ -19,15 +19,10 @@ shell: |
       'Image = localhost/box' PublishPort=8080:80/tcp 'Exec=httpd -f' "$@" >$quadlet
     systemctl daemon-reload; systemctl start it
   }
-  children() { cat /proc/$1/task/*/children; }
-  # Sends a signal to the script of a replacement as soon as its new container runs. Its mgmt makes no further attempt.
+  # Sends a signal to the script of a replacement as soon as its new container runs.
   interrupt() {
     web 'httpd -f -p 81' 'options: [HealthCmd=false, HealthInterval=1h]' &
-    until podman ps --no-trunc | grep -q 'p 81'; do sleep 0.3; done
-    local mgmt=$(pgrep -ox mgmt); local script=$(children $mgmt)
-    kill -STOP $mgmt; kill -$1 $script
-    until grep -q zombie /proc/${script% }/status; do sleep 0.3; done
-    kill -KILL $mgmt; wait
+    interrupt_apply $1 "podman ps --no-trunc | grep -q 'p 81'"
   }
 defaults:
   declare: {image: localhost/box, command: httpd -f, ports: ['8080:80']}

@@ -18,15 +18,10 @@ shell: |
   process() { docker inspect -f '{{.Id}} {{.State.Pid}}' $1; }
   web() { apply "docker_container: [{name: it, image: box, command: ${1:-httpd -f}, ports: ['8080:80'], $2}]"; }
   serving() { web "$@"; inside 'echo orders | tee /file >/data/file'; }
-  children() { cat /proc/$1/task/*/children; }
-  # Sends a signal to the script of a replacement as soon as its new container runs. Its mgmt makes no further attempt.
+  # Sends a signal to the script of a replacement as soon as its new container runs.
   interrupt() {
     web 'httpd -f -p 81' 'options: [--health-cmd=true, --health-interval=1h]' &
-    until docker ps --no-trunc | grep -q 'p 81'; do sleep 0.3; done
-    local mgmt=$(pgrep -ox mgmt); local script=$(children $mgmt)
-    kill -STOP $mgmt; kill -$1 $script
-    until grep -q zombie /proc/${script% }/status; do sleep 0.3; done
-    kill -KILL $mgmt; wait
+    interrupt_apply $1 "docker ps --no-trunc | grep -q 'p 81'"
   }
 defaults:
   not_on: {red-hat-9: The preparation uses apt., hardened: Docker runs nothing from a noexec /var.}

@@ -1,16 +1,24 @@
 //! What recording the origin of a drift adds to its repair.
 
+use std::process::Stdio;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::agent::BenchAgent;
 use crate::drift::{Damage, RealTimePriority, time_repair};
 use crate::figure::{Figure, FigureTarget, FigureUnit};
-use crate::tools::{BenchRun, FileSite, NO_LIMIT_LINE, in_turn, json_output, medians};
+use crate::tools::{BenchRun, FileSite, MgmtBinary, NO_LIMIT_LINE, in_turn, json_output, medians};
+
+/// Whether the binary can record origins, which releases before 0.3.0 cannot.
+pub(crate) fn has_origins(binary: &MgmtBinary) -> bool {
+    let output = binary.command(&["explain", "settings"]).stdout(Stdio::piped()).output().expect("it can be started");
+    String::from_utf8_lossy(&output.stdout).contains("origins")
+}
 
 /// Measures only the first binary, because an older one may lack the setting.
 pub(crate) fn cost(bench: &BenchRun) -> Vec<Figure> {
     let sites = [(); 2].map(|()| FileSite::new(bench, 1, NO_LIMIT_LINE));
-    let start = |at: usize, settings| BenchAgent::start_with_settings(&bench.binaries[0], &sites[at].graph, settings);
+    let start =
+        |at: usize, settings| BenchAgent::start_with_settings(&bench.binaries[0], &["run"], &sites[at].graph, settings);
     let agents = [start(0, "origins: record"), start(1, "origins: off")];
     let status = json_output(agents[0].command(&["status", "--json"])).expect("it runs");
     if let Some(limitation) = status["watches"]["origins_limitation"].as_str() {
@@ -24,16 +32,22 @@ pub(crate) fn cost(bench: &BenchRun) -> Vec<Figure> {
             .beside("origins: off", times[1])
             .target(FigureTarget::RatioAtMost(1.05))
     };
-    let mut figures = vec![measure("idle machine"), beside_busy_cores(|| measure("all cores busy"))];
+    let cores = mgmt_engine::runner::cores();
+    let mut figures = vec![
+        measure("idle machine"),
+        // The worst case: the lookup and the repair take turns on the same core.
+        beside_busy_cores(cores - 1, || measure("one free core")),
+        beside_busy_cores(cores, || measure("all cores busy")),
+    ];
     let priority = RealTimePriority::set(agents.iter().map(|agent| &agent.process));
     figures.extend(priority.as_ref().map(|_| measure("real-time priority, as in `drift`")));
     figures
 }
 
-fn beside_busy_cores<T>(work: impl FnOnce() -> T) -> T {
+fn beside_busy_cores<T>(count: usize, work: impl FnOnce() -> T) -> T {
     let is_done = AtomicBool::new(false);
     std::thread::scope(|scope| {
-        for _ in 0..mgmt_engine::runner::cores() {
+        for _ in 0..count {
             scope.spawn(|| {
                 while !is_done.load(Ordering::Relaxed) {
                     std::hint::spin_loop();

@@ -27,12 +27,12 @@ impl<'a> BenchAgent<'a> {
         Self::start_in(binary, words, file, std::convert::identity)
     }
 
-    /// The same with this text as the machine's `agent.yaml`.
-    pub(crate) fn start_with_settings(binary: &'a MgmtBinary, words: &[&str], graph: &Path, settings: &str) -> Self {
+    /// The same for `run`, with this text as the machine's `agent.yaml`.
+    pub(crate) fn start_with_settings(binary: &'a MgmtBinary, graph: &Path, settings: &str) -> Self {
         let machine = graph.with_file_name("machine");
         std::fs::create_dir_all(machine.join("etc/mgmt")).expect("space");
         std::fs::write(machine.join("etc/mgmt/agent.yaml"), settings).expect("space");
-        Self::start_in(binary, words, graph, |mut command| {
+        Self::start_in(binary, &["run"], graph, |mut command| {
             command.env("MGMT_TEST_MACHINE_ROOT", &machine);
             command
         })

@@ -13,7 +13,6 @@ use crate::drift::{Damage, PROBE_INTERVAL, time_repair};
 use crate::etcd::{has_etcd_api, put_request};
 use crate::figure::{Figure, FigureUnit};
 use crate::kv_pipe::PipeClient;
-use crate::origins::has_origins;
 use crate::supervisor::BenchProcess;
 use crate::tools::{
     BenchRun, FileSite, MgmtBinary, NO_LIMIT_LINE, free_addresses, in_turn, json_output, median, millis_since,
@@ -54,7 +53,7 @@ struct FloodHost<'a> {
 }
 
 impl<'a> FloodHost<'a> {
-    fn start(bench: &BenchRun, binary: &'a MgmtBinary, settings: &str) -> Self {
+    fn start(bench: &BenchRun, binary: &'a MgmtBinary) -> Self {
         let (site, address) = (FileSite::new(bench, 1, NO_LIMIT_LINE), free_addresses(1).remove(0));
         let directory = bench.new_directory();
         let options = bootstrap_options(&directory);
@@ -65,7 +64,7 @@ impl<'a> FloodHost<'a> {
         let _followers = (1..MEMBERS.len()).map(follower).collect();
         let words: Vec<_> =
             ["run", "--etcd-listen", &address].into_iter().chain(options[0].iter().map(String::as_str)).collect();
-        let agent = BenchAgent::start_with_settings(binary, &words, &site.graph, settings);
+        let agent = BenchAgent::start_with(binary, &words, &site.graph);
         wait_until("it leads three masters", Duration::from_millis(200), || {
             let mesh = json_output(agent.command(&["status", "--json"])).expect("the agent runs")["mesh"].take();
             mesh["masters"].as_array().is_some_and(|masters| masters.len() == MEMBERS.len())
@@ -104,12 +103,8 @@ pub(crate) fn delays(bench: &BenchRun) -> Vec<Figure> {
     if !has_etcd_api(bench) {
         return Vec::new();
     }
-    // In a flood, looking up the origin can double the time of a repair. The `origins` row measures that cost. Here it
-    // would hide any difference in the API, so it is turned off unless all binaries pay it.
-    let (settings, note) =
-        if bench.binaries.iter().all(has_origins) { ("", "") } else { ("origins: off", ", origins off") };
-    let start = |binary| FloodHost::start(bench, binary, if has_origins(binary) { settings } else { "" });
-    let hosts: Vec<_> = bench.binaries.iter().chain(&bench.binaries[..1]).map(start).collect();
+    let hosts: Vec<_> =
+        bench.binaries.iter().chain(&bench.binaries[..1]).map(|binary| FloodHost::start(bench, binary)).collect();
     let (period, other) = (Duration::from_millis(bench.size_for(1_500, 300)), bench.binaries.len());
     let floods = [("writes", write_flood as Flood), ("large reads", read_flood)];
     let figures = floods.into_iter().flat_map(|(name, flood)| {
@@ -118,7 +113,7 @@ pub(crate) fn delays(bench: &BenchRun) -> Vec<Figure> {
         [(0, "deleted file restored"), (1, "put of mgmt itself")].map(|(part, what)| {
             let times = results.iter().map(|rounds| rounds.iter().flatten().map(|times| times[part]));
             let medians: Vec<_> = times.map(|times| median(&times.collect::<Vec<_>>())).collect();
-            Figure::new(format!("{what}, in a flood of {name}{note}"), FigureUnit::Millis, &medians[..other])
+            Figure::new(format!("{what}, in a flood of {name}"), FigureUnit::Millis, &medians[..other])
                 .beside("the flood at another agent", medians[other])
         })
     });

@@ -1,24 +1,16 @@
 //! What recording the origin of a drift adds to its repair.
 
-use std::process::Stdio;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::agent::BenchAgent;
 use crate::drift::{Damage, RealTimePriority, time_repair};
 use crate::figure::{Figure, FigureTarget, FigureUnit};
-use crate::tools::{BenchRun, FileSite, MgmtBinary, NO_LIMIT_LINE, in_turn, json_output, medians};
-
-/// Whether the binary can record origins, which releases before 0.3.0 cannot.
-pub(crate) fn has_origins(binary: &MgmtBinary) -> bool {
-    let output = binary.command(&["explain", "settings"]).stdout(Stdio::piped()).output().expect("it can be started");
-    String::from_utf8_lossy(&output.stdout).contains("origins")
-}
+use crate::tools::{BenchRun, FileSite, NO_LIMIT_LINE, in_turn, json_output, medians};
 
 /// Measures only the first binary, because an older one may lack the setting.
 pub(crate) fn cost(bench: &BenchRun) -> Vec<Figure> {
     let sites = [(); 2].map(|()| FileSite::new(bench, 1, NO_LIMIT_LINE));
-    let start =
-        |at: usize, settings| BenchAgent::start_with_settings(&bench.binaries[0], &["run"], &sites[at].graph, settings);
+    let start = |at: usize, settings| BenchAgent::start_with_settings(&bench.binaries[0], &sites[at].graph, settings);
     let agents = [start(0, "origins: record"), start(1, "origins: off")];
     let status = json_output(agents[0].command(&["status", "--json"])).expect("it runs");
     if let Some(limitation) = status["watches"]["origins_limitation"].as_str() {

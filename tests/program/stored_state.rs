@@ -12,6 +12,7 @@ use std::os::unix::net::{SocketAddr, UnixListener};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use mgmt_agent::service::limits::RetentionLimits;
 use mgmt_consensus::pki::token::JoinToken;
 use mgmt_testkit::host_process::{HostProcesses, HostRecipe};
 use mgmt_testkit::wait::{WAIT_MAX, wait_until, wait_until_within};
@@ -202,6 +203,13 @@ fn a_mesh_of_format_4_opens_whole() {
     check_site_mesh(&FORMAT_4);
 }
 
+/// Even `undo --list` deletes expired versions of files, and the stored ones are older than the default limit of a week.
+fn keep_old_versions(host: &HostRecipe) {
+    let mut limits = RetentionLimits::default();
+    limits.undo.days = 100 * 365;
+    fs::write(host.state_dir().join("limits"), json!(limits).to_string()).unwrap();
+}
+
 fn check_site_mesh(stored: &StoredSite) {
     let directory = tempfile::tempdir().unwrap();
     let mesh = SiteMesh::unpack(stored.format_version, directory.path());
@@ -212,6 +220,7 @@ fn check_site_mesh(stored: &StoredSite) {
     let (last, hash) = stored.history_head;
     let verified = a.run_command(["audit", "verify", "--head", &format!("{last}:{hash}")]);
     verified.shows(0, &["intact", &format!("entries 1 to {last}")]);
+    keep_old_versions(a);
     let undo = ["undo", &format!("{files}/a/greeting"), "--list"];
     assert_eq!(column(a, &undo, "versions", "/bytes"), json!([15, 11]));
 

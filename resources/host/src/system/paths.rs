@@ -4,6 +4,7 @@ pub mod glob;
 pub mod mount_table;
 mod real;
 pub mod remote_mounts;
+pub mod resolver;
 
 use std::path::{Path, PathBuf};
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 
-use crate::system::paths::remote_mounts;
+use crate::system::paths::{remote_mounts, resolver};
 
 /// The most symbolic links that one path may lead through, as in the kernel.
 const LINKS_MAX: u32 = 40;
@@ -15,6 +15,8 @@ const LINKS_MAX: u32 = 40;
 pub struct RealPaths {
     /// Symbolic links that do not exist yet, but will.
     planned_links: Arc<BTreeMap<PathBuf, PathBuf>>,
+    /// See [`RealPaths::for_managed_paths`].
+    skips_untrusted_links: bool,
     /// Directories as written, with the links of their whole path resolved.
     known: HashMap<PathBuf, PathBuf>,
     /// All symbolic links that were followed.
@@ -30,10 +32,22 @@ impl RealPaths {
         Self { planned_links: Arc::new(planned_links), ..Self::default() }
     }
 
+    /// Stops at the links that the resolver refuses, to tell where mgmt itself would write. Otherwise, all links are
+    /// followed, which tells what other programs use.
+    #[must_use]
+    pub fn for_managed_paths(self) -> Self {
+        Self { skips_untrusted_links: true, ..self }
+    }
+
     /// Has the same planned links, and looks everything up again.
     #[must_use]
     pub fn without_answers(&self) -> Self {
-        Self { planned_links: Arc::clone(&self.planned_links), ..Self::default() }
+        let Self { planned_links, skips_untrusted_links, .. } = self;
+        Self {
+            planned_links: Arc::clone(planned_links),
+            skips_untrusted_links: *skips_untrusted_links,
+            ..Self::default()
+        }
     }
 
     /// All symbolic links that were followed so far.
@@ -87,13 +101,18 @@ impl RealPaths {
         self.known.iter().all(|(path, real)| now.of_target(path) == *real) && now.followed == self.followed
     }
 
+    fn read_link(&self, entry: &Path) -> Option<PathBuf> {
+        let text = std::fs::read_link(entry).ok()?;
+        if self.skips_untrusted_links { resolver::read_link(entry) } else { Some(text) }
+    }
+
     /// Follows `entry`, whose directories contain no links, if it is a link itself.
     fn follow(&mut self, entry: PathBuf, links_left: &mut u32) -> PathBuf {
         if *links_left == 0 || remote_mounts::is_remote(&entry) {
             return entry;
         }
         let planned = self.planned_links.get(&entry).cloned();
-        let Some(target) = planned.or_else(|| std::fs::read_link(&entry).ok()) else { return entry };
+        let Some(target) = planned.or_else(|| self.read_link(&entry)) else { return entry };
         *links_left -= 1;
         let mut real = entry.parent().map(Path::to_path_buf).unwrap_or_default();
         self.followed.insert(entry);

@@ -49,6 +49,11 @@ pub fn is_remote(path: &Path) -> bool {
     any_remote(std::iter::once(path))
 }
 
+/// Whether a remote file system is mounted at exactly this path.
+pub fn is_mount_point(path: &Path) -> bool {
+    is_remote(path) && MOUNTS.lock().as_ref().is_some_and(|mounts| mounts.remote.iter().any(|point| point == path))
+}
+
 fn refresh(mounts: &mut Option<MountTableCache>) -> io::Result<()> {
     if let Some(cache) = mounts {
         if cache.checked_at.elapsed() < CACHE_TIME {

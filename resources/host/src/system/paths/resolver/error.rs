@@ -1,0 +1,78 @@
+//! Why a path cannot be opened, and the message for a link that is not followed.
+
+use std::fmt;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use mgmt_engine::resource::Fault;
+use rustix::fs::FileType;
+use rustix::io::Errno;
+
+use crate::shell::quoted_if_needed;
+use crate::system::accounts::database::local_user_name;
+
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum ResolveError {
+    #[error(transparent)]
+    Os(#[from] Errno),
+    #[error(transparent)]
+    Untrusted(#[from] Box<UntrustedLink>),
+}
+
+impl ResolveError {
+    /// Whether the path or one of its directories does not exist.
+    pub const fn is_missing(&self) -> bool {
+        matches!(self, Self::Os(Errno::NOENT | Errno::NOTDIR))
+    }
+}
+
+impl From<ResolveError> for io::Error {
+    fn from(error: ResolveError) -> Self {
+        match error {
+            ResolveError::Os(error) => error.into(),
+            ResolveError::Untrusted(link) => Self::other(*link),
+        }
+    }
+}
+
+/// A symbolic link that belongs neither to a trusted user nor to the owner of its target.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct UntrustedLink {
+    pub link: PathBuf,
+    pub owner: u32,
+    /// For a missing target, the last entry on the way to it.
+    pub target: PathBuf,
+    pub target_owner: u32,
+    /// `None` if the target is missing.
+    pub target_type: Option<FileType>,
+}
+
+impl UntrustedLink {
+    /// The link behind an error that has passed through [`io::Error`].
+    pub fn behind(error: &io::Error) -> Option<&Self> {
+        error.get_ref()?.downcast_ref()
+    }
+
+    /// The fault of a resource that has changed nothing, because `path` leads through the link.
+    pub fn fault(&self, path: &Path) -> Fault {
+        Fault::path("reach", path, self).untouched()
+    }
+}
+
+impl std::error::Error for UntrustedLink {}
+
+impl fmt::Display for UntrustedLink {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let user = |uid: u32| local_user_name(uid).unwrap_or_else(|| format!("UID {uid}"));
+        // The other user has chosen these names, and the operator may paste the command.
+        let shown = |path: &Path| quoted_if_needed(&path.to_string_lossy().replace(char::is_control, "?"));
+        let (link, owner) = (shown(&self.link), user(self.owner));
+        let (target, target_owner) = (shown(&self.target), user(self.target_owner));
+        let relation = if self.target_type.is_some() { "leads to" } else { "leads to a missing path in" };
+        write!(
+            f,
+            "{link} is a symbolic link owned by {owner}, and {relation} {target}, which is owned by {target_owner}. mgmt \
+             does not follow such a link: remove it or, if you want it followed, run `chown -h root {link}`"
+        )
+    }
+}

@@ -94,7 +94,7 @@ fn undo_keeps_attributes_and_follows_no_link_of_a_user() {
     );
     host.wait_until_right();
     host.sh("rmdir /srv/d; ln -s /disk /srv/d; chown -h 7 /srv/d");
-    host.run_any(&["mgmt", "undo", "/srv/d/a"]).expect_code(1).expect_text("symbolic link owned by user 7");
+    host.run_any(&["mgmt", "undo", "/srv/d/a"]).expect_code(1).expect_text("/srv/d is a symbolic link owned by lp");
     host.sh("test ! -e /disk/a; chown -h 0 /srv/d; mgmt undo /srv/d/a; mgmt undo /tmp/a");
     assert_eq!(host.sh(describe), host.read("/tmp/before").unwrap());
 }

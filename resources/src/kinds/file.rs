@@ -43,9 +43,11 @@ use mgmt_host::safety::removals::RemovalOwner;
 use mgmt_host::safety::undo::change::UndoChange;
 use mgmt_host::system::accounts::editing;
 use mgmt_host::system::blocking::run_blocking;
+use mgmt_host::system::paths::resolver::{self, ResolveError, ResolvedEntry};
 use mgmt_host::system::watches::FileWatchGuard;
 use mgmt_host::{HostRef, HostServices};
 use parking_lot::Mutex;
+use rustix::io::Errno;
 
 use crate::kind::{
     BuildContext, BuiltResource, KindInfo, ParamProblem, ParamValue, Params, ResourceRelations, WholeContents,
@@ -340,10 +342,10 @@ impl Resource for FileResource {
         let desired = &*self.desired;
         // Leftover temporary files are removed here and not in `check`, which writes nothing.
         if !desired.slow && !self.host.noop {
-            stale_temp::clean_directory(desired.parent(), || ParentDir::try_open(desired)?.directory(desired));
+            stale_temp::clean_directory(desired.parent(), || Ok(ParentDir::try_open(desired)?.directory()?));
         }
-        // Watched by name, even if the path is confined. A symbolic link on the way could lead to events from
-        // elsewhere, but an event only triggers a check, and the check follows no link. A missed event does no harm
+        // Watched by name. Another user's symbolic link on the way could lead to events from elsewhere, but an
+        // event only triggers a check, and the check does not follow that link. A missed event does no harm
         // either: every directory on the way is watched, so the change that caused it raises an event itself.
         let watches = &self.host.watches;
         if desired.is_tree() {
@@ -352,9 +354,9 @@ impl Resource for FileResource {
             *self.flags.0.tree.lock() = Arc::downgrade(&tree);
             return Ok(ResourceWatch::Guard(Box::new(tree)));
         }
-        let own_guard = match &desired.behind_link {
-            Some(_) => watches.watch_target(&desired.path, signal)?,
-            None => watches.watch_path(&desired.path, signal)?,
+        let own_guard = match desired.follows_directory_link {
+            true => watches.watch_target(&desired.path, signal)?,
+            false => watches.watch_path(&desired.path, signal)?,
         };
         if desired.entry_type.sources().next().is_none() {
             return Ok(ResourceWatch::Guard(Box::new(own_guard)));
@@ -464,19 +466,21 @@ impl FileResource {
 /// Whether the directory at `path` could be created or replaced. For other kinds that do this.
 pub(crate) fn check_replaceable(host: &HostServices, path: &Path) -> Result<(), Fault> {
     let parent = path.parent().unwrap_or(path);
-    match std::fs::metadata(parent) {
-        Ok(metadata) if metadata.is_dir() => {}
-        Ok(_) => return Err(Fault::path("create", path, format!("{} is not a directory", parent.display()))),
-        Err(_) => return Err(Fault::missing_directory(path, parent)),
-    }
+    let entry = ResolvedEntry::of(path).map_err(|error| match error {
+        ResolveError::Untrusted(link) => link.fault(path),
+        ResolveError::Os(Errno::NOTDIR) => {
+            Fault::path("create", path, format!("{} is not a directory", parent.display()))
+        }
+        ResolveError::Os(_) => Fault::missing_directory(path, parent),
+    })?;
     ProtectedPaths::new(&host.protected_paths)
-        .check_removable(EntryRef::absolute(path), &protected::resolve_parent(path))
+        .check_removable(EntryRef::resolved(&entry, path), &protected::resolve_parent(path))
 }
 
 /// Fails if something is mounted at `path` or below it.
 pub(crate) fn check_no_mounts(path: &Path) -> Result<(), Fault> {
     let (Some(parent), Some(name)) = (path.parent(), path.file_name()) else { return Ok(()) };
-    let directory = std::fs::File::open(parent).map_err(|error| Fault::path("open", parent, error))?;
+    let directory = resolver::open_directory(parent).map_err(|error| Fault::path("open", parent, error))?;
     match remove::contains_mount(&directory, name, 0) {
         Ok(false) => Ok(()),
         Ok(true) => Err(Fault::path("replace", path, "it is or contains a mount point")),
@@ -496,7 +500,7 @@ impl FileResource {
     ) -> Result<FileCheck<'a>, Fault> {
         let parent_dir = match forecast {
             PathForecast::Present => ParentDir::open(&self.desired)?,
-            PathForecast::NewParent | PathForecast::NewAncestor(_) => ParentDir::planned(&self.desired),
+            PathForecast::NewParent | PathForecast::NewAncestor(_) => ParentDir::PLANNED,
         };
         let (desired, kept_directory_logged) = (&self.desired, &self.flags.0.kept_directory_logged);
         Ok(FileCheck {

@@ -18,8 +18,10 @@ use mgmt_engine::resource::ContentChange;
 use mgmt_fleet::caller::operator_name;
 use mgmt_host::safety::undo::change::UndoChange;
 use mgmt_host::safety::undo::{UndoStore, copy_beside};
-use mgmt_host::system::files::{ignore_missing, sync_directory};
+use mgmt_host::system::files::ignore_missing;
+use mgmt_host::system::paths::resolver::{self, ResolvedEntry};
 use mgmt_resources::kinds::file::DRAFT_PREFIX;
+use rustix::fs::{AtFlags, Mode, OFlags, fsync, openat, readlinkat, renameat, unlinkat};
 
 use crate::cli::args::EditArgs;
 use crate::cli::editor::editor_command;
@@ -99,8 +101,9 @@ fn edit_draft(
     let ending = path.extension().map(|ending| format!(".{:.20}", ending.to_string_lossy())).unwrap_or_default();
     let name = PathBuf::from(format!("{DRAFT_PREFIX}{}-{}{ending}", unix_ms(), std::process::id()));
     let (draft, before) = (path.with_file_name(&name), ShownFile::read(path)?);
+    let file = ResolvedEntry::of(path).map_err(|error| Failure::path("edit", path, &error.into()))?;
     if before.contents.is_some() {
-        copy_beside(path, &name).map_err(|error| Failure::path("create a draft next to", path, &error))?;
+        copy_beside(&file, &name).map_err(|error| Failure::path("create a draft next to", path, &error))?;
     }
     let (copied, is_unchanged) =
         (ShownFile::read(&draft)?, |file: &Path, old: &ShownFile| ShownFile::read(file).map(|now| now == *old));
@@ -113,7 +116,7 @@ fn edit_draft(
     loop {
         let edited = edit(&draft);
         if is_unchanged(&draft, &copied)? {
-            return ignore_missing(std::fs::remove_file(&draft))
+            return ignore_missing(unlinkat(file.directory(), &name, AtFlags::empty()).map_err(Into::into))
                 .map_err(|error| Failure::path("remove", &draft, &error))
                 .and(edited);
         }
@@ -136,10 +139,12 @@ fn edit_draft(
     store.set_limits(RetentionLimits::load(&host.directory).undo);
     let change = UndoChange::begin(Some(&store).filter(|_| resources.iter().all(|resource| !resource.sensitive)));
     let install = || {
-        std::fs::File::open(&draft)?.sync_all()?;
-        change.replacing(rustix::fs::CWD, path, path, || std::fs::rename(&draft, path))?;
+        let flags = OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
+        fsync(openat(file.directory(), &name, flags, Mode::empty())?)?;
+        let rename = || renameat(file.directory(), &name, file.directory(), file.name());
+        change.replacing(file.directory(), file.name(), path, rename)?;
         change.finish();
-        sync_directory(path.parent().unwrap_or(path))
+        file.sync_directory()
     };
     install().map_err(|error| keep(Failure::path("replace", path, &error)))
 }
@@ -170,6 +175,7 @@ fn single_file(target: &ResourceSelector, resources: &[&IndexedResource]) -> Res
 
 fn run_editor(path: &Path, interval: Duration, renew: impl Fn() -> Result<(), Failure>) -> Result<(), Failure> {
     let failure = |error| Failure::path("edit", path, &error);
+    resolver::check(path).map_err(|link| failure(io::Error::other(link)))?;
     mgmt_agent::run::runtime()?.block_on(async {
         // ^C belongs to the editor.
         let _signals = ProcessSignals::listen().map_err(failure)?;
@@ -196,7 +202,8 @@ pub(super) struct ShownFile {
 impl ShownFile {
     pub(super) fn read(path: &Path) -> Result<Self, Failure> {
         let read = || -> io::Result<Self> {
-            let entry = match path.symlink_metadata() {
+            let found = ResolvedEntry::of(path).map_err(io::Error::from).and_then(|file| Ok((file.metadata()?, file)));
+            let (entry, file) = match found {
                 Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
                     return Ok(Self { contents: None, is_private: false });
                 }
@@ -204,7 +211,8 @@ impl ShownFile {
             };
             let mut contents = Vec::new();
             if entry.is_symlink() {
-                contents = format!("(a symbolic link to {})\n", path.read_link()?.display()).into_bytes();
+                let target = readlinkat(file.directory(), file.name(), Vec::new())?;
+                contents = format!("(a symbolic link to {})\n", target.to_string_lossy()).into_bytes();
             } else if !entry.is_file() {
                 contents = b"(not a regular file)\n".to_vec();
             } else if entry.len() > COMPARED_BYTES_MAX {
@@ -212,7 +220,7 @@ impl ShownFile {
                     format!("({} bytes, written {})\n", entry.len(), mgmt_base::time::rfc3339(entry.modified()?))
                         .into_bytes();
             } else {
-                std::fs::File::open(path)?.take(COMPARED_BYTES_MAX).read_to_end(&mut contents)?;
+                file.open(OFlags::NONBLOCK)?.take(COMPARED_BYTES_MAX).read_to_end(&mut contents)?;
             }
             Ok(Self { contents: Some(contents), is_private: entry.mode() & 0o004 == 0 })
         };

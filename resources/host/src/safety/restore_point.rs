@@ -27,6 +27,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use mgmt_engine::resource::Fault;
 use parking_lot::Mutex;
 use rustix::fs::CWD;
+use rustix::io::Errno;
 
 use crate::safety::undo::UndoStore;
 use crate::safety::undo::change::UndoChange;
@@ -34,6 +35,7 @@ use crate::safety::undo::copy::{copy_entry, extended_attributes, is_node};
 use crate::system::files::FileStamp;
 use crate::system::files::fsync::SINGLE_SYNCS_MAX;
 use crate::system::files::{create_private_directories, if_present, paths_in, sync_directory};
+use crate::system::paths::resolver::{ResolveError, ResolvedEntry};
 
 pub use entry::{EarlierState, EarlierUnit};
 pub use leftovers::RestoreLeftovers;
@@ -258,32 +260,36 @@ impl OpenList {
         depth: usize,
         entries: &mut Vec<EarlierState>,
     ) -> io::Result<()> {
-        let present = match path.symlink_metadata() {
-            // A file is in the place of a directory that the same repair creates.
-            Err(error) if error.kind() == io::ErrorKind::NotADirectory => None,
-            result => if_present(result)?,
+        let entry = match ResolvedEntry::of(path) {
+            // A file or an untrusted link is in the place of a directory that the same repair creates.
+            Err(ResolveError::Os(Errno::NOENT | Errno::NOTDIR) | ResolveError::Untrusted(_)) => None,
+            entry => Some(entry?),
         };
-        if change != PathChange::Attributes
-            && present.as_ref().is_some_and(std::fs::Metadata::is_dir)
+        let metadata = entry.as_ref().map(|entry| if_present(entry.metadata())).transpose()?.flatten();
+        let present = entry.zip(metadata);
+        if let Some((directory, _)) = present.as_ref().filter(|(_, file)| file.is_dir())
+            && change != PathChange::Attributes
             && depth < TREE_DEPTH_MAX
         {
-            for member in paths_in(path)? {
-                self.add_path(&member, PathChange::Entry, depth + 1, entries)?;
+            for name in if_present(directory.member_names())?.unwrap_or_default() {
+                self.add_path(&path.join(name), PathChange::Entry, depth + 1, entries)?;
             }
         }
         let path = path.to_owned();
         let is_known = |subject| self.subjects.contains(&(subject, path.clone()));
         match present {
-            Some(file) if file.is_file() && change != PathChange::Attributes && is_known(entry::PATH_SUBJECT) => {
-                self.keep_overwritten(&path, change)?;
+            Some((entry, file))
+                if file.is_file() && change != PathChange::Attributes && is_known(entry::PATH_SUBJECT) =>
+            {
+                self.keep_overwritten(&entry, &path, change)?;
             }
             _ if is_known(entry::PATH_SUBJECT) => {}
             None => entries.push(EarlierState::Absent(path.clone())),
             Some(_) if change == PathChange::Attributes && is_known(entry::ATTRIBUTES_SUBJECT) => {}
-            Some(file) if change == PathChange::Attributes && !is_privileged(&path, &file)? => {
+            Some((entry, file)) if change == PathChange::Attributes && !is_privileged(&entry.pinned_path(), &file)? => {
                 entries.push(EarlierState::Attributes(path.clone(), [file.uid(), file.gid(), file.mode() & 0o7777]));
             }
-            Some(file) => entries.push(EarlierState::Copy(path.clone(), self.add_copy(&path, &file)?)),
+            Some((entry, file)) => entries.push(EarlierState::Copy(path.clone(), self.add_copy(&entry, &path, &file)?)),
         }
         if change == PathChange::Tree {
             entries.push(EarlierState::WithoutTree(path));
@@ -297,37 +303,39 @@ impl OpenList {
     }
 
     /// Keeps a file that another program has written after an earlier repair.
-    fn keep_overwritten(&mut self, path: &Path, change: PathChange) -> io::Result<()> {
-        let Some(stamp) = FileStamp::of(path).filter(|stamp| !self.has(path, *stamp)) else { return Ok(()) };
+    fn keep_overwritten(&mut self, entry: &ResolvedEntry, path: &Path, change: PathChange) -> io::Result<()> {
+        let original = &entry.pinned_path();
+        let Some(stamp) = FileStamp::of(original).filter(|stamp| !self.has(path, *stamp)) else { return Ok(()) };
         let store = UndoStore::at(self.directory.join(OVERWRITTEN_FOLDER));
         let place = store.place_of(path, UndoChange::begin(None).micros)?;
         // With a link, a program that has the file open writes on into the kept one.
-        if change == PathChange::ByProgram || std::fs::hard_link(path, &place).is_err() {
-            copy_entry((CWD, path), (CWD, &place), u64::MAX)?.map_or(Ok(()), |copy| copy.sync_all())?;
+        if change == PathChange::ByProgram || std::fs::hard_link(original, &place).is_err() {
+            copy_entry((CWD, original), (CWD, &place), u64::MAX)?.map_or(Ok(()), |copy| copy.sync_all())?;
         }
         place.parent().map_or(Ok(()), sync_directory)?;
         self.secured.insert(path.to_owned(), stamp);
         Ok(())
     }
 
-    fn add_copy(&mut self, path: &Path, file: &std::fs::Metadata) -> io::Result<u64> {
-        self.secured.extend(FileStamp::of(path).map(|stamp| (path.to_owned(), stamp)));
+    fn add_copy(&mut self, entry: &ResolvedEntry, path: &Path, file: &std::fs::Metadata) -> io::Result<u64> {
+        let original = &entry.pinned_path();
+        self.secured.extend(FileStamp::of(original).map(|stamp| (path.to_owned(), stamp)));
         let number = self.next_copy;
         let is_node = is_node(file.mode());
         let copy = self.directory.join(number.to_string()).with_extension(if is_node { NODE_ENDING } else { "" });
         self.next_copy += 1;
-        match copy_entry((CWD, path), (CWD, &copy), u64::MAX) {
+        match copy_entry((CWD, original), (CWD, &copy), u64::MAX) {
             // A container may remove a device, but not make one. Going back then names the entry without a copy.
             Err(error) if is_node && error.kind() == io::ErrorKind::PermissionDenied => return Ok(number),
             result => self.unsynced.extend(result?.map(|_| copy.clone())),
         }
-        let mut lacks = compare::other_attributes(path, &copy)?;
-        if (file.is_file() || file.is_dir()) && compare::has_flags(path)? {
+        let mut lacks = compare::other_attributes(original, &copy)?;
+        if (file.is_file() || file.is_dir()) && compare::has_flags(original)? {
             lacks.push("chattr flags".to_owned());
         }
         // Only the node itself leads to the program that has it open.
         let has_names = !file.is_dir() && file.nlink() > 1;
-        if (has_names || is_node) && std::fs::hard_link(path, copy.with_extension(ORIGINAL_ENDING)).is_err() {
+        if (has_names || is_node) && std::fs::hard_link(original, copy.with_extension(ORIGINAL_ENDING)).is_err() {
             lacks.extend(has_names.then(|| "hard links".to_owned()));
             lacks.extend(file.file_type().is_socket().then(|| "the listening process".to_owned()));
         }

@@ -13,19 +13,17 @@ mod tests;
 
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
-use std::fs::File;
 use std::io;
-use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicBool;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use parking_lot::Mutex;
-use rustix::fs::{self, FileType, Mode, OFlags};
 
 use crate::safety::undo::copy::copy_entry;
 use crate::system::files::{if_present, ignore_missing, paths_in};
+use crate::system::paths::resolver::ResolvedEntry;
 
 /// Marks the remarks of a plan that say what this store would not keep.
 pub const NO_UNDO: &str = "cannot be undone";
@@ -184,43 +182,10 @@ fn remove_stored(stored: &Path) -> io::Result<()> {
     }
 }
 
-/// The kernel's limit for symbolic links in one path.
-const FOLLOWED_LINKS_MAX: u32 = 40;
-
 /// Copies a regular file with all its attributes to a new name in the same directory.
 ///
 /// # Errors
-/// The directory is behind a link of another user, or the copy cannot be written.
-pub fn copy_beside(path: &Path, copy_name: &Path) -> io::Result<()> {
-    let (directory, name) = open_parent(path)?;
-    copy_entry((directory.as_fd(), name), (directory.as_fd(), copy_name), u64::MAX).map(drop)
-}
-
-/// Opens the directory of a path with [`open_trusted`], and returns the name in it.
-pub(super) fn open_parent(path: &Path) -> io::Result<(OwnedFd, &Path)> {
-    let (parent, name) = path.parent().zip(path.file_name()).ok_or(io::ErrorKind::InvalidInput)?;
-    Ok((open_trusted(File::open("/")?.into(), parent, &mut 0)?, Path::new(name)))
-}
-
-/// Opens a directory, and follows only the links of root and of this user. Another user could have a file of their
-/// own restored anywhere.
-fn open_trusted(mut directory: OwnedFd, path: &Path, links: &mut u32) -> io::Result<OwnedFd> {
-    for name in path {
-        let entry = fs::openat(&directory, name, OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty())?;
-        let stat = fs::fstat(&entry)?;
-        if FileType::from_raw_mode(stat.st_mode) != FileType::Symlink {
-            directory = entry;
-            continue;
-        }
-        *links += 1;
-        if *links > FOLLOWED_LINKS_MAX {
-            return Err(rustix::io::Errno::LOOP.into());
-        } else if ![0, rustix::process::geteuid().as_raw()].contains(&stat.st_uid) {
-            return Err(io::Error::other(format!("{name:?} is a symbolic link owned by user {}", stat.st_uid)));
-        }
-        let target: std::ffi::OsString =
-            std::os::unix::ffi::OsStringExt::from_vec(fs::readlinkat(&entry, "", Vec::new())?.into_bytes());
-        directory = open_trusted(directory, Path::new(&target), links)?;
-    }
-    Ok(directory)
+/// The copy cannot be written.
+pub fn copy_beside(file: &ResolvedEntry, copy_name: &Path) -> io::Result<()> {
+    copy_entry((file.directory(), file.name()), (file.directory(), copy_name), u64::MAX).map(drop)
 }

@@ -5,11 +5,11 @@
 
 use std::fs::File;
 use std::os::fd::{AsFd as _, AsRawFd as _, OwnedFd};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use rustix::fs::{
-    Access, AtFlags, FileType, Gid, Mode, OFlags, Stat, Uid, accessat, chmod, chownat, fchmod, fremovexattr, fsetxattr,
-    fstat, lgetxattr, llistxattr, open, openat,
+    Access, AtFlags, FileType, Gid, Mode, OFlags, Stat, Uid, accessat, chmod, chownat, fchmod, fgetxattr, flistxattr,
+    fremovexattr, fsetxattr, fstat, lgetxattr, llistxattr, openat,
 };
 use rustix::io::Errno;
 use rustix::process::geteuid;
@@ -17,6 +17,7 @@ use rustix::thread::CapabilitySet;
 
 use mgmt_engine::resource::Fault;
 use mgmt_host::gates::rights::{has_capability, require_chown};
+use mgmt_host::system::paths::resolver::is_trusted;
 
 use crate::kinds::file::entry_ref::EntryRef;
 use crate::kinds::file::security::{SecuredEntry, WantedSecurity};
@@ -50,9 +51,18 @@ impl OwnerIds {
         Self { user: self.user.or(Some(stat.st_uid)), group: self.group.or(Some(stat.st_gid)) }
     }
 
-    /// Only the numbers that differ from those in `stat`.
+    /// Only the numbers that differ from those in `stat`, and that may be set in place.
     pub(super) fn differing_from(self, stat: &Stat) -> Self {
-        Self { user: self.user.filter(|uid| *uid != stat.st_uid), group: self.group.filter(|gid| *gid != stat.st_gid) }
+        Self {
+            user: self.user.filter(|uid| *uid != stat.st_uid && !self.would_trust_link(stat)),
+            group: self.group.filter(|gid| *gid != stat.st_gid),
+        }
+    }
+
+    /// Whether `stat` is another user's symbolic link that the desired owner would make trusted. That user has chosen
+    /// its target, and may be able to rename it to a managed path. So such a link is replaced, or keeps its owner.
+    pub(super) fn would_trust_link(self, stat: &Stat) -> bool {
+        file_type(stat) == FileType::Symlink && self.user.is_some_and(is_trusted) && !is_trusted(stat.st_uid)
     }
 }
 
@@ -209,10 +219,10 @@ pub(super) fn copy_extended_attributes(entry: EntryRef<'_>, new_file: &File) -> 
     let fault = |error: Errno| Fault::path("preserve the extended attributes of", entry.path, error);
     let is_tolerated =
         |error: &Errno| matches!(*error, Errno::NOTSUP | Errno::PERM | Errno::NODATA | Errno::NOENT | Errno::ACCESS);
-    let path = descriptor_path(entry);
+    let source = AttributeSource::of(entry);
     let mut names = vec![0; 1024];
     let count = loop {
-        match llistxattr(&path, &mut names[..]) {
+        match source.list(&mut names) {
             Ok(count) => break count,
             // 64 KiB is the kernel's limit.
             Err(Errno::RANGE) if names.len() < 64 << 10 => names.resize(64 << 10, 0),
@@ -232,7 +242,8 @@ pub(super) fn copy_extended_attributes(entry: EntryRef<'_>, new_file: &File) -> 
     }
     let mut value = vec![0; 64 << 10];
     for name in names[..count].split(|byte| *byte == 0).filter(|name| is_copied_attribute(name)) {
-        let result = lgetxattr(&path, name, &mut value[..])
+        let result = source
+            .read(name, &mut value)
             .and_then(|length| fsetxattr(new_file, name, &value[..length], rustix::fs::XattrFlags::empty()));
         match result {
             Ok(()) => {}
@@ -249,17 +260,30 @@ fn is_copied_attribute(name: &[u8]) -> bool {
     name.starts_with(b"user.") || name == b"security.selinux" || name == ACL
 }
 
-/// A path to the entry that does not look up its directory by name again.
-fn descriptor_path(entry: EntryRef<'_>) -> std::path::PathBuf {
-    if entry.name.is_absolute() {
-        return entry.name.to_path_buf();
-    }
-    Path::new("/proc/self/fd").join(entry.dir.as_raw_fd().to_string()).join(entry.name)
+/// Where extended attributes are read. No call takes a directory and a name.
+enum AttributeSource {
+    Open(OwnedFd),
+    /// For a file that cannot be opened: a path through its open directory.
+    InProc(PathBuf),
 }
 
-/// Opens a directory, to set its attributes and to sync it.
-pub(super) fn open_directory(path: &Path) -> Result<File, Fault> {
-    let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
-    let fd = open(path, flags, Mode::empty()).map_err(|error| Fault::path("open", path, error))?;
-    Ok(fd.into())
+impl AttributeSource {
+    fn of(entry: EntryRef<'_>) -> Self {
+        let in_proc = |_| Path::new("/proc/self/fd").join(entry.dir.as_raw_fd().to_string()).join(entry.name);
+        entry.open(OFlags::NOCTTY).map_err(in_proc).map_or_else(Self::InProc, Self::Open)
+    }
+
+    fn list(&self, names: &mut [u8]) -> Result<usize, Errno> {
+        match self {
+            Self::Open(file) => flistxattr(file, names),
+            Self::InProc(path) => llistxattr(path, names),
+        }
+    }
+
+    fn read(&self, name: &[u8], value: &mut [u8]) -> Result<usize, Errno> {
+        match self {
+            Self::Open(file) => fgetxattr(file, name, value),
+            Self::InProc(path) => lgetxattr(path, name, value),
+        }
+    }
 }

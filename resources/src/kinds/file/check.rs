@@ -1,7 +1,7 @@
 //! The check: compares the entry at a path with the desired state.
 //!
 //! A check writes nothing. It finds everything that would make the repair fail, so that a plan can be trusted. Checking
-//! a file that is as desired costs one open, one `fstat` and one read, and allocates nothing.
+//! a file that is as desired costs two opens, one `fstat` and one read, and allocates nothing.
 
 use std::fs::File;
 use std::os::fd::AsFd as _;
@@ -133,7 +133,7 @@ impl FileCheck<'_> {
             return Err(Fault::path("manage", self.path(), problem.message));
         }
         // A directory that is yet to be created cannot be asked.
-        let Ok(parent) = self.parent_dir.directory(self.desired) else { return Ok(()) };
+        let Ok(parent) = self.parent_dir.directory() else { return Ok(()) };
         security.check_supported(SecuredEntry { fd: parent.as_fd(), path: self.path(), file_type: FileType::Directory })
     }
 
@@ -267,7 +267,7 @@ impl FileCheck<'_> {
         if !self.desired.create {
             return Ok(CheckResult::Converged);
         }
-        if self.forecast != PathForecast::Present || !self.parent_dir.is_writable_directory(self.desired) {
+        if self.forecast != PathForecast::Present || self.parent_dir.check_writable().is_err() {
             self.check_creatable()?;
         }
         let length = self.contents_length()?;
@@ -304,16 +304,16 @@ impl FileCheck<'_> {
         let text =
             readlinkat(entry.dir, entry.name, Vec::new()).map_err(|error| Fault::path("read", self.path(), error))?;
         let actual = PathBuf::from(<std::ffi::OsStr as std::os::unix::ffi::OsStrExt>::from_bytes(text.to_bytes()));
-        if actual == target {
+        let difference = if actual != target {
+            FileDifference::Target { actual, wanted: target.to_path_buf() }
+        } else if self.ids.would_trust_link(&stat) {
+            drift::owner_difference(self.desired, &stat, &self.host.accounts)
+        } else {
             return self.check_attributes(stat, Vec::new());
-        }
+        };
         self.check_replaceable(&stat)?;
         attributes::check_chown(self.path(), self.ids, None)?;
-        self.drifted(
-            vec![FileDifference::Target { actual, wanted: target.to_path_buf() }],
-            FileRepair::Link { remove_first: false },
-            Some(stat),
-        )
+        self.drifted(vec![difference], FileRepair::Link { remove_first: false }, Some(stat))
     }
 
     fn check_directory(&self, source: Option<&Path>) -> FileCheckResult {
@@ -439,7 +439,7 @@ impl FileCheck<'_> {
             return Err(FileCheckError::TooSlow);
         }
         // Relative to the parent directory, because a confined lookup refuses absolute paths.
-        let parent = self.parent_dir.directory(self.desired);
+        let parent = self.parent_dir.directory();
         let parent = parent.map_err(|error| Fault::path("open", self.desired.parent(), error))?;
         match contains_mount(&parent, &self.desired.name(), 0) {
             Ok(false) => Ok(()),
@@ -522,12 +522,12 @@ impl FileCheck<'_> {
             PathForecast::NewParent => return Ok(None),
             PathForecast::NewAncestor(_) => return Err(self.missing_parent_fault()),
         }
-        match self.parent_dir.stat(self.desired) {
-            Ok(stat) if file_type(&stat) == FileType::Directory => {
-                self.parent_dir.check_writable(self.desired)?;
+        match self.parent_dir.stat() {
+            Ok(stat) => {
+                self.parent_dir.check_writable().map_err(|error| Fault::path("write into", parent, error))?;
                 Ok(Some(stat))
             }
-            Ok(_) => Err(parent_dir::not_a_directory_fault(self.desired, parent)),
+            Err(Errno::NOTDIR) => Err(parent_dir::not_a_directory_fault(self.desired, parent)),
             Err(Errno::NOENT) => Err(self.missing_parent_fault()),
             Err(error) => Err(Fault::path("create", self.path(), error)),
         }

@@ -7,14 +7,13 @@ use std::cell::RefCell;
 use std::fmt::Debug;
 use std::fs::{self, File};
 use std::io::{self, Read, Seek as _, SeekFrom, Write as _};
-use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _, PermissionsExt as _};
+use std::os::unix::fs::{FileExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use rustix::fs::OFlags;
-
 use mgmt_engine::resource::{Fault, StopSignal, Urgency};
 use mgmt_host::system::files::UTF8_MARK;
+use mgmt_host::system::paths::resolver::{self, UntrustedLink};
 
 /// The desired contents of a file.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -96,7 +95,8 @@ impl DesiredContents {
 
     /// The permission bits of the source, or those that all fragments have. `None` if nothing is copied.
     pub(super) fn source_bits(&self) -> Option<u32> {
-        let bits = |path: &PathBuf| fs::metadata(path).map_or(0o600, |metadata| metadata.permissions().mode() & 0o777);
+        let bits =
+            |path: &PathBuf| resolver::metadata(path).map_or(0o600, |metadata| metadata.permissions().mode() & 0o777);
         match self {
             Self::CopyOf(source) => Some(bits(source)),
             Self::Fragments(fragments) => {
@@ -136,7 +136,7 @@ fn fragment_files(fragments: &[PathBuf]) -> Result<Vec<(PathBuf, bool)>, Fault> 
     let mut files = Vec::new();
     for fragment in fragments {
         let fault = |error| Fault::path("read fragment", fragment, error);
-        if !fs::metadata(fragment).map_err(fault)?.is_dir() {
+        if !resolver::metadata(fragment).map_err(fault)?.is_dir() {
             files.push((fragment.clone(), false));
             continue;
         }
@@ -145,8 +145,11 @@ fn fragment_files(fragments: &[PathBuf]) -> Result<Vec<(PathBuf, bool)>, Fault> 
             let path = entry.map_err(fault)?.path();
             // Temporary files of mgmt do not count. A symbolic link counts as its target.
             let is_temporary = path.file_name().is_some_and(crate::kinds::file::stale_temp::is_temporary);
-            if !is_temporary && fs::metadata(&path).is_ok_and(|metadata| metadata.is_file()) {
-                members.push((path, true));
+            match resolver::metadata(&path) {
+                _ if is_temporary => {}
+                Ok(metadata) if metadata.is_file() => members.push((path, true)),
+                Err(error) if UntrustedLink::behind(&error).is_some() => return Err(fault(error)),
+                _ => {}
             }
         }
         members.sort_unstable();
@@ -187,7 +190,7 @@ fn join_fragments(files: Vec<(PathBuf, bool)>) -> Result<Vec<SourcePart>, Fault>
 
 /// The first three bytes of a file, or all of a shorter one, and its last byte.
 fn read_edges(path: &Path) -> io::Result<(Vec<u8>, Option<u8>)> {
-    let file = File::open(path)?;
+    let file = resolver::open_file(path)?;
     let length = file.metadata()?.len();
     let (mut start, mut last) =
         (vec![0; usize::try_from(length).map_or(UTF8_MARK.len(), |length| length.min(UTF8_MARK.len()))], [0]);
@@ -224,7 +227,7 @@ impl ContentStream<'_> {
         let mut length = 0;
         for part in &parts {
             let path = &part.path;
-            let metadata = fs::metadata(path).map_err(|error| Fault::path("read source", path, error))?;
+            let metadata = resolver::metadata(path).map_err(|error| Fault::path("read source", path, error))?;
             if metadata.is_dir() {
                 let remedy = "it is a directory: end `path` with a slash to copy its contents";
                 return Err(Fault::path("read source", path, remedy));
@@ -321,8 +324,7 @@ impl ContentStream<'_> {
 /// Opens a source. It was a regular file a moment ago. If a pipe has replaced it, this does not block.
 fn open_source(path: &Path) -> Result<File, Fault> {
     let fault = |error| Fault::path("read source", path, error);
-    let flags = OFlags::NONBLOCK | OFlags::NOCTTY;
-    let file = File::options().read(true).custom_flags(flags.bits().cast_signed()).open(path).map_err(fault)?;
+    let file = resolver::open_file(path).map_err(fault)?;
     match file.metadata().map_err(fault)?.is_file() {
         true => Ok(file),
         false => Err(Fault::path("read source", path, "it is not a regular file")),

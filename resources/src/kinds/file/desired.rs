@@ -34,9 +34,9 @@ pub(super) const DIRECTORY_MODE: u32 = 0o755;
 pub(super) struct FileSpec {
     /// Normalised.
     pub(super) path: PathBuf,
-    /// For a directory: the path by which it is reached through a symbolic link at `path`. A confined path has none,
-    /// because no link is followed there.
-    pub(super) behind_link: Option<PathBuf>,
+    /// Whether a symbolic link at `path` that leads to a directory stands for that directory. No link is followed at a
+    /// confined path.
+    pub(super) follows_directory_link: bool,
     /// The directory above `path` that no operation may leave, if the path is confined.
     pub(super) confined_to: Option<PathBuf>,
     pub(super) entry_type: DesiredType,
@@ -150,7 +150,7 @@ pub(super) fn parse_spec(
         is_edit: false,
         sensitive: context.sensitive,
         check: parse_check(params, &entry_type)?,
-        behind_link: (is_directory && context.confined_to.is_none()).then(|| path.join(".")),
+        follows_directory_link: is_directory && context.confined_to.is_none(),
         create: !is_absent && (file_params.state.is_some() || (context.original_format && !options.any_type)),
         mode: mode.filter(|_| !is_always_link),
         owner: params.non_empty_text("owner"),

@@ -67,13 +67,17 @@ pub(super) fn attribute_differences(
     }
     let differing_ids = ids.differing_from(stat);
     if differing_ids.user.is_some() {
-        let actual = accounts.user_name(stat.st_uid).unwrap_or_else(|| stat.st_uid.to_string());
-        differences.push(FileDifference::Owner { actual, wanted: desired.owner.clone().unwrap_or_default() });
+        differences.push(owner_difference(desired, stat, accounts));
     }
     if differing_ids.group.is_some() {
         let actual = accounts.group_name(stat.st_gid).unwrap_or_else(|| stat.st_gid.to_string());
         differences.push(FileDifference::Group { actual, wanted: desired.group.clone().unwrap_or_default() });
     }
+}
+
+pub(super) fn owner_difference(desired: &FileSpec, stat: &Stat, accounts: &Accounts) -> FileDifference {
+    let actual = accounts.user_name(stat.st_uid).unwrap_or_else(|| stat.st_uid.to_string());
+    FileDifference::Owner { actual, wanted: desired.owner.clone().unwrap_or_default() }
 }
 
 /// How many members of a directory the text names.

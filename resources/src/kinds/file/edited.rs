@@ -189,7 +189,7 @@ impl<E: FileEdit> PartlyManagedFile<E> {
         let desired = FileSpec {
             slow: remote_mounts::is_remote(&path),
             path,
-            behind_link: None,
+            follows_directory_link: false,
             confined_to: None,
             entry_type: DesiredType::File(DesiredContents::Unmanaged),
             create: true,

@@ -1,25 +1,21 @@
-//! A reference to an entry of a directory, and how that directory is reached.
+//! A reference to an entry of an open directory. Nothing at a managed path is read, created, changed or removed in any
+//! other way, so renaming a directory on the way cannot redirect an operation.
 //!
-//! The parent directory of a path from this host's own graph is found by name, because symbolic links on the way belong
-//! to this host. A path that another host has chosen is confined to a directory. Its parent directory is opened from
-//! there with `openat2`, by which the kernel follows no symbolic link and never leaves the directory. From then on, the
-//! entry is accessed through the open parent directory, whatever happens to the names on the way.
-//!
-//! At a confined path, nothing is read, created, changed or removed in any other way. An open directory that is moved
-//! elsewhere stays open. That adds no risk: a user who can move it could also do so a moment later, with its contents.
-//! Mounts on the way are crossed, because only root can create them. This module must not know what is done with an
-//! entry.
+//! The resolver opens the directory of a path from this host's own graph. A path that another host has chosen is confined
+//! to a directory, below which the kernel follows no symbolic link at all. Mounts on the way are crossed, because only
+//! root can create them. This module must not know what is done with an entry.
 
 use std::os::fd::{BorrowedFd, OwnedFd};
 use std::path::Path;
 
 use mgmt_engine::resource::Fault;
+use mgmt_host::system::paths::resolver::ResolvedEntry;
 use mgmt_host::system::selinux;
 use rustix::fs::FileType;
-use rustix::fs::{AtFlags, CWD, Mode, OFlags, Stat, openat, statat};
+use rustix::fs::{AtFlags, Mode, OFlags, Stat, openat, statat};
 use rustix::io::Errno;
 
-/// An entry of a directory: a name relative to an open directory, or an absolute path.
+/// An entry of a directory: a name in an open directory.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct EntryRef<'a> {
     pub(super) dir: BorrowedFd<'a>,
@@ -31,9 +27,9 @@ pub(super) struct EntryRef<'a> {
 }
 
 impl<'a> EntryRef<'a> {
-    /// The entry at an absolute path.
-    pub(super) fn absolute(path: &'a Path) -> EntryRef<'a> {
-        EntryRef { dir: CWD, name: path, path, confined: false }
+    /// The entry at `path`, whose directory the resolver has opened.
+    pub(super) fn resolved(entry: &'a ResolvedEntry, path: &'a Path) -> EntryRef<'a> {
+        EntryRef { dir: entry.directory(), name: entry.name(), path, confined: false }
     }
 
     pub(super) fn stat(self) -> Result<Stat, Errno> {

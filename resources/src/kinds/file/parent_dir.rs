@@ -4,126 +4,113 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{
-    Access, AtFlags, CWD, FileType, Mode, OFlags, ResolveFlags, Stat, accessat, fstat, open, openat, openat2, stat,
+    Access, AtFlags, FileType, Mode, OFlags, ResolveFlags, Stat, accessat, fstat, openat, openat2, statat,
 };
 use rustix::io::Errno;
 
 use mgmt_engine::resource::Fault;
+use mgmt_host::system::paths::resolver::{self, ResolveError};
+use mgmt_host::system::paths::split_path;
 
 use crate::kinds::file::attributes::file_type;
 use crate::kinds::file::desired::FileSpec;
 use crate::kinds::file::entry_ref::EntryRef;
 use crate::kinds::file::protected;
 
-/// How the parent directory of a path is reached.
+/// The parent directory of a path, as one check or repair sees it.
 #[derive(Debug)]
 pub(super) enum ParentDir {
-    /// By name.
-    ByName,
-    /// Through this open directory; for confined paths. The directory may still be unreadable.
+    /// The directory may still be unreadable.
     Open(OwnedFd),
-    /// Not at all, for this reason; for confined paths.
-    Missing(Errno),
+    /// The path is a symbolic link to a directory, and the resource manages that `target`.
+    WithLink { parent: OwnedFd, target: OwnedFd },
+    /// It cannot be opened, for this reason.
+    Unreachable(Errno),
 }
 
 impl ParentDir {
-    /// Opens the parent directory of a confined path. A missing directory is no error yet.
+    /// The parent directory of a path whose directories an earlier repair of the plan has yet to create.
+    pub(super) const PLANNED: Self = Self::Unreachable(Errno::NOENT);
+
+    /// Fails for a link that must not be followed. A missing directory is no error yet.
     pub(super) fn open(desired: &FileSpec) -> Result<Self, Fault> {
         Self::try_open(desired).map_err(|error| unreachable_fault(desired, error))
     }
 
-    /// The same, but returns the kernel's error code.
-    pub(super) fn try_open(desired: &FileSpec) -> Result<Self, Errno> {
-        let Some(confining_dir) = desired.confined_to.as_deref() else { return Ok(Self::ByName) };
-        let open = || {
-            let (root, relative) = (open_confining_dir(confining_dir)?, relative_path(confining_dir, desired.parent()));
-            if relative.as_os_str().is_empty() { Ok(root) } else { open_below(&root, relative) }
-        };
-        match open() {
-            Ok(directory) => Ok(Self::Open(directory)),
-            Err(error @ (Errno::NOENT | Errno::NOTDIR)) => Ok(Self::Missing(error)),
+    pub(super) fn try_open(desired: &FileSpec) -> Result<Self, ResolveError> {
+        match open_ancestor(desired, split_path(&desired.path).0) {
+            Ok(parent) if desired.follows_directory_link => Self::follow_link(parent, &desired.path),
+            Ok(parent) => Ok(Self::Open(parent)),
+            Err(ResolveError::Os(error @ (Errno::NOENT | Errno::NOTDIR))) => Ok(Self::Unreachable(error)),
+            // The check reports it with the operation that it prevents.
+            Err(ResolveError::Os(error)) if desired.confined_to.is_none() => Ok(Self::Unreachable(error)),
             Err(error) => Err(error),
         }
     }
 
-    /// The parent directory of a path whose directories an earlier repair of the plan has yet to create.
-    pub(super) fn planned(desired: &FileSpec) -> Self {
-        desired.confined_to.as_ref().map_or(Self::ByName, |_| Self::Missing(Errno::NOENT))
+    /// A link that does not lead to a directory is an entry of the wrong type, whoever owns it.
+    fn follow_link(parent: OwnedFd, path: &Path) -> Result<Self, ResolveError> {
+        let entry = statat(&parent, split_path(path).1, AtFlags::SYMLINK_NOFOLLOW);
+        if !entry.is_ok_and(|stat| file_type(&stat) == FileType::Symlink) {
+            return Ok(Self::Open(parent));
+        }
+        match resolver::open_directory(path) {
+            Ok(target) => Ok(Self::WithLink { parent, target }),
+            Err(ResolveError::Untrusted(link)) if link.target_type == Some(FileType::Directory) => Err(link.into()),
+            Err(_) => Ok(Self::Open(parent)),
+        }
+    }
+
+    fn handle(&self) -> Result<&OwnedFd, Errno> {
+        match self {
+            Self::Open(parent) | Self::WithLink { parent, .. } => Ok(parent),
+            Self::Unreachable(error) => Err(*error),
+        }
     }
 
     /// The path as an entry of its parent directory, if that exists.
     pub(super) fn entry<'a>(&'a self, desired: &'a FileSpec) -> Result<EntryRef<'a>, Errno> {
         let path = &desired.path;
-        match (self, path.file_name()) {
-            (Self::ByName, _) => match &desired.behind_link {
-                Some(behind_link) if path.is_symlink() && path.is_dir() => {
-                    Ok(EntryRef { name: behind_link, ..EntryRef::absolute(path) })
-                }
-                _ => Ok(EntryRef::absolute(path)),
-            },
-            (Self::Open(directory), Some(name)) => {
-                Ok(EntryRef { dir: directory.as_fd(), name: Path::new(name), path, confined: true })
-            }
-            (Self::Open(_), None) => Err(Errno::NOENT),
-            (Self::Missing(error), _) => Err(*error),
-        }
+        let (dir, name) = match self {
+            Self::WithLink { target, .. } => (target, Path::new(".")),
+            _ => (self.handle()?, Path::new(split_path(path).1)),
+        };
+        Ok(EntryRef { dir: dir.as_fd(), name, path, confined: desired.confined_to.is_some() })
     }
 
     /// The same, but a missing parent directory is a fault.
     pub(super) fn entry_or_fault<'a>(&'a self, desired: &'a FileSpec) -> Result<EntryRef<'a>, Fault> {
         self.entry(desired).map_err(|error| match error {
             Errno::NOENT => missing_parent_fault(desired, desired.parent()),
-            _ => not_a_directory_fault(desired, desired.parent()),
+            Errno::NOTDIR => not_a_directory_fault(desired, desired.parent()),
+            error => unreachable_fault(desired, error.into()),
         })
     }
 
     /// Opens the parent directory, for reading or syncing.
-    pub(super) fn directory(&self, desired: &FileSpec) -> Result<OwnedFd, Errno> {
+    pub(super) fn directory(&self) -> Result<OwnedFd, Errno> {
         let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NONBLOCK | OFlags::CLOEXEC;
-        match self {
-            Self::ByName => open(desired.parent(), flags, Mode::empty()),
-            Self::Open(directory) => openat(directory, c".", flags, Mode::empty()),
-            Self::Missing(error) => Err(*error),
-        }
+        openat(self.handle()?, c".", flags, Mode::empty())
     }
 
     /// The metadata of the parent directory.
-    pub(super) fn stat(&self, desired: &FileSpec) -> Result<Stat, Errno> {
-        match self {
-            Self::ByName => stat(desired.parent()),
-            Self::Open(directory) => fstat(directory),
-            Self::Missing(error) => Err(*error),
-        }
-    }
-
-    /// Whether the parent is a directory in which entries can be created. That takes one system call.
-    pub(super) fn is_writable_directory(&self, desired: &FileSpec) -> bool {
-        match self {
-            // With a slash at the end, only a directory is found.
-            Self::ByName => check_writable(CWD, &desired.parent().join("")).is_ok(),
-            Self::Open(_) | Self::Missing(_) => self.check_writable(desired).is_ok(),
-        }
+    pub(super) fn stat(&self) -> Result<Stat, Errno> {
+        fstat(self.handle()?)
     }
 
     /// Fails if no entries can be created in the parent directory.
-    pub(super) fn check_writable(&self, desired: &FileSpec) -> Result<(), Fault> {
-        match self {
-            Self::ByName => check_writable(CWD, desired.parent()),
-            Self::Open(directory) => check_writable(directory, Path::new(".")),
-            Self::Missing(error) => Err(*error),
-        }
-        .map_err(|error| Fault::path("write into", desired.parent(), error))
+    pub(super) fn check_writable(&self) -> Result<(), Errno> {
+        check_writable(self.handle()?)
     }
 
-    /// The path with symbolic links before its last part resolved, and those to a managed directory, for comparison with protected paths. Below the
-    /// directory that confines a path, there are no links.
+    /// The path with symbolic links before its last part resolved, and those to a managed directory, for comparison with
+    /// protected paths. Below the directory that confines a path, there are no links.
     pub(super) fn resolved_path(desired: &FileSpec) -> PathBuf {
         let path = &desired.path;
         let Some(confining_dir) = desired.confined_to.as_deref() else {
-            let directory = desired.behind_link.as_ref().and_then(|_| directory_behind_link(path));
-            return directory.unwrap_or_else(|| protected::resolve_parent(path));
+            return directory_behind_link(desired).unwrap_or_else(|| protected::resolve_parent(path));
         };
-        match confining_dir.canonicalize() {
+        match resolver::real_path(confining_dir) {
             Ok(directory) => directory.join(relative_path(confining_dir, path)),
             Err(_) => path.clone(),
         }
@@ -132,20 +119,21 @@ impl ParentDir {
 
 /// The entry that gets the attributes: a managed directory may be behind a link.
 pub(super) fn attributes_path(desired: &FileSpec) -> PathBuf {
-    let directory = desired.behind_link.as_ref().and_then(|_| directory_behind_link(&desired.path));
-    directory.unwrap_or_else(|| desired.path.clone())
+    directory_behind_link(desired).unwrap_or_else(|| desired.path.clone())
 }
 
-/// The real path of the directory that a symbolic link at `path` leads to. `None` if there is another entry, or none.
-fn directory_behind_link(path: &Path) -> Option<PathBuf> {
-    let leads_to_directory = path.is_symlink() && path.is_dir();
-    if leads_to_directory { path.canonicalize().ok() } else { None }
+/// The real path of the managed directory, if a symbolic link at its path leads to it.
+fn directory_behind_link(desired: &FileSpec) -> Option<PathBuf> {
+    let has_link =
+        desired.follows_directory_link && matches!(ParentDir::try_open(desired), Ok(ParentDir::WithLink { .. }));
+    if has_link { resolver::real_path(&desired.path).ok() } else { None }
 }
 
-/// Opens the directory that confines a path. This directory and the way to it belong to this host, including any
-/// symbolic links.
-fn open_confining_dir(confining_dir: &Path) -> Result<OwnedFd, Errno> {
-    open(confining_dir, OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())
+/// Opens a directory above the path. The way to a confining directory is this host's choice, and may have links.
+fn open_ancestor(desired: &FileSpec, ancestor: &Path) -> Result<OwnedFd, ResolveError> {
+    let Some(confining_dir) = desired.confined_to.as_deref() else { return resolver::open_directory(ancestor) };
+    let (root, relative) = (resolver::open_directory(confining_dir)?, relative_path(confining_dir, ancestor));
+    if relative.as_os_str().is_empty() { Ok(root) } else { Ok(open_below(&root, relative)?) }
 }
 
 /// Opens a directory below an open directory, without following symbolic links.
@@ -163,74 +151,49 @@ fn relative_path<'a>(confining_dir: &Path, path: &'a Path) -> &'a Path {
 
 /// The number of missing directories above a path. Fails if they could not be created.
 pub(super) fn count_missing_parents(desired: &FileSpec) -> Result<usize, Fault> {
-    let Some(confining_dir) = desired.confined_to.as_deref() else { return count_missing_by_name(desired) };
-    let root = open_confining_dir(confining_dir).map_err(|error| match error {
-        Errno::NOENT => missing_parent_fault(desired, confining_dir),
-        error => Fault::path("open", confining_dir, error),
-    })?;
-    let ancestors = desired.path.ancestors().skip(1).take_while(|ancestor| ancestor.starts_with(confining_dir));
-    for (missing, ancestor) in ancestors.enumerate() {
-        let relative = if ancestor == confining_dir { Path::new(".") } else { relative_path(confining_dir, ancestor) };
-        match open_below(&root, relative) {
+    for (missing, ancestor) in desired.path.ancestors().skip(1).enumerate() {
+        match open_ancestor(desired, ancestor) {
             Ok(directory) => {
-                let result = check_writable(directory, Path::new("."));
+                let result = check_writable(&directory);
                 return result.map(|()| missing).map_err(|error| Fault::path("write into", ancestor, error));
             }
-            Err(Errno::NOENT) => {}
-            Err(Errno::NOTDIR) => return Err(not_a_directory_fault(desired, ancestor)),
+            Err(ResolveError::Os(Errno::NOENT)) if desired.confined_to.as_deref() == Some(ancestor) => {
+                return Err(missing_parent_fault(desired, ancestor));
+            }
+            Err(ResolveError::Os(Errno::NOENT)) if ancestor.is_symlink() => {
+                let why = format!("{} is a dangling symbolic link", ancestor.display());
+                return Err(Fault::path("create", &desired.path, why));
+            }
+            Err(ResolveError::Os(Errno::NOENT)) => {}
+            Err(ResolveError::Os(Errno::NOTDIR)) => return Err(not_a_directory_fault(desired, ancestor)),
             Err(error) => return Err(unreachable_fault(desired, error)),
         }
     }
     Ok(0)
 }
 
-fn count_missing_by_name(desired: &FileSpec) -> Result<usize, Fault> {
-    for (missing, ancestor) in desired.path.ancestors().skip(1).enumerate() {
-        match stat(ancestor) {
-            Ok(stat) if file_type(&stat) == FileType::Directory => {
-                let result = check_writable(CWD, ancestor);
-                return result.map(|()| missing).map_err(|error| Fault::path("write into", ancestor, error));
-            }
-            Ok(_) => return Err(not_a_directory_fault(desired, ancestor)),
-            Err(Errno::NOENT) if EntryRef::absolute(ancestor).stat().is_ok() => {
-                let why = format!("{} is a dangling symbolic link", ancestor.display());
-                return Err(Fault::path("create", &desired.path, why));
-            }
-            Err(Errno::NOENT) => {}
-            Err(error) => return Err(Fault::path("create", &desired.path, error)),
-        }
-    }
-    Ok(0)
-}
-
-/// Creates the missing directories above a path with `create`, and returns how the parent directory is reached.
+/// Creates the missing directories above a path with `create`, and opens the parent directory.
 pub(super) fn create_parents(
     desired: &FileSpec,
     missing: usize,
     create: impl Fn(EntryRef<'_>) -> Result<(), Fault>,
 ) -> Result<ParentDir, Fault> {
     let missing_dirs: Vec<&Path> = desired.path.ancestors().skip(1).take(missing).collect();
-    let Some(confining_dir) = desired.confined_to.as_deref() else {
-        for directory in missing_dirs.into_iter().rev() {
-            create(EntryRef::absolute(directory))?;
-        }
-        return Ok(ParentDir::ByName);
-    };
-    let mut directory = open_confining_dir(confining_dir).map_err(|error| Fault::path("open", confining_dir, error))?;
-    let mut path = confining_dir.to_path_buf();
-    for name in relative_path(confining_dir, desired.parent()) {
-        path.push(name);
-        let name = Path::new(name);
-        if missing_dirs.contains(&path.as_path()) {
-            create(EntryRef { dir: directory.as_fd(), name, path: &path, confined: true })?;
-        }
-        directory = open_below(&directory, name).map_err(|error| unreachable_fault(desired, error))?;
+    for path in missing_dirs.into_iter().rev() {
+        let (above, name) = split_path(path);
+        let directory = open_ancestor(desired, above).map_err(|error| unreachable_fault(desired, error))?;
+        create(EntryRef {
+            dir: directory.as_fd(),
+            name: Path::new(name),
+            path,
+            confined: desired.confined_to.is_some(),
+        })?;
     }
-    Ok(ParentDir::Open(directory))
+    ParentDir::open(desired)
 }
 
-fn check_writable(parent: impl AsFd, directory: &Path) -> Result<(), Errno> {
-    accessat(parent, directory, Access::WRITE_OK | Access::EXEC_OK, AtFlags::EACCESS)
+fn check_writable(directory: &OwnedFd) -> Result<(), Errno> {
+    accessat(directory, c".", Access::WRITE_OK | Access::EXEC_OK, AtFlags::EACCESS)
 }
 
 /// The fault for a missing parent directory.
@@ -243,9 +206,13 @@ pub(super) fn not_a_directory_fault(desired: &FileSpec, ancestor: &Path) -> Faul
     Fault::path("create", &desired.path, format!("{} is not a directory", ancestor.display()))
 }
 
-/// The fault for a confined path that cannot be reached, with the remedy.
-fn unreachable_fault(desired: &FileSpec, error: Errno) -> Fault {
-    let Some(confining_dir) = desired.confined_to.as_deref() else { return Fault::path("reach", &desired.path, error) };
+/// The fault for a path that cannot be reached, with the remedy.
+fn unreachable_fault(desired: &FileSpec, error: ResolveError) -> Fault {
+    let (error, confining_dir) = match (error, desired.confined_to.as_deref()) {
+        (ResolveError::Untrusted(link), _) => return link.fault(&desired.path),
+        (ResolveError::Os(error), None) => return Fault::path("reach", &desired.path, error),
+        (ResolveError::Os(error), Some(confining_dir)) => (error, confining_dir),
+    };
     let why = match error {
         Errno::LOOP => {
             // Looked up by name, only for the message. The link may be gone by now.

@@ -11,13 +11,14 @@ use std::borrow::Cow;
 use std::fs::File;
 use std::path::PathBuf;
 
-use rustix::fs::{AtFlags, Mode, Stat};
+use rustix::fs::{AtFlags, Mode, OFlags, Stat};
 use rustix::io::Errno;
 
 use mgmt_engine::resource::{Applied, ApplyContext, Cause, Fault, StopSignal};
 use mgmt_host::HostServices;
 use mgmt_host::safety::change::{Change, Keep, PathChange};
 use mgmt_host::system::files::fsync::SyncDirectory;
+use mgmt_host::system::paths::resolver;
 
 use crate::kinds::file::attributes::{self, OwnerIds};
 use crate::kinds::file::compared::ComparedContents;
@@ -75,7 +76,7 @@ pub(super) async fn apply_repair(
 fn is_as_checked(drift: &FileDrift) -> bool {
     let desired = &*drift.desired;
     // A new file may have moved away with its directory.
-    let Some(parent) = ParentDir::open(desired).ok().filter(|parent| parent.directory(desired).is_ok()) else {
+    let Some(parent) = ParentDir::open(desired).ok().filter(|parent| parent.directory().is_ok()) else {
         return false;
     };
     let stat = parent.entry_or_fault(desired).ok().and_then(|entry| entry.stat().ok());
@@ -131,12 +132,14 @@ async fn try_repair(
     // A new directory is synced with its whole file system.
     if desired.durable && !matches!(drift.repair, FileRepair::Directory { .. }) {
         for above in desired.parent().ancestors().skip(1).take(drift.missing_parents) {
-            let sync = host.fsync.sync(None, SyncDirectory::Path(above.to_owned()));
+            let directory =
+                resolver::open(above, OFlags::DIRECTORY).map_err(|error| Fault::path("open", above, error))?;
+            let sync = host.fsync.sync(None, SyncDirectory::Open(directory.into()));
             sync.await.map_err(|error| Fault::path("sync", above, error))?;
         }
     }
     if !desired.slow {
-        stale_temp::clean_directory(desired.parent(), || parent_dir.directory(desired));
+        stale_temp::clean_directory(desired.parent(), || Ok(parent_dir.directory()?));
     }
     match drift.repair {
         FileRepair::Write { remove_first, .. } => {
@@ -269,7 +272,7 @@ async fn write_link(
     let DesiredType::Link(target) = &desired.entry_type else { unreachable!("only a link is repaired as one") };
     // A link keeps its owner if the owner is not managed.
     let ids = match (&drift.present, drift.differences.first()) {
-        (Some(stat), Some(FileDifference::Target { .. })) => drift.ids.or_present(stat),
+        (Some(stat), Some(FileDifference::Target { .. } | FileDifference::Owner { .. })) => drift.ids.or_present(stat),
         _ => drift.ids,
     };
     let mut temporary = TempFile::link(entry, target, ids)?;
@@ -475,15 +478,10 @@ async fn sync(host: &HostServices, desired: &FileSpec, parent_dir: ParentDir, fi
     if !desired.durable {
         return Ok(());
     }
-    let sync = match parent_dir {
-        ParentDir::ByName => host.fsync.sync(file, SyncDirectory::Path(desired.parent().to_owned())),
-        parent_dir => {
-            let directory = SyncDirectory::Open(open_parent_dir(desired, &parent_dir)?);
-            // Many requests may wait for the sync, and should hold no descriptors meanwhile.
-            drop(parent_dir);
-            host.fsync.sync(file, directory)
-        }
-    };
+    let directory = SyncDirectory::Open(open_parent_dir(desired, &parent_dir)?);
+    // Many requests may wait for the sync, and should hold no descriptors meanwhile.
+    drop(parent_dir);
+    let sync = host.fsync.sync(file, directory);
     sync.await.map_err(|error| Fault::path("sync", &desired.path, error))
 }
 
@@ -495,5 +493,5 @@ fn open_managed_dir(desired: &FileSpec, parent_dir: &ParentDir) -> Result<File, 
 
 /// Opens the parent directory of the path.
 fn open_parent_dir(desired: &FileSpec, parent_dir: &ParentDir) -> Result<File, Fault> {
-    parent_dir.directory(desired).map(File::from).map_err(|error| Fault::path("open", desired.parent(), error))
+    parent_dir.directory().map(File::from).map_err(|error| Fault::path("open", desired.parent(), error))
 }

@@ -14,6 +14,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use mgmt_host::system::files::{OWN_TEMP_PREFIX, TEMP_PREFIX};
+use mgmt_host::system::paths::resolver::ResolveError;
 use parking_lot::Mutex;
 use rustix::fs::{AtFlags, Dir, FileType, FlockOperation, Mode, OFlags, flock, openat, statat, unlinkat};
 use rustix::io::Errno;
@@ -75,14 +76,14 @@ fn writer_pid(name: &OsStr) -> Option<Pid> {
 
 /// Removes leftover temporary files from a directory, once in the life of this process. `open` is called only if the
 /// directory has not been cleaned. A failure is logged and affects nothing else.
-pub(super) fn clean_directory<D: AsFd>(directory: &Path, open: impl FnOnce() -> Result<D, Errno>) {
+pub(super) fn clean_directory<D: AsFd>(directory: &Path, open: impl FnOnce() -> Result<D, ResolveError>) {
     let mut cleaned = CLEANED_DIRECTORIES.lock();
     if cleaned.contains(directory.as_os_str()) || cleaned.len() >= CLEANED_DIRECTORIES_MAX {
         return;
     }
-    match open().and_then(|fd| remove_stale_temps(directory, &fd)) {
+    match open().and_then(|fd| Ok(remove_stale_temps(directory, &fd)?)) {
         // The directory does not exist yet, so there is nothing to clean.
-        Err(Errno::NOENT | Errno::NOTDIR) => {}
+        Err(error) if error.is_missing() => {}
         Err(error) => tracing::debug!("cannot look for leftover temporary files in {}: {error}", directory.display()),
         Ok(()) => {
             cleaned.insert(directory.as_os_str().to_owned());

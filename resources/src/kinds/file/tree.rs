@@ -14,6 +14,7 @@ use std::os::fd::{AsFd as _, OwnedFd};
 use std::path::{Path, PathBuf};
 
 use mgmt_engine::resource::Fault;
+use mgmt_host::system::paths::resolver;
 use mgmt_host::system::watches::touched::{Touch, TouchedPaths};
 use rustix::fs::{Access, AtFlags, FileType, Mode, OFlags, Stat, accessat, openat, readlinkat, statat};
 use rustix::io::Errno;
@@ -125,8 +126,7 @@ impl TreeComparison<'_> {
         let source = match self.source {
             None => None,
             Some(path) => {
-                let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC | OFlags::NONBLOCK;
-                let result = rustix::fs::open(path, flags, Mode::empty());
+                let result = resolver::open(path, OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NONBLOCK);
                 Some(result.map_err(|error| Fault::path("read source", path, error))?)
             }
         };

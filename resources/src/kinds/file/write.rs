@@ -91,7 +91,7 @@ impl<'a> TempFile<'a> {
     fn create(entry: EntryRef<'a>) -> Result<Self, Fault> {
         let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::NOFOLLOW | OFlags::CLOEXEC;
         loop {
-            let name = entry.name.with_file_name(stale_temp::temp_name());
+            let name = PathBuf::from(stale_temp::temp_name());
             let create = || openat(entry.dir, &name, flags, Mode::RUSR | Mode::WUSR);
             let file: File = match selinux::creating(entry.path, FileType::RegularFile, create)? {
                 Ok(file) => file.into(),
@@ -120,7 +120,7 @@ impl<'a> TempFile<'a> {
     /// Creates a symbolic link, ready to be renamed.
     pub(super) fn link(entry: EntryRef<'a>, target: &Path, ids: OwnerIds) -> Result<Self, Fault> {
         let name = loop {
-            let name = entry.name.with_file_name(stale_temp::temp_name());
+            let name = PathBuf::from(stale_temp::temp_name());
             match selinux::creating(entry.path, FileType::Symlink, || symlinkat(target, entry.dir, &name))? {
                 Ok(()) => break name,
                 Err(Errno::EXIST) => {}
@@ -129,8 +129,11 @@ impl<'a> TempFile<'a> {
         };
         let temporary = Self { parent: entry.dir, name, file: None, length: 0, renamed: false };
         if !ids.is_empty() {
-            rustix::fs::chownat(entry.dir, &temporary.name, ids.uid(), ids.gid(), AtFlags::SYMLINK_NOFOLLOW)
-                .map_err(|error| Fault::path("set the owner of", entry.path, error))?;
+            let fault = |error| Fault::path("set the owner of", entry.path, error);
+            // The owner of the directory may have put another link in its place.
+            let link = EntryRef { name: &temporary.name, ..entry }.open_path(OFlags::empty())?;
+            let ids = ids.differing_from(&fstat(&link).map_err(fault)?);
+            rustix::fs::chownat(&link, c"", ids.uid(), ids.gid(), AtFlags::EMPTY_PATH).map_err(fault)?;
         }
         Ok(temporary)
     }

@@ -10,7 +10,7 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
-use rustix::fs::{self, AtFlags, CWD, FileType, Gid, Mode, OFlags, Uid};
+use rustix::fs::{self, AtFlags, CWD, Gid, OFlags, Uid};
 use rustix::io::Errno;
 
 use super::compare::{has_same_contents, other_attributes};
@@ -22,10 +22,11 @@ use super::{
 };
 use crate::safety::undo::change::UndoChange;
 use crate::safety::undo::copy::copy_entry;
-use crate::safety::undo::{KeptVersion, UndoStore, open_parent};
+use crate::safety::undo::{KeptVersion, UndoStore};
 use crate::system::files::FileStamp;
 use crate::system::files::writers::{IgnoredWriters, find_writers};
-use crate::system::files::{if_present, ignore_missing, paths_in, sync_directory};
+use crate::system::files::{if_present, ignore_missing, sync_directory};
+use crate::system::paths::resolver::{ResolveError, ResolvedEntry, is_trusted};
 
 /// One pass over the paths of a restore point.
 pub(super) struct PathRestorer {
@@ -93,9 +94,12 @@ impl PathRestorer {
     fn put_back(&self, path: &Path, copy: &Path) -> io::Result<Vec<String>> {
         if if_present(copy.symlink_metadata())?.is_none() {
             return Err(io::Error::other("no backup copy could be saved"));
-        } else if is_node_copy(copy) && has_same_contents(copy, path) {
+        }
+        let entry = ResolvedEntry::of(path)?;
+        let present = &entry.pinned_path();
+        if is_node_copy(copy) && has_same_contents(copy, present) {
             // A program may have made it anew, and listen there.
-            return other_attributes(copy, path);
+            return other_attributes(copy, present);
         }
         // The file itself, if it has other names, and its attributes are as they were.
         let original =
@@ -104,8 +108,8 @@ impl PathRestorer {
             original.as_deref().filter(|file| other_attributes(copy, file).is_ok_and(|names| names.is_empty()));
         let identity = |path: &Path| path.symlink_metadata().ok().map(|file| (file.dev(), file.ino()));
         let is_back = match usable {
-            Some(original) => identity(original) == identity(path),
-            None => has_same_contents(copy, path) && other_attributes(copy, path)?.is_empty(),
+            Some(original) => identity(original) == identity(present),
+            None => has_same_contents(copy, present) && other_attributes(copy, present)?.is_empty(),
         };
         if !is_back {
             let (path, stored) = (path.to_owned(), copy.to_owned());
@@ -113,42 +117,40 @@ impl PathRestorer {
             version
                 .put_back(usable, |directory, name, replace| self.displace(directory, name, &version.path, replace))?;
         }
-        let mut differences = other_attributes(copy, path)?;
+        let mut differences = other_attributes(copy, present)?;
         differences.extend(if_present(std::fs::read_to_string(copy.with_extension(DIFFERENCE_ENDING)))?);
-        differences.extend(original.filter(|file| identity(file) != identity(path)).map(|_| "hard links".to_owned()));
+        differences
+            .extend(original.filter(|file| identity(file) != identity(present)).map(|_| "hard links".to_owned()));
         Ok(differences)
     }
 
     /// Removes an entry, and its members down to `depth`. Others are the data of other programs, and keep it in place.
     fn remove(&self, path: &Path, depth: usize) -> io::Result<()> {
-        let (parent, name) = match open_parent(path) {
-            Err(error) if error.kind() == io::ErrorKind::NotADirectory => return Ok(()),
+        let entry = match ResolvedEntry::of(path) {
+            Err(ResolveError::Os(Errno::NOTDIR)) => return Ok(()),
             result => result?,
         };
-        let present = match descriptor_path(parent.as_fd()).join(name).symlink_metadata() {
-            Err(error) if error.kind() == io::ErrorKind::NotADirectory => return Ok(()),
-            result => result?,
-        };
+        let (parent, name, present) = (entry.directory(), entry.name(), entry.metadata()?);
         if !present.is_dir() {
-            let unlink = || Ok(fs::unlinkat(&parent, name, AtFlags::empty())?);
-            self.displace(parent.as_fd(), name, path, &unlink)?;
-        } else if present.dev() != descriptor_path(parent.as_fd()).metadata()?.dev() {
+            let unlink = || Ok(fs::unlinkat(parent, name, AtFlags::empty())?);
+            self.displace(parent, name, path, &unlink)?;
+        } else if present.dev() != descriptor_path(parent).metadata()?.dev() {
             return Err(io::Error::other(format!("a file system is mounted at {}", path.display())));
         } else {
-            for member in if depth > 0 { paths_in(path)? } else { Vec::new() } {
-                ignore_missing(self.remove(&member, depth - 1))?;
+            for member in if depth > 0 { entry.member_names()? } else { Vec::new() } {
+                ignore_missing(self.remove(&path.join(member), depth - 1))?;
             }
             // `mgmt undo` needs it for the kept members.
             if self.kept.borrow().range(path.to_owned()..).next().is_some_and(|kept| kept.starts_with(path)) {
                 let place = self.store.place_of(path, self.micros)?;
                 if !place.exists() {
-                    copy_entry((parent.as_fd(), name), (CWD, &place), 0)?;
+                    copy_entry((parent, name), (CWD, &place), 0)?;
                 }
             }
-            fs::unlinkat(&parent, name, AtFlags::REMOVEDIR)?;
+            fs::unlinkat(parent, name, AtFlags::REMOVEDIR)?;
         }
         // The removal of a tree is synced once.
-        if [0, TREE_DEPTH_MAX].contains(&depth) { sync_directory(&descriptor_path(parent.as_fd())) } else { Ok(()) }
+        if [0, TREE_DEPTH_MAX].contains(&depth) { entry.sync_directory() } else { Ok(()) }
     }
 
     /// Whether nothing is lost with `file`, which is or was at `path`.
@@ -201,14 +203,17 @@ impl PathRestorer {
 }
 
 fn set_attributes(directory: &Path, path: &Path, [user, group, mode]: [u32; 3]) -> io::Result<()> {
-    let (parent, name) = open_parent(path)?;
-    let entry = match fs::openat(&parent, name, OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty()) {
-        Err(Errno::NOTDIR) => return Ok(()),
-        result => result?,
+    let entry = match ResolvedEntry::of(path) {
+        Err(ResolveError::Os(Errno::NOTDIR)) => return Ok(()),
+        result => result?.open(OFlags::PATH)?,
     };
+    let present = entry.metadata()?;
+    if present.is_symlink() && is_trusted(user) && !is_trusted(present.uid()) {
+        return Err(io::Error::other("it is another user's symbolic link now"));
+    }
     fs::chownat(&entry, "", Some(Uid::from_raw(user)), Some(Gid::from_raw(group)), AtFlags::EMPTY_PATH)?;
     security::restore(directory, path, entry.as_fd())?;
-    if FileType::from_raw_mode(fs::fstat(&entry)?.st_mode) == FileType::Symlink {
+    if present.is_symlink() {
         return Ok(());
     }
     std::fs::set_permissions(descriptor_path(entry.as_fd()), std::fs::Permissions::from_mode(mode))

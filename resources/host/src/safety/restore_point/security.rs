@@ -16,6 +16,7 @@ use crate::system::checksum::short_digest;
 use crate::system::files::security::SecurityAttribute;
 use crate::system::files::{if_present, sync_directory};
 use crate::system::hex::{hex, unhex};
+use crate::system::paths::resolver::ResolvedEntry;
 
 const ATTRIBUTES: [SecurityAttribute; 3] =
     [SecurityAttribute::Acl, SecurityAttribute::DefaultAcl, SecurityAttribute::Label];
@@ -30,7 +31,8 @@ pub(super) fn record(directory: &Path, path: &Path) -> io::Result<()> {
     if record.try_exists()? {
         return Ok(());
     }
-    let present = extended_attributes(path)?;
+    let entry = ResolvedEntry::of(path)?;
+    let present = extended_attributes(&entry.pinned_path())?;
     let lines =
         ATTRIBUTES.map(|it| present.get(it.name().as_bytes()).map(|value| hex(value)).unwrap_or_default() + "\n");
     let draft = record.with_extension("new");

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::fs::File;
 use std::io;
-use std::os::fd::{AsFd as _, BorrowedFd};
+use std::os::fd::BorrowedFd;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -14,14 +14,15 @@ use futures_util::future::try_join_all;
 use mgmt_engine::Clock;
 use mgmt_engine::resource::Cause;
 use parking_lot::Mutex;
-use rustix::fs::{self, AtFlags, CWD, FileType, Mode, OFlags, Stat, linkat, statat};
+use rustix::fs::{self, AtFlags, CWD, FileType, Stat, linkat, statat};
 
-use super::copy::copy_entry;
+use super::copy::{copy_entry, copy_link_back};
 use super::prune::PARTIAL_ENDING;
-use super::{KeptVersion, PATH_LINK, UndoStore, VERSION_BYTES_MIN, open_parent, remove_stored};
+use super::{KeptVersion, PATH_LINK, UndoStore, VERSION_BYTES_MIN, remove_stored};
 use crate::system::checksum::short_digest;
 use crate::system::files::fsync::{FsyncBatcher, SINGLE_SYNCS_MAX};
 use crate::system::files::{create_private_directories, if_present, sync_directory};
+use crate::system::paths::resolver::ResolvedEntry;
 
 /// A longer name leaves no room for the times. Its versions have an empty name, and a folder of their own.
 const KEPT_NAME_BYTES_MAX: usize = 215;
@@ -127,9 +128,8 @@ impl<'a> UndoChange<'a> {
     /// Keeps a file that another program is about to change, perhaps in place.
     pub(in crate::safety) fn keep_copy(&self, path: &Path) {
         let Some(store) = self.store else { return };
-        match if_present(
-            open_parent(path).and_then(|(parent, name)| self.keep(store, (parent.as_fd(), name), path, false)),
-        ) {
+        let entry = ResolvedEntry::of(path).map_err(io::Error::from);
+        match if_present(entry.and_then(|entry| self.keep(store, (entry.directory(), entry.name()), path, false))) {
             Ok(Some(Some(version))) => self.add(store, version),
             Err(error) => self.report(Err(error)),
             _ => {}
@@ -297,7 +297,7 @@ impl KeptVersion {
     /// Restores the version. The present entry is kept as a part of `change`. A present directory stays as it is.
     ///
     /// # Errors
-    /// Its directory is missing or behind a link of another user, a directory with members is in the way, or the disk
+    /// Its directory is missing or behind an untrusted link, a directory with members is in the way, or the disk
     /// fails.
     pub fn restore(&self, change: &UndoChange<'_>) -> io::Result<()> {
         let result =
@@ -312,8 +312,8 @@ impl KeptVersion {
         original: Option<&Path>,
         around: impl FnOnce(BorrowedFd<'_>, &Path, &dyn Fn() -> io::Result<()>) -> io::Result<()>,
     ) -> io::Result<()> {
-        let (directory, name) = open_parent(&self.path)?;
-        let directory = directory.as_fd();
+        let entry = ResolvedEntry::of(&self.path)?;
+        let (directory, name) = (entry.directory(), entry.name());
         let present = if_present(fs::statat(directory, name, AtFlags::SYMLINK_NOFOLLOW).map_err(Into::into))?;
         let is_directory = present.map(|stat| FileType::from_raw_mode(stat.st_mode) == FileType::Directory);
         let was_directory = self.stored.symlink_metadata()?.is_dir();
@@ -325,6 +325,7 @@ impl KeptVersion {
         let copy = match original.is_some_and(|file| linkat(CWD, file, directory, &temporary, AtFlags::empty()).is_ok())
         {
             true => None,
+            false if self.stored.is_symlink() => copy_link_back(&self.stored, directory, &temporary).map(|()| None)?,
             false => copy_entry((CWD, &self.stored), (directory, &temporary), u64::MAX)?,
         };
         let removal = |is_directory| if is_directory { AtFlags::REMOVEDIR } else { AtFlags::empty() };
@@ -339,6 +340,6 @@ impl KeptVersion {
             fs::unlinkat(directory, &temporary, removal(was_directory))?;
         }
         result?;
-        Ok(fs::fsync(fs::openat(directory, ".", OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?)?)
+        entry.sync_directory()
     }
 }

@@ -12,6 +12,7 @@ use rustix::fs::{self, AtFlags, FileType, Gid, Mode, OFlags, SeekFrom, Uid, Xatt
 use rustix::io::Errno;
 
 use crate::system::files::security::SecurityAttribute;
+use crate::system::paths::resolver::is_trusted;
 
 /// The kernel's limit for the list of attributes, and for each value.
 const ATTRIBUTE_BYTES_MAX: usize = 64 << 10;
@@ -60,6 +61,31 @@ pub(in crate::safety) fn copy_entry(
         fs::unlinkat(to.0, to.1, AtFlags::empty())?;
     }
     result.map(|()| Some(copy))
+}
+
+/// Copies a saved symbolic link to `name` in `directory`.
+///
+/// A new link belongs to this process until it gets its owner. A user who can write to the directory could rename it in
+/// that moment, and keep a trusted link with a target of that user's choice. There, it is made in a private directory.
+pub(super) fn copy_link_back(stored: &Path, directory: BorrowedFd<'_>, name: &Path) -> io::Result<()> {
+    let is_private = |stat: fs::Stat| is_trusted(stat.st_uid) && stat.st_mode & 0o022 == 0;
+    if is_private(fs::fstat(directory)?) {
+        return copy_entry((fs::CWD, stored), (directory, name), 0).map(drop);
+    }
+    let staging = name.with_extension("link");
+    fs::mkdirat(directory, &staging, Mode::RWXU)?;
+    let copy = || {
+        let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+        let private = fs::openat(directory, &staging, flags, Mode::empty())?;
+        if !is_private(fs::fstat(&private)?) {
+            return Err(io::Error::other("another program has replaced a temporary directory"));
+        }
+        copy_entry((fs::CWD, stored), (private.as_fd(), name), 0)?;
+        Ok(fs::renameat(&private, name, directory, name)?)
+    };
+    let result = copy();
+    let removal = fs::unlinkat(directory, &staging, AtFlags::REMOVEDIR);
+    result.and(removal.map_err(io::Error::from))
 }
 
 /// Whether this is the mode of a pipe, a socket or a device.

@@ -1,10 +1,11 @@
-//! Reads an edited file. It follows no symbolic link, and does not wait for a pipe.
+//! Reads an edited file. It follows no symbolic link at the path itself, and does not wait for a pipe.
 
 use std::fs::File as Open;
 use std::io::Read as _;
 use std::path::Path;
 
 use mgmt_engine::resource::Fault;
+use mgmt_host::system::paths::resolver::{ResolveError, ResolvedEntry};
 use rustix::buffer::spare_capacity;
 use rustix::fs::{FileType, OFlags, fstat};
 use rustix::io::{Errno, retry_on_intr};
@@ -18,7 +19,13 @@ pub(crate) const EDITED_BYTES_MAX: u64 = 16 << 20;
 /// Reads the file at a path: `Some(None)` if there is no file, `None` if it is larger than `bytes_max` bytes.
 pub(super) fn read_bounded(path: &Path, bytes_max: u64) -> Result<Option<Option<Vec<u8>>>, Fault> {
     let fault = |error: Errno| Fault::path("read", path, error);
-    let file = match EntryRef::absolute(path).open(OFlags::empty()) {
+    let entry = match ResolvedEntry::of(path) {
+        Ok(entry) => entry,
+        Err(error) if error.is_missing() => return Ok(Some(None)),
+        Err(ResolveError::Os(error)) => return Err(fault(error)),
+        Err(ResolveError::Untrusted(link)) => return Err(link.fault(path)),
+    };
+    let file = match EntryRef::resolved(&entry, path).open(OFlags::empty()) {
         Ok(file) => file,
         Err(Errno::NOENT | Errno::NOTDIR) => return Ok(Some(None)),
         Err(Errno::LOOP) => {

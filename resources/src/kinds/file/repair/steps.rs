@@ -13,6 +13,7 @@ use rustix::io::Errno;
 
 use mgmt_engine::resource::{Fault, StopSignal, Urgency};
 use mgmt_host::safety::change::Change;
+use mgmt_host::system::paths::resolver;
 
 use crate::kinds::file::TreeError;
 use crate::kinds::file::attributes::{self, file_type};
@@ -164,12 +165,12 @@ fn write_copy<'a>(
 fn open_source(drift: &FileDrift, relative: &Path) -> Result<File, Fault> {
     let DesiredType::Directory(Some(source)) = &drift.desired.entry_type else { unreachable!("a copy has a source") };
     let fault = |error| Fault::path("read source", &source.join(relative), TreeError(error));
-    let root = attributes::open_directory(source)?;
+    let root = resolver::open(source, OFlags::DIRECTORY).map_err(|error| Fault::path("open", source, error))?;
     let parent = relative.parent().unwrap_or(Path::new(""));
     let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
     let resolve_flags = rustix::fs::ResolveFlags::NO_SYMLINKS | rustix::fs::ResolveFlags::BENEATH;
     let directory = match parent.as_os_str().is_empty() {
-        true => root.into(),
+        true => root,
         false => {
             let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
             rustix::fs::openat2(&root, parent, flags, Mode::empty(), resolve_flags).map_err(fault)?

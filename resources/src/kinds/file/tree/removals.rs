@@ -8,7 +8,8 @@ use std::path::Path;
 
 use mgmt_engine::resource::{Fault, Removals};
 use mgmt_host::safety::Safeguards;
-use mgmt_host::system::files::{if_present, paths_in};
+use mgmt_host::system::files::if_present;
+use mgmt_host::system::paths::resolver::{self, ResolvedEntry};
 use rustix::fs::{Mode, OFlags};
 use rustix::io::Errno;
 
@@ -100,12 +101,26 @@ pub(crate) fn visit_files(
     depth: usize,
     visit: &mut dyn FnMut(&Path, &Metadata) -> ControlFlow<()>,
 ) -> io::Result<ControlFlow<()>> {
-    match if_present(if depth == 0 { path.metadata() } else { path.symlink_metadata() })? {
-        Some(entry) if !entry.is_dir() || depth > DEPTH_MAX => return Ok(visit(path, &entry)),
-        _ => {}
+    let real_path = if depth == 0 { resolver::real_path(path) } else { Ok(path.to_owned()) };
+    match real_path.and_then(|real_path| ResolvedEntry::of(&real_path)) {
+        Err(error) if error.is_missing() => Ok(ControlFlow::Continue(())),
+        entry => visit_entry(&entry?, path, depth, visit),
     }
-    for member in paths_in(path)? {
-        if visit_files(&member, depth + 1, visit)?.is_break() {
+}
+
+fn visit_entry(
+    entry: &ResolvedEntry,
+    path: &Path,
+    depth: usize,
+    visit: &mut dyn FnMut(&Path, &Metadata) -> ControlFlow<()>,
+) -> io::Result<ControlFlow<()>> {
+    let Some(metadata) = if_present(entry.metadata())? else { return Ok(ControlFlow::Continue(())) };
+    if !metadata.is_dir() || depth > DEPTH_MAX {
+        return Ok(visit(path, &metadata));
+    }
+    for name in if_present(entry.member_names())?.unwrap_or_default() {
+        let Some(member) = if_present(entry.member(&name))? else { break };
+        if visit_entry(&member, &path.join(name), depth + 1, visit)?.is_break() {
             return Ok(ControlFlow::Break(()));
         }
     }

@@ -93,6 +93,8 @@ impl EditBasis {
 mod tests {
     use std::fs;
 
+    use mgmt_host::system::paths::resolver::ResolvedEntry;
+
     use super::*;
 
     #[test]
@@ -101,7 +103,8 @@ mod tests {
             let bed = crate::bed::TestBed::new();
             let (old, new) = (bed.path("old"), bed.path("new"));
             fs::write(&old, "a\n").unwrap();
-            let (entry, replacement) = (EntryRef::absolute(&old), File::create(&new).unwrap());
+            let resolved = ResolvedEntry::of(&old).unwrap();
+            let (entry, replacement) = (EntryRef::resolved(&resolved, &old), File::create(&new).unwrap());
             let mut basis = EditBasis::open(entry, entry.stat().unwrap()).unwrap();
             assert!(basis.is_still_at(entry));
             fs::write(&old, written).and_then(|()| fs::write(&new, "new\n")).unwrap();
@@ -116,7 +119,8 @@ mod tests {
         let bed = crate::bed::TestBed::new();
         let (old, new) = (bed.path("old"), bed.path("new"));
         fs::write(&old, "a\n").unwrap();
-        let (entry, replacement) = (EntryRef::absolute(&old), File::create(&new).unwrap());
+        let resolved = ResolvedEntry::of(&old).unwrap();
+        let (entry, replacement) = (EntryRef::resolved(&resolved, &old), File::create(&new).unwrap());
         let basis = EditBasis { was_free: true, ..EditBasis::open(entry, entry.stat().unwrap()).unwrap() };
         let mut writer = File::options().append(true).open(&old).unwrap();
         assert!(!basis.is_still_at(entry));

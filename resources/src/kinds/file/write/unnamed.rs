@@ -4,12 +4,10 @@
 
 use std::fs::File;
 use std::os::fd::AsRawFd as _;
-use std::path::Path;
 
 use rustix::fs::{AtFlags, CWD, FileType, Mode, OFlags, linkat, openat};
 
 use mgmt_engine::resource::{Fault, StopSignal};
-use mgmt_host::system::paths::split_path;
 use mgmt_host::system::selinux;
 
 use crate::kinds::file::entry_ref::EntryRef;
@@ -26,9 +24,8 @@ pub(in crate::kinds::file) fn create_file(
     if !Mode::from_raw_mode(version.mode).contains(Mode::WUSR) {
         return Ok(None);
     }
-    let directory = if entry.confined { Path::new(".") } else { split_path(entry.name).0 };
     let flags = OFlags::WRONLY | OFlags::TMPFILE | OFlags::CLOEXEC;
-    let create = || openat(entry.dir, directory, flags, Mode::RUSR | Mode::WUSR).map(File::from);
+    let create = || openat(entry.dir, c".", flags, Mode::RUSR | Mode::WUSR).map(File::from);
     let Ok(file) = selinux::creating(entry.path, FileType::RegularFile, create)? else {
         return Ok(None);
     };

@@ -47,6 +47,8 @@ pub struct ResourceRelations {
     pub also_writes: Vec<PathBuf>,
     /// The directories that it writes into, besides those in which its paths are.
     pub writes_into: Vec<PathBuf>,
+    /// The paths that a script or tool opens for it. They are checked for untrusted symbolic links before each use.
+    pub tool_paths: Vec<PathBuf>,
     /// The disks that it mounts, or may mount.
     pub mount_exemption: Option<Box<MountExemption>>,
     /// Whether a command has to accept each new version of its file.
@@ -179,10 +181,10 @@ impl ResourceRelations {
             also_writes, writes_into, mount_exemption, has_check, edits, exclusive_name, closed_to_exports, keeps,
             purges, copies_from, manages_members, replaces_directory, shares_directory, decides_member_attributes,
             links_to, uses, home, only_members, provides, wants, teardown, package, unread_environment, ticks,
-            needs_refresh, acts_later, needs_mesh, health_map, keeps_edited_copies,
+            needs_refresh, acts_later, needs_mesh, health_map, keeps_edited_copies, tool_paths,
         } = self;
         (has_unknown_things, only_polled, owns, also_owns, also_writes).hash(state);
-        (writes_into, mount_exemption, has_check, exclusive_name, closed_to_exports).hash(state);
+        (writes_into, tool_paths, mount_exemption, has_check, exclusive_name, closed_to_exports).hash(state);
         (keeps, purges, copies_from, keeps_edited_copies, manages_members, replaces_directory).hash(state);
         (shares_directory, decides_member_attributes, links_to, uses, home).hash(state);
         (only_members, provides, wants, teardown, unread_environment).hash(state);

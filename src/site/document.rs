@@ -15,6 +15,7 @@ use std::iter::FusedIterator;
 use std::sync::Arc;
 
 pub use mgmt_base::diagnostic::SourceLocation;
+pub(crate) use read::read_opened;
 pub use read::{is_graph_file, read};
 pub use text::{decode, parse, read_text};
 pub(crate) use write::DocumentWriter;

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use mgmt_host::system::checksum::short_digest;
+use mgmt_host::system::paths::resolver;
 use parking_lot::Mutex;
 
 use crate::document;
@@ -94,7 +95,7 @@ fn exists(path: &Path) -> Result<bool, String> {
 }
 
 fn read(path: &Path, site: &Path) -> HostFileResult {
-    let bytes = document::read(path)
+    let bytes = document::read_opened(resolver::open_file(path))
         .map_err(|problem| if path.is_dir() { "is a directory".to_owned() } else { problem.message })?;
     let text = document::decode(&bytes).map_err(|problem| problem.message)?;
     let allows = |path: &Path, bit: u32| path.metadata().is_ok_and(|metadata| metadata.mode() & bit != 0);

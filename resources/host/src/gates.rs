@@ -1,5 +1,6 @@
 //! The gates that look at this host. The site chooses them for each resource, and gives them their order.
 
+pub mod links;
 mod mount;
 mod open_writer;
 mod program;

@@ -261,6 +261,7 @@ fn relations(task: &Invocation, trigger: Option<&Trigger>, arguments: &Map<Strin
     ResourceRelations {
         wants,
         also_writes,
+        tool_paths: task.paths.opened.iter().chain(&task.python).cloned().collect(),
         needs_refresh: trigger == Some(&Trigger::Refresh),
         only_polled: trigger.is_none() && !task.paths.has_watches(),
         ..ResourceRelations::default()

@@ -112,6 +112,10 @@ at `path`. If the resource declares a file's contents, mgmt replaces the symlink
 with a directory requires `force`. If the resource sets only attributes, such as `mode`, and `path` is a symlink to a
 file, the resource fails.
 
+A symlink at or above `path`, `source` or `fragments` is followed only if it belongs to root, to the agent's user, or to
+the owner of its target. Any other symlink fails the resource, even with `force`. For the same reason, `owner: root`
+never takes over another user's symlink, unless the resource declares that symlink's target.
+
 ## Permissions
 
 Without `mode`, a new copy of `source` gets the source's permissions, minus write access for the group and others.

@@ -25,6 +25,7 @@ use mgmt_engine::resource::{
     PlannedEffect, Purpose, Removals, RepairTarget, Resource, ResourceTraits, ResourceWatch, Signal,
 };
 use mgmt_host::HostRef;
+use mgmt_host::gates::links;
 use mgmt_host::safety::removals::RemovalOwner;
 use mgmt_host::system::accounts::database::AccountUser;
 use mgmt_host::system::accounts::directory::AccountName;
@@ -216,7 +217,10 @@ impl Resource for User {
             Ok(numbers) => numbers,
             Err(_) if present.is_none() && self.would_be_created(desired, context) => {
                 let keys = desired.authorized_keys.as_ref().and_then(|keys| planned_keys(Some(keys)));
-                return self.drifted(Drift { keys, ..self.plan_repair(desired, vec![UserDifference::Missing], None)? });
+                return self.drifted(Drift {
+                    keys,
+                    ..self.plan_repair(desired, vec![UserDifference::Missing], None, context)?
+                });
             }
             Err(fault) => return editing::fail_or_unknown(context, fault),
         };
@@ -242,7 +246,7 @@ impl Resource for User {
             return editing::fail_or_unknown(context, fault);
         }
         let keys = desired.authorized_keys.as_ref().and_then(|keys| planned_keys(Some(keys)));
-        self.drifted(Drift { keys, ..self.plan_repair(desired, differences, present)? })
+        self.drifted(Drift { keys, ..self.plan_repair(desired, differences, present, context)? })
     }
 
     async fn apply(&self, drift: Drift, context: &ApplyContext) -> Result<Applied, Fault> {
@@ -410,8 +414,14 @@ impl User {
         desired: &Desired,
         differences: Vec<UserDifference>,
         present: Option<AccountUser>,
+        context: &CheckContext,
     ) -> Result<Drift, Fault> {
         let is_new = present.is_none();
+        // useradd fills the home directory, and usermod changes the owner of its files.
+        if is_new || differences.iter().any(UserDifference::changes_home) {
+            let home = desired.home.as_ref().or(present.as_ref().map(|user| &user.home));
+            home.map_or(Ok(()), |home| links::check_path(home, &context.planned_effects))?;
+        }
         let (command, effects) = match present {
             Some(user) => {
                 let home = differences

@@ -1,10 +1,9 @@
 //! Prepares the exports of this host for publishing: as records that contain their source files.
 
-use std::fs::OpenOptions;
 use std::io::Read as _;
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
+use mgmt_host::system::paths::resolver;
 use mgmt_resources::kind::{ParamValue, Params};
 use mgmt_site::assemble::ExportedResource;
 use mgmt_site::export_record;
@@ -49,9 +48,7 @@ fn source_file(params: &Params) -> Option<&Path> {
 fn embed_source(params: &Params) -> Result<Params, String> {
     let Some(source) = source_file(params) else { return Ok(params.clone()) };
     let cannot_read = |error: std::io::Error| format!("cannot read source {}: {error}", source.display());
-    // Non-blocking, so that a pipe or device cannot delay this.
-    let nonblock = rustix::fs::OFlags::NONBLOCK.bits().cast_signed();
-    let file = OpenOptions::new().read(true).custom_flags(nonblock).open(source).map_err(cannot_read)?;
+    let file = resolver::open_file(source).map_err(cannot_read)?;
     if !file.metadata().map_err(cannot_read)?.is_file() {
         return Err(format!("source {} is not a regular file", source.display()));
     }

@@ -128,7 +128,7 @@ impl PruneInput<'_> {
 
     /// Gives each vertex all of its things, with their final names. Returns the trees of the site that are tracked.
     pub(super) fn complete_things(&mut self) -> Vec<SiteTree> {
-        let (mut real, mut trees) = (real_paths_of(&*self.relations), Vec::new());
+        let (mut real, mut trees) = (real_paths_of(&*self.relations).for_managed_paths(), Vec::new());
         let collected: foldhash::HashSet<&Id> = self.exchange.collected.iter().map(|it| &it.id).collect();
         let mut implied_later = None;
         for (vertex, relations) in self.graph.vertices().iter().zip(self.relations.iter_mut()).rev() {

@@ -93,7 +93,7 @@ pub(super) struct AddedRemoval {
 /// Lets each renamed block take the position of its predecessor.
 fn pass_on_positions(input: &PruneInput<'_>, remnants: &[Remnant]) {
     let is_noop = input.switch.is_some_and(|switch| switch.is_noop);
-    let mut real = RealPaths::default();
+    let mut real = RealPaths::default().for_managed_paths();
     for Remnant { entry: Entry { thing, .. }, verdict, .. } in remnants.iter().filter(|it| it.is_under_prune) {
         let Sign::Block(path) = &thing.sign else { continue };
         if !matches!(thing.rule, PruneRule::ByName(_)) && *verdict != Verdict::Silent {

@@ -38,7 +38,7 @@ impl ChangedResources {
 
     /// Whether a verdict could change: the old or new contents may be what needs a remnant.
     pub(super) fn may_affect(&self, remnants: &[Remnant], host: &Arc<HostServices>) -> bool {
-        let (view, mut real) = (self.view(host), RealPaths::default());
+        let (view, mut real) = (self.view(host), RealPaths::default().for_managed_paths());
         let edited = self.relations.iter().flat_map(|it| &it.edited_file).map(|file| real.of_entry(&file.path));
         let edited = Vec::from_iter(edited);
         remnants.iter().any(|Remnant { graph, entry, verdict, .. }| {
@@ -56,7 +56,7 @@ impl ChangedResources {
         open: &mut OpenLedger,
         own: GraphNumber,
     ) -> io::Result<Option<Vec<Described>>> {
-        let (mut real, mut described) = (RealPaths::default(), Vec::new());
+        let (mut real, mut described) = (RealPaths::default().for_managed_paths(), Vec::new());
         for (vertex, relations) in self.graph.vertices().iter().zip(&mut self.relations) {
             for mut thing in own_things(vertex, relations) {
                 thing.resolve(&mut real);

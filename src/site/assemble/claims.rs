@@ -92,7 +92,7 @@ fn first_below<'a, T>(table: &'a BTreeMap<OsString, T>, directory: &Path) -> Opt
 impl Claims {
     /// No claims yet. Symbolic links that these resources create count as existing.
     pub(super) fn with_links_of<'a>(relations: impl IntoIterator<Item = &'a ResourceRelations>) -> Self {
-        Self { real_paths: real_paths_of(relations), ..Self::default() }
+        Self { real_paths: real_paths_of(relations).for_managed_paths(), ..Self::default() }
     }
 
     fn real_path_of(&mut self, relations: &ResourceRelations) -> Option<PathBuf> {

@@ -25,7 +25,7 @@ use crate::assemble::model::VertexTable;
 pub(super) fn check_owners(graph: &Graph, vertices: &VertexTable, problems: &mut GraphProblems) {
     let mut check = OwnerCheck { graph, vertices, problems };
     check.check_names();
-    let mut real_paths = real_paths_of(vertices.own_relations());
+    let mut real_paths = real_paths_of(vertices.own_relations()).for_managed_paths();
     check.check_real_paths(&mut real_paths);
     check.check_edited_files(&mut real_paths);
     check.check_homes();

@@ -1,6 +1,6 @@
 //! Reads a graph file from disk, without blocking on it or filling the memory.
 
-use std::fs::OpenOptions;
+use std::fs::{File, OpenOptions};
 use std::io::{self, Read};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
@@ -25,7 +25,12 @@ pub fn read(path: &Path) -> Result<Vec<u8>, GraphProblem> {
     }
     // Without NONBLOCK, opening a pipe without a writer would block forever. It has no effect on regular files.
     let flags = OFlags::NONBLOCK | OFlags::NOCTTY | OFlags::CLOEXEC;
-    let file = OpenOptions::new().read(true).custom_flags(flags.bits() as i32).open(path).map_err(unreadable)?;
+    read_opened(OpenOptions::new().read(true).custom_flags(flags.bits() as i32).open(path))
+}
+
+/// Like [`read`], for the result of opening the file in another way.
+pub(crate) fn read_opened(file: io::Result<File>) -> Result<Vec<u8>, GraphProblem> {
+    let file = file.map_err(unreadable)?;
     let metadata = file.metadata().map_err(unreadable)?;
     if metadata.is_dir() {
         return Err(GraphProblem::error(None, "", "is a directory, not a graph file"));

@@ -237,10 +237,25 @@ fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResourc
     Ok(BuiltResource { resource, relations, warnings: Vec::new() })
 }
 
+/// The paths at which Puppet would follow a symbolic link, as far as the usual parameters tell.
+fn opened_paths(type_name: &str, title: &str, parameters: &Map<String, Value>) -> Vec<PathBuf> {
+    let text = |key: &str| parameters.get(key).and_then(Value::as_str);
+    let own = Path::new(text("path").unwrap_or(title));
+    let paths = match type_name {
+        // A title that looks like a path is a command, and `path` is a search path.
+        "Exec" => vec![text("cwd").map(Path::new)],
+        "File" if text("links") == Some("follow") => vec![Some(own), text("source").map(Path::new)],
+        "File" => vec![own.parent(), text("source").and_then(|source| Path::new(source).parent())],
+        _ => vec![Some(own), text("target").map(Path::new)],
+    };
+    paths.into_iter().flatten().filter(|path| path.is_absolute()).map(Path::to_owned).collect()
+}
+
 /// What Puppet's own types give to the automatic edges and the purges of other kinds.
 fn relations(type_name: &str, title: &str, parameters: &Map<String, Value>) -> ResourceRelations {
     let text = |key: &str| parameters.get(key).and_then(Value::as_str);
-    let mut relations = ResourceRelations::default();
+    let mut relations =
+        ResourceRelations { tool_paths: opened_paths(type_name, title, parameters), ..ResourceRelations::default() };
     match type_name {
         "File" | "Concat_file" | "Vcsrepo" | "Archive" => {
             let path = normalize_path(Path::new(text("path").unwrap_or(title)));

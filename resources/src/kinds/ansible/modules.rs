@@ -86,6 +86,11 @@ pub(super) fn overstates_changes(module: &str) -> bool {
     is_among(module, "apt get_url git pip")
 }
 
+/// Whether a module creates and removes the entry at its path, as opposed to something in that entry.
+pub(super) fn manages_entries(module: &str) -> bool {
+    is_among(module, "file")
+}
+
 /// The absolute paths that a call works on.
 pub(super) fn paths_of(module: &str, args: &Map<String, Value>) -> (Vec<String>, PathCoverage) {
     let known = PATHS.iter().find(|(names, ..)| is_among(module, names));

@@ -4,11 +4,11 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use mgmt_engine::resource::{Fault, PlannedEffect, PlannedEffects, Signal};
-use mgmt_host::system::paths::normalize_path;
+use mgmt_host::system::paths::{normalize_path, split_path};
 use mgmt_host::system::watches::{FileWatchGuard, FileWatches};
 use serde_json::{Map, Value};
 
-use super::modules::{PathCoverage, paths_of};
+use super::modules::{PathCoverage, manages_entries, paths_of};
 
 /// The inode and the time of the last change of each watched path.
 pub(super) type PathVersions = Vec<Option<(u64, i64, i64)>>;
@@ -21,6 +21,8 @@ pub(super) struct CallPaths {
     watched: Vec<String>,
     /// These, and other arguments that are absolute paths, such as `src`.
     read: Vec<PathBuf>,
+    /// The paths that the module would follow a symbolic link at.
+    pub(super) opened: Vec<PathBuf>,
     coverage: PathCoverage,
     sets_mode: bool,
 }
@@ -28,12 +30,19 @@ pub(super) struct CallPaths {
 impl CallPaths {
     pub(super) fn new(module: &str, args: &Map<String, Value>, watchfiles: Vec<String>) -> Self {
         let (mut watched, coverage) = paths_of(module, args);
-        let written = watched.iter().map(|path| normalize_path(Path::new(path))).collect();
+        let written: Vec<_> = watched.iter().map(|path| normalize_path(Path::new(path))).collect();
         watched.extend(watchfiles);
         let inputs = args.iter().filter(|(key, _)| *key == "src" || key.ends_with("_path"));
         let inputs = inputs.filter_map(|(_, value)| value.as_str()).filter(|text| text.starts_with('/'));
-        let read = watched.iter().map(String::as_str).chain(inputs).map(|path| normalize_path(Path::new(path)));
-        Self { written, read: read.collect(), watched, coverage, sets_mode: args.contains_key("mode") }
+        let read = watched.iter().map(String::as_str).chain(inputs.clone()).map(|path| normalize_path(Path::new(path)));
+        let opened = match args.get("state").and_then(Value::as_str) {
+            // The call is about the link itself, whose owner may be anybody.
+            Some("link" | "absent") if manages_entries(module) => {
+                written.iter().map(|path| split_path(path).0.into()).collect()
+            }
+            _ => written.iter().cloned().chain(inputs.map(PathBuf::from)).collect(),
+        };
+        Self { written, read: read.collect(), watched, opened, coverage, sets_mode: args.contains_key("mode") }
     }
 
     pub(super) fn read(&self) -> &[PathBuf] {

@@ -562,7 +562,9 @@ fn relations(exec: &Exec) -> ResourceRelations {
     let writes_into: Vec<_> =
         exec.creates.iter().filter_map(|path| path.parent()).chain(cwd).map(normalize_path).collect();
     let mount_exemption = (!writes_into.is_empty()).then(|| Box::new(mount_exemption(exec)));
-    ResourceRelations { uses, wants, writes_into, mount_exemption, ..ResourceRelations::default() }
+    let working_directories = exec.command_lines().filter_map(|line| line.cwd.as_ref()).chain(&settings.cwd);
+    let tool_paths = working_directories.cloned().collect();
+    ResourceRelations { uses, wants, writes_into, tool_paths, mount_exemption, ..ResourceRelations::default() }
 }
 
 /// What tells whether the command may itself mount the disk on which it works.

@@ -33,7 +33,7 @@ systemd rereads the file after each change. The mount point must exist. If a `fi
 mgmt applies it before the mount. Resources below `path` run after the mount.
 
 If a different device, image, directory, subvolume or share is mounted at `path`, the resource fails without
-unmounting it. Symlinks leading to `path` are followed. An idle automount point counts as mounted if `options`
+unmounting it. Trusted symlinks leading to `path` are followed. An idle automount point counts as mounted if `options`
 includes `x-systemd.automount`.
 
 ## Changing mount options
@@ -209,18 +209,29 @@ fn relations(path: &Path, wanted: &WantedMount, fstab: Option<PathBuf>) -> Resou
     wants.push(DependencyKey::PackageOf(path.to_path_buf()));
     wants.extend(fstab.map(DependencyKey::Path));
     let mount_exemption = Some(Box::new(MountExemption { later_mounts: vec![path.into()], ..Default::default() }));
+    let mut tool_paths = vec![path.to_path_buf()];
     let WantedMount::Mounted(spec) = wanted else {
         let teardown = Some(Box::default());
-        return ResourceRelations { wants, teardown, mount_exemption, exclusive_name, ..ResourceRelations::default() };
+        return ResourceRelations {
+            wants,
+            tool_paths,
+            teardown,
+            mount_exemption,
+            exclusive_name,
+            ..ResourceRelations::default()
+        };
     };
     if spec.device.starts_with('/') {
         let device = normalize_path(Path::new(&spec.device));
+        tool_paths.push(device.clone());
         wants.extend([DependencyKey::Path(device.clone()), DependencyKey::PackageOf(device)]);
     }
     // Such as the directories of an overlay, or a file with credentials.
-    let uses = spec.options.iter().flat_map(|option| paths_in_text(option, None)).collect();
+    let uses: Vec<_> = spec.options.iter().flat_map(|option| paths_in_text(option, None)).collect();
+    tool_paths.extend(uses.iter().cloned());
     ResourceRelations {
         uses,
+        tool_paths,
         mount_exemption,
         writes_into: Vec::from_iter(path.parent().map(Into::into)),
         provides: vec![DependencyKey::Path(path.to_path_buf())],

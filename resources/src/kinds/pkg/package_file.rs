@@ -1,6 +1,7 @@
 //! A package in a file on this host or on a server. No tool reads the file before its checksum is verified.
 
 use std::fs::File;
+use std::io;
 use std::path::{Path, PathBuf};
 
 use mgmt_engine::resource::{Fault, PlannedEffects, StopSignal};
@@ -11,6 +12,7 @@ use mgmt_host::system::packages::change::{PackageChange, PackageOrigin};
 use mgmt_host::system::packages::model::{CurrentPackageState, DesiredPackageState, Provider};
 use mgmt_host::system::packages::scratch_directory;
 use mgmt_host::system::paths::normalize_path;
+use mgmt_host::system::paths::resolver;
 use mgmt_host::system::tools::Tool;
 use tempfile::TempDir;
 
@@ -134,7 +136,7 @@ impl PackageFile {
             FilePlace::Remote(file) => file.fetch(&copy, BYTES_MAX, stop).await?,
             FilePlace::Local(path) => {
                 let (from, to) = (path.clone(), copy.clone());
-                run_blocking(move || std::fs::copy(from, to))
+                run_blocking(move || io::copy(&mut resolver::open_file(&from)?, &mut File::create_new(to)?))
                     .await?
                     .map_err(|error| Fault::path("copy", path, error))?;
             }
@@ -150,7 +152,7 @@ impl PackageFile {
 
     /// Verifies a file. Returns the change that installs it, and its version.
     async fn read(&self, path: &Path, package: &PackageChange) -> Result<(PackageChange, String), Fault> {
-        let file = File::open(path).map_err(|error| Fault::path("read", path, error))?;
+        let file = resolver::open_file(path).map_err(|error| Fault::path("read", path, error))?;
         if let Some(wanted) = self.sha256 {
             let found =
                 run_blocking(move || Checksum::read(file)).await?.map_err(|error| Fault::path("read", path, error))?;

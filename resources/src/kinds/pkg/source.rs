@@ -30,6 +30,7 @@ use mgmt_engine::resource::{
 };
 use mgmt_host::HostRef;
 use mgmt_host::system::checksum::short_digest;
+use mgmt_host::system::paths::resolver;
 use tempfile::TempDir;
 
 use crate::kind::{BuildContext, BuiltResource, KindInfo, ParamProblem, ParamValue, Params};
@@ -600,7 +601,7 @@ impl PkgSource {
         }
         for (file, version) in edits {
             done.push(format!("{} {}", version.change, file.path.display()));
-            let path = file.path.canonicalize().map_err(|error| Fault::path("read", &file.path, error))?;
+            let path = resolver::real_path(&file.path).map_err(|error| Fault::path("read", &file.path, error))?;
             let file = PartlyManagedFile::new(&path, file, &BuildContext::new(&self.host.0, &source.name));
             file.edit_now(context).await?;
         }

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::path::PathBuf;
 
 use mgmt_engine::redaction::blank_secrets;
 use mgmt_engine::resource::{ContentChange, Fault, LeftAlone, MendedIn, Removals};
@@ -51,6 +52,18 @@ impl fmt::Debug for Argument {
 }
 
 impl Argument {
+    /// The paths of the host in its value. In a list, these are the items that start with a slash, up to a colon, such
+    /// as the source of a container's volume.
+    pub(super) fn paths(&self) -> Vec<PathBuf> {
+        let value = self.value.as_deref().unwrap_or_default();
+        let texts = match self.value_type {
+            ValueType::Path => vec![value],
+            ValueType::Set => value.lines().filter_map(|item| item.split(':').next()).collect(),
+            _ => Vec::new(),
+        };
+        texts.into_iter().filter(|text| text.starts_with('/')).map(PathBuf::from).collect()
+    }
+
     pub(super) fn is_compared(&self) -> bool {
         self.value.is_some() && !matches!(self.comparison, Comparison::Key | Comparison::Never)
     }

@@ -286,6 +286,7 @@ fn relations(resource: &ScriptResource) -> ResourceRelations {
         also_owns: owned.iter().skip(1).cloned().collect(),
         also_writes: changed.iter().skip(owned.len().min(1)).cloned().collect(),
         writes_into: changed.clone(),
+        tool_paths: resource.tool_paths(),
         mount_exemption: mount_exemption(&resource.kind.folder, &changed),
         uses: changed,
         exclusive_name: Some(thing),

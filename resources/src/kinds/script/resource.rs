@@ -1,5 +1,6 @@
 //! A resource of a script kind: when its program is asked, and what a plan may conclude from the answer.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -169,6 +170,13 @@ impl ScriptResource {
     pub(super) fn changed_paths(&self) -> Vec<PathBuf> {
         let Manifest { owns, writes, .. } = &self.kind.manifest;
         [self.paths(owns), self.paths(writes.as_deref().unwrap_or_default())].concat()
+    }
+
+    /// The paths that the script is known to open.
+    pub(super) fn tool_paths(&self) -> Vec<PathBuf> {
+        let given = self.member.arguments.iter().flat_map(Argument::paths);
+        let paths = given.chain(self.changed_paths()).chain(self.paths(&self.kind.manifest.needs.paths));
+        paths.collect::<BTreeSet<_>>().into_iter().collect()
     }
 
     pub(super) fn wants_absence(&self) -> bool {

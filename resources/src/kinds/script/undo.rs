@@ -8,8 +8,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use mgmt_engine::redaction::add_secret;
+use mgmt_engine::resource::PlannedEffects;
 use mgmt_engine::resource::{ApplyContext, Cause, Fault};
 use mgmt_host::Machine;
+use mgmt_host::gates::links;
 use mgmt_host::safety::change::{Keep, PathChange};
 use mgmt_host::safety::restore_point::{self, RestoreOutcome};
 use mgmt_host::system::checksum::short_digest;
@@ -155,12 +157,14 @@ impl EarlierAnswer {
         if !arguments.iter().any(Argument::is_compared) {
             return Ok(());
         }
+        let mut paths = arguments.iter().flat_map(Argument::paths).chain(self.paths.iter().cloned());
+        let reachable = paths.try_for_each(|path| links::check_path(&path, &PlannedEffects::none()));
         let secrets = arguments.iter().filter(|argument| argument.value_type == ValueType::Secret);
         secrets.filter_map(|argument| argument.value.as_deref()).for_each(add_secret);
         let folder: ScriptFolder = read(&directory.join(&self.folder))?;
         let call =
             ScriptCall { folder: &folder, rules: *rules, arguments, seen, id, is_sensitive: *is_sensitive, host };
-        let result = self.take_back(call).await;
+        let result = if reachable.is_ok() { self.take_back(call).await } else { reachable };
         result.map_err(|fault| Fault::new(if *is_sensitive { id.clone() } else { format!("{id}: {fault}") }))
     }
 }

@@ -11,10 +11,10 @@ use mgmt_engine::resource::ContentChange;
 use mgmt_host::safety::Safeguards;
 use mgmt_host::safety::change::{Change, Keep, PathChange};
 use mgmt_host::system::accounts::database::AccountUser;
+use mgmt_host::system::paths::resolver::{self, ResolveError};
 use mgmt_host::system::selinux;
 use rustix::fs::{
-    AtFlags, CWD, FileType, Gid, Mode, OFlags, Stat, Uid, fchmod, fchown, fstat, fsync, mkdirat, openat, renameat,
-    unlinkat,
+    AtFlags, FileType, Gid, Mode, OFlags, Stat, Uid, fchmod, fchown, fstat, fsync, mkdirat, openat, renameat, unlinkat,
 };
 use rustix::io::Errno;
 
@@ -122,10 +122,12 @@ fn try_write(user: &AccountUser, keys: &dyn KeysEdit, change: &Change<'_>) -> Re
 }
 
 fn read(user: &AccountUser) -> Result<(OwnedFd, PresentKeys), Fault> {
-    let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
-    let home = openat(CWD, user.home.as_path(), flags, Mode::empty()).map_err(|error| {
-        let why = format!("{error}. Keys need a home directory: create it with `mkhomedir_helper {}`", user.name);
-        Fault::path("open", &user.home, why)
+    let home = resolver::open(&user.home, OFlags::RDONLY | OFlags::DIRECTORY).map_err(|error| match error {
+        ResolveError::Untrusted(link) => link.fault(&user.home),
+        ResolveError::Os(error) => {
+            let why = format!("{error}. Keys need a home directory: create it with `mkhomedir_helper {}`", user.name);
+            Fault::path("open", &user.home, why)
+        }
     })?;
     let path = user.home.join(DIRECTORY);
     let Some(directory) = open_directory(home.as_fd(), &path)? else {

@@ -12,7 +12,8 @@ use crate::assemble::claims::real_paths_of;
 
 /// Adds a second key for each path that leads through a link.
 pub(crate) fn add_real_paths(relations: &mut [ResourceRelations]) {
-    let mut resolver = LinkResolver { real: real_paths_of(&*relations), directories: HashMap::new() };
+    let mut resolver =
+        LinkResolver { real: real_paths_of(&*relations).for_managed_paths(), directories: HashMap::new() };
     let mut additions = Vec::new();
     for (number, found) in relations.iter().enumerate() {
         let provides: Vec<_> = found.provides.iter().filter_map(|key| resolver.real_key(key, found)).collect();

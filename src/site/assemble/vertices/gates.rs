@@ -10,6 +10,7 @@ use mgmt_consensus::mutant::{self, Mutant};
 use mgmt_engine::gate::{Gate, Gates};
 use mgmt_engine::graph::{Graph, Vertex};
 use mgmt_engine::resource::Disturbance;
+use mgmt_host::gates::links::LinkGate;
 use mgmt_host::gates::rights::{RightsGate, is_root};
 use mgmt_host::gates::{
     AgentRestartGate, MountExemption, MountGate, OpenWriterGate, PackageToolGate, ProgramGate, RemovalGate,
@@ -28,6 +29,7 @@ struct GateNeeds<'a> {
     exemption: MountExemption,
     /// Empty if its drift names them.
     paths: Vec<&'a Path>,
+    tool_paths: &'a [PathBuf],
     runs_commands: bool,
     /// The accounts that its commands work for.
     users: Vec<String>,
@@ -61,6 +63,7 @@ impl<'a> GateNeeds<'a> {
             directories,
             exemption: MountExemption { later_mounts, ..own },
             paths: relations.written_paths().filter(|_| !relations.traits.writes_contents()).collect(),
+            tool_paths: &relations.tool_paths,
             runs_commands: relations.traits.runs_commands,
             disturbed_by: vertex.resource.traits().disturbed_by,
             purges: relations.purges.is_some() || relations.traits.reports_removals,
@@ -89,6 +92,7 @@ fn gates_for(needs: &GateNeeds<'_>, timetable: Option<Arc<dyn Gate>>, host: &Arc
             MountGate { host: host(), directories: owned(directories), exemption: exemption.clone() },
             Mutant::MountIgnored,
         ),
+        (!needs.tool_paths.is_empty()).then(|| Arc::new(LinkGate(needs.tool_paths.to_vec())) as _),
         gate(needs.runs_commands, AgentRestartGate(host()), Mutant::RestartIgnored),
         gate(
             writes || is_disturbed,

@@ -188,3 +188,42 @@ proptest! {
         }
     }
 }
+
+#[tokio::test]
+#[ignore = "needs root: .ci/run"]
+async fn a_users_link_is_followed_only_to_that_users_files() {
+    let scratch = tempfile::tempdir().unwrap();
+    let (path, point) = (|name: &str| scratch.path().join(name), RestorePoint::default());
+    for directory in ["app/42", "victim"] {
+        fs::create_dir_all(path(directory)).unwrap();
+        ["edited", "mode"].iter().for_each(|name| fs::write(path(directory).join(name), directory).unwrap());
+    }
+    fs::write(path("victim/new"), "victim").unwrap();
+    let link = |target: &str| {
+        fs::remove_file(path("app/current")).ok();
+        symlink(target, path("app/current")).unwrap();
+        ["app/current", "app/42"].iter().for_each(|name| std::os::unix::fs::lchown(path(name), Some(7), None).unwrap());
+    };
+    let (before, victim) = (listing(&path("app/42")), listing(&path("victim")));
+    let changes = [("edited", PathChange::Entry), ("new", PathChange::Entry), ("mode", PathChange::Attributes)];
+    let changes = changes.map(|(name, change)| (path("app/current").join(name), change));
+
+    link("../victim");
+    point.open(&path("refused")).unwrap();
+    point.keep_paths(changes.clone()).unwrap();
+    assert!(listing(&path("refused")).iter().all(|(_, _, contents)| contents != b"victim"));
+
+    link("42");
+    point.open(&path("kept")).unwrap();
+    point.keep_paths(changes).unwrap();
+    ["edited", "new"].iter().for_each(|name| fs::write(path("app/42").join(name), "changed").unwrap());
+    fs::set_permissions(path("app/42/mode"), fs::Permissions::from_mode(0o400)).unwrap();
+    link("../victim");
+    let problems = restore(&path("kept"), &[]).await.problems;
+    assert_eq!(problems.iter().filter(|it| it.to_string().contains("is a symbolic link owned by")).count(), 3);
+    assert_eq!(listing(&path("victim")), victim);
+
+    link("42");
+    assert_eq!(restore(&path("kept"), &[]).await.problems, []);
+    assert_eq!(listing(&path("app/42")), before);
+}

@@ -1,6 +1,7 @@
 //! Tests of the undo store on a real file system.
 
 use std::fs;
+use std::fs::File;
 
 use mgmt_engine::Clock;
 

@@ -8,6 +8,7 @@ use mgmt_engine::resource::{Fault, StopSignal};
 use mgmt_host::system::packages::model::Provider;
 use mgmt_host::system::packages::scratch_directory;
 use mgmt_host::system::paths::normalize_path;
+use mgmt_host::system::paths::resolver;
 
 use crate::kind::{ParamProblem, Params};
 use crate::kinds::download::remote_file::RemoteFile;
@@ -101,7 +102,7 @@ impl SigningKey {
 
     fn read(&self, path: &Path, field: &str) -> Result<Vec<u8>, Fault> {
         let mut bytes = Vec::new();
-        let read = std::fs::File::open(path).and_then(|file| file.take(BYTES_MAX + 1).read_to_end(&mut bytes));
+        let read = resolver::open_file(path).and_then(|file| file.take(BYTES_MAX + 1).read_to_end(&mut bytes));
         if read.map_err(|error| Fault::path("read", path, error))? as u64 > BYTES_MAX {
             return Err(Fault::path("read", path, "it is too large for a key"));
         }

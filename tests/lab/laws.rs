@@ -6,6 +6,7 @@ mod case;
 mod helpers;
 mod host;
 mod layout;
+mod links;
 mod pruning;
 pub(crate) mod roots;
 mod runs;
@@ -71,6 +72,10 @@ fn check_case(host: &LawHost, file: &CaseFile, case: &Case, failures: &Mutex<Vec
             attempt(failures, name("going_back"), check);
         }
     };
+    if let Some(link) = &case.link {
+        attempt(failures, name("links"), || links::check_links(&start(), link));
+        return;
+    }
     if case.needs_mesh {
         attempt(failures, name("in a mesh"), || agent::check_in_mesh(&start()));
         return go_back();
@@ -171,13 +176,20 @@ fn run_files(system: System, files: &[CaseFile], check: CaseCheck) -> Vec<String
 fn each_kind_has_a_case_or_a_reason_for_each_law() {
     let output = Command::new(&*MGMT).args(["explain", "--json"]).output().unwrap();
     let explained: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
-    let kinds = explained["kinds"].as_array().unwrap().iter().map(|kind| kind["name"].as_str().unwrap().to_owned());
-    assert_eq!(kind_files(), kinds.collect());
+    let kinds = explained["kinds"].as_array().unwrap();
+    assert_eq!(kind_files(), kinds.iter().map(|kind| kind["name"].as_str().unwrap().to_owned()).collect());
+    let takes_path = |name: &str| {
+        let mut parameters =
+            kinds.iter().filter(|kind| kind["name"] == name).flat_map(|kind| kind["parameters"].as_array().unwrap());
+        parameters.any(|parameter| parameter["shape"] == "path" || parameter["shape"] == "paths")
+    };
+    assert!(takes_path("file") && !takes_path("noop"));
     let mut gaps = Vec::new();
     for CaseFile { name, cases, .. } in all_files().iter().map(|name| load_file(name)) {
         gaps.extend(cases.iter().filter_map(|case| Some(format!("{name}/{}: {}", case.name, case.defect()?))));
         let is_covered = |law: &Law| {
-            cases.iter().any(|case| case.is_held_to(*law) || case.except.contains_key(law)) || name.contains('.')
+            let is_required = !name.contains('.') && (*law != Law::Links || takes_path(&name));
+            !is_required || cases.iter().any(|case| case.is_held_to(*law) || case.except.contains_key(law))
         };
         gaps.extend(Law::ALL.iter().filter(|law| !is_covered(law)).map(|law| format!("{name} lacks {law:?}")));
     }

@@ -42,6 +42,7 @@ mod service;
 mod site;
 mod stored_state;
 mod stories;
+mod untrusted_links;
 mod watches;
 mod wording;
 

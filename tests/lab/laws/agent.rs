@@ -28,7 +28,7 @@ fn with_log(trial: &Trial<'_>, failure: &str) -> String {
     format!("{failure}\nThe agent's log: {}", trial.host.sh("journalctl -qu mgmt -o cat -n 15"))
 }
 
-fn wait_until_settled(trial: &Trial<'_>) {
+pub(super) fn wait_until_settled(trial: &Trial<'_>) {
     retry_within(WAIT_MAX, || {
         let (_, output) = trial.host.run("mgmt status --local --json");
         match serde_json::from_str::<StatusJson>(&output) {

@@ -23,12 +23,13 @@ pub(super) enum Law {
     GoingBack,
     Rest,
     Pruning,
+    Links,
 }
 
 impl Law {
-    pub(super) const ALL: [Self; 10] = {
-        use Law::{Absent, Damage, GoingBack, Interruption, Others, Plan, Pruning, Rest, Success, Transitions};
-        [Plan, Success, Others, Transitions, Damage, Absent, Interruption, GoingBack, Rest, Pruning]
+    pub(super) const ALL: [Self; 11] = {
+        use Law::{Absent, Damage, GoingBack, Interruption, Links, Others, Plan, Pruning, Rest, Success, Transitions};
+        [Plan, Success, Others, Transitions, Damage, Absent, Interruption, GoingBack, Rest, Pruning, Links]
     };
 }
 
@@ -75,6 +76,8 @@ pub(super) struct Case {
     pub(super) revoked: Option<OtherState>,
     pub(super) revocation_refused: Option<String>,
     pub(super) damages: Vec<Damage>,
+    /// A directory on the way to the declared paths. Such a case tests only the law of links.
+    pub(super) link: Option<String>,
     pub(super) costs: Option<Cost>,
     pub(super) reboot: bool,
     pub(super) tools: Vec<String>,
@@ -155,6 +158,8 @@ impl Case {
         let applies = match law {
             Law::Plan | Law::Interruption | Law::Pruning if self.needs_mesh => false,
             Law::Plan | Law::Success => true,
+            Law::Links => self.link.is_some(),
+            _ if self.link.is_some() => false,
             Law::Others => self.kept.is_some() || !self.spellings.is_empty() || self.expect == Outcome::Same,
             Law::Transitions => self.converges() && !self.states.is_empty(),
             Law::Damage => self.expect != Outcome::Failure && !self.damages.is_empty(),

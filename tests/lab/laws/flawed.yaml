@@ -15,6 +15,7 @@ prepare: |
   case $1/$p_flaw/$p_word in
     get/writes/*) touch /etc/trace ;;
     get/blind/*) if test -e /srv/stamp; then echo "word=$p_word"; exit; fi ;;
+    set/wanders/*) touch /srv/linked/trace ;;
     set/greedy/*) : >/srv/foreign ;;
     set/litters/two | set/forgets/absent) echo litter >/srv/word.more ;;
     set/swallows/*) echo "$p_word" | tee /srv/word || true; exit ;;
@@ -55,3 +56,7 @@ cases:
 # The manifest lacks `removal`.
 - name: it is not pruned
   pruned: {prints: ''}
+- name: the link was followed
+  before: mkdir /srv/linked
+  declare: {flaw: wanders}
+  link: /srv/linked

@@ -14,7 +14,7 @@ const DEFECTS: [&str; 3] = ["0", "1", "99 later"];
 
 /// Whether the case has states in which a wrong "absent" or a wrong "OK" would show.
 pub(super) fn suits(case: &Case) -> bool {
-    case.expect == Outcome::Change && !case.needs_mesh
+    case.expect == Outcome::Change && !case.needs_mesh && case.link.is_none()
 }
 
 /// What a plan says about the resources, or `None` if one would fail.

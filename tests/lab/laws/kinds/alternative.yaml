@@ -39,3 +39,9 @@ cases:
   run_says: is not a symbolic link
   judge: cat /usr/local/bin/show
   prints: script
+- name: another user's link on the way
+  link: /srv/linked
+  before: mkdir /srv/linked; cp /usr/bin/true /srv/linked/edit; update-alternatives --install /usr/bin/editor editor /srv/linked/edit 1
+  declare: {path: /srv/linked/edit}
+  judge: readlink /etc/alternatives/editor
+  prints: /srv/linked/edit

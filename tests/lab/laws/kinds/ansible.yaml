@@ -94,3 +94,9 @@ cases:
   run_says: reports a change every time
   judge: ls /srv/data
   prints: it
+- name: another user's link on the way
+  link: /srv/linked
+  before: mkdir /srv/linked; echo old >/srv/linked/it
+  declare: {module: lineinfile, args: {path: /srv/linked/it, line: new}}
+  judge: cat /srv/linked/it
+  prints: old new

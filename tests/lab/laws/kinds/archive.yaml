@@ -42,3 +42,9 @@ cases:
   expect: failure
   plan_says: 1 would fail
   run_says: user anna does not exist
+- name: another user's link on the way
+  link: /srv/linked
+  before: mkdir /srv/linked
+  declare: {path: /srv/linked/tool}
+  judge: cat /srv/linked/tool/version
+  prints: '1'

@@ -101,3 +101,7 @@ cases:
   declare: {path: "/srv/it's $x/-c", key: "/srv/it's $x/-k", domains: [192.0.2.1], key_type: rsa, key_group: '33', key_mode: '0640'}
   judge: cd /srv/it*; ls -A | wc -l; cat ./*~; stat -c '%G %a' ./-k; openssl verify -verify_ip 192.0.2.1 -trusted ./-c ./-c 2>/dev/null
   prints: '4 one two www-data 640 ./-c: OK'
+- name: another user's link on the way
+  link: /srv/linked
+  before: mkdir /srv/linked
+  declare: {key: /srv/linked/a.key}

@@ -135,3 +135,9 @@ cases:
   plan_says: give the container another name
   run_says: '`htpd` not found'
   prints: closed it.container
+- name: another user's link on the way
+  link: /srv/linked
+  before: mkdir /srv/linked; echo hello >/srv/linked/file
+  declare: {volumes: ['/srv/linked:/data']}
+  judge: inside 'cat /data/file'
+  prints: hello

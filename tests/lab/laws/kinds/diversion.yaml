@@ -53,3 +53,9 @@ cases:
   run_says: the package other diverts
   judge: dpkg-divert --listpackage /usr/bin/tool
   prints: other
+- name: another user's link on the way
+  link: /srv/linked
+  before: mkdir /srv/linked; echo 1 >/srv/linked/tool
+  declare: {path: /srv/linked/tool}
+  judge: dpkg-divert --truename /srv/linked/tool
+  prints: /srv/linked/tool.distrib

@@ -148,3 +148,9 @@ cases:
   beside: {file: [{path: /srv/www/index.html, content: new, notify: ['docker_container[it]']}]}
   judge: page 8080
   prints: new
+- name: another user's link on the way
+  link: /srv/linked
+  before: mkdir /srv/linked; echo KEY=one >/srv/linked/env
+  declare: {environment_file: /srv/linked/env}
+  judge: inside 'echo $KEY'
+  prints: one

@@ -37,3 +37,9 @@ cases:
   prints: one old old
   kept: cat /srv/cache/other
   pruned: {prints: old old}
+- name: another user's link on the way
+  link: /srv/linked
+  before: mkdir /srv/linked; curl -s --retry 120 --retry-delay 1 --retry-connrefused 127.0.0.1:8000
+  declare: {path: /srv/linked/tool}
+  judge: cat /srv/linked/tool
+  prints: one

@@ -39,3 +39,8 @@ cases:
   run_says: but `once` needs a mesh
   judge: test -e /srv/made || echo none
   prints: none
+- name: another user's link on the way
+  link: /srv/linked
+  before: mkdir /srv/linked
+  declare: {cmd: cp /srv/one made, cwd: /srv/linked, nifcmd: test -e made}
+  judge: cat /srv/linked/made

@@ -110,3 +110,20 @@ cases:
   judge: cat /srv/data/new/link; ls /srv/data
   prints: one conf new other tree
   pruned: {judge: ls /srv/data, prints: conf other tree}
+- name: another user's link on the way
+  link: /srv/linked
+  before: mkdir -p /srv/linked/tree; echo old | tee /srv/linked/{conf,gone,tree/old}
+  declare:
+  - {path: /srv/linked/conf, content: new}
+  - {path: /srv/linked/gone, state: absent}
+  - {path: /srv/linked/new/deep, content: new, parents: true}
+  - {path: /srv/linked/tree/, source: /srv/source/, recurse: true, purge: true, owner: nobody}
+  - {path: /srv/data/copy, source: /srv/linked/conf, after: 'file[/srv/linked/conf]'}
+  judge: cd /srv/linked; cat conf new/deep /srv/data/copy; ls . tree; stat -c %U tree
+  prints: 'newnewnew.: conf new tree tree: new nobody'
+- name: another user's link in the place of the directory
+  link: /srv/linked
+  before: mkdir /srv/linked; echo old >/srv/linked/old
+  declare: {path: /srv/linked/, source: /srv/source/, recurse: true, purge: true, force: true, owner: daemon}
+  judge: stat -Lc '%n %U' /srv/linked /srv/linked/*
+  prints: /srv/linked daemon /srv/linked/new daemon

@@ -114,3 +114,9 @@ cases:
   judge: ls /srv/app
   prints: VERSION lib storage
   run_says: local changes in conf are kept
+- name: another user's link on the way
+  link: /srv/linked
+  before: mkdir /srv/linked
+  declare: {path: /srv/linked/app}
+  judge: cat /srv/linked/app/VERSION
+  prints: v2

@@ -26,3 +26,9 @@ cases:
   prints: 100
   kept: grep -o why /srv/etc/my.cnf
   states: [{declare: {value: 200}, prints: 200}]
+- name: another user's link on the way
+  link: /srv/linked
+  before: mkdir /srv/linked; cp /srv/etc/conf /srv/linked
+  declare: {path: /srv/linked/conf, value: 8080}
+  judge: git config -f /srv/linked/conf b.port
+  prints: 8080

@@ -43,3 +43,9 @@ cases:
   judge: tail -n 1 /srv/etc/conf
   prints: Banner none
   pruned: {prints: Port 9}
+- name: another user's link on the way
+  link: /srv/linked
+  before: mkdir /srv/linked; echo old >/srv/linked/conf
+  declare: {path: /srv/linked/conf, line: new}
+  judge: cat /srv/linked/conf
+  prints: old new

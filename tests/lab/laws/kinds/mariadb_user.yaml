@@ -155,3 +155,9 @@ cases:
   judge: for it in root shop; do mariadb -u $it -pfirst -Ne "SELECT '$it'" 2>/dev/null; done; sql "SHOW DATABASES LIKE 'blog'"
   prints: shop blog
   except: {going_back: The other cases cover it., interruption: The other cases cover it., pruning: The other cases cover it.}
+- name: another user's link on the way
+  link: /srv/linked
+  before: sql 'DO 1'; mkdir /srv/linked; echo first >/srv/linked/password
+  declare: {password_file: /srv/linked/password}
+  judge: can shop first
+  prints: login

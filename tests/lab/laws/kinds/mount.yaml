@@ -52,3 +52,9 @@ cases:
   run_says: /srv/one is mounted there already
   judge: findmnt -no FSROOT /srv/data
   prints: /srv/one
+- name: another user's link on the way
+  link: /srv/linked
+  before: mkdir -p /srv/linked/point
+  declare: {path: /srv/linked/point, persist: false}
+  judge: findmnt -no FSTYPE /srv/linked/point
+  prints: tmpfs

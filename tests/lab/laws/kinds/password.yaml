@@ -41,3 +41,9 @@ cases:
   expect: same
   judge: runuser -u nobody -- mgmt plan /srv/absent.yaml 2>&1 | grep -o '1 unknown'
   prints: 1 unknown
+- name: another user's link on the way
+  link: /srv/linked
+  before: mkdir /srv/linked; echo secret >/srv/linked/password; chmod 600 /srv/linked/password
+  declare: {path: /srv/linked/password, owner: nobody}
+  judge: stat -c %U /srv/linked/password
+  prints: nobody

@@ -46,3 +46,9 @@ cases:
   prints: 1 1
   states: [{declare: [{name: client, source: /srv/files/client_2.deb}, {name: server, source: /srv/files/server_2.deb}], prints: 2 2}]
   obstacle: touch /run/busy
+- name: another user's link on the way
+  link: /srv/linked
+  before: mkdir /srv/linked; cp "$(find $WWW -name 'manual_1*.deb' | head -1)" /srv/linked/manual.deb
+  declare: {name: manual, source: /srv/linked/manual.deb}
+  judge: version manual
+  prints: 1

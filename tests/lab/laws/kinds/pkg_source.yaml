@@ -167,3 +167,8 @@ cases:
   run_says: apt cannot verify this source
   judge: verification; version db
   prints: refused 1
+- name: another user's link on the way
+  link: /srv/linked
+  before: mkdir /srv/linked; cp /srv/www/maker.asc /srv/linked
+  declare: {url: 'http://127.0.0.1:8000/maker', key_file: /srv/linked/maker.asc}
+  prints: debian/stable/main=500 maker/stable/main=500

@@ -106,3 +106,8 @@ cases:
   plan_says: lists the role Staff, which does not exist
   judge: sql "SELECT rolname FROM pg_roles WHERE rolname = 'Staff'"
   prints: ''
+- name: another user's link on the way
+  link: /srv/linked
+  before: mkdir /srv/linked; echo first >/srv/linked/password; sql 'SELECT 1'
+  declare: {password_file: /srv/linked/password, login: true}
+  prints: login

@@ -68,3 +68,9 @@ cases:
   expect: same
   judge: cat /srv/list
   prints: /srv/b plain Class[Lab] /srv/a deferred Class[Lab] File[/srv/b] /srv/d Concat[/srv/d] File[/srv/c] tested
+- name: another user's link on the way
+  link: /srv/linked
+  before: mkdir /srv/linked
+  declare: {name: 'File[/srv/linked/conf]', parameters: {content: new}}
+  judge: cat /srv/linked/conf
+  prints: new

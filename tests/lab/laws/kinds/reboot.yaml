@@ -5,6 +5,7 @@ defaults:
     pruning: A request ends with the next boot.
     transitions: A request outlasts the graph that has made it.
     absent: Only a person withdraws a request.
+    links: It only tests whether its paths exist.
     interruption: One rename writes the request.
 cases:
 - name: a package asks for it

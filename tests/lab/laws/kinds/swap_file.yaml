@@ -33,3 +33,9 @@ cases:
   run_says: is not a swap file
   prints: ''
   kept: cat /srv/data /srv/more; ls /mnt; find /run -name 'swap*' -type f
+- name: another user's link on the way
+  link: /srv/linked
+  before: mkdir /srv/linked
+  declare: {path: /srv/linked/swap, size: 16M}
+  judge: swapon --noheadings --show=size
+  prints: 16M

@@ -115,3 +115,9 @@ cases:
   judge: tail -n 4 /etc/passwd | sort -nt':' -k3 | cut -d':' -f1; stat -c %G /srv/file
   prints: zoe bob max eve eve
   except: {pruning: The other cases cover it., interruption: A failed creation gives up its turn.}
+- name: another user's link on the way
+  link: /srv/linked
+  before: mkdir /srv/linked
+  declare: {homedir: /srv/linked/bob, authorized_keys: ['ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIKm0Kp2Wt8JZLtpxUCzEmxSpD7Ji1dga8I6rd8ucK/32 bob']}
+  judge: grep -c bob /srv/linked/bob/.ssh/authorized_keys
+  prints: 1

@@ -113,3 +113,9 @@ cases:
   declare: {packages: ['git+file:///srv/lib@v9']}
   expect: failure
   run_says: pathspec 'v9' did not match
+- name: another user's link on the way
+  link: /srv/linked
+  before: install -d -o shop /srv/linked
+  declare: {path: /srv/linked/venv, owner: shop, packages: [base]}
+  judge: venv=/srv/linked/venv imports base
+  prints: '1.0'

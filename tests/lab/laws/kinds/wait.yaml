@@ -10,6 +10,7 @@ defaults:
     damage: *nothing
     absent: *nothing
     pruning: *nothing
+    links: It only tests whether its path exists.
     interruption: *nothing
 cases:
 - name: an open port

@@ -95,11 +95,6 @@ impl<T: ParseLines> AccountFile<T> {
     }
 }
 
-/// The name of a user in `/etc/passwd`, for a message. Reads the file each time.
-pub(crate) fn local_user_name(uid: u32) -> Option<String> {
-    AccountFile::<PasswdFile>::new("/etc/passwd".into()).read().ok()?.name_of.get(&uid).cloned()
-}
-
 /// `/etc/passwd`.
 #[derive(Debug, Default)]
 pub(super) struct PasswdFile {

@@ -23,19 +23,14 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, openat2};
 use rustix::io::Errno;
-use rustix::process::geteuid;
 
 pub use entry::ResolvedEntry;
 pub use error::{ResolveError, UntrustedLink};
 use walk::Automount;
+pub use walk::is_trusted;
 
 /// How often an entry is looked up again because it was replaced while it was being opened.
 const OPEN_ATTEMPTS_MAX: usize = 100;
-
-/// Whether the links of this user are followed wherever they lead.
-pub fn is_trusted(uid: u32) -> bool {
-    uid == 0 || uid == geteuid().as_raw()
-}
 
 /// Opens an existing entry. A link in the last component is followed by the same rule as the others.
 ///

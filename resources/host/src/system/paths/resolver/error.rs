@@ -9,7 +9,6 @@ use rustix::fs::FileType;
 use rustix::io::Errno;
 
 use crate::shell::quoted_if_needed;
-use crate::system::accounts::database::local_user_name;
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ResolveError {
@@ -75,4 +74,12 @@ impl fmt::Display for UntrustedLink {
              does not follow such a link: remove it or, if you want it followed, run `chown -h root {link}`"
         )
     }
+}
+
+/// The name of a user in `/etc/passwd`. A directory service is not asked, because that could block a worker.
+fn local_user_name(uid: u32) -> Option<String> {
+    let (text, uid) = (std::fs::read("/etc/passwd").ok()?, uid.to_string());
+    let text = String::from_utf8_lossy(&text);
+    let line = text.lines().find(|line| line.split(':').nth(2) == Some(&uid))?;
+    line.split(':').next().map(str::to_owned)
 }

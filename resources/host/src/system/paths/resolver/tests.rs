@@ -1,3 +1,5 @@
+//! Tests of the resolver on a real file system. Only root can create the links of another user.
+
 use std::fs;
 use std::io::Read as _;
 use std::os::unix::fs::{MetadataExt as _, lchown, symlink};

@@ -9,11 +9,17 @@ use rustix::fs::{
     AtFlags, CWD, FileType, Mode, OFlags, PROC_SUPER_MAGIC, StatxFlags, fstat, fstatfs, openat, readlinkat, statx,
 };
 use rustix::io::Errno;
+use rustix::process::geteuid;
 
-use super::{ResolveError, UntrustedLink, is_trusted};
+use super::error::{ResolveError, UntrustedLink};
 
 /// The most symbolic links that one path may lead through, as in the kernel.
 const LINKS_MAX: u32 = 40;
+
+/// Whether the links of this user are followed wherever they lead.
+pub fn is_trusted(uid: u32) -> bool {
+    uid == 0 || uid == geteuid().as_raw()
+}
 
 /// What happens if the path ends at an idle automount point. Those on the way are always mounted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

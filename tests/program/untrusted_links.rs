@@ -41,7 +41,7 @@ fn each_way_to_name_a_path_refuses_the_link() {
         "file: [{path: copy, fragments: [app]}]",
         "file: [{path: copy, content: \"{{ file('ROOT/app/data/conf') }}\"}]",
         "line: [{name: a, path: app/data/conf, line: new}]",
-        "ini: [{path: app/data/conf, key: a, value: b}]",
+        "ini: [{name: a, path: app/data/conf, key: a, value: b}]",
         "download: [{path: app/data/conf, url: 'https://localhost:1/a'}]",
         "archive: [{path: app/data/sub, source: a.tar, force: true}]",
         "archive: [{path: copy, source: app/data/conf}]",
@@ -80,7 +80,7 @@ resources:
   file:
   - {path: app/current/, mode: '0750'}
   - {path: app/current/conf, content: new}
-  - {path: app/shortcut, source: data, symlink: true}
+  - {path: app/shortcut, source: elsewhere, symlink: true}
   line: [{name: a, path: app/current/list, line: new}]
   exec: [{name: a, cmd: touch ran, cwd: app/current, creates: app/current/ran}]",
     );
@@ -138,7 +138,7 @@ resources:
     let _agent = host.service();
     swap();
     host.wait_for_output("status", REFUSAL);
-    host.ends(2, "status --check");
+    host.ends(1, "status --check");
     swap();
     wait_until("the host recovers", || host.mgmt(["status", "--check"]).code == 0);
     assert_eq!(victim(&host), before);
@@ -160,7 +160,7 @@ resources:
     host.ok("apply graph.yaml");
     let owner = |name| host.path(name).symlink_metadata().unwrap().uid();
     assert_eq!(["app/data", "app/data/planted", "app/declared"].map(owner), [0, 65_534, 0]);
-    assert_has(&host.ok("plan graph.yaml"), &["0 would change"]);
+    assert_has(&host.ok("plan graph.yaml"), &["2 ok; nothing was changed"]);
 }
 
 #[test]
@@ -170,6 +170,11 @@ fn a_link_to_another_managed_path_fails_only_its_own_resource() {
     host.shell(PLANT_LINK);
     assert_has(&host.ends(1, "apply graph.yaml").out, &[REFUSAL]);
     assert_eq!(host.read("victim/conf"), "two");
+    assert_has(&host.ok("undo app/data --list"), &["no saved versions"]);
+    host.ok("pause app/data");
+    host.write("victim/conf", "edited");
+    drop(host.mgmt(["apply", "graph.yaml"]));
+    assert_eq!(host.read("victim/conf"), "two", "the link does not extend a pause");
 }
 
 #[test]

@@ -60,7 +60,7 @@ impl ResourceSelector {
 
     /// The resources that it means.
     pub fn select<'i>(&self, index: &'i HostIndex) -> Vec<&'i IndexedResource> {
-        let (real, all) = (&mut RealPaths::default(), index.resources.iter());
+        let (real, all) = (&mut RealPaths::default().for_managed_paths(), index.resources.iter());
         match self {
             Self::Path(path) => select_by_path(path, index, real),
             Self::Name(name) if !name.contains(['*', '?']) => {

@@ -126,7 +126,8 @@ pub(in crate::cli) fn resume(args: &ResumeArgs, style: ResultStyle) -> Result<Ex
     let is_meant = |pause: &HostPause| {
         let (covered, paths) = (pause.covered(&index), pause.paths());
         let names_all = |target: &ResourceSelector| {
-            !paths.is_empty() && paths.chunks(1).all(|path| target.names("", path, &mut RealPaths::default()))
+            !paths.is_empty()
+                && paths.chunks(1).all(|path| target.names("", path, &mut RealPaths::default().for_managed_paths()))
         };
         let selects_all =
             pause.target != ResourceSelector::Everything && covered.iter().all(|resource| ids.contains(&resource.id));

@@ -35,7 +35,7 @@ const SHOWN_DIFFS_MAX: usize = 10;
 pub(in crate::cli) fn run(args: &UndoArgs, style: ResultStyle) -> Result<Exit, Failure> {
     let host = OperatedHost::find_for_change(&args.host_dir)?;
     let path = normalize_path(&std::path::absolute(&args.path).map_err(|error| Failure::new(Exit::Usage, error))?);
-    let (store, real) = (UndoStore::in_directory(&host.directory), &mut RealPaths::default());
+    let (store, real) = (UndoStore::in_directory(&host.directory), &mut RealPaths::default().for_managed_paths());
     store.set_limits(RetentionLimits::load(&host.directory).undo);
     let leftovers = DeployDirectory::new(&host.directory).leftovers();
     let versions = store.prune(Clock::wall()).and_then(|()| Ok([store.versions()?, leftovers.versions()?].concat()));
@@ -260,7 +260,7 @@ fn restore(
 
 /// The resources that manage one of the restored paths.
 fn affected<'i>(mut resources: Vec<&'i IndexedResource>, chosen: &[&KeptVersion]) -> Vec<&'i IndexedResource> {
-    let mut real = RealPaths::default();
+    let mut real = RealPaths::default().for_managed_paths();
     let paths: BTreeSet<_> =
         chosen.iter().flat_map(|version| [version.path.clone(), real.of_entry(&version.path)]).collect();
     resources.retain(|resource| {

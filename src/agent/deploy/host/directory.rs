@@ -225,7 +225,7 @@ impl DeployDirectory {
         let is_paused = |id: &str, paths: &[PathBuf]| {
             // A pause of everything delays going back, and exempts nothing from it.
             let mut chosen = pauses.iter().filter(|pause| pause.target != ResourceSelector::Everything);
-            chosen.any(|pause| pause.target.names(id, paths, &mut RealPaths::default()))
+            chosen.any(|pause| pause.target.names(id, paths, &mut RealPaths::default().for_managed_paths()))
         };
         let outcome = restore(&self.path(name), &paths, &is_paused).await;
         if let Err(failure) = self.add_to_history(&outcome.restored, trial.manifest.number) {

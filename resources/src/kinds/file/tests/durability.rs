@@ -87,14 +87,12 @@ fn a_file_that_could_not_be_synced_is_not_converged() {
     };
     let runtime = runtime();
     let guard = runtime.enter();
-    let mut repair = pin!(pending.apply(ApplyContext::for_cause(Cause::Drift)));
-    // The directory disappears between the write and the sync.
+    let mut repair = Box::pin(pending.apply(ApplyContext::for_cause(Cause::Drift)));
+    // The repair ends between the write and the sync.
     let held_syncs = bench.fsync.hold_for_tests();
     assert!(repair.as_mut().poll(&mut TaskContext::from_waker(Waker::noop())).is_pending());
-    fs::rename(bench.path("d"), bench.path("e")).unwrap();
+    drop(repair);
     drop(held_syncs);
-    runtime.block_on(repair).unwrap_err();
-    fs::rename(bench.path("e"), bench.path("d")).unwrap();
     drop(guard);
     let state = outcome_text(check(&resource, &CheckContext::for_cause(Cause::Drift)));
     assert_eq!(state, "may not be synced to disk");

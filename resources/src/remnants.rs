@@ -13,6 +13,7 @@ use std::sync::Arc;
 use mgmt_engine::dyn_resource::AnyResource;
 use mgmt_host::HostServices;
 use mgmt_host::system::files::{FileStamp, read_regular};
+use mgmt_host::system::lines::comments::is_comment;
 use mgmt_host::system::lines::without_common_lines;
 use mgmt_host::system::paths::mount_table::MountTable;
 use mgmt_host::system::paths::{RealPaths, remote_mounts};
@@ -132,12 +133,6 @@ fn look_at_part(thing: &Thing, path: &Path, host: &Arc<HostServices>) -> io::Res
         Ok(Some(rest)) if lacks_one_line(&rest) && kept.edit(&text).is_none() => Presence::Intact,
         Ok(Some(_)) | Err(_) => Presence::Changed,
     })
-}
-
-/// Whether a line is a comment in the usual syntaxes. `#include` and `#!` are not.
-pub fn is_comment(line: &[u8]) -> bool {
-    let starts_with = |prefixes: &[&str]| prefixes.iter().any(|it| line.trim_ascii_start().starts_with(it.as_bytes()));
-    starts_with(&["#", ";", "//"]) && !starts_with(&["#include ", "#includedir ", "#!/", "#! /"])
 }
 
 /// Like [`presence`], before a repair. A part that would replace more than comments is [`Presence::Changed`].

@@ -41,9 +41,10 @@ pub fn fanotify(bytes: &[u8]) {
     }
 }
 
-/// No text hides a reference in a later line, unless it makes the file binary.
+/// No text hides a reference in a later line, unless it declares another encoding.
 pub fn references(bytes: &[u8]) {
     let path = Path::new("/nowhere/run");
-    assert!(!refers_to(bytes, path) || String::from_utf8_lossy(bytes).contains("run"));
-    assert_eq!(refers_to(&[bytes, b"\ninclude /nowhere/run\n"].concat(), path), !bytes.contains(&0));
+    let is_utf16 = matches!(bytes, [0xff, 0xfe, ..] | [0xfe, 0xff, ..]);
+    assert!(!refers_to(bytes, path) || is_utf16 || String::from_utf8_lossy(bytes).contains("run"));
+    assert!(is_utf16 || refers_to(&[bytes, b"\ninclude /nowhere/run\n"].concat(), path));
 }

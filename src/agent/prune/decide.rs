@@ -20,7 +20,8 @@ use super::ledger::{Departure, Doubt, Entry, GraphNumber, Ledger, Origin, Usage}
 
 pub(super) use graphs::continued_graph;
 pub(super) use model::{
-    Completeness, Described, GraphRun, HostChange, HostView, Postponement, Reference, Remnant, Stay, Verdict,
+    Completeness, Described, GapCause, GraphRun, HostChange, HostView, Postponement, Reference, Remnant, SearchGap,
+    Stay, Verdict,
 };
 pub use model::{Occasion, Operator, Runner};
 pub(super) use model::{is_key, is_sudo_rule};

@@ -3,6 +3,7 @@
 mod outlook;
 mod path_users;
 pub(super) mod references;
+mod search;
 
 use std::cell::{OnceCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,8 +23,8 @@ use mgmt_resources::traits::Subject;
 
 use self::outlook::{FutureContents, Outlook};
 use self::path_users::{PathUsers, is_trigger};
-use self::references::{Targets, paths_in_line};
-use super::decide::{HostChange, HostView, Postponement, Reference, Remnant, Verdict};
+use self::references::{Targets, managed_lines, paths_in_line};
+use super::decide::{HostChange, HostView, Postponement, Reference, Remnant, SearchGap, Verdict};
 use super::described::PruneInput;
 use super::ledger::{Entry, Origin, Usage};
 use crate::service::index::StoredId;
@@ -373,13 +374,9 @@ impl HostView for LocalView<'_> {
             }
             _ if self.presence(thing) == Presence::Unreadable => return None,
             (_, Some(file)) if !file.is_file() => String::new(),
-            // A program or an archive has no text.
-            (_, file) => String::from_utf8(remnants::read_edited(file?).ok()?.unwrap_or_default()).unwrap_or_default(),
+            (_, file) => managed_lines(&remnants::read_edited(file?).ok()?.unwrap_or_default()).join("\n"),
         };
-        let words = text
-            .lines()
-            .filter(|it| !it.trim().starts_with('#'))
-            .flat_map(|line| paths_in_line(line, Some(RELATIVE.as_ref())));
+        let words = text.lines().flat_map(|line| paths_in_line(line, Some(RELATIVE.as_ref())));
         let path = |word: PathBuf| {
             let plain = word.ancestors().find(|it| !it.as_os_str().as_encoded_bytes().contains(&b'*'))?;
             if plain.starts_with(RELATIVE) { plain.file_name().map(PathBuf::from) } else { Some(self.resolve(plain)) }
@@ -401,10 +398,10 @@ impl HostView for LocalView<'_> {
         remnants::access::grants_access(thing, self.host)
     }
 
-    fn references(&self, paths: &BTreeSet<&Path>, sites: &[&Path]) -> Option<Vec<Reference>> {
-        let mut references = references::search(&self.host.machine, paths, sites)?;
+    fn references(&self, paths: &BTreeSet<&Path>, sites: &[&Path]) -> Result<Vec<Reference>, SearchGap> {
+        let mut references = search::search(self.host, paths, sites)?;
         references.retain(|it| !remnants::access::grants_through(&it.file, &it.target, self.host));
-        Some(references)
+        Ok(references)
     }
 
     fn reference_ends(&self, references: &[Reference], change: &HostChange<'_>) -> Vec<Option<Vec<StoredId>>> {

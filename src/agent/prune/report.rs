@@ -138,7 +138,7 @@ fn stay_text(why: &Stay, entry: &Entry) -> String {
         (Stay::Shared(graph), _) => by_name(&format!("the graph {graph} also declares it")),
         (Stay::Together(other), _) => by_name(&format!("{other} is kept and may need it")),
         (Stay::Referenced(file), _) => by_name(&format!("{} uses it", file.display())),
-        (Stay::Unsearched, _) => by_name("/etc has too many files to check whether it is in use"),
+        (Stay::Unsearched(_), _) => by_name("the host could not be searched for files that use it"),
         (Stay::BeforeUpgrade, _) => by_name("it was removed from the graph before mgmt was upgraded"),
         (Stay::Sensitive, _) => by_name("it is sensitive"),
         (Stay::Unreadable, _) => "it cannot be read, or is on a remote or unmounted disk".to_owned(),

@@ -2,6 +2,7 @@
 //! means.
 
 pub mod change;
+pub mod comments;
 pub mod pattern;
 
 use std::borrow::Cow;

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use mgmt_resources::things::Thing;
 
-use super::model::{HostChange, HostView, Reference, Remnant, Stay, Verdict, is_sudo_rule};
+use super::model::{HostChange, HostView, Reference, Remnant, SearchGap, Stay, Verdict, is_sudo_rule};
 use crate::prune::ledger::{GraphNumber, Ledger};
 
 /// The result of one search of the host.
@@ -13,8 +13,8 @@ use crate::prune::ledger::{GraphNumber, Ledger};
 pub(super) struct HostUsers<'l> {
     /// The remnants that a reference would keep.
     searched: BTreeSet<String>,
-    /// `None` if the host has too many files.
-    references: Option<Vec<Reference>>,
+    references: Vec<Reference>,
+    gap: Option<SearchGap>,
     new: Vec<&'l Thing>,
 }
 
@@ -22,7 +22,7 @@ impl<'l> HostUsers<'l> {
     pub(super) fn search(ledger: &'l Ledger, graph: GraphNumber, remnants: &[Remnant], host: &dyn HostView) -> Self {
         let may_be_kept = |it: &&Remnant| {
             it.verdict == Verdict::Prune
-                && it.is_under_prune
+                && (it.is_under_prune || it.entry.departure(graph).is_some_and(|it| it.consent.is_some()))
                 && !it.is_named()
                 && it.entry.thing.path().is_some()
                 && !is_sudo_rule(&it.entry.thing)
@@ -38,8 +38,13 @@ impl<'l> HostUsers<'l> {
         paths.retain(is_leaving);
         paths.extend(things.iter().filter_map(|thing| thing.path()));
         let sites = Vec::from_iter(ledger.graphs.values().flat_map(|graph| [&*graph.directory, &*graph.path]));
+        let (references, gap) = match host.references(&paths, &sites) {
+            Ok(references) => (references, None),
+            Err(gap) => (Vec::new(), Some(gap)),
+        };
         Self {
-            references: host.references(&paths, &sites),
+            references,
+            gap,
             searched: things.iter().map(|thing| thing.name.clone()).collect(),
             new: ledger.new_entries(graph).map(|entry| &entry.thing).collect(),
         }
@@ -47,7 +52,7 @@ impl<'l> HostUsers<'l> {
 
     /// Returns whether it has kept any. The others wait for the resources that end the references to them.
     pub(super) fn keep_used(&self, remnants: &mut [Remnant], host: &dyn HostView) -> bool {
-        let references = self.references.as_deref().unwrap_or_default();
+        let references = &self.references;
         let going = remnants.iter().filter(|it| it.verdict == Verdict::Prune).map(|it| &it.entry.thing);
         let ends = host.reference_ends(references, &HostChange { going: going.collect(), new: Some(self.new.clone()) });
         let mut by_target = BTreeMap::<&Path, Vec<_>>::new();
@@ -62,8 +67,8 @@ impl<'l> HostUsers<'l> {
             }
             remnant.waits_for = all.clone().filter_map(|(_, end)| end.clone()).flatten().collect();
             let lasting = all.find(|(_, end)| end.is_none()).map(|(reference, _)| reference.file.clone());
-            if lasting.is_some() || self.references.is_none() {
-                remnant.verdict = Verdict::Stay(lasting.map_or(Stay::Unsearched, Stay::Referenced));
+            if let Some(why) = lasting.map(Stay::Referenced).or_else(|| self.gap.clone().map(Stay::Unsearched)) {
+                remnant.verdict = Verdict::Stay(why);
                 has_kept = true;
             }
         }

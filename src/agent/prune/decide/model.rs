@@ -105,6 +105,22 @@ pub(in crate::prune) struct Reference {
     pub(in crate::prune) is_exact: bool,
 }
 
+/// Something that the search for references could not read. Any path may be used there.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(in crate::prune) struct SearchGap {
+    pub(in crate::prune) path: PathBuf,
+    pub(in crate::prune) cause: GapCause,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(in crate::prune) enum GapCause {
+    /// The search reached its limit at or below the path.
+    TooLarge,
+    Remote,
+    Unmounted,
+    Unreadable,
+}
+
 /// Why the site on disk cannot be trusted to be complete.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(in crate::prune) enum Postponement {
@@ -137,8 +153,8 @@ pub(in crate::prune) trait HostView {
     fn paths_in(&self, thing: &Thing) -> Option<Vec<PathBuf>>;
     fn exists(&self, path: &Path) -> bool;
     fn grants_access(&self, thing: &Thing) -> bool;
-    /// The references to these paths from outside of these sites. `None` if the host has too many files to search.
-    fn references(&self, paths: &BTreeSet<&Path>, sites: &[&Path]) -> Option<Vec<Reference>>;
+    /// The references to these paths from outside of these sites.
+    fn references(&self, paths: &BTreeSet<&Path>, sites: &[&Path]) -> Result<Vec<Reference>, SearchGap>;
     /// For each reference: `None` if it outlasts the change, or else the resources that end it.
     fn reference_ends(&self, references: &[Reference], change: &HostChange<'_>) -> Vec<Option<Vec<StoredId>>>;
     /// The accounts that can log in and become root after a change. `None` if the host cannot tell.
@@ -175,8 +191,8 @@ pub(in crate::prune) enum Stay {
     Needed(String),
     /// This file of the host names it.
     Referenced(PathBuf),
-    /// The host has too many files to tell that.
-    Unsearched,
+    /// A file that was not searched may name it.
+    Unsearched(SearchGap),
     /// It was removed from the graph under 0.2.0, which kept it.
     BeforeUpgrade,
     /// It is sensitive, and its graph has no `prune:`.

@@ -80,9 +80,9 @@ impl HostView for ModelHost {
     fn grants_access(&self, thing: &Thing) -> bool {
         thing.sign.account().is_some()
     }
-    fn references(&self, paths: &BTreeSet<&Path>, _: &[&Path]) -> Option<Vec<Reference>> {
+    fn references(&self, paths: &BTreeSet<&Path>, _: &[&Path]) -> Result<Vec<Reference>, SearchGap> {
         let all = self.references.iter().filter(|(_, target)| paths.contains(Path::new(target)));
-        Some(all.map(|(file, target)| Reference { file: file.into(), target: target.into(), is_exact: true }).collect())
+        Ok(all.map(|(file, target)| Reference { file: file.into(), target: target.into(), is_exact: true }).collect())
     }
     fn reference_ends(&self, references: &[Reference], change: &HostChange<'_>) -> Vec<Option<Vec<StoredId>>> {
         let goes = |file: &Path| change.going.iter().any(|thing| thing.path() == Some(file));

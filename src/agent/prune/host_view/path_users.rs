@@ -7,7 +7,7 @@ use mgmt_host::system::paths::RealPaths;
 use mgmt_resources::kind::{DependencyKey, ResourceRelations};
 use mgmt_site::assemble::real_paths_of;
 
-use super::references::paths_in_line;
+use super::references::{managed_lines, paths_in_line};
 
 /// Vertex numbers by resolved path.
 #[derive(Default)]
@@ -66,11 +66,9 @@ impl PathUsers {
         // The text of a part is what it would write into an empty file.
         let of_part = || relations.edited_file.as_ref()?.part.edit(b"");
         let contents = relations.writes.as_ref().and_then(|it| it.0.read()).or_else(of_part);
-        let contents = contents.and_then(|bytes| String::from_utf8(bytes).ok());
-        let parts = relations.edits.iter().flat_map(|edits| &edits.wanted);
-        let lines = contents.iter().chain(parts).flat_map(|text| text.lines());
-        for line in lines.filter(|line| !line.trim().starts_with('#')) {
-            self.mentions.extend(paths_in_line(line, None).map(|path| (real.of_entry(&path), number)));
+        let parts = relations.edits.iter().flat_map(|edits| &edits.wanted).map(String::as_bytes);
+        for line in contents.as_deref().into_iter().chain(parts).flat_map(managed_lines) {
+            self.mentions.extend(paths_in_line(&line, None).map(|path| (real.of_entry(&path), number)));
             let user = line.split_whitespace().nth(if line.starts_with('@') { 1 } else { 5 }).filter(|_| is_crontab);
             self.job_users.extend(user.map(|user| (user.to_owned(), number)));
         }

@@ -1,28 +1,18 @@
-//! Searches the configuration files, links and crontabs of the host for paths. Never keeps any of their text.
+//! Finds the paths that a text or a link refers to. Never keeps any of the text.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 
-use mgmt_host::Machine;
-use mgmt_host::system::files::{paths_in, read_regular};
-use mgmt_host::system::paths::{RealPaths, is_shared_directory, normalize_path, paths_in_text, remote_mounts};
-use mgmt_resources::remnants::is_comment;
+use mgmt_host::system::lines::comments::is_comment;
+use mgmt_host::system::paths::{RealPaths, normalize_path, paths_in_text, remote_mounts};
 
-use crate::prune::decide::Reference;
+/// The start of a file that tells whether the file is binary.
+pub(super) const HEAD_BYTES: usize = 1024;
 
-const ROOTS: [&str; 2] = ["/etc", "/var/spool/cron"];
-/// Policies list the paths that a program may use, whether it does or not.
-const POLICIES: [&str; 2] = ["/etc/apparmor.d", "/etc/selinux"];
-/// Everything here but the agent's settings is a site, or an old copy of one.
-const OWN_DIRECTORY: &str = "/etc/mgmt";
-const VERSION_CONTROL: [&str; 5] = [".git", ".hg", ".svn", ".bzr", "_darcs"];
-const BACKUP_ENDINGS: [&str; 9] = ["backup", "bak", "old", "orig", "rpmnew", "rpmorig", "rpmsave", "save", "swp"];
-
-const ENTRIES_MAX: usize = 50_000;
-const BYTES_MAX: u64 = 64 << 20;
-/// A larger file is data, not configuration.
-const FILE_BYTES_MAX: u64 = 1 << 20;
+/// How fstab, shells and systemd write a space in a path.
+const ESCAPED_SPACES: [&str; 3] = ["\\040", "\\ ", "\\x20"];
 
 /// The paths that a line of a file names, also one right after a flag, as in `EnvironmentFile=-/a` or `-f/a`.
 pub(super) fn paths_in_line<'t>(line: &'t str, directory: Option<&'t Path>) -> impl Iterator<Item = PathBuf> + 't {
@@ -32,13 +22,62 @@ pub(super) fn paths_in_line<'t>(line: &'t str, directory: Option<&'t Path>) -> i
     paths_in_text(line, directory).chain(flagged.flat_map(|path| paths_in_text(path, None)))
 }
 
-fn is_backup(name: &str) -> bool {
-    let is_ending = |part: &str| {
-        BACKUP_ENDINGS.contains(&part.trim_end_matches(|sign: char| sign.is_ascii_digit() || "-_".contains(sign)))
-            || part.starts_with("dpkg-")
-            || part.starts_with("ucf-")
-    };
-    name.ends_with(['~', '-', '#']) || name.ends_with(",v") || name.to_lowercase().split('.').skip(1).any(is_ending)
+/// Whether a file is a program, an archive or a database. NULs alone prove nothing: UTF-16 has them, and a crash can
+/// leave some in a text file.
+pub(super) fn is_binary(contents: &[u8]) -> bool {
+    let head = &contents[..contents.len().min(HEAD_BYTES)];
+    let is_control = |byte: &u8| matches!(byte, 0x01..=0x06 | 0x0e..=0x1a | 0x1c..=0x1f);
+    head.contains(&0) && !is_utf16(head) && (head.iter().any(is_control) || head.iter().all(|byte| *byte == 0))
+}
+
+fn is_utf16(contents: &[u8]) -> bool {
+    matches!(contents, [0xff, 0xfe, ..] | [0xfe, 0xff, ..])
+}
+
+/// The text of a file in any encoding that agrees with ASCII, or in UTF-16.
+fn decode(contents: &[u8]) -> Cow<'_, str> {
+    if !is_utf16(contents) {
+        return String::from_utf8_lossy(contents);
+    }
+    let unit = if contents[0] == 0xff { u16::from_le_bytes } else { u16::from_be_bytes };
+    String::from_utf16_lossy(&Vec::from_iter(contents.as_chunks().0.iter().copied().map(unit))).into()
+}
+
+/// The lines of a managed file or of a remnant, without `#` comments. A binary file has none.
+pub(super) fn managed_lines(contents: &[u8]) -> Vec<String> {
+    let text = if is_binary(contents) { "".into() } else { decode(contents) };
+    let is_hash_comment = |line: &str| line.trim_start().starts_with('#') && is_comment(line.as_bytes());
+    text.lines().filter(|line| !is_hash_comment(line)).map(str::to_owned).collect()
+}
+
+/// The lines that may be in effect, without their comments. Whatever could be either is in effect.
+fn active_lines(text: &str) -> impl Iterator<Item = &str> {
+    let lines = text.trim_start_matches('\u{feff}').split(['\n', '\r', '\0']).map(str::trim);
+    let mut is_continued = false;
+    lines.filter(|line| !line.is_empty()).filter_map(move |line| {
+        let lacks_space = line.strip_prefix("//").is_some_and(|rest| !rest.starts_with(char::is_whitespace));
+        let is_active = is_continued || lacks_space || !is_comment(line.as_bytes());
+        is_continued = is_active && line.ends_with('\\');
+        is_active.then(|| without_trailing_comment(line))
+    })
+}
+
+/// A trailing comment starts with a `#` that stands alone and outside of quotes, unlike that of `-u #1000` or `"a # b"`.
+fn without_trailing_comment(line: &str) -> &str {
+    let (bytes, mut quote) = (line.as_bytes(), None);
+    for (position, byte) in bytes.iter().enumerate() {
+        let is_blank = |position: usize| bytes.get(position).is_some_and(u8::is_ascii_whitespace);
+        match (byte, quote) {
+            (b'"' | b'\'', _) if bytes[..position].ends_with(b"\\") => {}
+            (b'"' | b'\'', None) => quote = Some(byte),
+            (_, Some(open)) if open == byte => quote = None,
+            (b'#', None) if position > 0 && is_blank(position - 1) && is_blank(position + 1) => {
+                return &line[..position];
+            }
+            _ => {}
+        }
+    }
+    line
 }
 
 /// Whether a link only switches its target on. Tools make and remove such links for as long as the target exists.
@@ -54,7 +93,7 @@ fn is_enablement_link(link: &Path, target: &Path) -> bool {
 /// The paths that are searched for. Their directories have no links.
 pub(super) struct Targets<'p> {
     paths: &'p BTreeSet<&'p Path>,
-    /// Their last parts. Only a word with one of these is looked up on disk.
+    /// Their last parts, which rule out most other paths quickly.
     names: foldhash::HashSet<&'p OsStr>,
     /// Those that are more than one word.
     with_separators: Vec<&'p Path>,
@@ -62,7 +101,7 @@ pub(super) struct Targets<'p> {
 }
 
 /// Each path that was found, and whether it was named itself, and not only something below it.
-type Found = BTreeMap<PathBuf, bool>;
+pub(super) type Found = BTreeMap<PathBuf, bool>;
 
 impl<'p> Targets<'p> {
     pub(super) fn new(paths: &'p BTreeSet<&'p Path>) -> Self {
@@ -84,29 +123,44 @@ impl<'p> Targets<'p> {
         }
     }
 
-    pub(super) fn in_text(&mut self, text: &[u8]) -> Found {
+    /// Adds what a path leads to, and each link on the way there.
+    fn add_behind_links(&mut self, path: &Path, found: &mut Found) {
+        let entry = self.real.of_entry(path);
+        if entry == path && (remote_mounts::is_remote(path) || !path.is_symlink()) {
+            return;
+        }
+        let mut route = RealPaths::default();
+        let last = route.of_target(path);
+        for step in route.followed().iter().chain([&last]).filter(|step| *step != path) {
+            self.add(step, found);
+        }
+    }
+
+    pub(super) fn in_text(&mut self, contents: &[u8]) -> Found {
         let mut found = Found::new();
-        let text = if text.contains(&0) { "".into() } else { String::from_utf8_lossy(text) };
-        let lines = text.trim_start_matches('\u{feff}').lines();
-        for line in lines.filter(|line| line.contains('/') && !is_comment(line.as_bytes())) {
-            let line = line.trim().split(" #").next().unwrap_or_default().split("\t#").next().unwrap_or_default();
+        for line in active_lines(&decode(contents)).filter(|line| line.contains('/')) {
             // What follows a variable is not an absolute path.
             let words = line.replace("}/", "$/").replace(['[', ']', '{', '}', '\\'], " ");
-            paths_in_line(&words, None).for_each(|word| self.add(&word, &mut found));
-            let spelled_out = self.with_separators.iter().filter(|path| line.contains(&*path.to_string_lossy()));
-            found.extend(spelled_out.map(|path| (path.to_path_buf(), true)));
+            for word in paths_in_line(&words, None) {
+                self.add(&word, &mut found);
+                self.add_behind_links(&word, &mut found);
+            }
+            if !self.with_separators.is_empty() {
+                let line = ESCAPED_SPACES.iter().fold(line.to_owned(), |line, space| line.replace(space, " "));
+                let spelled_out = self.with_separators.iter().filter(|path| line.contains(&*path.to_string_lossy()));
+                found.extend(spelled_out.map(|path| (path.to_path_buf(), true)));
+            }
         }
         found
     }
 
-    fn in_link(&mut self, link: &Path) -> Found {
+    /// `link` has no links in its directories, and leads to `last`.
+    pub(super) fn in_link(&mut self, link: &Path, last: &Path) -> Found {
         let mut found = Found::new();
         let Ok(target) = link.read_link() else { return found };
         let target = normalize_path(&link.with_file_name("").join(target));
-        // A link to another link in /etc is reported by that one.
-        let last = self.real.of_target(link);
-        if !is_enablement_link(link, &target) && !is_enablement_link(link, &last) {
-            [target, last].iter().for_each(|path| self.add(path, &mut found));
+        if !is_enablement_link(link, &target) && !is_enablement_link(link, last) {
+            self.add_behind_links(link, &mut found);
         }
         found
     }
@@ -115,47 +169,6 @@ impl<'p> Targets<'p> {
 /// For fuzzing: whether the text of a configuration file refers to this path.
 pub fn refers_to(text: &[u8], path: &Path) -> bool {
     !Targets::new(&BTreeSet::from([path])).in_text(text).is_empty()
-}
-
-/// `None` if the host has more files than the search may read. What this user cannot read is skipped.
-pub(super) fn search(machine: &Machine, paths: &BTreeSet<&Path>, sites: &[&Path]) -> Option<Vec<Reference>> {
-    let sites = sites.iter().filter(|site| !is_shared_directory(site.as_os_str().as_encoded_bytes()));
-    let skipped = Vec::from_iter(sites.map(PathBuf::from).chain(POLICIES.map(|path| machine.path(path))));
-    let own_directory = machine.path(OWN_DIRECTORY);
-    let is_skipped = |path: &PathBuf| {
-        let name = path.file_name().unwrap_or_default().to_string_lossy();
-        is_backup(&name)
-            || VERSION_CONTROL.contains(&&*name)
-            || skipped.contains(path)
-            || (path.parent() == Some(&own_directory) && !name.starts_with("agent."))
-            || remote_mounts::is_remote(path)
-    };
-    let (mut targets, mut references) = (Targets::new(paths), Vec::new());
-    let mut unvisited = Vec::from(ROOTS.map(|root| machine.path(root)));
-    let (mut entries, mut bytes) = (0, 0);
-    while let Some(directory) = unvisited.pop() {
-        for path in paths_in(&directory).unwrap_or_default().into_iter().filter(|path| !is_skipped(path)) {
-            let Ok(entry) = path.symlink_metadata() else { continue };
-            let mut found = Found::new();
-            if entry.is_dir() {
-                unvisited.push(path.clone());
-            } else if entry.is_symlink() {
-                found = targets.in_link(&path);
-            } else if entry.is_file()
-                && let Ok(Some(text)) = read_regular(&path, FILE_BYTES_MAX)
-            {
-                bytes += entry.len();
-                found = targets.in_text(&text);
-            }
-            entries += 1;
-            if entries > ENTRIES_MAX || bytes > BYTES_MAX {
-                return None;
-            }
-            let reference = |(target, is_exact)| Reference { file: path.clone(), target, is_exact };
-            references.extend(found.into_iter().map(reference));
-        }
-    }
-    Some(references)
 }
 
 #[cfg(test)]
@@ -172,31 +185,52 @@ mod tests {
             "ExecStartPre=-/nowhere/run",
             "X=${X:-/nowhere/run}",
             "scripts: [/nowhere//run]",
-            "#include /nowhere/run",
-            "#!/nowhere/run",
             "root /nowhere/run/below;",
             "path = '/nowhere/a b'",
+            "a /mnt cifs credentials=/nowhere/a\\040b",
+            "//nas/share /mnt cifs credentials=/nowhere/run 0 0",
+            "//nowhere/run",
+            "#include /nowhere/run",
+            "#include\t/nowhere/run",
+            "#include\"/nowhere/run\"",
+            "#tryinclude /nowhere/run",
+            "#define PROGRAM /nowhere/run",
+            "#!/nowhere/run",
+            "#1000 ALL=/nowhere/run",
+            ";; stop) /nowhere/run",
+            "ExecStart=true \\\r\n  ; /nowhere/run",
+            "sudo -u #1000 /nowhere/run",
+            "logger 'job # 1'; /nowhere/run",
+            "logger \"a \\\" # b\"; /nowhere/run",
+            "# old line ends\r/nowhere/run",
+            "a\0\0\n/nowhere/run",
         ] {
             assert_eq!(count(text), 1, "{text}");
         }
         for text in [
             "/nowhere/run.sh /nowhere/run2 /nowhere /old/nowhere/run nowhere/run ${ROOT}/nowhere/run",
             "  # /nowhere/run",
+            "#EnvironmentFile=/nowhere/run",
+            "#include_dir = '/nowhere/run'",
+            "#0 3 * * * root A=1 /nowhere/run",
+            "# a \\\n# /nowhere/run",
             "; /nowhere/run",
-            "true # /nowhere/run",
-            "\0/nowhere/run",
+            "// /nowhere/run",
+            "true 'a' # /nowhere/run",
         ] {
             assert_eq!(count(text), 0, "{text}");
         }
     }
 
     #[test]
-    fn backups_are_known_by_their_names() {
-        for name in ["a~", "passwd-", "a.conf.bak", "a.bak.2026", "a.BAK-2026-01-01", "a.dpkg-old", "a.1.rpmsave"] {
-            assert!(is_backup(name), "{name}");
+    fn text_in_other_encodings_is_not_binary() {
+        let units = "\u{feff}\u{101} /nowhere/run".encode_utf16();
+        let little_endian = Vec::from_iter(units.clone().flat_map(u16::to_le_bytes));
+        let big_endian = Vec::from_iter(units.flat_map(u16::to_be_bytes));
+        for text in [&little_endian[..], &big_endian, b"caf\xe9 /nowhere/run", b"\0\0/nowhere/run"] {
+            assert!(!is_binary(text) && refers_to(text, Path::new("/nowhere/run")), "{text:?}");
+            assert!(managed_lines(text)[0].ends_with("/nowhere/run"), "{text:?}");
         }
-        for name in ["backup", "backup.conf", "old.conf", "a.bakery"] {
-            assert!(!is_backup(name), "{name}");
-        }
+        assert!(is_binary(b"\x7fELF\x02\x01\x01\0/nowhere/run") && is_binary(&[0; 2000]));
     }
 }

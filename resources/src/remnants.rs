@@ -21,7 +21,7 @@ use mgmt_host::system::paths::{RealPaths, remote_mounts};
 use crate::kind::{BuildContext, BuiltResource, FilePart, KindInfo, ParamType, ParamValue, Params};
 use crate::kinds::file::edited::read::EDITED_BYTES_MAX;
 use crate::kinds::{file, ini, line, script, svc, user};
-use crate::things::{Declaration, Presence, Sign, Thing, line_digest};
+use crate::things::{Declaration, Presence, PruneRule, Sign, Thing, line_digest};
 
 pub use removal::is_removal;
 pub use svc::things::{unit_files, units_in_force};
@@ -100,6 +100,12 @@ fn look_at_path(path: &Path, sign: &Sign) -> io::Result<Presence> {
     };
     // A directory on the way may have become a link, which leads to the file of somebody else.
     Ok(if is_same && RealPaths::default().of_entry(path) == path { Presence::Intact } else { Presence::Changed })
+}
+
+/// The stamp of a file or link that `mgmt undo` could restore after its thing has replaced it.
+pub fn file_stamp(thing: &Thing) -> Option<FileStamp> {
+    let is_tracked = thing.sign != Sign::Directory && !matches!(thing.rule, PruneRule::Never(_));
+    FileStamp::of(thing.path().filter(|path| is_tracked && !remote_mounts::is_remote(path))?)
 }
 
 /// The lines that are not blank. NULs are those of UTF-16.
@@ -187,6 +193,21 @@ fn part(thing: &Thing, aim: Aim, host: &Arc<HostServices>) -> Option<Arc<dyn Fil
 /// The edit that takes a part out of its file.
 pub fn part_removal(thing: &Thing, host: &Arc<HostServices>) -> Option<Arc<dyn FilePart>> {
     part(thing, Aim::End, host)
+}
+
+/// The number of the line at which a part or a sensitive line starts in its file.
+pub fn line_number(thing: &Thing, host: &Arc<HostServices>) -> Option<usize> {
+    let file = thing.file_of_part().filter(|file| !remote_mounts::is_remote(file))?;
+    let text = read_edited(file).ok()??;
+    let is_end = |byte: &u8| *byte == b'\n';
+    let position = if let Sign::HiddenLine(_, digest) = &thing.sign {
+        text.split(is_end).position(|line| line_digest(line) == *digest)
+    } else {
+        let rest = part_removal(thing, host)?.edit(&text)?;
+        let mut kept = rest.split(is_end);
+        text.split(is_end).position(|line| kept.next() != Some(line))
+    };
+    position.map(|index| index + 1)
 }
 
 /// Lets a renamed block take the position of this one, which is no longer declared. `parts` edit the same file.

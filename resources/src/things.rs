@@ -306,6 +306,7 @@ impl Thing {
         self
     }
 
+    /// That of a part may quote its file, so reports first ask whether the file is private.
     pub fn shown_name(&self) -> &str {
         self.name.split_once('\0').map_or(&self.name, |(shown, _)| shown)
     }
@@ -318,6 +319,11 @@ impl Thing {
     /// The path that it is, has, or is a part of.
     pub fn file(&self) -> Option<&Path> {
         if let Sign::Exists(path) = &self.sign { Some(path) } else { self.sign.edited_file().or(self.path()) }
+    }
+
+    /// The file of a line, block or setting that mgmt can find in it, whether that is sensitive or not.
+    pub fn file_of_part(&self) -> Option<&Path> {
+        if let Sign::HiddenLine(file, _) = &self.sign { Some(file) } else { self.sign.edited_file() }
     }
 
     /// The top of the copied tree of which it is a member.

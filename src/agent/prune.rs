@@ -3,6 +3,7 @@
 //! The ledger records the things that graphs have described. `decide` compares it with a new graph, and `removals` adds
 //! ordinary resources to that graph. Runs and plans share both. Must not know any kind, nor print.
 
+mod advice;
 mod answer;
 mod decide;
 mod described;

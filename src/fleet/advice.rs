@@ -30,6 +30,11 @@ pub fn remote_form(text: &str, hosts: &[&str]) -> String {
     result + &text[copied..]
 }
 
+/// The advice about remnants of a host that is reached over SSH. Run as it is, it would change the operator's machine.
+pub fn ssh_form(text: &str) -> String {
+    text.replace("`mgmt prune", "`mgmt prune --ssh HOSTS").replace("`mgmt undo ", "`ssh HOST sudo mgmt undo ")
+}
+
 /// What replaces `mgmt` in front of this text.
 fn remote_program(rest: &str, hosts: &[&str]) -> Option<String> {
     let command = rest.strip_prefix(char::is_whitespace)?.split('`').next()?;
@@ -78,6 +83,14 @@ mod tests {
             `ssh web1 sudo mgmt undo PATH` restores a copy; run `ssh web1 sudo mgmt cluster leave`
             unchanged: `mgmt deploy keys renew`, `mgmt cluster remove a`, `mgmt on a -- recheck`, mgmt plan, `mgmt`"]]
         .assert_eq(&texts.map(|text| remote_form(text, &["web1"])).join("\n"));
+    }
+
+    #[test]
+    fn advice_about_remnants_names_the_host_over_ssh() {
+        assert_eq!(
+            ssh_form("`mgmt prune`, `mgmt prune --keep /a`, `mgmt undo /a`"),
+            "`mgmt prune --ssh HOSTS`, `mgmt prune --ssh HOSTS --keep /a`, `ssh HOST sudo mgmt undo /a`"
+        );
     }
 
     #[test]

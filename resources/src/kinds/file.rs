@@ -273,12 +273,16 @@ fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResourc
     Ok(BuiltResource { resource: Arc::new(resource), relations, warnings })
 }
 
-/// The directory that a resource manages, if its mode keeps other users out.
-pub fn closed_directory(resource: &mgmt_engine::dyn_resource::AnyResource) -> Option<&Path> {
+/// The file or directory that a resource manages, if its mode keeps other users out.
+pub fn closed_path(resource: &mgmt_engine::dyn_resource::AnyResource) -> Option<&Path> {
     let desired = &(&**super::common::sshd_overrides::unwrapped(resource) as &dyn std::any::Any)
         .downcast_ref::<FileResource>()?
         .desired;
-    let is_closed = matches!(desired.entry_type, DesiredType::Directory(_)) && desired.new_mode() & 0o001 == 0;
+    let is_closed = match desired.entry_type {
+        DesiredType::Directory(_) => desired.new_mode() & 0o001 == 0,
+        DesiredType::File(_) => desired.mode.is_some() && desired.new_mode() & 0o004 == 0,
+        _ => false,
+    };
     is_closed.then_some(&desired.path)
 }
 

@@ -247,8 +247,7 @@ fn build_edit(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltRe
         _ => thing(&part, &path, &setting, removal),
     };
     let things = part_things(thing.unwanted_if(absent), create && !absent, context);
-    let edit =
-        PartEdit { part, absent, position, append, create, sensitive: context.sensitive, former: OnceLock::new() };
+    let edit = PartEdit { part, absent, position, append, create, former: OnceLock::new() };
     let mut built = build_resource(&path, edit, params, context)?;
     (built.relations.edits, built.relations.things) = (edits, things);
     Ok(built)

@@ -82,6 +82,20 @@ impl AccessFile {
     }
 }
 
+/// Whether it is /etc/sudoers or `sshd_config`, without which nobody can use sudo or SSH.
+pub fn is_main_access_file(path: &Path) -> bool {
+    [sudoers::MAIN_FILE, sshd_config::MAIN_FILE].iter().any(|main| path == Path::new(main))
+}
+
+/// Whether the file of a thing is a drop-in of sudo or sshd, or a list of keys, and its text can be examined.
+pub fn is_access_drop_in(thing: &Thing) -> bool {
+    text_file(thing).is_some_and(|file| {
+        !is_main_access_file(file)
+            && AccessFile::at(file).or_else(|| AccessFile::linked_to(file)).is_some()
+            && read_edited(file).is_ok()
+    })
+}
+
 fn text_file(thing: &Thing) -> Option<&Path> {
     if let Sign::HiddenLine(file, _) = &thing.sign { Some(file) } else { thing.file().or(thing.file_of_hidden_part()) }
 }

@@ -13,6 +13,7 @@ mod verdicts;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use mgmt_host::system::files::FileStamp;
 use mgmt_resources::remnants::LineTakeover;
 use mgmt_resources::things::{Presence, PruneRule, Sign, Thing, ThingRole};
 
@@ -20,12 +21,12 @@ use super::ledger::{Departure, Doubt, Entry, GraphNumber, Ledger, Origin, Usage}
 
 pub(super) use graphs::continued_graph;
 pub(super) use model::{
-    Completeness, Described, GapCause, GraphRun, HostChange, HostView, Postponement, Reference, Remnant, SearchGap,
-    Stay, Verdict,
+    Completeness, Described, GapCause, GraphRun, HostChange, HostView, PackageOwner, Postponement, Reference, Remnant,
+    SearchGap, Stay, Verdict,
 };
 pub use model::{Occasion, Operator, Runner};
 pub(super) use model::{is_key, is_sudo_rule};
-pub(super) use verdicts::judge;
+pub(super) use verdicts::{departed, judge};
 
 use model::{Descriptions, is_unit_template};
 
@@ -84,6 +85,7 @@ pub(super) fn decide<'d>(
         successors = edit.mark_doubts(ledger, host);
     }
     graphs::finish(ledger, graph, run);
+    ledger.number_parts();
     let mut remnants = judge(ledger, graph, run.now_ms, host);
     for remnant in remnants.iter_mut().filter(|it| lockout::concerns_access(&it.entry.thing)) {
         remnant.waits_for.extend(successors.iter().cloned());
@@ -188,6 +190,10 @@ fn origin_of(described: &Entry, host: &dyn HostView) -> Origin {
     if is_missing { Origin::Expected } else { Origin::Found }
 }
 
+fn original_of(entry: &Entry, host: &dyn HostView) -> Option<FileStamp> {
+    (entry.origin == Origin::Found).then(|| host.file_stamp(&entry.thing)).flatten()
+}
+
 /// Enters a thing of the graph. Returns whether it is new or different.
 fn record(ledger: &mut Ledger, graph: GraphNumber, described: &Described, host: &dyn HostView) -> bool {
     let mut new = described.entry.clone();
@@ -201,6 +207,7 @@ fn record(ledger: &mut Ledger, graph: GraphNumber, described: &Described, host: 
             (_, ThingRole::Implied, Some(_)) => return false,
             (origin, ..) => origin,
         };
+        new.original = original_of(&new, host);
         new.set_claim(graph, None);
         ledger.entries.insert(new.thing.name.clone(), new);
         return true;
@@ -230,13 +237,15 @@ fn record(ledger: &mut Ledger, graph: GraphNumber, described: &Described, host: 
         if old.origin == Origin::Missing || presence == Presence::Gone || (has_returned && presence != Presence::Intact)
         {
             old.origin = origin_of(&new, host);
+            old.original = original_of(old, host);
         }
         old.earlier = (old.thing != new.thing && presence == Presence::Intact).then(|| Box::new(old.thing.clone()));
     }
     new.dropped = dropped_settings(old, &new.thing);
     new.dropped.retain(|setting| setting != Thing::LINK || host.presence(&new.thing) == Presence::Changed);
     new.is_new = old.is_new || has_returned || old.thing.sign != new.thing.sign || old.earlier.is_some();
-    *old = Entry { origin: old.origin, earlier: old.earlier.take(), claims: std::mem::take(&mut old.claims), ..new };
+    let (earlier, claims) = (old.earlier.take(), std::mem::take(&mut old.claims));
+    *old = Entry { origin: old.origin, original: old.original, ordinal: old.ordinal, earlier, claims, ..new };
     differs || has_returned
 }
 

@@ -13,9 +13,11 @@ use std::sync::Arc;
 
 use mgmt_engine::Graph;
 use mgmt_host::HostServices;
+use mgmt_host::system::files::{FileStamp, is_world_readable};
 use mgmt_host::system::lines::change::TextChange;
-use mgmt_host::system::paths::{RealPaths, paths_in_text};
+use mgmt_host::system::paths::{RealPaths, paths_in_text, remote_mounts};
 use mgmt_resources::kind::{DependencyKey, FilePart, ResourceRelations};
+use mgmt_resources::kinds::file::closed_path;
 use mgmt_resources::remnants;
 use mgmt_resources::remnants::administrators::AccessOutlook;
 use mgmt_resources::things::{Declaration, Presence, Sign, StoredValue, Thing, line_digest};
@@ -55,6 +57,11 @@ pub(super) struct LocalView<'a> {
     paths: OnceCell<PathUsers>,
     /// Only a run looks at its site again, and only if it has something to prune.
     pub(super) postponement: &'a dyn Fn() -> Option<Postponement>,
+}
+
+/// A file that is missing or cannot be examined may have been private.
+pub(super) fn is_public_now(file: &Path) -> bool {
+    !remote_mounts::is_remote(file) && file.exists() && is_world_readable(file)
 }
 
 fn has_no_entries(directory: &str) -> bool {
@@ -345,11 +352,22 @@ impl HostView for LocalView<'_> {
         }
     }
 
-    fn shipped(&self, paths: &[&Path]) -> Vec<PathBuf> {
-        self.host.packages.shipped_among(paths).unwrap_or_else(|error| {
-            tracing::warn!("no files are pruned: cannot list the files that belong to packages: {error}");
-            paths.iter().map(PathBuf::from).collect()
-        })
+    fn package_owners(&self, paths: &[&Path]) -> Option<BTreeMap<PathBuf, String>> {
+        let warn = |error: &_| tracing::warn!("no files are pruned: cannot list the files of packages: {error}");
+        self.host.packages.owners_of(paths).inspect_err(warn).ok()
+    }
+
+    fn file_stamp(&self, thing: &Thing) -> Option<FileStamp> {
+        remnants::file_stamp(thing)
+    }
+
+    fn real_path(&self, path: &Path) -> PathBuf {
+        self.resolve(path)
+    }
+
+    fn is_public(&self, file: &Path) -> bool {
+        let mut closed = self.graph.vertices().iter().filter_map(|vertex| closed_path(&vertex.resource));
+        is_public_now(file) && !closed.any(|path| file.starts_with(self.real.borrow_mut().of_target(path)))
     }
 
     fn gives_sudo(&self, rule: &Thing, account: &str) -> bool {

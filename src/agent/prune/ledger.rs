@@ -2,7 +2,7 @@
 //!
 //! A host can be downgraded only if that format gains optional fields, and no variants.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::hash::Hash;
 use std::path::{Path, PathBuf};
 
@@ -14,6 +14,10 @@ use crate::service::index::StoredId;
 
 /// Starts the name of such a thing, which goes on with the resource.
 const LOST_NOTIFICATION: &str = "the notification of ";
+/// Starts the remedy of a lost notification, which goes on with what was removed.
+const LOST_NOTIFICATION_REMEDY: &str = "run it by hand if it has to act on the removal of ";
+/// How the names of parts start. Up to 0.3.0, that remedy had the whole name, which may quote a private file.
+const PART_NAME_STARTS: [&str; 3] = ["the line ", "the block ", "the key "];
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct GraphNumber(pub(super) u32);
@@ -86,6 +90,12 @@ pub(super) struct Entry {
     /// Whether it was sensitive, and its resource has yet to replace those contents.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(super) had_secret: bool,
+    /// Of a pre-existing file, before mgmt changed it. It identifies the original among the versions in the undo store.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) original: Option<FileStamp>,
+    /// Tells apart the remnants whose names differ only in their text. From 1; 0 if it has none.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(super) ordinal: u32,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -178,6 +188,8 @@ pub(super) enum Sighting {
     /// Its resource has succeeded.
     Applied,
     Stamp(FileStamp),
+    /// The stamp of a file that has just turned out to be pre-existing.
+    Original(FileStamp),
     Removed,
 }
 
@@ -195,12 +207,17 @@ impl Entry {
             dropped: Vec::new(),
             is_sensitive: false,
             had_secret: false,
+            original: None,
+            ordinal: 0,
         }
     }
 
     /// The remnant of a removal whose notification has not reached this resource.
     pub(super) fn lost_notification(receiver: StoredId, removed: &Thing, graph: GraphNumber) -> Self {
-        let remedy = format!("run it by hand if it has to act on the removal of {}", removed.shown_name());
+        let remedy = match removed.file_of_part() {
+            Some(file) => format!("{LOST_NOTIFICATION_REMEDY}a part of {}", file.display()),
+            None => format!("{LOST_NOTIFICATION_REMEDY}{}", removed.shown_name()),
+        };
         let thing = Thing::named(format!("{LOST_NOTIFICATION}{}", receiver.0), Sign::Unseen, &remedy);
         let mut entry = Self { is_new: false, ..Self::new(thing, receiver) };
         entry.set_claim(graph, Some(Departure::now()));
@@ -209,6 +226,31 @@ impl Entry {
 
     pub(super) fn is_lost_notification(&self) -> bool {
         self.thing.name.starts_with(LOST_NOTIFICATION)
+    }
+
+    /// The stored remedy of a lost notification, without any text of a file.
+    pub(super) fn notification_remedy(stored: &str) -> String {
+        match stored.strip_prefix(LOST_NOTIFICATION_REMEDY) {
+            Some(removed) if PART_NAME_STARTS.iter().any(|start| removed.starts_with(start)) => {
+                format!("{LOST_NOTIFICATION_REMEDY}a part of a file")
+            }
+            _ => stored.to_owned(),
+        }
+    }
+
+    /// A name that tells nothing about the contents of a file, not even by a digest.
+    pub(super) fn name_without_text(&self) -> String {
+        match self.ordinal {
+            0 | 1 => self.unnumbered_name(),
+            ordinal => format!("{} ({ordinal})", self.unnumbered_name()),
+        }
+    }
+
+    pub(super) fn unnumbered_name(&self) -> String {
+        match self.thing.sign.edited_file() {
+            Some(file) => format!("the part {} in {}", self.resource.0, file.display()),
+            None => self.thing.shown_name().to_owned(),
+        }
     }
 
     pub(super) fn files_with_secret(&self) -> Vec<&Path> {
@@ -234,6 +276,8 @@ impl Entry {
             earlier: _,
             dropped: _,
             had_secret: _,
+            original: _,
+            ordinal: _,
         } = self;
         let Thing { name, sign, rule, role, removal, settings, grants_access, copied_into } = thing;
         let sign = Some(sign).filter(|sign| !matches!(sign, Sign::Stamp(_)));
@@ -320,8 +364,27 @@ impl Ledger {
             Sighting::Stamp(stamp) if matches!(entry.thing.sign, Sign::Stamp(_)) => {
                 entry.thing.sign = Sign::Stamp(Some(stamp))
             }
+            Sighting::Original(stamp) if entry.origin == Origin::Found => _ = entry.original.get_or_insert(stamp),
             Sighting::Removed => drop(self.entries.remove(name)),
-            Sighting::Origin(_) | Sighting::Stamp(_) => {}
+            Sighting::Origin(_) | Sighting::Stamp(_) | Sighting::Original(_) => {}
+        }
+    }
+
+    /// Gives each part that is a remnant an ordinal. A remnant keeps its ordinal while others come and go, so that a
+    /// name from an earlier list never selects another part.
+    pub(super) fn number_parts(&mut self) {
+        let (mut taken, mut unnumbered) = (BTreeMap::<_, BTreeSet<_>>::new(), Vec::new());
+        for entry in self.entries.values_mut().filter(|entry| entry.thing.file_of_part().is_some()) {
+            if entry.claims.iter().all(|claim| claim.left.is_none()) {
+                entry.ordinal = 0;
+            } else if entry.ordinal == 0 || !taken.entry(entry.unnumbered_name()).or_default().insert(entry.ordinal) {
+                unnumbered.push(entry);
+            }
+        }
+        for entry in unnumbered {
+            let ordinals = taken.entry(entry.unnumbered_name()).or_default();
+            entry.ordinal = ordinals.last().map_or(1, |last| last + 1);
+            ordinals.insert(entry.ordinal);
         }
     }
 
@@ -337,5 +400,17 @@ impl Ledger {
             let unloaded = self.unloaded.get(number).unwrap_or(&0);
             graph.shortcut = graph.shortcut.filter(|_| own().count() + unloaded == graph.size && own().all(is_final));
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_remedy_from_an_earlier_release_does_not_quote_a_line() {
+        let shown = |removed: &str| Entry::notification_remedy(&format!("{LOST_NOTIFICATION_REMEDY}{removed}"));
+        assert!(shown("the line 'token=hunter2' in /etc/app.env").ends_with("the removal of a part of a file"));
+        assert!(shown("/etc/app.env").ends_with("the removal of /etc/app.env"));
     }
 }

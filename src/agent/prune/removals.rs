@@ -154,14 +154,15 @@ pub(super) fn add(input: &mut PruneInput<'_>, remnants: &mut [Remnant], around: 
     let mut going = Vec::new();
     for remnant in remnants.iter_mut().filter(|remnant| remnant.verdict == Verdict::Prune) {
         let Entry { thing, resource, notifies, is_sensitive, .. } = &remnant.entry;
+        let name = remnant.shown_name();
         let is_main = thing.sign.account().is_none()
             && thing.tree().is_none()
             && (thing.role == ThingRole::Wanted || thing.path().is_none());
         let id = match is_main && input.graph.number(&resource.0).is_none() {
             true => resource.0.clone(),
-            false => Id::new(resource.0.kind.as_str(), &thing.name),
+            false => Id::new(resource.0.kind.as_str(), &name),
         };
-        let mut text = format!("{} is no longer declared", title(thing, &id));
+        let mut text = format!("{} is no longer declared", title(thing, &name, &id));
         for lost in notifies.iter().filter(|it| !is_own(input, &it.0) && subject_of(&it.0) != Subject::Unit) {
             text += &format!(" ({} is not notified: run it by hand if needed)", lost.0);
             if own_count == 0 {

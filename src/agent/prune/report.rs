@@ -11,12 +11,14 @@ use mgmt_engine::Id;
 use mgmt_host::HostServices;
 use mgmt_host::shell::quoted_if_needed;
 use mgmt_resources::remnants::access::{grants_access, primary_sudo_group};
-use mgmt_resources::remnants::process_count;
+use mgmt_resources::remnants::{line_number, process_count};
 use mgmt_resources::things::{PruneRule, Sign, Thing, is_default};
 use serde::{Deserialize, Serialize};
 
-use super::decide::{Postponement, Remnant, Stay, Verdict};
-use super::ledger::{Doubt, Entry, GraphNumber};
+use super::advice::{Advisor, exact_name};
+use super::decide::{GapCause, PackageOwner, Postponement, Remnant, SearchGap, Stay, Verdict};
+use super::host_view::is_public_now;
+use super::ledger::{Doubt, Entry, GraphNumber, Origin};
 
 /// The remnants that a plan, a run or the status lists. `mgmt prune` lists all.
 const LINES_MAX: usize = 20;
@@ -60,14 +62,14 @@ impl fmt::Display for RemnantRecord {
     }
 }
 
-/// What a sentence calls a thing, after the id of its resource.
-pub(super) fn title(thing: &Thing, resource: &Id) -> String {
-    let is_said = *resource.name == thing.name || resource.to_string() == thing.name;
+/// What a sentence calls the thing that is shown as `name`, after the id of its resource.
+pub(super) fn title(thing: &Thing, name: &str, resource: &Id) -> String {
+    let is_said = *resource.name == *name || resource.to_string() == name;
     match (&thing.sign, is_said) {
         (Sign::Key { comment, .. }, true) if !comment.is_empty() => format!("the SSH key {comment}"),
-        (Sign::Key { comment, .. }, false) if !comment.is_empty() => format!("{} ({comment})", thing.name),
+        (Sign::Key { comment, .. }, false) if !comment.is_empty() => format!("{name} ({comment})"),
         (_, true) => "it".to_owned(),
-        (_, false) => thing.shown_name().to_owned(),
+        (_, false) => name.to_owned(),
     }
 }
 
@@ -97,48 +99,84 @@ fn remedy_text(stored: &str) -> String {
         .replace(", or give the resource `starts`", ". With `starts`, a line replaces its earlier values")
 }
 
-/// The shortest name by which `mgmt prune` finds exactly this remnant.
-fn exact_name(Entry { thing, resource, .. }: &Entry) -> String {
-    let is_named_by_resource = thing.removal.is_some() && thing.path().is_none() || thing.sign == Sign::Unseen;
-    quoted_if_needed(&if is_named_by_resource { resource.0.to_string() } else { thing.shown_name().to_owned() })
-        .to_string()
+/// Why a remnant counts as pre-existing.
+fn origin_text(thing: &Thing) -> &'static str {
+    match thing.sign {
+        Sign::Line(_) | Sign::Block(_) => "it was pre-existing, or replaced another line",
+        Sign::Unseen => "it may be pre-existing, since its kind never reported it as absent",
+        _ => "it existed before mgmt managed it",
+    }
 }
 
-fn stay_text(why: &Stay, entry: &Entry) -> String {
-    let thing = &entry.thing;
-    // Such a removal may only disable a login.
-    let verb = if thing.grants_access { "revoke" } else { "remove" };
-    let by_name = |why: &str| format!("{why}. To {verb} it, run `mgmt prune {}`", exact_name(entry));
+fn owner_text(owner: &PackageOwner) -> Option<String> {
+    match owner {
+        PackageOwner::Unknown => Some("it may belong to a package".to_owned()),
+        PackageOwner::None => None,
+        PackageOwner::Package(name) => Some(format!("it belongs to the package {name}")),
+    }
+}
+
+fn gap_text(SearchGap { path, cause }: &SearchGap) -> String {
+    let problem = match cause {
+        GapCause::TooLarge => "is too large to search",
+        GapCause::Remote => "is on a network file system",
+        GapCause::Unmounted => "is on a disk that is not mounted",
+        GapCause::Unreadable => "cannot be read",
+    };
+    format!("it may be in use, because {} {problem}", path.display())
+}
+
+/// What `mgmt prune` has to say about a removal before it asks.
+fn risks(remnant: &Remnant) -> Vec<String> {
+    let Entry { thing, origin, .. } = &remnant.entry;
+    let is_found =
+        remnant.is_named() && *origin != Origin::Made && matches!(thing.rule, PruneRule::IfMade | PruneRule::ByName(_));
+    let origin = (is_found && (thing.path().is_some() || thing.rule == PruneRule::IfMade)).then(|| origin_text(thing));
+    let owner = thing.path().and_then(|_| owner_text(&remnant.owner));
+    let doubt = remnant.entry.departure(remnant.graph).and_then(|it| it.doubt);
+    let lockout = doubt.filter(|it| matches!(it, Doubt::OwnAccess | Doubt::LastAccess));
+    let lockout = lockout.map(|it| doubt_text(it, remnant).to_owned());
+    [origin.map(str::to_owned), owner, lockout].into_iter().flatten().collect()
+}
+
+/// For a thing that `mgmt prune` never removes.
+fn never_pruned_text(remedy: &str, remnant: &Remnant, advisor: &Advisor<'_>) -> String {
+    let Entry { thing, origin, .. } = &remnant.entry;
+    let is_found_object = thing.sign == Sign::Unseen && thing.removal.is_some() && *origin != Origin::Made;
+    if remnant.entry.is_lost_notification() {
+        format!("{}, then run `mgmt prune --keep {}`", Entry::notification_remedy(remedy), exact_name(remnant))
+    } else if matches!(&thing.sign, Sign::User(name) if name == "root") {
+        "revert them manually".to_owned()
+    } else if thing.path().is_some() {
+        // The ledger does not know who created such a path.
+        format!("it may be pre-existing or contain data. {}", advisor.keep(remnant))
+    } else if is_found_object && !thing.grants_access {
+        format!("{}. {}", origin_text(thing), advisor.keep(remnant))
+    } else {
+        format!("to remove it, {}", remedy_text(remedy))
+    }
+}
+
+fn stay_text(why: &Stay, remnant: &Remnant, grants_access: bool, advisor: &Advisor<'_>) -> String {
+    let thing = &remnant.entry.thing;
+    let by_name = |why: &str| format!("{why}. {}", advisor.remove_or_keep(remnant, grants_access));
+    let keep = |why: &str| format!("{why}. {}", advisor.keep(remnant));
     match (why, &thing.rule) {
         (Stay::Rule, PruneRule::ByName(why)) => by_name(why),
-        (Stay::Rule, PruneRule::Never(remedy)) if entry.is_lost_notification() => {
-            format!("{remedy}, then run `mgmt prune --keep {}`", exact_name(entry))
-        }
-        (Stay::Rule, _) if matches!(&thing.sign, Sign::User(name) if name == "root") => {
-            "revert them manually".to_owned()
-        }
-        (Stay::Rule, PruneRule::Never(remedy)) => format!("to remove it, {}", remedy_text(remedy)),
-        (Stay::Found, _) if thing.sign.edited_file().is_some() => {
-            by_name("it was pre-existing, or replaced another line")
-        }
+        (Stay::Rule, PruneRule::Never(remedy)) => never_pruned_text(remedy, remnant, advisor),
         (Stay::Changed, _) if thing.sign.edited_file().is_some() => {
             "it was edited or duplicated. Correct the file by hand".to_owned()
         }
         (Stay::Changed, _) if let Sign::Key { user, .. } = &thing.sign => {
             format!("~{user}/.ssh/authorized_keys2 also lists the key. Remove it from that file by hand")
         }
-        (Stay::Found, _) if thing.sign == Sign::Unseen => by_name(
-            "it may be pre-existing, since its kind never \
-             reported it as absent",
-        ),
-        (Stay::Found, _) if thing.sign == Sign::Directory => "it existed before mgmt managed it".to_owned(),
-        (Stay::Rule | Stay::Found, _) => by_name("it existed before mgmt managed it"),
+        (Stay::Rule | Stay::Found, _) => by_name(origin_text(thing)),
         (Stay::Changed, _) => by_name("it has changed since mgmt wrote it"),
-        (Stay::Shipped, _) => by_name("it belongs to a package"),
-        (Stay::Shared(graph), _) => by_name(&format!("the graph {graph} also declares it")),
-        (Stay::Together(other), _) => by_name(&format!("{other} is kept and may need it")),
-        (Stay::Referenced(file), _) => by_name(&format!("{} uses it", file.display())),
-        (Stay::Unsearched(_), _) => by_name("the host could not be searched for files that use it"),
+        (Stay::Shipped, _) => by_name(&owner_text(&remnant.owner).unwrap_or_default()),
+        (Stay::Shared(graph), _) => keep(&format!("the graph {graph} also declares it")),
+        (Stay::Together(other), _) => keep(&format!("{other} is kept and may need it")),
+        (Stay::Referenced(file), _) => keep(&format!("{} uses it", file.display())),
+        (Stay::Unsearched(gap), _) => keep(&gap_text(gap)),
         (Stay::BeforeUpgrade, _) => by_name("it was removed from the graph before mgmt was upgraded"),
         (Stay::Sensitive, _) => by_name("it is sensitive"),
         (Stay::Unreadable, _) => "it cannot be read, or is on a remote or unmounted disk".to_owned(),
@@ -172,16 +210,19 @@ fn state_text(why: &Stay, entry: &Entry, grants_access: bool, host: &HostService
     }
 }
 
-fn standing_and_text(remnant: &Remnant, grants_access: bool, host: &HostServices) -> Option<(RemnantStanding, String)> {
-    let Remnant { graph, entry, verdict, .. } = remnant;
+fn standing_and_text(
+    remnant: &Remnant,
+    grants_access: bool,
+    advisor: &Advisor<'_>,
+) -> Option<(RemnantStanding, String)> {
+    let (Remnant { graph, entry, verdict, .. }, host) = (remnant, advisor.host);
     let stored_doubt = entry.departure(*graph).and_then(|it| it.doubt);
     let time = |due_ms: &u64| time_after(Duration::from_millis(due_ms.saturating_sub(unix_ms())));
     Some(match verdict {
         Verdict::Silent => return None,
         Verdict::Prune => {
-            // `mgmt prune` has to say that before it asks.
-            let doubt = stored_doubt.filter(|it| matches!(it, Doubt::OwnAccess | Doubt::LastAccess));
-            let risk = doubt.map_or_else(String::new, |it| format!(", but {}", doubt_text(it, remnant)));
+            let risks = risks(remnant);
+            let risk = if risks.is_empty() { String::new() } else { format!(", but {}", risks.join(", and ")) };
             (RemnantStanding::Pruning, format!("is no longer declared{risk}"))
         }
         Verdict::Wait(due_ms) => {
@@ -220,7 +261,8 @@ fn standing_and_text(remnant: &Remnant, grants_access: bool, host: &HostServices
         Verdict::Stay(why) => {
             let is_needed_login =
                 entry.thing.sign.account().is_some() && matches!(why, Stay::Needed(_)) && stored_doubt.is_none();
-            let text = format!("{}: {}", state_text(why, entry, grants_access, host), stay_text(why, entry));
+            let state = state_text(why, entry, grants_access, host);
+            let text = format!("{state}: {}", stay_text(why, remnant, grants_access, advisor));
             (if is_needed_login { RemnantStanding::Doubtful } else { RemnantStanding::Stays }, text)
         }
     })
@@ -247,7 +289,12 @@ impl Remnant {
 }
 
 impl RemnantRecord {
-    pub(super) fn new(remnant: &Remnant, host: &Arc<HostServices>) -> Option<Self> {
+    pub(super) fn new(remnant: &Remnant, advisor: &Advisor<'_>) -> Option<Self> {
+        // The file may have become private since the decision.
+        if remnant.is_public_part && !remnant.entry.thing.sign.edited_file().is_some_and(is_public_now) {
+            return Self::new(&Remnant { is_public_part: false, ..remnant.clone() }, advisor);
+        }
+        let (name, host) = (remnant.shown_name(), advisor.host);
         let Remnant { graph, entry: Entry { thing, resource, .. }, verdict, .. } = remnant;
         let remains = match verdict {
             Verdict::Stay(Stay::NoRemoval(_)) => true,
@@ -257,12 +304,18 @@ impl RemnantRecord {
             _ => false,
         };
         let grants_access = remains && remnant.grants_access(host);
-        let (standing, rest) = standing_and_text(remnant, grants_access, host)?;
+        let (standing, rest) = standing_and_text(remnant, grants_access, advisor)?;
         let is_said = thing.sign == Sign::Unseen && thing.grants_access && !remnant.entry.is_lost_notification();
-        let title = if is_said { "it".to_owned() } else { title(thing, &resource.0) };
+        let mut title = if is_said { "it".to_owned() } else { title(thing, &name, &resource.0) };
+        if remnant.has_siblings
+            && !remnant.is_public_part
+            && let Some(number) = line_number(thing, host)
+        {
+            title += &format!(", at line {number},");
+        }
         Some(Self {
             resource: resource.0.to_string(),
-            thing: thing.shown_name().to_owned(),
+            thing: name,
             standing,
             text: format!("{title} {rest}"),
             grants_access,
@@ -286,7 +339,8 @@ pub struct RemnantList {
 
 impl RemnantList {
     pub(super) fn new<'r>(remnants: impl Iterator<Item = &'r Remnant>, host: &Arc<HostServices>) -> Self {
-        Self::of_records(remnants.filter_map(|remnant| RemnantRecord::new(remnant, host)).collect())
+        let advisor = Advisor::new(host);
+        Self::of_records(remnants.filter_map(|remnant| RemnantRecord::new(remnant, &advisor)).collect())
     }
 
     pub(super) fn of_records(mut records: Vec<RemnantRecord>) -> Self {
@@ -324,15 +378,14 @@ impl RemnantList {
     }
 
     pub fn notes(&self) -> Vec<String> {
-        self.notes_for("mgmt prune")
-    }
-
-    /// For a reader who prunes with this command.
-    pub fn notes_for(&self, command: &str) -> Vec<String> {
-        let remedy = &*format!(
-            "remnants are orphaned resources: review and remove them with `{command}`, or stop tracking \
-             them with `{command} --keep`"
-        );
+        let can_prune =
+            |it: &RemnantRecord| matches!(it.standing, RemnantStanding::Prunable | RemnantStanding::Doubtful);
+        let remedy = if self.left().any(can_prune) {
+            "remnants are orphaned resources: `mgmt prune` removes those that await your confirmation, and \
+             `mgmt prune --keep` stops tracking them"
+        } else {
+            "remnants are orphaned resources: `mgmt prune --keep` leaves them in place and stops tracking them"
+        };
         let taken = "this run prunes nothing, because the agent's graph has the same `prune:` name";
         let more = self.left().next().map(|_| remedy).into_iter().chain(self.is_name_taken.then_some(taken));
         self.lines(false).into_iter().chain(more.map(str::to_owned)).collect()

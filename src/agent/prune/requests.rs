@@ -1,5 +1,6 @@
 //! What `mgmt prune` does to the ledger. It only notes consent: a run makes the removals.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -12,9 +13,10 @@ use mgmt_host::system::paths::{RealPaths, glob, normalize_path};
 use mgmt_resources::things::{Presence, Sign, ThingRole};
 use serde::{Deserialize, Serialize};
 
-use super::decide::{HostView, Remnant, Stay, Verdict, judge};
+use super::advice::Advisor;
+use super::decide::{HostView, Remnant, Stay, Verdict, departed, judge};
 use super::host_view::LocalView;
-use super::ledger::{Consent, Entry, GraphNumber, Ledger};
+use super::ledger::{Consent, GraphNumber, Ledger};
 use super::ledger_file::LedgerFile;
 use super::probes::{ProbeAnswers, Probes, SiteKinds};
 use super::report::{RemnantList, RemnantRecord};
@@ -40,31 +42,39 @@ pub enum PruneStep {
 }
 
 impl PruneRequest {
-    fn consent_to(&self, entry: &Entry) -> Option<Consent> {
+    /// No pattern matches the text of a private file, which could otherwise be guessed letter by letter.
+    fn consent_to(&self, remnant: &Remnant) -> Option<Consent> {
+        let entry = &remnant.entry;
         let (resource, thing) = (entry.resource.0.to_string(), &entry.thing);
+        let own_names = [remnant.shown_name(), entry.name_without_text()];
         let by = |pattern: &String| {
             let path =
                 pattern.starts_with('/').then(|| RealPaths::default().of_entry(&normalize_path(Path::new(pattern))));
             if *pattern == resource
-                || pattern == thing.shown_name()
+                || own_names.contains(pattern)
                 || (path.is_some() && path.as_deref() == thing.path())
             {
                 return Some(Consent::ExactName);
             }
             let is_below = path.zip(thing.file()).is_some_and(|(top, file)| file.starts_with(top));
-            let mut names = [&*resource, &entry.resource.0.name, thing.shown_name()].into_iter();
+            let mut names = [&*resource, &entry.resource.0.name, &own_names[0]].into_iter();
             (is_below || names.any(|name| glob::matches(pattern, name))).then_some(Consent::Pattern)
         };
         let consent =
             if self.patterns.is_empty() { Some(Consent::Pattern) } else { self.patterns.iter().filter_map(by).max() };
-        consent.filter(|_| self.shown.as_ref().is_none_or(|shown| shown.iter().any(|it| it == thing.shown_name())))
+        consent.filter(|_| self.shown.as_ref().is_none_or(|shown| shown.iter().any(|it| own_names.contains(it))))
+    }
+
+    /// The consent to each entry that is meant and has left one of these graphs.
+    fn consents(&self, ledger: &Ledger, graphs: &[GraphNumber], host: &dyn HostView) -> BTreeMap<String, Consent> {
+        let departed = departed(ledger, graphs, host);
+        departed.iter().filter_map(|it| Some((it.name().to_owned(), self.consent_to(it)?))).collect()
     }
 
     /// The remnants that are meant, with the verdicts that they have after the consent.
     fn preview(&self, mut ledger: Ledger, graphs: &[GraphNumber], host: &dyn HostView) -> Vec<Remnant> {
-        for entry in ledger.entries.values_mut().filter(|entry| graphs.iter().any(|it| entry.departure(*it).is_some()))
-        {
-            let Some(consent) = self.consent_to(entry) else { continue };
+        for (name, consent) in self.consents(&ledger, graphs, host) {
+            let Some(entry) = ledger.entries.get_mut(&name) else { continue };
             entry
                 .claims
                 .iter_mut()
@@ -85,14 +95,14 @@ impl PruneRequest {
             }
         }
         let remnants = graphs.iter().flat_map(|graph| judge(&ledger, *graph, unix_ms(), host));
-        remnants.filter(|remnant| self.consent_to(&remnant.entry).is_some()).collect()
+        remnants.filter(|remnant| self.consent_to(remnant).is_some()).collect()
     }
 
     /// Asks the scripts of the remnants that are meant.
     fn probe(&self, ledger: &Ledger, graphs: &[GraphNumber], host: &Arc<HostServices>) -> ProbeAnswers {
+        let consents = self.consents(ledger, graphs, &LocalView::new(host, &Graph::default(), &[]));
         let ask = |graph: &GraphNumber| {
-            let meant =
-                ledger.entries.values().filter(|it| it.departure(*graph).is_some() && self.consent_to(it).is_some());
+            let meant = consents.keys().map(|name| &ledger.entries[name]).filter(|it| it.departure(*graph).is_some());
             Probes::new(meant, (&ledger.graphs[graph].directory, SiteKinds::Untrusted), host).ask()
         };
         graphs.iter().flat_map(ask).collect()
@@ -118,7 +128,7 @@ impl PruneRequest {
     }
 
     fn is_exact_for(&self, remnant: &Remnant) -> bool {
-        self.consent_to(&remnant.entry) == Some(Consent::ExactName)
+        self.consent_to(remnant) == Some(Consent::ExactName)
     }
 
     /// Accepting access ends its warning, so it takes the exact name, as revoking it does.
@@ -129,7 +139,8 @@ impl PruneRequest {
     /// Forgets the remnants that stay only for those which are kept. The next run would prune them otherwise.
     fn keep_needs(&self, ledger: &mut Ledger, graphs: &[GraphNumber], kept: &[Remnant], view: &LocalView<'_>) {
         let mut others: Vec<_> = graphs.iter().flat_map(|graph| judge(ledger, *graph, unix_ms(), view)).collect();
-        let mut unvisited: Vec<_> = kept.iter().map(|it| (it.name().to_owned(), self.is_exact_for(it))).collect();
+        let mut unvisited: Vec<_> =
+            kept.iter().map(|it| (it.entry.name_without_text(), self.is_exact_for(it))).collect();
         while let Some((name, is_exact)) = unvisited.pop() {
             let is_needed = |it: &mut Remnant| {
                 matches!(&it.verdict, Verdict::Stay(Stay::Together(by) | Stay::Linked(by)) if *by == name)
@@ -137,7 +148,7 @@ impl PruneRequest {
             };
             for needed in others.extract_if(.., is_needed) {
                 ledger.entries.entry(needed.name().to_owned()).and_modify(|entry| entry.drop_claim(needed.graph));
-                unvisited.push((needed.entry.thing.name, is_exact));
+                unvisited.push((needed.entry.name_without_text(), is_exact));
             }
         }
     }
@@ -160,7 +171,9 @@ impl PruneRequest {
         let mut unlocked = file.load()?;
         let answers = self.probe(&unlocked, &meant_graphs(&unlocked), host);
         let work = |ledger: &mut Ledger| {
-            let graphs = meant_graphs(ledger);
+            // An earlier release has stored no ordinals.
+            ledger.number_parts();
+            let (graphs, advisor) = (meant_graphs(ledger), Advisor::new(host));
             let mut remnants = self.preview(ledger.clone(), &graphs, &LocalView::new(host, &no_graph, &[]));
             remnants.retain_mut(|remnant| apply_answer(remnant, &answers));
             if self.step == PruneStep::Keep {
@@ -170,7 +183,7 @@ impl PruneRequest {
             remnants.iter().for_each(|remnant| self.note(ledger, remnant));
             let record = |it: &Remnant| {
                 let needs_exact_name = self.needs_exact_name(it, host);
-                Some(RemnantRecord { needs_exact_name, ..RemnantRecord::new(it, host)? })
+                Some(RemnantRecord { needs_exact_name, ..RemnantRecord::new(it, &advisor)? })
             };
             RemnantList::of_records(remnants.iter().filter_map(record).collect()).records
         };

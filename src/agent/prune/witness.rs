@@ -16,7 +16,7 @@ use mgmt_host::HostServices;
 use mgmt_host::system::files::FileStamp;
 use mgmt_host::system::paths::remote_mounts;
 use mgmt_resources::kind::FilePart;
-use mgmt_resources::remnants::{presence, presence_before};
+use mgmt_resources::remnants::{file_stamp, presence, presence_before};
 use mgmt_resources::things::{Presence, PruneRule, Sign, Thing, ThingRole};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
@@ -135,7 +135,10 @@ impl Watched {
                 self.making = Making::Awaited;
                 return true;
             }
-            Making::Awaited => note(Sighting::Origin(Origin::Found)),
+            Making::Awaited => {
+                note(Sighting::Origin(Origin::Found));
+                file_stamp(&self.thing).map(Sighting::Original).into_iter().for_each(&mut note);
+            }
             Making::Begun => note(Sighting::Origin(Origin::Made)),
             Making::Decided => {}
         }
@@ -169,6 +172,7 @@ impl Gate for Witness {
             let Some(sighting) = watched.before_repair(drift, &host).map(Sighting::Origin) else { continue };
             let Thing { name, sign, rule, .. } = &watched.thing;
             sightings.push((name.clone(), sighting));
+            sightings.extend(file_stamp(&watched.thing).map(|stamp| (name.clone(), Sighting::Original(stamp))));
             // After a crash, the result of this repair would tell another origin.
             if (*sign != Sign::Unseen || *rule == PruneRule::IfMade)
                 && let Err(failure) = self.file.change_part(|open| open.note(&[(name.clone(), sighting)]))

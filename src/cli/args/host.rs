@@ -178,7 +178,7 @@ pub struct ResumeArgs {
 #[derive(Debug, ArgGroup)]
 #[command(after_help = "A remnant (orphaned resource) was removed from the graph but is still on the host. \
     This command lists the remnants and, after confirmation, removes those created by mgmt, as well as \
-    SSH keys and group memberships. A pre-existing or modified file is removed only if you give its exact name. \
+    SSH keys and group memberships. A pre-existing, modified or used file is removed only if you give its exact name. \
     For other remnants, such as packages and databases, the list says what to do.\n\n\
     With `prune: NAME` at the top of a site's graph, mgmt prunes automatically, and only remnants that need \
     confirmation wait for this command.\n\n\

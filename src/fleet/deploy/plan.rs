@@ -60,7 +60,7 @@ pub fn show_running(
         }
     }
     remnants.into_iter().try_for_each(|(names, hosts)| {
-        console.line(&format!("remnants on {} (remove with `mgmt on HOSTS -- prune`): {names}", some_of(hosts)))
+        console.line(&format!("remnants on {} (review with `mgmt on HOSTS -- prune`): {names}", some_of(hosts)))
     })
 }
 
@@ -214,7 +214,7 @@ impl FleetPlan {
                 .into_iter()
                 .for_each(|names| groups.entry(names).or_default().push(host));
         }
-        let remedy = "  to review and remove these remnants afterwards, run `mgmt on HOSTS -- prune`";
+        let remedy = "  to review these remnants afterwards, run `mgmt on HOSTS -- prune`";
         let remedy = (!groups.is_empty()).then(|| remedy.to_owned());
         let lines = groups
             .into_iter()

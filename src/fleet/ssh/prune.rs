@@ -10,6 +10,7 @@ use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::json::to_json;
 use serde::Serialize;
 
+use crate::advice::ssh_form;
 use crate::console::Console;
 use crate::options::{PruneChoice, SshChoiceArgs};
 use crate::parallel::in_parallel;
@@ -78,12 +79,16 @@ impl SshHosts {
 impl PrunedHosts for SshHosts {
     fn list(&mut self, patterns: &[String]) -> Result<PruneAnswers, Failure> {
         let request = worker_request(PruneRequest::listing(patterns));
-        Ok(self.ask_all(|host| match &host.survey.agent {
+        let mut answers = self.ask_all(|host| match &host.survey.agent {
             Some(agent) if agent.version.starts_with(RELEASE_WITHOUT_LEDGER) => {
                 Err(SetbackKind::Refused.because(TOO_OLD_TO_PRUNE))
             }
             _ => host.worker.ask(&request),
-        }))
+        });
+        for remnant in answers.values_mut().flat_map(|answer| &mut answer.remnants) {
+            remnant.text = ssh_form(&remnant.text);
+        }
+        Ok(answers)
     }
 
     fn prune(&mut self, shown: &PruneAnswers, choice: &PruneChoice) -> Result<PruneAnswers, Failure> {

@@ -18,6 +18,7 @@ use mgmt_site::host_choice::HostLabels;
 use serde::Serialize;
 use serde_json::Value;
 
+use crate::advice::{remote_form, ssh_form};
 use crate::console::{Console, PlanRow};
 use crate::options::SshChoiceArgs;
 use crate::parallel::in_parallel;
@@ -184,9 +185,10 @@ fn plan_host(
 
 /// The warnings and notes about remnants, each with its title.
 fn remarks(list: &RemnantList, host: &Survey) -> Vec<(&'static str, String)> {
-    let command = if host.enrolled_site().is_some() { "mgmt on HOSTS -- prune" } else { "mgmt prune --ssh HOSTS" };
-    let notes = list.notes_for(command).into_iter().map(|text| ("note", text));
-    list.warnings().into_iter().map(|text| ("warning", text)).chain(notes).collect()
+    let for_operator =
+        |text: &str| if host.enrolled_site().is_some() { remote_form(text, &[]) } else { ssh_form(text) };
+    let notes = list.notes().into_iter().map(|text| ("note", for_operator(&text)));
+    list.warnings().into_iter().map(|text| ("warning", for_operator(&text))).chain(notes).collect()
 }
 
 impl SshRun {

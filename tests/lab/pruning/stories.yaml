@@ -121,6 +121,17 @@ access:
     apply 'file: [{path: /etc/sudoers.d/carl, content: "carl ALL=NOPASSWD: ALL\n", mode: "0440"}]'
     echo '# edited' >>/etc/sudoers.d/carl; apply ''
     says 0 'no longer declared.pruned: 1 of 1' mgmt prune /etc/sudoers.d/carl --yes
+  the advice for the main files of sudo and sshd never deletes them: |
+    bob_by_hand 0; echo 'carl ALL=NOPASSWD: ALL' >/etc/sudoers.d/carl
+    cp /etc/sudoers /srv/sudoers; cp /etc/ssh/sshd_config /srv/original
+    { cat /srv/original; echo 'PermitTunnel yes'; } >/srv/sshd_config
+    apply 'file: [{path: /etc/sudoers, source: /srv/sudoers}, {path: /etc/ssh/sshd_config, source: /srv/sshd_config},
+      {path: /etc/sudoers.d/carl, content: "carl ALL=NOPASSWD: /bin/true\n"}]'
+    apply ''
+    prints 'prune /etc/sudoers.d/carl' sh -c 'mgmt prune | grep -o "prune /[a-z./_]*"'
+    says 0 'existed before mgmt managed it, and it belongs to the package sudo' mgmt prune /etc/sudoers
+    mgmt $(mgmt prune | grep -o 'undo /etc/ssh/[^`]*') --yes
+    cmp /etc/ssh/sshd_config /srv/original
   a crontab with a secret is never backed up: |
     secret='{name: secret, crontab: true, schedule: 0 1 * * *, cmd: echo hunter2, sensitive: true}'
     apply "cron: [$secret, {name: other, crontab: true, schedule: 0 2 * * *, cmd: 'true'}]"; apply "cron: [$secret]"

@@ -51,6 +51,82 @@ $ m prune $PWD/a $PWD/b --yes; test ! -e a; test ! -e b; m prune --keep --yes; t
 =
 !> remnant
 
+# the note for a pre-existing file offers the original, and never its removal
+$ echo original >a; touch -d 2020-01-01 a; touch b; mkdir d; ln -s b l
+= {path: a, content: one}, {path: b, mode: '0600'}, {path: d/, state: exists}, {path: l, content: x, force: true}
+= {path: a, content: two}, {path: b, mode: '0600'}, {path: d/, state: exists}, {path: l, content: x, force: true}
+=
+> run `mgmt prune --keep HERE/a`. To restore the original, run `mgmt undo HERE/a --to 2
+> run `mgmt prune --keep HERE/b`
+> run `mgmt prune --keep HERE/d`
+!> mgmt undo HERE/b
+!> remove
+$ m prune | grep -o 'undo [^`]*' | while read -r advice; do m $advice --yes; done; test "$(cat a)" = original; test -L l
+=
+!> mgmt undo
+
+# a later version is not offered as the original
+$ echo original >a
+= {path: a, content: one}
+$ m undo HERE/a --forget --yes
+= {path: a, content: two}
+=
+> mgmt prune --keep
+!> mgmt undo
+
+# the original may arrive during the run
+= {path: a, content: x, after: ['exec[e]']}; exec: [{name: e, cmd: touch HERE/a}]
+=
+> To restore the original
+
+# the prompt for a pre-existing file says so, and has its package
+$ mkdir -p ROOT/var/lib/dpkg/info ROOT/var/lib/ucf; touch a b
+$ cd ROOT/var/lib; printf 'HERE/a\nHERE/c\n' >dpkg/info/web:amd64.list; printf 'ssh \t HERE/b\n' >ucf/registry
+= a, b, c, d
+$ echo edited | tee -a c d
+=
+> To remove it, run `mgmt prune HERE/d`
+!> `mgmt prune HERE/c`
+$ m prune HERE/a HERE/b HERE/c --yes; test ! -e a; test ! -e b; test ! -e c
+> a]: it is no longer declared, but it existed before mgmt managed it, and it belongs to the package web
+> b]: it is no longer declared, but it existed before mgmt managed it, and it belongs to the package ssh
+> c]: it is no longer declared, but it belongs to the package web
+
+# a line in a private file is never identified by its text
+$ mkdir -m 700 closed; touch f g h closed/f; chmod 600 f; chmod 644 g h closed/f
+= ; line: [{name: a, path: f, line: hunter1, notify: ['exec[e]']}, {name: b, path: closed/f, line: hunter2}, {name: c, path: g, line: hunter3}, {name: d, path: h, line: hunter4}], exec: [{name: e, cmd: 'true'}]
+: {path: g, mode: '0600'}; line: [{name: a, path: f, line: hunter5}, {name: b, path: closed/f, line: hunter6}, {name: s, path: h, line: x, sensitive: true}]
+$ m plan graph.yaml; m plan graph.yaml --json; m apply graph.yaml; m prune; ! grep -r hunter state/*/history
+> - line[the part line[a] in HERE/f]: would be removed
+> the part line[c] in HERE/g is no longer declared
+> the removal of a part of HERE/f
+!> hunter
+$ test "$(cat f closed/f g h | xargs)" = 'hunter5 hunter6 x'
+
+# private lines of one resource are told apart, and keep their names
+$ install -m 600 /dev/null f
+~ ; line: [{name: a, path: f, line: hunter3}]
+~ ; line: [{name: a, path: f, line: hunter1}]
+~ ; line: [{name: a, path: f, line: hunter2}]
+~
+> the part line[a] in HERE/f (2), at line 2, is kept
+!> hunter
+$ m prune '*hunter*' && exit 9; m prune 'the part line[a] in HERE/f' --yes; m prune 'the part line[a] in HERE/f (2)' --yes
+!> is still present
+$ test "$(cat f)" = hunter2; m prune --keep --yes --json; ! grep -r hunter state/*/history
+!> hunter
+
+# a private line that keeps a file, or that a check rejects, is not quoted
+$ echo 'hunter2 HERE/a' >f; chmod 600 f
+= a; line: [{name: l, path: f, line: hunter2 HERE/a}]
+=
+> the part line[l] in HERE/f is kept and may need it
+!> hunter
+: ; line: [{name: m, path: f, line: key=hunter3, check: "sh -c 'echo bad line; cat %; false'"}]
+$ ! m apply graph.yaml
+> bad line; *** ***; key=***
+!> hunter
+
 # a sensitive file is pruned without a copy, and the plan says so
 = {path: a, content: hunter2, sensitive: true}, {path: b, content: hunter2, sensitive: true, replace: false}
 :
@@ -149,7 +225,8 @@ $ test "$(xargs <f)" = 'Port 2 found'; test ! -e new; test "$(cat i)" = '[s]'
 $ printf '#Port 22\nMode 1\n' >f
 = ; line: [{name: a, path: f, line: Port 2, match: '^#?Port'}, {name: b, path: f, line: Mode 2, starts: Mode}]
 =
-> To remove it, run `mgmt prune 'line[b]'`
+> run `mgmt prune --keep 'line[b]'`
+!> To remove it
 $ test "$(cat f)" = 'Mode 2'; m prune 'line[b]' --yes; test ! -s f
 
 # a line stays created by mgmt when its selector changes, with or without its value
@@ -173,7 +250,7 @@ $ ! m apply graph.yaml
 = ; line: [{name: g, path: g, line: Mode 3, starts: Mode}, {name: h, path: h, line: Port 3, starts: Port}]
 $ test ! -s f; test "$(cat g)" = 'Mode 3'
 =
-> To remove it, run `mgmt prune 'line[h]'`
+> run `mgmt prune --keep 'line[h]'`
 $ test ! -s g; test "$(cat h)" = 'Port 3'
 
 # a renamed block keeps its position, and is never there twice
@@ -266,6 +343,21 @@ $ printf '# HERE/d\nHERE/d2\n' >>ROOT/etc/app.conf; echo HERE/e >ROOT/etc/other
 !> secret
 $ test "$(ls ? | xargs)" = 'a b c e'; m prune --yes; m prune HERE/a --yes; rm ROOT/etc/other; m apply graph.yaml
 $ test "$(ls ? | xargs)" = 'b c'
+
+# a plain `mgmt prune` keeps a used file, also without `prune:`
+$ mkdir ROOT/etc ROOT/opt; echo '//nas/a /a cifs credentials=HERE/a' >ROOT/opt/mounts; ln -s ../opt/mounts ROOT/etc/fstab
+~ a, b
+~
+$ m prune --yes; test -e a; test ! -e b
+> opt/mounts uses it
+!> To remove it
+
+# nothing is pruned while a file is too large to search
+$ mkdir ROOT/etc; seq 1000 >ROOT/etc/large; truncate -s 65M ROOT/etc/large
+= a
+=
+> etc is too large to search
+$ test -e a; rm ROOT/etc/large; m apply graph.yaml; test ! -e a
 
 # a reference that goes in the same change keeps nothing, unless that change fails
 $ mkdir ROOT/etc; touch ROOT/etc/lines
@@ -422,8 +514,8 @@ fn run_story(story: &str) {
                 output = shell("m apply graph.yaml");
             }
             ("$", command) => output = shell(command),
-            (">", text) => assert_has(&output, &[text]),
-            ("!>", text) => assert!(!output.contains(text), "{output}"),
+            (">", text) => assert_has(&output, &[&with_paths(text, &site)]),
+            ("!>", text) => assert!(!output.contains(&with_paths(text, &site)), "{output}"),
             _ => panic!("unknown step"),
         }
     }
@@ -530,6 +622,44 @@ fn remaining_access_is_accepted_only_by_its_exact_name() {
     site.ends(1, "status --check");
     site.ok("prune file[bob] --keep --yes");
     site.ok("status --check");
+}
+
+#[test]
+fn a_pre_existing_key_file_may_be_removed_unless_a_package_owns_it() {
+    let (site, [anna, bob]) = site_with_key_files();
+    let machine = tempfile::tempdir().unwrap();
+    let variables = format!("{}={} {MACHINE_ROOT}={:?}", SHORT_WAITS.0, SHORT_WAITS.1, machine.path());
+    let apply = || site.shell(&format!("{variables} {:?} apply graph.yaml --prefix $PWD/state 2>&1", *MGMT));
+    site.shell("mkdir bob; touch bob/authorized_keys");
+    for files in [format!("{anna}, {bob}"), anna] {
+        write_graph(&site, "prune: site", &files);
+        apply();
+    }
+    assert_has(&apply(), &["still grants access", "To remove it, run", "mgmt prune --keep"]);
+    let lists = machine.path().join("var/lib/dpkg/info");
+    std::fs::create_dir_all(&lists).unwrap();
+    std::fs::write(lists.join("keys.list"), site.path("bob/authorized_keys").to_str().unwrap()).unwrap();
+    let output = apply();
+    assert!(output.contains("To revoke the access, edit the file") && !output.contains("To remove it"), "{output}");
+}
+
+#[test]
+fn private_lines_in_a_ledger_of_an_earlier_release_are_not_quoted() {
+    let site = site("");
+    site.shell("install -m 600 /dev/null f");
+    for line in ["hunter1", "hunter2"] {
+        write_graph(&site, "", &format!("; line: [{{name: a, path: f, line: {line}}}]"));
+        site.ok("apply graph.yaml");
+    }
+    write_graph(&site, "", "");
+    site.ok("apply graph.yaml");
+    // An unknown field is ignored, and the lengths in the ledger stay valid.
+    site.shell("ledger=$(find . -name ledger); grep -q ordinal $ledger; sed -i s/ordinal/unknown/g $ledger");
+    let output = site.ok("prune");
+    assert_has(&output, &["f, at line 1, is", "f (2), at line 2, is"]);
+    assert!(!output.contains("hunter"), "{output}");
+    assert_has(&site.ok("prune *(2) --yes"), &["pruned: 1 of 1"]);
+    assert_eq!(site.read("f"), "hunter1\n");
 }
 
 #[test]

@@ -166,6 +166,13 @@ impl FileStamp {
     }
 }
 
+/// Whether every user can reach and read as much of the path as exists.
+pub fn is_world_readable(path: &Path) -> bool {
+    let Some(real) = path.ancestors().find_map(|ancestor| ancestor.canonicalize().ok()) else { return false };
+    real.ancestors()
+        .all(|step| step.metadata().is_ok_and(|it| it.mode() & if it.is_dir() { 0o001 } else { 0o004 } != 0))
+}
+
 /// The contents of a regular file; `None` if it is missing.
 ///
 /// # Errors
@@ -195,6 +202,17 @@ mod tests {
 
     fn replace(path: &Path, text: &str) -> io::Result<File> {
         replace_file(path, 0o600, Durability::Durable, |file| file.write_all(text.as_bytes()))
+    }
+
+    #[test]
+    fn a_file_in_a_closed_directory_is_not_world_readable() {
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("file");
+        fs::write(&file, "").unwrap();
+        fs::set_permissions(&file, fs::Permissions::from_mode(0o644)).unwrap();
+        fs::set_permissions(directory.path(), fs::Permissions::from_mode(0o750)).unwrap();
+        assert!(!is_world_readable(&file) && !is_world_readable(&directory.path().join("new/file")));
+        assert!(is_world_readable(Path::new("/etc/passwd")) && is_world_readable(Path::new("/etc/new/file")));
     }
 
     #[test]

@@ -248,12 +248,15 @@ impl Packages {
         self.work.on(paths).await
     }
 
-    /// Those of these paths, which have resolved parents, that belong to a package. Blocks.
+    /// The package of each of these paths that belongs to one. The paths have resolved parents. Blocks.
     ///
     /// # Errors
     /// The database cannot be read.
-    pub fn shipped_among(&self, paths: &[&Path]) -> std::io::Result<Vec<std::path::PathBuf>> {
-        if paths.is_empty() { Ok(Vec::new()) } else { backend::ownership::shipped_among(&self.machine, paths) }
+    pub fn owners_of(
+        &self,
+        paths: &[&Path],
+    ) -> std::io::Result<std::collections::BTreeMap<std::path::PathBuf, String>> {
+        if paths.is_empty() { Ok([].into()) } else { backend::ownership::owners_of(&self.machine, paths) }
     }
 
     /// False only if dpkg's lists show that a package is not installed.

@@ -4,6 +4,9 @@ use std::path::Path;
 
 use mgmt_engine::redaction::blank_secrets;
 use mgmt_engine::resource::{Fault, StopSignal};
+use mgmt_host::system::blocking::run_blocking;
+use mgmt_host::system::files::{is_world_readable, read_regular};
+use mgmt_host::system::lines::comments::is_comment;
 use mgmt_host::system::tools::{Tool, format_status};
 
 use crate::kind::{ParamInfo, ParamProblem, ParamType, Params, field};
@@ -27,10 +30,18 @@ pub(crate) const SERVICE_CHECK: ParamInfo = field(
 
 /// Characters of the command's output that a failure shows.
 const SHOWN_CHARS_MAX: usize = 1000;
+/// Hiding shorter words would garble line numbers and ordinary prose.
+const HIDDEN_WORD_BYTES_MIN: usize = 4;
+/// No part is managed in a larger file.
+const PRIVATE_FILE_BYTES_MAX: u64 = 64 << 20;
 
 /// A program with its arguments.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct CheckCommand(Box<[String]>);
+pub(crate) struct CheckCommand {
+    words: Box<[String]>,
+    /// Whether the resource manages a part of its file. A failure then quotes nothing from a private file.
+    is_for_part: bool,
+}
 
 impl CheckCommand {
     /// Takes the parameter.
@@ -48,13 +59,18 @@ impl CheckCommand {
                 "has no %, so it would not check the new file: write % for the new file's path, or put `check` on \
                  the svc"
             }
-            Some(words) => return Ok(Some(Self(words.into()))),
+            Some(words) => return Ok(Some(Self { words: words.into(), is_for_part: false })),
         };
         Err(vec![ParamProblem::new("check", problem)])
     }
 
+    pub(crate) fn for_part(self) -> Self {
+        Self { is_for_part: true, ..self }
+    }
+
     /// Runs it. For a file, `paths` are those of the new version and of the file itself.
     pub(crate) async fn run(&self, paths: Option<(&Path, &Path)>, stop: &StopSignal) -> Result<(), Fault> {
+        let private_file = paths.filter(|(_, own)| self.is_for_part && !is_world_readable(own)).map(|(new, _)| new);
         let paths = paths.map(|(new, own)| (new.to_string_lossy(), own.to_string_lossy()));
         let fill_in = |word: &String| match &paths {
             Some((new, _)) => {
@@ -62,7 +78,7 @@ impl CheckCommand {
             }
             None => word.clone(),
         };
-        let tool = Tool::new(self.0[0].clone()).args(self.0[1..].iter().map(fill_in)).stopped_by(stop);
+        let tool = Tool::new(self.words[0].clone()).args(self.words[1..].iter().map(fill_in)).stopped_by(stop);
         let output =
             tool.run().await.map_err(|fault| fault.clone().with_message(format!("check: {fault}")).untouched())?;
         if output.status.success() {
@@ -72,14 +88,38 @@ impl CheckCommand {
         let mut words: String = lines.flat_map(|line| ["; ", line]).collect::<String>().replacen(';', ":", 1);
         let mut kept = "the unit was not changed, and may not survive a restart or reboot";
         if let Some((new, own)) = &paths {
-            (words, kept) = (words.replace(&**new, own), "the file was not changed");
+            let pieces = words.split(&**new).map(str::to_owned).collect();
+            let pieces = match private_file {
+                Some(file) => without_words_of(file, pieces).await?,
+                None => pieces,
+            };
+            (words, kept) = (pieces.join(own), "the file was not changed");
         }
         let words: String = blank_secrets(&words).chars().take(SHOWN_CHARS_MAX).collect();
         Err(Fault::new(format!(
             "the check failed, so {kept}: {} ended with {}{words}",
-            self.0[0],
+            self.words[0],
             format_status(output.status)
         ))
         .untouched())
     }
+}
+
+/// Hides each word of the file's active lines in these texts. Validators often quote the line that they reject.
+async fn without_words_of(file: &Path, texts: Vec<String>) -> Result<Vec<String>, Fault> {
+    let file = file.to_owned();
+    let hide = move || {
+        let Ok(Some(contents)) = read_regular(&file, PRIVATE_FILE_BYTES_MAX) else {
+            return vec!["; its output is hidden, because the file is private".to_owned()];
+        };
+        let contents = String::from_utf8_lossy(&contents);
+        let lines = contents.lines().filter(|line| !is_comment(line.as_bytes()));
+        let words = lines.flat_map(|line| line.split(|sign: char| sign.is_whitespace() || "=:,;'\"()".contains(sign)));
+        let mut words = Vec::from_iter(words.filter(|word| word.len() >= HIDDEN_WORD_BYTES_MIN));
+        // A word may contain a shorter one.
+        words.sort_unstable_by_key(|word| (std::cmp::Reverse(word.len()), *word));
+        words.dedup();
+        texts.into_iter().map(|text| words.iter().fold(text, |text, word| text.replace(word, "***"))).collect()
+    };
+    run_blocking(hide).await.map_err(Fault::untouched)
 }

@@ -20,6 +20,7 @@ use std::sync::{Arc, OnceLock};
 
 use mgmt_engine::resource::BoxedFuture;
 use mgmt_host::system::blocking::run_blocking;
+use mgmt_host::system::files::is_world_readable;
 use mgmt_host::system::lines::change::TextChange;
 use mgmt_host::system::paths::normalize_path;
 use mgmt_host::system::paths::remote_mounts;
@@ -163,6 +164,12 @@ impl resource::Drift for PartDrift {
         Some(&self.file_drift)
     }
 
+    fn content_change(&self) -> Option<resource::ContentChange> {
+        let change = self.file_drift.content_change()?;
+        let hidden = change.hidden || !is_world_readable(&self.file_drift.desired.path);
+        Some(resource::ContentChange { hidden, ..change })
+    }
+
     fn package_overlap(&self) -> PackageOverlap {
         self.overlap
     }
@@ -212,7 +219,7 @@ impl<E: FileEdit> PartlyManagedFile<E> {
 
     /// Lets a command accept or refuse each new version.
     pub(crate) fn with_check(mut self, check: Option<CheckCommand>) -> Self {
-        Arc::make_mut(&mut self.file.desired).check = check;
+        Arc::make_mut(&mut self.file.desired).check = check.map(CheckCommand::for_part);
         self
     }
 

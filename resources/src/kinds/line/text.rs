@@ -24,8 +24,6 @@ pub(super) struct PartEdit {
     pub(super) append: bool,
     /// Whether a missing file is created.
     pub(super) create: bool,
-    /// Whether lines are hidden in messages.
-    pub(super) sensitive: bool,
     /// The same block under its previous name. A missing block takes its position.
     pub(super) former: OnceLock<FormerBlock>,
 }
@@ -280,10 +278,9 @@ impl PartEdit {
                 Ok(self.find_place(lines, text).unwrap_or(lines.count()))
             }
             InsertPosition::Below(text) | InsertPosition::After(text) => {
-                self.find_place(lines, text).map(|number| number + 1).ok_or_else(|| {
-                    let text = if self.sensitive { "(hidden)" } else { text };
-                    Fault::new(format!("cannot add the text: the file has no line '{text}' to insert it below"))
-                })
+                // The file may be private, so the message does not quote the line.
+                let missing = || Fault::new("cannot add the text: the file does not contain the line given in `below`");
+                self.find_place(lines, text).map(|number| number + 1).ok_or_else(missing)
             }
         }
     }
@@ -326,7 +323,6 @@ mod tests {
             position: InsertPosition::End,
             append: true,
             create: true,
-            sensitive: false,
             former: OnceLock::new(),
         }
     }
@@ -431,8 +427,8 @@ mod tests {
         assert_eq!((edited(&former, "z\nb\n"), edited(&former, "a\nz\n")), ("=".into(), "a\nb\nz\n".into()));
         assert_eq!(edited(&after("[s]"), "[s] x\n[s]\n"), "[s] x\n[s]\nb\n", "an equal line comes first");
         assert_eq!(edited(&after("z"), "z\na\nb\n"), "=", "an existing line is not moved");
-        let hidden = PartEdit { sensitive: true, ..after("y") };
-        assert_eq!(edited(&hidden, "z\n"), "cannot add the text: the file has no line '(hidden)' to insert it below");
+        let fault = edited(&after("y"), "z\n");
+        assert_eq!(fault, "cannot add the text: the file does not contain the line given in `below`");
     }
 
     #[test]

@@ -1,8 +1,9 @@
 //! The inputs and the results of the decision.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
+use mgmt_host::system::files::FileStamp;
 use mgmt_resources::remnants::LineTakeover;
 use mgmt_resources::things::{Presence, Sign, Thing};
 use serde::{Deserialize, Serialize};
@@ -145,8 +146,14 @@ pub(in crate::prune) trait HostView {
     fn unit_files(&self, unit: &str) -> Vec<PathBuf>;
     /// The active or enabled units that need a file.
     fn units_of(&self, file: &Path) -> Vec<String>;
-    /// Those of these paths that belong to a package.
-    fn shipped(&self, paths: &[&Path]) -> Vec<PathBuf>;
+    /// The package of each of these paths that belongs to one. `None` if the host cannot tell.
+    fn package_owners(&self, paths: &[&Path]) -> Option<BTreeMap<PathBuf, String>>;
+    /// That of the file or link which is now at the path of a thing.
+    fn file_stamp(&self, thing: &Thing) -> Option<FileStamp>;
+    /// The path with resolved parents.
+    fn real_path(&self, path: &Path) -> PathBuf;
+    /// Whether every user can read this file, both now and with the modes of the new graph.
+    fn is_public(&self, file: &Path) -> bool;
     /// Whether a file or line of sudo may apply to this account, or to this `%group`.
     fn gives_sudo(&self, rule: &Thing, account: &str) -> bool;
     /// The absolute paths in the text of a thing, and the last parts of its other words. `None` if it cannot be read.
@@ -209,6 +216,14 @@ pub(in crate::prune) enum Stay {
     NoRemoval(String),
 }
 
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(in crate::prune) enum PackageOwner {
+    /// The package database was not consulted, or cannot be read.
+    Unknown,
+    None,
+    Package(String),
+}
+
 #[derive(Debug, Clone)]
 pub(in crate::prune) struct Remnant {
     pub(in crate::prune) graph: GraphNumber,
@@ -220,6 +235,12 @@ pub(in crate::prune) struct Remnant {
     pub(in crate::prune) leaves_primary_group: bool,
     /// The resources that have to succeed before it is removed.
     pub(in crate::prune) waits_for: Vec<StoredId>,
+    /// That of its path.
+    pub(in crate::prune) owner: PackageOwner,
+    /// Whether it is a part whose text anyone on the host can read.
+    pub(in crate::prune) is_public_part: bool,
+    /// Whether it is a part, and its resource has left another one in the same file.
+    pub(in crate::prune) has_siblings: bool,
 }
 
 impl Remnant {
@@ -229,7 +250,22 @@ impl Remnant {
         verdict: Verdict,
         is_under_prune: bool,
     ) -> Self {
-        Self { graph, entry, verdict, is_under_prune, leaves_primary_group: false, waits_for: Vec::new() }
+        Self {
+            graph,
+            entry,
+            verdict,
+            is_under_prune,
+            leaves_primary_group: false,
+            waits_for: Vec::new(),
+            owner: PackageOwner::Unknown,
+            is_public_part: false,
+            has_siblings: false,
+        }
+    }
+
+    /// What plans, events and the history call it. Unlike [`Self::name`], it never quotes a private file.
+    pub(in crate::prune) fn shown_name(&self) -> String {
+        if self.is_public_part { self.entry.thing.shown_name().to_owned() } else { self.entry.name_without_text() }
     }
 
     /// False if only some of its settings were removed from the graph.
@@ -246,6 +282,7 @@ impl Remnant {
         self.entry.departure(self.graph).is_some_and(|it| it.consent == Some(Consent::ExactName))
     }
 
+    /// Its key in the ledger.
     pub(in crate::prune) fn name(&self) -> &str {
         &self.entry.thing.name
     }

@@ -65,8 +65,17 @@ impl HostView for ModelHost {
     fn units_of(&self, _: &Path) -> Vec<String> {
         Vec::new()
     }
-    fn shipped(&self, _: &[&Path]) -> Vec<PathBuf> {
-        Vec::new()
+    fn package_owners(&self, _: &[&Path]) -> Option<BTreeMap<PathBuf, String>> {
+        Some(BTreeMap::new())
+    }
+    fn file_stamp(&self, _: &Thing) -> Option<FileStamp> {
+        None
+    }
+    fn real_path(&self, path: &Path) -> PathBuf {
+        path.to_owned()
+    }
+    fn is_public(&self, _: &Path) -> bool {
+        false
     }
     fn gives_sudo(&self, rule: &Thing, account: &str) -> bool {
         rule.name.strip_prefix("/etc/sudoers.d/") == Some(account)

@@ -7,7 +7,7 @@ use mgmt_host::system::paths::normalize_path;
 use mgmt_resources::things::{Presence, PruneRule, Sign, Thing, ThingRole};
 
 use super::host_users::HostUsers;
-use super::model::{HostView, Remnant, Stay, Verdict, is_sudo_rule, is_unit_template};
+use super::model::{HostView, PackageOwner, Remnant, Stay, Verdict, is_sudo_rule, is_unit_template};
 use crate::prune::ledger::{Consent, Departure, Doubt, Entry, GraphNumber, Ledger, Origin, Usage};
 use crate::service::index::StoredId;
 
@@ -28,11 +28,8 @@ pub(in crate::prune) fn judge(ledger: &Ledger, graph: GraphNumber, now_ms: u64, 
         Some(Remnant::new(graph, entry.clone(), verdict, is_under_prune))
     };
     let mut remnants: Vec<_> = ledger.entries.values().filter_map(remnant).collect();
-    let unnamed = remnants.iter().filter(|it| it.verdict == Verdict::Prune && !it.is_named());
-    let shipped = host.shipped(&unnamed.filter_map(|it| it.entry.thing.path()).collect::<Vec<_>>());
-    for remnant in remnants.iter_mut().filter(|it| shipped.iter().any(|path| path.as_os_str() == it.name())) {
-        remnant.verdict = Verdict::Stay(Stay::Shipped);
-    }
+    mark_packaged(&mut remnants, host);
+    mark_parts(&mut remnants, ledger, host);
     let (units, users) = (KnownUnits::new(ledger, host), HostUsers::search(ledger, graph, &remnants, host));
     // This comes before the doubts too, so that only what consent would remove is doubtful.
     keep_together(&mut remnants, &units, &users, host);
@@ -62,6 +59,61 @@ pub(in crate::prune) fn judge(ledger: &Ledger, graph: GraphNumber, now_ms: u64, 
         mark_primary_groups(&mut remnants);
     }
     remnants
+}
+
+/// The entries that have left one of these graphs, with their names but without verdicts.
+pub(in crate::prune) fn departed(ledger: &Ledger, graphs: &[GraphNumber], host: &dyn HostView) -> Vec<Remnant> {
+    let remnant = |entry: &Entry| {
+        let graph = graphs.iter().find(|graph| entry.departure(**graph).is_some())?;
+        Some(Remnant::new(*graph, entry.clone(), Verdict::Silent, false))
+    };
+    let mut remnants: Vec<_> = ledger.entries.values().filter_map(remnant).collect();
+    mark_parts(&mut remnants, ledger, host);
+    remnants
+}
+
+/// Finds the packages of the paths whose removal could be made or recommended. Only an exact name removes those.
+fn mark_packaged(remnants: &mut [Remnant], host: &dyn HostView) {
+    let may_go = |it: &&mut Remnant| {
+        let thing = &it.entry.thing;
+        thing.path().is_some()
+            && match it.verdict {
+                Verdict::Prune => true,
+                Verdict::Stay(Stay::Rule | Stay::Found | Stay::Changed | Stay::BeforeUpgrade | Stay::Sensitive) => {
+                    it.entry.origin == Origin::Made || host.grants_access(thing)
+                }
+                _ => false,
+            }
+    };
+    let candidates = Vec::from_iter(remnants.iter_mut().filter(may_go));
+    let mut owners = host.package_owners(&Vec::from_iter(candidates.iter().map(|it| Path::new(it.name()))));
+    for remnant in candidates {
+        remnant.owner = match &mut owners {
+            Some(owners) => owners.remove(Path::new(remnant.name())).map_or(PackageOwner::None, PackageOwner::Package),
+            None => PackageOwner::Unknown,
+        };
+        if remnant.owner != PackageOwner::None && remnant.verdict == Verdict::Prune && !remnant.is_named() {
+            remnant.verdict = Verdict::Stay(Stay::Shipped);
+        }
+    }
+}
+
+/// Decides how each part is named. As for diffs, one sensitive resource makes its whole file private.
+fn mark_parts(remnants: &mut [Remnant], ledger: &Ledger, host: &dyn HostView) {
+    let parts = Vec::from_iter(remnants.iter_mut().filter(|it| it.entry.thing.file_of_part().is_some()));
+    if parts.is_empty() {
+        return;
+    }
+    let secret_files = ledger.entries.values().flat_map(Entry::files_with_secret);
+    let mut is_public: BTreeMap<_, _> = secret_files.map(|file| (host.real_path(file), false)).collect();
+    let mut counts = BTreeMap::<_, usize>::new();
+    parts.iter().for_each(|part| *counts.entry(part.entry.unnumbered_name()).or_default() += 1);
+    for part in parts {
+        part.has_siblings = counts[&part.entry.unnumbered_name()] > 1;
+        if let Some(file) = part.entry.thing.sign.edited_file().filter(|_| !part.entry.is_sensitive) {
+            part.is_public_part = *is_public.entry(file.to_owned()).or_insert_with(|| host.is_public(file));
+        }
+    }
 }
 
 /// No removal can change a primary group. A login that is a remnant too is pruned, or has its own warning.
@@ -175,12 +227,12 @@ struct Neighbours<'r> {
     /// By their directory or file.
     going_members: BTreeMap<&'r Path, Vec<&'r Thing>>,
     /// The files that stay, by the paths in their texts. A relative one counts for the services that they have notified.
-    staying_mentions: BTreeMap<(Option<&'r StoredId>, std::path::PathBuf), &'r str>,
+    staying_mentions: BTreeMap<(Option<&'r StoredId>, std::path::PathBuf), &'r Entry>,
     directories: BTreeSet<&'r Path>,
     /// For each service that keeps running: a remnant that stays, and may need any other.
-    staying_for: BTreeMap<&'r StoredId, &'r str>,
+    staying_for: BTreeMap<&'r StoredId, &'r Entry>,
     /// The files that stay, by the resources that they came after.
-    staying_after: BTreeMap<&'r StoredId, &'r str>,
+    staying_after: BTreeMap<&'r StoredId, &'r Entry>,
     /// The links that stay, by their targets.
     staying_links: BTreeMap<std::path::PathBuf, &'r str>,
 }
@@ -191,7 +243,7 @@ impl<'r> Neighbours<'r> {
         let mut staying_paths = BTreeMap::new();
         for remnant @ Remnant { entry: Entry { thing, notifies, .. }, verdict, .. } in remnants {
             if matches!((&thing.sign, verdict), (Sign::HiddenLine(..), Verdict::Stay(_))) {
-                all.add_mentions(thing, Vec::new(), host);
+                all.add_mentions(&remnant.entry, Vec::new(), host);
             }
             let Some(file) = thing.file() else { continue };
             all.directories.extend(
@@ -209,9 +261,9 @@ impl<'r> Neighbours<'r> {
                 && !matches!(thing.sign, Sign::Directory | Sign::Container)
                 && remnant.covered_by().is_none()
             {
-                staying_paths.insert(file, &*thing.name);
-                all.add_mentions(thing, notifies.iter().filter(|id| units.contains(id)).collect(), host);
-                all.staying_after.extend(remnant.entry.after.iter().map(|id| (id, &*thing.name)));
+                staying_paths.insert(file, &remnant.entry);
+                all.add_mentions(&remnant.entry, notifies.iter().filter(|id| units.contains(id)).collect(), host);
+                all.staying_after.extend(remnant.entry.after.iter().map(|id| (id, &remnant.entry)));
                 if let Sign::Link(target) = &thing.sign {
                     all.staying_links.insert(normalize_path(&file.with_file_name("").join(target)), &thing.name);
                 }
@@ -229,18 +281,18 @@ impl<'r> Neighbours<'r> {
         all
     }
 
-    fn add_mentions(&mut self, staying: &'r Thing, services: Vec<&'r StoredId>, host: &dyn HostView) {
-        let Some(paths) = host.paths_in(staying) else {
-            return self.staying_for.extend(services.into_iter().map(|id| (id, staying.shown_name())));
+    fn add_mentions(&mut self, staying: &'r Entry, services: Vec<&'r StoredId>, host: &dyn HostView) {
+        let Some(paths) = host.paths_in(&staying.thing) else {
+            return self.staying_for.extend(services.into_iter().map(|id| (id, staying)));
         };
         for path in paths {
             let readers = if path.is_absolute() { vec![None] } else { services.iter().copied().map(Some).collect() };
-            self.staying_mentions.extend(readers.into_iter().map(|id| ((id, path.clone()), staying.shown_name())));
+            self.staying_mentions.extend(readers.into_iter().map(|id| ((id, path.clone()), staying)));
         }
     }
 
     /// The file that stays, and names this path or a directory above it that has left too.
-    fn mentioned_by(&self, path: &Path, notifies: &'r [StoredId]) -> Option<&'r str> {
+    fn mentioned_by(&self, path: &Path, notifies: &'r [StoredId]) -> Option<&'r Entry> {
         let tops = path.ancestors().filter(|it| *it == path || self.directories.contains(it));
         let relative = |top: &Path| Some(Path::new(top.file_name()?).to_owned());
         let mut keys = tops.flat_map(|top| {
@@ -266,7 +318,7 @@ impl<'r> Neighbours<'r> {
             return (!is_own).then_some(Stay::ForeignUnit);
         } else if thing.sign == Sign::Unseen && !remnant.is_named() {
             // The end of a diversion would replace the file that stays.
-            return self.staying_after.get(&remnant.entry.resource).map(|file| Stay::Needed((*file).to_owned()));
+            return self.staying_after.get(&remnant.entry.resource).map(|file| Stay::Needed(file.name_without_text()));
         }
         let file = thing.file()?;
         let members = self.going_members.get(file).map_or(&[][..], Vec::as_slice);
@@ -280,6 +332,6 @@ impl<'r> Neighbours<'r> {
             return Some(Stay::Needed(format!("the unit {unit}")));
         }
         let other = notifies.iter().find_map(|unit| self.staying_for.get(unit).copied());
-        other.or_else(|| self.mentioned_by(file, notifies)).map(|other| Stay::Together(other.to_owned()))
+        other.or_else(|| self.mentioned_by(file, notifies)).map(|other| Stay::Together(other.name_without_text()))
     }
 }

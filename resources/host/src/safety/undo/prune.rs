@@ -10,7 +10,7 @@ use std::time::{Duration, SystemTime};
 
 use mgmt_engine::Clock;
 
-use super::{KeptVersion, UndoStore, VERSION_BYTES_MIN, parse_version, remove_stored};
+use super::{KeptVersion, UndoLimits, UndoStore, VERSION_BYTES_MIN, parse_version, remove_stored};
 use crate::system::files::{if_present, paths_in};
 
 /// The ending of a copy that is not known to be synced.
@@ -50,6 +50,11 @@ impl UndoStore {
         self.prune_while(now, &|| true)
     }
 
+    /// Whether the limits on age and size let this version stay.
+    pub fn retains(&self, version: &KeptVersion, now: SystemTime) -> bool {
+        version.stored.symlink_metadata().is_ok_and(|file| fits_limits(version, &file, self.limits(), now))
+    }
+
     /// Like [`UndoStore::prune`], but leaves the rest to the next call once `has_time` is false. A busy disk needs
     /// milliseconds for each removal.
     ///
@@ -68,9 +73,7 @@ impl UndoStore {
         for version in versions.iter().rev().take_while(|_| has_time()) {
             let Some(file) = if_present(version.stored.symlink_metadata())? else { continue };
             let size = file.len().max(VERSION_BYTES_MIN);
-            let is_old = now.duration_since(version.replaced_at).is_ok_and(|age| age.as_secs() / 86_400 >= limits.days);
-            // A program that had the file open may have written more since.
-            let fits = !is_old && (file.is_dir() || file.len() <= limits.file_size);
+            let fits = fits_limits(version, &file, limits, now);
             total = total.saturating_add(if fits { size } else { 0 });
             if fits && total <= limits.size { kept.push((version, size)) } else { version.forget()? }
         }
@@ -164,6 +167,12 @@ impl KeptVersion {
     fn blocks(&self) -> Option<u64> {
         self.stored.symlink_metadata().ok().map(|file| file.blocks() * 512)
     }
+}
+
+fn fits_limits(version: &KeptVersion, file: &std::fs::Metadata, limits: UndoLimits, now: SystemTime) -> bool {
+    let is_old = now.duration_since(version.replaced_at).is_ok_and(|age| age.as_secs() / 86_400 >= limits.days);
+    // A program that had the file open may have written more since.
+    !is_old && (file.is_dir() || file.len() <= limits.file_size)
 }
 
 /// Leaves out the versions that belong to the floor. `versions` have their sizes, and the newest comes first.

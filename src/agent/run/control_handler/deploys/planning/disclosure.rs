@@ -1,12 +1,12 @@
 //! Decides which diffs leave this host with a plan, and keeps the plan within the limit of an answer.
 
 use std::collections::BTreeSet;
-use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use mgmt_base::json::{json_size, to_json};
 use mgmt_engine::{Graph, Id};
-use mgmt_resources::kinds::file::closed_directory;
+use mgmt_host::system::files::is_world_readable;
+use mgmt_resources::kinds::file::closed_path;
 use serde::Deserialize as _;
 
 use crate::deploy::messages::{FleetAnswer, HOST_ANSWER_BYTES_MAX, HostPlan};
@@ -38,17 +38,9 @@ impl PlanReader {
     }
 }
 
-/// What the modes on disk do not tell yet: the directories that the planned graph closes.
+/// What the modes on disk do not tell yet: the files and directories that the planned graph closes.
 pub(super) fn private_paths(planned: &Graph) -> BTreeSet<PathBuf> {
-    planned.vertices().iter().filter_map(|vertex| closed_directory(&vertex.resource)).map(Path::to_owned).collect()
-}
-
-/// Whether every user can reach and read as much of the path as exists.
-fn is_world_readable(path: &Path) -> bool {
-    let Some(real) = path.ancestors().find_map(|ancestor| ancestor.canonicalize().ok()) else { return false };
-    real.ancestors().all(|step| {
-        step.metadata().is_ok_and(|file| file.permissions().mode() & if file.is_dir() { 0o001 } else { 0o004 } != 0)
-    })
+    planned.vertices().iter().filter_map(|vertex| closed_path(&vertex.resource)).map(Path::to_owned).collect()
 }
 
 /// Every host that is asked sees the signed command, and could repeat it to the others. Such a member gets no diffs.
@@ -134,16 +126,5 @@ mod tests {
     fn another_member_gets_the_plan_without_diffs() {
         let plan = |entry| FleetAnswer::Answer(to_json(HostPlan { entries: Some(vec![entry]), ..HostPlan::default() }));
         assert_eq!(without_diffs(plan(entry(0, 1))), plan(PlanEntry { diff: None, ..entry(0, 1) }));
-    }
-
-    #[test]
-    fn a_file_in_a_closed_directory_is_not_world_readable() {
-        let directory = tempfile::tempdir().unwrap();
-        let file = directory.path().join("file");
-        std::fs::write(&file, "").unwrap();
-        std::fs::set_permissions(&file, std::fs::Permissions::from_mode(0o644)).unwrap();
-        std::fs::set_permissions(directory.path(), std::fs::Permissions::from_mode(0o750)).unwrap();
-        assert!(!is_world_readable(&file) && !is_world_readable(&directory.path().join("new/file")));
-        assert!(is_world_readable(Path::new("/etc/passwd")) && is_world_readable(Path::new("/etc/new/file")));
     }
 }

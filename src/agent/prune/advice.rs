@@ -1,0 +1,116 @@
+//! The commands that a remnant's note recommends.
+//!
+//! Each is safe to run without further thought: a note recommends removal only for what mgmt created, and to revoke
+//! access. It recommends `mgmt undo` only if that restores the file as it was before mgmt managed it.
+
+use std::cell::OnceCell;
+use std::path::Path;
+use std::sync::Arc;
+
+use mgmt_base::time::rfc3339;
+use mgmt_engine::Clock;
+use mgmt_host::HostServices;
+use mgmt_host::safety::undo::KeptVersion;
+use mgmt_host::shell::quoted_if_needed;
+use mgmt_host::system::files::FileStamp;
+use mgmt_host::system::paths::{RealPaths, remote_mounts};
+use mgmt_resources::remnants::access::{is_access_drop_in, is_main_access_file};
+use mgmt_resources::things::{PruneRule, Sign};
+
+use super::decide::{PackageOwner, Remnant};
+use super::ledger::{Doubt, Entry, Origin};
+
+/// Advises on the remnants of one list.
+pub(super) struct Advisor<'h> {
+    pub(super) host: &'h Arc<HostServices>,
+    /// Most lists need none of them.
+    versions: OnceCell<Vec<KeptVersion>>,
+}
+
+/// The shortest argument by which `mgmt prune` finds exactly this remnant.
+pub(super) fn exact_name(remnant: &Remnant) -> String {
+    let Entry { thing, resource, .. } = &remnant.entry;
+    let is_named_by_resource = thing.removal.is_some() && thing.path().is_none() || thing.sign == Sign::Unseen;
+    let name = if remnant.has_siblings {
+        remnant.entry.name_without_text()
+    } else if is_named_by_resource {
+        resource.0.to_string()
+    } else {
+        remnant.shown_name()
+    };
+    quoted_if_needed(&name).to_string()
+}
+
+fn stored_doubt(remnant: &Remnant) -> Option<Doubt> {
+    remnant.entry.departure(remnant.graph)?.doubt
+}
+
+fn may_recommend_removal(remnant: &Remnant, grants_access: bool) -> bool {
+    let Entry { thing, origin, .. } = &remnant.entry;
+    let is_created = *origin == Origin::Made;
+    let revokes = || grants_access && is_access_drop_in(thing) && stored_doubt(remnant) != Some(Doubt::OwnAccess);
+    if let Some(path) = thing.path() {
+        remnant.owner == PackageOwner::None && !is_main_access_file(path) && (is_created || revokes())
+    } else if thing.sign.edited_file().is_some() {
+        is_created || thing.rule == PruneRule::Always || revokes()
+    } else {
+        is_created || thing.grants_access || thing.sign != Sign::Unseen
+    }
+}
+
+impl<'h> Advisor<'h> {
+    pub(super) const fn new(host: &'h Arc<HostServices>) -> Self {
+        Self { host, versions: OnceCell::new() }
+    }
+
+    /// The advice for a remnant that `mgmt prune` removes only by its exact name.
+    pub(super) fn remove_or_keep(&self, remnant: &Remnant, grants_access: bool) -> String {
+        if !may_recommend_removal(remnant, grants_access) {
+            let edit = if grants_access { "To revoke the access, edit the file. " } else { "" };
+            return format!("{edit}{}", self.keep(remnant));
+        }
+        let Entry { thing, origin, .. } = &remnant.entry;
+        // Such a removal may only disable a login.
+        let verb = if thing.grants_access { "revoke" } else { "remove" };
+        let mut advice = format!("To {verb} it, run `mgmt prune {}`", exact_name(remnant));
+        if matches!(stored_doubt(remnant), Some(Doubt::OwnAccess | Doubt::LastAccess)) {
+            advice += ", but first make sure that an administrator can log in without it";
+        }
+        if thing.path().is_some() && *origin != Origin::Made {
+            advice = format!("{advice}. {}", self.keep(remnant));
+        }
+        advice
+    }
+
+    /// The advice for a remnant that should stay.
+    pub(super) fn keep(&self, remnant: &Remnant) -> String {
+        let keep = format!("To keep it and stop tracking it, run `mgmt prune --keep {}`", exact_name(remnant));
+        let Some(original) = self.saved_original(&remnant.entry) else { return keep };
+        let (path, time) = (original.path.to_string_lossy(), rfc3339(original.replaced_at));
+        format!("{keep}. To restore the original, run `mgmt undo {} --to {time}`", quoted_if_needed(&path))
+    }
+
+    /// `None` also if the original is in place.
+    fn saved_original(&self, entry: &Entry) -> Option<&KeptVersion> {
+        let (path, original, store) = (entry.thing.path()?, entry.original?, self.host.safety.undo.as_ref()?);
+        if remote_mounts::is_remote(path) || entry.thing.sign == Sign::Directory || FileStamp::of(path)? == original {
+            return None;
+        }
+        let versions = self.versions.get_or_init(|| {
+            store.versions().unwrap_or_else(|error| {
+                tracing::debug!("cannot look for the originals of remnants: {error}");
+                Vec::new()
+            })
+        });
+        let is_version = |it: &&KeptVersion| {
+            it.path.file_name() == path.file_name() && RealPaths::default().of_entry(&it.path) == path
+        };
+        let version = versions.iter().filter(is_version).rfind(|it| FileStamp::of(&it.stored) == Some(original))?;
+        (store.retains(version, Clock::wall()) && !are_equal_links(path, &version.stored)).then_some(version)
+    }
+}
+
+/// A restored link does not get its former time.
+fn are_equal_links(one: &Path, other: &Path) -> bool {
+    matches!((one.read_link(), other.read_link()), (Ok(one), Ok(other)) if one == other)
+}

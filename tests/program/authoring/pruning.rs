@@ -88,9 +88,9 @@ $ echo edited | tee -a c d
 > To remove it, run `mgmt prune HERE/d`
 !> `mgmt prune HERE/c`
 $ m prune HERE/a HERE/b HERE/c --yes; test ! -e a; test ! -e b; test ! -e c
-> a]: it is no longer declared, but it existed before mgmt managed it, and it belongs to the package web
-> b]: it is no longer declared, but it existed before mgmt managed it, and it belongs to the package ssh
-> c]: it is no longer declared, but it belongs to the package web
+> HERE/a is no longer declared, but it existed before mgmt managed it, and it belongs to the package web
+> HERE/b is no longer declared, but it existed before mgmt managed it, and it belongs to the package ssh
+> HERE/c is no longer declared, but it belongs to the package web
 
 # a line in a private file is never identified by its text
 $ mkdir -m 700 closed; touch f g h closed/f; chmod 600 f; chmod 644 g h closed/f

@@ -359,6 +359,13 @@ $ mkdir ROOT/etc; seq 1000 >ROOT/etc/large; truncate -s 65M ROOT/etc/large
 > etc is too large to search
 $ test -e a; rm ROOT/etc/large; m apply graph.yaml; test ! -e a
 
+# nothing is pruned while a link leads to a disk that is not mounted
+$ mkdir ROOT/etc ROOT/data; echo '/dev/data ROOT/data ext4 defaults 0 0' >ROOT/etc/fstab; ln -s ROOT/data/conf ROOT/etc/conf
+= a
+=
+> data/conf is on a disk that is not mounted
+$ test -e a; rm ROOT/etc/fstab; m apply graph.yaml; test ! -e a
+
 # a reference that goes in the same change keeps nothing, unless that change fails
 $ mkdir ROOT/etc; touch ROOT/etc/lines
 = a, b, c, {path: ROOT/etc/goes, content: HERE/a}, {path: ROOT/etc/stays, content: HERE/b}; line: [{name: l, path: ROOT/etc/lines, line: use HERE/c, starts: use}]

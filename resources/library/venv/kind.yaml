@@ -22,7 +22,8 @@ notes: |
   ## Limits and requirements
 
   Checks need Python 3.8 or later. mgmt never creates or removes an environment in a directory with unrelated files,
-  such as a checkout.
+  such as a checkout. `state: absent` also fails if `bin`, `etc`, `share` or a similar directory has a file that no
+  package installed.
 
   Python and pip run as the environment's owner, even during checks. mgmt refuses a root-owned environment if another
   user can write to it, to `requirements` or to `wheels`, because that user could run code as root.

@@ -92,6 +92,14 @@ cases:
   judge: cat $venv/orders
   prints: '7'
   kept: ls -A $venv /srv/wheels /srv/lib
+- name: data in a directory with a usual name is not removed
+  before: mkdir -p $venv/share/shop; echo 7 >$venv/share/shop/orders
+  declare: {state: absent}
+  expect: failure
+  plan_says: /opt/app/share/shop/orders belongs to no installed package
+  run_says: belongs to no installed package
+  judge: cat $venv/share/shop/orders
+  prints: '7'
 - name: root takes neither the environment nor the requirements of a user
   before: chown -R shop $venv; echo base >/srv/shop/a.txt
   declare: [{path: /opt/app, owner: root}, {path: /opt/tools, requirements: /srv/shop/a.txt}]

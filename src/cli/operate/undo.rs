@@ -38,7 +38,9 @@ pub(in crate::cli) fn run(args: &UndoArgs, style: ResultStyle) -> Result<Exit, F
     let (store, real) = (UndoStore::in_directory(&host.directory), &mut RealPaths::default().for_managed_paths());
     store.set_limits(RetentionLimits::load(&host.directory).undo);
     let leftovers = DeployDirectory::new(&host.directory).leftovers();
-    let versions = store.prune(Clock::wall()).and_then(|()| Ok([store.versions()?, leftovers.versions()?].concat()));
+    let versions = store
+        .prune(Clock::wall())
+        .and_then(|()| Ok([store.displaced().versions()?, store.versions()?, leftovers.versions()?].concat()));
     let mut versions = versions.map_err(|error| Failure::path("read the undo store in", &host.directory, &error))?;
     versions.retain(|version| is_within(&version.path, &path, real));
     versions.sort_by_key(|version| version.replaced_at);
@@ -72,7 +74,7 @@ pub(in crate::cli) fn run(args: &UndoArgs, style: ResultStyle) -> Result<Exit, F
             let size = store.limits().file_size >> 10;
             print_line(format!(
                 "only saved files are restored with a directory: files over {size} KiB and sensitive files are not \
-                 saved"
+                 saved, unless they were added to or edited in an archive's directory"
             ))?;
         }
         return Ok(if is_complete { exit } else { Exit::Failed });

@@ -5,8 +5,7 @@ use mgmt_engine::gate::{Gate, GateAnswer, GateQuestion, Stage};
 use mgmt_engine::reason::{Deferral, Reason};
 use mgmt_engine::resource::{BoxedFuture, Fault, Removals};
 
-use crate::safety::removals::{DEFAULT_REMOVALS_MAX, HeldRemoval, RemovalOwner};
-use crate::safety::undo::NO_UNDO;
+use crate::safety::removals::{DEFAULT_REMOVALS_MAX, HeldRemoval, RemovalOwner, amount, net_loss};
 use crate::services::HostRef;
 
 /// The most entries that a plan names, and the most files, of which a tree may have thousands.
@@ -33,35 +32,21 @@ impl Gate for RemovalGate {
         let Some((removals, guard)) = drift.removals().zip(self.host.safety.removals.as_ref()) else {
             return GateAnswer::Open;
         };
-        let Removals { items, added, unkept, suspicion, among } = removals;
         let owner = RemovalOwner { resource: question.id.to_string(), limit: self.limit };
-        if items.is_subset(&guard.accepted(&owner.resource)) {
-            return GateAnswer::Open;
-        }
-        let amount = match (items.len(), among) {
-            (count, Some(all)) => format!("{count} of {all} entries"),
-            (1, None) => "1 file".to_owned(),
-            (count, None) => format!("{count} files"),
-        };
-        let loss = items.len().saturating_sub(*added);
-        let why = match (suspicion, guard.limit_for(&owner)) {
-            (Some(why), _) => why.clone(),
-            (None, Some(limit)) if loss > limit as usize => format!("the limit of `removals` is {limit}"),
-            (None, None) if loss > DEFAULT_REMOVALS_MAX as usize => {
+        let Some(reason) = guard.objection(&owner, removals) else {
+            if guard.limit_for(&owner).is_none() && net_loss(removals) > DEFAULT_REMOVALS_MAX as usize {
+                let amount = amount(removals);
                 tracing::warn!(
                     id = owner.resource,
-                    "the purge removes {amount}; `mgmt agent` would hold it for confirmation"
+                    "the repair removes {amount}; `mgmt agent` would hold it for confirmation"
                 );
-                return GateAnswer::Open;
             }
-            _ => return GateAnswer::Open,
+            return GateAnswer::Open;
         };
-        let mut reason = format!("would remove {amount}: {why}");
-        reason.extend((*unkept > 0).then(|| format!("; {unkept} of the removals {NO_UNDO}")));
         GateAnswer::Closed(match question.signal {
             // A plan stores nothing.
             None => Deferral::new(Reason::Removals, format!("{reason}. It would remove: {}", listed(removals))),
-            Some(_) => guard.hold(&HeldRemoval { resource: owner.resource, reason, items: items.clone() }),
+            Some(_) => guard.hold(&HeldRemoval { resource: owner.resource, reason, items: removals.items.clone() }),
         })
     }
 

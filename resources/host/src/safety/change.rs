@@ -135,6 +135,17 @@ impl Change<'_> {
         self.undo.replacing(directory, name, path, replace)
     }
 
+    /// Keeps the entry `name` of `directory`, which another program created at `path`, whatever its size. The caller
+    /// removes the entry afterwards.
+    ///
+    /// # Errors
+    /// The entry cannot be kept, so it must stay.
+    pub fn keep_displaced(&self, directory: BorrowedFd<'_>, name: &Path, path: &Path) -> io::Result<()> {
+        let store = self.safety.and_then(|safety| safety.undo.as_ref());
+        let store = store.ok_or_else(|| io::Error::other("there is no undo store"))?;
+        store.displaced().keep((directory, name), path, self.undo.micros)
+    }
+
     /// Notes that the paths now hold the work of the repair, which going back need not keep. `written` is a file of
     /// them, and the number of its bytes.
     pub fn done(&mut self, written: Option<(&Path, u64)>) {

@@ -8,8 +8,10 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use mgmt_engine::reason::{Deferral, Reason};
+use mgmt_engine::resource::Removals;
 use parking_lot::Mutex;
 
+use crate::safety::undo::NO_UNDO;
 use crate::system::checksum::short_digest;
 use crate::system::files::state::{Damage, StateError, StateFile};
 use crate::system::files::{Durability, create_private_directories, paths_in};
@@ -58,6 +60,20 @@ impl PartialEq for RemovalOwner {
     }
 }
 
+/// How many items are removed, with their noun.
+pub(crate) fn amount(removals: &Removals) -> String {
+    match (removals.items.len(), removals.among) {
+        (count, Some(all)) => format!("{count} of {all} entries"),
+        (1, None) => "1 file".to_owned(),
+        (count, None) => format!("{count} files"),
+    }
+}
+
+/// The number that is compared with the limit.
+pub(crate) fn net_loss(removals: &Removals) -> usize {
+    removals.items.len().saturating_sub(removals.added)
+}
+
 /// Decides which removals are held, and stores them.
 #[derive(Debug)]
 pub struct RemovalGuard {
@@ -86,6 +102,21 @@ impl RemovalGuard {
             .load_or_warn()
             .map(|removal| removal.items)
             .unwrap_or_default()
+    }
+
+    /// Why these removals need confirmation, such as `would remove 60 files: …`. `None` if they may proceed.
+    pub fn objection(&self, owner: &RemovalOwner, removals: &Removals) -> Option<String> {
+        if removals.items.is_subset(&self.accepted(&owner.resource)) {
+            return None;
+        }
+        let why = match (&removals.suspicion, self.limit_for(owner)) {
+            (Some(why), _) => why.clone(),
+            (None, Some(limit)) if net_loss(removals) > limit as usize => format!("the limit of `removals` is {limit}"),
+            _ => return None,
+        };
+        let mut reason = format!("would remove {}: {why}", amount(removals));
+        reason.extend((removals.unkept > 0).then(|| format!("; {} of the removals {NO_UNDO}", removals.unkept)));
+        Some(reason)
     }
 
     /// Stores a held removal, and returns what its resource shows.

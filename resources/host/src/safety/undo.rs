@@ -7,6 +7,7 @@
 
 pub mod change;
 pub(super) mod copy;
+pub mod displaced;
 mod prune;
 #[cfg(test)]
 mod tests;

@@ -68,6 +68,7 @@ impl UndoStore {
         if !has_time() {
             return Ok(());
         }
+        self.displaced().expire(now, has_time)?;
         let versions = self.versions()?;
         let (mut total, mut kept) = (0_u64, Vec::new());
         for version in versions.iter().rev().take_while(|_| has_time()) {
@@ -203,7 +204,7 @@ fn forget_oldest(mut versions: Vec<(&KeptVersion, u64)>, bytes: u64, has_time: &
 
 /// Keeps the newest versions of each path. Repaired edits and other versions cannot push each other below half of the limit.
 /// Others are removed as they are read, so that a burst of repairs costs no memory.
-fn remove_surplus(folder: &Path, versions_max: u64, has_time: &dyn Fn() -> bool) -> io::Result<()> {
+pub(super) fn remove_surplus(folder: &Path, versions_max: u64, has_time: &dyn Fn() -> bool) -> io::Result<()> {
     let mut newest: HashMap<_, [BTreeSet<_>; 2]> = HashMap::new();
     for entry in if_present(folder.read_dir())?.into_iter().flatten().take_while(|_| has_time()) {
         let path = entry?.path();
@@ -231,7 +232,7 @@ fn is_abandoned(copy: &Path) -> bool {
     copy.symlink_metadata().map(changed_at).is_ok_and(|time| time + UNUSED_AFTER < Clock::wall())
 }
 
-fn remove_if_unused(folder: &Path, now: SystemTime) -> io::Result<()> {
+pub(super) fn remove_if_unused(folder: &Path, now: SystemTime) -> io::Result<()> {
     if !now.duration_since(folder.metadata()?.modified()?).is_ok_and(|age| age > UNUSED_AFTER) {
         return Ok(());
     }

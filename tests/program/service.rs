@@ -4,6 +4,7 @@ mod clones;
 mod crashes;
 mod edited_files;
 mod failed_repairs;
+mod git_directories;
 mod handover;
 pub(crate) mod helpers;
 mod in_force;

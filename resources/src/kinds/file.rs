@@ -70,7 +70,7 @@ use crate::traits::{Identity, KindTraits, MadePaths, Subject};
 
 pub(crate) use contents::{ContentProducer, ProducedContents};
 pub(crate) use drift::FileDrift;
-pub(crate) use remove::{TreeError, open_subdirectory, remove as remove_tree};
+pub(crate) use remove::{TreeError, entry_names, open_subdirectory, remove as remove_tree};
 pub use security::examine;
 pub use stale_temp::DRAFT_PREFIX;
 pub(crate) use stale_temp::UNPACK_PREFIX;

@@ -6,6 +6,7 @@
 mod carried;
 pub(crate) mod declaration;
 mod directory;
+mod handle;
 mod managed;
 mod program;
 mod remote;
@@ -15,25 +16,28 @@ mod work_tree;
 
 use std::fmt;
 use std::io;
-use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use rustix::fs::fstat;
+
 use mgmt_engine::resource::{
-    Applied, ApplyContext, Cause, CheckContext, CheckResult, Drift, Fault, MendedIn, PlannedEffect, Resource,
-    ResourceTraits, ResourceWatch, Signal, StopSignal,
+    Applied, ApplyContext, Cause, CheckContext, CheckResult, Drift, Fault, MendedIn, PlannedEffect, PlannedEffects,
+    Resource, ResourceTraits, ResourceWatch, Signal, StopSignal,
 };
 use mgmt_host::HostRef;
 use mgmt_host::gates::rights;
 use mgmt_host::system::accounts::editing::PlannedAccount;
 use mgmt_host::system::blocking::run_blocking;
+use mgmt_host::system::paths::resolver;
 use mgmt_host::system::tools::is_installed;
 use mgmt_host::system::watches::polls::poll;
 
 use crate::kinds::exec::identity::CommandIdentity;
 
 use directory::{Contents, LockedDirectory};
+use handle::DirectoryHandle;
 use managed::ManagedFiles;
 use program::{GitProgram, GitSource};
 use remote::Target;
@@ -87,11 +91,23 @@ impl Drift for CheckoutDrift {
 }
 
 impl Checkout {
-    /// The contents of the directory, and git for it. Fails if they cannot be adopted.
-    async fn inspect(&self, stop: &StopSignal) -> Result<(Contents, GitProgram<'_>), Fault> {
-        let (path, managed) = (self.path.clone(), Arc::clone(&self.managed));
-        let found = run_blocking(move || directory::inspect(&path, &managed)).await?;
-        let (contents, present_owner) = found.map_err(|error| Fault::path("use", &self.path, error))?;
+    /// Opens the directory, and checks the other paths that git gets. `None` if the directory is missing.
+    async fn resolve(&self, planned: &PlannedEffects) -> Result<Option<DirectoryHandle>, Fault> {
+        let (path, mut inputs) = (self.path.clone(), self.source.local_paths());
+        inputs.retain(|input| planned.effect_on(input).is_none());
+        run_blocking(move || {
+            inputs.iter().try_for_each(|input| resolver::check(input).map_err(|link| link.fault(input)))?;
+            DirectoryHandle::resolve(&path)
+        })
+        .await?
+    }
+
+    /// The contents of the directory, and the user that git runs as. Fails if the contents cannot be adopted.
+    async fn inspect(&self, directory: Option<&DirectoryHandle>) -> Result<(Contents, CommandIdentity), Fault> {
+        let (directory, managed) = (directory.cloned(), Arc::clone(&self.managed));
+        let found = run_blocking(move || directory.map(|it| directory::inspect(&it, &managed)).transpose()).await?;
+        let (contents, present_owner) = found.map_err(|error| Fault::path("use", &self.path, error))?.unzip();
+        let contents = contents.unwrap_or(Contents::Nothing);
         if contents == Contents::OtherFiles && self.local_work == LocalWork::Keep {
             let why = "the directory is not empty and is not a git clone. Move the files away, or set `force` to \
                  overwrite conflicting files";
@@ -107,16 +123,18 @@ impl Checkout {
                 format!("it belongs to {present}, not {wanted}. Correct `owner`, or run `chown -R {wanted}:` on it");
             return Err(Fault::path("use", &self.path, why));
         }
-        Ok((
-            contents,
-            GitProgram {
-                source: &self.source,
-                managed: &self.managed,
-                identity,
-                directory: self.path.clone(),
-                stop: stop.clone(),
-            },
-        ))
+        Ok((contents, identity))
+    }
+
+    fn git(&self, directory: &DirectoryHandle, identity: CommandIdentity, stop: &StopSignal) -> GitProgram<'_> {
+        GitProgram {
+            source: &self.source,
+            managed: &self.managed,
+            identity,
+            directory: self.path.clone(),
+            handle: directory.clone(),
+            stop: stop.clone(),
+        }
     }
 
     async fn compare(&self, context: &CheckContext) -> Result<CheckResult<CheckoutDrift>, Fault> {
@@ -125,15 +143,17 @@ impl Checkout {
             return Ok(CheckResult::Unknown(format!("{resource} would change first")));
         }
         let is_owner_planned = self.owner.as_deref().is_some_and(|name| PlannedAccount::User(name).is_created(context));
-        let contents = match self.inspect(&StopSignal::never()).await {
-            Ok((Contents::Clone, git)) => return self.compare_clone(git, context).await,
-            Ok((contents, _)) => contents,
-            Err(fault) if fault.is_missing() && !self.path.join(".git").exists() && is_owner_planned => {
-                Contents::Nothing
+        let directory = self.resolve(planned).await?;
+        let has_clone = || directory.as_ref().is_some_and(|directory| directory.contains(".git"));
+        let contents = match (self.inspect(directory.as_ref()).await, &directory) {
+            (Ok((Contents::Clone, identity)), Some(directory)) => {
+                return self.compare_clone(self.git(directory, identity, &StopSignal::never()), context).await;
             }
-            Err(fault) => return Err(fault),
+            (Ok((contents, _)), _) => contents,
+            (Err(fault), _) if fault.is_missing() && !has_clone() && is_owner_planned => Contents::Nothing,
+            (Err(fault), _) => return Err(fault),
         };
-        if !self.path.exists() {
+        if directory.is_none() {
             rights::require_writable(&self.path)?;
         }
         let condition = match planned.package() {
@@ -182,8 +202,9 @@ impl Checkout {
                 (target, _) => target?,
             },
         };
-        let mode =
-            self.mode_difference()?.map(|(present, wanted)| format!("mode is {present:04o}, wanted {wanted:04o}"));
+        let mode = self
+            .mode_difference(&tree.git.handle)?
+            .map(|(present, wanted)| format!("mode is {present:04o}, wanted {wanted:04o}"));
         let checkout = self.difference(&tree, &target).await?;
         // Earlier releases took the edits of the graph for local work.
         let was_refused = tree.has_managed_edits && self.local_work == LocalWork::Keep;
@@ -214,9 +235,9 @@ impl Checkout {
     }
 
     /// The present and the wanted mode of the directory, if they differ.
-    fn mode_difference(&self) -> Result<Option<(u32, u32)>, Fault> {
+    fn mode_difference(&self, directory: &DirectoryHandle) -> Result<Option<(u32, u32)>, Fault> {
         let Some(wanted) = self.mode else { return Ok(None) };
-        let present = self.path.metadata().map_err(|error| Fault::path("look at", &self.path, error))?.mode() & 0o7777;
+        let present = fstat(directory).map_err(|error| Fault::path("look at", &self.path, error))?.st_mode & 0o7777;
         Ok((present != wanted).then_some((present, wanted)))
     }
 
@@ -281,7 +302,8 @@ impl Checkout {
             let mut result = remote::clone(git, target, &name).await;
             // Among other files, the checkout has to be made in place.
             if result.is_ok() && contents == Contents::Nothing {
-                result = Box::pin(self.update(git.in_directory(self.path.join(name)), target)).await.map(drop);
+                let check_out = async { self.update(git.in_new_subdirectory(&name)?, target).await };
+                result = Box::pin(check_out).await.map(drop);
             }
             if result.is_err() {
                 return result.and(on_disk(LockedDirectory::remove_partial_clones).await).map_err(Fault::untouched);
@@ -317,8 +339,11 @@ impl Resource for Checkout {
     async fn check(&self, context: &CheckContext) -> Result<CheckResult<CheckoutDrift>, Fault> {
         for _ in 0..REMOVAL_LOOKS_MAX {
             let is_going = context.cause == Cause::Drift && !self.path.join(".git/HEAD").exists();
-            if !is_going || self.inspect(&StopSignal::never()).await.is_ok_and(|(contents, _)| contents.is_unclaimed())
-            {
+            if !is_going {
+                break;
+            }
+            let directory = self.resolve(&context.planned_effects).await?;
+            if self.inspect(directory.as_ref()).await.is_ok_and(|(contents, _)| contents.is_unclaimed()) {
                 break;
             }
             tokio::time::sleep(REMOVAL_POLL).await;
@@ -328,8 +353,11 @@ impl Resource for Checkout {
 
     async fn apply(&self, drift: CheckoutDrift, context: &ApplyContext) -> Result<Applied, Fault> {
         let prepare = async {
+            // The paths that git reads may have changed since the check.
+            self.resolve(&PlannedEffects::none()).await?;
             let directory = Arc::new(LockedDirectory::open(&self.path, self.source.timeout, &context.stop).await?);
-            let (contents, git) = self.inspect(&context.stop).await?;
+            let (contents, identity) = self.inspect(Some(&directory.directory)).await?;
+            let git = self.git(&directory.directory, identity, &context.stop);
             if contents.is_unclaimed() {
                 directory
                     .set_owner(git.identity.ids())
@@ -343,7 +371,7 @@ impl Resource for Checkout {
         };
         // An empty directory is nothing to notify of.
         let (directory, contents, git, target) = Box::pin(prepare).await.map_err(Fault::untouched)?;
-        let mode = self.mode_difference().map_err(Fault::untouched)?;
+        let mode = self.mode_difference(&git.handle).map_err(Fault::untouched)?;
         if let Some((_, bits)) = mode {
             directory.set_mode(bits).map_err(|error| Fault::path("set the mode of", &self.path, error).untouched())?;
         }

@@ -7,10 +7,12 @@ use std::borrow::Cow;
 use std::collections::VecDeque;
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
+use std::os::fd::{AsRawFd as _, OwnedFd};
 use std::os::unix::fs::{FileExt as _, PermissionsExt as _};
 use std::os::unix::process::ExitStatusExt as _;
 use std::path::PathBuf;
 use std::process::{ExitStatus, Stdio};
+use std::sync::Arc;
 use std::time::Duration;
 
 use rustix::fs::{MemfdFlags, memfd_create};
@@ -52,6 +54,8 @@ pub struct Tool {
     is_output_whole: bool,
     /// The arguments of a copy of mgmt that starts the program. Empty: it is started directly.
     launcher: Vec<String>,
+    /// `None`: the root directory.
+    working_directory: Option<Arc<OwnedFd>>,
     stop: StopSignal,
 }
 
@@ -129,6 +133,7 @@ impl Tool {
             output_bytes_max: OUTPUT_BYTES_MAX,
             is_output_whole: false,
             launcher: Vec::new(),
+            working_directory: None,
             stop: StopSignal::never(),
         }
     }
@@ -148,6 +153,12 @@ impl Tool {
     #[must_use]
     pub fn stopped_by(self, stop: &StopSignal) -> Self {
         Self { stop: stop.clone(), ..self }
+    }
+
+    /// Starts it in an open directory, whatever has happened to that directory's path. This needs `/proc`.
+    #[must_use]
+    pub fn in_directory(self, directory: Arc<OwnedFd>) -> Self {
+        Self { working_directory: Some(directory), ..self }
     }
 
     /// Adds an argument.
@@ -260,6 +271,10 @@ impl Tool {
         command.envs(self.environment.iter().map(|(name, value)| (name, value)));
         command.stdin(if self.input.is_empty() { Stdio::null() } else { Stdio::piped() });
         command.stdout(Stdio::piped()).stderr(Stdio::piped()).current_dir("/");
+        if let Some(directory) = &self.working_directory {
+            // The child still has the descriptor when it changes its directory, just before `exec`.
+            command.current_dir(format!("/proc/self/fd/{}", directory.as_raw_fd()));
+        }
         let cannot_run = |error| Fault::path("run", &path, error);
         let (role, files) = match self.time_limit {
             None => (ProcessRole::Uninterruptible, redirect_to_memory(&mut command).map_err(cannot_run)?),
@@ -332,6 +347,16 @@ mod tests {
         let output =
             Tool::new("sh").args(["-c", "yes | head -c 100000; echo end"]).output_bytes_max(8).run_successfully().await;
         assert_eq!(output.unwrap().stdout, "y\ny\nend\n");
+    }
+
+    #[tokio::test]
+    async fn a_program_starts_in_an_open_directory_that_has_moved() {
+        let scratch = tempfile::tempdir().unwrap();
+        std::fs::create_dir(scratch.path().join("old")).unwrap();
+        let directory = Arc::new(OwnedFd::from(File::open(scratch.path().join("old")).unwrap()));
+        std::fs::rename(scratch.path().join("old"), scratch.path().join("new")).unwrap();
+        shell(": >file").in_directory(directory).run_successfully().await.unwrap();
+        assert!(scratch.path().join("new/file").exists());
     }
 
     fn shell(script: &str) -> Tool {

@@ -53,7 +53,7 @@ pub(crate) fn open_subdirectory(parent: impl AsFd, name: &Path) -> Result<OwnedF
 }
 
 /// The names in a directory, sorted.
-pub(super) fn entry_names(directory: &OwnedFd) -> Result<Vec<OsString>, Errno> {
+pub(crate) fn entry_names(directory: impl AsFd) -> Result<Vec<OsString>, Errno> {
     let mut names = unsorted_names(directory)?.collect::<Result<Vec<_>, _>>()?;
     names.sort_unstable();
     Ok(names)

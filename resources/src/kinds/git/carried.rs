@@ -4,30 +4,33 @@
 //! Git never writes contents that have to stay: the index gets the entries of the target first, with a flag that hides
 //! their files. So an interruption loses none of them.
 
-use std::fs::{File, Metadata, Permissions};
+use std::fs::{Metadata, Permissions};
 use std::io::{self, Write as _};
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, fchown};
 use std::path::Path;
 
 use mgmt_engine::resource::Fault;
 use mgmt_host::system::files::ignore_missing;
-use rustix::fs::{Mode, OFlags, openat};
+use mgmt_host::system::paths::resolver::ResolvedEntry;
+use rustix::fs::{AtFlags, OFlags, unlinkat};
 
+use super::handle::DirectoryHandle;
+use super::managed::read;
 use super::program::GitProgram;
 
 /// Even the longest paths then fit into one list of arguments.
 pub(super) const PATHS_PER_CALL: usize = 400;
 /// The mode that git shows for a missing entry.
-const NO_ENTRY: &str = "000000";
+pub(super) const NO_ENTRY: &str = "000000";
 
 /// The entry that has to go for a file at this path: anything there, or what is in the place of one of its directories.
-pub(super) fn obstacle<'p>(top: &Path, path: &'p str) -> Option<&'p str> {
+pub(super) fn obstacle<'p>(top: &DirectoryHandle, path: &'p str) -> Option<&'p str> {
     for (end, _) in path.match_indices('/') {
-        if !top.join(&path[..end]).symlink_metadata().ok()?.is_dir() {
+        if !top.metadata(&path[..end]).ok()?.is_dir() {
             return Some(&path[..end]);
         }
     }
-    top.join(path).symlink_metadata().is_ok().then_some(path)
+    top.contains(path).then_some(path)
 }
 
 /// What happens to local work that is in the way.
@@ -58,16 +61,8 @@ struct RenewedFile {
 }
 
 impl RenewedFile {
-    fn write(&self, top: &Path) -> io::Result<()> {
-        // The owner of the clone may put a link anywhere below it.
-        let open = |at: File, name: &str, flags: OFlags| {
-            openat(at, name, flags | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC, Mode::empty())
-                .map(File::from)
-        };
-        let mut names = self.name.split('/');
-        let last = names.next_back().unwrap_or_default();
-        let parent = names.try_fold(File::open(top)?, |at, name| open(at, name, OFlags::DIRECTORY))?;
-        let mut file = open(parent, last, if self.contents.is_some() { OFlags::WRONLY } else { OFlags::RDONLY })?;
+    fn write(&self, top: &DirectoryHandle) -> io::Result<()> {
+        let mut file = top.open(&self.name, if self.contents.is_some() { OFlags::WRONLY } else { OFlags::RDONLY })?;
         if let Some(contents) = &self.contents {
             file.write_all(contents)?;
             file.set_len(contents.len() as u64)?;
@@ -81,6 +76,11 @@ impl RenewedFile {
 pub(super) async fn committed_text(git: &GitProgram<'_>, commit: &str, name: &str) -> Result<String, Fault> {
     let output = git.tool(&["cat-file", "--filters", &format!("{commit}:{name}")]).run().await?;
     if output.status.success() { Ok(output.stdout) } else { Err(git.failure("cat-file", &output)) }
+}
+
+fn remove_file(path: &Path) -> io::Result<()> {
+    let entry = ResolvedEntry::of(path)?;
+    Ok(unlinkat(entry.directory(), entry.name(), AtFlags::empty())?)
 }
 
 async fn edit_index(git: &GitProgram<'_>, command: &[&str], names: &[String]) -> Result<(), Fault> {
@@ -108,7 +108,7 @@ impl CarriedFiles {
                 all.hidden.push(name.to_owned());
             } else if are_files && managed.contains(&path) {
                 Box::pin(all.renew(git, commit, (name, wanted), local_work)).await?;
-            } else if let Some(entry) = obstacle(directory, name).filter(|_| wanted != present) {
+            } else if let Some(entry) = obstacle(&git.handle, name).filter(|_| wanted != present) {
                 all.conflicts.extend(managed.has_contents_in(&directory.join(entry)).then(|| entry.to_owned()));
             }
         }
@@ -125,7 +125,7 @@ impl CarriedFiles {
     ) -> Result<(), Fault> {
         let path = git.directory.join(name);
         let unreadable = |error| Fault::path("read", &path, error);
-        let earlier = path.symlink_metadata().map_err(unreadable)?;
+        let earlier = git.handle.metadata(name).map_err(unreadable)?;
         let entry = git.run(&["ls-tree", "HEAD", "--", name]).await?;
         // A mode that git has chosen follows the commit.
         let mode = match (earlier.mode() & 0o7777, entry.split(' ').next(), wanted_mode) {
@@ -140,7 +140,7 @@ impl CarriedFiles {
             if is_text && old == new && local_work == LocalWork::Keep {
                 self.hidden.push(name.to_owned());
             } else {
-                let merged = git.managed.merge(&path, &old, &new).map_err(unreadable)?;
+                let merged = git.managed.merge(&path, &read(&git.handle, name).map_err(unreadable)?, &old, &new);
                 self.conflicts.extend((merged.had_edits && !(is_text && merged.is_complete)).then(|| name.to_owned()));
                 self.hidden.extend(is_text.then(|| name.to_owned()));
                 contents = is_text.then_some(merged.contents);
@@ -168,7 +168,7 @@ impl CarriedFiles {
     pub(super) async fn finish(&self, git: &GitProgram<'_>) -> Result<(), Fault> {
         edit_index(git, &["update-index", "--no-skip-worktree"], &self.hidden).await?;
         self.renewed.iter().try_for_each(|file| {
-            file.write(&git.directory).map_err(|error| Fault::path("update", &git.directory.join(&file.name), error))
+            file.write(&git.handle).map_err(|error| Fault::path("update", &git.directory.join(&file.name), error))
         })
     }
 
@@ -178,7 +178,7 @@ impl CarriedFiles {
         match head {
             Some(head) => self.reset_entries(git, head).await,
             None if !self.changes_index() => Ok(()),
-            None => ignore_missing(std::fs::remove_file(index)).map_err(|error| Fault::path("remove", index, error)),
+            None => ignore_missing(remove_file(index)).map_err(|error| Fault::path("remove", index, error)),
         }
     }
 }

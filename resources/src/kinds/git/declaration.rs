@@ -48,7 +48,8 @@ is complete. If cloning is interrupted, the next run cleans up.
 Without `force`, mgmt never discards local work, such as uncommitted changes. If the clone is already at the requested
 commit, modified or deleted files only cause a warning. mgmt restores deleted files only if all of the clone's files are
 missing, as after `rm -r *`. Switching commits fails if there are modified files, an unfinished merge or rebase, commits
-on no other branch or tag, or untracked or ignored files in the way.
+on no other branch or tag, or untracked or ignored files in the way. That includes local files in a submodule that the
+new commit replaces with a file or symlink.
 
 With `force`, mgmt discards any local work that blocks a checkout, and logs what it discarded. If the new commit
 replaces a directory with a file or symlink, the directory's contents are lost too. Untracked and ignored files that are
@@ -222,8 +223,7 @@ fn is_reference(text: &str) -> bool {
 
 fn relations(Checkout { path, source, owner, reference, .. }: &Checkout) -> ResourceRelations {
     let mut wants = vec![DependencyKey::NearestParent(path.clone()), DependencyKey::PackageOf(PACKAGED_PROGRAM.into())];
-    let inputs = [source.ssh_key.clone(), source.known_hosts.clone(), source.url.path().map(normalize_path)];
-    wants.extend(inputs.into_iter().flatten().map(DependencyKey::Path));
+    wants.extend(source.local_paths().into_iter().map(DependencyKey::Path));
     wants.extend(owner.clone().map(DependencyKey::User));
     let details = Arc::new(BTreeMap::from([("checkout", format!("{reference} of {}", source.url))]));
     ResourceRelations {

@@ -4,21 +4,27 @@
 //! is complete it is renamed, and then its entries move up, `.git` last. After an interruption, a partial clone is
 //! removed and a complete one continues to move. The owner may change the directory meanwhile, so no link is followed.
 
-use std::fs::{self, File, TryLockError};
+use std::ffi::OsStr;
+use std::fs::{File, TryLockError};
 use std::io;
+use std::os::fd::OwnedFd;
 use std::os::unix::fs::{MetadataExt as _, fchown};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use rustix::fs::{
-    AtFlags, CWD, Mode, OFlags, RenameFlags, fchmod, fstat, mkdirat, openat, renameat, renameat_with, statat, unlinkat,
+    AtFlags, Mode, OFlags, RenameFlags, fchmod, fstat, mkdirat, openat, renameat, renameat_with, statat, unlinkat,
 };
 use rustix::io::Errno;
 
 use mgmt_engine::resource::{Fault, StopSignal, Urgency};
-use mgmt_host::system::files::{if_present, paths_in};
+use mgmt_host::safety::change::Change;
+use mgmt_host::system::files::if_present;
+use mgmt_host::system::paths::resolver::{self, ResolveError};
 
+use super::handle::DirectoryHandle;
 use super::managed::ManagedFiles;
+use crate::kinds::file::remove_tree;
 
 const NEW_DIRECTORY_MODE: u32 = 0o755;
 /// A process number follows, because the git of a killed run may still be writing.
@@ -47,47 +53,42 @@ impl Contents {
     }
 }
 
-fn is_partial(path: &Path) -> bool {
-    path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(PARTIAL_PREFIX.as_bytes()))
+fn is_partial(name: &OsStr) -> bool {
+    name.as_encoded_bytes().starts_with(PARTIAL_PREFIX.as_bytes())
 }
 
 pub(super) fn partial_name() -> String {
     format!("{PARTIAL_PREFIX}{}", std::process::id())
 }
 
-/// The contents of the directory, and its owner if it exists.
-pub(super) fn inspect(path: &Path, managed: &ManagedFiles) -> io::Result<(Contents, Option<u32>)> {
-    let Some(entry) = if_present(path.symlink_metadata())? else { return Ok((Contents::Nothing, None)) };
-    let owner = path.metadata()?.uid();
-    if ![0, owner].contains(&entry.uid()) {
-        return Err(io::Error::other(
-            "it is a symbolic link whose owner differs from its target's owner. Use the real path",
-        ));
-    }
-    let contents = if if_present(path.join(".git").symlink_metadata())?.is_some() {
+/// The contents of the directory, and its owner.
+pub(super) fn inspect(directory: &DirectoryHandle, managed: &ManagedFiles) -> io::Result<(Contents, u32)> {
+    let owner = fstat(directory)?.st_uid;
+    let contents = if if_present(directory.metadata(".git"))?.is_some() {
         Contents::Clone
-    } else if path.join(COMPLETE).join(".git").exists() {
+    } else if directory.contains(Path::new(COMPLETE).join(".git")) {
         Contents::Moving
     } else {
         let mut contents = Contents::Nothing;
-        for entry in paths_in(path)?.iter().filter(|entry| !is_partial(entry) && !entry.ends_with("lost+found")) {
-            if !managed.covers(entry)? {
-                return Ok((Contents::OtherFiles, Some(owner)));
+        for name in directory.names()?.iter().filter(|name| !is_partial(name) && *name != "lost+found") {
+            if !managed.covers(&managed.top.join(name))? {
+                return Ok((Contents::OtherFiles, owner));
             }
             contents = Contents::ManagedFiles;
         }
         contents
     };
-    Ok((contents, Some(owner)))
+    Ok((contents, owner))
 }
 
-/// Creates what is missing of the path, readable for everyone whatever the umask is.
-fn create_directories(path: &Path) -> io::Result<()> {
-    let (Some(parent), Some(name), false) = (path.parent(), path.file_name(), path.is_dir()) else { return Ok(()) };
-    create_directories(parent)?;
-    let parent = openat(CWD, parent, OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?;
+/// Opens a directory. Creates what is missing of its path, readable for everyone whatever the umask is.
+fn open_or_create(path: &Path) -> io::Result<OwnedFd> {
+    let (parent, name) = match (resolver::open_directory(path), path.parent().zip(path.file_name())) {
+        (Err(ResolveError::Os(Errno::NOENT)), Some((parent, name))) => (open_or_create(parent)?, name),
+        (result, _) => return Ok(result?),
+    };
     match mkdirat(&parent, name, Mode::from_raw_mode(NEW_DIRECTORY_MODE)) {
-        Err(Errno::EXIST) => return Ok(()),
+        Err(Errno::EXIST) => return Ok(resolver::open_directory(path)?),
         result => result?,
     }
     let directory = openat(&parent, name, DIRECTORY | OFlags::NOFOLLOW, Mode::empty())?;
@@ -95,20 +96,23 @@ fn create_directories(path: &Path) -> io::Result<()> {
     if bits & NEW_DIRECTORY_MODE != NEW_DIRECTORY_MODE {
         fchmod(&directory, Mode::from_raw_mode(bits | NEW_DIRECTORY_MODE))?;
     }
-    Ok(())
+    Ok(directory)
 }
 
 /// The open directory. Other runs of mgmt wait until it is dropped.
 pub(super) struct LockedDirectory {
     path: PathBuf,
+    pub(super) directory: DirectoryHandle,
+    /// The same directory, open for reading. It holds the lock.
     handle: File,
 }
 
 impl LockedDirectory {
     /// Creates the directory and its parents if they are missing.
     pub(super) async fn open(path: &Path, limit: Duration, stop: &StopSignal) -> Result<Self, Fault> {
-        let opened = create_directories(path).and_then(|()| Ok(openat(CWD, path, DIRECTORY, Mode::empty())?));
-        let handle = File::from(opened.map_err(|error| Fault::path("create", path, error))?);
+        let fault = |error| Fault::path("create", path, error);
+        let directory = DirectoryHandle::from(open_or_create(path).map_err(fault)?);
+        let handle = directory.open(".", DIRECTORY).map_err(fault)?;
         let start = tokio::time::Instant::now();
         // NFS cannot lock a directory. The locks of git remain there.
         while let Err(TryLockError::WouldBlock) = handle.try_lock() {
@@ -117,7 +121,7 @@ impl LockedDirectory {
             }
             tokio::time::sleep(LOCK_POLL).await;
         }
-        Ok(Self { path: path.to_owned(), handle })
+        Ok(Self { path: path.to_owned(), directory, handle })
     }
 
     /// Gives the empty directory to the owner of the clone.
@@ -125,7 +129,7 @@ impl LockedDirectory {
         if self.handle.metadata()?.uid() == user {
             return Ok(());
         }
-        fchown(openat(CWD, &self.path, DIRECTORY | OFlags::NOFOLLOW, Mode::empty())?, Some(user), Some(group))
+        fchown(&self.handle, Some(user), Some(group))
     }
 
     pub(super) fn set_mode(&self, bits: u32) -> io::Result<()> {
@@ -133,7 +137,11 @@ impl LockedDirectory {
     }
 
     pub(super) fn remove_partial_clones(&self) -> io::Result<()> {
-        paths_in(&self.path)?.iter().filter(|entry| is_partial(entry)).try_for_each(fs::remove_dir_all)
+        for name in self.directory.names()?.iter().filter(|name| is_partial(name)) {
+            remove_tree(&self.handle, name, &self.path.join(name), &Change::unrecorded(), &StopSignal::never())
+                .map_err(io::Error::other)?;
+        }
+        Ok(())
     }
 
     /// Makes the partial clone of this process durable, and declares it complete.
@@ -144,10 +152,10 @@ impl LockedDirectory {
 
     /// Moves the entries of the complete clone up. It replaces nothing.
     pub(super) fn move_clone_up(&self) -> io::Result<()> {
-        let clone = openat(&self.handle, COMPLETE, DIRECTORY | OFlags::NOFOLLOW, Mode::empty())?;
-        let mut entries = paths_in(&self.path.join(COMPLETE))?;
-        entries.sort_by_key(|entry| entry.ends_with(".git"));
-        for name in entries.iter().filter_map(|entry| entry.file_name()) {
+        let clone = self.directory.subdirectory(COMPLETE)?;
+        let mut names = clone.names()?;
+        names.sort_by_key(|name| name == ".git");
+        for name in &names {
             if statat(&self.handle, name, AtFlags::SYMLINK_NOFOLLOW).is_ok() {
                 return Err(io::Error::other(format!("{name:?} was created there in the meantime. Move it away")));
             }

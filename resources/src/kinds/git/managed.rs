@@ -2,13 +2,13 @@
 //! is carried across a checkout.
 
 use std::collections::BTreeSet;
-use std::fs::File;
 use std::io::{self, Read as _};
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{Mode, OFlags};
+use rustix::fs::OFlags;
 
+use super::handle::DirectoryHandle;
 use crate::kind::{EditedFile, GraphPaths};
 use crate::kinds::file::edited::read::EDITED_BYTES_MAX;
 use crate::kinds::file::visit_files;
@@ -34,10 +34,9 @@ pub(super) struct MergedFile {
 }
 
 /// Stops at the size that no edited file has.
-fn read(path: &Path) -> io::Result<Vec<u8>> {
-    let file = rustix::fs::open(path, OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC, Mode::empty())?;
+pub(super) fn read(top: &DirectoryHandle, name: &str) -> io::Result<Vec<u8>> {
     let mut contents = Vec::new();
-    File::from(file).take(EDITED_BYTES_MAX).read_to_end(&mut contents)?;
+    top.open(name, OFlags::RDONLY)?.take(EDITED_BYTES_MAX).read_to_end(&mut contents)?;
     Ok(contents)
 }
 
@@ -111,15 +110,14 @@ impl ManagedFiles {
     }
 
     /// Whether the file differs from its committed contents only in the managed parts.
-    pub(super) fn explains(&self, path: &Path, committed: Vec<u8>) -> io::Result<bool> {
-        let present = read(path)?;
+    pub(super) fn explains(&self, path: &Path, committed: Vec<u8>, present: Vec<u8>) -> bool {
         if present.len() as u64 == EDITED_BYTES_MAX {
-            return Ok(false);
+            return false;
         }
         let parts = || self.edited.iter().filter(|file| file.path == path);
         let versions =
             [committed, present].map(|text| parts().fold(text, |text, file| file.part.edit(&text).unwrap_or(text)));
-        Ok(self.are_alike(path, &versions[0], &versions[1]))
+        self.are_alike(path, &versions[0], &versions[1])
     }
 
     fn are_alike(&self, path: &Path, one: &[u8], other: &[u8]) -> bool {
@@ -133,19 +131,18 @@ impl ManagedFiles {
     }
 
     /// Moves the managed parts of the file from its `old` committed version to the `new` one, and repairs none of them.
-    pub(super) fn merge(&self, path: &Path, old: &str, new: &str) -> io::Result<MergedFile> {
-        let present = read(path)?;
+    pub(super) fn merge(&self, path: &Path, present: &[u8], old: &str, new: &str) -> MergedFile {
         let carry = |text: Vec<u8>, file: &EditedFile| {
             let edited = file.part.edit(&text).unwrap_or_else(|| text.clone());
-            match file.part.edit(&present) {
-                Some(repaired) => patched(&edited, &repaired, &present).unwrap_or(text),
+            match file.part.edit(present) {
+                Some(repaired) => patched(&edited, &repaired, present).unwrap_or(text),
                 None => edited,
             }
         };
         let [again, contents] =
             [old, new].map(|text| self.edited.iter().filter(|file| file.path == path).fold(text.into(), carry));
         let known: BTreeSet<_> = lines(old.as_bytes()).into_iter().chain(lines(&contents)).collect();
-        let is_complete = self.are_alike(path, &again, &present) && lines(&present).iter().all(|it| known.contains(it));
-        Ok(MergedFile { had_edits: String::from_utf8_lossy(&present) != old, is_complete, contents })
+        let is_complete = self.are_alike(path, &again, present) && lines(present).iter().all(|it| known.contains(it));
+        MergedFile { had_edits: String::from_utf8_lossy(present) != old, is_complete, contents }
     }
 }

@@ -3,12 +3,16 @@
 //! Credentials travel in the environment, so they reach neither the list of processes nor `.git/config`.
 
 use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use mgmt_engine::redaction::blank_secrets;
 use mgmt_engine::resource::{Fault, StopSignal};
+use mgmt_host::system::files::if_present;
+use mgmt_host::system::paths::normalize_path;
 use mgmt_host::system::tools::{Tool, ToolOutput, format_status};
 
+use super::handle::DirectoryHandle;
 use super::managed::ManagedFiles;
 use super::url::GitUrl;
 use crate::kinds::exec::identity::CommandIdentity;
@@ -27,6 +31,9 @@ const CREDENTIAL_HELPER: &str = r#"!printf 'username=%s\npassword=%s\n' "$MGMT_G
 /// A failure shows the start of the output, where git names the cause.
 const SHOWN_CHARS_MAX: usize = 500;
 
+/// A chroot may lack `/proc`. Git then has to look up the path of its directory.
+static HAS_PROC: LazyLock<bool> = LazyLock::new(|| Path::new("/proc/self/fd").exists());
+
 /// A repository to fetch from, and how to reach it.
 #[derive(Debug, PartialEq)]
 pub(super) struct GitSource {
@@ -37,22 +44,45 @@ pub(super) struct GitSource {
     pub(super) timeout: Duration,
 }
 
+impl GitSource {
+    /// The paths on this host that git reads.
+    pub(super) fn local_paths(&self) -> Vec<PathBuf> {
+        [self.ssh_key.clone(), self.known_hosts.clone(), self.url.path().map(normalize_path)]
+            .into_iter()
+            .flatten()
+            .collect()
+    }
+}
+
 #[derive(Clone)]
 pub(super) struct GitProgram<'a> {
     pub(super) source: &'a GitSource,
     pub(super) managed: &'a ManagedFiles,
     pub(super) identity: CommandIdentity,
+    /// The name of `handle` in messages and in the graph.
     pub(super) directory: PathBuf,
+    pub(super) handle: DirectoryHandle,
     pub(super) stop: StopSignal,
 }
 
 impl GitProgram<'_> {
-    pub(super) fn in_directory(&self, directory: PathBuf) -> Self {
-        Self { directory, ..self.clone() }
+    /// Git in the directory at this relative path. `None` if that directory is missing.
+    pub(super) fn in_subdirectory(&self, path: &str) -> Result<Option<Self>, Fault> {
+        let directory = self.directory.join(path);
+        let handle =
+            if_present(self.handle.subdirectory(path)).map_err(|error| Fault::path("use", &directory, error))?;
+        Ok(handle.map(|handle| Self { directory, handle, ..self.clone() }))
+    }
+
+    /// The same for a directory that git has just created.
+    pub(super) fn in_new_subdirectory(&self, path: &str) -> Result<Self, Fault> {
+        self.in_subdirectory(path)?.ok_or_else(|| Fault::path("use", &self.directory.join(path), "it is missing"))
     }
 
     pub(super) fn tool(&self, arguments: &[&str]) -> Tool {
-        let tool = self.identity.tool_with_usual_umask("git").arg("-C").arg(&self.directory);
+        let tool = self.identity.tool_with_usual_umask("git");
+        let tool =
+            if *HAS_PROC { tool.in_directory(self.handle.shared()) } else { tool.arg("-C").arg(&self.directory) };
         self.with_access(tool.args(SETTINGS.iter().flat_map(|setting| ["-c", *setting])))
             .args(arguments)
             // A damaged clone must not lead git to a repository above it.

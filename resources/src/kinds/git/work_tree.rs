@@ -1,19 +1,23 @@
 //! One work tree, of a clone or a submodule: its state, the local work in it, and the move to another commit.
 
 use std::collections::BTreeSet;
+use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use mgmt_engine::Clock;
 use mgmt_engine::resource::{Fault, StopSignal};
-use mgmt_host::system::files::if_present;
+use mgmt_host::system::paths::{normalize_path, resolver};
 use mgmt_host::system::tools::ToolOutput;
+use rustix::fs::{AtFlags, statat};
 
 pub(super) use super::carried::LocalWork;
 use super::carried::{CarriedFiles, PATHS_PER_CALL, committed_text, obstacle};
+use super::managed::read;
 use super::program::GitProgram;
 use super::remote::{self, Target, abbreviate, commit_of};
+use super::submodules;
 use super::url::GitUrl;
 use crate::kinds::common::file_names::{NAMES_SHOWN_MAX, list_names};
 
@@ -46,24 +50,27 @@ pub(super) struct WorkTree<'a> {
 
 /// Whether another git is changing the clone at this path.
 pub(super) fn is_in_use(path: &Path) -> bool {
-    let age = |name| Clock::wall().duration_since(path.join(name).metadata().ok()?.modified().ok()?).ok();
+    let age = |name| Clock::wall().duration_since(resolver::metadata(&path.join(name)).ok()?.modified().ok()?).ok();
     [".git/index.lock", ".git/HEAD.lock"].into_iter().filter_map(age).any(|age| age < LOCK_AGE_MAX)
 }
 
 /// The configuration of a repository can name programs, so only the user that git runs as, or root, may own it.
-fn require_owner(git: &GitProgram<'_>, git_directory: &Path) -> Result<(), Fault> {
-    let (user, config) = (git.identity.ids().0, git_directory.is_dir().then(|| git_directory.join("config")));
-    for path in [&*git.directory, git_directory].into_iter().chain(config.as_deref()) {
-        let metadata = if_present(path.metadata()).map_err(|error| Fault::path("read", path, error))?;
-        if let Some(other) = metadata.map(|metadata| metadata.uid()).filter(|owner| ![0, user].contains(owner)) {
+fn require_owner(git: &GitProgram<'_>, path: &Path, owner: io::Result<u32>) -> Result<(), Fault> {
+    let user = git.identity.ids().0;
+    match owner {
+        Ok(other) if ![0, user].contains(&other) => {
             let why = format!(
-                "it belongs to user {other}, but the clone belongs to user {user}. Run `chown -R` so that \
-                     one user owns the whole clone"
+                "it belongs to user {other}, but the clone belongs to user {user}. Run `chown -R` so that one user owns \
+                 the whole clone"
             );
-            return Err(Fault::path("use", path, why));
+            Err(Fault::path("use", path, why))
         }
+        // In a submodule, `.git` is a file.
+        Err(error) if !matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
+            Err(Fault::path("read", path, error))
+        }
+        _ => Ok(()),
     }
-    Ok(())
 }
 
 /// Whether other resources account for a line of `git status`.
@@ -75,12 +82,13 @@ async fn is_managed_change(git: &GitProgram<'_>, state: &str, name: &str) -> Res
         return Ok(false);
     }
     let committed = committed_text(git, "HEAD", name).await?;
-    git.managed.explains(&path, committed.into_bytes()).map_err(|error| Fault::path("read", &path, error))
+    let present = read(&git.handle, name).map_err(|error| Fault::path("read", &path, error))?;
+    Ok(git.managed.explains(&path, committed.into_bytes(), present))
 }
 
 /// Whether these deleted files are all that `rm -r *` takes, apart from those that other resources bring back.
 async fn is_emptied(git: &GitProgram<'_>, deleted: &[String]) -> Result<bool, Fault> {
-    let is_gone = |name: &str| obstacle(&git.directory, name).is_none();
+    let is_gone = |name: &str| obstacle(&git.handle, name).is_none();
     if deleted.iter().all(|name| name.starts_with('.')) || !deleted.iter().all(|name| is_gone(name)) {
         return Ok(false);
     }
@@ -91,13 +99,18 @@ async fn is_emptied(git: &GitProgram<'_>, deleted: &[String]) -> Result<bool, Fa
 impl<'a> WorkTree<'a> {
     /// Reads the state, and changes nothing.
     pub(super) async fn open(git: GitProgram<'a>) -> Result<Self, Fault> {
-        require_owner(&git, &git.directory.join(".git"))?;
+        for name in [".", ".git", ".git/config"] {
+            let owner = statat(&git.handle, name, AtFlags::empty()).map(|entry| entry.st_uid);
+            require_owner(&git, &normalize_path(&git.directory.join(name)), owner.map_err(Into::into))?;
+        }
         let places = git.run(&["rev-parse", "--show-prefix", "--absolute-git-dir"]).await?;
         // With a prefix, git has found a repository above this directory.
         let Some(git_directory) = places.strip_prefix('\n').map(PathBuf::from) else {
             return Err(Fault::path("use", &git.directory, "its .git is damaged. Move the directory away"));
         };
-        require_owner(&git, &git_directory)?;
+        for path in [&git_directory, &git_directory.join("config")] {
+            require_owner(&git, path, resolver::metadata(path).map(|entry| entry.uid()))?;
+        }
         let head = commit_of(&git, "HEAD").await?;
         if !git_directory.join("index").exists() {
             return Ok(Self {
@@ -209,6 +222,9 @@ impl<'a> WorkTree<'a> {
         };
         all.extend(untracked.map(|files| (files, "Move the untracked files away")));
         if has_commit && self.head.as_ref() != Some(&target.commit) {
+            let replaced = Box::pin(submodules::replaced_with_data(&self.git, &target.commit)).await?;
+            let work = list_names(&replaced).map(|names| format!("local files in {names}, which that commit replaces"));
+            all.extend(work.map(|work| (work, "Move the submodule's directory away")));
             let conflicts = Box::pin(CarriedFiles::find(&self.git, &target.commit, local_work)).await?.conflicts;
             let work = list_names(&conflicts).map(|names| format!("changes in {names} that conflict with that commit"));
             all.extend(work.map(|work| (work, "Run `git stash --all -- PATH` there")));
@@ -237,7 +253,7 @@ impl<'a> WorkTree<'a> {
         for entry in listing.split('\0') {
             let Some(("S" | "s" | "h", path)) = entry.split_once(' ') else { continue };
             // A sparse checkout marks the files that it leaves out.
-            if !self.git.directory.join(path).symlink_metadata().is_ok_and(|file| file.is_file()) {
+            if !self.git.handle.metadata(path).is_ok_and(|file| file.is_file()) {
                 continue;
             }
             let change = self.git.run(&["diff-tree", "-r", "HEAD", &target.commit, "--", path]).await?;
@@ -265,7 +281,7 @@ impl<'a> WorkTree<'a> {
         ];
         let added = self.git.run(&listing).await?;
         let obstacles: BTreeSet<_> =
-            added.split_terminator('\0').filter_map(|path| obstacle(&self.git.directory, path)).collect();
+            added.split_terminator('\0').filter_map(|path| obstacle(&self.git.handle, path)).collect();
         let mut files = Vec::new();
         for paths in Vec::from_iter(obstacles).chunks(PATHS_PER_CALL) {
             files.extend(self.untracked(&[&["--"], paths].concat()).await?);
@@ -407,12 +423,7 @@ impl<'a> WorkTree<'a> {
     /// Whether files of the earlier commit remain. Those among `dropped` return to the index, or they would pass as
     /// untracked files.
     async fn has_remains(&self, dropped: &str) -> Result<bool, Fault> {
-        let top = &self.git.directory;
-        let remains = |path: &&str| {
-            let mut parents = Path::new(path).ancestors().skip(1);
-            top.join(path).symlink_metadata().is_ok_and(|entry| !entry.is_dir())
-                && !parents.any(|parent| top.join(parent).is_symlink())
-        };
+        let remains = |path: &&str| self.git.handle.metadata(path).is_ok_and(|entry| !entry.is_dir());
         let paths: String = dropped.split_terminator('\0').filter(remains).flat_map(|path| [path, "\0"]).collect();
         let tool = self.git.tool(&["update-index", "--add", "--replace", "-z", "--stdin"]).input(paths);
         self.git.run_tool("update-index", tool).await?;

@@ -1,5 +1,6 @@
 //! The service and the commands of its operator, with the real program and without root.
 mod agent;
+mod archives;
 mod clones;
 mod crashes;
 mod edited_files;

@@ -1,51 +1,56 @@
 //! The `archive` kind: a directory with the contents of an archive, unpacked once for each version of it.
 //!
-//! This file decides what has to be done. Its submodules check members, read archive formats, write files, and swap a
-//! new directory into place.
+//! This file decides what has to be done. Its submodules check members, read archive formats, write files, swap a new
+//! directory into place, and protect the foreign files in the old one: those that did not come from the archive.
 
 pub(crate) mod declaration;
+mod foreign;
 mod format;
+mod manifest;
+mod marker;
 mod member;
+mod old_tree;
+mod origin;
+mod repair;
 mod target_dir;
 #[cfg(test)]
 mod tests;
 mod tree;
+mod walk;
 
 use std::fmt;
 use std::fs::File;
 use std::io::{self, Read, Seek};
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::os::fd::{AsFd as _, BorrowedFd};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use rustix::fs::OFlags;
-
 use mgmt_engine::resource::{
-    Applied, ApplyContext, CheckContext, CheckResult, Fault, PlannedEffect, PlannedEffects, Purpose, Resource,
-    ResourceTraits, ResourceWatch, Signal, StopSignal, Urgency,
+    Applied, ApplyContext, CheckContext, CheckResult, Fault, PlannedEffect, PlannedEffects, Purpose, Removals,
+    Resource, ResourceTraits, ResourceWatch, Signal, StopSignal, Urgency,
 };
 use mgmt_host::HostRef;
 use mgmt_host::gates::rights;
-use mgmt_host::safety::change::{Keep, PathChange};
+use mgmt_host::safety::change::Keep;
+use mgmt_host::safety::removals::RemovalOwner;
 use mgmt_host::safety::undo::NO_UNDO;
+use mgmt_host::safety::undo::displaced::DisplacedRoom;
 use mgmt_host::system::accounts::editing::{PlannedAccount, fail_or_unknown};
 use mgmt_host::system::blocking::run_blocking;
 use mgmt_host::system::checksum::{Checksum, ChecksumCache, FileStamp, short_digest};
-use mgmt_host::system::files::fsync::SyncDirectory;
+use mgmt_host::system::paths::resolver;
 
-use crate::kinds::archive::target_dir::MARKER_FILE;
 use crate::kinds::common::file_names::list_names;
 use crate::kinds::file;
 
+use foreign::ForeignFiles;
 use format::read::ReadLimit;
+use manifest::KnownChecksums;
+use marker::{ArchiveMarker, MARKER_FILE};
 use member::MemberChecker;
-use target_dir::{ArchiveMarker, StagingDir, TargetState};
+use repair::Repair;
+use target_dir::{TargetDir, TargetState};
 use tree::TreeWriter;
-
-/// Default limit of the unpacked size: the larger one of this size and [`DEFAULT_EXPANSION_MAX`] times the size of the
-/// archive.
-const DEFAULT_BYTES_MAX: u64 = 1 << 30;
-const DEFAULT_EXPANSION_MAX: u64 = 100;
 
 /// The desired state.
 #[derive(Debug, Clone, PartialEq)]
@@ -62,6 +67,7 @@ struct Archive {
     force: bool,
     sensitive: bool,
     bytes_max: Option<u64>,
+    removal_owner: RemovalOwner,
     host: HostRef,
     checksum_cache: ArchiveChecksumCache,
 }
@@ -114,9 +120,11 @@ impl fmt::Display for UnpackReason {
 struct Drift {
     path: PathBuf,
     reason: UnpackReason,
-    /// In a plan: what is lost with the old directory.
+    /// In a plan: what happens to the foreign files.
     loss: Option<String>,
     undo_refusal: Option<&'static str>,
+    removals: Option<Removals>,
+    known_checksums: KnownChecksums,
 }
 
 impl fmt::Display for Drift {
@@ -132,6 +140,10 @@ impl mgmt_engine::resource::Drift for Drift {
         self.undo_refusal
     }
 
+    fn removals(&self) -> Option<&Removals> {
+        self.removals.as_ref()
+    }
+
     fn planned_effects(&self) -> Vec<(PathBuf, PlannedEffect)> {
         match self.reason {
             UnpackReason::Leftovers => Vec::new(),
@@ -144,6 +156,16 @@ impl mgmt_engine::resource::Drift for Drift {
 enum ArchiveCheckError {
     NeedsRead,
     Fault(Fault),
+}
+
+impl ArchiveCheckError {
+    /// The fault of a step that was allowed to block.
+    fn after_reading(self) -> Fault {
+        match self {
+            Self::Fault(fault) => fault,
+            Self::NeedsRead => unreachable!("the archive is read if the thread may block"),
+        }
+    }
 }
 
 impl From<Fault> for ArchiveCheckError {
@@ -178,54 +200,71 @@ impl Archive {
         short_digest(self.source.file_name().unwrap_or_default().as_encoded_bytes())
     }
 
-    /// What others have put into the directory.
-    fn loss(&self) -> Option<String> {
-        match target_dir::foreign_files(&self.path) {
-            Ok(names) => list_names(&names).map(|names| format!("unpacking discards the added or changed {names}")),
-            Err(error) => Some(format!("unpacking discards files that cannot be listed: {error}")),
-        }
+    /// How many of the foreign files in this tree can be kept.
+    fn room_for_backups(&self, tree: BorrowedFd<'_>) -> io::Result<DisplacedRoom> {
+        self.host.safety.undo.as_ref().map_or(Ok(DisplacedRoom::Disabled), |store| store.displaced().room_for(tree))
     }
 
-    /// Fails if this user could not repair the drift. For a plan, it adds what the repair would lose.
+    fn foreign_files(&self, target: &TargetDir, known: &mut KnownChecksums) -> Result<ForeignFiles, Fault> {
+        let found =
+            target.open().and_then(|top| ForeignFiles::find(top.as_fd(), self.room_for_backups(top.as_fd())?, known));
+        found.map_err(|error| Fault::path("look for added and changed files in", target.path(), error))
+    }
+
+    /// Fails if this user could not repair the drift. Adds what the repair would remove.
     fn assess(&self, mut drift: Drift, context: &CheckContext) -> Result<CheckResult<Drift>, Fault> {
         // The tree is unpacked beside its place.
-        self.path.parent().map_or(Ok(()), rights::require_writable)?;
+        drift.path.parent().map_or(Ok(()), rights::require_writable)?;
         let is_planned =
             |account: PlannedAccount<'_>| account.is_created(context) || context.planned_effects.package().is_some();
         let user = self.owner.as_deref().filter(|name| !is_planned(PlannedAccount::User(name)));
         let group = self.group.as_deref().filter(|name| !is_planned(PlannedAccount::Group(name)));
         match self.ids(user, group) {
-            Ok((user, group)) => rights::require_chown(&self.path, user, group, None)?,
+            Ok((user, group)) => rights::require_chown(&drift.path, user, group, None)?,
             Err(fault) => return fail_or_unknown(context, fault),
         }
         let replaces = !matches!(drift.reason, UnpackReason::Missing | UnpackReason::Empty | UnpackReason::Leftovers);
-        if replaces && (context.purpose != Purpose::Converge || self.host.noop) {
-            let refusal = self.host.safety.tree_refusal(&self.path, Keep::by_sensitivity(self.sensitive));
-            (drift.loss, drift.undo_refusal) = (self.loss(), refusal.filter(|_| !context.has_restore_point));
+        if replaces && let Some(target) = self.resolve()? {
+            self.assess_loss(&target, &mut drift, context)?;
         }
         Ok(CheckResult::Drifted(drift))
     }
 
-    /// The same archive with the real path of its directory, if `path` is a symbolic link to a directory.
-    fn with_real_path(&self) -> Result<Self, Fault> {
-        let is_link = std::fs::symlink_metadata(&self.path).is_ok_and(|metadata| metadata.is_symlink());
-        if !is_link || !self.path.is_dir() {
-            return Ok(self.clone());
+    fn assess_loss(&self, target: &TargetDir, drift: &mut Drift, context: &CheckContext) -> Result<(), Fault> {
+        let is_plan = context.purpose != Purpose::Converge || self.host.noop;
+        if self.force && !is_plan {
+            return Ok(());
         }
-        let path = self.path.canonicalize().map_err(|error| Fault::path("inspect", &self.path, error))?;
-        let source = self.source.canonicalize().unwrap_or_else(|_| self.source.clone());
-        if path.parent().is_none() || source.starts_with(&path) {
-            let why = format!("it resolves to {}, which is the root directory or contains the archive", path.display());
-            return Err(Fault::path("unpack to", &self.path, why));
+        let foreign = self.foreign_files(target, &mut drift.known_checksums)?;
+        drift.removals = (!self.force).then(|| foreign.removals(target.path()));
+        if is_plan {
+            let is_kept = drift.reason != UnpackReason::ForeignFiles && foreign.are_recoverable();
+            drift.loss = list_names(&foreign.names()).map(|names| match is_kept {
+                true => format!("unpacking backs up and removes the added or changed {names}"),
+                false => format!("unpacking discards the added or changed {names}"),
+            });
+            let refusal = self.host.safety.tree_refusal(target.path(), Keep::by_sensitivity(self.sensitive));
+            drift.undo_refusal = refusal.filter(|_| !context.has_restore_point);
         }
-        Ok(Self { path, ..self.clone() })
+        Ok(())
+    }
+
+    /// Finds the directory. `None` if its parent is missing.
+    fn resolve(&self) -> Result<Option<TargetDir>, Fault> {
+        let Some(target) = TargetDir::resolve(&self.path)? else { return Ok(None) };
+        if target.path() != self.path {
+            let source = resolver::real_path(&self.source).unwrap_or_else(|_| self.source.clone());
+            if source.starts_with(target.path()) {
+                let why = format!("it resolves to {}, which contains the archive", target.path().display());
+                return Err(Fault::path("unpack to", &self.path, why));
+            }
+        }
+        Ok(Some(target))
     }
 
     /// Opens the archive; `None` if it does not exist.
     fn open(&self) -> Result<Option<File>, Fault> {
-        let flags = OFlags::NONBLOCK | OFlags::NOCTTY;
-        let result = File::options().read(true).custom_flags(flags.bits().cast_signed()).open(&self.source);
-        let file = match result {
+        let file = match resolver::open_file(&self.source) {
             Ok(file) => file,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             Err(error) => return Err(Fault::path("read the archive", &self.source, error)),
@@ -266,22 +305,34 @@ impl Archive {
         }
     }
 
+    /// Fails if what is at the path may not be replaced.
+    fn check_state(&self, path: &Path, state: &TargetState) -> Result<(), Fault> {
+        let why = match state {
+            TargetState::NotADirectory => "it exists, and is not a directory",
+            TargetState::ForeignFiles if !self.force => {
+                "it contains files that did not come from an archive. An archive replaces its whole directory, so set \
+                 `path` to a separate directory, such as /opt/NAME, and link to the files that you need"
+            }
+            _ => return Ok(()),
+        };
+        Err(Fault::path("unpack to", path, why))
+    }
+
     /// Why the archive has to be unpacked; `None` if the directory is right.
-    fn unpack_reason(&self, may_block: bool, state: TargetState) -> Result<Option<UnpackReason>, ArchiveCheckError> {
+    fn unpack_reason(
+        &self,
+        may_block: bool,
+        target: Option<&TargetDir>,
+    ) -> Result<Option<UnpackReason>, ArchiveCheckError> {
+        let state = target.map_or(Ok(TargetState::Missing), TargetDir::state)?;
         let archive = self.open()?;
-        let TargetState::Unpacked(marker) = state else {
+        let (TargetState::Unpacked(marker), Some(target)) = (&state, target) else {
             let archive = archive.ok_or_else(|| self.not_found())?;
+            self.check_state(target.map_or(&self.path, TargetDir::path), &state)?;
             let reason = match state {
                 TargetState::Missing => UnpackReason::Missing,
                 TargetState::Empty => UnpackReason::Empty,
-                TargetState::NotADirectory => {
-                    return Err(Fault::path("unpack to", &self.path, "it exists, and is not a directory").into());
-                }
-                _ if self.force => UnpackReason::ForeignFiles,
-                _ => {
-                    let reason = "it contains files that did not come from an archive. Set force to replace all of it";
-                    return Err(Fault::path("unpack to", &self.path, reason).into());
-                }
+                _ => UnpackReason::ForeignFiles,
             };
             self.checksum(&archive, None, may_block)?;
             return Ok(Some(reason));
@@ -289,117 +340,41 @@ impl Archive {
         let wanted = match (self.sha256, &archive) {
             // That version may be unpacked already, even if the archive has changed since.
             (Some(wanted), _) => wanted,
-            (None, Some(archive)) => self.checksum(archive, Some(&marker), may_block)?,
+            (None, Some(archive)) => self.checksum(archive, Some(marker), may_block)?,
             // An archive that was deleted cannot differ. One of another name has never been unpacked.
             (None, None) if marker.name.as_ref().is_none_or(|name| *name == self.name_digest()) => marker.checksum,
             (None, None) => return Err(self.not_found().into()),
         };
-        let reason = match self.missing_creates(&self.path) {
+        let reason = match &self.creates {
             _ if !self.has_options(&marker.options) => UnpackReason::OptionsDiffer,
             _ if wanted != marker.checksum => UnpackReason::ChecksumDiffers { actual: marker.checksum, wanted },
-            Some(reason) => reason,
-            None => return Ok(None),
+            Some(creates) if !target.contains(creates)? => UnpackReason::CreatesMissing(creates.clone()),
+            _ => return Ok(None),
         };
-        self.checksum(&archive.ok_or_else(|| self.not_found())?, Some(&marker), may_block)?;
+        self.checksum(&archive.ok_or_else(|| self.not_found())?, Some(marker), may_block)?;
         Ok(Some(reason))
     }
 
-    /// The path that `creates` names, if it is missing in `directory`.
-    fn missing_creates(&self, directory: &Path) -> Option<UnpackReason> {
-        let creates = self.creates.as_ref()?;
-        std::fs::symlink_metadata(directory.join(creates))
-            .is_err()
-            .then(|| UnpackReason::CreatesMissing(creates.clone()))
-    }
-
     fn compare(&self, may_block: bool, will_be_missing: bool) -> Result<CheckResult<Drift>, ArchiveCheckError> {
-        let state = if will_be_missing { TargetState::Missing } else { target_dir::target_state(&self.path)? };
-        let reason = match self.unpack_reason(may_block, state)? {
-            None if target_dir::staging_path(&self.path).exists() => UnpackReason::Leftovers,
+        let target = if will_be_missing { None } else { self.resolve()? };
+        let reason = match self.unpack_reason(may_block, target.as_ref())? {
+            None if target.as_ref().is_some_and(TargetDir::has_leftovers) => UnpackReason::Leftovers,
             None => return Ok(CheckResult::Converged),
             Some(reason) => reason,
         };
+        let path = target.as_ref().map_or(&*self.path, TargetDir::path).to_owned();
         if !will_be_missing {
-            file::check_replaceable(&self.host, &self.path)?;
+            file::check_replaceable(&self.host, &path)?;
         }
-        Ok(CheckResult::Drifted(Drift { path: self.path.clone(), reason, loss: None, undo_refusal: None }))
-    }
-
-    /// Unpacks the archive. Blocks the thread, except while it syncs.
-    async fn unpack(&self, context: &ApplyContext) -> Result<Applied, Fault> {
-        let (_old_tree, count) = self.replace_tree(context).await.map_err(Fault::untouched)?;
-        let parent = self.path.parent().unwrap_or(Path::new("/")).to_path_buf();
-        let synced = self.host.fsync.sync(None, SyncDirectory::Path(parent)).await;
-        synced.map_err(|error| Fault::path("sync", &self.path, error))?;
-        Ok(Applied::changed(format!("unpacked, {count} member{}", if count == 1 { "" } else { "s" })))
-    }
-
-    /// Only its last step changes the directory. Returns the old tree, and the number of members.
-    async fn replace_tree(&self, context: &ApplyContext) -> Result<(StagingDir, u64), Fault> {
-        let fault = |error| Fault::path("read the archive", &self.source, error);
-        let file = self.open()?.ok_or_else(|| self.not_found())?;
-        let checksum = self.checksum(&file, None, true).map_err(|error| match error {
-            ArchiveCheckError::Fault(fault) => fault,
-            ArchiveCheckError::NeedsRead => unreachable!("the archive is read if the thread may block"),
-        })?;
-        let stamp = FileStamp::of(&file).map_err(fault)?;
-        let state = target_dir::target_state(&self.path)?;
-        let staging = StagingDir::open(target_dir::staging_path(&self.path), &context.stop)?;
-        let (user, group) = self.ids(self.owner.as_deref(), self.group.as_deref())?;
-        let tree = TreeWriter::new(staging.directory()?, user, group);
-        let bytes_max =
-            self.bytes_max.unwrap_or_else(|| DEFAULT_BYTES_MAX.max(stamp.size().saturating_mul(DEFAULT_EXPANSION_MAX)));
-        (&file).seek(io::SeekFrom::Start(0)).map_err(fault)?;
-        let source_fault = |fault: Fault| Fault::new(format!("{}: {fault}", self.source.display()));
-        let unpacked = unpack_members(&file, tree, bytes_max, (self.strip, self.drop), self.setuid, &context.stop);
-        let tree = unpacked.map_err(source_fault)?;
-        if FileStamp::of(&file).map_err(fault)? != stamp {
-            return Err(Fault::path("unpack", &self.source, "it changed while it was being unpacked"));
-        }
-        let (count, is_empty) = (tree.count, tree.is_empty);
-        staging.write_marker(&ArchiveMarker {
-            checksum,
-            stamp: stamp.to_string(),
-            options: self.options_text(),
-            name: Some(self.name_digest()),
-        })?;
-        let directory = tree.finish()?;
-        self.check_unpacked(staging.path(), is_empty, &state).map_err(source_fault)?;
-        let synced = self.host.fsync.sync_file_system(directory.into()).await;
-        synced.map_err(|error| Fault::path("sync", &self.path, error))?;
-        // Checked again, because unpacking may have taken long.
-        file::check_replaceable(&self.host, &self.path)?;
-        let replaces = state != TargetState::Missing;
-        if replaces {
-            file::check_no_mounts(&self.path)?;
-            if let Some(loss) = self.loss().filter(|_| !self.sensitive) {
-                tracing::warn!("{}: {loss}", self.path.display());
-            }
-        }
-        let change = self.host.safety.change(
-            &[(self.path.clone(), PathChange::Tree)],
-            context.cause,
-            Keep::by_sensitivity(self.sensitive),
-        )?;
-        change.staged(staging.path(), &self.path);
-        change.sync(&self.host.fsync).await;
-        staging.swap_into_place(&self.path, replaces)?;
-        Ok((staging, count))
-    }
-
-    /// Checks that the new directory may replace the old one: it is not empty, and has what `creates` names.
-    fn check_unpacked(&self, directory: &Path, is_empty: bool, old: &TargetState) -> Result<(), Fault> {
-        if is_empty && (self.strip > 0 || !matches!(old, TargetState::Missing | TargetState::Empty)) {
-            return Err(Fault::new(match self.strip {
-                0 => "the archive has no members, so unpacking would empty the directory".to_owned(),
-                strip => format!("strip {strip} leaves no member to unpack. Lower strip"),
-            }));
-        }
-        let Some(UnpackReason::CreatesMissing(creates)) = self.missing_creates(directory) else { return Ok(()) };
-        let creates = creates.display();
-        Err(Fault::new(format!(
-            "the unpacked archive does not contain {creates}, the path in `creates`. Correct `creates` or `strip`"
-        )))
+        let known_checksums = KnownChecksums::default();
+        Ok(CheckResult::Drifted(Drift {
+            path,
+            reason,
+            loss: None,
+            undo_refusal: None,
+            removals: None,
+            known_checksums,
+        }))
     }
 
     fn ids(&self, user: Option<&str>, group: Option<&str>) -> Result<(Option<u32>, Option<u32>), Fault> {
@@ -480,30 +455,30 @@ impl Resource for Archive {
             Ok(will_be_missing) => will_be_missing,
             Err(why) => return Ok(CheckResult::Unknown(why)),
         };
-        let this = self.with_real_path()?;
-        let result = match this.compare(false, will_be_missing) {
-            Err(ArchiveCheckError::NeedsRead) => run_blocking(move || this.compare(true, will_be_missing)).await?,
+        let result = match self.compare(false, will_be_missing) {
+            Err(ArchiveCheckError::NeedsRead) => {
+                let this = self.clone();
+                run_blocking(move || this.compare(true, will_be_missing)).await?
+            }
             result => result,
         };
-        let result = result.map_err(|error| match error {
-            ArchiveCheckError::Fault(fault) => fault,
-            ArchiveCheckError::NeedsRead => unreachable!("the archive is read if the thread may block"),
-        });
+        let result = result.map_err(ArchiveCheckError::after_reading);
         let Ok(CheckResult::Drifted(drift)) = result else { return result };
-        let (this, context) = (self.with_real_path()?, context.clone());
+        let (this, context) = (self.clone(), context.clone());
         run_blocking(move || this.assess(drift, &context)).await?
     }
 
     async fn apply(&self, drift: Drift, context: &ApplyContext) -> Result<Applied, Fault> {
-        let (this, context) = (self.with_real_path().map_err(Fault::untouched)?, context.clone());
+        let (this, context) = (self.clone(), context.clone());
         let runtime = tokio::runtime::Handle::current();
-        run_blocking(move || match drift.reason {
-            UnpackReason::Leftovers => {
-                target_dir::remove_leftovers(&target_dir::staging_path(&this.path), &context.stop)
-                    .map_err(Fault::untouched)?;
-                Ok(Applied::changed("removed the files of an interrupted run"))
+        run_blocking(move || {
+            let no_parent = || Fault::missing_directory(&this.path, this.path.parent().unwrap_or(&this.path));
+            let target = this.resolve().and_then(|target| target.ok_or_else(no_parent)).map_err(Fault::untouched)?;
+            let repair = Repair::new(&this, &target, &context, drift.known_checksums);
+            match drift.reason {
+                UnpackReason::Leftovers => repair.clean_up(),
+                _ => runtime.block_on(repair.unpack()),
             }
-            _ => runtime.block_on(this.unpack(&context)),
         })
         .await?
     }

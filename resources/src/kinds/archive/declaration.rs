@@ -22,6 +22,7 @@ pub(crate) static INFO: KindInfo = KindInfo {
         identity: Identity::Path,
         paths: MadePaths::At(&["path"]),
         private_fields: &["source"],
+        reports_removals: true,
         ..KindTraits::RESTORED
     },
     summary: "extracts a tar or zip archive into a directory",
@@ -38,15 +39,31 @@ Permissions and modification times come from the archive. Zip timestamps without
 
 ## Upgrades replace the whole directory
 
-Keep your data outside the destination directory. mgmt extracts a new version next to the old one, syncs it to disk and
-swaps the two atomically. It then deletes the old directory, including files that you added or edited. mgmt recognizes
-added and edited files by their timestamps, and lists them in the plan and the log.
-
-Replacing a non-empty directory that did not come from an archive requires `force`. mgmt records what it extracted in
-the directory's `.mgmt-archive` file.
+Give each archive a directory of its own, and keep your data outside it. mgmt extracts a new version next to the old
+one, syncs it to disk, swaps the two atomically, and deletes the old directory. mgmt records what it extracted in the
+directory's `.mgmt-archive` files. The resource fails if the directory is not empty and did not come from an archive.
 
 The resource fails and keeps the old directory if the new archive is empty or lacks the `creates` path. It also fails if
 `strip` leaves a file without a name (a top-level README with `strip: 1`), unless you set `drop`.
+
+## Added and edited files
+
+Files that you or an application added or edited, such as uploads, disappear with the old directory. The plan lists
+them, and they count toward the removal limit (`meta.removals`, 20 for the agent). Above the limit, mgmt keeps the old
+directory until you confirm with `mgmt resume RESOURCE --accept`.
+
+mgmt backs up these files, whatever their size, and even if the resource is `sensitive`. `mgmt undo /srv/blog/uploads`
+restores the files below that path, for as long as other backups last (7 days by default). If a file cannot be backed
+up, because undo is disabled or the state directory's disk is too small, mgmt waits for confirmation regardless of the
+limit. With `force`, mgmt never waits.
+
+Caches that are named after an extracted file are backed up, but do not count toward the limit. This covers up to three
+files for each extracted file: in the same directory with the same name before the first dot (`app.js.gz` for
+`app.js`), or one directory down with two extensions (`__pycache__/views.cpython-311.pyc` for `views.py`). Empty
+directories, sockets, pipes and devices are neither counted nor backed up.
+
+mgmt recognizes its own files by their checksums. In a directory that mgmt 0.3.0 or earlier extracted, it goes by
+timestamps until the next extraction.
 
 ## Unsafe archives and limits
 
@@ -58,7 +75,7 @@ extracted bytes.",
     undo: "\
 A rollback restores the previous directory. `mgmt undo PATH` restores the previous files, but leaves files that only the
 new archive contains. If the resource is `sensitive` or the directory exceeds the undo limits (by default 1 MiB per
-file), mgmt makes no backup and cannot restore the directory.",
+file), `mgmt undo` restores only added and edited files.",
     example: "\
 resources:
   download:
@@ -108,7 +125,8 @@ static FIELDS: &[ParamInfo] = &[
         "force",
         ParamType::Bool,
         "false",
-        "Replace a directory that did not come from an archive, deleting its files.",
+        "Replace a directory that did not come from an archive, deleting its files. Also skips the confirmation for \
+         added and edited files.",
     ),
     field(
         "bytes_max",
@@ -165,6 +183,7 @@ pub(super) fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<B
         force: params.bool("force").unwrap_or(false),
         sensitive: context.sensitive,
         bytes_max: params.count("bytes_max"),
+        removal_owner: context.removal_owner(INFO.name),
         host: HostRef(Arc::clone(context.host)),
         checksum_cache: ArchiveChecksumCache::default(),
     };

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use mgmt_engine::resource::Fault;
 
-use crate::kinds::archive::target_dir::MARKER_FILE;
+use crate::kinds::archive::marker::MARKER_FILE;
 
 /// The limit for members of one archive; a whole distribution has a quarter of it.
 pub(super) const MEMBERS_MAX: u64 = 2_000_000;
@@ -237,7 +237,7 @@ fn printable_name(name: &[u8]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kinds::archive::target_dir::MARKER_FILE;
+    use crate::kinds::archive::marker::MARKER_FILE;
 
     fn raw(name: &str, member_type: MemberType, target: &str) -> RawMember {
         RawMember { name: name.into(), member_type, target: target.into(), mode: 0o755, modified: None }

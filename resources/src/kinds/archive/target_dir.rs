@@ -1,48 +1,30 @@
-//! The directory that an archive is unpacked to: reads the marker file in it, and swaps a new version into place.
+//! The directory that an archive is unpacked to, and the staging directory from which a new version is swapped in.
 //!
-//! At every moment either the old or the new directory is complete at the path. The files of an interrupted run are
-//! found and removed. A directory with files that did not come from an archive is replaced only if the caller says so.
+//! At every moment either the old or the new directory is complete at the path. Both are reached through their parent,
+//! which the resolver opens once, so a link that appears on the way afterwards has no effect.
 
-use std::fs;
+use std::fs::File;
 use std::io;
-use std::ops::ControlFlow;
-use std::os::fd::OwnedFd;
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
+use std::os::fd::{AsFd as _, AsRawFd as _, BorrowedFd, OwnedFd};
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{
-    AtFlags, CWD, FlockOperation, Mode, OFlags, RenameFlags, chownat, flock, open, openat, renameat_with,
+    AtFlags, FlockOperation, Mode, OFlags, RenameFlags, chownat, flock, fstat, mkdirat, openat, renameat,
+    renameat_with, statat,
 };
 use rustix::io::Errno;
 
 use mgmt_engine::resource::{Fault, StopSignal};
 use mgmt_host::safety::change::Change;
-use mgmt_host::system::checksum::{Checksum, ChecksumHasher};
+use mgmt_host::system::checksum::ChecksumHasher;
 use mgmt_host::system::files::if_present;
+use mgmt_host::system::paths::resolver::{self, ResolveError, ResolvedEntry};
 use mgmt_host::system::selinux;
 
+use super::marker::{ArchiveMarker, MARKER_FILE};
 use crate::kinds::file;
 
-/// The file in an unpacked directory that records which archive it came from.
-pub(crate) const MARKER_FILE: &str = ".mgmt-archive";
-
-/// The first line of a marker file.
-const MARKER_HEADER: &str = "mgmt archive 1";
-/// The limit for a marker file; a usual one has a quarter of it.
-const MARKER_BYTES_MAX: usize = 4096;
-
-/// The contents of a marker file.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct ArchiveMarker {
-    /// The checksum of the archive that was unpacked.
-    pub(super) checksum: Checksum,
-    /// Size, times and inode of that archive: a change is detected without reading it.
-    pub(super) stamp: String,
-    /// The options that it was unpacked with.
-    pub(super) options: String,
-    /// A digest of the file name of that archive. Earlier releases neither write nor read it.
-    pub(super) name: Option<String>,
-}
+const DIRECTORY: OFlags = OFlags::DIRECTORY.union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC);
 
 /// What is at the path now.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -57,121 +39,182 @@ pub(super) enum TargetState {
     NotADirectory,
 }
 
-impl ArchiveMarker {
-    fn parse(text: &str) -> Option<Self> {
-        let mut lines = text.lines();
-        if lines.next() != Some(MARKER_HEADER) {
-            return None;
-        }
-        let mut next = |key: &str| Some(lines.next()?.strip_prefix(key)?.strip_prefix(' ')?.to_owned());
-        let checksum = Checksum::parse(&next("sha256")?).ok()?;
-        Some(Self { checksum, stamp: next("stamp")?, options: next("manner")?, name: next("name") })
-    }
-}
-
-impl std::fmt::Display for ArchiveMarker {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let Self { checksum, stamp, options, name } = self;
-        write!(f, "{MARKER_HEADER}\nsha256 {checksum}\nstamp {stamp}\nmanner {options}\n")?;
-        name.iter().try_for_each(|name| writeln!(f, "name {name}"))
-    }
-}
-
-/// Finds out what is at the path.
-pub(super) fn target_state(path: &Path) -> Result<TargetState, Fault> {
-    match fs::symlink_metadata(path) {
-        Ok(metadata) if metadata.is_dir() => {}
-        Ok(_) => return Ok(TargetState::NotADirectory),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(TargetState::Missing),
-        Err(error) => return Err(Fault::path("inspect", path, error)),
-    }
-    let marker_path = path.join(MARKER_FILE);
-    match fs::symlink_metadata(&marker_path) {
-        Ok(metadata) if metadata.is_file() && metadata.len() <= MARKER_BYTES_MAX as u64 => {
-            let text = fs::read_to_string(&marker_path).map_err(|error| Fault::path("read", &marker_path, error))?;
-            Ok(ArchiveMarker::parse(&text).map_or(TargetState::ForeignFiles, TargetState::Unpacked))
-        }
-        Ok(_) => Ok(TargetState::ForeignFiles),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            let mut names = fs::read_dir(path).map_err(|error| Fault::path("read", path, error))?;
-            Ok(if names.next().is_none() { TargetState::Empty } else { TargetState::ForeignFiles })
-        }
-        Err(error) => Err(Fault::path("inspect", &marker_path, error)),
-    }
-}
-
-/// The files that were added or changed after the marker file, or all if there is none.
-pub(super) fn foreign_files(top: &Path) -> io::Result<Vec<String>> {
-    let (marker, mut names) = (if_present(top.join(MARKER_FILE).symlink_metadata())?, Vec::new());
-    let changed = |file: &fs::Metadata| (file.ctime(), file.ctime_nsec());
-    let written = |file: &fs::Metadata| (file.mtime(), file.mtime_nsec());
-    _ = file::visit_files(top, 0, &mut |path, file| {
-        // `chown -R` changes the marker too, and an archive may have times of the future.
-        let is_later = |marker| {
-            changed(file) > changed(marker) || (written(file) > written(marker) && written(file) <= changed(file))
-        };
-        if marker.as_ref().is_none_or(is_later) {
-            names.push(path.strip_prefix(top).unwrap_or(path).display().to_string());
-        }
-        ControlFlow::Continue(())
-    })?;
-    Ok(names)
-}
-
-/// The staging directory for a path. It is beside the path and always has the same name, so that a later run finds it.
-pub(super) fn staging_path(path: &Path) -> PathBuf {
-    let mut hasher = ChecksumHasher::default();
-    hasher.update(path.as_os_str().as_encoded_bytes());
-    let checksum = hasher.finish().to_string();
-    path.with_file_name(format!("{}{}", file::UNPACK_PREFIX, &checksum[..16]))
-}
-
-/// A staging directory. It is removed on drop; its lock shows other processes that it is in use.
+/// The place of the directory in its open parent.
 #[derive(Debug)]
-pub(super) struct StagingDir {
+pub(super) struct TargetDir {
+    entry: ResolvedEntry,
+    /// The declared path or, if that is a symbolic link to a directory, the real path.
     path: PathBuf,
-    directory: OwnedFd,
 }
 
-impl StagingDir {
-    /// Creates an empty staging directory. Removes what an interrupted run left there.
-    pub(super) fn open(path: PathBuf, stop: &StopSignal) -> Result<Self, Fault> {
-        remove_leftovers(&path, stop)?;
-        let result = fs::DirBuilder::new().mode(0o700).create(&path);
-        result.map_err(|error| Fault::path("create", &path, error))?;
-        let directory = open_locked(&path)?;
-        Ok(Self { path, directory })
+fn resolve_fault(path: &Path, error: ResolveError) -> Fault {
+    match error {
+        ResolveError::Untrusted(link) => link.fault(path),
+        ResolveError::Os(error) => Fault::path("inspect", path, error),
+    }
+}
+
+impl TargetDir {
+    /// `None` if the parent directory is missing.
+    pub(super) fn resolve(path: &Path) -> Result<Option<Self>, Fault> {
+        let entry = match ResolvedEntry::of(path) {
+            Err(error) if error.is_missing() => return Ok(None),
+            result => result.map_err(|error| resolve_fault(path, error))?,
+        };
+        let declared = Self { entry, path: path.to_owned() };
+        if !declared.entry.metadata().is_ok_and(|entry| entry.is_symlink()) {
+            return Ok(Some(declared));
+        }
+        let real_path = match resolver::open_directory(path).and_then(|_| resolver::real_path(path)) {
+            Ok(real_path) => real_path,
+            Err(ResolveError::Untrusted(link)) => return Err(link.fault(path)),
+            // A link to anything else is an entry that is not a directory.
+            Err(ResolveError::Os(_)) => return Ok(Some(declared)),
+        };
+        if real_path.parent().is_none() {
+            return Err(Fault::path("unpack to", path, "it resolves to the root directory"));
+        }
+        let entry = ResolvedEntry::of(&real_path).map_err(|error| resolve_fault(path, error))?;
+        Ok(Some(Self { entry, path: real_path }))
     }
 
     pub(super) fn path(&self) -> &Path {
         &self.path
     }
 
-    pub(super) fn directory(&self) -> Result<OwnedFd, Fault> {
-        self.directory.try_clone().map_err(|error| Fault::path("open", &self.path, error))
+    pub(super) fn state(&self) -> Result<TargetState, Fault> {
+        let top = match openat(self.entry.directory(), self.entry.name(), DIRECTORY | OFlags::PATH, Mode::empty()) {
+            Ok(top) => top,
+            Err(Errno::NOENT) => return Ok(TargetState::Missing),
+            Err(Errno::NOTDIR | Errno::LOOP) => return Ok(TargetState::NotADirectory),
+            Err(error) => return Err(Fault::path("inspect", &self.path, error)),
+        };
+        match ArchiveMarker::read(top.as_fd()) {
+            Ok(Some(marker)) => return Ok(TargetState::Unpacked(marker)),
+            Ok(None) => {}
+            Err(error) => return Err(Fault::path("read", &self.path.join(MARKER_FILE), error)),
+        }
+        let names = self.entry.member_names().map_err(|error| Fault::path("read", &self.path, error))?;
+        Ok(if names.is_empty() { TargetState::Empty } else { TargetState::ForeignFiles })
     }
 
-    /// Writes the marker file into it.
-    pub(super) fn write_marker(&self, marker: &ArchiveMarker) -> Result<(), Fault> {
-        let fault = |error: io::Error| Fault::path("write", &self.path.join(MARKER_FILE), error);
-        let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-        let file = openat(&self.directory, MARKER_FILE, flags, Mode::from_raw_mode(0o644))
-            .map_err(|error| fault(error.into()))?;
-        io::Write::write_all(&mut fs::File::from(file), marker.to_string().as_bytes()).map_err(fault)
+    /// Whether the directory has an entry at this relative path.
+    pub(super) fn contains(&self, member: &Path) -> Result<bool, Fault> {
+        let path = self.path.join(member);
+        match ResolvedEntry::of(&path) {
+            Ok(entry) => Ok(entry.metadata().is_ok()),
+            Err(ResolveError::Untrusted(link)) => Err(link.fault(&path)),
+            Err(ResolveError::Os(_)) => Ok(false),
+        }
     }
 
-    /// Swaps the staging directory with the one at `path`. The old one is then here, and is removed on drop.
-    pub(super) fn swap_into_place(&self, path: &Path, replaces: bool) -> Result<(), Fault> {
-        selinux::label_tree(&self.path, path)?;
-        // This only renews its change time, for `foreign_files`.
+    /// Opens the directory for reading.
+    pub(super) fn open(&self) -> io::Result<File> {
+        self.entry.open(DIRECTORY)
+    }
+
+    /// Opens the parent directory for a sync.
+    pub(super) fn open_parent(&self) -> io::Result<File> {
+        Ok(openat(self.entry.directory(), c".", DIRECTORY, Mode::empty())?.into())
+    }
+
+    /// It depends only on the path, so that a later run finds the staging directory.
+    fn staging_name(&self) -> String {
+        let mut hasher = ChecksumHasher::default();
+        hasher.update(self.path.as_os_str().as_encoded_bytes());
+        format!("{}{}", file::UNPACK_PREFIX, &hasher.finish().to_string()[..16])
+    }
+
+    pub(super) fn staging_path(&self) -> PathBuf {
+        self.path.with_file_name(self.staging_name())
+    }
+
+    /// Whether an interrupted run left its staging directory.
+    pub(super) fn has_leftovers(&self) -> bool {
+        statat(self.entry.directory(), self.staging_name(), AtFlags::SYMLINK_NOFOLLOW).is_ok()
+    }
+
+    /// Opens and locks the staging directory, if it exists. It has the old tree after a swap, or an unfinished new one.
+    pub(super) fn lock_staging(&self) -> Result<Option<OwnedFd>, Fault> {
+        let opened = openat(self.entry.directory(), self.staging_name(), DIRECTORY, Mode::empty());
+        let directory = if_present(opened.map_err(Into::into));
+        let Some(directory) = directory.map_err(|error| Fault::path("open", &self.staging_path(), error))? else {
+            return Ok(None);
+        };
+        match flock(&directory, FlockOperation::NonBlockingLockExclusive) {
+            Err(Errno::WOULDBLOCK) => {
+                Err(Fault::path("unpack in", &self.staging_path(), "another process is unpacking there"))
+            }
+            // On a file system without locks, another process cannot be detected.
+            _ => Ok(Some(directory)),
+        }
+    }
+
+    /// Removes the staging directory with everything in it.
+    pub(super) fn remove_staging(&self, stop: &StopSignal) -> Result<(), Fault> {
+        let (name, path) = (self.staging_name(), self.staging_path());
+        file::remove_tree(self.entry.directory(), name.as_ref(), &path, &Change::unrecorded(), stop)
+    }
+
+    /// Removes the staging directory if it is empty.
+    pub(super) fn remove_empty_staging(&self) -> Result<(), Errno> {
+        rustix::fs::unlinkat(self.entry.directory(), self.staging_name(), AtFlags::REMOVEDIR)
+    }
+}
+
+/// A new tree in the staging directory. It is removed on drop, unless it was swapped into place. Its lock shows other
+/// processes that it is in use.
+#[derive(Debug)]
+pub(super) struct StagingDir<'a> {
+    target: &'a TargetDir,
+    directory: OwnedFd,
+    is_in_place: bool,
+}
+
+impl<'a> StagingDir<'a> {
+    /// Creates an empty directory that only this user can enter.
+    pub(super) fn create(target: &'a TargetDir) -> Result<Self, Fault> {
+        let fault = |error: io::Error| Fault::path("create", &target.staging_path(), error);
+        mkdirat(target.entry.directory(), target.staging_name(), Mode::RWXU).map_err(|error| fault(error.into()))?;
+        let replaced = || fault(io::Error::other("another program has replaced it"));
+        let directory = target.lock_staging()?.ok_or_else(replaced)?;
+        // The owner of the parent may have put another directory there.
+        let owner = fstat(&directory).map_err(|error| fault(error.into()))?.st_uid;
+        let names = file::entry_names(&directory).map_err(|error| fault(error.into()))?;
+        if !names.is_empty() || !is_own(directory.as_fd(), owner).map_err(fault)? {
+            return Err(replaced());
+        }
+        Ok(Self { target, directory, is_in_place: false })
+    }
+
+    pub(super) fn directory(&self) -> BorrowedFd<'_> {
+        self.directory.as_fd()
+    }
+
+    /// Sets the SELinux labels of the final paths. The tree must not have its final owner yet.
+    pub(super) fn label(&self) -> Result<(), Fault> {
+        let top = format!("/proc/self/fd/{}/.", self.directory.as_raw_fd());
+        selinux::label_tree(Path::new(&top), &self.target.path)
+    }
+
+    /// Moves the tree to the path. An old tree with files is then in the staging directory.
+    pub(super) fn swap_into_place(mut self, old: &TargetState) -> Result<(), Fault> {
+        let TargetDir { entry, path } = self.target;
+        // This only renews its change time, by which mgmt 0.3.0 finds foreign files after a downgrade.
         chownat(&self.directory, MARKER_FILE, None, None, AtFlags::SYMLINK_NOFOLLOW)
-            .map_err(|error| Fault::path("write", &self.path.join(MARKER_FILE), error))?;
-        let flags = if replaces { RenameFlags::EXCHANGE } else { RenameFlags::NOREPLACE };
-        renameat_with(CWD, &self.path, CWD, path, flags).map_err(|error| match error {
-            Errno::INVAL | Errno::NOSYS if replaces => Fault::path(
+            .map_err(|error| Fault::path("write", &path.join(MARKER_FILE), error))?;
+        let (parent, staging) = (entry.directory(), self.target.staging_name());
+        let result = match old {
+            // This fails if a file has arrived in the meantime.
+            TargetState::Missing | TargetState::Empty => renameat(parent, staging, parent, entry.name()),
+            _ => renameat_with(parent, staging, parent, entry.name(), RenameFlags::EXCHANGE),
+        };
+        self.is_in_place = result.is_ok();
+        result.map_err(|error| match error {
+            Errno::INVAL | Errno::NOSYS => Fault::path(
                 "replace",
                 path,
-                "this file system cannot swap two directories atomically; remove the old directory",
+                "this file system cannot swap two directories atomically; move the old directory away",
             ),
             Errno::BUSY | Errno::XDEV => Fault::path("replace", path, format!("is it a mount point? ({error})")),
             error => Fault::path("replace", path, error),
@@ -179,58 +222,23 @@ impl StagingDir {
     }
 }
 
-impl Drop for StagingDir {
+/// Whether `owner` is the owner that this process's new entries get in the directory. NFS may map users.
+fn is_own(directory: BorrowedFd<'_>, owner: u32) -> io::Result<bool> {
+    if owner == rustix::process::geteuid().as_raw() {
+        return Ok(true);
+    }
+    let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    let probe = fstat(openat(directory, "probe", flags, Mode::empty())?)?;
+    rustix::fs::unlinkat(directory, "probe", AtFlags::empty())?;
+    Ok(probe.st_uid == owner)
+}
+
+impl Drop for StagingDir<'_> {
     fn drop(&mut self) {
-        // This is the old directory after a swap, or else the unfinished new one.
-        if let Err(fault) = remove(&self.path, &StopSignal::never()) {
+        if !self.is_in_place
+            && let Err(fault) = self.target.remove_staging(&StopSignal::never())
+        {
             tracing::warn!("{fault}; the next run removes it");
-        }
-    }
-}
-
-/// Removes what an interrupted run left in the staging directory.
-pub(super) fn remove_leftovers(path: &Path, stop: &StopSignal) -> Result<(), Fault> {
-    match open_locked(path) {
-        Ok(_lock) => remove(path, stop),
-        Err(_) if !path.exists() => Ok(()),
-        Err(fault) => Err(fault),
-    }
-}
-
-/// Opens and locks the directory.
-fn open_locked(path: &Path) -> Result<OwnedFd, Fault> {
-    let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-    let directory = open(path, flags, Mode::empty()).map_err(|error| Fault::path("open", path, error))?;
-    match flock(&directory, FlockOperation::NonBlockingLockExclusive) {
-        Err(Errno::WOULDBLOCK) => Err(Fault::path("unpack in", path, "another process is unpacking there")),
-        // On a file system without locks, another process cannot be detected.
-        _ => Ok(directory),
-    }
-}
-
-fn remove(path: &Path, stop: &StopSignal) -> Result<(), Fault> {
-    let (Some(parent), Some(name)) = (path.parent(), path.file_name()) else { return Ok(()) };
-    let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
-    let parent = open(parent, flags, Mode::empty()).map_err(|error| Fault::path("open", parent, error))?;
-    file::remove_tree(parent, name, path, &Change::unrecorded(), stop)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_marker_is_read_back_and_refused_if_incomplete() {
-        let marker = ArchiveMarker {
-            checksum: Checksum::read(&b"x"[..]).unwrap(),
-            stamp: "1 2 3 4.5 6.7".into(),
-            options: "strip=1 owner= group=app".into(),
-            name: Some("ab".into()),
-        };
-        let text = marker.to_string();
-        assert_eq!(ArchiveMarker::parse(&text), Some(marker));
-        for end in 0..text.len() - 1 {
-            assert_ne!(ArchiveMarker::parse(&text[..end]), ArchiveMarker::parse(&text), "{end}");
         }
     }
 }

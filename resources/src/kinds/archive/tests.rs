@@ -1,5 +1,8 @@
 //! Tests what the notes of the kind promise, with archives that are built here: valid ones and hostile ones.
 
+mod foreign_files;
+mod links;
+
 use std::fs;
 use std::io::{Cursor, Write as _};
 use std::os::unix::fs::{MetadataExt as _, symlink};
@@ -14,7 +17,6 @@ use super::*;
 use crate::bed::{self, TestBed};
 use crate::kind::DependencyKey;
 use crate::kinds::archive::declaration::{INFO, build};
-use crate::kinds::archive::target_dir;
 
 /// A member of a tar: name, contents, and a change to its header.
 struct TestMember<'a>(&'a str, &'a str, fn(&mut Header));
@@ -131,6 +133,10 @@ impl ArchiveRig {
         why
     }
 
+    fn staging_path(&self) -> PathBuf {
+        TargetDir::resolve(&self.0.path("to")).unwrap().unwrap().staging_path()
+    }
+
     fn mode(&self, name: &str) -> u32 {
         fs::symlink_metadata(self.0.path(name)).unwrap().mode() & 0o7777
     }
@@ -154,7 +160,8 @@ async fn an_archive_is_unpacked_once_and_again_when_it_changed() {
     assert_eq!(rig.converge(&pairs).await.unwrap(), "right", "the same archive again");
     rig.write(&tar_of(&[TestMember("t/bin/tool", "2", plain)]));
     assert!(rig.check_text(&pairs).await.starts_with("unpacked from "));
-    assert_eq!(rig.converge(&pairs).await.unwrap(), "unpacked, 1 member");
+    let without_undo_store = "unpacked, 1 member; discarded the added or changed mine";
+    assert_eq!(rig.converge(&pairs).await.unwrap(), without_undo_store);
     assert_eq!(rig.0.read("to/bin/tool").as_deref(), Some("2"));
     assert!(!rig.0.path("to/mine").exists() && !rig.0.path("to/share").exists());
     fs::remove_file(rig.0.path("to/bin/tool")).unwrap();
@@ -459,6 +466,7 @@ async fn an_existing_entry_is_replaced_only_with_force() {
     fs::write(rig.0.path("to/mine"), "").unwrap();
     let result = rig.check_text(&[]).await;
     assert!(result.starts_with("fails: cannot unpack to to: it contains files that did not come from"), "{result}");
+    assert!(result.contains("a separate directory") && !result.contains("force"), "{result}");
     assert_eq!(rig.check_text(&[("force", "true")]).await, "contains files that did not come from an archive");
     assert_eq!(rig.converge(&[("force", "true")]).await.unwrap(), "unpacked, 6 members");
     assert!(!rig.0.path("to/mine").exists());
@@ -485,7 +493,7 @@ async fn another_archive_than_the_wanted_one_is_not_unpacked() {
 #[tokio::test]
 async fn leftovers_of_an_interrupted_run_are_removed() {
     let rig = ArchiveRig::of(&sample_tar());
-    let staging = target_dir::staging_path(&rig.0.path("to"));
+    let staging = rig.staging_path();
     let create_leftovers = || {
         fs::create_dir(&staging).unwrap();
         fs::write(staging.join("half"), "").unwrap();

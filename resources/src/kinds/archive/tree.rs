@@ -38,6 +38,8 @@ pub(super) struct TreeWriter {
     pub(super) count: u64,
     /// Whether nothing was written but the top directory itself.
     pub(super) is_empty: bool,
+    /// Whether some users may not read all members.
+    pub(super) is_private: bool,
 }
 
 impl TreeWriter {
@@ -50,6 +52,7 @@ impl TreeWriter {
             buffer: vec![0; CHUNK_BYTES],
             count: 0,
             is_empty: true,
+            is_private: false,
         }
     }
 
@@ -57,6 +60,9 @@ impl TreeWriter {
     pub(super) fn write_member(&mut self, member: &ArchiveMember, contents: &mut dyn Read) -> Result<(), Fault> {
         self.count += 1;
         self.is_empty &= member.path.as_os_str().is_empty();
+        if let NewEntry::File(mode) | NewEntry::Directory(mode) = member.entry {
+            self.is_private |= !Mode::from_raw_mode(mode).contains(Mode::ROTH);
+        }
         self.write(member, contents)
             .map_err(|why| member_fault(std::os::unix::ffi::OsStrExt::as_bytes(member.path.as_os_str()), &why))
     }

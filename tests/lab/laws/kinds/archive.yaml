@@ -17,12 +17,12 @@ cases:
   spellings: [{owner: 1, path: /srv/opt/tool/}]
   states: [{declare: {source: /srv/2.zip, owner: null}, prints: version root 2}]
   damages: [rm /srv/opt/tool/version, rm -r /srv/opt/tool]
-- name: what a new version discards is named
+- name: a new version lists and backs up the added files
   before: first; sleep 0.1; truncate -s 2M /srv/opt/tool/orders; mkfifo /srv/opt/tool/pipe
   declare: {source: /srv/2.zip}
   prints: version root 2
-  plan_says: 'changed orders, pipe; cannot be undone: the old version is too large'
-  run_says: changed orders, pipe
+  plan_says: 'backs up and removes the added or changed orders; cannot be undone: the old version is too large'
+  run_says: mgmt undo /srv/opt/tool/orders
 - name: the archive was deleted after unpacking
   before: first; rm /srv/1.tgz
   expect: same

@@ -1,0 +1,206 @@
+//! Removes the tree in the staging directory: the old version after a swap, or what an interrupted run left there.
+//!
+//! Each foreign file moves to the store of displaced files first. A file that cannot be kept stays where it is, unless
+//! the operator has confirmed its loss. The marker goes last, so a later run continues an interrupted removal in the
+//! same way. A tree without a marker is an unfinished new one, or one that `force` has replaced.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::os::fd::{AsFd as _, BorrowedFd};
+use std::path::{Path, PathBuf};
+
+use rustix::fs::{AtFlags, FileType, unlinkat};
+use rustix::io::Errno;
+
+use mgmt_engine::resource::{Fault, StopSignal, Urgency};
+use mgmt_host::safety::change::Change;
+use mgmt_host::safety::undo::displaced::DisplacedRoom;
+use mgmt_host::shell::quoted_if_needed;
+use mgmt_host::system::files::{if_present, ignore_missing};
+
+use super::Archive;
+use super::foreign::removal_item;
+use super::manifest::{KnownChecksums, is_manifest};
+use super::marker::MARKER_FILE;
+use super::origin::{FileOrigin, FileOrigins, is_record};
+use super::target_dir::TargetDir;
+use super::walk::{TreeEntry, walk};
+use crate::kinds::common::file_names::list_names;
+use crate::kinds::file::entry_names;
+
+/// A program whose working directory is in the old tree can keep adding files to it.
+const PASSES_MAX: usize = 10;
+
+/// What became of the foreign files. The paths are relative to the top of the tree.
+#[derive(Debug, Default)]
+pub(super) struct RemovedFiles {
+    kept: Vec<PathBuf>,
+    discarded: Vec<PathBuf>,
+}
+
+impl RemovedFiles {
+    /// The part of a summary that lists the files and says how to get them back. `None` if there were none.
+    pub(super) fn describe(&self, top: &Path, days: u64, is_sensitive: bool) -> Option<String> {
+        let list = |paths: &[PathBuf]| match paths.len() {
+            1 if is_sensitive => Some("file".to_owned()),
+            count @ 2.. if is_sensitive => Some(format!("files ({count})")),
+            _ => list_names(&paths.iter().map(|path| path.display().to_string()).collect::<Vec<_>>()),
+        };
+        let discarded = list(&self.discarded).map(|names| format!("discarded the added or changed {names}"));
+        let kept = list(&self.kept).map(|names| {
+            let place = self.shared_entry().filter(|_| !is_sensitive).map_or(top.to_owned(), |name| top.join(name));
+            let place = quoted_if_needed(&place.to_string_lossy());
+            let time = if days == 1 { "1 day".to_owned() } else { format!("{days} days") };
+            format!(
+                "removed the added or changed {names}. The backup is kept for {time}. To restore: mgmt undo {place}"
+            )
+        });
+        discarded.into_iter().chain(kept).reduce(|first, second| format!("{first}; {second}"))
+    }
+
+    /// The entry of the top directory that has all kept files, if there is one and its name can be printed.
+    fn shared_entry(&self) -> Option<&str> {
+        let name = self.kept.first()?.iter().next()?.to_str().filter(|name| !name.contains(char::is_control))?;
+        self.kept.iter().all(|path| path.starts_with(name)).then_some(name)
+    }
+}
+
+/// One removal of an old tree.
+struct OldTree<'a> {
+    archive: &'a Archive,
+    /// Where the tree was.
+    path: &'a Path,
+    change: &'a Change<'a>,
+    origins: FileOrigins,
+    room: DisplacedRoom,
+    /// The removals that the operator has confirmed.
+    accepted: BTreeSet<String>,
+    /// The directories above kept files, which `mgmt undo` needs to put those back.
+    needed_directories: BTreeSet<PathBuf>,
+    has_kept_members: bool,
+    removed: RemovedFiles,
+}
+
+/// Removes the staging directory of `target`, if it exists. Kept files become a part of `change`.
+pub(super) fn remove(
+    archive: &Archive,
+    target: &TargetDir,
+    change: &Change<'_>,
+    known: &mut KnownChecksums,
+    stop: &StopSignal,
+) -> Result<RemovedFiles, Fault> {
+    let Some(top) = target.lock_staging()? else { return Ok(RemovedFiles::default()) };
+    let fault = |error: io::Error| Fault::path("remove the old version in", &target.staging_path(), error);
+    let origins = FileOrigins::read(top.as_fd()).map_err(fault)?;
+    if matches!(origins, FileOrigins::AllForeign) {
+        return target.remove_staging(stop).map(|()| RemovedFiles::default());
+    }
+    let guard = archive.host.safety.removals.as_ref();
+    let mut tree = OldTree {
+        archive,
+        path: target.path(),
+        change,
+        origins,
+        room: archive.room_for_backups(top.as_fd()).map_err(fault)?,
+        accepted: guard.map(|guard| guard.accepted(&archive.removal_owner.resource)).unwrap_or_default(),
+        needed_directories: BTreeSet::new(),
+        has_kept_members: false,
+        removed: RemovedFiles::default(),
+    };
+    for _ in 0..PASSES_MAX {
+        walk(top.as_fd(), &mut |entry| match stop.urgency() {
+            Urgency::None => tree.remove_entry(entry, known),
+            _ => Err(io::Error::other("stopped")),
+        })
+        .map_err(fault)?;
+        tree.remove_records(top.as_fd()).map_err(fault)?;
+        match target.remove_empty_staging() {
+            Ok(()) => return Ok(tree.removed),
+            Err(Errno::NOTEMPTY | Errno::EXIST) => {}
+            Err(error) => return Err(fault(error.into())),
+        }
+    }
+    Err(fault(io::Error::other("another program keeps adding files to it. Stop that program")))
+}
+
+impl OldTree<'_> {
+    fn remove_entry(&mut self, entry: TreeEntry<'_>, known: &mut KnownChecksums) -> io::Result<()> {
+        if is_record(entry) {
+            return Ok(());
+        }
+        let mut flags = AtFlags::empty();
+        if entry.status.file_type() == FileType::Directory {
+            flags = AtFlags::REMOVEDIR;
+            if self.needed_directories.contains(entry.path) {
+                self.keep(entry).or_else(|error| self.tolerate_loss(entry, &error))?;
+            }
+        } else if entry.status.has_contents() {
+            match self.origins.of(entry, known)? {
+                FileOrigin::Archive => {}
+                FileOrigin::Unverified => self.keep_unverified(entry)?,
+                FileOrigin::Foreign => self.keep_foreign(entry)?,
+            }
+        }
+        match unlinkat(entry.parent, entry.name, flags) {
+            // The next pass finds what has arrived in the meantime.
+            Ok(()) | Err(Errno::NOENT | Errno::NOTEMPTY | Errno::EXIST) => Ok(()),
+            Err(error) => Err(io::Error::other(format!("{:?}: {error}", entry.path))),
+        }
+    }
+
+    /// Returns whether the entry still existed.
+    fn keep(&mut self, entry: TreeEntry<'_>) -> io::Result<bool> {
+        let kept = self.change.keep_displaced(entry.parent, entry.name, &self.path.join(entry.path));
+        self.needed_directories.extend(entry.path.parent().map(Path::to_owned));
+        Ok(if_present(kept)?.is_some())
+    }
+
+    /// It is probably a member of the old archive, so it is kept only where that costs no copy.
+    fn keep_unverified(&mut self, entry: TreeEntry<'_>) -> io::Result<()> {
+        if self.room == DisplacedRoom::Links && !self.archive.sensitive {
+            self.has_kept_members |= self.keep(entry).or_else(|error| self.tolerate_loss(entry, &error))?;
+        }
+        Ok(())
+    }
+
+    fn keep_foreign(&mut self, entry: TreeEntry<'_>) -> io::Result<()> {
+        let kept = match self.room.refusal(entry.status.size) {
+            Some(why) => Err(io::Error::other(why)),
+            None => self.keep(entry),
+        };
+        match kept {
+            Ok(existed) => self.removed.kept.extend(existed.then(|| entry.path.to_owned())),
+            Err(error) => {
+                self.tolerate_loss(entry, &error)?;
+                self.removed.discarded.push(entry.path.to_owned());
+            }
+        }
+        Ok(())
+    }
+
+    /// Fails unless the entry may be removed without a backup.
+    fn tolerate_loss(&self, entry: TreeEntry<'_>, cause: &io::Error) -> io::Result<bool> {
+        let needs_confirmation = !self.archive.force && self.archive.host.safety.removals.is_some();
+        if !needs_confirmation || self.accepted.contains(&removal_item(&self.path.join(entry.path))) {
+            return Ok(false);
+        }
+        Err(io::Error::other(format!(
+            "cannot back up {:?}: {cause}. Move the files that you need out of that directory, then delete it",
+            entry.path
+        )))
+    }
+
+    /// Removes the marker and the manifests, if nothing else is left.
+    fn remove_records(&self, top: BorrowedFd<'_>) -> io::Result<()> {
+        let names = entry_names(top)?;
+        if !names.iter().all(|name| name == MARKER_FILE || is_manifest(Path::new(name))) {
+            return Ok(());
+        }
+        // If `mgmt undo` brings back old members, the directory must not pass for the new version.
+        if self.has_kept_members {
+            ignore_missing(self.change.keep_displaced(top, Path::new(MARKER_FILE), &self.path.join(MARKER_FILE)))?;
+        }
+        // The marker sorts first. Without its manifest, it would stand for a tree of an earlier release.
+        names.iter().try_for_each(|name| ignore_missing(unlinkat(top, name, AtFlags::empty()).map_err(Into::into)))
+    }
+}

@@ -6,10 +6,12 @@
 mod carried;
 pub(crate) mod declaration;
 mod directory;
+mod gitlinks;
 mod handle;
 mod managed;
 mod program;
 mod remote;
+mod repository;
 mod submodules;
 mod url;
 mod work_tree;

@@ -1,23 +1,21 @@
 //! One work tree, of a clone or a submodule: its state, the local work in it, and the move to another commit.
 
 use std::collections::BTreeSet;
-use std::io;
-use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use mgmt_engine::Clock;
 use mgmt_engine::resource::{Fault, StopSignal};
-use mgmt_host::system::paths::{normalize_path, resolver};
+use mgmt_host::system::paths::resolver;
 use mgmt_host::system::tools::ToolOutput;
-use rustix::fs::{AtFlags, statat};
 
 pub(super) use super::carried::LocalWork;
 use super::carried::{CarriedFiles, PATHS_PER_CALL, committed_text, obstacle};
+use super::gitlinks;
 use super::managed::read;
 use super::program::GitProgram;
 use super::remote::{self, Target, abbreviate, commit_of};
-use super::submodules;
+use super::repository::find_git_directory;
 use super::url::GitUrl;
 use crate::kinds::common::file_names::{NAMES_SHOWN_MAX, list_names};
 
@@ -54,25 +52,6 @@ pub(super) fn is_in_use(path: &Path) -> bool {
     [".git/index.lock", ".git/HEAD.lock"].into_iter().filter_map(age).any(|age| age < LOCK_AGE_MAX)
 }
 
-/// The configuration of a repository can name programs, so only the user that git runs as, or root, may own it.
-fn require_owner(git: &GitProgram<'_>, path: &Path, owner: io::Result<u32>) -> Result<(), Fault> {
-    let user = git.identity.ids().0;
-    match owner {
-        Ok(other) if ![0, user].contains(&other) => {
-            let why = format!(
-                "it belongs to user {other}, but the clone belongs to user {user}. Run `chown -R` so that one user owns \
-                 the whole clone"
-            );
-            Err(Fault::path("use", path, why))
-        }
-        // In a submodule, `.git` is a file.
-        Err(error) if !matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
-            Err(Fault::path("read", path, error))
-        }
-        _ => Ok(()),
-    }
-}
-
 /// Whether other resources account for a line of `git status`.
 async fn is_managed_change(git: &GitProgram<'_>, state: &str, name: &str) -> Result<bool, Fault> {
     let path = git.directory.join(name);
@@ -99,18 +78,7 @@ async fn is_emptied(git: &GitProgram<'_>, deleted: &[String]) -> Result<bool, Fa
 impl<'a> WorkTree<'a> {
     /// Reads the state, and changes nothing.
     pub(super) async fn open(git: GitProgram<'a>) -> Result<Self, Fault> {
-        for name in [".", ".git", ".git/config"] {
-            let owner = statat(&git.handle, name, AtFlags::empty()).map(|entry| entry.st_uid);
-            require_owner(&git, &normalize_path(&git.directory.join(name)), owner.map_err(Into::into))?;
-        }
-        let places = git.run(&["rev-parse", "--show-prefix", "--absolute-git-dir"]).await?;
-        // With a prefix, git has found a repository above this directory.
-        let Some(git_directory) = places.strip_prefix('\n').map(PathBuf::from) else {
-            return Err(Fault::path("use", &git.directory, "its .git is damaged. Move the directory away"));
-        };
-        for path in [&git_directory, &git_directory.join("config")] {
-            require_owner(&git, path, resolver::metadata(path).map(|entry| entry.uid()))?;
-        }
+        let git_directory = find_git_directory(&git).await?;
         let head = commit_of(&git, "HEAD").await?;
         if !git_directory.join("index").exists() {
             return Ok(Self {
@@ -222,7 +190,7 @@ impl<'a> WorkTree<'a> {
         };
         all.extend(untracked.map(|files| (files, "Move the untracked files away")));
         if has_commit && self.head.as_ref() != Some(&target.commit) {
-            let replaced = Box::pin(submodules::replaced_with_data(&self.git, &target.commit)).await?;
+            let replaced = Box::pin(gitlinks::replaced_with_data(&self.git, &target.commit)).await?;
             let work = list_names(&replaced).map(|names| format!("local files in {names}, which that commit replaces"));
             all.extend(work.map(|work| (work, "Move the submodule's directory away")));
             let conflicts = Box::pin(CarriedFiles::find(&self.git, &target.commit, local_work)).await?.conflicts;

@@ -3,7 +3,7 @@
 use std::fs::{File, FileTimes};
 use std::time::{Duration, UNIX_EPOCH};
 
-use mgmt_engine::resource::Cause;
+use mgmt_engine::resource::{Applied, ApplyContext, Cause};
 use mgmt_host::safety::Safeguards;
 use mgmt_host::safety::undo::UndoLimits;
 

@@ -3,6 +3,7 @@
 use std::os::unix::fs::lchown;
 
 use super::*;
+use crate::kinds::archive::marker::MARKER_FILE;
 
 const APP: u32 = 54_321;
 

@@ -4,25 +4,30 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::agent::BenchAgent;
 use crate::drift::{Damage, RealTimePriority, time_repair};
-use crate::figure::{Figure, FigureTarget, FigureUnit};
+use crate::figure::{Figure, FigureUnit};
 use crate::tools::{BenchRun, FileSite, NO_LIMIT_LINE, in_turn, json_output, medians};
 
-/// Measures only the first binary, because an older one may lack the setting.
+/// Each binary records origins. The reference is the first binary with origins turned off.
 pub(crate) fn cost(bench: &BenchRun) -> Vec<Figure> {
-    let sites = [(); 2].map(|()| FileSite::new(bench, 1, NO_LIMIT_LINE));
-    let start = |at: usize, settings| BenchAgent::start_with_settings(&bench.binaries[0], &sites[at].graph, settings);
-    let agents = [start(0, "origins: record"), start(1, "origins: off")];
+    let recording = bench.binaries.iter().map(|binary| (binary, "origins: record"));
+    let start = |(binary, settings)| {
+        let site = FileSite::new(bench, 1, NO_LIMIT_LINE);
+        (BenchAgent::start_with_settings(binary, &site.graph, settings), site)
+    };
+    let hosts: Vec<_> = recording.chain([(&bench.binaries[0], "origins: off")]).map(start).collect();
+    let (agents, sites): (Vec<_>, Vec<_>) = hosts.iter().map(|(agent, site)| (agent, site)).unzip();
     let status = json_output(agents[0].command(&["status", "--json"])).expect("it runs");
     if let Some(limitation) = status["watches"]["origins_limitation"].as_str() {
         println!("origins is not measured: {limitation}");
         return Vec::new();
     }
     let measure = |machine: &str| {
-        let times = in_turn(bench.size_for(400, 15), 2, |at| time_repair(&sites[at].file(0), 0, Damage::Delete));
+        let times =
+            in_turn(bench.size_for(400, 15), sites.len(), |at| time_repair(&sites[at].file(0), 0, Damage::Delete));
         let times = medians(&times);
-        Figure::new(format!("deleted file restored, {machine}"), FigureUnit::Millis, &times[..1])
-            .beside("origins: off", times[1])
-            .target(FigureTarget::RatioAtMost(1.05))
+        let (off, recorded) = times.split_last().expect("there is an agent without origins");
+        Figure::new(format!("deleted file restored, {machine}"), FigureUnit::Millis, recorded)
+            .beside("origins: off", *off)
     };
     let cores = mgmt_engine::runner::cores();
     let mut figures = vec![

@@ -8,7 +8,7 @@ use serde_json::json;
 
 use self::browser::{ESCAPE, LabBrowser, TAB};
 use self::fleet::PageFleet;
-use crate::tools::releases::{EarlierRelease, LAST_RELEASE, RELEASE_2};
+use crate::tools::releases::{EarlierRelease, LAST_RELEASE, RELEASE_2, RELEASE_4};
 use crate::tools::requirements::{Requirement, print_result};
 use crate::tools::slots::HEAVY;
 use crate::tools::systemd_host::{SYSTEMD_NEEDS, SystemdHost};
@@ -67,7 +67,19 @@ fn mixed_fleet(release: &EarlierRelease) -> PageFleet {
 #[test]
 fn a_host_of_the_last_release_shows_its_failures_and_its_graph() {
     needs!(HEAVY, SYSTEMD_NEEDS, PAGE_NEEDS);
-    let fleet = mixed_fleet(&LAST_RELEASE);
+    check_failures_and_graph_of(&LAST_RELEASE);
+}
+
+/// That release sends no health grade.
+#[test]
+#[ignore = "long: .ci/release earlier-releases"]
+fn a_host_of_the_fourth_release_shows_its_failures_and_its_graph() {
+    needs!(HEAVY, SYSTEMD_NEEDS, PAGE_NEEDS);
+    check_failures_and_graph_of(&RELEASE_4);
+}
+
+fn check_failures_and_graph_of(release: &EarlierRelease) {
+    let fleet = mixed_fleet(release);
     let browser = LabBrowser::start(&fleet.host);
     for agent in ["lb1", "old1"] {
         browser.open(&fleet.page(agent));

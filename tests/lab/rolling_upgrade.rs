@@ -20,7 +20,7 @@ use rustix::process::Signal;
 
 use crate::etcd::endpoint::{self, UNAVAILABLE, when_available};
 use crate::tools::network::NETWORK_NEEDS;
-use crate::tools::releases::{EarlierRelease, LAST_RELEASE, RELEASE_1, RELEASE_2, RELEASE_3};
+use crate::tools::releases::{EarlierRelease, LAST_RELEASE, RELEASE_1, RELEASE_2, RELEASE_3, RELEASE_4};
 use crate::tools::requirements::{self, Requirement};
 use crate::tools::slots::MEDIUM;
 use crate::tools::test_mesh::{TestMesh, check_outcome, expect_success, lab_recipe};
@@ -34,6 +34,9 @@ const OLD: u32 = SUPPORTED_LEVELS.max;
 const NEXT: u32 = OLD + 1;
 /// The time from the last upgrade to the rise of the level, with the real timers.
 const RISE_DELAY: Duration = Duration::from_millis(mgmt_store::state::feature_level::LEVEL_STABLE_MS);
+
+/// The first version with today's summary of a deploy, the shorter soak, and host actions such as `recheck`.
+const VERSION_0_3: [u64; 3] = [0, 3, 0];
 
 /// The recipe of the same host with the next version.
 fn next(recipe: HostRecipe) -> HostRecipe {
@@ -235,7 +238,7 @@ fn site_of_release(program: &str) -> (TestMesh, SiteOperator) {
     anna.init_site();
     for (host, role) in [(2, "master"), (3, "master"), (4, "agent"), (5, "agent")] {
         let recipe = recipe(&field, host);
-        recipe.run_command(anna.join_line(&format!("--role {role}"))).shows(0, &["it obeys prod"]);
+        recipe.run_command(anna.join_line(&format!("--role {role}"))).shows(0, &["it obeys", " prod"]);
         field.peers.start(recipe);
     }
     field.peers.wait_until_formed(3, 2);
@@ -243,14 +246,14 @@ fn site_of_release(program: &str) -> (TestMesh, SiteOperator) {
     (field, anna)
 }
 
-/// Deploys a version with one file for each host, and checks that all hosts have it.
+/// Deploys a version with one file for each host, and checks that all hosts have it. `anna` uses this program or `release`.
 #[track_caller]
-fn deploy(field: &TestMesh, anna: &SiteOperator, version: usize) {
+fn deploy(field: &TestMesh, anna: &SiteOperator, release: &EarlierRelease, version: usize) {
     let path = field.scratch.path("deployed-{{ facts.labels.name }}");
     anna.write("site/graph.yaml", format!("resources: {{file: [{{name: it, path: {path:?}, source: it}}]}}"));
     anna.write("site/it", version.to_string());
     wait_until("all hosts obey", || anna.json("deploy status")["hosts"].as_object().unwrap().len() == 5);
-    let summary = if anna.via.program == *MGMT {
+    let summary = if anna.via.program == *MGMT || release.version >= VERSION_0_3 {
         format!("Deploy complete: 5 updated. All hosts run version {version}.")
     } else {
         format!("{version} is done: 5 of 5 hosts")
@@ -304,19 +307,26 @@ fn expect_etcd_api(field: &TestMesh) {
     }
 }
 
-/// Only `upgraded` and p4 run this program. `anna` uses the last release, through p1.
-fn expect_old_hosts_to_refuse_new_actions(anna: &SiteOperator, upgraded: &str, peers: &[HostRecipe]) {
+/// Only `upgraded` and p4 run this program. `anna` uses `release`, through p1.
+fn check_host_actions(release: &EarlierRelease, anna: &SiteOperator, upgraded: &str, peers: &[HostRecipe]) {
     let through = |host: &str| SiteOperator {
         via: peers.iter().find(|peer| peer.host == host).unwrap().clone(),
         home: anna.home.clone(),
     };
-    let too_old = "refused: the host's mgmt is too old for this request";
-    through(upgraded).run("on p4,p5 -- recheck").shows(1, &["p4: ", &format!("p5: {too_old}")]);
-    through(upgraded)
-        .run("on p4,p5 -- resume --accept")
-        .shows(1, &["p4: nothing to accept", &format!("p5: {too_old}")]);
-    through(upgraded).run("on p5 -- events").shows(1, &[&format!("p5: {too_old}")]);
-    through("p1").run("on p4 -- who file[it]").shows(76, &["cannot forward the request", "too old", "--via"]);
+    if release.version >= VERSION_0_3 {
+        for operator in [anna, &through(upgraded), &through("p1")] {
+            operator.run("on p4,p5 -- recheck").shows(0, &["p4", "p5"]);
+            operator.run("on p4,p5 -- resume --accept").shows(1, &["nothing to accept: no held removal"]);
+            operator.run("on p4,p5 -- events").shows(0, &["p4", "p5", "file[it]"]);
+            operator.run("on p4,p5 -- who file[it]").shows(0, &["p4:", "p5:", "declared at graph.yaml:1"]);
+        }
+    } else {
+        let too_old = "p5: refused: the host's mgmt is too old for this request";
+        through(upgraded).run("on p4,p5 -- recheck").shows(1, &["p4: ", too_old]);
+        through(upgraded).run("on p4,p5 -- resume --accept").shows(1, &["p4: nothing to accept", too_old]);
+        through(upgraded).run("on p5 -- events").shows(1, &[too_old]);
+        through("p1").run("on p4 -- who file[it]").shows(76, &["cannot forward the request", "too old", "--via"]);
+    }
     for operator in [anna, &through(upgraded)] {
         operator.run("on p4,p5 -- pause").shows(0, &["paused until"]);
         operator.run("on p4,p5 -- resume").shows(0, &["resumed: everything"]);
@@ -344,6 +354,13 @@ fn the_third_release_is_upgraded_under_load_between_deploys() {
     upgrade_between_deploys(&RELEASE_3);
 }
 
+#[test]
+#[ignore = "long: .ci/release earlier-releases"]
+fn the_fourth_release_is_upgraded_under_load_between_deploys() {
+    needs!(MEDIUM.long(), NETWORK_NEEDS, &[Requirement::Program("ssh-keygen", "openssh-client")]);
+    upgrade_between_deploys(&RELEASE_4);
+}
+
 fn upgrade_between_deploys(release: &EarlierRelease) {
     let (mut field, mut anna) = site_of_release(&release.program());
     wait_for_level(&mut field, release.level);
@@ -353,7 +370,7 @@ fn upgrade_between_deploys(release: &EarlierRelease) {
     let earlier = |recipe| if has_etcd_api { with_etcd_api(recipe) } else { original(recipe) };
     let current = |recipe| old(with_etcd_api(recipe));
     expect_success(&originals[0].run_command(["kv", "put", "lab/old", "kept"]));
-    deploy(&field, &anna, 1);
+    deploy(&field, &anna, release, 1);
     let peers: Vec<_> = field.recipes().into_iter().map(old).collect();
     wait_until("the agents are attached", || attached(&peers) == ["p4", "p5"]);
     let before: Vec<_> = peers.iter().map(identity).collect();
@@ -369,9 +386,9 @@ fn upgrade_between_deploys(release: &EarlierRelease) {
         restart(&mut field, follower, &current);
         let admin = field.admin();
         wait_until("the new program leads", || admin.run_command(["cluster", "transfer", follower]).code == 0);
-        deploy(&field, &anna, 2);
-        if release.name == LAST_RELEASE.name {
-            expect_old_hosts_to_refuse_new_actions(&anna, follower, &peers);
+        deploy(&field, &anna, release, 2);
+        if release.version >= RELEASE_4.version {
+            check_host_actions(release, &anna, follower, &peers);
         }
         // The old program reads what the new one has stored.
         restart(&mut field, "p4", &earlier);
@@ -379,7 +396,7 @@ fn upgrade_between_deploys(release: &EarlierRelease) {
         for host in ["p1", "p5", "p2", "p3"] {
             restart(&mut field, host, &current);
         }
-        assert!(!offers_short_soak(&anna), "p4 could not read such a version");
+        assert_eq!(offers_short_soak(&anna), release.version >= VERSION_0_3, "p4 must be able to read the version");
         // One attached host holds the level back.
         delay_for(2 * RISE_DELAY / *TIMER_DIVISOR);
         wait_for_level(&mut field, release.level);
@@ -395,7 +412,7 @@ fn upgrade_between_deploys(release: &EarlierRelease) {
     });
     check_outcome(&format!("from the release '{}'", release.name), &outcome);
     anna.via = old(anna.via);
-    deploy(&field, &anna, 3);
+    deploy(&field, &anna, release, 3);
     assert!(offers_short_soak(&anna));
     wait_until("the agents are attached", || attached(&peers) == ["p4", "p5"]);
     assert_eq!(peers.iter().map(identity).collect::<Vec<_>>(), before);

@@ -7,7 +7,7 @@ mod archives;
 mod output;
 
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use mgmt_testkit::host_process::{HostProcesses, HostRecipe};
 use mgmt_testkit::process::copy_program;
@@ -25,6 +25,12 @@ const WITH_OWN_TMP: &str = r#"mount --bind "$0" /tmp && shift && exec /tmp/mgmt 
 const FILES_SINCE_FORMAT_3: [(&str, &str); 3] =
     [("b/gold", "gold\n"), ("c/note", "two\n"), ("d/collected/c", "from c\n")];
 const PAUSED_EDIT: &str = "edited during the pause\n";
+
+/// Removes the resources that a stored graph marks for removal.
+fn remove_marked_resources(graph: &Path) {
+    let text = fs::read_to_string(graph).unwrap();
+    fs::write(graph, String::from_iter(text.split_inclusive('\n').filter(|line| !line.contains("# leaves")))).unwrap();
+}
 
 /// The four agents of a stored mesh, all on host 1 of the network.
 struct RunningSiteMesh {
@@ -68,6 +74,11 @@ impl RunningSiteMesh {
         self.mesh.root.join("files").join(path)
     }
 
+    /// The path by which the agents know a member of the archive.
+    fn stored_path(&self, path: &str) -> String {
+        format!("/tmp/{}/{path}", self.mesh.root.file_name().unwrap().display())
+    }
+
     fn wait_for_file(&mut self, path: &str, text: &str) {
         let waited = wait_within(WAIT_MAX, || fs::read_to_string(self.file(path)).is_ok_and(|found| found == text));
         assert!(waited.is_some(), "{path} is not {text:?}\n{}", self.hosts.describe());
@@ -79,6 +90,11 @@ impl RunningSiteMesh {
         assert_eq!((key.create_revision, key.mod_revision, key.version), (created, created + 1, 2));
     }
 
+    fn check_large_value(&self) {
+        let large = when_available(&self.network, 1, |api| api.get([0xff, 0, 1])).kvs.remove(0);
+        assert!(large.value == vec![b'x'; 1_200_000], "the large value differs, and has {} bytes", large.value.len());
+    }
+
     /// An application wrote this file into a directory of version 3, before that version was rolled back.
     fn check_application_data(&self) {
         assert_eq!(fs::read_to_string(self.file("b/data/upload")).unwrap(), "precious\n");
@@ -87,17 +103,35 @@ impl RunningSiteMesh {
     /// Removes three resources from the graph of the host without a mesh, and returns that host.
     fn check_ledger_and_unfinished_command(&self) -> HostRecipe {
         let solo = self.mesh.root.join("solo");
-        let graph = fs::read_to_string(solo.join("site/graph.yaml")).unwrap();
-        let staying: String = graph.split_inclusive('\n').filter(|line| !line.contains("# leaves")).collect();
-        fs::write(solo.join("site/graph.yaml"), staying).unwrap();
+        remove_marked_resources(&solo.join("site/graph.yaml"));
         let host = HostRecipe { launcher: self.launcher.clone(), ..HostRecipe::new(&solo.join("p"), "solo") };
 
         // The file that the command `creates` exists, so only the stored failure makes it run again.
-        host.run_command(["apply", "/tmp/mgmt-golden-v4/solo/site"]).shows(1, &["exec[half]"]);
+        host.run_command(["apply", &self.stored_path("solo/site")]).shows(1, &["exec[half]"]);
         assert!(!solo.join("files/made").exists());
         assert_eq!(fs::read_to_string(solo.join("files/found")).unwrap(), "found\n");
         assert_eq!(fs::read_to_string(solo.join("files/conf")).unwrap(), "foreign\nstays\n");
         host
+    }
+
+    /// Starts the agent without a mesh, which got its site from `apply --agent`, and gives it a new version.
+    fn check_agent_with_copied_site(&self) {
+        let root = self.mesh.root.join("handed");
+        let mut host = HostRecipe::new(&root.join("p"), "handed");
+        host.launcher.clone_from(&self.launcher);
+        host.run_command = "agent".to_owned();
+        host.args = vec!["--config".to_owned(), self.stored_path("handed/etc/agent.yaml")];
+        // The stored history is older than the default retention.
+        fs::write(root.join("etc/agent.yaml"), "history: {days: 36500}\n").unwrap();
+        fs::remove_file(root.join("files/stays")).unwrap();
+        let mut agents = HostProcesses::default();
+        let is_repaired = || fs::read_to_string(root.join("files/stays")).is_ok_and(|text| text == "copied\n");
+        agents.start(host.clone()).process().wait_until("the stored site is enforced", is_repaired);
+        host.run_command(["who", &self.stored_path("handed/files/stays"), "--json"]).shows(0, &[r#""pid":548"#]);
+
+        remove_marked_resources(&root.join("site/graph.yaml"));
+        host.run_command(["apply", &self.stored_path("handed/site"), "--agent", "--yes"]).expect_code(0);
+        assert!(!root.join("files/made").exists());
     }
 
     fn check_rollback(&mut self) {
@@ -135,10 +169,22 @@ fn agents_of_format_4_repair_their_files_prune_answer_as_before_and_roll_back() 
     needs!(LIGHT, NETWORK_NEEDS);
     let mut running = RunningSiteMesh::start_and_repair(4, &FILES_SINCE_FORMAT_3);
     running.check_etcd_key(162);
-    let large = when_available(&running.network, 1, |api| api.get([0xff, 0, 1])).kvs.remove(0);
-    assert!(large.value == vec![b'x'; 1_200_000], "the large value differs, and has {} bytes", large.value.len());
+    running.check_large_value();
     let solo = running.check_ledger_and_unfinished_command();
     output::FORMAT_4.check(&running.mesh.agents[0], Some(&solo));
+    running.check_rollback();
+    running.check_application_data();
+}
+
+#[test]
+fn agents_of_format_5_repair_their_files_prune_answer_as_before_and_roll_back() {
+    needs!(LIGHT, NETWORK_NEEDS);
+    let mut running = RunningSiteMesh::start_and_repair(5, &FILES_SINCE_FORMAT_3);
+    running.check_etcd_key(158);
+    running.check_large_value();
+    let solo = running.check_ledger_and_unfinished_command();
+    running.check_agent_with_copied_site();
+    output::FORMAT_5.check(&running.mesh.agents[0], Some(&solo));
     running.check_rollback();
     running.check_application_data();
 }

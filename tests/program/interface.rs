@@ -6,10 +6,11 @@ use mgmt_testkit::directory::ProgramDirectory;
 use serde_json::Value;
 
 /// For each release: lines of `verb WORD…`, `option WORD… --NAME` and `key KIND NAME`, and their number.
-const OFFERED: [(&str, usize); 3] = [
+const OFFERED: [(&str, usize); 4] = [
     (include_str!("../golden/interface-v2.txt"), 973),
     (include_str!("../golden/interface-v3.txt"), 2127),
     (include_str!("../golden/interface-v4.txt"), 2189),
+    (include_str!("../golden/interface-v5.txt"), 2203),
 ];
 
 /// The parser and the schema of the program. Hidden names and aliases count, because scripts that use them still work.

@@ -55,6 +55,13 @@ const FORMAT_4: StoredSite = StoredSite {
     ..FORMAT_3
 };
 
+const FORMAT_5: StoredSite = StoredSite {
+    format_version: 5,
+    history_head: (24, "009e3fccaa809b6380515f36a146b29e215153debbae6cdb18ed0f067ded60a1"),
+    backup_summary: ["intact: revision 169", "keys: 62"],
+    ..FORMAT_3
+};
+
 /// Waits until the stored addresses of these hosts are free, and keeps other tests from them until the result is
 /// dropped. Two copies of a mesh have the same addresses and keys, and would take each other's hosts for their own.
 ///
@@ -199,8 +206,14 @@ fn a_mesh_of_format_3_opens_whole() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run"]
 fn a_mesh_of_format_4_opens_whole() {
     check_site_mesh(&FORMAT_4);
+}
+
+#[test]
+fn a_mesh_of_format_5_opens_whole() {
+    check_site_mesh(&FORMAT_5);
 }
 
 /// Even `undo --list` deletes expired versions of files, and the stored ones are older than the default limit of a week.
@@ -269,6 +282,12 @@ fn a_backup_of_format_3_is_restored() {
 #[ignore = "slow: .ci/run"]
 fn a_backup_of_format_4_is_restored() {
     check_site_backup(&FORMAT_4);
+}
+
+#[test]
+#[ignore = "slow: .ci/run"]
+fn a_backup_of_format_5_is_restored() {
+    check_site_backup(&FORMAT_5);
 }
 
 fn check_site_backup(stored: &StoredSite) {

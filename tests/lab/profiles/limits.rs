@@ -7,7 +7,7 @@ use mgmt_testkit::process::{MGMT, ProgramOutput};
 
 use super::boot;
 use crate::debian_releases::RELEASE_NEEDS;
-use crate::tools::releases::LAST_RELEASE;
+use crate::tools::releases::RELEASE_4;
 use crate::tools::requirements::Requirement;
 use crate::tools::slots::{LIGHT, MEDIUM};
 use crate::tools::systemd_host::{SYSTEMD_NEEDS, SystemdHost};
@@ -99,7 +99,7 @@ fn library_kinds_accept_the_accounts_of_a_directory() {
 
 #[test]
 #[ignore = "long: .ci/release profiles"]
-fn a_rule_that_the_last_release_overlooked_is_deleted_only_after_confirmation() {
+fn a_rule_that_the_fourth_release_overlooked_is_deleted_only_after_confirmation() {
     needs!(MEDIUM.long(), SYSTEMD_NEEDS, RELEASE_NEEDS);
     let host = boot(Profile::Ubuntu2604, "ufw");
     host.sh("ufw allow 5432/tcp");
@@ -109,7 +109,7 @@ fn a_rule_that_the_last_release_overlooked_is_deleted_only_after_confirmation() 
         exec /usr/bin/awk "${arguments[@]/$'\n    NF { parse'/$'\n    0 { parse'}""#;
     host.write("/usr/local/bin/awk", awk);
     host.write("/srv/graph.yaml", "resources: {ufw_rule: [{port: 5432, action: absent}]}");
-    fs::copy(LAST_RELEASE.program(), host.path("/srv/old")).unwrap();
+    fs::copy(RELEASE_4.program(), host.path("/srv/old")).unwrap();
     host.sh("chmod +x /usr/local/bin/awk; /srv/old apply /srv/graph.yaml; ufw show added | grep 5432");
 
     host.run_any(&["mgmt", "apply", "/srv/graph.yaml"]).shows(1, &["mgmt resume --accept"]);

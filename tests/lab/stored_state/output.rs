@@ -18,6 +18,8 @@ pub(super) const FORMAT_3: ReleasedOutput =
     ReleasedOutput { lines: include_str!("../../golden/output-v3.txt"), count: 260 };
 pub(super) const FORMAT_4: ReleasedOutput =
     ReleasedOutput { lines: include_str!("../../golden/output-v4.txt"), count: 281 };
+pub(super) const FORMAT_5: ReleasedOutput =
+    ReleasedOutput { lines: include_str!("../../golden/output-v5.txt"), count: 285 };
 
 impl ReleasedOutput {
     /// Queries `host`, except for the fields of `prune`, which need a host with remnants.

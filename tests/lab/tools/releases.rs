@@ -9,13 +9,20 @@ pub(crate) struct EarlierRelease {
     variable: &'static str,
     /// The highest feature level that it supports.
     pub(crate) level: u32,
+    /// What its `--version` prints.
+    pub(crate) version: [u64; 3],
 }
 
-pub(crate) const RELEASE_1: EarlierRelease = EarlierRelease { name: "1", variable: "MGMT_RELEASE_1", level: 1 };
-pub(crate) const RELEASE_2: EarlierRelease = EarlierRelease { name: "2", variable: "MGMT_RELEASE_2", level: 4 };
-pub(crate) const RELEASE_3: EarlierRelease = EarlierRelease { name: "3", variable: "MGMT_RELEASE_3", level: 5 };
+pub(crate) const RELEASE_1: EarlierRelease =
+    EarlierRelease { name: "1", variable: "MGMT_RELEASE_1", level: 1, version: [0, 1, 0] };
+pub(crate) const RELEASE_2: EarlierRelease =
+    EarlierRelease { name: "2", variable: "MGMT_RELEASE_2", level: 4, version: [0, 1, 0] };
+pub(crate) const RELEASE_3: EarlierRelease =
+    EarlierRelease { name: "3", variable: "MGMT_RELEASE_3", level: 5, version: [0, 1, 0] };
+pub(crate) const RELEASE_4: EarlierRelease =
+    EarlierRelease { name: "4", variable: "MGMT_RELEASE_4", level: 6, version: [0, 2, 0] };
 pub(crate) const LAST_RELEASE: EarlierRelease =
-    EarlierRelease { name: "last", variable: "MGMT_LAST_RELEASE", level: 6 };
+    EarlierRelease { name: "last", variable: "MGMT_LAST_RELEASE", level: 6, version: [0, 3, 0] };
 
 impl EarlierRelease {
     pub(crate) fn program(&self) -> String {

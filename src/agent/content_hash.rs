@@ -1,6 +1,6 @@
 //! The hash that names a text or a file.
 
-use std::fmt;
+use std::{fmt, io};
 
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
@@ -16,6 +16,22 @@ impl ContentHash {
     /// The hash of these bytes.
     pub fn of(bytes: impl AsRef<[u8]>) -> Self {
         Self(Sha256::digest(bytes).into())
+    }
+
+    /// The hash of a file of any size.
+    ///
+    /// # Errors
+    /// It cannot be read.
+    pub fn of_reader(reader: impl io::Read) -> io::Result<Self> {
+        use io::BufRead as _;
+        let mut reader = io::BufReader::new(reader);
+        let mut hasher = Sha256::new();
+        while let chunk @ [_, ..] = reader.fill_buf()? {
+            hasher.update(chunk);
+            let length = chunk.len();
+            reader.consume(length);
+        }
+        Ok(Self(hasher.finalize().into()))
     }
 
     /// Parses 64 hexadecimal digits.

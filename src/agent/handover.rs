@@ -6,6 +6,7 @@
 
 pub(crate) mod admission;
 pub mod copy;
+pub(crate) mod installed_site;
 pub(crate) mod site_directory;
 pub(crate) mod steps;
 

@@ -127,11 +127,12 @@ impl RunningSiteMesh {
         let mut agents = HostProcesses::default();
         let is_repaired = || fs::read_to_string(root.join("files/stays")).is_ok_and(|text| text == "copied\n");
         agents.start(host.clone()).process().wait_until("the stored site is enforced", is_repaired);
-        host.run_command(["who", &self.stored_path("handed/files/stays"), "--json"]).shows(0, &[r#""pid":548"#]);
+        host.run_command(["who", &self.stored_path("handed/files/stays"), "--json"]).shows(0, &[r#""pid": 548"#]);
 
         remove_marked_resources(&root.join("site/graph.yaml"));
         host.run_command(["apply", &self.stored_path("handed/site"), "--agent", "--yes"]).expect_code(0);
         assert!(!root.join("files/made").exists());
+        assert!(root.join("etc/site.before-1/graph.yaml").exists(), "a site without a record is kept");
     }
 
     fn check_rollback(&mut self) {

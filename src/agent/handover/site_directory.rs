@@ -13,9 +13,8 @@ use tempfile::TempDir;
 
 use super::admission::SettingOrigin;
 use super::copy::PRIVATE_MODE;
-use crate::deploy::files::folder::VERSION_CONTROL_NAMES;
+use super::installed_site::InstalledSite;
 use crate::service::settings::SettingsSource;
-use crate::service::trust::is_private_directory;
 
 /// Begins the name of the directory in which a copy is made. It lies beside the site, so that a rename is possible.
 const SCRATCH_PREFIX: &str = ".site-new-";
@@ -71,7 +70,7 @@ impl SiteDirectory {
 
     /// For a file system that cannot swap two directories.
     fn exchange_in_steps(&self, other: &Path) -> io::Result<()> {
-        let aside = other.with_extension("old");
+        let aside = other.with_added_extension("old");
         std::fs::rename(&self.path, &aside)?;
         if let Err(error) = std::fs::rename(other, &self.path) {
             return std::fs::rename(&aside, &self.path).and(Err(error));
@@ -83,18 +82,21 @@ impl SiteDirectory {
         sync_directory(self.parent())
     }
 
-    /// Keeps a replaced site that someone has put there by hand, since it may be their only copy. Returns its new path.
-    pub(crate) fn keep_if_foreign(&self, old: &Path) -> io::Result<Option<PathBuf>> {
-        let is_directory = if_present(old.symlink_metadata())?.is_some_and(|found| found.is_dir());
-        let is_checkout = VERSION_CONTROL_NAMES.iter().any(|name| old.join(name).exists());
-        if !is_directory || (is_private_directory(old) && !is_checkout) {
-            return Ok(None);
+    /// Records a finished copy, and moves it to the name under which the previous site may have to stay.
+    ///
+    /// The exchange so never puts the previous site into a scratch directory, which would be deleted after a crash.
+    pub(crate) fn stage(&self, copy: &Path, state_directory: &Path) -> Result<StagedSite, Failure> {
+        let file = InstalledSite::file(state_directory);
+        let mut records = file.load_or_warn().unwrap_or_default();
+        records.retain(|record| record.is_at(&self.path));
+        records.push(InstalledSite::of(copy).map_err(|error| Failure::path("read", copy, &error))?);
+        if let Err(error) = file.save(&records) {
+            tracing::warn!("{error}. The next `mgmt apply --agent` will keep this site");
         }
         let mut names = (1..).map(|number| self.path.with_extension(format!("before-{number}")));
-        let kept = names.find(|path| path.symlink_metadata().is_err()).expect("there are more numbers than files");
-        std::fs::set_permissions(old, std::fs::Permissions::from_mode(PRIVATE_MODE))?;
-        std::fs::rename(old, &kept)?;
-        Ok(Some(kept))
+        let path = names.find(|path| path.symlink_metadata().is_err()).expect("there are more numbers than files");
+        std::fs::rename(copy, &path).map_err(|error| Failure::path("create", &path, &error))?;
+        Ok(StagedSite { path, records })
     }
 
     /// The value of the `graph` setting for this graph within the copy.
@@ -126,6 +128,45 @@ impl SiteDirectory {
         file.parent().map_or(Ok(()), std::fs::create_dir_all).map_err(unwritable)?;
         replace_file(file, mode, Durability::Durable, |out| out.write_all(text.as_bytes())).map_err(unwritable)?;
         Ok(())
+    }
+}
+
+/// The place beside the site that holds a new copy until the exchange, and the previous site afterwards.
+#[derive(Debug)]
+pub(crate) struct StagedSite {
+    pub(crate) path: PathBuf,
+    /// Those of the new copy and, if mgmt installed it, of the previous site.
+    records: Vec<InstalledSite>,
+}
+
+impl StagedSite {
+    /// Deletes what is there now if it is one of mgmt's own copies. Anything else may be somebody's only copy, so it
+    /// stays, and its path is returned. `managed` are the paths that the previous graph managed within its site.
+    pub(crate) fn clean_up(self, scratch: TempDir, managed: &[PathBuf]) -> Option<PathBuf> {
+        let is_kept = self.discard_own_copy(scratch.path(), managed).unwrap_or_else(|error| {
+            tracing::warn!("cannot clean up {}: {error}", self.path.display());
+            true
+        });
+        scratch.close().unwrap_or_else(|error| tracing::warn!("cannot remove the previous site: {error}"));
+        is_kept.then_some(self.path)
+    }
+
+    /// Returns whether something is kept.
+    fn discard_own_copy(&self, scratch: &Path, managed: &[PathBuf]) -> io::Result<bool> {
+        let Some(found) = if_present(self.path.symlink_metadata())? else { return Ok(false) };
+        if found.is_dir() {
+            std::fs::set_permissions(&self.path, std::fs::Permissions::from_mode(PRIVATE_MODE))?;
+        }
+        let is_own_copy = match self.records.iter().find(|record| record.is_at(&self.path)) {
+            Some(record) => record.matches(&self.path, managed)?,
+            None => false,
+        };
+        // The target of a symlink is not deleted.
+        if is_own_copy || found.is_symlink() {
+            std::fs::rename(&self.path, scratch.join("discarded"))?;
+            return Ok(false);
+        }
+        Ok(true)
     }
 }
 

@@ -38,7 +38,7 @@ impl LedgerFile {
         })
     }
 
-    pub(super) fn host_directory(&self) -> &Path {
+    pub(crate) fn host_directory(&self) -> &Path {
         self.path.parent().unwrap_or(&self.path)
     }
 

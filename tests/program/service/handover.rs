@@ -170,7 +170,8 @@ fn an_invalid_site_a_full_disk_or_an_interruption_leaves_the_old_site() {
 #[test]
 fn a_site_that_was_copied_by_hand_is_taken_over_and_can_be_copied_by_hand_again() {
     let (host, agent) = host_with(SITE);
-    host.shell("cp -r work etc/site; mkdir etc/agent.d; echo \"graph: $PWD/etc/site\" >etc/agent.d/site.yaml");
+    host.shell("cp -r work etc/site; chmod 700 etc/site");
+    host.shell("mkdir etc/agent.d; echo \"graph: $PWD/etc/site\" >etc/agent.d/site.yaml");
     host.wait_for_file("out/app", "good\n");
     host.edit("work/graph.yaml", "out/app", "out/renamed");
     let ended = host.ends(0, "apply work --agent");
@@ -182,6 +183,34 @@ fn a_site_that_was_copied_by_hand_is_taken_over_and_can_be_copied_by_hand_again(
     host.edit("work/graph.yaml", "out/renamed", "out/third");
     host.shell("cp work/graph.yaml etc/site/");
     host.wait_for_file("out/third", "good\n");
+}
+
+#[test]
+fn a_previous_site_is_kept_unless_it_matches_the_record_of_its_installation() {
+    let (host, _agent) = host_with(SITE);
+    host.ok("apply work --agent");
+    for change in [
+        "echo x >etc/site/later.conf",
+        "echo '# edited on the server' >>etc/site/graph.yaml",
+        "cp -a etc/site copy; mv etc/site original; mv copy etc/site",
+        "rm $(find . -name installed-site)",
+        "echo damaged >$(find . -name installed-site)",
+    ] {
+        host.shell(change);
+        let contents = host.shell("cd etc/site; grep -r . | sort");
+        assert_has(&host.ends(0, "apply work --agent").err, &["etc/site.before-1;"]);
+        assert_eq!(host.shell("cd etc/site.before-1; grep -r . | sort"), contents, "{change}");
+        host.ok("apply work --agent");
+        assert_eq!(settings_entries(&host), "agent.d graph.d site site.before-1", "{change}");
+        host.shell("rm -r etc/site.before-1");
+    }
+
+    // Only the agent rejects this graph, after the exchange. The record of the running site must outlast that.
+    host.shell("cp -r work rejected; mv rejected/graph.yaml open.yaml; chmod 666 open.yaml");
+    host.shell("ln -s $PWD/open.yaml rejected/graph.yaml");
+    assert_has(&host.ends(65, "apply rejected --agent").err, &["writable by other users"]);
+    host.ok("apply work --agent");
+    assert_eq!(settings_entries(&host), "agent.d graph.d site");
 }
 
 #[test]

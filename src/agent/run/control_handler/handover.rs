@@ -18,7 +18,6 @@ use tokio::time::Instant;
 
 use super::AgentControlHandler;
 use crate::deploy::agent_state::graph_choice::SiteSwitch;
-use crate::handover::site_directory::SiteDirectory;
 use crate::handover::steps::HandoverStep;
 use crate::handover::{CopyDestination, HandoverReply, HandoverRequest, ResultWait, SiteOffer};
 use crate::progress::{PROGRESS_LOG_INTERVAL, progress_text};
@@ -64,11 +63,12 @@ impl AgentControlHandler {
         };
         let scratch = block_in_place(|| directory.scratch())?;
         let copy = scratch.path().join("site");
+        let managed = self.managed_paths_in(&directory.path);
         let destination = CopyDestination {
             hostname: self.hostname.clone(),
             copy: copy.clone(),
             site: directory.path.clone(),
-            managed: self.managed_paths_in(&directory.path),
+            managed: managed.clone(),
         };
         send(connection, HandoverReply::Ready(destination)).await?;
         if !connection.finished().await {
@@ -77,9 +77,11 @@ impl AgentControlHandler {
         }
         let note = format!("{} applied the site {}", wait.by, offer.origin.display());
         let events = self.records.attend(&wait.by, &[]);
-        self.handovers.ask(|reply| HandoverStep::Install(offer, copy.clone(), reply)).await?;
+        let staged = block_in_place(|| directory.stage(&copy, self.pruner.file.host_directory()))?;
+        let installed = self.handovers.ask(|reply| HandoverStep::Install(offer, staged.path.clone(), reply)).await;
+        let kept = block_in_place(|| staged.clean_up(scratch, &managed));
+        installed?;
         self.records.note("graph", note);
-        let kept = block_in_place(|| discard_previous(&directory, scratch, &copy));
         drop(turn);
         send(connection, HandoverReply::Installed { kept }).await?;
         self.report_until_idle(events, wait, connection).await
@@ -167,20 +169,6 @@ impl AgentControlHandler {
                 &health,
                 self.remnants(),
             ),
-        }
-    }
-}
-
-/// Returns where the previous site is kept, if it is.
-fn discard_previous(directory: &SiteDirectory, scratch: tempfile::TempDir, previous: &Path) -> Option<PathBuf> {
-    match directory.keep_if_foreign(previous) {
-        Ok(kept) => {
-            scratch.close().unwrap_or_else(|error| tracing::warn!("cannot remove the previous site: {error}"));
-            kept
-        }
-        Err(error) => {
-            tracing::warn!("cannot move the previous site out of {}: {error}", scratch.keep().display());
-            Some(previous.to_owned())
         }
     }
 }

@@ -15,6 +15,7 @@ mod batch_mesh;
 mod bench_processes;
 mod bench_verdicts;
 mod cli;
+mod data_loss;
 mod deploys;
 mod destructive_commands;
 mod etcd;

@@ -166,7 +166,7 @@ fn a_failed_set_is_not_repeated_at_its_own_event() {
 }
 
 /// A site with the kind `flag`, whose things are files. Its script runs in the site's directory, with the prelude.
-fn site_with_flags(graph: &str, manifest: &str, script: &str) -> SiteDirectory {
+pub(crate) fn site_with_flags(graph: &str, manifest: &str, script: &str) -> SiteDirectory {
     let site = site(graph);
     site.ok("kind new flag");
     let parameters =

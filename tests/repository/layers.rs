@@ -117,7 +117,7 @@ const DOORS: &[(&str, &[&str])] = &[
     ),
     ("ssh_key", &["src/agent/deploy/signed/text"]),
     ("indicatif", &["src/agent/progress"]),
-    ("jiff", &["src/base/time"]),
+    ("jiff", &["src/base/time", "resources/host/src/safety/data_records"]),
     ("tracing_subscriber", &["src/cli/logging"]),
     ("bincode", &["consensus/src/wire", "store/src/command"]),
     ("data_encoding", &["consensus/src/pki/token"]),

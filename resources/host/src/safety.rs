@@ -3,6 +3,7 @@
 //! They know no kind.
 
 pub mod change;
+pub mod data_records;
 pub mod inherited;
 pub mod mounts;
 pub mod open_writers;
@@ -24,6 +25,8 @@ use crate::machine::Machine;
 pub struct Safeguards {
     /// The limit on removals.
     pub removals: Option<removals::RemovalGuard>,
+    /// The objects with data that have existed.
+    pub data_records: Option<data_records::DataRecords>,
     /// The copies of replaced files.
     pub undo: Option<undo::UndoStore>,
     /// Everything that repairs change while a deploy is on trial.
@@ -48,6 +51,7 @@ impl Safeguards {
     pub fn new(machine: &Machine) -> Self {
         Self {
             removals: None,
+            data_records: None,
             undo: None,
             restore_point: restore_point::RestorePoint::default(),
             mounts: mounts::ExpectedMounts::new(machine),
@@ -67,6 +71,7 @@ impl Safeguards {
     pub fn in_directory(machine: &Machine, directory: &Path) -> Self {
         Self {
             removals: Some(removals::RemovalGuard::in_directory(directory)),
+            data_records: Some(data_records::DataRecords::in_directory(directory)),
             undo: Some(undo::UndoStore::in_directory(directory)),
             ..Self::new(machine)
         }

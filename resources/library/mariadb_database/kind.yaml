@@ -8,7 +8,9 @@ notes: |
   Only `state: absent` drops a database. The plan shows how many tables would be lost. Dropping a database does not
   revoke the grants on it.
 
-  If someone drops a declared database, mgmt recreates it empty, so use `mgmt pause` while restoring a backup.
+  If someone drops a declared database, mgmt recreates it empty, and warns until you confirm with
+  `mgmt resume 'mariadb_database[NAME]' --accept`. To restore a backup, first run
+  `mgmt pause 'mariadb_database[NAME]'`, so that mgmt does not recreate the database while the dump replaces it.
 
   On a replica, mgmt writes nothing and reports drift as a non-blocking warning, so the primary and replicas can share a
   graph. A server counts as a replica if it has `read_only` or a replication source, even with replication stopped.
@@ -50,6 +52,7 @@ writes: [/var/lib/mysql/$p_name, /var/lib/mariadb/$p_name]
 watch:
   paths: [/var/lib/mysql/$p_name/db.opt, /var/lib/mariadb/$p_name/db.opt]
   poll: 60
+holds_data: true
 predict: true
 batch: true
 sees: [mariadb_user]

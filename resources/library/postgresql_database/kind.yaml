@@ -5,7 +5,10 @@ notes: |
   Omitted parameters are unmanaged. The `postgresql_user` resources for the owner and readers are applied first.
 
   Only `state: absent` drops a database, and dropping fails while a client is connected. Extensions are never dropped.
-  If someone drops a declared database, mgmt recreates it empty, so use `mgmt pause` while restoring a backup.
+
+  If someone drops a declared database, mgmt recreates it empty, and warns until you confirm with
+  `mgmt resume 'postgresql_database[NAME]' --accept`. To restore a backup, first run
+  `mgmt pause 'postgresql_database[NAME]'`, so that mgmt does not recreate the database while `pg_restore` replaces it.
 
   On a standby, mgmt writes nothing and reports drift as a non-blocking warning, so the primary and standbys can share a
   graph.
@@ -85,6 +88,7 @@ writes: []
 watch:
   poll: 60
 serial: postgresql
+holds_data: true
 predict: true
 batch: true
 sees: [postgresql_user]

@@ -5,6 +5,7 @@
 //! and must not know YAML or where a folder was found.
 
 pub mod answer;
+mod data_loss;
 mod declaration;
 mod description;
 pub mod exercise;

@@ -1,10 +1,12 @@
-//! What waits for `mgmt resume --accept`: held removals, changes that an upgrade holds, and unfinished repairs.
+//! What waits for `mgmt resume --accept`: held removals, changes that an upgrade holds, unfinished repairs, and objects
+//! that were recreated without their data.
 
 use std::collections::BTreeSet;
 use std::path::Path;
 
 use mgmt_base::failure::Failure;
 use mgmt_base::json::{json_size, keep_within, to_json};
+use mgmt_host::safety::data_records::{DataRecord, DataRecords};
 use mgmt_host::safety::inherited::UPGRADE_HOLD;
 use mgmt_host::safety::removals::{HeldRemoval, RemovalGuard};
 use mgmt_host::system::paths::RealPaths;
@@ -18,14 +20,15 @@ use crate::service::unfinished::{StoredFailure, UnfinishedFile};
 use crate::upgrade::HoldKind;
 
 /// For a request that matches no hold.
-pub const NOTHING_TO_ACCEPT: &str = "nothing to accept: no held removal matches, and no unfinished resource was \
-    specified; `mgmt status` lists both. To end a pause, omit --accept";
+pub const NOTHING_TO_ACCEPT: &str = "nothing to accept: no held removal matches, and no unfinished or recreated \
+    resource was specified; `mgmt status` lists them. To end a pause, omit --accept";
 
 /// One thing that waits for confirmation.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Hold {
     Removal(HeldRemoval),
     Unfinished(StoredFailure),
+    DataLoss(DataRecord),
 }
 
 /// A hold as an operator sees it.
@@ -86,18 +89,23 @@ impl Hold {
         } else {
             UnfinishedFile::in_directory(host.directory()).unfinished()?
         };
-        unfinished.retain(|failure| {
-            let name = failure.resource.0.to_string();
-            // After a rollback, the resource is in no graph.
-            names.contains(&name) || targets.iter().any(|target| target.names(&name, &[], &mut RealPaths::default()))
-        });
-        Ok(unfinished.into_iter().map(Self::Unfinished).chain(held.into_iter().map(Self::Removal)).collect())
+        // After a rollback, the resource is in no graph.
+        let is_selected = |name: &str| {
+            names.contains(name) || targets.iter().any(|target| target.names(name, &[], &mut RealPaths::default()))
+        };
+        unfinished.retain(|failure| is_selected(&failure.resource.0.to_string()));
+        // A loss needs a target too, so that confirming something else never dismisses it.
+        let mut losses = if targets.is_empty() { Vec::new() } else { data_records(host.directory())? };
+        losses.retain(|record| record.missing_at.is_some() && is_selected(&record.resource));
+        let holds = unfinished.into_iter().map(Self::Unfinished).chain(losses.into_iter().map(Self::DataLoss));
+        Ok(holds.chain(held.into_iter().map(Self::Removal)).collect())
     }
 
     pub fn resource(&self) -> String {
         match self {
             Self::Removal(held) => held.resource.clone(),
             Self::Unfinished(failure) => failure.resource.0.to_string(),
+            Self::DataLoss(record) => record.resource.clone(),
         }
     }
 
@@ -118,6 +126,12 @@ impl Hold {
                 digest: Some(digest(to_json(failure))),
                 ..HoldRecord::default()
             },
+            Self::DataLoss(record) => HoldRecord {
+                resource: self.resource(),
+                reason: record.loss().unwrap_or_default(),
+                digest: Some(digest(to_json(record))),
+                ..HoldRecord::default()
+            },
         }
     }
 
@@ -133,6 +147,10 @@ impl Hold {
             Self::Unfinished(failure) => {
                 UnfinishedFile::in_directory(directory).accept(failure)?;
                 format!("marked as done after: {}", failure.fault)
+            }
+            Self::DataLoss(record) => {
+                DataRecords::in_directory(directory).confirm(record)?;
+                record.loss().unwrap_or_default()
             }
         };
         let note = HistoryEntry::note("accepted", text);
@@ -152,6 +170,11 @@ pub fn held_removals(directory: &Path, names: &BTreeSet<String>) -> Result<Vec<H
 fn all_held(directory: &Path) -> Result<Vec<HeldRemoval>, Failure> {
     let held = RemovalGuard::in_directory(directory).held();
     held.map_err(|error| Failure::path("read the held removals in", directory, &error))
+}
+
+fn data_records(directory: &Path) -> Result<Vec<DataRecord>, Failure> {
+    let records = DataRecords::in_directory(directory).all();
+    records.map_err(|error| Failure::path("read the records of databases in", directory, &error))
 }
 
 fn is_about(held: &HeldRemoval, names: &BTreeSet<String>) -> bool {

@@ -27,7 +27,7 @@ use super::decide::{
 };
 use super::described::{PruneInput, PruneOptions, SECOND_SAVE_WAIT, inputs_of};
 use super::host_view::{LocalView, parts_taken_along};
-use super::ledger::{Doubt, Entry, GraphNumber, Ledger, Origin, Sighting};
+use super::ledger::{Departure, Doubt, Entry, GraphNumber, Ledger, Origin, Sighting};
 use super::ledger_file::{LedgerFile, OpenLedger};
 use super::probes::{Probes, SiteKinds};
 use super::removals::{self, AddedRemoval, Surroundings};
@@ -378,7 +378,21 @@ impl Pruner {
             Ok((decision, things_to_watch(ledger, view, things, &begun)))
         })?;
         (seen.watched, seen.sightings) = (watched, Vec::new());
+        self.forget_undeclared_data(&decision.remnants);
         Ok(decision)
+    }
+
+    /// A database that was deliberately removed from the graph may be dropped by hand, and declared anew.
+    fn forget_undeclared_data(&self, remnants: &[Remnant]) {
+        let Some(records) = &self.host.safety.data_records else { return };
+        let is_deliberate = |left: &Departure| matches!(left.doubt, None | Some(Doubt::NoSwitch));
+        let is_undeclared = |entry: &&Entry| {
+            entry.thing.sign == Sign::Unseen
+                && entry.claims.iter().all(|claim| claim.left.as_deref().is_some_and(is_deliberate))
+        };
+        for entry in remnants.iter().map(|remnant| &remnant.entry).filter(is_undeclared) {
+            records.forget(&entry.thing.name).unwrap_or_else(|error| tracing::warn!("{error}"));
+        }
     }
 
     /// Returns when there is something for [`Self::settle`]. Cancel safe.

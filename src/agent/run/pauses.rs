@@ -1,5 +1,6 @@
 //! Keeps the engine in line with the pauses on disk. If they or the settings cannot be read, everything is paused.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -9,6 +10,7 @@ use mgmt_engine::Id;
 use mgmt_engine::report::VertexState;
 use mgmt_engine::runner::Engine;
 use mgmt_engine::schedule::{ActionKind, PausedVertices};
+use mgmt_host::safety::data_records::DataRecords;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
@@ -150,8 +152,25 @@ impl AgentPauses {
         self.engine.working().into_iter().filter(has_begun).map(|(id, _)| id.to_string()).collect()
     }
 
+    /// Rechecks the resources that may have got a confirmation.
     pub(crate) fn recheck_held(&self) {
-        self.engine.recheck(|_, state| state == VertexState::Held);
+        let with_data = self.resources_with_data();
+        self.engine.recheck(|id, state| match state {
+            VertexState::Held => true,
+            VertexState::WouldChange | VertexState::Paused => with_data.contains(&id.to_string()),
+            _ => false,
+        });
+    }
+
+    fn resources_with_data(&self) -> BTreeSet<String> {
+        match self.records.host.safety.data_records.as_ref().map(DataRecords::all) {
+            Some(Ok(records)) => records.into_iter().map(|record| record.resource).collect(),
+            Some(Err(error)) => {
+                tracing::warn!("cannot read the records of databases: {error}");
+                BTreeSet::new()
+            }
+            None => BTreeSet::new(),
+        }
     }
 
     fn take_pauses(&self, state: &mut PauseState, all: Vec<HostPause>, now: &BootMoment) {

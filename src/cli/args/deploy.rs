@@ -248,7 +248,7 @@ fn parse_label_change(text: &str) -> Result<(String, Option<String>), &'static s
   plan                             what the running graph would change
   pause [RESOURCE]... --for TIME   suspend repairs, for up to 24 hours
   resume [RESOURCE]...             end pauses that were set with `mgmt on`
-  resume [RESOURCE]... --accept    confirm held changes or an unfinished resource
+  resume [RESOURCE]... --accept    confirm held changes, or an unfinished or recreated resource
   recheck                          check everything now, and retry what failed
   prune [PATTERN]... [--keep] [-y] remove orphaned resources
   events --since TIME              the history (admins only)

@@ -1,4 +1,4 @@
-//! The questions about held removals, what an upgrade has changed, and unfinished repairs: those of
+//! The questions about held removals, what an upgrade has changed, unfinished repairs and lost data: those of
 //! `mgmt resume --accept` and of `mgmt apply`.
 
 use std::collections::BTreeSet;
@@ -64,6 +64,7 @@ pub(super) fn refuse_without_consent(host: &OperatedHost, resources: &[&IndexedR
 fn accept(host: &OperatedHost, hold: &Hold, yes: bool) -> Result<(), Failure> {
     let question = match hold {
         Hold::Unfinished(_) => "Mark it as done, unless its check finds drift?",
+        Hold::DataLoss(_) => "Is its data restored, or no longer needed?",
         Hold::Removal(held) => match HoldKind::of(held) {
             HoldKind::Removal => "Remove them?",
             HoldKind::LocalAccount => "Create it locally?",

@@ -86,14 +86,24 @@ fn count_processes(trial: &Trial<'_>, command: Option<&str>) -> usize {
     fs::read_to_string(trace).unwrap().lines().filter(is_process).count()
 }
 
+fn confirm_data_loss(trial: &Trial<'_>, resource: &str) {
+    let command = format!("mgmt resume '{resource}' --accept");
+    retry_within(WAIT_MAX, || match trial.host.run("mgmt status --local") {
+        (_, status) if status.contains(&command) => Ok(()),
+        (_, status) => Err(with_log(trial, &format!("{resource} does not warn about its lost data: {status}"))),
+    });
+    assert_eq!(trial.host.run("mgmt status --local --check").0, 1, "the host's health is not WARNING");
+    trial.host.sh(&format!("{command} --yes"));
+}
+
 pub(super) fn check_damages(trial: &Trial<'_>) {
     let (host, probes) = (trial.host, trial.case.first_state().probes);
     let polled_repairs = || host.sh("mgmt events --local --json --last 1000").matches("\"poll\"").count();
     let signal = |name| host.sh(&format!("kill -{name} $(systemctl show --value -p MainPID mgmt)"));
     for damage in &trial.case.damages {
-        let (command, trigger) = match damage {
-            Damage::WithEvent(run) => (run, Trigger::Event),
-            Damage::Detailed { run, noticed_by } => (run, *noticed_by),
+        let (command, trigger, emptied) = match damage {
+            Damage::WithEvent(run) => (run, Trigger::Event, None),
+            Damage::Detailed { run, noticed_by, loses_data_of } => (run, *noticed_by, loses_data_of.as_deref()),
         };
         // Otherwise a check that the last repair has caused could find the damage.
         if trial.case.is_held_to(Law::Rest) {
@@ -116,6 +126,9 @@ pub(super) fn check_damages(trial: &Trial<'_>) {
         retry_within(if trigger == Trigger::Poll { POLL_WAIT_MAX } else { WAIT_MAX }, || {
             trial.ask(&probes).map_err(|failure| with_log(trial, &format!("after `{command}`: {failure}")))
         });
+        if let Some(resource) = emptied {
+            confirm_data_loss(trial, resource);
+        }
         wait_until_settled(trial);
         assert!(trigger != Trigger::Event || polled_repairs() == polled_before, "only a poll noticed `{command}`");
     }

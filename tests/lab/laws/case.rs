@@ -125,6 +125,8 @@ pub(super) enum Damage {
         run: String,
         #[serde(default)]
         noticed_by: Trigger,
+        /// The resource that must warn after its repair, until that is confirmed.
+        loses_data_of: Option<String>,
     },
 }
 

@@ -205,7 +205,7 @@ fn a_host_that_rolled_back_is_retried_and_an_unfinished_command_is_accepted() {
     anna.run("on web1 -- recheck").shows(1, &[]);
     // The advice outlasts a long error.
     anna.run("on web1 -- recheck").shows(1, &["xx… To accept", "mgmt on web1 -- resume 'exec[migrate]' --accept"]);
-    anna.run("on web1 -- resume --accept").shows(1, &["no unfinished resource was specified"]);
+    anna.run("on web1 -- resume --accept").shows(1, &["no unfinished or recreated resource was specified"]);
     anna.run("on web1 -- resume exec[migrate] --accept")
         .shows(0, &["exec[migrate] failed: ", "accepted: exec[migrate]"]);
     anna.run("on web1 -- recheck").shows(0, &[]);

@@ -48,3 +48,26 @@ fn a_refresh_is_repeated_when_the_old_files_are_back() {
     fleet.anna.run("deploy site").shows(5, &["rolled back to version 1"]);
     assert_eq!(fleet.read("lb1", "a.loaded").unwrap(), "oldnewold");
 }
+
+#[mgmt_testkit::needs("ssh-keygen")]
+#[test]
+fn a_deploy_shows_and_keeps_the_warning_about_lost_data() {
+    let fleet = LocalFleet::start(&[]);
+    let graph = |text: &str| {
+        format!("  flag: [{{name: db, path: 'HERE/db'}}]\n  file: [{{path: 'HERE/motd', content: {text}}}]\n")
+    };
+    fleet.write_site(&graph("one"));
+    let script = r#""$0" kind new flag; echo 'holds_data: true' >>kinds/flag/kind.yaml"#;
+    let mut new = clean_command(["sh", "-ec", script, &MGMT[..]]);
+    ProgramOutput::run(new.current_dir(fleet.anna.home.join("site"))).expect_code(0);
+    fleet.anna.run("deploy site").shows(0, &["Deploy complete"]);
+    let health = || fleet.recipe("lb1").run_command(["status", "--check"]).code;
+    fs::remove_file(fleet.path("lb1", "db")).unwrap();
+    fleet.wait_until("the host warns", || fleet.read("lb1", "db").is_some() && health() == 1);
+
+    fleet.write_site(&graph("two"));
+    fleet.anna.run("deploy site").shows(0, &["recreated empty", "Deploy complete"]);
+    assert_eq!(health(), 1);
+    fleet.anna.run("on lb1 -- resume flag[db] --accept").shows(0, &["accepted: flag[db]"]);
+    fleet.wait_until("the host is healthy", || health() == 0);
+}

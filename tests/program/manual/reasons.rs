@@ -31,7 +31,10 @@ const fn words(reason: Reason) -> (&'static str, &'static str) {
             "it is ready",
         ),
         Reason::LeftAloneError => ("drift that mgmt must not repair", "a check passes"),
-        Reason::LeftAloneWarning => ("the same, but possibly intended", "a check passes"),
+        Reason::LeftAloneWarning => (
+            "the same, but possibly intended; or a [recreated database](#a-database-was-recreated-empty)",
+            "a check passes; for a database, `mgmt resume RESOURCE --accept`",
+        ),
         Reason::Noop => ("[`noop`](#drift-is-reported-but-not-repaired)", "you remove it"),
         Reason::Unreadable => {
             ("[unreadable settings or pauses](#drift-is-reported-but-not-repaired)", "you correct the file")

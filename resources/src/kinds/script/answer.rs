@@ -270,6 +270,11 @@ impl Answer {
         argument.tells_absence() && self.values.get(&argument.name).is_some_and(|values| values.contains(ABSENT))
     }
 
+    /// An answer with only an error or a warning reports neither presence nor absence.
+    pub(super) fn reports_presence(&self, argument: &Argument) -> bool {
+        argument.tells_absence() && self.values.get(&argument.name).is_some_and(|values| !values.contains(ABSENT))
+    }
+
     /// # Errors
     /// The answer does not say whether the host is as wanted. The message follows the name of the call.
     pub fn compare(&self, arguments: &[Argument]) -> Result<Differences, String> {

@@ -16,7 +16,7 @@ use super::answer::Argument;
 use super::description::Description;
 use super::manifest::{AccessRule, Comparison, Manifest, Parameter, ValueType};
 use super::program::{ScriptFolder, SeenResources, list_entry, public_variables};
-use super::resource::{ScriptKind, ScriptResource, program_paths};
+use super::resource::{ScriptKind, ScriptResource, program_paths, thing_name};
 use super::shared::{Member, SharedWork};
 use crate::kind::{
     BuildContext, BuiltResource, DependencyKey, KindInfo, ParamInfo, ParamProblem, ParamType, Params,
@@ -245,11 +245,6 @@ pub fn show_graph<'k>(all: &mut [BuiltResource], kind_of: impl Fn(usize) -> Opti
     involved.into_iter().collect()
 }
 
-/// The exclusive name of the thing that `KIND[KEYS]` stands for.
-fn thing_name(kind: &str, keys: &str) -> String {
-    format!("the {kind} {keys}").trim_end().to_owned()
-}
-
 /// A kind of the site that runs `mount` may be the one that mounts the paths which it writes.
 fn mount_exemption(folder: &ScriptFolder, paths: &[std::path::PathBuf]) -> Option<Box<MountExemption>> {
     let run = folder.files.get(std::path::Path::new("run")).filter(|_| !folder.is_shipped)?;
@@ -259,9 +254,7 @@ fn mount_exemption(folder: &ScriptFolder, paths: &[std::path::PathBuf]) -> Optio
 
 fn relations(resource: &ScriptResource) -> ResourceRelations {
     let (Manifest { needs, owns, precedes, .. }, kind) = (&resource.kind.manifest, &resource.kind.folder.name);
-    let keys = resource.member.arguments.iter().filter(|argument| argument.comparison == Comparison::Key);
-    let thing =
-        thing_name(kind, &keys.map(|key| key.value.as_deref().unwrap_or_default()).collect::<Vec<_>>().join(" "));
+    let thing = resource.object_name();
     let (owned, changed) = (resource.paths(owns), resource.changed_paths());
     let mut provides: Vec<_> = owned.iter().cloned().map(DependencyKey::Path).collect();
     if resource.member.arguments.iter().any(|it| it.name == "purge" && it.value.as_deref() == Some("true")) {

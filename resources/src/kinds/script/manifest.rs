@@ -43,6 +43,8 @@ pub struct Manifest {
     pub predict: bool,
     /// Whether `run refresh` exists.
     pub refresh: bool,
+    /// Whether a missing object that existed before has lost data, so that recreating it needs confirmation.
+    pub holds_data: bool,
     /// The kinds whose resources each call gets too.
     pub sees: Vec<String>,
     /// The parameter that is `absent` in the removal of a thing which has left the graph. Without one, it is only named.
@@ -191,6 +193,12 @@ pub enum Comparison {
 }
 
 impl Parameter {
+    /// Whether its value can say that the object does not exist.
+    pub fn can_be_absent(&self) -> bool {
+        self.comparison == Comparison::Value
+            && matches!(&self.value_type, ValueType::Words(words) if words.iter().any(|word| word == ABSENT))
+    }
+
     /// Checks a value in the form in which the script gets it.
     ///
     /// # Errors

@@ -22,7 +22,8 @@ use tokio::sync::{Notify, Semaphore, SemaphorePermit};
 use tokio::time::Instant;
 
 use super::answer::{Answer, Argument, Differences};
-use super::manifest::{Manifest, VARIABLE_PREFIX, ValueType, fill_in};
+use super::data_loss::{COMES_BACK_EMPTY, DataHistory, DataOwner};
+use super::manifest::{Comparison, Manifest, VARIABLE_PREFIX, ValueType, fill_in};
 use super::program::{READY_INTERVAL, Reply, ScriptCall, ScriptFolder};
 use super::shared::{Member, SharedWork, run_watcher};
 use super::undo;
@@ -76,11 +77,17 @@ pub(super) struct ScriptDrift {
     differences: Differences,
     paths: Vec<PathBuf>,
     overlap: PackageOverlap,
+    /// Whether the missing object held data before.
+    has_lost_data: bool,
 }
 
 impl fmt::Display for ScriptDrift {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.differences.fmt(f)
+        self.differences.fmt(f)?;
+        if self.has_lost_data {
+            write!(f, "; {COMES_BACK_EMPTY}")?;
+        }
+        Ok(())
     }
 }
 
@@ -179,6 +186,26 @@ impl ScriptResource {
         paths.collect::<BTreeSet<_>>().into_iter().collect()
     }
 
+    /// The name of its object in the ledger.
+    pub(super) fn object_name(&self) -> String {
+        let keys = self.member.arguments.iter().filter(|argument| argument.comparison == Comparison::Key);
+        let values: Vec<_> = keys.map(|key| key.value.as_deref().unwrap_or_default()).collect();
+        thing_name(&self.kind.folder.name, &values.join(" "))
+    }
+
+    /// `None` if the kind holds no data, or there is no state directory.
+    fn data_history(&self) -> Result<Option<DataHistory<'_>>, Fault> {
+        let records = self.host.safety.data_records.as_ref().filter(|_| self.kind.manifest.holds_data);
+        let Some(records) = records else { return Ok(None) };
+        let owner = DataOwner {
+            id: &self.id,
+            object: self.object_name(),
+            arguments: &self.member.arguments,
+            is_sensitive: self.member.is_sensitive,
+        };
+        DataHistory::load(records, owner).map(Some)
+    }
+
     pub(super) fn wants_absence(&self) -> bool {
         self.member.arguments.iter().any(Argument::wants_absence)
     }
@@ -215,21 +242,34 @@ impl ScriptResource {
         self.kind.turns.acquire().await.expect("the semaphore is never closed")
     }
 
-    fn result(&self, answer: Answer, differences: Differences) -> CheckResult<ScriptDrift> {
+    fn result(
+        &self,
+        answer: Answer,
+        differences: Differences,
+        purpose: Purpose,
+    ) -> Result<CheckResult<ScriptDrift>, Fault> {
         self.log_new_notes(&differences.notes);
+        let mut history = self.data_history()?;
+        if let Some(history) = history.as_mut().filter(|_| purpose == Purpose::Converge && !self.host.noop) {
+            history.note_check(&answer);
+        }
         if differences.is_empty() {
-            return CheckResult::Converged;
+            return Ok(match history.and_then(|history| history.warning()) {
+                Some(warning) => CheckResult::left_alone(LeftAlone::Warning, warning),
+                None => CheckResult::Converged,
+            });
         } else if let Some(severity) = differences.left_alone {
-            return CheckResult::left_alone(severity, differences.to_string());
+            return Ok(CheckResult::left_alone(severity, differences.to_string()));
         } else if differences.removals.is_some() && self.member.seen.is_partial {
             let kinds = self.kind.manifest.sees.join(", ");
             let why = format!("nothing is removed until all resources of {kinds} are known; {differences}");
-            return CheckResult::left_alone(LeftAlone::Warning, why);
+            return Ok(CheckResult::left_alone(LeftAlone::Warning, why));
         }
         let paths = if self.kind.manifest.writes.is_some() { self.changed_paths() } else { vec!["/".into()] };
         let overlap =
             if self.traits().uses_shipped_things { PackageOverlap::ChangesRequired } else { PackageOverlap::None };
-        CheckResult::Drifted(ScriptDrift { answer, differences, paths, overlap })
+        let has_lost_data = differences.is_missing && history.is_some_and(|history| history.has_existed());
+        Ok(CheckResult::Drifted(ScriptDrift { answer, differences, paths, overlap, has_lost_data }))
     }
 
     /// The resource that would first change what `get` needs.
@@ -286,12 +326,15 @@ impl ScriptResource {
         let _turn = self.turn().await;
         if let Some(resource) = need {
             let state = if self.kind.manifest.predict { self.call().predict().await? } else { None };
-            return Ok(state.map_or_else(|| comes_first(resource), |(answer, found)| self.result(answer, found)));
+            return match state {
+                Some((answer, differences)) => self.result(answer, differences, context.purpose),
+                None => Ok(comes_first(resource)),
+            };
         } else if let Some(resource) = self.planned_change(planned) {
             return Ok(comes_first(resource));
         }
         match (self.call().get().await, planned.effect_below(root)) {
-            (Ok(Reply::State(answer, differences)), _) => Ok(self.result(answer, differences)),
+            (Ok(Reply::State(answer, differences)), _) => self.result(answer, differences, context.purpose),
             (Ok(Reply::NotReady(what)), _) => Ok(CheckResult::not_ready(what)),
             (Err(fault), Some((_, _, resource))) => {
                 Ok(CheckResult::Unknown(format!("{resource} would change first; the check currently fails: {fault}")))
@@ -327,7 +370,7 @@ impl ScriptResource {
         let since = self.memory.not_ready_since.lock().take();
         self.require_needs()?;
         match self.ask(context).await? {
-            Reply::State(answer, differences) => Ok(self.result(answer, differences)),
+            Reply::State(answer, differences) => self.result(answer, differences, context.purpose),
             Reply::NotReady(what) if since.is_some_and(|since| since.elapsed() >= self.kind.manifest.calls.get) => {
                 Err(self.call().never_ready(&what))
             }
@@ -362,9 +405,22 @@ fn needs_gates_again(checked: &Differences, present: &Differences) -> bool {
         || (present.mended_in.is_some() && present.mended_in != checked.mended_in)
 }
 
+/// The exclusive name of the thing that `KIND[KEYS]` stands for.
+pub(super) fn thing_name(kind: &str, keys: &str) -> String {
+    format!("the {kind} {keys}").trim_end().to_owned()
+}
+
 /// The paths at which a resource or a package may bring a program.
 pub(super) fn program_paths(name: &str) -> [PathBuf; 4] {
     ["/usr/bin", "/usr/sbin", "/usr/local/bin", "/usr/local/sbin"].map(|directory| Path::new(directory).join(name))
+}
+
+/// The result of a repair that leaves no drift. `done` is its summary, if it changed anything.
+fn with_warning(history: Option<DataHistory<'_>>, done: Option<String>) -> Applied {
+    match history.and_then(|history| history.warning()) {
+        Some(warning) => Applied::left_alone(LeftAlone::Warning, warning, done),
+        None => done.map_or(Applied::Unchanged, Applied::changed),
+    }
 }
 
 fn check_again(done: Option<String>) -> Applied {
@@ -470,8 +526,9 @@ impl Resource for ScriptResource {
             () = context.stop.wait_for(Urgency::Cancel) => return Err(Fault::new("cancelled before it started").untouched()),
             state = present_state => state.map_err(Fault::untouched)?,
         };
+        let mut history = self.data_history()?;
         if differences.is_empty() {
-            return Ok(Applied::Unchanged);
+            return Ok(with_warning(history, None));
         } else if let Some(severity) = differences.left_alone {
             return Ok(Applied::left_alone(severity, differences.to_string(), None));
         } else if needs_gates_again(&drift.differences, &differences) {
@@ -480,15 +537,21 @@ impl Resource for ScriptResource {
         if self.kind.manifest.undo {
             undo::record(call, Some(&answer), &differences.losses, self.changed_paths()).map_err(Fault::untouched)?;
         }
+        if let Some(history) = history.as_mut().filter(|_| differences.is_missing) {
+            history.note_recreation()?;
+        }
         let owned = self.paths(&self.kind.manifest.owns);
         let set = Box::pin(call.set(&differences.names, context));
         let rest = undo::recording(call, owned, context.cause, self.kind.manifest.undo, set).await;
         self.kind.shared.note_change();
         let rest = rest?;
         self.log_new_notes(&rest.notes);
+        if let Some(history) = history.as_mut().filter(|_| rest.has_wanted_values) {
+            history.note_repair();
+        }
         Ok(match rest.left_alone {
             Some(severity) => Applied::left_alone(severity, rest.to_string(), Some(differences.summary())),
-            None if rest.is_empty() => Applied::changed(differences.summary()),
+            None if rest.is_empty() => with_warning(history, Some(differences.summary())),
             None => check_again(Some(differences.summary())),
         })
     }

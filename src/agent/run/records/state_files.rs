@@ -2,9 +2,11 @@
 
 use std::path::Path;
 
+use mgmt_host::safety::data_records::DataRecords;
 use mgmt_host::safety::removals::RemovalGuard;
 use mgmt_host::system::files::state::StateError;
 
+use crate::handover::installed_site::InstalledSite;
 use crate::prune::LedgerFile;
 use crate::service::index::{HostIndex, RuleSet};
 use crate::service::limits::RetentionLimits;
@@ -29,6 +31,8 @@ pub fn refuse_newer(directory: &Path) -> Result<(), StateError> {
     PauseFile::in_directory(directory).file().refuse_newer()?;
     UnfinishedFile::in_directory(directory).file().refuse_newer()?;
     LedgerFile::in_directory(directory).file().refuse_newer()?;
+    InstalledSite::file(directory).refuse_newer()?;
+    DataRecords::in_directory(directory).refuse_newer()?;
     RemovalGuard::in_directory(directory).refuse_newer()
 }
 
@@ -37,6 +41,7 @@ mod tests {
     use std::fs;
 
     use mgmt_base::failure::{Exit, Failure};
+    use mgmt_host::safety::data_records::DataRecord;
     use mgmt_host::safety::removals::HeldRemoval;
     use mgmt_host::system::files::state::StateFile;
     use mgmt_host::system::saved_state::SavedState;
@@ -80,10 +85,12 @@ mod tests {
         check(top, &PauseFile::in_directory(top).file(), REFUSED, REFUSED);
         check(top, &HeldRemoval::file(top.join("held/a.held")), REFUSED, REFUSED);
         check(top, &UnfinishedFile::in_directory(top).file(), REFUSED, REFUSED);
+        check(top, &DataRecord::file(top.join("data/a.json")), REFUSED, REFUSED);
         check(top, &deploy.obey_file(), REFUSED, REFUSED);
         check(top, &deploy.state_file(), REFUSED, REFUSED);
         check(top, &deploy.labels_file(), REFUSED, REFUSED);
         check(top, &LedgerFile::in_directory(top).file(), ABSENT, ABSENT);
+        check(top, &InstalledSite::file(top), ABSENT, ABSENT);
         check(top, &RetentionLimits::file(top), ABSENT, ABSENT);
         check(top, &HostIndex::file::<HostIndex>(top), ABSENT, ABSENT);
         check(top, &HostIndex::file::<HostIndex>(&top.join("apply")), ABSENT, ABSENT);

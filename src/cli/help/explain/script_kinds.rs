@@ -101,6 +101,11 @@ pub const SCRIPT_KINDS: ProseTopic = ProseTopic {
         key_doc("refresh", "false", "A notification calls `run refresh`."),
         key_doc("batch", "false", "One `run get` checks all resources that are due."),
         key_doc(
+            "holds_data",
+            "false",
+            "If an object that existed is found `absent`, mgmt recreates it, and warns until an operator confirms.",
+        ),
+        key_doc(
             "removal",
             "reported only",
             "`{state: absent}` lets mgmt prune an object that it created, once the resource is removed from the graph. \

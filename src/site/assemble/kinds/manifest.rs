@@ -16,7 +16,7 @@ use crate::document::{Document, YamlNode, YamlPair, YamlValue};
 /// The only version so far.
 const PROTOCOL: &str = "1";
 const TOP_KEYS: &str = "protocol summary notes example parameters needs owns writes precedes watch timeout read_only \
- serial undo predict refresh batch sees removal access";
+ serial undo predict refresh batch sees holds_data removal access";
 /// Keys that mean something in every resource.
 const TAKEN_NAMES: &str = "names meta hosts after order_after notify sensitive for when";
 /// The range of a poll or a timeout, in seconds.
@@ -191,11 +191,24 @@ impl ManifestReader<'_> {
             undo: self.flag(top, "undo") == Some(true),
             predict: self.flag(top, "predict") == Some(true),
             refresh: self.flag(top, "refresh") == Some(true),
+            holds_data: self.holds_data(root),
             sees: self.list(top, "sees").into_iter().map(|(kind, _)| kind).collect(),
             removal: self.removal(root.get("removal")),
             access: root.get("access").map(|node| self.access(node)),
             parameters: std::mem::take(&mut self.parameters),
         }
+    }
+
+    fn holds_data(&mut self, root: YamlNode<'_>) -> bool {
+        let holds_data = self.flag(Some(root), "holds_data") == Some(true);
+        if holds_data
+            && !self.parameters.iter().any(|it| it.can_be_absent() && (it.is_required || it.default.is_some()))
+        {
+            let hint = "add `state: {type: [exists, absent], default: exists}` under `parameters`";
+            let place = root.get("holds_data").unwrap_or(root).place();
+            self.report(place, "holds_data needs a parameter that can be `absent`, and always has a value", hint);
+        }
+        holds_data
     }
 
     fn access(&mut self, node: YamlNode<'_>) -> AccessRule {
@@ -237,15 +250,11 @@ impl ManifestReader<'_> {
     }
 
     fn removal(&mut self, node: Section<'_>) -> Option<String> {
-        let can_be_absent = |it: &Parameter| {
-            it.comparison == Comparison::Value
-                && matches!(&it.value_type, ValueType::Words(words) if words.iter().any(|word| word == "absent"))
-        };
         match self.pairs(node)[..] {
             [] => None,
             [pair]
                 if pair.value.as_text() == Some("absent")
-                    && self.parameters.iter().any(|it| it.name == pair.key && can_be_absent(it)) =>
+                    && self.parameters.iter().any(|it| it.name == pair.key && it.can_be_absent()) =>
             {
                 Some(pair.key.to_owned())
             }

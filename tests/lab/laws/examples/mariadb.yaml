@@ -15,6 +15,7 @@ cases:
   damages:
   - run: sed -i s/300/50/ /etc/mysql/mariadb.conf.d/60-local.cnf; systemctl restart mariadb
   - run: mariadb -e 'DROP DATABASE shop'
+    loses_data_of: mariadb_database[shop]
   - run: mariadb -e 'ALTER DATABASE shop CHARACTER SET latin1'
   - run: systemctl stop mariadb
   - run: rm /etc/shop/database-password

@@ -19,6 +19,7 @@ cases:
   - run: rm /etc/shop/database-password
   - run: sql -c 'DROP DATABASE shop' -c 'DROP ROLE shop'
     noticed_by: poll
+    loses_data_of: postgresql_database[shop]
   - run: sql -c 'DROP EXTENSION citext' -c 'ALTER DATABASE shop OWNER TO postgres' shop
     noticed_by: recheck
   - run: sql -c "ALTER ROLE shop PASSWORD 'other'"

@@ -28,7 +28,9 @@ cases:
   prints: utf8mb3
   spellings: [{charset: UTF8}, {charset: null}]
   states: [{declare: {charset: null, collation: latin1_bin}, prints: latin1}]
-  damages: [sql 'DROP DATABASE Shop', sql 'ALTER DATABASE Shop CHARACTER SET latin1']
+  damages:
+  - {run: sql 'DROP DATABASE Shop', loses_data_of: 'mariadb_database[Shop]'}
+  - sql 'ALTER DATABASE Shop CHARACTER SET latin1'
   absent: {prints: ''}
 
 - name: odd names, and data that is lost

@@ -32,7 +32,7 @@ cases:
   spellings: [{encoding: utf-8, locale: C.utf8}, {owner: null, extensions: null, readers: null}]
   states: [{declare: {owner: anna}, prints: anna}]
   damages:
-  - {run: sql 'DROP DATABASE "Shop"', noticed_by: poll}
+  - {run: sql 'DROP DATABASE "Shop"', noticed_by: poll, loses_data_of: 'postgresql_database[Shop]'}
   - {run: sql 'DROP EXTENSION citext' Shop, noticed_by: recheck}
   absent:
     plan_says: loses all its data

@@ -12,7 +12,6 @@ use mgmt_engine::resource::{Applied, ApplyContext, Fault, StopSignal};
 use mgmt_host::safety::change::{Change, Keep, PathChange};
 use mgmt_host::safety::removals::HeldRemoval;
 use mgmt_host::system::checksum::FileStamp;
-use mgmt_host::system::files::fsync::SyncDirectory;
 
 use super::manifest::{KnownChecksums, Manifest};
 use super::marker::{ArchiveMarker, MARKER_FILE};
@@ -73,7 +72,7 @@ impl<'a> Repair<'a> {
             SwapOutcome::Held(deferral) => return Ok(Applied::Deferred { deferral, done: None }),
         };
         let fault = |error| Fault::path("sync", self.target.path(), error);
-        let parent = SyncDirectory::Open(self.target.open_parent().map_err(fault)?);
+        let parent = self.target.open_parent().map_err(fault)?;
         self.archive.host.fsync.sync(None, parent).await.map_err(fault)?;
         let removed = old_tree::remove(self.archive, self.target, &change, &mut self.known, &StopSignal::never());
         let removed = removed.unwrap_or_else(|fault| {

@@ -17,7 +17,6 @@ use rustix::io::Errno;
 use mgmt_engine::resource::{Applied, ApplyContext, Cause, Fault, StopSignal};
 use mgmt_host::HostServices;
 use mgmt_host::safety::change::{Change, Keep, PathChange};
-use mgmt_host::system::files::fsync::SyncDirectory;
 use mgmt_host::system::paths::resolver;
 
 use crate::kinds::file::attributes::{self, OwnerIds};
@@ -134,7 +133,7 @@ async fn try_repair(
         for above in desired.parent().ancestors().skip(1).take(drift.missing_parents) {
             let directory =
                 resolver::open(above, OFlags::DIRECTORY).map_err(|error| Fault::path("open", above, error))?;
-            let sync = host.fsync.sync(None, SyncDirectory::Open(directory.into()));
+            let sync = host.fsync.sync(None, directory.into());
             sync.await.map_err(|error| Fault::path("sync", above, error))?;
         }
     }
@@ -478,7 +477,7 @@ async fn sync(host: &HostServices, desired: &FileSpec, parent_dir: ParentDir, fi
     if !desired.durable {
         return Ok(());
     }
-    let directory = SyncDirectory::Open(open_parent_dir(desired, &parent_dir)?);
+    let directory = open_parent_dir(desired, &parent_dir)?;
     // Many requests may wait for the sync, and should hold no descriptors meanwhile.
     drop(parent_dir);
     let sync = host.fsync.sync(file, directory);

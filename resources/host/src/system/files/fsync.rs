@@ -11,11 +11,10 @@
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
-use std::path::{Path, PathBuf};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use rustix::fs::{Mode, OFlags, fstat, fsync, open, stat, syncfs};
+use rustix::fs::{fstat, fsync, syncfs};
 use rustix::io::Errno;
 use tokio::sync::{Semaphore, oneshot};
 
@@ -72,23 +71,14 @@ struct FsyncBatch {
 #[derive(Debug)]
 struct FsyncRequest {
     file: Option<File>,
-    directory: Option<SyncDirectory>,
+    directory: Option<File>,
     reply: oneshot::Sender<Result<(), Errno>>,
-}
-
-/// A directory whose entries have to become durable.
-#[derive(Debug)]
-pub enum SyncDirectory {
-    /// The directory at this path when the request is served.
-    Path(PathBuf),
-    /// This open directory, even if it has moved.
-    Open(File),
 }
 
 /// What a request covers.
 enum SyncExtent {
     /// The file and the directory.
-    Entry(Option<File>, Option<SyncDirectory>),
+    Entry(Option<File>, Option<File>),
     /// Everything on the file system of this file.
     FileSystem(File),
 }
@@ -114,11 +104,7 @@ impl FsyncBatcher {
 
     /// Makes a file (if given) and the entries of its directory durable. If the future is dropped, the sync still
     /// happens.
-    pub fn sync(
-        &self,
-        file: Option<File>,
-        directory: SyncDirectory,
-    ) -> impl Future<Output = io::Result<()>> + Send + use<> {
+    pub fn sync(&self, file: Option<File>, directory: File) -> impl Future<Output = io::Result<()>> + Send + use<> {
         self.wait(SyncExtent::Entry(file, Some(directory)))
     }
 
@@ -156,10 +142,9 @@ impl SyncThreadState {
 
     fn enqueue(self: &Arc<Self>, extent: SyncExtent) -> io::Result<oneshot::Receiver<Result<(), Errno>>> {
         let device = match &extent {
-            SyncExtent::Entry(Some(file), _)
-            | SyncExtent::Entry(None, Some(SyncDirectory::Open(file)))
-            | SyncExtent::FileSystem(file) => fstat(file)?.st_dev,
-            SyncExtent::Entry(None, Some(SyncDirectory::Path(directory))) => stat(directory)?.st_dev,
+            SyncExtent::Entry(Some(file), _) | SyncExtent::Entry(None, Some(file)) | SyncExtent::FileSystem(file) => {
+                fstat(file)?.st_dev
+            }
             SyncExtent::Entry(None, None) => unreachable!("a request names a file or a directory"),
         };
         let (reply, receiver) = oneshot::channel();
@@ -239,8 +224,7 @@ impl FsyncBatch {
         let kept_file = self.single.iter_mut().find_map(|request| request.file.take());
         let kept_file = kept_file.or_else(|| self.syncfs_file.take());
         let kept_file = match (kept_file, self.single.first_mut().and_then(|request| request.directory.take())) {
-            (Some(file), _) | (None, Some(SyncDirectory::Open(file))) => file,
-            (None, Some(SyncDirectory::Path(directory))) => open_directory(&directory)?,
+            (Some(file), _) | (None, Some(file)) => file,
             (None, None) => unreachable!("a request names a file or a directory"),
         };
         self.syncfs_file = Some(kept_file);
@@ -267,23 +251,14 @@ impl FsyncBatch {
 /// The directories of a batch. Each is synced once, and the result goes to every file in it.
 #[derive(Default)]
 struct SyncedDirectories {
-    by_path: BTreeMap<PathBuf, Result<(), Errno>>,
     /// By device and inode number.
-    by_inode: BTreeMap<(u64, u64), Result<(), Errno>>,
+    results: BTreeMap<(u64, u64), Result<(), Errno>>,
 }
 
 impl SyncedDirectories {
-    fn sync(&mut self, directory: SyncDirectory) -> Result<(), Errno> {
-        match directory {
-            SyncDirectory::Path(path) => {
-                let sync = |path: &PathBuf| fsync(open_directory(path)?);
-                *self.by_path.entry(path).or_insert_with_key(sync)
-            }
-            SyncDirectory::Open(directory) => {
-                let status = fstat(&directory)?;
-                *self.by_inode.entry((status.st_dev, status.st_ino)).or_insert_with(|| fsync(directory))
-            }
-        }
+    fn sync(&mut self, directory: File) -> Result<(), Errno> {
+        let status = fstat(&directory)?;
+        *self.results.entry((status.st_dev, status.st_ino)).or_insert_with(|| fsync(directory))
     }
 }
 
@@ -292,10 +267,6 @@ fn send_result(reply: oneshot::Sender<Result<(), Errno>>, result: Result<(), Err
     if reply.send(result).is_err() {
         tracing::trace!("the receiver of a sync result is gone");
     }
-}
-
-fn open_directory(path: &Path) -> Result<File, Errno> {
-    Ok(open(path, OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?.into())
 }
 
 #[cfg(test)]
@@ -312,21 +283,19 @@ mod tests {
     fn few_and_many_are_served() {
         let directory = tempfile::tempdir().unwrap();
         let syncs = FsyncBatcher::new();
-        let by_path = || SyncDirectory::Path(directory.path().to_owned());
-        let by_descriptor = || SyncDirectory::Open(File::open(directory.path()).unwrap());
+        let open_directory = || File::open(directory.path()).unwrap();
         for count in [1, SINGLE_SYNCS_MAX, SINGLE_SYNCS_MAX + 1, 500] {
             runtime().block_on(async {
                 let mut waiting = Vec::new();
                 for number in 0..count {
                     let path = directory.path().join(number.to_string());
                     fs::write(&path, "x").unwrap();
-                    waiting.push(tokio::spawn(syncs.sync(Some(File::open(&path).unwrap()), by_path())));
+                    waiting.push(tokio::spawn(syncs.sync(Some(File::open(&path).unwrap()), open_directory())));
                 }
                 for sync in waiting {
                     sync.await.unwrap().unwrap();
                 }
-                syncs.sync(None, by_path()).await.unwrap();
-                syncs.sync(None, by_descriptor()).await.unwrap();
+                syncs.sync(None, open_directory()).await.unwrap();
                 syncs.sync_file_system(File::open(directory.path()).unwrap()).await.unwrap();
             });
         }
@@ -339,10 +308,8 @@ mod tests {
         fs::write(&path, "x").unwrap();
         let mut batch = FsyncBatch::default();
         for _ in 0..SINGLE_SYNCS_MAX + 10 {
-            let extent = SyncExtent::Entry(
-                Some(File::open(&path).unwrap()),
-                Some(SyncDirectory::Path(directory.path().to_owned())),
-            );
+            let extent =
+                SyncExtent::Entry(Some(File::open(&path).unwrap()), Some(File::open(directory.path()).unwrap()));
             batch.add(extent, oneshot::channel().0).unwrap();
         }
         assert!(batch.single.is_empty() && batch.syncfs_file.is_some());
@@ -352,16 +319,17 @@ mod tests {
     #[test]
     fn an_error_reaches_every_request_of_the_directory() {
         let directory = tempfile::tempdir().unwrap();
-        let missing = directory.path().join("gone");
+        // The kernel cannot sync this directory.
+        let failing = || File::open("/proc").unwrap();
         let (first, second, third) = (oneshot::channel(), oneshot::channel(), oneshot::channel());
         let mut batch = FsyncBatch::default();
-        batch.add(SyncExtent::Entry(None, Some(SyncDirectory::Path(missing.clone()))), first.0).unwrap();
-        batch.add(SyncExtent::Entry(None, Some(SyncDirectory::Path(missing))), second.0).unwrap();
-        batch.add(SyncExtent::Entry(None, Some(SyncDirectory::Path(directory.path().to_owned()))), third.0).unwrap();
+        batch.add(SyncExtent::Entry(None, Some(failing())), first.0).unwrap();
+        batch.add(SyncExtent::Entry(None, Some(failing())), second.0).unwrap();
+        batch.add(SyncExtent::Entry(None, Some(File::open(directory.path()).unwrap())), third.0).unwrap();
         batch.serve();
         let result = |mut receiver: oneshot::Receiver<_>| receiver.try_recv().unwrap();
-        assert_eq!(result(first.1), Err(Errno::NOENT));
-        assert_eq!(result(second.1), Err(Errno::NOENT));
+        assert_eq!(result(first.1), Err(Errno::INVAL));
+        assert_eq!(result(second.1), Err(Errno::INVAL));
         assert_eq!(result(third.1), Ok(()));
     }
 
@@ -370,7 +338,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let syncs = FsyncBatcher::new();
         let shared = Arc::downgrade(&syncs.0.shared);
-        runtime().block_on(syncs.sync(None, SyncDirectory::Path(directory.path().to_owned()))).unwrap();
+        runtime().block_on(syncs.sync(None, File::open(directory.path()).unwrap())).unwrap();
         drop(syncs);
         // The thread holds the only other reference, and drops it when it ends.
         while shared.upgrade().is_some() {

@@ -16,6 +16,7 @@ use mgmt_host::system::files::{FileStamp, read_regular};
 use mgmt_host::system::lines::comments::is_comment;
 use mgmt_host::system::lines::without_common_lines;
 use mgmt_host::system::paths::mount_table::MountTable;
+use mgmt_host::system::paths::resolver::{ResolveError, ResolvedEntry};
 use mgmt_host::system::paths::{RealPaths, remote_mounts};
 
 use crate::kind::{BuildContext, BuiltResource, FilePart, KindInfo, ParamType, ParamValue, Params};
@@ -40,6 +41,10 @@ pub fn read_edited(path: &Path) -> io::Result<Option<Vec<u8>>> {
 pub fn presence(thing: &Thing, host: &Arc<HostServices>) -> Presence {
     // A dead server would block the agent.
     if remote_mounts::any_remote(thing.file().into_iter()) {
+        return Presence::Unreadable;
+    }
+    let is_refused = |file: &Path| matches!(ResolvedEntry::of(file), Err(ResolveError::Untrusted(_)));
+    if thing.file().is_some_and(is_refused) {
         return Presence::Unreadable;
     }
     look(thing, host).unwrap_or_else(|error| match error.kind() {

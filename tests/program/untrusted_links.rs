@@ -53,7 +53,7 @@ fn each_way_to_name_a_path_refuses_the_link() {
         "certificate: [{path: copy, key: app/data/key, domains: [a.example]}]",
         "venv: [{path: app/data/venv}]",
         "postgresql_user: [{name: a, password_file: app/data/conf}]",
-        "docker_container: [{name: a, image: b, volumes: ['ROOT/app/data:/data']}]",
+        "docker_container: [{name: web, image: b, volumes: ['ROOT/app/data:/data']}]",
         "ansible: [{name: a, module: lineinfile, args: {path: ROOT/app/data/conf, line: new}}]",
         "puppet: [{name: 'File[ROOT/app/data/conf]', parameters: {content: new}}]",
     ] {

@@ -27,10 +27,10 @@ pub(super) fn check_links(trial: &Trial<'_>, link: &str) {
     trial.declare(&state.declare);
     let (plan, run) = (trial.plan("").expect("a case with `link` has a plan"), trial.apply());
     assert_eq!(list_victim(), victim, "the link was followed");
-    for result in [plan, run] {
-        assert!(!result.is_green, "the link was accepted: {}", result.output);
-        expect_words(&result.output, &refusal);
-    }
+    assert!(!plan.with_answer("would fail").is_empty(), "the plan accepted the link: {}", plan.output);
+    assert!(!run.is_green, "the run accepted the link: {}", run.output);
+    expect_words(&plan.output, &refusal);
+    expect_words(&run.output, &refusal);
     assert!(trial.ask(&state.probes).is_err(), "the judge agrees although the link was refused");
 
     // This is the remedy, and shows that the case's paths lead through the link.

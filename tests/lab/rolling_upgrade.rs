@@ -317,6 +317,9 @@ fn check_host_actions(release: &EarlierRelease, anna: &SiteOperator, upgraded: &
         for operator in [anna, &through(upgraded), &through("p1")] {
             operator.run("on p4,p5 -- recheck").shows(0, &["p4", "p5"]);
             operator.run("on p4,p5 -- resume --accept").shows(1, &["nothing to accept: no held removal"]);
+        }
+        // Only an admin forwards these.
+        for operator in [anna, &through("p1")] {
             operator.run("on p4,p5 -- events").shows(0, &["p4", "p5", "file[it]"]);
             operator.run("on p4,p5 -- who file[it]").shows(0, &["p4:", "p5:", "declared at graph.yaml:1"]);
         }

@@ -48,20 +48,30 @@ impl RemovedFiles {
         };
         let discarded = list(&self.discarded).map(|names| format!("discarded the added or changed {names}"));
         let kept = list(&self.kept).map(|names| {
-            let place = self.shared_entry().filter(|_| !is_sensitive).map_or(top.to_owned(), |name| top.join(name));
-            let place = quoted_if_needed(&place.to_string_lossy());
             let time = if days == 1 { "1 day".to_owned() } else { format!("{days} days") };
-            format!(
-                "removed the added or changed {names}. The backup is kept for {time}. To restore: mgmt undo {place}"
-            )
+            let advice = self.restore_advice(top, is_sensitive);
+            format!("removed the added or changed {names}. The backup is kept for {time}. {advice}")
         });
         discarded.into_iter().chain(kept).reduce(|first, second| format!("{first}; {second}"))
     }
 
-    /// The entry of the top directory that has all kept files, if there is one and its name can be printed.
-    fn shared_entry(&self) -> Option<&str> {
-        let name = self.kept.first()?.iter().next()?.to_str().filter(|name| !name.contains(char::is_control))?;
-        self.kept.iter().all(|path| path.starts_with(name)).then_some(name)
+    /// Undoing the whole directory would also bring back the old release, except for a sensitive resource.
+    fn restore_advice(&self, top: &Path, is_sensitive: bool) -> String {
+        let command = |place: &Path| format!("mgmt undo {}", quoted_if_needed(&place.to_string_lossy()));
+        let mut entries = self.kept.iter().filter_map(|path| path.iter().next()?.to_str());
+        match entries.find(|name| !name.contains(char::is_control)).filter(|_| !is_sensitive) {
+            None => format!("To restore: {}", command(top)),
+            Some(name) if self.kept.iter().all(|path| path.starts_with(name)) => {
+                format!("To restore: {}", command(&top.join(name)))
+            }
+            Some(name) => format!("Restore each file or directory by its path, as in: {}", command(&top.join(name))),
+        }
+    }
+
+    /// A summary lists only the first files, and caches such as `views.cpython-311.pyc` must not hide the others.
+    fn with_caches_last(mut self) -> Self {
+        self.kept.sort_by_key(|path| path.file_stem().is_some_and(|stem| Path::new(stem).extension().is_some()));
+        self
     }
 }
 
@@ -115,7 +125,7 @@ pub(super) fn remove(
         .map_err(fault)?;
         tree.remove_records(top.as_fd()).map_err(fault)?;
         match target.remove_empty_staging() {
-            Ok(()) => return Ok(tree.removed),
+            Ok(()) => return Ok(tree.removed.with_caches_last()),
             Err(Errno::NOTEMPTY | Errno::EXIST) => {}
             Err(error) => return Err(fault(error.into())),
         }
@@ -202,5 +212,21 @@ impl OldTree<'_> {
         }
         // The marker sorts first. Without its manifest, it would stand for a tree of an earlier release.
         names.iter().try_for_each(|name| ignore_missing(unlinkat(top, name, AtFlags::empty()).map_err(Into::into)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_advice_for_scattered_files_does_not_undo_the_release() {
+        let kept = ["__pycache__/a.cpython-311.pyc", "app.db", "uploads/1.jpg"].map(PathBuf::from).into();
+        let removed = RemovedFiles { kept, discarded: Vec::new() }.with_caches_last();
+        assert_eq!(
+            removed.describe(Path::new("/srv/blog"), 7, false).unwrap(),
+            "removed the added or changed app.db, uploads/1.jpg, __pycache__/a.cpython-311.pyc. The backup is kept for 7 \
+             days. Restore each file or directory by its path, as in: mgmt undo /srv/blog/app.db"
+        );
     }
 }

@@ -194,9 +194,26 @@ fn undo_and_pruning_do_not_reach_through_the_link() {
     host.write("graph.yaml", "prune: site-1\nresources: {file: [{path: kept, content: x}]}");
     let pruning = host.mgmt(["apply", "graph.yaml"]);
     assert!(!pruning.out.contains("victim/conf"), "{}", pruning.out);
+    assert_has(&(pruning.out + &pruning.err), &[REFUSAL]);
     for path in ["app/data/conf", "victim/conf"] {
         drop(host.mgmt(["prune", host.path(path).to_str().unwrap(), "--yes"]));
     }
     drop(host.mgmt(["apply", "graph.yaml"]));
     assert_eq!(victim(&host), before);
+}
+
+#[test]
+#[ignore = "needs root: .ci/run"]
+fn a_file_is_tracked_once_although_its_link_was_refused_for_a_while() {
+    let graph = |more: &str| format!("prune: site-1\nresources: {{file: [{{path: kept, content: x}}{more}]}}");
+    let host = host_with(&graph(", {path: app/data/new, content: x}"));
+    host.shell("rmdir app/data; ln -s ../victim app/data");
+    host.ok("apply graph.yaml");
+    host.shell("chown -h nobody app/data");
+    host.ends(1, "apply graph.yaml");
+    host.shell("test -e victim/new; chown -h root app/data");
+    host.ok("apply graph.yaml");
+    host.write("graph.yaml", graph(""));
+    let pruning = host.ends(0, "apply graph.yaml");
+    assert!(!host.path("victim/new").exists() && !(pruning.out + &pruning.err).contains("remnant"));
 }

@@ -154,6 +154,9 @@ impl PruneInput<'_> {
                 }
                 thing.resolve(&mut real);
             }
+            // Nobody knows where such a path is meant to lead, so the ledger keeps what it has for this resource.
+            let is_unreachable = |thing: &mut Thing| thing.file().is_some_and(|file| real.is_behind_refused_link(file));
+            relations.has_unknown_things |= things.extract_if(.., is_unreachable).count() > 0;
             relations.things.0 = Some(things);
         }
         trees

@@ -1,6 +1,7 @@
 //! What plans, runs, the status and `mgmt prune` say about remnants.
 
 use std::fmt;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,6 +11,8 @@ use mgmt_base::time::{time_after, unix_ms};
 use mgmt_engine::Id;
 use mgmt_host::HostServices;
 use mgmt_host::shell::quoted_if_needed;
+use mgmt_host::system::paths::remote_mounts;
+use mgmt_host::system::paths::resolver::{self, UntrustedLink};
 use mgmt_resources::remnants::access::{grants_access, primary_sudo_group};
 use mgmt_resources::remnants::{line_number, process_count};
 use mgmt_resources::things::{PruneRule, Sign, Thing, is_default};
@@ -157,6 +160,10 @@ fn never_pruned_text(remedy: &str, remnant: &Remnant, advisor: &Advisor<'_>) -> 
     }
 }
 
+fn refused_link(file: &Path) -> Option<Box<UntrustedLink>> {
+    resolver::check(file.parent().filter(|directory| !remote_mounts::is_remote(directory))?).err()
+}
+
 fn stay_text(why: &Stay, remnant: &Remnant, grants_access: bool, advisor: &Advisor<'_>) -> String {
     let thing = &remnant.entry.thing;
     let by_name = |why: &str| format!("{why}. {}", advisor.remove_or_keep(remnant, grants_access));
@@ -179,6 +186,7 @@ fn stay_text(why: &Stay, remnant: &Remnant, grants_access: bool, advisor: &Advis
         (Stay::Unsearched(gap), _) => keep(&gap_text(gap)),
         (Stay::BeforeUpgrade, _) => by_name("it was removed from the graph before mgmt was upgraded"),
         (Stay::Sensitive, _) => by_name("it is sensitive"),
+        (Stay::Unreadable, _) if let Some(link) = thing.file().and_then(refused_link) => link.to_string(),
         (Stay::Unreadable, _) => "it cannot be read, or is on a remote or unmounted disk".to_owned(),
         (Stay::Needed(user), _) => format!("{user} uses it"),
         (Stay::Linked(link), _) => format!("the link {link} uses it"),

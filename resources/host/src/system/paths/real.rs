@@ -21,6 +21,8 @@ pub struct RealPaths {
     known: HashMap<PathBuf, PathBuf>,
     /// All symbolic links that were followed.
     followed: BTreeSet<PathBuf>,
+    /// The untrusted links that were not followed.
+    refused: BTreeSet<PathBuf>,
     /// The last directory that had no link in its path.
     last_real: std::ffi::OsString,
 }
@@ -101,9 +103,16 @@ impl RealPaths {
         self.known.iter().all(|(path, real)| now.of_target(path) == *real) && now.followed == self.followed
     }
 
-    fn read_link(&self, entry: &Path) -> Option<PathBuf> {
+    /// Whether a path that this has returned leads through a link that was not followed.
+    pub fn is_behind_refused_link(&self, real: &Path) -> bool {
+        self.refused.iter().any(|link| real != link && real.starts_with(link))
+    }
+
+    fn read_link(&mut self, entry: &Path) -> Option<PathBuf> {
         let text = std::fs::read_link(entry).ok()?;
-        if self.skips_untrusted_links { resolver::read_link(entry) } else { Some(text) }
+        let text = if self.skips_untrusted_links { resolver::read_link(entry) } else { Some(text) };
+        self.refused.extend(text.is_none().then(|| entry.to_owned()));
+        text
     }
 
     /// Follows `entry`, whose directories contain no links, if it is a link itself.

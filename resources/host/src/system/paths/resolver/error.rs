@@ -71,7 +71,8 @@ impl fmt::Display for UntrustedLink {
         write!(
             f,
             "{link} is a symbolic link owned by {owner}, and {relation} {target}, which is owned by {target_owner}. mgmt \
-             does not follow such a link: remove it or, if you want it followed, run `chown -h root {link}`"
+             does not follow such a link: remove it or, if you want it followed, run `chown -h root {link}` (or set \
+             `owner: root` if the site declares it). Then apply again, or run `mgmt recheck`"
         )
     }
 }

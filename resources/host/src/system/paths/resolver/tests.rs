@@ -120,7 +120,8 @@ fn the_message_has_the_link_its_owner_and_a_command_that_is_safe_to_paste() {
     assert_eq!(
         link.to_string(),
         "'/srv/a;b?' is a symbolic link owned by UID 54321, and leads to /etc, which is owned by root. mgmt does not \
-         follow such a link: remove it or, if you want it followed, run `chown -h root '/srv/a;b?'`"
+         follow such a link: remove it or, if you want it followed, run `chown -h root '/srv/a;b?'` (or set `owner: root` \
+         if the site declares it). Then apply again, or run `mgmt recheck`"
     );
 }
 

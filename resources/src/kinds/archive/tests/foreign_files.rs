@@ -74,10 +74,10 @@ async fn contents_decide_what_is_foreign_and_times_do_not() {
     fs::write(rig.0.path("to/version"), "1").unwrap();
     assert_eq!(
         rig.converge(&[]).await.unwrap(),
-        "unpacked, 2 members; removed the added or changed lib/app.py, uploads/a.jpg. The backup is kept for 7 days. To \
-         restore: mgmt undo "
+        "unpacked, 2 members; removed the added or changed lib/app.py, uploads/a.jpg. The backup is kept for 7 days. \
+         Restore each file or directory by its path, as in: mgmt undo "
             .to_owned()
-            + rig.0.path("to").to_str().unwrap()
+            + rig.0.path("to/lib").to_str().unwrap()
     );
     assert_eq!(rig.backups(), ["to/lib/app.py=edit", "to/uploads/a.jpg=photo"]);
     assert!(!rig.staging_path().exists());

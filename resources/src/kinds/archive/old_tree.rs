@@ -36,6 +36,8 @@ const PASSES_MAX: usize = 10;
 pub(super) struct RemovedFiles {
     kept: Vec<PathBuf>,
     discarded: Vec<PathBuf>,
+    /// The directories that also had members of the archive in or below them.
+    mixed_directories: BTreeSet<PathBuf>,
 }
 
 impl RemovedFiles {
@@ -55,16 +57,34 @@ impl RemovedFiles {
         discarded.into_iter().chain(kept).reduce(|first, second| format!("{first}; {second}"))
     }
 
-    /// Undoing the whole directory would also bring back the old release, except for a sensitive resource.
+    /// Undoing a directory with members of the archive would also bring back the old release. Only the members of a
+    /// sensitive resource have no backups.
     fn restore_advice(&self, top: &Path, is_sensitive: bool) -> String {
         let command = |place: &Path| format!("mgmt undo {}", quoted_if_needed(&place.to_string_lossy()));
-        let mut entries = self.kept.iter().filter_map(|path| path.iter().next()?.to_str());
-        match entries.find(|name| !name.contains(char::is_control)).filter(|_| !is_sensitive) {
-            None => format!("To restore: {}", command(top)),
-            Some(name) if self.kept.iter().all(|path| path.starts_with(name)) => {
-                format!("To restore: {}", command(&top.join(name)))
+        if is_sensitive {
+            return format!("To restore: {}", command(top));
+        }
+        let mut places = self.kept.iter().filter_map(|file| self.highest_foreign_entry(file));
+        match places.find(|place| place.to_str().is_some_and(|text| !text.contains(char::is_control))) {
+            None => format!("To list the backups: {} --list", command(top)),
+            Some(place) if self.kept.iter().all(|path| path.starts_with(place)) => {
+                format!("To restore: {}", command(&top.join(place)))
             }
-            Some(name) => format!("Restore each file or directory by its path, as in: {}", command(&top.join(name))),
+            Some(place) => format!("Restore each file or directory by its path, as in: {}", command(&top.join(place))),
+        }
+    }
+
+    /// The file, or the highest directory above it that had only foreign files.
+    fn highest_foreign_entry<'p>(&self, file: &'p Path) -> Option<&'p Path> {
+        let is_foreign = |path: &&Path| !path.as_os_str().is_empty() && !self.mixed_directories.contains(*path);
+        file.ancestors().take_while(is_foreign).last()
+    }
+
+    fn note_member(&mut self, member: &Path) {
+        for directory in member.ancestors().skip(1) {
+            if !self.mixed_directories.insert(directory.to_owned()) {
+                break;
+            }
         }
     }
 
@@ -145,7 +165,11 @@ impl OldTree<'_> {
                 self.keep(entry).or_else(|error| self.tolerate_loss(entry, &error))?;
             }
         } else if entry.status.has_contents() {
-            match self.origins.of(entry, known)? {
+            let origin = self.origins.of(entry, known)?;
+            if origin != FileOrigin::Foreign {
+                self.removed.note_member(entry.path);
+            }
+            match origin {
                 FileOrigin::Archive => {}
                 FileOrigin::Unverified => self.keep_unverified(entry)?,
                 FileOrigin::Foreign => self.keep_foreign(entry)?,
@@ -221,12 +245,13 @@ mod tests {
 
     #[test]
     fn the_advice_for_scattered_files_does_not_undo_the_release() {
-        let kept = ["__pycache__/a.cpython-311.pyc", "app.db", "uploads/1.jpg"].map(PathBuf::from).into();
-        let removed = RemovedFiles { kept, discarded: Vec::new() }.with_caches_last();
+        let kept = ["__pycache__/a.cpython-311.pyc", "lib/plugins/own/a.py", "app.db"].map(PathBuf::from).into();
+        let mut removed = RemovedFiles { kept, ..RemovedFiles::default() }.with_caches_last();
+        removed.note_member(Path::new("lib/plugins/shipped.py"));
         assert_eq!(
             removed.describe(Path::new("/srv/blog"), 7, false).unwrap(),
-            "removed the added or changed app.db, uploads/1.jpg, __pycache__/a.cpython-311.pyc. The backup is kept for 7 \
-             days. Restore each file or directory by its path, as in: mgmt undo /srv/blog/app.db"
+            "removed the added or changed lib/plugins/own/a.py, app.db, __pycache__/a.cpython-311.pyc. The backup is kept \
+             for 7 days. Restore each file or directory by its path, as in: mgmt undo /srv/blog/lib/plugins/own"
         );
     }
 }

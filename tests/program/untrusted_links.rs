@@ -199,6 +199,9 @@ fn undo_and_pruning_do_not_reach_through_the_link() {
         drop(host.mgmt(["prune", host.path(path).to_str().unwrap(), "--yes"]));
     }
     drop(host.mgmt(["apply", "graph.yaml"]));
+    host.shell("chown -h root app/data");
+    let later = host.ends(0, "apply graph.yaml");
+    assert_has(&(later.out + &later.err), &["may lead to another file. To keep it"]);
     assert_eq!(victim(&host), before);
 }
 

@@ -11,6 +11,7 @@ use mgmt_base::time::{time_after, unix_ms};
 use mgmt_engine::Id;
 use mgmt_host::HostServices;
 use mgmt_host::shell::quoted_if_needed;
+use mgmt_host::system::paths::RealPaths;
 use mgmt_host::system::paths::remote_mounts;
 use mgmt_host::system::paths::resolver::{self, UntrustedLink};
 use mgmt_resources::remnants::access::{grants_access, primary_sudo_group};
@@ -171,6 +172,9 @@ fn stay_text(why: &Stay, remnant: &Remnant, grants_access: bool, advisor: &Advis
     match (why, &thing.rule) {
         (Stay::Rule, PruneRule::ByName(why)) => by_name(why),
         (Stay::Rule, PruneRule::Never(remedy)) => never_pruned_text(remedy, remnant, advisor),
+        (Stay::Changed, _) if thing.path().is_some_and(|path| !RealPaths::default().has_real_parent(path)) => {
+            keep("a directory above it has become a symbolic link, so the path may lead to another file")
+        }
         (Stay::Changed, _) if thing.sign.edited_file().is_some() => {
             "it was edited or duplicated. Correct the file by hand".to_owned()
         }
@@ -186,7 +190,7 @@ fn stay_text(why: &Stay, remnant: &Remnant, grants_access: bool, advisor: &Advis
         (Stay::Unsearched(gap), _) => keep(&gap_text(gap)),
         (Stay::BeforeUpgrade, _) => by_name("it was removed from the graph before mgmt was upgraded"),
         (Stay::Sensitive, _) => by_name("it is sensitive"),
-        (Stay::Unreadable, _) if let Some(link) = thing.file().and_then(refused_link) => link.to_string(),
+        (Stay::Unreadable, _) if let Some(link) = thing.file().and_then(refused_link) => keep(&link.description()),
         (Stay::Unreadable, _) => "it cannot be read, or is on a remote or unmounted disk".to_owned(),
         (Stay::Needed(user), _) => format!("{user} uses it"),
         (Stay::Linked(link), _) => format!("the link {link} uses it"),

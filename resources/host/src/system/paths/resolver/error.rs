@@ -52,6 +52,15 @@ impl UntrustedLink {
         error.get_ref()?.downcast_ref()
     }
 
+    /// The link, its target and their owners, without a remedy.
+    pub fn description(&self) -> String {
+        let user = |uid: u32| local_user_name(uid).unwrap_or_else(|| format!("UID {uid}"));
+        let (link, owner) = (shown(&self.link), user(self.owner));
+        let (target, target_owner) = (shown(&self.target), user(self.target_owner));
+        let relation = if self.target_type.is_some() { "leads to" } else { "leads to a missing path in" };
+        format!("{link} is a symbolic link owned by {owner}, and {relation} {target}, which is owned by {target_owner}")
+    }
+
     /// The fault of a resource that has changed nothing, because `path` leads through the link.
     pub fn fault(&self, path: &Path) -> Fault {
         Fault::path("reach", path, self).untouched()
@@ -62,19 +71,19 @@ impl std::error::Error for UntrustedLink {}
 
 impl fmt::Display for UntrustedLink {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let user = |uid: u32| local_user_name(uid).unwrap_or_else(|| format!("UID {uid}"));
-        // The other user has chosen these names, and the operator may paste the command.
-        let shown = |path: &Path| quoted_if_needed(&path.to_string_lossy().replace(char::is_control, "?"));
-        let (link, owner) = (shown(&self.link), user(self.owner));
-        let (target, target_owner) = (shown(&self.target), user(self.target_owner));
-        let relation = if self.target_type.is_some() { "leads to" } else { "leads to a missing path in" };
         write!(
             f,
-            "{link} is a symbolic link owned by {owner}, and {relation} {target}, which is owned by {target_owner}. mgmt \
-             does not follow such a link: remove it or, if you want it followed, run `chown -h root {link}` (or set \
-             `owner: root` if the site declares it). Then apply again, or run `mgmt recheck`"
+            "{}. mgmt does not follow such a link: remove it or, if you want it followed, run `chown -h root {}` (or set \
+             `owner: root` if the site declares it). Then apply again, or run `mgmt recheck`",
+            self.description(),
+            shown(&self.link)
         )
     }
+}
+
+/// The other user has chosen these names, and the operator may paste them into a shell.
+fn shown(path: &Path) -> String {
+    quoted_if_needed(&path.to_string_lossy().replace(char::is_control, "?"))
 }
 
 /// The name of a user in `/etc/passwd`. A directory service is not asked, because that could block a worker.

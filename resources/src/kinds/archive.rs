@@ -119,17 +119,34 @@ struct Drift {
     path: PathBuf,
     reason: UnpackReason,
     /// In a plan: what happens to the foreign files.
-    loss: Option<String>,
+    loss: Option<ForeignLoss>,
     undo_refusal: Option<&'static str>,
     removals: Option<Removals>,
     known_checksums: KnownChecksums,
 }
 
+/// What unpacking does with the foreign files, which the string lists.
+#[derive(Debug)]
+enum ForeignLoss {
+    BackedUp(String),
+    Discarded(String),
+}
+
 impl fmt::Display for Drift {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.reason.fmt(f)?;
-        self.loss.iter().try_for_each(|loss| write!(f, "; {loss}"))?;
-        self.undo_refusal.iter().try_for_each(|why| write!(f, "; {NO_UNDO}: {why}"))
+        match &self.loss {
+            Some(ForeignLoss::BackedUp(names)) => {
+                write!(f, "; unpacking backs up and removes the added or changed {names}")?;
+            }
+            Some(ForeignLoss::Discarded(names)) => write!(f, "; unpacking discards the added or changed {names}")?,
+            None => {}
+        }
+        match (self.undo_refusal, &self.loss) {
+            (Some(why), Some(ForeignLoss::BackedUp(_))) => write!(f, "; replacing the other files {NO_UNDO}: {why}"),
+            (Some(why), _) => write!(f, "; {NO_UNDO}: {why}"),
+            (None, _) => Ok(()),
+        }
     }
 }
 
@@ -237,10 +254,8 @@ impl Archive {
         drift.removals = (!self.force).then(|| foreign.removals(target.path()));
         if is_plan {
             let is_kept = drift.reason != UnpackReason::ForeignFiles && foreign.are_recoverable();
-            drift.loss = list_names(&foreign.names()).map(|names| match is_kept {
-                true => format!("unpacking backs up and removes the added or changed {names}"),
-                false => format!("unpacking discards the added or changed {names}"),
-            });
+            let loss = if is_kept { ForeignLoss::BackedUp } else { ForeignLoss::Discarded };
+            drift.loss = list_names(&foreign.names()).map(loss);
             let refusal = self.host.safety.tree_refusal(target.path(), Keep::by_sensitivity(self.sensitive));
             drift.undo_refusal = refusal.filter(|_| !context.has_restore_point);
         }
@@ -415,6 +430,11 @@ fn unpack_members(
         checker.check_nothing_skipped()?;
     }
     Ok(tree)
+}
+
+/// Whether this is the file that records which archive a directory came from.
+pub fn is_marker(path: &Path) -> bool {
+    path.ends_with(marker::MARKER_FILE)
 }
 
 /// Checks an archive without writing anything, and returns the paths that would be unpacked. For fuzz tests.

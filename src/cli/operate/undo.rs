@@ -19,6 +19,7 @@ use mgmt_host::safety::undo::UndoLimits;
 use mgmt_host::safety::undo::change::UndoChange;
 use mgmt_host::safety::undo::{KeptVersion, UndoStore};
 use mgmt_host::system::paths::{RealPaths, normalize_path};
+use mgmt_resources::kinds::archive;
 use serde::Serialize;
 
 use crate::cli::args::UndoArgs;
@@ -255,9 +256,23 @@ fn restore(
     }
     // A removal is made only once.
     if restored > 0 && resources.iter().any(|resource| &*resource.at != REMOVAL_PLACE) {
-        print_graph_reminder(&resources, pause.time_left(&BootMoment::now()))?;
+        if stay_until_extraction(store, chosen) {
+            print_line(
+                "The next extraction of the archive removes the restored files again. To keep them, move them out of its \
+                 directory.",
+            )?;
+        } else {
+            print_graph_reminder(&resources, pause.time_left(&BootMoment::now()))?;
+        }
     }
     Ok(Exit::from_result(restored < chosen.len(), false, false))
+}
+
+/// Whether these versions only put files back into an archive's directory. The archive does not see that as drift.
+fn stay_until_extraction(store: &UndoStore, versions: &[&KeptVersion]) -> bool {
+    let displaced = store.displaced();
+    let mut files = versions.iter().filter(|version| !version.stored.is_dir()).peekable();
+    files.peek().is_some() && files.all(|version| displaced.contains(version) && !archive::is_marker(&version.path))
 }
 
 /// The resources that manage one of the restored paths.

@@ -38,13 +38,19 @@ fn a_few_large_files_come_back_even_if_the_resource_is_sensitive() {
         let host = blog(&format!("sensitive: {is_sensitive}"));
         host.shell("mkdir -p blog/data/2026; seq 400000 | tee expected >blog/data/2026/orders");
         release(&host, "2");
+        if !is_sensitive {
+            assert_has(
+                &host.ok("plan graph.yaml"),
+                &["changed data/2026/orders; replacing the other files cannot be undone"],
+            );
+        }
         let applied = host.ends(0, "apply graph.yaml");
         let output = applied.out + &applied.err;
         let place = host.path(if is_sensitive { "blog" } else { "blog/data" });
         assert_has(&output, &[&format!("To restore: mgmt undo {}", place.display())]);
         assert_eq!(output.contains("orders"), !is_sensitive, "{output}");
         assert!(!host.path("blog/data").exists());
-        host.ok(&format!("undo {}", place.display()));
+        assert_has(&host.ok(&format!("undo {}", place.display())), &["removes the restored files again"]);
         host.shell("cmp expected blog/data/2026/orders");
         assert_eq!(host.read("blog/version"), "2");
     }
@@ -73,7 +79,7 @@ fn the_files_of_both_versions_are_not_foreign_after_undo() {
         release(&host, version);
         host.ok("apply graph.yaml");
     }
-    host.ok("undo blog");
+    assert_has(&host.ok("undo blog"), &["Your change will be reverted"]);
     assert_eq!((&*host.read("blog/version"), &*host.read("blog/since-2")), ("1", "x"));
     host.ok("resume blog");
     host.ok("apply graph.yaml");

@@ -21,7 +21,7 @@ cases:
   before: first; sleep 0.1; truncate -s 2M /srv/opt/tool/orders; mkfifo /srv/opt/tool/pipe
   declare: {source: /srv/2.zip}
   prints: version root 2
-  plan_says: 'backs up and removes the added or changed orders; cannot be undone: the old version is too large'
+  plan_says: 'backs up and removes the added or changed orders; replacing the other files cannot be undone: the old version is too large'
   run_says: mgmt undo /srv/opt/tool/orders
 - name: the archive was deleted after unpacking
   before: first; rm /srv/1.tgz

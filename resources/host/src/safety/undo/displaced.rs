@@ -78,6 +78,11 @@ impl DisplacedFiles {
         self.0.versions()
     }
 
+    /// Whether a version is one of these files.
+    pub fn contains(&self, version: &KeptVersion) -> bool {
+        version.stored.starts_with(&self.0.directory)
+    }
+
     /// The room for files in or below this directory.
     ///
     /// # Errors

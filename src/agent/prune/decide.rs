@@ -305,6 +305,10 @@ fn mark_departures(
             entry.drop_claim(graph);
             continue;
         }
+        // The application may switch back to that release.
+        if known.is_none() && entry.thing.rule == PruneRule::IfMade && host.is_behind_switched_link(entry) {
+            entry.thing.rule = PruneRule::ByName("a symbolic link in its path now leads elsewhere".to_owned());
+        }
         // The end of its last use is as much an edit as its own departure was.
         let is_released =
             |it: &Departure| it.doubt.is_none() && verdicts::is_used(&it.usage) && !verdicts::is_used(&usage);

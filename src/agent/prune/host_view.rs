@@ -4,6 +4,7 @@ mod outlook;
 mod path_users;
 pub(super) mod references;
 mod search;
+mod switched_links;
 
 use std::cell::{OnceCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,6 +27,7 @@ use mgmt_resources::traits::Subject;
 use self::outlook::{FutureContents, Outlook};
 use self::path_users::{PathUsers, is_trigger};
 use self::references::{Targets, managed_lines, paths_in_line};
+use self::switched_links::switched_links;
 use super::decide::{HostChange, HostView, Postponement, Reference, Remnant, SearchGap, Verdict};
 use super::described::PruneInput;
 use super::ledger::{Entry, Origin, Usage};
@@ -315,6 +317,18 @@ impl HostView for LocalView<'_> {
     fn is_waiting(&self, resource: &StoredId) -> bool {
         self.graph.number(&resource.0).is_some_and(|number| {
             self.graph.vertices()[number].is_stand_in() || self.relations[number].has_unknown_things
+        })
+    }
+
+    fn is_behind_switched_link(&self, remnant: &Entry) -> bool {
+        let Some((number, former)) = self.graph.number(&remnant.resource.0).zip(remnant.thing.file()) else {
+            return false;
+        };
+        let is_declared =
+            |link: &Path| self.paths().owners.get(link).is_some_and(|owner| self.relations[*owner].links_to.is_some());
+        self.relations[number].written_paths().any(|declared| {
+            let links = switched_links(declared, former, &mut self.real.borrow_mut());
+            links.iter().any(|link| !is_declared(link))
         })
     }
 

@@ -380,6 +380,27 @@ $ test ! -e c
 !> remnant
 $ test ! -e v1
 
+# a release keeps its files without a warning when the application switches its own link, with or without an edit
+$ mkdir -p r/1 r/2 r/3; ln -s r/1 current
+= current/a; line: [{name: l, path: current/env, line: x, create: true}]
+$ ln -sfn r/2 current; m apply graph.yaml
+> a symbolic link in its path now leads elsewhere
+!> warning
+$ ln -sfn r/3 current
+= current/a, b; line: [{name: l, path: current/env, line: x, create: true}]
+!> warning
+$ m prune --yes; cat r/1/a r/2/a r/3/a; grep x r/1/env; grep x r/2/env
+$ ln -sfn r/1 current; rm -r r/2 r/3; m apply graph.yaml
+!> remnant
+= b
+$ test ! -e r/1/a; test ! -e r/1/env
+
+# a path that an edit moves behind a link is pruned
+$ mkdir -p old r/1; ln -s r/1 current
+= {name: a, path: old/a, content: x}
+= {name: a, path: current/a, content: x}
+$ test ! -e old/a; test -e r/1/a
+
 # a link that serves as a directory is named
 $ mkdir d
 = {path: l, source: d, symlink: true}

@@ -141,6 +141,8 @@ pub(in crate::prune) trait HostView {
     fn usage(&self, remnant: &Entry) -> Option<Usage>;
     /// Whether this resource is in the graph, but its things are not known.
     fn is_waiting(&self, resource: &StoredId) -> bool;
+    /// Whether its resource is still declared, and has moved on because an undeclared link in its path was switched.
+    fn is_behind_switched_link(&self, remnant: &Entry) -> bool;
     /// Whether a directory or file is empty without these things.
     fn is_empty_without(&self, container: &Thing, going: &[&Thing]) -> bool;
     fn unit_files(&self, unit: &str) -> Vec<PathBuf>;

@@ -56,6 +56,9 @@ impl HostView for ModelHost {
     fn is_waiting(&self, _: &StoredId) -> bool {
         false
     }
+    fn is_behind_switched_link(&self, _: &Entry) -> bool {
+        false
+    }
     fn is_empty_without(&self, _: &Thing, _: &[&Thing]) -> bool {
         false
     }

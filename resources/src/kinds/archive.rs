@@ -125,34 +125,40 @@ struct Drift {
     known_checksums: KnownChecksums,
 }
 
-/// What unpacking does with the foreign files, which the string lists.
+/// What unpacking does with the foreign files.
 #[derive(Debug)]
-enum ForeignLoss {
-    BackedUp(String),
-    Discarded(String),
+struct ForeignLoss {
+    names: String,
+    count: usize,
+    is_backed_up: bool,
+}
+
+impl ForeignLoss {
+    const fn action(&self) -> &'static str {
+        if self.is_backed_up { "unpacking backs up and removes" } else { "unpacking discards" }
+    }
 }
 
 impl fmt::Display for Drift {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.reason.fmt(f)?;
-        match &self.loss {
-            Some(ForeignLoss::BackedUp(names)) => {
-                write!(f, "; unpacking backs up and removes the added or changed {names}")?;
-            }
-            Some(ForeignLoss::Discarded(names)) => write!(f, "; unpacking discards the added or changed {names}")?,
-            None => {}
-        }
-        match (self.undo_refusal, &self.loss) {
-            (Some(why), Some(ForeignLoss::BackedUp(_))) => write!(f, "; replacing the other files {NO_UNDO}: {why}"),
-            (Some(why), _) => write!(f, "; {NO_UNDO}: {why}"),
-            (None, _) => Ok(()),
-        }
+        self.loss.iter().try_for_each(|loss| write!(f, "; {} the added or changed {}", loss.action(), loss.names))?;
+        let has_backups = self.loss.as_ref().is_some_and(|loss| loss.is_backed_up);
+        let subject = if has_backups { "replacing the other files " } else { "" };
+        self.undo_refusal.iter().try_for_each(|why| write!(f, "; {subject}{NO_UNDO}: {why}"))
     }
 }
 
 impl mgmt_engine::resource::Drift for Drift {
     fn undo_refusal(&self) -> Option<&'static str> {
         self.undo_refusal
+    }
+
+    fn sensitive_text(&self) -> String {
+        match &self.loss {
+            Some(loss) => format!("differs (sensitive); {} the added or changed files ({})", loss.action(), loss.count),
+            None => "differs (sensitive)".to_owned(),
+        }
     }
 
     fn removals(&self) -> Option<&Removals> {
@@ -253,10 +259,15 @@ impl Archive {
         let foreign = self.foreign_files(target, &mut drift.known_checksums)?;
         drift.removals = (!self.force).then(|| foreign.removals(target.path()));
         if is_plan {
-            let is_kept = drift.reason != UnpackReason::ForeignFiles && foreign.are_recoverable();
-            let loss = if is_kept { ForeignLoss::BackedUp } else { ForeignLoss::Discarded };
-            drift.loss = list_names(&foreign.names()).map(loss);
-            let refusal = self.host.safety.tree_refusal(target.path(), Keep::by_sensitivity(self.sensitive));
+            let is_backed_up = drift.reason != UnpackReason::ForeignFiles && foreign.are_recoverable();
+            let all = foreign.names();
+            drift.loss = list_names(&all).map(|names| ForeignLoss { names, count: all.len(), is_backed_up });
+            let refusal = match self.host.safety.tree_refusal(target.path(), Keep::by_sensitivity(self.sensitive)) {
+                Some(_) if self.sensitive && is_backed_up => {
+                    Some("the archive's own files are sensitive, and get no backup")
+                }
+                refusal => refusal,
+            };
             drift.undo_refusal = refusal.filter(|_| !context.has_restore_point);
         }
         Ok(())
@@ -432,9 +443,9 @@ fn unpack_members(
     Ok(tree)
 }
 
-/// Whether this is the file that records which archive a directory came from.
-pub fn is_marker(path: &Path) -> bool {
-    path.ends_with(marker::MARKER_FILE)
+/// The file that records which archive a directory came from.
+pub fn marker_path(directory: &Path) -> PathBuf {
+    directory.join(marker::MARKER_FILE)
 }
 
 /// Checks an archive without writing anything, and returns the paths that would be unpacked. For fuzz tests.

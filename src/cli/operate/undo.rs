@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::MetadataExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use mgmt_agent::deploy::host::directory::DeployDirectory;
-use mgmt_agent::service::index::{IndexedResource, REMOVAL_PLACE};
+use mgmt_agent::service::index::{IndexedResource, MemberUse, REMOVAL_PLACE};
 use mgmt_agent::service::limits::RetentionLimits;
 use mgmt_agent::service::pauses::{BootMoment, HostPause};
 use mgmt_agent::service::selector::{ResourceSelector, is_within};
@@ -43,8 +43,9 @@ pub(in crate::cli) fn run(args: &UndoArgs, style: ResultStyle) -> Result<Exit, F
         .prune(Clock::wall())
         .and_then(|()| Ok([store.displaced().versions()?, store.versions()?, leftovers.versions()?].concat()));
     let mut versions = versions.map_err(|error| Failure::path("read the undo store in", &host.directory, &error))?;
-    versions.retain(|version| is_within(&version.path, &path, real));
     versions.sort_by_key(|version| version.replaced_at);
+    let (versions, others): (Vec<_>, Vec<_>) =
+        versions.into_iter().partition(|version| is_within(&version.path, &path, real));
     if args.list {
         list(&versions, args)?;
     } else if args.output.is_data() {
@@ -67,9 +68,12 @@ pub(in crate::cli) fn run(args: &UndoArgs, style: ResultStyle) -> Result<Exit, F
         return Err(Failure::new(Exit::Failed, format!("no saved version of {path:?}: {rule}")));
     } else {
         let (chosen, is_complete) = choose(&versions, args.to, store.limits())?;
-        let exit = match chosen.is_empty() {
-            true => print_line("nothing to restore for that time; --list shows the versions").map(|()| Exit::Done)?,
-            false => restore(&host, &store, &path, &chosen, args.yes, style)?,
+        let exit = match chosen.first() {
+            None => print_line("nothing to restore for that time; --list shows the versions").map(|()| Exit::Done)?,
+            Some(first) => {
+                let all = [missing_directories(&first.path, &others), chosen.clone()].concat();
+                restore(&host, &store, &path, &all, args.yes, style)?
+            }
         };
         if chosen.iter().any(|version| version.stored.is_dir()) {
             let size = store.limits().file_size >> 10;
@@ -169,6 +173,15 @@ fn choose(
     Ok((chosen, unknown.is_empty()))
 }
 
+/// The last versions of the missing directories above `path`, from the top down.
+fn missing_directories<'v>(path: &Path, versions: &'v [KeptVersion]) -> Vec<&'v KeptVersion> {
+    let missing = path.ancestors().skip(1).take_while(|directory| directory.symlink_metadata().is_err());
+    let last_version = |directory| versions.iter().rfind(|it| it.path == directory && it.stored.is_dir());
+    let mut found: Vec<_> = missing.filter_map(last_version).collect();
+    found.reverse();
+    found
+}
+
 /// Several resources may each revert their part of one edit. The versions between those repairs are nobody's work.
 fn start_of_last_change(versions: &[KeptVersion]) -> Option<SystemTime> {
     let mut first = versions.last()?;
@@ -233,6 +246,12 @@ fn restore(
             print_diff(&ShownFile::read(&version.path)?.diff(ShownFile::read(&version.stored)?, &resources), style)?;
         }
     }
+    let is_inside_archive = is_inside_archive(&resources, chosen);
+    if is_inside_archive && chosen.iter().any(|it| !it.stored.is_dir() && !store.displaced().contains(it)) {
+        tracing::warn!(
+            "this may mix two versions of the archive. To restore only a file that was added or edited, give its own path"
+        );
+    }
     confirm(&format!("Restore {}, and pause {target} for 24 h?", counted(chosen.len() as u64, "path")), yes)?;
     let pause = host
         .store_pause(HostPause::new(target, UNDO_PAUSE, operator_name(), Some("mgmt undo".to_owned()), &index), true)?;
@@ -256,9 +275,9 @@ fn restore(
     }
     // A removal is made only once.
     if restored > 0 && resources.iter().any(|resource| &*resource.at != REMOVAL_PLACE) {
-        if stay_until_extraction(store, chosen) {
+        if is_inside_archive {
             print_line(
-                "The next extraction of the archive removes the restored files again. To keep them, move them out of its \
+                "The restored files stay until the next extraction of the archive. To keep them, move them out of its \
                  directory.",
             )?;
         } else {
@@ -269,10 +288,14 @@ fn restore(
 }
 
 /// Whether these versions only put files back into an archive's directory. The archive does not see that as drift.
-fn stay_until_extraction(store: &UndoStore, versions: &[&KeptVersion]) -> bool {
-    let displaced = store.displaced();
-    let mut files = versions.iter().filter(|version| !version.stored.is_dir()).peekable();
-    files.peek().is_some() && files.all(|version| displaced.contains(version) && !archive::is_marker(&version.path))
+fn is_inside_archive(resources: &[&IndexedResource], versions: &[&KeptVersion]) -> bool {
+    let keeps_marker = |directory: &PathBuf| {
+        let marker = archive::marker_path(directory);
+        marker.exists() && versions.iter().all(|version| version.path.file_name() != marker.file_name())
+    };
+    resources
+        .iter()
+        .any(|resource| resource.members == Some(MemberUse::Replaces) && resource.paths.iter().any(keeps_marker))
 }
 
 /// The resources that manage one of the restored paths.

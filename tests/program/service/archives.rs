@@ -38,19 +38,18 @@ fn a_few_large_files_come_back_even_if_the_resource_is_sensitive() {
         let host = blog(&format!("sensitive: {is_sensitive}"));
         host.shell("mkdir -p blog/data/2026; seq 400000 | tee expected >blog/data/2026/orders");
         release(&host, "2");
-        if !is_sensitive {
-            assert_has(
-                &host.ok("plan graph.yaml"),
-                &["changed data/2026/orders; replacing the other files cannot be undone"],
-            );
-        }
+        let planned = match is_sensitive {
+            true => "backs up and removes the added or changed files (1); cannot be undone: the archive's own files",
+            false => "changed data/2026/orders; replacing the other files cannot be undone",
+        };
+        assert_has(&host.ok("plan graph.yaml"), &[planned]);
         let applied = host.ends(0, "apply graph.yaml");
         let output = applied.out + &applied.err;
         let place = host.path(if is_sensitive { "blog" } else { "blog/data" });
         assert_has(&output, &[&format!("To restore: mgmt undo {}", place.display())]);
         assert_eq!(output.contains("orders"), !is_sensitive, "{output}");
         assert!(!host.path("blog/data").exists());
-        assert_has(&host.ok(&format!("undo {}", place.display())), &["removes the restored files again"]);
+        assert_has(&host.ok(&format!("undo {}", place.display())), &["stay until the next extraction"]);
         host.shell("cmp expected blog/data/2026/orders");
         assert_eq!(host.read("blog/version"), "2");
     }
@@ -84,4 +83,25 @@ fn the_files_of_both_versions_are_not_foreign_after_undo() {
     host.ok("resume blog");
     host.ok("apply graph.yaml");
     assert_eq!(host.read("blog/version"), "2");
+}
+
+#[test]
+fn one_file_comes_back_with_its_directories_and_an_old_member_with_a_warning() {
+    let host = site("resources: {archive: [{name: a, source: ./a.tar, path: ./blog}]}");
+    host.write("from/lib/core", "1");
+    release(&host, "1");
+    host.ok("apply graph.yaml");
+    host.shell("mkdir -p -m 700 blog/uploads/2027; touch blog/uploads/2027/a blog/uploads/b blog/lib/plugin");
+    host.write("from/lib/core", "2");
+    release(&host, "2");
+    host.ok("apply graph.yaml");
+    for file in ["uploads/2027/a", "lib/plugin"] {
+        let undone = host.ends(0, &format!("undo blog/{file}"));
+        assert!(!undone.err.contains("mix"), "{}", undone.err);
+    }
+    host.shell("test -e blog/uploads/2027/a -a -e blog/lib/plugin -a ! -e blog/uploads/b");
+    host.shell("test $(stat -c %a blog/uploads/2027) = 700");
+    assert_eq!(host.read("blog/lib/core"), "2");
+    let undone = host.ends(0, "undo blog/lib");
+    assert_has(&(undone.err + &undone.out), &["may mix two versions", "stay until the next extraction"]);
 }

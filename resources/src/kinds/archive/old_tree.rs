@@ -70,7 +70,7 @@ impl RemovedFiles {
             Some(place) if self.kept.iter().all(|path| path.starts_with(place)) => {
                 format!("To restore: {}", command(&top.join(place)))
             }
-            Some(place) => format!("Restore each file or directory by its path, as in: {}", command(&top.join(place))),
+            Some(place) => format!("Restore each file by its path, as in: {}", command(&top.join(place))),
         }
     }
 
@@ -251,7 +251,7 @@ mod tests {
         assert_eq!(
             removed.describe(Path::new("/srv/blog"), 7, false).unwrap(),
             "removed the added or changed lib/plugins/own/a.py, app.db, __pycache__/a.cpython-311.pyc. The backup is kept \
-             for 7 days. Restore each file or directory by its path, as in: mgmt undo /srv/blog/lib/plugins/own"
+             for 7 days. Restore each file by its path, as in: mgmt undo /srv/blog/lib/plugins/own"
         );
     }
 }

@@ -75,7 +75,7 @@ async fn contents_decide_what_is_foreign_and_times_do_not() {
     assert_eq!(
         rig.converge(&[]).await.unwrap(),
         "unpacked, 2 members; removed the added or changed lib/app.py, uploads/a.jpg. The backup is kept for 7 days. \
-         Restore each file or directory by its path, as in: mgmt undo "
+         Restore each file by its path, as in: mgmt undo "
             .to_owned()
             + rig.0.path("to/lib").to_str().unwrap()
     );

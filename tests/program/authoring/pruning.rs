@@ -385,10 +385,10 @@ $ mkdir -p r/1 r/2 r/3; ln -s r/1 current
 = current/a; line: [{name: l, path: current/env, line: x, create: true}]
 $ ln -sfn r/2 current; m apply graph.yaml
 > a symbolic link in its path now leads elsewhere
-!> warning
+!> warning: remnant
 $ ln -sfn r/3 current
 = current/a, b; line: [{name: l, path: current/env, line: x, create: true}]
-!> warning
+!> warning: remnant
 $ m prune --yes; cat r/1/a r/2/a r/3/a; grep x r/1/env; grep x r/2/env
 $ ln -sfn r/1 current; rm -r r/2 r/3; m apply graph.yaml
 !> remnant

@@ -190,7 +190,7 @@ fn undo_and_pruning_do_not_reach_through_the_link() {
     let before = victim(&host);
     host.ends(1, "apply graph.yaml");
     let undo = host.mgmt(["undo", "app/data/conf", "--yes"]);
-    assert!(undo.code != 0 && undo.err.contains(REFUSAL) && !undo.out.contains("precious"), "{}{}", undo.out, undo.err);
+    assert!(undo.code == 1 && undo.err.contains(REFUSAL) && !undo.out.contains("precious"), "{}{}", undo.out, undo.err);
     host.write("graph.yaml", "prune: site-1\nresources: {file: [{path: kept, content: x}]}");
     let pruning = host.mgmt(["apply", "graph.yaml"]);
     assert!(!pruning.out.contains("victim/conf"), "{}", pruning.out);

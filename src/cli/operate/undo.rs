@@ -18,7 +18,7 @@ use mgmt_fleet::caller::operator_name;
 use mgmt_host::safety::undo::UndoLimits;
 use mgmt_host::safety::undo::change::UndoChange;
 use mgmt_host::safety::undo::{KeptVersion, UndoStore};
-use mgmt_host::system::paths::{RealPaths, normalize_path};
+use mgmt_host::system::paths::{RealPaths, normalize_path, resolver};
 use mgmt_resources::kinds::archive;
 use serde::Serialize;
 
@@ -242,7 +242,9 @@ fn restore(
             version.path.display(),
             rfc3339(version.replaced_at)
         ))?;
-        if chosen.len() <= SHOWN_DIFFS_MAX {
+        // A path behind a refused link fails on its own below, and the others are still restored.
+        let is_reachable = || version.path.parent().is_none_or(|directory| resolver::check(directory).is_ok());
+        if chosen.len() <= SHOWN_DIFFS_MAX && is_reachable() {
             print_diff(&ShownFile::read(&version.path)?.diff(ShownFile::read(&version.stored)?, &resources), style)?;
         }
     }

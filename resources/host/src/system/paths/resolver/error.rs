@@ -55,8 +55,10 @@ impl UntrustedLink {
     /// The link, its target and their owners, without a remedy.
     pub fn description(&self) -> String {
         let user = |uid: u32| local_user_name(uid).unwrap_or_else(|| format!("UID {uid}"));
-        let (link, owner) = (shown(&self.link), user(self.owner));
-        let (target, target_owner) = (shown(&self.target), user(self.target_owner));
+        let link = shown(&self.link);
+        let owner = user(self.owner);
+        let target = shown(&self.target);
+        let target_owner = user(self.target_owner);
         let relation = if self.target_type.is_some() { "leads to" } else { "leads to a missing path in" };
         format!("{link} is a symbolic link owned by {owner}, and {relation} {target}, which is owned by {target_owner}")
     }

@@ -1,5 +1,7 @@
 //! Limits: sizes, deadlines and calls in flight.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use futures_util::FutureExt as _;
 use openraft::async_runtime::{AsyncRuntime, Instant as _};
@@ -32,7 +34,7 @@ pub(super) async fn deadlines<R: AsyncRuntime, T: Transport, F: TestNetwork<T>>(
     assert!(started.elapsed() >= deadline, "timed out too early");
     drop(reply);
     // The largest possible deadline must not overflow.
-    let patient = bench.start_call(&a, &b, Lane::Client, encode_number(2), std::time::Duration::MAX);
+    let patient = bench.start_call(&a, &b, Lane::Client, encode_number(2), Duration::MAX);
     let InboundMessage { message, reply, .. } = bench.accept(&b).await;
     reply.send(message);
     assert_eq!(bench.result(patient).await, Ok(encode_number(2)));
@@ -120,11 +122,37 @@ pub(super) async fn waiting_messages_are_limited_in_number<R: AsyncRuntime, T: T
     for _ in 0..=INBOX_MESSAGES_MAX / CALLS_IN_FLIGHT_MAX {
         senders.push(bench.join().await);
     }
-    let flood = senders.iter().map(|sender| {
-        let (sender, to) = (sender.clone(), b.local_peer());
+    // The count is exact only if every message arrived before the deadline. On a busy machine, late messages are either
+    // missing or take the places that counting frees. A queue without a limit holds more, however long the deadline is.
+    let mut deadline = SHORT_DEADLINE;
+    loop {
+        let waiting = count_waiting_after_flood(bench, &senders, &b, deadline).await;
+        drop(bench.accept_all(&b).await);
+        if waiting == INBOX_MESSAGES_MAX {
+            break;
+        }
+        deadline *= 2;
+        assert!(deadline < CASE_DEADLINE, "{waiting} messages were waiting");
+    }
+    bench.echo(&b);
+    for sender in &senders {
+        bench.wait_until_reachable(sender, &b).await;
+        sender.close();
+    }
+    b.close();
+}
+
+/// Each sender starts as many calls as it may, and lets them expire. Then empties the receiver's queue without waiting.
+async fn count_waiting_after_flood<R: AsyncRuntime, T: Transport, F: TestNetwork<T>>(
+    bench: &SuiteContext<'_, R, T, F>,
+    senders: &[T],
+    receiver: &T,
+    deadline: Duration,
+) -> usize {
+    let to = receiver.local_peer();
+    let flood = senders.iter().cloned().map(|sender| {
         R::spawn(async move {
-            let calls =
-                (0..CALLS_IN_FLIGHT_MAX).map(|n| sender.call(to, Lane::Append, encode_number(n), SHORT_DEADLINE));
+            let calls = (0..CALLS_IN_FLIGHT_MAX).map(|n| sender.call(to, Lane::Append, encode_number(n), deadline));
             poll_in_order(calls).await.into_iter().filter(Result::is_ok).count()
         })
     });
@@ -132,17 +160,9 @@ pub(super) async fn waiting_messages_are_limited_in_number<R: AsyncRuntime, T: T
         let answered = bench.within_deadline("the end of all calls", task).await.expect("a call does not panic");
         assert_eq!(answered, 0, "no message was accepted, so none can be answered");
     }
-    // Without waiting, because messages that are still in transit would take the free places.
-    let mut waited = 0;
-    while let Some(Some(_lost)) = b.accept().now_or_never() {
-        waited += 1;
+    let mut waiting = 0;
+    while let Some(Some(_expired)) = receiver.accept().now_or_never() {
+        waiting += 1;
     }
-    assert!(waited <= INBOX_MESSAGES_MAX, "{waited} messages were waiting");
-    drop(bench.accept_all(&b).await);
-    bench.echo(&b);
-    for sender in &senders {
-        bench.wait_until_reachable(sender, &b).await;
-        sender.close();
-    }
-    b.close();
+    waiting
 }

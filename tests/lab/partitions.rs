@@ -253,13 +253,15 @@ fn the_doctor_names_what_keeps_a_host_out() {
         let output = format!("{}{}", ended.out, ended.err);
         assert!(ended.code == 1 && output.to_lowercase().contains(word), "{word} is not in {ended:?}");
     };
-    field.network().partition(&[&[1], &[2]]);
-    asked("udp");
-    field.network().heal();
+    // The partition comes last, because it drops ARP requests too. For three seconds, the kernel would then discard
+    // the doctor's small packets while it waits for the unanswered requests.
     for host in [1, 2] {
         field.network().limit_frames(host, 1_000);
     }
     asked("mtu");
+    field.network().heal();
+    field.network().partition(&[&[1], &[2]]);
+    asked("udp");
     field.network().heal();
     let recipe = field.remote(2).with_args(&["--seeds", &field.listen(1), "--token", &token]);
     field.peers.start(recipe);

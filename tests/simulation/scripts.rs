@@ -376,6 +376,16 @@ async fn hosts_spread_over_the_feeders_and_all_answer(seed: u64) -> RuleResult {
     let agents = || (AGENT..AGENT + 24).map(|host| &mesh[host]);
     let followers = |feeder| agents().filter(|host| host.feeder() == feeder).count();
     within(PATIENCE, "hosts spread", || followers(0) == 0 && (1..4).all(|feeder| followers(feeder) <= 11)).await?;
+    // A host that has just moved misses a question that reaches its new feeder before its first poll does.
+    let moves = || agents().map(|host| host.feed().moves).sum::<u64>();
+    let settled = async {
+        let mut before = None;
+        while before != Some(moves()) {
+            before = Some(moves());
+            SimRuntime::sleep(RESUME).await;
+        }
+    };
+    require("hosts stop moving", SimRuntime::timeout(PATIENCE, settled).await.is_ok(), true)?;
     // The answers of one feeder's hosts do not fit into one message.
     let questions = (AGENT..AGENT + 24).map(|host| PeerMessage(peer(host), vec![0; 4_000].into())).collect();
     require("all hosts answer", mesh[AGENT].replica.gather(questions, false, RESUME).await.len(), 24)?;

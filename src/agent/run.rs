@@ -4,6 +4,7 @@
 //! module must not know how a resource, the engine or the socket works.
 
 mod control_handler;
+mod deploys;
 mod engine_start;
 pub mod event_reporter;
 mod exchange;

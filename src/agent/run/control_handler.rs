@@ -1,12 +1,11 @@
 //! Answers requests on the control socket of a running agent.
 
 mod actions;
-mod deploys;
 pub(super) mod etcd_listener;
 mod grade;
 pub(super) mod guards;
 mod handover;
-mod host_report;
+pub(super) mod host_report;
 mod host_requests;
 pub(super) mod pruning;
 mod remarks;

@@ -20,7 +20,12 @@ const LIST_BYTES_MAX: usize = HOST_ANSWER_BYTES_MAX - (1 << 10);
 
 impl AgentControlHandler {
     /// Carries out an action, if its carrier may ask for it. `signers` is empty unless it is signed.
-    pub(super) async fn act(&self, action: &HostAction, carrier: Carrier, signers: &str) -> Result<Value, Failure> {
+    pub(in crate::run) async fn act(
+        &self,
+        action: &HostAction,
+        carrier: Carrier,
+        signers: &str,
+    ) -> Result<Value, Failure> {
         match action.refusal(carrier) {
             Some(why) => Err(Failure::new(Exit::NotAllowed, why)),
             None => Box::pin(perform(self, action, signers)).await,

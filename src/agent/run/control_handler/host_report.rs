@@ -57,7 +57,7 @@ fn shortened(mut text: String) -> String {
 
 /// The sender of a request for the details of this host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum DetailsReader {
+pub(in crate::run) enum DetailsReader {
     /// A user of the control socket.
     Local,
     /// An admin of the mesh.
@@ -125,7 +125,7 @@ impl AgentControlHandler {
         self.pauses.state().in_force.iter().map(report).collect()
     }
 
-    pub(super) async fn details(&self, reader: DetailsReader) -> HostDetails {
+    pub(in crate::run) async fn details(&self, reader: DetailsReader) -> HostDetails {
         let graph = self.engine.graph();
         let (mut details, numbers) = block_in_place(|| self.details_without_diffs(&graph, reader));
         if reader != DetailsReader::Member {

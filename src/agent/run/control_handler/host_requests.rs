@@ -98,7 +98,7 @@ impl AgentControlHandler {
         Ok(())
     }
 
-    pub(super) async fn wait_until_idle(&self) {
+    pub(in crate::run) async fn wait_until_idle(&self) {
         // Between two resources of a chain, nothing works for a moment.
         let mut idle_looks = 0;
         while idle_looks < 3 {

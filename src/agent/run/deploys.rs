@@ -1,10 +1,10 @@
 //! The agent's part in deploys: it follows the site that its host obeys, tries versions, and answers operators.
 
 mod commands;
+mod executor;
 mod follower;
 mod planning;
 mod requests;
-mod verification;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -78,7 +78,7 @@ impl AgentControlHandler {
     /// Starts the tasks that follow the site, lead deploys and keep their files.
     pub(crate) fn start_deploy_tasks(self: &Arc<Self>) -> JoinSet<()> {
         let (mut tasks, [follower, member]) = (JoinSet::new(), [self; 2].map(Arc::clone));
-        tasks.spawn(async move { Box::pin(verification::run_machine(follower)).await });
+        tasks.spawn(async move { Box::pin(executor::run_machine(follower)).await });
         tasks.spawn(async move {
             let (deploys, mut previous) = (&member.deploys, None);
             loop {

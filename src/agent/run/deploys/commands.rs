@@ -64,7 +64,7 @@ impl AgentControlHandler {
         }
     }
 
-    pub(in crate::run::control_handler) fn brief_status(&self, is_for_admin: bool) -> BriefStatus {
+    pub(in crate::run) fn brief_status(&self, is_for_admin: bool) -> BriefStatus {
         let status = self.status();
         let mut health = status.summary.and_then(|summary| summary.health);
         health.iter_mut().filter(|_| !is_for_admin).for_each(|health| health.restrict());
@@ -156,7 +156,7 @@ impl AgentControlHandler {
                     .map_err(|failure| failure.message);
                 self.deploys.tidy(node).await;
                 let mut plan = plan?;
-                plan.failing_check = super::verification::repeat_blocking_check(&self.deploys).await;
+                plan.failing_check = super::executor::repeat_blocking_check(&self.deploys).await;
                 Ok(to_json(plan))
             }
             OperatorAction::Label { changes, plan: true } => {

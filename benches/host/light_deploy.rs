@@ -107,7 +107,8 @@ impl LightFollower {
         let mut follower = Self { host, site, report: HostReport { keys: 1, member, ..HostReport::default() } };
         follower.report_until_stored().await;
         loop {
-            let is_new = |offer: &SiteOffer| offer.turn.number > follower.report.runs.map_or(0, |(number, _)| number);
+            let is_new =
+                |offer: &SiteOffer| offer.rollout.number > follower.report.runs.map_or(0, |(number, _)| number);
             let manifest = follower.wait_for_offer(is_new).await.newest.expect("a turn has its manifest");
             follower.take(&Signed::try_from(manifest).expect("the leader has checked it")).await;
         }
@@ -119,23 +120,23 @@ impl LightFollower {
             Some(OfferReport { stage, changes: 1, group: GROUP.to_owned(), ..OfferReport::waiting(number, "") })
         };
         self.fetch(manifest.files).await;
-        self.report.offer = at(HostStage::Has);
+        self.report.offer = at(HostStage::Planned);
         self.report_until_stored().await;
-        self.report.offer = at(HostStage::Takes);
+        self.report.offer = at(HostStage::Applying);
         let has_permit = |offer: &SiteOffer| offer.permit.as_ref().is_some_and(|it| it.number == number && it.is_open);
         loop {
-            self.wait_for_offer(|offer| has_permit(offer) || offer.turn.done == Some(number)).await;
+            self.wait_for_offer(|offer| has_permit(offer) || offer.rollout.done == Some(number)).await;
             self.ask_witnesses(3).await;
             if self.send_report(true).await {
                 break;
             }
             sleep(WAIT_DELAY / 3).await;
         }
-        self.report.offer = at(HostStage::Watched);
+        self.report.offer = at(HostStage::Verifying);
         self.report_until_stored().await;
         sleep(manifest.policy.soak()).await;
         self.ask_witnesses(2).await;
-        (self.report.runs, self.report.offer) = (Some((number, manifest.hash())), at(HostStage::Good));
+        (self.report.runs, self.report.offer) = (Some((number, manifest.hash())), at(HostStage::Verified));
         self.report_until_stored().await;
     }
 

@@ -287,7 +287,7 @@ impl Agent {
         let mesh_wait = MeshConvergenceWait::start(&mut settings, &host, engine.subscribe_state(), runtime);
         semaphores::provide_to_engine(&engine, MeshHandle::from_host_extensions(&host), runtime.clone());
         let socket = settings.serve_control.then(|| ControlSocket::open(settings.state.directory())).transpose();
-        if control.deploys.takes_versions {
+        if control.deploys.applies_versions {
             // Until now, `mgmt obey` had no socket through which to announce its file.
             control.deploys.read_obedience()?;
         }
@@ -403,8 +403,8 @@ impl Agent {
     fn deployed_versions(&self) -> Option<DeployedVersions> {
         let deploys = &self.control.deploys;
         let state = deploys.state();
-        let active = state.active().filter(|_| deploys.takes_versions)?.number;
-        Some(DeployedVersions { active, last_good: state.runs.map_or(0, |runs| runs.number) })
+        let active = state.active().filter(|_| deploys.applies_versions)?.number;
+        Some(DeployedVersions { active, last_verified: state.runs.map_or(0, |runs| runs.number) })
     }
 
     fn note_graph_start(&mut self, cause: GraphCause) {

@@ -23,7 +23,7 @@ pub enum Consumer {
     Run,
     /// `status --check`, `recheck`, `doctor`, and what other hosts and the page are told.
     Check,
-    Trial,
+    Verification,
     /// Whether the host may reboot, and is ready again afterwards.
     Reboot,
 }
@@ -35,7 +35,7 @@ pub enum Grade {
     /// It is named, and changes no result.
     Note,
     /// A trial passes without it, and names it.
-    Untried,
+    Unverified,
     Warning,
     /// It is too early to tell.
     Waits,
@@ -49,7 +49,7 @@ pub enum Grade {
 
 /// What a reason means while its resource rests.
 pub const fn grade_of(reason: Reason, consumer: Consumer) -> Grade {
-    use Grade::{Critical, Note, Ok, Suspends, Unmet, Untried, Waits, Warning};
+    use Grade::{Critical, Note, Ok, Suspends, Unmet, Unverified, Waits, Warning};
     let (run, check, trial) = match reason {
         Reason::UnknownKey
         | Reason::UpgradeHold
@@ -59,14 +59,14 @@ pub const fn grade_of(reason: Reason, consumer: Consumer) -> Grade {
         | Reason::Failed
         | Reason::Unfinished => (Critical, Critical, Critical),
         // A rollback would give the revoked access back.
-        Reason::InUse => (Critical, Critical, Untried),
+        Reason::InUse => (Critical, Critical, Unverified),
         // It may come only with a later wave.
-        Reason::Value => (Unmet, Warning, Untried),
+        Reason::Value => (Unmet, Warning, Unverified),
         // Going back would not bring these either.
         Reason::Secret | Reason::HostFile => (Unmet, Warning, Unmet),
-        Reason::Window => (Note, Note, Untried),
-        Reason::Period => (Ok, Ok, Untried),
-        Reason::LeftAloneWarning => (Note, Warning, Untried),
+        Reason::Window => (Note, Note, Unverified),
+        Reason::Period => (Ok, Ok, Unverified),
+        Reason::LeftAloneWarning => (Note, Warning, Unverified),
         Reason::Noop => (Ok, Warning, Ok),
         Reason::Pause => (Ok, Warning, Suspends),
         Reason::Mount | Reason::Contest => (Unmet, Warning, Waits),
@@ -83,7 +83,7 @@ pub const fn grade_of(reason: Reason, consumer: Consumer) -> Grade {
     match (consumer, run) {
         (Consumer::Run, _) => run,
         (Consumer::Check, _) => check,
-        (Consumer::Trial, _) => trial,
+        (Consumer::Verification, _) => trial,
         (Consumer::Reboot, Ok | Note) if !matches!(trial, Suspends) => Ok,
         (Consumer::Reboot, _) => Waits,
     }
@@ -110,7 +110,7 @@ const fn grade_condition(condition: &HostCondition, consumer: Consumer) -> Grade
     match consumer {
         Consumer::Run => run,
         Consumer::Check => check,
-        Consumer::Trial => trial,
+        Consumer::Verification => trial,
         Consumer::Reboot => reboot,
     }
 }
@@ -118,17 +118,17 @@ const fn grade_condition(condition: &HostCondition, consumer: Consumer) -> Grade
 impl ResourceFacts {
     /// Whether it waits for a secret or a file.
     pub fn has_lack(&self) -> bool {
-        self.reason.is_some_and(|reason| grade_of(reason, Consumer::Trial) == Grade::Unmet)
+        self.reason.is_some_and(|reason| grade_of(reason, Consumer::Verification) == Grade::Unmet)
     }
 
     /// Whether its repair has failed for a reason that a verification accepts.
     fn has_accepted_failure(&self) -> bool {
-        self.reason.is_some_and(|it| it.is_own_failure() && grade_of(it, Consumer::Trial) == Grade::Untried)
+        self.reason.is_some_and(|it| it.is_own_failure() && grade_of(it, Consumer::Verification) == Grade::Unverified)
     }
 
     /// What this resource means by itself.
     pub fn grade(&self, consumer: Consumer) -> Grade {
-        let awaits_rest = matches!(consumer, Consumer::Trial | Consumer::Reboot);
+        let awaits_rest = matches!(consumer, Consumer::Verification | Consumer::Reboot);
         let by_reason = match self.reason {
             Some(Reason::Pause) if awaits_rest && !self.has_kept_drift && !self.has_kept_refresh => Grade::Ok,
             Some(reason) => grade_of(reason, consumer),
@@ -137,16 +137,16 @@ impl ResourceFacts {
         match (consumer, by_reason) {
             (Consumer::Reboot, _) if self.is_at_work() || !self.waits_for.is_empty() => Grade::Waits,
             (Consumer::Reboot, _) => by_reason,
-            (Consumer::Trial, _) if self.has_accepted_failure() => by_reason,
+            (Consumer::Verification, _) if self.has_accepted_failure() => by_reason,
             // A gate whose patience has ended fails with its own reason.
             _ if matches!(self.state, VertexState::Failed | VertexState::Held) => Grade::Critical,
             (Consumer::Check, _) if self.is_retried() => Grade::Warning,
             (Consumer::Run, Grade::Critical) => Grade::Unmet,
             (Consumer::Run, Grade::Ok) if self.is_at_work() || !self.waits_for.is_empty() => Grade::Waits,
-            (Consumer::Trial, _) if self.is_at_work() => Grade::Waits,
-            (Consumer::Trial, Grade::Critical) if self.state == VertexState::Waiting => Grade::Waits,
+            (Consumer::Verification, _) if self.is_at_work() => Grade::Waits,
+            (Consumer::Verification, Grade::Critical) if self.state == VertexState::Waiting => Grade::Waits,
             // The resource that it waits for decides whether the trial passes.
-            (Consumer::Trial, Grade::Ok) if !self.waits_for.is_empty() => Grade::Untried,
+            (Consumer::Verification, Grade::Ok) if !self.waits_for.is_empty() => Grade::Unverified,
             _ => by_reason,
         }
     }
@@ -181,7 +181,7 @@ impl<'f> Verdict<'f> {
 }
 
 pub fn verdict(facts: &HealthFacts, consumer: Consumer) -> Verdict<'_> {
-    let trial = (consumer == Consumer::Trial)
+    let trial = (consumer == Consumer::Verification)
         .then(|| VerificationGraph(facts.resources.iter().map(|it| (&*it.name, it)).collect()));
     let grade = |it: &ResourceFacts| trial.as_ref().map_or_else(|| it.grade(consumer), |trial| trial.grade(it));
     let mut resources: Vec<_> = facts.resources.iter().map(|it| (grade(it), it)).collect();
@@ -199,10 +199,10 @@ struct VerificationGraph<'f>(HashMap<&'f str, &'f ResourceFacts>);
 impl VerificationGraph<'_> {
     fn grade(&self, resource: &ResourceFacts) -> Grade {
         let mut earlier = resource.waits_for.iter().filter_map(|name| self.0.get(&**name));
-        let own = match resource.grade(Consumer::Trial) {
-            Grade::Unmet if self.is_made_later(resource) => Grade::Untried,
+        let own = match resource.grade(Consumer::Verification) {
+            Grade::Unmet if self.is_made_later(resource) => Grade::Unverified,
             // The version may just have cured a resource that the trial ignores.
-            Grade::Untried if earlier.any(|it| it.reason.is_none() && it.is_at_work()) => Grade::Waits,
+            Grade::Unverified if earlier.any(|it| it.reason.is_none() && it.is_at_work()) => Grade::Waits,
             own => own,
         };
         match (resource.role, own) {
@@ -210,7 +210,7 @@ impl VerificationGraph<'_> {
             (_, Grade::Unmet) if resource.reason == Some(Reason::Secret) => own,
             // Its repair has run, but is not complete.
             (VerificationRole::Known, _) if resource.has_accepted_failure() => own,
-            (VerificationRole::Ignored, _) | (VerificationRole::Known, Grade::Untried) => Grade::Ok,
+            (VerificationRole::Ignored, _) | (VerificationRole::Known, Grade::Unverified) => Grade::Ok,
             _ => own,
         }
     }
@@ -220,9 +220,11 @@ impl VerificationGraph<'_> {
         let (mut left, mut seen) = (Vec::from_iter(&reader.makers), HashSet::new());
         while let Some(name) = left.pop() {
             let Some(maker) = self.0.get(&**name).filter(|_| seen.insert(name)) else { continue };
-            match maker.reason.map(|reason| grade_of(reason, Consumer::Trial)) {
+            match maker.reason.map(|reason| grade_of(reason, Consumer::Verification)) {
                 None | Some(Grade::Unmet) => left.extend(maker.makers.iter().chain(&maker.waits_for)),
-                Some(Grade::Untried) if !maker.is_tried || maker.has_kept_refresh || maker.has_accepted_failure() => {
+                Some(Grade::Unverified)
+                    if !maker.is_tried || maker.has_kept_refresh || maker.has_accepted_failure() =>
+                {
                     return true;
                 }
                 Some(Grade::Waits | Grade::Suspends | Grade::Critical) if maker.role == VerificationRole::Ignored => {

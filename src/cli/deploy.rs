@@ -20,7 +20,7 @@ use crate::cli::print::{OutputArgs, ResultStyle};
 pub(super) fn run(args: &DeployArgs, style: ResultStyle) -> Result<Exit, Failure> {
     let console = |output| StandardStreams { output, style };
     let Some(verb) = &args.verb else {
-        let (VersionArgs { trial, output, operator }, path) =
+        let (VersionArgs { verification, output, operator }, path) =
             (&args.version, args.path.as_deref().expect("the path is required"));
         let source = release::VersionSource {
             path,
@@ -28,7 +28,7 @@ pub(super) fn run(args: &DeployArgs, style: ResultStyle) -> Result<Exit, Failure
             may_be_empty: args.empty,
             must_be_up_to_date: args.require_up_to_date,
         };
-        return release::deploy(source, operator, trial, &console(*output));
+        return release::deploy(source, operator, verification, &console(*output));
     };
     let decide = |operator: &OperatorArgs, decision| {
         progress::decide(SiteSession::open(operator, None)?, decision, &console(OutputArgs::default()))
@@ -43,7 +43,7 @@ pub(super) fn run(args: &DeployArgs, style: ResultStyle) -> Result<Exit, Failure
         DeployCommand::Continue(operator) => decide(operator, DeployDecision::Continue),
         DeployCommand::Back { yes, operator } => progress::back(operator, *yes, &console(OutputArgs::default())),
         DeployCommand::Rollback { number, version } => {
-            release::rollback(*number, &version.operator, &version.trial, &console(version.output))
+            release::rollback(*number, &version.operator, &version.verification, &console(version.output))
         }
         DeployCommand::Relay(_) => unreachable!("the relay serves all commands, and is started before"),
         DeployCommand::Rescue { unit, program, host_dir } => {

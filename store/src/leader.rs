@@ -309,7 +309,7 @@ mod tests {
         let (service, (read_at, reports, permits)) = (service(), Default::default());
         service.own_peer.set(PeerId(1)).unwrap();
         let batch =
-            crate::command::deploy_batch::DeployBatch { site: "s".into(), read_at, turn: None, reports, permits };
+            crate::command::deploy_batch::DeployBatch { site: "s".into(), read_at, rollout: None, reports, permits };
         let request = StoreRequest::unnumbered(CommandBody::DeployBatch(batch)).encode();
         let Err(Rejected::Outcome(outcome)) = service.authorize(&member(2), &request, TIME) else {
             panic!("it must be rejected")

@@ -3,7 +3,7 @@
 pub(crate) mod command_results;
 pub(crate) mod graph_choice;
 pub(crate) mod login_sessions;
-mod site_standing;
+mod site_status;
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -41,7 +41,7 @@ use crate::settings::{GraphSource, RunSettings};
 use command_results::CommandResults;
 use graph_choice::{GraphChoice, SiteSwitch, SiteSwitchRequest};
 use login_sessions::LoginSessions;
-use site_standing::{JOIN_GRACE, SiteStanding};
+use site_status::{JOIN_GRACE, SiteDeployStatus};
 
 const RETRY_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -59,7 +59,7 @@ pub(crate) struct HostDeploys {
     pub(crate) mesh: MeshHandle,
     pub(crate) exchange: ExchangeState,
     /// False for a run with a graph file of its own, or one that ends by itself.
-    pub(crate) takes_versions: bool,
+    pub(crate) applies_versions: bool,
     /// The graph that runs without a deployed version.
     pub(crate) own_graph: Mutex<GraphChoice>,
     /// The labels of options and settings.
@@ -104,7 +104,7 @@ impl HostDeploys {
         let mut deploys = Self {
             blobs: Arc::new(BlobStore::new(directory.path("files"))),
             mesh: MeshHandle::from_host_extensions(host),
-            takes_versions: stays && (host.is_service || settings.source == GraphSource::Empty),
+            applies_versions: stays && (host.is_service || settings.source == GraphSource::Empty),
             own_graph: Mutex::new(GraphChoice::of(settings)),
             own_labels: settings.options.site.facts.labels.clone(),
             rescue: settings
@@ -134,7 +134,7 @@ impl HostDeploys {
                 tracing::error!("{}", failure.message);
                 GraphChoice::unavailable(deploys.directory.path("missing")).apply_to(settings);
                 *deploys.offer.lock() = Some(OfferReport::waiting(0, &failure.message));
-                deploys.takes_versions = false;
+                deploys.applies_versions = false;
             }
             result => result?,
         }
@@ -152,7 +152,7 @@ impl HostDeploys {
             obedience = Some(site.clone());
         }
         (*self.obedience.lock(), *self.state.lock()) = (obedience, state);
-        if !self.takes_versions {
+        if !self.applies_versions {
             return Ok(());
         }
         let unusable = |error| Failure::path("use", &self.directory.path(""), &error);
@@ -246,10 +246,10 @@ impl HostDeploys {
     pub(crate) fn condition(&self) -> Option<HostCondition> {
         let offer = self.offer.lock().clone();
         let state = self.state.lock();
-        let done = state.lacks().filter(|_| self.takes_versions)?;
+        let done = state.lacks().filter(|_| self.applies_versions)?;
         Some(match state.runs.as_ref().map(|runs| runs.number) {
             Some(runs) if !state.refuses(done) => {
-                let waits = offer.filter(|offer| offer.number >= done && offer.stage == HostStage::Waits);
+                let waits = offer.filter(|offer| offer.number >= done && offer.stage == HostStage::Waiting);
                 HostCondition::LeftBehind { done, runs, why: waits.map(|offer| offer.why) }
             }
             runs => HostCondition::lacks_version(done, runs),
@@ -258,16 +258,16 @@ impl HostDeploys {
 
     /// What keeps the host from receiving deploys. Only monitoring uses it.
     pub(crate) fn site_conditions(&self) -> Vec<HostCondition> {
-        let Some(site) = self.obedience().filter(|_| self.takes_versions) else { return Vec::new() };
-        let turn =
-            self.mesh.node().map(|node| node.store.read(|keyspace| SiteRecords { keyspace, site: site.id }.turn()));
+        let Some(site) = self.obedience().filter(|_| self.applies_versions) else { return Vec::new() };
+        let rollout =
+            self.mesh.node().map(|node| node.store.read(|keyspace| SiteRecords { keyspace, site: site.id }.rollout()));
         let offer = self.offer.lock().clone();
         let is_grace_over = self.obeys_since.lock().elapsed() >= self.join_grace;
-        SiteStanding {
+        SiteDeployStatus {
             site: &site,
             state: &self.state(),
             offer: offer.as_ref(),
-            turn,
+            rollout,
             is_grace_over,
             now_ms: unix_ms(),
         }
@@ -283,7 +283,7 @@ impl HostDeploys {
         self.obedience_changed.notify_one();
         let is_open = || self.retry.lock().is_some();
         // A host that was left behind lacks nothing during verification.
-        let is_undecided = || self.condition().is_some() || self.state.lock().trial.is_some();
+        let is_undecided = || self.condition().is_some() || self.state.lock().verification.is_some();
         while is_open() && is_undecided() && self.mesh.node().is_some() && is_unpaused() {
             tokio::time::sleep(RETRY_POLL_INTERVAL).await;
         }
@@ -291,7 +291,7 @@ impl HostDeploys {
 
     /// Waits for the end of a verification, as long as it can end.
     pub(crate) async fn wait_for_verification(&self, is_unpaused: impl Fn() -> bool) {
-        while self.state().trial.is_some() && self.mesh.node().is_some() && is_unpaused() {
+        while self.state().verification.is_some() && self.mesh.node().is_some() && is_unpaused() {
             tokio::time::sleep(RETRY_POLL_INTERVAL).await;
         }
     }
@@ -311,18 +311,18 @@ impl HostDeploys {
             return None;
         }
         let own = self.own_graph.lock().source.clone();
-        let own = own.file().filter(|_| self.takes_versions && state.active().is_some());
+        let own = own.file().filter(|_| self.applies_versions && state.active().is_some());
         let unread = own.map(|path| match GraphSite::open(path).directory() {
             Some(directory) => mgmt_site::site_files::list_directory(directory).unwrap_or_default(),
             None => Vec::from_iter(path.exists().then(|| path.to_owned())),
         });
         Some(DeployStatus {
             site: site.map(String::from),
-            takes_versions: self.takes_versions,
+            applies_versions: self.applies_versions,
             runs: state.runs.as_ref().map(|manifest| manifest.number),
             done: state.done,
-            lacks: state.lacks().filter(|_| self.takes_versions),
-            offer: offer.or(state.tried).map(to_json),
+            lacks: state.lacks().filter(|_| self.applies_versions),
+            offer: offer.or(state.last_applied).map(to_json),
             unread_files: unread.iter().flatten().map(|path| path.to_string_lossy().into_owned()).collect(),
         })
     }

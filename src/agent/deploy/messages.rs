@@ -12,7 +12,7 @@ use mgmt_site::host_choice::review::SitePatterns;
 use mgmt_site::host_choice::{HostLabels, HostSelector};
 
 use super::files::blobs::BlobPart;
-use super::records::{DeployTurn, HostPermit, HostReport, LoginState, LoginTerms, Untried};
+use super::records::{HostPermit, HostReport, LoginState, LoginTerms, Rollout, Unverified};
 use super::signed::command::{OperatorAction, OperatorCommand};
 use super::signed::keys::KeyList;
 use super::signed::manifest::{BundleId, DeployManifest};
@@ -251,7 +251,8 @@ pub struct SiteSnapshot {
     /// The manifests.
     pub manifests: Vec<Signed<DeployManifest>>,
     /// The newest deploy.
-    pub turn: DeployTurn,
+    #[serde(rename = "turn")]
+    pub rollout: Rollout,
     /// The hosts that obey it.
     pub hosts: BTreeMap<String, SiteHost>,
     /// No majority of the masters has confirmed that this is the newest state.
@@ -343,7 +344,7 @@ pub struct HostPlan {
     pub lacks_secret: Option<String>,
     /// What the trial would not try.
     #[serde(flatten)]
-    pub untried: Untried,
+    pub unverified: Unverified,
     /// False for an older host, which names neither untried resources nor missing files.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_forecast: bool,

@@ -27,14 +27,15 @@ use super::signed::trust::SiteTrust;
 use crate::content_hash::ContentHash;
 
 /// The names of untried resources in a report end after this many bytes.
-const UNTRIED_BYTES_MAX: usize = 1 << 10;
+const UNVERIFIED_BYTES_MAX: usize = 1 << 10;
 
 /// The state of a deploy.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum TurnState {
+pub enum RolloutState {
     /// Hosts get permits.
-    Open,
+    #[serde(rename = "open")]
+    InProgress,
     /// It waits for a host that can take the version.
     #[serde(rename = "held")]
     Halted,
@@ -45,10 +46,10 @@ pub enum TurnState {
     Done,
 }
 
-impl TurnState {
+impl RolloutState {
     /// Whether the leader has work to do.
     pub const fn is_under_way(self) -> bool {
-        matches!(self, Self::Open | Self::Halted)
+        matches!(self, Self::InProgress | Self::Halted)
     }
 }
 
@@ -58,7 +59,8 @@ impl TurnState {
 pub enum DeployWave {
     /// The host that the manifest names.
     #[default]
-    First,
+    #[serde(rename = "first")]
+    Canary,
     /// A tenth, with one host of each group.
     Tenth,
     /// All others.
@@ -67,11 +69,11 @@ pub enum DeployWave {
 
 /// The newest deploy of a site. The default is that of a site without one.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct DeployTurn {
+pub struct Rollout {
     /// The number of its version.
     pub number: u64,
     /// Its state.
-    pub state: TurnState,
+    pub state: RolloutState,
     /// Its wave.
     pub wave: DeployWave,
     /// Why it is halted or stopped.
@@ -81,10 +83,11 @@ pub struct DeployTurn {
     /// How often a person has decided about it.
     pub decisions: u32,
     /// The signed command to go back.
-    pub back: Option<SignedText>,
+    #[serde(rename = "back")]
+    pub abort: Option<SignedText>,
     /// How the deploys of earlier versions have ended. One that was under way was replaced.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub earlier: BTreeMap<u64, TurnState>,
+    pub earlier: BTreeMap<u64, RolloutState>,
     /// Empty if an older program has passed the version on, or has led since.
     #[serde(default, skip_serializing_if = "LoginTerms::is_empty")]
     pub logins: LoginTerms,
@@ -165,19 +168,26 @@ pub struct HostPermit {
 #[serde(rename_all = "kebab-case")]
 pub enum HostStage {
     /// It cannot take it now.
-    Waits,
+    #[serde(rename = "waits")]
+    Waiting,
     /// It has the files, and has made its plan.
-    Has,
+    #[serde(rename = "has")]
+    Planned,
     /// It is being changed.
-    Takes,
+    #[serde(rename = "takes")]
+    Applying,
     /// It is changed, and must stay well.
-    Watched,
+    #[serde(rename = "watched")]
+    Verifying,
     /// It runs the version.
-    Good,
+    #[serde(rename = "good")]
+    Verified,
     /// It is going back.
-    Returns,
+    #[serde(rename = "returns")]
+    RollingBack,
     /// It has gone back, and refuses the version.
-    Back,
+    #[serde(rename = "back")]
+    RolledBack,
 }
 
 /// What a host says about one version.
@@ -195,7 +205,7 @@ pub struct OfferReport {
     pub why: String,
     /// What the host is good without.
     #[serde(flatten)]
-    pub untried: Untried,
+    pub unverified: Unverified,
     /// About its trial.
     #[serde(flatten)]
     pub notes: VerificationNotes,
@@ -204,7 +214,7 @@ pub struct OfferReport {
 /// The resources of a version that run after its trial, when there is no way back. Older hosts name none.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Untried {
+pub struct Unverified {
     /// The first ones.
     #[serde(rename = "untried", skip_serializing_if = "Vec::is_empty")]
     pub names: Vec<String>,
@@ -213,18 +223,18 @@ pub struct Untried {
     pub more: Option<usize>,
 }
 
-impl<'n> FromIterator<&'n String> for Untried {
+impl<'n> FromIterator<&'n String> for Unverified {
     fn from_iter<I: IntoIterator<Item = &'n String>>(all: I) -> Self {
-        let (mut untried, mut bytes) = (Self::default(), 0);
+        let (mut unverified, mut bytes) = (Self::default(), 0);
         for name in all {
-            if bytes < UNTRIED_BYTES_MAX {
-                untried.names.push(mgmt_mesh::messages::printable(name));
+            if bytes < UNVERIFIED_BYTES_MAX {
+                unverified.names.push(mgmt_mesh::messages::printable(name));
             } else {
-                *untried.more.get_or_insert(0) += 1;
+                *unverified.more.get_or_insert(0) += 1;
             }
             bytes += name.len();
         }
-        untried
+        unverified
     }
 }
 
@@ -233,11 +243,11 @@ impl OfferReport {
     pub fn waiting(number: u64, why: &str) -> Self {
         Self {
             number,
-            stage: HostStage::Waits,
+            stage: HostStage::Waiting,
             changes: 0,
             group: String::new(),
             why: mgmt_mesh::messages::printable(why),
-            untried: Untried::default(),
+            unverified: Unverified::default(),
             notes: VerificationNotes::default(),
         }
     }
@@ -384,7 +394,7 @@ impl<'k> SiteRecords<'k> {
     }
 
     /// The newest deploy.
-    pub fn turn(self) -> DeployTurn {
+    pub fn rollout(self) -> Rollout {
         self.get("turn").unwrap_or_default()
     }
 

@@ -66,7 +66,7 @@ pub(super) fn decide<'d>(
     host: &dyn HostView,
 ) -> (GraphNumber, Vec<Remnant>) {
     let (chosen, described) = choose(things);
-    let goes_back = graphs::follow_version(ledger, run, &described);
+    let is_rollback = graphs::follow_version(ledger, run, &described);
     let graph = graphs::identify(ledger, run, &described);
     let size_before =
         ledger.entries.values().filter(|it| it.is_described_by(graph)).count() + ledger.unloaded_of(graph);
@@ -81,7 +81,7 @@ pub(super) fn decide<'d>(
         forget_delivered_notifications(ledger, graph);
         let leaving = mark_departures(ledger, graph, run, &described, host);
         let edit =
-            confirmation::Edit { run, graph, leaving: &leaving, size_before, adds_something: news > 0, goes_back };
+            confirmation::Edit { run, graph, leaving: &leaving, size_before, adds_something: news > 0, is_rollback };
         successors = edit.mark_doubts(ledger, host);
     }
     graphs::finish(ledger, graph, run);

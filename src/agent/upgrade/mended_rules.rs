@@ -22,7 +22,7 @@ pub(crate) struct DeployedVersions {
     /// That of the graph. It is on trial if it is not the last good one.
     pub(crate) active: u64,
     /// 0 if there is none.
-    pub(crate) last_good: u64,
+    pub(crate) last_verified: u64,
 }
 
 /// The hold of one run.
@@ -99,7 +99,8 @@ fn decide(
     versions: Option<DeployedVersions>,
 ) -> Inheritance {
     let (path, mut files) = (path_of(site), digests(site, graph));
-    let new_version = versions.filter(|versions| *record.version.get_or_insert(versions.last_good) != versions.active);
+    let new_version =
+        versions.filter(|versions| *record.version.get_or_insert(versions.last_verified) != versions.active);
     let is_held = match record.get(&path).cloned() {
         _ if new_version.is_some() => false,
         Some(GraphUpgrade::Ended) => false,
@@ -128,7 +129,7 @@ fn decide(
             }
             inheritance.held.insert(id);
         }
-    } else if new_version.is_none_or(|versions| record.version != Some(versions.last_good)) {
+    } else if new_version.is_none_or(|versions| record.version != Some(versions.last_verified)) {
         // A trial ends nothing, because the host may go back to the version that is held.
         record.set(&path, GraphUpgrade::Ended, graph);
     }

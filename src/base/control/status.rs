@@ -177,7 +177,8 @@ pub enum PublishStage {
 pub struct DeployStatus {
     /// The site that the host obeys, as `mgmt obey` takes it.
     pub site: Option<String>,
-    pub takes_versions: bool,
+    #[serde(rename = "takes_versions")]
+    pub applies_versions: bool,
     /// The number of the last good version.
     pub runs: Option<u64>,
     /// The newest version that is done, as far as the host knows.

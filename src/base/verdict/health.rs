@@ -85,7 +85,7 @@ mod tests {
         ] {
             let facts = HealthFacts::new(vec![condition], &[]);
             assert_eq!(grade_host(&facts).grade, grade, "{facts:?}");
-            for consumer in [Consumer::Run, Consumer::Trial, Consumer::Reboot] {
+            for consumer in [Consumer::Run, Consumer::Verification, Consumer::Reboot] {
                 assert_eq!(verdict(&facts, consumer).grade(), Grade::Ok, "{facts:?}");
             }
         }

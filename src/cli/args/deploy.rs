@@ -49,7 +49,7 @@ pub struct DeployArgs {
 pub struct VersionArgs {
     /// How the version is tried.
     #[command(flatten)]
-    pub trial: VerificationArgs,
+    pub verification: VerificationArgs,
     /// The form of the output.
     #[command(flatten)]
     pub output: OutputArgs,

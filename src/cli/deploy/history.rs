@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use mgmt_agent::deploy::files::bundle::{BundleEntry, BundleList};
-use mgmt_agent::deploy::records::TurnState;
+use mgmt_agent::deploy::records::RolloutState;
 use mgmt_agent::deploy::signed::manifest::{DeployManifest, LimitedCheck};
 use mgmt_agent::deploy::signed::text::Signed;
 use mgmt_base::diagnostic::Printable;
@@ -13,7 +13,7 @@ use mgmt_base::plural::some_of;
 use mgmt_base::time::{rfc3339_of_ms, rough_duration};
 use mgmt_engine::resource::ContentChange;
 use mgmt_fleet::deploy::history::{both_lists, read_content, sensitive_lines};
-use mgmt_fleet::deploy::progress::is_good;
+use mgmt_fleet::deploy::progress::is_verified;
 use mgmt_fleet::deploy::session::SiteSession;
 use mgmt_site::assemble::expand::SensitiveLines;
 use serde::Serialize;
@@ -56,17 +56,17 @@ pub(super) fn list(query: &SiteQueryArgs, style: ResultStyle) -> Result<Exit, Fa
     let (snapshot, out) = (&session.snapshot, &mut std::io::stdout());
     let hosts = |manifest: &Signed<DeployManifest>| {
         let running = snapshot.hosts.values().filter(|host| host.report.runs_version(manifest));
-        running.filter(|host| is_good(host, manifest.number)).count()
+        running.filter(|host| is_verified(host, manifest.number)).count()
     };
-    let state = |number| match snapshot.turn.state {
-        _ if snapshot.turn.done == Some(number) => "done",
-        _ if snapshot.turn.number != number => match snapshot.turn.earlier.get(&number) {
-            Some(TurnState::Done) => "was done",
-            Some(TurnState::Stopped) => "stopped",
-            Some(TurnState::Open | TurnState::Halted) => "replaced",
+    let state = |number| match snapshot.rollout.state {
+        _ if snapshot.rollout.done == Some(number) => "done",
+        _ if snapshot.rollout.number != number => match snapshot.rollout.earlier.get(&number) {
+            Some(RolloutState::Done) => "was done",
+            Some(RolloutState::Stopped) => "stopped",
+            Some(RolloutState::InProgress | RolloutState::Halted) => "replaced",
             None => "",
         },
-        TurnState::Stopped => "stopped",
+        RolloutState::Stopped => "stopped",
         _ => "under way",
     };
     if query.output.is_data() {
@@ -106,7 +106,7 @@ fn limited_check(check: &LimitedCheck) -> String {
 
 pub(super) fn show(number: Option<u64>, query: &SiteQueryArgs) -> Result<Exit, Failure> {
     let session = SiteSession::open(&query.operator, None)?;
-    let (manifest, author) = session.version(number.unwrap_or(session.snapshot.turn.number))?;
+    let (manifest, author) = session.version(number.unwrap_or(session.snapshot.rollout.number))?;
     let (list, old) = both_lists(&session, &manifest, manifest.previous)?;
     if query.output.is_data() {
         let version = VersionRecord { manifest: &manifest, by: &author, signed: &manifest, files: &list.entries };
@@ -133,7 +133,7 @@ pub(super) fn show(number: Option<u64>, query: &SiteQueryArgs) -> Result<Exit, F
     let details = [
         ("message", manifest.message.clone()),
         ("rules", times),
-        ("canary", some_of(&manifest.first)),
+        ("canary", some_of(&manifest.canary)),
         ("reach", some_of(&policy.reach)),
     ];
     let lists = [
@@ -162,7 +162,7 @@ pub(super) fn diff(
     style: ResultStyle,
 ) -> Result<Exit, Failure> {
     let session = SiteSession::open(operator, None)?;
-    let (manifest, _) = session.version(number.unwrap_or(session.snapshot.turn.number))?;
+    let (manifest, _) = session.version(number.unwrap_or(session.snapshot.rollout.number))?;
     let from = from.unwrap_or(manifest.previous);
     if from > 0 {
         session.version(from)?;

@@ -50,12 +50,12 @@ pub(in crate::cli) fn run(args: &ObeyArgs) -> Result<Exit, Failure> {
 pub(in crate::cli) fn status_lines(deploy: &DeployStatus) -> Vec<String> {
     // A report with a stage of a newer agent is not shown.
     let offer = deploy.offer.as_ref().and_then(|offer| OfferReport::deserialize(offer).ok());
-    let offer = offer.filter(|offer| offer.stage != HostStage::Good);
+    let offer = offer.filter(|offer| offer.stage != HostStage::Verified);
     let Some((name, _)) = deploy.site.as_ref().and_then(|site| site.split_once(':')) else {
         return Vec::from_iter(offer.map(|offer| format!("deploys: {}", offer.why)));
     };
     let runs = match deploy.runs {
-        _ if !deploy.takes_versions => "this run does not accept deploys".to_owned(),
+        _ if !deploy.applies_versions => "this run does not accept deploys".to_owned(),
         Some(number) => format!("runs version {number}"),
         None => "runs no version yet".to_owned(),
     };

@@ -24,7 +24,7 @@ pub(super) fn run(
 ) -> Result<Exit, Failure> {
     let console = &StandardStreams { output: query.output, style };
     let mut session = SiteSession::open(&query.operator, None)?;
-    let (snapshot, number) = (&session.snapshot, session.snapshot.turn.number);
+    let (snapshot, number) = (&session.snapshot, session.snapshot.rollout.number);
     let exit = if requires_all { exit_for_all(snapshot) } else { Exit::Done };
     if follows {
         return follow(&mut session, number, requires_all, console);

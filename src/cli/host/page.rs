@@ -166,7 +166,7 @@ impl HostPage {
         let known = versions().get(&site).cloned();
         if let Some(version) = known {
             let snapshot: SiteSnapshot = self.request(&OperatorRequest::Site { site, texts: false })?;
-            if snapshot.turn.number == version.number {
+            if snapshot.rollout.number == version.number {
                 return Ok((snapshot, version));
             }
         }

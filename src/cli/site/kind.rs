@@ -172,7 +172,7 @@ fn test(args: &KindTestArgs, out: &mut dyn Write) -> Result<Exit, Failure> {
         let line = match result {
             StepResult::Held => format!("ok      {step}\n"),
             StepResult::Failed(fault) => format!("FAILED  {step}: {fault}\n"),
-            StepResult::Untried => format!("skipped {step}\n"),
+            StepResult::Unverified => format!("skipped {step}\n"),
         };
         // The host is cleaned up also when the output is closed.
         if let Err(failure) = print::text(&blank_secrets(&line), out) {

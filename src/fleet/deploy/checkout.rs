@@ -33,13 +33,13 @@ pub(super) struct CheckoutGap {
 
 /// The completed version, and the later ones that hosts run or are about to run. The newest comes first.
 fn running_versions(snapshot: &SiteSnapshot) -> impl Iterator<Item = &Signed<DeployManifest>> {
-    let SiteSnapshot { turn, hosts, manifests, .. } = snapshot;
+    let SiteSnapshot { rollout, hosts, manifests, .. } = snapshot;
     manifests.iter().rev().filter(move |manifest| {
         let number = manifest.number;
         let has_hosts = hosts.values().any(|host| host.report.runs_version(manifest));
-        Some(number) == turn.done
-            || (Some(number) > turn.done && has_hosts)
-            || (number == turn.number && turn.state.is_under_way())
+        Some(number) == rollout.done
+            || (Some(number) > rollout.done && has_hosts)
+            || (number == rollout.number && rollout.state.is_under_way())
     })
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use mgmt_agent::deploy::leader::rollout::OFF_AFTER;
 use mgmt_agent::deploy::messages::{SiteHost, SiteSnapshot};
-use mgmt_agent::deploy::records::{LoginState, Untried};
+use mgmt_agent::deploy::records::{LoginState, Unverified};
 use mgmt_base::plural::some_of;
 use serde::Serialize;
 
@@ -14,10 +14,10 @@ pub fn is_off(host: &SiteHost) -> bool {
 }
 
 /// Names what will run later without a way back.
-pub fn untried_line<'u>(hosts: impl Iterator<Item = (&'u String, &'u Untried)>) -> Option<String> {
-    let hosts: BTreeMap<_, _> = hosts.filter(|(_, untried)| !untried.names.is_empty()).collect();
-    let names = some_of(hosts.values().flat_map(|untried| &untried.names).collect::<BTreeSet<_>>());
-    let more = if hosts.values().any(|untried| untried.more.is_some()) { ", and others" } else { "" };
+pub fn unverified_line<'u>(hosts: impl Iterator<Item = (&'u String, &'u Unverified)>) -> Option<String> {
+    let hosts: BTreeMap<_, _> = hosts.filter(|(_, unverified)| !unverified.names.is_empty()).collect();
+    let names = some_of(hosts.values().flat_map(|unverified| &unverified.names).collect::<BTreeSet<_>>());
+    let more = if hosts.values().any(|unverified| unverified.more.is_some()) { ", and others" } else { "" };
     (!hosts.is_empty()).then(|| {
         format!("unverified on {} (applied later, without automatic rollback): {names}{more}", some_of(hosts.keys()))
     })
@@ -56,7 +56,7 @@ pub(super) fn unloaded_config_text(resource: &str) -> String {
 
 impl<'s> AccessFindings<'s> {
     pub fn of(snapshot: &'s SiteSnapshot) -> Self {
-        let (number, mut found) = (snapshot.turn.number, Self::default());
+        let (number, mut found) = (snapshot.rollout.number, Self::default());
         let running =
             snapshot.hosts.iter().filter(|(_, host)| host.report.runs.is_some_and(|(runs, _)| runs == number));
         let offers = running.filter_map(|(name, host)| Some((name, host.report.offer_of(number)?)));

@@ -149,8 +149,8 @@ pub fn remove(name: &str, stolen: bool, args: &KeyChangeArgs, yes: bool, console
     let rights = some_of(may.iter().map(|right| right.word()));
     console.note(&format!("{name} ({}) will lose these permissions: {rights}", key.fingerprint()));
     console.note(&format!("keys that remain: {}", if others.is_empty() { "none" } else { &others }));
-    if session.snapshot.turn.state.is_under_way() {
-        console.note(&format!("the running deploy of version {} will be stopped", session.snapshot.turn.number));
+    if session.snapshot.rollout.state.is_under_way() {
+        console.note(&format!("the running deploy of version {} will be stopped", session.snapshot.rollout.number));
     }
     console.confirm(&format!("Remove the key {name} from {}?", list.name), yes)?;
     // The new list confirms the version that is done, which may be another one by now.
@@ -191,7 +191,7 @@ fn change(
     (session.known.site.lowest_keys, session.known.site.lowest_number) =
         (version, done.as_ref().map_or(0, |done| done.number));
     session.known.remember();
-    let was_under_way = session.snapshot.turn.state.is_under_way();
+    let was_under_way = session.snapshot.rollout.state.is_under_way();
     session.refresh_until(SPREAD_WAIT, |site| {
         site.hosts.values().all(|host| host.report.keys >= version || is_off(host))
     })?;
@@ -211,7 +211,7 @@ fn change(
     }
     if was_under_way {
         console
-            .line(&format!("the deploy of version {} was stopped: deploy it again", session.snapshot.turn.number))?;
+            .line(&format!("the deploy of version {} was stopped: deploy it again", session.snapshot.rollout.number))?;
     }
     Ok(session.obeyed())
 }

@@ -11,7 +11,7 @@ use std::time::Duration;
 use mgmt_agent::deploy::host::login::lockout_reason;
 use mgmt_agent::deploy::host::verification::RATE_LIMIT_WINDOW;
 use mgmt_agent::deploy::messages::SiteSnapshot;
-use mgmt_agent::deploy::records::{HostStage, LoginState, TurnState};
+use mgmt_agent::deploy::records::{HostStage, LoginState, RolloutState};
 use mgmt_agent::deploy::signed::command::DeployDecision;
 use mgmt_agent::deploy::signed::manifest::DeployManifest;
 use mgmt_agent::deploy::signed::text::Signed;
@@ -79,17 +79,17 @@ impl LoginTests {
     /// For a deploy that continues: the tests of the hosts that have not had their turn. Where a chosen host has had its
     /// turn without a login, the leader knows no other one to wait for, so all the rest are tested.
     pub(super) fn resume(session: &SiteSession, logins: &KnownLogins) -> Result<Self, Failure> {
-        let (turn, hosts) = (&session.snapshot.turn, &session.snapshot.hosts);
-        let offer = |name: &String| hosts.get(name)?.report.offer_of(turn.number);
+        let (rollout, hosts) = (&session.snapshot.rollout, &session.snapshot.hosts);
+        let offer = |name: &String| hosts.get(name)?.report.offer_of(rollout.number);
         if let Some(host) =
             hosts.keys().find(|name| offer(name).is_some_and(|it| it.notes.login == Some(LoginState::Lost)))
         {
-            let why = format!("cannot continue: version {} broke SSH login on {}", turn.number, Escaped(host));
+            let why = format!("cannot continue: version {} broke SSH login on {}", rollout.number, Escaped(host));
             return Err(Failure::new(Exit::DeployStopped, lockout_reason(&why)));
         }
         let has_begun =
-            |name: &&String| offer(name).is_some_and(|it| !matches!(it.stage, HostStage::Has | HostStage::Waits));
-        let (begun, open): (Vec<_>, Vec<_>) = turn.logins.hosts.values().partition(has_begun);
+            |name: &&String| offer(name).is_some_and(|it| !matches!(it.stage, HostStage::Planned | HostStage::Waiting));
+        let (begun, open): (Vec<_>, Vec<_>) = rollout.logins.hosts.values().partition(has_begun);
         let is_unproven = begun.into_iter().filter_map(offer).any(|it| it.notes.login != Some(LoginState::Works));
         // While a deploy is stopped, the hosts that lack its version do not report their group.
         let rest = hosts.keys().filter(|name| is_unproven && !has_begun(name));
@@ -100,7 +100,7 @@ impl LoginTests {
             .chain(rest.take(GROUPS_MAX))
             .map(|host| (host.clone(), vec![host.clone()]))
             .collect();
-        Ok(Self::begin(&candidates, logins, &session.version(turn.number)?.0))
+        Ok(Self::begin(&candidates, logins, &session.version(rollout.number)?.0))
     }
 
     pub(super) fn hosts(&self) -> BTreeMap<String, String> {
@@ -112,10 +112,10 @@ impl LoginTests {
     }
 
     /// Logs in to the hosts that have gone back. That restores files and services, but not, say, the shell of an account.
-    pub(super) fn check_returns(&self, SiteSnapshot { turn, hosts, .. }: &SiteSnapshot) {
+    pub(super) fn check_returns(&self, SiteSnapshot { rollout, hosts, .. }: &SiteSnapshot) {
         let is_back = |test: &&RunningTest| {
-            let offer = hosts.get(&test.host).and_then(|host| host.report.offer_of(turn.number));
-            offer.is_some_and(|offer| offer.stage == HostStage::Back)
+            let offer = hosts.get(&test.host).and_then(|host| host.report.offer_of(rollout.number));
+            offer.is_some_and(|offer| offer.stage == HostStage::RolledBack)
         };
         in_parallel(self.0.values().filter(is_back).map(|test| (&test.host, &test.check)), |(host, check)| {
             if let Err(Failure { message, .. }) = check.run(None, |_| ()) {
@@ -129,14 +129,14 @@ impl LoginTests {
     /// Enters the results into a new snapshot, since older programs drop them. Takes the version back if a host cannot be
     /// told of a loss. Returns the hosts that have the version, and whose result is missing.
     pub(super) fn review(&mut self, session: &mut SiteSession) -> BTreeSet<String> {
-        let (mut open, mut takes_back, number) = (BTreeSet::new(), false, session.snapshot.turn.number);
+        let (mut open, mut must_abort, number) = (BTreeSet::new(), false, session.snapshot.rollout.number);
         for test in self.0.values_mut() {
             let is_new = test.outcome.is_none();
             test.outcome = test.outcome.take().or_else(|| test.ending.try_recv().ok());
             let offer = session.snapshot.hosts.get_mut(&test.host).and_then(|host| host.report.offer.as_mut());
             let Some(offer) = offer.filter(|offer| offer.number == number) else { continue };
-            let has_settled = matches!(offer.stage, HostStage::Watched | HostStage::Good);
-            let has_version = has_settled || offer.stage == HostStage::Takes;
+            let has_settled = matches!(offer.stage, HostStage::Verifying | HostStage::Verified);
+            let has_version = has_settled || offer.stage == HostStage::Applying;
             test.flags.has_settled.fetch_or(has_settled, Ordering::Relaxed);
             match &test.outcome {
                 None => open.extend(has_version.then(|| test.host.clone())),
@@ -153,13 +153,13 @@ impl LoginTests {
                             lockout_reason(why)
                         );
                     }
-                    (offer.notes.login, takes_back) = (Some(LoginState::Lost), takes_back || is_new);
+                    (offer.notes.login, must_abort) = (Some(LoginState::Lost), must_abort || is_new);
                 }
             }
         }
-        if takes_back
-            && session.snapshot.turn.state != TurnState::Done
-            && let Err(failure) = session.decide(DeployDecision::Back)
+        if must_abort
+            && session.snapshot.rollout.state != RolloutState::Done
+            && let Err(failure) = session.decide(DeployDecision::RollBack)
         {
             tracing::error!("cannot roll back the version: {}", failure.message);
         }

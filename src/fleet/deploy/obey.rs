@@ -27,9 +27,9 @@ pub fn set(host_dir: &HostDir, site: Option<&ObeyedSite>) -> Result<(), Failure>
     let Ok(agent) = connect_to_agent(&host_dir.to_args()) else {
         return Ok(());
     };
-    let takes_versions: bool =
+    let applies_versions: bool =
         agent.request_single(&ControlRequest::Fleet { question: to_json(OperatorRequest::ReadObedience) })?;
-    if !takes_versions && site.is_some() {
+    if !applies_versions && site.is_some() {
         tracing::warn!("the running agent does not accept deploys: restart it as a service, or with `mgmt run empty`");
     }
     Ok(())

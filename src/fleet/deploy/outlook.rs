@@ -50,8 +50,8 @@ impl ExpectedTime {
         older_members: BTreeSet<String>,
     ) -> Self {
         let hosts = plan.hosts.iter().map(|(name, own)| {
-            let is_late = own.waits.is_some() && manifest.first.as_ref() != Some(name);
-            let stage = if is_late { HostStage::Waits } else { HostStage::Has };
+            let is_late = own.waits.is_some() && manifest.canary.as_ref() != Some(name);
+            let stage = if is_late { HostStage::Waiting } else { HostStage::Planned };
             let offer = OfferReport {
                 stage,
                 changes: own.changes,

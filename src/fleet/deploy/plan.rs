@@ -18,7 +18,7 @@ use crate::console::Console;
 use crate::plan_text::{Extent, host_rows};
 
 use super::asking::ask_hosts;
-use super::findings::{is_off, untried_line};
+use super::findings::{is_off, unverified_line};
 use super::session::SiteSession;
 
 const SILENCE_WAIT: Duration = Duration::from_secs(10);
@@ -141,7 +141,7 @@ impl FleetPlan {
 
     /// The host that proves the most and risks the least: it can begin, has changes and tries them all, is well,
     /// can have its login tested, and is no master.
-    pub fn first_host(
+    pub fn canary_host(
         &self,
         session: &SiteSession,
         wanted: &HostSelector,
@@ -155,7 +155,7 @@ impl FleetPlan {
         let candidates = self.hosts.iter().filter(|(name, _)| is_wanted(name));
         let lacking: BTreeSet<_> =
             self.hosts.values().filter(|it| it.lacks_secret.is_some()).map(|it| &it.group).collect();
-        let has_untried = self.hosts.values().any(|plan| !plan.untried.names.is_empty());
+        let has_untried = self.hosts.values().any(|plan| !plan.unverified.names.is_empty());
         let first = candidates.min_by_key(|(name, plan)| {
             // An older host cannot tell, so it is taken to be like the others.
             let [may_lack, may_skip] = [lacking.contains(&plan.group), has_untried].map(|it| it && !plan.has_forecast);
@@ -163,7 +163,7 @@ impl FleetPlan {
                 plan.waits.is_some() || plan.lacks_secret.is_some() || may_lack,
                 plan.changes == 0,
                 may_lack || may_skip,
-                !plan.untried.names.is_empty(),
+                !plan.unverified.names.is_empty(),
                 !plan.is_quiet,
                 (!has_login(name), has_login(name) && !plan.awaits_login),
                 std::cmp::Reverse(sizes[&plan.group]),
@@ -248,7 +248,7 @@ impl FleetPlan {
         lines.extend((!collected.is_empty()).then(|| {
             format!("unsigned data read from the mesh: {}", some_of(collected.into_iter().map(|key| name(key))))
         }));
-        lines.extend(untried_line(self.hosts.iter().map(|(host, plan)| (host, &plan.untried))));
+        lines.extend(unverified_line(self.hosts.iter().map(|(host, plan)| (host, &plan.unverified))));
         lines.extend((!irreversible.is_empty()).then(|| format!("cannot be undone: {}", some_of(irreversible))));
         lines
     }

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use mgmt_agent::deploy::messages::{SiteHost, SiteSnapshot};
-use mgmt_agent::deploy::records::{DeployTurn, DeployWave, HostStage, OfferReport, TurnState, Untried};
+use mgmt_agent::deploy::records::{DeployWave, HostStage, OfferReport, Rollout, RolloutState, Unverified};
 use mgmt_agent::deploy::signed::command::DeployDecision;
 use mgmt_agent::deploy::signed::manifest::DeployPolicy;
 use mgmt_agent::obeyed_site::ObeyedSite;
@@ -25,14 +25,14 @@ use tokio::time::Instant;
 use crate::console::{Console, StatusLine, Tone};
 use crate::options::OperatorArgs;
 
-use super::findings::{AccessFindings, is_off, untried_line};
+use super::findings::{AccessFindings, is_off, unverified_line};
 use super::logins::LoginTests;
 use super::logins::choice::KnownLogins;
 use super::session::SiteSession;
 
 use host_lines::ShownProgress;
 use state::is_ahead;
-pub use state::{NO_MAJORITY, describe_offer, good_hosts, headline, is_good, is_in_headline, remark, runs};
+pub use state::{NO_MAJORITY, describe_offer, headline, is_in_headline, is_verified, remark, runs, verified_hosts};
 
 /// The delay between two questions: the first, and more for each host.
 const POLL_INTERVAL: Duration = Duration::from_millis(150);
@@ -46,13 +46,16 @@ const PATIENCE: Duration = Duration::from_secs(60);
 /// A host that was off can report its rollback a moment before the leader counts it as up again.
 const RETURN_DELAY_MAX: Duration = Duration::from_secs(10);
 
-fn untried(snapshot: &SiteSnapshot) -> impl Iterator<Item = (&String, &Untried)> {
-    snapshot.hosts.iter().filter_map(|(name, host)| Some((name, &host.report.offer_of(snapshot.turn.number)?.untried)))
+fn unverified(snapshot: &SiteSnapshot) -> impl Iterator<Item = (&String, &Unverified)> {
+    snapshot
+        .hosts
+        .iter()
+        .filter_map(|(name, host)| Some((name, &host.report.offer_of(snapshot.rollout.number)?.unverified)))
 }
 
 /// The last line of a status: how many hosts do not run the newest version, and what was not tried.
 pub fn show_missing(snapshot: &SiteSnapshot, console: &dyn Console) -> Result<(), Failure> {
-    let ((good, hosts), number) = (good_hosts(snapshot), snapshot.turn.number);
+    let ((good, hosts), number) = (verified_hosts(snapshot), snapshot.rollout.number);
     let taken = snapshot.hosts.values().filter(|host| runs(host) == Some(number)).count();
     let (missing, hosts) = (hosts - taken, counted(hosts as u64, "host"));
     let verb = if missing == 1 { "does" } else { "do" };
@@ -63,23 +66,23 @@ pub fn show_missing(snapshot: &SiteSnapshot, console: &dyn Console) -> Result<()
         1 => Some(format!("1 of {hosts} applied version {number}, but is waiting")),
         count => Some(format!("{count} of {hosts} applied version {number}, but are waiting")),
     };
-    let parts: Vec<_> = missing.into_iter().chain(waiting).chain(untried_line(untried(snapshot))).collect();
+    let parts: Vec<_> = missing.into_iter().chain(waiting).chain(unverified_line(unverified(snapshot))).collect();
     if parts.is_empty() { Ok(()) } else { console.line(&parts.join("; ")) }
 }
 
 /// The exit code of `--require-all`.
 pub fn exit_for_all(snapshot: &SiteSnapshot) -> Exit {
-    let ((good, hosts), is_done) = (good_hosts(snapshot), snapshot.turn.state == TurnState::Done);
+    let ((good, hosts), is_done) = (verified_hosts(snapshot), snapshot.rollout.state == RolloutState::Done);
     if is_done && good > 0 && good == hosts && !snapshot.is_unconfirmed { Exit::Done } else { Exit::DeployStopped }
 }
 
 /// The headline after the site's name, coloured by the state of the deploy.
 pub fn site_headline(session: &SiteSession) -> StatusLine {
-    let tone = match session.snapshot.turn.state {
-        TurnState::Done => Tone::Success,
-        TurnState::Open => Tone::Active,
-        TurnState::Halted => Tone::Warning,
-        TurnState::Stopped => Tone::Failure,
+    let tone = match session.snapshot.rollout.state {
+        RolloutState::Done => Tone::Success,
+        RolloutState::InProgress => Tone::Active,
+        RolloutState::Halted => Tone::Warning,
+        RolloutState::Stopped => Tone::Failure,
     };
     let prefix = format!("{}: ", session.known.site.name);
     StatusLine { prefix, ..StatusLine::new(tone, &headline(&session.snapshot), String::new()) }
@@ -90,14 +93,15 @@ pub fn site_headline(session: &SiteSession) -> StatusLine {
 struct DeployRecord<'a> {
     site: ObeyedSite,
     number: u64,
-    state: TurnState,
+    state: RolloutState,
     wave: DeployWave,
     why: &'a str,
     done: Option<u64>,
     /// The number of hosts that do not run it.
     missing: usize,
     /// The resources that a host has not tried. Its `offer` has its own.
-    untried: BTreeSet<&'a String>,
+    #[serde(rename = "untried")]
+    unverified: BTreeSet<&'a String>,
     /// Whether a majority of the masters has confirmed this state.
     confirmed: bool,
     #[serde(flatten)]
@@ -115,20 +119,20 @@ struct HostRecord<'a> {
 }
 
 pub fn deploy_record(session: &SiteSession) -> serde_json::Value {
-    let turn = &session.snapshot.turn;
+    let rollout = &session.snapshot.rollout;
     let hosts = session.snapshot.hosts.iter().map(|(name, host)| {
         let (offer, keys) = (host.report.offer.as_ref(), host.report.keys);
         (name.as_str(), HostRecord { runs: runs(host), offer, keys, labels: &host.labels, off: is_off(host) })
     });
     let status = DeployRecord {
         site: session.obeyed(),
-        number: turn.number,
-        state: turn.state,
-        wave: turn.wave,
-        why: &turn.why,
-        done: turn.done,
-        missing: session.snapshot.hosts.len() - good_hosts(&session.snapshot).0,
-        untried: untried(&session.snapshot).flat_map(|(_, untried)| &untried.names).collect(),
+        number: rollout.number,
+        state: rollout.state,
+        wave: rollout.wave,
+        why: &rollout.why,
+        done: rollout.done,
+        missing: session.snapshot.hosts.len() - verified_hosts(&session.snapshot).0,
+        unverified: unverified(&session.snapshot).flat_map(|(_, unverified)| &unverified.names).collect(),
         confirmed: !session.snapshot.is_unconfirmed,
         findings: AccessFindings::of(&session.snapshot),
         hosts: hosts.collect(),
@@ -137,21 +141,22 @@ pub fn deploy_record(session: &SiteSession) -> serde_json::Value {
 }
 
 /// Whether a host is still changing its version, this long after the deploy has ended.
-fn is_moving(host: &SiteHost, turn: &DeployTurn, ended_for: Duration, requires_all: bool) -> bool {
+fn is_moving(host: &SiteHost, rollout: &Rollout, ended_for: Duration, requires_all: bool) -> bool {
     let (stage, is_recent) = (host.report.offer.as_ref().map(|offer| offer.stage), ended_for < PATIENCE);
-    let is_on_trial = matches!(stage, Some(HostStage::Takes | HostStage::Watched));
-    let catches_up = match host.report.offer_of(turn.number).map(|offer| offer.stage) {
-        Some(HostStage::Waits | HostStage::Good | HostStage::Back) => false,
-        _ if is_on_trial => ended_for < DeployPolicy::default().limit(),
-        _ => is_recent && runs(host) != Some(turn.number),
+    let is_verifying = matches!(stage, Some(HostStage::Applying | HostStage::Verifying));
+    let catches_up = match host.report.offer_of(rollout.number).map(|offer| offer.stage) {
+        Some(HostStage::Waiting | HostStage::Verified | HostStage::RolledBack) => false,
+        _ if is_verifying => ended_for < DeployPolicy::default().limit(),
+        _ => is_recent && runs(host) != Some(rollout.number),
     };
-    let goes_back =
-        stage == Some(HostStage::Returns) || (turn.back.is_some() && (is_on_trial || runs(host) > turn.done));
+    let is_rolling_back = stage == Some(HostStage::RollingBack)
+        || (rollout.abort.is_some() && (is_verifying || runs(host) > rollout.done));
     if is_off(host) {
-        let reports_rollback = host.report.offer_of(turn.number).is_some_and(|offer| offer.stage == HostStage::Returns);
+        let reports_rollback =
+            host.report.offer_of(rollout.number).is_some_and(|offer| offer.stage == HostStage::RollingBack);
         return reports_rollback && ended_for < RETURN_DELAY_MAX;
     }
-    (goes_back && is_recent) || (requires_all && turn.state == TurnState::Done && catches_up)
+    (is_rolling_back && is_recent) || (requires_all && rollout.state == RolloutState::Done && catches_up)
 }
 
 /// Shows a deploy until it has ended, and until the hosts that go back are back.
@@ -181,10 +186,10 @@ pub(super) fn follow_with_logins(
         let result = session.refresh();
         // Anything below may print or log.
         console.live(&[])?;
-        let is_current = result.is_ok() && session.snapshot.turn.number == number;
+        let is_current = result.is_ok() && session.snapshot.rollout.number == number;
         let testing = if is_current { tests.review(session) } else { BTreeSet::new() };
         failures = if result.is_err() && session.link.is_remote() { failures + 1 } else { 0 };
-        let (snapshot, turn) = (&session.snapshot, &session.snapshot.turn);
+        let (snapshot, rollout) = (&session.snapshot, &session.snapshot.rollout);
         match result {
             Err(failure) if answered_at.elapsed() > SILENCE_MAX => {
                 return Err(Failure::new(failure.exit, format!("{}; {}", failure.message, continues(number, &tests))));
@@ -192,24 +197,24 @@ pub(super) fn follow_with_logins(
             // The first one may be from a ^C, which ends ssh too.
             Err(failure) if failures == 2 => tracing::warn!("{}; trying again", failure.message),
             Err(_) => {}
-            Ok(()) if turn.number > number => {
+            Ok(()) if rollout.number > number => {
                 return Err(Failure::new(
                     Exit::TryAgain,
-                    format!("version {number} was replaced by version {}: see `mgmt deploy show`", turn.number),
+                    format!("version {number} was replaced by version {}: see `mgmt deploy show`", rollout.number),
                 ));
             }
             // This member may be a moment behind the leader.
-            Ok(()) if turn.number < number && answered_at.elapsed() < PATIENCE => {}
+            Ok(()) if rollout.number < number && answered_at.elapsed() < PATIENCE => {}
             Ok(()) => {
                 answered_at = Instant::now();
                 shown
                     .update(snapshot, start.elapsed(), console.is_live())
                     .iter()
                     .try_for_each(|it| console.status(it))?;
-                under_way_at = if turn.state.is_under_way() { answered_at } else { under_way_at };
-                let waits = |host| number > 0 && is_moving(host, turn, under_way_at.elapsed(), requires_all);
+                under_way_at = if rollout.state.is_under_way() { answered_at } else { under_way_at };
+                let waits = |host| number > 0 && is_moving(host, rollout, under_way_at.elapsed(), requires_all);
                 let is_testing = testing.iter().any(|name| !is_off(&snapshot.hosts[name]));
-                if !turn.state.is_under_way() && !is_testing && !snapshot.hosts.values().any(waits) {
+                if !rollout.state.is_under_way() && !is_testing && !snapshot.hosts.values().any(waits) {
                     return conclude(session, requires_all, console).inspect(|_| tests.check_returns(snapshot));
                 }
                 console.live(&shown.live(snapshot, start.elapsed()))?;
@@ -235,57 +240,57 @@ fn continues(number: u64, tests: &LoginTests) -> String {
 }
 
 fn conclude(session: &SiteSession, requires_all: bool, console: &dyn Console) -> Result<Exit, Failure> {
-    let (snapshot, turn) = (&session.snapshot, &session.snapshot.turn);
-    let exit = if turn.state == TurnState::Done && !requires_all { Exit::Done } else { exit_for_all(snapshot) };
+    let (snapshot, rollout) = (&session.snapshot, &session.snapshot.rollout);
+    let exit = if rollout.state == RolloutState::Done && !requires_all { Exit::Done } else { exit_for_all(snapshot) };
     let findings = AccessFindings::of(snapshot);
     let exit = if findings.has_lockout() { Exit::DeployStopped } else { exit };
     console.record(deploy_record(session))?;
-    if turn.number == 0 {
+    if rollout.number == 0 {
         return console.line(&headline(snapshot)).map(|()| exit);
     }
     console.line("")?;
     console.marked_lines(findings.lines())?;
-    console.lines(Vec::from_iter(untried_line(untried(snapshot))))?;
+    console.lines(Vec::from_iter(unverified_line(unverified(snapshot))))?;
     console.status(&summary::totals(snapshot))?;
     console.lines([summary::reasons(snapshot), advice(session)].concat()).map(|()| exit)
 }
 
 fn advice(session: &SiteSession) -> Vec<String> {
-    let manifest = session.snapshot.manifests.iter().find(|it| it.number == session.snapshot.turn.number);
+    let manifest = session.snapshot.manifests.iter().find(|it| it.number == session.snapshot.rollout.number);
     summary::advice(&session.snapshot, manifest.is_none_or(|it| it.keys == session.trust.list().version))
 }
 
 /// The leader refuses the decision if another deploy has begun while the operator was asked.
 pub fn back(operator: &OperatorArgs, yes: bool, console: &dyn Console) -> Result<Exit, Failure> {
     let session = SiteSession::open(operator, None)?;
-    let SiteSnapshot { turn, hosts, .. } = &session.snapshot;
+    let SiteSnapshot { rollout, hosts, .. } = &session.snapshot;
     // Otherwise there is nothing to take back, and the refusal says why.
-    if turn.number > 0 && turn.state != TurnState::Done && turn.back.is_none() {
-        let ahead = hosts.iter().filter(|(_, host)| is_ahead(host, turn));
-        let target = turn.done.map_or_else(|| "the local graph".to_owned(), |done| format!("version {done}"));
+    if rollout.number > 0 && rollout.state != RolloutState::Done && rollout.abort.is_none() {
+        let ahead = hosts.iter().filter(|(_, host)| is_ahead(host, rollout));
+        let target = rollout.done.map_or_else(|| "the local graph".to_owned(), |done| format!("version {done}"));
         console.note(&match &*some_of(ahead.map(|(name, _)| name)) {
-            "" => format!("no host runs version {} now, and none will apply it", turn.number),
+            "" => format!("no host runs version {} now, and none will apply it", rollout.number),
             names => format!("{names} will roll back to {target}; files added by later versions will be removed"),
         });
-        console.confirm(&format!("Roll back version {} of {}?", turn.number, session.known.site.name), yes)?;
+        console.confirm(&format!("Roll back version {} of {}?", rollout.number, session.known.site.name), yes)?;
     }
-    decide(session, DeployDecision::Back, console)
+    decide(session, DeployDecision::RollBack, console)
 }
 
 pub fn decide(mut session: SiteSession, decision: DeployDecision, console: &dyn Console) -> Result<Exit, Failure> {
-    let (number, resumes) = (session.snapshot.turn.number, decision == DeployDecision::Continue);
+    let (number, resumes) = (session.snapshot.rollout.number, decision == DeployDecision::Continue);
     let tests =
         if resumes { LoginTests::resume(&session, &KnownLogins::find(&session)?)? } else { LoginTests::default() };
     session.decide(decision)?;
     match decision {
         DeployDecision::Continue => follow_with_logins(&mut session, number, tests, false, console),
-        DeployDecision::Back => {
+        DeployDecision::RollBack => {
             follow(&mut session, number, false, console)?;
             let remaining: Vec<_> = session
                 .snapshot
                 .hosts
                 .iter()
-                .filter(|(_, host)| runs(host) > session.snapshot.turn.done)
+                .filter(|(_, host)| runs(host) > session.snapshot.rollout.done)
                 .map(|(name, _)| name)
                 .collect();
             let failure = Failure::new(

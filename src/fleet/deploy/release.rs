@@ -9,7 +9,7 @@ use mgmt_agent::deploy::files::blobs::BlobPart;
 use mgmt_agent::deploy::files::bundle::BundleEntry;
 use mgmt_agent::deploy::files::folder::SiteFolder;
 use mgmt_agent::deploy::messages::{OperatorRequest, Publication};
-use mgmt_agent::deploy::records::{LoginTerms, TurnState};
+use mgmt_agent::deploy::records::{LoginTerms, RolloutState};
 use mgmt_agent::deploy::signed::command::{OperatorAction, OperatorCommand};
 use mgmt_agent::deploy::signed::keys::KeyRight;
 use mgmt_agent::deploy::signed::manifest::{
@@ -38,7 +38,7 @@ use super::logins::choice::{KnownLogins, LoginPlan};
 use super::older_members::find_older_members;
 use super::outlook::{DeployOutlook, ExpectedTime};
 use super::plan::FleetPlan;
-use super::progress::{follow_with_logins, good_hosts};
+use super::progress::{follow_with_logins, verified_hosts};
 use super::session::SiteSession;
 
 /// A number above this is not from an honest count, and the next version does not follow it.
@@ -55,7 +55,7 @@ struct VersionDraft {
     message: String,
     agent: [u64; 3],
     policy: DeployPolicy,
-    first: HostSelector,
+    canary: HostSelector,
     /// Whether a graph file is sent without its folder.
     is_alone: bool,
     checkout_gap: Option<CheckoutGap>,
@@ -107,7 +107,7 @@ pub fn deploy(
         message: String::new(),
         agent: parse_program_version(settings.agent.as_deref().unwrap_or("0.0.0"))
             .ok_or_else(|| invalid("agent", "expected a version such as 0.1.0"))?,
-        first: settings.first.as_deref().unwrap_or("*").parse().map_err(|why: String| invalid("first", &why))?,
+        canary: settings.first.as_deref().unwrap_or("*").parse().map_err(|why: String| invalid("first", &why))?,
         policy,
         is_alone: source.root.is_none() && !source.path.is_dir(),
         checkout_gap: None,
@@ -142,7 +142,7 @@ pub fn rollback(
         message,
         agent: old.agent,
         policy: old.policy.clone(),
-        first: HostSelector::default(),
+        canary: HostSelector::default(),
         is_alone: false,
         checkout_gap: None,
     };
@@ -200,7 +200,7 @@ impl VersionDraft {
         &self,
         session: &SiteSession,
         previous: u64,
-        first: Option<String>,
+        canary: Option<String>,
         plan: &FleetPlan,
     ) -> DeployManifest {
         let known = [previous, session.known.signed, session.known.site.lowest_number];
@@ -215,7 +215,7 @@ impl VersionDraft {
             dirty: self.dirty,
             agent: self.agent,
             files: self.files,
-            first,
+            canary,
             policy: self.policy.clone(),
             removals: plan.held().into_iter().collect(),
         }
@@ -239,7 +239,7 @@ impl VersionDraft {
             1..=MESSAGE_BYTES_MAX => self.message.clone_from(&args.message),
             _ => return Err(Failure::new(Exit::Usage, format!("the message is limited to {MESSAGE_BYTES_MAX} bytes"))),
         }
-        Ok(Self { first: args.first.clone().unwrap_or(self.first), ..self })
+        Ok(Self { canary: args.first.clone().unwrap_or(self.canary), ..self })
     }
 }
 
@@ -250,8 +250,8 @@ fn release(
     args: &VerificationArgs,
     console: &dyn Console,
 ) -> Result<Exit, Failure> {
-    let previous = session.snapshot.turn.number;
-    if session.snapshot.turn.state.is_under_way() && !args.instead && !args.plan {
+    let previous = session.snapshot.rollout.number;
+    if session.snapshot.rollout.state.is_under_way() && !args.instead && !args.plan {
         return Err(other_deploy(session, "is still being deployed"));
     }
     let command = session.sign_command(
@@ -264,10 +264,10 @@ fn release(
     check_patterns(&session, draft, &mut plan)?;
     plan.add_check_waits(&session, &draft.policy);
     let logins = KnownLogins::find(&session)?;
-    let first = plan.first_host(&session, &draft.first, |host| {
+    let canary = plan.canary_host(&session, &draft.canary, |host| {
         !args.accept_lockout && !args.no_wait && logins.check(host).is_some()
     });
-    let mut manifest = draft.manifest(&session, previous, first, &plan);
+    let mut manifest = draft.manifest(&session, previous, canary, &plan);
     let older_members = match manifest.policy.later_soak_ms {
         Some(_) => find_older_members(&session)?,
         None => BTreeSet::new(),
@@ -297,14 +297,14 @@ fn confirm(
     args: &VerificationArgs,
     console: &dyn Console,
 ) -> Result<(), Failure> {
-    let DeployManifest { number, first, removals: held, .. } = manifest;
-    if first.is_none() && !(plan.hosts.is_empty() && plan.silent.is_empty() && plan.refused.is_empty()) {
+    let DeployManifest { number, canary, removals: held, .. } = manifest;
+    if canary.is_none() && !(plan.hosts.is_empty() && plan.silent.is_empty() && plan.refused.is_empty()) {
         return Err(Failure::new(
             Exit::Failed,
             format!(
                 "cannot choose a canary: no host matching '{}' returned a plan. Fix the problems listed above, and \
                  deploy again",
-                draft.first
+                draft.canary
             ),
         ));
     } else if !held.is_empty() && !args.accept_removals && (args.yes || !console.can_ask()) {
@@ -319,7 +319,7 @@ fn confirm(
         &format!(
             "Deploy version {number} to {}{removals} (canary: {}){undone}?",
             session.known.site.name,
-            first.as_deref().unwrap_or("none")
+            canary.as_deref().unwrap_or("none")
         ),
         args.yes,
     )
@@ -351,7 +351,7 @@ fn publish(
             .call(&OperatorRequest::Site { site: session.site(), texts: true })
             .map_err(|_| failure.clone())?;
         let is_stored = session.snapshot.manifests.iter().any(|stored| stored.hash() == manifest.hash());
-        match session.snapshot.turn.number == manifest.previous {
+        match session.snapshot.rollout.number == manifest.previous {
             _ if is_stored => {}
             true => return Err(failure),
             false => {
@@ -367,12 +367,12 @@ fn publish(
     let (number, hosts) = (manifest.number, counted(host_count as u64, "host"));
     console.line(&format!(
         "Deploying version {number} to {hosts}{}",
-        manifest.first.as_ref().map_or(String::new(), |first| format!(" (canary: {first})"))
+        manifest.canary.as_ref().map_or(String::new(), |canary| format!(" (canary: {canary})"))
     ))?;
     if args.no_wait {
         console.line("SSH login will not be tested, because of --no-wait")?;
         console
-            .record(to_json(BegunRecord { number, state: TurnState::Open, login_tested: false }))
+            .record(to_json(BegunRecord { number, state: RolloutState::InProgress, login_tested: false }))
             .map(|()| Exit::Done)
     } else {
         session.snapshot.manifests.push(manifest);
@@ -384,7 +384,7 @@ fn publish(
 #[derive(Serialize)]
 struct BegunRecord {
     number: u64,
-    state: TurnState,
+    state: RolloutState,
     login_tested: bool,
 }
 
@@ -463,12 +463,12 @@ fn check_patterns(session: &SiteSession, draft: &VersionDraft, plan: &mut FleetP
     for LimitedCheck { cmd, hosts, .. } in &draft.policy.limited_checks {
         patterns::check_selector(&known, &format!("the check `{cmd}`"), hosts, Exit::Graph)?;
     }
-    patterns::check_selector(&known, "first", &draft.first, Exit::Failed)
+    patterns::check_selector(&known, "first", &draft.canary, Exit::Failed)
 }
 
 /// Tells the second of two operators what the first one has changed.
 fn other_deploy(session: SiteSession, state: &str) -> Failure {
-    let (number, (good, hosts)) = (session.snapshot.turn.number, good_hosts(&session.snapshot));
+    let (number, (good, hosts)) = (session.snapshot.rollout.number, verified_hosts(&session.snapshot));
     let (manifest, author) = match session.version(number) {
         Ok(version) => version,
         Err(failure) => {

@@ -196,12 +196,12 @@ impl SiteSession {
         let lowest =
             if before.site.lowest_keys == session.known.site.lowest_keys { before.site.lowest_number } else { 0 };
         session.known.site.lowest_number = session.done().map_or(lowest, |done| lowest.max(done.number));
-        if session.snapshot.turn.number < session.known.signed {
+        if session.snapshot.rollout.number < session.known.signed {
             tracing::warn!(
                 "version {} was signed here, but the mesh's latest is version {}: the mesh was restored from a \
                  backup, or a master is hiding versions",
                 session.known.signed,
-                session.snapshot.turn.number
+                session.snapshot.rollout.number
             );
         }
         if session.known != before {
@@ -232,9 +232,9 @@ impl SiteSession {
 
     /// Reads the state of the deploy and of the hosts again.
     pub fn refresh(&mut self) -> Result<(), Failure> {
-        let SiteSnapshot { turn, hosts, is_unconfirmed, .. } =
+        let SiteSnapshot { rollout, hosts, is_unconfirmed, .. } =
             self.link.call(&OperatorRequest::Site { site: self.site(), texts: false })?;
-        (self.snapshot.turn, self.snapshot.hosts, self.snapshot.is_unconfirmed) = (turn, hosts, is_unconfirmed);
+        (self.snapshot.rollout, self.snapshot.hosts, self.snapshot.is_unconfirmed) = (rollout, hosts, is_unconfirmed);
         Ok(())
     }
 
@@ -278,7 +278,7 @@ impl SiteSession {
 
     /// The newest version that is done, if hosts accept it.
     pub fn done(&self) -> Option<Signed<DeployManifest>> {
-        let (manifest, _) = self.version(self.snapshot.turn.done?).ok()?;
+        let (manifest, _) = self.version(self.snapshot.rollout.done?).ok()?;
         self.trust.check_manifest(&manifest, 0).is_ok().then_some(manifest)
     }
 
@@ -325,7 +325,8 @@ impl SiteSession {
 
     /// Signs and publishes a decision about the newest deploy.
     pub(super) fn decide(&mut self, decision: DeployDecision) -> Result<(), Failure> {
-        let (manifest, decisions) = (self.version(self.snapshot.turn.number)?.0.hash(), self.snapshot.turn.decisions);
+        let (manifest, decisions) =
+            (self.version(self.snapshot.rollout.number)?.0.hash(), self.snapshot.rollout.decisions);
         let command =
             self.sign_command(HostSelector::default(), OperatorAction::Decide { manifest, decisions, decision })?;
         self.publish(Publication::Decision(command))

@@ -173,10 +173,10 @@ impl SiteInMesh {
 
     /// Fails if new hosts would take another version than the one that was planned.
     pub(super) fn check_same_version(&mut self) -> Result<(), Failure> {
-        let planned = self.0.snapshot.turn.done;
+        let planned = self.0.snapshot.rollout.done;
         self.refresh()?;
         let message = "nothing was changed: a deploy finished after the plan was made. Run the command again";
-        if self.0.snapshot.turn.done == planned { Ok(()) } else { Err(Failure::new(Exit::TryAgain, message)) }
+        if self.0.snapshot.rollout.done == planned { Ok(()) } else { Err(Failure::new(Exit::TryAgain, message)) }
     }
 
     /// By host. A restored mesh has them also for hosts that are no members, which an agent of 0.1.0 does not tell.

@@ -17,7 +17,7 @@ use crate::model::revision::Revision;
 
 /// Changes of the records of one site, as the leader has decided them from its state at one revision.
 ///
-/// Nothing is written if the `turn` or the `step` of the site has changed since. A host is left out if its report, its
+/// Nothing is written if the key `turn` or `step` of the site has changed since. A host is left out if its report, its
 /// permit or its entry in the registry has. Each batch that holds writes `step`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DeployBatch {
@@ -25,8 +25,8 @@ pub struct DeployBatch {
     pub site: Arc<str>,
     /// The revision of that state.
     pub read_at: Revision,
-    /// The new value of `turn`.
-    pub turn: Option<ValueBytes>,
+    /// The new value of the key `turn`.
+    pub rollout: Option<ValueBytes>,
     /// Changes of `h/HOST`, each with its hosts.
     pub reports: Vec<(ValueEdit, Vec<HostName>)>,
     /// Changes of `go/HOST`, each with its hosts.
@@ -69,7 +69,8 @@ pub(super) struct DeployBatchV1<'a> {
     #[serde(borrow)]
     site: &'a str,
     read_at: u64,
-    turn: Option<BorrowedBytes<'a>>,
+    #[serde(rename = "turn")]
+    rollout: Option<BorrowedBytes<'a>>,
     reports: BoundedList<EditV1<'a>, TXN_OPS_MAX>,
     permits: BoundedList<EditV1<'a>, TXN_OPS_MAX>,
 }
@@ -93,8 +94,8 @@ impl<'a> DeployBatchV1<'a> {
         };
         let [reports, permits] =
             [&batch.reports, &batch.permits].map(|all| BoundedList(all.iter().map(edit).collect()));
-        let turn = batch.turn.as_deref().map(BorrowedBytes);
-        Self { site: &batch.site, read_at: batch.read_at.0, turn, reports, permits }
+        let rollout = batch.rollout.as_deref().map(BorrowedBytes);
+        Self { site: &batch.site, read_at: batch.read_at.0, rollout, reports, permits }
     }
 
     pub(super) fn into_batch(self) -> Result<DeployBatch, DecodeError> {
@@ -107,7 +108,7 @@ impl<'a> DeployBatchV1<'a> {
         Ok(DeployBatch {
             site: self.site.into(),
             read_at: Revision(self.read_at),
-            turn: self.turn.map(|turn| turn.0.into()),
+            rollout: self.rollout.map(|rollout| rollout.0.into()),
             reports: reports?,
             permits: permits?,
         })

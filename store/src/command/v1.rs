@@ -466,7 +466,7 @@ mod tests {
     #[test]
     fn an_unknown_command_differs_from_a_malformed_one() {
         let (reports, permits) = Default::default();
-        let last = DeployBatch { site: "".into(), read_at: Revision::ZERO, turn: None, reports, permits };
+        let last = DeployBatch { site: "".into(), read_at: Revision::ZERO, rollout: None, reports, permits };
         let last = encode_bare(&BodyV1::DeployBatch(DeployBatchV1::of(&last)));
         assert_eq!(last[..4], (BODIES - 1).to_le_bytes(), "the last variant");
         let frame = |body: &[u8]| {

@@ -47,7 +47,7 @@ impl Site {
             vec![(ValueEdit::between(old.as_bytes(), new.as_bytes()), vec![host("a"), host("b")])]
         };
         let (reports, permits) = (for_both("<has a>", "<good a>"), for_both("", "open"));
-        DeployBatch { site: "s".into(), read_at: self.0.revision(), turn: Some(value("next")), reports, permits }
+        DeployBatch { site: "s".into(), read_at: self.0.revision(), rollout: Some(value("next")), reports, permits }
     }
 
     fn records(&self) -> String {

@@ -71,7 +71,7 @@ fn change(kind: &str, name: &str, content: Option<&str>) -> ExportChange {
 fn sample_deploy_batch() -> DeployBatch {
     let edit = |at, name| vec![(ValueEdit { at, removed: 2, inserted: value("new") }, vec![host(name), host("db")])];
     let (reports, permits) = (edit(3, "web1"), edit(4, "web2"));
-    DeployBatch { site: "site".into(), read_at: Revision(5), turn: Some(value("turn")), reports, permits }
+    DeployBatch { site: "site".into(), read_at: Revision(5), rollout: Some(value("turn")), reports, permits }
 }
 
 /// A transaction with each kind of comparison, order and operation.

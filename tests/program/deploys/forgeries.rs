@@ -7,7 +7,7 @@ use mgmt_agent::deploy::files::blobs::{BlobPart, BlobStore};
 use mgmt_agent::deploy::files::bundle::{BundleEntry, BundleList};
 use mgmt_agent::deploy::host::choice::{SiteOffer, time_to_wait};
 use mgmt_agent::deploy::host::state::HostDeployState;
-use mgmt_agent::deploy::records::{DeployTurn, DeployWave, HostPermit, TurnState, follow_key_lists};
+use mgmt_agent::deploy::records::{DeployWave, HostPermit, Rollout, RolloutState, follow_key_lists};
 use mgmt_agent::deploy::signed::command::{DeployDecision, OperatorAction, OperatorCommand};
 use mgmt_agent::deploy::signed::keys::{KeyList, KeyRight};
 use mgmt_agent::deploy::signed::manifest::{BundleId, DeployManifest};
@@ -27,7 +27,7 @@ const ATTEMPTS_PER_SEED: usize = 100;
 
 fn done_offer(number: u64, text: SignedText) -> SiteOffer {
     SiteOffer {
-        turn: DeployTurn { number, done: Some(number), ..DeployTurn::default() },
+        rollout: Rollout { number, done: Some(number), ..Rollout::default() },
         done: Some(text),
         ..SiteOffer::default()
     }
@@ -69,11 +69,12 @@ fn no_forgery_succeeds() {
     let trust = SiteTrust::advance(Some(&first), site.id, sign(&second, &[2])).unwrap();
     let (runs, next) = (sign(&manifest(&trust, 57), &[2]), manifest(&trust, 58));
     let mut state = HostDeployState::default();
-    (state.trust, state.runs, state.way_back) =
-        (Some(trust.clone()), Some(runs.clone()), Some(mgmt_agent::deploy::host::state::WayBack::default()));
+    (state.trust, state.runs, state.rollback_targets) =
+        (Some(trust.clone()), Some(runs.clone()), Some(mgmt_agent::deploy::host::state::RollbackTargets::default()));
     let command = |site, action| OperatorCommand { site, time_ms: START_MS, hosts: HostSelector::default(), action };
     let decision = |manifest, decision| command(site.id, OperatorAction::Decide { manifest, decisions: 0, decision });
-    let (back, third) = (decision(runs.hash(), DeployDecision::Back), key_list("prod", Some(trust.list()), &[2, 9]));
+    let (back, third) =
+        (decision(runs.hash(), DeployDecision::RollBack), key_list("prod", Some(trust.list()), &[2, 9]));
     let genuine: [SignedText; 3] = [sign(&next, &[2]).into(), sign(&third, &[2]).into(), sign(&back, &[2]).into()];
     let mut forged: Vec<SignedText> = [1, 3, 9].map(|key| sign(&next, &[key]).into()).into();
     forged.extend(
@@ -101,7 +102,7 @@ fn no_forgery_succeeds() {
             .map(Into::into),
     );
     forged.extend(
-        [decision(runs.hash(), DeployDecision::Stop), decision(ContentHash::of("other"), DeployDecision::Back)]
+        [decision(runs.hash(), DeployDecision::Stop), decision(ContentHash::of("other"), DeployDecision::RollBack)]
             .map(|command| sign(&command, &[2]).into()),
     );
     let all = [&genuine[..], &forged].concat();
@@ -109,15 +110,15 @@ fn no_forgery_succeeds() {
     let succeeds = |text: &SignedText, random: &mut Random| {
         let (number, stage) = (
             random.pick(&[58, 58, 58, 57, 56, u64::MAX]),
-            random.pick(&[TurnState::Open, TurnState::Done, TurnState::Halted]),
+            random.pick(&[RolloutState::InProgress, RolloutState::Done, RolloutState::Halted]),
         );
         let mut offer = done_offer(number, text.clone());
-        (offer.turn.state, offer.turn.back, offer.newest) = (stage, Some(text.clone()), Some(text.clone()));
+        (offer.rollout.state, offer.rollout.abort, offer.newest) = (stage, Some(text.clone()), Some(text.clone()));
         offer.permit =
-            Some(HostPermit { number, wave: DeployWave::First, group: String::new(), is_open: true, is_later: false });
+            Some(HostPermit { number, wave: DeployWave::Canary, group: String::new(), is_open: true, is_later: false });
         let lists = Vec::from_iter(Signed::<KeyList>::try_from(text.clone()));
         accepts(&offer, &state, &site)
-            || offer.taken_back_by(&state).is_some()
+            || offer.aborted_by(&state).is_some()
             || follow_key_lists(Some(trust.clone()), site.id, lists).as_ref() != Some(&trust)
     };
     let random = &mut Random::new(1);
@@ -181,7 +182,7 @@ fn a_new_host_keeps_to_its_line_and_to_the_times() {
         [0, 599_000, 601_000].map(|age| first.check_command(&sign(&pause, &[1]), START_MS + age).is_ok()),
         [true, true, false]
     );
-    let version = DeployManifest { first: Some("web1".to_owned()), ..manifest(&first, 6) };
+    let version = DeployManifest { canary: Some("web1".to_owned()), ..manifest(&first, 6) };
     let wait =
         |host, known_s, now_ms| time_to_wait(&version, host, None, Duration::from_secs(known_s), now_ms).as_secs();
     assert_eq!(
@@ -193,7 +194,7 @@ fn a_new_host_keeps_to_its_line_and_to_the_times() {
 #[test]
 fn a_forged_permit_cannot_shorten_the_canary_or_the_wait_for_new_files() {
     let trust = new_site("prod").1;
-    let mut version = DeployManifest { first: Some("web1".to_owned()), ..manifest(&trust, 6) };
+    let mut version = DeployManifest { canary: Some("web1".to_owned()), ..manifest(&trust, 6) };
     assert_eq!(version.soak_of("web2", true).as_secs(), 10, "no shorter soak is signed");
     assert!(!serde_json::to_string(&version).unwrap().contains("later_soak_ms"), "0.2.0 can read it");
     version.policy.later_soak_ms = Some(2000);

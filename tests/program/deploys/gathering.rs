@@ -73,7 +73,7 @@ impl GatheringLeader {
     }
 
     fn write(&self, host: usize, stage: HostStage) -> ReportWrite {
-        ReportWrite::new(self.records(), name(host).as_str(), &report(host, stage), stage == HostStage::Takes)
+        ReportWrite::new(self.records(), name(host).as_str(), &report(host, stage), stage == HostStage::Applying)
     }
 
     /// Returns the size of the entry, if there is one.
@@ -88,10 +88,10 @@ impl GatheringLeader {
 fn a_step_that_many_hosts_make_costs_each_little_more_than_its_name() {
     const HOSTS: usize = 200;
     let mut leader = GatheringLeader::new(HOSTS);
-    for stage in [HostStage::Has, HostStage::Takes, HostStage::Watched, HostStage::Good] {
+    for stage in [HostStage::Planned, HostStage::Applying, HostStage::Verifying, HostStage::Verified] {
         let writes: Vec<_> = (0..HOSTS).map(|host| leader.write(host, stage)).collect();
         let bytes = leader.gather(writes.iter().enumerate()).unwrap();
-        assert!(stage == HostStage::Has || bytes < 16 * HOSTS, "{bytes}");
+        assert!(stage == HostStage::Planned || bytes < 16 * HOSTS, "{bytes}");
         assert!(writes.iter().all(|write| write.outcome(&leader.0) == Some(true)));
         let expected = (0..HOSTS).map(|host| (name(host).to_string(), report(host, stage))).collect();
         assert_eq!(leader.records().reports(), expected);
@@ -104,7 +104,7 @@ fn a_claim_fails_if_the_turn_or_its_permit_has_changed() {
     for (changed, outcomes) in [("go/web001", [false, true]), ("turn", [false, false]), ("step", [true, true])] {
         let mut leader = GatheringLeader::new(3);
         ["turn", "go/web001", "go/web002"].iter().for_each(|record| leader.touch(record));
-        let claims = [1, 2].map(|host| leader.write(host, HostStage::Takes));
+        let claims = [1, 2].map(|host| leader.write(host, HostStage::Applying));
         assert_eq!(claims[0].outcome(&leader.0), None);
         leader.touch(changed);
         leader.gather((1..).zip(&claims));
@@ -116,7 +116,7 @@ fn a_claim_fails_if_the_turn_or_its_permit_has_changed() {
 #[test]
 fn a_late_report_does_not_overtake_a_newer_one() {
     let mut leader = GatheringLeader::new(2);
-    let [late, newer] = [HostStage::Watched, HostStage::Good].map(|stage| leader.write(1, stage));
+    let [late, newer] = [HostStage::Verifying, HostStage::Verified].map(|stage| leader.write(1, stage));
     leader.gather([(1, &newer)]);
     assert_eq!((leader.gather([(1, &late)]), late.outcome(&leader.0)), (None, Some(false)));
 }
@@ -124,7 +124,7 @@ fn a_late_report_does_not_overtake_a_newer_one() {
 #[test]
 fn a_report_is_stored_only_under_the_name_of_a_member_that_has_sent_it() {
     let mut leader = GatheringLeader::new(3);
-    let of_other = leader.write(1, HostStage::Back);
+    let of_other = leader.write(1, HostStage::RolledBack);
     leader.gather([(2, &of_other), (7, &of_other)]);
     assert_eq!(Vec::from_iter(leader.records().reports().into_keys()), ["web002"]);
 }

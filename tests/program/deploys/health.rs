@@ -152,7 +152,7 @@ fn shorten_life_of_keys(fleet: &mut LocalFleet) {
     let agent = || connect_to_agent(&host_dir).unwrap();
     let snapshot: SiteSnapshot = agent().request_single(&request(OperatorRequest::Site { site, texts: true })).unwrap();
     let old = &snapshot.keys[0];
-    let done = snapshot.manifests.iter().find(|manifest| Some(manifest.number) == snapshot.turn.done);
+    let done = snapshot.manifests.iter().find(|manifest| Some(manifest.number) == snapshot.rollout.done);
     let list = KeyList {
         version: 2,
         previous: Some(old.hash()),

@@ -3,7 +3,7 @@
 use std::fs;
 use std::process::Command;
 
-use mgmt_agent::deploy::records::{DeployTurn, DeployWave, HostPermit, SiteRecords, TurnState, put_record};
+use mgmt_agent::deploy::records::{DeployWave, HostPermit, Rollout, RolloutState, SiteRecords, put_record};
 use mgmt_agent::deploy::signed::text::SignedText;
 use mgmt_agent::obeyed_site::ObeyedSite;
 use mgmt_mesh::MeshSettings;
@@ -135,14 +135,19 @@ fn a_member_with_the_rights_of_a_master_changes_nothing() {
             (renamed, "0 valid signatures"),
         ];
         for (text, reason) in forgeries {
-            let permit =
-                HostPermit { number: 3, wave: DeployWave::First, group: String::new(), is_open: true, is_later: false };
-            let turn = DeployTurn { number: 3, state: TurnState::Done, done: Some(3), ..DeployTurn::default() };
+            let permit = HostPermit {
+                number: 3,
+                wave: DeployWave::Canary,
+                group: String::new(),
+                is_open: true,
+                is_later: false,
+            };
+            let rollout = Rollout { number: 3, state: RolloutState::Done, done: Some(3), ..Rollout::default() };
             node.client
                 .apply_all(
                     vec![
                         put_record(site, "m/3", &text),
-                        put_record(site, "turn", &turn),
+                        put_record(site, "turn", &rollout),
                         put_record(site, "go/web1", &permit),
                     ],
                     WAIT_MAX,

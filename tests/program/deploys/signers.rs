@@ -67,7 +67,7 @@ pub(crate) fn manifest(trust: &SiteTrust, number: u64) -> DeployManifest {
         dirty: false,
         agent: [0; 3],
         files: BundleId { hash: ContentHash::of(number.to_string()), size: 1 },
-        first: None,
+        canary: None,
         policy: DeployPolicy { soak_ms: 10_000, limit_ms: 200_000, ..DeployPolicy::default() },
         removals: Vec::new(),
     }

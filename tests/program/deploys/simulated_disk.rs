@@ -87,14 +87,14 @@ impl SimulatedDisk {
             DeployAction::OpenRestorePoint => self.point.open(&self.directory.path(RESTORE_POINT)).unwrap(),
             DeployAction::CloseRestorePoint => self.point.close(),
             DeployAction::StopRepairs => self.running = None,
-            DeployAction::LoadTrial | DeployAction::LoadEarlier => self.load(state),
+            DeployAction::LoadNewVersion | DeployAction::LoadPreviousVersion => self.load(state),
             DeployAction::Restore => {
                 let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
                 let remarks = runtime.block_on(self.directory.restore(state, &[]));
                 assert!(!format!("{remarks:?}").contains("not restored"), "{remarks:?}");
             }
-            DeployAction::Save(StateChange::FinishReturn) => {
-                let number = state.trial.as_ref().unwrap().manifest.number;
+            DeployAction::Save(StateChange::FinishRollback) => {
+                let number = state.verification.as_ref().unwrap().manifest.number;
                 let old = fs::read_to_string(self.path("old", number)).ok();
                 assert_eq!(old.as_deref(), Some("hand-made"), "going back from {number} has lost a file");
                 assert!(!self.path("data", number).exists(), "going back from {number} has left a file");

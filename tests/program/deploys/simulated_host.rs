@@ -6,7 +6,7 @@ use std::time::Duration;
 use mgmt_agent::deploy::host::choice::SiteOffer;
 use mgmt_agent::deploy::host::labels::PinnedLabels;
 use mgmt_agent::deploy::host::machine::{DeployAction, DeployEvent, DeployMachine, DeployMoment, VerificationSample};
-use mgmt_agent::deploy::host::state::{HostDeployState, HostStanding, StateChange, VerificationBaseline};
+use mgmt_agent::deploy::host::state::{HostAttributes, HostDeployState, StateChange, VerificationBaseline};
 use mgmt_agent::deploy::host::verification::{ReachOutcome, ResourceHealth};
 use mgmt_agent::deploy::records::{HostPermit, HostReport, HostStage, OfferReport};
 use mgmt_agent::deploy::signed::command::OperatorCommand;
@@ -46,7 +46,7 @@ pub(crate) struct SimulatedAgent {
     /// The second in which the first of them became due.
     due_since: u64,
     seen: Option<SiteOffer>,
-    untried: Option<OfferReport>,
+    unverified: Option<OfferReport>,
 }
 
 #[derive(Default)]
@@ -100,7 +100,7 @@ impl SimulatedHost {
             disk.load(&self.state);
         }
         let machine = DeployMachine::new(&self.name);
-        SimulatedAgent { machine, actions: VecDeque::new(), due_since: now, seen: None, untried: None }
+        SimulatedAgent { machine, actions: VecDeque::new(), due_since: now, seen: None, unverified: None }
     }
 
     /// Runs the agent until it waits or crashes.
@@ -128,7 +128,9 @@ impl SimulatedHost {
             event = self.perform(action, &mut agent, world);
             agent.actions.drain(..if matches!(event, DeployEvent::Done) { 1 } else { agent.actions.len() });
             agent.due_since = world.now;
-            let is_changing = self.state.trial.as_ref().is_some_and(|trial| !trial.returns) && self.group > 0;
+            let is_changing =
+                self.state.verification.as_ref().is_some_and(|verification| !verification.is_rolling_back)
+                    && self.group > 0;
             assert!(self.has_rescue || !is_changing, "{} is on trial without its rescue", self.name);
         }
         panic!("the machine of {} never waits", self.name);
@@ -153,13 +155,13 @@ impl SimulatedHost {
             self.pinned.obey(&self.name, trust, &self.label_commands);
         }
         let lack = self.state.lacking.first().cloned();
-        let standing = HostStanding { labels: self.pinned.labels.clone(), pinned: self.pinned.clone(), lack };
-        self.report = self.state.report(world.site.id, agent.untried.clone(), standing);
-        let is_good = self.report.offer.as_ref().is_some_and(|offer| offer.stage == HostStage::Good);
-        assert!(!(is_good && self.lacks_secret), "{} is good without its secret", self.name);
-        if let Some(good) = self.report.offer.as_ref().filter(|_| is_good) {
-            let untried = self.job.map_or(&[][..], |_| &["exec[job]", "file[report]"]);
-            assert_eq!(good.untried.names, untried, "{} hides what it has not tried", self.name);
+        let standing = HostAttributes { labels: self.pinned.labels.clone(), pinned: self.pinned.clone(), lack };
+        self.report = self.state.report(world.site.id, agent.unverified.clone(), standing);
+        let is_verified = self.report.offer.as_ref().is_some_and(|offer| offer.stage == HostStage::Verified);
+        assert!(!(is_verified && self.lacks_secret), "{} is good without its secret", self.name);
+        if let Some(good) = self.report.offer.as_ref().filter(|_| is_verified) {
+            let unverified = self.job.map_or(&[][..], |_| &["exec[job]", "file[report]"]);
+            assert_eq!(good.unverified.names, unverified, "{} hides what it has not tried", self.name);
         }
     }
 
@@ -176,14 +178,15 @@ impl SimulatedHost {
                 agent.seen = Some(world.offer.clone());
                 return DeployEvent::Offer(Box::new((world.site.clone(), world.offer.clone())));
             }
-            DeployAction::Report(offer) => agent.untried = offer,
+            DeployAction::Report(offer) => agent.unverified = offer,
             DeployAction::Plan(manifest) => {
-                let stage = if world.now < self.paused_until { HostStage::Waits } else { HostStage::Has };
+                let stage = if world.now < self.paused_until { HostStage::Waiting } else { HostStage::Planned };
                 return DeployEvent::Planned(self.offer_report(manifest.number, stage));
             }
             DeployAction::Claim(claim) if is_cut_off || claim.2 != world.offer => return DeployEvent::Claimed(None),
             DeployAction::Claim(claim) => {
-                (self.report.offer, agent.untried) = (Some(OfferReport { stage: HostStage::Takes, ..claim.1 }), None);
+                (self.report.offer, agent.unverified) =
+                    (Some(OfferReport { stage: HostStage::Applying, ..claim.1 }), None);
                 return DeployEvent::Claimed(Some(VerificationBaseline::default()));
             }
             DeployAction::Save(change) => {
@@ -193,20 +196,20 @@ impl SimulatedHost {
                     assert!(self.state.runs.iter().all(|runs| runs.number < new.number), "{name} takes an older one");
                     if !self.state.is_new(new) {
                         assert_eq!(
-                            world.offer.turn.done,
+                            world.offer.rollout.done,
                             Some(new.number),
                             "{name} repeats a version that is not done"
                         );
                         self.retried_at.push(world.now);
                     }
-                } else if let StateChange::Confirm(_) = change {
+                } else if let StateChange::Pass(_) = change {
                     assert_eq!(self.obstacles(world), [None; 2], "{} is good with a resource that is not", self.name);
                 }
                 self.state.apply(&change, START_MS + 1000 * world.now);
             }
             DeployAction::ArmRescue => self.has_rescue = true,
             DeployAction::DisarmRescue => self.has_rescue = false,
-            DeployAction::LoadTrial => return DeployEvent::Loaded { changed: Default::default(), problem: None },
+            DeployAction::LoadNewVersion => return DeployEvent::Loaded { changed: Default::default(), problem: None },
             DeployAction::Sample(_) => return DeployEvent::Sampled(Box::new(self.sample(world))),
             DeployAction::RunChecks => return DeployEvent::Checked(Ok(())),
             DeployAction::CallMembers => return DeployEvent::Called(!is_cut_off),
@@ -220,11 +223,12 @@ impl SimulatedHost {
 
     /// The reasons of `svc[app]` and `file[data]`.
     fn obstacles(&self, world: &HostSurroundings<'_>) -> [Option<Reason>; 2] {
-        let trial = self.state.trial.as_ref().expect("samples belong to a trial");
-        let version = world.versions.iter().find(|version| version.manifest == trial.manifest).unwrap();
+        let verification = self.state.verification.as_ref().expect("samples belong to a trial");
+        let version = world.versions.iter().find(|version| version.manifest == verification.manifest).unwrap();
         let fails = version.breaks_from.as_ref().is_some_and(|first| *first <= self.name);
         let failures = [Reason::Failed, Reason::Unfinished, Reason::LeftAloneError, Reason::UnknownKey];
-        let is_early = START_MS + 1000 * world.now < trial.began_ms + trial.manifest.policy.soak_ms + 5000;
+        let is_early =
+            START_MS + 1000 * world.now < verification.began_ms + verification.manifest.policy.soak_ms + 5000;
         [fails.then_some(failures[self.group]), self.passing.filter(|_| is_early)]
     }
 

@@ -14,7 +14,7 @@ use mgmt_agent::deploy::host::labels::change_labels;
 use mgmt_agent::deploy::host::state::HostDeployState;
 use mgmt_agent::deploy::leader::estimate::estimate_rollout;
 use mgmt_agent::deploy::leader::rollout::{RolloutHost, apply_decision, decide_rollout};
-use mgmt_agent::deploy::records::{DeployTurn, HostReport, HostStage, LoginTerms, TurnState};
+use mgmt_agent::deploy::records::{HostReport, HostStage, LoginTerms, Rollout, RolloutState};
 use mgmt_agent::deploy::signed::command::{DeployDecision, LabelChanges, OperatorAction, OperatorCommand};
 use mgmt_agent::deploy::signed::manifest::{DeployManifest, DeployPolicy, LATER_SOAK_MS};
 use mgmt_agent::deploy::signed::text::{Signed, SignedText};
@@ -36,13 +36,13 @@ const FAILED_SEEDS: &[u64] = &[89];
 /// No deploy may take more seconds than this for each host.
 const SECONDS_PER_HOST_MAX: u64 = 400;
 const STAGES: [HostStage; 7] = [
-    HostStage::Waits,
-    HostStage::Has,
-    HostStage::Takes,
-    HostStage::Watched,
-    HostStage::Good,
-    HostStage::Returns,
-    HostStage::Back,
+    HostStage::Waiting,
+    HostStage::Planned,
+    HostStage::Applying,
+    HostStage::Verifying,
+    HostStage::Verified,
+    HostStage::RollingBack,
+    HostStage::RolledBack,
 ];
 
 struct SimulatedFleet {
@@ -51,9 +51,9 @@ struct SimulatedFleet {
     site: ObeyedSite,
     trust: SiteTrust,
     hosts: Vec<SimulatedHost>,
-    turn: DeployTurn,
+    rollout: Rollout,
     /// When this leader first saw the turn.
-    turn_since: u64,
+    rollout_since: u64,
     versions: Vec<SimulatedVersion>,
     /// What the store has instead, for a while.
     forged: Option<(SignedText, u64)>,
@@ -67,15 +67,15 @@ impl SimulatedFleet {
         let (groups, has_faults) = (1 + random.below(4), !seed.is_multiple_of(5));
         let host = |number: usize| {
             // Drawing these would change the stories of the seeds that have failed.
-            let turn = (number + usize::try_from(seed % 12).unwrap()) % 12;
+            let rollout = (number + usize::try_from(seed % 12).unwrap()) % 12;
             let mut host = SimulatedHost {
                 name: format!("h{number:02}"),
                 group: random.below(groups),
                 is_master: number < 3,
                 lies: has_faults && seed.is_multiple_of(3) && random.below(8) == 0,
                 lacks_secret: has_faults && random.below(20) == 0,
-                job: [Reason::Window, Reason::Period, Reason::Value, Reason::LeftAloneWarning].get(turn).copied(),
-                passing: [Reason::Mount, Reason::PackageTool, Reason::Program].get(turn.wrapping_sub(3)).copied(),
+                job: [Reason::Window, Reason::Period, Reason::Value, Reason::LeftAloneWarning].get(rollout).copied(),
+                passing: [Reason::Mount, Reason::PackageTool, Reason::Program].get(rollout.wrapping_sub(3)).copied(),
                 disk: (number == 0).then(SimulatedDisk::new),
                 given_labels: [("role".to_owned(), "web".to_owned())].into(),
                 ..SimulatedHost::default()
@@ -84,8 +84,19 @@ impl SimulatedFleet {
             host.pinned.join("first".to_owned(), host.given_labels.clone(), None);
             host
         };
-        let (hosts, turn) = ((0..count).map(host).collect(), DeployTurn::default());
-        Self { random, now: 0, site, trust, hosts, turn, turn_since: 0, versions: Vec::new(), forged: None, has_faults }
+        let (hosts, rollout) = ((0..count).map(host).collect(), Rollout::default());
+        Self {
+            random,
+            now: 0,
+            site,
+            trust,
+            hosts,
+            rollout,
+            rollout_since: 0,
+            versions: Vec::new(),
+            forged: None,
+            has_faults,
+        }
     }
 
     fn newest(&self) -> &Signed<DeployManifest> {
@@ -98,10 +109,10 @@ impl SimulatedFleet {
     }
 
     /// Deploys a version that fails on the hosts from this number on.
-    fn release(&mut self, first: usize, failures: usize, breaks_from: Option<usize>) {
-        let number = self.turn.number + 1;
-        let (first, time_ms) = (Some(self.hosts[first].name.clone()), START_MS + 1000 * self.now);
-        let mut version = DeployManifest { first, time_ms, ..manifest(&self.trust, number) };
+    fn release(&mut self, canary: usize, failures: usize, breaks_from: Option<usize>) {
+        let number = self.rollout.number + 1;
+        let (canary, time_ms) = (Some(self.hosts[canary].name.clone()), START_MS + 1000 * self.now);
+        let mut version = DeployManifest { canary, time_ms, ..manifest(&self.trust, number) };
         version.policy.failures = failures;
         version.policy.later_soak_ms = (number == 3).then_some(3000);
         self.roll_out(&version, breaks_from);
@@ -111,8 +122,10 @@ impl SimulatedFleet {
         let number = version.number;
         let breaks_from = breaks_from.map(|number| self.hosts[number].name.clone());
         self.versions.push(SimulatedVersion { manifest: sign(version, &[1]), breaks_from });
-        (self.turn, self.turn_since) =
-            (DeployTurn { number, state: TurnState::Open, done: self.turn.done, ..DeployTurn::default() }, self.now);
+        (self.rollout, self.rollout_since) = (
+            Rollout { number, state: RolloutState::InProgress, done: self.rollout.done, ..Rollout::default() },
+            self.now,
+        );
         self.hosts.iter_mut().for_each(|host| host.permit = None);
         self.run_to_end();
     }
@@ -125,17 +138,17 @@ impl SimulatedFleet {
     }
 
     fn take_back(&mut self, seconds: u64) {
-        let (decision, decisions) = (DeployDecision::Back, self.turn.decisions);
-        let Ok(mut step) = apply_decision(self.newest(), &self.turn, &self.leader_view(), decision, "anna") else {
+        let (decision, decisions) = (DeployDecision::RollBack, self.rollout.decisions);
+        let Ok(mut step) = apply_decision(self.newest(), &self.rollout, &self.leader_view(), decision, "anna") else {
             return;
         };
         let command = self.command("*", OperatorAction::Decide { manifest: self.newest().hash(), decisions, decision });
-        step.turn.back = Some(command.into());
+        step.rollout.abort = Some(command.into());
         self.apply(step);
         self.calm_down(seconds);
         for host in self.hosts.iter().filter(|host| !host.lies) {
             let runs = host.state.active().map(|version| version.number);
-            assert!(runs <= self.turn.done, "{} still runs {runs:?}, which is not done", host.name);
+            assert!(runs <= self.rollout.done, "{} still runs {runs:?}, which is not done", host.name);
         }
     }
 
@@ -158,32 +171,39 @@ impl SimulatedFleet {
     }
 
     fn deploy(&mut self) {
-        let (number, last) = (self.turn.number + 1, self.hosts.len() - 1);
+        let (number, last) = (self.rollout.number + 1, self.hosts.len() - 1);
         let breaks_from = self.random.pick(&[Some(0), Some(0), Some(last), Some(last), None, None, None, None]);
         let (first, failures) = (self.random.below(self.hosts.len()), self.random.pick(&[0, 0, 2]));
         let is_broken = breaks_from == Some(0);
         self.release(first, failures, breaks_from);
         let is_honest = self.hosts.iter().all(|host| !host.lies);
-        let tried = self
+        let last_applied = self
             .hosts
             .iter()
-            .filter(|host| host.state.tried.as_ref().is_some_and(|offer| offer.number == number))
+            .filter(|host| host.state.last_applied.as_ref().is_some_and(|offer| offer.number == number))
             .count();
         assert!(
-            !is_broken || !is_honest || (tried <= failures + 1 && self.turn.state == TurnState::Stopped),
-            "a broken version has reached {tried} hosts"
+            !is_broken || !is_honest || (last_applied <= failures + 1 && self.rollout.state == RolloutState::Stopped),
+            "a broken version has reached {last_applied} hosts"
         );
-        assert!(breaks_from.is_some() || self.has_faults || self.turn.state == TurnState::Done, "{:?}", self.turn);
+        assert!(
+            breaks_from.is_some() || self.has_faults || self.rollout.state == RolloutState::Done,
+            "{:?}",
+            self.rollout
+        );
         if breaks_from.is_none()
             && let Ok(step) =
-                apply_decision(self.newest(), &self.turn, &self.leader_view(), DeployDecision::Continue, "anna")
+                apply_decision(self.newest(), &self.rollout, &self.leader_view(), DeployDecision::Continue, "anna")
         {
-            self.turn_since = self.now;
+            self.rollout_since = self.now;
             self.apply(step);
             self.run_to_end();
         }
         // The next deploy begins when the hosts have ended their trials.
-        while self.hosts.iter().any(|host| host.state.trial.as_ref().is_some_and(|it| host.state.is_new(&it.manifest)))
+        while self
+            .hosts
+            .iter()
+            .any(|host| host.state.verification.as_ref().is_some_and(|it| host.state.is_new(&it.manifest)))
         {
             self.tick();
         }
@@ -194,8 +214,8 @@ impl SimulatedFleet {
 
     fn run_to_end(&mut self) {
         let deadline = self.now + SECONDS_PER_HOST_MAX * (self.hosts.len() as u64 + 1);
-        while self.turn.state.is_under_way() {
-            assert!(self.now < deadline, "the deploy does not end: {:?}", self.turn);
+        while self.rollout.state.is_under_way() {
+            assert!(self.now < deadline, "the deploy does not end: {:?}", self.rollout);
             self.tick();
         }
     }
@@ -213,7 +233,7 @@ impl SimulatedFleet {
     }
 
     fn apply(&mut self, mut step: mgmt_agent::deploy::leader::rollout::RolloutStep) {
-        self.turn = step.turn;
+        self.rollout = step.rollout;
         for host in &mut self.hosts {
             host.permit = step.permits.remove(&host.name).map(|permit| (permit, self.now)).or(host.permit.take());
         }
@@ -225,9 +245,9 @@ impl SimulatedFleet {
             self.inject_fault();
         }
         (0..self.hosts.len()).for_each(|number| self.step_host(number));
-        if self.turn.state.is_under_way() {
-            let age = Duration::from_secs(self.now - self.turn_since);
-            self.apply(decide_rollout(self.newest(), &self.turn, &self.leader_view(), age));
+        if self.rollout.state.is_under_way() {
+            let age = Duration::from_secs(self.now - self.rollout_since);
+            self.apply(decide_rollout(self.newest(), &self.rollout, &self.leader_view(), age));
             self.check_concurrency();
         }
     }
@@ -240,13 +260,13 @@ impl SimulatedFleet {
             3 => self.hosts.iter_mut().skip(number).step_by(2).for_each(|host| host.cut_until = until),
             4 if self.random.below(8) == 0 => {
                 // A new leader knows no times.
-                self.turn_since = self.now;
+                self.rollout_since = self.now;
                 self.hosts.iter_mut().for_each(|host| host.heard_at = self.now);
                 self.hosts.iter_mut().flat_map(|host| &mut host.permit).for_each(|(_, since)| *since = self.now);
             }
             5 => {
                 let (next, old) = (
-                    manifest(&self.trust, self.turn.number.max(1)),
+                    manifest(&self.trust, self.rollout.number.max(1)),
                     self.versions.first().map(|old| old.manifest.clone()),
                 );
                 let forged =
@@ -268,10 +288,10 @@ impl SimulatedFleet {
         let stored = |number| self.versions.iter().map(|version| &version.manifest).find(|own| own.number == number);
         let text = |number| forged.clone().or_else(|| stored(number).map(|manifest| manifest.clone().into()));
         SiteOffer {
-            turn: self.turn.clone(),
+            rollout: self.rollout.clone(),
             permit: host.permit.clone().map(|(permit, _)| permit),
-            newest: text(self.turn.number),
-            done: self.turn.done.and_then(text),
+            newest: text(self.rollout.number),
+            done: self.rollout.done.and_then(text),
         }
     }
 
@@ -286,28 +306,29 @@ impl SimulatedFleet {
         if !host.lies {
             host.step(&HostSurroundings { now, site: &self.site, offer, versions: &self.versions });
         } else if now >= host.cut_until && self.random.below(10) == 0 {
-            host.report.offer = Some(host.offer_report(self.turn.number, self.random.pick(&STAGES)));
+            host.report.offer = Some(host.offer_report(self.rollout.number, self.random.pick(&STAGES)));
         }
     }
 
     /// Hosts that the leader has given up for lost do not count, nor does what liars do.
     fn check_concurrency(&self) {
-        let is_on_trial = |host: &&SimulatedHost| {
+        let is_verifying = |host: &&SimulatedHost| {
             let is_counted =
                 host.permit.as_ref().is_some_and(|(permit, _)| permit.is_open) && self.now - host.heard_at < 120;
-            host.state.trial.as_ref().is_some_and(|trial| trial.manifest.number == self.turn.number && !trial.returns)
-                && (is_counted || !self.has_faults)
+            host.state.verification.as_ref().is_some_and(|verification| {
+                verification.manifest.number == self.rollout.number && !verification.is_rolling_back
+            }) && (is_counted || !self.has_faults)
         };
         // A lost host that is heard of again is on trial beside the one that got its place.
-        let (on_trial, spare) = (
-            self.hosts.iter().filter(is_on_trial).collect::<Vec<_>>(),
+        let (in_verification, spare) = (
+            self.hosts.iter().filter(is_verifying).collect::<Vec<_>>(),
             if self.has_faults { self.newest().policy.failures } else { 0 },
         );
-        assert!(on_trial.iter().filter(|host| host.is_master).count() <= 1 + spare, "two masters at once");
-        for group in on_trial.iter().map(|host| host.group) {
+        assert!(in_verification.iter().filter(|host| host.is_master).count() <= 1 + spare, "two masters at once");
+        for group in in_verification.iter().map(|host| host.group) {
             let size = self.hosts.iter().filter(|host| host.group == group).count();
             assert!(
-                on_trial.iter().filter(|host| host.group == group).count() <= (size / 4).max(1) + spare,
+                in_verification.iter().filter(|host| host.group == group).count() <= (size / 4).max(1) + spare,
                 "more than a quarter of {size}"
             );
         }
@@ -321,7 +342,8 @@ fn run(seed: u64) -> usize {
         fleet.change_members();
     }
     fleet.calm_down(250);
-    let done = fleet.versions.iter().map(|version| &version.manifest).find(|own| Some(own.number) == fleet.turn.done);
+    let done =
+        fleet.versions.iter().map(|version| &version.manifest).find(|own| Some(own.number) == fleet.rollout.done);
     for host in fleet.hosts.iter().filter(|host| !host.lies) {
         assert!(done.is_none_or(|done| !host.state.is_new(done)), "{} lacks the version that is done", host.name);
         assert_eq!(host.report.labels, host.given_labels, "{} has lost its labels", host.name);
@@ -425,7 +447,7 @@ fn a_version_that_was_taken_back_stays_refused_whatever_the_store_says() {
     let mut fleet = SimulatedFleet::new(0, 2);
     fleet.release(0, 0, Some(1));
     fleet.take_back(10);
-    fleet.turn = DeployTurn { number: 1, done: Some(1), ..DeployTurn::default() };
+    fleet.rollout = Rollout { number: 1, done: Some(1), ..Rollout::default() };
     fleet.hosts[0].is_rechecked = true;
     fleet.calm_down(60);
     assert!(fleet.hosts[0].retried_at.is_empty());
@@ -445,15 +467,15 @@ fn only_the_canary_of_each_group_soaks_in_full_and_the_estimate_agrees() {
             host.group = 1 + number % groups;
             host.disk = None;
             host.passing = None;
-            host.report.offer = Some(host.offer_report(1, HostStage::Has));
+            host.report.offer = Some(host.offer_report(1, HostStage::Planned));
         }
         let policy = DeployPolicy { later_soak_ms, ..DeployPolicy::default() };
-        let version = DeployManifest { first: Some("h00".to_owned()), policy, ..manifest(&fleet.trust, 1) };
+        let version = DeployManifest { canary: Some("h00".to_owned()), policy, ..manifest(&fleet.trust, 1) };
         let delay = |host: &str| time_to_wait(&version, host, None, Duration::ZERO, START_MS);
         let estimate = estimate_rollout(&version, LoginTerms::default(), fleet.leader_view(), delay);
         assert_eq!((estimate.soaks - estimate.later_soaks, estimate.later_soaks), expected, "{count} hosts");
         fleet.roll_out(&version, None);
-        assert_eq!(fleet.turn.state, TurnState::Done);
+        assert_eq!(fleet.rollout.state, RolloutState::Done);
         assert!(estimate.elapsed.as_secs().abs_diff(fleet.now) <= 10, "{estimate:?}, but it took {} s", fleet.now);
         let canaries = fleet.hosts.iter().filter(|host| !host.permit.as_ref().unwrap().0.is_later).count();
         assert_eq!(canaries, if later_soak_ms.is_some() { groups } else { count });

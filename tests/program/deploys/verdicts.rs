@@ -22,7 +22,7 @@ fn deploy(fleet: &LocalFleet, resources: &str, options: &str) -> ProgramOutput {
 
 /// Both the plan and the line above the totals list exactly these.
 #[track_caller]
-fn assert_untried(fleet: &LocalFleet, resources: &str, names: &[&str]) -> String {
+fn assert_unverified(fleet: &LocalFleet, resources: &str, names: &[&str]) -> String {
     let out = deploy(fleet, resources, "--require-all").shows(0, &["Deploy complete"]).out;
     let named: Vec<_> =
         out.lines().filter_map(|line| Some(line.split_once("without automatic rollback): ")?.1)).collect();
@@ -40,14 +40,14 @@ fn only_what_a_version_brings_to_a_closed_window_is_untried() {
     let graph =
         "  exec: [{name: job, cmd: 'false', CLOSED}]\n  file:\n  - {name: f, path: 'HERE/f', source: f, CLOSED}\n";
     fleet.anna.write("site/f", "one");
-    assert_untried(&fleet, graph, &["exec[job]", "file[f]"]);
+    assert_unverified(&fleet, graph, &["exec[job]", "file[f]"]);
     fleet.anna.run("status --check").shows(0, &["note: exec[job], file[f]: waits for its window"]);
     fleet.anna.run("status").shows(0, &["exec[job], waits for its window"]);
     assert_eq!(fleet.anna.json("status")["postponed"][0]["reason"], "window");
-    assert_untried(&fleet, graph, &[]);
+    assert_unverified(&fleet, graph, &[]);
     fleet.anna.write("site/f", "two");
-    assert_untried(&fleet, graph, &["file[f]"]);
-    assert_untried(
+    assert_unverified(&fleet, graph, &["file[f]"]);
+    assert_unverified(
         &fleet,
         &format!("{graph}  - {{path: 'HERE/g', content: x, notify: ['exec[job]']}}\n"),
         &["exec[job]"],
@@ -61,7 +61,7 @@ fn only_what_a_version_brings_to_a_closed_window_is_untried() {
 fn a_host_that_tries_everything_goes_first() {
     let fleet = LocalFleet::start(&[("web1", "--label role=web")]);
     let graph = "  exec: [{name: all, cmd: 'true'}, {name: job, cmd: 'true', hosts: web1, CLOSED}]\n";
-    assert!(assert_untried(&fleet, graph, &["exec[job]"]).contains("(canary: lb1)"));
+    assert!(assert_unverified(&fleet, graph, &["exec[job]"]).contains("(canary: lb1)"));
 }
 
 #[mgmt_testkit::needs("ssh-keygen")]
@@ -73,11 +73,11 @@ fn a_missing_file_keeps_a_host_from_being_good_unless_its_maker_is_untried() {
         deploy(&fleet, READER, "")
             .shows(5, &["would wait", "applied the version, but is waiting: file[reader] needs the file"]);
     }
-    assert_untried(&fleet, "  exec: [{name: other, cmd: 'true'}]\n", &[]);
+    assert_unverified(&fleet, "  exec: [{name: other, cmd: 'true'}]\n", &[]);
     let with_maker =
         |more: &str| format!("{READER}  exec:\n  - {{name: maker, cmd: touch MADE, creates: MADE, {more}}}\n");
-    assert_untried(&fleet, &with_maker("CLOSED"), &["exec[maker]", "file[reader]"]);
-    assert_untried(&fleet, &with_maker("CLOSED"), &[]);
+    assert_unverified(&fleet, &with_maker("CLOSED"), &["exec[maker]", "file[reader]"]);
+    assert_unverified(&fleet, &with_maker("CLOSED"), &[]);
     // Without a soak too, the trial lasts until the reader has run.
     let broken = with_maker("").replace("HERE/copy", "HERE/none/copy");
     deploy(&fleet, &broken, "--soak 0s").shows(5, &["rolled back", "file[reader]: cannot create"]);
@@ -126,7 +126,7 @@ fn a_file_that_was_missing_under_a_done_version_blocks_only_a_change_of_its_read
     let fleet = LocalFleet::start(&[("web1", "--label role=web")]);
     let reader = READER.replace("name: reader", "name: reader, hosts: web1");
     deploy(&fleet, &reader, "--first lb1").shows(0, &["Deploy complete", "Version 1 is on 1 of 2 hosts"]);
-    assert_untried(&fleet, &format!("{reader}  exec: [{{name: other, cmd: 'true'}}]\n"), &[]);
+    assert_unverified(&fleet, &format!("{reader}  exec: [{{name: other, cmd: 'true'}}]\n"), &[]);
     deploy(&fleet, &reader.replace("MADE", "MADE.2"), "--require-all").shows(5, &["web1 would wait"]);
 }
 
@@ -156,10 +156,10 @@ fn an_unfinished_command_fails_each_deploy() {
 fn what_waits_behind_an_earlier_failure_is_untried() {
     let fleet = LocalFleet::start(&[]);
     fs::create_dir(fleet.path("lb1", "volume")).unwrap();
-    assert_untried(&fleet, ON_VOLUME, &[]);
+    assert_unverified(&fleet, ON_VOLUME, &[]);
     fs::rename(fleet.path("lb1", "volume"), fleet.path("lb1", "gone")).unwrap();
     fleet.anna.run("recheck").shows(1, &[]);
-    assert_untried(
+    assert_unverified(
         &fleet,
         &format!("{ON_VOLUME}  exec: [{{name: next, cmd: 'true', after: 'file[conf]'}}]\n"),
         &["exec[next]"],
@@ -174,7 +174,7 @@ fn a_host_that_has_failed_the_done_version_says_so_and_tries_again() {
     for name in ["volume", "second"] {
         fs::create_dir(fleet.path("lb1", name)).unwrap();
     }
-    assert_untried(&fleet, ON_VOLUME, &[]);
+    assert_unverified(&fleet, ON_VOLUME, &[]);
     fleet.join_all(&[("web1", "--label role=web")]);
     let on_web1 = |line: &str| fleet.recipe("web1").run_command(line.split(' '));
     fleet.wait_until("web1 is back", || on_web1("status").out.contains("rolled back"));

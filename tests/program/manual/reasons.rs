@@ -71,11 +71,11 @@ fn cell(reason: Reason, consumer: Consumer) -> &'static str {
         (Consumer::Check, Grade::Note) => "OK, with a note",
         (Consumer::Check, Grade::Warning) => "WARNING",
         (Consumer::Check, Grade::Critical) => "CRITICAL",
-        (Consumer::Trial, Grade::Ok) => "passes",
-        (Consumer::Trial, Grade::Untried) => "passes, unverified",
-        (Consumer::Trial, Grade::Unmet) => "unhealthy, but no rollback",
-        (Consumer::Trial, Grade::Suspends) => "suspended if a change is pending",
-        (Consumer::Trial, Grade::Critical) => "fails",
+        (Consumer::Verification, Grade::Ok) => "passes",
+        (Consumer::Verification, Grade::Unverified) => "passes, unverified",
+        (Consumer::Verification, Grade::Unmet) => "unhealthy, but no rollback",
+        (Consumer::Verification, Grade::Suspends) => "suspended if a change is pending",
+        (Consumer::Verification, Grade::Critical) => "fails",
         other => panic!("{reason:?}: {other:?} has no meaning"),
     }
 }
@@ -85,7 +85,7 @@ pub(super) fn table() -> String {
         let ((meaning, until), rule) = (words(reason), reason.rule());
         let later = if rule.successors_run { "run" } else { "wait" };
         let refresh = if rule.keeps_refresh { "kept" } else { "dropped" };
-        let [run, check, trial] = [Consumer::Run, Consumer::Check, Consumer::Trial].map(|it| cell(reason, it));
+        let [run, check, trial] = [Consumer::Run, Consumer::Check, Consumer::Verification].map(|it| cell(reason, it));
         [&*super::code(reason.word()), meaning, until, later, refresh, run, check, trial].map(str::to_owned)
     };
     let head = ["`reason`", "meaning", "until", "dependents", "refresh", "`apply`", "`--check`", "verification"];

@@ -39,7 +39,7 @@ pub enum StepResult {
     Held,
     Failed(Fault),
     /// The name of the step is the reason.
-    Untried,
+    Unverified,
 }
 
 /// Receives the law and name of each step, and its result.
@@ -180,7 +180,7 @@ impl KindTest<'_> {
     }
 
     fn skip(&mut self, reason: &str) {
-        (self.report)(reason, StepResult::Untried);
+        (self.report)(reason, StepResult::Unverified);
     }
 
     /// Checks as an agent does, which also starts the watches of units and the watch command.

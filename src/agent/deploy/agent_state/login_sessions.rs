@@ -25,10 +25,10 @@ impl LoginSessions {
         manifest: ContentHash,
         signal: LoginSignal,
         account: Option<String>,
-        on_trial: Option<ContentHash>,
+        in_verification: Option<ContentHash>,
     ) {
         let (mut all, now) = (self.by_manifest.lock(), self.start.elapsed());
-        all.retain(|hash, session| session.is_present(now) || Some(*hash) == on_trial);
+        all.retain(|hash, session| session.is_present(now) || Some(*hash) == in_verification);
         let session = all.entry(manifest).or_default();
         session.record(signal, now);
         session.account = account;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use mgmt_consensus::mutant::{self, Mutant};
 
-use crate::deploy::records::{DeployTurn, HostPermit, SiteRecords, TurnState};
+use crate::deploy::records::{HostPermit, Rollout, RolloutState, SiteRecords};
 use crate::deploy::signed::command::{DeployDecision, OperatorAction, OperatorCommand};
 use crate::deploy::signed::manifest::{BundleId, DeployManifest, parse_program_version};
 use crate::deploy::signed::text::{Signed, SignedText};
@@ -16,7 +16,7 @@ use super::state::HostDeployState;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct SiteOffer {
     /// The newest deploy.
-    pub turn: DeployTurn,
+    pub rollout: Rollout,
     /// The permit of the host.
     pub permit: Option<HostPermit>,
     /// The manifest of the newest deploy.
@@ -39,19 +39,20 @@ pub struct OfferedVersion {
 impl SiteOffer {
     /// Reads it from the store.
     pub fn read(records: SiteRecords<'_>, host: &str) -> Self {
-        let turn = records.turn();
+        let rollout = records.rollout();
         let (newest, done) =
-            (records.manifest_text(turn.number), turn.done.and_then(|number| records.manifest_text(number)));
-        Self { permit: records.get(&format!("go/{host}")), newest, done, turn }
+            (records.manifest_text(rollout.number), rollout.done.and_then(|number| records.manifest_text(number)));
+        Self { permit: records.get(&format!("go/{host}")), newest, done, rollout }
     }
 
     /// The versions to deal with, in this order.
     pub fn versions(&self, state: &HostDeployState, site: &ObeyedSite, now_ms: u64) -> Vec<OfferedVersion> {
-        let Self { turn, permit, newest, done } = self;
-        let has_permit = turn.state == TurnState::Open
-            && permit.as_ref().is_some_and(|permit| permit.number == turn.number && permit.is_open);
-        let done = turn.done.zip(done.as_ref()).map(|(number, text)| (number, text, true));
-        let newest = newest.as_ref().filter(|_| turn.state.is_under_way()).map(|text| (turn.number, text, has_permit));
+        let Self { rollout, permit, newest, done } = self;
+        let has_permit = rollout.state == RolloutState::InProgress
+            && permit.as_ref().is_some_and(|permit| permit.number == rollout.number && permit.is_open);
+        let done = rollout.done.zip(done.as_ref()).map(|(number, text)| (number, text, true));
+        let newest =
+            newest.as_ref().filter(|_| rollout.state.is_under_way()).map(|text| (rollout.number, text, has_permit));
         let offered = |(number, text, is_permitted): (u64, &SignedText, bool)| {
             let manifest = Signed::<DeployManifest>::try_from(text.clone());
             if manifest.as_ref().is_ok_and(|manifest| manifest.site == site.id && !state.is_new(manifest)) {
@@ -66,7 +67,7 @@ impl SiteOffer {
 
     /// The version that is done, if it has failed on this host. A deploy that is under way goes first: it may be the remedy.
     pub fn failed_version(&self, state: &HostDeployState, site: &ObeyedSite, now_ms: u64) -> Option<OfferedVersion> {
-        let number = self.turn.done.filter(|done| state.refuses(*done) && !self.turn.state.is_under_way())?;
+        let number = self.rollout.done.filter(|done| state.refuses(*done) && !self.rollout.state.is_under_way())?;
         let manifest = Signed::<DeployManifest>::try_from(self.done.clone()?).ok()?;
         (state.has_failed(&manifest) && check_version(&manifest, number, state, site, now_ms).is_ok())
             .then_some(OfferedVersion { number, manifest: Ok(manifest), is_permitted: true })
@@ -74,17 +75,17 @@ impl SiteOffer {
 
     /// The operator whose signed command takes back the version that the host tries or has confirmed. A command about
     /// the newest version also takes back the earlier ones that are not done.
-    pub fn taken_back_by(&self, state: &HostDeployState) -> Option<String> {
-        let version = state.active().filter(|_| state.trial.is_some() || state.way_back.is_some())?;
-        let command = Signed::<OperatorCommand>::try_from(self.turn.back.clone()?).ok()?;
-        let OperatorAction::Decide { manifest, decision: DeployDecision::Back, .. } = command.action else {
+    pub fn aborted_by(&self, state: &HostDeployState) -> Option<String> {
+        let version = state.active().filter(|_| state.verification.is_some() || state.rollback_targets.is_some())?;
+        let command = Signed::<OperatorCommand>::try_from(self.rollout.abort.clone()?).ok()?;
+        let OperatorAction::Decide { manifest, decision: DeployDecision::RollBack, .. } = command.action else {
             return None;
         };
         let newest = self.newest.clone().and_then(|text| Signed::<DeployManifest>::try_from(text).ok());
         let is_covered = newest.is_some_and(|newest| {
             (newest.hash(), newest.site) == (manifest, version.site)
                 && newest.rank() > version.rank()
-                && Some(version.number) > self.turn.done
+                && Some(version.number) > self.rollout.done
                 && !mutant::is(Mutant::BackOnlyFromNewest)
         });
         state.trust.as_ref().filter(|_| manifest == version.hash() || is_covered)?.check_lasting_command(&command).ok()
@@ -149,6 +150,6 @@ pub fn time_to_wait(
 ) -> Duration {
     let age = Duration::from_millis(now_ms.saturating_sub(manifest.time_ms)).max(known_for);
     let is_unchanged = running == Some(manifest.files) && manifest.removals.is_empty();
-    let is_first = manifest.first.as_deref() == Some(host);
-    if is_first || is_unchanged { Duration::ZERO } else { manifest.policy.soak().saturating_sub(age) }
+    let is_canary = manifest.canary.as_deref() == Some(host);
+    if is_canary || is_unchanged { Duration::ZERO } else { manifest.policy.soak().saturating_sub(age) }
 }

@@ -218,8 +218,8 @@ impl DeployDirectory {
     /// Restores what the version on trial has changed, and runs its `undo` commands. Returns the remarks on that.
     /// The restore point is gone afterwards, so that a second call does nothing.
     pub async fn restore(&self, state: &HostDeployState, pauses: &[HostPause]) -> Vec<StateChange> {
-        let Some(trial) = &state.trial else { return Vec::new() };
-        let names = [Self::shelved_name(trial.manifest.hash()), RESTORE_POINT.to_owned()];
+        let Some(verification) = &state.verification else { return Vec::new() };
+        let names = [Self::shelved_name(verification.manifest.hash()), RESTORE_POINT.to_owned()];
         let Some(name) = names.iter().find(|name| self.path(name).exists()) else { return Vec::new() };
         let paths: Vec<_> = pauses.iter().flat_map(HostPause::paths).collect();
         let is_paused = |id: &str, paths: &[PathBuf]| {
@@ -228,17 +228,17 @@ impl DeployDirectory {
             chosen.any(|pause| pause.target.names(id, paths, &mut RealPaths::default().for_managed_paths()))
         };
         let outcome = restore(&self.path(name), &paths, &is_paused).await;
-        if let Err(failure) = self.add_to_history(&outcome.restored, trial.manifest.number) {
+        if let Err(failure) = self.add_to_history(&outcome.restored, verification.manifest.number) {
             tracing::warn!("deploy: the history lacks the restored paths: {}", failure.message);
         }
         let mut problems: Vec<_> = outcome.problems.iter().map(ToString::to_string).collect();
         let mut regained = None;
-        if let Some(login) = &trial.baseline.login_groups {
+        if let Some(login) = &verification.baseline.login_groups {
             let (groups, failures) = login.restore(&Accounts::new()).await;
             regained = (!groups.is_empty()).then(|| format!("added {} back to {}", login.account, some_of(groups)));
             problems.extend(failures);
         }
-        for command in &trial.manifest.policy.undo {
+        for command in &verification.manifest.policy.undo {
             let result = Tool::new("sh").args(["-c", command]).within(UNDO_COMMAND_TIMEOUT).run_successfully().await;
             problems.extend(result.err().map(|fault| format!("`{command}`: {fault}")));
         }
@@ -254,6 +254,10 @@ impl DeployDirectory {
             ("SSH keys restored, with any revoked ones", some_of(key_files.map(|path| path.display()))),
         ];
         let remarks = remarks.into_iter().filter(|(_, items)| !items.is_empty());
-        remarks.map(|(title, items)| format!("{title}: {items}")).chain(regained).map(StateChange::Remark).collect()
+        remarks
+            .map(|(title, items)| format!("{title}: {items}"))
+            .chain(regained)
+            .map(StateChange::AppendReason)
+            .collect()
     }
 }

@@ -77,11 +77,11 @@ struct Candidate {
 enum Phase {
     /// The saved state says what comes next.
     #[default]
-    Between,
+    Idle,
     Planning(Box<Candidate>),
     /// From the claim to the first change.
-    Beginning(Box<Candidate>),
-    Watching(Box<VerificationWatch>),
+    Starting(Box<Candidate>),
+    Verifying(Box<VerificationWatch>),
 }
 
 /// The deploys of one agent, from its start.
@@ -99,7 +99,7 @@ pub struct DeployMachine {
 impl DeployMachine {
     /// What an agent does before its engine starts, when it has saved [`StateChange::CountStart`].
     pub fn before_start(state: &HostDeployState) -> Option<DeployAction> {
-        match state.trial.as_ref()?.returns {
+        match state.verification.as_ref()?.is_rolling_back {
             true => Some(DeployAction::Restore),
             false => (!mutant::is(Mutant::RestorePointNotReopened)).then_some(DeployAction::OpenRestorePoint),
         }
@@ -107,25 +107,25 @@ impl DeployMachine {
 
     /// The machine of this host. Its first event is [`DeployEvent::Done`].
     pub fn new(host: &str) -> Self {
-        Self { host: host.to_owned(), phase: Phase::Between, prepared: BTreeMap::new(), reported: None, retry_at: None }
+        Self { host: host.to_owned(), phase: Phase::Idle, prepared: BTreeMap::new(), reported: None, retry_at: None }
     }
 
     /// Returns the next actions. `state` has all changes that earlier actions have saved.
     pub fn handle(&mut self, event: DeployEvent, state: &HostDeployState, now: DeployMoment) -> Vec<DeployAction> {
         match (std::mem::take(&mut self.phase), event) {
-            (Phase::Watching(mut watch), event) => {
+            (Phase::Verifying(mut watch), event) => {
                 let actions = watch.handle(event, state, now.elapsed);
                 if !watch.has_ended() {
-                    self.phase = Phase::Watching(watch);
+                    self.phase = Phase::Verifying(watch);
                 }
                 actions
             }
             (Phase::Planning(candidate), DeployEvent::Planned(report)) => self.planned(candidate, report, now),
-            (Phase::Beginning(candidate), DeployEvent::Claimed(Some(baseline))) => {
+            (Phase::Starting(candidate), DeployEvent::Claimed(Some(baseline))) => {
                 self.begin(candidate, baseline, state)
             }
-            (Phase::Beginning(candidate), DeployEvent::Claimed(None)) => self.pass(*candidate, now),
-            (Phase::Beginning(candidate), DeployEvent::Failed(why)) => {
+            (Phase::Starting(candidate), DeployEvent::Claimed(None)) => self.pass(*candidate, now),
+            (Phase::Starting(candidate), DeployEvent::Failed(why)) => {
                 if let Some(prepared) = self.prepared.get_mut(&candidate.manifest.hash()) {
                     prepared.report = OfferReport::waiting(candidate.manifest.number, &why);
                     prepared.retry_at = now.elapsed + 3 * WAIT_DELAY;
@@ -135,8 +135,8 @@ impl DeployMachine {
                     .chain(self.pass(*candidate, now))
                     .collect()
             }
-            (Phase::Beginning(_), DeployEvent::Loaded { changed, problem }) => {
-                let changes = [Some(StateChange::Count(changed)), problem.map(StateChange::TurnBack)];
+            (Phase::Starting(_), DeployEvent::Loaded { changed, problem }) => {
+                let changes = [Some(StateChange::RemoveFromBaseline(changed)), problem.map(StateChange::RollBack)];
                 changes.into_iter().flatten().map(DeployAction::Save).collect()
             }
             (_, DeployEvent::Offer(offered)) => self.open_round(&offered.0, offered.1, state, now),
@@ -156,18 +156,20 @@ impl DeployMachine {
     }
 
     fn resume(&mut self, state: &HostDeployState, now: DeployMoment) -> Vec<DeployAction> {
-        let Some(trial) = &state.trial else { return vec![DeployAction::AwaitOffer(Some(Duration::ZERO))] };
+        let Some(verification) = &state.verification else {
+            return vec![DeployAction::AwaitOffer(Some(Duration::ZERO))];
+        };
         (self.reported, self.retry_at) = (None, None);
-        if !trial.returns {
-            self.phase = Phase::Watching(Box::new(VerificationWatch::new(trial, &self.host, now.elapsed)));
+        if !verification.is_rolling_back {
+            self.phase = Phase::Verifying(Box::new(VerificationWatch::new(verification, &self.host, now.elapsed)));
             return vec![DeployAction::Sample(Duration::ZERO)];
         }
         let stop_repairs = (!mutant::is(Mutant::RestoredWhileRepairing)).then_some(DeployAction::StopRepairs);
         let rest = [
             DeployAction::CloseRestorePoint,
             DeployAction::Restore,
-            DeployAction::LoadEarlier,
-            DeployAction::Save(StateChange::FinishReturn),
+            DeployAction::LoadPreviousVersion,
+            DeployAction::Save(StateChange::FinishRollback),
             DeployAction::DisarmRescue,
         ];
         stop_repairs.into_iter().chain(rest).collect()
@@ -180,11 +182,12 @@ impl DeployMachine {
         state: &HostDeployState,
         now: DeployMoment,
     ) -> Vec<DeployAction> {
-        if let Some(by) = offer.taken_back_by(state) {
-            return vec![DeployAction::Save(StateChange::TakeBack(by))];
-        } else if state.way_back.is_some() && offer.turn.done == state.runs.as_ref().map(|runs| runs.number) {
+        if let Some(by) = offer.aborted_by(state) {
+            return vec![DeployAction::Save(StateChange::Abort(by))];
+        } else if state.rollback_targets.is_some() && offer.rollout.done == state.runs.as_ref().map(|runs| runs.number)
+        {
             return vec![
-                DeployAction::Save(StateChange::DropWayBack),
+                DeployAction::Save(StateChange::DropRollbackTargets),
                 DeployAction::DiscardRestorePoints,
                 DeployAction::DiscardFiles,
             ];
@@ -198,9 +201,10 @@ impl DeployMachine {
         let mut delay = self.retry_at.map(|at| at.saturating_sub(now.elapsed));
         versions.extend(delay.take_if(|delay| delay.is_zero()).and(failed));
         // Such an attempt replaces the report on a newer version, for which the leader would then wait.
-        let last = (offer.turn.state.is_under_way() && state.refuses(offer.turn.number))
-            .then(|| OfferReport::waiting(offer.turn.number, "the host already rolled back this version"));
-        let last = last.filter(|last| state.tried.as_ref().is_some_and(|tried| tried.number != last.number));
+        let last = (offer.rollout.state.is_under_way() && state.refuses(offer.rollout.number))
+            .then(|| OfferReport::waiting(offer.rollout.number, "the host already rolled back this version"));
+        let last = last
+            .filter(|last| state.last_applied.as_ref().is_some_and(|last_applied| last_applied.number != last.number));
         self.prepared.retain(|hash, _| {
             versions.iter().any(|version| version.manifest.as_ref().is_ok_and(|manifest| manifest.hash() == *hash))
         });
@@ -219,7 +223,8 @@ impl DeployMachine {
             }
         }
         // The reason why a host did not take a stopped version stays.
-        let stays = |report: &OfferReport| report.number == round.offer.turn.number && report.stage == HostStage::Waits;
+        let stays =
+            |report: &OfferReport| report.number == round.offer.rollout.number && report.stage == HostStage::Waiting;
         self.reported = round.last.or(self.reported.take().filter(stays));
         vec![DeployAction::Report(self.reported.clone()), DeployAction::AwaitOffer(round.delay)]
     }
@@ -236,7 +241,7 @@ impl DeployMachine {
     fn consider(&mut self, candidate: Box<Candidate>, now: DeployMoment) -> Vec<DeployAction> {
         let is_due = self.wait_for(&candidate, now) == Some(Duration::ZERO);
         let is_current = |known: &PreparedVersion| match known.report.stage {
-            HostStage::Waits => now.elapsed < known.retry_at,
+            HostStage::Waiting => now.elapsed < known.retry_at,
             _ => !is_due || now.elapsed < known.planned_at + PLAN_AGE_MAX,
         };
         if self.prepared.get(&candidate.manifest.hash()).is_some_and(is_current) {
@@ -259,11 +264,11 @@ impl DeployMachine {
     /// Claims the permit for a version that is planned, if it is due.
     fn claim(&mut self, candidate: Box<Candidate>, now: DeployMoment) -> Vec<DeployAction> {
         let report = &self.prepared[&candidate.manifest.hash()].report;
-        if report.stage != HostStage::Has || self.wait_for(&candidate, now) != Some(Duration::ZERO) {
+        if report.stage != HostStage::Planned || self.wait_for(&candidate, now) != Some(Duration::ZERO) {
             return self.pass(*candidate, now);
         }
         let claim = Box::new((candidate.manifest.clone(), report.clone(), candidate.round.offer.clone()));
-        self.phase = Phase::Beginning(candidate);
+        self.phase = Phase::Starting(candidate);
         vec![DeployAction::Claim(claim)]
     }
 
@@ -271,7 +276,7 @@ impl DeployMachine {
     fn pass(&mut self, candidate: Candidate, now: DeployMoment) -> Vec<DeployAction> {
         let prepared = &self.prepared[&candidate.manifest.hash()];
         let delay = match prepared.report.stage {
-            HostStage::Waits => Some(prepared.retry_at.saturating_sub(now.elapsed)),
+            HostStage::Waiting => Some(prepared.retry_at.saturating_sub(now.elapsed)),
             _ => self.wait_for(&candidate, now).map(|wait| if wait.is_zero() { WAIT_DELAY / 3 } else { wait }),
         };
         let delay = candidate.round.delay.into_iter().chain(delay).min();
@@ -288,8 +293,8 @@ impl DeployMachine {
         let permit = candidate.round.offer.permit.as_ref();
         let is_later = permit.is_some_and(|permit| permit.number == manifest.number && permit.is_later);
         let baseline = VerificationBaseline { is_later, ..baseline };
-        self.phase = Phase::Beginning(candidate);
-        let make_room = match state.runs.as_ref().filter(|_| state.way_back.is_some()) {
+        self.phase = Phase::Starting(candidate);
+        let make_room = match state.runs.as_ref().filter(|_| state.rollback_targets.is_some()) {
             Some(runs) => DeployAction::ShelveRestorePoint(runs.hash()),
             None => DeployAction::DiscardRestorePoints,
         };
@@ -298,7 +303,7 @@ impl DeployMachine {
         [make_room, DeployAction::OpenRestorePoint]
             .into_iter()
             .chain(rescue)
-            .chain([begin, DeployAction::LoadTrial])
+            .chain([begin, DeployAction::LoadNewVersion])
             .collect()
     }
 }

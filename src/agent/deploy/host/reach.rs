@@ -186,13 +186,13 @@ pub async fn call_members(node: Option<&Node>, before: &VerificationBaseline) ->
 }
 
 /// Has the witnesses connect again.
-pub async fn probe(node: Option<&Node>, trial: &VersionVerification) -> ReachOutcome {
-    let before = &trial.baseline.witnesses;
+pub async fn probe(node: Option<&Node>, verification: &VersionVerification) -> ReachOutcome {
+    let before = &verification.baseline.witnesses;
     let ports = before.values().flat_map(|result| &result.ports).copied().collect();
-    let Some(now) = ask_again(node, &trial.baseline, ports).await else { return ReachOutcome::Silent };
+    let Some(now) = ask_again(node, &verification.baseline, ports).await else { return ReachOutcome::Silent };
     lost_port(before, &now).map_or(ReachOutcome::Reached, |(port, hosts)| {
         let why = format!("port {port} is no longer reachable from {hosts}");
-        ReachOutcome::Lost(if trial.manifest.policy.reach.contains(&port) { why } else { lockout_reason(&why) })
+        ReachOutcome::Lost(if verification.manifest.policy.reach.contains(&port) { why } else { lockout_reason(&why) })
     })
 }
 

@@ -180,7 +180,7 @@ impl RescuedService {
         let agent = self.host_dir.to_args();
         let deadline = tokio::time::Instant::now() + AGENT_WAIT;
         while tokio::time::Instant::now() < deadline {
-            if directory.state().is_ok_and(|state| state.trial.is_none()) {
+            if directory.state().is_ok_and(|state| state.verification.is_none()) {
                 return self.disarm().await;
             } else if connect_to_agent(&agent).and_then(|agent| agent.check_alive()).is_ok() {
                 return Ok(());
@@ -197,7 +197,7 @@ impl RescuedService {
         let stopped = systemctl(&["stop", "--", &self.unit]).await;
         let lock = LockedHostDir::acquire(&self.host_dir, None).map_err(|failure| stopped.err().unwrap_or(failure))?;
         let mut state = directory.state()?;
-        state.apply(&StateChange::TurnBack("the agent did not start".to_owned()), unix_ms());
+        state.apply(&StateChange::RollBack("the agent did not start".to_owned()), unix_ms());
         directory.state_file().save(&state)?;
         for remark in directory.restore(&state, &pauses).await {
             state.apply(&remark, unix_ms());

@@ -14,7 +14,7 @@ use super::login_groups::LoginGroups;
 use super::verification::VerificationRemainder;
 use crate::content_hash::ContentHash;
 use crate::deploy::messages::{ReachResult, VerificationPhase};
-use crate::deploy::records::{HostReport, HostStage, LoginState, OfferReport, Untried, VerificationNotes};
+use crate::deploy::records::{HostReport, HostStage, LoginState, OfferReport, Unverified, VerificationNotes};
 use crate::deploy::signed::manifest::{BundleId, DeployManifest, VersionRank, parse_program_version};
 use crate::deploy::signed::text::Signed;
 use crate::deploy::signed::trust::SiteTrust;
@@ -22,7 +22,7 @@ use crate::deploy::signed::trust::SiteTrust;
 /// Beyond this number of refused versions, all up to the oldest of them are refused.
 const REFUSED_MAX: usize = 64;
 /// A host can go back from this many versions in a row that are not done.
-const WAYS_BACK_MAX: usize = 8;
+const ROLLBACK_TARGETS_MAX: usize = 8;
 /// A version with which the agent has to start more often than this is not good.
 const VERIFICATION_STARTS_MAX: u32 = 3;
 
@@ -32,8 +32,8 @@ pub struct VerificationBaseline {
     /// The resources that were not well, and that the version leaves as they are.
     pub ignored: BTreeSet<String>,
     /// Those that had not been tried, and that the version leaves as they are.
-    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
-    pub untried: BTreeSet<String>,
+    #[serde(rename = "untried", default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub unverified: BTreeSet<String>,
     /// Those that lacked a file under a version that is done, and that the version leaves as they are.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub without_file: BTreeSet<String>,
@@ -76,12 +76,13 @@ pub struct VersionVerification {
     /// How often the agent has started since.
     pub starts: u32,
     /// Whether the host is going back.
-    pub returns: bool,
+    #[serde(rename = "returns")]
+    pub is_rolling_back: bool,
 }
 
 /// The version before the one that runs, while the way back is kept.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct WayBack {
+pub struct RollbackTargets {
     /// `None` for the host's own graph.
     pub runs: Option<Signed<DeployManifest>>,
     /// If that one is not done either: the versions before it, the newest last.
@@ -97,25 +98,25 @@ pub enum StateChange {
     /// The trial of a version begins, of which the host has reported this.
     Begin(Box<(Signed<DeployManifest>, OfferReport, VerificationBaseline)>),
     /// The version changes these resources, so their earlier failures are no excuse.
-    Count(BTreeSet<String>),
+    RemoveFromBaseline(BTreeSet<String>),
     /// The changes are made, and the soak runs.
-    Settle,
+    StartSoak,
     /// The trial has these notes now.
     Note(VerificationNotes),
     /// The version on trial is good.
-    Confirm(VerificationRemainder),
+    Pass(VerificationRemainder),
     /// What the host lacked has come and works. These resources are still untried.
-    EndLack(Untried),
+    InputsArrived(Unverified),
     /// The host begins to go back, for this reason.
-    TurnBack(String),
+    RollBack(String),
     /// The same, because this operator has said so.
-    TakeBack(String),
+    Abort(String),
     /// Adds to that reason.
-    Remark(String),
+    AppendReason(String),
     /// The host is back, and refuses the version unless it is done.
-    FinishReturn,
+    FinishRollback,
     /// The version that runs is done.
-    DropWayBack,
+    DropRollbackTargets,
     /// The host obeys no site any more.
     Forget,
 }
@@ -124,13 +125,13 @@ impl StateChange {
     /// Whether the next step needs it on disk. All others are made anyway: a full disk must not keep a host from
     /// going back.
     pub const fn must_be_saved(&self) -> bool {
-        matches!(self, Self::Begin(_) | Self::DropWayBack)
+        matches!(self, Self::Begin(_) | Self::DropRollbackTargets)
     }
 }
 
 /// What a host says about itself besides its memory.
 #[derive(Debug, Clone, Default)]
-pub struct HostStanding {
+pub struct HostAttributes {
     /// All its labels.
     pub labels: HostLabels,
     /// Those that it was given, and its identity.
@@ -147,17 +148,20 @@ pub struct HostDeployState {
     /// Its last good version.
     pub runs: Option<Signed<DeployManifest>>,
     /// The version that it tries.
-    pub trial: Option<VersionVerification>,
+    #[serde(rename = "trial")]
+    pub verification: Option<VersionVerification>,
     /// Kept until the version that runs is done, so that an operator can take it back.
-    pub way_back: Option<WayBack>,
+    #[serde(rename = "way_back")]
+    pub rollback_targets: Option<RollbackTargets>,
     /// Its report on the last version that it has tried.
-    pub tried: Option<OfferReport>,
+    #[serde(rename = "tried")]
+    pub last_applied: Option<OfferReport>,
     /// The versions from which it has gone back.
     refused: BTreeSet<VersionRank>,
     refused_up_to: Option<VersionRank>,
     /// Those of them that an operator has taken back. The store is not trusted, so no "done" brings them back.
-    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
-    taken_back: BTreeSet<VersionRank>,
+    #[serde(rename = "taken_back", default, skip_serializing_if = "BTreeSet::is_empty")]
+    aborted: BTreeSet<VersionRank>,
     /// How often the version that was refused last has failed again.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retries: Option<u32>,
@@ -184,7 +188,7 @@ impl HostDeployState {
 
     /// Whether a version is above all that the host has run, and is refused only because its trial has failed.
     pub fn has_failed(&self, manifest: &DeployManifest) -> bool {
-        self.refused.contains(&manifest.rank()) && !self.taken_back.contains(&manifest.rank())
+        self.refused.contains(&manifest.rank()) && !self.aborted.contains(&manifest.rank())
     }
 
     /// Whether the host has gone back from the version with this number.
@@ -200,7 +204,7 @@ impl HostDeployState {
     /// The completed version, if the host rolled it back, or runs an older one or none and is not verifying one.
     pub fn lacks(&self) -> Option<u64> {
         let runs = self.runs.as_ref().filter(|_| self.has_version()).map(|runs| runs.number);
-        self.done.filter(|done| self.refuses(*done) || (runs < Some(*done) && self.trial.is_none()))
+        self.done.filter(|done| self.refuses(*done) || (runs < Some(*done) && self.verification.is_none()))
     }
 
     /// The baseline of a trial that begins with these resources, without its witnesses.
@@ -216,9 +220,9 @@ impl HostDeployState {
             if it.is_wrong() && !it.has_lack() && (was_excused || !is_unproven) {
                 baseline.ignored.insert(it.name.clone());
             } else if !it.is_tried {
-                baseline.untried.insert(it.name.clone());
+                baseline.unverified.insert(it.name.clone());
             }
-            if it.reason == Some(Reason::HostFile) && (was_excused || self.way_back.is_none()) {
+            if it.reason == Some(Reason::HostFile) && (was_excused || self.rollback_targets.is_none()) {
                 baseline.without_file.insert(it.name.clone());
             }
         }
@@ -227,34 +231,38 @@ impl HostDeployState {
 
     /// Whether going back may count the commands of the earlier version as done. That must not hide a late failure.
     pub fn trusts_earlier_commands(&self) -> bool {
-        self.trial.as_ref().is_none_or(|trial| !trial.baseline.has_arrival)
+        self.verification.as_ref().is_none_or(|verification| !verification.baseline.has_arrival)
     }
 
     /// The version whose graph is to run: that on trial, or else the last good one.
     pub fn active(&self) -> Option<&Signed<DeployManifest>> {
-        self.trial.as_ref().filter(|trial| !trial.returns).map(|trial| &trial.manifest).or(self.runs.as_ref())
+        self.verification
+            .as_ref()
+            .filter(|verification| !verification.is_rolling_back)
+            .map(|verification| &verification.manifest)
+            .or(self.runs.as_ref())
     }
 
     /// How far the host is with the version that has this number and hash.
     pub fn phase(&self, (number, hash): (u64, ContentHash)) -> VerificationPhase {
-        let Some(tried) = self.tried.as_ref().filter(|tried| tried.number == number) else {
+        let Some(last_applied) = self.last_applied.as_ref().filter(|last_applied| last_applied.number == number) else {
             return VerificationPhase::Unsettled;
         };
-        let is_on_trial = self.trial.as_ref().is_some_and(|trial| trial.manifest.hash() == hash);
-        match (tried.stage, tried.notes.login.filter(|_| is_on_trial)) {
-            (HostStage::Takes, Some(LoginState::Expected)) => VerificationPhase::Unsettled,
-            (HostStage::Watched, Some(LoginState::Expected)) => VerificationPhase::Soaking,
-            (HostStage::Watched, Some(LoginState::Due)) => VerificationPhase::Soaked,
-            _ => VerificationPhase::Ended(tried.notes.login),
+        let is_verifying = self.verification.as_ref().is_some_and(|verification| verification.manifest.hash() == hash);
+        match (last_applied.stage, last_applied.notes.login.filter(|_| is_verifying)) {
+            (HostStage::Applying, Some(LoginState::Expected)) => VerificationPhase::Unsettled,
+            (HostStage::Verifying, Some(LoginState::Expected)) => VerificationPhase::Soaking,
+            (HostStage::Verifying, Some(LoginState::Due)) => VerificationPhase::Soaked,
+            _ => VerificationPhase::Ended(last_applied.notes.login),
         }
     }
 
     /// The files that must stay on disk.
     pub fn bundles(&self) -> impl Iterator<Item = BundleId> {
-        let earlier = self.way_back.iter().flat_map(|way| way.earlier.iter().chain([&way.runs]).flatten());
+        let earlier = self.rollback_targets.iter().flat_map(|way| way.earlier.iter().chain([&way.runs]).flatten());
         self.runs
             .iter()
-            .chain(self.trial.iter().map(|trial| &trial.manifest))
+            .chain(self.verification.iter().map(|verification| &verification.manifest))
             .chain(earlier)
             .map(|manifest| manifest.files)
     }
@@ -262,7 +270,7 @@ impl HostDeployState {
     /// Forgets what belongs to another site than this one. The version that runs stays until the new site has one.
     pub fn obey(&mut self, site: ContentHash) {
         if self.trust.as_ref().is_some_and(|trust| trust.site() != site) {
-            *self = Self { runs: self.runs.take(), trial: self.trial.take(), ..Self::default() };
+            *self = Self { runs: self.runs.take(), verification: self.verification.take(), ..Self::default() };
         }
     }
 
@@ -270,9 +278,10 @@ impl HostDeployState {
     pub fn apply(&mut self, change: &StateChange, now_ms: u64) {
         match change {
             StateChange::CountStart => {
-                self.trial.iter_mut().for_each(|trial| trial.starts += 1);
-                if self.trial.as_ref().is_some_and(|trial| trial.starts > VERIFICATION_STARTS_MAX) {
-                    self.turn_back(
+                self.verification.iter_mut().for_each(|verification| verification.starts += 1);
+                if self.verification.as_ref().is_some_and(|verification| verification.starts > VERIFICATION_STARTS_MAX)
+                {
+                    self.roll_back(
                         &format!("the agent started {} times during verification", VERIFICATION_STARTS_MAX + 1),
                         now_ms,
                     );
@@ -284,116 +293,126 @@ impl HostDeployState {
                     login: baseline.has_login.then_some(LoginState::Expected),
                     ..offer.notes.clone()
                 };
-                self.trial =
-                    Some(VersionVerification { manifest, began_ms: now_ms, baseline, starts: 0, returns: false });
-                self.tried = Some(OfferReport { stage: HostStage::Takes, notes, ..offer });
+                self.verification = Some(VersionVerification {
+                    manifest,
+                    began_ms: now_ms,
+                    baseline,
+                    starts: 0,
+                    is_rolling_back: false,
+                });
+                self.last_applied = Some(OfferReport { stage: HostStage::Applying, notes, ..offer });
             }
-            StateChange::Count(changed) => {
-                if let Some(VersionVerification { baseline, .. }) = &mut self.trial {
+            StateChange::RemoveFromBaseline(changed) => {
+                if let Some(VersionVerification { baseline, .. }) = &mut self.verification {
                     baseline.ignored.retain(|id| !changed.contains(id));
-                    baseline.untried.retain(|id| !changed.contains(id));
+                    baseline.unverified.retain(|id| !changed.contains(id));
                     baseline.without_file.retain(|id| !changed.contains(id));
                 }
             }
-            StateChange::Settle => self.set_stage(HostStage::Watched, ""),
-            StateChange::Note(notes) => self.tried.iter_mut().for_each(|offer| offer.notes.clone_from(notes)),
-            StateChange::Confirm(remainder) => self.confirm(remainder),
-            StateChange::EndLack(untried) => {
+            StateChange::StartSoak => self.set_stage(HostStage::Verifying, ""),
+            StateChange::Note(notes) => self.last_applied.iter_mut().for_each(|offer| offer.notes.clone_from(notes)),
+            StateChange::Pass(remainder) => self.pass_verification(remainder),
+            StateChange::InputsArrived(unverified) => {
                 self.lacking.clear();
-                let good = self.tried.iter_mut().filter(|offer| offer.stage == HostStage::Good);
-                good.for_each(|offer| offer.untried.clone_from(untried));
+                let good = self.last_applied.iter_mut().filter(|offer| offer.stage == HostStage::Verified);
+                good.for_each(|offer| offer.unverified.clone_from(unverified));
             }
-            StateChange::TakeBack(by) => {
-                self.turn_back(&format!("aborted by {by}"), now_ms);
-                self.taken_back.extend(self.trial.as_ref().map(|trial| trial.manifest.rank()));
+            StateChange::Abort(by) => {
+                self.roll_back(&format!("aborted by {by}"), now_ms);
+                self.aborted.extend(self.verification.as_ref().map(|verification| verification.manifest.rank()));
             }
-            StateChange::TurnBack(why) => self.turn_back(why, now_ms),
-            StateChange::Remark(text) => {
-                self.tried.iter_mut().for_each(|offer| offer.why += &format!("; {}", printable(text)));
+            StateChange::RollBack(why) => self.roll_back(why, now_ms),
+            StateChange::AppendReason(text) => {
+                self.last_applied.iter_mut().for_each(|offer| offer.why += &format!("; {}", printable(text)));
             }
-            StateChange::FinishReturn => self.finish_return(),
-            StateChange::DropWayBack => self.way_back = None,
+            StateChange::FinishRollback => self.finish_rollback(),
+            StateChange::DropRollbackTargets => self.rollback_targets = None,
             StateChange::Forget => *self = Self::default(),
         }
     }
 
-    fn confirm(&mut self, remainder: &VerificationRemainder) {
-        let Some(trial) = self.trial.take() else { return };
-        self.refused.retain(|rank| *rank > trial.manifest.rank());
-        let mut earlier = self.way_back.take().map_or_else(Vec::new, |way| [way.earlier, vec![way.runs]].concat());
-        earlier.drain(..earlier.len().saturating_sub(WAYS_BACK_MAX - 1));
-        self.way_back = Some(WayBack { runs: self.runs.replace(trial.manifest), earlier });
-        self.set_stage(HostStage::Good, "");
-        self.tried.iter_mut().for_each(|offer| offer.untried.clone_from(&remainder.untried));
+    fn pass_verification(&mut self, remainder: &VerificationRemainder) {
+        let Some(verification) = self.verification.take() else { return };
+        self.refused.retain(|rank| *rank > verification.manifest.rank());
+        let mut earlier =
+            self.rollback_targets.take().map_or_else(Vec::new, |way| [way.earlier, vec![way.runs]].concat());
+        earlier.drain(..earlier.len().saturating_sub(ROLLBACK_TARGETS_MAX - 1));
+        self.rollback_targets = Some(RollbackTargets { runs: self.runs.replace(verification.manifest), earlier });
+        self.set_stage(HostStage::Verified, "");
+        self.last_applied.iter_mut().for_each(|offer| offer.unverified.clone_from(&remainder.unverified));
         self.lacking.clone_from(&remainder.lacking);
-        self.last_baseline = Some(trial.baseline).filter(|it| !self.lacking.is_empty() || !it.without_file.is_empty());
+        self.last_baseline =
+            Some(verification.baseline).filter(|it| !self.lacking.is_empty() || !it.without_file.is_empty());
     }
 
     /// Begins to go back: from the version on trial, or else from the one that runs, if the way back is kept.
-    fn turn_back(&mut self, why: &str, now_ms: u64) {
-        if self.trial.is_none()
-            && let Some(WayBack { runs, mut earlier }) = self.way_back.take()
+    fn roll_back(&mut self, why: &str, now_ms: u64) {
+        if self.verification.is_none()
+            && let Some(RollbackTargets { runs, mut earlier }) = self.rollback_targets.take()
             && let Some(manifest) = std::mem::replace(&mut self.runs, runs)
         {
-            self.way_back = earlier.pop().map(|runs| WayBack { runs, earlier });
-            if self.way_back.is_none() {
+            self.rollback_targets = earlier.pop().map(|runs| RollbackTargets { runs, earlier });
+            if self.rollback_targets.is_none() {
                 (self.lacking, self.last_baseline) = Default::default();
             }
-            self.tried.iter_mut().for_each(|offer| offer.number = manifest.number);
-            self.trial = Some(VersionVerification {
+            self.last_applied.iter_mut().for_each(|offer| offer.number = manifest.number);
+            self.verification = Some(VersionVerification {
                 manifest,
                 began_ms: now_ms,
                 baseline: VerificationBaseline::default(),
                 starts: 0,
-                returns: false,
+                is_rolling_back: false,
             });
         }
-        if let Some(trial) = self.trial.as_mut().filter(|trial| !trial.returns) {
-            trial.returns = true;
-            let seconds = now_ms.saturating_sub(trial.began_ms) / 1000;
+        if let Some(verification) = self.verification.as_mut().filter(|verification| !verification.is_rolling_back) {
+            verification.is_rolling_back = true;
+            let seconds = now_ms.saturating_sub(verification.began_ms) / 1000;
             self.set_stage(
-                HostStage::Returns,
+                HostStage::RollingBack,
                 &if seconds == 0 { format!("immediately: {why}") } else { format!("after {seconds} s: {why}") },
             );
         }
     }
 
-    fn finish_return(&mut self) {
-        let is_repeated = self.trial.take().is_some_and(|trial| !self.refused.insert(trial.manifest.rank()));
+    fn finish_rollback(&mut self) {
+        let is_repeated =
+            self.verification.take().is_some_and(|verification| !self.refused.insert(verification.manifest.rank()));
         self.retries = is_repeated.then(|| self.retries.unwrap_or(0).saturating_add(1));
         if self.refused.len() > REFUSED_MAX {
             self.refused_up_to = self.refused.pop_first();
         }
-        self.taken_back.retain(|rank| self.refused.contains(rank));
-        self.tried.iter_mut().for_each(|offer| (offer.stage, offer.untried) = (HostStage::Back, Untried::default()));
+        self.aborted.retain(|rank| self.refused.contains(rank));
+        self.last_applied
+            .iter_mut()
+            .for_each(|offer| (offer.stage, offer.unverified) = (HostStage::RolledBack, Unverified::default()));
     }
 
     /// Sets the stage of the version that was tried last.
     fn set_stage(&mut self, stage: HostStage, why: &str) {
-        self.tried
+        self.last_applied
             .iter_mut()
             .for_each(|offer| (offer.stage, offer.why, offer.notes.awaits) = (stage, printable(why), None));
     }
 
     /// The report for a site, with what the host says about a version that it has not tried.
-    pub fn report(&self, site: ContentHash, offer: Option<OfferReport>, standing: HostStanding) -> HostReport {
+    pub fn report(&self, site: ContentHash, offer: Option<OfferReport>, attributes: HostAttributes) -> HostReport {
         // A forged version with the same number must not hide how the trial of the real one has ended.
-        let is_tried = |number| self.tried.as_ref().is_some_and(|tried| tried.number == number);
-        let offer = offer.filter(|offer| offer.stage != HostStage::Waits || !is_tried(offer.number));
+        let is_tried = |number| self.last_applied.as_ref().is_some_and(|last_applied| last_applied.number == number);
+        let offer = offer.filter(|offer| offer.stage != HostStage::Waiting || !is_tried(offer.number));
         let (runs, mut offer) =
-            (self.runs.as_ref().filter(|runs| runs.site == site), offer.or_else(|| self.tried.clone()));
+            (self.runs.as_ref().filter(|runs| runs.site == site), offer.or_else(|| self.last_applied.clone()));
         // The host keeps the version, because going back would not bring what it lacks either.
-        if let Some(good) = offer.as_mut().filter(|offer| offer.stage == HostStage::Good)
-            && let Some(why) = standing.lack.filter(|_| !mutant::is(Mutant::GoodWithoutSecret))
+        if let Some(good) = offer.as_mut().filter(|offer| offer.stage == HostStage::Verified)
+            && let Some(why) = attributes.lack.filter(|_| !mutant::is(Mutant::GoodWithoutSecret))
         {
-            (good.stage, good.why) = (HostStage::Waits, printable(&why));
+            (good.stage, good.why) = (HostStage::Waiting, printable(&why));
         }
         HostReport {
             runs: runs.map(|runs| (runs.number, runs.hash())),
             offer,
             keys: self.trust.as_ref().map_or(0, |trust| trust.list().version),
-            labels: standing.labels,
-            member: Some((standing.pinned.peer, standing.pinned.labels)),
+            labels: attributes.labels,
+            member: Some((attributes.pinned.peer, attributes.pinned.labels)),
             program: parse_program_version(env!("CARGO_PKG_VERSION")),
         }
     }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use mgmt_base::time::rough_duration;
 use mgmt_base::verdict::{Consumer, Grade, HealthFacts, ResourceFacts, verdict};
 
-use crate::deploy::records::Untried;
+use crate::deploy::records::Unverified;
 
 use ports::PortProbes;
 pub use ports::{RATE_LIMIT_WINDOW, ReachOutcome};
@@ -43,7 +43,7 @@ pub struct ResourceHealth {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct VerificationRemainder {
     /// The host is good without these.
-    pub untried: Untried,
+    pub unverified: Unverified,
     /// It is not good until these have their secrets and files, and all has settled with them.
     pub lacking: BTreeSet<String>,
 }
@@ -51,7 +51,7 @@ pub struct VerificationRemainder {
 impl ResourceHealth {
     /// `None` while a pause keeps the version from being applied.
     pub fn judge(facts: &HealthFacts, has_changed: bool) -> Option<Self> {
-        let verdict = verdict(facts, Consumer::Trial);
+        let verdict = verdict(facts, Consumer::Verification);
         let names = |grade| verdict.resources_with(grade).map(|resource| &resource.name);
         let failed = verdict.resources_with(Grade::Critical).map(|it| (it.name.clone(), it.description().to_owned()));
         let describe = |it: &ResourceFacts| {
@@ -63,7 +63,7 @@ impl ResourceHealth {
             unsettled: verdict.resources_with(Grade::Waits).next().map(describe),
             has_changed,
             remainder: VerificationRemainder {
-                untried: names(Grade::Untried).collect(),
+                unverified: names(Grade::Unverified).collect(),
                 lacking: names(Grade::Unmet).cloned().collect(),
             },
         })
@@ -84,9 +84,9 @@ pub enum VerificationStep {
     /// Ask other hosts to connect.
     ProbeReach,
     /// The version is good.
-    Good,
+    Pass,
     /// The host goes back, for this reason.
-    GoBack(String),
+    RollBack(String),
 }
 
 #[derive(Debug, Default)]
@@ -191,12 +191,12 @@ impl Verification {
         let milestone = if has_soaked { soak_end } else { self.settled_since };
         let (problem, has_ports) = (self.problem(), soak_end.is_some_and(|end| self.ports.pass(end)));
         match self.verdict.clone().or_else(|| self.failed_test(now)) {
-            Some(why) => VerificationStep::GoBack(why),
+            Some(why) => VerificationStep::RollBack(why),
             None if retries => VerificationStep::Retry,
             None if now > self.limit => {
                 let cause = problem.or(health.unsettled.as_ref());
                 let limit = rough_duration(self.limit.as_secs() * 1000);
-                VerificationStep::GoBack(format!(
+                VerificationStep::RollBack(format!(
                     "the host did not become healthy within {limit}{}",
                     cause.map_or(String::new(), |cause| format!(": {cause}"))
                 ))
@@ -209,7 +209,7 @@ impl Verification {
             }
             None if self.checks.is_due(milestone, now) => VerificationStep::RunChecks,
             None if self.ports.is_due(soak_end, now) && self.silence.failing.is_none() => VerificationStep::ProbeReach,
-            None if has_soaked && is_right && has_ports && problem.is_none() => VerificationStep::Good,
+            None if has_soaked && is_right && has_ports && problem.is_none() => VerificationStep::Pass,
             None => VerificationStep::Wait,
         }
     }

@@ -71,13 +71,13 @@ pub fn report_batch(records: SiteRecords<'_>, reports: &[(PeerId, DeployReport)]
 /// The batch for a decision.
 pub(super) fn step_batch(records: SiteRecords<'_>, step: &RolloutStep) -> DeployBatch {
     let permits = step.permits.iter().filter_map(|(host, it)| Some((HostName::parse(host).ok()?, encode_record(it))));
-    let turn = (step.turn != records.turn()).then(|| encode_record(&step.turn).into());
-    DeployBatch { turn, permits: edits(records, "go", permits), ..empty_batch(records) }
+    let rollout = (step.rollout != records.rollout()).then(|| encode_record(&step.rollout).into());
+    DeployBatch { rollout, permits: edits(records, "go", permits), ..empty_batch(records) }
 }
 
 fn empty_batch(records: SiteRecords<'_>) -> DeployBatch {
     let (site, read_at) = (records.site.to_string().into(), records.keyspace.revision());
-    DeployBatch { site, read_at, turn: None, reports: Vec::new(), permits: Vec::new() }
+    DeployBatch { site, read_at, rollout: None, reports: Vec::new(), permits: Vec::new() }
 }
 
 /// The edits that give the records of a kind these values, with the hosts that share each.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::deploy::records::{DeployTurn, HostPermit, HostStage, LoginTerms, TurnState};
+use crate::deploy::records::{HostPermit, HostStage, LoginTerms, Rollout, RolloutState};
 use crate::deploy::signed::manifest::DeployManifest;
 
 use super::rollout::{RolloutHost, decide_rollout};
@@ -48,18 +48,19 @@ pub fn estimate_rollout(
         let has_changes = host.report.offer.as_ref().is_some_and(|offer| offer.changes > 0);
         if has_changes { start.after_soak(manifest.soak_of(&host.name, permit.is_later), manifest) } else { start }
     };
-    let mut turn = DeployTurn { number: manifest.number, state: TurnState::Open, logins, ..DeployTurn::default() };
+    let mut rollout =
+        Rollout { number: manifest.number, state: RolloutState::InProgress, logins, ..Rollout::default() };
     let mut now = RolloutTime::default();
     // The indices of the active hosts, by the time at which they pass verification.
     let mut active = BTreeMap::<RolloutTime, Vec<usize>>::new();
     loop {
-        let mut step = decide_rollout(manifest, &turn, &hosts, Duration::ZERO);
-        turn = step.turn;
+        let mut step = decide_rollout(manifest, &rollout, &hosts, Duration::ZERO);
+        rollout = step.rollout;
         if step.permits.is_empty() {
             let Some((end, finished)) = active.pop_first() else { return now };
             now = end;
             for index in finished {
-                hosts[index].report.offer.iter_mut().for_each(|offer| offer.stage = HostStage::Good);
+                hosts[index].report.offer.iter_mut().for_each(|offer| offer.stage = HostStage::Verified);
             }
         }
         for (index, host) in hosts.iter_mut().enumerate() {

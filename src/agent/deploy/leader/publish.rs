@@ -19,7 +19,7 @@ use crate::content_hash::ContentHash;
 use crate::deploy::messages::Publication;
 use crate::deploy::peers::STORE_TIMEOUT;
 use crate::deploy::records::{
-    DeployTurn, LoginTerms, SiteRecords, TurnState, all_sites, follow_key_lists, put_record, site_key,
+    LoginTerms, Rollout, RolloutState, SiteRecords, all_sites, follow_key_lists, put_record, site_key,
 };
 use crate::deploy::signed::command::{DeployDecision, OperatorAction, OperatorCommand};
 use crate::deploy::signed::keys::KeyList;
@@ -120,10 +120,10 @@ fn keys_transaction(
     let mut txn = Txn { compare: vec![records.unchanged(&name), records.unchanged("turn")], ..Txn::default() };
     txn.then.push(put_record(records.site, &name, list));
     // Hosts that know the new list refuse its manifest.
-    if records.turn().state.is_under_way() {
-        let turn =
-            DeployTurn { state: TurnState::Stopped, why: "the signing keys changed".to_owned(), ..records.turn() };
-        txn.then.push(put_record(records.site, "turn", &turn));
+    if records.rollout().state.is_under_way() {
+        let rollout =
+            Rollout { state: RolloutState::Stopped, why: "the signing keys changed".to_owned(), ..records.rollout() };
+        txn.then.push(put_record(records.site, "turn", &rollout));
     }
     Ok(Some(txn))
 }
@@ -135,32 +135,39 @@ fn version_transaction(
     instead: bool,
     logins: LoginTerms,
 ) -> Result<Option<Txn>, Failure> {
-    let (turn, manifests) = (records.turn(), records.manifests());
+    let (rollout, manifests) = (records.rollout(), records.manifests());
     if manifests.get(&manifest.number).is_some_and(|stored| stored.hash() == manifest.hash()) {
         return Ok(None);
     }
     trust
         .check_manifest(manifest, unix_ms())
         .map_err(|why| not_allowed(format!("version {} was rejected: {why}", manifest.number)))?;
-    let is_newer = manifests.get(&turn.number).is_none_or(|last| last.rank() < manifest.rank());
-    if manifest.previous != turn.number || !is_newer || (turn.state.is_under_way() && !instead) {
-        return Err(Failure::new(Exit::TryAgain, format!("another deploy (version {}) started first", turn.number)));
+    let is_newer = manifests.get(&rollout.number).is_none_or(|last| last.rank() < manifest.rank());
+    if manifest.previous != rollout.number || !is_newer || (rollout.state.is_under_way() && !instead) {
+        return Err(Failure::new(Exit::TryAgain, format!("another deploy (version {}) started first", rollout.number)));
     }
     let mut by_age: Vec<_> = manifests.values().map(|manifest| manifest.rank()).collect();
     by_age.sort_unstable();
     let surplus: BTreeSet<_> = by_age.iter().rev().skip(MANIFESTS_KEPT - 1).map(|rank| rank.number).collect();
-    let surplus = surplus.into_iter().filter(|number| Some(*number) != turn.done).take(MANIFESTS_KEPT);
+    let surplus = surplus.into_iter().filter(|number| Some(*number) != rollout.done).take(MANIFESTS_KEPT);
     let mut then: Vec<_> =
         surplus.map(|number| TxnOp::Delete { key: site_key(records.site, &format!("m/{number}")) }).collect();
-    let done = turn.done.filter(|done| *done != manifest.number);
-    let mut earlier = turn.earlier.clone();
-    earlier.extend(done.map(|done| (done, TurnState::Done)).into_iter().chain([(turn.number, turn.state)]));
+    let done = rollout.done.filter(|done| *done != manifest.number);
+    let mut earlier = rollout.earlier.clone();
+    earlier.extend(done.map(|done| (done, RolloutState::Done)).into_iter().chain([(rollout.number, rollout.state)]));
     earlier.retain(|number, _| manifests.contains_key(number) && *number != manifest.number);
     then.push(put_record(records.site, &format!("m/{}", manifest.number), manifest));
     then.push(put_record(
         records.site,
         "turn",
-        &DeployTurn { number: manifest.number, state: TurnState::Open, done, earlier, logins, ..DeployTurn::default() },
+        &Rollout {
+            number: manifest.number,
+            state: RolloutState::InProgress,
+            done,
+            earlier,
+            logins,
+            ..Rollout::default()
+        },
     ));
     Ok(Some(Txn {
         compare: vec![records.unchanged("turn"), records.unchanged(&format!("keys/{}", manifest.keys + 1))],
@@ -175,11 +182,11 @@ fn decision_transaction(
     command: &Signed<OperatorCommand>,
     presence: &HostPresence,
 ) -> Result<Option<Txn>, Failure> {
-    let (by, turn) = (trust.check_command(command, unix_ms()).map_err(not_allowed)?, records.turn());
-    let manifest = records.get::<Signed<DeployManifest>>(&format!("m/{}", turn.number));
+    let (by, rollout) = (trust.check_command(command, unix_ms()).map_err(not_allowed)?, records.rollout());
+    let manifest = records.get::<Signed<DeployManifest>>(&format!("m/{}", rollout.number));
     let (manifest, decision) = match (manifest, &command.action) {
         (Some(stored), OperatorAction::Decide { manifest, decisions, decision })
-            if stored.hash() == *manifest && turn.decisions == *decisions =>
+            if stored.hash() == *manifest && rollout.decisions == *decisions =>
         {
             (stored, *decision)
         }
@@ -192,13 +199,13 @@ fn decision_transaction(
     };
     if decision == DeployDecision::Continue {
         trust.check_manifest(&manifest, unix_ms()).map_err(|why| {
-            not_allowed(format!("cannot continue deploying version {}: {why}. Deploy it again", turn.number))
+            not_allowed(format!("cannot continue deploying version {}: {why}. Deploy it again", rollout.number))
         })?;
     }
-    let hosts = presence.hosts(&records.hosts(), turn.number, Duration::ZERO, |_| Duration::ZERO);
+    let hosts = presence.hosts(&records.hosts(), rollout.number, Duration::ZERO, |_| Duration::ZERO);
     let mut step =
-        apply_decision(&manifest, &turn, &hosts, decision, &by).map_err(|why| Failure::new(Exit::Failed, why))?;
-    step.turn.back = (decision == DeployDecision::Back).then(|| command.clone().into());
+        apply_decision(&manifest, &rollout, &hosts, decision, &by).map_err(|why| Failure::new(Exit::Failed, why))?;
+    step.rollout.abort = (decision == DeployDecision::RollBack).then(|| command.clone().into());
     Ok(Some(step_transaction(records, &step)))
 }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use mgmt_base::time::rough_duration;
 
-use crate::deploy::records::{DeployTurn, DeployWave, HostPermit, HostReport, HostStage, LoginState, TurnState};
+use crate::deploy::records::{DeployWave, HostPermit, HostReport, HostStage, LoginState, Rollout, RolloutState};
 use crate::deploy::signed::command::DeployDecision;
 use crate::deploy::signed::manifest::DeployManifest;
 
@@ -39,7 +39,7 @@ pub struct RolloutHost {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RolloutStep {
     /// The deploy afterwards.
-    pub turn: DeployTurn,
+    pub rollout: Rollout,
     /// The permits that are new or closed.
     pub permits: BTreeMap<String, HostPermit>,
 }
@@ -50,7 +50,7 @@ enum HostProgress {
     Pending,
     Ready,
     Active,
-    Good,
+    Verified,
     Failed(String),
     /// It takes the version when that is done.
     Late(String),
@@ -63,17 +63,17 @@ impl RolloutHost {
 
     fn group(&self, number: u64) -> Option<&str> {
         let reported =
-            self.report.offer_of(number).filter(|offer| offer.stage != HostStage::Waits).map(|offer| &offer.group);
+            self.report.offer_of(number).filter(|offer| offer.stage != HostStage::Waiting).map(|offer| &offer.group);
         self.permit.as_ref().map(|(permit, _)| &permit.group).or(reported).map(String::as_str)
     }
 
-    fn progress(&self, manifest: &DeployManifest, turn_age: Duration) -> HostProgress {
+    fn progress(&self, manifest: &DeployManifest, rollout_age: Duration) -> HostProgress {
         let (name, offer, policy) = (&self.name, self.report.offer_of(manifest.number), &manifest.policy);
         let (stage, why) = (offer.map(|offer| offer.stage), offer.map_or("", |offer| &offer.why));
         let age = match &self.permit {
-            Some(_) if stage == Some(HostStage::Good) => return HostProgress::Good,
+            Some(_) if stage == Some(HostStage::Verified) => return HostProgress::Verified,
             Some((permit, age)) if permit.is_open => Some(*age),
-            Some(_) if stage == Some(HostStage::Waits) => {
+            Some(_) if stage == Some(HostStage::Waiting) => {
                 return HostProgress::Late(format!("{name} is waiting: {why}"));
             }
             Some(_) => return HostProgress::Late(format!("{name} was skipped")),
@@ -81,35 +81,35 @@ impl RolloutHost {
         };
         let is_overdue = age.is_some_and(|age| age > policy.limit() + policy.soak() + LOST_AFTER);
         match (stage, age) {
-            (Some(HostStage::Returns | HostStage::Back), Some(_)) => {
+            (Some(HostStage::RollingBack | HostStage::RolledBack), Some(_)) => {
                 let version = self
                     .report
                     .runs
                     .map_or_else(|| "its local graph".to_owned(), |(number, _)| format!("version {number}"));
                 HostProgress::Failed(format!("{name} rolled back to {version} {why}"))
             }
-            (Some(HostStage::Takes | HostStage::Watched), Some(_)) if self.silent >= LOST_AFTER => {
+            (Some(HostStage::Applying | HostStage::Verifying), Some(_)) if self.silent >= LOST_AFTER => {
                 HostProgress::Failed(format!(
                     "{name} started applying the version, and has not responded for {}",
                     rough_duration(self.silent.as_secs() * 1000)
                 ))
             }
-            (Some(HostStage::Takes | HostStage::Watched), Some(_)) if is_overdue => {
+            (Some(HostStage::Applying | HostStage::Verifying), Some(_)) if is_overdue => {
                 HostProgress::Failed(format!("{name} did not become healthy within the time limit"))
             }
-            (Some(HostStage::Takes | HostStage::Watched), Some(_)) => HostProgress::Active,
-            (Some(HostStage::Waits), _) => HostProgress::Late(format!("{name} is waiting: {why}")),
+            (Some(HostStage::Applying | HostStage::Verifying), Some(_)) => HostProgress::Active,
+            (Some(HostStage::Waiting), _) => HostProgress::Late(format!("{name} is waiting: {why}")),
             _ if self.silent >= OFF_AFTER => HostProgress::Late(format!("{name} is offline")),
             (_, Some(_)) if is_overdue => HostProgress::Late(format!("{name} has not started")),
             (_, Some(_)) => HostProgress::Active,
-            (Some(HostStage::Has), None) => HostProgress::Ready,
-            (None, None) if turn_age < REPORT_WAIT => HostProgress::Pending,
+            (Some(HostStage::Planned), None) => HostProgress::Ready,
+            (None, None) if rollout_age < REPORT_WAIT => HostProgress::Pending,
             (_, None) => HostProgress::Late(format!("{name} has not reported that it is ready")),
         }
     }
 }
 
-struct Rollout<'r> {
+struct RolloutPlanner<'r> {
     manifest: &'r DeployManifest,
     hosts: Vec<(&'r RolloutHost, HostProgress)>,
     /// The groups in which a host passed verification.
@@ -117,22 +117,22 @@ struct Rollout<'r> {
     step: RolloutStep,
 }
 
-/// Decides the next step of a deploy that is under way. `turn_age` is how long this leader has known it so.
+/// Decides the next step of a deploy that is under way. `rollout_age` is how long this leader has known it so.
 pub fn decide_rollout(
     manifest: &DeployManifest,
-    turn: &DeployTurn,
+    rollout: &Rollout,
     hosts: &[RolloutHost],
-    turn_age: Duration,
+    rollout_age: Duration,
 ) -> RolloutStep {
-    let mut rollout = Rollout::new(manifest, turn, hosts, turn_age);
-    (rollout.step.turn.state, rollout.step.turn.why) = rollout.advance();
-    let turn = &mut rollout.step.turn;
-    match turn.state {
-        TurnState::Halted if turn_age > manifest.policy.limit() => turn.state = TurnState::Stopped,
-        TurnState::Done => turn.done = Some(turn.number),
-        TurnState::Open | TurnState::Halted | TurnState::Stopped => {}
+    let mut planner = RolloutPlanner::new(manifest, rollout, hosts, rollout_age);
+    (planner.step.rollout.state, planner.step.rollout.why) = planner.advance();
+    let rollout = &mut planner.step.rollout;
+    match rollout.state {
+        RolloutState::Halted if rollout_age > manifest.policy.limit() => rollout.state = RolloutState::Stopped,
+        RolloutState::Done => rollout.done = Some(rollout.number),
+        RolloutState::InProgress | RolloutState::Halted | RolloutState::Stopped => {}
     }
-    rollout.step
+    planner.step
 }
 
 /// Applies the decision of a person.
@@ -141,52 +141,58 @@ pub fn decide_rollout(
 /// The decision does not fit the state of the deploy.
 pub fn apply_decision(
     manifest: &DeployManifest,
-    turn: &DeployTurn,
+    rollout: &Rollout,
     hosts: &[RolloutHost],
     decision: DeployDecision,
     by: &str,
 ) -> Result<RolloutStep, String> {
-    let (mut rollout, number) = (Rollout::new(manifest, turn, hosts, Duration::ZERO), turn.number);
-    let (state, why) = match (decision, turn.state) {
-        (_, TurnState::Done) => {
+    let (mut planner, number) = (RolloutPlanner::new(manifest, rollout, hosts, Duration::ZERO), rollout.number);
+    let (state, why) = match (decision, rollout.state) {
+        (_, RolloutState::Done) => {
             return Err(format!(
                 "the deploy of version {number} is already complete. To redeploy an earlier version, run `mgmt \
                  deploy rollback NUMBER`"
             ));
         }
-        _ if turn.back.is_some() => return Err(format!("version {number} was rolled back: deploy a new version")),
-        (DeployDecision::Stop, TurnState::Stopped) => {
-            return Err(format!("the deploy of version {number} is already stopped: {}", turn.why));
+        _ if rollout.abort.is_some() => return Err(format!("version {number} was rolled back: deploy a new version")),
+        (DeployDecision::Stop, RolloutState::Stopped) => {
+            return Err(format!("the deploy of version {number} is already stopped: {}", rollout.why));
         }
-        (DeployDecision::Continue, TurnState::Open) => {
+        (DeployDecision::Continue, RolloutState::InProgress) => {
             return Err(format!("the deploy of version {number} is already in progress"));
         }
-        (DeployDecision::Stop, _) => (TurnState::Stopped, format!("requested by {by}")),
-        (DeployDecision::Back, _) => (TurnState::Stopped, format!("aborted by {by}")),
+        (DeployDecision::Stop, _) => (RolloutState::Stopped, format!("requested by {by}")),
+        (DeployDecision::RollBack, _) => (RolloutState::Stopped, format!("aborted by {by}")),
         (DeployDecision::Continue, _) => {
-            rollout.close_permits(|progress| matches!(progress, HostProgress::Failed(_) | HostProgress::Late(_)));
+            planner.close_permits(|progress| matches!(progress, HostProgress::Failed(_) | HostProgress::Late(_)));
             let is_unavailable =
                 |(_, progress): &(_, HostProgress)| matches!(progress, HostProgress::Failed(_) | HostProgress::Late(_));
-            if turn.wave == DeployWave::First && rollout.first().is_none_or(is_unavailable) {
-                rollout.step.turn.wave = DeployWave::Tenth;
+            if rollout.wave == DeployWave::Canary && planner.canary().is_none_or(is_unavailable) {
+                planner.step.rollout.wave = DeployWave::Tenth;
             }
-            (TurnState::Open, String::new())
+            (RolloutState::InProgress, String::new())
         }
     };
-    rollout.step.turn = DeployTurn { state, why, decisions: turn.decisions.saturating_add(1), ..rollout.step.turn };
-    Ok(rollout.step)
+    planner.step.rollout =
+        Rollout { state, why, decisions: rollout.decisions.saturating_add(1), ..planner.step.rollout };
+    Ok(planner.step)
 }
 
-impl<'r> Rollout<'r> {
-    fn new(manifest: &'r DeployManifest, turn: &DeployTurn, hosts: &'r [RolloutHost], turn_age: Duration) -> Self {
-        let hosts: Vec<_> = hosts.iter().map(|host| (host, host.progress(manifest, turn_age))).collect();
-        let good = hosts.iter().filter(|(_, progress)| *progress == HostProgress::Good);
+impl<'r> RolloutPlanner<'r> {
+    fn new(manifest: &'r DeployManifest, rollout: &Rollout, hosts: &'r [RolloutHost], rollout_age: Duration) -> Self {
+        let hosts: Vec<_> = hosts.iter().map(|host| (host, host.progress(manifest, rollout_age))).collect();
+        let good = hosts.iter().filter(|(_, progress)| *progress == HostProgress::Verified);
         let verified_groups = good.filter_map(|&(host, _)| host.group(manifest.number)).collect();
-        Self { manifest, hosts, verified_groups, step: RolloutStep { turn: turn.clone(), permits: BTreeMap::new() } }
+        Self {
+            manifest,
+            hosts,
+            verified_groups,
+            step: RolloutStep { rollout: rollout.clone(), permits: BTreeMap::new() },
+        }
     }
 
-    fn first(&self) -> Option<&(&'r RolloutHost, HostProgress)> {
-        self.hosts.iter().find(|(host, _)| self.manifest.first.as_ref() == Some(&host.name))
+    fn canary(&self) -> Option<&(&'r RolloutHost, HostProgress)> {
+        self.hosts.iter().find(|(host, _)| self.manifest.canary.as_ref() == Some(&host.name))
     }
 
     fn count(&self, progress: &HostProgress) -> usize {
@@ -204,7 +210,7 @@ impl<'r> Rollout<'r> {
         );
     }
 
-    fn advance(&mut self) -> (TurnState, String) {
+    fn advance(&mut self) -> (RolloutState, String) {
         let failures: Vec<_> = self
             .hosts
             .iter()
@@ -212,72 +218,72 @@ impl<'r> Rollout<'r> {
             .collect();
         if failures.len() > self.manifest.policy.failures {
             let more = (failures.len() > 1).then(|| format!(" ({} hosts failed)", failures.len()));
-            return (TurnState::Stopped, format!("{}{}", failures[0], more.unwrap_or_default()));
+            return (RolloutState::Stopped, format!("{}{}", failures[0], more.unwrap_or_default()));
         }
         // No login is tested on the rest of its group, which would keep the version.
         for (host, progress) in &self.hosts {
             let login = host.report.offer_of(self.manifest.number).and_then(|offer| offer.notes.login);
             if let (HostProgress::Failed(why), Some(LoginState::Lost)) = (progress, login) {
-                return (TurnState::Stopped, why.clone());
+                return (RolloutState::Stopped, why.clone());
             }
         }
         // A host that could not begin must not begin later, when its place is given to another one.
         self.close_permits(|progress| matches!(progress, HostProgress::Late(_)));
         if !self.step.permits.is_empty() {
-            return (TurnState::Open, String::new());
+            return (RolloutState::InProgress, String::new());
         }
-        if self.step.turn.wave == DeployWave::First {
-            match self.first().cloned() {
+        if self.step.rollout.wave == DeployWave::Canary {
+            match self.canary().cloned() {
                 Some((host, HostProgress::Ready)) => self.grant(host),
                 Some((_, HostProgress::Pending | HostProgress::Active)) => {}
-                Some((host, HostProgress::Late(why))) if host.permit.is_none() => return (TurnState::Halted, why),
+                Some((host, HostProgress::Late(why))) if host.permit.is_none() => return (RolloutState::Halted, why),
                 Some((host, HostProgress::Late(why))) => {
                     let own = host.report.offer_of(self.manifest.number).filter(|offer| !offer.why.is_empty());
                     let has_taken = host.runs(self.manifest.number);
                     let state = if has_taken { "applied the version, but is waiting" } else { "did not start" };
                     return (
-                        TurnState::Stopped,
+                        RolloutState::Stopped,
                         own.map_or(why, |offer| format!("{} {state}: {}", host.name, offer.why)),
                     );
                 }
-                Some((_, HostProgress::Good | HostProgress::Failed(_))) | None => {
-                    self.step.turn.wave = DeployWave::Tenth
+                Some((_, HostProgress::Verified | HostProgress::Failed(_))) | None => {
+                    self.step.rollout.wave = DeployWave::Tenth
                 }
             }
         }
-        while self.step.turn.wave != DeployWave::First {
+        while self.step.rollout.wave != DeployWave::Canary {
             self.grant_wave();
             if !self.step.permits.is_empty()
                 || self.count(&HostProgress::Active) + self.count(&HostProgress::Pending) > 0
             {
                 break;
-            } else if self.step.turn.wave == DeployWave::Rest {
+            } else if self.step.rollout.wave == DeployWave::Rest {
                 return self.conclusion();
             }
-            self.step.turn.wave = DeployWave::Rest;
+            self.step.rollout.wave = DeployWave::Rest;
         }
-        (TurnState::Open, String::new())
+        (RolloutState::InProgress, String::new())
     }
 
     /// A version that no host has proven is not done.
-    fn conclusion(&self) -> (TurnState, String) {
+    fn conclusion(&self) -> (RolloutState, String) {
         let obstacle = self.hosts.iter().find_map(|(_, progress)| match progress {
             HostProgress::Late(why) | HostProgress::Failed(why) => Some(why),
             _ => None,
         });
-        match obstacle.filter(|_| self.count(&HostProgress::Good) == 0) {
+        match obstacle.filter(|_| self.count(&HostProgress::Verified) == 0) {
             Some(why) => {
                 let may_come = self.hosts.iter().any(|(host, _)| host.permit.is_none());
                 let is_taken = self.hosts.iter().any(|(host, _)| host.runs(self.manifest.number));
                 let what = if is_taken { "is healthy with the version" } else { "can apply the version" };
-                (if may_come { TurnState::Halted } else { TurnState::Stopped }, format!("no host {what}: {why}"))
+                (if may_come { RolloutState::Halted } else { RolloutState::Stopped }, format!("no host {what}: {why}"))
             }
-            None => (TurnState::Done, String::new()),
+            None => (RolloutState::Done, String::new()),
         }
     }
 
     fn grant(&mut self, host: &RolloutHost) {
-        let (number, wave) = (self.manifest.number, self.step.turn.wave);
+        let (number, wave) = (self.manifest.number, self.step.rollout.wave);
         let group = host.group(number).unwrap_or_default().to_owned();
         let is_later = self.manifest.policy.later_soak_ms.is_some() && self.verified_groups.contains(group.as_str());
         self.step.permits.insert(host.name.clone(), HostPermit { number, wave, group, is_open: true, is_later });
@@ -291,7 +297,7 @@ impl<'r> Rollout<'r> {
 
     /// The hosts that are ready, and do not wait for the operator's login on another host of their group.
     fn ready_hosts(&self) -> Vec<&'r RolloutHost> {
-        let logins = &self.step.turn.logins.hosts;
+        let logins = &self.step.rollout.logins.hosts;
         let unfinished = self.hosts.iter().filter(|(_, progress)| {
             matches!(progress, HostProgress::Pending | HostProgress::Ready | HostProgress::Active)
         });
@@ -309,7 +315,7 @@ impl<'r> Rollout<'r> {
 
     /// Never more than a quarter of a group at once, nor of all hosts, nor two masters.
     fn grant_wave(&mut self) {
-        let (number, is_tenth) = (self.manifest.number, self.step.turn.wave == DeployWave::Tenth);
+        let (number, is_tenth) = (self.manifest.number, self.step.rollout.wave == DeployWave::Tenth);
         let (mut sizes, mut active) = (BTreeMap::<_, usize>::new(), BTreeMap::<_, usize>::new());
         let (mut tried_groups, mut has_master, mut in_tenth) = (BTreeSet::new(), false, 0);
         for (host, progress) in &self.hosts {
@@ -318,13 +324,13 @@ impl<'r> Rollout<'r> {
             *sizes.entry(group).or_default() += 1;
             *active.entry(group).or_default() += usize::from(is_active);
             has_master |= is_active && host.is_master;
-            if is_active || *progress == HostProgress::Good {
+            if is_active || *progress == HostProgress::Verified {
                 tried_groups.insert(group);
                 in_tenth +=
                     usize::from(host.permit.as_ref().is_some_and(|(permit, _)| permit.wave == DeployWave::Tenth));
             }
         }
-        let at_once = if self.count(&HostProgress::Good) == 0 { 1 } else { (self.hosts.len() / 4).max(1) };
+        let at_once = if self.count(&HostProgress::Verified) == 0 { 1 } else { (self.hosts.len() / 4).max(1) };
         let mut room = at_once.saturating_sub(self.count(&HostProgress::Active)).min(PERMITS_MAX);
         let mut ready = self.ready_hosts();
         // Masters go early in the last wave: they go one at a time, beside the others.

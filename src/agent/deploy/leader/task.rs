@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::content_hash::ContentHash;
 use crate::deploy::peers::{STORE_TIMEOUT, changed_below};
-use crate::deploy::records::{DeployTurn, SiteRecords, StoredHost, TurnState, all_sites, put_record};
+use crate::deploy::records::{Rollout, RolloutState, SiteRecords, StoredHost, all_sites, put_record};
 use crate::deploy::signed::keys::KeyList;
 use crate::deploy::signed::manifest::DeployManifest;
 use crate::deploy::signed::text::Signed;
@@ -81,7 +81,7 @@ impl HostPresence {
 pub(super) fn step_transaction(records: SiteRecords<'_>, step: &RolloutStep) -> Txn {
     let mut txn = Txn { compare: vec![records.unchanged("step"), records.unchanged("turn")], ..Txn::default() };
     txn.then.push(put_record(records.site, "step", &()));
-    txn.then.extend((step.turn != records.turn()).then(|| put_record(records.site, "turn", &step.turn)));
+    txn.then.extend((step.rollout != records.rollout()).then(|| put_record(records.site, "turn", &step.rollout)));
     for (host, permit) in &step.permits {
         txn.compare.push(records.unchanged(&format!("h/{host}")));
         txn.then.push(put_record(records.site, &format!("go/{host}"), permit));
@@ -132,11 +132,14 @@ pub async fn lead_deploys(node: &Node) {
         }
         let (revision, start) = (node.store.revision(), Instant::now());
         let turns: Vec<_> = node.store.read(|keyspace| {
-            let turns = all_sites(keyspace).into_iter().map(|site| (site, SiteRecords { keyspace, site }.turn()));
-            turns.filter(|(_, turn)| turn.state.is_under_way()).collect()
+            let turns = all_sites(keyspace).into_iter().map(|site| (site, SiteRecords { keyspace, site }.rollout()));
+            turns.filter(|(_, rollout)| rollout.state.is_under_way()).collect()
         });
         clocks.retain(|site, clock| {
-            leads && turns.iter().any(|(other, turn)| other == site && clock.identity == (turn.number, turn.decisions))
+            leads
+                && turns
+                    .iter()
+                    .any(|(other, rollout)| other == site && clock.identity == (rollout.number, rollout.decisions))
         });
         if turns.is_empty() {
             wait_for_news(node, revision).await;
@@ -144,9 +147,9 @@ pub async fn lead_deploys(node: &Node) {
             continue;
         }
         let presence = if leads { HostPresence::ask(node).await } else { None };
-        for ((site, turn), presence) in turns.iter().zip(presence.iter().cycle()) {
+        for ((site, rollout), presence) in turns.iter().zip(presence.iter().cycle()) {
             let new = || TurnClock {
-                identity: (turn.number, turn.decisions),
+                identity: (rollout.number, rollout.decisions),
                 since: Instant::now(),
                 permits: BTreeMap::new(),
             };
@@ -172,39 +175,48 @@ async fn step(
     presence: &HostPresence,
     clock: &mut TurnClock,
 ) -> Result<(), StoreCallError> {
-    let (read_at, turn, manifest, stored) = node.store.read(|keyspace| {
+    let (read_at, rollout, manifest, stored) = node.store.read(|keyspace| {
         let records = SiteRecords { keyspace, site };
-        let turn = records.turn();
-        let manifest = records.get::<Signed<DeployManifest>>(&format!("m/{}", turn.number));
-        (keyspace.revision(), turn, manifest, records.hosts())
+        let rollout = records.rollout();
+        let manifest = records.get::<Signed<DeployManifest>>(&format!("m/{}", rollout.number));
+        (keyspace.revision(), rollout, manifest, records.hosts())
     });
-    if !turn.state.is_under_way() || (turn.number, turn.decisions) != clock.identity {
+    if !rollout.state.is_under_way() || (rollout.number, rollout.decisions) != clock.identity {
         return Ok(());
     }
     let age = clock.since.elapsed();
     let permit_age = |host: &str| clock.permits.entry(host.to_owned()).or_insert_with(Instant::now).elapsed();
-    let step = match manifest.filter(|manifest| manifest.number == turn.number) {
-        Some(manifest) => decide_rollout(&manifest, &turn, &presence.hosts(&stored, turn.number, age, permit_age), age),
+    let step = match manifest.filter(|manifest| manifest.number == rollout.number) {
+        Some(manifest) => {
+            decide_rollout(&manifest, &rollout, &presence.hosts(&stored, rollout.number, age, permit_age), age)
+        }
         None => {
             let why = "the leader cannot read the version's manifest".to_owned();
             RolloutStep {
-                turn: DeployTurn { state: TurnState::Stopped, why, ..turn.clone() },
+                rollout: Rollout { state: RolloutState::Stopped, why, ..rollout.clone() },
                 permits: BTreeMap::new(),
             }
         }
     };
-    if step.turn == turn && step.permits.is_empty() {
+    if step.rollout == rollout && step.permits.is_empty() {
         return Ok(());
     }
     let command = node.store.read(|keyspace| step_command(SiteRecords { keyspace, site }, &step, read_at));
-    let (Some(command), turn) = (command, step.turn) else { return Ok(()) };
+    let (Some(command), rollout) = (command, step.rollout) else { return Ok(()) };
     let keys = node.store.read(|keyspace| SiteRecords { keyspace, site }.get::<Signed<KeyList>>("keys/1"));
     let name = keys.map_or_else(|| site.to_string(), |list| list.name.clone());
     let (_, effect) = node.client.call(command, STORE_TIMEOUT).await?;
-    match (matches!(effect, CommandEffect::Txn { held: true, .. }), turn.state) {
-        (true, TurnState::Done) => tracing::info!("deploy: version {} of {} is complete", turn.number, Escaped(&name)),
-        (true, TurnState::Stopped) => {
-            tracing::warn!("deploy: version {} of {} stopped: {}", turn.number, Escaped(&name), Escaped(&turn.why))
+    match (matches!(effect, CommandEffect::Txn { held: true, .. }), rollout.state) {
+        (true, RolloutState::Done) => {
+            tracing::info!("deploy: version {} of {} is complete", rollout.number, Escaped(&name))
+        }
+        (true, RolloutState::Stopped) => {
+            tracing::warn!(
+                "deploy: version {} of {} stopped: {}",
+                rollout.number,
+                Escaped(&name),
+                Escaped(&rollout.why)
+            )
         }
         _ => {}
     }

@@ -63,7 +63,8 @@ pub enum DeployDecision {
     /// It continues without the hosts that have failed.
     Continue,
     /// The hosts that have it go back.
-    Back,
+    #[serde(rename = "back")]
+    RollBack,
 }
 
 /// Uses the spelling of 0.2.0 where there is one.

@@ -160,7 +160,8 @@ pub struct DeployManifest {
     /// Its files.
     pub files: BundleId,
     /// The host that takes it first.
-    pub first: Option<String>,
+    #[serde(rename = "first")]
+    pub canary: Option<String>,
     /// How it is tried.
     pub policy: DeployPolicy,
     /// The resources whose removals beyond the limit are accepted.
@@ -175,7 +176,7 @@ impl DeployManifest {
 
     /// The soak of a host. `is_later` is from its permit, which is not signed, so it never counts for the first host.
     pub fn soak_of(&self, host: &str, is_later: bool) -> Duration {
-        let later = self.policy.later_soak_ms.filter(|_| is_later && self.first.as_deref() != Some(host));
+        let later = self.policy.later_soak_ms.filter(|_| is_later && self.canary.as_deref() != Some(host));
         later.map_or(self.policy.soak(), Duration::from_millis)
     }
 }

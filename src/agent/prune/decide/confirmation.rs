@@ -18,7 +18,7 @@ pub(super) struct Edit<'a> {
     pub(super) leaving: &'a [String],
     pub(super) size_before: usize,
     pub(super) adds_something: bool,
-    pub(super) goes_back: bool,
+    pub(super) is_rollback: bool,
 }
 
 impl Edit<'_> {
@@ -97,7 +97,7 @@ impl Edit<'_> {
     fn doubt_of_all(&self, ledger: &Ledger, host: &dyn HostView) -> Option<Doubt> {
         let (run, last) = (self.run, &ledger.graphs[&self.graph]);
         let resources: BTreeSet<_> = self.would_go(ledger).map(|entry| &entry.resource).collect();
-        let is_confirmed = run.occasion == Occasion::Labels || self.goes_back;
+        let is_confirmed = run.occasion == Occasion::Labels || self.is_rollback;
         let doubts = [
             (run.completeness != Completeness::Complete, Doubt::Incomplete),
             (!last.prunes, Doubt::NoSwitch),

@@ -9,11 +9,11 @@ const UNNAMED_GRAPHS_MAX: usize = 100;
 /// Keeps what a new version changes, and puts it back for an older one. Returns whether the host goes back.
 pub(super) fn follow_version(ledger: &mut Ledger, run: &GraphRun, described: &Descriptions<'_>) -> bool {
     let Some(version) = run.version.filter(|version| *version != ledger.version) else { return false };
-    let goes_back = version < std::mem::replace(&mut ledger.version, version);
+    let is_rollback = version < std::mem::replace(&mut ledger.version, version);
     let own = ledger.graphs.iter().find(|(number, graph)| is_replaced(**number, graph, run)).map(|(number, _)| *number);
     let before = std::mem::take(&mut ledger.before_version);
-    let Some(own) = own else { return goes_back };
-    if !goes_back {
+    let Some(own) = own else { return is_rollback };
+    if !is_rollback {
         let stays = |entry: &Entry| {
             entry.is_described_by(own)
                 && described.get(&*entry.thing.name).is_some_and(|it| it.entry.thing == entry.thing)

@@ -69,10 +69,10 @@ impl AgentControlHandler {
     /// Adds the service and the version that it runs.
     pub(crate) fn prune_options(&self, given: PruneOptions) -> PruneOptions {
         let state = self.deploys.state();
-        let active = state.active().filter(|_| self.deploys.takes_versions);
+        let active = state.active().filter(|_| self.deploys.applies_versions);
         PruneOptions {
             runner: if self.host.is_service { Runner::Service } else { given.runner },
-            version: self.deploys.takes_versions.then(|| active.map_or(0, |manifest| manifest.number)),
+            version: self.deploys.applies_versions.then(|| active.map_or(0, |manifest| manifest.number)),
             operator: active
                 .map_or(given.operator, |manifest| Operator { account: None, keys: manifest.fingerprints() }),
             replaces: self.pruner.graph(),
@@ -90,7 +90,7 @@ impl AgentControlHandler {
 
     pub(super) async fn prune_for(&self, operator: &str, request: &PruneRequest) -> Result<PruneAnswer, Failure> {
         // A rollback would restore the ledger.
-        if self.deploys.state().trial.is_some() {
+        if self.deploys.state().verification.is_some() {
             let message =
                 "the host is verifying a new version: try again when `mgmt deploy status` shows that it has finished";
             return Err(Failure::new(Exit::TryAgain, message));

@@ -92,7 +92,7 @@ impl AgentControlHandler {
         let (deploys, is_deploy) =
             (&self.deploys, matches!(command.action, OperatorAction::Plan { files: Some(_), .. }));
         let site = match deploys.obedience() {
-            Some(site) if site.id == command.site && (deploys.takes_versions || !is_deploy) => site,
+            Some(site) if site.id == command.site && (deploys.applies_versions || !is_deploy) => site,
             _ if is_deploy => return Ok(FleetAnswer::NotMeant),
             Some(site) => return Err(format!("the host obeys another site, {}", site.name)),
             None => return Err("the host obeys no site: run `mgmt obey SITE` there".to_owned()),

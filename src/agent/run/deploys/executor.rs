@@ -54,7 +54,7 @@ const CANCEL_WAIT: Duration = Duration::from_secs(600);
 const OLD_GRAPH_WAIT: Duration = Duration::from_secs(30);
 
 /// The host as the machine acts on it.
-struct VerificationHost {
+struct DeployExecutor {
     control: Arc<AgentControlHandler>,
     follower: SiteFollower,
     /// The number of repairs before the trial, if this process has begun it.
@@ -72,7 +72,7 @@ struct VerificationHost {
 /// Runs until it is dropped.
 pub(super) async fn run_machine(control: Arc<AgentControlHandler>) {
     let (start, mut event, mut machine) = (Instant::now(), DeployEvent::Done, DeployMachine::new(&control.hostname));
-    let mut host = VerificationHost {
+    let mut host = DeployExecutor {
         control: Arc::clone(&control),
         follower: SiteFollower::new(Arc::clone(&control)),
         changes_before: None,
@@ -83,7 +83,7 @@ pub(super) async fn run_machine(control: Arc<AgentControlHandler>) {
         reached: None,
     };
     loop {
-        let state = if control.deploys.takes_versions { control.deploys.state() } else { HostDeployState::default() };
+        let state = if control.deploys.applies_versions { control.deploys.state() } else { HostDeployState::default() };
         let actions = machine.handle(event, &state, DeployMoment { elapsed: start.elapsed(), unix_ms: unix_ms() });
         event = DeployEvent::Done;
         for action in actions {
@@ -114,14 +114,14 @@ pub(super) async fn repeat_blocking_check(deploys: &HostDeploys) -> Option<Conte
     run_check(&check).await.is_err().then(|| ContentHash::of(&check))
 }
 
-impl VerificationHost {
+impl DeployExecutor {
     async fn perform(&mut self, action: DeployAction) -> Result<DeployEvent, Failure> {
         let control = Arc::clone(&self.control);
         let (deploys, safety, directory) = (&control.deploys, &control.host.safety, &control.deploys.directory);
         let on_disk = |change: &dyn Fn() -> std::io::Result<()>| {
             block_in_place(change).map_err(|error| Failure::path("write", &directory.path(RESTORE_POINT), &error))
         };
-        let trial = || deploys.state().trial.expect("the machine asks for this during a trial");
+        let verification = || deploys.state().verification.expect("the machine asks for this during a trial");
         match action {
             DeployAction::AwaitOffer(delay) => {
                 self.events = None;
@@ -150,30 +150,34 @@ impl VerificationHost {
                 rescue.disarm().await.unwrap_or_else(|failure| tracing::warn!("deploy: {}", failure.message));
             }
             DeployAction::DiscardFiles | DeployAction::ArmRescue | DeployAction::DisarmRescue => {}
-            DeployAction::LoadTrial => return Ok(self.load_for_verification(&trial().manifest).await),
+            DeployAction::LoadNewVersion => return Ok(self.load_for_verification(&verification().manifest).await),
             DeployAction::Sample(delay) => {
-                return Ok(DeployEvent::Sampled(Box::new(self.sample(&trial(), delay).await)));
+                return Ok(DeployEvent::Sampled(Box::new(self.sample(&verification(), delay).await)));
             }
-            DeployAction::RetryFailed => self.retry_failed(&trial()),
+            DeployAction::RetryFailed => self.retry_failed(&verification()),
             DeployAction::RunChecks => {
                 self.repeat_health_checks();
-                return Ok(DeployEvent::Checked(self.run_checks(&trial().manifest, CheckTime::AfterChange).await));
+                return Ok(DeployEvent::Checked(
+                    self.run_checks(&verification().manifest, CheckTime::AfterChange).await,
+                ));
             }
             DeployAction::CallMembers => {
-                return Ok(DeployEvent::Called(call_members(deploys.mesh.node().as_deref(), &trial().baseline).await));
+                return Ok(DeployEvent::Called(
+                    call_members(deploys.mesh.node().as_deref(), &verification().baseline).await,
+                ));
             }
-            DeployAction::ProbeReach => return Ok(self.probe(&trial()).await),
+            DeployAction::ProbeReach => return Ok(self.probe(&verification()).await),
             DeployAction::CheckProgram => {
                 let restarts = self.check_program().await;
                 let refusal = control.refusal().filter(|_| restarts == Ok(false));
                 return Ok(DeployEvent::ProgramChecked(refusal.map_or(restarts, Err)));
             }
-            DeployAction::StopRepairs => self.stop_repairs(&trial()).await,
+            DeployAction::StopRepairs => self.stop_repairs(&verification()).await,
             DeployAction::Restore => {
                 let pauses = control.pauses.in_force();
                 deploys.restore(&pauses).await?;
             }
-            DeployAction::LoadEarlier => self.load_earlier().await?,
+            DeployAction::LoadPreviousVersion => self.load_earlier().await?,
             DeployAction::LoadOwnGraph => {
                 let loaded = deploys.switch(SiteSwitch::Load(None)).await;
                 loaded.err().iter().for_each(|why| tracing::debug!("deploy: cannot run the local graph: {why}"));
@@ -185,7 +189,7 @@ impl VerificationHost {
     /// Writes a step that was made into the log and the history.
     fn announce(&self, change: &StateChange) {
         let state = self.control.deploys.state();
-        let Some(OfferReport { number, why, untried, .. }) = &state.tried else { return };
+        let Some(OfferReport { number, why, unverified, .. }) = &state.last_applied else { return };
         let text = match change {
             StateChange::Begin(begun) => {
                 let by = state.trust.iter().flat_map(|trust| trust.list().signers(&begun.0, KeyRight::Deploy));
@@ -193,12 +197,12 @@ impl VerificationHost {
                 let by = by.map_or(String::new(), |by| format!(" by {by}"));
                 format!("applying version {number}{by}: {}", begun.0.message).trim_end_matches(": ").to_owned()
             }
-            StateChange::Confirm(_) => match self.follower.lack() {
+            StateChange::Pass(_) => match self.follower.lack() {
                 Some(lack) => format!("version {number} is applied, but waiting: {lack}"),
-                None if untried.names.is_empty() => format!("version {number} passed verification"),
-                None => format!("version {number} passed verification; unverified: {}", some_of(&untried.names)),
+                None if unverified.names.is_empty() => format!("version {number} passed verification"),
+                None => format!("version {number} passed verification; unverified: {}", some_of(&unverified.names)),
             },
-            StateChange::FinishReturn => {
+            StateChange::FinishRollback => {
                 self.control.records.note_refusal("deploy", &format!("rolled back from version {number} {why}"));
                 return tracing::info!("deploy: version {number} will not be retried unless its rollout completes");
             }
@@ -231,10 +235,12 @@ impl VerificationHost {
         why.map_or(Ok(()), Err)
     }
 
-    async fn probe(&self, trial: &VersionVerification) -> DeployEvent {
+    async fn probe(&self, verification: &VersionVerification) -> DeployEvent {
         let node = self.control.deploys.mesh.node();
-        let (ports, mesh) =
-            tokio::join!(probe(node.as_deref(), trial), closed_mesh_port(node.as_deref(), &trial.baseline));
+        let (ports, mesh) = tokio::join!(
+            probe(node.as_deref(), verification),
+            closed_mesh_port(node.as_deref(), &verification.baseline)
+        );
         DeployEvent::Probed(ports, mesh)
     }
 
@@ -251,7 +257,7 @@ impl VerificationHost {
         })?;
         let Some(node) = deploys.mesh.node() else { return Ok(None) };
         if self.reached.as_ref().is_none_or(|(hash, _)| *hash != manifest.hash()) {
-            let accepts_lockout = offer.turn.number == manifest.number && offer.turn.logins.accepts_lockout;
+            let accepts_lockout = offer.rollout.number == manifest.number && offer.rollout.logins.accepts_lockout;
             let mut ports = if accepts_lockout { BTreeSet::new() } else { ssh_ports().await };
             ports.extend(&manifest.policy.reach);
             self.reached = Some((manifest.hash(), reach_before(&node, ports).await));
@@ -259,7 +265,7 @@ impl VerificationHost {
         let account = deploys.logins.account(manifest.hash());
         let login_groups = account.map_or(Ok(None), |account| LoginGroups::read(&control.host.accounts, &account));
         let login_groups = login_groups.map_err(|fault| Failure::new(Exit::Failed, fault))?;
-        *deploys.offer.lock() = Some(OfferReport { stage: HostStage::Takes, ..report.clone() });
+        *deploys.offer.lock() = Some(OfferReport { stage: HostStage::Applying, ..report.clone() });
         let is_claimed = self.follower.claim(&node, manifest.site, offer).await;
         *deploys.offer.lock() = None;
         let baseline = deploys.state().baseline(control.health().resources.iter());
@@ -282,16 +288,17 @@ impl VerificationHost {
             !state.lacking.is_empty() && control.exchange_report.graph_exchange().lack(&state.lacking).is_none();
         let Some(manifest) = state.runs.filter(|_| has_all) else { return Ok(()) };
         let facts = self.facts(&state.last_baseline.unwrap_or_default(), &[]);
-        let verdict = verdict(&facts, Consumer::Trial);
-        if verdict.grade() > Grade::Untried {
-            let stuck = verdict.resources.first().filter(|(grade, it)| *grade > Grade::Untried && it.reason.is_some());
+        let verdict = verdict(&facts, Consumer::Verification);
+        if verdict.grade() > Grade::Unverified {
+            let stuck =
+                verdict.resources.first().filter(|(grade, it)| *grade > Grade::Unverified && it.reason.is_some());
             let refusal = verdict.conditions.first().map(|(_, it)| it.to_string());
             self.follower.late_failure = refusal.or(stuck.map(|(_, it)| it.to_string()));
         } else if let Err(why) = self.run_checks(&manifest, CheckTime::AfterChange).await {
             self.follower.late_failure = Some(why);
         } else {
-            let untried = verdict.resources_with(Grade::Untried).map(|it| &it.name).collect();
-            control.deploys.save(&StateChange::EndLack(untried))?;
+            let unverified = verdict.resources_with(Grade::Unverified).map(|it| &it.name).collect();
+            control.deploys.save(&StateChange::InputsArrived(unverified))?;
             control.records.note("deploy", format!("version {} is now healthy", manifest.number));
         }
         Ok(())
@@ -315,13 +322,13 @@ impl VerificationHost {
         DeployEvent::Loaded { changed, problem: loaded.err() }
     }
 
-    async fn sample(&mut self, trial: &VersionVerification, delay: Duration) -> VerificationSample {
+    async fn sample(&mut self, verification: &VersionVerification, delay: Duration) -> VerificationSample {
         if !delay.is_zero() {
             sleep(delay.max((self.sample_cost * SAMPLE_REST.0).min(SAMPLE_REST.1))).await;
         }
         let (control, deploys) = (&self.control, &self.control.deploys);
         let mut sample = VerificationSample {
-            login: deploys.logins.verdict(trial.manifest.hash()),
+            login: deploys.logins.verdict(verification.manifest.hash()),
             ..VerificationSample::default()
         };
         if let Some((node, site)) =
@@ -333,8 +340,9 @@ impl VerificationHost {
             }
         }
         let (start, index) = (Instant::now(), control.records.index());
-        let facts = self.facts(&trial.baseline, &trial.manifest.removals);
-        let refusal = verdict(&facts, Consumer::Trial).conditions_with(Grade::Critical).next().map(ToString::to_string);
+        let facts = self.facts(&verification.baseline, &verification.manifest.removals);
+        let refusal =
+            verdict(&facts, Consumer::Verification).conditions_with(Grade::Critical).next().map(ToString::to_string);
         sample.refusal = deploys.damage.lock().clone().or(refusal);
         sample.health = ResourceHealth::judge(&facts, self.has_changed()).filter(|_| !self.is_all_paused());
         // The graph may just have made a file that it reads.
@@ -347,7 +355,7 @@ impl VerificationHost {
             let has_stopped = Id::parse(&event.resource).is_some_and(|id| subject_of(&id) == Subject::Unit)
                 && event.cause == Some(EventCause::Local(Cause::Drift))
                 && event.event == EventKind::Changed;
-            if has_stopped && !trial.baseline.ignored.contains(&event.resource) {
+            if has_stopped && !verification.baseline.ignored.contains(&event.resource) {
                 sample.stopped.push((event.resource, event.drift.unwrap_or_default()));
             }
         }
@@ -375,7 +383,7 @@ impl VerificationHost {
         let (index, mut resources) = (self.control.records.index(), Vec::new());
         for vertex in self.control.snapshot().vertices {
             let Some(mut facts) = ResourceFacts::of_vertex(&vertex) else { continue };
-            let is_new = (!facts.is_tried && !baseline.untried.contains(&facts.name))
+            let is_new = (!facts.is_tried && !baseline.unverified.contains(&facts.name))
                 || (facts.has_kept_refresh && self.has_changed())
                 || self.with_new_sources.contains(&vertex.id);
             facts.makers = index.inputs.makers_for(&vertex.id);
@@ -393,10 +401,10 @@ impl VerificationHost {
         HealthFacts { conditions: self.control.conditions(), resources }
     }
 
-    fn retry_failed(&self, trial: &VersionVerification) {
-        let facts = self.facts(&trial.baseline, &trial.manifest.removals);
+    fn retry_failed(&self, verification: &VersionVerification) {
+        let facts = self.facts(&verification.baseline, &verification.manifest.removals);
         let failed: BTreeSet<_> =
-            verdict(&facts, Consumer::Trial).resources_with(Grade::Critical).map(|it| &it.name).collect();
+            verdict(&facts, Consumer::Verification).resources_with(Grade::Critical).map(|it| &it.name).collect();
         self.control.engine.recheck(|id, _| failed.contains(&id.to_string()));
     }
 
@@ -416,17 +424,17 @@ impl VerificationHost {
             .is_ok()
     }
 
-    async fn stop_repairs(&self, trial: &VersionVerification) {
+    async fn stop_repairs(&self, verification: &VersionVerification) {
         let deploys = &self.control.deploys;
-        let why = deploys.state().tried.map(|offer| offer.why).unwrap_or_default();
-        tracing::error!("deploy: rolling back from version {} {}", trial.manifest.number, Escaped(&why));
+        let why = deploys.state().last_applied.map(|offer| offer.why).unwrap_or_default();
+        tracing::error!("deploy: rolling back from version {} {}", verification.manifest.number, Escaped(&why));
         *deploys.offer.lock() = None;
         while self.is_all_paused() {
             sleep(STANDSTILL_POLL_INTERVAL).await;
         }
         drop(deploys.switch(SiteSwitch::Clear).await);
         if let Some(node) = deploys.mesh.node() {
-            self.follower.report(&node, trial.manifest.site).await;
+            self.follower.report(&node, verification.manifest.site).await;
         }
         self.wait_until_idle(CANCEL_WAIT).await;
     }
@@ -438,7 +446,7 @@ impl VerificationHost {
         // The version may have changed the settings, which stop all repairs while they are wrong.
         for switch in [SiteSwitch::Load(old), SiteSwitch::CheckProgram] {
             if let Err(problem) = deploys.switch(switch).await {
-                deploys.save(&StateChange::Remark(format!("not restored: {problem}")))?;
+                deploys.save(&StateChange::AppendReason(format!("not restored: {problem}")))?;
             }
         }
         self.wait_until_idle(OLD_GRAPH_WAIT).await;
@@ -448,7 +456,9 @@ impl VerificationHost {
         let accounts = vertices.iter().filter(|it| it.changes > 0 && subject_of(&it.id) == Subject::Account);
         match &*some_of(accounts.map(|it| &it.id)) {
             "" => Ok(()),
-            names => deploys.save(&StateChange::Remark(format!("accounts reverted, with any revoked access: {names}"))),
+            names => {
+                deploys.save(&StateChange::AppendReason(format!("accounts reverted, with any revoked access: {names}")))
+            }
         }
     }
 

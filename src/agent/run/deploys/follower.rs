@@ -19,11 +19,11 @@ use crate::deploy::host::choice::SiteOffer;
 use crate::deploy::host::labels::PinnedLabels;
 use crate::deploy::host::machine::{DeployEvent, WAIT_DELAY};
 use crate::deploy::host::reporting::{REPORT_TIMEOUT, ReportWrite};
-use crate::deploy::host::state::{HostDeployState, HostStanding};
+use crate::deploy::host::state::{HostAttributes, HostDeployState};
 use crate::deploy::peers::{changed_below, fetch_bundle};
 use crate::deploy::records::{
-    HostReport, HostStage, OfferReport, SiteRecords, Untried, VerificationNotes, all_sites, follow_key_lists, site_key,
-    token_labels,
+    HostReport, HostStage, OfferReport, SiteRecords, Unverified, VerificationNotes, all_sites, follow_key_lists,
+    site_key, token_labels,
 };
 use crate::deploy::signed::manifest::DeployManifest;
 use crate::deploy::signed::text::Signed;
@@ -66,7 +66,7 @@ impl HostDeploys {
         self.update(|state| {
             state.obey(site.id);
             // A copy of the store that is still being filled has no deploy.
-            state.done = offer.turn.done.or(state.done.filter(|_| offer.turn.number == 0));
+            state.done = offer.rollout.done.or(state.done.filter(|_| offer.rollout.number == 0));
             let version = |trust: &Option<crate::deploy::signed::trust::SiteTrust>| {
                 trust.as_ref().map(|trust| trust.list().version)
             };
@@ -111,8 +111,8 @@ impl SiteFollower {
                 *request = RetryRequest::Begun;
                 return Ok(DeployEvent::Recheck);
             }
-            let site = deploys.obedience().filter(|_| deploys.takes_versions);
-            if deploys.takes_versions && site.is_none() && deploys.state() != HostDeployState::default() {
+            let site = deploys.obedience().filter(|_| deploys.applies_versions);
+            if deploys.applies_versions && site.is_none() && deploys.state() != HostDeployState::default() {
                 *deploys.offer.lock() = None;
                 return Ok(DeployEvent::NoSite);
             }
@@ -129,7 +129,7 @@ impl SiteFollower {
                 continue;
             }
             control.set_warning("deploy", None);
-            if deploys.takes_versions {
+            if deploys.applies_versions {
                 self.withdraw_reports(&node, site.as_ref()).await;
             }
             if let Some((site, offer)) = site.zip(offer) {
@@ -146,7 +146,7 @@ impl SiteFollower {
         let Some((node, revision)) = self.read_at.take().and_then(|(node, at)| Some((node.upgrade()?, at))) else {
             return;
         };
-        let (site, host) = (deploys.obedience().filter(|_| deploys.takes_versions), &node.host.name);
+        let (site, host) = (deploys.obedience().filter(|_| deploys.applies_versions), &node.host.name);
         let names = ["turn".to_owned(), "keys/".to_owned(), format!("go/{host}"), format!("labels/{host}")];
         let prefixes: Vec<_> =
             site.iter().flat_map(|site| names.iter().map(|name| site_key(site.id, name).to_string())).collect();
@@ -161,7 +161,7 @@ impl SiteFollower {
     /// Tries again to restore what going back could not. A path that the graph manages has its rightful contents.
     fn retry_unrestored(&mut self) {
         let (control, leftovers) = (&self.control, self.control.deploys.directory.leftovers());
-        if !control.deploys.takes_versions {
+        if !control.deploys.applies_versions {
             return;
         }
         let (index, paused) = (control.records.index(), control.host.safety.paused_paths());
@@ -262,7 +262,7 @@ impl SiteFollower {
     pub(super) async fn report_offer(&mut self, offer: Option<OfferReport>) {
         let deploys = &self.control.deploys;
         let before = std::mem::replace(&mut *deploys.offer.lock(), offer.clone());
-        if let Some(report) = offer.as_ref().filter(|report| report.stage == HostStage::Waits && offer != before) {
+        if let Some(report) = offer.as_ref().filter(|report| report.stage == HostStage::Waiting && offer != before) {
             tracing::warn!("deploy: version {} is waiting: {}", report.number, Escaped(&report.why));
         }
         let Some((node, site)) = deploys.mesh.node().zip(deploys.obedience()) else { return };
@@ -288,11 +288,11 @@ impl SiteFollower {
         match Box::pin(plan).await {
             Ok(plan) => OfferReport {
                 number: manifest.number,
-                stage: HostStage::Has,
+                stage: HostStage::Planned,
                 changes: plan.changes,
                 group: plan.group,
                 why: String::new(),
-                untried: Untried::default(),
+                unverified: Unverified::default(),
                 notes: VerificationNotes {
                     unloaded_sshd_config: plan.unloaded_sshd_config,
                     ..VerificationNotes::default()
@@ -304,7 +304,7 @@ impl SiteFollower {
 
     fn own_report(&self, node: &Node, site: ContentHash) -> HostReport {
         let deploys = &self.control.deploys;
-        let standing = HostStanding {
+        let standing = HostAttributes {
             labels: self.control.options().site.facts.labels,
             pinned: PinnedLabels { peer: node.host.peer.to_string(), ..self.pinned.clone() },
             lack: self.lack(),

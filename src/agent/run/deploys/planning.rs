@@ -64,7 +64,7 @@ fn share_line(name: &str) -> PlannedLine {
 fn rollout_lines<'g>(
     planned: &PlannedGraph<'g>,
     plan: &Plan,
-    untried: &BTreeSet<String>,
+    unverified: &BTreeSet<String>,
 ) -> Vec<(&'g Id, PlannedLine)> {
     let mut lines = Vec::new();
     for number in planned.graph.order() {
@@ -75,7 +75,9 @@ fn rollout_lines<'g>(
                 (PlannedOutcome::Unknown, format!("it waits for {reason}"))
             }
             _ if let Some(line) = PlannedOutcome::of(result) => line,
-            PlannedResult::Deferred(_) if untried.contains(&id.to_string()) => (PlannedOutcome::Unknown, result.text()),
+            PlannedResult::Deferred(_) if unverified.contains(&id.to_string()) => {
+                (PlannedOutcome::Unknown, result.text())
+            }
             _ => continue,
         };
         let text = printable(&text);
@@ -275,10 +277,10 @@ impl AgentControlHandler {
         let paused = paused_vertices(&self.pauses.in_force(), index);
         let plan = plan_graph(graph, &PlanInput { guards, earlier, waiting: exchange.waiting.clone(), paused }).await;
         let forecast = planned.forecast(&plan.results, &present, &self.deploys.state().baseline(present.values()));
-        let verdict = verdict(&forecast, Consumer::Trial);
-        let [untried, lacking] = [Grade::Untried, Grade::Unmet]
+        let verdict = verdict(&forecast, Consumer::Verification);
+        let [unverified, lacking] = [Grade::Unverified, Grade::Unmet]
             .map(|grade| verdict.resources_with(grade).map(|it| it.name.clone()).collect::<BTreeSet<_>>());
-        let mut lines = rollout_lines(planned, &plan, &untried);
+        let mut lines = rollout_lines(planned, &plan, &unverified);
         lines.retain(|(id, _)| !old_failures.contains(id));
         let changed: Vec<&Id> = lines.iter().map(|(id, _)| *id).collect();
         let waits = self
@@ -305,7 +307,7 @@ impl AgentControlHandler {
             awaits_login: true,
             unloaded_sshd_config: unloaded_sshd_config(&changed, index),
             lacks_secret: exchange.lack(&lacking).as_deref().map(printable),
-            untried: untried.iter().collect(),
+            unverified: unverified.iter().collect(),
             has_forecast: true,
             warnings: plan.warnings.into_iter().take(NAMES_MAX).collect(),
             entries: Some(entries),

@@ -130,7 +130,7 @@ impl AgentControlHandler {
             OperatorRequest::Obeyed => to_json(deploys.obedience()),
             OperatorRequest::ReadObedience => {
                 deploys.read_obedience()?;
-                to_json(deploys.takes_versions)
+                to_json(deploys.applies_versions)
             }
             OperatorRequest::Site { site, texts } => to_json(snapshot(&*node?, site, texts).await),
             OperatorRequest::Upload(command, parts) => to_json(self.receive_files(&*node?, &command, parts).await?),
@@ -158,7 +158,7 @@ impl AgentControlHandler {
                     version.1,
                     signal,
                     account,
-                    state.trial.as_ref().map(|trial| trial.manifest.hash()),
+                    state.verification.as_ref().map(|verification| verification.manifest.hash()),
                 );
                 to_json(state.phase(version))
             }
@@ -188,10 +188,10 @@ async fn details_of(node: &Node, host: &str) -> Result<HostDetails, Failure> {
 async fn snapshot(node: &Node, site: ContentHash, texts: bool) -> SiteSnapshot {
     let (presence, is_confirmed) = tokio::join!(HostPresence::ask(node), catch_up(node));
     let presence = presence.unwrap_or_default();
-    let (stored, (keys, manifests), turn) = node.store.read(|keyspace| {
+    let (stored, (keys, manifests), rollout) = node.store.read(|keyspace| {
         let records = SiteRecords { keyspace, site };
         let texts = texts.then(|| (records.key_lists(0), records.manifests().into_values().collect()));
-        (records.hosts(), texts.unwrap_or_default(), records.turn())
+        (records.hosts(), texts.unwrap_or_default(), records.rollout())
     });
     let host = |stored: &StoredHost| {
         let (name, report) = (stored.name.to_string(), stored.report()?);
@@ -201,7 +201,7 @@ async fn snapshot(node: &Node, site: ContentHash, texts: bool) -> SiteSnapshot {
         Some((name, SiteHost { permit: stored.permit(), labels, is_master, silent_ms, report }))
     };
     let hosts = stored.iter().filter_map(host).collect();
-    SiteSnapshot { keys, manifests, turn, hosts, is_unconfirmed: !is_confirmed }
+    SiteSnapshot { keys, manifests, rollout, hosts, is_unconfirmed: !is_confirmed }
 }
 
 /// Asks the hosts that may be meant, by the labels of their tokens and by those that they have reported.

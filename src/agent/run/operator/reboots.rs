@@ -35,7 +35,7 @@ use crate::kinds::reboot::{CheckedReboot, RebootResource};
 use crate::run::control_handler::AgentControlHandler;
 use crate::run::mesh_start::health_entries::withdraw_for_reboot;
 
-use decide::{LastReboot, RebootFacts, RebootStep, TurnState, next_step};
+use decide::{LastReboot, RebootFacts, RebootStep, RolloutState, next_step};
 
 /// The topic of its warning and its lines in the history, and the kind of its saved record.
 const TOPIC: &str = "reboot";
@@ -195,7 +195,7 @@ impl RebootTask {
     fn unready_graph(&self, request: Option<&RebootRequest>) -> Option<String> {
         let (control, health) = (&self.control, self.control.health());
         let verdict = verdict(&health, Consumer::Reboot);
-        if control.deploys.state().trial.is_some() {
+        if control.deploys.state().verification.is_some() {
             return Some("deploy verification to finish".to_owned());
         } else if control.engine.graph_size().1 == 0
             || !verdict.conditions.is_empty()
@@ -217,20 +217,20 @@ impl RebootTask {
         first_cause.or_else(|| Some(control.engine.working().pop()?.0.to_string()))
     }
 
-    fn turn_state(&self, resource: Option<&RebootResource>, node: Option<&Node>) -> TurnState {
+    fn turn_state(&self, resource: Option<&RebootResource>, node: Option<&Node>) -> RolloutState {
         let semaphore = resource.and_then(|resource| resource.semaphore.clone());
         let Some(node) = node else {
             return match self.mesh.current_member() {
-                Err(_) if semaphore.is_none() && self.mesh.mesh().is_none() => TurnState::NotNeeded,
-                Err(error) => TurnState::Unavailable(format!("a mesh: {error}")),
-                Ok(_) => TurnState::Unavailable("this host to join the mesh".to_owned()),
+                Err(_) if semaphore.is_none() && self.mesh.mesh().is_none() => RolloutState::NotNeeded,
+                Err(error) => RolloutState::Unavailable(format!("a mesh: {error}")),
+                Ok(_) => RolloutState::Unavailable("this host to join the mesh".to_owned()),
             };
         };
         let semaphore = semaphore.unwrap_or_default();
         match (own_turn(node), node.store.read(|keyspace| semaphore.free_place(keyspace))) {
-            (Some(turn), _) => TurnState::Own { boot: turn.boot },
-            (None, Ok(place)) => TurnState::Free(place),
-            (None, Err(holders)) => TurnState::Unavailable(format!(
+            (Some(turn), _) => RolloutState::Own { boot: turn.boot },
+            (None, Ok(place)) => RolloutState::Free(place),
+            (None, Err(holders)) => RolloutState::Unavailable(format!(
                 "its turn, after {}. If a host stays down, run `mgmt locks --break {} --holder HOST --force`",
                 some_of(&holders),
                 semaphore.name()

@@ -74,7 +74,7 @@ impl Agent {
         let obeyed = deploys.obedience().map(|site| site.name);
         PresentGraph {
             // Without its stored state, the agent cannot tell which site it obeys.
-            obeyed: obeyed.or_else(|| (!deploys.takes_versions).then(|| "(unknown)".to_owned())),
+            obeyed: obeyed.or_else(|| (!deploys.applies_versions).then(|| "(unknown)".to_owned())),
             site_directory: directory.real_path(),
             setting: setting.to_owned(),
             origin: directory.origin_of(source.load().place_of("graph")),

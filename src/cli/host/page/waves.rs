@@ -1,7 +1,7 @@
 //! Decides what the page shows of the newest deploy of a site: the wave of each host, and how far it is. Pure.
 
 use mgmt_agent::deploy::messages::{SiteHost, SiteSnapshot};
-use mgmt_agent::deploy::records::{DeployWave, HostStage, TurnState};
+use mgmt_agent::deploy::records::{DeployWave, HostStage, RolloutState};
 use mgmt_base::time::rfc3339_of_ms;
 use serde::Serialize;
 
@@ -10,7 +10,7 @@ pub(super) struct DeployView {
     site: String,
     #[serde(flatten)]
     version: VersionNote,
-    state: TurnState,
+    state: RolloutState,
     wave: DeployWave,
     why: String,
     is_unconfirmed: bool,
@@ -24,7 +24,7 @@ pub(super) struct VersionNote {
     message: String,
     signed: Option<String>,
     #[serde(skip)]
-    first: Option<String>,
+    canary: Option<String>,
 }
 
 #[derive(Debug, Serialize)]
@@ -42,28 +42,30 @@ enum HostProgress {
     #[serde(rename = "no answer")]
     Silent,
     #[serde(rename = "went back")]
-    Back,
+    RolledBack,
     #[serde(rename = "going back")]
-    Returning,
+    RollingBack,
     Waiting,
-    Changing,
+    #[serde(rename = "changing")]
+    Applying,
     #[serde(rename = "on trial")]
-    OnTrial,
-    Good,
+    Verifying,
+    #[serde(rename = "good")]
+    Verified,
     #[serde(rename = "not begun")]
-    NotBegun,
+    NotStarted,
 }
 
 impl VersionNote {
     /// The note about the newest version of a snapshot that has its texts.
     pub(super) fn of(snapshot: &SiteSnapshot) -> Self {
-        let number = snapshot.turn.number;
+        let number = snapshot.rollout.number;
         let manifest = snapshot.manifests.iter().find(|manifest| manifest.number == number);
         Self {
             number,
             message: manifest.map(|manifest| manifest.message.clone()).unwrap_or_default(),
             signed: manifest.map(|manifest| rfc3339_of_ms(manifest.time_ms)),
-            first: manifest.and_then(|manifest| manifest.first.clone()),
+            canary: manifest.and_then(|manifest| manifest.canary.clone()),
         }
     }
 }
@@ -75,35 +77,35 @@ impl DeployView {
         version: VersionNote,
         is_silent: impl Fn(&str) -> bool,
     ) -> Self {
-        let turn = snapshot.turn;
+        let rollout = snapshot.rollout;
         let wave_host = |(name, host): (String, SiteHost)| {
-            let permit = host.permit.as_ref().filter(|permit| permit.number == turn.number);
+            let permit = host.permit.as_ref().filter(|permit| permit.number == rollout.number);
             // When a deploy is done, the hosts that come late need no permit.
-            let expected = match turn.state {
-                _ if version.first.as_ref() == Some(&name) => Some(DeployWave::First),
-                TurnState::Done => Some(DeployWave::Rest),
+            let expected = match rollout.state {
+                _ if version.canary.as_ref() == Some(&name) => Some(DeployWave::Canary),
+                RolloutState::Done => Some(DeployWave::Rest),
                 _ => None,
             };
-            let (progress, why) = progress(&host, turn.number);
+            let (progress, why) = progress(&host, rollout.number);
             let progress = if is_silent(&name) { HostProgress::Silent } else { progress };
             WaveHost { host: name, wave: permit.map(|permit| permit.wave).or(expected), progress, why }
         };
         let hosts = snapshot.hosts.into_iter().map(wave_host).collect();
         let is_unconfirmed = snapshot.is_unconfirmed;
-        Self { site, version, state: turn.state, wave: turn.wave, why: turn.why, is_unconfirmed, hosts }
+        Self { site, version, state: rollout.state, wave: rollout.wave, why: rollout.why, is_unconfirmed, hosts }
     }
 }
 
 fn progress(host: &SiteHost, number: u64) -> (HostProgress, String) {
     let offer = host.report.offer_of(number);
     let progress = match offer.map(|offer| offer.stage) {
-        Some(HostStage::Waits) => HostProgress::Waiting,
-        Some(HostStage::Takes) => HostProgress::Changing,
-        Some(HostStage::Watched) => HostProgress::OnTrial,
-        Some(HostStage::Returns) => HostProgress::Returning,
-        Some(HostStage::Back) => HostProgress::Back,
-        _ if host.report.runs.is_some_and(|(runs, _)| runs == number) => HostProgress::Good,
-        Some(HostStage::Has | HostStage::Good) | None => HostProgress::NotBegun,
+        Some(HostStage::Waiting) => HostProgress::Waiting,
+        Some(HostStage::Applying) => HostProgress::Applying,
+        Some(HostStage::Verifying) => HostProgress::Verifying,
+        Some(HostStage::RollingBack) => HostProgress::RollingBack,
+        Some(HostStage::RolledBack) => HostProgress::RolledBack,
+        _ if host.report.runs.is_some_and(|(runs, _)| runs == number) => HostProgress::Verified,
+        Some(HostStage::Planned | HostStage::Verified) | None => HostProgress::NotStarted,
     };
     (progress, offer.map(|offer| offer.why.clone()).unwrap_or_default())
 }
@@ -132,9 +134,9 @@ mod tests {
         assert_eq!(
             view.hosts.iter().map(|host| (host.wave, host.progress)).collect::<Vec<_>>(),
             [
-                (Some(DeployWave::First), HostProgress::Good),
-                (Some(DeployWave::Tenth), HostProgress::OnTrial),
-                (None, HostProgress::NotBegun),
+                (Some(DeployWave::Canary), HostProgress::Verified),
+                (Some(DeployWave::Tenth), HostProgress::Verifying),
+                (None, HostProgress::NotStarted),
                 (Some(DeployWave::Tenth), HostProgress::Silent),
             ]
         );

@@ -73,14 +73,14 @@ impl LoginPlan {
         logins: &KnownLogins,
         args: &VerificationArgs,
     ) -> Self {
-        let first = manifest.first.as_ref();
+        let canary = manifest.canary.as_ref();
         let entry = logins.entry_host();
         let mut hosts: Vec<_> = plan.hosts.iter().filter(|(_, plan)| plan.changes > 0).collect();
         // The last two are the order of the leader, so that an older one mostly begins with the same host.
         hosts.sort_by_key(|(name, plan)| {
             let is_master = session.snapshot.hosts.get(*name).is_some_and(|host| host.is_master);
             (
-                Some(*name) != first,
+                Some(*name) != canary,
                 Some(*name) != entry,
                 !plan.awaits_login,
                 plan.lacks_secret.is_some(),
@@ -104,7 +104,7 @@ impl LoginPlan {
                 (args.accept_lockout, "--accept-lockout was given"),
                 (args.no_wait, "--no-wait was given"),
                 (logins.check(name).is_none(), "no login is saved on this machine (`mgmt enroll HOSTS` saves logins)"),
-                (own.waits.is_some() && Some(name) != first, "the version would be applied later"),
+                (own.waits.is_some() && Some(name) != canary, "the version would be applied later"),
                 (is_full && keys.is_empty() && !is_entry, "too many hosts differ in their changes or labels"),
             ];
             match obstacles.into_iter().find(|(applies, _)| *applies) {
@@ -126,7 +126,7 @@ impl LoginPlan {
             }
         }
         chosen.candidates.values_mut().for_each(|hosts| hosts.truncate(CANDIDATES_MAX));
-        chosen.untested.retain(|name, _| Some(name) == first || keys[&variant(name)].is_empty());
+        chosen.untested.retain(|name, _| Some(name) == canary || keys[&variant(name)].is_empty());
         chosen.tested = chosen.hosts().into_values().collect();
         chosen.tested.sort();
         if !args.accept_lockout {

@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use mgmt_agent::deploy::host::verification::SOAK_WAIT;
 use mgmt_agent::deploy::messages::{SiteHost, SiteSnapshot};
-use mgmt_agent::deploy::records::{DeployTurn, DeployWave, HostStage, OfferReport, TurnState};
+use mgmt_agent::deploy::records::{DeployWave, HostStage, OfferReport, Rollout, RolloutState};
 use mgmt_base::plural::{counted, some_of};
 
 use crate::console::{StatusLine, Tone};
 use crate::deploy::findings::{closed_port_text, is_off};
 
-use super::state::{NO_MAJORITY, good_hosts, headline, runs};
+use super::state::{NO_MAJORITY, headline, runs, verified_hosts};
 
 /// A step of every deploy gets a permanent line only when it takes this long.
 const ROUTINE_DELAY: Duration = Duration::from_secs(30);
@@ -37,17 +37,17 @@ pub(super) struct ShownProgress {
 impl ShownProgress {
     /// The new permanent lines. Hosts with the same news share one.
     pub(super) fn update(&mut self, snapshot: &SiteSnapshot, now: Duration, is_live: bool) -> Vec<StatusLine> {
-        let (turn, mut events) = (&snapshot.turn, BTreeMap::<_, Vec<_>>::new());
-        let (mut earlier_notes, share) = (std::mem::take(&mut self.notes), good_hosts(snapshot));
+        let (rollout, mut events) = (&snapshot.rollout, BTreeMap::<_, Vec<_>>::new());
+        let (mut earlier_notes, share) = (std::mem::take(&mut self.notes), verified_hosts(snapshot));
         for (name, host) in &snapshot.hosts {
-            let (offer, mut new) = (host.report.offer_of(turn.number), Vec::new());
+            let (offer, mut new) = (host.report.offer_of(rollout.number), Vec::new());
             if let Some(offer) = offer.filter(|it| self.stages.get(name).is_none_or(|(old, _)| old.stage != it.stage)) {
                 let before = self.stages.insert(name.clone(), (offer.clone(), now)).map(|(before, _)| before);
-                new = outcome(host, offer, before.as_ref(), turn, share);
+                new = outcome(host, offer, before.as_ref(), rollout, share);
             }
             let closed = offer.and_then(|offer| offer.notes.closed_mesh_port).map(closed_port_text);
             let closed = closed.map(|text| ((Tone::Warning, "warning", format!(": {text}")), Duration::ZERO));
-            for (event, delay) in activity(host, turn).filter(|_| !is_live).into_iter().chain(closed) {
+            for (event, delay) in activity(host, rollout).filter(|_| !is_live).into_iter().chain(closed) {
                 let key = (name.clone(), event.clone());
                 let mut since = earlier_notes.remove(&key).unwrap_or(Some(now));
                 new.extend(since.take_if(|since| now >= *since + delay).map(|_| event));
@@ -60,9 +60,9 @@ impl ShownProgress {
         if !std::mem::replace(&mut self.is_unconfirmed, snapshot.is_unconfirmed) && self.is_unconfirmed {
             lines.insert(0, StatusLine::new(Tone::Warning, "warning", format!(": {NO_MAJORITY}")));
         }
-        if !std::mem::replace(&mut self.is_halted, turn.state == TurnState::Halted) && self.is_halted {
+        if !std::mem::replace(&mut self.is_halted, rollout.state == RolloutState::Halted) && self.is_halted {
             let skip = ". To skip the canary instead, run `mgmt deploy continue`";
-            let advice = if turn.wave == DeployWave::First { skip } else { "" };
+            let advice = if rollout.wave == DeployWave::Canary { skip } else { "" };
             let text = format!(": {}. The deploy resumes automatically once you fix this{advice}", headline(snapshot));
             lines.push(StatusLine::new(Tone::Warning, "warning", text));
         }
@@ -74,7 +74,7 @@ impl ShownProgress {
         let (mut hosts, width) = (Vec::from_iter(&snapshot.hosts), name_columns(snapshot));
         hosts.sort_by_key(|(name, _)| !self.stages.contains_key(*name));
         let line = |(name, host): (&String, _)| {
-            let ((tone, mark, text), _) = activity(host, &snapshot.turn)?;
+            let ((tone, mark, text), _) = activity(host, &snapshot.rollout)?;
             let elapsed = self.stages.get(name).map_or(now, |(_, since)| now.saturating_sub(*since));
             Some(host_line(name, width, (tone, mark, format!("{text} ({} s)", elapsed.as_secs()))))
         };
@@ -104,7 +104,7 @@ fn outcome(
     host: &SiteHost,
     offer: &OfferReport,
     before: Option<&OfferReport>,
-    turn: &DeployTurn,
+    rollout: &Rollout,
     (good, hosts): (usize, usize),
 ) -> Vec<HostEvent> {
     let (time, cause) = time_and_cause(&offer.why);
@@ -114,37 +114,39 @@ fn outcome(
         (Tone::Warning, "rolled back", format!(" to {target}{time}{remarks}"))
     };
     // The rollback appends to the cause what it could not restore.
-    let remarks = before.filter(|it| it.stage == HostStage::Returns).and_then(|it| offer.why.strip_prefix(&it.why));
+    let remarks = before.filter(|it| it.stage == HostStage::RollingBack).and_then(|it| offer.why.strip_prefix(&it.why));
     match offer.stage {
-        HostStage::Good => vec![(Tone::Success, "updated", format!(" ({good} of {})", counted(hosts as u64, "host")))],
-        HostStage::Waits => vec![(Tone::Warning, "waiting", format!(": {}", offer.why))],
-        HostStage::Returns if turn.back.is_none() => vec![failed()],
-        HostStage::Back if turn.back.is_some() => vec![rolled_back(&format!(": {cause}"))],
-        HostStage::Back if let Some(remarks) = remarks => vec![rolled_back(remarks)],
-        HostStage::Back => vec![failed(), rolled_back("")],
-        HostStage::Has | HostStage::Takes | HostStage::Watched | HostStage::Returns => Vec::new(),
+        HostStage::Verified => {
+            vec![(Tone::Success, "updated", format!(" ({good} of {})", counted(hosts as u64, "host")))]
+        }
+        HostStage::Waiting => vec![(Tone::Warning, "waiting", format!(": {}", offer.why))],
+        HostStage::RollingBack if rollout.abort.is_none() => vec![failed()],
+        HostStage::RolledBack if rollout.abort.is_some() => vec![rolled_back(&format!(": {cause}"))],
+        HostStage::RolledBack if let Some(remarks) = remarks => vec![rolled_back(remarks)],
+        HostStage::RolledBack => vec![failed(), rolled_back("")],
+        HostStage::Planned | HostStage::Applying | HostStage::Verifying | HostStage::RollingBack => Vec::new(),
     }
 }
 
 /// What a host is doing, and after what time that is worth a permanent line. Older hosts do not report their waits.
-fn activity(host: &SiteHost, turn: &DeployTurn) -> Option<(HostEvent, Duration)> {
-    let offer = host.report.offer_of(turn.number);
-    let has_permit = host.permit.as_ref().is_some_and(|permit| permit.number == turn.number && permit.is_open);
+fn activity(host: &SiteHost, rollout: &Rollout) -> Option<(HostEvent, Duration)> {
+    let offer = host.report.offer_of(rollout.number);
+    let has_permit = host.permit.as_ref().is_some_and(|permit| permit.number == rollout.number && permit.is_open);
     let (mark, text, delay) = match offer.map(|offer| offer.stage) {
-        Some(HostStage::Takes | HostStage::Watched) if is_off(host) => {
+        Some(HostStage::Applying | HostStage::Verifying) if is_off(host) => {
             ("not responding", "; rolls back automatically if cut off from the mesh", UNUSUAL_DELAY)
         }
-        Some(HostStage::Returns) => ("rolling back", "", ROUTINE_DELAY),
+        Some(HostStage::RollingBack) => ("rolling back", "", ROUTINE_DELAY),
         _ if let Some(awaited) = offer.and_then(|offer| offer.notes.awaits.as_ref()) => {
             return Some(match awaited.strip_prefix(SOAK_WAIT) {
                 Some(length) => ((Tone::Active, "verifying", format!(": soak{length}")), ROUTINE_DELAY),
                 None => ((Tone::Active, "waiting", format!(" for {awaited}")), Duration::ZERO),
             });
         }
-        Some(HostStage::Takes) => ("applying", "", ROUTINE_DELAY),
-        Some(HostStage::Watched) => ("verifying", "", ROUTINE_DELAY),
-        _ if is_off(host) || turn.state != TurnState::Open => return None,
-        Some(HostStage::Has) if has_permit => {
+        Some(HostStage::Applying) => ("applying", "", ROUTINE_DELAY),
+        Some(HostStage::Verifying) => ("verifying", "", ROUTINE_DELAY),
+        _ if is_off(host) || rollout.state != RolloutState::InProgress => return None,
+        Some(HostStage::Planned) if has_permit => {
             ("starting", " once its checks pass and it has waited for one soak", ROUTINE_DELAY)
         }
         None => ("no report", " yet: fetching and planning the version, or offline", UNUSUAL_DELAY),

@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 
 use mgmt_agent::deploy::messages::{SiteHost, SiteSnapshot};
-use mgmt_agent::deploy::records::{HostStage, LoginState, TurnState};
+use mgmt_agent::deploy::records::{HostStage, LoginState, RolloutState};
 use mgmt_base::plural::{counted, some_of};
 
 use crate::console::{StatusLine, Tone};
 use crate::deploy::findings::is_off;
 
-use super::state::{good_hosts, is_ahead, is_good, remark, runs};
+use super::state::{is_ahead, is_verified, remark, runs, verified_hosts};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum HostResult {
@@ -32,22 +32,22 @@ const RESULT_LABELS: [(HostResult, &str); 6] = [
 
 fn result_of(host: &SiteHost, number: u64) -> HostResult {
     match host.report.offer_of(number).map(|offer| offer.stage) {
-        Some(HostStage::Returns) => HostResult::RollingBack,
-        _ if is_good(host, number) => HostResult::Updated,
+        Some(HostStage::RollingBack) => HostResult::RollingBack,
+        _ if is_verified(host, number) => HostResult::Updated,
         _ if runs(host) == Some(number) => HostResult::Waiting,
-        Some(HostStage::Takes | HostStage::Watched) => HostResult::InProgress,
-        Some(HostStage::Back) => HostResult::RolledBack,
+        Some(HostStage::Applying | HostStage::Verifying) => HostResult::InProgress,
+        Some(HostStage::RolledBack) => HostResult::RolledBack,
         _ => HostResult::NotStarted,
     }
 }
 
 fn hosts_with<'s>(snapshot: &'s SiteSnapshot, results: &[HostResult]) -> Vec<&'s str> {
-    let hosts = snapshot.hosts.iter().filter(|(_, host)| results.contains(&result_of(host, snapshot.turn.number)));
+    let hosts = snapshot.hosts.iter().filter(|(_, host)| results.contains(&result_of(host, snapshot.rollout.number)));
     hosts.map(|(name, _)| name.as_str()).collect()
 }
 
 pub(super) fn totals(snapshot: &SiteSnapshot) -> StatusLine {
-    let (number, (good, hosts)) = (snapshot.turn.number, good_hosts(snapshot));
+    let (number, (good, hosts)) = (snapshot.rollout.number, verified_hosts(snapshot));
     let counts = RESULT_LABELS.into_iter().filter_map(|(result, label)| {
         let count = hosts_with(snapshot, &[result]).len();
         (count > 0 || result == HostResult::Updated).then(|| format!("{count} {label}"))
@@ -58,22 +58,22 @@ pub(super) fn totals(snapshot: &SiteSnapshot) -> StatusLine {
         [Some(version)] if unsettled.is_empty() => format!("All hosts run version {version}"),
         _ => format!("Version {number} is on {good} of {}", counted(hosts as u64, "host")),
     };
-    let (tone, mark) = match snapshot.turn.state {
-        TurnState::Done => (if good == hosts { Tone::Success } else { Tone::Warning }, "Deploy complete"),
+    let (tone, mark) = match snapshot.rollout.state {
+        RolloutState::Done => (if good == hosts { Tone::Success } else { Tone::Warning }, "Deploy complete"),
         _ => (Tone::Failure, "Deploy stopped"),
     };
     StatusLine::new(tone, mark, format!(": {}. {state}.", counts.collect::<Vec<_>>().join(", ")))
 }
 
 fn is_held_up(host: &SiteHost) -> bool {
-    host.report.offer.as_ref().is_some_and(|offer| offer.stage == HostStage::Waits)
+    host.report.offer.as_ref().is_some_and(|offer| offer.stage == HostStage::Waiting)
 }
 
 /// Why hosts were not updated, unless a `FAILED` line has said so.
 pub(super) fn reasons(snapshot: &SiteSnapshot) -> Vec<String> {
-    let turn = &snapshot.turn;
-    if turn.state == TurnState::Done {
-        let late = snapshot.hosts.iter().filter(|(_, host)| !is_good(host, turn.number));
+    let rollout = &snapshot.rollout;
+    if rollout.state == RolloutState::Done {
+        let late = snapshot.hosts.iter().filter(|(_, host)| !is_verified(host, rollout.number));
         let text = |host| remark(host).unwrap_or_else(|| "is catching up now".to_owned());
         let mut lines: Vec<_> =
             late.clone().map(|(name, host)| format!("Not updated: {name} {}", text(host))).collect();
@@ -86,21 +86,21 @@ pub(super) fn reasons(snapshot: &SiteSnapshot) -> Vec<String> {
         return lines;
     }
     let failed = hosts_with(snapshot, &[HostResult::RollingBack, HostResult::RolledBack]);
-    let is_shown = turn.why.split_once(' ').is_some_and(|(subject, _)| failed.contains(&subject));
-    Vec::from_iter((!is_shown).then(|| format!("Reason: {}", turn.why)))
+    let is_shown = rollout.why.split_once(' ').is_some_and(|(subject, _)| failed.contains(&subject));
+    Vec::from_iter((!is_shown).then(|| format!("Reason: {}", rollout.why)))
 }
 
 /// What to do about a stopped deploy. Only a version that is signed with the current keys can continue.
 pub(super) fn advice(snapshot: &SiteSnapshot, has_current_keys: bool) -> Vec<String> {
-    let SiteSnapshot { turn, hosts, .. } = snapshot;
-    if turn.state == TurnState::Done || turn.back.is_some() {
+    let SiteSnapshot { rollout, hosts, .. } = snapshot;
+    if rollout.state == RolloutState::Done || rollout.abort.is_some() {
         return Vec::new();
     }
-    let mut offers = hosts.values().filter_map(|host| host.report.offer_of(turn.number));
+    let mut offers = hosts.values().filter_map(|host| host.report.offer_of(rollout.number));
     let has_lockout = offers.any(|offer| offer.notes.login == Some(LoginState::Lost));
-    let can_succeed = |host: &SiteHost| match result_of(host, turn.number) {
+    let can_succeed = |host: &SiteHost| match result_of(host, rollout.number) {
         HostResult::Updated | HostResult::InProgress => true,
-        HostResult::NotStarted => host.permit.as_ref().is_none_or(|it| it.number != turn.number || it.is_open),
+        HostResult::NotStarted => host.permit.as_ref().is_none_or(|it| it.number != rollout.number || it.is_open),
         HostResult::Waiting | HostResult::RollingBack | HostResult::RolledBack => false,
     };
     let can_continue = has_current_keys && !has_lockout && hosts.values().any(can_succeed);
@@ -110,10 +110,10 @@ pub(super) fn advice(snapshot: &SiteSnapshot, has_current_keys: bool) -> Vec<Str
         failed => format!(
             "Fix the error and deploy again, or run `mgmt deploy continue` to skip {failed} and deploy version {} to \
              the other hosts.",
-            turn.number
+            rollout.number
         ),
     };
-    let ahead = some_of(hosts.iter().filter(|(_, host)| is_ahead(host, turn)).map(|(name, _)| name));
+    let ahead = some_of(hosts.iter().filter(|(_, host)| is_ahead(host, rollout)).map(|(name, _)| name));
     let back = (!ahead.is_empty()).then(|| format!("To roll back {ahead}, run `mgmt deploy back`."));
     [onward].into_iter().chain(back).collect()
 }

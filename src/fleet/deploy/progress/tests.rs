@@ -2,22 +2,22 @@
 
 use mgmt_agent::content_hash::ContentHash;
 use mgmt_agent::deploy::records::HostReport;
-use mgmt_agent::deploy::records::HostStage::{Back, Good, Has, Returns, Takes};
+use mgmt_agent::deploy::records::HostStage::{Applying, Planned, RolledBack, RollingBack, Verified};
 
 use super::*;
 
 const WHY: &str = "after 5 s: exec[fails]: exit status 1";
 
-fn site(state: TurnState, stages: &[HostStage], why: &str) -> SiteSnapshot {
+fn site(state: RolloutState, stages: &[HostStage], why: &str) -> SiteSnapshot {
     let host = |&stage: &HostStage| {
-        let runs = Some((if stage == Good { 3 } else { 2 }, ContentHash::of("")));
+        let runs = Some((if stage == Verified { 3 } else { 2 }, ContentHash::of("")));
         let offer = Some(OfferReport { stage, ..OfferReport::waiting(3, why) });
         let report = HostReport { runs, offer, ..HostReport::default() };
         SiteHost { report, permit: None, labels: HostLabels::default(), is_master: false, silent_ms: None }
     };
-    let turn = DeployTurn { number: 3, state, done: Some(2), why: "b rolled back".to_owned(), ..DeployTurn::default() };
+    let rollout = Rollout { number: 3, state, done: Some(2), why: "b rolled back".to_owned(), ..Rollout::default() };
     let hosts = ('a'..='z').map(String::from).zip(stages.iter().map(host)).collect();
-    SiteSnapshot { turn, hosts, ..SiteSnapshot::default() }
+    SiteSnapshot { rollout, hosts, ..SiteSnapshot::default() }
 }
 
 fn text(lines: &[StatusLine]) -> String {
@@ -28,17 +28,17 @@ fn text(lines: &[StatusLine]) -> String {
 fn a_failure_is_printed_once_whichever_stages_are_seen() {
     let (failed, back) = ("  b  FAILED  exec[fails]: exit status 1", "  b  rolled back to version 2 after 5 s");
     let step = |shown: &mut ShownProgress, stage, why: &str| {
-        text(&shown.update(&site(TurnState::Open, &[Has, stage], why), Duration::ZERO, false))
+        text(&shown.update(&site(RolloutState::InProgress, &[Planned, stage], why), Duration::ZERO, false))
     };
     let shown = &mut ShownProgress::default();
-    assert_eq!([Takes, Returns, Returns].map(|stage| step(shown, stage, WHY)), ["", failed, ""]);
-    assert_eq!(step(shown, Back, &format!("{WHY}; not restored: /a")), format!("{back}; not restored: /a"));
-    assert_eq!(step(&mut ShownProgress::default(), Back, WHY), format!("{failed}\n{back}"));
+    assert_eq!([Applying, RollingBack, RollingBack].map(|stage| step(shown, stage, WHY)), ["", failed, ""]);
+    assert_eq!(step(shown, RolledBack, &format!("{WHY}; not restored: /a")), format!("{back}; not restored: /a"));
+    assert_eq!(step(&mut ShownProgress::default(), RolledBack, WHY), format!("{failed}\n{back}"));
 }
 
 #[test]
 fn a_slow_step_is_live_on_a_terminal_and_printed_once_in_a_pipe() {
-    let site = site(TurnState::Open, &[Has, Takes], "");
+    let site = site(RolloutState::InProgress, &[Planned, Applying], "");
     for (is_live, expected) in [(true, ""), (false, "  b  applying")] {
         let mut shown = ShownProgress::default();
         let lines = [0, 29, 30, 60].map(|second| text(&shown.update(&site, Duration::from_secs(second), is_live)));
@@ -49,33 +49,33 @@ fn a_slow_step_is_live_on_a_terminal_and_printed_once_in_a_pipe() {
 
 #[test]
 fn the_summary_counts_hosts_and_does_not_repeat_the_failure() {
-    let stopped = site(TurnState::Stopped, &[Has, Back, Has, Has], WHY);
+    let stopped = site(RolloutState::Stopped, &[Planned, RolledBack, Planned, Planned], WHY);
     let expected = "Deploy stopped: 0 updated, 1 rolled back, 3 not started. All hosts run version 2.";
     assert_eq!(summary::totals(&stopped).to_string(), expected);
     assert!(summary::reasons(&stopped).is_empty());
-    let busy = summary::totals(&site(TurnState::Stopped, &[Takes], ""));
+    let busy = summary::totals(&site(RolloutState::Stopped, &[Applying], ""));
     assert_eq!(busy.to_string(), "Deploy stopped: 0 updated, 1 in progress. Version 3 is on 0 of 1 host.");
 }
 
 #[test]
 fn advice_lists_only_commands_that_change_something() {
-    let advice = |stages: &[HostStage], keys| summary::advice(&site(TurnState::Stopped, stages, WHY), keys);
+    let advice = |stages: &[HostStage], keys| summary::advice(&site(RolloutState::Stopped, stages, WHY), keys);
     let skip = "Fix the error and deploy again, or run `mgmt deploy continue` to skip b and deploy version 3 to the \
         other hosts.";
-    assert_eq!(advice(&[Has, Back], true), [skip]);
-    assert_eq!(advice(&[Good, Back, Has], true), [skip, "To roll back a, run `mgmt deploy back`."]);
-    assert_eq!(advice(&[Back], true), ["Fix the error and deploy again."]);
-    assert_eq!(advice(&[Has, Back], false), ["Fix the error and deploy again."]);
+    assert_eq!(advice(&[Planned, RolledBack], true), [skip]);
+    assert_eq!(advice(&[Verified, RolledBack, Planned], true), [skip, "To roll back a, run `mgmt deploy back`."]);
+    assert_eq!(advice(&[RolledBack], true), ["Fix the error and deploy again."]);
+    assert_eq!(advice(&[Planned, RolledBack], false), ["Fix the error and deploy again."]);
 }
 
 #[test]
 fn a_rollback_is_awaited_briefly_although_the_host_still_counts_as_off() {
     let is_awaited = |stage, ended_for| {
-        let site = site(TurnState::Stopped, &[stage], WHY);
+        let site = site(RolloutState::Stopped, &[stage], WHY);
         let host = SiteHost { silent_ms: Some(3_600_000), ..site.hosts["a"].clone() };
-        is_moving(&host, &site.turn, ended_for, false)
+        is_moving(&host, &site.rollout, ended_for, false)
     };
-    assert!(is_awaited(Returns, Duration::ZERO));
-    assert!(!is_awaited(Returns, RETURN_DELAY_MAX));
-    assert!(!is_awaited(Takes, Duration::ZERO));
+    assert!(is_awaited(RollingBack, Duration::ZERO));
+    assert!(!is_awaited(RollingBack, RETURN_DELAY_MAX));
+    assert!(!is_awaited(Applying, Duration::ZERO));
 }

@@ -151,9 +151,11 @@ pub(super) fn check_withdrawal(host_dir: &HostDir) -> Result<(), Failure> {
         check_formats(&directory)?;
     }
     // The timer that guards a trial would take the end of the service for a fault of the version.
-    let Some(trial) = DeployDirectory::new(&directory).state()?.trial else { return Ok(()) };
-    let why =
-        format!("the host is verifying version {}: try again when verification has finished", trial.manifest.number);
+    let Some(verification) = DeployDirectory::new(&directory).state()?.verification else { return Ok(()) };
+    let why = format!(
+        "the host is verifying version {}: try again when verification has finished",
+        verification.manifest.number
+    );
     Err(Failure::new(Exit::TryAgain, why))
 }
 

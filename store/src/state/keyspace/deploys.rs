@@ -20,18 +20,18 @@ impl CommandContext<'_> {
         };
         let entry = |key: &Key| self.tables.keys.get(key.as_bytes());
         let is_unchanged = |key: &Key| entry(key).is_none_or(|entry| entry.mod_revision <= batch.read_at);
-        let (turn, step) = (key("turn")?, key("step")?);
+        let (rollout, step) = (key("turn")?, key("step")?);
         if batch.reports.iter().chain(&batch.permits).map(|(_, hosts)| hosts.len()).sum::<usize>() > TXN_OPS_MAX {
             return Err(CommandError::TooLarge(Large::Ops));
-        } else if batch.turn.as_ref().is_some_and(|turn| turn.len() > VALUE_BYTES_MAX) {
+        } else if batch.rollout.as_ref().is_some_and(|rollout| rollout.len() > VALUE_BYTES_MAX) {
             return Err(CommandError::TooLarge(Large::Value));
         } else if entry(&key("keys/1")?).is_none() {
             return Err(CommandError::NotAllowed(Denied::Space));
-        } else if !is_unchanged(&turn) || !is_unchanged(&step) {
+        } else if !is_unchanged(&rollout) || !is_unchanged(&step) {
             return Ok(CommandEffect::Txn { held: false, deleted: 0 });
         }
         let mut writes: Vec<(Key, ValueBytes)> = vec![(step, STEP.into())];
-        writes.extend(batch.turn.clone().map(|value| (turn, value)));
+        writes.extend(batch.rollout.clone().map(|value| (rollout, value)));
         let is_member = |host: &HostName| self.derived.members.contains_key(host) && is_unchanged(&Key::peer(host));
         for (kind, other_kind, edits) in [("h", "go", &batch.reports), ("go", "h", &batch.permits)] {
             for (edit, host) in edits.iter().flat_map(|(edit, hosts)| hosts.iter().map(move |host| (edit, host))) {

@@ -53,7 +53,7 @@ pub enum DeployAction {
     /// Remove that timer.
     DisarmRescue,
     /// Run the version on trial. Yields [`DeployEvent::Loaded`].
-    LoadTrial,
+    LoadNewVersion,
     /// Wait this long, report, and look at the host. Yields [`DeployEvent::Sampled`].
     Sample(Duration),
     /// Have the failed resources tried again.
@@ -71,7 +71,7 @@ pub enum DeployAction {
     /// Restore what the version on trial has changed, and remove its restore point. Without one, do nothing.
     Restore,
     /// Run the last good version, or the host's own graph, without repeating its commands.
-    LoadEarlier,
+    LoadPreviousVersion,
     /// Run the host's own graph.
     LoadOwnGraph,
 }

@@ -37,7 +37,7 @@ fn describe_unstable(service: &str, drift: &str) -> String {
 }
 
 fn notes_of(state: &HostDeployState) -> VerificationNotes {
-    state.tried.as_ref().map(|offer| offer.notes.clone()).unwrap_or_default()
+    state.last_applied.as_ref().map(|offer| offer.notes.clone()).unwrap_or_default()
 }
 
 /// Saves the notes first, if they are new.
@@ -50,14 +50,14 @@ fn with_notes(notes: VerificationNotes, state: &HostDeployState, actions: Vec<De
 }
 
 impl VerificationWatch {
-    pub(super) fn new(trial: &VersionVerification, host: &str, now: Duration) -> Self {
-        let soak = trial.manifest.soak_of(host, trial.baseline.is_later);
+    pub(super) fn new(verification: &VersionVerification, host: &str, now: Duration) -> Self {
+        let soak = verification.manifest.soak_of(host, verification.baseline.is_later);
         Self {
             verification: Verification::new(
                 soak,
-                trial.manifest.policy.limit(),
-                trial.starts,
-                trial.baseline.mesh_port,
+                verification.manifest.policy.limit(),
+                verification.starts,
+                verification.baseline.mesh_port,
             ),
             counted: Duration::ZERO,
             sampled_at: now,
@@ -85,27 +85,27 @@ impl VerificationWatch {
             DeployEvent::ProgramChecked(Ok(true)) => return vec![DeployAction::Sample(10 * SAMPLE_INTERVAL)],
             DeployEvent::ProgramChecked(Ok(false)) => {
                 self.has_ended = true;
-                let confirm = DeployAction::Save(StateChange::Confirm(std::mem::take(&mut self.remainder)));
+                let confirm = DeployAction::Save(StateChange::Pass(std::mem::take(&mut self.remainder)));
                 return vec![DeployAction::CloseRestorePoint, confirm, DeployAction::DisarmRescue];
             }
-            DeployEvent::ProgramChecked(Err(why)) => return self.turn_back(why),
+            DeployEvent::ProgramChecked(Err(why)) => return self.roll_back(why),
             _ => {}
         }
         vec![DeployAction::Sample(Duration::ZERO)]
     }
 
-    fn turn_back(&mut self, why: String) -> Vec<DeployAction> {
+    fn roll_back(&mut self, why: String) -> Vec<DeployAction> {
         self.has_ended = true;
-        vec![DeployAction::Save(StateChange::TurnBack(why))]
+        vec![DeployAction::Save(StateChange::RollBack(why))]
     }
 
     fn judge(&mut self, sample: VerificationSample, state: &HostDeployState, now: Duration) -> Vec<DeployAction> {
         let passed = now.saturating_sub(std::mem::replace(&mut self.sampled_at, now));
-        if let Some(by) = sample.offer.and_then(|offer| offer.taken_back_by(state)) {
+        if let Some(by) = sample.offer.and_then(|offer| offer.aborted_by(state)) {
             self.has_ended = true;
-            return vec![DeployAction::Save(StateChange::TakeBack(by))];
+            return vec![DeployAction::Save(StateChange::Abort(by))];
         } else if let Some(why) = sample.refusal {
-            return self.turn_back(why);
+            return self.roll_back(why);
         }
         let mut notes = notes_of(state);
         let Some(health) = sample.health else {
@@ -117,7 +117,7 @@ impl VerificationWatch {
             return with_notes(
                 VerificationNotes { login: Some(LoginState::Lost), ..notes },
                 state,
-                self.turn_back(why.clone()),
+                self.roll_back(why.clone()),
             );
         } else if (notes.login, &login) != (Some(LoginState::Due), &Some(LoginVerdict::Absent)) {
             self.counted += passed;
@@ -132,15 +132,16 @@ impl VerificationWatch {
             VerificationStep::RunChecks => DeployAction::RunChecks,
             VerificationStep::CallMembers => DeployAction::CallMembers,
             VerificationStep::ProbeReach => DeployAction::ProbeReach,
-            VerificationStep::Good if let Some(login) = login => {
+            VerificationStep::Pass if let Some(login) = login => {
                 notes.login = Some(if let LoginVerdict::Released(result) = login { result } else { LoginState::Due });
                 DeployAction::Sample(SAMPLE_INTERVAL)
             }
-            VerificationStep::Good => DeployAction::CheckProgram,
-            VerificationStep::GoBack(why) => return self.turn_back(why),
+            VerificationStep::Pass => DeployAction::CheckProgram,
+            VerificationStep::RollBack(why) => return self.roll_back(why),
         };
-        let takes = state.tried.as_ref().is_some_and(|offer| offer.stage == HostStage::Takes);
-        let settle = (takes && self.verification.is_settled()).then_some(DeployAction::Save(StateChange::Settle));
+        let is_applying = state.last_applied.as_ref().is_some_and(|offer| offer.stage == HostStage::Applying);
+        let settle =
+            (is_applying && self.verification.is_settled()).then_some(DeployAction::Save(StateChange::StartSoak));
         match notes.login {
             Some(LoginState::Due) => self.note_wait("the SSH login test", &mut notes),
             _ => self.note_wait(&self.verification.awaited(&health), &mut notes),

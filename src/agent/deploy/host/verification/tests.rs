@@ -13,11 +13,11 @@ struct SampledHost {
 
 /// The verdict of a trial with a soak of 20 s and a limit of 300 s, and its second.
 fn verdict(host_at: impl Fn(u64) -> SampledHost) -> (u64, VerificationStep) {
-    trial(20_000, &mut Vec::new(), host_at)
+    verification(20_000, &mut Vec::new(), host_at)
 }
 
 /// Adds the seconds at which other hosts connect to `probes`.
-fn trial(soak_ms: u64, probes: &mut Vec<u64>, host_at: impl Fn(u64) -> SampledHost) -> (u64, VerificationStep) {
+fn verification(soak_ms: u64, probes: &mut Vec<u64>, host_at: impl Fn(u64) -> SampledHost) -> (u64, VerificationStep) {
     let mut verification = Verification::new(Duration::from_millis(soak_ms), Duration::from_secs(300), 0, None);
     for now in (0..).map(|tenths| Duration::from_millis(100 * tenths)) {
         let host = host_at(now.as_secs());
@@ -88,7 +88,7 @@ fn each_way_to_end_a_trial() {
 
 #[test]
 fn other_hosts_connect_three_times_at_most_and_a_rate_limit_is_no_loss() {
-    for (soak, closed, expected, is_good) in [
+    for (soak, closed, expected, is_verified) in [
         (1, 0..0, vec![1], true),
         (120, 0..0, vec![0, 120], true),
         (1, 0..33, vec![1, 3, 34], true),
@@ -97,11 +97,11 @@ fn other_hosts_connect_three_times_at_most_and_a_rate_limit_is_no_loss() {
         (120, 60..999, vec![0, 120, 151], false),
     ] {
         let mut probes = Vec::new();
-        let (_, end) = trial(1000 * soak, &mut probes, |second| SampledHost {
+        let (_, end) = verification(1000 * soak, &mut probes, |second| SampledHost {
             reach: closed.contains(&second).then(|| ReachOutcome::Lost(String::new())),
             ..SampledHost::default()
         });
-        assert_eq!((probes, end == VerificationStep::Good), (expected, is_good), "{soak} s, closed in {closed:?}");
+        assert_eq!((probes, end == VerificationStep::Pass), (expected, is_verified), "{soak} s, closed in {closed:?}");
     }
 }
 
@@ -109,10 +109,10 @@ fn other_hosts_connect_three_times_at_most_and_a_rate_limit_is_no_loss() {
 fn the_short_soak_does_not_shorten_the_connectivity_checks() {
     let end = |reach: ReachOutcome| {
         let host = |_| SampledHost { reach: Some(reach.clone()), ..SampledHost::default() };
-        trial(crate::deploy::signed::manifest::LATER_SOAK_MS, &mut Vec::new(), host)
+        verification(crate::deploy::signed::manifest::LATER_SOAK_MS, &mut Vec::new(), host)
     };
-    let back = |why: &str| VerificationStep::GoBack(why.to_owned());
-    assert_eq!(end(ReachOutcome::Reached), (15, VerificationStep::Good));
+    let back = |why: &str| VerificationStep::RollBack(why.to_owned());
+    assert_eq!(end(ReachOutcome::Reached), (15, VerificationStep::Pass));
     assert_eq!(end(ReachOutcome::Lost("port 22".to_owned())), (48, back("port 22")));
     assert_eq!(end(ReachOutcome::Silent), (60, back("no member answered for 60 s")));
 }

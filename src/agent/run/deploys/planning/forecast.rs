@@ -41,7 +41,8 @@ impl PlannedGraph<'_> {
                 PlannedResult::Deferred(deferral) => Some(deferral),
                 _ => self.exchange.waiting.get(id),
             };
-            let lasts = |reason: &_| matches!(grade_of(*reason, Consumer::Trial), Grade::Untried | Grade::Unmet);
+            let lasts =
+                |reason: &_| matches!(grade_of(*reason, Consumer::Verification), Grade::Unverified | Grade::Unmet);
             // A plan does not ask a command again that stays as it is.
             let before = present.get(id).filter(|_| !changed.contains(id));
             let stays =

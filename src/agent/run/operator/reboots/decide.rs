@@ -17,7 +17,7 @@ pub(super) enum LastReboot {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum TurnState {
+pub(super) enum RolloutState {
     /// The host is in no mesh.
     NotNeeded,
     /// This place is free.
@@ -41,7 +41,7 @@ pub(super) struct RebootFacts {
     pub(super) unready: Option<String>,
     /// What the host waits for until the mesh can do without its vote.
     pub(super) vote_needed_until: Option<String>,
-    pub(super) turn: TurnState,
+    pub(super) turn: RolloutState,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -63,7 +63,7 @@ pub(super) enum RebootStep {
 
 pub(super) fn next_step(facts: &RebootFacts) -> RebootStep {
     let is_returning = matches!(&facts.last, Some(LastReboot::Begun { boot }) if boot != facts.boot);
-    let has_old_turn = matches!(&facts.turn, TurnState::Own { boot } if boot != facts.boot);
+    let has_old_turn = matches!(&facts.turn, RolloutState::Own { boot } if boot != facts.boot);
     if is_returning || has_old_turn {
         let keeps = if has_old_turn { "keeps its turn, and " } else { "" };
         return match &facts.unready {
@@ -75,7 +75,7 @@ pub(super) fn next_step(facts: &RebootFacts) -> RebootStep {
     match step_for_request(facts) {
         step @ RebootStep::Reboot(_) => step,
         _ if matches!(facts.last, Some(LastReboot::Begun { .. })) => RebootStep::Abandon,
-        _ if matches!(facts.turn, TurnState::Own { .. }) => RebootStep::ReleaseTurn,
+        _ if matches!(facts.turn, RolloutState::Own { .. }) => RebootStep::ReleaseTurn,
         step => step,
     }
 }
@@ -95,9 +95,9 @@ fn step_for_request(facts: &RebootFacts) -> RebootStep {
     match (&facts.turn, facts.unready.as_ref().or(facts.vote_needed_until.as_ref())) {
         _ if !facts.is_in_window => RebootStep::AwaitWindow(waits_for("the maintenance window")),
         _ if facts.is_paused => RebootStep::Wait(waits_for("all pauses to end")),
-        (TurnState::Unavailable(what), _) | (_, Some(what)) => RebootStep::Wait(waits_for(what)),
-        (TurnState::Free(place), None) => RebootStep::AcquireTurn(*place),
-        (TurnState::NotNeeded | TurnState::Own { .. }, None) => RebootStep::Reboot(request.to_string()),
+        (RolloutState::Unavailable(what), _) | (_, Some(what)) => RebootStep::Wait(waits_for(what)),
+        (RolloutState::Free(place), None) => RebootStep::AcquireTurn(*place),
+        (RolloutState::NotNeeded | RolloutState::Own { .. }, None) => RebootStep::Reboot(request.to_string()),
     }
 }
 
@@ -116,7 +116,7 @@ mod tests {
             is_paused: false,
             unready: None,
             vote_needed_until: None,
-            turn: TurnState::Own { boot: "now".into() },
+            turn: RolloutState::Own { boot: "now".into() },
         }
     }
 
@@ -140,7 +140,7 @@ mod tests {
     fn a_turn_of_an_earlier_boot_ends_only_when_the_host_is_ready() {
         let begun = Some(LastReboot::Begun { boot: "old".into() });
         for (last, step) in [(begun, RebootStep::RecordReturn), (None, RebootStep::ReleaseTurn)] {
-            let back = RebootFacts { last, turn: TurnState::Own { boot: "old".into() }, ..due() };
+            let back = RebootFacts { last, turn: RolloutState::Own { boot: "old".into() }, ..due() };
             assert_eq!(next_step(&back), step);
             assert!(matches!(next_step(&RebootFacts { unready: Some("wait[a]".into()), ..back }), RebootStep::Wait(_)));
         }
@@ -150,7 +150,11 @@ mod tests {
     fn only_a_request_in_the_cooldown_of_this_boot_is_a_loop() {
         let step = |boot: &str, uptime_s: u64| {
             let record = format!(r#"{{"state":"finished","boot":"{boot}","uptime_s":{uptime_s}}}"#);
-            next_step(&RebootFacts { last: serde_json::from_str(&record).unwrap(), turn: TurnState::Free(0), ..due() })
+            next_step(&RebootFacts {
+                last: serde_json::from_str(&record).unwrap(),
+                turn: RolloutState::Free(0),
+                ..due()
+            })
         };
         assert!(matches!(step("now", 100), RebootStep::RefuseLoop(_)));
         assert_eq!(step("now", 99), RebootStep::AcquireTurn(0));

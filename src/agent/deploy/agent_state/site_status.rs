@@ -5,25 +5,25 @@ use std::time::Duration;
 use mgmt_base::verdict::HostCondition;
 
 use crate::deploy::host::state::HostDeployState;
-use crate::deploy::records::{DeployTurn, HostStage, OfferReport};
+use crate::deploy::records::{HostStage, OfferReport, Rollout};
 use crate::obeyed_site::ObeyedSite;
 
 /// The time that a host has to join a mesh after its agent has started, or after `mgmt obey`.
 pub(super) const JOIN_GRACE: Duration = Duration::from_secs(20);
 
 /// A host that obeys a site and takes versions.
-pub(super) struct SiteStanding<'a> {
+pub(super) struct SiteDeployStatus<'a> {
     pub(super) site: &'a ObeyedSite,
     pub(super) state: &'a HostDeployState,
     /// Its report on a version that it has not tried.
     pub(super) offer: Option<&'a OfferReport>,
     /// The newest deploy; `None` while the host is not in a mesh.
-    pub(super) turn: Option<DeployTurn>,
+    pub(super) rollout: Option<Rollout>,
     pub(super) is_grace_over: bool,
     pub(super) now_ms: u64,
 }
 
-impl SiteStanding<'_> {
+impl SiteDeployStatus<'_> {
     pub(super) fn conditions(&self) -> Vec<HostCondition> {
         // The keys are the first thing that a host gets from the mesh of its site, and it keeps them.
         let Some(trust) = self.state.trust.as_ref().filter(|trust| trust.site() == self.site.id) else {
@@ -36,7 +36,7 @@ impl SiteStanding<'_> {
     }
 
     fn outside_mesh(&self) -> Option<String> {
-        (self.turn.is_none() && self.is_grace_over).then(|| {
+        (self.rollout.is_none() && self.is_grace_over).then(|| {
             format!(
                 "this host obeys site {}, but is not in a mesh, so it receives no deploys. Rejoin with `mgmt join`, \
                  or run `mgmt obey --none`",
@@ -47,8 +47,8 @@ impl SiteStanding<'_> {
 
     /// A stopped deploy needs nothing from this host, and after a completed one the host lacks a version.
     fn waiting_deploy(&self) -> Option<String> {
-        let turn = self.turn.as_ref().filter(|turn| turn.state.is_under_way())?;
-        let offer = self.offer.filter(|offer| offer.number == turn.number && offer.stage == HostStage::Waits)?;
+        let rollout = self.rollout.as_ref().filter(|rollout| rollout.state.is_under_way())?;
+        let offer = self.offer.filter(|offer| offer.number == rollout.number && offer.stage == HostStage::Waiting)?;
         Some(format!(
             "this host cannot apply version {}. Fix the cause, or run `mgmt deploy stop`: {}",
             offer.number, offer.why

@@ -92,7 +92,7 @@ pub struct ResourceTraits {
     pub installs_package: bool,
     /// Whether it changes something that packages ship, such as a unit or a file to edit. Then it does not start during
     /// an installation, when these are incomplete.
-    pub uses_shipped_things: bool,
+    pub uses_shipped_objects: bool,
     /// Set if its creation takes an ID from a sequence that it shares with other resources. A drift counts as a creation
     /// if its overlap is [`PackageOverlap::None`] or [`PackageOverlap::Creates`].
     pub id_allocation: Option<IdAllocation>,
@@ -114,7 +114,7 @@ impl ResourceTraits {
         ignores_restorations: false,
         only_supplies_packages: false,
         installs_package: false,
-        uses_shipped_things: false,
+        uses_shipped_objects: false,
         id_allocation: None,
         disturbed_by: Disturbance::Nothing,
         runs_last: false,
@@ -225,8 +225,8 @@ pub trait Drift: Display + Debug + Send + 'static {
     }
 
     /// Whether the thing does not exist at all. Only a kind whose things nothing but its check can see has to answer.
-    fn is_of_missing_thing(&self) -> bool {
-        self.inner().is_some_and(Drift::is_of_missing_thing)
+    fn is_of_missing_object(&self) -> bool {
+        self.inner().is_some_and(Drift::is_of_missing_object)
     }
 
     fn removals(&self) -> Option<&Removals> {

@@ -16,7 +16,7 @@ use mgmt_host::system::lines::change::TextChange;
 use mgmt_host::system::lines::pattern::EditedLines;
 use tokio::time::Instant;
 
-use crate::things::DeclaredThings;
+use crate::objects::DeclaredObjects;
 use crate::traits::KindTraits;
 
 use resolved_paths::{DeclaredPaths, LastResolution, ResolvedPaths};
@@ -27,9 +27,9 @@ pub struct ResourceRelations {
     /// Those of its kind. They are filled in when the resource enters the graph.
     pub traits: &'static KindTraits,
     /// What it puts on the host. Without any, [`KindTraits::leaves_remnants`] decides.
-    pub things: DeclaredThings,
+    pub objects: DeclaredObjects,
     /// Whether a mistake hides some of its things, so that none of its earlier ones counts as having left.
-    pub has_unknown_things: bool,
+    pub has_unknown_objects: bool,
     /// Whether no event tells of its drift, so that only its poll finds it.
     pub only_polled: bool,
     /// The path that this resource owns, normalised, without a trailing slash. No other resource may own the same path.
@@ -177,13 +177,13 @@ impl ResourceRelations {
     pub fn hash_without_contents(&self, state: &mut impl Hasher) {
         #[rustfmt::skip]
         let Self {
-            traits: _, things: _, has_unknown_things, only_polled, owns, also_owns, owned_state, writes, edited_file,
+            traits: _, objects: _, has_unknown_objects, only_polled, owns, also_owns, owned_state, writes, edited_file,
             also_writes, writes_into, mount_exemption, has_check, edits, exclusive_name, closed_to_exports, keeps,
             purges, copies_from, manages_members, replaces_directory, shares_directory, decides_member_attributes,
             links_to, uses, home, only_members, provides, wants, teardown, package, unread_environment, ticks,
             needs_refresh, acts_later, needs_mesh, health_map, keeps_edited_copies, tool_paths,
         } = self;
-        (has_unknown_things, only_polled, owns, also_owns, also_writes).hash(state);
+        (has_unknown_objects, only_polled, owns, also_owns, also_writes).hash(state);
         (writes_into, tool_paths, mount_exemption, has_check, exclusive_name, closed_to_exports).hash(state);
         (keeps, purges, copies_from, keeps_edited_copies, manages_members, replaces_directory).hash(state);
         (shares_directory, decides_member_attributes, links_to, uses, home).hash(state);

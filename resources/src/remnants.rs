@@ -1,4 +1,4 @@
-//! Looks for a [`Thing`] on the host, and builds the resource that removes it. Nothing here changes the host.
+//! Looks for a [`ManagedObject`] on the host, and builds the resource that removes it. Nothing here changes the host.
 
 pub mod access;
 pub mod administrators;
@@ -22,12 +22,12 @@ use mgmt_host::system::paths::{RealPaths, remote_mounts};
 use crate::kind::{BuildContext, BuiltResource, FilePart, KindInfo, ParamType, ParamValue, Params};
 use crate::kinds::file::edited::read::EDITED_BYTES_MAX;
 use crate::kinds::{file, ini, line, script, svc, user};
-use crate::things::{Declaration, Presence, PruneRule, Sign, Thing, line_digest};
+use crate::objects::{Declaration, Evidence, ManagedObject, Presence, PruneRule, line_digest};
 
 pub use removal::is_removal;
-pub use svc::things::{unit_files, units_in_force};
+pub use svc::objects::{unit_files, units_in_force};
 pub use trees::SourceTree;
-pub use user::things::{key_fingerprint, keys_file, process_count};
+pub use user::objects::{key_fingerprint, keys_file, process_count};
 
 /// A file that is small enough to have parts; `None` if there is none.
 ///
@@ -38,79 +38,79 @@ pub fn read_edited(path: &Path) -> io::Result<Option<Vec<u8>>> {
 }
 
 /// Whether a thing is there. May block briefly.
-pub fn presence(thing: &Thing, host: &Arc<HostServices>) -> Presence {
+pub fn presence(object: &ManagedObject, host: &Arc<HostServices>) -> Presence {
     // A dead server would block the agent.
-    if remote_mounts::any_remote(thing.file().into_iter()) {
+    if remote_mounts::any_remote(object.file().into_iter()) {
         return Presence::Unreadable;
     }
     let is_refused = |file: &Path| matches!(ResolvedEntry::of(file), Err(ResolveError::Untrusted(_)));
-    if thing.file().is_some_and(is_refused) {
+    if object.file().is_some_and(is_refused) {
         return Presence::Unreadable;
     }
-    look(thing, host).unwrap_or_else(|error| match error.kind() {
+    look(object, host).unwrap_or_else(|error| match error.kind() {
         ErrorKind::NotFound | ErrorKind::NotADirectory => Presence::Gone,
         _ => Presence::Unreadable,
     })
 }
 
-fn look(thing: &Thing, host: &Arc<HostServices>) -> io::Result<Presence> {
-    let is_there = match &thing.sign {
-        Sign::Contents(..)
-        | Sign::Stamp(_)
-        | Sign::Link(_)
-        | Sign::Directory
-        | Sign::Container
-        | Sign::Entry
-        | Sign::Copy(_) => {
-            return look_at_path(Path::new(&thing.name), &thing.sign);
+fn look(object: &ManagedObject, host: &Arc<HostServices>) -> io::Result<Presence> {
+    let is_there = match &object.evidence {
+        Evidence::Contents(..)
+        | Evidence::Stamp(_)
+        | Evidence::Link(_)
+        | Evidence::Directory
+        | Evidence::Container
+        | Evidence::Entry
+        | Evidence::Copy(_) => {
+            return look_at_path(Path::new(&object.name), &object.evidence);
         }
-        Sign::Line(path) | Sign::Block(path) => return look_at_part(thing, path, host),
-        Sign::Key { .. } | Sign::Member { .. } | Sign::Login(_) => {
-            return user::things::presence(&thing.sign, host).map_err(io::Error::other);
+        Evidence::Line(path) | Evidence::Block(path) => return look_at_part(object, path, host),
+        Evidence::Key { .. } | Evidence::Member { .. } | Evidence::Login(_) => {
+            return user::objects::presence(&object.evidence, host).map_err(io::Error::other);
         }
-        Sign::Marker(marker, files) => {
+        Evidence::Marker(marker, files) => {
             let texts = files.iter().map(|file| read_edited(file)).collect::<io::Result<Vec<_>>>()?;
             texts.iter().flatten().flat_map(|text| lines(text)).any(|line| line == marker.as_bytes())
         }
-        Sign::Job(marker, files, digest) => return look_at_job(marker, files, digest),
-        Sign::HiddenLine(path, digest) => {
+        Evidence::Job(marker, files, digest) => return look_at_job(marker, files, digest),
+        Evidence::HiddenLine(path, digest) => {
             read_edited(path)?.is_some_and(|text| lines(&text).any(|it| line_digest(it) == *digest))
         }
-        Sign::Exists(path) => path.symlink_metadata().map(|_| true)?,
-        Sign::Unit(unit) => svc::things::is_in_force(unit, host)?,
-        Sign::User(name) => host.accounts.local_user(name).map_err(io::Error::other)?.is_some(),
-        Sign::Group(name) => host.accounts.local_group(name).map_err(io::Error::other)?.is_some(),
-        Sign::Package(name) => host.packages.may_be_installed(name),
-        Sign::Mount(path) => {
+        Evidence::Exists(path) => path.symlink_metadata().map(|_| true)?,
+        Evidence::Unit(unit) => svc::objects::is_in_force(unit, host)?,
+        Evidence::User(name) => host.accounts.local_user(name).map_err(io::Error::other)?.is_some(),
+        Evidence::Group(name) => host.accounts.local_group(name).map_err(io::Error::other)?.is_some(),
+        Evidence::Package(name) => host.packages.may_be_installed(name),
+        Evidence::Mount(path) => {
             let path = &RealPaths::default().of_entry(path);
             MountTable::read().map_err(io::Error::other)?.mount_at(path).is_some() || host.safety.mounts.hides(path)
         }
-        Sign::Value(path, words) => fs::read_to_string(path)?.split_whitespace().eq(words.split_whitespace()),
-        Sign::Unseen => true,
+        Evidence::Value(path, words) => fs::read_to_string(path)?.split_whitespace().eq(words.split_whitespace()),
+        Evidence::CheckOnly => true,
     };
     Ok(if is_there { Presence::Intact } else { Presence::Gone })
 }
 
-fn look_at_path(path: &Path, sign: &Sign) -> io::Result<Presence> {
+fn look_at_path(path: &Path, evidence: &Evidence) -> io::Result<Presence> {
     let entry = path.symlink_metadata()?;
-    let is_same = match sign {
-        Sign::Contents(size, _) if entry.is_file() && entry.len() == *size => {
-            read_regular(path, *size)?.is_some_and(|bytes| Sign::of_contents(&bytes) == *sign)
+    let is_same = match evidence {
+        Evidence::Contents(size, _) if entry.is_file() && entry.len() == *size => {
+            read_regular(path, *size)?.is_some_and(|bytes| Evidence::of_contents(&bytes) == *evidence)
         }
-        Sign::Stamp(stamp) => !entry.is_dir() && *stamp == FileStamp::of(path),
-        Sign::Link(target) => entry.is_symlink() && fs::read_link(path)? == *target,
-        Sign::Directory => entry.is_dir(),
-        Sign::Container => entry.is_file(),
-        other => matches!(other, Sign::Entry | Sign::Copy(_)),
+        Evidence::Stamp(stamp) => !entry.is_dir() && *stamp == FileStamp::of(path),
+        Evidence::Link(target) => entry.is_symlink() && fs::read_link(path)? == *target,
+        Evidence::Directory => entry.is_dir(),
+        Evidence::Container => entry.is_file(),
+        other => matches!(other, Evidence::Entry | Evidence::Copy(_)),
     };
     // A directory on the way may have become a link, which leads to the file of somebody else.
     Ok(if is_same && RealPaths::default().of_entry(path) == path { Presence::Intact } else { Presence::Changed })
 }
 
 /// The stamp of a file or link that `mgmt undo` could restore after its thing has replaced it.
-pub fn file_stamp(thing: &Thing) -> Option<FileStamp> {
-    let is_tracked = thing.sign != Sign::Directory && !matches!(thing.rule, PruneRule::Never(_));
-    FileStamp::of(thing.path().filter(|path| is_tracked && !remote_mounts::is_remote(path))?)
+pub fn file_stamp(object: &ManagedObject) -> Option<FileStamp> {
+    let is_tracked = object.evidence != Evidence::Directory && !matches!(object.rule, PruneRule::Never(_));
+    FileStamp::of(object.path().filter(|path| is_tracked && !remote_mounts::is_remote(path))?)
 }
 
 /// The lines that are not blank. NULs are those of UTF-16.
@@ -128,9 +128,9 @@ fn look_at_job(marker: &str, files: &[PathBuf], digest: &str) -> io::Result<Pres
     })
 }
 
-fn look_at_part(thing: &Thing, path: &Path, host: &Arc<HostServices>) -> io::Result<Presence> {
+fn look_at_part(object: &ManagedObject, path: &Path, host: &Arc<HostServices>) -> io::Result<Presence> {
     let Some(text) = read_edited(path)? else { return Ok(Presence::Gone) };
-    let Some((ending, kept)) = part_removal(thing, host).zip(part(thing, Aim::Keep, host)) else {
+    let Some((ending, kept)) = part_removal(object, host).zip(part(object, Aim::Keep, host)) else {
         return Ok(Presence::Unreadable);
     };
     let lacks_one_line = |rest: &[u8]| {
@@ -139,7 +139,7 @@ fn look_at_part(thing: &Thing, path: &Path, host: &Arc<HostServices>) -> io::Res
     };
     Ok(match ending.try_edit(&text) {
         Ok(None) => Presence::Gone,
-        Ok(Some(_)) if matches!(thing.sign, Sign::Block(_)) => Presence::Intact,
+        Ok(Some(_)) if matches!(object.evidence, Evidence::Block(_)) => Presence::Intact,
         // Of two equal lines, one is not from mgmt.
         Ok(Some(rest)) if lacks_one_line(&rest) && kept.edit(&text).is_none() => Presence::Intact,
         Ok(Some(_)) | Err(_) => Presence::Changed,
@@ -147,13 +147,13 @@ fn look_at_part(thing: &Thing, path: &Path, host: &Arc<HostServices>) -> io::Res
 }
 
 /// Like [`presence`], before a repair. A part that would replace more than comments is [`Presence::Changed`].
-pub fn presence_before(thing: &Thing, part: Option<&dyn FilePart>, host: &Arc<HostServices>) -> Presence {
+pub fn presence_before(object: &ManagedObject, part: Option<&dyn FilePart>, host: &Arc<HostServices>) -> Presence {
     let replaces = || {
-        let before = read_edited(thing.sign.edited_file()?).ok()??;
+        let before = read_edited(object.evidence.edited_file()?).ok()??;
         let Ok(after) = part?.try_edit(&before) else { return None };
         Some(loses_active_lines(&before, &after?))
     };
-    match presence(thing, host) {
+    match presence(object, host) {
         Presence::Gone if replaces() == Some(true) => Presence::Changed,
         presence => presence,
     }
@@ -174,8 +174,8 @@ pub enum LineTakeover {
 }
 
 /// `None` unless the part keeps or replaces the line `former`.
-pub fn line_takeover(former: &Thing, part: &dyn FilePart, host: &Arc<HostServices>) -> Option<LineTakeover> {
-    let (removal, text) = (part_removal(former, host)?, read_edited(former.sign.edited_file()?).ok()??);
+pub fn line_takeover(former: &ManagedObject, part: &dyn FilePart, host: &Arc<HostServices>) -> Option<LineTakeover> {
+    let (removal, text) = (part_removal(former, host)?, read_edited(former.evidence.edited_file()?).ok()??);
     let (rest, after) = (removal.edit(&text)?, part.try_edit(&text).ok()?.unwrap_or(text));
     let is_replaced = removal.edit(&after).is_none();
     let is_kept = || part.edit(&rest).is_some_and(|restored| removal.edit(&restored).is_some());
@@ -189,26 +189,26 @@ enum Aim {
     End,
 }
 
-fn part(thing: &Thing, aim: Aim, host: &Arc<HostServices>) -> Option<Arc<dyn FilePart>> {
-    let declaration = thing.removal.as_ref()?;
+fn part(object: &ManagedObject, aim: Aim, host: &Arc<HostServices>) -> Option<Arc<dyn FilePart>> {
+    let declaration = object.removal.as_ref()?;
     let info = [&line::INFO, &ini::INFO].into_iter().find(|info| info.name == declaration.kind)?;
     Some(build(declaration, aim, info, &BuildContext::new(host, "")).ok()?.relations.edited_file?.part)
 }
 
 /// The edit that takes a part out of its file.
-pub fn part_removal(thing: &Thing, host: &Arc<HostServices>) -> Option<Arc<dyn FilePart>> {
-    part(thing, Aim::End, host)
+pub fn part_removal(object: &ManagedObject, host: &Arc<HostServices>) -> Option<Arc<dyn FilePart>> {
+    part(object, Aim::End, host)
 }
 
 /// The number of the line at which a part or a sensitive line starts in its file.
-pub fn line_number(thing: &Thing, host: &Arc<HostServices>) -> Option<usize> {
-    let file = thing.file_of_part().filter(|file| !remote_mounts::is_remote(file))?;
+pub fn line_number(object: &ManagedObject, host: &Arc<HostServices>) -> Option<usize> {
+    let file = object.file_of_part().filter(|file| !remote_mounts::is_remote(file))?;
     let text = read_edited(file).ok()??;
     let is_end = |byte: &u8| *byte == b'\n';
-    let position = if let Sign::HiddenLine(_, digest) = &thing.sign {
+    let position = if let Evidence::HiddenLine(_, digest) = &object.evidence {
         text.split(is_end).position(|line| line_digest(line) == *digest)
     } else {
-        let rest = part_removal(thing, host)?.edit(&text)?;
+        let rest = part_removal(object, host)?.edit(&text)?;
         let mut kept = rest.split(is_end);
         text.split(is_end).position(|line| kept.next() != Some(line))
     };
@@ -216,8 +216,8 @@ pub fn line_number(thing: &Thing, host: &Arc<HostServices>) -> Option<usize> {
 }
 
 /// Lets a renamed block take the position of this one, which is no longer declared. `parts` edit the same file.
-pub fn pass_on_position<'p>(block: &Thing, is_pruned: bool, mut parts: impl Iterator<Item = &'p dyn FilePart>) {
-    if let (Sign::Block(path), Some(removal)) = (&block.sign, &block.removal)
+pub fn pass_on_position<'p>(block: &ManagedObject, is_pruned: bool, mut parts: impl Iterator<Item = &'p dyn FilePart>) {
+    if let (Evidence::Block(path), Some(removal)) = (&block.evidence, &block.removal)
         && let Some(former) = line::former_block(removal, is_pruned)
         && let Ok(Some(contents)) = read_edited(path)
     {
@@ -232,11 +232,11 @@ pub struct Probe(AnyResource);
 impl Probe {
     /// `None` if the host shows the thing, or if its kind cannot tell.
     pub fn new(
-        thing: &Thing,
+        object: &ManagedObject,
         find_kind: &dyn Fn(&str) -> Option<&'static KindInfo>,
         context: &BuildContext<'_>,
     ) -> Option<Self> {
-        let declaration = thing.removal.as_ref().filter(|_| thing.sign == Sign::Unseen)?;
+        let declaration = object.removal.as_ref().filter(|_| object.evidence == Evidence::CheckOnly)?;
         Some(Self(build(declaration, Aim::End, find_kind(&declaration.kind)?, context).ok()?.resource))
     }
 
@@ -284,8 +284,8 @@ fn build(
 }
 
 /// The resource that only passes refreshes to a unit whose own resource has left the graph.
-pub fn refresher(unit: &Thing, host: &Arc<HostServices>) -> Option<BuiltResource> {
-    let declaration = unit.removal.as_ref().filter(|_| matches!(unit.sign, Sign::Unit(_)))?;
+pub fn refresher(unit: &ManagedObject, host: &Arc<HostServices>) -> Option<BuiltResource> {
+    let declaration = unit.removal.as_ref().filter(|_| matches!(unit.evidence, Evidence::Unit(_)))?;
     build(declaration, Aim::Keep, &svc::INFO, &BuildContext::new(host, "")).ok()
 }
 
@@ -294,25 +294,25 @@ pub fn refresher(unit: &Thing, host: &Arc<HostServices>) -> Option<BuiltResource
 /// # Errors
 /// Why there is none.
 pub fn removal(
-    thing: &Thing,
+    object: &ManagedObject,
     text: String,
     find_kind: &dyn Fn(&str) -> Option<&'static KindInfo>,
     context: &BuildContext<'_>,
 ) -> Result<BuiltResource, String> {
-    let mut built = match (&thing.removal, thing.sign.account()) {
+    let mut built = match (&object.removal, object.evidence.account()) {
         (Some(declaration), _) => {
             let info = find_kind(&declaration.kind).ok_or("its script kind's directory no longer exists")?;
             build(declaration, Aim::End, info, context)?
         }
-        (None, Some(account)) => user::things::removal(account, &thing.sign, context.host),
+        (None, Some(account)) => user::objects::removal(account, &object.evidence, context.host),
         (None, None) => {
-            let path = format!("{}{}", thing.name, if thing.sign == Sign::Directory { "/" } else { "" });
-            let declaration = Declaration::absent(file::INFO.name, &thing.name, &Params::default(), &[]);
+            let path = format!("{}{}", object.name, if object.evidence == Evidence::Directory { "/" } else { "" });
+            let declaration = Declaration::absent(file::INFO.name, &object.name, &Params::default(), &[]);
             build(&declaration.with_text("path", path), Aim::End, &file::INFO, context)?
         }
     };
-    let (looked_at, host) = (thing.clone(), Arc::clone(context.host));
-    built.resource = removal::once(built.resource, thing, text, Box::new(move || presence(&looked_at, &host)));
+    let (looked_at, host) = (object.clone(), Arc::clone(context.host));
+    built.resource = removal::once(built.resource, object, text, Box::new(move || presence(&looked_at, &host)));
     Ok(built)
 }
 

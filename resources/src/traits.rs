@@ -8,7 +8,7 @@ pub struct KindTraits {
     /// The sort of thing that it manages.
     pub subject: Subject,
     /// Where it may make files. A purge waits while such a path is not known yet.
-    pub paths: MadePaths,
+    pub paths: CreatedPaths,
     /// Whether a deploy that goes back takes its changes back.
     pub is_reversible: bool,
     /// Whether a repair runs programs that must not be interrupted. The agent does not restart meanwhile.
@@ -39,7 +39,7 @@ impl KindTraits {
     pub const CAUTIOUS: Self = Self {
         identity: Identity::Name,
         subject: Subject::Other,
-        paths: MadePaths::Anywhere,
+        paths: CreatedPaths::Anywhere,
         is_reversible: false,
         runs_commands: true,
         is_refreshable: false,
@@ -108,7 +108,7 @@ pub enum Subject {
 
 /// Where the resources of a kind may make files.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum MadePaths {
+pub enum CreatedPaths {
     /// Nowhere that a purge would reach.
     Nowhere,
     /// At the first of these parameters that is given.

@@ -5,6 +5,7 @@
 
 mod advice;
 mod answer;
+mod creation_probe;
 mod decide;
 mod described;
 mod host_view;
@@ -18,7 +19,6 @@ mod requests;
 mod secrets;
 mod site_folder;
 mod update;
-mod witness;
 
 pub use answer::PruneAnswer;
 pub use decide::{Occasion, Operator, Runner};
@@ -28,6 +28,6 @@ pub use ledger::GraphNumber;
 pub use ledger_file::LedgerFile;
 pub(crate) use pruner::Pruner;
 pub use pruner::plan;
-pub use report::{RemnantList, RemnantRecord, RemnantStanding};
+pub use report::{RemnantList, RemnantRecord, RemnantState};
 pub use requests::{PruneProgress, PruneRequest, PruneStep};
 pub(crate) use site_folder::QUIET_SITE_NOTE;

@@ -509,7 +509,7 @@ impl Agent {
         if self.source_code.as_ref().is_some_and(CodeFollower::is_busy) {
             return false;
         }
-        if (self.retry_unmounted() || self.ask_consent().await) && !self.wait_for_checks().await {
+        if (self.retry_unmounted() || self.ask_for_confirmation().await) && !self.wait_for_checks().await {
             return false;
         }
         // A resource may just have made the file that a value waits for.

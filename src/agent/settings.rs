@@ -92,7 +92,7 @@ pub struct RunSettings {
     /// The etcd API.
     pub etcd: mgmt_etcd::access::EtcdSettings,
     /// Asks the operator whether a held removal may go ahead.
-    pub consent: Option<ConsentPrompt>,
+    pub confirmation: Option<ConfirmationPrompt>,
     /// The history names this operator for each event.
     pub operator: Option<String>,
     pub prune: crate::prune::PruneOptions,
@@ -131,7 +131,7 @@ impl RunSettings {
             mesh: None,
             metrics: None,
             etcd: Default::default(),
-            consent: None,
+            confirmation: None,
             operator: None,
             prune: crate::prune::PruneOptions::default(),
             timer_divisor: TimerDivisor::NONE,
@@ -141,7 +141,7 @@ impl RunSettings {
 }
 
 /// Shows a held removal, and stores the consent if the operator gives it.
-pub type ConsentPrompt = Arc<dyn Fn(&mgmt_engine::Id) -> Result<bool, mgmt_base::failure::Failure> + Send + Sync>;
+pub type ConfirmationPrompt = Arc<dyn Fn(&mgmt_engine::Id) -> Result<bool, mgmt_base::failure::Failure> + Send + Sync>;
 
 /// The program and the settings that the service has started with.
 pub struct ServiceStart {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use mgmt_agent::prune::{PruneAnswer, RemnantStanding};
+use mgmt_agent::prune::{PruneAnswer, RemnantState};
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::plural::{counted, some_of};
 
@@ -79,7 +79,7 @@ pub fn run(
 }
 
 fn list_lines(answer: &PruneAnswer, keep: bool) -> Vec<String> {
-    let sign = |standing| if standing == RemnantStanding::Pruning && !keep { '-' } else { ' ' };
+    let sign = |standing| if standing == RemnantState::Pruning && !keep { '-' } else { ' ' };
     let mut lines: Vec<_> = answer.remnants.iter().map(|it| format!("{} {it}", sign(it.standing))).collect();
     if keep && let count @ 1.. = answer.remnants.iter().filter(|it| it.needs_exact_name).count() {
         let count = counted(count as u64, "remnant");

@@ -37,7 +37,7 @@ fn while_it_lasts(reason: Reason, example: &Example) -> Observation {
         Reason::LeftAloneWarning | Reason::Noop => (WouldChange, YES, YES, YES),
         Reason::Unreadable => (Paused, YES, NO, YES),
         Reason::Pause => (Paused, YES, YES, YES),
-        Reason::OwnPackages => (Waiting, !example.traits.uses_shipped_things, NO, NO),
+        Reason::OwnPackages => (Waiting, !example.traits.uses_shipped_objects, NO, NO),
         Reason::PackageTool | Reason::Program | Reason::Shutdown => (Waiting, YES, NO, NO),
         Reason::OpenWriter => (Busy, YES, NO, NO),
         Reason::Removals => (Held, YES, YES, YES),

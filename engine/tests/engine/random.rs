@@ -23,7 +23,7 @@ const GATES: [Reason; 4] = [Reason::Window, Reason::Mount, Reason::PackageTool, 
 const FAILED_SEEDS: [u64; 1] = [4_844_879_295_994];
 
 #[derive(Debug, Default)]
-struct Thing {
+struct ManagedObject {
     ticket: Option<VertexTicket>,
     looks_right: bool,
     has_hidden_damage: bool,
@@ -40,7 +40,7 @@ struct World {
     random: Random,
     schedule: Schedule,
     graph: Graph,
-    things: [Thing; NAMES.len()],
+    objects: [ManagedObject; NAMES.len()],
     /// The results of running actions.
     results: Vec<ScheduleEvent>,
     failure_percent: usize,
@@ -68,8 +68,8 @@ impl World {
         let mut schedule = Schedule::new(ScheduleOptions { noop: false, recheck: true, converged: Duration::ZERO });
         schedule.replace(&graph, &diff_graphs(&Graph::default(), &graph), &BTreeSet::new(), true, Moment::START);
         let log = vec![format!("seed {seed}: {names:?} {:?}", graph.edges())];
-        let things = names.map(|_| Thing { causes: 1, ..Thing::default() });
-        Self { random, schedule, graph, things, results: Vec::new(), failure_percent: 30, now: Moment::START, log }
+        let objects = names.map(|_| ManagedObject { causes: 1, ..ManagedObject::default() });
+        Self { random, schedule, graph, objects, results: Vec::new(), failure_percent: 30, now: Moment::START, log }
     }
 
     fn step(&mut self, event: ScheduleEvent) {
@@ -80,16 +80,16 @@ impl World {
     fn start_action(&mut self) -> Option<()> {
         let action = self.schedule.next(self.now)?;
         let number = self.graph.number(self.schedule.id_of(action.ticket)?)?;
-        let (thing, name) = (&mut self.things[number], &*self.graph.vertices()[number].id.name);
-        self.log.push(format!("{:?} {number}: {thing:?}", action.kind));
-        let (ticket, fails) = (*thing.ticket.insert(action.ticket), self.random.chance(self.failure_percent));
-        let gate = thing.gate.map(|reason| Deferral::new(reason, "it"));
+        let (object, name) = (&mut self.objects[number], &*self.graph.vertices()[number].id.name);
+        self.log.push(format!("{:?} {number}: {object:?}", action.kind));
+        let (ticket, fails) = (*object.ticket.insert(action.ticket), self.random.chance(self.failure_percent));
+        let gate = object.gate.map(|reason| Deferral::new(reason, "it"));
         let result = match action.kind {
             ActionKind::Check => {
-                thing.has_passed_gates = action.usage.may_change;
+                object.has_passed_gates = action.usage.may_change;
                 let summary = match gate {
                     Some(gate) if matches!(gate.reason, Reason::Window | Reason::Mount) => CheckSummary::Deferred(gate),
-                    _ if thing.looks_right && name != "command" => CheckSummary::Converged,
+                    _ if object.looks_right && name != "command" => CheckSummary::Converged,
                     Some(gate) if action.usage.may_change => CheckSummary::Deferred(gate),
                     _ if self.random.chance(20) => CheckSummary::Drifted(
                         "absent".into(),
@@ -107,8 +107,8 @@ impl World {
             }
             ActionKind::Refresh if fails => ScheduleEvent::Refreshed(ticket, Err(Fault::new("no"))),
             ActionKind::Refresh => {
-                thing.notifications = thing.notifications.checked_sub(1).expect("a refresh has a cause");
-                thing.is_owed_refresh = false;
+                object.notifications = object.notifications.checked_sub(1).expect("a refresh has a cause");
+                object.is_owed_refresh = false;
                 ScheduleEvent::Refreshed(ticket, Ok(Applied::Unchanged))
             }
         };
@@ -117,21 +117,21 @@ impl World {
     }
 
     fn repair(&mut self, number: usize, fails: bool) -> Result<Applied, Fault> {
-        let (thing, name) = (&mut self.things[number], &*self.graph.vertices()[number].id.name);
-        assert!(thing.has_passed_gates, "{name} is repaired past its gates");
+        let (object, name) = (&mut self.objects[number], &*self.graph.vertices()[number].id.name);
+        assert!(object.has_passed_gates, "{name} is repaired past its gates");
         let effect = self.random.pick(&[FaultEffect::Partial, FaultEffect::Untouched, FaultEffect::Outdated]);
         let fault = Fault::new("exit 1").with_effect(effect);
         if fails && effect == FaultEffect::Untouched {
             return Err(fault);
         }
-        thing.looks_right = !fails || (effect == FaultEffect::Partial && self.random.chance(50));
-        thing.has_hidden_damage = fails && thing.looks_right && !["file", "command"].contains(&name);
+        object.looks_right = !fails || (effect == FaultEffect::Partial && self.random.chance(50));
+        object.has_hidden_damage = fails && object.looks_right && !["file", "command"].contains(&name);
         if name == "command" && !fails {
-            thing.causes = thing.causes.checked_sub(1).expect("a command runs once for each cause");
-            thing.is_owed_refresh = false;
+            object.causes = object.causes.checked_sub(1).expect("a command runs once for each cause");
+            object.is_owed_refresh = false;
         }
         for edge in self.graph.edges().iter().filter(|edge| edge.from == number && !edge.order_only) {
-            let successor = &mut self.things[edge.to];
+            let successor = &mut self.objects[edge.to];
             successor.is_owed_refresh |= edge.notify;
             successor.notifications += u32::from(edge.notify);
             successor.causes += 1;
@@ -140,17 +140,17 @@ impl World {
     }
 
     fn raise(&mut self, number: usize) {
-        self.things[number].causes += 1;
-        self.things[number].ticket.into_iter().for_each(|ticket| self.step(ScheduleEvent::Raised(ticket)));
+        self.objects[number].causes += 1;
+        self.objects[number].ticket.into_iter().for_each(|ticket| self.step(ScheduleEvent::Raised(ticket)));
     }
 
     fn damage(&mut self, number: usize) {
-        (self.things[number].looks_right, self.things[number].has_hidden_damage) = (false, false);
+        (self.objects[number].looks_right, self.objects[number].has_hidden_damage) = (false, false);
         self.raise(number);
     }
 
     fn open_gate(&mut self, number: usize) {
-        match (self.things[number].gate.take(), self.things[number].ticket) {
+        match (self.objects[number].gate.take(), self.objects[number].ticket) {
             (Some(Reason::Window | Reason::Removals), _) => self.raise(number),
             (Some(_), Some(ticket)) => self.step(ScheduleEvent::Reopened(ticket)),
             _ => {}
@@ -178,15 +178,15 @@ impl World {
         let number = self.random.below(NAMES.len());
         match self.random.below(24_u8) {
             0 => self.damage(number),
-            1 => _ = self.things[number].gate.get_or_insert(self.random.pick(&GATES)),
+            1 => _ = self.objects[number].gate.get_or_insert(self.random.pick(&GATES)),
             2 | 3 => self.open_gate(number),
             4 => self.pause(Some(number)),
             5 => _ = self.wake(),
             6..15 => _ = self.start_action(),
             _ => _ = self.end_action(),
         }
-        for (thing, details) in self.things.iter().zip(self.schedule.vertex_details()) {
-            assert!(!(thing.has_hidden_damage && details.state.is_right()), "a false OK: {details:?}");
+        for (object, details) in self.objects.iter().zip(self.schedule.vertex_details()) {
+            assert!(!(object.has_hidden_damage && details.state.is_right()), "a false OK: {details:?}");
         }
     }
 
@@ -195,14 +195,17 @@ impl World {
         self.pause(None);
         for number in 0..NAMES.len() {
             self.open_gate(number);
-            if self.things[number].has_hidden_damage {
+            if self.objects[number].has_hidden_damage {
                 self.damage(number);
             }
         }
         let mut advance = || self.start_action().or_else(|| self.end_action()).or_else(|| self.wake());
         assert!((0..1000).any(|_| advance().is_none()), "it never rests");
-        for (thing, details) in self.things.iter().zip(self.schedule.vertex_details()) {
-            assert!(thing.looks_right && !thing.is_owed_refresh && details.state.is_right(), "{thing:?} {details:?}");
+        for (object, details) in self.objects.iter().zip(self.schedule.vertex_details()) {
+            assert!(
+                object.looks_right && !object.is_owed_refresh && details.state.is_right(),
+                "{object:?} {details:?}"
+            );
             assert_eq!(self.schedule.failed_repairs().get(&details.id, DeclarationDigest(0)), None);
         }
         assert!(self.schedule.is_converged() && self.schedule.pending_refreshes().ids.is_empty());

@@ -61,7 +61,7 @@ impl Resource for Version {
             installs_package: self.1.starts_with("pkg"),
             passes_refresh: self.1.starts_with("pass"),
             runs_last: self.1 == "last",
-            uses_shipped_things: self.1.starts_with("svc"),
+            uses_shipped_objects: self.1.starts_with("svc"),
             id_allocation: [("user", IdAllocation::NextFree), ("uid", IdAllocation::Declared)]
                 .into_iter()
                 .find_map(|(prefix, allocation)| self.1.starts_with(prefix).then_some(allocation)),

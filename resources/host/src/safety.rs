@@ -39,7 +39,7 @@ pub struct Safeguards {
     /// The gate that keeps a graph from installing the source files of its successor.
     pub site_sources: std::sync::OnceLock<std::sync::Arc<dyn mgmt_engine::gate::Gate>>,
     /// The last gate of every resource, by which the ledger learns who makes a thing.
-    pub witness: std::sync::OnceLock<std::sync::Arc<dyn mgmt_engine::gate::Gate>>,
+    pub creation_probe: std::sync::OnceLock<std::sync::Arc<dyn mgmt_engine::gate::Gate>>,
     pub(crate) waiters: waiters::GateWaiters,
     paused_paths: Mutex<Vec<PathBuf>>,
     is_restart_due: AtomicBool,
@@ -59,7 +59,7 @@ impl Safeguards {
             open_writers: open_writers::OpenWriters::default(),
             programs: programs::YieldedPrograms::new(machine),
             site_sources: std::sync::OnceLock::new(),
-            witness: std::sync::OnceLock::new(),
+            creation_probe: std::sync::OnceLock::new(),
             waiters: waiters::GateWaiters::default(),
             paused_paths: Mutex::default(),
             is_restart_due: AtomicBool::default(),

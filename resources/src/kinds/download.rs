@@ -27,7 +27,7 @@ use mgmt_host::system::checksum::{Checksum, ChecksumCache};
 use crate::kind::{BuildContext, BuiltResource, KindInfo, ParamInfo, ParamProblem, ParamType, Params, field};
 use crate::kinds::download::client::DownloadSummary;
 use crate::kinds::file::{self, ContentProducer, FileResource};
-use crate::traits::{Identity, KindTraits, MadePaths};
+use crate::traits::{CreatedPaths, Identity, KindTraits};
 
 use client::{DownloadClient, DownloadRequest};
 use url::DownloadUrl;
@@ -47,7 +47,7 @@ pub static INFO: KindInfo = KindInfo {
     name: "download",
     traits: KindTraits {
         identity: Identity::Path,
-        paths: MadePaths::At(&["path"]),
+        paths: CreatedPaths::At(&["path"]),
         private_fields: &["url", "sha256"],
         ..KindTraits::RESTORED
     },

@@ -66,7 +66,7 @@ use crate::kinds::file::security::WantedSecurity;
 use crate::kinds::file::tree::TreeAction;
 use crate::kinds::file::tree::removals::PlannedPurge;
 use crate::kinds::file::tree::watched::WatchedTree;
-use crate::traits::{Identity, KindTraits, MadePaths, Subject};
+use crate::traits::{CreatedPaths, Identity, KindTraits, Subject};
 
 pub(crate) use contents::{ContentProducer, ProducedContents};
 pub(crate) use drift::FileDrift;
@@ -81,7 +81,7 @@ pub static INFO: KindInfo = KindInfo {
     name: "file",
     traits: KindTraits {
         identity: Identity::Path,
-        paths: MadePaths::At(&["path", "dirname", "name"]),
+        paths: CreatedPaths::At(&["path", "dirname", "name"]),
         subject: Subject::File,
         template_field: Some("content"),
         is_merged: true,

@@ -320,7 +320,7 @@ impl Resource for Checkout {
     type Drift = CheckoutDrift;
 
     fn traits(&self) -> ResourceTraits {
-        ResourceTraits { uses_shipped_things: true, check_starts_processes: true, ..ResourceTraits::DEFAULT }
+        ResourceTraits { uses_shipped_objects: true, check_starts_processes: true, ..ResourceTraits::DEFAULT }
     }
 
     fn watch(&self, signal: &Signal) -> Result<ResourceWatch, Fault> {

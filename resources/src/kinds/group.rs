@@ -24,14 +24,14 @@ use crate::kind::{
 };
 use crate::kinds::common::account_fields;
 use crate::kinds::common::directory_accounts::wait_for_directory;
-use crate::things::{Sign, Thing, WRITE_ABSENT};
-use crate::traits::{KindTraits, MadePaths};
+use crate::objects::{Evidence, ManagedObject, WRITE_ABSENT};
+use crate::traits::{CreatedPaths, KindTraits};
 
 /// The kind's table entry.
 pub static INFO: KindInfo = KindInfo {
     name: "group",
     traits: KindTraits {
-        paths: MadePaths::Nowhere,
+        paths: CreatedPaths::Nowhere,
         is_reversible: false,
         is_merged: true,
         reports_removals: true,
@@ -388,9 +388,9 @@ fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResourc
         }
     };
     let relations = ResourceRelations {
-        things:
-            [Thing::named(format!("the group {name}"), Sign::Group(name.clone()), WRITE_ABSENT).unwanted_if(absent)]
-                .into(),
+        objects: [ManagedObject::named(format!("the group {name}"), Evidence::Group(name.clone()), WRITE_ABSENT)
+            .unwanted_if(absent)]
+        .into(),
         also_writes: vec!["/etc/group".into()],
         only_members: only_members.as_ref().map(|users| users.iter().cloned().map(DependencyKey::User).collect()),
         ..relations

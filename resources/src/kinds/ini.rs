@@ -12,9 +12,9 @@ mod touched;
 use crate::kind::{BuildContext, BuiltResource, KindInfo, ParamInfo, ParamProblem, ParamType, Params, field};
 use crate::kinds::common::check_command::FILE_CHECK;
 use crate::kinds::file::edited::FileEdit as _;
-use crate::kinds::line::text_file::{CREATE_FILE, build_resource, parse_path, part_things};
-use crate::things::{Declaration, PruneRule, Sign, Thing};
-use crate::traits::{Identity, KindTraits, MadePaths, Subject};
+use crate::kinds::line::text_file::{CREATE_FILE, build_resource, parse_path, part_objects};
+use crate::objects::{Declaration, Evidence, ManagedObject, PruneRule};
+use crate::traits::{CreatedPaths, Identity, KindTraits, Subject};
 use std::path::Path;
 
 use setting::{FileSyntax, IniSetting, comment_sign};
@@ -26,7 +26,7 @@ pub static INFO: KindInfo = KindInfo {
     traits: KindTraits {
         identity: Identity::Label,
         subject: Subject::FilePart,
-        paths: MadePaths::At(&["path"]),
+        paths: CreatedPaths::At(&["path"]),
         foreign_fields: &["value"],
         ..KindTraits::RESTORED
     },
@@ -139,10 +139,11 @@ fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResourc
     let has_idle_value = setting.absent && setting.value.is_some() && !setting.sets_all;
     let key =
         setting.section.as_ref().map_or_else(|| setting.key.clone(), |name| format!("{} of [{name}]", setting.key));
-    let thing = Thing::new(format!("the key {key}"), Sign::Line(path.clone()), PruneRule::IfMade).removed_by(removal);
-    let things = part_things(thing.unwanted_if(setting.absent), setting.create && !setting.absent, context);
+    let object = ManagedObject::new(format!("the key {key}"), Evidence::Line(path.clone()), PruneRule::IfCreated)
+        .removed_by(removal);
+    let objects = part_objects(object.unwanted_if(setting.absent), setting.create && !setting.absent, context);
     let mut built = build_resource(&path, setting, params, context)?;
-    built.relations.things = things;
+    built.relations.objects = objects;
     let remedy =
         "contains spaces, so a shell that reads this file runs the rest as a command: put quotes into the value";
     built.warnings.extend(needs_quotes.then(|| ParamProblem::new("value", remedy)));

@@ -19,12 +19,12 @@ use crate::kind::{
     BuildContext, BuiltResource, FormerBlock, KindInfo, ParamInfo, ParamProblem, ParamType, ParamValue, Params, field,
 };
 use crate::kinds::common::check_command::FILE_CHECK;
-use crate::things::{Declaration, PruneRule, Sign, StoredValue, Thing, line_digest};
-use crate::traits::{Identity, KindTraits, MadePaths, Subject};
+use crate::objects::{Declaration, Evidence, ManagedObject, PruneRule, StoredValue, line_digest};
+use crate::traits::{CreatedPaths, Identity, KindTraits, Subject};
 
 use replace::ReplaceEdit;
 use text::{InsertPosition, ManagedPart, PartEdit};
-use text_file::{CREATE_FILE, build_resource, parse_path, part_things};
+use text_file::{CREATE_FILE, build_resource, parse_path, part_objects};
 
 /// The kind's table entry.
 pub static INFO: KindInfo = KindInfo {
@@ -32,7 +32,7 @@ pub static INFO: KindInfo = KindInfo {
     traits: KindTraits {
         identity: Identity::Label,
         subject: Subject::FilePart,
-        paths: MadePaths::At(&["path"]),
+        paths: CreatedPaths::At(&["path"]),
         template_field: Some("block"),
         foreign_fields: &["line", "block"],
         ..KindTraits::RESTORED
@@ -237,38 +237,47 @@ fn build_edit(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltRe
     }
     let (Some(path), Some(part), true) = (path, part, problems.is_empty()) else { return Err(problems) };
     let edits = Some(part.edited_lines(&path, absent).into());
-    let thing = match &part {
+    let object = match &part {
         // No other value of it replaces this one.
         ManagedPart::Line { line: Some(line), versions: None } if context.sensitive => {
             let digest = line_digest(line.as_bytes());
             let name = format!("an earlier sensitive line in {}\0{digest}", path.display());
-            Thing::named(name, Sign::HiddenLine(path.clone(), digest), "edit the file, or give the resource `starts`")
+            ManagedObject::named(
+                name,
+                Evidence::HiddenLine(path.clone(), digest),
+                "edit the file, or give the resource `starts`",
+            )
         }
-        _ => thing(&part, &path, &setting, removal),
+        _ => object(&part, &path, &setting, removal),
     };
-    let things = part_things(thing.unwanted_if(absent), create && !absent, context);
+    let objects = part_objects(object.unwanted_if(absent), create && !absent, context);
     let edit = PartEdit { part, absent, position, append, create, former: OnceLock::new() };
     let mut built = build_resource(&path, edit, params, context)?;
-    (built.relations.edits, built.relations.things) = (edits, things);
+    (built.relations.edits, built.relations.objects) = (edits, objects);
     Ok(built)
 }
 
 /// `setting` has the parameters by which a line stays the same thing with another value.
-fn thing(part: &ManagedPart, path: &Path, setting: &BTreeMap<String, StoredValue>, removal: Declaration) -> Thing {
+fn object(
+    part: &ManagedPart,
+    path: &Path,
+    setting: &BTreeMap<String, StoredValue>,
+    removal: Declaration,
+) -> ManagedObject {
     let words = setting.iter().filter_map(|(field, value)| match value {
         StoredValue::Text(text) => Some(format!("{field} '{text}'")),
         _ => None,
     });
     let name = match part {
         ManagedPart::Block { begin, .. } => {
-            let rule = if removal.params.contains_key("marker") { PruneRule::IfMade } else { PruneRule::Always };
-            return Thing::new(format!("the block '{begin}'"), Sign::Block(path.into()), rule)
+            let rule = if removal.params.contains_key("marker") { PruneRule::IfCreated } else { PruneRule::Always };
+            return ManagedObject::new(format!("the block '{begin}'"), Evidence::Block(path.into()), rule)
                 .removed_by(removal.with_text("block", ""));
         }
         ManagedPart::Line { line: Some(line), versions: None } => format!("the line '{line}'"),
         ManagedPart::Line { .. } => format!("the line ({})", Vec::from_iter(words).join(", ")),
     };
-    Thing::new(name, Sign::Line(path.into()), PruneRule::IfMade).removed_by(removal)
+    ManagedObject::new(name, Evidence::Line(path.into()), PruneRule::IfCreated).removed_by(removal)
 }
 
 fn default_marker(name: &str) -> String {
@@ -523,7 +532,7 @@ mod tests {
     fn pruning_removes_only_the_line_below_its_anchor() {
         let bed = TestBed::new();
         let built = bed.build(&INFO, &build, &[("path", "f"), ("line", "k=1"), ("below", "[b]")]).unwrap();
-        let removal = crate::remnants::part_removal(&built.relations.things.0.unwrap()[0], &bed.host).unwrap();
+        let removal = crate::remnants::part_removal(&built.relations.objects.0.unwrap()[0], &bed.host).unwrap();
         assert_eq!(removal.edit(b"k=1\n[b]\nk=1\n").unwrap(), b"k=1\n[b]\n");
     }
 

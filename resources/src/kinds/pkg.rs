@@ -36,15 +36,15 @@ use crate::kind::{
 use crate::kinds::pkg::package_file::PackageFile;
 use crate::kinds::pkg::settings::PackageSettings;
 use crate::kinds::pkg::work::{drifted, until_stopped};
-use crate::things::{Sign, Thing};
-use crate::traits::{KindTraits, MadePaths, Sharing, Subject};
+use crate::objects::{Evidence, ManagedObject};
+use crate::traits::{CreatedPaths, KindTraits, Sharing, Subject};
 
 /// The kind's table entry.
 pub static INFO: KindInfo = KindInfo {
     name: "pkg",
     traits: KindTraits {
         subject: Subject::Package,
-        paths: MadePaths::Nowhere,
+        paths: CreatedPaths::Nowhere,
         is_merged: true,
         private_fields: &["url", "debconf"],
         sharing: Sharing::NamedHosts,
@@ -472,13 +472,13 @@ impl Pkg {
     fn relations(&self) -> ResourceRelations {
         let name = &self.package.name;
         let step = if TLS_PACKAGES.contains(&name.as_str()) { PackageStep::TlsSupport } else { PackageStep::Packages };
-        let thing = Thing::named(
+        let object = ManagedObject::named(
             format!("the package {name}"),
-            Sign::Package(name.clone()),
+            Evidence::Package(name.clone()),
             "describe it with `state: uninstalled`",
         );
         let mut relations = ResourceRelations {
-            things: [thing.unwanted_if(!self.traits().installs_package)].into(),
+            objects: [object.unwanted_if(!self.traits().installs_package)].into(),
             exclusive_name: Some(format!("the package {name}")),
             provides: vec![DependencyKey::PackageStep(step)],
             ..ResourceRelations::default()

@@ -9,10 +9,10 @@ mod history;
 mod init_script;
 mod lost_process;
 pub mod name;
+pub(crate) mod objects;
 mod refresh_command;
 mod repair;
 mod sockets;
-pub(crate) mod things;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -214,7 +214,7 @@ impl Resource for Svc {
         });
         ResourceTraits {
             planned_refresh,
-            uses_shipped_things: true,
+            uses_shipped_objects: true,
             disturbed_by: Disturbance::Both,
             ..ResourceTraits::PROVABLE
         }
@@ -475,7 +475,7 @@ fn describe_triggers(triggers: &[String]) -> String {
 
 fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResource, Vec<ParamProblem>> {
     let unit = name::unit_name(context.original_name).map_err(|message| vec![ParamProblem::new("", message)])?;
-    let things = things::things(&unit, params, context);
+    let objects = objects::objects(&unit, params, context);
     let state = params.non_empty_text("state").and_then(|text| match text.as_str() {
         "running" => Some(RunState::Running),
         "stopped" => Some(RunState::Stopped),
@@ -531,7 +531,7 @@ fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResourc
     };
     Ok(BuiltResource {
         resource: Arc::new(svc),
-        relations: ResourceRelations { things, unread_environment, ..relations },
+        relations: ResourceRelations { objects, unread_environment, ..relations },
         warnings: Vec::new(),
     })
 }

@@ -27,7 +27,7 @@ use crate::kind::{
     BuildContext, BuiltResource, DependencyKey, KindInfo, ParamProblem, ParamType, Params, ResourceRelations, field,
 };
 use crate::kinds::file::edited::{EditedVersion, FileEdit, PartDrift, PartlyManagedFile};
-use crate::things::{Sign, Thing};
+use crate::objects::{Evidence, ManagedObject};
 use crate::traits::{Identity, KindTraits};
 
 use boot_files::BootConflict;
@@ -325,11 +325,16 @@ fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResourc
     let path = Path::new(SYSCTL_DIR).join(key.file_name());
     let file = SysctlFile { text: format!("# kept by mgmt\n{key} = {value}\n") };
     let host = HostRef(Arc::clone(context.host));
-    let sign = if context.sensitive { Sign::Unseen } else { Sign::Value(proc_path.clone(), value.clone()) };
-    let running =
-        Thing::named(format!("the running value of {key}"), sign, "reboot, or set another one with `sysctl -w`");
-    let sign = if context.sensitive { Sign::Stamp(None) } else { Sign::of_contents(file.text.as_bytes()) };
-    let things = persist.then(|| Thing::at(&path, sign)).into_iter().chain(runtime.then_some(running)).into();
+    let evidence =
+        if context.sensitive { Evidence::CheckOnly } else { Evidence::Value(proc_path.clone(), value.clone()) };
+    let running = ManagedObject::named(
+        format!("the running value of {key}"),
+        evidence,
+        "reboot, or set another one with `sysctl -w`",
+    );
+    let evidence = if context.sensitive { Evidence::Stamp(None) } else { Evidence::of_contents(file.text.as_bytes()) };
+    let objects =
+        persist.then(|| ManagedObject::at(&path, evidence)).into_iter().chain(runtime.then_some(running)).into();
     let boot_file = persist.then(|| PartlyManagedFile::new(&path, file, context));
     let exclusive_name = Some(format!("the parameter {key}"));
     let relations = match persist {
@@ -350,7 +355,7 @@ fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResourc
     let resource = Sysctl { key, value, proc_path, runtime, boot_file, host };
     Ok(BuiltResource {
         resource: Arc::new(resource),
-        relations: ResourceRelations { things, ..relations },
+        relations: ResourceRelations { objects, ..relations },
         warnings: Vec::new(),
     })
 }

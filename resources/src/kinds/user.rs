@@ -8,12 +8,12 @@ mod compare;
 mod creation;
 mod declaration;
 mod memberships;
+pub(crate) mod objects;
 mod password;
 mod public_key;
 mod ssh_directory;
 #[cfg(test)]
 mod tests;
-pub(crate) mod things;
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -236,7 +236,7 @@ impl Resource for User {
             differences.extend(self.private_differences(desired, user, moves).await?);
         }
         if present.is_some() && desired.expires.is_none() && self.has_access_ended().await? {
-            differences.push(UserDifference::AccessEnded(things::earlier_expiry(&self.name, &self.host)?));
+            differences.push(UserDifference::AccessEnded(objects::earlier_expiry(&self.name, &self.host)?));
         }
         if differences.is_empty() {
             let obstacle = self.obstacle_to_login().await?;
@@ -264,7 +264,7 @@ impl Resource for User {
             .iter()
             .any(|it| matches!(it, UserDifference::AccessEnded(Some(_)) | UserDifference::Present))
         {
-            things::keep_earlier_expiry(&self.name, None, &self.host)?;
+            objects::keep_earlier_expiry(&self.name, None, &self.host)?;
         }
         let user = accounts.local_user(&self.name)?;
         if let (Some(user), WantedUser::Exists(desired)) = (&user, &self.wanted)
@@ -384,7 +384,7 @@ impl User {
             return Ok(removal);
         }
         // Access has to end even if the date cannot be saved.
-        if let Err(fault) = things::save_present_expiry(&self.name, &self.host) {
+        if let Err(fault) = objects::save_present_expiry(&self.name, &self.host) {
             tracing::warn!("user {}: {fault}", self.name);
         }
         let arguments = ["-e", &ACCESS_ENDED_DAY.to_string(), "-G", "", "--", &self.name];

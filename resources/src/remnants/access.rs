@@ -11,8 +11,8 @@ use mgmt_host::system::accounts::sudoers::{self, SudoPolicy};
 use mgmt_host::system::files::paths_in;
 
 use super::{key_fingerprint, lines, part_removal, read_edited};
-use crate::kinds::user::things::has_expired;
-use crate::things::{PruneRule, Sign, Thing, UNMANAGED_CONTENTS, line_digest};
+use crate::kinds::user::objects::has_expired;
+use crate::objects::{Evidence, ManagedObject, PruneRule, UNMANAGED_CONTENTS, line_digest};
 
 /// sshd's keywords that admit more people, or let them do more, with any value but these.
 const GRANTING_KEYWORDS: [(&str, &[&str]); 15] = [
@@ -73,11 +73,11 @@ impl AccessFile {
     }
 
     /// The type of a file whose contents were managed, or of the file that contains a part.
-    pub fn of(thing: &Thing) -> Option<Self> {
-        match (&thing.sign, &thing.rule) {
-            (Sign::Directory | Sign::Container, _) => None,
-            (_, PruneRule::ByName(why)) if why == UNMANAGED_CONTENTS && !thing.has_setting("content") => None,
-            _ => Self::at(text_file(thing)?),
+    pub fn of(object: &ManagedObject) -> Option<Self> {
+        match (&object.evidence, &object.rule) {
+            (Evidence::Directory | Evidence::Container, _) => None,
+            (_, PruneRule::ByName(why)) if why == UNMANAGED_CONTENTS && !object.has_setting("content") => None,
+            _ => Self::at(text_file(object)?),
         }
     }
 }
@@ -88,25 +88,29 @@ pub fn is_main_access_file(path: &Path) -> bool {
 }
 
 /// Whether the file of a thing is a drop-in of sudo or sshd, or a list of keys, and its text can be examined.
-pub fn is_access_drop_in(thing: &Thing) -> bool {
-    text_file(thing).is_some_and(|file| {
+pub fn is_access_drop_in(object: &ManagedObject) -> bool {
+    text_file(object).is_some_and(|file| {
         !is_main_access_file(file)
             && AccessFile::at(file).or_else(|| AccessFile::linked_to(file)).is_some()
             && read_edited(file).is_ok()
     })
 }
 
-fn text_file(thing: &Thing) -> Option<&Path> {
-    if let Sign::HiddenLine(file, _) = &thing.sign { Some(file) } else { thing.file().or(thing.file_of_hidden_part()) }
+fn text_file(object: &ManagedObject) -> Option<&Path> {
+    if let Evidence::HiddenLine(file, _) = &object.evidence {
+        Some(file)
+    } else {
+        object.file().or(object.file_of_hidden_part())
+    }
 }
 
 /// The lines of its file that a thing consists of. For a part that cannot be located, that is the whole file.
-fn own_text(thing: &Thing, text: &[u8], host: &Arc<HostServices>) -> String {
-    let rest = thing.sign.edited_file().and_then(|_| part_removal(thing, host)?.try_edit(text).ok());
+fn own_text(object: &ManagedObject, text: &[u8], host: &Arc<HostServices>) -> String {
+    let rest = object.evidence.edited_file().and_then(|_| part_removal(object, host)?.try_edit(text).ok());
     let rest = rest.map(|edited| edited.unwrap_or_else(|| text.to_vec())).unwrap_or_default();
     let mut others = lines(&rest).peekable();
-    let is_own = |line: &&[u8]| match &thing.sign {
-        Sign::HiddenLine(_, digest) => line_digest(line) == *digest,
+    let is_own = |line: &&[u8]| match &object.evidence {
+        Evidence::HiddenLine(_, digest) => line_digest(line) == *digest,
         _ => others.next_if_eq(line).is_none(),
     };
     Vec::from_iter(lines(text).filter(is_own).map(String::from_utf8_lossy)).join("\n")
@@ -130,13 +134,13 @@ fn sshd_grants(text: &str, host: &HostServices) -> bool {
 }
 
 /// A file that cannot be read may grant anything. May block briefly.
-pub fn grants_access(thing: &Thing, host: &Arc<HostServices>) -> bool {
-    let sort = AccessFile::of(thing).or_else(|| AccessFile::linked_to(text_file(thing)?));
-    let Some((sort, file)) = sort.zip(text_file(thing)) else {
-        return thing.grants_access || thing.sign.account().is_some();
+pub fn grants_access(object: &ManagedObject, host: &Arc<HostServices>) -> bool {
+    let sort = AccessFile::of(object).or_else(|| AccessFile::linked_to(text_file(object)?));
+    let Some((sort, file)) = sort.zip(text_file(object)) else {
+        return object.grants_access || object.evidence.account().is_some();
     };
     let Ok(contents) = read_edited(file) else { return true };
-    sort.is_granted_by(&own_text(thing, &contents.unwrap_or_default(), host), host)
+    sort.is_granted_by(&own_text(object, &contents.unwrap_or_default(), host), host)
 }
 
 /// The primary group of a local user, if its members may run any command as root and the account has not expired.

@@ -13,17 +13,17 @@ use mgmt_host::system::accounts::sshd_config::{self, SshdClient, SshdConfig};
 use mgmt_host::system::accounts::sudoers::{self, FullSudo, SudoPolicy};
 
 use super::key_fingerprint;
-use crate::kinds::user::things::{DEFAULT_KEY_FILES, has_expired, has_forced_command};
-use crate::things::{Sign, Thing, ThingRole};
+use crate::kinds::user::objects::{DEFAULT_KEY_FILES, has_expired, has_forced_command};
+use crate::objects::{Evidence, ManagedObject, ObjectRole};
 
 /// A host after some things have ended and others have begun.
 pub struct AccessOutlook<'a> {
     pub host: &'a HostServices,
     /// The files as they will be then.
     pub files: &'a dyn ConfigFiles,
-    pub ending: &'a [&'a Thing],
+    pub ending: &'a [&'a ManagedObject],
     /// Those of a graph that have yet to be applied.
-    pub beginning: &'a [&'a Thing],
+    pub beginning: &'a [&'a ManagedObject],
 }
 
 struct Account {
@@ -34,12 +34,12 @@ struct Account {
 }
 
 /// The things that concern one account.
-fn of_account<'t>(things: &'t [&'t Thing], name: &'t str) -> impl Iterator<Item = &'t Thing> {
-    let is_meant = move |thing: &&Thing| match &thing.sign {
-        Sign::User(user) => user == name,
-        sign => sign.account() == Some(name),
+fn of_account<'t>(objects: &'t [&'t ManagedObject], name: &'t str) -> impl Iterator<Item = &'t ManagedObject> {
+    let is_meant = move |object: &&ManagedObject| match &object.evidence {
+        Evidence::User(user) => user == name,
+        evidence => evidence.account() == Some(name),
     };
-    things.iter().copied().filter(is_meant)
+    objects.iter().copied().filter(is_meant)
 }
 
 fn shadow_entry(name: &str) -> io::Result<Option<ShadowEntry>> {
@@ -51,15 +51,16 @@ impl AccessOutlook<'_> {
     fn account(&self, name: &str) -> io::Result<Option<Account>> {
         let user = self.host.accounts.local_user(name).map_err(io::Error::other)?;
         let has_shell = |shell: &Path| shell.as_os_str().is_empty() || shell.to_string_lossy().ends_with("sh");
-        if of_account(self.beginning, name).any(|thing| thing.role == ThingRole::Unwanted)
+        if of_account(self.beginning, name).any(|object| object.role == ObjectRole::Unwanted)
             || user.as_ref().is_some_and(|user| !has_shell(&user.shell))
         {
             return Ok(None);
         }
         let gids = user.iter().flat_map(|user| &user.groups);
         let mut groups = BTreeSet::from_iter(gids.filter_map(|gid| self.host.accounts.group_name(*gid)));
-        let group_of =
-            |thing: &Thing| if let Sign::Member { group, .. } = &thing.sign { Some(group.clone()) } else { None };
+        let group_of = |object: &ManagedObject| {
+            if let Evidence::Member { group, .. } = &object.evidence { Some(group.clone()) } else { None }
+        };
         of_account(self.ending, name).filter_map(group_of).for_each(|group| _ = groups.remove(&group));
         groups.extend(of_account(self.beginning, name).filter_map(group_of));
         let is_root = user.as_ref().is_some_and(|user| user.uid == 0);
@@ -71,7 +72,7 @@ impl AccessOutlook<'_> {
     fn remaining_keys<'p>(&self, account: &Account, files: impl Iterator<Item = &'p str>) -> io::Result<Vec<String>> {
         let is_ending = |key: String| {
             of_account(self.ending, &account.name)
-                .any(|thing| matches!(&thing.sign, Sign::Key { fingerprint, .. } if *fingerprint == key))
+                .any(|object| matches!(&object.evidence, Evidence::Key { fingerprint, .. } if *fingerprint == key))
         };
         let mut keys = Vec::new();
         for file in files {
@@ -89,8 +90,9 @@ impl AccessOutlook<'_> {
             None => DEFAULT_KEY_FILES.to_vec(),
         };
         let gets_key = files.iter().any(|file| file.ends_with(DEFAULT_KEY_FILES[0]))
-            && of_account(self.beginning, &account.name)
-                .any(|thing| matches!(thing.sign, Sign::Key { .. }) && !thing.has_setting(Thing::FORCED_COMMAND));
+            && of_account(self.beginning, &account.name).any(|object| {
+                matches!(object.evidence, Evidence::Key { .. }) && !object.has_setting(ManagedObject::FORCED_COMMAND)
+            });
         Ok(gets_key || self.remaining_keys(account, files.into_iter())?.iter().any(|line| !has_forced_command(line)))
     }
 
@@ -100,9 +102,9 @@ impl AccessOutlook<'_> {
             if account.is_root { Some(FullSudo::WithoutPassword) } else { sudo.full_sudo(name, &account.groups) };
         let Some(full_sudo) = full_sudo else { return Ok(false) };
         let entry = shadow_entry(name)?;
-        let has_login = |things| of_account(things, name).any(|thing| matches!(thing.sign, Sign::Login(_)));
+        let has_login = |objects| of_account(objects, name).any(|object| matches!(object.evidence, Evidence::Login(_)));
         let has_password = entry.as_ref().is_some_and(|it| it.password.is_usable())
-            || of_account(self.beginning, name).any(|thing| thing.has_setting(Thing::PASSWORD));
+            || of_account(self.beginning, name).any(|object| object.has_setting(ManagedObject::PASSWORD));
         let is_locked = !has_password && entry.is_none_or(|it| it.password.is_locked());
         if has_login(self.ending)
             || (has_expired(name) && !has_login(self.beginning))
@@ -143,7 +145,8 @@ impl AccessOutlook<'_> {
         let sudo = SudoPolicy::read(&machine.path(sudoers::MAIN_FILE), self.files)?;
         let local = self.host.accounts.local_user_names().map_err(io::Error::other)?;
         let mut accounts = BTreeMap::new();
-        for name in local.iter().map(String::as_str).chain(self.beginning.iter().filter_map(|it| it.sign.account())) {
+        for name in local.iter().map(String::as_str).chain(self.beginning.iter().filter_map(|it| it.evidence.account()))
+        {
             accounts.extend(self.account(name)?.map(|account| (name, account)));
         }
         let mut administrators = BTreeSet::new();

@@ -13,20 +13,20 @@ use mgmt_engine::resource::{
 };
 use mgmt_host::safety::undo::NO_UNDO;
 
-use crate::things::{Presence, Sign, Thing};
+use crate::objects::{Evidence, ManagedObject, Presence};
 
 type Probe = Box<dyn Fn() -> Presence + Send + Sync>;
 
 struct Removal {
     inner: AnyResource,
-    thing: Thing,
+    object: ManagedObject,
     text: String,
     probe: Probe,
     is_done: AtomicBool,
 }
 
-pub(super) fn once(inner: AnyResource, thing: &Thing, text: String, probe: Probe) -> AnyResource {
-    Arc::new(Removal { inner, thing: thing.clone(), text, probe, is_done: AtomicBool::new(false) })
+pub(super) fn once(inner: AnyResource, object: &ManagedObject, text: String, probe: Probe) -> AnyResource {
+    Arc::new(Removal { inner, object: object.clone(), text, probe, is_done: AtomicBool::new(false) })
 }
 
 /// Whether a resource prunes something.
@@ -38,7 +38,7 @@ impl PartialEq for Removal {
     fn eq(&self, other: &Self) -> bool {
         // A thing that is due again needs another removal.
         let is_done = |removal: &Self| removal.is_done.load(Ordering::Relaxed);
-        self.thing == other.thing && is_done(self) == is_done(other)
+        self.object == other.object && is_done(self) == is_done(other)
     }
 }
 
@@ -87,12 +87,12 @@ impl Drift for RemovalDrift {
 
 impl Removal {
     fn must_stay(&self) -> bool {
-        let path = Path::new(&self.thing.name);
-        match (&self.thing.sign, (self.probe)()) {
+        let path = Path::new(&self.object.name);
+        match (&self.object.evidence, (self.probe)()) {
             (_, Presence::Changed) => true,
-            (_, Presence::Unreadable) => self.thing.file().is_some(),
-            (Sign::Directory, _) => path.read_dir().is_ok_and(|mut members| members.next().is_some()),
-            (Sign::Container, _) => path.metadata().is_ok_and(|file| file.len() > 0),
+            (_, Presence::Unreadable) => self.object.file().is_some(),
+            (Evidence::Directory, _) => path.read_dir().is_ok_and(|mut members| members.next().is_some()),
+            (Evidence::Container, _) => path.metadata().is_ok_and(|file| file.len() > 0),
             _ => false,
         }
     }
@@ -114,7 +114,7 @@ impl Resource for Removal {
         let drift = |repair| RemovalDrift { text: self.text.clone(), repair };
         if self.is_done.load(Ordering::Relaxed) {
             return Ok(CheckResult::Converged);
-        } else if is_plan && matches!(self.thing.sign, Sign::Directory | Sign::Container) {
+        } else if is_plan && matches!(self.object.evidence, Evidence::Directory | Evidence::Container) {
             return Ok(CheckResult::Drifted(drift(None)));
         }
         // The decision to prune has taken the other resources into account.
@@ -123,7 +123,7 @@ impl Resource for Removal {
             if self.must_stay() { CheckResult::Converged } else { Arc::clone(&self.inner).check(context).await? };
         let result = match result {
             // A resource that only disables a login would create a missing one.
-            CheckResult::Drifted(repair) if self.thing.grants_access && repair.is_of_missing_thing() => {
+            CheckResult::Drifted(repair) if self.object.grants_access && repair.is_of_missing_object() => {
                 CheckResult::Converged
             }
             result => result,

@@ -7,7 +7,7 @@ use mgmt_host::system::checksum::short_digest;
 use mgmt_host::system::files::paths_in;
 use mgmt_host::system::paths::remote_mounts;
 
-use crate::things::{Sign, Thing};
+use crate::objects::{Evidence, ManagedObject};
 
 /// The members that are tracked. A larger tree would slow down each load.
 const MEMBERS_MAX: usize = 1000;
@@ -50,18 +50,21 @@ impl SourceTree {
     }
 
     /// The copies in `directory`, each of which is pruned like a single file.
-    pub fn prunable_copies(&self, directory: &Path) -> impl Iterator<Item = Thing> {
+    pub fn prunable_copies(&self, directory: &Path) -> impl Iterator<Item = ManagedObject> {
         self.members.iter().map(move |(relative, is_directory)| {
-            let at = |sign| Thing { copied_into: Some(directory.into()), ..Thing::at(&directory.join(relative), sign) };
-            if *is_directory { at(Sign::Directory).implied() } else { at(Sign::Stamp(None)) }
+            let at = |evidence| ManagedObject {
+                copied_into: Some(directory.into()),
+                ..ManagedObject::at(&directory.join(relative), evidence)
+            };
+            if *is_directory { at(Evidence::Directory).implied() } else { at(Evidence::Stamp(None)) }
         })
     }
 
     /// The copied files in `directory`, which are only reported.
-    pub fn reported_copies(&self, directory: &Path) -> impl Iterator<Item = Thing> {
+    pub fn reported_copies(&self, directory: &Path) -> impl Iterator<Item = ManagedObject> {
         let remedy = "delete it by hand, or give its directory `purge`";
         self.members.iter().filter(|(_, is_directory)| !is_directory).map(move |(relative, _)| {
-            Thing::named(directory.join(relative).to_string_lossy(), Sign::Copy(directory.into()), remedy)
+            ManagedObject::named(directory.join(relative).to_string_lossy(), Evidence::Copy(directory.into()), remedy)
         })
     }
 }

@@ -8,7 +8,7 @@ use mgmt_base::failure::Failure;
 use mgmt_base::json::{json_size, keep_within};
 use mgmt_host::system::paths::RealPaths;
 use mgmt_mesh::messages::printable;
-use mgmt_resources::things::is_default;
+use mgmt_resources::objects::is_default;
 use serde::{Deserialize, Serialize};
 
 use super::host::ActionHost;

@@ -20,7 +20,7 @@ use mgmt_mesh::control::handle::{MeshHandle, NoMesh};
 use mgmt_mesh::node::Node;
 use mgmt_resources::KindInfo;
 use mgmt_resources::kind::{BuildContext, BuiltResource, ParamProblem, ParamType, Params, ResourceRelations, field};
-use mgmt_resources::traits::{Identity, KindTraits, MadePaths, Subject};
+use mgmt_resources::traits::{CreatedPaths, Identity, KindTraits, Subject};
 use mgmt_store::client::ReadConsistency;
 use mgmt_store::command::{Compare, Relation, Test, Txn, TxnOp};
 use mgmt_store::model::event::KeyEntry;
@@ -53,7 +53,7 @@ pub static INFO: KindInfo = KindInfo {
         leaves_remnants: false,
         identity: Identity::Parameter("key"),
         subject: Subject::MeshKey,
-        paths: MadePaths::Nowhere,
+        paths: CreatedPaths::Nowhere,
         is_reversible: false,
         foreign_fields: &["value"],
         ..KindTraits::RESTORED

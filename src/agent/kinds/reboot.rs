@@ -26,7 +26,7 @@ use mgmt_host::{HostRef, HostServices};
 use mgmt_mesh::control::turns::TurnSemaphore;
 use mgmt_resources::KindInfo;
 use mgmt_resources::kind::{BuildContext, BuiltResource, ParamProblem, ParamType, Params, ResourceRelations, field};
-use mgmt_resources::traits::{Identity, KindTraits, MadePaths, Sharing};
+use mgmt_resources::traits::{CreatedPaths, Identity, KindTraits, Sharing};
 
 use request::{REQUEST_FILE, RebootRequest, uptime_s};
 
@@ -40,7 +40,7 @@ pub(super) static INFO: KindInfo = KindInfo {
         leaves_remnants: false,
         is_refreshable: true,
         identity: Identity::Name,
-        paths: MadePaths::Nowhere,
+        paths: CreatedPaths::Nowhere,
         sharing: Sharing::Never,
         ..KindTraits::RESTORED
     },

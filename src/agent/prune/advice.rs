@@ -14,11 +14,11 @@ use mgmt_host::safety::undo::KeptVersion;
 use mgmt_host::shell::quoted_if_needed;
 use mgmt_host::system::files::FileStamp;
 use mgmt_host::system::paths::{RealPaths, remote_mounts};
+use mgmt_resources::objects::{Evidence, PruneRule};
 use mgmt_resources::remnants::access::{is_access_drop_in, is_main_access_file};
-use mgmt_resources::things::{PruneRule, Sign};
 
 use super::decide::{PackageOwner, Remnant};
-use super::ledger::{Doubt, Entry, Origin};
+use super::ledger::{ConfirmationReason, Entry, Origin};
 
 /// Advises on the remnants of one list.
 pub(super) struct Advisor<'h> {
@@ -29,8 +29,9 @@ pub(super) struct Advisor<'h> {
 
 /// The shortest argument by which `mgmt prune` finds exactly this remnant.
 pub(super) fn exact_name(remnant: &Remnant) -> String {
-    let Entry { thing, resource, .. } = &remnant.entry;
-    let is_named_by_resource = thing.removal.is_some() && thing.path().is_none() || thing.sign == Sign::Unseen;
+    let Entry { object, resource, .. } = &remnant.entry;
+    let is_named_by_resource =
+        object.removal.is_some() && object.path().is_none() || object.evidence == Evidence::CheckOnly;
     let name = if remnant.has_siblings {
         remnant.entry.name_without_text()
     } else if is_named_by_resource {
@@ -41,20 +42,21 @@ pub(super) fn exact_name(remnant: &Remnant) -> String {
     quoted_if_needed(&name).to_string()
 }
 
-fn stored_doubt(remnant: &Remnant) -> Option<Doubt> {
-    remnant.entry.departure(remnant.graph)?.doubt
+fn stored_reason(remnant: &Remnant) -> Option<ConfirmationReason> {
+    remnant.entry.departure(remnant.graph)?.confirmation_reason
 }
 
 fn may_recommend_removal(remnant: &Remnant, grants_access: bool) -> bool {
-    let Entry { thing, origin, .. } = &remnant.entry;
-    let is_created = *origin == Origin::Made;
-    let revokes = || grants_access && is_access_drop_in(thing) && stored_doubt(remnant) != Some(Doubt::OwnAccess);
-    if let Some(path) = thing.path() {
+    let Entry { object, origin, .. } = &remnant.entry;
+    let is_created = *origin == Origin::Created;
+    let revokes =
+        || grants_access && is_access_drop_in(object) && stored_reason(remnant) != Some(ConfirmationReason::OwnAccess);
+    if let Some(path) = object.path() {
         remnant.owner == PackageOwner::None && !is_main_access_file(path) && (is_created || revokes())
-    } else if thing.sign.edited_file().is_some() {
-        is_created || thing.rule == PruneRule::Always || revokes()
+    } else if object.evidence.edited_file().is_some() {
+        is_created || object.rule == PruneRule::Always || revokes()
     } else {
-        is_created || thing.grants_access || thing.sign != Sign::Unseen
+        is_created || object.grants_access || object.evidence != Evidence::CheckOnly
     }
 }
 
@@ -69,14 +71,14 @@ impl<'h> Advisor<'h> {
             let edit = if grants_access { "To revoke the access, edit the file. " } else { "" };
             return format!("{edit}{}", self.keep(remnant));
         }
-        let Entry { thing, origin, .. } = &remnant.entry;
+        let Entry { object, origin, .. } = &remnant.entry;
         // Such a removal may only disable a login.
-        let verb = if thing.grants_access { "revoke" } else { "remove" };
+        let verb = if object.grants_access { "revoke" } else { "remove" };
         let mut advice = format!("To {verb} it, run `mgmt prune {}`", exact_name(remnant));
-        if matches!(stored_doubt(remnant), Some(Doubt::OwnAccess | Doubt::LastAccess)) {
+        if matches!(stored_reason(remnant), Some(ConfirmationReason::OwnAccess | ConfirmationReason::LastAccess)) {
             advice += ", but first make sure that an administrator can log in without it";
         }
-        if thing.path().is_some() && *origin != Origin::Made {
+        if object.path().is_some() && *origin != Origin::Created {
             advice = format!("{advice}. {}", self.keep(remnant));
         }
         advice
@@ -92,8 +94,11 @@ impl<'h> Advisor<'h> {
 
     /// `None` also if the original is in place.
     fn saved_original(&self, entry: &Entry) -> Option<&KeptVersion> {
-        let (path, original, store) = (entry.thing.path()?, entry.original?, self.host.safety.undo.as_ref()?);
-        if remote_mounts::is_remote(path) || entry.thing.sign == Sign::Directory || FileStamp::of(path)? == original {
+        let (path, original, store) = (entry.object.path()?, entry.original?, self.host.safety.undo.as_ref()?);
+        if remote_mounts::is_remote(path)
+            || entry.object.evidence == Evidence::Directory
+            || FileStamp::of(path)? == original
+        {
             return None;
         }
         let versions = self.versions.get_or_init(|| {

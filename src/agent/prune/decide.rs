@@ -14,15 +14,15 @@ mod verdicts;
 use std::collections::{BTreeMap, BTreeSet};
 
 use mgmt_host::system::files::FileStamp;
+use mgmt_resources::objects::{Evidence, ManagedObject, ObjectRole, Presence, PruneRule};
 use mgmt_resources::remnants::LineTakeover;
-use mgmt_resources::things::{Presence, PruneRule, Sign, Thing, ThingRole};
 
-use super::ledger::{Departure, Doubt, Entry, GraphNumber, Ledger, Origin, Usage};
+use super::ledger::{ConfirmationReason, Departure, Entry, GraphNumber, Ledger, Origin, Usage};
 
 pub(super) use graphs::continued_graph;
 pub(super) use model::{
-    Completeness, Described, GapCause, GraphRun, HostChange, HostView, PackageOwner, Postponement, Reference, Remnant,
-    SearchGap, Stay, Verdict,
+    Completeness, Described, GapCause, GraphRun, HostChange, HostView, KeepReason, PackageOwner, Postponement,
+    Reference, Remnant, SearchGap, Verdict,
 };
 pub use model::{Occasion, Operator, Runner};
 pub(super) use model::{is_key, is_sudo_rule};
@@ -34,38 +34,41 @@ use model::{Descriptions, is_unit_template};
 ///
 /// Access and units matter to the remnants beside them, and secrets to each graph that writes their files.
 pub(super) fn is_dormant(entry: &Entry) -> bool {
-    let thing = &entry.thing;
+    let object = &entry.object;
     entry.is_final()
         && entry.claims.iter().all(|claim| claim.left.is_none())
-        && !(thing.sign.account().is_some() || is_key(thing) || is_sudo_rule(thing))
-        && !(matches!(thing.sign, Sign::Unit(_)) || is_unit_template(thing))
+        && !(object.evidence.account().is_some() || is_key(object) || is_sudo_rule(object))
+        && !(matches!(object.evidence, Evidence::Unit(_)) || is_unit_template(object))
         && entry.files_with_secret().is_empty()
 }
 
 /// The description that counts for each name: in order, and by name.
 pub(super) fn choose<'d>(
-    things: impl IntoIterator<Item = &'d Described, IntoIter: Clone>,
+    objects: impl IntoIterator<Item = &'d Described, IntoIter: Clone>,
 ) -> (Vec<&'d Described>, Descriptions<'d>) {
-    let (things, mut described) = (things.into_iter(), Descriptions::default());
-    described.reserve(things.size_hint().0);
-    for thing in things.clone() {
-        let known = described.entry(&thing.entry.thing.name).or_insert(thing);
-        if known.entry.thing.role == ThingRole::Implied || known.entry.thing.tree().is_some() {
-            *known = thing;
+    let (objects, mut described) = (objects.into_iter(), Descriptions::default());
+    described.reserve(objects.size_hint().0);
+    for object in objects.clone() {
+        let known = described.entry(&object.entry.object.name).or_insert(object);
+        if known.entry.object.role == ObjectRole::Implied || known.entry.object.tree().is_some() {
+            *known = object;
         }
     }
-    let is_unique = described.len() == things.clone().count();
-    (things.filter(|thing| is_unique || std::ptr::eq(*thing, described[&*thing.entry.thing.name])).collect(), described)
+    let is_unique = described.len() == objects.clone().count();
+    (
+        objects.filter(|object| is_unique || std::ptr::eq(*object, described[&*object.entry.object.name])).collect(),
+        described,
+    )
 }
 
 /// For a [`continued_graph`], the unchanged things with dormant entries may be missing from both ledger and things.
 pub(super) fn decide<'d>(
     ledger: &mut Ledger,
     run: &GraphRun,
-    things: impl IntoIterator<Item = &'d Described, IntoIter: Clone>,
+    objects: impl IntoIterator<Item = &'d Described, IntoIter: Clone>,
     host: &dyn HostView,
 ) -> (GraphNumber, Vec<Remnant>) {
-    let (chosen, described) = choose(things);
+    let (chosen, described) = choose(objects);
     let is_rollback = graphs::follow_version(ledger, run, &described);
     let graph = graphs::identify(ledger, run, &described);
     let size_before =
@@ -74,7 +77,7 @@ pub(super) fn decide<'d>(
         rename_lines(ledger, graph, &described, host);
     }
     let secrets = FormerSecrets::of(ledger);
-    let news = chosen.iter().filter(|thing| record(ledger, graph, thing, host)).count();
+    let news = chosen.iter().filter(|object| record(ledger, graph, object, host)).count();
     secrets.mark_ending(ledger, &chosen);
     let mut successors = Vec::new();
     if run.completeness != Completeness::Partial {
@@ -82,12 +85,12 @@ pub(super) fn decide<'d>(
         let leaving = mark_departures(ledger, graph, run, &described, host);
         let edit =
             confirmation::Edit { run, graph, leaving: &leaving, size_before, adds_something: news > 0, is_rollback };
-        successors = edit.mark_doubts(ledger, host);
+        successors = edit.mark_for_confirmation(ledger, host);
     }
     graphs::finish(ledger, graph, run);
     ledger.number_parts();
     let mut remnants = judge(ledger, graph, run.now_ms, host);
-    for remnant in remnants.iter_mut().filter(|it| lockout::concerns_access(&it.entry.thing)) {
+    for remnant in remnants.iter_mut().filter(|it| lockout::concerns_access(&it.entry.object)) {
         remnant.waits_for.extend(successors.iter().cloned());
     }
     for remnant in remnants.iter().filter(|_| run.completeness != Completeness::Partial) {
@@ -103,10 +106,10 @@ pub(super) fn record_changes(
     ledger: &mut Ledger,
     graph: GraphNumber,
     run: &GraphRun,
-    things: &[Described],
+    objects: &[Described],
     host: &dyn HostView,
 ) {
-    choose(things).0.into_iter().for_each(|thing| _ = record(ledger, graph, thing, host));
+    choose(objects).0.into_iter().for_each(|object| _ = record(ledger, graph, object, host));
     graphs::finish(ledger, graph, run);
 }
 
@@ -119,19 +122,21 @@ struct FormerSecrets {
 impl FormerSecrets {
     fn of(ledger: &Ledger) -> Self {
         // An account has no text that a plan could show.
-        let has_text = |thing: &Thing| thing.sign.account().is_none() && !matches!(thing.sign, Sign::User(_));
-        let entries = ledger.entries.values().filter(|it| (it.is_sensitive || it.had_secret) && has_text(&it.thing));
+        let has_text = |object: &ManagedObject| {
+            object.evidence.account().is_none() && !matches!(object.evidence, Evidence::User(_))
+        };
+        let entries = ledger.entries.values().filter(|it| (it.is_sensitive || it.had_secret) && has_text(&it.object));
         Self {
-            names: entries.clone().map(|entry| entry.thing.name.clone()).collect(),
+            names: entries.clone().map(|entry| entry.object.name.clone()).collect(),
             files: entries.flat_map(Entry::files_with_secret).map(Into::into).collect(),
         }
     }
 
-    fn mark_ending(&self, ledger: &mut Ledger, things: &[&Described]) {
-        for thing in things.iter().filter(|_| !self.names.is_empty()).map(|described| &described.entry.thing) {
-            let Some(entry) = ledger.entries.get_mut(&thing.name).filter(|it| !it.is_sensitive) else { continue };
-            let is_overwritten = entry.is_new && thing.path().is_some_and(|path| self.files.contains(path));
-            if thing.role != ThingRole::Implied && (is_overwritten || self.names.contains(&thing.name)) {
+    fn mark_ending(&self, ledger: &mut Ledger, objects: &[&Described]) {
+        for object in objects.iter().filter(|_| !self.names.is_empty()).map(|described| &described.entry.object) {
+            let Some(entry) = ledger.entries.get_mut(&object.name).filter(|it| !it.is_sensitive) else { continue };
+            let is_overwritten = entry.is_new && object.path().is_some_and(|path| self.files.contains(path));
+            if object.role != ObjectRole::Implied && (is_overwritten || self.names.contains(&object.name)) {
                 (entry.had_secret, entry.is_new) = (true, true);
             }
         }
@@ -142,95 +147,99 @@ impl FormerSecrets {
 fn forget_delivered_notifications(ledger: &mut Ledger, graph: GraphNumber) {
     let is_delivered = |lost: &&Entry| ledger.new_entries(graph).any(|it| it.notifies.contains(&lost.resource));
     let lost = ledger.entries.values().filter(|entry| entry.is_lost_notification());
-    for name in Vec::from_iter(lost.filter(is_delivered).map(|entry| entry.thing.name.clone())) {
+    for name in Vec::from_iter(lost.filter(is_delivered).map(|entry| entry.object.name.clone())) {
         ledger.entries.entry(name).and_modify(|entry| entry.drop_claim(graph));
     }
 }
 
-fn is_prunable_line(thing: &Thing) -> bool {
-    matches!((&thing.sign, thing.role, &thing.rule), (Sign::Line(_), ThingRole::Wanted, PruneRule::IfMade))
+fn is_prunable_line(object: &ManagedObject) -> bool {
+    matches!(
+        (&object.evidence, object.role, &object.rule),
+        (Evidence::Line(_), ObjectRole::Wanted, PruneRule::IfCreated)
+    )
 }
 
 /// Keeps the entry of a line whose resource now selects it differently, so that the edit is recorded like a new value.
 /// The name of a line contains its selector: as a new entry, the line would count as pre-existing.
 fn rename_lines(ledger: &mut Ledger, graph: GraphNumber, described: &Descriptions<'_>, host: &dyn HostView) {
     let is_leaving = |entry: &&Entry| {
-        is_prunable_line(&entry.thing)
+        is_prunable_line(&entry.object)
             && entry.claims.len() == 1
             && entry.is_described_by(graph)
-            && !described.contains_key(entry.thing.name.as_str())
+            && !described.contains_key(entry.object.name.as_str())
     };
     let leaving = ledger.entries.values().filter(is_leaving);
-    let leaving: BTreeMap<_, _> = leaving.map(|entry| (entry.resource.clone(), entry.thing.name.clone())).collect();
+    let leaving: BTreeMap<_, _> = leaving.map(|entry| (entry.resource.clone(), entry.object.name.clone())).collect();
     if leaving.is_empty() {
         return;
     }
-    for Described { entry: new, .. } in described.values().filter(|it| !it.is_noop && is_prunable_line(&it.entry.thing))
+    for Described { entry: new, .. } in
+        described.values().filter(|it| !it.is_noop && is_prunable_line(&it.entry.object))
     {
-        let old_name = leaving.get(&new.resource).filter(|_| !ledger.entries.contains_key(&new.thing.name));
+        let old_name = leaving.get(&new.resource).filter(|_| !ledger.entries.contains_key(&new.object.name));
         let Some((old_name, mut old)) = old_name.and_then(|name| ledger.entries.remove_entry(name)) else { continue };
-        let is_intact = old.thing.sign == new.thing.sign && settle_origin(&mut old, host) == Presence::Intact;
-        let Some(takeover) = is_intact.then(|| host.line_takeover(&old.thing, new)).flatten() else {
+        let is_intact = old.object.evidence == new.object.evidence && settle_origin(&mut old, host) == Presence::Intact;
+        let Some(takeover) = is_intact.then(|| host.line_takeover(&old.object, new)).flatten() else {
             ledger.entries.insert(old_name, old);
             continue;
         };
         if takeover == LineTakeover::WithOtherLines {
-            old.origin = Origin::Found;
+            old.origin = Origin::PreExisting;
         }
-        old.thing.name.clone_from(&new.thing.name);
-        ledger.entries.insert(new.thing.name.clone(), old);
+        old.object.name.clone_from(&new.object.name);
+        ledger.entries.insert(new.object.name.clone(), old);
     }
 }
 
 fn origin_of(described: &Entry, host: &dyn HostView) -> Origin {
-    let matters = matches!(described.thing.rule, PruneRule::IfMade | PruneRule::ByName(_))
-        || matches!(described.thing.sign, Sign::Login(_));
-    let is_missing =
-        described.thing.sign == Sign::Unseen || (matters && host.presence_before(described) == Presence::Gone);
-    if is_missing { Origin::Expected } else { Origin::Found }
+    let matters = matches!(described.object.rule, PruneRule::IfCreated | PruneRule::ByName(_))
+        || matches!(described.object.evidence, Evidence::Login(_));
+    let is_missing = described.object.evidence == Evidence::CheckOnly
+        || (matters && host.presence_before(described) == Presence::Gone);
+    if is_missing { Origin::Expected } else { Origin::PreExisting }
 }
 
 fn original_of(entry: &Entry, host: &dyn HostView) -> Option<FileStamp> {
-    (entry.origin == Origin::Found).then(|| host.file_stamp(&entry.thing)).flatten()
+    (entry.origin == Origin::PreExisting).then(|| host.file_stamp(&entry.object)).flatten()
 }
 
 /// Enters a thing of the graph. Returns whether it is new or different.
 fn record(ledger: &mut Ledger, graph: GraphNumber, described: &Described, host: &dyn HostView) -> bool {
     let mut new = described.entry.clone();
-    let Some(old) = ledger.entries.get_mut(&new.thing.name) else {
-        if described.is_noop || new.thing.role == ThingRole::Unwanted {
+    let Some(old) = ledger.entries.get_mut(&new.object.name) else {
+        if described.is_noop || new.object.role == ObjectRole::Unwanted {
             return false;
         }
-        new.origin = match (origin_of(&new, host), new.thing.role, new.thing.path()) {
+        new.origin = match (origin_of(&new, host), new.object.role, new.object.path()) {
             // Any of several resources may make it, and it is removed only while it is empty.
-            (Origin::Expected, ThingRole::Implied, _) => Origin::Made,
-            (_, ThingRole::Implied, Some(_)) => return false,
+            (Origin::Expected, ObjectRole::Implied, _) => Origin::Created,
+            (_, ObjectRole::Implied, Some(_)) => return false,
             (origin, ..) => origin,
         };
         new.original = original_of(&new, host);
         new.set_claim(graph, None);
-        ledger.entries.insert(new.thing.name.clone(), new);
+        ledger.entries.insert(new.object.name.clone(), new);
         return true;
     };
     let has_returned = !old.is_described_by(graph);
     old.set_claim(graph, None);
     if described.is_noop {
-        if !matches!(old.thing.rule, PruneRule::Never(_)) {
-            old.thing.rule = PruneRule::ByName("its resource had `noop`".to_owned());
+        if !matches!(old.object.rule, PruneRule::Never(_)) {
+            old.object.rule = PruneRule::ByName("its resource had `noop`".to_owned());
         }
         return has_returned;
-    } else if new.thing.role == ThingRole::Unwanted {
+    } else if new.object.role == ObjectRole::Unwanted {
         // The entry stays until the removal has succeeded.
         (old.is_new, old.resource, old.dropped) = (true, new.resource, Vec::new());
         return has_returned;
     }
-    match (&old.thing.sign, &new.thing.sign) {
-        (Sign::Stamp(_), Sign::Stamp(_)) => new.thing.sign = old.thing.sign.clone(),
+    match (&old.object.evidence, &new.object.evidence) {
+        (Evidence::Stamp(_), Evidence::Stamp(_)) => new.object.evidence = old.object.evidence.clone(),
         // A password or an unlisted key outlasts its parameter.
-        (Sign::Login(_), _) if old.thing.rule == PruneRule::Always => new.thing.rule = PruneRule::Always,
+        (Evidence::Login(_), _) if old.object.rule == PruneRule::Always => new.object.rule = PruneRule::Always,
         _ => {}
     }
-    let differs = old.thing != new.thing;
+    let differs = old.object != new.object;
     if differs || has_returned || !old.has_origin() {
         let presence = settle_origin(old, host);
         // Somebody may have put a file of their own in the place of a remnant.
@@ -239,25 +248,27 @@ fn record(ledger: &mut Ledger, graph: GraphNumber, described: &Described, host: 
             old.origin = origin_of(&new, host);
             old.original = original_of(old, host);
         }
-        old.earlier = (old.thing != new.thing && presence == Presence::Intact).then(|| Box::new(old.thing.clone()));
+        old.earlier = (old.object != new.object && presence == Presence::Intact).then(|| Box::new(old.object.clone()));
     }
-    new.dropped = dropped_settings(old, &new.thing);
-    new.dropped.retain(|setting| setting != Thing::LINK || host.presence(&new.thing) == Presence::Changed);
-    new.is_new = old.is_new || has_returned || old.thing.sign != new.thing.sign || old.earlier.is_some();
+    new.dropped = dropped_settings(old, &new.object);
+    new.dropped.retain(|setting| setting != ManagedObject::LINK || host.presence(&new.object) == Presence::Changed);
+    new.is_new = old.is_new || has_returned || old.object.evidence != new.object.evidence || old.earlier.is_some();
     let (earlier, claims) = (old.earlier.take(), std::mem::take(&mut old.claims));
     *old = Entry { origin: old.origin, original: old.original, ordinal: old.ordinal, earlier, claims, ..new };
     differs || has_returned
 }
 
-fn dropped_settings(old: &Entry, new: &Thing) -> Vec<String> {
+fn dropped_settings(old: &Entry, new: &ManagedObject) -> Vec<String> {
     // A file replaces a link, and a copy replaces anything.
-    if matches!((&old.thing.sign, &new.sign), (Sign::Link(_), Sign::Contents(..) | Sign::Stamp(_)))
+    if matches!((&old.object.evidence, &new.evidence), (Evidence::Link(_), Evidence::Contents(..) | Evidence::Stamp(_)))
         || new.tree().is_some()
     {
         return Vec::new();
     }
-    let is_given = |name: &String| new.settings.iter().any(|setting| setting.trim_end_matches(Thing::USUAL) == name);
-    let in_force = old.thing.settings.iter().filter(|setting| old.has_origin() && !setting.ends_with(Thing::USUAL));
+    let is_given =
+        |name: &String| new.settings.iter().any(|setting| setting.trim_end_matches(ManagedObject::USUAL) == name);
+    let in_force =
+        old.object.settings.iter().filter(|setting| old.has_origin() && !setting.ends_with(ManagedObject::USUAL));
     let mut dropped: Vec<_> =
         old.dropped.iter().cloned().chain(in_force.map(ToString::to_string)).filter(|name| !is_given(name)).collect();
     dropped.sort();
@@ -267,18 +278,18 @@ fn dropped_settings(old: &Entry, new: &Thing) -> Vec<String> {
 
 /// Makes the entry say what an interrupted or failed run has left on the host.
 fn settle_origin(entry: &mut Entry, host: &dyn HostView) -> Presence {
-    let mut presence = host.presence(&entry.thing);
+    let mut presence = host.presence(&entry.object);
     if let Some(earlier) =
         entry.earlier.take().filter(|it| presence != Presence::Intact && host.presence(it) == Presence::Intact)
     {
-        (entry.thing, presence) = (*earlier, Presence::Intact);
+        (entry.object, presence) = (*earlier, Presence::Intact);
     }
-    entry.origin = match (entry.origin, presence, &entry.thing.sign) {
-        (Origin::Expected | Origin::Missing, _, Sign::Unseen) => return Presence::Gone,
+    entry.origin = match (entry.origin, presence, &entry.object.evidence) {
+        (Origin::Expected | Origin::Missing, _, Evidence::CheckOnly) => return Presence::Gone,
         // Only the next check of its resource can tell.
-        (Origin::Expected, _, Sign::Stamp(None)) => Origin::Expected,
-        (Origin::Expected, Presence::Intact, sign) if *sign != Sign::Entry => Origin::Made,
-        (Origin::Expected | Origin::Missing, Presence::Intact | Presence::Changed, _) => Origin::Found,
+        (Origin::Expected, _, Evidence::Stamp(None)) => Origin::Expected,
+        (Origin::Expected, Presence::Intact, evidence) if *evidence != Evidence::Entry => Origin::Created,
+        (Origin::Expected | Origin::Missing, Presence::Intact | Presence::Changed, _) => Origin::PreExisting,
         (origin, ..) => origin,
     };
     presence
@@ -306,16 +317,17 @@ fn mark_departures(
             continue;
         }
         // The application may switch back to that release.
-        if known.is_none() && entry.thing.rule == PruneRule::IfMade && host.is_behind_switched_link(entry) {
-            entry.thing.rule = PruneRule::ByName("a symbolic link in its path now leads elsewhere".to_owned());
+        if known.is_none() && entry.object.rule == PruneRule::IfCreated && host.is_behind_switched_link(entry) {
+            entry.object.rule = PruneRule::ByName("a symbolic link in its path now leads elsewhere".to_owned());
         }
         // The end of its last use is as much an edit as its own departure was.
-        let is_released =
-            |it: &Departure| it.doubt.is_none() && verdicts::is_used(&it.usage) && !verdicts::is_used(&usage);
+        let is_released = |it: &Departure| {
+            it.confirmation_reason.is_none() && verdicts::is_used(&it.usage) && !verdicts::is_used(&usage)
+        };
         leaving.extend(
             known
                 .as_ref()
-                .is_none_or(|it| it.doubt == Some(Doubt::Incomplete) || is_released(it))
+                .is_none_or(|it| it.confirmation_reason == Some(ConfirmationReason::Incomplete) || is_released(it))
                 .then(|| name.clone()),
         );
         entry.set_claim(graph, Some(Departure { usage, ..known.unwrap_or_else(Departure::now) }));

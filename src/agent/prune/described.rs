@@ -14,8 +14,8 @@ use mgmt_host::safety::removals::{DEFAULT_REMOVALS_MAX, RemovalOwner};
 use mgmt_host::system::checksum::short_digest;
 use mgmt_host::system::paths::normalize_path;
 use mgmt_resources::kind::ResourceRelations;
+use mgmt_resources::objects::{BY_HAND, Evidence, ManagedObject, ObjectRole, PruneRule};
 use mgmt_resources::remnants::SourceTree;
-use mgmt_resources::things::{BY_HAND, PruneRule, Sign, Thing, ThingRole};
 use mgmt_site::assemble::{AssembleOptions, GraphExchange, GraphSite, HostInputs, PruneSwitch, real_paths_of};
 
 use super::decide::{Completeness, Described, GraphRun, Occasion, Operator, Runner};
@@ -127,37 +127,38 @@ impl PruneInput<'_> {
     }
 
     /// Gives each vertex all of its things, with their final names. Returns the trees of the site that are tracked.
-    pub(super) fn complete_things(&mut self) -> Vec<SiteTree> {
+    pub(super) fn complete_objects(&mut self) -> Vec<SiteTree> {
         let (mut real, mut trees) = (real_paths_of(&*self.relations).for_managed_paths(), Vec::new());
         let collected: foldhash::HashSet<&Id> = self.exchange.collected.iter().map(|it| &it.id).collect();
         let mut implied_later = None;
         for (vertex, relations) in self.graph.vertices().iter().zip(self.relations.iter_mut()).rev() {
-            let (mut things, is_collected) = (own_things(vertex, relations), collected.contains(&vertex.id));
+            let (mut objects, is_collected) = (own_objects(vertex, relations), collected.contains(&vertex.id));
             // The parameters of a resource that waits are not all known.
             if vertex.is_stand_in() {
                 continue;
             }
             // All parts of a file imply it, and only the last of these descriptions counts.
-            things.retain(|thing| implied_later.as_ref() != Some(thing));
-            if let Some(thing) = things.last().filter(|thing| thing.role == ThingRole::Implied) {
-                implied_later = Some(thing.clone());
+            objects.retain(|object| implied_later.as_ref() != Some(object));
+            if let Some(object) = objects.last().filter(|object| object.role == ObjectRole::Implied) {
+                implied_later = Some(object.clone());
             }
             let prunes = self.switch.is_some() && !is_collected;
-            trees.extend(add_copies(&mut things, (&vertex.id, relations), prunes, &self.options.directory));
-            for thing in &mut things {
-                if is_collected && thing.role != ThingRole::Unwanted {
-                    only_name(thing);
+            trees.extend(add_copies(&mut objects, (&vertex.id, relations), prunes, &self.options.directory));
+            for object in &mut objects {
+                if is_collected && object.role != ObjectRole::Unwanted {
+                    only_name(object);
                 }
                 // The ledger knows a path within a site by the place where that site runs.
                 if let Some([now, later]) = &self.options.site.later_move {
-                    thing.name = thing.name.replace(now, later);
+                    object.name = object.name.replace(now, later);
                 }
-                thing.resolve(&mut real);
+                object.resolve(&mut real);
             }
             // Nobody knows where such a path is meant to lead, so the ledger keeps what it has for this resource.
-            let is_unreachable = |thing: &mut Thing| thing.file().is_some_and(|file| real.is_behind_refused_link(file));
-            relations.has_unknown_things |= things.extract_if(.., is_unreachable).count() > 0;
-            relations.things.0 = Some(things);
+            let is_unreachable =
+                |object: &mut ManagedObject| object.file().is_some_and(|file| real.is_behind_refused_link(file));
+            relations.has_unknown_objects |= objects.extract_if(.., is_unreachable).count() > 0;
+            relations.objects.0 = Some(objects);
         }
         trees
     }
@@ -168,15 +169,15 @@ impl PruneInput<'_> {
         let mut hasher = foldhash::quality::FixedState::default().build_hasher();
         (name, path, inputs, runner, completeness, version).hash(&mut hasher);
         for (Vertex { id, meta, .. }, it) in self.graph.vertices().iter().zip(self.relations.iter()) {
-            (id, meta.sensitive, meta.noop, &it.things.0, it.has_unknown_things).hash(&mut hasher);
+            (id, meta.sensitive, meta.noop, &it.objects.0, it.has_unknown_objects).hash(&mut hasher);
         }
         self.graph.all_edges().for_each(|it| (it.from, it.to, it.notify, it.order_only).hash(&mut hasher));
         hasher.finish()
     }
 
     /// Moves the completed things out of the relations, and returns those that are needed.
-    pub(super) fn take_things(&mut self, is_needed: impl Fn(&Thing) -> bool) -> Vec<Described> {
-        let count = self.relations.iter().flat_map(|it| &it.things.0).flatten().filter(|it| is_needed(it)).count();
+    pub(super) fn take_objects(&mut self, is_needed: impl Fn(&ManagedObject) -> bool) -> Vec<Described> {
+        let count = self.relations.iter().flat_map(|it| &it.objects.0).flatten().filter(|it| is_needed(it)).count();
         let vertices = self.graph.vertices();
         let (mut before, mut notified) = (vec![Vec::new(); vertices.len()], vec![Vec::new(); vertices.len()]);
         for edge in self.graph.edges().iter().filter(|edge| !edge.order_only) {
@@ -189,12 +190,12 @@ impl PruneInput<'_> {
         let ids = |numbers: &[usize]| numbers.iter().map(|it| StoredId(vertices[*it].id.clone())).collect();
         let mut described = Vec::with_capacity(count);
         for (number, vertex) in vertices.iter().enumerate() {
-            for thing in self.relations[number].things.0.take().into_iter().flatten().filter(&is_needed) {
+            for object in self.relations[number].objects.0.take().into_iter().flatten().filter(&is_needed) {
                 let entry = Entry {
                     after: ids(&before[number]),
                     notifies: ids(&receivers(self.graph, &notified, number)),
                     is_sensitive: vertex.meta.sensitive,
-                    ..Entry::new(thing, StoredId(vertex.id.clone()))
+                    ..Entry::new(object, StoredId(vertex.id.clone()))
                 };
                 described.push(Described { entry, is_noop: vertex.meta.noop && !self.options.noop });
             }
@@ -211,7 +212,7 @@ fn is_in_site(path: &Path, directory: &Path) -> bool {
 
 /// Adds the members of the tree that a resource copies. Returns its source if a change of that is an edit.
 fn add_copies(
-    things: &mut Vec<Thing>,
+    objects: &mut Vec<ManagedObject>,
     (id, relations): (&Id, &mut ResourceRelations),
     prunes: bool,
     site: &Path,
@@ -222,14 +223,14 @@ fn add_copies(
     let is_own = is_in_site(source, site);
     // An empty directory elsewhere may be a disk that is not mounted. The resource reports a missing source.
     let Some(tree) = SourceTree::read(source).ok().filter(|tree| is_own || !is_prunable || !tree.is_empty()) else {
-        relations.has_unknown_things |= is_prunable;
+        relations.has_unknown_objects |= is_prunable;
         return None;
     };
     if !is_prunable {
-        things.extend(tree.reported_copies(directory));
+        objects.extend(tree.reported_copies(directory));
         return None;
     }
-    things.extend(tree.prunable_copies(directory));
+    objects.extend(tree.prunable_copies(directory));
     is_own.then(|| SiteTree { resource: id.clone(), source: normalize_path(source), digest: tree.digest() })
 }
 
@@ -259,28 +260,32 @@ pub(super) fn inputs_of(
 }
 
 /// Takes them out of the relations.
-pub(super) fn own_things(vertex: &Vertex, relations: &mut ResourceRelations) -> Vec<Thing> {
-    relations.things.0.take().unwrap_or_else(|| Vec::from_iter(default_thing(vertex, relations)))
+pub(super) fn own_objects(vertex: &Vertex, relations: &mut ResourceRelations) -> Vec<ManagedObject> {
+    relations.objects.0.take().unwrap_or_else(|| Vec::from_iter(default_object(vertex, relations)))
 }
 
 /// For a kind that declares none.
-fn default_thing(vertex: &Vertex, relations: &ResourceRelations) -> Option<Thing> {
+fn default_object(vertex: &Vertex, relations: &ResourceRelations) -> Option<ManagedObject> {
     let name = relations.exclusive_name.as_deref().or(relations.closed_to_exports.as_deref());
     relations.traits.leaves_remnants.then(|| match &relations.owns {
-        Some(path) => Thing::named(path.to_string_lossy(), Sign::Entry, "remove it by hand"),
-        None => Thing::named(name.map_or_else(|| vertex.id.to_string(), str::to_owned), Sign::Unseen, BY_HAND),
+        Some(path) => ManagedObject::named(path.to_string_lossy(), Evidence::Entry, "remove it by hand"),
+        None => ManagedObject::named(
+            name.map_or_else(|| vertex.id.to_string(), str::to_owned),
+            Evidence::CheckOnly,
+            BY_HAND,
+        ),
     })
 }
 
 /// Another host must not be able to remove anything by withdrawing an export.
-fn only_name(thing: &mut Thing) {
-    if !matches!(thing.rule, PruneRule::Never(_)) {
-        thing.rule = PruneRule::ByName("another host has exported it".to_owned());
+fn only_name(object: &mut ManagedObject) {
+    if !matches!(object.rule, PruneRule::Never(_)) {
+        object.rule = PruneRule::ByName("another host has exported it".to_owned());
     }
-    if matches!(thing.sign, Sign::Contents(..) | Sign::Stamp(_)) {
-        thing.sign = Sign::Entry;
+    if matches!(object.evidence, Evidence::Contents(..) | Evidence::Stamp(_)) {
+        object.evidence = Evidence::Entry;
     }
-    thing.settings.clear();
+    object.settings.clear();
 }
 
 /// The vertices that a change of this one refreshes, behind those that only pass that on.

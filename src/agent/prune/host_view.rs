@@ -19,9 +19,9 @@ use mgmt_host::system::lines::change::TextChange;
 use mgmt_host::system::paths::{RealPaths, paths_in_text, remote_mounts};
 use mgmt_resources::kind::{DependencyKey, FilePart, ResourceRelations};
 use mgmt_resources::kinds::file::closed_path;
+use mgmt_resources::objects::{Declaration, Evidence, ManagedObject, Presence, StoredValue, line_digest};
 use mgmt_resources::remnants;
 use mgmt_resources::remnants::administrators::AccessOutlook;
-use mgmt_resources::things::{Declaration, Presence, Sign, StoredValue, Thing, line_digest};
 use mgmt_resources::traits::Subject;
 
 use self::outlook::{FutureContents, Outlook};
@@ -54,7 +54,7 @@ pub(super) struct LocalView<'a> {
     /// The directory of the last new path that was missing, and whether it has no entries at all.
     last_directory: RefCell<Option<(String, bool)>>,
     /// A decision asks for each part several times, and each answer takes the whole file. A removal looks again.
-    parts: RefCell<foldhash::HashMap<Thing, Presence>>,
+    parts: RefCell<foldhash::HashMap<ManagedObject, Presence>>,
     /// Most graphs have no remnants.
     paths: OnceCell<PathUsers>,
     /// Only a run looks at its site again, and only if it has something to prune.
@@ -75,8 +75,8 @@ fn has_no_entries(directory: &str) -> bool {
 pub(super) fn parts_taken_along<'r>(all: &'r [Remnant], host: &Arc<HostServices>) -> BTreeSet<&'r str> {
     let mut by_file = BTreeMap::<_, (Vec<_>, Vec<_>)>::new();
     for remnant in all {
-        let Some(file) = remnant.entry.thing.sign.edited_file() else { continue };
-        let Some(removal) = remnants::part_removal(&remnant.entry.thing, host) else { continue };
+        let Some(file) = remnant.entry.object.evidence.edited_file() else { continue };
+        let Some(removal) = remnants::part_removal(&remnant.entry.object, host) else { continue };
         let (going, staying) = by_file.entry(file).or_default();
         match remnant.verdict {
             Verdict::Prune => going.push(removal),
@@ -139,7 +139,7 @@ impl<'a> LocalView<'a> {
     }
 
     /// The file from which a resource copies this member of its tree.
-    pub(super) fn source_of(&self, member: &Thing, relations: &ResourceRelations) -> Option<PathBuf> {
+    pub(super) fn source_of(&self, member: &ManagedObject, relations: &ResourceRelations) -> Option<PathBuf> {
         let top = self.real.borrow_mut().of_target(member.copied_into.as_deref()?);
         Some(relations.copies_from.as_ref()?.join(member.path()?.strip_prefix(top).ok()?))
     }
@@ -148,9 +148,9 @@ impl<'a> LocalView<'a> {
     fn is_left_to_tree(&self, member: &Entry, top: &Path) -> bool {
         match self.paths().owners.get(&self.resolve(top)) {
             // A purge has safeguards of its own.
-            Some(owner) => self.relations[*owner].purges.is_some() && member.thing.copied_into.is_some(),
+            Some(owner) => self.relations[*owner].purges.is_some() && member.object.copied_into.is_some(),
             // The directory is reported in its place.
-            None => member.origin != Origin::Made,
+            None => member.origin != Origin::Created,
         }
     }
 
@@ -205,9 +205,9 @@ impl<'a> LocalView<'a> {
     }
 
     /// Tries the removal on the file as the other parts will leave it.
-    fn part_usage(&self, thing: &Thing, file: &Path) -> Option<Usage> {
+    fn part_usage(&self, object: &ManagedObject, file: &Path) -> Option<Usage> {
         self.editors(file).next()?;
-        let (removal, mut text) = (remnants::part_removal(thing, self.host)?, remnants::read_edited(file).ok()??);
+        let (removal, mut text) = (remnants::part_removal(object, self.host)?, remnants::read_edited(file).ok()??);
         let editors = self.editors_of_removed_lines(file, &text, &*removal);
         for &(number, part) in &editors {
             let Some(edited) = part.edit(&text) else { continue };
@@ -217,7 +217,7 @@ impl<'a> LocalView<'a> {
             }
         }
         // Its other lines have to go. The event of that brings back the one that is still wanted.
-        let rest = removal.edit(&text).filter(|_| !matches!(thing.sign, Sign::Block(_)))?;
+        let rest = removal.edit(&text).filter(|_| !matches!(object.evidence, Evidence::Block(_)))?;
         editors.iter().any(|(_, part)| part.edit(&rest).is_some()).then_some(Usage::Wanted)
     }
 
@@ -229,16 +229,16 @@ impl<'a> LocalView<'a> {
         if self.graph.number(&remnant.resource.0).is_some_and(|number| self.relations[number].tears_down()) {
             return Some(Usage::Covered(remnant.resource.clone()));
         }
-        match &remnant.thing.sign {
-            Sign::Member { .. } => self.covered_by(&DependencyKey::exact_groups_of(account)),
-            Sign::Key { fingerprint, .. } => {
+        match &remnant.object.evidence {
+            Evidence::Member { .. } => self.covered_by(&DependencyKey::exact_groups_of(account)),
+            Evidence::Key { fingerprint, .. } => {
                 let file = remnants::keys_file(account, self.host)?;
                 let is_wanted =
                     self.wanted_lines(&file).any(|line| remnants::key_fingerprint(line).as_ref() == Some(fingerprint));
                 let overwritten = (is_wanted || self.is_overwritten(&file)).then_some(Usage::Overwritten);
                 overwritten.or_else(|| self.covered_by(&DependencyKey::exact_keys_of(account)))
             }
-            Sign::Login(_) => {
+            Evidence::Login(_) => {
                 // An account that only owns something can expire. cron runs no job for it then.
                 let key = DependencyKey::User(account.to_owned());
                 let runs_as = |it: &ResourceRelations| {
@@ -261,67 +261,67 @@ impl<'a> LocalView<'a> {
 }
 
 impl HostView for LocalView<'_> {
-    fn presence(&self, thing: &Thing) -> Presence {
-        let look = || match remnants::presence(thing, self.host) {
-            Presence::Gone if thing.file().is_some_and(|file| self.host.safety.mounts.hides(file)) => {
+    fn presence(&self, object: &ManagedObject) -> Presence {
+        let look = || match remnants::presence(object, self.host) {
+            Presence::Gone if object.file().is_some_and(|file| self.host.safety.mounts.hides(file)) => {
                 Presence::Unreadable
             }
             presence => presence,
         };
-        match thing.sign.edited_file() {
-            Some(_) => *self.parts.borrow_mut().entry(thing.clone()).or_insert_with(look),
+        match object.evidence.edited_file() {
+            Some(_) => *self.parts.borrow_mut().entry(object.clone()).or_insert_with(look),
             None => look(),
         }
     }
 
     fn presence_before(&self, described: &Entry) -> Presence {
         // The files of a new tree need no lookup each.
-        let directory = described.thing.path().and(described.thing.name.rsplit_once('/')).map(|(it, _)| it);
+        let directory = described.object.path().and(described.object.name.rsplit_once('/')).map(|(it, _)| it);
         let mut last = self.last_directory.borrow_mut();
         let is_empty = last.as_ref().filter(|(last, _)| Some(&**last) == directory).map(|(_, is_empty)| *is_empty);
         if is_empty == Some(true) {
             return Presence::Gone;
         }
-        let presence = remnants::presence_before(&described.thing, self.part_of(described), self.host);
+        let presence = remnants::presence_before(&described.object, self.part_of(described), self.host);
         if (presence, is_empty) == (Presence::Gone, None) {
             *last = directory.map(|it| (it.to_owned(), has_no_entries(&format!("{it}/"))));
         }
         presence
     }
 
-    fn line_takeover(&self, former: &Thing, described: &Entry) -> Option<remnants::LineTakeover> {
+    fn line_takeover(&self, former: &ManagedObject, described: &Entry) -> Option<remnants::LineTakeover> {
         remnants::line_takeover(former, self.part_of(described)?, self.host)
     }
 
     fn usage(&self, remnant: &Entry) -> Option<Usage> {
-        let thing = &remnant.thing;
-        match (thing.sign.edited_file(), thing.sign.account(), &thing.sign) {
+        let object = &remnant.object;
+        match (object.evidence.edited_file(), object.evidence.account(), &object.evidence) {
             (Some(file), ..) if self.is_overwritten(file) => Some(Usage::Overwritten),
-            (Some(file), ..) => self.part_usage(thing, file),
+            (Some(file), ..) => self.part_usage(object, file),
             (_, Some(account), _) => self.access_usage(remnant, account),
-            _ if thing.tree().is_some_and(|top| self.is_left_to_tree(remnant, top)) => Some(Usage::Overwritten),
-            (_, _, Sign::Unseen) if thing.grants_access => {
+            _ if object.tree().is_some_and(|top| self.is_left_to_tree(remnant, top)) => Some(Usage::Overwritten),
+            (_, _, Evidence::CheckOnly) if object.grants_access => {
                 self.covered_by(&DependencyKey::purge_of(remnant.resource.0.kind.as_str()))
             }
-            (_, _, Sign::HiddenLine(file, digest)) => {
+            (_, _, Evidence::HiddenLine(file, digest)) => {
                 let is_wanted = self.wanted_lines(file).any(|line| line_digest(line.as_bytes()) == *digest);
                 (is_wanted || self.is_overwritten(file)).then_some(Usage::Overwritten)
             }
-            (_, _, Sign::Job(_, files, _)) => {
+            (_, _, Evidence::Job(_, files, _)) => {
                 files.iter().any(|file| self.is_overwritten(file)).then_some(Usage::Overwritten)
             }
-            _ => self.path_usage(thing.file()?),
+            _ => self.path_usage(object.file()?),
         }
     }
 
     fn is_waiting(&self, resource: &StoredId) -> bool {
         self.graph.number(&resource.0).is_some_and(|number| {
-            self.graph.vertices()[number].is_stand_in() || self.relations[number].has_unknown_things
+            self.graph.vertices()[number].is_stand_in() || self.relations[number].has_unknown_objects
         })
     }
 
     fn is_behind_switched_link(&self, remnant: &Entry) -> bool {
-        let Some((number, former)) = self.graph.number(&remnant.resource.0).zip(remnant.thing.file()) else {
+        let Some((number, former)) = self.graph.number(&remnant.resource.0).zip(remnant.object.file()) else {
             return false;
         };
         let is_declared =
@@ -332,10 +332,10 @@ impl HostView for LocalView<'_> {
         })
     }
 
-    fn is_empty_without(&self, container: &Thing, going: &[&Thing]) -> bool {
+    fn is_empty_without(&self, container: &ManagedObject, going: &[&ManagedObject]) -> bool {
         let path = Path::new(&container.name);
-        if container.sign == Sign::Directory {
-            let going: foldhash::HashSet<_> = going.iter().filter_map(|thing| thing.file()).collect();
+        if container.evidence == Evidence::Directory {
+            let going: foldhash::HashSet<_> = going.iter().filter_map(|object| object.file()).collect();
             let members = remnants::members(path, going.len());
             return members
                 .map_or_else(|_| !self.exists(path), |members| members.iter().all(|it| going.contains(&**it)));
@@ -371,8 +371,8 @@ impl HostView for LocalView<'_> {
         self.host.packages.owners_of(paths).inspect_err(warn).ok()
     }
 
-    fn file_stamp(&self, thing: &Thing) -> Option<FileStamp> {
-        remnants::file_stamp(thing)
+    fn file_stamp(&self, object: &ManagedObject) -> Option<FileStamp> {
+        remnants::file_stamp(object)
     }
 
     fn real_path(&self, path: &Path) -> PathBuf {
@@ -384,27 +384,27 @@ impl HostView for LocalView<'_> {
         is_public_now(file) && !closed.any(|path| file.starts_with(self.real.borrow_mut().of_target(path)))
     }
 
-    fn gives_sudo(&self, rule: &Thing, account: &str) -> bool {
-        let text = match (&rule.sign, rule.file().map(remnants::read_edited)) {
-            (Sign::Line(_), _) => rule.removal.as_deref().map_or_else(String::new, texts_of),
+    fn gives_sudo(&self, rule: &ManagedObject, account: &str) -> bool {
+        let text = match (&rule.evidence, rule.file().map(remnants::read_edited)) {
+            (Evidence::Line(_), _) => rule.removal.as_deref().map_or_else(String::new, texts_of),
             (_, Some(Ok(Some(text)))) => String::from_utf8_lossy(&text).into_owned(),
             (_, unread) => return matches!(unread, Some(Err(_))),
         };
         let accounts = &self.host.accounts;
         let groups = accounts.local_user(account).into_iter().flatten().flat_map(|user| user.groups);
         let groups: Vec<_> = groups.filter_map(|gid| Some(format!("%{}", accounts.group_name(gid)?))).collect();
-        let mut words = text.split(|sign: char| sign.is_whitespace() || ",=\"".contains(sign));
+        let mut words = text.split(|evidence: char| evidence.is_whitespace() || ",=\"".contains(evidence));
         account != "root" && words.any(|word| word == account || groups.iter().any(|group| group == word))
     }
 
-    fn paths_in(&self, thing: &Thing) -> Option<Vec<PathBuf>> {
-        let text = match (&thing.sign, thing.file()) {
-            (Sign::Line(_), _) => texts_of(thing.removal.as_ref()?),
-            (Sign::HiddenLine(file, digest), _) => {
+    fn paths_in(&self, object: &ManagedObject) -> Option<Vec<PathBuf>> {
+        let text = match (&object.evidence, object.file()) {
+            (Evidence::Line(_), _) => texts_of(object.removal.as_ref()?),
+            (Evidence::HiddenLine(file, digest), _) => {
                 let text = String::from_utf8_lossy(&remnants::read_edited(file).ok()??).into_owned();
                 text.lines().find(|line| line_digest(line.as_bytes()) == *digest)?.to_owned()
             }
-            _ if self.presence(thing) == Presence::Unreadable => return None,
+            _ if self.presence(object) == Presence::Unreadable => return None,
             (_, Some(file)) if !file.is_file() => String::new(),
             (_, file) => managed_lines(&remnants::read_edited(file?).ok()?.unwrap_or_default()).join("\n"),
         };
@@ -415,7 +415,7 @@ impl HostView for LocalView<'_> {
         };
         let mut paths: Vec<_> = words.filter_map(path).collect();
         // A whole file has too many words that only look like the name of a file beside it.
-        if let Sign::Line(file) | Sign::HiddenLine(file, _) = &thing.sign {
+        if let Evidence::Line(file) | Evidence::HiddenLine(file, _) = &object.evidence {
             let beside = paths_in_text(&text, file.parent()).filter(|path| path.extension().is_some());
             paths.extend(beside.map(|path| self.resolve(&path)));
         }
@@ -426,8 +426,8 @@ impl HostView for LocalView<'_> {
         path.symlink_metadata().is_ok()
     }
 
-    fn grants_access(&self, thing: &Thing) -> bool {
-        remnants::access::grants_access(thing, self.host)
+    fn grants_access(&self, object: &ManagedObject) -> bool {
+        remnants::access::grants_access(object, self.host)
     }
 
     fn references(&self, paths: &BTreeSet<&Path>, sites: &[&Path]) -> Result<Vec<Reference>, SearchGap> {

@@ -7,7 +7,7 @@ use std::hash::Hash;
 use std::path::{Path, PathBuf};
 
 use mgmt_host::system::files::FileStamp;
-use mgmt_resources::things::{Sign, Thing, ThingRole, is_default};
+use mgmt_resources::objects::{Evidence, ManagedObject, ObjectRole, is_default};
 use serde::{Deserialize, Serialize};
 
 use crate::service::index::StoredId;
@@ -68,7 +68,8 @@ pub(super) struct GraphInputs {
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(super) struct Entry {
-    pub(super) thing: Thing,
+    #[serde(rename = "thing")]
+    pub(super) object: ManagedObject,
     pub(super) resource: StoredId,
     pub(super) origin: Origin,
     pub(super) claims: Vec<Claim>,
@@ -77,7 +78,7 @@ pub(super) struct Entry {
     pub(super) is_new: bool,
     /// Until then: the version that is still on the host.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) earlier: Option<Box<Thing>>,
+    pub(super) earlier: Option<Box<ManagedObject>>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) after: Vec<StoredId>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -105,8 +106,10 @@ pub(super) enum Origin {
     Expected,
     /// A run has ended without making it.
     Missing,
-    Made,
-    Found,
+    #[serde(rename = "made")]
+    Created,
+    #[serde(rename = "found")]
+    PreExisting,
 }
 
 /// What one graph says about a thing.
@@ -120,10 +123,12 @@ pub(super) struct Claim {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(super) struct Departure {
-    pub(super) doubt: Option<Doubt>,
+    #[serde(rename = "doubt")]
+    pub(super) confirmation_reason: Option<ConfirmationReason>,
     /// Not before this time, in milliseconds since 1970.
     pub(super) due_ms: u64,
-    pub(super) consent: Option<Consent>,
+    #[serde(rename = "consent")]
+    pub(super) confirmation: Option<Confirmation>,
     /// As of the last run of its graph.
     pub(super) usage: Option<Usage>,
     /// Whether its removal has entered a graph. It stays there until it has succeeded and notified.
@@ -131,7 +136,7 @@ pub(super) struct Departure {
     /// False if it was removed from the graph under 0.2.0. An upgrade neither prunes such a remnant nor warns of it.
     #[serde(default)]
     pub(super) is_recent: bool,
-    /// Narrows [`Doubt::LastAccess`]: it is the login of a pre-existing account that has other credentials.
+    /// Narrows [`ConfirmationReason::LastAccess`]: it is the login of a pre-existing account that has other credentials.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(super) is_shared_login: bool,
 }
@@ -145,9 +150,10 @@ impl Departure {
 /// Why a remnant waits for `mgmt prune`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub(super) enum Doubt {
+pub(super) enum ConfirmationReason {
     /// Its graph had no `prune:`, or another name. That is no warning.
-    NoSwitch,
+    #[serde(rename = "no-switch")]
+    NoPruneKey,
     /// The next complete run decides anew.
     Incomplete,
     EmptyGraph,
@@ -162,7 +168,7 @@ pub(super) enum Doubt {
 /// How an operator has asked for a removal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub(super) enum Consent {
+pub(super) enum Confirmation {
     Pattern,
     ExactName,
 }
@@ -194,11 +200,11 @@ pub(super) enum Sighting {
 }
 
 impl Entry {
-    pub(super) fn new(thing: Thing, resource: StoredId) -> Self {
+    pub(super) fn new(object: ManagedObject, resource: StoredId) -> Self {
         Self {
-            thing,
+            object,
             resource,
-            origin: Origin::Found,
+            origin: Origin::PreExisting,
             claims: Vec::new(),
             is_new: true,
             earlier: None,
@@ -213,19 +219,19 @@ impl Entry {
     }
 
     /// The remnant of a removal whose notification has not reached this resource.
-    pub(super) fn lost_notification(receiver: StoredId, removed: &Thing, graph: GraphNumber) -> Self {
+    pub(super) fn lost_notification(receiver: StoredId, removed: &ManagedObject, graph: GraphNumber) -> Self {
         let remedy = match removed.file_of_part() {
             Some(file) => format!("{LOST_NOTIFICATION_REMEDY}a part of {}", file.display()),
             None => format!("{LOST_NOTIFICATION_REMEDY}{}", removed.shown_name()),
         };
-        let thing = Thing::named(format!("{LOST_NOTIFICATION}{}", receiver.0), Sign::Unseen, &remedy);
-        let mut entry = Self { is_new: false, ..Self::new(thing, receiver) };
+        let object = ManagedObject::named(format!("{LOST_NOTIFICATION}{}", receiver.0), Evidence::CheckOnly, &remedy);
+        let mut entry = Self { is_new: false, ..Self::new(object, receiver) };
         entry.set_claim(graph, Some(Departure::now()));
         entry
     }
 
     pub(super) fn is_lost_notification(&self) -> bool {
-        self.thing.name.starts_with(LOST_NOTIFICATION)
+        self.object.name.starts_with(LOST_NOTIFICATION)
     }
 
     /// The stored remedy of a lost notification, without any text of a file.
@@ -247,25 +253,25 @@ impl Entry {
     }
 
     pub(super) fn unnumbered_name(&self) -> String {
-        match self.thing.sign.edited_file() {
+        match self.object.evidence.edited_file() {
             Some(file) => format!("the part {} in {}", self.resource.0, file.display()),
-            None => self.thing.shown_name().to_owned(),
+            None => self.object.shown_name().to_owned(),
         }
     }
 
     pub(super) fn files_with_secret(&self) -> Vec<&Path> {
-        match &self.thing.sign {
-            _ if (!self.is_sensitive && !self.had_secret) || self.thing.role == ThingRole::Implied => Vec::new(),
-            Sign::HiddenLine(file, _) => vec![file],
-            Sign::Job(_, files, _) => files.iter().map(PathBuf::as_path).collect(),
-            _ => Vec::from_iter(self.thing.path().or_else(|| self.thing.file_of_hidden_part())),
+        match &self.object.evidence {
+            _ if (!self.is_sensitive && !self.had_secret) || self.object.role == ObjectRole::Implied => Vec::new(),
+            Evidence::HiddenLine(file, _) => vec![file],
+            Evidence::Job(_, files, _) => files.iter().map(PathBuf::as_path).collect(),
+            _ => Vec::from_iter(self.object.path().or_else(|| self.object.file_of_hidden_part())),
         }
     }
 
     /// All that a graph says. The other fields, and a stamp, are what runs have seen.
     pub(super) fn description(&self) -> impl Hash {
         let Self {
-            thing,
+            object,
             resource,
             after,
             notifies,
@@ -279,9 +285,22 @@ impl Entry {
             original: _,
             ordinal: _,
         } = self;
-        let Thing { name, sign, rule, role, removal, settings, grants_access, copied_into } = thing;
-        let sign = Some(sign).filter(|sign| !matches!(sign, Sign::Stamp(_)));
-        (name, sign, rule, role, removal, settings, grants_access, copied_into, resource, after, notifies, is_sensitive)
+        let ManagedObject { name, evidence, rule, role, removal, settings, grants_access, copied_into } = object;
+        let evidence = Some(evidence).filter(|evidence| !matches!(evidence, Evidence::Stamp(_)));
+        (
+            name,
+            evidence,
+            rule,
+            role,
+            removal,
+            settings,
+            grants_access,
+            copied_into,
+            resource,
+            after,
+            notifies,
+            is_sensitive,
+        )
     }
 
     /// Whether no run has anything to add or to report.
@@ -319,14 +338,14 @@ impl Entry {
     }
 
     pub(super) const fn has_origin(&self) -> bool {
-        matches!(self.origin, Origin::Made | Origin::Found)
+        matches!(self.origin, Origin::Created | Origin::PreExisting)
     }
 }
 
 impl Claim {
     /// A graph that waits for a value may still want what it lacks.
     pub(super) fn may_be_wanted(&self) -> bool {
-        self.left.as_ref().is_none_or(|left| left.doubt == Some(Doubt::Incomplete))
+        self.left.as_ref().is_none_or(|left| left.confirmation_reason == Some(ConfirmationReason::Incomplete))
     }
 }
 
@@ -361,10 +380,10 @@ impl Ledger {
         match sighting {
             Sighting::Origin(origin) if !entry.has_origin() => entry.origin = origin,
             Sighting::Applied => (entry.is_new, entry.earlier, entry.had_secret) = (false, None, false),
-            Sighting::Stamp(stamp) if matches!(entry.thing.sign, Sign::Stamp(_)) => {
-                entry.thing.sign = Sign::Stamp(Some(stamp))
+            Sighting::Stamp(stamp) if matches!(entry.object.evidence, Evidence::Stamp(_)) => {
+                entry.object.evidence = Evidence::Stamp(Some(stamp))
             }
-            Sighting::Original(stamp) if entry.origin == Origin::Found => _ = entry.original.get_or_insert(stamp),
+            Sighting::Original(stamp) if entry.origin == Origin::PreExisting => _ = entry.original.get_or_insert(stamp),
             Sighting::Removed => drop(self.entries.remove(name)),
             Sighting::Origin(_) | Sighting::Stamp(_) | Sighting::Original(_) => {}
         }
@@ -374,7 +393,7 @@ impl Ledger {
     /// name from an earlier list never selects another part.
     pub(super) fn number_parts(&mut self) {
         let (mut taken, mut unnumbered) = (BTreeMap::<_, BTreeSet<_>>::new(), Vec::new());
-        for entry in self.entries.values_mut().filter(|entry| entry.thing.file_of_part().is_some()) {
+        for entry in self.entries.values_mut().filter(|entry| entry.object.file_of_part().is_some()) {
             if entry.claims.iter().all(|claim| claim.left.is_none()) {
                 entry.ordinal = 0;
             } else if entry.ordinal == 0 || !taken.entry(entry.unnumbered_name()).or_default().insert(entry.ordinal) {

@@ -9,8 +9,8 @@ use futures_util::StreamExt as _;
 use mgmt_host::HostServices;
 use mgmt_resources::KindInfo;
 use mgmt_resources::kind::BuildContext;
+use mgmt_resources::objects::Evidence;
 use mgmt_resources::remnants::Probe;
-use mgmt_resources::things::Sign;
 use mgmt_site::assemble::{shipped_kind, site_kinds};
 use tokio::runtime::{Builder, Handle};
 
@@ -48,11 +48,11 @@ impl Probes {
                 None => shipped_kind(name, KINDS),
             }
         };
-        let mut entries = Vec::from_iter(entries.filter(|entry| entry.thing.sign == Sign::Unseen));
-        entries.sort_by_key(|entry| !entry.thing.grants_access);
+        let mut entries = Vec::from_iter(entries.filter(|entry| entry.object.evidence == Evidence::CheckOnly));
+        entries.sort_by_key(|entry| !entry.object.grants_access);
         let probe = |entry: &Entry| {
             let context = BuildContext { sensitive: entry.is_sensitive, ..BuildContext::new(host, "") };
-            Some((entry.thing.name.clone(), Probe::new(&entry.thing, &find, &context)?))
+            Some((entry.object.name.clone(), Probe::new(&entry.object, &find, &context)?))
         };
         Self(entries.into_iter().filter_map(probe).take(PROBES_MAX).collect())
     }

@@ -16,18 +16,19 @@ use mgmt_engine::{Id, Vertex};
 use mgmt_host::HostServices;
 use mgmt_host::system::files::state::StateError;
 use mgmt_resources::kind::ResourceRelations;
+use mgmt_resources::objects::{Evidence, ManagedObject, ObjectRole, Presence, PruneRule};
 use mgmt_resources::remnants::presence;
-use mgmt_resources::things::{Presence, PruneRule, Sign, Thing, ThingRole};
 use mgmt_site::assemble::{AssembleOptions, AssembledGraph, GraphSite};
 use parking_lot::Mutex;
 
+use super::creation_probe::{CreationProbe, Making, Watched, WatchedObjects};
 use super::decide::{
-    Completeness, Described, GraphRun, Postponement, Remnant, Stay, Verdict, continued_graph, decide, judge,
+    Completeness, Described, GraphRun, KeepReason, Postponement, Remnant, Verdict, continued_graph, decide, judge,
     record_changes,
 };
 use super::described::{PruneInput, PruneOptions, SECOND_SAVE_WAIT, inputs_of};
 use super::host_view::{LocalView, parts_taken_along};
-use super::ledger::{Departure, Doubt, Entry, GraphNumber, Ledger, Origin, Sighting};
+use super::ledger::{ConfirmationReason, Departure, Entry, GraphNumber, Ledger, Origin, Sighting};
 use super::ledger_file::{LedgerFile, OpenLedger};
 use super::probes::{Probes, SiteKinds};
 use super::removals::{self, AddedRemoval, Surroundings};
@@ -35,7 +36,6 @@ use super::report::RemnantList;
 use super::secrets::KnownSecrets;
 use super::site_folder::SiteFolder;
 use super::update::ChangedResources;
-use super::witness::{Making, Watched, WatchedThings, Witness};
 
 /// The result of the decision on one graph.
 #[derive(Default)]
@@ -53,15 +53,15 @@ impl Decision {
         ledger: &mut Ledger,
         view: &LocalView<'_>,
         run: &GraphRun,
-        things: impl IntoIterator<Item = &'d Described, IntoIter: Clone>,
+        objects: impl IntoIterator<Item = &'d Described, IntoIter: Clone>,
     ) -> Self {
         let mut secrets = KnownSecrets::default();
         secrets.add(ledger, &[]);
-        let (graph, mut remnants) = decide(ledger, run, things, view);
+        let (graph, mut remnants) = decide(ledger, run, objects, view);
         secrets.add(ledger, &remnants);
         for remnant in remnants.iter_mut().filter(|_| run.completeness == Completeness::Partial) {
             if remnant.verdict == Verdict::Prune {
-                remnant.verdict = Verdict::Doubtful(Doubt::Incomplete);
+                remnant.verdict = Verdict::NeedsConfirmation(ConfirmationReason::Incomplete);
             }
         }
         let is_name_taken = run.name.is_some() && !ledger.graphs[&graph].prunes;
@@ -77,7 +77,7 @@ impl Decision {
     /// Only the removals that an operator has asked for.
     fn on_request(ledger: &Ledger, input: &PruneInput<'_>, graph: GraphNumber) -> Self {
         let mut remnants = judge(ledger, graph, unix_ms(), &LocalView::of(input));
-        remnants.retain(|it| it.entry.departure(graph).is_some_and(|it| it.consent.is_some()));
+        remnants.retain(|it| it.entry.departure(graph).is_some_and(|it| it.confirmation.is_some()));
         let mut secrets = KnownSecrets::default();
         secrets.add(ledger, &[]);
         let around = Surroundings::new(ledger, graph, &remnants);
@@ -92,9 +92,9 @@ impl Decision {
 
     /// Keeps the remnants in the order of their names.
     fn add_lost_notification(&mut self, entry: &Entry) {
-        let position = self.remnants.binary_search_by(|it| it.name().cmp(&entry.thing.name));
+        let position = self.remnants.binary_search_by(|it| it.name().cmp(&entry.object.name));
         if let (Err(position), Some(graph)) = (position, self.graph) {
-            self.remnants.insert(position, Remnant::new(graph, entry.clone(), Verdict::Stay(Stay::Rule), true));
+            self.remnants.insert(position, Remnant::new(graph, entry.clone(), Verdict::Keep(KeepReason::Rule), true));
         }
     }
 
@@ -134,9 +134,9 @@ pub fn plan(
     };
     let Some(graph) = graph.as_mut().filter(|_| !ledger.entries.is_empty()) else { return Ok(RemnantList::default()) };
     let mut input = PruneInput { graph, relations, exchange, switch: expansion.prune.as_ref(), site, options, host };
-    let trees = input.complete_things();
-    let (run, things) = (input.run(given, Duration::ZERO, &trees), input.take_things(|_| true));
-    let mut decision = Decision::make(&mut ledger, &LocalView::of(&input), &run, &things);
+    let trees = input.complete_objects();
+    let (run, objects) = (input.run(given, Duration::ZERO, &trees), input.take_objects(|_| true));
+    let mut decision = Decision::make(&mut ledger, &LocalView::of(&input), &run, &objects);
     removals::add(&mut input, &mut decision.remnants, &decision.around);
     let secret_paths = decision.secrets.hide(input.graph, input.relations);
     if let Some(store) = &host.safety.undo {
@@ -167,7 +167,7 @@ struct RunningGraph {
 pub(crate) struct Pruner {
     pub(crate) file: LedgerFile,
     host: Arc<HostServices>,
-    witness: Arc<Witness>,
+    creation_probe: Arc<CreationProbe>,
     delay: Duration,
     folder: SiteFolder,
     running: Mutex<RunningGraph>,
@@ -176,13 +176,13 @@ pub(crate) struct Pruner {
 impl Pruner {
     /// Has to come before the first graph is assembled, which gets its gate.
     pub(crate) fn open(file: LedgerFile, host: &Arc<HostServices>, timers: TimerDivisor) -> Self {
-        let witness = Arc::new(Witness::new(file.clone(), host));
-        host.safety.witness.get_or_init(|| Arc::clone(&witness) as _);
+        let creation_probe = Arc::new(CreationProbe::new(file.clone(), host));
+        host.safety.creation_probe.get_or_init(|| Arc::clone(&creation_probe) as _);
         Self {
             folder: SiteFolder::new(file.host_directory(), timers),
             file,
             host: Arc::clone(host),
-            witness,
+            creation_probe,
             delay: timers.shorten(SECOND_SAVE_WAIT),
             running: Mutex::default(),
         }
@@ -203,18 +203,19 @@ impl Pruner {
     pub(crate) fn delay_before(&self, mut input: PruneInput<'_>, options: &PruneOptions) -> Option<Duration> {
         input.switch.filter(|switch| !switch.is_noop && !self.host.noop && !input.options.is_partial())?;
         let Postponement::Changing { due_ms, path } = self.folder.postponement(&input, false)? else { return None };
-        let trees = input.complete_things();
-        let (run, things) = (input.run(options, self.delay, &trees), input.take_things(|_| true));
+        let trees = input.complete_objects();
+        let (run, objects) = (input.run(options, self.delay, &trees), input.take_objects(|_| true));
         let has_removals = self.file.change_part(|open| {
-            let changed = open.load_for(&run, &things)?;
+            let changed = open.load_for(&run, &objects)?;
             let decision = Decision::make(&mut open.ledger.clone(), &LocalView::of(&input), &run, changed);
             let was_described =
                 |it: &Remnant| open.ledger.entries.get(it.name()).is_some_and(|old| old.is_described_by(it.graph));
             Ok(decision.remnants.iter().any(|it| match it.verdict {
-                Verdict::Prune => it.entry.departure(it.graph).is_some_and(|it| it.consent.is_none()),
+                Verdict::Prune => it.entry.departure(it.graph).is_some_and(|it| it.confirmation.is_none()),
                 // A half-copied site would also make remnants need confirmation, permanently.
-                Verdict::Doubtful(doubt) => {
-                    doubt == Doubt::Incomplete || (doubt != Doubt::NoSwitch && was_described(it))
+                Verdict::NeedsConfirmation(confirmation_reason) => {
+                    confirmation_reason == ConfirmationReason::Incomplete
+                        || (confirmation_reason != ConfirmationReason::NoPruneKey && was_described(it))
                 }
                 _ => false,
             }))
@@ -226,7 +227,7 @@ impl Pruner {
 
     /// Records a graph that is about to run, and adds its removals. Blocks.
     pub(crate) fn prepare(&self, mut input: PruneInput<'_>, options: &PruneOptions) {
-        let trees = input.complete_things();
+        let trees = input.complete_objects();
         let run = input.run(options, self.delay, &trees);
         let hash = input.shortcut(&run);
         let (mut decision, failure) = self.decide(&mut input, (&run, hash), options);
@@ -235,7 +236,7 @@ impl Pruner {
         if let Some(store) = &self.host.safety.undo {
             store.set_secret_paths(secret_paths);
         }
-        let mut seen = self.witness.observations();
+        let mut seen = self.creation_probe.observations();
         seen.watched.extend(removals.iter().flat_map(|removal| &removal.vertices).map(|id| (id.clone(), Vec::new())));
         (seen.trees, seen.has_changed_tree) = (if self.host.single_run { Vec::new() } else { trees }, false);
         drop(seen);
@@ -256,25 +257,27 @@ impl Pruner {
         options: &PruneOptions,
     ) -> (Decision, Option<String>) {
         let known = self.file.graph_with_shortcut(hash).filter(|graph| run.replaces.is_none_or(|it| it == *graph));
-        let things = input.take_things(|thing| known.is_none() || matches!(thing.sign, Sign::Stamp(_) | Sign::Job(..)));
+        let objects = input.take_objects(|object| {
+            known.is_none() || matches!(object.evidence, Evidence::Stamp(_) | Evidence::Job(..))
+        });
         let postponement = LazyCell::new(|| self.folder.postponement(input, options.is_site_refused));
         let ask_folder = || postponement.clone().filter(|_| !self.host.noop);
         let mut view = LocalView::of(input);
         view.postponement = &ask_folder;
         let preview =
-            || self.file.load().map(|mut it| Decision::make(&mut it, &view, run, &things)).map_err(Failure::from);
+            || self.file.load().map(|mut it| Decision::make(&mut it, &view, run, &objects)).map_err(Failure::from);
         let result = match options.stands_in_for {
             Some(graph) => self.file.load().map(|it| Decision::on_request(&it, input, graph)).map_err(Failure::from),
             None if known.is_some() => {
-                self.witness.observations().watched =
-                    things_to_watch(&Ledger::default(), &view, &things, &BTreeSet::new());
+                self.creation_probe.observations().watched =
+                    objects_to_watch(&Ledger::default(), &view, &objects, &BTreeSet::new());
                 let mut decision = Decision { graph: known, ..Decision::default() };
                 // Other jobs share a crontab with the sensitive ones.
-                decision.secrets.add_files(things.iter().map(|it| &it.entry));
+                decision.secrets.add_files(objects.iter().map(|it| &it.entry));
                 Ok(decision)
             }
             None if self.host.noop => preview(),
-            None => self.record(&view, run, &things, hash),
+            None => self.record(&view, run, &objects, hash),
         };
         let problem = result.as_ref().err().map(|failure| format!("nothing is pruned: {}", failure.message));
         // The warning above has the reason if the ledger cannot be read either.
@@ -282,7 +285,7 @@ impl Pruner {
             result.or_else(|_| preview()).unwrap_or_else(|_| Decision { graph: run.replaces, ..Decision::default() });
         for remnant in decision.remnants.iter_mut().filter(|_| problem.is_some()) {
             if matches!(remnant.verdict, Verdict::Prune | Verdict::Wait(_) | Verdict::Postponed(_)) {
-                remnant.verdict = Verdict::Stay(Stay::NoRemoval("the ledger cannot be written".to_owned()));
+                remnant.verdict = Verdict::Keep(KeepReason::NoRemoval("the ledger cannot be written".to_owned()));
             }
         }
         (decision, problem)
@@ -303,7 +306,7 @@ impl Pruner {
         let mut run = GraphRun { replaces: running.decision.graph, now_ms: unix_ms(), ..running.run.clone() };
         // A save judges the remnants again, because what has kept one may have gone from the host.
         let may_go =
-            |it: &Remnant| it.verdict != Verdict::Silent && !matches!(it.entry.thing.rule, PruneRule::Never(_));
+            |it: &Remnant| it.verdict != Verdict::Silent && !matches!(it.entry.object.rule, PruneRule::Never(_));
         if running.problem.is_some()
             || (edited.is_some() && run.name.is_some() && running.decision.remnants.iter().any(may_go))
             || !running.removals.is_empty()
@@ -327,7 +330,7 @@ impl Pruner {
     }
 
     fn record_update(&self, update: &mut ChangedResources, run: &GraphRun) -> Result<bool, Failure> {
-        let mut seen = self.witness.observations();
+        let mut seen = self.creation_probe.observations();
         let mut watched = update.graph.vertices().iter().filter_map(|vertex| seen.watched.get(&vertex.id)).flatten();
         if watched.any(|it| it.making != Making::Decided) {
             return Ok(false);
@@ -336,20 +339,20 @@ impl Pruner {
             open.note(&seen.sightings)?;
             let graph = continued_graph(&open.ledger, run);
             let Some(graph) = graph.filter(|_| graph == run.replaces) else { return Ok(None) };
-            let Some(things) = update.take_things(open, graph)? else { return Ok(None) };
+            let Some(objects) = update.take_objects(open, graph)? else { return Ok(None) };
             let view = update.view(&self.host);
-            record_changes(&mut open.ledger, graph, run, &things, &view);
+            record_changes(&mut open.ledger, graph, run, &objects, &view);
             set_shortcut(&mut open.ledger, Some(graph), None);
-            Ok(Some((things_to_watch(&open.ledger, &view, &things, &BTreeSet::new()), things)))
+            Ok(Some((objects_to_watch(&open.ledger, &view, &objects, &BTreeSet::new()), objects)))
         })?;
         seen.sightings.clear();
-        let Some((watched, things)) = watched else { return Ok(false) };
-        for Described { entry, .. } in &things {
+        let Some((watched, objects)) = watched else { return Ok(false) };
+        for Described { entry, .. } in &objects {
             let of_resource = seen.watched.remove(&entry.resource.0).into_iter().flatten();
-            let others = Vec::from_iter(of_resource.filter(|it| it.thing.name != entry.thing.name));
+            let others = Vec::from_iter(of_resource.filter(|it| it.object.name != entry.object.name));
             seen.watched.extend((!others.is_empty()).then(|| (entry.resource.0.clone(), others)));
         }
-        watched.into_iter().for_each(|(id, things)| seen.watched.entry(id).or_default().extend(things));
+        watched.into_iter().for_each(|(id, objects)| seen.watched.entry(id).or_default().extend(objects));
         Ok(true)
     }
 
@@ -362,20 +365,20 @@ impl Pruner {
         &self,
         view: &LocalView<'_>,
         run: &GraphRun,
-        things: &[Described],
+        objects: &[Described],
         hash: u64,
     ) -> Result<Decision, Failure> {
-        let mut seen = self.witness.observations();
+        let mut seen = self.creation_probe.observations();
         seen.note_missing(true, &self.host);
         let before = std::mem::take(&mut seen.watched);
         let begun =
-            before.values().flatten().filter(|it| it.making == Making::Begun).map(|it| &*it.thing.name).collect();
+            before.values().flatten().filter(|it| it.making == Making::Begun).map(|it| &*it.object.name).collect();
         let (decision, watched) = self.file.change_part(|open| {
             open.note(&seen.sightings)?;
-            let (changed, ledger) = (open.load_for(run, things)?, &mut open.ledger);
+            let (changed, ledger) = (open.load_for(run, objects)?, &mut open.ledger);
             let decision = Decision::make(ledger, view, run, changed);
             set_shortcut(ledger, decision.graph, Some(hash).filter(|_| !decision.is_name_taken));
-            Ok((decision, things_to_watch(ledger, view, things, &begun)))
+            Ok((decision, objects_to_watch(ledger, view, objects, &begun)))
         })?;
         (seen.watched, seen.sightings) = (watched, Vec::new());
         self.forget_undeclared_data(&decision.remnants);
@@ -385,19 +388,20 @@ impl Pruner {
     /// A database that was deliberately removed from the graph may be dropped by hand, and declared anew.
     fn forget_undeclared_data(&self, remnants: &[Remnant]) {
         let Some(records) = &self.host.safety.data_records else { return };
-        let is_deliberate = |left: &Departure| matches!(left.doubt, None | Some(Doubt::NoSwitch));
+        let is_deliberate =
+            |left: &Departure| matches!(left.confirmation_reason, None | Some(ConfirmationReason::NoPruneKey));
         let is_undeclared = |entry: &&Entry| {
-            entry.thing.sign == Sign::Unseen
+            entry.object.evidence == Evidence::CheckOnly
                 && entry.claims.iter().all(|claim| claim.left.as_deref().is_some_and(is_deliberate))
         };
         for entry in remnants.iter().map(|remnant| &remnant.entry).filter(is_undeclared) {
-            records.forget(&entry.thing.name).unwrap_or_else(|error| tracing::warn!("{error}"));
+            records.forget(&entry.object.name).unwrap_or_else(|error| tracing::warn!("{error}"));
         }
     }
 
     /// Returns when there is something for [`Self::settle`]. Cancel safe.
     pub(crate) async fn news(&self) {
-        self.witness.has_news.notified().await;
+        self.creation_probe.has_news.notified().await;
     }
 
     pub(crate) fn has_removals(&self) -> bool {
@@ -406,7 +410,7 @@ impl Pruner {
 
     /// The time until the next remnant is due.
     pub(crate) fn next_due(&self) -> Option<Duration> {
-        if self.witness.observations().has_changed_tree {
+        if self.creation_probe.observations().has_changed_tree {
             return Some(Duration::ZERO);
         }
         self.running.lock().due_ms.map(|due_ms| Duration::from_millis(due_ms.saturating_sub(unix_ms())))
@@ -414,7 +418,7 @@ impl Pruner {
 
     /// Whether that time has come. It says so once.
     pub(crate) fn take_due(&self) -> bool {
-        let has_changed_tree = std::mem::take(&mut self.witness.observations().has_changed_tree);
+        let has_changed_tree = std::mem::take(&mut self.creation_probe.observations().has_changed_tree);
         self.running.lock().due_ms.take_if(|due_ms| *due_ms <= unix_ms()).is_some() || has_changed_tree
     }
 
@@ -436,18 +440,18 @@ impl Pruner {
             .collect();
         let ended: Vec<_> =
             running.removals.extract_if(.., |it| it.vertices.iter().all(|id| right.contains(id))).collect();
-        let mut sightings = std::mem::take(&mut self.witness.observations().sightings);
+        let mut sightings = std::mem::take(&mut self.creation_probe.observations().sightings);
         let (known, mut lost) = (sightings.len(), Vec::new());
         let has_ended_secret =
             sightings.iter().any(|(name, it)| *it == Sighting::Applied && running.decision.secrets.ends_with(name));
-        for AddedRemoval { thing, lost_notifications, .. } in ended {
+        for AddedRemoval { object, lost_notifications, .. } in ended {
             let remnants = &mut running.decision.remnants;
             let position =
-                remnants.binary_search_by(|it| it.name().cmp(&thing.name)).expect("each removal has its remnant");
-            remnants[position].verdict = if outlasts_removal(&thing, &self.host) {
-                Verdict::Stay(Stay::Changed)
+                remnants.binary_search_by(|it| it.name().cmp(&object.name)).expect("each removal has its remnant");
+            remnants[position].verdict = if outlasts_removal(&object, &self.host) {
+                Verdict::Keep(KeepReason::Changed)
             } else {
-                sightings.push((thing.name.clone(), Sighting::Removed));
+                sightings.push((object.name.clone(), Sighting::Removed));
                 lost.extend(lost_notifications);
                 Verdict::Silent
             };
@@ -456,7 +460,7 @@ impl Pruner {
         lost.iter().for_each(|entry| running.decision.add_lost_notification(entry));
         let note_all = |open: &mut OpenLedger| {
             set_shortcut(&mut open.ledger, running.decision.graph, running.shortcut);
-            open.ledger.entries.extend(lost.into_iter().map(|entry| (entry.thing.name.clone(), entry)));
+            open.ledger.entries.extend(lost.into_iter().map(|entry| (entry.object.name.clone(), entry)));
             open.note(&sightings)
         };
         if !sightings.is_empty()
@@ -464,7 +468,7 @@ impl Pruner {
         {
             running.problem = Some(format!("cannot update the ledger: {}", failure.message));
             running.due_ms = running.due_ms.or(Some(self.retry_time()));
-            self.witness.observations().sightings.splice(..0, sightings);
+            self.creation_probe.observations().sightings.splice(..0, sightings);
         }
         has_removed || has_ended_secret
     }
@@ -472,7 +476,8 @@ impl Pruner {
     /// Whether a remnant grants access, and only its script can tell when that has ended.
     pub(crate) fn has_unseen_access(&self) -> bool {
         let running = self.running.lock();
-        let is_open = |it: &Remnant| it.is_under_prune && it.entry.thing.grants_access && it.verdict != Verdict::Silent;
+        let is_open =
+            |it: &Remnant| it.is_under_prune && it.entry.object.grants_access && it.verdict != Verdict::Silent;
         !running.probes.is_empty() && running.decision.remnants.iter().any(is_open)
     }
 
@@ -492,14 +497,14 @@ impl Pruner {
         for remnant in decision.remnants.iter_mut().filter(has_vanished) {
             remnant.verdict = Verdict::Silent;
             probes.forget(remnant.name());
-            self.witness.observations().sightings.push((remnant.name().to_owned(), Sighting::Removed));
-            self.witness.has_news.notify_one();
+            self.creation_probe.observations().sightings.push((remnant.name().to_owned(), Sighting::Removed));
+            self.creation_probe.has_news.notify_one();
         }
     }
 
     /// Ends the run.
     pub(crate) fn close(&self, snapshot: &EngineSnapshot) -> RemnantList {
-        self.witness.observations().note_missing(false, &self.host);
+        self.creation_probe.observations().note_missing(false, &self.host);
         if self.host.single_run {
             self.forget_vanished();
         }
@@ -510,7 +515,7 @@ impl Pruner {
                 Verdict::Postponed(_) => "the site's files were changing. The next run prunes it",
                 _ => continue,
             };
-            remnant.verdict = Verdict::Stay(Stay::NoRemoval(why.to_owned()));
+            remnant.verdict = Verdict::Keep(KeepReason::NoRemoval(why.to_owned()));
         }
         self.remnants()
     }
@@ -529,7 +534,7 @@ impl Pruner {
         let RunningGraph { decision, problem, removals, .. } = &*self.running.lock();
         let stalled = snapshot.map(stalled_vertices).unwrap_or_default();
         let stalled_removals: BTreeMap<_, _> =
-            removals.iter().filter_map(|it| Some((&*it.thing.name, stalled.get(it.vertices.first()?)?))).collect();
+            removals.iter().filter_map(|it| Some((&*it.object.name, stalled.get(it.vertices.first()?)?))).collect();
         let with_stall = |remnant| {
             let why = match remnant {
                 &Remnant { verdict: Verdict::Prune, .. } => stalled_removals.get(remnant.name()).copied(),
@@ -537,7 +542,7 @@ impl Pruner {
             };
             match why.filter(|_| remnant.grants_access(&self.host)) {
                 Some(why) => Cow::Owned(Remnant {
-                    verdict: Verdict::Stay(Stay::NoRemoval((*why).to_owned())),
+                    verdict: Verdict::Keep(KeepReason::NoRemoval((*why).to_owned())),
                     ..remnant.clone()
                 }),
                 None => Cow::Borrowed(remnant),
@@ -545,8 +550,8 @@ impl Pruner {
         };
         let is_there = |it: &&Remnant| match it.verdict {
             Verdict::Silent => false,
-            Verdict::Prune | Verdict::Stay(Stay::Unreadable) => true,
-            _ => presence(&it.entry.thing, &self.host) != Presence::Gone,
+            Verdict::Prune | Verdict::Keep(KeepReason::Unreadable) => true,
+            _ => presence(&it.entry.object, &self.host) != Presence::Gone,
         };
         let remnants = Vec::from_iter(decision.remnants.iter().filter(is_there).map(with_stall));
         let list = RemnantList::new(remnants.iter().map(AsRef::as_ref), &self.host);
@@ -555,10 +560,13 @@ impl Pruner {
 }
 
 /// A removal spares a file or job that changed at the last moment, and a key's copy in `authorized_keys2`.
-fn outlasts_removal(thing: &Thing, host: &Arc<HostServices>) -> bool {
-    match thing.sign {
-        Sign::Key { .. } => presence(thing, host) == Presence::Changed,
-        _ => (thing.file().is_some() || matches!(thing.sign, Sign::Job(..))) && presence(thing, host) != Presence::Gone,
+fn outlasts_removal(object: &ManagedObject, host: &Arc<HostServices>) -> bool {
+    match object.evidence {
+        Evidence::Key { .. } => presence(object, host) == Presence::Changed,
+        _ => {
+            (object.file().is_some() || matches!(object.evidence, Evidence::Job(..)))
+                && presence(object, host) != Presence::Gone
+        }
     }
 }
 
@@ -582,22 +590,22 @@ fn set_shortcut(ledger: &mut Ledger, graph: Option<GraphNumber>, hash: Option<u6
 }
 
 /// `begun` are the things whose repair the graph before this one may be making.
-fn things_to_watch(
+fn objects_to_watch(
     ledger: &Ledger,
     input: &LocalView<'_>,
-    things: &[Described],
+    objects: &[Described],
     begun: &BTreeSet<&str>,
-) -> WatchedThings {
-    let mut all = WatchedThings::default();
-    for Described { entry: described, .. } in things.iter().filter(|thing| !thing.is_noop) {
-        let (thing, id) = (&described.thing, &described.resource.0);
-        let entry = ledger.entries.get(&thing.name).filter(|entry| entry.resource == described.resource);
-        let has_stamp = matches!(thing.sign, Sign::Stamp(_));
+) -> WatchedObjects {
+    let mut all = WatchedObjects::default();
+    for Described { entry: described, .. } in objects.iter().filter(|object| !object.is_noop) {
+        let (object, id) = (&described.object, &described.resource.0);
+        let entry = ledger.entries.get(&object.name).filter(|entry| entry.resource == described.resource);
+        let has_stamp = matches!(object.evidence, Evidence::Stamp(_));
         let making = match entry.map(|entry| entry.origin) {
-            Some(Origin::Expected) if thing.role == ThingRole::Unwanted => Making::Decided,
+            Some(Origin::Expected) if object.role == ObjectRole::Unwanted => Making::Decided,
             // A run has crashed before it could take the stamp.
-            Some(Origin::Expected) if has_stamp && presence(thing, input.host) != Presence::Gone => Making::Begun,
-            Some(Origin::Expected) if begun.contains(&*thing.name) => Making::Begun,
+            Some(Origin::Expected) if has_stamp && presence(object, input.host) != Presence::Gone => Making::Begun,
+            Some(Origin::Expected) if begun.contains(&*object.name) => Making::Begun,
             Some(Origin::Expected) => Making::Awaited,
             _ => Making::Decided,
         };
@@ -605,8 +613,8 @@ fn things_to_watch(
         if is_new || has_stamp || making != Making::Decided {
             let relations = input.graph.number(id).map(|number| &input.relations[number]);
             let part = relations.and_then(|it| it.edited_file.as_ref()).map(|file| Arc::clone(&file.part));
-            let source = relations.and_then(|relations| input.source_of(thing, relations));
-            let watched = Watched { thing: thing.clone(), part, making, is_new, source };
+            let source = relations.and_then(|relations| input.source_of(object, relations));
+            let watched = Watched { object: object.clone(), part, making, is_new, source };
             all.entry(id.clone()).or_insert_with(|| Vec::with_capacity(1)).push(watched);
         }
     }

@@ -12,13 +12,13 @@ use mgmt_engine::{Id, Vertex};
 use mgmt_host::system::paths::RealPaths;
 use mgmt_resources::kind::{BuildContext, BuiltResource, Params};
 use mgmt_resources::kinds::flow::noop;
+use mgmt_resources::objects::{Evidence, ManagedObject, ObjectRole, PruneRule};
 use mgmt_resources::remnants;
 use mgmt_resources::remnants::access::{AccessFile, grants_access};
-use mgmt_resources::things::{PruneRule, Sign, Thing, ThingRole};
 use mgmt_resources::traits::Subject;
 use mgmt_site::assemble::{gates_of, shipped_kind, site_kinds};
 
-use super::decide::{Remnant, Stay, Verdict, is_key, is_sudo_rule};
+use super::decide::{KeepReason, Remnant, Verdict, is_key, is_sudo_rule};
 use super::described::PruneInput;
 use super::ledger::{Entry, GraphNumber, Ledger};
 use super::report::title;
@@ -37,7 +37,7 @@ pub(super) struct Surroundings {
     new_sudo_files: BTreeSet<Id>,
     /// An account, and a new resource that takes over one of its keys, or a group that nobody else has.
     heirs: Vec<(String, Id)>,
-    units: BTreeMap<Id, Thing>,
+    units: BTreeMap<Id, ManagedObject>,
     pub(super) directory: std::path::PathBuf,
 }
 
@@ -45,24 +45,24 @@ impl Surroundings {
     pub(super) fn new(ledger: &Ledger, graph: GraphNumber, remnants: &[Remnant]) -> Self {
         let Some(record) = ledger.graphs.get(&graph).filter(|_| !remnants.is_empty()) else { return Self::default() };
         let own = ledger.entries.values().filter(|entry| entry.claim(graph).is_some());
-        let units = own.clone().filter(|entry| matches!(entry.thing.sign, Sign::Unit(_)));
+        let units = own.clone().filter(|entry| matches!(entry.object.evidence, Evidence::Unit(_)));
         let mut new_ways_in = BTreeSet::new();
         for is_way in [is_key, is_sudo_rule] {
-            let ways = own.clone().filter(|it| it.is_described_by(graph) && is_way(&it.thing));
+            let ways = own.clone().filter(|it| it.is_described_by(graph) && is_way(&it.object));
             if ways.clone().all(|it| it.is_new) {
                 new_ways_in.extend(ways.map(|it| it.resource.0.clone()));
             }
         }
         let rules = own.clone().filter(|it| {
-            it.is_new && it.is_described_by(graph) && it.thing.file().is_some() && is_sudo_rule(&it.thing)
+            it.is_new && it.is_described_by(graph) && it.object.file().is_some() && is_sudo_rule(&it.object)
         });
         let (access, mut heirs) =
-            (own.clone().filter(|it| it.is_described_by(graph) && it.thing.sign.account().is_some()), Vec::new());
-        for old in remnants.iter().map(|it| &it.entry.thing.sign) {
+            (own.clone().filter(|it| it.is_described_by(graph) && it.object.evidence.account().is_some()), Vec::new());
+        for old in remnants.iter().map(|it| &it.entry.object.evidence) {
             let Some(account) = old.account() else { continue };
-            let equal = access.clone().filter(|it| match (old, &it.thing.sign) {
-                (Sign::Key { fingerprint: one, .. }, Sign::Key { fingerprint: other, .. })
-                | (Sign::Member { group: one, .. }, Sign::Member { group: other, .. }) => one == other,
+            let equal = access.clone().filter(|it| match (old, &it.object.evidence) {
+                (Evidence::Key { fingerprint: one, .. }, Evidence::Key { fingerprint: other, .. })
+                | (Evidence::Member { group: one, .. }, Evidence::Member { group: other, .. }) => one == other,
                 _ => false,
             });
             if equal.clone().all(|it| it.is_new) {
@@ -74,7 +74,7 @@ impl Surroundings {
             new_ways_in,
             new_sudo_files: rules.map(|it| it.resource.0.clone()).collect(),
             new: ledger.new_entries(graph).map(|it| it.resource.0.clone()).collect(),
-            units: units.map(|entry| (entry.resource.0.clone(), entry.thing.clone())).collect(),
+            units: units.map(|entry| (entry.resource.0.clone(), entry.object.clone())).collect(),
             directory: record.directory.clone(),
         }
     }
@@ -83,7 +83,7 @@ impl Surroundings {
 /// A removal in the graph.
 #[derive(Debug, Clone)]
 pub(super) struct AddedRemoval {
-    pub(super) thing: Thing,
+    pub(super) object: ManagedObject,
     /// Its own, and those that are in the graph only to be refreshed by it.
     pub(super) vertices: Vec<Id>,
     /// The remnants that it leaves: one for each resource that it should notify, and cannot.
@@ -94,12 +94,12 @@ pub(super) struct AddedRemoval {
 fn pass_on_positions(input: &PruneInput<'_>, remnants: &[Remnant]) {
     let is_noop = input.switch.is_some_and(|switch| switch.is_noop);
     let mut real = RealPaths::default().for_managed_paths();
-    for Remnant { entry: Entry { thing, .. }, verdict, .. } in remnants.iter().filter(|it| it.is_under_prune) {
-        let Sign::Block(path) = &thing.sign else { continue };
-        if !matches!(thing.rule, PruneRule::ByName(_)) && *verdict != Verdict::Silent {
+    for Remnant { entry: Entry { object, .. }, verdict, .. } in remnants.iter().filter(|it| it.is_under_prune) {
+        let Evidence::Block(path) = &object.evidence else { continue };
+        if !matches!(object.rule, PruneRule::ByName(_)) && *verdict != Verdict::Silent {
             let files = input.relations.iter().flat_map(|relations| &relations.edited_file);
             let parts = files.filter(|file| real.of_entry(&file.path) == *path).map(|file| &*file.part);
-            remnants::pass_on_position(thing, *verdict == Verdict::Prune && !is_noop, parts);
+            remnants::pass_on_position(object, *verdict == Verdict::Prune && !is_noop, parts);
         }
     }
 }
@@ -132,16 +132,16 @@ fn add_notifications(
                 vertices.extend((receiver >= removals.end).then(|| id.clone()));
             }
             None if *is_under_prune && acts_on_notification(id) => {
-                let mut lost = Entry::lost_notification(notified.clone(), &entry.thing, *graph);
+                let mut lost = Entry::lost_notification(notified.clone(), &entry.object, *graph);
                 // sshd keeps a setting until it is reloaded.
-                lost.thing.grants_access = AccessFile::of(&entry.thing) == Some(AccessFile::SshdConfig)
-                    && grants_access(&entry.thing, input.host);
+                lost.object.grants_access = AccessFile::of(&entry.object) == Some(AccessFile::SshdConfig)
+                    && grants_access(&entry.object, input.host);
                 lost_notifications.push(lost);
             }
             None => {}
         }
     }
-    AddedRemoval { thing: entry.thing.clone(), vertices, lost_notifications }
+    AddedRemoval { object: entry.object.clone(), vertices, lost_notifications }
 }
 
 /// A remnant whose removal cannot be built gets another verdict.
@@ -153,16 +153,16 @@ pub(super) fn add(input: &mut PruneInput<'_>, remnants: &mut [Remnant], around: 
     let is_own = |input: &PruneInput<'_>, id: &Id| input.graph.number(id).is_some_and(|number| number < own_count);
     let mut going = Vec::new();
     for remnant in remnants.iter_mut().filter(|remnant| remnant.verdict == Verdict::Prune) {
-        let Entry { thing, resource, notifies, is_sensitive, .. } = &remnant.entry;
+        let Entry { object, resource, notifies, is_sensitive, .. } = &remnant.entry;
         let name = remnant.shown_name();
-        let is_main = thing.sign.account().is_none()
-            && thing.tree().is_none()
-            && (thing.role == ThingRole::Wanted || thing.path().is_none());
+        let is_main = object.evidence.account().is_none()
+            && object.tree().is_none()
+            && (object.role == ObjectRole::Wanted || object.path().is_none());
         let id = match is_main && input.graph.number(&resource.0).is_none() {
             true => resource.0.clone(),
             false => Id::new(resource.0.kind.as_str(), &name),
         };
-        let mut text = format!("{} is no longer declared", title(thing, &name, &id));
+        let mut text = format!("{} is no longer declared", title(object, &name, &id));
         for lost in notifies.iter().filter(|it| !is_own(input, &it.0) && subject_of(&it.0) != Subject::Unit) {
             text += &format!(" ({} is not notified: run it by hand if needed)", lost.0);
             if own_count == 0 {
@@ -170,9 +170,9 @@ pub(super) fn add(input: &mut PruneInput<'_>, remnants: &mut [Remnant], around: 
             }
         }
         let context = BuildContext { sensitive: *is_sensitive, ..BuildContext::new(input.host, "") };
-        match remnants::removal(thing, text, &find, &context) {
+        match remnants::removal(object, text, &find, &context) {
             Ok(built) => going.push((add_vertex(input, id, built), &*remnant)),
-            Err(why) => remnant.verdict = Verdict::Stay(Stay::NoRemoval(why)),
+            Err(why) => remnant.verdict = Verdict::Keep(KeepReason::NoRemoval(why)),
         }
     }
     let (removals, mut edges) = (own_count..input.graph.vertices().len(), Vec::new());
@@ -202,19 +202,22 @@ fn add_vertex(input: &mut PruneInput<'_>, mut id: Id, built: BuiltResource) -> u
 }
 
 fn is_unit(remnant: &Remnant) -> bool {
-    matches!(remnant.entry.thing.sign, Sign::Unit(_))
+    matches!(remnant.entry.object.evidence, Evidence::Unit(_))
 }
 
 /// Each removal comes before that of all that its thing has needed.
 fn reverse_order(going: &[(usize, &Remnant)]) -> Vec<Edge> {
     let (mut by_resource, mut by_path) = (BTreeMap::<_, Vec<_>>::new(), BTreeMap::<&Path, _>::new());
     for (number, remnant) in going {
-        by_resource.entry(&remnant.entry.resource).or_default().push((*number, remnant.entry.thing.sign.account()));
-        by_path.extend(remnant.entry.thing.path().map(|path| (path, *number)));
+        by_resource
+            .entry(&remnant.entry.resource)
+            .or_default()
+            .push((*number, remnant.entry.object.evidence.account()));
+        by_path.extend(remnant.entry.object.path().map(|path| (path, *number)));
     }
     let (mut edges, mut weak) = (Vec::new(), Vec::new());
     for (number, remnant) in going {
-        let above = remnant.entry.thing.file().into_iter().flat_map(Path::ancestors);
+        let above = remnant.entry.object.file().into_iter().flat_map(Path::ancestors);
         let container = above.filter_map(|path| by_path.get(path)).find(|other| *other != number);
         edges.extend(container.map(|container| Edge::dependency(*number, *container, false)));
         for (needed, account) in remnant.entry.after.iter().filter_map(|id| by_resource.get(id)).flatten() {
@@ -232,25 +235,25 @@ fn reverse_order(going: &[(usize, &Remnant)]) -> Vec<Edge> {
 fn order_beside_new(input: &mut PruneInput<'_>, going: &[(usize, &Remnant)], around: &Surroundings) -> Vec<Edge> {
     let (mut edges, mut by_kind) = (Vec::new(), BTreeMap::<&Kind, (Vec<usize>, Vec<_>)>::new());
     for (number, remnant) in going {
-        let Entry { thing, resource, .. } = &remnant.entry;
-        if thing.sign == Sign::Unseen {
+        let Entry { object, resource, .. } = &remnant.entry;
+        if object.evidence == Evidence::CheckOnly {
             // Only their checks can tell whether one of them wants the same thing in another spelling.
             let same_kind = input.graph.vertices()[..going[0].0].iter().enumerate();
             let same_kind = same_kind.filter(|(_, vertex)| vertex.id.kind == resource.0.kind);
             edges.extend(same_kind.map(|(other, _)| Edge::order(*number, other)));
             continue;
-        } else if remnant.entry.departure(remnant.graph).is_some_and(|it| it.consent.is_some()) {
+        } else if remnant.entry.departure(remnant.graph).is_some_and(|it| it.confirmation.is_some()) {
             continue;
-        } else if thing.sign.account().is_none() && !is_sudo_rule(thing) {
+        } else if object.evidence.account().is_none() && !is_sudo_rule(object) {
             by_kind.entry(&resource.0.kind).or_default().1.push((*number, is_unit(remnant)));
             continue;
         }
         // An access waits only for what may succeed it, so that a mistake elsewhere does not keep it open.
-        let files = around.new_sudo_files.iter().filter(|_| is_sudo_rule(thing));
+        let files = around.new_sudo_files.iter().filter(|_| is_sudo_rule(object));
         let heirs = around
             .heirs
             .iter()
-            .filter(|(account, _)| thing.sign.account().is_none_or(|own| own == account))
+            .filter(|(account, _)| object.evidence.account().is_none_or(|own| own == account))
             .map(|(_, id)| id);
         let successors = around.new_ways_in.iter().chain(heirs).chain(files).chain(around.new.get(&resource.0));
         let successors =

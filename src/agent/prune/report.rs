@@ -14,31 +14,33 @@ use mgmt_host::shell::quoted_if_needed;
 use mgmt_host::system::paths::RealPaths;
 use mgmt_host::system::paths::remote_mounts;
 use mgmt_host::system::paths::resolver::{self, UntrustedLink};
+use mgmt_resources::objects::{Evidence, ManagedObject, PruneRule, is_default};
 use mgmt_resources::remnants::access::{grants_access, primary_sudo_group};
 use mgmt_resources::remnants::{line_number, process_count};
-use mgmt_resources::things::{PruneRule, Sign, Thing, is_default};
 use serde::{Deserialize, Serialize};
 
 use super::advice::{Advisor, exact_name};
-use super::decide::{GapCause, PackageOwner, Postponement, Remnant, SearchGap, Stay, Verdict};
+use super::decide::{GapCause, KeepReason, PackageOwner, Postponement, Remnant, SearchGap, Verdict};
 use super::host_view::is_public_now;
-use super::ledger::{Doubt, Entry, GraphNumber, Origin};
+use super::ledger::{ConfirmationReason, Entry, GraphNumber, Origin};
 
 /// The remnants that a plan, a run or the status lists. `mgmt prune` lists all.
 const LINES_MAX: usize = 20;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum RemnantStanding {
+pub enum RemnantState {
     /// Its removal is in the graph.
     Pruning,
     /// It may have left by accident. That is a warning.
-    Doubtful,
+    #[serde(rename = "doubtful")]
+    NeedsConfirmation,
     /// The agent waits for a second save, or for a complete and valid site.
     Waiting,
     /// `mgmt prune` removes it.
     Prunable,
-    Stays,
+    #[serde(rename = "stays")]
+    Kept,
 }
 
 /// One remnant, also in `--json`.
@@ -46,8 +48,9 @@ pub enum RemnantStanding {
 pub struct RemnantRecord {
     /// The resource that has described it last.
     pub resource: String,
-    pub thing: String,
-    pub standing: RemnantStanding,
+    #[serde(rename = "thing")]
+    pub object: String,
+    pub standing: RemnantState,
     /// The thing and the reason, for people.
     pub text: String,
     /// Whether it stays under `prune:`, and still lets somebody in. That is a warning.
@@ -67,31 +70,35 @@ impl fmt::Display for RemnantRecord {
 }
 
 /// What a sentence calls the thing that is shown as `name`, after the id of its resource.
-pub(super) fn title(thing: &Thing, name: &str, resource: &Id) -> String {
+pub(super) fn title(object: &ManagedObject, name: &str, resource: &Id) -> String {
     let is_said = *resource.name == *name || resource.to_string() == name;
-    match (&thing.sign, is_said) {
-        (Sign::Key { comment, .. }, true) if !comment.is_empty() => format!("the SSH key {comment}"),
-        (Sign::Key { comment, .. }, false) if !comment.is_empty() => format!("{name} ({comment})"),
+    match (&object.evidence, is_said) {
+        (Evidence::Key { comment, .. }, true) if !comment.is_empty() => format!("the SSH key {comment}"),
+        (Evidence::Key { comment, .. }, false) if !comment.is_empty() => format!("{name} ({comment})"),
         (_, true) => "it".to_owned(),
         (_, false) => name.to_owned(),
     }
 }
 
-fn doubt_text(doubt: Doubt, remnant: &Remnant) -> &'static str {
+fn confirmation_text(confirmation_reason: ConfirmationReason, remnant: &Remnant) -> &'static str {
     let is_shared_login = remnant.entry.departure(remnant.graph).is_some_and(|it| it.is_shared_login);
-    match doubt {
-        Doubt::LastAccess if is_shared_login => {
+    match confirmation_reason {
+        ConfirmationReason::LastAccess if is_shared_login => {
             "the account existed before mgmt managed it, and expiring it would also block its other keys or password"
         }
-        Doubt::NoSwitch => "its graph had no `prune:` key, or a different `prune:` name",
-        Doubt::Incomplete => "the graph is incomplete (waiting for a value, or only partly applied)",
-        Doubt::EmptyGraph => "the graph is now empty",
-        Doubt::TooMany => "more resources were removed from the graph than the `removals` limit allows",
-        Doubt::NoEdit => "it was dropped by a changed host name, fact, host file or mesh value, not by an edit",
-        Doubt::OtherOptions => "it was dropped in a run with different labels or --set values",
-        Doubt::OtherCheckout => "a site at another path uses the same `prune:` name but lacks most of the resources",
-        Doubt::OwnAccess => "removing it could lock you out",
-        Doubt::LastAccess => "removing it could leave nobody who can log in and become root",
+        ConfirmationReason::NoPruneKey => "its graph had no `prune:` key, or a different `prune:` name",
+        ConfirmationReason::Incomplete => "the graph is incomplete (waiting for a value, or only partly applied)",
+        ConfirmationReason::EmptyGraph => "the graph is now empty",
+        ConfirmationReason::TooMany => "more resources were removed from the graph than the `removals` limit allows",
+        ConfirmationReason::NoEdit => {
+            "it was dropped by a changed host name, fact, host file or mesh value, not by an edit"
+        }
+        ConfirmationReason::OtherOptions => "it was dropped in a run with different labels or --set values",
+        ConfirmationReason::OtherCheckout => {
+            "a site at another path uses the same `prune:` name but lacks most of the resources"
+        }
+        ConfirmationReason::OwnAccess => "removing it could lock you out",
+        ConfirmationReason::LastAccess => "removing it could leave nobody who can log in and become root",
     }
 }
 
@@ -104,10 +111,10 @@ fn remedy_text(stored: &str) -> String {
 }
 
 /// Why a remnant counts as pre-existing.
-fn origin_text(thing: &Thing) -> &'static str {
-    match thing.sign {
-        Sign::Line(_) | Sign::Block(_) => "it was pre-existing, or replaced another line",
-        Sign::Unseen => "it may be pre-existing, since its kind never reported it as absent",
+fn origin_text(object: &ManagedObject) -> &'static str {
+    match object.evidence {
+        Evidence::Line(_) | Evidence::Block(_) => "it was pre-existing, or replaced another line",
+        Evidence::CheckOnly => "it may be pre-existing, since its kind never reported it as absent",
         _ => "it existed before mgmt managed it",
     }
 }
@@ -132,30 +139,34 @@ fn gap_text(SearchGap { path, cause }: &SearchGap) -> String {
 
 /// What `mgmt prune` has to say about a removal before it asks.
 fn risks(remnant: &Remnant) -> Vec<String> {
-    let Entry { thing, origin, .. } = &remnant.entry;
-    let is_found =
-        remnant.is_named() && *origin != Origin::Made && matches!(thing.rule, PruneRule::IfMade | PruneRule::ByName(_));
-    let origin = (is_found && (thing.path().is_some() || thing.rule == PruneRule::IfMade)).then(|| origin_text(thing));
-    let owner = thing.path().and_then(|_| owner_text(&remnant.owner));
-    let doubt = remnant.entry.departure(remnant.graph).and_then(|it| it.doubt);
-    let lockout = doubt.filter(|it| matches!(it, Doubt::OwnAccess | Doubt::LastAccess));
-    let lockout = lockout.map(|it| doubt_text(it, remnant).to_owned());
+    let Entry { object, origin, .. } = &remnant.entry;
+    let is_found = remnant.is_named()
+        && *origin != Origin::Created
+        && matches!(object.rule, PruneRule::IfCreated | PruneRule::ByName(_));
+    let origin =
+        (is_found && (object.path().is_some() || object.rule == PruneRule::IfCreated)).then(|| origin_text(object));
+    let owner = object.path().and_then(|_| owner_text(&remnant.owner));
+    let confirmation_reason = remnant.entry.departure(remnant.graph).and_then(|it| it.confirmation_reason);
+    let lockout =
+        confirmation_reason.filter(|it| matches!(it, ConfirmationReason::OwnAccess | ConfirmationReason::LastAccess));
+    let lockout = lockout.map(|it| confirmation_text(it, remnant).to_owned());
     [origin.map(str::to_owned), owner, lockout].into_iter().flatten().collect()
 }
 
 /// For a thing that `mgmt prune` never removes.
 fn never_pruned_text(remedy: &str, remnant: &Remnant, advisor: &Advisor<'_>) -> String {
-    let Entry { thing, origin, .. } = &remnant.entry;
-    let is_found_object = thing.sign == Sign::Unseen && thing.removal.is_some() && *origin != Origin::Made;
+    let Entry { object, origin, .. } = &remnant.entry;
+    let may_be_pre_existing =
+        object.evidence == Evidence::CheckOnly && object.removal.is_some() && *origin != Origin::Created;
     if remnant.entry.is_lost_notification() {
         format!("{}, then run `mgmt prune --keep {}`", Entry::notification_remedy(remedy), exact_name(remnant))
-    } else if matches!(&thing.sign, Sign::User(name) if name == "root") {
+    } else if matches!(&object.evidence, Evidence::User(name) if name == "root") {
         "revert them manually".to_owned()
-    } else if thing.path().is_some() {
+    } else if object.path().is_some() {
         // The ledger does not know who created such a path.
         format!("it may be pre-existing or contain data. {}", advisor.keep(remnant))
-    } else if is_found_object && !thing.grants_access {
-        format!("{}. {}", origin_text(thing), advisor.keep(remnant))
+    } else if may_be_pre_existing && !object.grants_access {
+        format!("{}. {}", origin_text(object), advisor.keep(remnant))
     } else {
         format!("to remove it, {}", remedy_text(remedy))
     }
@@ -165,117 +176,121 @@ fn refused_link(file: &Path) -> Option<Box<UntrustedLink>> {
     resolver::check(file.parent().filter(|directory| !remote_mounts::is_remote(directory))?).err()
 }
 
-fn stay_text(why: &Stay, remnant: &Remnant, grants_access: bool, advisor: &Advisor<'_>) -> String {
-    let thing = &remnant.entry.thing;
+fn keep_text(why: &KeepReason, remnant: &Remnant, grants_access: bool, advisor: &Advisor<'_>) -> String {
+    let object = &remnant.entry.object;
     let by_name = |why: &str| format!("{why}. {}", advisor.remove_or_keep(remnant, grants_access));
     let keep = |why: &str| format!("{why}. {}", advisor.keep(remnant));
-    match (why, &thing.rule) {
-        (Stay::Rule, PruneRule::ByName(why)) => by_name(why),
-        (Stay::Rule, PruneRule::Never(remedy)) => never_pruned_text(remedy, remnant, advisor),
-        (Stay::Changed, _) if thing.path().is_some_and(|path| !RealPaths::default().has_real_parent(path)) => {
+    match (why, &object.rule) {
+        (KeepReason::Rule, PruneRule::ByName(why)) => by_name(why),
+        (KeepReason::Rule, PruneRule::Never(remedy)) => never_pruned_text(remedy, remnant, advisor),
+        (KeepReason::Changed, _) if object.path().is_some_and(|path| !RealPaths::default().has_real_parent(path)) => {
             keep("a directory above it has become a symbolic link, so the path may lead to another file")
         }
-        (Stay::Changed, _) if thing.sign.edited_file().is_some() => {
+        (KeepReason::Changed, _) if object.evidence.edited_file().is_some() => {
             "it was edited or duplicated. Correct the file by hand".to_owned()
         }
-        (Stay::Changed, _) if let Sign::Key { user, .. } = &thing.sign => {
+        (KeepReason::Changed, _) if let Evidence::Key { user, .. } = &object.evidence => {
             format!("~{user}/.ssh/authorized_keys2 also lists the key. Remove it from that file by hand")
         }
-        (Stay::Rule | Stay::Found, _) => by_name(origin_text(thing)),
-        (Stay::Changed, _) => by_name("it has changed since mgmt wrote it"),
-        (Stay::Shipped, _) => by_name(&owner_text(&remnant.owner).unwrap_or_default()),
-        (Stay::Shared(graph), _) => keep(&format!("the graph {graph} also declares it")),
-        (Stay::Together(other), _) => keep(&format!("{other} is kept and may need it")),
-        (Stay::Referenced(file), _) => keep(&format!("{} uses it", file.display())),
-        (Stay::Unsearched(gap), _) => keep(&gap_text(gap)),
-        (Stay::BeforeUpgrade, _) => by_name("it was removed from the graph before mgmt was upgraded"),
-        (Stay::Sensitive, _) => by_name("it is sensitive"),
-        (Stay::Unreadable, _) if let Some(link) = thing.file().and_then(refused_link) => keep(&link.description()),
-        (Stay::Unreadable, _) => "it cannot be read, or is on a remote or unmounted disk".to_owned(),
-        (Stay::Needed(user), _) => format!("{user} uses it"),
-        (Stay::Linked(link), _) => format!("the link {link} uses it"),
-        (Stay::NotEmpty, _) => "it is not empty".to_owned(),
-        (Stay::ForeignUnit, _) => {
+        (KeepReason::Rule | KeepReason::PreExisting, _) => by_name(origin_text(object)),
+        (KeepReason::Changed, _) => by_name("it has changed since mgmt wrote it"),
+        (KeepReason::Shipped, _) => by_name(&owner_text(&remnant.owner).unwrap_or_default()),
+        (KeepReason::Shared(graph), _) => keep(&format!("the graph {graph} also declares it")),
+        (KeepReason::Together(other), _) => keep(&format!("{other} is kept and may need it")),
+        (KeepReason::Referenced(file), _) => keep(&format!("{} uses it", file.display())),
+        (KeepReason::Unsearched(gap), _) => keep(&gap_text(gap)),
+        (KeepReason::BeforeUpgrade, _) => by_name("it was removed from the graph before mgmt was upgraded"),
+        (KeepReason::Sensitive, _) => by_name("it is sensitive"),
+        (KeepReason::Unreadable, _) if let Some(link) = object.file().and_then(refused_link) => {
+            keep(&link.description())
+        }
+        (KeepReason::Unreadable, _) => "it cannot be read, or is on a remote or unmounted disk".to_owned(),
+        (KeepReason::Needed(user), _) => format!("{user} uses it"),
+        (KeepReason::Linked(link), _) => format!("the link {link} uses it"),
+        (KeepReason::NotEmpty, _) => "it is not empty".to_owned(),
+        (KeepReason::ForeignUnit, _) => {
             "its unit file is not being removed. To stop the unit, declare it with `state: stopped` and \
              `startup: disabled`"
                 .to_owned()
         }
-        (Stay::Dropped, _) if thing.sign == Sign::Directory && thing.path().is_some_and(|it| it.is_symlink()) => {
+        (KeepReason::Dropped, _)
+            if object.evidence == Evidence::Directory && object.path().is_some_and(|it| it.is_symlink()) =>
+        {
             "to get a real directory, remove the link by hand".to_owned()
         }
-        (Stay::Dropped, _) => "declare the value that you want".to_owned(),
-        (Stay::NoRemoval(why), _) => why.clone(),
+        (KeepReason::Dropped, _) => "declare the value that you want".to_owned(),
+        (KeepReason::NoRemoval(why), _) => why.clone(),
     }
 }
 
-fn state_text(why: &Stay, entry: &Entry, grants_access: bool, host: &HostServices) -> String {
-    match (&entry.thing.sign, why) {
-        (_, Stay::Dropped) => format!("keeps its {}, which the graph no longer sets", entry.dropped.join(", ")),
+fn state_text(why: &KeepReason, entry: &Entry, grants_access: bool, host: &HostServices) -> String {
+    match (&entry.object.evidence, why) {
+        (_, KeepReason::Dropped) => format!("keeps its {}, which the graph no longer sets", entry.dropped.join(", ")),
         _ if entry.is_lost_notification() => "was not delivered".to_owned(),
-        (Sign::User(name), _) if name == "root" => "keeps its settings".to_owned(),
-        (Sign::User(name), _) if let Some(count) = process_count(name, host) => {
+        (Evidence::User(name), _) if name == "root" => "keeps its settings".to_owned(),
+        (Evidence::User(name), _) if let Some(count) = process_count(name, host) => {
             format!("is kept with its home directory and running processes ({count}; stop them with `pkill -u {name}`)")
         }
-        (Sign::User(_), _) => "is kept with its home directory".to_owned(),
+        (Evidence::User(_), _) => "is kept with its home directory".to_owned(),
         _ if grants_access => "still grants access".to_owned(),
         _ => "is kept".to_owned(),
     }
 }
 
-fn standing_and_text(
-    remnant: &Remnant,
-    grants_access: bool,
-    advisor: &Advisor<'_>,
-) -> Option<(RemnantStanding, String)> {
+fn state_and_text(remnant: &Remnant, grants_access: bool, advisor: &Advisor<'_>) -> Option<(RemnantState, String)> {
     let (Remnant { graph, entry, verdict, .. }, host) = (remnant, advisor.host);
-    let stored_doubt = entry.departure(*graph).and_then(|it| it.doubt);
+    let stored_reason = entry.departure(*graph).and_then(|it| it.confirmation_reason);
     let time = |due_ms: &u64| time_after(Duration::from_millis(due_ms.saturating_sub(unix_ms())));
     Some(match verdict {
         Verdict::Silent => return None,
         Verdict::Prune => {
             let risks = risks(remnant);
             let risk = if risks.is_empty() { String::new() } else { format!(", but {}", risks.join(", and ")) };
-            (RemnantStanding::Pruning, format!("is no longer declared{risk}"))
+            (RemnantState::Pruning, format!("is no longer declared{risk}"))
         }
         Verdict::Wait(due_ms) => {
-            (RemnantStanding::Waiting, format!("will be pruned at {}, unless you declare it again", time(due_ms)))
+            (RemnantState::Waiting, format!("will be pruned at {}, unless you declare it again", time(due_ms)))
         }
         Verdict::Postponed(Postponement::Changing { due_ms, .. }) => {
-            (RemnantStanding::Waiting, format!("will be pruned at {} if the site's files stop changing", time(due_ms)))
+            (RemnantState::Waiting, format!("will be pruned at {} if the site's files stop changing", time(due_ms)))
         }
         Verdict::Postponed(Postponement::Invalid) => {
-            (RemnantStanding::Waiting, "is kept until the site on disk is valid and loaded".to_owned())
+            (RemnantState::Waiting, "is kept until the site on disk is valid and loaded".to_owned())
         }
-        Verdict::Doubtful(doubt) if let Some(resource) = remnant.covered_by().filter(|_| remnant.risks_lockout()) => {
-            let (resource, risk) = (&resource.0, doubt_text(*doubt, remnant));
+        Verdict::NeedsConfirmation(confirmation_reason)
+            if let Some(resource) = remnant.covered_by().filter(|_| remnant.risks_lockout()) =>
+        {
+            let (resource, risk) = (&resource.0, confirmation_text(*confirmation_reason, remnant));
             let text =
                 format!("is removed by {resource} without confirmation, although {risk}. To keep it, edit {resource}");
-            (RemnantStanding::Doubtful, text)
+            (RemnantState::NeedsConfirmation, text)
         }
-        Verdict::Doubtful(doubt) => {
+        Verdict::NeedsConfirmation(confirmation_reason) => {
             // The source of a tree may be a directory that a program keeps changing.
-            let is_usual = *doubt == Doubt::NoSwitch || (*doubt == Doubt::NoEdit && entry.thing.tree().is_some());
+            let is_usual = *confirmation_reason == ConfirmationReason::NoPruneKey
+                || (*confirmation_reason == ConfirmationReason::NoEdit && entry.object.tree().is_some());
             let state = if grants_access { "still grants access" } else { "is kept" };
             let text = format!(
                 "{state} until you confirm its removal with `mgmt prune`, because {}",
-                doubt_text(*doubt, remnant)
+                confirmation_text(*confirmation_reason, remnant)
             );
-            (if is_usual { RemnantStanding::Prunable } else { RemnantStanding::Doubtful }, text)
+            (if is_usual { RemnantState::Prunable } else { RemnantState::NeedsConfirmation }, text)
         }
-        Verdict::Stay(_) if let Some((user, group)) = remnant.sudo_group(host) => {
+        Verdict::Keep(_) if let Some((user, group)) = remnant.sudo_group(host) => {
             let text = format!(
                 "still has sudo through its primary group {group}: declare another `group`, or run \
                  `usermod -g GROUP {}`",
                 quoted_if_needed(user)
             );
-            (RemnantStanding::Stays, text)
+            (RemnantState::Kept, text)
         }
-        Verdict::Stay(why) => {
-            let is_needed_login =
-                entry.thing.sign.account().is_some() && matches!(why, Stay::Needed(_)) && stored_doubt.is_none();
+        Verdict::Keep(why) => {
+            let is_needed_login = entry.object.evidence.account().is_some()
+                && matches!(why, KeepReason::Needed(_))
+                && stored_reason.is_none();
             let state = state_text(why, entry, grants_access, host);
-            let text = format!("{state}: {}", stay_text(why, remnant, grants_access, advisor));
-            (if is_needed_login { RemnantStanding::Doubtful } else { RemnantStanding::Stays }, text)
+            let text = format!("{state}: {}", keep_text(why, remnant, grants_access, advisor));
+            (if is_needed_login { RemnantState::NeedsConfirmation } else { RemnantState::Kept }, text)
         }
     })
 }
@@ -283,51 +298,55 @@ fn standing_and_text(
 impl Remnant {
     /// Whether it is under `prune:` and lets somebody in, whatever its verdict. May block briefly.
     pub(super) fn grants_access(&self, host: &Arc<HostServices>) -> bool {
-        (self.is_under_prune && grants_access(&self.entry.thing, host)) || self.sudo_group(host).is_some()
+        (self.is_under_prune && grants_access(&self.entry.object, host)) || self.sudo_group(host).is_some()
     }
 
     /// The user and the primary group through which the user keeps sudo.
     fn sudo_group(&self, host: &HostServices) -> Option<(&str, String)> {
-        match &self.entry.thing.sign {
-            Sign::User(user) if self.leaves_primary_group => Some((user, primary_sudo_group(user, host)?)),
+        match &self.entry.object.evidence {
+            Evidence::User(user) if self.leaves_primary_group => Some((user, primary_sudo_group(user, host)?)),
             _ => None,
         }
     }
 
     /// Whether it is an SSH key that remains only in `authorized_keys2`, which mgmt never edits.
     fn is_key_with_copy(&self) -> bool {
-        matches!((&self.entry.thing.sign, &self.verdict), (Sign::Key { .. }, Verdict::Stay(Stay::Changed)))
+        matches!(
+            (&self.entry.object.evidence, &self.verdict),
+            (Evidence::Key { .. }, Verdict::Keep(KeepReason::Changed))
+        )
     }
 }
 
 impl RemnantRecord {
     pub(super) fn new(remnant: &Remnant, advisor: &Advisor<'_>) -> Option<Self> {
         // The file may have become private since the decision.
-        if remnant.is_public_part && !remnant.entry.thing.sign.edited_file().is_some_and(is_public_now) {
+        if remnant.is_public_part && !remnant.entry.object.evidence.edited_file().is_some_and(is_public_now) {
             return Self::new(&Remnant { is_public_part: false, ..remnant.clone() }, advisor);
         }
         let (name, host) = (remnant.shown_name(), advisor.host);
-        let Remnant { graph, entry: Entry { thing, resource, .. }, verdict, .. } = remnant;
+        let Remnant { graph, entry: Entry { object, resource, .. }, verdict, .. } = remnant;
         let remains = match verdict {
-            Verdict::Stay(Stay::NoRemoval(_)) => true,
+            Verdict::Keep(KeepReason::NoRemoval(_)) => true,
             _ if remnant.is_key_with_copy() => true,
             // A resource that is about to remove it reports its own failure.
-            Verdict::Doubtful(_) | Verdict::Stay(_) => remnant.covered_by().is_none(),
+            Verdict::NeedsConfirmation(_) | Verdict::Keep(_) => remnant.covered_by().is_none(),
             _ => false,
         };
         let grants_access = remains && remnant.grants_access(host);
-        let (standing, rest) = standing_and_text(remnant, grants_access, advisor)?;
-        let is_said = thing.sign == Sign::Unseen && thing.grants_access && !remnant.entry.is_lost_notification();
-        let mut title = if is_said { "it".to_owned() } else { title(thing, &name, &resource.0) };
+        let (standing, rest) = state_and_text(remnant, grants_access, advisor)?;
+        let is_said =
+            object.evidence == Evidence::CheckOnly && object.grants_access && !remnant.entry.is_lost_notification();
+        let mut title = if is_said { "it".to_owned() } else { title(object, &name, &resource.0) };
         if remnant.has_siblings
             && !remnant.is_public_part
-            && let Some(number) = line_number(thing, host)
+            && let Some(number) = line_number(object, host)
         {
             title += &format!(", at line {number},");
         }
         Some(Self {
             resource: resource.0.to_string(),
-            thing: name,
+            object: name,
             standing,
             text: format!("{title} {rest}"),
             grants_access,
@@ -337,7 +356,7 @@ impl RemnantRecord {
     }
 
     fn is_warning(&self) -> bool {
-        self.standing == RemnantStanding::Doubtful || self.grants_access
+        self.standing == RemnantState::NeedsConfirmation || self.grants_access
     }
 }
 
@@ -362,7 +381,7 @@ impl RemnantList {
 
     /// Those without a removal in the graph.
     pub fn left(&self) -> impl Iterator<Item = &RemnantRecord> {
-        self.records.iter().filter(|record| record.standing != RemnantStanding::Pruning)
+        self.records.iter().filter(|record| record.standing != RemnantState::Pruning)
     }
 
     fn lines(&self, are_warnings: bool) -> Vec<String> {
@@ -378,8 +397,8 @@ impl RemnantList {
     pub(crate) fn log_since(&self, before: &Self) {
         let mut known = [before.warnings(), before.notes()].concat();
         // Only the time of a removal that still waits has changed.
-        let is_waiting = |record: &&RemnantRecord| record.standing == RemnantStanding::Waiting;
-        let has_waited = |it: &&RemnantRecord| before.left().filter(is_waiting).any(|old| old.thing == it.thing);
+        let is_waiting = |record: &&RemnantRecord| record.standing == RemnantState::Waiting;
+        let has_waited = |it: &&RemnantRecord| before.left().filter(is_waiting).any(|old| old.object == it.object);
         known.extend(self.left().filter(is_waiting).filter(has_waited).map(|record| format!("remnant {record}")));
         self.warnings().iter().filter(|it| !known.contains(it)).for_each(|it| tracing::warn!("{}", Escaped(it)));
         self.notes().iter().filter(|it| !known.contains(it)).for_each(|it| tracing::info!("{}", Escaped(it)));
@@ -391,7 +410,7 @@ impl RemnantList {
 
     pub fn notes(&self) -> Vec<String> {
         let can_prune =
-            |it: &RemnantRecord| matches!(it.standing, RemnantStanding::Prunable | RemnantStanding::Doubtful);
+            |it: &RemnantRecord| matches!(it.standing, RemnantState::Prunable | RemnantState::NeedsConfirmation);
         let remedy = if self.left().any(can_prune) {
             "remnants are orphaned resources: `mgmt prune` removes those that await your confirmation, and \
              `mgmt prune --keep` stops tracking them"

@@ -10,13 +10,13 @@ use mgmt_engine::Graph;
 use mgmt_host::HostServices;
 use mgmt_host::system::files::FileStamp;
 use mgmt_host::system::paths::{RealPaths, glob, normalize_path};
-use mgmt_resources::things::{Presence, Sign, ThingRole};
+use mgmt_resources::objects::{Evidence, ObjectRole, Presence};
 use serde::{Deserialize, Serialize};
 
 use super::advice::Advisor;
-use super::decide::{HostView, Remnant, Stay, Verdict, departed, judge};
+use super::decide::{HostView, KeepReason, Remnant, Verdict, departed, judge};
 use super::host_view::LocalView;
-use super::ledger::{Consent, GraphNumber, Ledger};
+use super::ledger::{Confirmation, GraphNumber, Ledger};
 use super::ledger_file::LedgerFile;
 use super::probes::{ProbeAnswers, Probes, SiteKinds};
 use super::report::{RemnantList, RemnantRecord};
@@ -43,59 +43,63 @@ pub enum PruneStep {
 
 impl PruneRequest {
     /// No pattern matches the text of a private file, which could otherwise be guessed letter by letter.
-    fn consent_to(&self, remnant: &Remnant) -> Option<Consent> {
+    fn confirmation_of(&self, remnant: &Remnant) -> Option<Confirmation> {
         let entry = &remnant.entry;
-        let (resource, thing) = (entry.resource.0.to_string(), &entry.thing);
+        let (resource, object) = (entry.resource.0.to_string(), &entry.object);
         let own_names = [remnant.shown_name(), entry.name_without_text()];
         let by = |pattern: &String| {
             let path =
                 pattern.starts_with('/').then(|| RealPaths::default().of_entry(&normalize_path(Path::new(pattern))));
             if *pattern == resource
                 || own_names.contains(pattern)
-                || (path.is_some() && path.as_deref() == thing.path())
+                || (path.is_some() && path.as_deref() == object.path())
             {
-                return Some(Consent::ExactName);
+                return Some(Confirmation::ExactName);
             }
-            let is_below = path.zip(thing.file()).is_some_and(|(top, file)| file.starts_with(top));
+            let is_below = path.zip(object.file()).is_some_and(|(top, file)| file.starts_with(top));
             let mut names = [&*resource, &entry.resource.0.name, &own_names[0]].into_iter();
-            (is_below || names.any(|name| glob::matches(pattern, name))).then_some(Consent::Pattern)
+            (is_below || names.any(|name| glob::matches(pattern, name))).then_some(Confirmation::Pattern)
         };
-        let consent =
-            if self.patterns.is_empty() { Some(Consent::Pattern) } else { self.patterns.iter().filter_map(by).max() };
-        consent.filter(|_| self.shown.as_ref().is_none_or(|shown| shown.iter().any(|it| own_names.contains(it))))
+        let confirmation = if self.patterns.is_empty() {
+            Some(Confirmation::Pattern)
+        } else {
+            self.patterns.iter().filter_map(by).max()
+        };
+        confirmation.filter(|_| self.shown.as_ref().is_none_or(|shown| shown.iter().any(|it| own_names.contains(it))))
     }
 
     /// The consent to each entry that is meant and has left one of these graphs.
-    fn consents(&self, ledger: &Ledger, graphs: &[GraphNumber], host: &dyn HostView) -> BTreeMap<String, Consent> {
+    fn consents(&self, ledger: &Ledger, graphs: &[GraphNumber], host: &dyn HostView) -> BTreeMap<String, Confirmation> {
         let departed = departed(ledger, graphs, host);
-        departed.iter().filter_map(|it| Some((it.name().to_owned(), self.consent_to(it)?))).collect()
+        departed.iter().filter_map(|it| Some((it.name().to_owned(), self.confirmation_of(it)?))).collect()
     }
 
     /// The remnants that are meant, with the verdicts that they have after the consent.
     fn preview(&self, mut ledger: Ledger, graphs: &[GraphNumber], host: &dyn HostView) -> Vec<Remnant> {
-        for (name, consent) in self.consents(&ledger, graphs, host) {
+        for (name, confirmation) in self.consents(&ledger, graphs, host) {
             let Some(entry) = ledger.entries.get_mut(&name) else { continue };
             entry
                 .claims
                 .iter_mut()
                 .filter(|it| graphs.contains(&it.graph))
                 .flat_map(|it| &mut it.left)
-                .for_each(|it| it.consent = it.consent.max(Some(consent)));
-            let thing = &mut entry.thing;
+                .for_each(|it| it.confirmation = it.confirmation.max(Some(confirmation)));
+            let object = &mut entry.object;
             // The consent is to the file as it is now.
             if let Some(path) =
-                thing.path().filter(|_| consent == Consent::ExactName && thing.role == ThingRole::Wanted)
-                && thing.sign != Sign::Directory
-                && host.presence(thing) != Presence::Unreadable
+                object.path().filter(|_| confirmation == Confirmation::ExactName && object.role == ObjectRole::Wanted)
+                && object.evidence != Evidence::Directory
+                && host.presence(object) != Presence::Unreadable
                 && path.symlink_metadata().is_ok_and(|file| !file.is_dir())
             {
-                thing.sign = Sign::Stamp(FileStamp::of(path));
-            } else if let (Sign::Job(marker, files, _), Consent::ExactName) = (&thing.sign, consent) {
-                thing.sign = Sign::Marker(marker.clone(), files.clone());
+                object.evidence = Evidence::Stamp(FileStamp::of(path));
+            } else if let (Evidence::Job(marker, files, _), Confirmation::ExactName) = (&object.evidence, confirmation)
+            {
+                object.evidence = Evidence::Marker(marker.clone(), files.clone());
             }
         }
         let remnants = graphs.iter().flat_map(|graph| judge(&ledger, *graph, unix_ms(), host));
-        remnants.filter(|remnant| self.consent_to(remnant).is_some()).collect()
+        remnants.filter(|remnant| self.confirmation_of(remnant).is_some()).collect()
     }
 
     /// Asks the scripts of the remnants that are meant.
@@ -116,11 +120,11 @@ impl PruneRequest {
             // Its entry knows how it is refreshed.
             PruneStep::Keep
                 if matches!(
-                    (&entry.thing.sign, &remnant.verdict),
-                    (Sign::Unit(_), Verdict::Stay(_) | Verdict::Silent)
+                    (&entry.object.evidence, &remnant.verdict),
+                    (Evidence::Unit(_), Verdict::Keep(_) | Verdict::Silent)
                 ) =>
             {
-                entry.thing.role = ThingRole::Implied;
+                entry.object.role = ObjectRole::Implied;
             }
             PruneStep::Keep => entry.drop_claim(remnant.graph),
             PruneStep::List | PruneStep::Prune => {}
@@ -128,7 +132,7 @@ impl PruneRequest {
     }
 
     fn is_exact_for(&self, remnant: &Remnant) -> bool {
-        self.consent_to(remnant) == Some(Consent::ExactName)
+        self.confirmation_of(remnant) == Some(Confirmation::ExactName)
     }
 
     /// Accepting access ends its warning, so it takes the exact name, as revoking it does.
@@ -143,7 +147,7 @@ impl PruneRequest {
             kept.iter().map(|it| (it.entry.name_without_text(), self.is_exact_for(it))).collect();
         while let Some((name, is_exact)) = unvisited.pop() {
             let is_needed = |it: &mut Remnant| {
-                matches!(&it.verdict, Verdict::Stay(Stay::Together(by) | Stay::Linked(by)) if *by == name)
+                matches!(&it.verdict, Verdict::Keep(KeepReason::Together(by) | KeepReason::Linked(by)) if *by == name)
                     && (is_exact || !it.grants_access(view.host))
             };
             for needed in others.extract_if(.., is_needed) {
@@ -195,8 +199,8 @@ impl PruneRequest {
 fn apply_answer(remnant: &mut Remnant, answers: &ProbeAnswers) -> bool {
     match answers.get(remnant.name()).filter(|_| remnant.has_left()) {
         Some(Ok(is_present)) => return *is_present,
-        Some(Err(why)) if remnant.entry.thing.grants_access && remnant.verdict == Verdict::Prune => {
-            remnant.verdict = Verdict::Stay(Stay::NoRemoval(why.clone()));
+        Some(Err(why)) if remnant.entry.object.grants_access && remnant.verdict == Verdict::Prune => {
+            remnant.verdict = Verdict::Keep(KeepReason::NoRemoval(why.clone()));
         }
         _ => {}
     }

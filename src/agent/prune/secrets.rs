@@ -26,9 +26,10 @@ impl KnownSecrets {
         self.add_files(ledger.entries.values());
         for entry in ledger.entries.values().filter(|entry| entry.had_secret) {
             self.resources.insert(entry.resource.0.clone());
-            self.ending.insert(entry.thing.name.clone());
+            self.ending.insert(entry.object.name.clone());
         }
-        let covered = remnants.iter().filter(|it| it.entry.is_sensitive && it.entry.thing.sign.account().is_none());
+        let covered =
+            remnants.iter().filter(|it| it.entry.is_sensitive && it.entry.object.evidence.account().is_none());
         self.resources.extend(covered.filter_map(Remnant::covered_by).map(|id| id.0.clone()));
     }
 

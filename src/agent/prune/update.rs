@@ -7,10 +7,10 @@ use mgmt_engine::{Graph, Vertex};
 use mgmt_host::HostServices;
 use mgmt_host::system::paths::RealPaths;
 use mgmt_resources::kind::ResourceRelations;
-use mgmt_resources::things::ThingRole;
+use mgmt_resources::objects::ObjectRole;
 
 use super::decide::{Described, HostView as _, Remnant, Verdict};
-use super::described::own_things;
+use super::described::own_objects;
 use super::host_view::LocalView;
 use super::ledger::{Entry, GraphNumber, Usage};
 use super::ledger_file::OpenLedger;
@@ -45,27 +45,27 @@ impl ChangedResources {
             let Some(departure) = entry.departure(*graph) else { return false };
             matches!(verdict, Verdict::Prune | Verdict::Wait(_) | Verdict::Postponed(_))
                 || matches!(&departure.usage, Some(Usage::Needed(by) | Usage::Covered(by)) if self.graph.number(&by.0).is_some())
-                || entry.thing.sign.edited_file().is_some_and(|file| edited.iter().any(|it| it == file))
+                || entry.object.evidence.edited_file().is_some_and(|file| edited.iter().any(|it| it == file))
                 || view.usage(entry).is_some()
         })
     }
 
     /// Loads their entries. `None` if one is missing, belongs to another resource, or has dropped a setting.
-    pub(super) fn take_things(
+    pub(super) fn take_objects(
         &mut self,
         open: &mut OpenLedger,
         own: GraphNumber,
     ) -> io::Result<Option<Vec<Described>>> {
         let (mut real, mut described) = (RealPaths::default().for_managed_paths(), Vec::new());
         for (vertex, relations) in self.graph.vertices().iter().zip(&mut self.relations) {
-            for mut thing in own_things(vertex, relations) {
-                thing.resolve(&mut real);
-                open.load(&thing.name)?;
+            for mut object in own_objects(vertex, relations) {
+                object.resolve(&mut real);
+                open.load(&object.name)?;
                 let is_own = |old: &&Entry| old.resource.0 == vertex.id && old.is_described_by(own);
-                match open.ledger.entries.get(&thing.name).filter(is_own) {
-                    None if thing.role != ThingRole::Wanted => {}
-                    Some(old) if old.thing.settings == thing.settings && old.dropped.is_empty() => {
-                        described.push(Described { entry: Entry { thing, ..old.clone() }, is_noop: vertex.meta.noop });
+                match open.ledger.entries.get(&object.name).filter(is_own) {
+                    None if object.role != ObjectRole::Wanted => {}
+                    Some(old) if old.object.settings == object.settings && old.dropped.is_empty() => {
+                        described.push(Described { entry: Entry { object, ..old.clone() }, is_noop: vertex.meta.noop });
                     }
                     _ => return Ok(None),
                 }

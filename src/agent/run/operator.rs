@@ -129,10 +129,10 @@ impl Agent {
     }
 
     /// Asks once about each held removal, if there is an operator to ask. Returns whether one was accepted.
-    pub(super) async fn ask_consent(&mut self) -> bool {
-        let Some(prompt) = &self.settings.consent else { return false };
+    pub(super) async fn ask_for_confirmation(&mut self) -> bool {
+        let Some(prompt) = &self.settings.confirmation else { return false };
         let held = self.engine.snapshot().vertices.into_iter().filter(|vertex| vertex.state == VertexState::Held);
-        let mut has_consent = false;
+        let mut is_confirmed = false;
         for vertex in held.filter(|vertex| self.operator.asked.insert(vertex.id.clone())) {
             self.engine.flush();
             let prompt = Arc::clone(prompt);
@@ -142,13 +142,13 @@ impl Agent {
                 answer = tokio::task::spawn_blocking(move || prompt(&vertex.id)) => answer,
             };
             match answer.expect("a question does not panic") {
-                Ok(is_accepted) => has_consent |= is_accepted,
+                Ok(is_accepted) => is_confirmed |= is_accepted,
                 Err(failure) => tracing::error!("{}", failure.message),
             }
         }
-        if has_consent {
+        if is_confirmed {
             self.control.pauses.recheck_held();
         }
-        has_consent
+        is_confirmed
     }
 }

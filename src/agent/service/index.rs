@@ -62,8 +62,8 @@ pub struct IndexedResource {
     /// The paths that it writes.
     pub paths: Box<[PathBuf]>,
     /// The unit, package or account that it manages.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub thing: Option<Box<str>>,
+    #[serde(rename = "thing", skip_serializing_if = "Option::is_none")]
+    pub object: Option<Box<str>>,
     /// How it treats the paths below its own.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub members: Option<MemberUse>,
@@ -93,12 +93,12 @@ impl IndexedResource {
         let mut paths = relations.owns.map_or_else(Vec::new, |path| vec![path]);
         paths.extend(relations.edited_file.map(|file| file.path));
         paths.extend(relations.also_writes);
-        let (id, thing) = (StoredId(vertex.id.clone()), relations.exclusive_name.map(Into::into));
+        let (id, object) = (StoredId(vertex.id.clone()), relations.exclusive_name.map(Into::into));
         Self {
             id,
             at: at.into(),
             paths: paths.into(),
-            thing,
+            object,
             members,
             sensitive: vertex.meta.sensitive,
             has_check: relations.has_check,
@@ -110,7 +110,7 @@ impl IndexedResource {
 
     /// The thing or path by which it is recognised under another name.
     pub fn subject(&self) -> Option<&str> {
-        self.thing.as_deref().or_else(|| self.paths.first()?.to_str())
+        self.object.as_deref().or_else(|| self.paths.first()?.to_str())
     }
 }
 

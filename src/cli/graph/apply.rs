@@ -35,7 +35,7 @@ use crate::cli::args;
 use crate::cli::graph::run as batch;
 use crate::cli::graph::source::{self, ExportsAgeRecord, KnownExportsAge};
 use crate::cli::graph::source_code;
-use crate::cli::operate::accept::consent_prompt;
+use crate::cli::operate::accept::confirmation_prompt;
 use crate::cli::print::{Colour, ResultStyle, versioned};
 
 /// Runs `mgmt apply`.
@@ -98,8 +98,8 @@ fn apply<T>(
     }
     let agent_args = HostDirArgs { hostname: Some(host_dir.hostname.clone()), prefix: args.host_dir.prefix.clone() };
     let events = Arc::new(Mutex::new(Vec::new()));
-    let (listener, consent, operator) = match attendance {
-        Attendance::Person(style) => (print_events(progress.clone(), style), consent_prompt(&host_dir), None),
+    let (listener, confirmation, operator) = match attendance {
+        Attendance::Person(style) => (print_events(progress.clone(), style), confirmation_prompt(&host_dir), None),
         Attendance::Program(operator) => (record_events(&events), None, operator),
     };
     let settings = RunSettings {
@@ -111,7 +111,7 @@ fn apply<T>(
         serve_control: false,
 
         listener: Some(listener),
-        consent,
+        confirmation,
         operator,
         prune,
         timer_divisor: mgmt_base::timer_divisor::TimerDivisor::from_environment()?,

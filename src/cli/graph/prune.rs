@@ -95,6 +95,6 @@ fn run_removals(
     };
     let outcome = mgmt_agent::run::run(settings, &host, tokio::time::Instant::now())?;
     let unbuilt =
-        outcome.remnants.left().filter(|left| meant.iter().any(|it| it.thing == left.thing)).map(ToString::to_string);
+        outcome.remnants.left().filter(|left| meant.iter().any(|it| it.object == left.object)).map(ToString::to_string);
     Ok(outcome.health.resources.iter().map(ToString::to_string).chain(unbuilt).collect())
 }

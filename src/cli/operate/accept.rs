@@ -10,7 +10,7 @@ use mgmt_agent::action::holds::{Hold, NOTHING_TO_ACCEPT, held_removals};
 use mgmt_agent::service::index::IndexedResource;
 use mgmt_agent::service::selector::ResourceSelector;
 use mgmt_agent::service::unfinished::UnfinishedFile;
-use mgmt_agent::settings::ConsentPrompt;
+use mgmt_agent::settings::ConfirmationPrompt;
 use mgmt_agent::upgrade::HoldKind;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::host_dir::HostDir;
@@ -21,9 +21,9 @@ use super::dialog::{confirm, print_line};
 use super::local::OperatedHost;
 
 /// The question of `apply`; `None` without a terminal.
-pub(in crate::cli) fn consent_prompt(host_dir: &HostDir) -> Option<ConsentPrompt> {
+pub(in crate::cli) fn confirmation_prompt(host_dir: &HostDir) -> Option<ConfirmationPrompt> {
     let host = OperatedHost::at(host_dir);
-    let prompt: ConsentPrompt = Arc::new(move |id| {
+    let prompt: ConfirmationPrompt = Arc::new(move |id| {
         let mut held = held_removals(&host.directory, &[id.to_string()].into())?;
         held.retain(|held| HoldKind::of(held) == HoldKind::Removal);
         let is_held = !held.is_empty();
@@ -48,7 +48,7 @@ pub(super) fn accept_all(host: &OperatedHost, targets: &[ResourceSelector], yes:
 }
 
 /// Shows the held removals of these resources, and fails if there is one.
-pub(super) fn refuse_without_consent(host: &OperatedHost, resources: &[&IndexedResource]) -> Result<(), Failure> {
+pub(super) fn refuse_unconfirmed(host: &OperatedHost, resources: &[&IndexedResource]) -> Result<(), Failure> {
     let selected: BTreeSet<_> = resources.iter().map(|resource| resource.id.0.to_string()).collect();
     let held = held_removals(&host.directory, &selected)?;
     if held.is_empty() {

@@ -170,7 +170,7 @@ pub(in crate::cli) fn resume(args: &ResumeArgs, style: ResultStyle) -> Result<Ex
         }
         print_line(text)?;
     } else if ending.is_empty() {
-        accept::refuse_without_consent(&host, &selected)?;
+        accept::refuse_unconfirmed(&host, &selected)?;
         if let Some(target) = args.targets.first().filter(|_| selected.is_empty()) {
             return Err(no_such_resource(target, &index));
         }

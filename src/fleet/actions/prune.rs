@@ -1,7 +1,7 @@
 //! `mgmt on HOSTS -- prune`: one signed command lists the remnants, and a second one confirms exactly those lists.
 
 use mgmt_agent::action::HostAction;
-use mgmt_agent::prune::{PruneRequest, RemnantStanding};
+use mgmt_agent::prune::{PruneRequest, RemnantState};
 use mgmt_base::failure::Failure;
 
 use crate::advice::remote_form;
@@ -25,7 +25,7 @@ impl PrunedHosts for RemoteHosts {
         let hosts = Vec::from_iter(hosts.iter().map(String::as_str));
         // The text of a removal is part of the digest.
         let remnants = answers.values_mut().flat_map(|answer| &mut answer.remnants);
-        for remnant in remnants.filter(|it| it.standing != RemnantStanding::Pruning) {
+        for remnant in remnants.filter(|it| it.standing != RemnantState::Pruning) {
             remnant.text = remote_form(&remnant.text, &hosts);
         }
         Ok(answers)

@@ -81,7 +81,7 @@ impl Resource for AnsibleAction {
         };
         ResourceTraits {
             check_effect,
-            uses_shipped_things: true,
+            uses_shipped_objects: true,
             disturbed_by: Disturbance::Both,
             ..ResourceTraits::DEFAULT
         }

@@ -102,7 +102,7 @@ impl Resource for AnsibleTask {
 
     fn traits(&self) -> ResourceTraits {
         ResourceTraits {
-            uses_shipped_things: true,
+            uses_shipped_objects: true,
             disturbed_by: Disturbance::Both,
             check_starts_processes: true,
             ..ResourceTraits::DEFAULT

@@ -13,14 +13,14 @@ use crate::kind::{
     ResourceRelations, field,
 };
 use crate::kinds::archive::{Archive, ArchiveChecksumCache};
-use crate::traits::{Identity, KindTraits, MadePaths};
+use crate::traits::{CreatedPaths, Identity, KindTraits};
 
 /// The kind's table entry.
 pub(crate) static INFO: KindInfo = KindInfo {
     name: "archive",
     traits: KindTraits {
         identity: Identity::Path,
-        paths: MadePaths::At(&["path"]),
+        paths: CreatedPaths::At(&["path"]),
         private_fields: &["source"],
         reports_removals: true,
         ..KindTraits::RESTORED

@@ -70,7 +70,7 @@ impl Resource for Crontab {
     type Drift = CrontabDrift;
 
     fn traits(&self) -> ResourceTraits {
-        ResourceTraits { uses_shipped_things: true, ..ResourceTraits::PROVABLE }
+        ResourceTraits { uses_shipped_objects: true, ..ResourceTraits::PROVABLE }
     }
 
     fn watch(&self, signal: &Signal) -> Result<ResourceWatch, Fault> {

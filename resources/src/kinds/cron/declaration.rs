@@ -22,7 +22,7 @@ use crate::kinds::cron::schedule::Schedule;
 use crate::kinds::cron::units::{self, CronJob};
 use crate::kinds::cron::{Cron, ScheduleValidated};
 use crate::kinds::file::FileResource;
-use crate::things::{Declaration, PruneRule, Sign, Thing, line_digest};
+use crate::objects::{Declaration, Evidence, ManagedObject, PruneRule, line_digest};
 use crate::traits::KindTraits;
 
 /// The default accuracy. systemd's own default would be a minute.
@@ -196,9 +196,10 @@ fn build_crontab(params: &mut Params, context: &BuildContext<'_>) -> Result<Buil
     let (marker, is_absent) = (entry.marker.clone(), entry.lines.is_none());
     let job = entry.lines.iter().flatten().last().map_or_else(String::new, |line| line_digest(line.as_bytes()));
     let crontab = Crontab::new(user, entry, context);
-    let thing = |name| Thing::new(name, Sign::Job(marker, crontab.spool_files().into(), job), PruneRule::Always);
-    relations.things =
-        relations.exclusive_name.clone().map(|name| thing(name).removed_by(removal).unwanted_if(is_absent)).into();
+    let object =
+        |name| ManagedObject::new(name, Evidence::Job(marker, crontab.spool_files().into(), job), PruneRule::Always);
+    relations.objects =
+        relations.exclusive_name.clone().map(|name| object(name).removed_by(removal).unwanted_if(is_absent)).into();
     relations.also_writes = crontab.spool_files().into();
     Ok(BuiltResource { resource: Arc::new(crontab), relations, warnings })
 }
@@ -225,11 +226,12 @@ fn build_timer(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltR
     };
     let (timer_path, timer) = file("timer", units::timer_text)?;
     let (service_path, service) = file("service", units::service_text)?;
-    let thing = Thing::new(format!("the timer {stem}.timer"), Sign::Exists(timer_path.clone()), PruneRule::Always);
-    let thing = thing.removed_by(Declaration::absent(INFO.name, context.original_name, params, &[]));
+    let object =
+        ManagedObject::new(format!("the timer {stem}.timer"), Evidence::Exists(timer_path.clone()), PruneRule::Always);
+    let object = object.removed_by(Declaration::absent(INFO.name, context.original_name, params, &[]));
     let mut relations = relations(&stem, job.as_ref(), timer_path, service_path);
     let host = HostRef(Arc::clone(context.host));
-    relations.things = [thing.unwanted_if(!wanted)].into();
+    relations.objects = [object.unwanted_if(!wanted)].into();
     let cron = Cron { stem, job, timer, service, host, schedule_validated: ScheduleValidated::default() };
     Ok(BuiltResource { resource: Arc::new(cron), relations, warnings })
 }

@@ -22,7 +22,7 @@ use crate::kinds::file::attributes::copied_bits;
 use crate::kinds::file::contents::DesiredContents;
 use crate::kinds::file::desired::options::{FileOptions, parse_mode};
 use crate::kinds::file::modes::FileMode;
-use crate::things::{DeclaredThings, PruneRule, Sign, Thing, UNMANAGED_CONTENTS};
+use crate::objects::{DeclaredObjects, Evidence, ManagedObject, PruneRule, UNMANAGED_CONTENTS};
 
 /// The permission bits of a new file without a given mode.
 pub(super) const FILE_MODE: u32 = 0o644;
@@ -485,7 +485,7 @@ impl FileSpec {
             DesiredType::File(_) => "a file",
         };
         ResourceRelations {
-            things: things(self),
+            objects: objects(self),
             owns: Some(self.path.clone()),
             purges: self.purge.then(|| self.path.clone()),
             copies_from: match &self.entry_type {
@@ -513,21 +513,21 @@ impl FileSpec {
 }
 
 /// The things of a path, for the ledger.
-fn things(spec: &FileSpec) -> DeclaredThings {
-    let at = |sign| Thing::at(&spec.path, sign);
-    let unmanaged = || Thing { rule: PruneRule::ByName(UNMANAGED_CONTENTS.to_owned()), ..at(Sign::Entry) };
-    let thing = match &spec.entry_type {
-        DesiredType::Absent { .. } => return [at(Sign::Entry).unwanted_if(true)].into(),
-        DesiredType::Directory(_) => at(Sign::Directory),
+fn objects(spec: &FileSpec) -> DeclaredObjects {
+    let at = |evidence| ManagedObject::at(&spec.path, evidence);
+    let unmanaged = || ManagedObject { rule: PruneRule::ByName(UNMANAGED_CONTENTS.to_owned()), ..at(Evidence::Entry) };
+    let object = match &spec.entry_type {
+        DesiredType::Absent { .. } => return [at(Evidence::Entry).unwanted_if(true)].into(),
+        DesiredType::Directory(_) => at(Evidence::Directory),
         _ if spec.options.keeps_type() => unmanaged(),
         DesiredType::File(DesiredContents::Unmanaged) => unmanaged(),
         // Not even a digest of a secret is stored.
-        _ if spec.sensitive => at(Sign::Stamp(None)),
-        DesiredType::File(DesiredContents::Inline(bytes)) => at(Sign::of_contents(bytes)),
-        DesiredType::File(_) => at(Sign::Stamp(None)),
-        DesiredType::Link(target) => at(Sign::Link(target.clone())),
+        _ if spec.sensitive => at(Evidence::Stamp(None)),
+        DesiredType::File(DesiredContents::Inline(bytes)) => at(Evidence::of_contents(bytes)),
+        DesiredType::File(_) => at(Evidence::Stamp(None)),
+        DesiredType::Link(target) => at(Evidence::Link(target.clone())),
     };
-    let usual_mode = FileMode::Exact(if thing.sign == Sign::Directory { DIRECTORY_MODE } else { FILE_MODE });
+    let usual_mode = FileMode::Exact(if object.evidence == Evidence::Directory { DIRECTORY_MODE } else { FILE_MODE });
     let settings = [
         ("content", matches!(&spec.entry_type, DesiredType::File(contents) if contents.is_managed())),
         ("mode", spec.mode.is_some()),
@@ -535,20 +535,20 @@ fn things(spec: &FileSpec) -> DeclaredThings {
         ("group", spec.group.is_some()),
         ("acl, capabilities or label", spec.options.security.is_some()),
     ];
-    let mut thing = thing.with_settings(settings);
+    let mut object = object.with_settings(settings);
     let is_root = |account: &Option<String>| matches!(account.as_deref(), Some("root" | "0"));
     let usual =
         [("mode", spec.mode == Some(usual_mode)), ("owner", is_root(&spec.owner)), ("group", is_root(&spec.group))];
-    for setting in thing.settings.iter_mut().filter(|it| usual.contains(&(it, true))) {
-        setting.to_mut().push(Thing::USUAL);
+    for setting in object.settings.iter_mut().filter(|it| usual.contains(&(it, true))) {
+        setting.to_mut().push(ManagedObject::USUAL);
     }
     // Another type replaces the entry, except that a link serves as a directory.
     let by_type: &[&str] = match &spec.entry_type {
-        DesiredType::Link(_) => &[Thing::LINK, "content=", "mode="],
+        DesiredType::Link(_) => &[ManagedObject::LINK, "content=", "mode="],
         DesiredType::Directory(_) => &["content="],
         _ => &[],
     };
-    thing.settings.extend(by_type.iter().map(|it| (*it).into()));
+    object.settings.extend(by_type.iter().map(|it| (*it).into()));
     let parents = spec.parent().ancestors().take_while(|_| spec.options.parents);
-    [thing].into_iter().chain(parents.map(|parent| Thing::at(parent, Sign::Directory).implied())).into()
+    [object].into_iter().chain(parents.map(|parent| ManagedObject::at(parent, Evidence::Directory).implied())).into()
 }

@@ -13,7 +13,7 @@ use mgmt_engine::resource::{
 };
 
 use crate::kind::{BuildContext, BuiltResource, KindInfo, ParamProblem, ParamType, Params, ResourceRelations, field};
-use crate::traits::{Identity, KindTraits, MadePaths, Sharing};
+use crate::traits::{CreatedPaths, Identity, KindTraits, Sharing};
 
 use journal::LogMessage;
 
@@ -29,7 +29,7 @@ pub static INFO: KindInfo = KindInfo {
     traits: KindTraits {
         leaves_remnants: false,
         identity: Identity::Label,
-        paths: MadePaths::Nowhere,
+        paths: CreatedPaths::Nowhere,
         sharing: Sharing::AnyHost,
         foreign_fields: &["body"],
         private_fields: &["body"],

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use mgmt_engine::resource::{Applied, ApplyContext, CheckContext, CheckResult, Drift, Fault, Resource, ResourceTraits};
 
 use crate::kind::{BuildContext, BuiltResource, KindInfo, ParamProblem, ParamType, Params, ResourceRelations, field};
-use crate::traits::{Identity, KindTraits, MadePaths, Sharing, Subject};
+use crate::traits::{CreatedPaths, Identity, KindTraits, Sharing, Subject};
 
 /// The kind's table entry.
 pub static INFO: KindInfo = KindInfo {
@@ -15,7 +15,7 @@ pub static INFO: KindInfo = KindInfo {
         leaves_remnants: false,
         identity: Identity::Label,
         subject: Subject::Junction,
-        paths: MadePaths::Nowhere,
+        paths: CreatedPaths::Nowhere,
         sharing: Sharing::AnyHost,
         private_fields: &["comment"],
         ..KindTraits::RESTORED

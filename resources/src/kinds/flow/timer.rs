@@ -13,7 +13,7 @@ use mgmt_engine::resource::{
 };
 
 use crate::kind::{BuildContext, BuiltResource, KindInfo, ParamProblem, ParamType, Params, ResourceRelations, field};
-use crate::traits::{Identity, KindTraits, MadePaths};
+use crate::traits::{CreatedPaths, Identity, KindTraits};
 
 /// The kind's table entry.
 pub static INFO: KindInfo = KindInfo {
@@ -22,7 +22,7 @@ pub static INFO: KindInfo = KindInfo {
         leaves_remnants: false,
         is_refreshable: true,
         identity: Identity::Label,
-        paths: MadePaths::Nowhere,
+        paths: CreatedPaths::Nowhere,
         ..KindTraits::RESTORED
     },
     summary: "triggers dependent resources at an interval",

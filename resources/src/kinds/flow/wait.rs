@@ -144,7 +144,7 @@ impl Resource for WaitResource {
         ResourceTraits {
             check_effect: CheckEffect::Observes,
             passes_refresh: true,
-            uses_shipped_things: true,
+            uses_shipped_objects: true,
             ..ResourceTraits::DEFAULT
         }
     }

@@ -18,7 +18,7 @@ use crate::kind::{
     BuildContext, BuiltResource, DIRECTORY, DependencyKey, KindInfo, OwnedState, ParamProblem, ParamType, Params,
     ResourceRelations, field,
 };
-use crate::traits::{Identity, KindTraits, MadePaths};
+use crate::traits::{CreatedPaths, Identity, KindTraits};
 
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(1800);
 
@@ -27,7 +27,7 @@ pub(crate) static INFO: KindInfo = KindInfo {
     name: "git",
     traits: KindTraits {
         identity: Identity::Path,
-        paths: MadePaths::At(&["path"]),
+        paths: CreatedPaths::At(&["path"]),
         private_fields: &["url"],
         ..KindTraits::CAUTIOUS
     },

@@ -18,7 +18,7 @@ use crate::kinds::common::check_command::CheckCommand;
 use crate::kinds::file::edited::sleep::PartScope;
 use crate::kinds::file::edited::{EditedVersion, FileEdit, PartDrift, PartlyManagedFile};
 use crate::kinds::line::encoding::TextEncoding;
-use crate::things::{DeclaredThings, Sign, Thing, WRITE_ABSENT};
+use crate::objects::{DeclaredObjects, Evidence, ManagedObject, WRITE_ABSENT};
 
 /// The parameter `create`.
 pub(crate) const CREATE_FILE: ParamInfo =
@@ -37,7 +37,7 @@ impl<E: FileEdit + PartScope> Resource for TextPartResource<E> {
     type Drift = PartDrift;
 
     fn traits(&self) -> ResourceTraits {
-        ResourceTraits { uses_shipped_things: true, ..ResourceTraits::PROVABLE }
+        ResourceTraits { uses_shipped_objects: true, ..ResourceTraits::PROVABLE }
     }
 
     fn validate_draft(&self, draft: &Path) -> Option<BoxedFuture<Result<(), Fault>>> {
@@ -125,12 +125,14 @@ pub(crate) fn edit_text(
 }
 
 /// The things of a resource with this part. The ledger gets no text of a sensitive one.
-pub(crate) fn part_things(part: Thing, creates_file: bool, context: &BuildContext<'_>) -> DeclaredThings {
-    let container = part.file().filter(|_| creates_file).map(|file| Thing::at(file, Sign::Container).implied());
+pub(crate) fn part_objects(part: ManagedObject, creates_file: bool, context: &BuildContext<'_>) -> DeclaredObjects {
+    let container =
+        part.file().filter(|_| creates_file).map(|file| ManagedObject::at(file, Evidence::Container).implied());
     let part = match (part.file(), &part.removal) {
         (Some(file), Some(removal)) if context.sensitive => {
-            let name = format!("{}{}[{}] in {}", Thing::HIDDEN_PART, removal.kind, context.name, file.display());
-            Thing { role: part.role, ..Thing::named(name, Sign::Unseen, WRITE_ABSENT) }
+            let name =
+                format!("{}{}[{}] in {}", ManagedObject::HIDDEN_PART, removal.kind, context.name, file.display());
+            ManagedObject { role: part.role, ..ManagedObject::named(name, Evidence::CheckOnly, WRITE_ABSENT) }
         }
         _ => part,
     };

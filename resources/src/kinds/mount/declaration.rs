@@ -14,15 +14,15 @@ use crate::kind::{
 use crate::kinds::file::edited::PartlyManagedFile;
 use crate::kinds::mount::fstab::{FstabEntry, MountSpec};
 use crate::kinds::mount::{Mount, WantedMount, is_protected};
-use crate::things::{Sign, Thing, WRITE_ABSENT};
-use crate::traits::{Identity, KindTraits, MadePaths};
+use crate::objects::{Evidence, ManagedObject, WRITE_ABSENT};
+use crate::traits::{CreatedPaths, Identity, KindTraits};
 
 /// The kind's table entry.
 pub static INFO: KindInfo = KindInfo {
     name: "mount",
     traits: KindTraits {
         identity: Identity::Path,
-        paths: MadePaths::At(&["path", "name"]),
+        paths: CreatedPaths::At(&["path", "name"]),
         is_merged: true,
         ..KindTraits::RESTORED
     },
@@ -149,10 +149,14 @@ pub(super) fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<B
         _ => (WantedMount::Unmounted, None),
     };
     let edited_file = fstab_entry.as_ref().map(PartlyManagedFile::edited_file);
-    let thing = Thing::named(format!("the mount point {}", path.display()), Sign::Mount(path.clone()), WRITE_ABSENT);
-    let things = [thing.unwanted_if(state == "absent")].into();
+    let object = ManagedObject::named(
+        format!("the mount point {}", path.display()),
+        Evidence::Mount(path.clone()),
+        WRITE_ABSENT,
+    );
+    let objects = [object.unwanted_if(state == "absent")].into();
     let relations =
-        ResourceRelations { edited_file, things, ..relations(&path, &wanted, fstab_entry.is_some().then_some(fstab)) };
+        ResourceRelations { edited_file, objects, ..relations(&path, &wanted, fstab_entry.is_some().then_some(fstab)) };
     let mount = Mount { path, wanted, fstab_entry, remounts, host };
     Ok(BuiltResource { resource: Arc::new(mount), relations, warnings: Vec::new() })
 }

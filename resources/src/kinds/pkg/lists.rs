@@ -19,7 +19,7 @@ use crate::kind::{
     ResourceRelations, field,
 };
 use crate::kinds::pkg::work::{NATIVE_PROVIDER, drifted, until_stopped};
-use crate::traits::{Identity, KindTraits, MadePaths, Subject};
+use crate::traits::{CreatedPaths, Identity, KindTraits, Subject};
 use crate::vocabulary::TimeUnit;
 
 /// The kind's table entry.
@@ -30,7 +30,7 @@ pub static INFO: KindInfo = KindInfo {
         is_refreshable: true,
         identity: Identity::Label,
         subject: Subject::Package,
-        paths: MadePaths::Nowhere,
+        paths: CreatedPaths::Nowhere,
         is_reversible: true,
         ..KindTraits::CAUTIOUS
     },

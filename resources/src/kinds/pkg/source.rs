@@ -36,7 +36,7 @@ use tempfile::TempDir;
 use crate::kind::{BuildContext, BuiltResource, KindInfo, ParamProblem, ParamValue, Params};
 use crate::kinds::file::edited::PartlyManagedFile;
 use crate::kinds::pkg::work::{drifted, until_stopped};
-use crate::things::{Declaration, Sign, Thing};
+use crate::objects::{Declaration, Evidence, ManagedObject};
 use crate::traits::KindTraits;
 
 use definition::{PINS_DIRECTORY, SourceDefinition, Verification, pin_paths_of, read, server_of, writer_of};
@@ -148,8 +148,9 @@ fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResourc
     let (source, key) = parameters::parse(params, context)?;
     let mut relations = parameters::relations(&source, key.as_ref());
     // No stamp: after a rename, the new source disables its entry in this file.
-    let sign = Sign::Marker(definition::HEADER.trim_end().to_owned(), vec![source.path()]);
-    relations.things = [Thing::at(&source.path(), sign).removed_by(removal).unwanted_if(source.is_absent)].into();
+    let evidence = Evidence::Marker(definition::HEADER.trim_end().to_owned(), vec![source.path()]);
+    relations.objects =
+        [ManagedObject::at(&source.path(), evidence).removed_by(removal).unwanted_if(source.is_absent)].into();
     let has_sources = |path: &&PathBuf| source.source_places().iter().any(|place| path.starts_with(place));
     let managed_files = context.graph_paths.owned.iter().filter(has_sources).cloned().collect();
     let resource = PkgSource { source: Arc::new(source), key, managed_files, host: HostRef(Arc::clone(context.host)) };

@@ -21,7 +21,7 @@ use crate::kind::{
     ResourceRelations, field,
 };
 use crate::kinds::pkg::work::{NATIVE_PROVIDER, drifted, until_stopped};
-use crate::traits::{Identity, KindTraits, MadePaths, Subject};
+use crate::traits::{CreatedPaths, Identity, KindTraits, Subject};
 
 /// The kind's table entry.
 pub static INFO: KindInfo = KindInfo {
@@ -30,7 +30,7 @@ pub static INFO: KindInfo = KindInfo {
         leaves_remnants: false,
         identity: Identity::Label,
         subject: Subject::Package,
-        paths: MadePaths::Nowhere,
+        paths: CreatedPaths::Nowhere,
         ..KindTraits::CAUTIOUS
     },
     summary: "upgrades all packages, and can remove unused dependencies",

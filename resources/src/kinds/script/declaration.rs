@@ -16,13 +16,13 @@ use super::answer::Argument;
 use super::description::Description;
 use super::manifest::{AccessRule, Comparison, Manifest, Parameter, ValueType};
 use super::program::{ScriptFolder, SeenResources, list_entry, public_variables};
-use super::resource::{ScriptKind, ScriptResource, program_paths, thing_name};
+use super::resource::{ScriptKind, ScriptResource, object_name, program_paths};
 use super::shared::{Member, SharedWork};
 use crate::kind::{
     BuildContext, BuiltResource, DependencyKey, KindInfo, ParamInfo, ParamProblem, ParamType, Params,
     ResourceRelations, field,
 };
-use crate::things::{BY_HAND, Declaration, PruneRule, Sign, Thing};
+use crate::objects::{BY_HAND, Declaration, Evidence, ManagedObject, PruneRule};
 use crate::traits::{Identity, KindTraits};
 
 /// The parameter that gets the name of the resource.
@@ -180,33 +180,36 @@ fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResourc
         return Err(problems);
     }
     let mut relations = relations(&resource);
-    relations.things = relations.exclusive_name.clone().map(|name| thing(name, &resource, removal)).into();
+    relations.objects = relations.exclusive_name.clone().map(|name| object(name, &resource, removal)).into();
     Ok(BuiltResource { relations, resource: Arc::new(resource), warnings: Vec::new() })
 }
 
-fn thing(name: String, resource: &ScriptResource, removal: Declaration) -> Thing {
+fn object(name: String, resource: &ScriptResource, removal: Declaration) -> ManagedObject {
     let (manifest, arguments) = (&resource.kind.manifest, &resource.member.arguments);
     let state = arguments.iter().find(|argument| argument.tells_absence()).map(|state| &state.name);
     let ending =
         |values: &[(String, String)]| Declaration { ending: values.iter().cloned().collect(), ..removal.clone() };
     let absent = |state: &String| ending(&[(state.clone(), super::manifest::ABSENT.to_owned())]);
     let access = manifest.access.as_ref().filter(|rule| grants_access(rule, arguments));
-    let thing = match (&manifest.removal, access, state) {
-        (Some(state), ..) => Thing::new(name, Sign::Unseen, PruneRule::IfMade).removed_by(absent(state)),
+    let object = match (&manifest.removal, access, state) {
+        (Some(state), ..) => {
+            ManagedObject::new(name, Evidence::CheckOnly, PruneRule::IfCreated).removed_by(absent(state))
+        }
         (None, Some(rule), _) if !rule.revoke.is_empty() => {
             let by_name = PruneRule::ByName("this kind is never pruned automatically".to_owned());
-            Thing::new(name, Sign::Unseen, by_name).removed_by(ending(&rule.revoke))
+            ManagedObject::new(name, Evidence::CheckOnly, by_name).removed_by(ending(&rule.revoke))
         }
         // The declaration only serves to find out whether the thing still exists.
         (None, _, Some(state)) => {
-            Thing::named(name, Sign::Unseen, &format!("describe it with `{state}: absent`")).removed_by(absent(state))
+            ManagedObject::named(name, Evidence::CheckOnly, &format!("describe it with `{state}: absent`"))
+                .removed_by(absent(state))
         }
-        (None, _, None) => Thing::named(name, Sign::Unseen, BY_HAND),
+        (None, _, None) => ManagedObject::named(name, Evidence::CheckOnly, BY_HAND),
     };
-    let thing = Thing { grants_access: access.is_some(), ..thing };
+    let object = ManagedObject { grants_access: access.is_some(), ..object };
     let is_compared =
         |it: &Argument| it.value.is_some() && !matches!(it.comparison, Comparison::Key | Comparison::Never);
-    thing
+    object
         .with_settings(arguments.iter().map(|it| (it.name.to_string(), is_compared(it))))
         .unwanted_if(resource.wants_absence())
 }
@@ -254,7 +257,7 @@ fn mount_exemption(folder: &ScriptFolder, paths: &[std::path::PathBuf]) -> Optio
 
 fn relations(resource: &ScriptResource) -> ResourceRelations {
     let (Manifest { needs, owns, precedes, .. }, kind) = (&resource.kind.manifest, &resource.kind.folder.name);
-    let thing = resource.object_name();
+    let object = resource.object_name();
     let (owned, changed) = (resource.paths(owns), resource.changed_paths());
     let mut provides: Vec<_> = owned.iter().cloned().map(DependencyKey::Path).collect();
     if resource.member.arguments.iter().any(|it| it.name == "purge" && it.value.as_deref() == Some("true")) {
@@ -266,13 +269,13 @@ fn relations(resource: &ScriptResource) -> ResourceRelations {
     let removal = |name: &str| DependencyKey::Named(format!("the removal of all that needs {name}"));
     for reference in resource.texts(&needs.resources) {
         let parts = reference.strip_suffix(']').and_then(|start| start.split_once('['));
-        match parts.map(|(kind, keys)| thing_name(kind, keys)) {
+        match parts.map(|(kind, keys)| object_name(kind, keys)) {
             // A thing is removed before the one that it needs.
             Some(other) if resource.wants_absence() => provides.push(removal(&other)),
             other => wants.extend(other.into_iter().chain([reference]).map(DependencyKey::Named)),
         }
     }
-    wants.extend(resource.wants_absence().then(|| removal(&thing)));
+    wants.extend(resource.wants_absence().then(|| removal(&object)));
     ResourceRelations {
         only_polled: resource.is_only_polled(),
         owns: owned.first().cloned(),
@@ -282,7 +285,7 @@ fn relations(resource: &ScriptResource) -> ResourceRelations {
         tool_paths: resource.tool_paths(),
         mount_exemption: mount_exemption(&resource.kind.folder, &changed),
         uses: changed,
-        exclusive_name: Some(thing),
+        exclusive_name: Some(object),
         provides,
         wants,
         ..ResourceRelations::default()

@@ -184,7 +184,7 @@ struct Request<'a> {
 }
 
 /// What a `get` that is not ready waits for.
-fn awaited_thing(output: &CapturedOutput) -> String {
+fn awaited_object(output: &CapturedOutput) -> String {
     let what = output.last_lines.trim_start_matches([':', ' ']);
     if what.is_empty() { "its program to be ready" } else { what }.to_owned()
 }
@@ -291,7 +291,7 @@ impl ScriptCall<'_> {
         let mode = RunMode::Question { is_read_only: self.rules.read_only };
         let output = self.run(Request { verb, batch, ..Request::default() }, mode).await?;
         if output.code == Some(NOT_READY) {
-            return Ok(Err(awaited_thing(&output)));
+            return Ok(Err(awaited_object(&output)));
         }
         let text = Frames::split(&output.answer, 1).answer(0).unwrap_or_default();
         Answer::parse(text.as_bytes(), self.arguments).map(Ok).map_err(|why| Fault::new(self.message(verb, why)))
@@ -320,7 +320,7 @@ impl ScriptCall<'_> {
                     }
                 }
                 (Some(NOT_READY), None) => {
-                    open.drain(..).for_each(|number| replies[number] = Some(Reply::NotReady(awaited_thing(&output))));
+                    open.drain(..).for_each(|number| replies[number] = Some(Reply::NotReady(awaited_object(&output))));
                 }
                 (_, Some(failed)) => _ = open.remove(failed),
                 (_, None) => break,

@@ -104,7 +104,7 @@ impl Drift for ScriptDrift {
         self.differences.removals.as_deref()
     }
 
-    fn is_of_missing_thing(&self) -> bool {
+    fn is_of_missing_object(&self) -> bool {
         self.differences.is_missing
     }
 
@@ -190,7 +190,7 @@ impl ScriptResource {
     pub(super) fn object_name(&self) -> String {
         let keys = self.member.arguments.iter().filter(|argument| argument.comparison == Comparison::Key);
         let values: Vec<_> = keys.map(|key| key.value.as_deref().unwrap_or_default()).collect();
-        thing_name(&self.kind.folder.name, &values.join(" "))
+        object_name(&self.kind.folder.name, &values.join(" "))
     }
 
     /// `None` if the kind holds no data, or there is no state directory.
@@ -267,7 +267,7 @@ impl ScriptResource {
         }
         let paths = if self.kind.manifest.writes.is_some() { self.changed_paths() } else { vec!["/".into()] };
         let overlap =
-            if self.traits().uses_shipped_things { PackageOverlap::ChangesRequired } else { PackageOverlap::None };
+            if self.traits().uses_shipped_objects { PackageOverlap::ChangesRequired } else { PackageOverlap::None };
         let has_lost_data = differences.is_missing && history.is_some_and(|history| history.has_existed());
         Ok(CheckResult::Drifted(ScriptDrift { answer, differences, paths, overlap, has_lost_data }))
     }
@@ -406,7 +406,7 @@ fn needs_gates_again(checked: &Differences, present: &Differences) -> bool {
 }
 
 /// The exclusive name of the thing that `KIND[KEYS]` stands for.
-pub(super) fn thing_name(kind: &str, keys: &str) -> String {
+pub(super) fn object_name(kind: &str, keys: &str) -> String {
     format!("the {kind} {keys}").trim_end().to_owned()
 }
 
@@ -433,12 +433,12 @@ impl Resource for ScriptResource {
 
     fn traits(&self) -> ResourceTraits {
         let needs = &self.kind.manifest.needs;
-        let uses_shipped_things = !needs.programs.is_empty() || !needs.units.is_empty();
-        let disturbed_by = if uses_shipped_things { Disturbance::Both } else { Disturbance::Nothing };
+        let uses_shipped_objects = !needs.programs.is_empty() || !needs.units.is_empty();
+        let disturbed_by = if uses_shipped_objects { Disturbance::Both } else { Disturbance::Nothing };
         let planned_refresh = (self.kind.manifest.refresh && !self.wants_absence()).then_some("would be refreshed");
         ResourceTraits {
             planned_refresh,
-            uses_shipped_things,
+            uses_shipped_objects,
             disturbed_by,
             check_starts_processes: true,
             ..ResourceTraits::DEFAULT

@@ -82,7 +82,7 @@ pub(super) fn record(
         let (directory, folder) = (top.join(RECORDS_FOLDER), call.folder.digest());
         write_once(&directory.join(&folder), call.folder)?;
         let keys = call.arguments.iter().filter(|argument| argument.comparison == Comparison::Key);
-        let thing = short_digest(format!("{} {:?}", call.folder.name, keys.map(|key| &key.value).collect::<Vec<_>>()));
+        let object = short_digest(format!("{} {:?}", call.folder.name, keys.map(|key| &key.value).collect::<Vec<_>>()));
         let (arguments, unknown) = match answer {
             Some(answer) if !answer.has_undo_data() => answer.as_wanted(call.arguments),
             _ => (call.arguments.to_vec(), Vec::new()),
@@ -102,7 +102,7 @@ pub(super) fn record(
             seen: call.seen.clone(),
         };
         let ending = if earlier.is_refresh { REFRESH_ENDING } else { RECORD_ENDING };
-        write_once(&directory.join(thing).with_extension(ending), &earlier)
+        write_once(&directory.join(object).with_extension(ending), &earlier)
     })
 }
 

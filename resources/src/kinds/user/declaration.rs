@@ -200,8 +200,8 @@ pub(super) fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<B
     }
     let host = HostRef(Arc::clone(context.host));
     let mut relations = relations(&name, absent, &desired);
-    relations.has_unknown_things = !absent && desired.damaged_key.is_some();
-    relations.things = super::things::things(&name, absent, &desired, context.host);
+    relations.has_unknown_objects = !absent && desired.damaged_key.is_some();
+    relations.objects = super::objects::objects(&name, absent, &desired, context.host);
     relations.also_writes = ["/etc/passwd", "/etc/shadow", "/etc/group"].map(Into::into).into();
     if desired.authorized_keys.is_some() {
         // An existing user may live anywhere. The check reports accounts that cannot be read.

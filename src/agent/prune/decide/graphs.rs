@@ -1,7 +1,7 @@
 //! Which graph of the ledger a run continues, and what it takes over from others.
 
 use super::model::{Completeness, Descriptions, GraphRun, Runner};
-use crate::prune::ledger::{Departure, Doubt, Entry, GraphNumber, GraphRecord, Ledger};
+use crate::prune::ledger::{ConfirmationReason, Departure, Entry, GraphNumber, GraphRecord, Ledger};
 
 /// Each file that was ever applied would stay otherwise. Those that have changed last are kept.
 const UNNAMED_GRAPHS_MAX: usize = 100;
@@ -16,7 +16,7 @@ pub(super) fn follow_version(ledger: &mut Ledger, run: &GraphRun, described: &De
     if !is_rollback {
         let stays = |entry: &Entry| {
             entry.is_described_by(own)
-                && described.get(&*entry.thing.name).is_some_and(|it| it.entry.thing == entry.thing)
+                && described.get(&*entry.object.name).is_some_and(|it| it.entry.object == entry.object)
         };
         ledger.before_version =
             ledger.entries.values().filter(|it| it.claim(own).is_some() && !stays(it)).cloned().collect();
@@ -26,10 +26,10 @@ pub(super) fn follow_version(ledger: &mut Ledger, run: &GraphRun, described: &De
         // The version may have had another name.
         entry.claims.iter_mut().filter(|it| !ledger.graphs.contains_key(&it.graph)).for_each(|claim| claim.graph = own);
         // A setting that only the version has had may still be in force.
-        if let Some(present) = ledger.entries.get(&entry.thing.name).filter(|it| it.thing.file().is_none()) {
-            entry.thing.settings.clone_from(&present.thing.settings);
+        if let Some(present) = ledger.entries.get(&entry.object.name).filter(|it| it.object.file().is_none()) {
+            entry.object.settings.clone_from(&present.object.settings);
         }
-        ledger.entries.insert(entry.thing.name.clone(), entry);
+        ledger.entries.insert(entry.object.name.clone(), entry);
     }
     true
 }
@@ -68,12 +68,12 @@ pub(in crate::prune) fn continued_graph(ledger: &Ledger, run: &GraphRun) -> Opti
 pub(super) fn identify(ledger: &mut Ledger, run: &GraphRun, described: &Descriptions<'_>) -> GraphNumber {
     let (known, prunes) = find(ledger, run);
     let own = known.unwrap_or_else(|| GraphNumber(ledger.graphs.keys().last().map_or(0, |last| last.0 + 1)));
-    let is_described = |entry: &Entry| described.contains_key(&*entry.thing.name);
+    let is_described = |entry: &Entry| described.contains_key(&*entry.object.name);
     for (number, other) in ledger.graphs.clone().into_iter().filter(|(number, _)| *number != own) {
         // `apply --ssh` puts all sites at one path.
         let is_alike = || {
-            let things = ledger.entries.values().filter(|entry| entry.is_described_by(number));
-            things.clone().filter(|entry| is_described(entry)).count() * 2 > things.count()
+            let objects = ledger.entries.values().filter(|entry| entry.is_described_by(number));
+            objects.clone().filter(|entry| is_described(entry)).count() * 2 > objects.count()
         };
         let is_renamed = known.is_none()
             && other.path == run.path
@@ -85,7 +85,11 @@ pub(super) fn identify(ledger: &mut Ledger, run: &GraphRun, described: &Descript
             {
                 let stays = entry.is_described_by(number) && is_described(entry);
                 let is_recent = entry.departure(number).is_none_or(|it| it.is_recent);
-                let departure = Departure { doubt: Some(Doubt::NoSwitch), is_recent, ..Departure::default() };
+                let departure = Departure {
+                    confirmation_reason: Some(ConfirmationReason::NoPruneKey),
+                    is_recent,
+                    ..Departure::default()
+                };
                 entry.set_claim(own, (!stays).then_some(departure));
             }
         } else if prunes && known.is_none() && !other.prunes && !other.is_service {

@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use mgmt_host::system::files::FileStamp;
+use mgmt_resources::objects::{Evidence, ManagedObject, Presence};
 use mgmt_resources::remnants::LineTakeover;
-use mgmt_resources::things::{Presence, Sign, Thing};
 use serde::{Deserialize, Serialize};
 
-use crate::prune::ledger::{Consent, Doubt, Entry, GraphInputs, GraphNumber, Usage};
+use crate::prune::ledger::{Confirmation, ConfirmationReason, Entry, GraphInputs, GraphNumber, Usage};
 use crate::service::index::StoredId;
 
 /// A thing of the new graph.
@@ -85,15 +85,15 @@ pub(in crate::prune) struct GraphRun {
 #[derive(Debug, Clone)]
 pub(in crate::prune) struct HostChange<'a> {
     /// The remnants that are removed.
-    pub(in crate::prune) going: Vec<&'a Thing>,
+    pub(in crate::prune) going: Vec<&'a ManagedObject>,
     /// The things that the new graph adds or changes. `None` leaves out all that this graph does.
-    pub(in crate::prune) new: Option<Vec<&'a Thing>>,
+    pub(in crate::prune) new: Option<Vec<&'a ManagedObject>>,
 }
 
 impl HostChange<'_> {
     /// The same change if these remnants stay.
-    pub(super) fn without(&self, stays: impl Fn(&Thing) -> bool) -> Self {
-        Self { going: self.going.iter().copied().filter(|thing| !stays(thing)).collect(), new: self.new.clone() }
+    pub(super) fn without(&self, stays: impl Fn(&ManagedObject) -> bool) -> Self {
+        Self { going: self.going.iter().copied().filter(|object| !stays(object)).collect(), new: self.new.clone() }
     }
 }
 
@@ -133,35 +133,35 @@ pub(in crate::prune) enum Postponement {
 
 /// The host and the new graph. Paths have resolved parents.
 pub(in crate::prune) trait HostView {
-    fn presence(&self, thing: &Thing) -> Presence;
+    fn presence(&self, object: &ManagedObject) -> Presence;
     /// The same for a thing of the new graph. It is not gone if its repair would replace something.
     fn presence_before(&self, described: &Entry) -> Presence;
     /// Whether the resource of a new line keeps or replaces the line `former`, which is in the same file.
-    fn line_takeover(&self, former: &Thing, described: &Entry) -> Option<LineTakeover>;
+    fn line_takeover(&self, former: &ManagedObject, described: &Entry) -> Option<LineTakeover>;
     fn usage(&self, remnant: &Entry) -> Option<Usage>;
     /// Whether this resource is in the graph, but its things are not known.
     fn is_waiting(&self, resource: &StoredId) -> bool;
     /// Whether its resource is still declared, and has moved on because an undeclared link in its path was switched.
     fn is_behind_switched_link(&self, remnant: &Entry) -> bool;
     /// Whether a directory or file is empty without these things.
-    fn is_empty_without(&self, container: &Thing, going: &[&Thing]) -> bool;
+    fn is_empty_without(&self, container: &ManagedObject, going: &[&ManagedObject]) -> bool;
     fn unit_files(&self, unit: &str) -> Vec<PathBuf>;
     /// The active or enabled units that need a file.
     fn units_of(&self, file: &Path) -> Vec<String>;
     /// The package of each of these paths that belongs to one. `None` if the host cannot tell.
     fn package_owners(&self, paths: &[&Path]) -> Option<BTreeMap<PathBuf, String>>;
     /// That of the file or link which is now at the path of a thing.
-    fn file_stamp(&self, thing: &Thing) -> Option<FileStamp>;
+    fn file_stamp(&self, object: &ManagedObject) -> Option<FileStamp>;
     /// The path with resolved parents.
     fn real_path(&self, path: &Path) -> PathBuf;
     /// Whether every user can read this file, both now and with the modes of the new graph.
     fn is_public(&self, file: &Path) -> bool;
     /// Whether a file or line of sudo may apply to this account, or to this `%group`.
-    fn gives_sudo(&self, rule: &Thing, account: &str) -> bool;
+    fn gives_sudo(&self, rule: &ManagedObject, account: &str) -> bool;
     /// The absolute paths in the text of a thing, and the last parts of its other words. `None` if it cannot be read.
-    fn paths_in(&self, thing: &Thing) -> Option<Vec<PathBuf>>;
+    fn paths_in(&self, object: &ManagedObject) -> Option<Vec<PathBuf>>;
     fn exists(&self, path: &Path) -> bool;
-    fn grants_access(&self, thing: &Thing) -> bool;
+    fn grants_access(&self, object: &ManagedObject) -> bool;
     /// The references to these paths from outside of these sites.
     fn references(&self, paths: &BTreeSet<&Path>, sites: &[&Path]) -> Result<Vec<Reference>, SearchGap>;
     /// For each reference: `None` if it outlasts the change, or else the resources that end it.
@@ -180,17 +180,17 @@ pub(in crate::prune) enum Verdict {
     Wait(u64),
     Postponed(Postponement),
     /// `mgmt prune` would remove it.
-    Doubtful(Doubt),
-    Stay(Stay),
+    NeedsConfirmation(ConfirmationReason),
+    Keep(KeepReason),
     /// It is no difference from a fresh host, or another remnant names it.
     Silent,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(in crate::prune) enum Stay {
+pub(in crate::prune) enum KeepReason {
     /// See its rule.
     Rule,
-    Found,
+    PreExisting,
     Changed,
     Unreadable,
     Shipped,
@@ -267,7 +267,7 @@ impl Remnant {
 
     /// What plans, events and the history call it. Unlike [`Self::name`], it never quotes a private file.
     pub(in crate::prune) fn shown_name(&self) -> String {
-        if self.is_public_part { self.entry.thing.shown_name().to_owned() } else { self.entry.name_without_text() }
+        if self.is_public_part { self.entry.object.shown_name().to_owned() } else { self.entry.name_without_text() }
     }
 
     /// False if only some of its settings were removed from the graph.
@@ -276,17 +276,20 @@ impl Remnant {
     }
 
     pub(in crate::prune) const fn risks_lockout(&self) -> bool {
-        matches!(self.verdict, Verdict::Doubtful(Doubt::OwnAccess | Doubt::LastAccess))
+        matches!(
+            self.verdict,
+            Verdict::NeedsConfirmation(ConfirmationReason::OwnAccess | ConfirmationReason::LastAccess)
+        )
     }
 
     /// Whether an operator has asked for its removal by its exact name.
     pub(in crate::prune) fn is_named(&self) -> bool {
-        self.entry.departure(self.graph).is_some_and(|it| it.consent == Some(Consent::ExactName))
+        self.entry.departure(self.graph).is_some_and(|it| it.confirmation == Some(Confirmation::ExactName))
     }
 
     /// Its key in the ledger.
     pub(in crate::prune) fn name(&self) -> &str {
-        &self.entry.thing.name
+        &self.entry.object.name
     }
 
     /// The resource that is about to remove it anyway.
@@ -302,19 +305,20 @@ impl Remnant {
 /// The groups to which distributions give sudo.
 const SUDO_GROUPS: [&str; 3] = ["sudo", "wheel", "admin"];
 
-pub(in crate::prune) fn is_sudo_rule(thing: &Thing) -> bool {
-    match &thing.sign {
-        Sign::Member { group, .. } => SUDO_GROUPS.contains(&group.as_str()),
-        Sign::Directory | Sign::Container => false,
-        _ => thing.file().is_some_and(|path| path.starts_with("/etc/sudoers.d") || path.starts_with("/etc/sudoers")),
+pub(in crate::prune) fn is_sudo_rule(object: &ManagedObject) -> bool {
+    match &object.evidence {
+        Evidence::Member { group, .. } => SUDO_GROUPS.contains(&group.as_str()),
+        Evidence::Directory | Evidence::Container => false,
+        _ => object.file().is_some_and(|path| path.starts_with("/etc/sudoers.d") || path.starts_with("/etc/sudoers")),
     }
 }
 
-pub(in crate::prune) fn is_key(thing: &Thing) -> bool {
-    matches!(thing.sign, Sign::Key { .. }) || thing.file().is_some_and(|path| path.ends_with("authorized_keys"))
+pub(in crate::prune) fn is_key(object: &ManagedObject) -> bool {
+    matches!(object.evidence, Evidence::Key { .. })
+        || object.file().is_some_and(|path| path.ends_with("authorized_keys"))
 }
 
 /// Whether it is the file of a unit such as `worker@.service`.
-pub(super) fn is_unit_template(thing: &Thing) -> bool {
-    thing.path().and_then(Path::file_stem).is_some_and(|stem| stem.as_encoded_bytes().ends_with(b"@"))
+pub(super) fn is_unit_template(object: &ManagedObject) -> bool {
+    object.path().and_then(Path::file_stem).is_some_and(|stem| stem.as_encoded_bytes().ends_with(b"@"))
 }

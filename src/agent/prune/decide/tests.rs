@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use mgmt_engine::Id;
 
 use super::*;
-use crate::prune::ledger::{Consent, GraphInputs, Sighting};
+use crate::prune::ledger::{Confirmation, GraphInputs, Sighting};
 use crate::service::index::StoredId;
 
 #[derive(Debug, Clone, Copy)]
@@ -31,23 +31,23 @@ struct ModelHost {
     shared_accounts: Vec<&'static str>,
 }
 
-fn sign(text: usize) -> Sign {
-    Sign::Contents(text as u64, String::new())
+fn evidence(text: usize) -> Evidence {
+    Evidence::Contents(text as u64, String::new())
 }
 
 impl HostView for ModelHost {
-    fn presence(&self, thing: &Thing) -> Presence {
-        match self.files.get(&thing.name) {
-            _ if thing.sign.account().is_some() => Presence::Intact,
-            Some(file) if sign(file.text) == thing.sign => Presence::Intact,
+    fn presence(&self, object: &ManagedObject) -> Presence {
+        match self.files.get(&object.name) {
+            _ if object.evidence.account().is_some() => Presence::Intact,
+            Some(file) if evidence(file.text) == object.evidence => Presence::Intact,
             Some(_) => Presence::Changed,
             None => Presence::Gone,
         }
     }
     fn presence_before(&self, described: &Entry) -> Presence {
-        self.presence(&described.thing)
+        self.presence(&described.object)
     }
-    fn line_takeover(&self, _: &Thing, _: &Entry) -> Option<mgmt_resources::remnants::LineTakeover> {
+    fn line_takeover(&self, _: &ManagedObject, _: &Entry) -> Option<mgmt_resources::remnants::LineTakeover> {
         None
     }
     fn usage(&self, _: &Entry) -> Option<Usage> {
@@ -59,7 +59,7 @@ impl HostView for ModelHost {
     fn is_behind_switched_link(&self, _: &Entry) -> bool {
         false
     }
-    fn is_empty_without(&self, _: &Thing, _: &[&Thing]) -> bool {
+    fn is_empty_without(&self, _: &ManagedObject, _: &[&ManagedObject]) -> bool {
         false
     }
     fn unit_files(&self, _: &str) -> Vec<PathBuf> {
@@ -71,7 +71,7 @@ impl HostView for ModelHost {
     fn package_owners(&self, _: &[&Path]) -> Option<BTreeMap<PathBuf, String>> {
         Some(BTreeMap::new())
     }
-    fn file_stamp(&self, _: &Thing) -> Option<FileStamp> {
+    fn file_stamp(&self, _: &ManagedObject) -> Option<FileStamp> {
         None
     }
     fn real_path(&self, path: &Path) -> PathBuf {
@@ -80,28 +80,28 @@ impl HostView for ModelHost {
     fn is_public(&self, _: &Path) -> bool {
         false
     }
-    fn gives_sudo(&self, rule: &Thing, account: &str) -> bool {
+    fn gives_sudo(&self, rule: &ManagedObject, account: &str) -> bool {
         rule.name.strip_prefix("/etc/sudoers.d/") == Some(account)
     }
-    fn paths_in(&self, _: &Thing) -> Option<Vec<PathBuf>> {
+    fn paths_in(&self, _: &ManagedObject) -> Option<Vec<PathBuf>> {
         None
     }
     fn exists(&self, _: &Path) -> bool {
         true
     }
-    fn grants_access(&self, thing: &Thing) -> bool {
-        thing.sign.account().is_some()
+    fn grants_access(&self, object: &ManagedObject) -> bool {
+        object.evidence.account().is_some()
     }
     fn references(&self, paths: &BTreeSet<&Path>, _: &[&Path]) -> Result<Vec<Reference>, SearchGap> {
         let all = self.references.iter().filter(|(_, target)| paths.contains(Path::new(target)));
         Ok(all.map(|(file, target)| Reference { file: file.into(), target: target.into(), is_exact: true }).collect())
     }
     fn reference_ends(&self, references: &[Reference], change: &HostChange<'_>) -> Vec<Option<Vec<StoredId>>> {
-        let goes = |file: &Path| change.going.iter().any(|thing| thing.path() == Some(file));
+        let goes = |file: &Path| change.going.iter().any(|object| object.path() == Some(file));
         references.iter().map(|reference| goes(&reference.file).then(Vec::new)).collect()
     }
     fn administrators(&self, change: &HostChange<'_>) -> Option<BTreeSet<String>> {
-        let stays = |name: &str| change.going.iter().all(|thing| thing.name != name);
+        let stays = |name: &str| change.going.iter().all(|object| object.name != name);
         let ways = self.administrators.iter().filter(|(_, needs)| needs.split(' ').all(stays));
         Some(ways.map(|(account, _)| (*account).to_owned()).collect())
     }
@@ -113,9 +113,9 @@ impl HostView for ModelHost {
     }
 }
 
-fn described(thing: Thing) -> Described {
-    let id = StoredId(Id::new("file", &thing.name));
-    Described { entry: Entry::new(thing, id), is_noop: false }
+fn described(object: ManagedObject) -> Described {
+    let id = StoredId(Id::new("file", &object.name));
+    Described { entry: Entry::new(object, id), is_noop: false }
 }
 
 /// The site 0 has no name. Each other `edit` is another text of the site.
@@ -192,7 +192,8 @@ impl World {
         }
         self.begun.extend(going.into_iter().map(str::to_owned));
         for remnant in remnants {
-            self.kept_for_references += usize::from(matches!(remnant.verdict, Verdict::Stay(Stay::Referenced(_))));
+            self.kept_for_references +=
+                usize::from(matches!(remnant.verdict, Verdict::Keep(KeepReason::Referenced(_))));
             self.postponed += usize::from(matches!(remnant.verdict, Verdict::Postponed(_)));
         }
     }
@@ -210,9 +211,9 @@ impl World {
         } else {
             self.applied[site] = wanted.clone();
         }
-        let things: Vec<_> =
-            wanted.iter().map(|(path, text)| described(Thing::at(path.as_ref(), sign(*text)))).collect();
-        let (_, remnants) = decide(&mut self.ledger, &run, &things, &self.host);
+        let objects: Vec<_> =
+            wanted.iter().map(|(path, text)| described(ManagedObject::at(path.as_ref(), evidence(*text)))).collect();
+        let (_, remnants) = decide(&mut self.ledger, &run, &objects, &self.host);
         self.check_removals(site, &run, &remnants);
         let mut sightings = Vec::new();
         for name in remnants.iter().filter(|it| it.verdict == Verdict::Prune).map(Remnant::name) {
@@ -232,12 +233,12 @@ impl World {
             }
             // What the witness does before a repair.
             let present = self.host.files.get(&path).copied();
-            present.iter().for_each(|_| self.ledger.note(&path, Sighting::Origin(Origin::Found)));
+            present.iter().for_each(|_| self.ledger.note(&path, Sighting::Origin(Origin::PreExisting)));
             self.host.files.insert(
                 path.clone(),
                 ModelFile { text, is_made: present.is_none_or(|it| it.is_made), is_changed: false },
             );
-            sightings.extend([(path.clone(), Sighting::Origin(Origin::Made)), (path, Sighting::Applied)]);
+            sightings.extend([(path.clone(), Sighting::Origin(Origin::Created)), (path, Sighting::Applied)]);
         }
         if !has_faults || self.below(4) > 0 {
             for (name, sighting) in sightings {
@@ -284,31 +285,33 @@ fn an_undisturbed_host_equals_a_fresh_one_after_each_edit() {
 #[test]
 fn going_back_restores_what_the_ledger_knew() {
     let (mut ledger, mut host) = (Ledger::default(), ModelHost::default());
-    let (file, things) =
-        (ModelFile { text: 1, is_made: true, is_changed: false }, [described(Thing::at("/a".as_ref(), sign(1)))]);
-    let mut deploy = |version: u64, things: &[Described], host: &ModelHost, seen: Sighting| {
+    let (file, objects) = (
+        ModelFile { text: 1, is_made: true, is_changed: false },
+        [described(ManagedObject::at("/a".as_ref(), evidence(1)))],
+    );
+    let mut deploy = |version: u64, objects: &[Described], host: &ModelHost, seen: Sighting| {
         let run = GraphRun { runner: Runner::Service, version: Some(version), ..run_of(1, version as usize) };
-        let verdicts: Vec<_> = decide(&mut ledger, &run, things, host).1.into_iter().map(|it| it.verdict).collect();
+        let verdicts: Vec<_> = decide(&mut ledger, &run, objects, host).1.into_iter().map(|it| it.verdict).collect();
         ledger.note("/a", seen);
         verdicts
     };
-    deploy(1, &things, &host, Sighting::Origin(Origin::Made));
+    deploy(1, &objects, &host, Sighting::Origin(Origin::Created));
     host.files.insert("/a".to_owned(), file);
     assert_eq!(deploy(2, &[], &host, Sighting::Removed), [Verdict::Prune]);
     // The restore point has brought the file back.
-    assert_eq!(deploy(1, &things, &host, Sighting::Applied), []);
+    assert_eq!(deploy(1, &objects, &host, Sighting::Applied), []);
     assert_eq!(deploy(3, &[], &host, Sighting::Removed), [Verdict::Prune]);
 }
 
 /// `anna` is a login, `anna:k` a key, and `anna+g` a membership.
 fn access(word: &str) -> Described {
-    let sign = match (word.split_once(':'), word.split_once('+')) {
-        (Some((user, key)), _) => Sign::Key { user: user.into(), fingerprint: key.into(), comment: String::new() },
-        (_, Some((user, group))) => Sign::Member { user: user.into(), group: group.into() },
-        _ if word.starts_with('/') => Sign::Entry,
-        _ => Sign::Login(word.into()),
+    let evidence = match (word.split_once(':'), word.split_once('+')) {
+        (Some((user, key)), _) => Evidence::Key { user: user.into(), fingerprint: key.into(), comment: String::new() },
+        (_, Some((user, group))) => Evidence::Member { user: user.into(), group: group.into() },
+        _ if word.starts_with('/') => Evidence::Entry,
+        _ => Evidence::Login(word.into()),
     };
-    described(Thing::new(word, sign, PruneRule::Always))
+    described(ManagedObject::new(word, evidence, PruneRule::Always))
 }
 
 #[test]
@@ -329,10 +332,10 @@ fn the_access_of_the_operator_is_doubtful_or_else_the_last_one() {
         (Some("anna"), Some("x"), "anna anna:n anna+sudo", "anna:x"),
     ] {
         let (mut ledger, host) = (Ledger::default(), ModelHost::default());
-        let things = |words: &str| words.split_whitespace().map(access).collect::<Vec<_>>();
-        decide(&mut ledger, &run_of(1, 0), &things(all), &host);
+        let objects = |words: &str| words.split_whitespace().map(access).collect::<Vec<_>>();
+        decide(&mut ledger, &run_of(1, 0), &objects(all), &host);
         let operator = Operator { account: account.map(Into::into), keys: Vec::from_iter(key.map(Into::into)) };
-        let (_, remnants) = decide(&mut ledger, &GraphRun { operator, ..run_of(1, 1) }, &things(staying), &host);
+        let (_, remnants) = decide(&mut ledger, &GraphRun { operator, ..run_of(1, 1) }, &objects(staying), &host);
         let held: BTreeSet<_> = remnants.iter().filter(|it| it.verdict != Verdict::Prune).map(Remnant::name).collect();
         assert_eq!(held, doubtful.split_whitespace().collect(), "{account:?} {key:?} leaves {staying}");
     }
@@ -343,8 +346,8 @@ fn a_save_that_only_takes_away_waits_for_the_next_one() {
     let (mut ledger, host) = (Ledger::default(), ModelHost::default());
     let mut save = |now_ms: u64, occasion, words: &str| {
         let run = GraphRun { now_ms, delay_ms: 60, occasion, ..run_of(1, now_ms as usize) };
-        let things: Vec<_> = words.split(' ').map(access).collect();
-        decide(&mut ledger, &run, &things, &host).1.into_iter().map(|it| it.verdict).collect::<Vec<_>>()
+        let objects: Vec<_> = words.split(' ').map(access).collect();
+        decide(&mut ledger, &run, &objects, &host).1.into_iter().map(|it| it.verdict).collect::<Vec<_>>()
     };
     save(1, Occasion::Other, "a b");
     assert_eq!(save(10, Occasion::Save, "a"), [Verdict::Wait(70)]);
@@ -359,10 +362,10 @@ fn a_save_that_only_takes_away_waits_for_the_next_one() {
 fn an_access_is_the_last_one_when_its_successor_leaves_again() {
     let (mut ledger, host, mut verdicts) = (Ledger::default(), ModelHost::default(), Vec::new());
     for (edit, words) in ["x:k a+sudo", "x:k b+sudo", "x:k"].into_iter().enumerate() {
-        let things: Vec<_> = words.split(' ').map(access).collect();
-        verdicts.extend(decide(&mut ledger, &run_of(1, edit), &things, &host).1.first().map(|it| it.verdict.clone()));
+        let objects: Vec<_> = words.split(' ').map(access).collect();
+        verdicts.extend(decide(&mut ledger, &run_of(1, edit), &objects, &host).1.first().map(|it| it.verdict.clone()));
     }
-    assert_eq!(verdicts, [Verdict::Prune, Verdict::Doubtful(Doubt::LastAccess)]);
+    assert_eq!(verdicts, [Verdict::Prune, Verdict::NeedsConfirmation(ConfirmationReason::LastAccess)]);
 }
 
 #[test]
@@ -379,13 +382,13 @@ fn the_host_decides_which_access_is_the_last() {
         (vec![anna_with_own_key, ben], vec!["anna"], "anna+sudo", "anna"),
     ] {
         let mut host = ModelHost { administrators, shared_accounts, ..ModelHost::default() };
-        let sudo_file = described(Thing::new("/etc/sudoers.d/ben", sign(0), PruneRule::Always));
-        host.files.insert(sudo_file.entry.thing.name.clone(), ModelFile { text: 0, is_made: true, is_changed: false });
-        let thing = |word: &str| if word.starts_with('/') { sudo_file.clone() } else { access(word) };
-        let things = |words: &str| words.split_whitespace().map(thing).collect::<Vec<_>>();
+        let sudo_file = described(ManagedObject::new("/etc/sudoers.d/ben", evidence(0), PruneRule::Always));
+        host.files.insert(sudo_file.entry.object.name.clone(), ModelFile { text: 0, is_made: true, is_changed: false });
+        let object = |word: &str| if word.starts_with('/') { sudo_file.clone() } else { access(word) };
+        let objects = |words: &str| words.split_whitespace().map(object).collect::<Vec<_>>();
         let mut ledger = Ledger::default();
-        decide(&mut ledger, &run_of(1, 0), &things(all), &host);
-        let (_, remnants) = decide(&mut ledger, &run_of(1, 1), &things(staying), &host);
+        decide(&mut ledger, &run_of(1, 0), &objects(all), &host);
+        let (_, remnants) = decide(&mut ledger, &run_of(1, 1), &objects(staying), &host);
         let held: BTreeSet<_> = remnants.iter().filter(|it| it.verdict != Verdict::Prune).map(Remnant::name).collect();
         assert_eq!(held, doubtful.split_whitespace().collect(), "{:?} leaves {staying}", host.administrators);
     }
@@ -394,13 +397,14 @@ fn the_host_decides_which_access_is_the_last() {
 #[test]
 fn what_the_last_release_has_kept_goes_only_by_its_name() {
     let (mut ledger, mut host) = (Ledger::default(), ModelHost::default());
-    decide(&mut ledger, &run_of(1, 0), &[described(Thing::at("/a".as_ref(), sign(1)))], &host);
+    decide(&mut ledger, &run_of(1, 0), &[described(ManagedObject::at("/a".as_ref(), evidence(1)))], &host);
     host.files.insert("/a".to_owned(), ModelFile { text: 1, is_made: true, is_changed: false });
-    ledger.note("/a", Sighting::Origin(Origin::Made));
+    ledger.note("/a", Sighting::Origin(Origin::Created));
     let stored = r#"{"doubt":null,"due_ms":0,"consent":null,"usage":null,"is_begun":false}"#;
-    for (consent, expected) in [(None, Verdict::Stay(Stay::BeforeUpgrade)), (Some(Consent::ExactName), Verdict::Prune)]
+    for (confirmation, expected) in
+        [(None, Verdict::Keep(KeepReason::BeforeUpgrade)), (Some(Confirmation::ExactName), Verdict::Prune)]
     {
-        let departure = Departure { consent, ..serde_json::from_str(stored).unwrap() };
+        let departure = Departure { confirmation, ..serde_json::from_str(stored).unwrap() };
         ledger.entries.get_mut("/a").unwrap().set_claim(GraphNumber(0), Some(departure));
         let remnants = decide(&mut ledger, &run_of(1, 1), &[], &host).1;
         assert_eq!((&remnants[0].verdict, remnants[0].is_under_prune), (&expected, false));

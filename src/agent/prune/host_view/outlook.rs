@@ -9,8 +9,8 @@ use mgmt_host::HostServices;
 use mgmt_host::system::accounts::config_files::{ConfigFiles, PresentFiles};
 use mgmt_host::system::paths::RealPaths;
 use mgmt_resources::kind::{FilePart, ResourceRelations};
+use mgmt_resources::objects::{Evidence, ManagedObject};
 use mgmt_resources::remnants::{part_removal, read_edited};
-use mgmt_resources::things::{Sign, Thing};
 use mgmt_resources::traits::Subject;
 
 use super::path_users::{PathUsers, is_trigger};
@@ -55,17 +55,17 @@ impl<'a> Outlook<'a> {
     ) -> Self {
         let mut outlook =
             Self { users, relations, removed: BTreeSet::new(), part_removals: BTreeMap::new(), jobs: BTreeMap::new() };
-        for &thing in &change.going {
-            if let Some(file) = thing.sign.edited_file() {
-                outlook.part_removals.entry(file).or_default().extend(part_removal(thing, host));
-            } else if let Some(file) = thing.file() {
-                let has_service = matches!(thing.sign, Sign::Exists(_)) && is_trigger(file);
+        for &object in &change.going {
+            if let Some(file) = object.evidence.edited_file() {
+                outlook.part_removals.entry(file).or_default().extend(part_removal(object, host));
+            } else if let Some(file) = object.file() {
+                let has_service = matches!(object.evidence, Evidence::Exists(_)) && is_trigger(file);
                 outlook.removed.extend(has_service.then(|| file.with_extension("service")));
                 outlook.removed.insert(file.to_owned());
             }
         }
-        for &Thing { sign, .. } in change.going.iter().chain(change.new.iter().flatten()) {
-            if let Sign::Job(marker, files, _) = sign {
+        for &ManagedObject { evidence, .. } in change.going.iter().chain(change.new.iter().flatten()) {
+            if let Evidence::Job(marker, files, _) = evidence {
                 files.iter().for_each(|file| outlook.jobs.entry(file).or_default().push(marker));
             }
         }

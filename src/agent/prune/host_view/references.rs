@@ -16,7 +16,7 @@ const ESCAPED_SPACES: [&str; 3] = ["\\040", "\\ ", "\\x20"];
 
 /// The paths that a line of a file names, also one right after a flag, as in `EnvironmentFile=-/a` or `-f/a`.
 pub(super) fn paths_in_line<'t>(line: &'t str, directory: Option<&'t Path>) -> impl Iterator<Item = PathBuf> + 't {
-    let words = line.split(|sign: char| sign.is_whitespace() || "='\":".contains(sign));
+    let words = line.split(|evidence: char| evidence.is_whitespace() || "='\":".contains(evidence));
     let flagged = words.filter(|word| word.starts_with(['-', '+', '!', '@']) || word.starts_with("#!"));
     let flagged = flagged.filter_map(|word| word.get(word.find('/')?..));
     paths_in_text(line, directory).chain(flagged.flat_map(|path| paths_in_text(path, None)))

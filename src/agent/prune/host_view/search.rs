@@ -48,7 +48,7 @@ const BUDGET: Budget = Budget { entries: 50_000, text_bytes: 64 << 20 };
 fn is_backup(path: &Path) -> bool {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     let suffix = path.extension().unwrap_or_default().to_string_lossy().to_lowercase();
-    let undated = suffix.trim_end_matches(|sign: char| sign.is_ascii_digit() || "-_".contains(sign));
+    let undated = suffix.trim_end_matches(|evidence: char| evidence.is_ascii_digit() || "-_".contains(evidence));
     let has_mark = name.ends_with(['~', '-', '#'])
         || name.ends_with(",v")
         || BACKUP_SUFFIXES.contains(&undated)

@@ -66,8 +66,8 @@ impl DecodedLedger {
         (ledger.graphs, ledger.version, ledger.before_version) = (first.graphs, first.version, first.before_version);
         first.removed.iter().for_each(|name| _ = (ledger.entries.remove(name), self.lines.remove(name)));
         for (entry, line) in entries {
-            self.lines.insert(entry.thing.name.clone(), line);
-            ledger.entries.insert(entry.thing.name.clone(), entry);
+            self.lines.insert(entry.object.name.clone(), line);
+            ledger.entries.insert(entry.object.name.clone(), entry);
         }
         self.bytes = start + first.bytes;
         Ok(())

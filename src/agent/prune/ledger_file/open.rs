@@ -127,8 +127,8 @@ impl OpenLedger {
         for claim in &entry.claims {
             self.ledger.unloaded.entry(claim.graph).and_modify(|count| *count = count.saturating_sub(1));
         }
-        self.saved.insert(entry.thing.name.clone(), self.saved_entry(&entry, line));
-        self.ledger.entries.insert(entry.thing.name.clone(), entry);
+        self.saved.insert(entry.object.name.clone(), self.saved_entry(&entry, line));
+        self.ledger.entries.insert(entry.object.name.clone(), entry);
         Ok(())
     }
 
@@ -140,22 +140,22 @@ impl OpenLedger {
     pub(in crate::prune) fn load_for<'d>(
         &mut self,
         run: &GraphRun,
-        things: &'d [Described],
+        objects: &'d [Described],
     ) -> io::Result<Vec<&'d Described>> {
         let Some(graph) = continued_graph(&self.ledger, run).filter(|_| !self.unloaded.is_empty()) else {
-            return self.load_all().map(|()| things.iter().collect());
+            return self.load_all().map(|()| objects.iter().collect());
         };
         let (mut unchanged, mut changed) = (Vec::new(), Vec::new());
         let is_own = Vec::from_iter(self.claimants.iter().map(|graphs| graphs.contains(&graph)));
-        for thing in choose(things).0 {
-            let name = self.hasher.hash_one(thing.entry.thing.name.as_str());
-            let description = self.hasher.hash_one(thing.entry.description());
+        for object in choose(objects).0 {
+            let name = self.hasher.hash_one(object.entry.object.name.as_str());
+            let description = self.hasher.hash_one(object.entry.description());
             let is_same = |it: &UnloadedEntry| is_own[it.claimants] && it.description == description;
-            if !thing.is_noop && self.unloaded.get(&name).is_some_and(is_same) {
+            if !object.is_noop && self.unloaded.get(&name).is_some_and(is_same) {
                 unchanged.push(name);
             } else {
                 self.load_by_hash(name)?;
-                changed.push(thing);
+                changed.push(object);
             }
         }
         if unchanged.len() != self.ledger.unloaded_of(graph) {
@@ -195,7 +195,7 @@ impl OpenLedger {
     /// Returns false if the file has to be rewritten.
     fn append(&mut self, path: &Path) -> io::Result<bool> {
         let (Some(whole), entries) = (&self.file, &self.ledger.entries) else { return Ok(false) };
-        let saved = |entry: &Entry| self.saved.get(&entry.thing.name);
+        let saved = |entry: &Entry| self.saved.get(&entry.object.name);
         let is_changed = |entry: &&Entry| saved(entry).is_none_or(|it| it.hash != self.hasher.hash_one(entry));
         let changed = Vec::from_iter(entries.values().filter(is_changed));
         // Earlier lines may have what is a secret now.
@@ -215,7 +215,7 @@ impl OpenLedger {
         file.write_all(&bytes).and_then(|()| file.sync_data())?;
         self.file = Some(WholeFile::open(path, whole.first_segment_bytes)?);
         for (entry, line) in changed.into_iter().zip(lines) {
-            self.saved.insert(entry.thing.name.clone(), self.saved_entry(entry, line));
+            self.saved.insert(entry.object.name.clone(), self.saved_entry(entry, line));
         }
         Ok(true)
     }

@@ -81,7 +81,7 @@ impl DriftOrigins {
 fn evidence_of(resource: &IndexedResource) -> DriftEvidence {
     let mut observed: Vec<_> = resource.paths.iter().cloned().map(Observed::Path).collect();
     // The name of a thing ends its description, as in `the unit nginx.service`.
-    let name = resource.thing.as_deref().and_then(|thing| thing.rsplit(' ').next()).map(str::to_owned);
+    let name = resource.object.as_deref().and_then(|object| object.rsplit(' ').next()).map(str::to_owned);
     match resource.traits.subject {
         Subject::Unit => observed.extend(name.map(Observed::Unit)),
         Subject::Package => observed.extend(name.map(Observed::Package)),

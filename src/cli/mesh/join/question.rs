@@ -14,10 +14,10 @@ pub(super) fn confirm_loss(host: &str, loss: &JoinLoss, next: ClusterId, yes: bo
         true => format!("{host} will leave cluster {cluster}, join cluster {next}, and lose"),
         false => format!("{host} will rejoin cluster {cluster} as a new member, and lose"),
     };
-    Loss { headline, items: lost_things(host, loss, moves), question: "Join?".to_owned() }.confirm(yes)
+    Loss { headline, items: lost_objects(host, loss, moves), question: "Join?".to_owned() }.confirm(yes)
 }
 
-fn lost_things(host: &str, loss: &JoinLoss, moves: bool) -> Vec<String> {
+fn lost_objects(host: &str, loss: &JoinLoss, moves: bool) -> Vec<String> {
     let Some(share) = &loss.share else {
         return vec!["its copy of the store, and its vote if it is a master".to_owned()];
     };
@@ -28,7 +28,7 @@ fn lost_things(host: &str, loss: &JoinLoss, moves: bool) -> Vec<String> {
              snapshot save FILE`"
         )];
     }
-    let things = [
+    let objects = [
         (share.is_master, "its vote as a master, which lowers the failure tolerance: see `mgmt members`".to_owned()),
         (moves && share.is_only_admin, "its admin role, which leaves the old mesh without an admin".to_owned()),
         (
@@ -40,5 +40,5 @@ fn lost_things(host: &str, loss: &JoinLoss, moves: bool) -> Vec<String> {
         ),
         (!moves, "its key, its locks and its role (replaced by the token's role)".to_owned()),
     ];
-    things.into_iter().filter_map(|(is_lost, thing)| is_lost.then_some(thing)).collect()
+    objects.into_iter().filter_map(|(is_lost, object)| is_lost.then_some(object)).collect()
 }

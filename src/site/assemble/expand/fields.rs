@@ -115,25 +115,25 @@ impl Expander<'_> {
         scope: &Arc<ValueScope>,
     ) -> Result<(), Unavailable> {
         let identity = item.section.traits().identity;
-        let thing = match identity {
+        let object = match identity {
             Identity::Parameter(key) => key,
             Identity::Path => "path",
             Identity::Name | Identity::Label | Identity::Keys(_) => "",
         };
-        let keys = if let Identity::Keys(keys) = identity { keys } else { &[thing] };
+        let keys = if let Identity::Keys(keys) = identity { keys } else { &[object] };
         let has_name = node.get("name").or(node.get("names")).is_some();
         for pair in plain_pairs(node, item.section)
             .filter(|pair| matches!(pair.key, "name" | "names") || (!has_name && keys.contains(&pair.key)))
         {
             self.fill_field(item, pair, node, scope)?;
         }
-        if let Some(name) = item.get(thing).cloned() {
+        if let Some(name) = item.get(object).cloned() {
             item.set("name", name);
         } else if let (Identity::Keys(keys), false) = (identity, has_name) {
             item.set("name", name_from_keys(item, keys));
         } else if !item.module.prefix.is_empty() {
             let is_own = matches!(identity, Identity::Label | Identity::Keys(_))
-                || node.get(thing).or(node.get("dirname")).is_some();
+                || node.get(object).or(node.get("dirname")).is_some();
             let is_group = item.get("names").is_some();
             let prefixed = |name: &Datum| match name.text().filter(|name| !name.is_empty() && !name.starts_with("@@")) {
                 Some(text) => name.with_text(&format!("{}{text}", item.module.prefix)),

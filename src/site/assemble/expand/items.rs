@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use mgmt_base::diagnostic::Printable;
 use mgmt_engine::reason::Deferral;
-use mgmt_resources::traits::{MadePaths, Subject};
+use mgmt_resources::traits::{CreatedPaths, Subject};
 
 use super::evaluate::has_expressions;
 use super::expander::{ErrorHandling, Expander};
@@ -196,9 +196,9 @@ impl Expander<'_> {
     ) {
         let keys = match section.traits().paths {
             _ if matches!(section, ItemSection::Edges) => return,
-            MadePaths::Nowhere => return,
-            MadePaths::At(keys) => keys,
-            MadePaths::Anywhere => &[],
+            CreatedPaths::Nowhere => return,
+            CreatedPaths::At(keys) => keys,
+            CreatedPaths::Anywhere => &[],
         };
         let path = keys.iter().find_map(|key| node.get(key)?.as_text()).unwrap_or_default();
         let mut known = String::new();

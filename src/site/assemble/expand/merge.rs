@@ -16,7 +16,7 @@ const SHARED_FLAGS: [&str; 3] = ["recurse", "symlink", "session"];
 const USER_LISTS: [(&str, &str, bool); 2] = [("groups", "append", false), ("authorized_keys", "exact_keys", true)];
 
 /// What a resource with this name is about.
-pub(super) fn thing(item: &ExpandedItem, name: &Datum) -> Option<(&'static str, String)> {
+pub(super) fn object(item: &ExpandedItem, name: &Datum) -> Option<(&'static str, String)> {
     let (kind, name) = (item.section.name(), name.text()?);
     Some(match item.path().filter(|_| item.section.traits().identity == Identity::Path) {
         Some(path) => (kind, path.to_string_lossy().into_owned()),
@@ -26,8 +26,8 @@ pub(super) fn thing(item: &ExpandedItem, name: &Datum) -> Option<(&'static str, 
 }
 
 /// The things that an item is about. A `name` beside `names` only names the group.
-pub(super) fn things(item: &ExpandedItem) -> impl Iterator<Item = (&'static str, String)> {
-    item.get("names").or(item.get("name")).map_or(&[][..], Datum::as_list).iter().filter_map(|name| thing(item, name))
+pub(super) fn objects(item: &ExpandedItem) -> impl Iterator<Item = (&'static str, String)> {
+    item.get("names").or(item.get("name")).map_or(&[][..], Datum::as_list).iter().filter_map(|name| object(item, name))
 }
 
 fn is_mergeable(item: &ExpandedItem) -> bool {
@@ -66,7 +66,7 @@ pub(super) fn complete_duplicates(items: &mut Vec<Arc<ExpandedItem>>) {
 fn duplicates(items: &[Arc<ExpandedItem>]) -> Vec<Vec<usize>> {
     let mut numbers = HashMap::<_, Vec<_>>::new();
     for (number, item) in items.iter().enumerate().filter(|(_, item)| is_mergeable(item)) {
-        things(item).for_each(|thing| numbers.entry(thing).or_default().push(number));
+        objects(item).for_each(|object| numbers.entry(object).or_default().push(number));
     }
     let mut groups: Vec<_> = numbers.into_values().filter(|numbers| numbers.len() > 1).collect();
     groups.sort_unstable();

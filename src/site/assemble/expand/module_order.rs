@@ -11,7 +11,7 @@ use mgmt_engine::Id;
 use mgmt_resources::traits::Subject;
 
 use super::expander::ExpansionPass;
-use super::merge::things;
+use super::merge::objects;
 use super::output::{ExpandedItem, ItemOrigin, ItemSection, ModuleEdge, ModuleUse};
 use crate::assemble::kinds::{JUNCTION, KindTable};
 use crate::assemble::model::EmptyModuleOrder;
@@ -165,7 +165,7 @@ impl<'p> ModuleOrder<'p> {
                     true => (finished, &edge.prefix),
                     false => (&edge.prefix, finished),
                 };
-                let is_shared = |(_, thing)| shared.contains(&thing);
+                let is_shared = |(_, object)| shared.contains(&object);
                 if inner.starts_with(outer) && self.members(inner).into_iter().flat_map(ends).all(is_shared) {
                     let from = [&format!("{}{name}", edge.user.prefix), name].map(|name| Id::new(kind, name));
                     order.push(EmptyModuleOrder { from, end: Id::new(JUNCTION.name, &end_name(finished)) });
@@ -186,17 +186,17 @@ impl<'p> ModuleOrder<'p> {
                 let Some(other) = self.module_end(user, name, reference) else { return };
                 (
                     (JUNCTION.name.to_owned(), end_name(&other)),
-                    self.members(&other).into_iter().flat_map(things).collect(),
+                    self.members(&other).into_iter().flat_map(objects).collect(),
                 )
             }
             (None, Some(id)) => {
                 let kind = KindTable::canonical(id.kind.as_str()).into_owned();
                 let names = [id.name.to_string(), format!("{}{}", user.prefix, id.name)];
-                let is_meant = |((own_kind, name), thing): &(EdgeEnd, (&str, String))| {
-                    *own_kind == kind && (names.contains(name) || names.contains(&thing.1))
+                let is_meant = |((own_kind, name), object): &(EdgeEnd, (&str, String))| {
+                    *own_kind == kind && (names.contains(name) || names.contains(&object.1))
                 };
                 let shared =
-                    self.members("").into_iter().flat_map(ends).filter(is_meant).map(|(_, thing)| thing).collect();
+                    self.members("").into_iter().flat_map(ends).filter(is_meant).map(|(_, object)| object).collect();
                 ((kind, id.name.to_string()), shared)
             }
             _ => {
@@ -207,7 +207,8 @@ impl<'p> ModuleOrder<'p> {
                     .push(GraphProblem::error(place, "use", wanted).hint("such as svc[nginx]".to_owned()));
             }
         };
-        for (member, _) in self.members(prefix).into_iter().flat_map(ends).filter(|(_, thing)| !shared.contains(thing))
+        for (member, _) in
+            self.members(prefix).into_iter().flat_map(ends).filter(|(_, object)| !shared.contains(object))
         {
             self.push_edge(user, if *notifies { [&member, &other] } else { [&other, &member] }, *notifies, place);
         }
@@ -224,5 +225,5 @@ pub(super) fn item_origin(item: &ExpandedItem) -> ItemOrigin {
 fn ends(item: &ExpandedItem) -> impl Iterator<Item = (EdgeEnd, (&'static str, String))> {
     let names = item.get("names").or(item.get("name")).map_or(&[][..], Datum::as_list);
     let end = |name: &Datum| Some((item.section.name().to_owned(), name.text()?.into_owned()));
-    names.iter().filter_map(end).zip(things(item))
+    names.iter().filter_map(end).zip(objects(item))
 }

@@ -134,7 +134,7 @@ impl Follower {
                 for changed in update.changed {
                     self.assembled.graph.as_mut().unwrap().set_vertex(changed.number, changed.vertex);
                     let kept = &mut self.assembled.relations[changed.number];
-                    (kept.things, kept.edits) = (changed.relations.things, changed.relations.edits);
+                    (kept.objects, kept.edits) = (changed.relations.objects, changed.relations.edits);
                 }
             }
         }

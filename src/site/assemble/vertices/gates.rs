@@ -107,7 +107,7 @@ fn gates_for(needs: &GateNeeds<'_>, timetable: Option<Arc<dyn Gate>>, host: &Arc
         // It is the last one that closes, because a plan looks behind it.
         Some(Arc::new(UpgradeGate { host: host(), is_sensitive: needs.is_sensitive }) as _),
         (needs.runs_commands && !is_root()).then(|| Arc::new(rights()) as Arc<dyn Gate>),
-        host().safety.witness.get().cloned(),
+        host().safety.creation_probe.get().cloned(),
     ];
     gates.into_iter().flatten().collect()
 }

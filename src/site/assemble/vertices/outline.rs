@@ -18,8 +18,8 @@ impl Hash for Outline<'_> {
         (&declared.id, &declared.exported_name, declared.meta.sensitive).hash(state);
         relations.hash_without_contents(state);
         // An own thing that leaves the graph may have to be pruned. A collected one never is.
-        for thing in relations.things.0.iter().flatten().filter(|_| declared.exported_name.is_none()) {
-            (&thing.name, thing.role, &thing.rule).hash(state);
+        for object in relations.objects.0.iter().flatten().filter(|_| declared.exported_name.is_none()) {
+            (&object.name, object.role, &object.rule).hash(state);
         }
     }
 }

@@ -13,7 +13,7 @@ use crate::kind::{
     BuildContext, BuiltResource, DependencyKey, KindInfo, ParamProblem, ParamType, Params, ResourceRelations, field,
 };
 use crate::kinds::download::probe::HttpProbe;
-use crate::traits::{Identity, KindTraits, MadePaths, Sharing};
+use crate::traits::{CreatedPaths, Identity, KindTraits, Sharing};
 
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
 const DEFAULT_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -25,7 +25,7 @@ pub(crate) static INFO: KindInfo = KindInfo {
     traits: KindTraits {
         leaves_remnants: false,
         identity: Identity::Label,
-        paths: MadePaths::Nowhere,
+        paths: CreatedPaths::Nowhere,
         sharing: Sharing::Never,
         foreign_fields: &["host", "port"],
         private_fields: &["url"],

@@ -5,7 +5,7 @@ use std::fs;
 use super::*;
 use crate::prune::LedgerFile;
 
-const THINGS: usize = 24;
+const OBJECTS: usize = 24;
 
 struct TwoLedgers {
     world: World,
@@ -15,32 +15,32 @@ struct TwoLedgers {
     skipped: usize,
 }
 
-fn thing(number: usize, variant: usize) -> Described {
+fn object(number: usize, variant: usize) -> Described {
     let path = PathBuf::from(format!("/{number}"));
-    let key = || Sign::Key { user: "ann".into(), fingerprint: number.to_string(), comment: String::new() };
+    let key = || Evidence::Key { user: "ann".into(), fingerprint: number.to_string(), comment: String::new() };
     let mut it = described(match number {
-        0 | 1 => Thing::new(format!("the key {number}"), key(), PruneRule::Always),
-        2 | 3 => Thing::at(format!("/etc/sudoers.d/{number}").as_ref(), sign(0)),
-        4 => Thing::at(&path, Sign::Stamp(None)),
-        5 => Thing::at("/6".as_ref(), Sign::Directory).implied(),
-        _ => Thing::at(&path, sign(usize::from(variant == 1))),
+        0 | 1 => ManagedObject::new(format!("the key {number}"), key(), PruneRule::Always),
+        2 | 3 => ManagedObject::at(format!("/etc/sudoers.d/{number}").as_ref(), evidence(0)),
+        4 => ManagedObject::at(&path, Evidence::Stamp(None)),
+        5 => ManagedObject::at("/6".as_ref(), Evidence::Directory).implied(),
+        _ => ManagedObject::at(&path, evidence(usize::from(variant == 1))),
     });
-    it.entry.thing = it.entry.thing.with_settings([("mode", variant == 2)]).unwanted_if(variant == 3);
+    it.entry.object = it.entry.object.with_settings([("mode", variant == 2)]).unwanted_if(variant == 3);
     (it.is_noop, it.entry.is_sensitive) = (variant == 4, variant == 5);
     it.entry.notifies.extend((variant == 6).then(|| StoredId(Id::new("svc", "a"))));
     it
 }
 
-fn first_things() -> Vec<Described> {
-    (0..THINGS).map(|number| thing(number, 0)).collect()
+fn first_objects() -> Vec<Described> {
+    (0..OBJECTS).map(|number| object(number, 0)).collect()
 }
 
 impl TwoLedgers {
     fn new(seed: u64) -> Self {
         let (directory, world) = (tempfile::tempdir().unwrap(), World { random: seed, ..World::default() });
         let mut both = Self { world, file: LedgerFile::in_directory(directory.path()), directory, skipped: 0 };
-        both.decide(&run_of(1, 0), &first_things());
-        both.repair(&first_things());
+        both.decide(&run_of(1, 0), &first_objects());
+        both.repair(&first_objects());
         both
     }
 
@@ -49,11 +49,11 @@ impl TwoLedgers {
         assert_eq!(self.file.load().unwrap(), self.world.ledger);
     }
 
-    fn decide(&mut self, run: &GraphRun, things: &[Described]) -> GraphNumber {
-        let whole = decide(&mut self.world.ledger, run, things, &self.world.host);
+    fn decide(&mut self, run: &GraphRun, objects: &[Described]) -> GraphNumber {
+        let whole = decide(&mut self.world.ledger, run, objects, &self.world.host);
         let part = self.file.change_part(|open| {
-            let changed = open.load_for(run, things)?;
-            self.skipped += things.len() - changed.len();
+            let changed = open.load_for(run, objects)?;
+            self.skipped += objects.len() - changed.len();
             Ok(decide(&mut open.ledger, run, changed, &self.world.host))
         });
         assert_eq!(format!("{:?}", part.unwrap()), format!("{whole:?}"));
@@ -61,13 +61,13 @@ impl TwoLedgers {
         whole.0
     }
 
-    fn repair(&mut self, things: &[Described]) {
+    fn repair(&mut self, objects: &[Described]) {
         let mut sightings = Vec::new();
-        for Thing { name, sign: wanted, role, .. } in things.iter().map(|it| &it.entry.thing) {
-            let file = ModelFile { text: usize::from(*wanted == sign(1)), is_made: true, is_changed: false };
+        for ManagedObject { name, evidence: wanted, role, .. } in objects.iter().map(|it| &it.entry.object) {
+            let file = ModelFile { text: usize::from(*wanted == evidence(1)), is_made: true, is_changed: false };
             self.world.host.files.insert(name.clone(), file);
-            let end = if *role == ThingRole::Unwanted { Sighting::Removed } else { Sighting::Applied };
-            sightings.extend([Sighting::Origin(Origin::Made), end].map(|it| (name.clone(), it)));
+            let end = if *role == ObjectRole::Unwanted { Sighting::Removed } else { Sighting::Applied };
+            sightings.extend([Sighting::Origin(Origin::Created), end].map(|it| (name.clone(), it)));
         }
         sightings.iter().for_each(|(name, sighting)| self.world.ledger.note(name, *sighting));
         self.file.change_part(|open| open.note(&sightings)).unwrap();
@@ -76,9 +76,9 @@ impl TwoLedgers {
 
     /// Gives one file other contents. Returns the ledger's bytes.
     fn edit(&mut self, edit: usize) -> Vec<u8> {
-        let mut things = first_things();
-        things[9] = thing(9, edit % 2);
-        self.decide(&run_of(1, edit), &things);
+        let mut objects = first_objects();
+        objects[9] = object(9, edit % 2);
+        self.decide(&run_of(1, edit), &objects);
         fs::read(self.file.file().path()).unwrap()
     }
 }
@@ -88,13 +88,13 @@ fn a_ledger_that_is_loaded_in_part_equals_a_whole_one_after_each_step() {
     let mut skipped = 0;
     for seed in 0..8 {
         println!("seed {seed}");
-        let (mut both, mut variants, mut version, mut last) = (TwoLedgers::new(seed), [0; THINGS], 0, None);
+        let (mut both, mut variants, mut version, mut last) = (TwoLedgers::new(seed), [0; OBJECTS], 0, None);
         let mut other_process = LedgerFile::in_directory(both.directory.path());
         for edit in 0..50 {
             let world = &mut both.world;
-            variants[world.below(THINGS)] = 0;
-            variants[world.below(THINGS)] = world.below(11);
-            let things = Vec::from_iter((0..THINGS).filter(|n| variants[*n] < 7).map(|n| thing(n, variants[n])));
+            variants[world.below(OBJECTS)] = 0;
+            variants[world.below(OBJECTS)] = world.below(11);
+            let objects = Vec::from_iter((0..OBJECTS).filter(|n| variants[*n] < 7).map(|n| object(n, variants[n])));
             let mut run = run_of([0, 2, 1][world.below(12).min(2)], edit);
             match world.below(16) {
                 0 => std::mem::swap(&mut both.file, &mut other_process),
@@ -105,9 +105,9 @@ fn a_ledger_that_is_loaded_in_part_equals_a_whole_one_after_each_step() {
                 5..9 => run.replaces = last,
                 _ => world.meddle(),
             }
-            last = Some(both.decide(&GraphRun { version: Some(version), ..run }, &things));
+            last = Some(both.decide(&GraphRun { version: Some(version), ..run }, &objects));
             if both.world.below(4) > 0 {
-                both.repair(&things);
+                both.repair(&objects);
             }
         }
         skipped += both.skipped;
@@ -143,11 +143,11 @@ fn an_interrupted_change_has_not_happened_and_damage_before_it_is_found() {
 
 #[test]
 fn the_file_forgets_what_has_become_sensitive() {
-    let (mut both, mut things) = (TwoLedgers::new(0), first_things());
+    let (mut both, mut objects) = (TwoLedgers::new(0), first_objects());
     for (setting, is_sensitive) in [("hunter2=", false), ("other=", true)] {
-        (things[9].entry.thing.settings, things[9].entry.is_sensitive) = (vec![setting.into()], is_sensitive);
-        both.decide(&run_of(1, 1), &things);
-        both.repair(&things);
+        (objects[9].entry.object.settings, objects[9].entry.is_sensitive) = (vec![setting.into()], is_sensitive);
+        both.decide(&run_of(1, 1), &objects);
+        both.repair(&objects);
         assert_eq!(fs::read_to_string(both.file.file().path()).unwrap().contains("hunter2"), !is_sensitive);
     }
 }

@@ -149,19 +149,19 @@ impl Sightings {
             return None;
         }
         let mut found = Vec::new();
-        for (thing, list) in observed.iter().filter_map(|thing| self.lists.get_key_value(thing)) {
-            found.extend(list.iter().map(|sighting| (thing, sighting)));
+        for (object, list) in observed.iter().filter_map(|object| self.lists.get_key_value(object)) {
+            found.extend(list.iter().map(|sighting| (object, sighting)));
         }
         for top in trees {
-            let is_member = |thing: &Observed| thing.path().is_some_and(|path| path.starts_with(top));
-            for (thing, list) in self.lists.range(Observed::Path(top.clone())..).take_while(|it| is_member(it.0)) {
-                found.extend(list.iter().filter(|sighting| sighting.is_repaired).map(|sighting| (thing, sighting)));
+            let is_member = |object: &Observed| object.path().is_some_and(|path| path.starts_with(top));
+            for (object, list) in self.lists.range(Observed::Path(top.clone())..).take_while(|it| is_member(it.0)) {
+                found.extend(list.iter().filter(|sighting| sighting.is_repaired).map(|sighting| (object, sighting)));
             }
         }
         let is_repair = |sighting: &Sighting| sighting.writer.is_own_child && sighting.at >= window.repair_start;
         found.retain(|(_, sighting)| sighting.at >= window.start && !is_repair(sighting));
         let Writer { origin, terminal, .. } = agreement(found.iter().map(|(_, sighting)| &*sighting.writer))?;
-        let paths = found.iter().filter_map(|(thing, _)| thing.path()).map(Path::to_owned).collect();
+        let paths = found.iter().filter_map(|(object, _)| object.path()).map(Path::to_owned).collect();
         (!origin.is_unknown()).then_some(Attribution { origin, terminal, paths })
     }
 }

@@ -16,8 +16,8 @@ use mgmt_host::HostServices;
 use mgmt_host::system::files::FileStamp;
 use mgmt_host::system::paths::remote_mounts;
 use mgmt_resources::kind::FilePart;
+use mgmt_resources::objects::{Evidence, ManagedObject, ObjectRole, Presence, PruneRule};
 use mgmt_resources::remnants::{file_stamp, presence, presence_before};
-use mgmt_resources::things::{Presence, PruneRule, Sign, Thing, ThingRole};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
@@ -39,7 +39,7 @@ pub(super) enum Making {
 
 #[derive(Debug)]
 pub(super) struct Watched {
-    pub(super) thing: Thing,
+    pub(super) object: ManagedObject,
     pub(super) part: Option<Arc<dyn FilePart>>,
     pub(super) making: Making,
     pub(super) is_new: bool,
@@ -47,12 +47,12 @@ pub(super) struct Watched {
     pub(super) source: Option<PathBuf>,
 }
 
-/// An empty list only asks for [`Witness::has_news`].
-pub(super) type WatchedThings = HashMap<Id, Vec<Watched>>;
+/// An empty list only asks for [`CreationProbe::has_news`].
+pub(super) type WatchedObjects = HashMap<Id, Vec<Watched>>;
 
 #[derive(Debug, Default)]
 pub(super) struct Observations {
-    pub(super) watched: WatchedThings,
+    pub(super) watched: WatchedObjects,
     /// Those that the ledger does not have yet.
     pub(super) sightings: Vec<(String, Sighting)>,
     /// The sources whose members the ledger has. No other event tells the agent when those change.
@@ -61,14 +61,14 @@ pub(super) struct Observations {
 }
 
 #[derive(Debug)]
-pub(super) struct Witness {
+pub(super) struct CreationProbe {
     file: LedgerFile,
     host: Weak<HostServices>,
     observations: Mutex<Observations>,
     pub(super) has_news: Notify,
 }
 
-impl Witness {
+impl CreationProbe {
     pub(super) fn new(file: LedgerFile, host: &Arc<HostServices>) -> Self {
         Self { file, host: Arc::downgrade(host), observations: Mutex::default(), has_news: Notify::new() }
     }
@@ -92,25 +92,27 @@ impl Observations {
         let is_missing = |it: &&Watched| match it.making {
             Making::Decided => false,
             Making::Awaited => true,
-            Making::Begun => !is_running && presence(&it.thing, host) == Presence::Gone,
+            Making::Begun => !is_running && presence(&it.object, host) == Presence::Gone,
         };
         let missing = self.watched.values().flatten().filter(is_missing);
-        self.sightings.extend(missing.map(|it| (it.thing.name.clone(), Sighting::Origin(Origin::Missing))));
+        self.sightings.extend(missing.map(|it| (it.object.name.clone(), Sighting::Origin(Origin::Missing))));
     }
 }
 
 impl Watched {
     fn before_repair(&mut self, drift: &dyn Drift, host: &Arc<HostServices>) -> Option<Origin> {
-        let origin = match (self.making, &self.thing.sign) {
+        let origin = match (self.making, &self.object.evidence) {
             (Making::Decided, _) => return None,
-            (_, Sign::Unseen) => Some(if drift.is_of_missing_thing() { Origin::Made } else { Origin::Found }),
-            (_, Sign::Contents(..)) if drift.is_of_missing_thing() => None,
-            _ => match presence_before(&self.thing, self.part.as_deref(), host) {
+            (_, Evidence::CheckOnly) => {
+                Some(if drift.is_of_missing_object() { Origin::Created } else { Origin::PreExisting })
+            }
+            (_, Evidence::Contents(..)) if drift.is_of_missing_object() => None,
+            _ => match presence_before(&self.object, self.part.as_deref(), host) {
                 Presence::Gone => None,
-                Presence::Intact if self.making == Making::Begun && self.thing.sign != Sign::Entry => {
-                    Some(Origin::Made)
+                Presence::Intact if self.making == Making::Begun && self.object.evidence != Evidence::Entry => {
+                    Some(Origin::Created)
                 }
-                _ => Some(Origin::Found),
+                _ => Some(Origin::PreExisting),
             },
         };
         self.making = if origin.is_some() { Making::Decided } else { Making::Begun };
@@ -119,11 +121,11 @@ impl Watched {
 
     /// Returns whether it has to be watched further.
     fn after_success(&mut self, host: &Arc<HostServices>, sightings: &mut Vec<(String, Sighting)>) -> bool {
-        let name = &self.thing.name;
+        let name = &self.object.name;
         let mut note = |sighting| sightings.push((name.clone(), sighting));
-        let is_gone = || presence(&self.thing, host) == Presence::Gone;
-        if self.thing.role == ThingRole::Unwanted {
-            note(if self.thing.path().is_none() || is_gone() { Sighting::Removed } else { Sighting::Applied });
+        let is_gone = || presence(&self.object, host) == Presence::Gone;
+        if self.object.role == ObjectRole::Unwanted {
+            note(if self.object.path().is_none() || is_gone() { Sighting::Removed } else { Sighting::Applied });
             return false;
         } else if std::mem::take(&mut self.is_new) {
             note(Sighting::Applied);
@@ -136,14 +138,14 @@ impl Watched {
                 return true;
             }
             Making::Awaited => {
-                note(Sighting::Origin(Origin::Found));
-                file_stamp(&self.thing).map(Sighting::Original).into_iter().for_each(&mut note);
+                note(Sighting::Origin(Origin::PreExisting));
+                file_stamp(&self.object).map(Sighting::Original).into_iter().for_each(&mut note);
             }
-            Making::Begun => note(Sighting::Origin(Origin::Made)),
+            Making::Begun => note(Sighting::Origin(Origin::Created)),
             Making::Decided => {}
         }
         self.making = Making::Decided;
-        let Sign::Stamp(last) = &mut self.thing.sign else { return false };
+        let Evidence::Stamp(last) = &mut self.object.evidence else { return false };
         let path = Some(Path::new(name)).filter(|path| !remote_mounts::is_remote(path));
         let path = path.filter(|_| self.source.as_ref().is_none_or(|source| source.symlink_metadata().is_ok()));
         if let Some(stamp) = path.and_then(FileStamp::of).filter(|stamp| last.replace(*stamp) != Some(*stamp)) {
@@ -153,7 +155,7 @@ impl Watched {
     }
 }
 
-impl Gate for Witness {
+impl Gate for CreationProbe {
     fn ask(&self, question: &GateQuestion<'_>) -> GateAnswer {
         let (Stage::BeforeChange(Some(drift)), Some(_)) = (question.stage, question.signal) else {
             return GateAnswer::Open;
@@ -165,16 +167,16 @@ impl Gate for Witness {
             return GateAnswer::Closed(Deferral { ask_again: Some(RECORDING_TIME), ..deferral });
         }
         let Observations { watched, sightings, .. } = &mut *observations;
-        let Some((things, host)) = watched.get_mut(question.id).zip(self.host.upgrade()) else {
+        let Some((objects, host)) = watched.get_mut(question.id).zip(self.host.upgrade()) else {
             return GateAnswer::Open;
         };
-        for watched in things {
+        for watched in objects {
             let Some(sighting) = watched.before_repair(drift, &host).map(Sighting::Origin) else { continue };
-            let Thing { name, sign, rule, .. } = &watched.thing;
+            let ManagedObject { name, evidence, rule, .. } = &watched.object;
             sightings.push((name.clone(), sighting));
-            sightings.extend(file_stamp(&watched.thing).map(|stamp| (name.clone(), Sighting::Original(stamp))));
+            sightings.extend(file_stamp(&watched.object).map(|stamp| (name.clone(), Sighting::Original(stamp))));
             // After a crash, the result of this repair would tell another origin.
-            if (*sign != Sign::Unseen || *rule == PruneRule::IfMade)
+            if (*evidence != Evidence::CheckOnly || *rule == PruneRule::IfCreated)
                 && let Err(failure) = self.file.change_part(|open| open.note(&[(name.clone(), sighting)]))
             {
                 tracing::warn!("{}", failure.message);
@@ -189,10 +191,10 @@ impl Gate for Witness {
             self.has_news.notify_one();
         }
         let Observations { watched, sightings, .. } = &mut *observations;
-        let (things, host, known) = (watched.get_mut(id)?, self.host.upgrade()?, sightings.len());
-        let is_removal = things.is_empty();
-        things.retain_mut(|thing| thing.after_success(&host, sightings));
-        if things.is_empty() && !is_removal {
+        let (objects, host, known) = (watched.get_mut(id)?, self.host.upgrade()?, sightings.len());
+        let is_removal = objects.is_empty();
+        objects.retain_mut(|object| object.after_success(&host, sightings));
+        if objects.is_empty() && !is_removal {
             watched.remove(id);
         }
         if is_removal || sightings.len() > known {

@@ -30,14 +30,15 @@ pub fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 
 /// One thing on a host. A resource may have several, and another resource may take one over.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Thing {
+pub struct ManagedObject {
     /// Tells it from all others: a path, or words such as `the unit app.service`. What follows a NUL is never shown.
     pub name: String,
-    pub sign: Sign,
+    #[serde(rename = "sign")]
+    pub evidence: Evidence,
     #[serde(default, skip_serializing_if = "is_default")]
     pub rule: PruneRule,
     #[serde(default, skip_serializing_if = "is_default")]
-    pub role: ThingRole,
+    pub role: ObjectRole,
     /// The resource that removes it, and whose check can find it. Paths and accounts need none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub removal: Option<SharedDeclaration>,
@@ -55,7 +56,7 @@ pub struct Thing {
 /// How the host shows that a thing is there, as mgmt has left it.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Sign {
+pub enum Evidence {
     /// A file with this size and digest.
     Contents(u64, String),
     /// A file whose contents the graph does not have. The stamp is taken whenever its resource is right.
@@ -100,7 +101,8 @@ pub enum Sign {
     /// A file of the kernel that has these words.
     Value(PathBuf, String),
     /// Only the check of its resource could tell.
-    Unseen,
+    #[serde(rename = "unseen")]
+    CheckOnly,
 }
 
 /// When a thing that has left its graph may be removed.
@@ -109,7 +111,8 @@ pub enum Sign {
 pub enum PruneRule {
     /// If mgmt has made it, and it is unchanged.
     #[default]
-    IfMade,
+    #[serde(rename = "if-made")]
+    IfCreated,
     /// Also if it was found: it gives access, or bears the mark of mgmt.
     Always,
     /// If all files that define the unit are pruned.
@@ -123,7 +126,7 @@ pub enum PruneRule {
 /// What a resource says about a thing.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum ThingRole {
+pub enum ObjectRole {
     #[default]
     Wanted,
     /// It comes along, as a parent directory does. It is not named if it has to stay.
@@ -227,7 +230,7 @@ pub fn line_digest(line: &[u8]) -> String {
     short_digest(line.split(u8::is_ascii_whitespace).filter(|word| !word.is_empty()).collect::<Vec<_>>().join(&b' '))
 }
 
-impl Sign {
+impl Evidence {
     pub fn of_contents(bytes: &[u8]) -> Self {
         Self::Contents(bytes.len() as u64, short_digest(bytes))
     }
@@ -246,7 +249,7 @@ impl Sign {
     }
 }
 
-impl Thing {
+impl ManagedObject {
     /// Ends a setting whose value a fresh host has too. Dropping it leaves no difference.
     pub const USUAL: char = '=';
     /// Starts the name of a sensitive part, which goes on with `KIND[NAME] in FILE`.
@@ -260,12 +263,12 @@ impl Thing {
     /// The setting of a key that can only run one command.
     pub(crate) const FORCED_COMMAND: &str = "command=";
 
-    pub fn new(name: impl Into<String>, sign: Sign, rule: PruneRule) -> Self {
+    pub fn new(name: impl Into<String>, evidence: Evidence, rule: PruneRule) -> Self {
         Self {
             name: name.into(),
-            sign,
+            evidence,
             rule,
-            role: ThingRole::Wanted,
+            role: ObjectRole::Wanted,
             removal: None,
             settings: Vec::new(),
             grants_access: false,
@@ -274,13 +277,13 @@ impl Thing {
     }
 
     /// A path that is pruned if mgmt has made it.
-    pub fn at(path: &Path, sign: Sign) -> Self {
-        Self::new(path.to_string_lossy(), sign, PruneRule::IfMade)
+    pub fn at(path: &Path, evidence: Evidence) -> Self {
+        Self::new(path.to_string_lossy(), evidence, PruneRule::IfCreated)
     }
 
     /// A thing that is only named.
-    pub fn named(name: impl Into<String>, sign: Sign, remedy: &str) -> Self {
-        Self::new(name, sign, PruneRule::Never(remedy.to_owned()))
+    pub fn named(name: impl Into<String>, evidence: Evidence, remedy: &str) -> Self {
+        Self::new(name, evidence, PruneRule::Never(remedy.to_owned()))
     }
 
     #[must_use]
@@ -290,12 +293,12 @@ impl Thing {
 
     #[must_use]
     pub fn implied(self) -> Self {
-        Self { role: ThingRole::Implied, ..self }
+        Self { role: ObjectRole::Implied, ..self }
     }
 
     #[must_use]
     pub fn unwanted_if(self, is_unwanted: bool) -> Self {
-        if is_unwanted { Self { role: ThingRole::Unwanted, ..self } } else { self }
+        if is_unwanted { Self { role: ObjectRole::Unwanted, ..self } } else { self }
     }
 
     /// Takes each parameter, and whether it is in force.
@@ -318,17 +321,21 @@ impl Thing {
 
     /// The path that it is, has, or is a part of.
     pub fn file(&self) -> Option<&Path> {
-        if let Sign::Exists(path) = &self.sign { Some(path) } else { self.sign.edited_file().or(self.path()) }
+        if let Evidence::Exists(path) = &self.evidence {
+            Some(path)
+        } else {
+            self.evidence.edited_file().or(self.path())
+        }
     }
 
     /// The file of a line, block or setting that mgmt can find in it, whether that is sensitive or not.
     pub fn file_of_part(&self) -> Option<&Path> {
-        if let Sign::HiddenLine(file, _) = &self.sign { Some(file) } else { self.sign.edited_file() }
+        if let Evidence::HiddenLine(file, _) = &self.evidence { Some(file) } else { self.evidence.edited_file() }
     }
 
     /// The top of the copied tree of which it is a member.
     pub fn tree(&self) -> Option<&Path> {
-        if let Sign::Copy(top) = &self.sign { Some(top) } else { self.copied_into.as_deref() }
+        if let Evidence::Copy(top) = &self.evidence { Some(top) } else { self.copied_into.as_deref() }
     }
 
     pub fn has_setting(&self, name: &str) -> bool {
@@ -342,14 +349,16 @@ impl Thing {
 
     /// Gives it the name that all spellings of its path share. A part gets its file into the name.
     pub fn resolve(&mut self, real: &mut RealPaths) {
-        if let Sign::Line(path) | Sign::Block(path) = &mut self.sign {
+        if let Evidence::Line(path) | Evidence::Block(path) = &mut self.evidence {
             if !real.has_real_parent(path) {
                 *path = real.of_entry(path);
             }
             self.name = [&self.name, " in ", &path.to_string_lossy()].concat();
         } else if let Some(path) = self.path().filter(|path| !real.has_real_parent(path)) {
             self.name = real.of_entry(path).to_string_lossy().into_owned();
-        } else if let (Sign::Unseen, PruneRule::IfMade, Some(start)) = (&self.sign, &self.rule, self.name.find(" /")) {
+        } else if let (Evidence::CheckOnly, PruneRule::IfCreated, Some(start)) =
+            (&self.evidence, &self.rule, self.name.find(" /"))
+        {
             // The name ends with a key that is a path.
             let (words, path) = self.name.split_at(start + 1);
             self.name = format!("{words}{}", real.of_entry(Path::new(path)).display());
@@ -359,24 +368,24 @@ impl Thing {
 
 /// The things of a resource; `None` if its kind declares none. Always equal, because they repeat the resource.
 #[derive(Debug, Clone, Default)]
-pub struct DeclaredThings(pub Option<Vec<Thing>>);
+pub struct DeclaredObjects(pub Option<Vec<ManagedObject>>);
 
-impl<I: IntoIterator<Item = Thing>> From<I> for DeclaredThings {
-    fn from(things: I) -> Self {
+impl<I: IntoIterator<Item = ManagedObject>> From<I> for DeclaredObjects {
+    fn from(objects: I) -> Self {
         // Most resources have one, and `collect` would make room for four.
         let mut all = Vec::with_capacity(1);
-        all.extend(things);
+        all.extend(objects);
         Self(Some(all))
     }
 }
 
-impl PartialEq for DeclaredThings {
+impl PartialEq for DeclaredObjects {
     fn eq(&self, _: &Self) -> bool {
         true
     }
 }
 
-impl Eq for DeclaredThings {}
+impl Eq for DeclaredObjects {}
 
 /// What the host shows of a thing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

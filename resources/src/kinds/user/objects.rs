@@ -25,7 +25,7 @@ use super::authorized_keys::{KeyRemoval, fingerprint_and_comment};
 use super::compare::{ACCESS_ENDED_DAY, Desired};
 use super::ssh_directory;
 use crate::kind::{BuiltResource, ResourceRelations};
-use crate::things::{BY_HAND, DeclaredThings, Presence, PruneRule, Sign, Thing, WRITE_ABSENT};
+use crate::objects::{BY_HAND, DeclaredObjects, Evidence, ManagedObject, Presence, PruneRule, WRITE_ABSENT};
 use crate::traits::KindTraits;
 
 /// Lower numbers belong to the system.
@@ -37,36 +37,36 @@ pub(crate) const DEFAULT_KEY_FILES: [&str; 2] = [".ssh/authorized_keys", ".ssh/a
 /// The name in the saved state of the expiry date that a pruned account had.
 const EARLIER_EXPIRY: &str = "expiry";
 
-pub(super) fn things(name: &str, absent: bool, desired: &Desired, host: &HostServices) -> DeclaredThings {
+pub(super) fn objects(name: &str, absent: bool, desired: &Desired, host: &HostServices) -> DeclaredObjects {
     let user = || name.to_owned();
-    let account = Thing::named(
+    let account = ManagedObject::named(
         format!("the user {name}"),
-        Sign::User(user()),
+        Evidence::User(user()),
         if name == "root" { BY_HAND } else { WRITE_ABSENT },
     )
     .with_settings([
-        (Thing::PASSWORD, desired.password.is_some()),
+        (ManagedObject::PASSWORD, desired.password.is_some()),
         ("expires", desired.expires.is_some()),
         ("shell", desired.shell.is_some()),
         ("comment", desired.comment.is_some()),
         ("home", desired.home.is_some()),
-        (Thing::PRIMARY_GROUP, desired.group.is_some() || desired.gid.is_some()),
+        (ManagedObject::PRIMARY_GROUP, desired.group.is_some() || desired.gid.is_some()),
     ]);
     let gives_access = desired.password.is_some() || desired.authorized_keys.is_some();
-    let rule = if gives_access { PruneRule::Always } else { PruneRule::IfMade };
-    let login = Thing::new(format!("the login of {name}"), Sign::Login(user()), rule);
+    let rule = if gives_access { PruneRule::Always } else { PruneRule::IfCreated };
+    let login = ManagedObject::new(format!("the login of {name}"), Evidence::Login(user()), rule);
     let keys = desired.authorized_keys.iter().flat_map(|keys| &keys.lines).filter_map(|line| {
         let (fingerprint, comment) = fingerprint_and_comment(line.as_bytes())?;
         let label = format!("the key {fingerprint} of {name}");
         let comment = blank_secrets(&comment).to_string();
-        let key = Thing::new(label, Sign::Key { user: user(), fingerprint, comment }, PruneRule::Always);
-        Some(key.with_settings([(Thing::FORCED_COMMAND, has_forced_command(line))]))
+        let key = ManagedObject::new(label, Evidence::Key { user: user(), fingerprint, comment }, PruneRule::Always);
+        Some(key.with_settings([(ManagedObject::FORCED_COMMAND, has_forced_command(line))]))
     });
     let groups = desired.groups.iter().flatten().map(|group| {
         let group = group_name(group, host);
-        Thing::new(
+        ManagedObject::new(
             format!("the membership of {name} in {group}"),
-            Sign::Member { user: user(), group },
+            Evidence::Member { user: user(), group },
             PruneRule::Always,
         )
     });
@@ -133,20 +133,22 @@ fn is_in_second_key_file(user: &AccountUser, fingerprint: &str, host: &HostServi
     })
 }
 
-pub(crate) fn presence(sign: &Sign, host: &HostServices) -> Result<Presence, Fault> {
-    let user = sign.account().map(|name| host.accounts.local_user(name)).transpose()?.flatten();
-    let is_there = match (sign, user) {
+pub(crate) fn presence(evidence: &Evidence, host: &HostServices) -> Result<Presence, Fault> {
+    let user = evidence.account().map(|name| host.accounts.local_user(name)).transpose()?.flatten();
+    let is_there = match (evidence, user) {
         // The user may come from a directory service.
-        (Sign::Member { user, group }, None) => host.accounts.local_groups_of(user)?.contains(&group_name(group, host)),
+        (Evidence::Member { user, group }, None) => {
+            host.accounts.local_groups_of(user)?.contains(&group_name(group, host))
+        }
         (_, None) => false,
-        (Sign::Key { fingerprint, .. }, Some(user)) => {
+        (Evidence::Key { fingerprint, .. }, Some(user)) => {
             let is_listed = user.home.exists() && ssh_directory::would_edit(&user, &KeyRemoval(fingerprint.clone()))?;
             if !is_listed && is_in_second_key_file(&user, fingerprint, host) {
                 return Ok(Presence::Changed);
             }
             is_listed
         }
-        (Sign::Member { group, .. }, Some(user)) => match host.accounts.local_group(&group_name(group, host))? {
+        (Evidence::Member { group, .. }, Some(user)) => match host.accounts.local_group(&group_name(group, host))? {
             Some(gid) => gid != user.gid && user.groups.contains(&gid),
             None => false,
         },
@@ -169,16 +171,20 @@ pub fn process_count(name: &str, host: &HostServices) -> Option<usize> {
         .filter(|it| *it > 0)
 }
 
-pub(crate) fn removal(account: &str, sign: &Sign, host: &Arc<HostServices>) -> BuiltResource {
-    let written = match sign {
-        Sign::Key { .. } => keys_file(account, host),
-        Sign::Member { .. } => Some("/etc/group".into()),
+pub(crate) fn removal(account: &str, evidence: &Evidence, host: &Arc<HostServices>) -> BuiltResource {
+    let written = match evidence {
+        Evidence::Key { .. } => keys_file(account, host),
+        Evidence::Member { .. } => Some("/etc/group".into()),
         _ => Some(SHADOW_FILE.into()),
     };
     // An earlier graph gives the access back.
     let traits = &KindTraits::RESTORED;
     BuiltResource {
-        resource: Arc::new(AccessEnd { account: account.into(), sign: sign.clone(), host: HostRef(Arc::clone(host)) }),
+        resource: Arc::new(AccessEnd {
+            account: account.into(),
+            evidence: evidence.clone(),
+            host: HostRef(Arc::clone(host)),
+        }),
         relations: ResourceRelations { traits, also_writes: Vec::from_iter(written), ..ResourceRelations::default() },
         warnings: Vec::new(),
     }
@@ -187,7 +193,7 @@ pub(crate) fn removal(account: &str, sign: &Sign, host: &Arc<HostServices>) -> B
 #[derive(Debug, Clone, PartialEq)]
 struct AccessEnd {
     account: String,
-    sign: Sign,
+    evidence: Evidence,
     host: HostRef,
 }
 
@@ -214,20 +220,20 @@ impl Resource for AccessEnd {
     }
 
     async fn check(&self, _: &CheckContext) -> Result<CheckResult<OpenAccess>, Fault> {
-        let Self { sign, host, .. } = self.clone();
-        let is_open = run_blocking(move || presence(&sign, &host)).await?? == Presence::Intact;
+        let Self { evidence, host, .. } = self.clone();
+        let is_open = run_blocking(move || presence(&evidence, &host)).await?? == Presence::Intact;
         Ok(if is_open { CheckResult::Drifted(OpenAccess) } else { CheckResult::Converged })
     }
 
     async fn apply(&self, _: OpenAccess, context: &ApplyContext) -> Result<Applied, Fault> {
-        let (Self { account, sign, host }, cause) = (self.clone(), context.cause);
-        let (command, summary) = match (sign, host.accounts.local_user(&account)?) {
-            (Sign::Member { group, .. }, _) => (
+        let (Self { account, evidence, host }, cause) = (self.clone(), context.cause);
+        let (command, summary) = match (evidence, host.accounts.local_user(&account)?) {
+            (Evidence::Member { group, .. }, _) => (
                 AccountCommand::new("gpasswd").arg("-d").arg(&account).arg("--").arg(group_name(&group, &host)),
                 "removed",
             ),
             (_, None) => return Ok(Applied::Unchanged),
-            (Sign::Key { fingerprint, .. }, Some(user)) => {
+            (Evidence::Key { fingerprint, .. }, Some(user)) => {
                 let keys = KeyRemoval(fingerprint);
                 run_blocking(move || ssh_directory::write(&user, &keys, &host.safety, cause)).await??;
                 return Ok(Applied::changed("removed"));

@@ -9,27 +9,31 @@ use mgmt_host::system::systemd::UNIT_DIRECTORY;
 
 use super::files::UnitFiles;
 use crate::kind::{BuildContext, ParamValue, Params};
-use crate::things::{Declaration, DeclaredThings, PruneRule, Sign, Thing};
+use crate::objects::{Declaration, DeclaredObjects, Evidence, ManagedObject, PruneRule};
 
-pub(super) fn things(unit: &str, params: &Params, context: &BuildContext<'_>) -> DeclaredThings {
+pub(super) fn objects(unit: &str, params: &Params, context: &BuildContext<'_>) -> DeclaredObjects {
     let is_wanted = params.is("state", "running") || params.is("startup", "enabled");
     if params.iter().any(|parameter| parameter == ("session", &ParamValue::Bool(true))) {
-        let thing =
-            Thing::named(format!("the session's unit {unit}"), Sign::Unseen, "describe it as stopped and disabled");
-        return [thing.unwanted_if(!is_wanted)].into();
+        let object = ManagedObject::named(
+            format!("the session's unit {unit}"),
+            Evidence::CheckOnly,
+            "describe it as stopped and disabled",
+        );
+        return [object.unwanted_if(!is_wanted)].into();
     }
     let unit = &UnitFiles::of(unit, false).own_name;
     let kept: &[&str] = if context.sensitive { &["refresh"] } else { &["refresh", "refreshcmd", "check"] };
     let ending = [("state", "stopped"), ("startup", "disabled")].map(|(name, word)| (name.into(), word.into())).into();
     let removal = Declaration { ending, ..Declaration::absent("svc", unit, params, kept) };
-    let thing = Thing::new(format!("the unit {unit}"), Sign::Unit(unit.to_owned()), PruneRule::WithUnitFile)
-        .removed_by(removal)
-        .with_settings(["state", "startup"].map(|name| (name, params.has(name))));
+    let object =
+        ManagedObject::new(format!("the unit {unit}"), Evidence::Unit(unit.to_owned()), PruneRule::WithUnitFile)
+            .removed_by(removal)
+            .with_settings(["state", "startup"].map(|name| (name, params.has(name))));
     let mask = params.is("startup", "masked").then(|| {
-        let link = Sign::Exists(Path::new(UNIT_DIRECTORY).join(unit));
-        Thing::named(format!("the mask of the unit {unit}"), link, &format!("run `systemctl unmask {unit}`"))
+        let link = Evidence::Exists(Path::new(UNIT_DIRECTORY).join(unit));
+        ManagedObject::named(format!("the mask of the unit {unit}"), link, &format!("run `systemctl unmask {unit}`"))
     });
-    [if is_wanted { thing } else { thing.implied() }].into_iter().chain(mask).into()
+    [if is_wanted { object } else { object.implied() }].into_iter().chain(mask).into()
 }
 
 /// The units that are enabled, and the services that are active.

@@ -58,7 +58,7 @@ pub trait Gate: Debug + Send + Sync {
     }
 
     /// Why a plan cannot promise the repair, although a run would try it.
-    fn doubt(&self) -> Option<String> {
+    fn plan_caveat(&self) -> Option<String> {
         None
     }
 
@@ -148,9 +148,9 @@ impl GatedResource {
             _ => None,
         };
         if let (None, None, Ok(CheckResult::Drifted(drift))) = (&deferral, signal, &result)
-            && let Some(doubt) = self.gates.0.iter().find_map(|gate| gate.doubt())
+            && let Some(plan_caveat) = self.gates.0.iter().find_map(|gate| gate.plan_caveat())
         {
-            return Ok(CheckResult::Unknown(format!("{doubt} (drift: {drift})")));
+            return Ok(CheckResult::Unknown(format!("{plan_caveat} (drift: {drift})")));
         }
         match (deferral, stands_in_for) {
             (None, _) => result,

@@ -52,8 +52,8 @@ reasons! {
     ClusterSemaphore = "cluster-semaphore",
     /// Its check cannot answer yet.
     NotReady = "not-ready",
-    LeftAloneError = "left-alone-error",
-    LeftAloneWarning = "left-alone-warning",
+    ReportedOnlyError = "left-alone-error",
+    ReportedOnlyWarning = "left-alone-warning",
     Noop = "noop",
     /// The settings or the pauses cannot be read. To the schedule, that is a pause of everything.
     Unreadable = "unreadable",
@@ -70,7 +70,7 @@ reasons! {
     Removals = "removals",
     RunsLast = "runs-last",
     /// Something keeps changing it back.
-    Contest = "contest",
+    Contested = "contest",
     Failed = "failed",
     /// Its repair has failed, and its check cannot see what is left to do.
     Unfinished = "unfinished",
@@ -107,12 +107,12 @@ impl Reason {
             Self::Value | Self::Secret | Self::HostFile => Rule { is_idle: true, ..WAITS },
             Self::UpgradeHold | Self::Removals => Rule { state: VertexState::Held, ..STEPS_ASIDE },
             Self::Window | Self::Period => Rule { state: VertexState::Clean, ..STEPS_ASIDE },
-            Self::LeftAloneError => Rule { state: VertexState::Failed, ..STEPS_ASIDE },
-            Self::LeftAloneWarning => Rule { state: VertexState::WouldChange, ..STEPS_ASIDE },
+            Self::ReportedOnlyError => Rule { state: VertexState::Failed, ..STEPS_ASIDE },
+            Self::ReportedOnlyWarning => Rule { state: VertexState::WouldChange, ..STEPS_ASIDE },
             Self::Noop => Rule { state: VertexState::WouldChange, keeps_refresh: false, ..STEPS_ASIDE },
             Self::Unreadable | Self::Pause => Rule { state: VertexState::Paused, ..STEPS_ASIDE },
             Self::Semaphore | Self::OpenWriter => Rule { state: VertexState::Busy, ..WAITS },
-            Self::Contest => Rule { state: VertexState::Contested, ..WAITS },
+            Self::Contested => Rule { state: VertexState::Contested, ..WAITS },
             Self::Mount
             | Self::AgentRestart
             | Self::ClusterSemaphore
@@ -136,8 +136,8 @@ impl Reason {
     }
 
     /// Whether the check has found the resource wrong, and will not repair it.
-    pub const fn is_left_alone(self) -> bool {
-        matches!(self, Self::LeftAloneError | Self::LeftAloneWarning)
+    pub const fn is_reported_only(self) -> bool {
+        matches!(self, Self::ReportedOnlyError | Self::ReportedOnlyWarning)
     }
 }
 
@@ -161,7 +161,7 @@ impl Deferral {
     /// Without secrets. See [`Meta::hides_faults`](crate::Meta::hides_faults).
     #[must_use]
     pub fn redacted(self, is_sensitive: bool, hides_faults: bool) -> Self {
-        let text = match hides_faults && self.reason.is_left_alone() {
+        let text = match hides_faults && self.reason.is_reported_only() {
             true => "drift detected; the reason is hidden: sensitive resource".into(),
             false => blank_in_message(&self.text, is_sensitive).into(),
         };

@@ -147,7 +147,7 @@ pub enum Disturbance {
     /// Both stop units, and take programs away.
     Both,
     /// Both, but only if it was right before.
-    BothAtDrift,
+    BothAfterConvergence,
 }
 
 /// What the check of a resource does.
@@ -235,19 +235,19 @@ pub trait Drift: Display + Debug + Send + 'static {
 
     /// The first release that repairs this drift, if earlier ones ignored or refused each of its differences. After an
     /// upgrade from one of those, the repair is held. With any other difference beside them, the answer is `None`.
-    fn mended_in(&self) -> Option<MendedIn> {
-        self.inner()?.mended_in()
+    fn fixed_in(&self) -> Option<FixedIn> {
+        self.inner()?.fixed_in()
     }
 }
 
 /// A release that fixed how kinds detect drift. The number is the revision of those rules, and is stored on hosts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum MendedIn {
+pub enum FixedIn {
     V0_2 = 1,
     V0_3 = 2,
 }
 
-impl MendedIn {
+impl FixedIn {
     pub const LATEST: Self = Self::V0_3;
 }
 
@@ -273,9 +273,9 @@ pub struct Removals {
     /// The number of files that it adds. A file with a new name is no loss.
     pub added: usize,
     /// The number of items that could not be brought back.
-    pub unkept: usize,
+    pub without_backup: usize,
     /// Why even a few of them need consent.
-    pub suspicion: Option<String>,
+    pub confirmation_reason: Option<String>,
     /// For things other than files: how many the host has.
     pub among: Option<usize>,
 }
@@ -520,25 +520,25 @@ pub enum CheckResult<D> {
     Drifted(D),
     /// Only in a plan: the result cannot be known, for this reason.
     Unknown(String),
-    /// It is not repaired now. A kind answers [`not_ready`](Self::not_ready) or [`left_alone`](Self::left_alone); the
+    /// It is not repaired now. A kind answers [`not_ready`](Self::not_ready) or [`reported_only`](Self::reported_only); the
     /// other reasons come from gates.
     Deferred(Deferral),
 }
 
 /// How bad a difference is that a kind will not repair.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum LeftAlone {
+pub enum ReportedOnly {
     /// Something else is expected to mend it, as a primary does for its replica.
     Warning,
     /// A person has to mend it.
     Error,
 }
 
-impl LeftAlone {
+impl ReportedOnly {
     const fn reason(self) -> Reason {
         match self {
-            Self::Warning => Reason::LeftAloneWarning,
-            Self::Error => Reason::LeftAloneError,
+            Self::Warning => Reason::ReportedOnlyWarning,
+            Self::Error => Reason::ReportedOnlyError,
         }
     }
 }
@@ -555,7 +555,7 @@ impl<D> CheckResult<D> {
     }
 
     /// It is wrong, and is not repaired. That blocks and notifies no successor.
-    pub fn left_alone(severity: LeftAlone, text: impl Into<Arc<str>>) -> Self {
+    pub fn reported_only(severity: ReportedOnly, text: impl Into<Arc<str>>) -> Self {
         Self::Deferred(Deferral::new(severity.reason(), text))
     }
 
@@ -595,8 +595,8 @@ impl Applied {
         Self::Changed { summary: summary.into(), refreshed: false }
     }
 
-    /// The change `done` was made, and the remaining difference is [left alone](CheckResult::left_alone).
-    pub fn left_alone(severity: LeftAlone, text: impl Into<Arc<str>>, done: Option<String>) -> Self {
+    /// The change `done` was made, and the remaining difference is [left alone](CheckResult::reported_only).
+    pub fn reported_only(severity: ReportedOnly, text: impl Into<Arc<str>>, done: Option<String>) -> Self {
         Self::Deferred { deferral: Deferral::new(severity.reason(), text), done }
     }
 }

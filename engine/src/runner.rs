@@ -334,9 +334,9 @@ impl Engine {
         }
     }
 
-    /// See [`Schedule::is_all_right`]. Unlike a snapshot, it copies nothing.
-    pub fn is_all_right(&self) -> bool {
-        self.shared.lock().schedule.is_all_right()
+    /// See [`Schedule::is_all_ok`]. Unlike a snapshot, it copies nothing.
+    pub fn is_all_ok(&self) -> bool {
+        self.shared.lock().schedule.is_all_ok()
     }
 
     /// Whether a vertex that this one depends on, directly or not, has failed or keeps failing.

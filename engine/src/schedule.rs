@@ -712,7 +712,7 @@ impl Schedule {
         let vertex = &self.vertices[slot as usize];
         let is_repairing =
             matches!(vertex.phase, Phase::Queued(ActionKind::Apply) | Phase::Running(ActionKind::Apply, _));
-        vertex.creation_turn.is_some() && (vertex.was_right() || is_repairing) && !vertex.has_pending_refresh()
+        vertex.creation_turn.is_some() && (vertex.was_ok() || is_repairing) && !vertex.has_pending_refresh()
     }
 
     /// Whether any work other than confirming checks waits for this vertex, directly or indirectly.

@@ -25,7 +25,7 @@ use crate::kinds::{file, ini, line, script, svc, user};
 use crate::objects::{Declaration, Evidence, ManagedObject, Presence, PruneRule, line_digest};
 
 pub use removal::is_removal;
-pub use svc::objects::{unit_files, units_in_force};
+pub use svc::objects::{active_units, unit_files};
 pub use trees::SourceTree;
 pub use user::objects::{key_fingerprint, keys_file, process_count};
 

@@ -63,7 +63,7 @@ use crate::deploy::agent_state::HostDeploys;
 use crate::deploy::agent_state::graph_choice::SiteSwitchRequest;
 use crate::service::pending_refreshes::{PendingRefreshFile, RefreshOwner};
 use crate::upgrade::UpgradeHold;
-use crate::upgrade::mended_rules::{DeployedVersions, MendedRuleHold};
+use crate::upgrade::fixed_rules::{DeployedVersions, FixedRuleHold};
 use control_handler::AgentControlHandler;
 use engine_start::{operation_failure, start_engine};
 use event_reporter::RunCounters;
@@ -165,7 +165,7 @@ pub fn run(mut settings: RunSettings, host: &Arc<HostServices>, program_start: I
         first_load::load_when_complete(&mut site, inputs, &pruner, host, &runtime)
     });
     let graph = graph.transpose()?;
-    let mended_rules = MendedRuleHold::open(&settings.host_directory);
+    let fixed_rules = FixedRuleHold::open(&settings.host_directory);
     let outcome: Result<RunOutcome, Failure> = runtime.block_on(async {
         let mut agent = Agent::start(
             settings,
@@ -177,7 +177,7 @@ pub fn run(mut settings: RunSettings, host: &Arc<HostServices>, program_start: I
             pruner,
         )?;
         agent.upgrade = upgrade;
-        agent.mended_rules = mended_rules;
+        agent.fixed_rules = fixed_rules;
         agent.start_operator_inputs().await;
         agent.follow_source_code();
         match graph {
@@ -218,7 +218,7 @@ struct Agent {
     /// The files of the current graph.
     site: GraphSite,
     upgrade: UpgradeHold,
-    mended_rules: MendedRuleHold,
+    fixed_rules: FixedRuleHold,
     site_watch: SiteWatch,
     source_code: Option<CodeFollower>,
     /// False in a service whose graph has been empty or invalid since its start.
@@ -309,7 +309,7 @@ impl Agent {
             refresh_file,
             site,
             upgrade: UpgradeHold::default(),
-            mended_rules: MendedRuleHold::default(),
+            fixed_rules: FixedRuleHold::default(),
             site_watch,
             source_code: None,
             mesh: None,
@@ -341,7 +341,7 @@ impl Agent {
         self.control.set_graph_warnings(&problems);
         self.share(exchange, cause);
         let pending_refreshes = self.announce_graph(cause, declares_name.then(|| graph.name()), &graph, part.as_ref());
-        let inheritance = self.mended_rules.note_graph(&self.site, &graph, self.deployed_versions(), &mut index);
+        let inheritance = self.fixed_rules.note_graph(&self.site, &graph, self.deployed_versions(), &mut index);
         // The resources of both graphs are held during the switch.
         self.host.safety.inherited.add(inheritance.clone());
         let graph = part.unwrap_or(graph);
@@ -579,7 +579,7 @@ impl Agent {
         let mut remarks = String::new();
         for (reason, words) in [
             (Reason::Noop, "would change without noop"),
-            (Reason::LeftAloneWarning, "reported only"),
+            (Reason::ReportedOnlyWarning, "reported only"),
             (Reason::Window, "waiting for a window"),
         ] {
             if let count @ 1.. = health.resources.iter().filter(|resource| resource.reason == Some(reason)).count() {

@@ -54,9 +54,9 @@ impl RunResult {
         remnants: RemnantList,
     ) -> Self {
         let verdict = verdict(health, Consumer::Run);
-        let noted = |is_left_alone: bool| {
+        let noted = |is_reported_only: bool| {
             let all = verdict.resources_with(Grade::Note);
-            all.filter(|it| it.reason.is_some_and(Reason::is_left_alone) == is_left_alone)
+            all.filter(|it| it.reason.is_some_and(Reason::is_reported_only) == is_reported_only)
                 .map(|it| it.name.clone())
                 .collect()
         };

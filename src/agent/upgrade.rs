@@ -2,9 +2,9 @@
 //!
 //! If the rules of an earlier release gave another result for a graph that it may have run, the differences are held
 //! until an operator accepts them, the graph is edited, or a new version is deployed. This file does that for the
-//! rules of the language, and `mended_rules` for those of kinds.
+//! rules of the language, and `fixed_rules` for those of kinds.
 
-pub mod mended_rules;
+pub mod fixed_rules;
 pub(crate) mod record;
 
 use std::collections::BTreeSet;
@@ -80,7 +80,7 @@ impl UpgradeHold {
         Self { directory, state: Mutex::default() }
     }
 
-    pub(crate) fn is_in_force(&self) -> bool {
+    pub(crate) fn is_active(&self) -> bool {
         self.state.lock().held.is_some()
     }
 

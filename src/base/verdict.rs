@@ -53,7 +53,7 @@ pub const fn grade_of(reason: Reason, consumer: Consumer) -> Grade {
     let (run, check, trial) = match reason {
         Reason::UnknownKey
         | Reason::UpgradeHold
-        | Reason::LeftAloneError
+        | Reason::ReportedOnlyError
         | Reason::Unreadable
         | Reason::Removals
         | Reason::Failed
@@ -66,10 +66,10 @@ pub const fn grade_of(reason: Reason, consumer: Consumer) -> Grade {
         Reason::Secret | Reason::HostFile => (Unmet, Warning, Unmet),
         Reason::Window => (Note, Note, Unverified),
         Reason::Period => (Ok, Ok, Unverified),
-        Reason::LeftAloneWarning => (Note, Warning, Unverified),
+        Reason::ReportedOnlyWarning => (Note, Warning, Unverified),
         Reason::Noop => (Ok, Warning, Ok),
         Reason::Pause => (Ok, Warning, Suspends),
-        Reason::Mount | Reason::Contest => (Unmet, Warning, Waits),
+        Reason::Mount | Reason::Contested => (Unmet, Warning, Waits),
         Reason::Semaphore | Reason::OpenWriter => (Waits, Ok, Waits),
         Reason::Program => (Waits, Note, Waits),
         Reason::AgentRestart

@@ -33,8 +33,8 @@ fn while_it_lasts(reason: Reason, example: &Example) -> Observation {
         Reason::Mount | Reason::AgentRestart | Reason::ClusterSemaphore => (Waiting, NO, NO, NO),
         Reason::Semaphore => (Busy, NO, NO, NO),
         Reason::NotReady | Reason::RunsLast => (Waiting, YES, NO, NO),
-        Reason::LeftAloneError => (Failed, YES, YES, YES),
-        Reason::LeftAloneWarning | Reason::Noop => (WouldChange, YES, YES, YES),
+        Reason::ReportedOnlyError => (Failed, YES, YES, YES),
+        Reason::ReportedOnlyWarning | Reason::Noop => (WouldChange, YES, YES, YES),
         Reason::Unreadable => (Paused, YES, NO, YES),
         Reason::Pause => (Paused, YES, YES, YES),
         Reason::OwnPackages => (Waiting, !example.traits.uses_shipped_objects, NO, NO),
@@ -42,7 +42,7 @@ fn while_it_lasts(reason: Reason, example: &Example) -> Observation {
         Reason::OpenWriter => (Busy, YES, NO, NO),
         Reason::Removals => (Held, YES, YES, YES),
         // The rival is always faster than the successor.
-        Reason::Contest => (Contested, YES, NO, NO),
+        Reason::Contested => (Contested, YES, NO, NO),
         Reason::Failed | Reason::Unfinished | Reason::InUse => (Failed, YES, NO, YES),
     };
     Observation {
@@ -51,7 +51,7 @@ fn while_it_lasts(reason: Reason, example: &Example) -> Observation {
         reason: Some(if reason == Reason::Unreadable { Reason::Pause } else { reason }),
         is_checked,
         repairs: matches!(reason, Reason::Failed | Reason::Unfinished | Reason::InUse).into(),
-        refreshes: (reason == Reason::Contest).into(),
+        refreshes: (reason == Reason::Contested).into(),
         successor_runs,
         successor_refreshes: 0,
         is_converged,
@@ -74,7 +74,7 @@ fn after_its_end(reason: Reason, example: &Example) -> Observation {
     match reason {
         Reason::Noop => Observation { refreshes: 0, ..REPAIRED },
         // The mark stays until it has been quiet for a minute.
-        Reason::Contest => Observation { state: Some(VertexState::Contested), reason: Some(reason), ..REPAIRED },
+        Reason::Contested => Observation { state: Some(VertexState::Contested), reason: Some(reason), ..REPAIRED },
         _ => Observation { repairs, ..REPAIRED },
     }
 }

@@ -45,7 +45,7 @@ impl Schedule {
             Err(fault) if vertex.pause.is_some() && fault.reason() != Reason::Unfinished => as_drift(fault.to_string()),
             Ok(CheckSummary::Deferred(deferral))
                 if (!may_change && deferral.reason.rule().state == VertexState::Held)
-                    || (vertex.pause.is_some() && deferral.reason.is_left_alone()) =>
+                    || (vertex.pause.is_some() && deferral.reason.is_reported_only()) =>
             {
                 as_drift(deferral.to_string())
             }
@@ -76,7 +76,7 @@ impl Schedule {
                 if self.vertices[slot as usize].traits.stands_in_for.is_none() && self.settle_failures(slot) {
                     self.notify_successors(slot, now);
                 }
-                self.note_right(slot);
+                self.note_ok(slot);
                 (may_change && is_refresh_due).then(|| self.apply_throttle(slot, now)).flatten()
             }
             CheckSummary::Deferred(deferral) => {
@@ -166,7 +166,7 @@ impl Schedule {
                     self.recheck_missing(slot, now);
                 }
                 if is_right {
-                    self.note_right(slot);
+                    self.note_ok(slot);
                 }
                 next
             }
@@ -208,7 +208,7 @@ impl Schedule {
                 if changed || passes_refresh {
                     self.notify_successors(slot, now);
                 }
-                self.note_right(slot);
+                self.note_ok(slot);
                 next
             }
             // The refresh stays pending, so no check can take it for done.
@@ -321,7 +321,7 @@ impl Schedule {
     /// tries again after growing delays.
     fn end_contest(&mut self, slot: u32, fault: Fault, now: Moment) -> FollowUp {
         self.vertices[slot as usize].flap_detector = None;
-        self.give_up(slot, &fault.with_reason(Reason::Contest), now)
+        self.give_up(slot, &fault.with_reason(Reason::Contested), now)
     }
 
     fn record_clean(&mut self, slot: u32, now: Moment) {
@@ -331,7 +331,7 @@ impl Schedule {
     }
 
     /// The vertex is right, and its successors have been notified of all that it has changed.
-    fn note_right(&mut self, slot: u32) {
+    fn note_ok(&mut self, slot: u32) {
         let vertex = &mut self.vertices[slot as usize];
         vertex.only_restores |= !vertex.owes_refresh();
     }
@@ -351,7 +351,7 @@ impl Schedule {
                 self.update_pending_refresh(to);
             }
             let vertex = &mut self.vertices[to as usize];
-            let is_wrong = vertex.has_failed() || vertex.deferral_reason().is_some_and(Reason::is_left_alone);
+            let is_wrong = vertex.has_failed() || vertex.deferral_reason().is_some_and(Reason::is_reported_only);
             if is_wrong || vertex.traits.check_effect == CheckEffect::Observes {
                 vertex.release_throttle();
                 vertex.raise(revision, Cause::Refresh, now);

@@ -55,7 +55,7 @@ impl Schedule {
     pub(super) fn awaits_packages(&self, slot: u32) -> bool {
         let vertex = &self.vertices[slot as usize];
         (vertex.lacks_something && self.packages.must_wait(vertex.package_rank))
-            || (vertex.traits.uses_shipped_objects && !vertex.was_right() && self.is_installing_for(slot))
+            || (vertex.traits.uses_shipped_objects && !vertex.was_ok() && self.is_installing_for(slot))
     }
 
     /// Whether a package is being installed that is not ordered after this vertex.
@@ -134,7 +134,7 @@ impl Schedule {
         match overlap {
             PackageOverlap::None => None,
             PackageOverlap::Creates => self.judge_creation(slot, drift),
-            PackageOverlap::ChangesRequired if self.vertices[slot as usize].was_right() => None,
+            PackageOverlap::ChangesRequired if self.vertices[slot as usize].was_ok() => None,
             PackageOverlap::ChangesRequired | PackageOverlap::ChangesOptional => {
                 self.is_installing_for(slot).then_some(MissingOutcome::Wait)
             }

@@ -31,7 +31,7 @@ impl Schedule {
     }
 
     /// Whether all vertices are right, and none has a reason.
-    pub fn is_all_right(&self) -> bool {
+    pub fn is_all_ok(&self) -> bool {
         self.slots.iter().all(|slot| self.state_of(*slot, false).is_right() && self.reason_of(*slot).is_none())
     }
 
@@ -193,7 +193,7 @@ impl Schedule {
             _ if vertex.pause.is_some() && !vertex.phase.is_deferred() => Some(Reason::Pause),
             Some(reason) if !reason.is_routine() => deferred,
             _ if vertex.fault.is_some() => Some(vertex.fault_reason),
-            _ if is_contested => Some(Reason::Contest),
+            _ if is_contested => Some(Reason::Contested),
             _ if is_noop && vertex.last_check == LastCheck::WouldChange => Some(Reason::Noop),
             _ => deferred,
         }

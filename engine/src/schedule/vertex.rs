@@ -261,7 +261,7 @@ impl ScheduledVertex {
     }
 
     /// Whether its last check has ended with nothing left that may be repaired.
-    pub(crate) fn was_right(&self) -> bool {
+    pub(crate) fn was_ok(&self) -> bool {
         matches!(self.last_check, LastCheck::Clean | LastCheck::WouldChange | LastCheck::Deferred)
     }
 
@@ -282,7 +282,7 @@ impl ScheduledVertex {
 
     /// Whether successors may run.
     pub(crate) fn is_clean(&self) -> bool {
-        self.was_right()
+        self.was_ok()
             && self.phase == Phase::Idle
             && self.raised_revision == self.checked_revision
             && !self.has_pending_refresh()
@@ -759,7 +759,7 @@ impl ScheduledVertex {
             VertexState::Held => (Some(text.clone()), Some(ReportKind::Held { reason: text })),
             VertexState::Failed => (Some(text.clone()), Some(ReportKind::Failed { fault: text, again: None })),
             VertexState::WouldChange => {
-                let prefix = if deferral.reason.is_left_alone() { crate::report::REPORTED_ONLY } else { "" };
+                let prefix = if deferral.reason.is_reported_only() { crate::report::REPORTED_ONLY } else { "" };
                 (None, Some(ReportKind::WouldChange { cause: self.cause, drift: format!("{prefix}{text}") }))
             }
             // Nothing was checked, so an earlier failure stands.

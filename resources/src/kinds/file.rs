@@ -404,7 +404,7 @@ impl Resource for FileResource {
         // Set before the repair and cleared after it. If the repair fails in between, the next check makes up for the
         // sync.
         let was_pending = self.flags.0.sync_pending.swap(self.desired.durable, Ordering::Relaxed);
-        let has_empty_source = drift.removals.as_ref().is_some_and(|removals| removals.suspicion.is_some());
+        let has_empty_source = drift.removals.as_ref().is_some_and(|removals| removals.confirmation_reason.is_some());
         let drift = FileDrift { compared: self.flags.0.compared.get().cloned(), ..drift };
         let applied = self.repair(drift, context).await.inspect_err(|fault| {
             if fault.effect() == FaultEffect::Untouched {
@@ -652,8 +652,9 @@ impl FileResource {
             let purge = PlannedPurge { root: &desired.path, source, steps, sensitive: desired.sensitive };
             if let (Some(removals), CheckResult::Drifted(drift)) = (purge.removals(&host.safety, is_plan)?, &mut result)
             {
-                let remark = format!("; {} of the removals {}", removals.unkept, mgmt_host::safety::undo::NO_UNDO);
-                drift.remark.extend((removals.unkept > 0 && !has_restore_point).then_some(remark));
+                let remark =
+                    format!("; {} of the removals {}", removals.without_backup, mgmt_host::safety::undo::NO_UNDO);
+                drift.remark.extend((removals.without_backup > 0 && !has_restore_point).then_some(remark));
                 drift.removals = Some(Box::new(removals));
             }
             Ok(result)

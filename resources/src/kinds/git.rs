@@ -25,7 +25,7 @@ use std::time::Duration;
 use rustix::fs::fstat;
 
 use mgmt_engine::resource::{
-    Applied, ApplyContext, Cause, CheckContext, CheckResult, Drift, Fault, MendedIn, PlannedEffect, PlannedEffects,
+    Applied, ApplyContext, Cause, CheckContext, CheckResult, Drift, Fault, FixedIn, PlannedEffect, PlannedEffects,
     Resource, ResourceTraits, ResourceWatch, Signal, StopSignal,
 };
 use mgmt_host::HostRef;
@@ -73,7 +73,7 @@ struct CheckoutDrift {
     top: PathBuf,
     /// `None` without a clone, because the source was not asked then.
     target: Option<Target>,
-    by_mended_rule: bool,
+    by_fixed_rule: bool,
 }
 
 impl fmt::Display for CheckoutDrift {
@@ -83,8 +83,8 @@ impl fmt::Display for CheckoutDrift {
 }
 
 impl Drift for CheckoutDrift {
-    fn mended_in(&self) -> Option<MendedIn> {
-        self.by_mended_rule.then_some(MendedIn::V0_2)
+    fn fixed_in(&self) -> Option<FixedIn> {
+        self.by_fixed_rule.then_some(FixedIn::V0_2)
     }
 
     fn planned_effects(&self) -> Vec<(PathBuf, PlannedEffect)> {
@@ -173,7 +173,7 @@ impl Checkout {
             difference: format!("{state}, wanted {} of {}{condition}", self.reference, self.source.url),
             top: self.path.ancestors().take_while(is_created).last().unwrap_or(&self.path).to_owned(),
             target: None,
-            by_mended_rule: false,
+            by_fixed_rule: false,
         }))
     }
 
@@ -210,7 +210,7 @@ impl Checkout {
         let checkout = self.difference(&tree, &target).await?;
         // Earlier releases took the edits of the graph for local work.
         let was_refused = tree.has_managed_edits && self.local_work == LocalWork::Keep;
-        let by_mended_rule = checkout.is_some()
+        let by_fixed_rule = checkout.is_some()
             && origin.is_none()
             && mode.is_none()
             && (was_refused || self.has_commits(&tree, &target).await?);
@@ -226,7 +226,7 @@ impl Checkout {
             return Ok(CheckResult::Converged);
         }
         let (difference, top) = (differences.join("; "), self.path.clone());
-        Ok(CheckResult::Drifted(CheckoutDrift { difference, top, target: Some(target), by_mended_rule }))
+        Ok(CheckResult::Drifted(CheckoutDrift { difference, top, target: Some(target), by_fixed_rule }))
     }
 
     /// Whether it is right by all that earlier releases compared: commits, and with `force` the edits.

@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use mgmt_engine::resource::{
-    self, Applied, ApplyContext, CheckContext, CheckResult, Fault, IdAllocation, LeftAlone, PackageOverlap,
-    PlannedEffect, Removals, RepairTarget, Resource, ResourceTraits, ResourceWatch, Signal,
+    self, Applied, ApplyContext, CheckContext, CheckResult, Fault, IdAllocation, PackageOverlap, PlannedEffect,
+    Removals, RepairTarget, ReportedOnly, Resource, ResourceTraits, ResourceWatch, Signal,
 };
 use mgmt_host::HostRef;
 use mgmt_host::safety::removals::RemovalOwner;
@@ -239,7 +239,7 @@ impl Resource for Group {
         if commands.is_empty() {
             return Ok(self
                 .remaining_stranger()?
-                .map_or(CheckResult::Converged, |why| CheckResult::left_alone(LeftAlone::Error, why)));
+                .map_or(CheckResult::Converged, |why| CheckResult::reported_only(ReportedOnly::Error, why)));
         }
         for command in &commands {
             command.check_runnable()?;
@@ -270,7 +270,7 @@ impl Resource for Group {
         let summary = drift.describe(group, "members removed");
         Ok(match self.remaining_stranger()? {
             None => Applied::changed(summary),
-            Some(why) => Applied::left_alone(LeftAlone::Error, why, Some(summary)),
+            Some(why) => Applied::reported_only(ReportedOnly::Error, why, Some(summary)),
         })
     }
 }

@@ -426,7 +426,7 @@ fn take_line(params: &mut Params, field: &'static str, problems: &mut Vec<ParamP
 
 #[cfg(test)]
 mod tests {
-    use mgmt_engine::resource::{Cause, MendedIn};
+    use mgmt_engine::resource::{Cause, FixedIn};
 
     use super::*;
     use crate::bed::{TestBed, TestCheckResult, check_resource};
@@ -513,7 +513,7 @@ mod tests {
         let bed = TestBed::new();
         let (plain, selected) = (&[][..], &[("starts", "k=")][..]);
         for (others, before, wanted) in [
-            (plain, "k=1\n[b]\n", Some(MendedIn::V0_3)),
+            (plain, "k=1\n[b]\n", Some(FixedIn::V0_3)),
             (plain, "[b]\n", None),
             (&[("state", "absent")], "k=1\n[b]\nk=1\n", None),
             (selected, "k=1\n[b]\n", None),
@@ -524,7 +524,7 @@ mod tests {
             let Ok(TestCheckResult::Drifted(drift)) = check_resource(&resource, Cause::First).await else {
                 panic!("no drift for {pairs:?} in {before:?}")
             };
-            assert_eq!(drift.mended_in(), wanted, "{pairs:?} in {before:?}");
+            assert_eq!(drift.fixed_in(), wanted, "{pairs:?} in {before:?}");
         }
     }
 

@@ -16,7 +16,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use mgmt_engine::resource::{
-    Applied, ApplyContext, CheckContext, CheckResult, Disturbance, Drift, Fault, MendedIn, Purpose, Resource,
+    Applied, ApplyContext, CheckContext, CheckResult, Disturbance, Drift, Fault, FixedIn, Purpose, Resource,
     ResourceTraits, ResourceWatch, Signal,
 };
 use mgmt_host::gates::rights;
@@ -225,7 +225,7 @@ struct Pkg {
 #[derive(Debug, PartialEq, Eq)]
 struct PkgDrift {
     parts: Vec<String>,
-    mended_in: Option<MendedIn>,
+    fixed_in: Option<FixedIn>,
 }
 
 impl fmt::Display for PkgDrift {
@@ -235,8 +235,8 @@ impl fmt::Display for PkgDrift {
 }
 
 impl Drift for PkgDrift {
-    fn mended_in(&self) -> Option<MendedIn> {
-        self.mended_in
+    fn fixed_in(&self) -> Option<FixedIn> {
+        self.fixed_in
     }
 }
 
@@ -282,20 +282,20 @@ impl Resource for Pkg {
             }
             return self.check_settings(&change, context).await;
         };
-        let mended_in = Box::pin(self.mended_in(&change)).await?;
+        let fixed_in = Box::pin(self.fixed_in(&change)).await?;
         if context.purpose == Purpose::Converge {
             let mut parts = vec![difference.to_string()];
             // Whoever accepts a held change has to see what it removes.
-            if mended_in.is_some() {
+            if fixed_in.is_some() {
                 match Box::pin(self.host.packages.forecast(self.provider, &change)).await {
                     Ok(removed) if removed.is_empty() => {}
                     Ok(removed) => parts.push(format!("would also remove {}", list_packages(&removed))),
                     Err(error) => parts.push(format!("would fail: {}", error.fault)),
                 }
             }
-            return Ok(CheckResult::Drifted(PkgDrift { parts, mended_in }));
+            return Ok(CheckResult::Drifted(PkgDrift { parts, fixed_in }));
         }
-        Box::pin(self.forecast(&change, difference, mended_in, context)).await
+        Box::pin(self.forecast(&change, difference, fixed_in, context)).await
     }
 
     async fn apply(&self, _: PkgDrift, context: &ApplyContext) -> Result<Applied, Fault> {
@@ -328,12 +328,12 @@ impl Pkg {
     }
 
     /// Whether earlier releases refused this change. Asking dnf takes seconds, so only a held resource does.
-    async fn mended_in(&self, change: &PackageChange) -> Result<Option<MendedIn>, Fault> {
+    async fn fixed_in(&self, change: &PackageChange) -> Result<Option<FixedIn>, Fault> {
         let HostServices { safety, packages, .. } = &*self.host;
         let is_new = safety.inherited.is_held(&self.removal_owner.resource)
             && change.origin != PackageOrigin::UnreadFile
             && packages.needs_substitution(self.provider, change).await?;
-        Ok(is_new.then_some(MendedIn::V0_3))
+        Ok(is_new.then_some(FixedIn::V0_3))
     }
 
     /// The rest of the check, for a package that needs no transaction as far as is known.
@@ -353,7 +353,7 @@ impl Pkg {
             differences.push(words);
         }
         if !differences.is_empty() {
-            return drifted(PkgDrift { parts: differences, mended_in: None });
+            return drifted(PkgDrift { parts: differences, fixed_in: None });
         }
         if is_plan
             && change.wanted == DesiredPackageState::Newest
@@ -423,7 +423,7 @@ impl Pkg {
         &self,
         change: &PackageChange,
         difference: PackageDrift,
-        mended_in: Option<MendedIn>,
+        fixed_in: Option<FixedIn>,
         context: &CheckContext,
     ) -> Result<CheckResult<PkgDrift>, Fault> {
         // PackageKit may allow users to change packages.
@@ -439,7 +439,7 @@ impl Pkg {
         parts.extend((change.hold == Some(true)).then(|| "would be put on hold".to_owned()));
         if change.origin == PackageOrigin::UnreadFile {
             parts.push("the package file and its dependencies are only checked when applying".to_owned());
-            return Ok(CheckResult::Drifted(PkgDrift { parts, mended_in }));
+            return Ok(CheckResult::Drifted(PkgDrift { parts, fixed_in }));
         }
         let gets_new_lists = packages.expects_other_versions(planned)
             || packages.maintenance(self.provider).lacks_lists()
@@ -466,7 +466,7 @@ impl Pkg {
             }
             Err(error) => return Err(error.fault),
         }
-        Ok(CheckResult::Drifted(PkgDrift { parts, mended_in }))
+        Ok(CheckResult::Drifted(PkgDrift { parts, fixed_in }))
     }
 
     fn relations(&self) -> ResourceRelations {

@@ -16,8 +16,8 @@ use rustix::io::Errno;
 use tokio::time::{MissedTickBehavior, interval};
 
 use mgmt_engine::resource::{
-    self, Applied, ApplyContext, CheckContext, CheckResult, ContentChange, Fault, LeftAlone, PlannedEffect,
-    RepairTarget, Resource, ResourceTraits, ResourceWatch, Signal,
+    self, Applied, ApplyContext, CheckContext, CheckResult, ContentChange, Fault, PlannedEffect, RepairTarget,
+    ReportedOnly, Resource, ResourceTraits, ResourceWatch, Signal,
 };
 use mgmt_host::HostRef;
 use mgmt_host::safety::change::EarlierState;
@@ -205,7 +205,7 @@ impl Resource for Sysctl {
         let Some(conflict) = conflict else { return Ok(CheckResult::Converged) };
         match context.planned_effects.effect_on(&conflict.file) {
             Some((_, _, resource)) => Ok(CheckResult::Unknown(format!("{resource} would change first"))),
-            None => Ok(CheckResult::left_alone(LeftAlone::Error, format!("{conflict}. {CONFLICT_REMEDY}"))),
+            None => Ok(CheckResult::reported_only(ReportedOnly::Error, format!("{conflict}. {CONFLICT_REMEDY}"))),
         }
     }
 
@@ -224,7 +224,7 @@ impl Resource for Sysctl {
         }
         if let Some(conflict) = self.find_boot_conflict().await? {
             let done = (!summaries.is_empty()).then(|| summaries.join(", "));
-            return Ok(Applied::left_alone(LeftAlone::Error, format!("{conflict}. {CONFLICT_REMEDY}"), done));
+            return Ok(Applied::reported_only(ReportedOnly::Error, format!("{conflict}. {CONFLICT_REMEDY}"), done));
         }
         Ok(if summaries.is_empty() { Applied::Unchanged } else { Applied::changed(summaries.join(", ")) })
     }

@@ -21,8 +21,8 @@ use std::sync::{Arc, Weak};
 
 use mgmt_engine::reason::Reason;
 use mgmt_engine::resource::{
-    self, Applied, ApplyContext, CheckContext, CheckResult, Fault, IdAllocation, LeftAlone, MendedIn, PackageOverlap,
-    PlannedEffect, Purpose, Removals, RepairTarget, Resource, ResourceTraits, ResourceWatch, Signal,
+    self, Applied, ApplyContext, CheckContext, CheckResult, Fault, FixedIn, IdAllocation, PackageOverlap,
+    PlannedEffect, Purpose, Removals, RepairTarget, ReportedOnly, Resource, ResourceTraits, ResourceWatch, Signal,
 };
 use mgmt_host::HostRef;
 use mgmt_host::gates::links;
@@ -114,7 +114,7 @@ struct Drift {
     /// In a plan: the file of keys, if it changes or ends with the user.
     keys: Option<Box<resource::ContentChange>>,
     left_groups: Option<Removals>,
-    mended_in: Option<MendedIn>,
+    fixed_in: Option<FixedIn>,
 }
 
 impl fmt::Display for Drift {
@@ -133,8 +133,8 @@ impl resource::Drift for Drift {
         self.left_groups.as_ref()
     }
 
-    fn mended_in(&self) -> Option<MendedIn> {
-        self.mended_in
+    fn fixed_in(&self) -> Option<FixedIn> {
+        self.fixed_in
     }
 
     fn target(&self) -> RepairTarget {
@@ -240,7 +240,9 @@ impl Resource for User {
         }
         if differences.is_empty() {
             let obstacle = self.obstacle_to_login().await?;
-            return Ok(obstacle.map_or(CheckResult::Converged, |why| CheckResult::left_alone(LeftAlone::Error, why)));
+            return Ok(
+                obstacle.map_or(CheckResult::Converged, |why| CheckResult::reported_only(ReportedOnly::Error, why))
+            );
         }
         if let Err(fault) = self.check_uid_free(desired, &differences) {
             return editing::fail_or_unknown(context, fault);
@@ -289,7 +291,7 @@ impl Resource for User {
         };
         Ok(match self.obstacle_to_login().await? {
             None => Applied::changed(done),
-            Some(why) => Applied::left_alone(LeftAlone::Error, why, Some(done)),
+            Some(why) => Applied::reported_only(ReportedOnly::Error, why, Some(done)),
         })
     }
 }
@@ -339,7 +341,7 @@ impl User {
             return Ok(CheckResult::Converged);
         }
         let (commands, left_groups) = (memberships::commands(name, &differences), self.left_groups(&differences));
-        let drift = Drift { differences, left_groups, mended_in: Some(MendedIn::V0_3), ..Drift::default() };
+        let drift = Drift { differences, left_groups, fixed_in: Some(FixedIn::V0_3), ..Drift::default() };
         match commands {
             Some(commands) => self.drifted(Drift { commands, ..drift }),
             None => Err(Fault::new(format!("it is in a directory service, which mgmt does not change: {drift}"))),
@@ -442,7 +444,7 @@ impl User {
         let password = password.map(|password| AccountCommand::set_password(&self.name, password));
         Ok(Drift {
             left_groups: self.left_groups(&differences),
-            mended_in: (differences == [UserDifference::AccessEnded(None)]).then_some(MendedIn::V0_2),
+            fixed_in: (differences == [UserDifference::AccessEnded(None)]).then_some(FixedIn::V0_2),
             differences,
             commands: command.into_iter().chain(password).collect(),
             effects,

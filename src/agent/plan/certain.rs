@@ -69,7 +69,7 @@ pub(super) async fn predict_all(
                 if notifies && !matches!(prediction.result, PlannedResult::Deferred(_)) {
                     passing.insert(number);
                 }
-                prediction.result = earlier.doubt(vertex, prediction.result);
+                prediction.result = earlier.correct_for_failed_repair(vertex, prediction.result);
                 if let (PlannedResult::WouldChange { drift, .. }, true) = (&mut prediction.result, is_owed) {
                     drift.push_str("; an earlier run did not finish this refresh");
                 }

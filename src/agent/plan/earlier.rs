@@ -62,7 +62,7 @@ impl EarlierRuns {
     }
 
     /// Corrects a result that is right only because a failed repair has left something behind.
-    pub(super) fn doubt(&self, vertex: &Vertex, result: PlannedResult) -> PlannedResult {
+    pub(super) fn correct_for_failed_repair(&self, vertex: &Vertex, result: PlannedResult) -> PlannedResult {
         match self.failures.get(&vertex.id, vertex.declaration) {
             Some(own) if self.is_unfinished(vertex) && result.is_quiet() => {
                 PlannedResult::Deferred(Deferral::new(Reason::Unfinished, own.unfinished_text(&vertex.id)))

@@ -175,7 +175,7 @@ impl Comparison<'_> {
             context.planned_effects = context.planned_effects.with_directory(directory, &self.id(source).to_string());
             prediction = predict(self.graph, number, context).await;
         }
-        prediction.result = self.earlier.doubt(vertex, prediction.result);
+        prediction.result = self.earlier.correct_for_failed_repair(vertex, prediction.result);
         // A restart is announced even if the state of its service cannot be told.
         match (&prediction.result, vertex.resource.traits().planned_refresh) {
             (PlannedResult::Unknown { .. }, Some(refresh)) if is_refreshed => {

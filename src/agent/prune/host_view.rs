@@ -360,7 +360,7 @@ impl HostView for LocalView<'_> {
             unit.starts_with(stem)
                 && service.iter().chain([unit]).flat_map(|it| self.unit_files(it)).any(|it| it == file)
         };
-        match remnants::units_in_force(self.host) {
+        match remnants::active_units(self.host) {
             Ok(units) => units.into_iter().filter(needs_file).collect(),
             Err(error) => vec![format!("that cannot be read ({error})")],
         }

@@ -161,7 +161,7 @@ impl AgentControlHandler {
 
     pub(crate) fn health(&self) -> HealthFacts {
         let notable = || self.snapshot_where(VertexDetails::is_notable).vertices;
-        let vertices = if self.engine.is_all_right() { Vec::new() } else { notable() };
+        let vertices = if self.engine.is_all_ok() { Vec::new() } else { notable() };
         HealthFacts::new(self.conditions(), &vertices)
     }
 

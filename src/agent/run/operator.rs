@@ -60,7 +60,7 @@ impl Agent {
             OperatorInput::Pauses => {
                 tokio::task::block_in_place(|| self.control.pauses.review());
                 // `resume --accept` announces itself in the same way.
-                if self.upgrade.is_in_force() {
+                if self.upgrade.is_active() {
                     self.assemble_again(&self.exchange.state.status().exports);
                 }
             }

@@ -9,7 +9,7 @@ use std::sync::OnceLock;
 use std::time::SystemTime;
 
 use foldhash::HashMap;
-use mgmt_engine::resource::MendedIn;
+use mgmt_engine::resource::FixedIn;
 use mgmt_engine::{Graph, Id, Vertex};
 use mgmt_host::system::files::Durability;
 use mgmt_host::system::files::state::{Damage, StateFile};
@@ -136,7 +136,7 @@ impl KindRules {
 
 impl Default for KindRules {
     fn default() -> Self {
-        Self(MendedIn::LATEST as u32)
+        Self(FixedIn::LATEST as u32)
     }
 }
 

@@ -229,7 +229,7 @@ impl ResourceFacts {
         let reason = match state {
             VertexState::Failed | VertexState::Retrying => Some(Reason::Failed),
             VertexState::Held => Some(Reason::Removals),
-            VertexState::Contested => Some(Reason::Contest),
+            VertexState::Contested => Some(Reason::Contested),
             VertexState::Paused => Some(Reason::Pause),
             VertexState::WouldChange => Some(Reason::Noop),
             VertexState::Waiting => Some(Reason::NotReady),
@@ -290,7 +290,7 @@ impl ResourceFacts {
 
     /// Whether it only warns about drift. Its state is `would change`, although mgmt would never repair it.
     pub fn only_warns(&self) -> bool {
-        self.reason == Some(Reason::LeftAloneWarning) && self.lasting_state() == VertexState::WouldChange
+        self.reason == Some(Reason::ReportedOnlyWarning) && self.lasting_state() == VertexState::WouldChange
     }
 
     pub fn description(&self) -> &str {

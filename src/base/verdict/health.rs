@@ -66,7 +66,7 @@ mod tests {
 
         let resource = |name: &str, reason| ResourceFacts::new(name.to_owned(), Some(reason));
         let mut facts = HealthFacts::new(Vec::new(), &[]);
-        facts.resources = vec![resource("a", Reason::Noop), resource("b", Reason::LeftAloneWarning)];
+        facts.resources = vec![resource("a", Reason::Noop), resource("b", Reason::ReportedOnlyWarning)];
         let reasons = grade_host(&facts).reasons;
         let starts = Vec::from_iter(reasons.iter().filter_map(|reason| reason.text.split(" (").next()));
         assert_eq!(starts, ["1 would change: a", "1 reported only: b"]);

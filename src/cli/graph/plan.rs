@@ -13,7 +13,7 @@ use mgmt_agent::service::pauses::{HostPause, PauseFile, paused_vertices};
 use mgmt_agent::service::pending_refreshes::RefreshOwner;
 use mgmt_agent::service_view::ServiceView;
 use mgmt_agent::settings::GraphSource;
-use mgmt_agent::upgrade::mended_rules::planned_inheritance;
+use mgmt_agent::upgrade::fixed_rules::planned_inheritance;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::host_dir::HostDir;
 use mgmt_fleet::caller::local_operator;

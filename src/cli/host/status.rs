@@ -172,7 +172,7 @@ fn resource_line(resource: &ResourceStatus, style: ResultStyle) -> String {
         text += &format!(", waits for {}", Escaped(condition));
     }
     let facts = ResourceFacts::of_status(resource);
-    if facts.reason.is_some_and(Reason::is_left_alone) {
+    if facts.reason.is_some_and(Reason::is_reported_only) {
         text += ", reported only";
     } else if facts.state == VertexState::Held {
         text += ", needs confirmation";

@@ -226,7 +226,7 @@ impl SimulatedHost {
         let verification = self.state.verification.as_ref().expect("samples belong to a trial");
         let version = world.versions.iter().find(|version| version.manifest == verification.manifest).unwrap();
         let fails = version.breaks_from.as_ref().is_some_and(|first| *first <= self.name);
-        let failures = [Reason::Failed, Reason::Unfinished, Reason::LeftAloneError, Reason::UnknownKey];
+        let failures = [Reason::Failed, Reason::Unfinished, Reason::ReportedOnlyError, Reason::UnknownKey];
         let is_early =
             START_MS + 1000 * world.now < verification.began_ms + verification.manifest.policy.soak_ms + 5000;
         [fails.then_some(failures[self.group]), self.passing.filter(|_| is_early)]

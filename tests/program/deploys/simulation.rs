@@ -74,7 +74,7 @@ impl SimulatedFleet {
                 is_master: number < 3,
                 lies: has_faults && seed.is_multiple_of(3) && random.below(8) == 0,
                 lacks_secret: has_faults && random.below(20) == 0,
-                job: [Reason::Window, Reason::Period, Reason::Value, Reason::LeftAloneWarning].get(rollout).copied(),
+                job: [Reason::Window, Reason::Period, Reason::Value, Reason::ReportedOnlyWarning].get(rollout).copied(),
                 passing: [Reason::Mount, Reason::PackageTool, Reason::Program].get(rollout.wrapping_sub(3)).copied(),
                 disk: (number == 0).then(SimulatedDisk::new),
                 given_labels: [("role".to_owned(), "web".to_owned())].into(),

@@ -30,8 +30,8 @@ const fn words(reason: Reason) -> (&'static str, &'static str) {
              graph](../reference/apply-to-agent.md#copy-a-site-by-hand)",
             "it is ready",
         ),
-        Reason::LeftAloneError => ("drift that mgmt must not repair", "a check passes"),
-        Reason::LeftAloneWarning => (
+        Reason::ReportedOnlyError => ("drift that mgmt must not repair", "a check passes"),
+        Reason::ReportedOnlyWarning => (
             "the same, but possibly intended; or a [recreated database](#a-database-was-recreated-empty)",
             "a check passes; for a database, `mgmt resume RESOURCE --accept`",
         ),
@@ -52,7 +52,7 @@ const fn words(reason: Reason) -> (&'static str, &'static str) {
             ("the [limit on removals](removing-resources.md#limit-on-removals)", "`mgmt resume RESOURCE --accept`")
         }
         Reason::RunsLast => ("it is `pkg[mgmt]`", "other resources are idle"),
-        Reason::Contest => ("it is [contested](#a-resource-keeps-changing)", "the backoff ends"),
+        Reason::Contested => ("it is [contested](#a-resource-keeps-changing)", "the backoff ends"),
         Reason::Failed => ("a [failure](#a-resource-failed)", "a repair or check succeeds"),
         Reason::InUse => ("an absent `user` is disabled, but has processes", "they end"),
         Reason::Unfinished => (

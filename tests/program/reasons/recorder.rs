@@ -11,7 +11,7 @@ use mgmt_engine::cluster_semaphores::{ClusterSemaphores, SemaphoreGuard};
 use mgmt_engine::reason::Reason;
 use mgmt_engine::report::{Report, VertexState};
 use mgmt_engine::resource::{
-    Applied, ApplyContext, BoxedFuture, CheckContext, CheckResult, Drift, Fault, LeaseWatch, LeftAlone, Removals,
+    Applied, ApplyContext, BoxedFuture, CheckContext, CheckResult, Drift, Fault, LeaseWatch, Removals, ReportedOnly,
     Resource, ResourceTraits, ResourceWatch, Signal,
 };
 use mgmt_engine::runner::{Config, Engine, Observer, PendingRefreshStore};
@@ -119,8 +119,8 @@ impl Resource for Recorder {
         record.is_checked = true;
         Ok(match record.acts_out {
             Some(Reason::NotReady) => CheckResult::not_ready("a daemon"),
-            Some(Reason::LeftAloneError) => CheckResult::left_alone(LeftAlone::Error, "has expired"),
-            Some(Reason::LeftAloneWarning) => CheckResult::left_alone(LeftAlone::Warning, "is a replica"),
+            Some(Reason::ReportedOnlyError) => CheckResult::reported_only(ReportedOnly::Error, "has expired"),
+            Some(Reason::ReportedOnlyWarning) => CheckResult::reported_only(ReportedOnly::Warning, "is a replica"),
             Some(Reason::OwnPackages) => return Err(Fault::missing("lacks a program")),
             _ if record.is_right => CheckResult::Converged,
             _ => CheckResult::Drifted(record.drift.clone()),
@@ -133,7 +133,7 @@ impl Resource for Recorder {
             latch.wait().await;
         }
         let acts_out = self.0.lock().acts_out;
-        if acts_out == Some(Reason::Contest) {
+        if acts_out == Some(Reason::Contested) {
             self.0.raise();
             return Ok(Applied::changed("undone at once"));
         }

@@ -189,12 +189,12 @@ impl Scene {
             _ => {}
         }
         // A period begins with a success, and a shutdown stops what has been right.
-        let was_right = matches!(reason, Some(Reason::Period | Reason::Shutdown));
-        chain.subject.lock().is_right = was_right;
+        let was_ok = matches!(reason, Some(Reason::Period | Reason::Shutdown));
+        chain.subject.lock().is_right = was_ok;
         // A refresh would end the period. A paused notifier sends none, so it is left from an earlier run.
-        chain.notifier.lock().is_right = was_right || self.reason == Reason::Unreadable;
+        chain.notifier.lock().is_right = was_ok || self.reason == Reason::Unreadable;
         chain.load(subject, &BTreeSet::from_iter((self.reason == Reason::Unreadable).then_some(id)));
-        if was_right {
+        if was_ok {
             chain.observe();
             chain.subject.lock().is_checked = false;
             let notifier = (self.reason == Reason::Shutdown).then_some(&chain.notifier);
@@ -250,7 +250,7 @@ impl Scene {
                 chain.notifier.lock().is_right = false;
                 chain.notifier.raise();
             }
-            Reason::NotReady | Reason::LeftAloneError | Reason::LeftAloneWarning => chain.subject.raise(),
+            Reason::NotReady | Reason::ReportedOnlyError | Reason::ReportedOnlyWarning => chain.subject.raise(),
             Reason::Pause | Reason::Unreadable => chain.engine.set_paused(PausedVertices::default()),
             Reason::Removals | Reason::Failed | Reason::Unfinished | Reason::InUse => {
                 chain.subject.lock().is_right = false;

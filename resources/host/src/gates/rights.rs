@@ -77,7 +77,7 @@ impl Gate for RightsGate {
         GateAnswer::Open
     }
 
-    fn doubt(&self) -> Option<String> {
+    fn plan_caveat(&self) -> Option<String> {
         let is_replaceable =
             |path: &Path| !path.is_dir() && path.parent().is_some_and(|it| require_writable(it).is_ok());
         if let Some(path) = self.paths.iter().find(|path| require_writable(path).is_err() && !is_replaceable(path)) {

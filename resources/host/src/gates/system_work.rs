@@ -33,7 +33,9 @@ async fn shutdown(host: &HostServices) -> Option<Deferral> {
 
 /// Whether `work` may explain what the check has found.
 fn is_disturbed(by: Disturbance, work: Disturbance, question: &GateQuestion<'_>) -> bool {
-    by == work || by == Disturbance::Both || (by == Disturbance::BothAtDrift && question.context.cause == Cause::Drift)
+    by == work
+        || by == Disturbance::Both
+        || (by == Disturbance::BothAfterConvergence && question.context.cause == Cause::Drift)
 }
 
 #[derive(Debug)]

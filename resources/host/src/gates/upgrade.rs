@@ -27,7 +27,7 @@ impl UpgradeGate {
 impl Gate for UpgradeGate {
     fn ask(&self, question: &GateQuestion<'_>) -> GateAnswer {
         let Stage::BeforeChange(Some(drift)) = question.stage else { return GateAnswer::Open };
-        let is_new = drift.mended_in().is_some_and(|release| self.host.safety.inherited.predates(release));
+        let is_new = drift.fixed_in().is_some_and(|release| self.host.safety.inherited.predates(release));
         let record = is_new.then(|| self.record_of(question.id)).flatten();
         // Consent is to the mended rule, so it covers later differences of the resource too.
         let Some((guard, resource)) = record.filter(|(guard, name)| guard.accepted(name).is_empty()) else {

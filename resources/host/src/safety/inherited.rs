@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use mgmt_engine::resource::MendedIn;
+use mgmt_engine::resource::FixedIn;
 use parking_lot::{Mutex, MutexGuard};
 
 /// The released format of `held/` has no field for what is held. This beginning of the name tells, so it is part of that
@@ -50,7 +50,7 @@ impl SharedInheritance {
     }
 
     /// Whether the previous release lacked the fixes of `release`.
-    pub fn predates(&self, release: MendedIn) -> bool {
+    pub fn predates(&self, release: FixedIn) -> bool {
         self.lock().kind_rules < release as u32
     }
 

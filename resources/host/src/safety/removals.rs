@@ -109,13 +109,15 @@ impl RemovalGuard {
         if removals.items.is_subset(&self.accepted(&owner.resource)) {
             return None;
         }
-        let why = match (&removals.suspicion, self.limit_for(owner)) {
+        let why = match (&removals.confirmation_reason, self.limit_for(owner)) {
             (Some(why), _) => why.clone(),
             (None, Some(limit)) if net_loss(removals) > limit as usize => format!("the limit of `removals` is {limit}"),
             _ => return None,
         };
         let mut reason = format!("would remove {}: {why}", amount(removals));
-        reason.extend((removals.unkept > 0).then(|| format!("; {} of the removals {NO_UNDO}", removals.unkept)));
+        reason.extend(
+            (removals.without_backup > 0).then(|| format!("; {} of the removals {NO_UNDO}", removals.without_backup)),
+        );
         Some(reason)
     }
 

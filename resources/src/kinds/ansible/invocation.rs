@@ -57,7 +57,7 @@ pub(super) enum CallMode {
 
 /// The answer of the check mode of a module.
 pub(super) enum CheckAnswer {
-    Right,
+    Converged,
     Differs(ModuleResult),
     /// It cannot answer in the read-only view.
     NeedsWriting,
@@ -120,7 +120,7 @@ impl Invocation {
         };
         match result_of(&self.module, mode, outcome) {
             Ok(result) if result.changed => Ok(CheckAnswer::Differs(result)),
-            Ok(_) => Ok(CheckAnswer::Right),
+            Ok(_) => Ok(CheckAnswer::Converged),
             Err(fault) if has_failed => Ok(CheckAnswer::Fails(fault)),
             Err(fault) => Err(fault),
         }

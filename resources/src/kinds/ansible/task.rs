@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use mgmt_engine::resource::{
     Applied, ApplyContext, Cause, CheckContext, CheckResult, ContentChange, Disturbance, Drift, Fault, FaultEffect,
-    MendedIn, PackageOverlap, PlannedEffect, Purpose, Resource, ResourceTraits, ResourceWatch, Signal, StopSignal,
+    FixedIn, PackageOverlap, PlannedEffect, Purpose, Resource, ResourceTraits, ResourceWatch, Signal, StopSignal,
 };
 use mgmt_host::system::blocking::run_blocking;
 use mgmt_host::system::watches::polls;
@@ -70,7 +70,7 @@ pub(super) struct ModuleDrift {
     change: Option<ContentChange>,
     effects: Vec<(PathBuf, PlannedEffect)>,
     overlap: PackageOverlap,
-    by_mended_rule: bool,
+    by_fixed_rule: bool,
 }
 
 impl fmt::Display for ModuleDrift {
@@ -80,8 +80,8 @@ impl fmt::Display for ModuleDrift {
 }
 
 impl Drift for ModuleDrift {
-    fn mended_in(&self) -> Option<MendedIn> {
-        self.by_mended_rule.then_some(MendedIn::V0_2)
+    fn fixed_in(&self) -> Option<FixedIn> {
+        self.by_fixed_rule.then_some(FixedIn::V0_2)
     }
 
     fn content_change(&self) -> Option<ContentChange> {
@@ -142,7 +142,7 @@ impl Resource for AnsibleTask {
         };
         self.history.0.lock().planned_fault =
             result.as_ref().err().filter(|_| context.purpose == Purpose::Plan).cloned();
-        let (answer, by_mended_rule) = match (result, earlier_change) {
+        let (answer, by_fixed_rule) = match (result, earlier_change) {
             (Err(fault), Some(resource)) if fault.is_missing() => return unknown(resource),
             (result, _) => result?,
         };
@@ -154,7 +154,7 @@ impl Resource for AnsibleTask {
             CheckAnswer::Differs(result) if call != RealCall::Unconfirmed => {
                 let text = format!("{module} reports a difference{}", differences_text(&result));
                 return Ok(CheckResult::Drifted(ModuleDrift {
-                    by_mended_rule,
+                    by_fixed_rule,
                     ..self.drift(text, result.contents).await?
                 }));
             }
@@ -164,9 +164,9 @@ impl Resource for AnsibleTask {
                 format!("it has not run with these arguments, and its check mode fails ({fault})")
             }
             // A module that describes a state can be called again.
-            CheckAnswer::Right if context.is_unfinished => "its last run did not finish".to_owned(),
-            CheckAnswer::Right if call == RealCall::Due => "it has not run with these arguments".to_owned(),
-            CheckAnswer::Right => return Ok(CheckResult::Converged),
+            CheckAnswer::Converged if context.is_unfinished => "its last run did not finish".to_owned(),
+            CheckAnswer::Converged if call == RealCall::Due => "it has not run with these arguments".to_owned(),
+            CheckAnswer::Converged => return Ok(CheckResult::Converged),
         };
         if context.purpose != Purpose::Converge {
             return Ok(CheckResult::Unknown(format!("{module} would run, and may change the host: {doubt}")));
@@ -196,7 +196,7 @@ impl Resource for AnsibleTask {
             }
             let versions = self.path_versions().await?;
             let call = match self.check_module(&mut turn, CallMode::Check, &context.stop).await? {
-                CheckAnswer::Right => RealCall::Done,
+                CheckAnswer::Converged => RealCall::Done,
                 CheckAnswer::Differs(_) if result.changed && !is_overstated => continue,
                 CheckAnswer::Differs(_) | CheckAnswer::NeedsWriting => RealCall::Unconfirmed,
                 CheckAnswer::Fails(fault) => {
@@ -237,7 +237,7 @@ impl AnsibleTask {
 
     async fn check_module(&self, turn: &mut CallTurn, mode: CallMode, stop: &StopSignal) -> Result<CheckAnswer, Fault> {
         let answer = self.invocation.check(turn, mode, stop).await?;
-        self.history.0.lock().has_settled |= matches!(answer, CheckAnswer::Right);
+        self.history.0.lock().has_settled |= matches!(answer, CheckAnswer::Converged);
         Ok(answer)
     }
 
@@ -246,7 +246,7 @@ impl AnsibleTask {
         let (mut turn, stop) = (CallTurn::default(), StopSignal::never());
         let mut answer = self.check_module(&mut turn, CallMode::Check, &stop).await?;
         // An upgrade alone must not lead to a call.
-        if call == RealCall::Inherited && !matches!(answer, CheckAnswer::Right) {
+        if call == RealCall::Inherited && !matches!(answer, CheckAnswer::Converged) {
             let earlier = self.check_module(&mut turn, CallMode::EarlierCheck, &stop).await;
             if matches!(answer, CheckAnswer::Differs(_)) && self.invocation.args.contains(OMITTED) {
                 // A null that made the module fail has kept it from running, too.
@@ -276,7 +276,7 @@ impl AnsibleTask {
             });
             let creates = paths.written.iter().any(|path| !path.exists());
             let overlap = if creates { PackageOverlap::Creates } else { PackageOverlap::ChangesOptional };
-            ModuleDrift { text, change, effects: paths.effects(), overlap, by_mended_rule: false }
+            ModuleDrift { text, change, effects: paths.effects(), overlap, by_fixed_rule: false }
         })
         .await
     }

@@ -74,8 +74,8 @@ impl ForeignFiles {
         let refusals = || self.0.iter().filter_map(|file| file.refusal);
         Removals {
             items: counted.map(|file| removal_item(&top.join(&file.path))).collect(),
-            unkept: refusals().count(),
-            suspicion: refusals().next().map(str::to_owned),
+            without_backup: refusals().count(),
+            confirmation_reason: refusals().next().map(str::to_owned),
             ..Removals::default()
         }
     }

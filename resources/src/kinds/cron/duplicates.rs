@@ -95,7 +95,7 @@ impl DuplicateSearch {
                  and its comment as `marker`",
                 places.join(" and ")
             );
-            Deferral { ask_again: Some(RECHECK_INTERVAL), ..Deferral::new(Reason::LeftAloneWarning, text) }
+            Deferral { ask_again: Some(RECHECK_INTERVAL), ..Deferral::new(Reason::ReportedOnlyWarning, text) }
         }))
     }
 

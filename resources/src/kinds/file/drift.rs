@@ -13,7 +13,7 @@ use rustix::fs::{FileType, OFlags, Stat};
 use rustix::thread::CapabilitySet;
 
 use mgmt_engine::resource::{
-    ContentChange, DriftParts, MendedIn, PackageOverlap, PlannedEffect, Removals, RepairTarget,
+    ContentChange, DriftParts, FixedIn, PackageOverlap, PlannedEffect, Removals, RepairTarget,
 };
 use mgmt_host::gates::rights;
 use mgmt_host::system::accounts::Accounts;
@@ -335,9 +335,9 @@ impl mgmt_engine::resource::Drift for FileDrift {
         }
     }
 
-    fn mended_in(&self) -> Option<MendedIn> {
+    fn fixed_in(&self) -> Option<FixedIn> {
         (self.repair == FileRepair::Members && self.steps.iter().all(|step| step.only_closes_copy))
-            .then_some(MendedIn::V0_3)
+            .then_some(FixedIn::V0_3)
     }
 
     fn changed_paths(&self) -> Option<Vec<PathBuf>> {

@@ -27,7 +27,7 @@ use mgmt_host::system::paths::remote_mounts;
 use tokio::sync::{Mutex, MutexGuard};
 
 use mgmt_engine::resource::{
-    self, Applied, ApplyContext, CheckContext, CheckResult, Fault, FaultEffect, MendedIn, PackageOverlap, Purpose,
+    self, Applied, ApplyContext, CheckContext, CheckResult, Fault, FaultEffect, FixedIn, PackageOverlap, Purpose,
     RepairTarget, Resource as _, ResourceWatch, Signal,
 };
 
@@ -87,8 +87,8 @@ pub(crate) trait FileEdit: PartialEq + fmt::Debug + Send + Sync + 'static {
         None
     }
 
-    /// For contents that need a new version: see [`resource::Drift::mended_in`].
-    fn mended_in(&self, _before: &[u8]) -> Option<MendedIn> {
+    /// For contents that need a new version: see [`resource::Drift::fixed_in`].
+    fn fixed_in(&self, _before: &[u8]) -> Option<FixedIn> {
         None
     }
 
@@ -143,7 +143,7 @@ pub(crate) struct PartDrift {
     file_drift: FileDrift,
     difference: Option<&'static str>,
     overlap: PackageOverlap,
-    mended_in: Option<MendedIn>,
+    fixed_in: Option<FixedIn>,
 }
 
 impl fmt::Display for PartDrift {
@@ -178,8 +178,8 @@ impl resource::Drift for PartDrift {
         Some(&self.file_drift.desired.path)
     }
 
-    fn mended_in(&self) -> Option<MendedIn> {
-        self.mended_in
+    fn fixed_in(&self) -> Option<FixedIn> {
+        self.fixed_in
     }
 }
 
@@ -275,7 +275,7 @@ impl<E: FileEdit> PartlyManagedFile<E> {
                 file_drift: FileDrift::sync_pending(&self.file.desired),
                 difference: None,
                 overlap: PackageOverlap::None,
-                mended_in: None,
+                fixed_in: None,
             };
             return Ok(if unsynced { CheckResult::Drifted(sync_drift()) } else { CheckResult::Converged });
         };
@@ -287,7 +287,7 @@ impl<E: FileEdit> PartlyManagedFile<E> {
                 true if self.edit.new_version(None) == Ok(None) => PackageOverlap::ChangesOptional,
                 true => PackageOverlap::ChangesRequired,
             },
-            mended_in: before.as_ref().and_then(|before| self.edit.mended_in(before)),
+            fixed_in: before.as_ref().and_then(|before| self.edit.fixed_in(before)),
         }))
     }
 

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::sync::OnceLock;
 
-use mgmt_engine::resource::{Fault, MendedIn};
+use mgmt_engine::resource::{Fault, FixedIn};
 use mgmt_host::system::lines::TextLines;
 use mgmt_host::system::lines::change::TextChange;
 use mgmt_host::system::lines::pattern::{EditedLines, LinePattern};
@@ -100,12 +100,12 @@ impl FileEdit for PartEdit {
     }
 
     /// 0.2.0 accepted a line without `starts` or `match` anywhere in the file, even above `below`.
-    fn mended_in(&self, before: &[u8]) -> Option<MendedIn> {
+    fn fixed_in(&self, before: &[u8]) -> Option<FixedIn> {
         let (ManagedPart::Line { versions: None, .. }, InsertPosition::Below(_)) = (&self.part, &self.position) else {
             return None;
         };
         let anywhere = Self { position: InsertPosition::End, ..self.clone() };
-        (anywhere.new_version(Some(before)) == Ok(None)).then_some(MendedIn::V0_3)
+        (anywhere.new_version(Some(before)) == Ok(None)).then_some(FixedIn::V0_3)
     }
 
     fn take_place_of(&self, former: &FormerBlock, contents: &[u8]) -> bool {

@@ -25,7 +25,7 @@ use std::time::Duration;
 
 use mgmt_engine::reason::{Deferral, Reason};
 use mgmt_engine::resource::{
-    Applied, ApplyContext, Cause, CheckContext, CheckResult, ContentChange, Disturbance, Drift, Fault, MendedIn,
+    Applied, ApplyContext, Cause, CheckContext, CheckResult, ContentChange, Disturbance, Drift, Fault, FixedIn,
     PlannedEffect, PlannedEffects, Resource, ResourceTraits, ResourceWatch, Signal, StopSignal,
 };
 use mgmt_host::HostRef;
@@ -187,7 +187,7 @@ struct SourceDrift {
     change: Option<ContentChange>,
     /// Whether the repair has to read the source, even if it has done so before.
     needs_dry_run: bool,
-    by_mended_rule: bool,
+    by_fixed_rule: bool,
 }
 
 /// The contents of the files, once the tool has accepted them.
@@ -204,8 +204,8 @@ impl fmt::Display for SourceDrift {
 }
 
 impl Drift for SourceDrift {
-    fn mended_in(&self) -> Option<MendedIn> {
-        self.by_mended_rule.then_some(MendedIn::V0_2)
+    fn fixed_in(&self) -> Option<FixedIn> {
+        self.by_fixed_rule.then_some(FixedIn::V0_2)
     }
 
     fn content_change(&self) -> Option<ContentChange> {
@@ -351,7 +351,7 @@ impl Resource for PkgSource {
             && !is_in_place
             && self.verified()?.is_none()
         {
-            drift.by_mended_rule = true;
+            drift.by_fixed_rule = true;
         }
         let key_writer = self.key_file().and_then(|path| planned.effect_on(path));
         if key_writer.is_none() {
@@ -381,7 +381,7 @@ impl Resource for PkgSource {
             return Ok(result);
         }
         let problem = pin.and_then(|pin| pin.problem);
-        Ok(problem.map_or(CheckResult::Converged, |(severity, why)| CheckResult::left_alone(severity, why)))
+        Ok(problem.map_or(CheckResult::Converged, |(severity, why)| CheckResult::reported_only(severity, why)))
     }
 
     async fn apply(&self, drift: SourceDrift, context: &ApplyContext) -> Result<Applied, Fault> {
@@ -430,7 +430,7 @@ async fn compare_pin(
     {
         drift.differences.extend(choice.precedence());
         if is_in_place && known_count == 0 && choice.is_as_in_earlier_releases() {
-            drift.by_mended_rule = true;
+            drift.by_fixed_rule = true;
         }
     }
     Ok(pin)
@@ -473,13 +473,14 @@ impl PkgSource {
                     effects: vec![(source.key_path(), PlannedEffect::File)],
                     change: None,
                     needs_dry_run: true,
-                    by_mended_rule: true,
+                    by_fixed_rule: true,
                 })));
             }
             Ok(_) => "Get the current key from the vendor".to_owned(),
             Err(fault) => format!("Its key cannot be renewed: {fault}"),
         };
-        let deferral = Deferral::new(Reason::LeftAloneError, format!("apt cannot verify this source: {why}. {remedy}"));
+        let deferral =
+            Deferral::new(Reason::ReportedOnlyError, format!("apt cannot verify this source: {why}. {remedy}"));
         Ok(Some(CheckResult::Deferred(Deferral { ask_again: Some(SIGNATURE_RETRY_DELAY), ..deferral })))
     }
 

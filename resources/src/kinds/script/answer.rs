@@ -5,7 +5,7 @@ use std::fmt;
 use std::path::PathBuf;
 
 use mgmt_engine::redaction::blank_secrets;
-use mgmt_engine::resource::{ContentChange, Fault, LeftAlone, MendedIn, Removals};
+use mgmt_engine::resource::{ContentChange, Fault, FixedIn, Removals, ReportedOnly};
 use serde::{Deserialize, Serialize};
 
 use super::manifest::{ABSENT, Comparison, ValueType};
@@ -89,13 +89,13 @@ pub struct Differences {
     /// What a `set` has done about each.
     changes: Vec<String>,
     /// With it, `set` must not be called, and the fragments begin with the reason.
-    pub(super) left_alone: Option<LeftAlone>,
+    pub(super) reported_only: Option<ReportedOnly>,
     /// Whether each value was reported as wanted. The thing may be left alone all the same.
     pub(super) has_wanted_values: bool,
     /// What `set` destroys.
     pub(super) losses: Vec<String>,
     pub(super) removals: Option<Box<Removals>>,
-    pub(super) mended_in: Option<MendedIn>,
+    pub(super) fixed_in: Option<FixedIn>,
     /// Whether the script has reported the thing as absent.
     pub(super) is_missing: bool,
     /// Warnings, which a thing without a difference may have too.
@@ -257,8 +257,8 @@ impl Answer {
             words.extend(found.losses.iter().map(|loss| format!("loses {loss}")));
         }
         let rules = self.shown_remarks(MENDED_RULE);
-        let release = if self.remarks(MENDED_IN).any(|it| it == "0.3") { MendedIn::V0_3 } else { MendedIn::V0_2 };
-        found.mended_in = (!rules.is_empty()).then_some(release);
+        let release = if self.remarks(MENDED_IN).any(|it| it == "0.3") { FixedIn::V0_3 } else { FixedIn::V0_2 };
+        found.fixed_in = (!rules.is_empty()).then_some(release);
         found.fragments.extend(rules);
     }
 
@@ -287,8 +287,8 @@ impl Answer {
         found.notes = self.shown_remarks(NOTE);
         if !reasons.is_empty() {
             found.fragments.insert(0, shortened(&reasons.join("; "), REASON_CHARS_MAX));
-            found.left_alone =
-                Some(if self.values.contains_key(ERROR) { LeftAlone::Error } else { LeftAlone::Warning });
+            found.reported_only =
+                Some(if self.values.contains_key(ERROR) { ReportedOnly::Error } else { ReportedOnly::Warning });
         } else if differs {
             self.add_consequences(&mut found);
         }
@@ -469,7 +469,7 @@ mod tests {
 
     #[test]
     fn a_reason_leaves_the_whole_thing_alone() {
-        let (error, warning) = (Some(LeftAlone::Error), Some(LeftAlone::Warning));
+        let (error, warning) = (Some(ReportedOnly::Error), Some(ReportedOnly::Warning));
         for (lines, expected) in [
             ("!error=a=b", (error, "a=b", false)),
             ("!warning=a|state=absent|!error=b", (error, "b; a", true)),
@@ -478,7 +478,7 @@ mod tests {
             ("state=absent|!warning_if_differs=a", (None, "", true)),
         ] {
             let found = answer(lines).unwrap().compare(&arguments("absent")).unwrap();
-            assert_eq!((found.left_alone, &*found.to_string(), found.has_wanted_values), expected);
+            assert_eq!((found.reported_only, &*found.to_string(), found.has_wanted_values), expected);
         }
         for lines in ["!error= ", "!warn=a", "!warning_if_differs=a"] {
             assert!(answer(lines).and_then(|answer| answer.compare(&arguments("on"))).is_err(), "{lines}");

@@ -79,14 +79,14 @@ fn removal(call: ScriptCall<'_>) -> Option<Vec<Argument>> {
     Some(arguments)
 }
 
-async fn expect_right(call: ScriptCall<'_>, advice: &str) -> Result<(), Fault> {
+async fn expect_ok(call: ScriptCall<'_>, advice: &str) -> Result<(), Fault> {
     let (_, differences) = call.get_when_ready().await?;
     require(differences.has_wanted_values, format!("{differences}. {advice}"))
 }
 
 async fn converge(call: ScriptCall<'_>) -> Result<(), Fault> {
     match call.get_when_ready().await?.1 {
-        rest if rest.is_empty() || rest.left_alone.is_some() => rest.require_wanted_values(),
+        rest if rest.is_empty() || rest.reported_only.is_some() => rest.require_wanted_values(),
         differences => Box::pin(call.set(&differences.names, &context())).await?.require_wanted_values(),
     }
 }
@@ -218,11 +218,11 @@ impl KindTest<'_> {
     async fn try_success(&mut self, differs: &[String]) -> bool {
         let call = self.call;
         let first = call.set(differs, &context()).await;
-        let may_repeat = first.as_ref().is_ok_and(|rest| rest.left_alone.is_none());
+        let may_repeat = first.as_ref().is_ok_and(|rest| rest.reported_only.is_none());
         if !self.step("success: set, and get", first.and_then(|rest| rest.require_wanted_values())) || !may_repeat {
             return false;
         }
-        self.step("success: a second run", expect_right(call, "Each run would call `set`").await);
+        self.step("success: a second run", expect_ok(call, "Each run would call `set`").await);
         let again = call.set(differs, &context()).await;
         self.step("success: set again, and get", again.and_then(|rest| rest.require_wanted_values()));
         if self.resource.kind.manifest.refresh {
@@ -237,14 +237,14 @@ impl KindTest<'_> {
             self.skip("others: give another spelling with --spelling");
         }
         for &(words, other) in spellings {
-            if self.step(&format!("others: get with {words}"), expect_right(other, advice).await)
+            if self.step(&format!("others: get with {words}"), expect_ok(other, advice).await)
                 && let Some((own_removal, other_removal)) = removal(call).zip(removal(other))
             {
                 let steps = async {
                     converge(ScriptCall { arguments: &other_removal, ..other }).await?;
-                    expect_right(ScriptCall { arguments: &own_removal, ..call }, advice).await?;
+                    expect_ok(ScriptCall { arguments: &own_removal, ..call }, advice).await?;
                     converge(other).await?;
-                    expect_right(call, advice).await
+                    expect_ok(call, advice).await
                 };
                 self.step(&format!("others: remove and set with {words}"), Box::pin(steps).await);
             }
@@ -441,7 +441,7 @@ pub async fn exercise(resource: &AnyResource, variants: &TestVariants, report: S
     let (spellings, states) = (calls_of(&variants.spellings)?, calls_of(&variants.states)?);
     let (before, found) = call.get_when_ready().await?;
     require(
-        found.left_alone.is_none(),
+        found.reported_only.is_none(),
         format!("`get` does not allow a repair ({found}): choose a resource that `set` may change"),
     )?;
     require_harmless(call, variants).await?;

@@ -36,7 +36,7 @@ pub(crate) async fn has_work(removal: &AnyResource) -> Result<bool, String> {
     }
     match differences(call).await? {
         found if found.has_wanted_values => Ok(false),
-        found if found.left_alone.is_some() && !call.is_sensitive => Err(found.to_string()),
+        found if found.reported_only.is_some() && !call.is_sensitive => Err(found.to_string()),
         _ => Ok(true),
     }
 }

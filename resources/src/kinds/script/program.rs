@@ -418,7 +418,7 @@ impl ScriptCall<'_> {
         };
         // A script may report removals only once the rest is right, so that their hold delays no other repair.
         let is_next_step = remaining.removals.is_some() && !remaining.names.iter().any(|name| differs.contains(name));
-        if remaining.is_empty() || remaining.left_alone.is_some() || is_next_step {
+        if remaining.is_empty() || remaining.reported_only.is_some() || is_next_step {
             return Ok(remaining);
         }
         let remark = answer.type_remark(self.arguments).unwrap_or_default();

@@ -8,8 +8,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use mgmt_engine::reason::{Deferral, Reason};
 use mgmt_engine::resource::{
-    Applied, ApplyContext, Cause, CheckContext, CheckResult, ContentChange, Disturbance, Drift, Fault, LeftAlone,
-    MendedIn, PackageOverlap, PlannedEffect, PlannedEffects, Purpose, Removals, Resource, ResourceTraits,
+    Applied, ApplyContext, Cause, CheckContext, CheckResult, ContentChange, Disturbance, Drift, Fault, FixedIn,
+    PackageOverlap, PlannedEffect, PlannedEffects, Purpose, Removals, ReportedOnly, Resource, ResourceTraits,
     ResourceWatch, Signal, Urgency,
 };
 use mgmt_host::HostRef;
@@ -108,8 +108,8 @@ impl Drift for ScriptDrift {
         self.differences.is_missing
     }
 
-    fn mended_in(&self) -> Option<MendedIn> {
-        self.differences.mended_in
+    fn fixed_in(&self) -> Option<FixedIn> {
+        self.differences.fixed_in
     }
 
     fn package_overlap(&self) -> PackageOverlap {
@@ -255,15 +255,15 @@ impl ScriptResource {
         }
         if differences.is_empty() {
             return Ok(match history.and_then(|history| history.warning()) {
-                Some(warning) => CheckResult::left_alone(LeftAlone::Warning, warning),
+                Some(warning) => CheckResult::reported_only(ReportedOnly::Warning, warning),
                 None => CheckResult::Converged,
             });
-        } else if let Some(severity) = differences.left_alone {
-            return Ok(CheckResult::left_alone(severity, differences.to_string()));
+        } else if let Some(severity) = differences.reported_only {
+            return Ok(CheckResult::reported_only(severity, differences.to_string()));
         } else if differences.removals.is_some() && self.member.seen.is_partial {
             let kinds = self.kind.manifest.sees.join(", ");
             let why = format!("nothing is removed until all resources of {kinds} are known; {differences}");
-            return Ok(CheckResult::left_alone(LeftAlone::Warning, why));
+            return Ok(CheckResult::reported_only(ReportedOnly::Warning, why));
         }
         let paths = if self.kind.manifest.writes.is_some() { self.changed_paths() } else { vec!["/".into()] };
         let overlap =
@@ -402,7 +402,7 @@ impl ScriptResource {
 fn needs_gates_again(checked: &Differences, present: &Differences) -> bool {
     let was_checked = |now: &Removals| checked.removals.as_ref().is_some_and(|then| now.items.is_subset(&then.items));
     !present.removals.as_deref().is_none_or(was_checked)
-        || (present.mended_in.is_some() && present.mended_in != checked.mended_in)
+        || (present.fixed_in.is_some() && present.fixed_in != checked.fixed_in)
 }
 
 /// The exclusive name of the thing that `KIND[KEYS]` stands for.
@@ -418,7 +418,7 @@ pub(super) fn program_paths(name: &str) -> [PathBuf; 4] {
 /// The result of a repair that leaves no drift. `done` is its summary, if it changed anything.
 fn with_warning(history: Option<DataHistory<'_>>, done: Option<String>) -> Applied {
     match history.and_then(|history| history.warning()) {
-        Some(warning) => Applied::left_alone(LeftAlone::Warning, warning, done),
+        Some(warning) => Applied::reported_only(ReportedOnly::Warning, warning, done),
         None => done.map_or(Applied::Unchanged, Applied::changed),
     }
 }
@@ -529,8 +529,8 @@ impl Resource for ScriptResource {
         let mut history = self.data_history()?;
         if differences.is_empty() {
             return Ok(with_warning(history, None));
-        } else if let Some(severity) = differences.left_alone {
-            return Ok(Applied::left_alone(severity, differences.to_string(), None));
+        } else if let Some(severity) = differences.reported_only {
+            return Ok(Applied::reported_only(severity, differences.to_string(), None));
         } else if needs_gates_again(&drift.differences, &differences) {
             return Ok(check_again(None));
         }
@@ -549,8 +549,8 @@ impl Resource for ScriptResource {
         if let Some(history) = history.as_mut().filter(|_| rest.has_wanted_values) {
             history.note_repair();
         }
-        Ok(match rest.left_alone {
-            Some(severity) => Applied::left_alone(severity, rest.to_string(), Some(differences.summary())),
+        Ok(match rest.reported_only {
+            Some(severity) => Applied::reported_only(severity, rest.to_string(), Some(differences.summary())),
             None if rest.is_empty() => with_warning(history, Some(differences.summary())),
             None => check_again(Some(differences.summary())),
         })

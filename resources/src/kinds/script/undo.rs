@@ -146,7 +146,7 @@ impl EarlierAnswer {
             return recording(call, recorded, context.cause, true, Box::pin(call.undo(answer, &context))).await;
         }
         let rest = match call.get_when_ready().await?.1 {
-            rest if rest.is_empty() || rest.left_alone.is_some() => rest,
+            rest if rest.is_empty() || rest.reported_only.is_some() => rest,
             found => recording(call, recorded, context.cause, true, Box::pin(call.set(&found.names, &context))).await?,
         };
         rest.require_wanted_values()

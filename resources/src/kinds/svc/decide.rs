@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::path::PathBuf;
 
-use mgmt_engine::resource::{self, MendedIn, PackageOverlap, PlannedEffect, RepairTarget};
+use mgmt_engine::resource::{self, FixedIn, PackageOverlap, PlannedEffect, RepairTarget};
 use mgmt_host::system::systemd::{ActiveState, LoadState, SystemdUnit};
 
 use super::sockets::list_ports;
@@ -156,8 +156,8 @@ impl resource::Drift for UnitDrift {
         }
     }
 
-    fn mended_in(&self) -> Option<MendedIn> {
-        (!self.lost_ports.is_empty()).then_some(MendedIn::V0_3)
+    fn fixed_in(&self) -> Option<FixedIn> {
+        (!self.lost_ports.is_empty()).then_some(FixedIn::V0_3)
     }
 
     /// No planned effects: systemd manages the links that enable units, and what a service writes is unknown.

@@ -40,7 +40,7 @@ pub(super) fn objects(unit: &str, params: &Params, context: &BuildContext<'_>) -
 ///
 /// # Errors
 /// The directories of systemd cannot be read.
-pub fn units_in_force(host: &HostServices) -> io::Result<Vec<String>> {
+pub fn active_units(host: &HostServices) -> io::Result<Vec<String>> {
     // systemd keeps a link `invocation:UNIT` there from the start of a service until its stop.
     let mut links = paths_in(&host.machine.path("/run/systemd/units"))?;
     for directory in paths_in(&host.machine.path(UNIT_DIRECTORY))? {
@@ -57,7 +57,7 @@ pub fn units_in_force(host: &HostServices) -> io::Result<Vec<String>> {
 pub(crate) fn is_in_force(unit: &str, host: &HostServices) -> io::Result<bool> {
     // No file tells whether a timer or a socket is active.
     let may_be_active = !unit.ends_with(".service") && !unit_files(unit).is_empty();
-    Ok(may_be_active || units_in_force(host)?.iter().any(|other| other == unit))
+    Ok(may_be_active || active_units(host)?.iter().any(|other| other == unit))
 }
 
 /// The files that define a unit, also those that another one overrides.

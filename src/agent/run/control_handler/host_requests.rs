@@ -159,8 +159,8 @@ impl AgentControlHandler {
         let mesh = self.mesh.figures().await;
         let kinds = self.engine.counts();
         // A second pass over a large graph would double the time of a scrape.
-        let is_all_right = kinds.values().flat_map(|counts| counts.states.keys()).all(|state| state.is_right());
-        let health = if is_all_right { HealthFacts::new(self.conditions(), &[]) } else { self.health() };
+        let is_all_ok = kinds.values().flat_map(|counts| counts.states.keys()).all(|state| state.is_right());
+        let health = if is_all_ok { HealthFacts::new(self.conditions(), &[]) } else { self.health() };
         let figures = AgentFigures {
             mesh,
             kinds,

@@ -7,7 +7,7 @@ use mgmt_engine::graph::Vertex;
 use mgmt_engine::graph::meta::Meta;
 use mgmt_engine::reason::Reason;
 use mgmt_engine::resource::{
-    Applied, ApplyContext, CheckContext, CheckResult, Fault, LeftAlone, Resource, ResourceTraits,
+    Applied, ApplyContext, CheckContext, CheckResult, Fault, ReportedOnly, Resource, ResourceTraits,
 };
 
 #[derive(Debug, PartialEq)]
@@ -17,13 +17,13 @@ impl Resource for LeftOutResource {
     type Drift = Box<dyn PendingRepair>;
 
     fn traits(&self) -> ResourceTraits {
-        ResourceTraits { stands_in_for: Some(Reason::LeftAloneWarning), ..ResourceTraits::DEFAULT }
+        ResourceTraits { stands_in_for: Some(Reason::ReportedOnlyWarning), ..ResourceTraits::DEFAULT }
     }
 
     async fn check(&self, context: &CheckContext) -> Result<CheckResult<Self::Drift>, Fault> {
         Ok(match context.refresh_pending {
-            true => CheckResult::left_alone(
-                LeftAlone::Warning,
+            true => CheckResult::reported_only(
+                ReportedOnly::Warning,
                 "--except leaves it out, so its refresh waits for a later run",
             ),
             false => CheckResult::Converged,

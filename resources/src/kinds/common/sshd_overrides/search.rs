@@ -112,7 +112,7 @@ pub(super) struct Ineffective {
 
 impl Ineffective {
     pub(super) fn deferral(self) -> Deferral {
-        Deferral { ask_again: Some(RECHECK_INTERVAL), ..Deferral::new(Reason::LeftAloneWarning, self.text) }
+        Deferral { ask_again: Some(RECHECK_INTERVAL), ..Deferral::new(Reason::ReportedOnlyWarning, self.text) }
     }
 
     /// The resource of a plan that would change one of those files.

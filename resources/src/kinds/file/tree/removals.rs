@@ -33,7 +33,8 @@ impl PlannedPurge<'_> {
         is_plan: bool,
     ) -> Result<Option<Removals>, Fault> {
         let Some(guard) = &safety.removals else { return Ok(None) };
-        let (items, unkept) = self.removed_files(safety).map_err(|error| Fault::path("scan", self.root, error))?;
+        let (items, without_backup) =
+            self.removed_files(safety).map_err(|error| Fault::path("scan", self.root, error))?;
         let has_files = match self.source {
             Some(source) => has_files(source, 0).map_err(|error| Fault::path("read source", source, error))?,
             None => false,
@@ -43,29 +44,36 @@ impl PlannedPurge<'_> {
                 && self.root.join(&step.path).symlink_metadata().is_err()
         };
         let is_emptied = !has_files && !items.is_empty() && guard.had_files(self.root);
-        let suspicion = self.source.filter(|_| is_emptied).map(|source| {
+        let confirmation_reason = self.source.filter(|_| is_emptied).map(|source| {
             let source = if self.sensitive { "(hidden)".into() } else { source.to_string_lossy() };
             format!("its source {source} is empty (not mounted?)")
         });
-        if !is_plan && suspicion.is_none() {
+        if !is_plan && confirmation_reason.is_none() {
             guard.set_had_files(self.root, has_files);
         }
-        Ok(Some(Removals { items, added: self.steps.iter().filter(is_new).count(), unkept, suspicion, among: None }))
+        Ok(Some(Removals {
+            items,
+            added: self.steps.iter().filter(is_new).count(),
+            without_backup,
+            confirmation_reason,
+            among: None,
+        }))
     }
 
     /// The files that would be removed, and how many of them the undo store would not keep.
     fn removed_files(&self, safety: &Safeguards) -> io::Result<(BTreeSet<String>, usize)> {
-        let (mut items, mut unkept) = (BTreeSet::new(), 0);
+        let (mut items, mut without_backup) = (BTreeSet::new(), 0);
         let change =
             mgmt_host::safety::undo::change::UndoChange::preview(safety.undo.as_ref().filter(|_| !self.sensitive));
         for step in self.steps.iter().filter(|step| matches!(step.action, TreeAction::Remove)) {
             _ = visit_files(&self.root.join(&step.path), 1, &mut |path, file| {
                 items.insert(path.to_str().map_or_else(|| format!("{path:?}"), str::to_owned));
-                unkept += usize::from(!(file.is_file() || file.is_symlink()) || change.refusal(file.len()).is_some());
+                without_backup +=
+                    usize::from(!(file.is_file() || file.is_symlink()) || change.refusal(file.len()).is_some());
                 ControlFlow::Continue(())
             })?;
         }
-        Ok((items, unkept))
+        Ok((items, without_backup))
     }
 }
 

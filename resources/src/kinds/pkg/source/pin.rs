@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use mgmt_engine::resource::{Fault, LeftAlone};
+use mgmt_engine::resource::{Fault, ReportedOnly};
 use mgmt_host::system::files::paths_in;
 
 use crate::kinds::pkg::source::definition::{
@@ -21,7 +21,7 @@ pub(super) struct ChosenPin {
     pub(super) text: String,
     /// Whether it stays where an earlier release has written it.
     pub(super) is_early: bool,
-    pub(super) problem: Option<(LeftAlone, String)>,
+    pub(super) problem: Option<(ReportedOnly, String)>,
 }
 
 enum Verdict {
@@ -29,7 +29,7 @@ enum Verdict {
         warning: Option<String>,
     },
     /// The severity counts if the host has the pin already.
-    Refused(LeftAlone, String),
+    Refused(ReportedOnly, String),
 }
 
 /// The pin of a source among those of the host.
@@ -100,7 +100,7 @@ impl<'a> PinChoice<'a> {
         self.may_reach_others() || self.precedence().is_some()
     }
 
-    fn chosen(&self, text: String, problem: Option<(LeftAlone, String)>) -> ChosenPin {
+    fn chosen(&self, text: String, problem: Option<(ReportedOnly, String)>) -> ChosenPin {
         ChosenPin { is_early: self.is_early && self.present.as_ref() == Some(&text), text, problem }
     }
 
@@ -142,7 +142,7 @@ impl<'a> PinChoice<'a> {
         for text in &texts {
             match self.judge(view, &before, text).await? {
                 Verdict::Fits { warning } => {
-                    let mut chosen = self.chosen(text.clone(), warning.map(|why| (LeftAlone::Warning, why)));
+                    let mut chosen = self.chosen(text.clone(), warning.map(|why| (ReportedOnly::Warning, why)));
                     chosen.is_early = chosen.is_early && (self.forbids() || !self.overrides_host(view, text).await?);
                     return Ok(Some(chosen));
                 }
@@ -182,7 +182,7 @@ impl<'a> PinChoice<'a> {
             && let Some(other) = view.foreign_change(self.source, before, &after).await?
         {
             return Ok(Verdict::Refused(
-                LeftAlone::Warning,
+                ReportedOnly::Warning,
                 format!(
                     "its pin also sets the priority of {other}, from another source: narrow it with `pin` or `pin_packages`, \
                  or write a pin for several sources with a `file`"
@@ -213,10 +213,10 @@ impl<'a> PinChoice<'a> {
             |it: &[String; 3]| after.pinned.iter().any(|now| now[..2] == it[..2] && now[2].starts_with('-'));
         if self.forbids() && (overruled.any(|(_, found)| found.priority >= 0) || !alone.pinned.iter().all(is_forbidden))
         {
-            return Ok(Verdict::Refused(LeftAlone::Error, why));
+            return Ok(Verdict::Refused(ReportedOnly::Error, why));
         }
         Ok(match overruled.any(|(wanted, found)| wanted.priority < DEFAULT_PRIORITY.min(found.priority)) {
-            true => Verdict::Refused(LeftAlone::Warning, why),
+            true => Verdict::Refused(ReportedOnly::Warning, why),
             false => Verdict::Fits { warning: is_useless.then_some(why) },
         })
     }

@@ -27,14 +27,14 @@ pub(crate) struct DeployedVersions {
 
 /// The hold of one run.
 #[derive(Debug, Default)]
-pub(crate) struct MendedRuleHold {
+pub(crate) struct FixedRuleHold {
     /// The state directory, if an earlier release has used it.
     directory: Option<PathBuf>,
     /// The path of the graph and what it has inherited, once the record says that it is not held. That is final.
     ended: Mutex<Option<(String, Inheritance)>>,
 }
 
-impl MendedRuleHold {
+impl FixedRuleHold {
     pub(crate) fn open(host_directory: &Path) -> Self {
         let record = UpgradeRecord::load(host_directory, RuleSet::Kinds);
         // A run without a valid graph may replace the list that tells of the earlier release.

@@ -38,7 +38,7 @@ pub struct EtcdSettings {
 impl EtcdSettings {
     /// Whether a host without a mesh founds one for the API.
     #[must_use]
-    pub fn founds_mesh(&self) -> bool {
+    pub fn creates_mesh(&self) -> bool {
         self.single_host && self.listen.is_some()
     }
 }

@@ -24,7 +24,7 @@ use crate::discovery::seeds::{Seed, resolve_seeds};
 use crate::messages::bootstrap::{self, BootstrapAnswer, BootstrapRequest, SealError};
 use crate::state_dir::MeshStateDir;
 
-use election::{ElectionAction, ElectionEvent, FounderElection};
+use election::{BootstrapElection, ElectionAction, ElectionEvent};
 
 pub use election::ElectionResult;
 pub use member::{announce_to_seeds, answer_as_member};
@@ -121,7 +121,7 @@ impl<N: BootstrapNetwork, V: BootstrapListener> Bootstrap<'_, N, V> {
         let (own_host, saved_vote) = (self.vote_file.own_host(self.host), self.vote_file.vote());
         let (expect, vote_path) = (self.config.expect, self.vote_file.path());
         let mut election =
-            FounderElection::new(own_host, expect, saved_vote, &resolved.addresses, vote_path, clock.now());
+            BootstrapElection::new(own_host, expect, saved_vote, &resolved.addresses, vote_path, clock.now());
         let mut requests = JoinSet::<BootstrapRequestResult>::new();
         let mut pending_answers = BTreeMap::<u64, PendingBootstrapAnswer>::new();
         let (mut request_id, mut next_resolve) = (0, clock.now().after(RESOLVE_DELAY));

@@ -11,7 +11,7 @@ use mgmt_base::failure::Failure;
 use mgmt_base::host_dir::HostDir;
 use mgmt_consensus::disk::files::FsDisk;
 use mgmt_consensus::identity::{self, IdentityFile, PeerIdentity};
-use mgmt_consensus::replica::startup::FOUNDER_ID;
+use mgmt_consensus::replica::startup::BOOTSTRAP_HOST_ID;
 use mgmt_host::system::files::{Durability, ignore_missing, replace_file};
 
 const MARK_TEXT: &str = "This host has been a member of a mesh. While this file exists, the mgmt service founds no other one.\n\
@@ -80,7 +80,7 @@ impl MembershipMark {
     /// joined, or has recovered or restored a mesh, has another id than a founder.
     pub(crate) fn accidental_mesh(&self) -> Option<String> {
         let (former, own) = (self.cluster()?, stored_identity(&self.host_dir.path())?);
-        (own.raft == Some(FOUNDER_ID) && own.cluster.to_string() != former).then(|| {
+        (own.raft == Some(BOOTSTRAP_HOST_ID) && own.cluster.to_string() != former).then(|| {
             format!(
                 "this host was a member of cluster {former}, but `mgmt run` created a new mesh here. {}. To keep the \
                  new mesh, remove {}",

@@ -104,7 +104,7 @@ pub struct NodeSetup {
 impl NodeSetup {
     /// Whether this is a transient run of one of the hosts that bootstrap the mesh. These hosts stay members between
     /// their runs, because the secret admits each of them only once.
-    pub(crate) fn is_batch_founder(&self) -> bool {
+    pub(crate) fn is_batch_bootstrap_host(&self) -> bool {
         self.transient && self.bootstrap_config.is_some()
     }
 
@@ -251,7 +251,7 @@ impl Node {
         let own_role = (host.peer, role);
         let member_health = Arc::new(
             MemberHealthTable::new(setup.store.clone(), own_role, setup.masters_policy(), transfers)
-                .with_batch_founder(setup.is_batch_founder()),
+                .with_batch_bootstrap_host(setup.is_batch_bootstrap_host()),
         );
         let removed = RemovedPeers::load(&setup.mesh_dir);
         let address_book = Arc::new(AddressBook::new(host.cluster, known_peers, removed, member_health.clone()));
@@ -411,7 +411,7 @@ impl Node {
             self.announce_end().await;
         }
         // Batch runs end at about the same time, so a successor would mostly be gone already.
-        let successor = self.transfer_target().filter(|_| !self.setup.is_batch_founder());
+        let successor = self.transfer_target().filter(|_| !self.setup.is_batch_bootstrap_host());
         if let Some((group, target)) = self.replica.group().zip(successor) {
             tracing::info!("mesh: transferring leadership");
             if let Err(error) = group.transfer_leadership(target).await {
@@ -426,7 +426,7 @@ impl Node {
                 tracing::warn!("mesh: no other master has become the leader yet; stopping anyway");
             }
         }
-        if self.setup.transient && !self.setup.is_batch_founder() {
+        if self.setup.transient && !self.setup.is_batch_bootstrap_host() {
             self.release_membership().await;
         }
         let mut tasks = std::mem::take(&mut *self.tasks.lock());
@@ -483,7 +483,7 @@ async fn start_replica(
         StoreMachine::restart(setup.store.clone(), host.versions)
     };
     let options = AttachOptions {
-        is_candidate: role >= PeerRole::Master && (!setup.transient || setup.is_batch_founder()),
+        is_candidate: role >= PeerRole::Master && (!setup.transient || setup.is_batch_bootstrap_host()),
         calls_leader: role == PeerRole::Admin,
         is_transient: setup.transient,
     };

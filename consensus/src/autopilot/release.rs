@@ -26,7 +26,8 @@ pub enum ReleaseProgress {
     /// The leader is at work. Ask again.
     Demoting,
     /// No majority has confirmed the leader.
-    NoMajority,
+    #[serde(rename = "no-majority")]
+    NoQuorum,
     /// The group cannot do without the host, or the sender may not ask; in words.
     Refused(String),
 }

@@ -29,7 +29,7 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
         }
         // A deposed leader knows an old membership.
         let is_confirmed = matches!(self.read_here(ROLL_CALL_TIMEOUT).await, WireAnswer::ReadAt { .. });
-        let Some(seen) = self.leader_observation().filter(|_| is_confirmed) else { return ReleaseProgress::NoMajority };
+        let Some(seen) = self.leader_observation().filter(|_| is_confirmed) else { return ReleaseProgress::NoQuorum };
         // A change that is under way may take its vote, or give it one.
         let is_changing = seen.change_in_flight || !seen.membership_committed;
         let may_count = |id| is_changing || id == seen.leader || seen.voter_sets.iter().any(|set| set.contains(&id));

@@ -48,7 +48,7 @@ const SEED_REQUESTS_MAX: usize = 16;
 /// The delay between two rounds of questions.
 const JOIN_RETRY_DELAY: Duration = Duration::from_millis(200);
 /// The id of the member that creates a group. Other ids are indices of later entries, so none can be 1.
-pub const FOUNDER_ID: RaftId = 1;
+pub const BOOTSTRAP_HOST_ID: RaftId = 1;
 
 /// What a replica needs to start.
 pub struct ReplicaStartup<G: Platform> {
@@ -210,7 +210,7 @@ impl<G: Platform> ReplicaStartup<G> {
         let id = identity.raft.ok_or(ReplicaStartError::NoId)?;
         let state = log.get_log_state().await.map_err(ReplicaStartError::Disk)?;
         let empty = state.last_log_id.is_none() && state.last_purged_log_id.is_none();
-        if empty && id != FOUNDER_ID {
+        if empty && id != BOOTSTRAP_HOST_ID {
             // The id was stored, but it is unknown whether the host has entered the group with it.
             let NewMemberMode::Join { seeds, timeout, .. } = otherwise else {
                 stop_log(log).await;
@@ -225,7 +225,7 @@ impl<G: Platform> ReplicaStartup<G> {
         let started = self.start_replica(identity, log.clone(), machine).await;
         match started {
             Ok(replica) => {
-                if empty && id == FOUNDER_ID {
+                if empty && id == BOOTSTRAP_HOST_ID {
                     replica.bootstrap().await.map_err(|error| ReplicaStartError::Raft(error.to_string()))?;
                 }
                 Ok(Ok(replica))
@@ -277,7 +277,7 @@ impl<G: Platform> ReplicaStartup<G> {
         cluster: ClusterId,
         machine: &impl Fn() -> M,
     ) -> Result<Replica<G, M>, StartupError> {
-        let identity = PeerIdentity { raft: Some(FOUNDER_ID), ..self.new_identity(cluster) };
+        let identity = PeerIdentity { raft: Some(BOOTSTRAP_HOST_ID), ..self.new_identity(cluster) };
         // The identity comes last. After a crash, a founder with an identity but no log would look for other members.
         let log = self.create_log(&identity).await?;
         save(&self.disk, &identity).await?;

@@ -31,7 +31,7 @@ impl Agent {
             return Ok(());
         };
         // Settings that cannot be read may name the mesh to join, so this host must not found another one.
-        let graph_needs_mesh = (graph_needs_mesh || self.settings.etcd.founds_mesh())
+        let graph_needs_mesh = (graph_needs_mesh || self.settings.etcd.creates_mesh())
             && self.settings.service.as_ref().is_none_or(|start| start.settings.is_some());
         settings.graph = match self.settings.source {
             GraphSource::Empty => GraphMeshUse::NoGraph,
@@ -85,7 +85,7 @@ impl Agent {
         decision: StartDecision,
         mesh_handle: MeshHandle,
     ) -> Result<(), Failure> {
-        let is_alone = matches!(decision, StartDecision::FoundMesh | StartDecision::Wait { .. });
+        let is_alone = matches!(decision, StartDecision::CreateMesh | StartDecision::Wait { .. });
         if settings.isolated && is_alone && settings.graph == GraphMeshUse::UsesMesh {
             tracing::warn!(
                 "--tmp-prefix isolates this run from the other hosts on this machine, so it exchanges nothing with \

@@ -7,7 +7,7 @@ use mgmt_base::plural::{counted, some_of};
 use mgmt_fleet::console::Console as _;
 use mgmt_fleet::deploy::findings::AccessFindings;
 use mgmt_fleet::deploy::progress::{
-    NO_MAJORITY, deploy_record, exit_for_all, follow, is_in_headline, remark, runs, show_missing, site_headline,
+    NO_QUORUM, deploy_record, exit_for_all, follow, is_in_headline, remark, runs, show_missing, site_headline,
 };
 use mgmt_fleet::deploy::session::SiteSession;
 
@@ -32,7 +32,7 @@ pub(super) fn run(
         return console.record(deploy_record(&session)).map(|()| exit);
     }
     console.status(&site_headline(&session))?;
-    snapshot.is_unconfirmed.then_some(NO_MAJORITY).into_iter().try_for_each(print_line)?;
+    snapshot.is_unconfirmed.then_some(NO_QUORUM).into_iter().try_for_each(print_line)?;
     let mut versions = BTreeMap::<_, Vec<_>>::new();
     snapshot.hosts.iter().for_each(|(name, host)| versions.entry(runs(host)).or_default().push(name));
     for (version, hosts) in versions.into_iter().rev() {

@@ -25,7 +25,7 @@ use crate::cli::graph::{source, source_code};
 
 /// The least idle time of a batch run whose mesh exists only during the runs. Two hosts that end sooner would take the
 /// majority away from a third one that has started with them.
-const BATCH_FOUNDER_IDLE_TIME: std::time::Duration = std::time::Duration::from_secs(3);
+const BATCH_BOOTSTRAP_HOST_IDLE_TIME: std::time::Duration = std::time::Duration::from_secs(3);
 
 /// Runs `mgmt run`.
 ///
@@ -60,10 +60,10 @@ pub fn run(
     let transient = exit_when_converged || args.common.max_runtime.is_some();
     let etcd = etcd_settings(&args, transient)?;
     let mesh = mesh_settings(&args.mesh, args.no_network, &host_dir, versions)?;
-    let is_batch_founder = transient && mesh.flags.expect.is_some_and(|hosts| hosts > 1);
-    let idle_time = if is_batch_founder { idle_time.max(BATCH_FOUNDER_IDLE_TIME) } else { idle_time };
+    let is_batch_bootstrap_host = transient && mesh.flags.expect.is_some_and(|hosts| hosts > 1);
+    let idle_time = if is_batch_bootstrap_host { idle_time.max(BATCH_BOOTSTRAP_HOST_IDLE_TIME) } else { idle_time };
     let mut known_exports = ExportCacheFile::in_directory(state.directory()).load()?.known;
-    known_exports.may_be_old = is_batch_founder;
+    known_exports.may_be_old = is_batch_bootstrap_host;
     let place = (state.directory(), args.host_dir.hostname.as_deref());
     let compiler = source_code::prepare(&mut source, &mut options, args.source.puppet.puppet.is_some(), place)?;
     let settings = RunSettings {

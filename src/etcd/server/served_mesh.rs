@@ -4,7 +4,7 @@
 //! client would win every lock. So the API serves a founder only when another host has joined, or a setting says that
 //! none will. And after a change of meshes, the revisions at which clients resume their watches mean nothing.
 
-use mgmt_consensus::replica::startup::FOUNDER_ID;
+use mgmt_consensus::replica::startup::BOOTSTRAP_HOST_ID;
 use mgmt_mesh::node::Node;
 use mgmt_mesh::state_dir::StateFile;
 use mgmt_store::Revision;
@@ -30,7 +30,7 @@ struct MeshFacts {
     cluster: u64,
     revision: u64,
     /// This host has founded the mesh with an empty store, and it has no other host. A recovered mesh has data.
-    is_lone_founder: bool,
+    is_lone_bootstrap_host: bool,
     single_host: bool,
 }
 
@@ -38,7 +38,7 @@ fn decide(last: Option<ServedMesh>, facts: MeshFacts) -> Result<ServedMesh, &'st
     match last {
         // It stays available when all other hosts are removed.
         Some(last) if last.cluster == facts.cluster => Ok(last),
-        _ if facts.is_lone_founder && !facts.single_host => Err(ALONE),
+        _ if facts.is_lone_bootstrap_host && !facts.single_host => Err(ALONE),
         _ => Ok(ServedMesh { v: FORMAT, cluster: facts.cluster, changed_at: last.map(|_| facts.revision) }),
     }
 }
@@ -47,8 +47,8 @@ impl ServedMesh {
     /// The mesh of this member, or why the API does not serve it.
     pub(super) fn of(node: &Node, single_host: bool) -> Result<Self, &'static str> {
         let revision = node.store.view(|view| view.revision.0);
-        let is_lone_founder = node.replica.id() == FOUNDER_ID && !has_company(node);
-        let facts = MeshFacts { cluster: short_id(node.host.cluster.0), revision, is_lone_founder, single_host };
+        let is_lone_bootstrap_host = node.replica.id() == BOOTSTRAP_HOST_ID && !has_company(node);
+        let facts = MeshFacts { cluster: short_id(node.host.cluster.0), revision, is_lone_bootstrap_host, single_host };
         let text = node.setup.mesh_dir.load_or_empty(StateFile::EtcdMesh);
         // A damaged file may have named any mesh.
         let damaged = Self { v: FORMAT, cluster: !facts.cluster, changed_at: None };

@@ -32,7 +32,7 @@ use super::session::SiteSession;
 
 use host_lines::ShownProgress;
 use state::is_ahead;
-pub use state::{NO_MAJORITY, describe_offer, headline, is_in_headline, is_verified, remark, runs, verified_hosts};
+pub use state::{NO_QUORUM, describe_offer, headline, is_in_headline, is_verified, remark, runs, verified_hosts};
 
 /// The delay between two questions: the first, and more for each host.
 const POLL_INTERVAL: Duration = Duration::from_millis(150);

@@ -64,7 +64,7 @@ pub(super) fn assign(
     let (mut admins, mut count): (Vec<_>, _) =
         (up.filter_map(|member| member_address(member)).collect(), staying.len());
     if situation.cluster.is_none() && !hosts.is_empty() {
-        (admins, count) = (vec![choose_founder(&mut hosts, &counts, situation)?], 1);
+        (admins, count) = (vec![choose_bootstrap_host(&mut hosts, &counts, situation)?], 1);
     }
     let mut results =
         in_parallel(&mut hosts, |host| if host.joins() { find_address(host, &admins, &counts) } else { Ok(()) });
@@ -99,7 +99,7 @@ pub(super) fn assign(
 }
 
 /// The first host that others reach, at the address that most of them reach.
-fn choose_founder(
+fn choose_bootstrap_host(
     hosts: &mut [Candidate],
     counts: &AddressCounts,
     situation: &Situation<'_>,
@@ -108,7 +108,7 @@ fn choose_founder(
     let numbers: Vec<_> = (0..hosts.len()).filter(|number| may_found(&hosts[*number])).take(TRIES_MAX).collect();
     let mut problems = Vec::new();
     for number in numbers {
-        match try_as_founder(hosts, number, counts) {
+        match try_as_bootstrap_host(hosts, number, counts) {
             Ok(address) => {
                 let steps = &mut hosts[number].steps;
                 (steps.entry, steps.is_admin, steps.address) = (Entry::Found, true, Some(address));
@@ -124,7 +124,7 @@ fn choose_founder(
     ))
 }
 
-fn try_as_founder(hosts: &mut [Candidate], number: usize, counts: &AddressCounts) -> Result<IpAddr, Setback> {
+fn try_as_bootstrap_host(hosts: &mut [Candidate], number: usize, counts: &AddressCounts) -> Result<IpAddr, Setback> {
     let own: Vec<_> = counts.own(&hosts[number]).into_iter().take(TRIES_MAX).collect();
     hosts[number].echo(&own)?;
     let (others, mut best, mut problem) =

@@ -169,8 +169,8 @@ fn drop_failed(hosts: &mut Vec<Candidate>, results: HostResults, setbacks: &mut 
 }
 
 fn found(hosts: &mut [Candidate], site: ObeyedSite, access: &Access) -> Result<EnrolledMesh, Failure> {
-    let founder = hosts.iter_mut().find(|host| host.steps.entry == Entry::Found);
-    let Candidate { host, steps } = founder.expect("hosts without a mesh have a founder");
+    let bootstrap_host = hosts.iter_mut().find(|host| host.steps.entry == Entry::Found);
+    let Candidate { host, steps } = bootstrap_host.expect("hosts without a mesh have a founder");
     let (name, membership) = (site.name.clone(), Membership::Found { labels: host.labels.clone() });
     let request = WorkerRequest::Enroll(Enrollment { membership, address: steps.address, site });
     change(host, &request).map_err(|setback| fatal(host, &setback))?;

@@ -251,7 +251,7 @@ fn prepare_credentials(
     let (cluster, kept) = match next {
         NextMesh::Same => return Ok(own.cluster),
         NextMesh::New(cluster) => {
-            MemberCredentials::create_for_founder(&new()?, cluster, own.peer, &own.host)?;
+            MemberCredentials::create_for_bootstrap_host(&new()?, cluster, own.peer, &own.host)?;
             (cluster, &[StateFile::ListenAddress][..])
         }
         NextMesh::Without(removed) => {

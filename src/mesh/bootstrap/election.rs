@@ -92,14 +92,14 @@ pub(super) enum ElectionAction {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ElectionResult {
     /// This host founds the mesh.
-    FoundMesh,
+    CreateMesh,
     /// A mesh exists. It has a token, and its first address is the one that answered.
     Join(MeshInvitation),
 }
 
 /// The state of the election on this host.
 #[derive(Debug)]
-pub(super) struct FounderElection {
+pub(super) struct BootstrapElection {
     own_host: BootstrapHost,
     expect: u16,
     /// The path of the vote file, for messages.
@@ -118,7 +118,7 @@ pub(super) struct FounderElection {
     finished: bool,
 }
 
-impl FounderElection {
+impl BootstrapElection {
     /// Starts the election with the vote from the disk, if there is one.
     pub(super) fn new(
         own_host: BootstrapHost,
@@ -328,7 +328,7 @@ impl FounderElection {
             let votes = 1 + self.peers.count(|other| other.voted_for_me);
             if votes > expect / 2 && !too_many {
                 self.finished = true;
-                actions.push(ElectionAction::Finish(ElectionResult::FoundMesh));
+                actions.push(ElectionAction::Finish(ElectionResult::CreateMesh));
                 return;
             }
         } else if self.vote.is_none()

@@ -93,7 +93,7 @@ async fn run_host(network: TestNetwork, host: u8, config: BootstrapConfig, sende
         listener: &mut listener,
     };
     let cluster = match bootstrap.run(|_| {}).await.unwrap() {
-        ElectionResult::FoundMesh => {
+        ElectionResult::CreateMesh => {
             let (_, candidate) = saved_vote(&mesh_dir).unwrap().unwrap();
             assert_eq!(candidate, format!("h{host}"), "the founder must have voted for itself");
             HexId(100 + u128::from(host))

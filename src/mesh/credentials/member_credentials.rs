@@ -60,7 +60,7 @@ impl MemberCredentials {
     ///
     /// # Errors
     /// [`CredentialsError`].
-    pub fn create_for_founder(
+    pub fn create_for_bootstrap_host(
         mesh_dir: &MeshStateDir,
         cluster: ClusterId,
         peer: PeerId,
@@ -70,7 +70,7 @@ impl MemberCredentials {
         Self::create_with_key(mesh_dir, cluster, peer, host, key)
     }
 
-    /// Like [`Self::create_for_founder`], with an existing key.
+    /// Like [`Self::create_for_bootstrap_host`], with an existing key.
     ///
     /// # Errors
     /// [`CredentialsError`].

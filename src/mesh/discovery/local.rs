@@ -3,7 +3,7 @@
 //!
 //! Each process holds a `flock` on its file. A file without a lock is stale, and the next reader removes it. Names in
 //! the directory change only under a lock of the directory itself, held for microseconds, so that no reader removes a
-//! file that was just replaced. The founder holds `FOUND_LOCK` until it is announced: if many processes start at once,
+//! file that was just replaced. The founder holds `BOOTSTRAP_LOCK` until it is announced: if many processes start at once,
 //! one founds a mesh and the others join it.
 //!
 //! Reads are bounded. Only files that this user owns and no other user can access are trusted. This module must not
@@ -33,13 +33,13 @@ pub use decide::{DiscoveryDecision, HostWithIdentity, LocalHosts, decide_discove
 /// The directory below the prefix. No host name begins with a dot.
 const DISCOVERY_DIR: &str = ".local";
 /// Lock file of the process that founds a mesh.
-const FOUND_LOCK: &str = "found.lock";
+const BOOTSTRAP_LOCK: &str = "found.lock";
 /// Size limit of a file: four times the longest host name and token.
 const FILE_BYTES_MAX: u64 = 4096;
 /// Limit for the names that are read in the directory, and for the hosts in the prefix.
 const NAMES_MAX: usize = 4096;
 /// Delay between two checks while another process founds a mesh, which takes about as long.
-const FOUNDING_POLL: Duration = Duration::from_millis(10);
+const BOOTSTRAP_POLL: Duration = Duration::from_millis(10);
 /// Delay between two checks while waiting for a stopped host. Polling is needed, because the release of a lock causes
 /// no event in the directory. A check costs a few system calls.
 const WAITING_POLL: Duration = Duration::from_millis(200);
@@ -66,7 +66,7 @@ pub struct AnnouncementGuard {
 
 /// The exclusive right to found a mesh. Hold it until the founder is announced.
 #[derive(Debug)]
-pub struct FoundingLock {
+pub struct BootstrapLock {
     _lock: File,
 }
 
@@ -74,7 +74,7 @@ pub struct FoundingLock {
 #[derive(Debug)]
 pub enum DiscoveryResult {
     /// No other host was found: found a mesh, and hold the lock until this host is announced.
-    FoundMesh(FoundingLock),
+    CreateMesh(BootstrapLock),
     /// Join this member.
     Join(Announcement),
     /// This host is a member already.
@@ -142,7 +142,7 @@ impl LocalDiscovery {
     /// The host name is invalid, or the file cannot be written.
     pub fn announce(&self, announcement: &Announcement) -> io::Result<AnnouncementGuard> {
         let host = &announcement.host;
-        if check_host_name(host).is_err() || host == FOUND_LOCK {
+        if check_host_name(host).is_err() || host == BOOTSTRAP_LOCK {
             return Err(io::Error::new(io::ErrorKind::InvalidInput, format!("cannot announce the host name '{host}'")));
         }
         let locked_file = self.write_announcement(announcement)?;
@@ -165,7 +165,7 @@ impl LocalDiscovery {
     pub fn running_hosts(&self) -> io::Result<Vec<Announcement>> {
         self.open_checked()?;
         let mut names = self.names(&self.dir)?;
-        names.retain(|name| check_host_name(name).is_ok() && name != FOUND_LOCK);
+        names.retain(|name| check_host_name(name).is_ok() && name != BOOTSTRAP_LOCK);
         let mut running = Vec::new();
         for name in names {
             match self.read_announcement(&name) {
@@ -258,13 +258,13 @@ impl LocalDiscovery {
     ///
     /// # Errors
     /// The file cannot be opened.
-    pub fn try_founding_lock(&self) -> io::Result<Option<FoundingLock>> {
+    pub fn try_bootstrap_lock(&self) -> io::Result<Option<BootstrapLock>> {
         self.open_checked()?;
         let mut options = OpenOptions::new();
         options.read(true).write(true).create(true).truncate(false).mode(0o600).custom_flags(NOFOLLOW);
-        let lock = options.open(self.dir.join(FOUND_LOCK))?;
+        let lock = options.open(self.dir.join(BOOTSTRAP_LOCK))?;
         match flock(&lock, FlockOperation::NonBlockingLockExclusive) {
-            Ok(()) => Ok(Some(FoundingLock { _lock: lock })),
+            Ok(()) => Ok(Some(BootstrapLock { _lock: lock })),
             Err(Errno::WOULDBLOCK) => Ok(None),
             Err(error) => Err(error.into()),
         }
@@ -299,22 +299,22 @@ impl LocalDiscovery {
                 DiscoveryDecision::Join(announcement) => return Ok(DiscoveryResult::Join(announcement)),
                 DiscoveryDecision::Refuse(why) => return Ok(DiscoveryResult::Refuse(why)),
                 // The founder has an identity already, and is announced in a moment.
-                DiscoveryDecision::Wait { .. } if self.try_founding_lock()?.is_none() => poll = FOUNDING_POLL,
+                DiscoveryDecision::Wait { .. } if self.try_bootstrap_lock()?.is_none() => poll = BOOTSTRAP_POLL,
                 DiscoveryDecision::Wait { why, .. } => {
                     if reported != why {
                         report(&why);
                         reported = why;
                     }
                 }
-                DiscoveryDecision::FoundMesh => {
+                DiscoveryDecision::CreateMesh => {
                     // The previous holder of the lock may have founded a mesh after the first check.
-                    if let Some(lock) = self.try_founding_lock()?
+                    if let Some(lock) = self.try_bootstrap_lock()?
                         && decide_discovery(&self.find_local_hosts(own_name, new_cluster)?)
-                            == DiscoveryDecision::FoundMesh
+                            == DiscoveryDecision::CreateMesh
                     {
-                        return Ok(DiscoveryResult::FoundMesh(lock));
+                        return Ok(DiscoveryResult::CreateMesh(lock));
                     }
-                    poll = FOUNDING_POLL;
+                    poll = BOOTSTRAP_POLL;
                 }
             }
             tokio::time::sleep(poll).await;

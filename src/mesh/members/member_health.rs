@@ -66,8 +66,8 @@ pub struct MemberHealthTable {
     pub deploy_reports: ReportInbox,
     store: Arc<StoreHandle>,
     own_peer: PeerId,
-    /// See [`HealthReport::batch_founder`].
-    is_batch_founder: bool,
+    /// See [`HealthReport::batch_bootstrap_host`].
+    is_batch_bootstrap_host: bool,
     policy: MastersPolicy,
     state: Mutex<MemberHealthState>,
     transfers: tokio::sync::mpsc::Sender<LeaderTransferRequest>,
@@ -101,13 +101,21 @@ impl MemberHealthTable {
     ) -> Self {
         let state = MemberHealthState { roles: BTreeMap::from([(own_peer, role)]), ..MemberHealthState::default() };
         let deploy_reports = ReportInbox::default();
-        Self { deploy_reports, store, own_peer, is_batch_founder: false, policy, state: Mutex::new(state), transfers }
+        Self {
+            deploy_reports,
+            store,
+            own_peer,
+            is_batch_bootstrap_host: false,
+            policy,
+            state: Mutex::new(state),
+            transfers,
+        }
     }
 
-    /// Says whether this host is a [batch founder](HealthReport::batch_founder).
+    /// Says whether this host is a [batch founder](HealthReport::batch_bootstrap_host).
     #[must_use]
-    pub fn with_batch_founder(self, is_batch_founder: bool) -> Self {
-        Self { is_batch_founder, ..self }
+    pub fn with_batch_bootstrap_host(self, is_batch_bootstrap_host: bool) -> Self {
+        Self { is_batch_bootstrap_host, ..self }
     }
 
     /// Records the role in a certificate that a peer has shown.
@@ -328,10 +336,18 @@ impl MemberHealthTable {
             };
             let may_be_master = registered.role >= PeerRole::Master;
             let HealthReport {
-                disk_low, sync_p99_ms, uptime_ms, transient, batch_founder, draining, gone, prefer, ..
+                disk_low,
+                sync_p99_ms,
+                uptime_ms,
+                transient,
+                batch_bootstrap_host,
+                draining,
+                gone,
+                prefer,
+                ..
             } = report.cloned().unwrap_or_default();
             let eligible = if may_be_master {
-                report.map(|_| !transient || (batch_founder && self.is_batch_founder))
+                report.map(|_| !transient || (batch_bootstrap_host && self.is_batch_bootstrap_host))
             } else {
                 Some(false)
             };

@@ -33,7 +33,7 @@ const LEADER_TIMEOUT_MS: u64 = 6_000;
 pub enum ReleaseError {
     /// No leader with a majority has answered at all.
     #[error("there is no leader with a quorum. Start the masters that `mgmt members` does not show as up")]
-    NoMajority,
+    NoQuorum,
     /// The reason of the leader.
     #[error(
         "{0}. See `mgmt members`: start the masters that are down, add a host with the role master, or remove the \
@@ -85,7 +85,7 @@ impl<G: Platform, M: StateMachine> ReleaseClient<'_, G, M> {
             return Ok(());
         }
         match self.release(host).await {
-            Err(ReleaseError::OlderVersion) if !self.count_majority().await?.hears(host) => Ok(()),
+            Err(ReleaseError::OlderVersion) if !self.count_quorum().await?.hears(host) => Ok(()),
             result => result,
         }
     }
@@ -111,7 +111,7 @@ impl<G: Platform, M: StateMachine> ReleaseClient<'_, G, M> {
             return Ok(());
         }
         match self.release(&self.0.identity().host).await {
-            Err(ReleaseError::NoMajority) => Ok(()),
+            Err(ReleaseError::NoQuorum) => Ok(()),
             result => result,
         }
     }
@@ -122,7 +122,7 @@ impl<G: Platform, M: StateMachine> ReleaseClient<'_, G, M> {
     /// # Errors
     /// It must not be replaced now.
     pub async fn before_replacement(&self, host: &str) -> Result<(), ReleaseError> {
-        let count = self.count_majority().await?;
+        let count = self.count_quorum().await?;
         let votes = count.sets.iter().flatten().any(|voter| voter.host == host);
         if (votes && !count.hears(host)) || mutant::is(Mutant::ReplacedWhileVoting) {
             return Ok(());
@@ -174,17 +174,17 @@ impl<G: Platform, M: StateMachine> ReleaseClient<'_, G, M> {
         Some(VoteCount { sets: sets.map(|set| set.iter().map(voter).collect()).collect() })
     }
 
-    async fn count_majority(&self) -> Result<VoteCount, ReleaseError> {
-        self.count_votes().await.filter(|count| count.may_fail().is_some()).ok_or(ReleaseError::NoMajority)
+    async fn count_quorum(&self) -> Result<VoteCount, ReleaseError> {
+        self.count_votes().await.filter(|count| count.may_fail().is_some()).ok_or(ReleaseError::NoQuorum)
     }
 
     async fn release(&self, host: &str) -> Result<(), ReleaseError> {
         let start_ms = self.0.now_ms();
-        let (mut timeout_ms, mut error) = (LEADER_TIMEOUT_MS, ReleaseError::NoMajority);
+        let (mut timeout_ms, mut error) = (LEADER_TIMEOUT_MS, ReleaseError::NoQuorum);
         while self.0.now_ms().saturating_sub(start_ms) < timeout_ms {
             match self.request_release(host).await {
                 Err(ReleaseError::Unfinished) => (timeout_ms, error) = (RELEASE_TIMEOUT_MS, ReleaseError::Unfinished),
-                Err(ReleaseError::NoMajority) => {}
+                Err(ReleaseError::NoQuorum) => {}
                 result => return result,
             }
             self.0.sleep(POLL_INTERVAL).await;
@@ -197,9 +197,7 @@ impl<G: Platform, M: StateMachine> ReleaseClient<'_, G, M> {
             VotesResponse::Release(ReleaseProgress::Released) => Ok(()),
             VotesResponse::Release(ReleaseProgress::Demoting) => Err(ReleaseError::Unfinished),
             VotesResponse::Release(ReleaseProgress::Refused(why)) => Err(ReleaseError::Refused(printable(&why))),
-            VotesResponse::Release(ReleaseProgress::NoMajority) | VotesResponse::Count(_) => {
-                Err(ReleaseError::NoMajority)
-            }
+            VotesResponse::Release(ReleaseProgress::NoQuorum) | VotesResponse::Count(_) => Err(ReleaseError::NoQuorum),
         }
     }
 
@@ -207,7 +205,7 @@ impl<G: Platform, M: StateMachine> ReleaseClient<'_, G, M> {
         match send_request(self.0, Recipient::Leader, &MemberRequest::Votes(request), ANSWER_TIMEOUT).await {
             Ok(MemberResponse::Votes(response)) => Ok(response),
             Ok(MemberResponse::Refused { kind: RejectionKind::Malformed, .. }) => Err(ReleaseError::OlderVersion),
-            Ok(_) | Err(_) => Err(ReleaseError::NoMajority),
+            Ok(_) | Err(_) => Err(ReleaseError::NoQuorum),
         }
     }
 }

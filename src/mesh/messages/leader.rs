@@ -86,8 +86,8 @@ pub struct HealthReport {
     pub transient: bool,
     /// A transient run of one of the hosts that bootstrap the mesh. It may be a master while such a run leads, because
     /// then the mesh exists only during the runs anyway.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub batch_founder: bool,
+    #[serde(rename = "batch_founder", skip_serializing_if = "std::ops::Not::not")]
+    pub batch_bootstrap_host: bool,
     /// It is about to leave for good.
     pub draining: bool,
     /// It stops now and releases its member id.

@@ -17,7 +17,7 @@ use mgmt_store::model::record;
 use mgmt_store::{CommandBody, Keyspace, PeerRole, Proposer, ReplicatedStoreClient, StoreCallError, StoreHandle};
 
 use crate::discovery::local::{Announcement, AnnouncementGuard};
-use crate::settings::FOUNDER_COMMAND_TIMEOUT;
+use crate::settings::BOOTSTRAP_HOST_COMMAND_TIMEOUT;
 use crate::state_dir::{MeshStateDir, StateFile};
 
 const DAY_MS: u64 = DAY_S * 1000;
@@ -145,11 +145,11 @@ async fn renew_token(
     id: &str,
     public_key: [u8; 32],
 ) -> Result<(), StoreCallError> {
-    client.call(CommandBody::TokenRevoke { id: id.into() }, FOUNDER_COMMAND_TIMEOUT).await?;
+    client.call(CommandBody::TokenRevoke { id: id.into() }, BOOTSTRAP_HOST_COMMAND_TIMEOUT).await?;
     loop {
         let now_ms = unix_ms().max(store.read(Keyspace::now_ms));
         let create = CommandBody::TokenCreate { id: id.into(), token: local_token_record(public_key, now_ms) };
-        match client.call(create, FOUNDER_COMMAND_TIMEOUT).await {
+        match client.call(create, BOOTSTRAP_HOST_COMMAND_TIMEOUT).await {
             Ok(_) => return Ok(()),
             // The token must be recreated. Otherwise all hosts would take it as revoked on purpose.
             Err(_) if store.read(|keyspace| token_record(keyspace, id)).is_none() => {
@@ -184,13 +184,13 @@ mod tests {
         /// The token expires after this time.
         async fn new(left_ms: u64) -> Self {
             let log = SingleHostLog::new("founder", PeerId(1), unix_ms());
-            let (client, token) = (log.client(FOUNDER_COMMAND_TIMEOUT), new_token());
+            let (client, token) = (log.client(BOOTSTRAP_HOST_COMMAND_TIMEOUT), new_token());
             let record = record::TokenRecord {
                 expires_ms: log.unix_ms() + left_ms,
                 ..local_token_record(token.public_key(), 0)
             };
             let create = CommandBody::TokenCreate { id: token.id.as_str().into(), token: record };
-            client.call(create, FOUNDER_COMMAND_TIMEOUT).await.unwrap();
+            client.call(create, BOOTSTRAP_HOST_COMMAND_TIMEOUT).await.unwrap();
             let directory = tempfile::tempdir().unwrap();
             let mesh_dir = MeshStateDir::open(directory.path()).unwrap();
             mesh_dir.save(StateFile::LocalToken, &format!("{token}\n")).unwrap();
@@ -231,7 +231,7 @@ mod tests {
     async fn a_revoked_token_is_not_created_again() {
         let host = TestHost::new(DAY_MS).await;
         let revoke = CommandBody::TokenRevoke { id: host.token.id.as_str().into() };
-        host.client.call(revoke, FOUNDER_COMMAND_TIMEOUT).await.unwrap();
+        host.client.call(revoke, BOOTSTRAP_HOST_COMMAND_TIMEOUT).await.unwrap();
         host.keeper().check(host.log.state(), &host.client, PeerRole::Admin).await;
         assert_eq!(host.record(), None);
     }
@@ -242,7 +242,7 @@ mod tests {
         host.log.lose_leader_after(1);
         let log = host.log.clone();
         tokio::spawn(async move {
-            tokio::time::sleep(FOUNDER_COMMAND_TIMEOUT * 3).await;
+            tokio::time::sleep(BOOTSTRAP_HOST_COMMAND_TIMEOUT * 3).await;
             log.set_leader(true);
         });
         assert!(host.is_renewed_by(PeerRole::Admin).await);

@@ -55,13 +55,13 @@ impl JoinFactSources {
         if is_this_machine && self.mesh_dir.path(StateFile::LocalToken).exists() {
             return true;
         }
-        self.store.read(|keyspace| is_founder_address(from.ip(), keyspace.hosts(), |host| keyspace.peer(host)))
+        self.store.read(|keyspace| is_bootstrap_host_address(from.ip(), keyspace.hosts(), |host| keyspace.peer(host)))
     }
 }
 
 /// Whether the oldest member is an admin with this address. Each join asks this, so the records of other members are
 /// only decoded for a request from the machine of an admin.
-fn is_founder_address<'a>(
+fn is_bootstrap_host_address<'a>(
     from: IpAddr,
     hosts: impl Iterator<Item = (&'a HostName, PeerId, PeerRole)>,
     record_of: impl Fn(&HostName) -> Option<PeerRecord>,
@@ -183,7 +183,7 @@ mod tests {
             })
         };
         let hosts = names.iter().zip(0..).map(|(name, number)| (name, PeerId(number.into()), role(number)));
-        (is_founder_address([10, 0, 0, from].into(), hosts, record_of), decoded.get())
+        (is_bootstrap_host_address([10, 0, 0, from].into(), hosts, record_of), decoded.get())
     }
 
     #[test]

@@ -89,7 +89,7 @@ impl Node {
             sync_p99_ms: disk.map_or(0, |disk| disk.sync_p99_ms),
             uptime_ms: self.replica.now_ms(),
             transient: self.setup.transient,
-            batch_founder: self.setup.is_batch_founder(),
+            batch_bootstrap_host: self.setup.is_batch_bootstrap_host(),
             draining: self.review_draining(),
             gone: releases_id,
             signer: self.keyring.issuer_hash().map(|hash| hex(&hash)).unwrap_or_default(),

@@ -10,7 +10,7 @@ use mgmt_consensus::identity::{self, IdentityFile};
 use mgmt_consensus::pki::KeyPair;
 use mgmt_consensus::pki::token::JoinToken;
 use mgmt_consensus::platform::random_u64;
-use mgmt_consensus::replica::startup::{FOUNDER_ID, NewMemberMode};
+use mgmt_consensus::replica::startup::{BOOTSTRAP_HOST_ID, NewMemberMode};
 use mgmt_consensus::{ClusterId, PeerId};
 use mgmt_store::PeerRole;
 
@@ -29,7 +29,7 @@ use crate::members::versions;
 use crate::messages::join::RejectionKind;
 use crate::node::{Node, NodeError, NodeSetup};
 use crate::settings::JOIN_TIMEOUT;
-use crate::startup::founder::register_founder;
+use crate::startup::bootstrap_host::register_bootstrap_host;
 use crate::startup::listen;
 use crate::startup::start_decision::StartDecision;
 use crate::state::{MembershipAttempt, Mesh, MeshState};
@@ -106,10 +106,10 @@ impl MemberStart<'_> {
             StartDecision::Refuse(failure) => Err(MembershipAttempt::Failed(failure.message)),
             StartDecision::AwaitJoin { why } => Err(MembershipAttempt::Failed(why)),
             StartDecision::Resume { .. } => self.resume().await,
-            StartDecision::FoundMesh | StartDecision::Wait { .. } if self.mesh.settings().isolated => {
-                self.found_mesh().await
+            StartDecision::CreateMesh | StartDecision::Wait { .. } if self.mesh.settings().isolated => {
+                self.create_mesh().await
             }
-            StartDecision::FoundMesh | StartDecision::Wait { .. } => self.discover().await,
+            StartDecision::CreateMesh | StartDecision::Wait { .. } => self.discover().await,
             StartDecision::JoinLocal(member) => self.join_local(&member).await,
             StartDecision::JoinSeeds { seeds, token } => self.join_seeds(&JoinInstruction { seeds, token }).await,
             StartDecision::Bootstrap(config) => self.bootstrap(&config).await,
@@ -134,7 +134,7 @@ impl MemberStart<'_> {
         let host = self.mesh.settings().own_host(identity.cluster, identity.peer);
         let members = self.known_members(&host);
         let has_address_book = self.setup.mesh_dir.load(StateFile::Addresses).map_err(state_dir_error)?.is_some();
-        let mode = if identity.raft == Some(FOUNDER_ID) && members.is_empty() && !has_address_book {
+        let mode = if identity.raft == Some(BOOTSTRAP_HOST_ID) && members.is_empty() && !has_address_book {
             // It ended while it founded this mesh, so there is no member that could admit it.
             NewMemberMode::Bootstrap(host.cluster)
         } else {
@@ -158,7 +158,9 @@ impl MemberStart<'_> {
             && node.replica.group().is_some()
             && node.store.read(|keyspace| keyspace.peers().next().is_none())
         {
-            register_founder(&node).await.map_err(|e| MembershipAttempt::cannot("add this host to the registry", e))?;
+            register_bootstrap_host(&node)
+                .await
+                .map_err(|e| MembershipAttempt::cannot("add this host to the registry", e))?;
         }
         Ok(self.announce(node))
     }
@@ -191,13 +193,13 @@ impl MemberStart<'_> {
         let result = local.discover(settings.host.as_str(), settings.flags.new_cluster, report).await;
         match result.map_err(discovery_error)? {
             // The hosts that this one has waited for are gone.
-            DiscoveryResult::FoundMesh(_) if let Some(why) = settings.lost_membership() => {
+            DiscoveryResult::CreateMesh(_) if let Some(why) = settings.lost_membership() => {
                 Err(MembershipAttempt::Failed(why))
             }
-            DiscoveryResult::FoundMesh(founding_lock) => {
-                let started = self.found_mesh().await;
+            DiscoveryResult::CreateMesh(bootstrap_lock) => {
+                let started = self.create_mesh().await;
                 // Held until this host is announced, so that no other one founds a mesh.
-                drop(founding_lock);
+                drop(bootstrap_lock);
                 started
             }
             DiscoveryResult::Join(member) => self.join_local(&member).await,
@@ -223,7 +225,7 @@ impl MemberStart<'_> {
         // Requests that arrived meanwhile are answered by the member that this host becomes.
         self.setup.endpoint.return_preauth_requests(requests);
         match elected.map_err(bootstrap_error)? {
-            ElectionResult::FoundMesh => self.found_mesh().await,
+            ElectionResult::CreateMesh => self.create_mesh().await,
             ElectionResult::Join(mesh) => {
                 let token = mesh.token.unwrap_or_default().parse();
                 let token: JoinToken = token.map_err(|e| MembershipAttempt::cannot("join", e))?;
@@ -233,7 +235,7 @@ impl MemberStart<'_> {
     }
 
     /// Founds a mesh.
-    async fn found_mesh(self) -> Result<StartedMember, MembershipAttempt> {
+    async fn create_mesh(self) -> Result<StartedMember, MembershipAttempt> {
         let founding_error = |e: &dyn std::fmt::Display| MembershipAttempt::cannot("create a mesh", e);
         if self.mesh.settings().flags.is_of_command {
             self.setup.mesh_dir.forget_left_mesh().map_err(state_dir_error)?;
@@ -247,7 +249,9 @@ impl MemberStart<'_> {
                 .map_err(|e| founding_error(&e))?;
         let node = self.start_node(host, credentials, BTreeMap::new(), NewMemberMode::Bootstrap(cluster)).await;
         let node = node.map_err(|e| founding_error(&e))?;
-        register_founder(&node).await.map_err(|e| MembershipAttempt::cannot("add this host to the registry", e))?;
+        register_bootstrap_host(&node)
+            .await
+            .map_err(|e| MembershipAttempt::cannot("add this host to the registry", e))?;
         tracing::info!("mesh: {name} created cluster {cluster}");
         node.set_founded();
         Ok(self.announce(node))
@@ -336,7 +340,7 @@ impl MemberStart<'_> {
                 _ if matches!(error, JoinError::Refused { kind: RejectionKind::HostTaken, .. }) => {
                     MembershipAttempt::NameTaken(why)
                 }
-                _ if error.needs_new_token() && self.setup.transient && !self.setup.is_batch_founder() => {
+                _ if error.needs_new_token() && self.setup.transient && !self.setup.is_batch_bootstrap_host() => {
                     MembershipAttempt::Failed(format!("{why}. {REJOIN_ADVICE}"))
                 }
                 Exit::Outdated => MembershipAttempt::Outdated(why),

@@ -68,7 +68,7 @@ pub enum StartDecision {
     /// Found a mesh, if [`LocalDiscovery::discover`] still permits it: another host may start at the same time.
     ///
     /// [`LocalDiscovery::discover`]: crate::discovery::local::LocalDiscovery::discover
-    FoundMesh,
+    CreateMesh,
     /// Join a member on this machine.
     JoinLocal(Announcement),
     /// Join through one of the seeds.
@@ -144,17 +144,17 @@ pub fn decide_start(facts: &StartFacts) -> StartDecision {
         (true, None) => decide_local(facts),
     };
     match decision {
-        StartDecision::FoundMesh | StartDecision::Bootstrap(_) | StartDecision::NoMesh { .. }
+        StartDecision::CreateMesh | StartDecision::Bootstrap(_) | StartDecision::NoMesh { .. }
             if let Some(why) = &facts.lost_membership =>
         {
             StartDecision::AwaitJoin { why: why.clone() }
         }
-        StartDecision::FoundMesh | StartDecision::Bootstrap(_) | StartDecision::Wait { .. }
+        StartDecision::CreateMesh | StartDecision::Bootstrap(_) | StartDecision::Wait { .. }
             if let PriorIdentity::Damaged(why) = prior_identity =>
         {
             damaged_identity_error(why)
         }
-        StartDecision::FoundMesh if let Some((file, host)) = &facts.bootstrap_vote => {
+        StartDecision::CreateMesh if let Some((file, host)) = &facts.bootstrap_vote => {
             StartDecision::Refuse(Failure::new(
                 Exit::NotAllowed,
                 format!(
@@ -292,7 +292,7 @@ fn decide_local(facts: &StartFacts) -> StartDecision {
     hosts.with_identity.retain(|host| host.host != hosts.own_name);
     match decide_discovery(&hosts) {
         DiscoveryDecision::Resume => StartDecision::Resume { bootstrap: None },
-        DiscoveryDecision::FoundMesh => StartDecision::FoundMesh,
+        DiscoveryDecision::CreateMesh => StartDecision::CreateMesh,
         DiscoveryDecision::Join(member) => StartDecision::JoinLocal(member),
         DiscoveryDecision::Wait { hosts, why } => StartDecision::Wait { hosts, why },
         DiscoveryDecision::Refuse(why) => StartDecision::Refuse(Failure::new(Exit::NotAllowed, why)),

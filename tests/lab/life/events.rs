@@ -166,12 +166,12 @@ impl<'a> FleetLife<'a> {
 
     fn suffer(&mut self, outage: HostOutage, struck: &[Arc<FleetMachine>], version: Option<SiteVersion>) {
         let names = Vec::from_iter(struck.iter().map(|machine| machine.name));
-        let keeps_majority = outage == HostOutage::Pause || self.can_spare(&names);
-        print_result(&format!("  {names:?}{}", if keeps_majority { "" } else { ", more than may fail" }));
+        let keeps_quorum = outage == HostOutage::Pause || self.can_spare(&names);
+        print_result(&format!("  {names:?}{}", if keeps_quorum { "" } else { ", more than may fail" }));
         struck.iter().for_each(|machine| self.begin_outage(outage, machine, &names));
         delay_for(self.random.millis(0, 8_000));
         let judges = self.judges_without(&names);
-        if keeps_majority {
+        if keeps_quorum {
             self.assert_content(COMPLAINT_TIME_MAX, || judges.mesh());
             version.into_iter().for_each(|version| self.operator.deploy(version));
         }

@@ -46,7 +46,7 @@ impl HostCommand {
             Self::Replace => {
                 for _ in 0..30 {
                     match leader.before_replacement(&host).await {
-                        Err(ReleaseError::Unfinished | ReleaseError::NoMajority) => pause(1).await,
+                        Err(ReleaseError::Unfinished | ReleaseError::NoQuorum) => pause(1).await,
                         result => return result.is_ok(),
                     }
                 }

@@ -145,8 +145,8 @@ impl Agent {
         self.apply_limits(&new);
         self.apply_listeners(&new).await;
         // Other new settings may name a mesh to join. The start that they need decides.
-        let founds_mesh = new.etcd.founds_mesh() && !self.operator.restart.has_other_settings;
-        if founds_mesh && self.mesh.is_none() && self.try_mesh(false).is_ok() {
+        let creates_mesh = new.etcd.creates_mesh() && !self.operator.restart.has_other_settings;
+        if creates_mesh && self.mesh.is_none() && self.try_mesh(false).is_ok() {
             self.update_requests();
         }
         // After a start with problems, only the restart may end the pause: the graph may be the wrong one.

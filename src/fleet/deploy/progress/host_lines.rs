@@ -11,7 +11,7 @@ use mgmt_base::plural::{counted, some_of};
 use crate::console::{StatusLine, Tone};
 use crate::deploy::findings::{closed_port_text, is_off};
 
-use super::state::{NO_MAJORITY, headline, runs, verified_hosts};
+use super::state::{NO_QUORUM, headline, runs, verified_hosts};
 
 /// A step of every deploy gets a permanent line only when it takes this long.
 const ROUTINE_DELAY: Duration = Duration::from_secs(30);
@@ -58,7 +58,7 @@ impl ShownProgress {
         let width = name_columns(snapshot);
         let mut lines: Vec<_> = events.into_iter().map(|(it, names)| host_line(&some_of(names), width, it)).collect();
         if !std::mem::replace(&mut self.is_unconfirmed, snapshot.is_unconfirmed) && self.is_unconfirmed {
-            lines.insert(0, StatusLine::new(Tone::Warning, "warning", format!(": {NO_MAJORITY}")));
+            lines.insert(0, StatusLine::new(Tone::Warning, "warning", format!(": {NO_QUORUM}")));
         }
         if !std::mem::replace(&mut self.is_halted, rollout.state == RolloutState::Halted) && self.is_halted {
             let skip = ". To skip the canary instead, run `mgmt deploy continue`";

@@ -7,7 +7,7 @@ use mgmt_base::time::rough_duration;
 
 use crate::deploy::findings::is_off;
 
-pub const NO_MAJORITY: &str =
+pub const NO_QUORUM: &str =
     "the mesh has no quorum: this is the last known state, and no more hosts will start. Run `mgmt doctor`";
 
 pub fn runs(host: &SiteHost) -> Option<u64> {

@@ -24,7 +24,7 @@ pub(crate) async fn member(state_dir: &Path, commands: Vec<CommandBody>) {
         apply(body);
     }
     let mesh_dir = MeshStateDir::open(state_dir).unwrap();
-    MemberCredentials::create_for_founder(&mesh_dir, ClusterId(1), PeerId(7), "a").unwrap();
+    MemberCredentials::create_for_bootstrap_host(&mesh_dir, ClusterId(1), PeerId(7), "a").unwrap();
     mesh_dir.save(StateFile::ListenAddress, "127.0.0.1:4711").unwrap();
     let identity = PeerIdentity {
         cluster: ClusterId(1),

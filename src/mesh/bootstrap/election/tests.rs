@@ -27,7 +27,7 @@ struct Host {
     is_running: bool,
     /// Counts restarts: events of an earlier process are dropped.
     restarts: u64,
-    election: Option<FounderElection>,
+    election: Option<BootstrapElection>,
     /// A vote that is being written to disk.
     unsaved_vote: Option<BootstrapHost>,
     /// A cluster that is being written to disk.
@@ -144,7 +144,7 @@ impl Simulation {
         let now = Moment::from_millis(self.now_ms);
         let expect = u16::try_from(self.hosts.len()).unwrap();
         self.hosts[host].election =
-            Some(FounderElection::new(identity, expect, promised, &self.seeds, "FILE".to_owned(), now));
+            Some(BootstrapElection::new(identity, expect, promised, &self.seeds, "FILE".to_owned(), now));
         self.step(host, ElectionEvent::Tick);
     }
 
@@ -228,7 +228,7 @@ impl Simulation {
                         1 + if self.random.chance(33) { self.random.below(900) } else { self.random.below(30) };
                     self.schedule(duration, SimulatedEvent::VoteSaved { host, restarts });
                 }
-                ElectionAction::Finish(ElectionResult::FoundMesh) => {
+                ElectionAction::Finish(ElectionResult::CreateMesh) => {
                     let (duration, cluster) = (10 + self.random.below(200), self.random.next_u64());
                     (self.hosts[host].election, self.hosts[host].unsaved_cluster) = (None, Some(cluster));
                     self.schedule(duration, SimulatedEvent::Founded { host, restarts });
@@ -403,7 +403,7 @@ fn host(peer: u128) -> BootstrapHost {
     BootstrapHost { peer: HexId(peer), host: format!("h{peer}") }
 }
 
-fn step(election: &mut FounderElection, event: ElectionEvent) -> Vec<ElectionAction> {
+fn step(election: &mut BootstrapElection, event: ElectionEvent) -> Vec<ElectionAction> {
     let mut actions = Vec::new();
     election.step(event, Moment::START, &mut actions);
     actions.retain(|action| {
@@ -429,7 +429,7 @@ fn sent_votes(actions: &[ElectionAction]) -> Vec<(u64, Option<u128>)> {
 
 #[test]
 fn a_vote_is_saved_before_it_is_sent_and_never_changes() {
-    let mut election = FounderElection::new(host(9), 3, None, &[], "FILE".to_owned(), Moment::START);
+    let mut election = BootstrapElection::new(host(9), 3, None, &[], "FILE".to_owned(), Moment::START);
     assert_eq!(
         step(&mut election, request(2, BootstrapRequestKind::Promise, 1)),
         [ElectionAction::SaveVote(host(2))],
@@ -448,13 +448,13 @@ fn a_vote_is_saved_before_it_is_sent_and_never_changes() {
     assert_eq!(sent_votes(&step(&mut election, ElectionEvent::VoteSaved)), [(1, Some(2)), (2, Some(2))]);
     assert_eq!(sent_votes(&step(&mut election, request(3, BootstrapRequestKind::Promise, 4))), [(4, Some(2))]);
     // The vote also binds after a restart.
-    let mut election = FounderElection::new(host(9), 3, Some(host(2)), &[], "FILE".to_owned(), Moment::START);
+    let mut election = BootstrapElection::new(host(9), 3, Some(host(2)), &[], "FILE".to_owned(), Moment::START);
     assert_eq!(sent_votes(&step(&mut election, request(3, BootstrapRequestKind::Promise, 5))), [(5, Some(2))]);
 }
 
 #[test]
 fn a_candidate_founds_the_mesh_with_a_majority_and_its_own_saved_vote() {
-    let mut election = FounderElection::new(host(1), 3, None, &[], "FILE".to_owned(), Moment::START);
+    let mut election = BootstrapElection::new(host(1), 3, None, &[], "FILE".to_owned(), Moment::START);
     assert_eq!(sent_votes(&step(&mut election, request(2, BootstrapRequestKind::Hello, 1))), [(1, None)]);
     let actions = step(&mut election, request(3, BootstrapRequestKind::Hello, 2));
     assert!(
@@ -466,7 +466,7 @@ fn a_candidate_founds_the_mesh_with_a_majority_and_its_own_saved_vote() {
     assert_eq!(step(&mut election, vote_event(Some(host(1)))), [], "its own vote is not saved yet");
     assert_eq!(step(&mut election, vote_event(Some(host(3)))), []);
     assert_eq!(step(&mut election, ElectionEvent::VoteSaved), [], "the other host has voted for a third one");
-    assert_eq!(step(&mut election, vote_event(Some(host(1)))), [ElectionAction::Finish(ElectionResult::FoundMesh)]);
+    assert_eq!(step(&mut election, vote_event(Some(host(1)))), [ElectionAction::Finish(ElectionResult::CreateMesh)]);
     assert_eq!(
         step(&mut election, request(3, BootstrapRequestKind::Promise, 3)),
         [],
@@ -476,7 +476,7 @@ fn a_candidate_founds_the_mesh_with_a_majority_and_its_own_saved_vote() {
 
 #[test]
 fn a_seed_that_is_this_host_itself_is_asked_once() {
-    let mut election = FounderElection::new(host(1), 3, None, &[address(1)], "FILE".to_owned(), Moment::START);
+    let mut election = BootstrapElection::new(host(1), 3, None, &[address(1)], "FILE".to_owned(), Moment::START);
     let mut actions = Vec::new();
     election.step(ElectionEvent::Tick, Moment::START, &mut actions);
     assert!(matches!(actions[..], [ElectionAction::Report(_), ElectionAction::Ask { .. }]), "{actions:?}");
@@ -492,7 +492,7 @@ fn a_seed_that_is_this_host_itself_is_asked_once() {
 
 #[test]
 fn another_expected_number_and_a_used_name_are_refused_and_reported_once() {
-    let mut election = FounderElection::new(host(1), 3, None, &[], "FILE".to_owned(), Moment::START);
+    let mut election = BootstrapElection::new(host(1), 3, None, &[], "FILE".to_owned(), Moment::START);
     let mut messages = Vec::new();
     for _ in 0..3 {
         for (from, expect) in [(host(2), 5), (BootstrapHost { peer: HexId(4), host: "h1".to_owned() }, 3)] {

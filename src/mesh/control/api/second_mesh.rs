@@ -9,9 +9,9 @@ use crate::state_dir::StateFile;
 /// A founder that was reinstalled remembers nothing, but its former members remember its address.
 pub(super) fn called_by_former_members(node: &Node) -> Option<String> {
     let caller = node.setup.endpoint.foreign_caller().filter(|_| !node.setup.transient)?;
-    let founder =
+    let bootstrap_host =
         node.store.read(|keyspace| keyspace.peers().map(|(_, peer)| peer).min_by_key(|peer| peer.admitted))?;
-    (founder.peer == node.host.peer).then(|| {
+    (bootstrap_host.peer == node.host.peer).then(|| {
         format!(
             "this host created a new mesh, but {caller} from another mesh keeps contacting a member at this address: \
              this host may have been reinstalled. {}. If you intend to run two meshes, run `mgmt cluster remove` for \

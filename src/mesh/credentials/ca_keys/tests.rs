@@ -14,26 +14,27 @@ use crate::messages::ca::{CaRequest, CaResponse};
 use crate::messages::{HexBlob, HexBytes};
 use crate::state_dir::{MeshStateDir, StateFile};
 
-fn founder() -> (tempfile::TempDir, Keyring) {
+fn bootstrap_host() -> (tempfile::TempDir, Keyring) {
     let directory = tempfile::tempdir().unwrap();
     let mesh_dir = MeshStateDir::open(directory.path()).unwrap();
-    let credentials = MemberCredentials::create_for_founder(&mesh_dir, ClusterId(1), PeerId(1), "a").unwrap();
+    let credentials = MemberCredentials::create_for_bootstrap_host(&mesh_dir, ClusterId(1), PeerId(1), "a").unwrap();
     (directory, Keyring::open(mesh_dir, credentials))
 }
 
 /// Another member of the same cluster, without the CA key.
-fn member(founder: &Keyring) -> (tempfile::TempDir, MeshStateDir, Keyring) {
+fn member(bootstrap_host: &Keyring) -> (tempfile::TempDir, MeshStateDir, Keyring) {
     let directory = tempfile::tempdir().unwrap();
     let mesh_dir = MeshStateDir::open(directory.path()).unwrap();
     let key = KeyPair::generate().unwrap();
     let claims = mgmt_consensus::pki::CertificateClaims {
         peer: PeerId(2),
         host: "b".to_owned(),
-        ..founder.credentials().claims().unwrap()
+        ..bootstrap_host.credentials().claims().unwrap()
     };
-    let now_s = founder.credentials().certificate.not_before_s() + 3600;
-    let certificate = founder.ca().unwrap().issue(&claims, &key.public_key(), now_s).unwrap();
-    let credentials = MemberCredentials { key, certificate, ca_certificates: founder.credentials().ca_certificates };
+    let now_s = bootstrap_host.credentials().certificate.not_before_s() + 3600;
+    let certificate = bootstrap_host.ca().unwrap().issue(&claims, &key.public_key(), now_s).unwrap();
+    let credentials =
+        MemberCredentials { key, certificate, ca_certificates: bootstrap_host.credentials().ca_certificates };
     credentials.save(&mesh_dir).unwrap();
     (directory, mesh_dir.clone(), Keyring::open(mesh_dir, credentials))
 }
@@ -85,10 +86,10 @@ fn the_key_is_deleted_a_minute_after_it_was_last_needed() {
 
 #[test]
 fn a_received_key_is_saved_and_can_sign() {
-    let (_founder, founder) = founder();
-    let (_member, mesh_dir, member) = member(&founder);
+    let (_bootstrap_host, bootstrap_host) = bootstrap_host();
+    let (_member, mesh_dir, member) = member(&bootstrap_host);
     assert!(member.ca().is_none() && mesh_dir.load(StateFile::CaKey).unwrap().is_none());
-    let delivery = key_delivery(&founder.ca().unwrap(), &founder.credentials().ca_certificates);
+    let delivery = key_delivery(&bootstrap_host.ca().unwrap(), &bootstrap_host.credentials().ca_certificates);
     assert!(!format!("{delivery:?}").contains("key:"));
     let CaRequest::Authority { authorities, key } = delivery else { panic!("expected the CA key") };
     let authorities = crate::credentials::member_credentials::decode_ca_certificates(&authorities).unwrap();
@@ -96,7 +97,7 @@ fn a_received_key_is_saved_and_can_sign() {
     // The state after a restart.
     let reloaded = Keyring::open(mesh_dir.clone(), MemberCredentials::load(&mesh_dir).unwrap().unwrap());
     for keyring in [&member, &reloaded] {
-        assert_eq!(keyring.ca().unwrap().certificate(), founder.ca().unwrap().certificate());
+        assert_eq!(keyring.ca().unwrap().certificate(), bootstrap_host.ca().unwrap().certificate());
     }
     assert!(member.delete_ca_key().unwrap());
     assert!(member.ca().is_none() && mesh_dir.load(StateFile::CaKey).unwrap().is_none());
@@ -105,8 +106,8 @@ fn a_received_key_is_saved_and_can_sign() {
 
 #[test]
 fn untrusted_cas_are_rejected() {
-    let (_founder, founder) = founder();
-    let (_member, mesh_dir, member) = member(&founder);
+    let (_bootstrap_host, bootstrap_host) = bootstrap_host();
+    let (_member, mesh_dir, member) = member(&bootstrap_host);
     let mut errors = Vec::new();
     for cluster in [ClusterId(1), ClusterId(2)] {
         let other = CertificateAuthority::create(cluster, 1_800_000_000).unwrap();
@@ -114,7 +115,8 @@ fn untrusted_cas_are_rejected() {
         errors.push(result.unwrap_err().to_string());
     }
     let other_key = KeyPair::generate().unwrap();
-    errors.push(member.save_ca(founder.credentials().ca_certificates, other_key.clone()).unwrap_err().to_string());
+    errors
+        .push(member.save_ca(bootstrap_host.credentials().ca_certificates, other_key.clone()).unwrap_err().to_string());
     errors.push(member.save_ca(Vec::new(), other_key).unwrap_err().to_string());
     expect_test::expect![[r#"
         not a certificate authority of this cluster: this host trusts none of these certificates yet
@@ -123,7 +125,7 @@ fn untrusted_cas_are_rejected() {
         not a certificate authority of this cluster: there is no certificate"#]]
     .assert_eq(&errors.join("\n"));
     assert!(mesh_dir.load(StateFile::CaKey).unwrap().is_none());
-    assert_eq!(member.credentials().ca_certificates, founder.credentials().ca_certificates);
+    assert_eq!(member.credentials().ca_certificates, bootstrap_host.credentials().ca_certificates);
 }
 
 #[test]
@@ -135,12 +137,12 @@ fn only_the_right_answer_confirms_that_the_key_was_saved() {
 
 #[test]
 fn the_local_token_names_the_new_ca() {
-    let (_founder, founder) = founder();
-    let (directory, mesh_dir, member) = member(&founder);
-    let token = JoinToken::generate(ClusterId(1), founder.ca().unwrap().certificate().key_hash()).unwrap();
+    let (_bootstrap_host, bootstrap_host) = bootstrap_host();
+    let (directory, mesh_dir, member) = member(&bootstrap_host);
+    let token = JoinToken::generate(ClusterId(1), bootstrap_host.ca().unwrap().certificate().key_hash()).unwrap();
     mesh_dir.save(StateFile::LocalToken, &token.to_string()).unwrap();
     let new_ca = CertificateAuthority::create(ClusterId(1), 1_800_000_000).unwrap();
-    let old_ca = founder.credentials().ca_certificates[0].clone();
+    let old_ca = bootstrap_host.credentials().ca_certificates[0].clone();
     member.save_ca(vec![new_ca.certificate().clone(), old_ca], new_ca.key().clone()).unwrap();
     member.update_token(StateFile::LocalToken).unwrap();
     let updated: JoinToken = mesh_dir.load(StateFile::LocalToken).unwrap().unwrap().parse().unwrap();
@@ -151,9 +153,9 @@ fn the_local_token_names_the_new_ca() {
 
 #[test]
 fn the_remembered_issuer_follows_each_change_of_the_credentials() {
-    let (_founder, founder) = founder();
-    let (_member, _, member) = member(&founder);
-    let (old_ca, own) = (founder.credentials().ca_certificates[0].clone(), member.credentials());
+    let (_bootstrap_host, bootstrap_host) = bootstrap_host();
+    let (_member, _, member) = member(&bootstrap_host);
+    let (old_ca, own) = (bootstrap_host.credentials().ca_certificates[0].clone(), member.credentials());
     let new_ca = CertificateAuthority::create(ClusterId(1), 1_800_000_000).unwrap();
     let both = vec![new_ca.certificate().clone(), old_ca.clone()];
     assert!(member.update_trusted_cas(both.clone()).unwrap());

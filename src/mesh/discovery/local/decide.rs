@@ -37,7 +37,7 @@ pub enum DiscoveryDecision {
     /// Resume its membership.
     Resume,
     /// Found a mesh: there is no other host.
-    FoundMesh,
+    CreateMesh,
     /// Join this member.
     Join(Announcement),
     /// Wait until one of these hosts runs.
@@ -85,7 +85,7 @@ pub fn decide_discovery(local_hosts: &LocalHosts) -> DiscoveryDecision {
         return DiscoveryDecision::Wait { hosts, why };
     }
     if with_identity.is_empty() || *new_cluster {
-        return DiscoveryDecision::FoundMesh;
+        return DiscoveryDecision::CreateMesh;
     }
     let hosts: Vec<_> = with_identity.iter().map(|host| host.host.clone()).collect();
     let commands: Vec<_> =

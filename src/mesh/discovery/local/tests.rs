@@ -71,7 +71,7 @@ fn decisions_of_a_host_without_seeds() {
         let decision =
             match decide_discovery(&LocalHosts { own_name: "me".to_owned(), running, with_identity, new_cluster }) {
                 DiscoveryDecision::Resume => "resume".to_owned(),
-                DiscoveryDecision::FoundMesh => "found".to_owned(),
+                DiscoveryDecision::CreateMesh => "found".to_owned(),
                 DiscoveryDecision::Join(other) => format!("join {}", other.host),
                 DiscoveryDecision::Wait { why, .. } => format!("wait: {why}"),
                 DiscoveryDecision::Refuse(why) => format!("refuse: {why}"),
@@ -181,7 +181,7 @@ fn a_directory_that_others_can_access_is_refused() {
     let error = LocalDiscovery::open(prefix.path()).unwrap_err().to_string();
     assert!(error.contains("chmod 700"), "{error}");
     assert!(local.running_hosts().is_err(), "a later change of the mode must be noticed");
-    assert!(local.try_founding_lock().is_err());
+    assert!(local.try_bootstrap_lock().is_err());
     std::fs::remove_dir(&directory).unwrap();
     assert!(LocalDiscovery::open_existing(prefix.path()).unwrap().is_none());
     let target = prefix.path().join("elsewhere");
@@ -212,10 +212,10 @@ fn discover(local: &LocalDiscovery, own_name: &str) -> DiscoveryResult {
 fn found_or_join(prefix: &Path, host: &str, cluster: u128) -> (ClusterId, AnnouncementGuard) {
     let local = LocalDiscovery::open(prefix).unwrap();
     match discover(&local, host) {
-        DiscoveryResult::FoundMesh(founding_lock) => {
+        DiscoveryResult::CreateMesh(bootstrap_lock) => {
             member(prefix, host, cluster);
             let guard = local.announce(&announcement(host, cluster, true)).unwrap();
-            drop(founding_lock);
+            drop(bootstrap_lock);
             (ClusterId(cluster), guard)
         }
         DiscoveryResult::Join(other) => {

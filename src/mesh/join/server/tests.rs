@@ -19,7 +19,7 @@ use crate::replica::single_host::SingleHostLog;
 use crate::state_dir::MeshStateDir;
 
 const CLUSTER: ClusterId = ClusterId(0xc1);
-const FOUNDER: PeerId = PeerId(0xf0);
+const BOOTSTRAP_HOST: PeerId = PeerId(0xf0);
 const NOW_S: u64 = 1_800_000_000;
 const SEED: &str = "10.0.0.1:6468";
 const LEVELS: FeatureLevels = FeatureLevels { min: 0, max: 1 };
@@ -43,15 +43,20 @@ impl TestMesh {
     }
 
     async fn with_cluster(cluster: ClusterId) -> Self {
-        let log = SingleHostLog::new("founder", FOUNDER, NOW_S * 1000);
+        let log = SingleHostLog::new("founder", BOOTSTRAP_HOST, NOW_S * 1000);
         let state_dir = tempfile::tempdir().unwrap();
         let mesh_dir = MeshStateDir::open(state_dir.path()).unwrap();
-        let credentials =
-            member_credentials::MemberCredentials::create_for_founder(&mesh_dir, cluster, FOUNDER, "founder").unwrap();
+        let credentials = member_credentials::MemberCredentials::create_for_bootstrap_host(
+            &mesh_dir,
+            cluster,
+            BOOTSTRAP_HOST,
+            "founder",
+        )
+        .unwrap();
         let keyring = Arc::new(Keyring::open(mesh_dir, credentials));
         let authority = keyring.ca().unwrap();
         let host = HostName::parse("founder").unwrap();
-        let own_host = OwnHost::in_test(cluster, FOUNDER, "founder");
+        let own_host = OwnHost::in_test(cluster, BOOTSTRAP_HOST, "founder");
         let server = JoinServer::new(own_host, log.client(STEP_TIMEOUT), log.state().clone(), keyring);
         let mesh = Self {
             log,
@@ -62,8 +67,8 @@ impl TestMesh {
             connections: AtomicU64::new(0),
             lost_answers: AtomicU64::new(0),
         };
-        let founder = PeerRecord {
-            peer: FOUNDER,
+        let bootstrap_host = PeerRecord {
+            peer: BOOTSTRAP_HOST,
             role: PeerRole::Admin,
             addresses: vec![SEED.into()],
             zone: Vec::new(),
@@ -71,7 +76,7 @@ impl TestMesh {
             key_hash: [1; 32],
             admitted: Revision(0),
         };
-        mesh.call(CommandBody::PeerAdmit { host, peer: founder, replace: false }).await;
+        mesh.call(CommandBody::PeerAdmit { host, peer: bootstrap_host, replace: false }).await;
         mesh
     }
 
@@ -98,7 +103,7 @@ impl TestMesh {
     fn facts(&self) -> JoinServerFacts {
         JoinServerFacts {
             unix_ms: self.log.unix_ms(),
-            masters: vec![FOUNDER],
+            masters: vec![BOOTSTRAP_HOST],
             members: self.log.state().read(|keyspace| keyspace.peers().map(|(_, peer)| peer.peer).collect()),
             is_local: true,
         }
@@ -431,7 +436,7 @@ async fn a_member_without_the_ca_key_refers_to_the_masters() {
     mesh.call(CommandBody::PeerAdmit { host: HostName::parse("second").unwrap(), peer, replace: false }).await;
     let JoinServerReply::Elsewhere { addresses } =
         JoinServer { host: OwnHost { peer: PeerId(1), ..mesh.server.host.clone() }, ..mesh.server }
-            .refer_to_masters(&[FOUNDER])
+            .refer_to_masters(&[BOOTSTRAP_HOST])
     else {
         panic!("it must name other members")
     };

@@ -71,7 +71,7 @@ fn describe(start: StartDecision) -> String {
     match start {
         StartDecision::NoMesh { why } => format!("no mesh: {why}"),
         StartDecision::Resume { .. } => "resume".to_owned(),
-        StartDecision::FoundMesh => "found".to_owned(),
+        StartDecision::CreateMesh => "found".to_owned(),
         StartDecision::JoinLocal(other) => format!("join {} with {}", other.host, &other.token.unwrap()[..9]),
         StartDecision::JoinSeeds { seeds, token } => format!("join cluster {} at {}", token.cluster.0, seeds[0]),
         StartDecision::Bootstrap(all) => format!("found together: {}, at {}", all.expect, all.seeds[0]),

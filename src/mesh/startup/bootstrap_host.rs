@@ -2,18 +2,18 @@
 
 use mgmt_base::time::unix_ms;
 use mgmt_consensus::pki::token::JoinToken;
-use mgmt_consensus::replica::startup::FOUNDER_ID;
+use mgmt_consensus::replica::startup::BOOTSTRAP_HOST_ID;
 use mgmt_store::model::record::{PeerRecord, TokenRecord};
 use mgmt_store::{CommandBody, PeerRole, Revision, StoreCallError};
 
 use crate::members::address_book::reachable_addresses;
 use crate::node::{Node, local_token};
-use crate::settings::FOUNDER_COMMAND_TIMEOUT;
+use crate::settings::BOOTSTRAP_HOST_COMMAND_TIMEOUT;
 use crate::state_dir::StateFile;
 
 /// Why the founder's first commands failed.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum RegisterFounderError {
+pub(super) enum RegisterBootstrapHostError {
     #[error(transparent)]
     Call(#[from] StoreCallError),
     #[error("cannot create a token: {0}")]
@@ -23,7 +23,7 @@ pub(super) enum RegisterFounderError {
 }
 
 /// Adds the founder to the registry and creates the first tokens.
-pub(super) async fn register_founder(node: &Node) -> Result<(), RegisterFounderError> {
+pub(super) async fn register_bootstrap_host(node: &Node) -> Result<(), RegisterBootstrapHostError> {
     let credentials = node.keyring.credentials();
     let addresses = reachable_addresses(node.setup.endpoint.local_address(), &[]);
     let peer = PeerRecord {
@@ -36,12 +36,14 @@ pub(super) async fn register_founder(node: &Node) -> Result<(), RegisterFounderE
         admitted: Revision(0),
     };
     let admit = CommandBody::PeerAdmit { host: node.host.name.clone(), peer, replace: false };
-    node.client.call(admit, FOUNDER_COMMAND_TIMEOUT).await?;
+    node.client.call(admit, BOOTSTRAP_HOST_COMMAND_TIMEOUT).await?;
     // No other member could lack this level.
-    node.client.call(CommandBody::FeatureLevel { level: node.host.versions.max }, FOUNDER_COMMAND_TIMEOUT).await?;
+    node.client
+        .call(CommandBody::FeatureLevel { level: node.host.versions.max }, BOOTSTRAP_HOST_COMMAND_TIMEOUT)
+        .await?;
     if let Some(config) = &node.setup.bootstrap_config {
         // A recovered or restored mesh begins with another id. Its secret was used up by the first hosts.
-        let uses = if node.replica.id() == FOUNDER_ID { u32::from(config.expect) - 1 } else { 0 };
+        let uses = if node.replica.id() == BOOTSTRAP_HOST_ID { u32::from(config.expect) - 1 } else { 0 };
         create_first_token(node, StateFile::BootstrapToken, PeerRole::Admin, Some(uses)).await?;
     }
     create_first_token(node, StateFile::LocalToken, PeerRole::Master, None).await
@@ -52,15 +54,15 @@ async fn create_first_token(
     file: StateFile,
     role: PeerRole,
     uses: Option<u32>,
-) -> Result<(), RegisterFounderError> {
+) -> Result<(), RegisterBootstrapHostError> {
     let ca_hash = node.keyring.credentials().ca_certificates.first().map(|ca| ca.key_hash()).unwrap_or_default();
     let token = JoinToken::generate(node.host.cluster, ca_hash);
-    let token = token.map_err(|e| RegisterFounderError::Token(e.to_string()))?;
+    let token = token.map_err(|e| RegisterBootstrapHostError::Token(e.to_string()))?;
     // A token without uses is only saved, so that a late host is refused and does not wait for one.
     if uses != Some(0) {
         let record = TokenRecord { role, uses, ..local_token::local_token_record(token.public_key(), unix_ms()) };
         let create = CommandBody::TokenCreate { id: token.id.as_str().into(), token: record };
-        node.client.call(create, FOUNDER_COMMAND_TIMEOUT).await?;
+        node.client.call(create, BOOTSTRAP_HOST_COMMAND_TIMEOUT).await?;
     }
     Ok(node.setup.mesh_dir.save(file, &token.to_string())?)
 }

@@ -11,40 +11,13 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use mgmt_base::diagnostic::Severity;
-use mgmt_host::safety::inherited::UPGRADE_HOLD;
-use mgmt_host::safety::removals::{HeldRemoval, RemovalGuard};
-use mgmt_host::system::accounts::directory::WAS_IN_DIRECTORY;
+use mgmt_host::safety::held_change::{HeldChange, HoldKind, UpgradeCause, upgrade_hold_name};
+use mgmt_host::safety::removals::RemovalGuard;
 use mgmt_site::assemble::{AssembledGraph, EarlierRules, GraphSite};
 use parking_lot::Mutex;
 
 use crate::service::index::{IndexRules, RuleSet};
 use record::{FileDigests, GraphUpgrade, UpgradeRecord, digests_of, is_unedited};
-
-/// Like [`UPGRADE_HOLD`], this beginning of the reason is part of the format of `held/`.
-const NEEDS_EDIT: &str = "needs an edit of the graph, which has an error now: ";
-
-/// What a record in `held/` stands for.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum HoldKind {
-    Removal,
-    /// The local creation of an account that came from a directory service.
-    LocalAccount,
-    /// It is accepted as a whole, because its resources may depend on each other.
-    Upgrade,
-    /// The graph has an error by the current rules. That cannot be accepted.
-    UpgradeWithError,
-}
-
-impl HoldKind {
-    pub fn of(held: &HeldRemoval) -> Self {
-        match (held.resource.starts_with(UPGRADE_HOLD), held.reason.starts_with(NEEDS_EDIT)) {
-            (false, _) if held.reason.starts_with(WAS_IN_DIRECTORY) => Self::LocalAccount,
-            (false, _) => Self::Removal,
-            (true, false) => Self::Upgrade,
-            (true, true) => Self::UpgradeWithError,
-        }
-    }
-}
 
 #[derive(Debug, Default)]
 struct HoldState {
@@ -112,7 +85,7 @@ impl UpgradeHold {
             state.is_decided = true;
             state.held = if let GraphUpgrade::Held(files) = known { Some(files.clone()) } else { None };
         }
-        let hold = GraphHold { guard: RemovalGuard::in_directory(directory), name: format!("{UPGRADE_HOLD}{name}") };
+        let hold = GraphHold { guard: RemovalGuard::in_directory(directory), graph: name.to_owned() };
         let held_rules =
             if record.language_hold() == EarlierRules::Hold { IndexRules::Earlier } else { IndexRules::Current };
         let mut held = None;
@@ -134,7 +107,7 @@ impl UpgradeHold {
             }
         }
         let assembled = held.unwrap_or_else(|| {
-            hold.guard.release(&hold.name);
+            hold.release();
             assemble(site)
         });
         let Some(graph) = &assembled.graph else { return (assembled, IndexRules::Current) };
@@ -156,25 +129,29 @@ impl UpgradeHold {
 /// What `status` shows of a hold, and `resume --accept` accepts.
 struct GraphHold {
     guard: RemovalGuard,
-    name: String,
+    graph: String,
 }
 
 impl GraphHold {
+    fn release(&self) {
+        self.guard.release(&upgrade_hold_name(&self.graph));
+    }
+
     /// Whether a graph that was assembled with the hold still needs it. If so, its differences are published.
     fn continues(&self, held: &AssembledGraph, assemble_without: impl FnOnce() -> AssembledGraph) -> bool {
         let items: BTreeSet<_> = held.expansion.rule_changes.iter().map(ToString::to_string).collect();
         if items.is_empty() {
-            self.guard.release(&self.name);
+            self.release();
             // What waits for a value is compared when that is there.
             return !held.exchange.waiting.is_empty() || !held.exchange.collected_kinds.is_empty();
         }
         let problems = assemble_without().problems;
-        let reason = match problems.iter().find(|problem| problem.severity == Severity::Error) {
-            Some(error) => format!("{NEEDS_EDIT}{}", problems.headline(error)),
-            None if items.is_subset(&self.guard.accepted(&self.name)) => return false,
-            None => "changed how these resources are interpreted".to_owned(),
+        let kind = match problems.iter().find(|problem| problem.severity == Severity::Error) {
+            Some(error) => HoldKind::UpgradeWithError(problems.headline(error).to_string()),
+            None if items.is_subset(&self.guard.accepted(&upgrade_hold_name(&self.graph))) => return false,
+            None => HoldKind::Upgrade(UpgradeCause::Language("changed how these resources are interpreted".to_owned())),
         };
-        drop(self.guard.hold(&HeldRemoval { resource: self.name.clone(), reason, items }));
+        drop(self.guard.hold(&HeldChange { subject: self.graph.clone(), kind, items }));
         true
     }
 }

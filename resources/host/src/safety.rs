@@ -4,6 +4,7 @@
 
 pub mod change;
 pub mod data_records;
+pub mod held_change;
 pub mod inherited;
 pub mod mounts;
 pub mod open_writers;

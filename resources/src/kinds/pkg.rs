@@ -20,7 +20,8 @@ use mgmt_engine::resource::{
     ResourceTraits, ResourceWatch, Signal,
 };
 use mgmt_host::gates::rights;
-use mgmt_host::safety::removals::{HeldRemoval, RemovalOwner};
+use mgmt_host::safety::held_change::HeldChange;
+use mgmt_host::safety::removals::RemovalOwner;
 use mgmt_host::system::packages::SOURCE_DIRECTORIES;
 use mgmt_host::system::packages::change::{PackageChange, PackageOrigin, RemovalAllowance};
 use mgmt_host::system::packages::dpkg::debconf;
@@ -405,11 +406,7 @@ impl Pkg {
         let result = self.host.packages.change(self.provider, change, !self.grouped, Arc::clone(&allowance)).await;
         match (guard, &result, allowance.held.get()) {
             (Some(guard), Err(fault), Some(items)) => {
-                let deferral = guard.hold(&HeldRemoval {
-                    resource: owner.resource.clone(),
-                    reason: fault.to_string(),
-                    items: items.clone(),
-                });
+                let deferral = guard.hold(&HeldChange::removal(&owner.resource, fault.to_string(), items.clone()));
                 return Ok(Applied::Deferred { deferral, done: None });
             }
             (Some(guard), Ok(_), _) => guard.release(&owner.resource),

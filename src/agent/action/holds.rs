@@ -7,8 +7,8 @@ use std::path::Path;
 use mgmt_base::failure::Failure;
 use mgmt_base::json::{json_size, keep_within, to_json};
 use mgmt_host::safety::data_records::{DataRecord, DataRecords};
-use mgmt_host::safety::inherited::UPGRADE_HOLD;
-use mgmt_host::safety::removals::{HeldRemoval, RemovalGuard};
+use mgmt_host::safety::held_change::{HeldChange, HoldKind};
+use mgmt_host::safety::removals::RemovalGuard;
 use mgmt_host::system::paths::RealPaths;
 use serde::{Deserialize, Serialize};
 
@@ -17,7 +17,6 @@ use crate::content_hash::ContentHash;
 use crate::service::history::entry::HistoryEntry;
 use crate::service::selector::ResourceSelector;
 use crate::service::unfinished::{StoredFailure, UnfinishedFile};
-use crate::upgrade::HoldKind;
 
 /// For a request that matches no hold.
 pub const NOTHING_TO_ACCEPT: &str = "nothing to accept: no held removal matches, and no unfinished or recreated \
@@ -26,7 +25,7 @@ pub const NOTHING_TO_ACCEPT: &str = "nothing to accept: no held removal matches,
 /// One thing that waits for confirmation.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Hold {
-    Removal(HeldRemoval),
+    Change(HeldChange),
     Unfinished(StoredFailure),
     DataLoss(DataRecord),
 }
@@ -77,11 +76,11 @@ impl Hold {
         let selected = selectors.iter().flat_map(|target| target.select(&index));
         let names: BTreeSet<_> = selected.map(|resource| resource.id.0.to_string()).collect();
         let mut held = all_held(host.directory())?;
-        held.retain(|held| match HoldKind::of(held) {
-            HoldKind::Removal => is_about(held, &names),
+        held.retain(|held| match held.kind {
+            HoldKind::Removal(_) => held.concerns(&names),
             // It needs a target, so that confirming an upgrade during an outage creates no account.
-            HoldKind::LocalAccount => !targets.is_empty() && is_about(held, &names),
-            HoldKind::Upgrade | HoldKind::UpgradeWithError => targets.is_empty() || is_about(held, &names),
+            HoldKind::LocalAccount => !targets.is_empty() && held.concerns(&names),
+            HoldKind::Upgrade(_) | HoldKind::UpgradeWithError(_) => targets.is_empty() || held.concerns(&names),
         });
         // An unfinished repair needs a target, so that confirming an upgrade does not cover half a migration.
         let mut unfinished = if targets.is_empty() {
@@ -98,12 +97,12 @@ impl Hold {
         let mut losses = if targets.is_empty() { Vec::new() } else { data_records(host.directory())? };
         losses.retain(|record| record.missing_at.is_some() && is_selected(&record.resource));
         let holds = unfinished.into_iter().map(Self::Unfinished).chain(losses.into_iter().map(Self::DataLoss));
-        Ok(holds.chain(held.into_iter().map(Self::Removal)).collect())
+        Ok(holds.chain(held.into_iter().map(Self::Change)).collect())
     }
 
     pub fn resource(&self) -> String {
         match self {
-            Self::Removal(held) => held.resource.clone(),
+            Self::Change(held) => held.name(),
             Self::Unfinished(failure) => failure.resource.0.to_string(),
             Self::DataLoss(record) => record.resource.clone(),
         }
@@ -112,14 +111,16 @@ impl Hold {
     pub fn record(&self, host: &str) -> HoldRecord {
         let digest = |whole| format!("{:.24}", ContentHash::of(to_json((host, whole)).to_string()));
         match self {
-            Self::Removal(held @ HeldRemoval { resource, reason, items }) => HoldRecord {
-                resource: self.resource(),
-                reason: reason.clone(),
-                items: items.iter().cloned().collect(),
-                more_items: 0,
-                digest: (HoldKind::of(held) != HoldKind::UpgradeWithError)
-                    .then(|| digest(to_json((resource, reason, items)))),
-            },
+            Self::Change(held) => {
+                let can_be_accepted = !matches!(held.kind, HoldKind::UpgradeWithError(_));
+                HoldRecord {
+                    resource: self.resource(),
+                    reason: held.reason(),
+                    items: held.items.iter().cloned().collect(),
+                    more_items: 0,
+                    digest: can_be_accepted.then(|| digest(to_json((held.name(), held.reason(), &held.items)))),
+                }
+            }
             Self::Unfinished(failure) => HoldRecord {
                 resource: self.resource(),
                 reason: format!("failed: {}", failure.fault),
@@ -139,10 +140,10 @@ impl Hold {
     pub fn accept(&self, host: &impl ActionHost, operator: &str) -> Result<(), Failure> {
         let directory = host.directory();
         let text = match self {
-            Self::Removal(held) => {
+            Self::Change(held) => {
                 let result = RemovalGuard::in_directory(directory).accept(held);
                 result.map_err(|error| Failure::path("save the confirmation in", directory, &error))?;
-                held.reason.clone()
+                held.reason()
             }
             Self::Unfinished(failure) => {
                 UnfinishedFile::in_directory(directory).accept(failure)?;
@@ -163,11 +164,11 @@ impl Hold {
 }
 
 /// The held removals, and the changes that an upgrade holds, of the resources with these names.
-pub fn held_removals(directory: &Path, names: &BTreeSet<String>) -> Result<Vec<HeldRemoval>, Failure> {
-    Ok(all_held(directory)?.into_iter().filter(|held| is_about(held, names)).collect())
+pub fn held_changes(directory: &Path, names: &BTreeSet<String>) -> Result<Vec<HeldChange>, Failure> {
+    Ok(all_held(directory)?.into_iter().filter(|held| held.concerns(names)).collect())
 }
 
-fn all_held(directory: &Path) -> Result<Vec<HeldRemoval>, Failure> {
+fn all_held(directory: &Path) -> Result<Vec<HeldChange>, Failure> {
     let held = RemovalGuard::in_directory(directory).held();
     held.map_err(|error| Failure::path("read the held removals in", directory, &error))
 }
@@ -175,12 +176,6 @@ fn all_held(directory: &Path) -> Result<Vec<HeldRemoval>, Failure> {
 fn data_records(directory: &Path) -> Result<Vec<DataRecord>, Failure> {
     let records = DataRecords::in_directory(directory).all();
     records.map_err(|error| Failure::path("read the records of databases in", directory, &error))
-}
-
-fn is_about(held: &HeldRemoval, names: &BTreeSet<String>) -> bool {
-    let names_item = |item: &String| item.match_indices("] at ").any(|(end, _)| names.contains(&item[..=end]));
-    names.contains(held.resource.strip_prefix(UPGRADE_HOLD).unwrap_or(&held.resource))
-        || (HoldKind::of(held) != HoldKind::Removal && held.items.iter().any(names_item))
 }
 
 pub(super) fn list(host: &impl ActionHost, targets: &[ResourceSelector]) -> Result<HoldList, Failure> {
@@ -224,7 +219,7 @@ mod tests {
 
     fn removal(resource: &str, count: usize) -> Hold {
         let items = (0..count).map(|number| format!("/srv/{number:0>50}")).collect();
-        Hold::Removal(HeldRemoval { resource: resource.to_owned(), reason: "would remove files".to_owned(), items })
+        Hold::Change(HeldChange::removal(resource, "would remove files".to_owned(), items))
     }
 
     #[test]

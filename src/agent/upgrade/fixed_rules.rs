@@ -6,7 +6,8 @@ use std::path::{Path, PathBuf};
 
 use mgmt_engine::Graph;
 use mgmt_engine::failed_repairs::DeclarationDigest;
-use mgmt_host::safety::inherited::{Inheritance, MENDED_RULE};
+use mgmt_host::safety::held_change::{HoldKind, UpgradeCause};
+use mgmt_host::safety::inherited::Inheritance;
 use mgmt_host::safety::removals::RemovalGuard;
 use mgmt_host::system::checksum::short_digest;
 use mgmt_site::assemble::GraphSite;
@@ -145,7 +146,11 @@ fn save(record: &UpgradeRecord, directory: &Path) -> bool {
 /// The next check of a resource that is still held writes its record again.
 fn withdraw_all(guard: &RemovalGuard) {
     match guard.held() {
-        Ok(all) => all.iter().filter(|held| held.reason == MENDED_RULE).for_each(|held| guard.withdraw(&held.resource)),
+        Ok(all) => {
+            for held in all.iter().filter(|held| held.kind == HoldKind::Upgrade(UpgradeCause::FixedRule)) {
+                guard.withdraw(&held.name());
+            }
+        }
         Err(error) => tracing::warn!("cannot read which resources are held after the upgrade: {error}"),
     }
 }

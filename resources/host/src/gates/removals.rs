@@ -5,7 +5,8 @@ use mgmt_engine::gate::{Gate, GateAnswer, GateQuestion, Stage};
 use mgmt_engine::reason::{Deferral, Reason};
 use mgmt_engine::resource::{BoxedFuture, Fault, Removals};
 
-use crate::safety::removals::{DEFAULT_REMOVALS_MAX, HeldRemoval, RemovalOwner, amount, net_loss};
+use crate::safety::held_change::HeldChange;
+use crate::safety::removals::{DEFAULT_REMOVALS_MAX, RemovalOwner, amount, net_loss};
 use crate::services::HostRef;
 
 /// The most entries that a plan names, and the most files, of which a tree may have thousands.
@@ -46,7 +47,7 @@ impl Gate for RemovalGate {
         GateAnswer::Closed(match question.signal {
             // A plan stores nothing.
             None => Deferral::new(Reason::Removals, format!("{reason}. It would remove: {}", listed(removals))),
-            Some(_) => guard.hold(&HeldRemoval { resource: owner.resource, reason, items: removals.items.clone() }),
+            Some(_) => guard.hold(&HeldChange::removal(&owner.resource, reason, removals.items.clone())),
         })
     }
 

@@ -6,8 +6,8 @@ use mgmt_engine::reason::{Deferral, Reason};
 use mgmt_engine::redaction::blank_in_message;
 use mgmt_engine::resource::{BoxedFuture, Fault};
 
-use crate::safety::inherited::{MENDED_RULE, UPGRADE_HOLD};
-use crate::safety::removals::{HeldRemoval, RemovalGuard};
+use crate::safety::held_change::{HeldChange, HoldKind, UpgradeCause, upgrade_hold_name};
+use crate::safety::removals::RemovalGuard;
 use crate::services::HostRef;
 
 #[derive(Debug)]
@@ -20,7 +20,7 @@ impl UpgradeGate {
     /// The place and the name of its record, if the hold covers the resource.
     fn record_of(&self, id: &Id) -> Option<(&RemovalGuard, String)> {
         let guard = self.host.safety.removals.as_ref()?;
-        self.host.safety.inherited.is_held(id).then(|| (guard, format!("{UPGRADE_HOLD}{id}")))
+        self.host.safety.inherited.is_held(id).then(|| (guard, upgrade_hold_name(id)))
     }
 }
 
@@ -29,8 +29,8 @@ impl Gate for UpgradeGate {
         let Stage::BeforeChange(Some(drift)) = question.stage else { return GateAnswer::Open };
         let is_new = drift.fixed_in().is_some_and(|release| self.host.safety.inherited.predates(release));
         let record = is_new.then(|| self.record_of(question.id)).flatten();
-        // Consent is to the mended rule, so it covers later differences of the resource too.
-        let Some((guard, resource)) = record.filter(|(guard, name)| guard.accepted(name).is_empty()) else {
+        // The confirmation is for the fixed rule, so it covers later differences of the resource too.
+        let Some((guard, _)) = record.filter(|(guard, name)| guard.accepted(name).is_empty()) else {
             return GateAnswer::Open;
         };
         let difference = match self.is_sensitive {
@@ -41,7 +41,11 @@ impl Gate for UpgradeGate {
             "the upgrade of mgmt found drift that the previous release ignored ({difference}). See `mgmt plan`. To \
              continue: mgmt resume --accept"
         );
-        let held = HeldRemoval { resource, reason: MENDED_RULE.to_owned(), items: [difference].into() };
+        let held = HeldChange {
+            subject: question.id.to_string(),
+            kind: HoldKind::Upgrade(UpgradeCause::FixedRule),
+            items: [difference].into(),
+        };
         // A plan stores nothing.
         match question.signal.map_or(Ok(()), |_| guard.record_held(&held)) {
             Ok(()) => GateAnswer::Closed(Deferral::new(Reason::UpgradeHold, text)),

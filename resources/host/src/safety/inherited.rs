@@ -6,12 +6,6 @@ use std::sync::Arc;
 use mgmt_engine::resource::FixedIn;
 use parking_lot::{Mutex, MutexGuard};
 
-/// The released format of `held/` has no field for what is held. This beginning of the name tells, so it is part of that
-/// format. A graph or a resource follows it.
-pub const UPGRADE_HOLD: &str = "the upgrade of ";
-/// The reason in the record of a single resource. It is part of that format too.
-pub const MENDED_RULE: &str = "has found a difference that the earlier release left alone";
-
 /// Resources are written as `kind[name]`.
 #[derive(Debug, Clone, Default)]
 pub struct Inheritance {

@@ -1,7 +1,7 @@
 //! The limit on removals that the graph does not name.
 //!
-//! A held removal is a file in `held/`, so that another process can show and accept it. Consent covers the listed
-//! items, once. Zero bytes separate the resource, the reason and the items.
+//! A held removal is a file in `held/`, so that another process can show and accept it. A confirmation covers the
+//! listed items, once.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -11,41 +11,14 @@ use mgmt_engine::reason::{Deferral, Reason};
 use mgmt_engine::resource::Removals;
 use parking_lot::Mutex;
 
+use crate::safety::held_change::HeldChange;
 use crate::safety::undo::NO_UNDO;
 use crate::system::checksum::short_digest;
-use crate::system::files::state::{Damage, StateError, StateFile};
-use crate::system::files::{Durability, create_private_directories, paths_in};
+use crate::system::files::state::StateError;
+use crate::system::files::{create_private_directories, paths_in};
 
 /// The limit of the service, unless it is set.
 pub const DEFAULT_REMOVALS_MAX: u32 = 20;
-
-/// A removal that needs consent.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct HeldRemoval {
-    /// The resource, as `kind[name]`.
-    pub resource: String,
-    /// The effect and why it needs consent, such as `would remove 60 files: …`.
-    pub reason: String,
-    /// The paths or packages.
-    pub items: BTreeSet<String>,
-}
-
-impl HeldRemoval {
-    /// A file in `held/`.
-    pub fn file(path: PathBuf) -> StateFile<Self> {
-        let decode = |bytes: &[u8]| {
-            let mut fields = str::from_utf8(bytes).map_err(io::Error::other)?.split('\0').map(str::to_owned);
-            let (resource, reason) = fields.next().zip(fields.next()).ok_or(io::ErrorKind::InvalidData)?;
-            Ok(Self { resource, reason, items: fields.collect() })
-        };
-        let encode = |removal: &Self, _| {
-            let fields = [&removal.resource, &removal.reason].into_iter().chain(&removal.items);
-            Ok(fields.map(String::as_bytes).collect::<Vec<_>>().join(&0))
-        };
-        let on_damage = Damage::Refuse("Delete the file: the next check holds the removal again");
-        StateFile::with_layout(path, 1, on_damage, decode, encode).durability(Durability::Atomic)
-    }
-}
 
 /// The resource that removes, with its `meta.removals`. Always equal: vertices compare their names and meta themselves.
 #[derive(Debug, Clone)]
@@ -98,7 +71,7 @@ impl RemovalGuard {
 
     /// The items whose removal an operator has accepted. A record that cannot be read accepts nothing.
     pub fn accepted(&self, resource: &str) -> BTreeSet<String> {
-        HeldRemoval::file(self.path(resource, "accepted"))
+        HeldChange::file(self.path(resource, "accepted"))
             .load_or_warn()
             .map(|removal| removal.items)
             .unwrap_or_default()
@@ -122,9 +95,10 @@ impl RemovalGuard {
     }
 
     /// Stores a held removal, and returns what its resource shows.
-    pub fn hold(&self, removal: &HeldRemoval) -> Deferral {
-        let HeldRemoval { resource, reason, .. } = removal;
-        let quoted = crate::shell::quoted(resource);
+    pub fn hold(&self, removal: &HeldChange) -> Deferral {
+        let name = removal.name();
+        let reason = removal.reason();
+        let quoted = crate::shell::quoted(&name);
         Deferral::new(
             Reason::Removals,
             match self.record_held(removal) {
@@ -138,8 +112,8 @@ impl RemovalGuard {
     ///
     /// # Errors
     /// It cannot be written.
-    pub fn record_held(&self, held: &HeldRemoval) -> io::Result<()> {
-        Ok(HeldRemoval::file(self.path(&held.resource, "held")).save_if_changed(held)?)
+    pub fn record_held(&self, held: &HeldChange) -> io::Result<()> {
+        Ok(HeldChange::file(self.path(held.name(), "held")).save_if_changed(held)?)
     }
 
     /// Forgets the held or accepted removal of a resource.
@@ -156,7 +130,7 @@ impl RemovalGuard {
     fn remove(&self, resource: &str, ending: &str) {
         let path = self.path(resource, ending);
         if path.exists()
-            && let Err(error) = HeldRemoval::file(path).remove()
+            && let Err(error) = HeldChange::file(path).remove()
         {
             tracing::warn!("{error}");
         }
@@ -166,10 +140,10 @@ impl RemovalGuard {
     ///
     /// # Errors
     /// They cannot be read.
-    pub fn held(&self) -> io::Result<Vec<HeldRemoval>> {
+    pub fn held(&self) -> io::Result<Vec<HeldChange>> {
         let paths = paths_in(&self.directory)?;
         let records = paths.iter().filter(|path| path.extension().is_some_and(|ending| ending == "held"));
-        Ok(records.filter_map(|path| HeldRemoval::file(path.clone()).load().transpose()).collect::<Result<_, _>>()?)
+        Ok(records.filter_map(|path| HeldChange::file(path.clone()).load().transpose()).collect::<Result<_, _>>()?)
     }
 
     /// Looks at the versions of all its files.
@@ -177,15 +151,15 @@ impl RemovalGuard {
     /// # Errors
     /// One is too new.
     pub fn refuse_newer(&self) -> Result<(), StateError> {
-        paths_in(&self.directory).into_iter().flatten().try_for_each(|path| HeldRemoval::file(path).refuse_newer())
+        paths_in(&self.directory).into_iter().flatten().try_for_each(|path| HeldChange::file(path).refuse_newer())
     }
 
     /// Allows a removal.
     ///
     /// # Errors
     /// The consent cannot be written.
-    pub fn accept(&self, removal: &HeldRemoval) -> io::Result<()> {
-        Ok(HeldRemoval::file(self.path(&removal.resource, "accepted")).save(removal)?)
+    pub fn accept(&self, removal: &HeldChange) -> io::Result<()> {
+        Ok(HeldChange::file(self.path(removal.name(), "accepted")).save(removal)?)
     }
 
     /// Whether the source of this directory had files at the last check that was not held.

@@ -10,7 +10,7 @@ use rustix::fs::{AtFlags, Mode, statat};
 use mgmt_engine::reason::Deferral;
 use mgmt_engine::resource::{Applied, ApplyContext, Fault, StopSignal};
 use mgmt_host::safety::change::{Change, Keep, PathChange};
-use mgmt_host::safety::removals::HeldRemoval;
+use mgmt_host::safety::held_change::HeldChange;
 use mgmt_host::system::checksum::FileStamp;
 
 use super::manifest::{KnownChecksums, Manifest};
@@ -202,8 +202,8 @@ impl<'a> Repair<'a> {
             return Ok(None);
         };
         let removals = self.archive.foreign_files(self.target, &mut self.known)?.removals(self.target.path());
-        Ok(guard.objection(removal_owner, &removals).map(|reason| {
-            guard.hold(&HeldRemoval { resource: removal_owner.resource.clone(), reason, items: removals.items })
-        }))
+        Ok(guard
+            .objection(removal_owner, &removals)
+            .map(|reason| guard.hold(&HeldChange::removal(&removal_owner.resource, reason, removals.items))))
     }
 }

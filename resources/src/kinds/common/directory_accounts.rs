@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use mgmt_engine::resource::{CheckContext, CheckResult, Fault, Purpose};
-use mgmt_host::safety::removals::{HeldRemoval, RemovalOwner};
-use mgmt_host::system::accounts::directory::{AccountName, WAS_IN_DIRECTORY};
+use mgmt_host::safety::held_change::{HeldChange, HoldKind};
+use mgmt_host::safety::removals::RemovalOwner;
+use mgmt_host::system::accounts::directory::AccountName;
 use mgmt_host::{HostServices, shell};
 
 /// A directory service cannot be watched, so it is polled.
@@ -26,12 +27,12 @@ pub(in crate::kinds) fn wait_for_directory<D>(
         known.extend(host.accounts.directory_records.contains(*account)?.then(|| account.to_string()));
     }
     let (Some(account), Some(guard)) = (known.first(), &host.safety.removals) else { return Ok(None) };
-    let held = HeldRemoval {
-        resource: owner.resource.clone(),
-        reason: format!("{WAS_IN_DIRECTORY}. A local account would hide the real one, and may get a different ID"),
+    let held = HeldChange {
+        subject: owner.resource.clone(),
+        kind: HoldKind::LocalAccount,
         items: known.iter().cloned().collect(),
     };
-    if held.items.is_subset(&guard.accepted(&held.resource)) {
+    if held.items.is_subset(&guard.accepted(&held.subject)) {
         return Ok(None);
     }
     let is_run = context.purpose == Purpose::Converge;
@@ -41,10 +42,10 @@ pub(in crate::kinds) fn wait_for_directory<D>(
     }
     let remedy = format!(
         "Check that the directory answers. To create a local account instead: mgmt resume {} --accept",
-        shell::quoted(&held.resource)
+        shell::quoted(&held.subject)
     );
     if host.single_run || !is_run {
-        return Err(Fault::new(format!("{account} {WAS_IN_DIRECTORY}, and is not found now. {remedy}")));
+        return Err(Fault::new(format!("{account} was in a directory service, and is not found now. {remedy}")));
     }
     let awaited = format!("the directory service to return {account} again. {remedy}");
     Ok(Some(CheckResult::not_ready_for(LOOKUP_INTERVAL, awaited)))

@@ -12,7 +12,8 @@ use mgmt_engine::resource::{
     ResourceWatch, Signal,
 };
 use mgmt_host::HostRef;
-use mgmt_host::safety::removals::{HeldRemoval, RemovalOwner};
+use mgmt_host::safety::held_change::HeldChange;
+use mgmt_host::safety::removals::RemovalOwner;
 use mgmt_host::system::packages::change::{RemovalAllowance, UpgradePreview, UpgradeStep};
 use mgmt_host::system::packages::model::{Provider, list_packages};
 
@@ -202,7 +203,7 @@ impl PkgUpgrade {
             return None;
         }
         let reason = format!("would remove {} packages that no resource declares, which cannot be undone", items.len());
-        Some(guard.hold(&HeldRemoval { resource: owner.resource.clone(), reason, items }))
+        Some(guard.hold(&HeldChange::removal(&owner.resource, reason, items)))
     }
 }
 

@@ -42,7 +42,7 @@ mod tests {
 
     use mgmt_base::failure::{Exit, Failure};
     use mgmt_host::safety::data_records::DataRecord;
-    use mgmt_host::safety::removals::HeldRemoval;
+    use mgmt_host::safety::held_change::HeldChange;
     use mgmt_host::system::files::state::StateFile;
     use mgmt_host::system::saved_state::SavedState;
 
@@ -83,7 +83,7 @@ mod tests {
         check(top, &UpgradeRecord::file(top, RuleSet::Kinds), REFUSED, REFUSED);
         check(top, &ServiceRecord::file(top), REFUSED, REFUSED);
         check(top, &PauseFile::in_directory(top).file(), REFUSED, REFUSED);
-        check(top, &HeldRemoval::file(top.join("held/a.held")), REFUSED, REFUSED);
+        check(top, &HeldChange::file(top.join("held/a.held")), REFUSED, REFUSED);
         check(top, &UnfinishedFile::in_directory(top).file(), REFUSED, REFUSED);
         check(top, &DataRecord::file(top.join("data/a.json")), REFUSED, REFUSED);
         check(top, &deploy.obey_file(), REFUSED, REFUSED);

@@ -7,9 +7,6 @@ use mgmt_engine::resource::Fault;
 
 use crate::system::saved_state::SavedState;
 
-/// The start of the reason in `held/` for the creation of such an account. It is part of that format.
-pub const WAS_IN_DIRECTORY: &str = "was in a directory service";
-
 /// A user or a group, by name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AccountName<'a> {

@@ -3,6 +3,8 @@
 //! Plain values without secrets. The ledger stores them, so their JSON is a stored format: a host can be downgraded
 //! only if it gains optional fields, and no variants. Must not know any kind.
 
+mod prune_rule;
+
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher, Hash, Hasher};
@@ -16,12 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::params::{ParamValue, Params};
 
-/// The usual way to remove a thing that is never pruned. Ledgers store these remedies, and reports reword them.
-pub const WRITE_ABSENT: &str = "describe it with `state: absent`";
-/// The way for a kind without such a state.
-pub const BY_HAND: &str = "take it back by hand";
-/// Why a file is not pruned of which a graph has only set attributes, or the first contents.
-pub(crate) const UNMANAGED_CONTENTS: &str = "mgmt has not managed its contents";
+pub use prune_rule::{ByNameReason, PruneRule, Remedy};
 
 /// For `skip_serializing_if`.
 pub fn is_default<T: Default + PartialEq>(value: &T) -> bool {
@@ -103,24 +100,6 @@ pub enum Evidence {
     /// Only the check of its resource could tell.
     #[serde(rename = "unseen")]
     CheckOnly,
-}
-
-/// When a thing that has left its graph may be removed.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum PruneRule {
-    /// If mgmt has made it, and it is unchanged.
-    #[default]
-    #[serde(rename = "if-made")]
-    IfCreated,
-    /// Also if it was found: it gives access, or bears the mark of mgmt.
-    Always,
-    /// If all files that define the unit are pruned.
-    WithUnitFile,
-    /// Only if an operator names it, for this reason.
-    ByName(String),
-    /// Never. This is the way to remove it.
-    Never(String),
 }
 
 /// What a resource says about a thing.
@@ -282,8 +261,8 @@ impl ManagedObject {
     }
 
     /// A thing that is only named.
-    pub fn named(name: impl Into<String>, evidence: Evidence, remedy: &str) -> Self {
-        Self::new(name, evidence, PruneRule::Never(remedy.to_owned()))
+    pub fn named(name: impl Into<String>, evidence: Evidence, remedy: Remedy) -> Self {
+        Self::new(name, evidence, PruneRule::Never(remedy))
     }
 
     #[must_use]

@@ -24,7 +24,7 @@ use crate::kind::{
 };
 use crate::kinds::common::account_fields;
 use crate::kinds::common::directory_accounts::wait_for_directory;
-use crate::objects::{Evidence, ManagedObject, WRITE_ABSENT};
+use crate::objects::{Evidence, ManagedObject, Remedy};
 use crate::traits::{CreatedPaths, KindTraits};
 
 /// The kind's table entry.
@@ -388,8 +388,12 @@ fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResourc
         }
     };
     let relations = ResourceRelations {
-        objects: [ManagedObject::named(format!("the group {name}"), Evidence::Group(name.clone()), WRITE_ABSENT)
-            .unwanted_if(absent)]
+        objects: [ManagedObject::named(
+            format!("the group {name}"),
+            Evidence::Group(name.clone()),
+            Remedy::declare_absent(),
+        )
+        .unwanted_if(absent)]
         .into(),
         also_writes: vec!["/etc/group".into()],
         only_members: only_members.as_ref().map(|users| users.iter().cloned().map(DependencyKey::User).collect()),

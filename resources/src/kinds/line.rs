@@ -19,7 +19,7 @@ use crate::kind::{
     BuildContext, BuiltResource, FormerBlock, KindInfo, ParamInfo, ParamProblem, ParamType, ParamValue, Params, field,
 };
 use crate::kinds::common::check_command::FILE_CHECK;
-use crate::objects::{Declaration, Evidence, ManagedObject, PruneRule, StoredValue, line_digest};
+use crate::objects::{Declaration, Evidence, ManagedObject, PruneRule, Remedy, StoredValue, line_digest};
 use crate::traits::{CreatedPaths, Identity, KindTraits, Subject};
 
 use replace::ReplaceEdit;
@@ -242,11 +242,7 @@ fn build_edit(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltRe
         ManagedPart::Line { line: Some(line), versions: None } if context.sensitive => {
             let digest = line_digest(line.as_bytes());
             let name = format!("an earlier sensitive line in {}\0{digest}", path.display());
-            ManagedObject::named(
-                name,
-                Evidence::HiddenLine(path.clone(), digest),
-                "edit the file, or give the resource `starts`",
-            )
+            ManagedObject::named(name, Evidence::HiddenLine(path.clone(), digest), Remedy::EditFile)
         }
         _ => object(&part, &path, &setting, removal),
     };

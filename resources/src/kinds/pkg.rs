@@ -37,7 +37,7 @@ use crate::kind::{
 use crate::kinds::pkg::package_file::PackageFile;
 use crate::kinds::pkg::settings::PackageSettings;
 use crate::kinds::pkg::work::{drifted, until_stopped};
-use crate::objects::{Evidence, ManagedObject};
+use crate::objects::{Evidence, ManagedObject, Remedy};
 use crate::traits::{CreatedPaths, KindTraits, Sharing, Subject};
 
 /// The kind's table entry.
@@ -472,7 +472,7 @@ impl Pkg {
         let object = ManagedObject::named(
             format!("the package {name}"),
             Evidence::Package(name.clone()),
-            "describe it with `state: uninstalled`",
+            Remedy::DeclareWith("state: uninstalled".to_owned()),
         );
         let mut relations = ResourceRelations {
             objects: [object.unwanted_if(!self.traits().installs_package)].into(),

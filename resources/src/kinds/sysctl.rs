@@ -27,7 +27,7 @@ use crate::kind::{
     BuildContext, BuiltResource, DependencyKey, KindInfo, ParamProblem, ParamType, Params, ResourceRelations, field,
 };
 use crate::kinds::file::edited::{EditedVersion, FileEdit, PartDrift, PartlyManagedFile};
-use crate::objects::{Evidence, ManagedObject};
+use crate::objects::{Evidence, ManagedObject, Remedy};
 use crate::traits::{Identity, KindTraits};
 
 use boot_files::BootConflict;
@@ -330,7 +330,7 @@ fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResourc
     let running = ManagedObject::named(
         format!("the running value of {key}"),
         evidence,
-        "reboot, or set another one with `sysctl -w`",
+        Remedy::Other("reboot, or set another one with `sysctl -w`".to_owned()),
     );
     let evidence = if context.sensitive { Evidence::Stamp(None) } else { Evidence::of_contents(file.text.as_bytes()) };
     let objects =

@@ -12,7 +12,7 @@ use mgmt_host::system::files::paths_in;
 
 use super::{key_fingerprint, lines, part_removal, read_edited};
 use crate::kinds::user::objects::has_expired;
-use crate::objects::{Evidence, ManagedObject, PruneRule, UNMANAGED_CONTENTS, line_digest};
+use crate::objects::{ByNameReason, Evidence, ManagedObject, PruneRule, line_digest};
 
 /// sshd's keywords that admit more people, or let them do more, with any value but these.
 const GRANTING_KEYWORDS: [(&str, &[&str]); 15] = [
@@ -76,7 +76,7 @@ impl AccessFile {
     pub fn of(object: &ManagedObject) -> Option<Self> {
         match (&object.evidence, &object.rule) {
             (Evidence::Directory | Evidence::Container, _) => None,
-            (_, PruneRule::ByName(why)) if why == UNMANAGED_CONTENTS && !object.has_setting("content") => None,
+            (_, PruneRule::ByName(ByNameReason::UnmanagedContents)) if !object.has_setting("content") => None,
             _ => Self::at(text_file(object)?),
         }
     }

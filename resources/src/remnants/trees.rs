@@ -7,7 +7,7 @@ use mgmt_host::system::checksum::short_digest;
 use mgmt_host::system::files::paths_in;
 use mgmt_host::system::paths::remote_mounts;
 
-use crate::objects::{Evidence, ManagedObject};
+use crate::objects::{Evidence, ManagedObject, Remedy};
 
 /// The members that are tracked. A larger tree would slow down each load.
 const MEMBERS_MAX: usize = 1000;
@@ -62,9 +62,13 @@ impl SourceTree {
 
     /// The copied files in `directory`, which are only reported.
     pub fn reported_copies(&self, directory: &Path) -> impl Iterator<Item = ManagedObject> {
-        let remedy = "delete it by hand, or give its directory `purge`";
+        let remedy = Remedy::Other("delete it by hand, or give its directory `purge`".to_owned());
         self.members.iter().filter(|(_, is_directory)| !is_directory).map(move |(relative, _)| {
-            ManagedObject::named(directory.join(relative).to_string_lossy(), Evidence::Copy(directory.into()), remedy)
+            ManagedObject::named(
+                directory.join(relative).to_string_lossy(),
+                Evidence::Copy(directory.into()),
+                remedy.clone(),
+            )
         })
     }
 }

@@ -14,7 +14,7 @@ mod verdicts;
 use std::collections::{BTreeMap, BTreeSet};
 
 use mgmt_host::system::files::FileStamp;
-use mgmt_resources::objects::{Evidence, ManagedObject, ObjectRole, Presence, PruneRule};
+use mgmt_resources::objects::{ByNameReason, Evidence, ManagedObject, ObjectRole, Presence, PruneRule};
 use mgmt_resources::remnants::LineTakeover;
 
 use super::ledger::{ConfirmationReason, Departure, Entry, GraphNumber, Ledger, Origin, Usage};
@@ -225,7 +225,7 @@ fn record(ledger: &mut Ledger, graph: GraphNumber, described: &Described, host: 
     old.set_claim(graph, None);
     if described.is_noop {
         if !matches!(old.object.rule, PruneRule::Never(_)) {
-            old.object.rule = PruneRule::ByName("its resource had `noop`".to_owned());
+            old.object.rule = PruneRule::ByName(ByNameReason::Noop);
         }
         return has_returned;
     } else if new.object.role == ObjectRole::Unwanted {
@@ -318,7 +318,7 @@ fn mark_departures(
         }
         // The application may switch back to that release.
         if known.is_none() && entry.object.rule == PruneRule::IfCreated && host.is_behind_switched_link(entry) {
-            entry.object.rule = PruneRule::ByName("a symbolic link in its path now leads elsewhere".to_owned());
+            entry.object.rule = PruneRule::ByName(ByNameReason::RetargetedLink);
         }
         // The end of its last use is as much an edit as its own departure was.
         let is_released = |it: &Departure| {

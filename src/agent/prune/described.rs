@@ -14,7 +14,7 @@ use mgmt_host::safety::removals::{DEFAULT_REMOVALS_MAX, RemovalOwner};
 use mgmt_host::system::checksum::short_digest;
 use mgmt_host::system::paths::normalize_path;
 use mgmt_resources::kind::ResourceRelations;
-use mgmt_resources::objects::{BY_HAND, Evidence, ManagedObject, ObjectRole, PruneRule};
+use mgmt_resources::objects::{ByNameReason, Evidence, ManagedObject, ObjectRole, PruneRule, Remedy};
 use mgmt_resources::remnants::SourceTree;
 use mgmt_site::assemble::{AssembleOptions, GraphExchange, GraphSite, HostInputs, PruneSwitch, real_paths_of};
 
@@ -268,11 +268,13 @@ pub(super) fn own_objects(vertex: &Vertex, relations: &mut ResourceRelations) ->
 fn default_object(vertex: &Vertex, relations: &ResourceRelations) -> Option<ManagedObject> {
     let name = relations.exclusive_name.as_deref().or(relations.closed_to_exports.as_deref());
     relations.traits.leaves_remnants.then(|| match &relations.owns {
-        Some(path) => ManagedObject::named(path.to_string_lossy(), Evidence::Entry, "remove it by hand"),
+        Some(path) => {
+            ManagedObject::named(path.to_string_lossy(), Evidence::Entry, Remedy::Other("remove it by hand".to_owned()))
+        }
         None => ManagedObject::named(
             name.map_or_else(|| vertex.id.to_string(), str::to_owned),
             Evidence::CheckOnly,
-            BY_HAND,
+            Remedy::RevertManually,
         ),
     })
 }
@@ -280,7 +282,7 @@ fn default_object(vertex: &Vertex, relations: &ResourceRelations) -> Option<Mana
 /// Another host must not be able to remove anything by withdrawing an export.
 fn only_name(object: &mut ManagedObject) {
     if !matches!(object.rule, PruneRule::Never(_)) {
-        object.rule = PruneRule::ByName("another host has exported it".to_owned());
+        object.rule = PruneRule::ByName(ByNameReason::Collected);
     }
     if matches!(object.evidence, Evidence::Contents(..) | Evidence::Stamp(_)) {
         object.evidence = Evidence::Entry;

@@ -7,17 +7,13 @@ use std::hash::Hash;
 use std::path::{Path, PathBuf};
 
 use mgmt_host::system::files::FileStamp;
-use mgmt_resources::objects::{Evidence, ManagedObject, ObjectRole, is_default};
+use mgmt_resources::objects::{Evidence, ManagedObject, ObjectRole, PruneRule, Remedy, is_default};
 use serde::{Deserialize, Serialize};
 
 use crate::service::index::StoredId;
 
 /// Starts the name of such a thing, which goes on with the resource.
 const LOST_NOTIFICATION: &str = "the notification of ";
-/// Starts the remedy of a lost notification, which goes on with what was removed.
-const LOST_NOTIFICATION_REMEDY: &str = "run it by hand if it has to act on the removal of ";
-/// How the names of parts start. Up to 0.3.0, that remedy had the whole name, which may quote a private file.
-const PART_NAME_STARTS: [&str; 3] = ["the line ", "the block ", "the key "];
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct GraphNumber(pub(super) u32);
@@ -220,28 +216,19 @@ impl Entry {
 
     /// The remnant of a removal whose notification has not reached this resource.
     pub(super) fn lost_notification(receiver: StoredId, removed: &ManagedObject, graph: GraphNumber) -> Self {
-        let remedy = match removed.file_of_part() {
-            Some(file) => format!("{LOST_NOTIFICATION_REMEDY}a part of {}", file.display()),
-            None => format!("{LOST_NOTIFICATION_REMEDY}{}", removed.shown_name()),
+        let removed_name = match removed.file_of_part() {
+            Some(file) => format!("a part of {}", file.display()),
+            None => removed.shown_name().to_owned(),
         };
-        let object = ManagedObject::named(format!("{LOST_NOTIFICATION}{}", receiver.0), Evidence::CheckOnly, &remedy);
+        let name = format!("{LOST_NOTIFICATION}{}", receiver.0);
+        let object = ManagedObject::named(name, Evidence::CheckOnly, Remedy::run_unnotified(removed_name));
         let mut entry = Self { is_new: false, ..Self::new(object, receiver) };
         entry.set_claim(graph, Some(Departure::now()));
         entry
     }
 
     pub(super) fn is_lost_notification(&self) -> bool {
-        self.object.name.starts_with(LOST_NOTIFICATION)
-    }
-
-    /// The stored remedy of a lost notification, without any text of a file.
-    pub(super) fn notification_remedy(stored: &str) -> String {
-        match stored.strip_prefix(LOST_NOTIFICATION_REMEDY) {
-            Some(removed) if PART_NAME_STARTS.iter().any(|start| removed.starts_with(start)) => {
-                format!("{LOST_NOTIFICATION_REMEDY}a part of a file")
-            }
-            _ => stored.to_owned(),
-        }
+        matches!(self.object.rule, PruneRule::Never(Remedy::RunUnnotified(_) | Remedy::RunUnnotifiedOfPart(_)))
     }
 
     /// A name that tells nothing about the contents of a file, not even by a digest.
@@ -419,17 +406,5 @@ impl Ledger {
             let unloaded = self.unloaded.get(number).unwrap_or(&0);
             graph.shortcut = graph.shortcut.filter(|_| own().count() + unloaded == graph.size && own().all(is_final));
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_remedy_from_an_earlier_release_does_not_quote_a_line() {
-        let shown = |removed: &str| Entry::notification_remedy(&format!("{LOST_NOTIFICATION_REMEDY}{removed}"));
-        assert!(shown("the line 'token=hunter2' in /etc/app.env").ends_with("the removal of a part of a file"));
-        assert!(shown("/etc/app.env").ends_with("the removal of /etc/app.env"));
     }
 }

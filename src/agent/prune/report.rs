@@ -14,7 +14,7 @@ use mgmt_host::shell::quoted_if_needed;
 use mgmt_host::system::paths::RealPaths;
 use mgmt_host::system::paths::remote_mounts;
 use mgmt_host::system::paths::resolver::{self, UntrustedLink};
-use mgmt_resources::objects::{Evidence, ManagedObject, PruneRule, is_default};
+use mgmt_resources::objects::{Evidence, ManagedObject, PruneRule, Remedy, is_default};
 use mgmt_resources::remnants::access::{grants_access, primary_sudo_group};
 use mgmt_resources::remnants::{line_number, process_count};
 use serde::{Deserialize, Serialize};
@@ -102,14 +102,6 @@ fn confirmation_text(confirmation_reason: ConfirmationReason, remnant: &Remnant)
     }
 }
 
-/// The ledger stores and compares remedies, so they keep the wording of earlier releases there.
-fn remedy_text(stored: &str) -> String {
-    stored
-        .replace("describe it", "declare it")
-        .replace("take it back by hand", "revert it manually")
-        .replace(", or give the resource `starts`", ". With `starts`, a line replaces its earlier values")
-}
-
 /// Why a remnant counts as pre-existing.
 fn origin_text(object: &ManagedObject) -> &'static str {
     match object.evidence {
@@ -154,12 +146,12 @@ fn risks(remnant: &Remnant) -> Vec<String> {
 }
 
 /// For a thing that `mgmt prune` never removes.
-fn never_pruned_text(remedy: &str, remnant: &Remnant, advisor: &Advisor<'_>) -> String {
+fn never_pruned_text(remedy: &Remedy, remnant: &Remnant, advisor: &Advisor<'_>) -> String {
     let Entry { object, origin, .. } = &remnant.entry;
     let may_be_pre_existing =
         object.evidence == Evidence::CheckOnly && object.removal.is_some() && *origin != Origin::Created;
     if remnant.entry.is_lost_notification() {
-        format!("{}, then run `mgmt prune --keep {}`", Entry::notification_remedy(remedy), exact_name(remnant))
+        format!("{remedy}, then run `mgmt prune --keep {}`", exact_name(remnant))
     } else if matches!(&object.evidence, Evidence::User(name) if name == "root") {
         "revert them manually".to_owned()
     } else if object.path().is_some() {
@@ -168,7 +160,7 @@ fn never_pruned_text(remedy: &str, remnant: &Remnant, advisor: &Advisor<'_>) -> 
     } else if may_be_pre_existing && !object.grants_access {
         format!("{}. {}", origin_text(object), advisor.keep(remnant))
     } else {
-        format!("to remove it, {}", remedy_text(remedy))
+        format!("to remove it, {remedy}")
     }
 }
 
@@ -181,7 +173,7 @@ fn keep_text(why: &KeepReason, remnant: &Remnant, grants_access: bool, advisor: 
     let by_name = |why: &str| format!("{why}. {}", advisor.remove_or_keep(remnant, grants_access));
     let keep = |why: &str| format!("{why}. {}", advisor.keep(remnant));
     match (why, &object.rule) {
-        (KeepReason::Rule, PruneRule::ByName(why)) => by_name(why),
+        (KeepReason::Rule, PruneRule::ByName(why)) => by_name(&why.to_string()),
         (KeepReason::Rule, PruneRule::Never(remedy)) => never_pruned_text(remedy, remnant, advisor),
         (KeepReason::Changed, _) if object.path().is_some_and(|path| !RealPaths::default().has_real_parent(path)) => {
             keep("a directory above it has become a symbolic link, so the path may lead to another file")

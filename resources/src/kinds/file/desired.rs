@@ -22,7 +22,7 @@ use crate::kinds::file::attributes::copied_bits;
 use crate::kinds::file::contents::DesiredContents;
 use crate::kinds::file::desired::options::{FileOptions, parse_mode};
 use crate::kinds::file::modes::FileMode;
-use crate::objects::{DeclaredObjects, Evidence, ManagedObject, PruneRule, UNMANAGED_CONTENTS};
+use crate::objects::{ByNameReason, DeclaredObjects, Evidence, ManagedObject, PruneRule};
 
 /// The permission bits of a new file without a given mode.
 pub(super) const FILE_MODE: u32 = 0o644;
@@ -515,7 +515,8 @@ impl FileSpec {
 /// The things of a path, for the ledger.
 fn objects(spec: &FileSpec) -> DeclaredObjects {
     let at = |evidence| ManagedObject::at(&spec.path, evidence);
-    let unmanaged = || ManagedObject { rule: PruneRule::ByName(UNMANAGED_CONTENTS.to_owned()), ..at(Evidence::Entry) };
+    let unmanaged =
+        || ManagedObject { rule: PruneRule::ByName(ByNameReason::UnmanagedContents), ..at(Evidence::Entry) };
     let object = match &spec.entry_type {
         DesiredType::Absent { .. } => return [at(Evidence::Entry).unwanted_if(true)].into(),
         DesiredType::Directory(_) => at(Evidence::Directory),

@@ -18,7 +18,7 @@ use crate::kinds::common::check_command::CheckCommand;
 use crate::kinds::file::edited::sleep::PartScope;
 use crate::kinds::file::edited::{EditedVersion, FileEdit, PartDrift, PartlyManagedFile};
 use crate::kinds::line::encoding::TextEncoding;
-use crate::objects::{DeclaredObjects, Evidence, ManagedObject, WRITE_ABSENT};
+use crate::objects::{DeclaredObjects, Evidence, ManagedObject, Remedy};
 
 /// The parameter `create`.
 pub(crate) const CREATE_FILE: ParamInfo =
@@ -132,7 +132,10 @@ pub(crate) fn part_objects(part: ManagedObject, creates_file: bool, context: &Bu
         (Some(file), Some(removal)) if context.sensitive => {
             let name =
                 format!("{}{}[{}] in {}", ManagedObject::HIDDEN_PART, removal.kind, context.name, file.display());
-            ManagedObject { role: part.role, ..ManagedObject::named(name, Evidence::CheckOnly, WRITE_ABSENT) }
+            ManagedObject {
+                role: part.role,
+                ..ManagedObject::named(name, Evidence::CheckOnly, Remedy::declare_absent())
+            }
         }
         _ => part,
     };

@@ -14,7 +14,7 @@ use crate::kind::{
 use crate::kinds::file::edited::PartlyManagedFile;
 use crate::kinds::mount::fstab::{FstabEntry, MountSpec};
 use crate::kinds::mount::{Mount, WantedMount, is_protected};
-use crate::objects::{Evidence, ManagedObject, WRITE_ABSENT};
+use crate::objects::{Evidence, ManagedObject, Remedy};
 use crate::traits::{CreatedPaths, Identity, KindTraits};
 
 /// The kind's table entry.
@@ -152,7 +152,7 @@ pub(super) fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<B
     let object = ManagedObject::named(
         format!("the mount point {}", path.display()),
         Evidence::Mount(path.clone()),
-        WRITE_ABSENT,
+        Remedy::declare_absent(),
     );
     let objects = [object.unwanted_if(state == "absent")].into();
     let relations =

@@ -22,7 +22,7 @@ use crate::kind::{
     BuildContext, BuiltResource, DependencyKey, KindInfo, ParamInfo, ParamProblem, ParamType, Params,
     ResourceRelations, field,
 };
-use crate::objects::{BY_HAND, Declaration, Evidence, ManagedObject, PruneRule};
+use crate::objects::{ByNameReason, Declaration, Evidence, ManagedObject, PruneRule, Remedy};
 use crate::traits::{Identity, KindTraits};
 
 /// The parameter that gets the name of the resource.
@@ -196,15 +196,15 @@ fn object(name: String, resource: &ScriptResource, removal: Declaration) -> Mana
             ManagedObject::new(name, Evidence::CheckOnly, PruneRule::IfCreated).removed_by(absent(state))
         }
         (None, Some(rule), _) if !rule.revoke.is_empty() => {
-            let by_name = PruneRule::ByName("this kind is never pruned automatically".to_owned());
+            let by_name = PruneRule::ByName(ByNameReason::Kind);
             ManagedObject::new(name, Evidence::CheckOnly, by_name).removed_by(ending(&rule.revoke))
         }
         // The declaration only serves to find out whether the thing still exists.
         (None, _, Some(state)) => {
-            ManagedObject::named(name, Evidence::CheckOnly, &format!("describe it with `{state}: absent`"))
+            ManagedObject::named(name, Evidence::CheckOnly, Remedy::DeclareWith(format!("{state}: absent")))
                 .removed_by(absent(state))
         }
-        (None, _, None) => ManagedObject::named(name, Evidence::CheckOnly, BY_HAND),
+        (None, _, None) => ManagedObject::named(name, Evidence::CheckOnly, Remedy::RevertManually),
     };
     let object = ManagedObject { grants_access: access.is_some(), ..object };
     let is_compared =

@@ -9,16 +9,13 @@ use mgmt_host::system::systemd::UNIT_DIRECTORY;
 
 use super::files::UnitFiles;
 use crate::kind::{BuildContext, ParamValue, Params};
-use crate::objects::{Declaration, DeclaredObjects, Evidence, ManagedObject, PruneRule};
+use crate::objects::{Declaration, DeclaredObjects, Evidence, ManagedObject, PruneRule, Remedy};
 
 pub(super) fn objects(unit: &str, params: &Params, context: &BuildContext<'_>) -> DeclaredObjects {
     let is_wanted = params.is("state", "running") || params.is("startup", "enabled");
     if params.iter().any(|parameter| parameter == ("session", &ParamValue::Bool(true))) {
-        let object = ManagedObject::named(
-            format!("the session's unit {unit}"),
-            Evidence::CheckOnly,
-            "describe it as stopped and disabled",
-        );
+        let object =
+            ManagedObject::named(format!("the session's unit {unit}"), Evidence::CheckOnly, Remedy::DeclareStopped);
         return [object.unwanted_if(!is_wanted)].into();
     }
     let unit = &UnitFiles::of(unit, false).own_name;
@@ -31,7 +28,11 @@ pub(super) fn objects(unit: &str, params: &Params, context: &BuildContext<'_>) -
             .with_settings(["state", "startup"].map(|name| (name, params.has(name))));
     let mask = params.is("startup", "masked").then(|| {
         let link = Evidence::Exists(Path::new(UNIT_DIRECTORY).join(unit));
-        ManagedObject::named(format!("the mask of the unit {unit}"), link, &format!("run `systemctl unmask {unit}`"))
+        ManagedObject::named(
+            format!("the mask of the unit {unit}"),
+            link,
+            Remedy::Other(format!("run `systemctl unmask {unit}`")),
+        )
     });
     [if is_wanted { object } else { object.implied() }].into_iter().chain(mask).into()
 }

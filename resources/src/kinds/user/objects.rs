@@ -25,7 +25,7 @@ use super::authorized_keys::{KeyRemoval, fingerprint_and_comment};
 use super::compare::{ACCESS_ENDED_DAY, Desired};
 use super::ssh_directory;
 use crate::kind::{BuiltResource, ResourceRelations};
-use crate::objects::{BY_HAND, DeclaredObjects, Evidence, ManagedObject, Presence, PruneRule, WRITE_ABSENT};
+use crate::objects::{DeclaredObjects, Evidence, ManagedObject, Presence, PruneRule, Remedy};
 use crate::traits::KindTraits;
 
 /// Lower numbers belong to the system.
@@ -42,7 +42,7 @@ pub(super) fn objects(name: &str, absent: bool, desired: &Desired, host: &HostSe
     let account = ManagedObject::named(
         format!("the user {name}"),
         Evidence::User(user()),
-        if name == "root" { BY_HAND } else { WRITE_ABSENT },
+        if name == "root" { Remedy::RevertManually } else { Remedy::declare_absent() },
     )
     .with_settings([
         (ManagedObject::PASSWORD, desired.password.is_some()),

@@ -12,8 +12,24 @@ pub use crate::vertex_state::VertexState;
 /// The log target of remarks for the operator. They have no timestamp, and are shown also by commands that log no progress.
 pub const NOTE_TARGET: &str = "note";
 
-/// Starts the drift of a [`ReportKind::WouldChange`] that is only a warning, and that no run would repair.
-pub const REPORTED_ONLY: &str = "reported only: ";
+/// Phrases that identify the type of a drift in events. Histories store them, JSON prints them, and hosts of other
+/// releases send them, so do not reword them. The command line decodes them, and chooses its own words.
+pub mod drift_phrases {
+    /// Starts a difference that no run would repair.
+    pub const REPORTED_ONLY: &str = "reported only: ";
+    /// A command that is due for the first time.
+    pub const NOT_RUN: &str = "has not run";
+    /// Starts any other reason to run a command.
+    pub const RUNS_AGAIN: &str = "runs again: ";
+    /// Follows [`RUNS_AGAIN`] if the reason is a notification.
+    pub const REFRESHED: &str = "refreshed";
+    /// Follows the reason if a notification is pending too.
+    pub const ALSO_REFRESHED: &str = ", and is refreshed";
+    /// A service whose only difference is that it failed.
+    pub const SERVICE_FAILED: &str = "has failed, wanted running";
+    /// Follows the name of a remnant that is being pruned.
+    pub const UNDECLARED: &str = " is no longer declared";
+}
 
 /// Something that happened to one vertex.
 #[derive(Debug, Clone, PartialEq)]

@@ -14,7 +14,7 @@ use mgmt_engine::resource::Cause;
 use mgmt_host::system::watches::origins::Origin;
 
 use crate::time::{as_millis_f64, rfc3339};
-use crate::wording::{EventCause, EventKind, describe_drift, describe_planned, describe_repair};
+use crate::wording::{EventCause, EventKind, RecordedDrift};
 
 /// Number of events in the history.
 const STORED_EVENTS_MAX: usize = 4096;
@@ -43,7 +43,7 @@ pub struct EventRecord {
     pub cause: Option<EventCause>,
     /// The difference to the desired state.
     #[serde(skip_serializing_if = "Option::is_none", default)]
-    pub drift: Option<String>,
+    pub drift: Option<RecordedDrift>,
     /// What was done, or the error.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub text: Option<String>,
@@ -81,7 +81,7 @@ impl EventRecord {
         event.event = match &report.kind {
             ReportKind::Changed { cause, drift, summary, since_event, took } => {
                 event.cause = Some(EventCause::Local(*cause));
-                event.drift = Some(drift.clone());
+                event.drift = Some(drift.as_str().into());
                 event.text = Some(summary.clone());
                 event.since_event_ms = since_event.map(as_millis_f64);
                 event.took_ms = Some(as_millis_f64(*took));
@@ -93,7 +93,7 @@ impl EventRecord {
             }
             ReportKind::WouldChange { cause, drift } => {
                 event.cause = Some(EventCause::Local(*cause));
-                event.drift = Some(drift.clone());
+                event.drift = Some(drift.as_str().into());
                 EventKind::WouldChange
             }
             ReportKind::Failed { fault, again } => {
@@ -102,7 +102,8 @@ impl EventRecord {
                 if again.is_some() { EventKind::Retrying } else { EventKind::Failed }
             }
             ReportKind::Deferred { cause, drift } => {
-                (event.cause, event.drift) = (Some(EventCause::Local(*cause)), Some(drift.clone()));
+                event.cause = Some(EventCause::Local(*cause));
+                event.drift = Some(drift.as_str().into());
                 EventKind::Deferred
             }
             ReportKind::Held { reason } => {
@@ -115,25 +116,33 @@ impl EventRecord {
         };
         event
     }
-}
 
-impl fmt::Display for EventRecord {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    /// Like `Display`, for a single run. Almost every check is then the first, so that cause is omitted.
+    pub fn in_single_run(&self) -> impl fmt::Display {
+        let is_first = self.cause == Some(EventCause::Local(Cause::First));
+        fmt::from_fn(move |f| self.describe(f, if is_first { None } else { self.cause.as_ref() }))
+    }
+
+    fn describe(&self, f: &mut fmt::Formatter<'_>, cause: Option<&EventCause>) -> fmt::Result {
         let text = self.text.as_deref().unwrap_or_default();
-        let drift = self.drift.as_deref().unwrap_or(text);
-        let cause = self.cause.as_ref().unwrap_or(const { &EventCause::Other(String::new()) });
+        let drift = self.drift.clone().unwrap_or_else(|| text.into());
         write!(f, "{}: ", self.resource)?;
         match &self.event {
             EventKind::Changed => {
-                let time = match self.since_event_ms.filter(|_| *cause == EventCause::Local(Cause::Drift)) {
-                    Some(since) => Some(format!("{since:.1} ms after the event")),
-                    None => self.took_ms.map(|took| format!("took {took:.1} ms")),
+                let time = match self.since_event_ms {
+                    Some(since) if cause == Some(&EventCause::Local(Cause::Drift)) => {
+                        Some(format!("{since:.1} ms after the event"))
+                    }
+                    _ => self.took_ms.map(|took| format!("took {took:.1} ms")),
                 };
-                f.write_str(&describe_repair(drift, text, cause, time))
+                f.write_str(&drift.describe_repair(text, cause, time))
             }
             EventKind::Refreshed => write!(f, "refreshed: {text}"),
-            EventKind::WouldChange => write!(f, "{} ({})", describe_planned(drift), cause.label()),
-            EventKind::Deferred => write!(f, "not repaired while paused: {}", describe_drift(drift)),
+            EventKind::WouldChange => {
+                f.write_str(&drift.describe_planned())?;
+                cause.iter().try_for_each(|cause| write!(f, " ({})", cause.label()))
+            }
+            EventKind::Deferred => write!(f, "not repaired while paused: {}", drift.describe()),
             EventKind::Failed => write!(f, "failed: {text}"),
             EventKind::Retrying => write!(f, "failed: {text}; retrying in {:.0} ms", self.took_ms.unwrap_or_default()),
             EventKind::Recovered => f.write_str("recovered"),
@@ -146,6 +155,12 @@ impl fmt::Display for EventRecord {
             other => write!(f, "{}: {text}", other.word()),
         }?;
         f.write_str(&describe_origin(&self.event, self.origin.as_deref()))
+    }
+}
+
+impl fmt::Display for EventRecord {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.describe(f, self.cause.as_ref())
     }
 }
 
@@ -298,6 +313,7 @@ impl EventRecord {
     fn bytes(&self) -> usize {
         let Self { resource, cause, drift, text, origin, .. } = self;
         let cause = cause.as_ref().map(ToString::to_string);
+        let drift = drift.as_ref().map(ToString::to_string);
         let texts = [Some(resource), cause.as_ref(), drift.as_ref(), text.as_ref()];
         let origin = origin.as_ref().map_or(0, |origin| EVENT_BYTES + origin.bytes());
         EVENT_BYTES + origin + texts.into_iter().flatten().map(String::len).sum::<usize>()
@@ -312,13 +328,14 @@ impl EventRecord {
         let name = if let EventKind::Other(word) = name { Some(word) } else { None };
         let cause =
             if let Some(EventCause::Collected(word) | EventCause::Other(word)) = cause { Some(word) } else { None };
-        let texts = [Some(time), Some(resource), name, cause, drift.as_mut(), text.as_mut()];
-        for text in texts.into_iter().flatten() {
+        let limit = |text: &mut String| {
             if text.len() > TEXT_BYTES_MAX {
                 text.truncate(text.floor_char_boundary(TEXT_BYTES_MAX));
                 text.push('…');
             }
-        }
+        };
+        [Some(time), Some(resource), name, cause, text.as_mut()].into_iter().flatten().for_each(limit);
+        drift.iter_mut().for_each(|drift| drift.shorten(limit));
         event
     }
 }

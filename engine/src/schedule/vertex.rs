@@ -759,7 +759,8 @@ impl ScheduledVertex {
             VertexState::Held => (Some(text.clone()), Some(ReportKind::Held { reason: text })),
             VertexState::Failed => (Some(text.clone()), Some(ReportKind::Failed { fault: text, again: None })),
             VertexState::WouldChange => {
-                let prefix = if deferral.reason.is_reported_only() { crate::report::REPORTED_ONLY } else { "" };
+                let prefix =
+                    if deferral.reason.is_reported_only() { crate::report::drift_phrases::REPORTED_ONLY } else { "" };
                 (None, Some(ReportKind::WouldChange { cause: self.cause, drift: format!("{prefix}{text}") }))
             }
             // Nothing was checked, so an earlier failure stands.

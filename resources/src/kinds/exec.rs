@@ -30,6 +30,7 @@ use futures_util::FutureExt as _;
 use futures_util::future::try_join_all;
 use tokio::time::Instant;
 
+use mgmt_engine::report::drift_phrases::{ALSO_REFRESHED, NOT_RUN, REFRESHED, RUNS_AGAIN};
 use mgmt_engine::resource::{
     Applied, ApplyContext, BoxedFuture, Cause, CheckContext, CheckEffect, CheckResult, Disturbance, Drift, Fault,
     PlannedEffects, Purpose, RepairTarget, Resource, ResourceTraits, ResourceWatch, Signal, Urgency,
@@ -84,13 +85,13 @@ enum RunReason {
 impl fmt::Display for RunReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::NotRun => f.write_str("has not run"),
-            Self::Refreshed => f.write_str("runs again: refreshed"),
-            Self::Event => f.write_str("runs again: something it watches changed"),
-            Self::Tick => f.write_str("runs again: its timer ticked"),
-            Self::Poll => f.write_str("runs again: its poll is due"),
-            Self::Newer(path) => write!(f, "runs again: {} is newer than at its last success", path.display()),
-            Self::AlsoRefreshed(reason) => write!(f, "{reason}, and is refreshed"),
+            Self::NotRun => f.write_str(NOT_RUN),
+            Self::Refreshed => write!(f, "{RUNS_AGAIN}{REFRESHED}"),
+            Self::Event => write!(f, "{RUNS_AGAIN}something it watches changed"),
+            Self::Tick => write!(f, "{RUNS_AGAIN}its timer ticked"),
+            Self::Poll => write!(f, "{RUNS_AGAIN}its poll is due"),
+            Self::Newer(path) => write!(f, "{RUNS_AGAIN}{} is newer than at its last success", path.display()),
+            Self::AlsoRefreshed(reason) => write!(f, "{reason}{ALSO_REFRESHED}"),
         }
     }
 }

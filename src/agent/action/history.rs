@@ -103,8 +103,10 @@ impl HistoryQuery {
 fn shortened_to(mut entry: HistoryEntry, bytes_max: usize) -> HistoryEntry {
     if json_size(&entry) >= bytes_max {
         entry.paths = None;
-        let texts = [&mut entry.resource, &mut entry.at, &mut entry.before, &mut entry.after, &mut entry.by];
-        texts.into_iter().chain([&mut entry.text]).flatten().for_each(|text| *text = printable(text));
+        let limit = |text: &mut String| *text = printable(text);
+        let texts = [&mut entry.resource, &mut entry.at, &mut entry.after, &mut entry.by, &mut entry.text];
+        texts.into_iter().flatten().for_each(limit);
+        entry.before.iter_mut().for_each(|drift| drift.shorten(limit));
     }
     entry
 }

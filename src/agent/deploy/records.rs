@@ -9,7 +9,8 @@
 //! | `labels/HOST` | the leader, for an operator | the signed commands that have changed its labels |
 //! | `h/HOST` | the leader, for that host; in older meshes the host | its report |
 
-use super::signed::command::{OperatorAction, OperatorCommand};
+mod sentences;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use mgmt_consensus::PeerId;
@@ -20,11 +21,14 @@ use mgmt_store::{HostName, Key, Keyspace, Revision, Space, ValueBytes};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use super::signed::command::{OperatorAction, OperatorCommand};
 use super::signed::keys::KeyList;
 use super::signed::manifest::DeployManifest;
 use super::signed::text::{Signed, SignedText};
 use super::signed::trust::SiteTrust;
 use crate::content_hash::ContentHash;
+
+pub use sentences::{RollbackReason, VerificationWait};
 
 /// The names of untried resources in a report end after this many bytes.
 const UNVERIFIED_BYTES_MAX: usize = 1 << 10;
@@ -135,7 +139,7 @@ pub enum LoginState {
 pub struct VerificationNotes {
     /// A text that follows "waits for".
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub awaits: Option<String>,
+    pub awaits: Option<VerificationWait>,
     /// `None` if no command was logged in when the trial began.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub login: Option<LoginState>,

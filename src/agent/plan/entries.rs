@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use mgmt_base::diff::format_diff;
 use mgmt_base::plural::some_of;
-use mgmt_base::wording::describe_planned;
+use mgmt_base::wording::RecordedDrift;
 use mgmt_engine::reason::Reason;
 use mgmt_engine::{Graph, Id, Vertex};
 use mgmt_resources::remnants::is_removal;
@@ -63,7 +63,7 @@ impl PlanEntry {
     pub fn change(resource: String, drift: &str, is_removal: bool) -> Self {
         match is_removal {
             true => Self::new(resource, PlanMark::Removal, format!("would be removed, because {drift}")),
-            false => Self::new(resource, PlanMark::Change, describe_planned(drift)),
+            false => Self::new(resource, PlanMark::Change, RecordedDrift::from(drift).describe_planned()),
         }
     }
 

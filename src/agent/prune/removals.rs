@@ -8,6 +8,7 @@ use std::path::Path;
 use mgmt_engine::graph::Edge;
 use mgmt_engine::graph::meta::Meta;
 use mgmt_engine::id::Kind;
+use mgmt_engine::report::drift_phrases::UNDECLARED;
 use mgmt_engine::{Id, Vertex};
 use mgmt_host::system::paths::RealPaths;
 use mgmt_resources::kind::{BuildContext, BuiltResource, Params};
@@ -162,7 +163,7 @@ pub(super) fn add(input: &mut PruneInput<'_>, remnants: &mut [Remnant], around: 
             true => resource.0.clone(),
             false => Id::new(resource.0.kind.as_str(), &name),
         };
-        let mut text = format!("{} is no longer declared", title(object, &name, &id));
+        let mut text = format!("{}{UNDECLARED}", title(object, &name, &id));
         for lost in notifies.iter().filter(|it| !is_own(input, &it.0) && subject_of(&it.0) != Subject::Unit) {
             text += &format!(" ({} is not notified: run it by hand if needed)", lost.0);
             if own_count == 0 {

@@ -25,6 +25,7 @@ use mgmt_base::host_dir::HostDirArgs;
 use mgmt_base::journal::{Priority, is_journal};
 use mgmt_base::verdict::Grade;
 use mgmt_base::wording::EventKind;
+use mgmt_base::wording::RecordedDrift;
 use mgmt_engine::reason::Reason;
 use mgmt_engine::report::VertexState;
 use mgmt_fleet::caller::local_operator;
@@ -137,7 +138,7 @@ fn record_events(events: &Arc<Mutex<Vec<EventRecord>>>) -> EventListener {
 fn print_events(progress: ProgressLine, style: ResultStyle) -> EventListener {
     let to_journal = is_journal(std::io::stdout());
     Box::new(move |event| {
-        let is_pruned = event.drift.as_ref().is_some_and(|drift| drift.contains(" is no longer declared"));
+        let is_pruned = matches!(event.drift, Some(RecordedDrift::Undeclared { .. }));
         let (sign, colour, priority) = match event.event {
             EventKind::Changed if is_pruned => ('-', Colour::Green, Priority::Info),
             EventKind::Changed => ('+', Colour::Green, Priority::Info),
@@ -149,22 +150,12 @@ fn print_events(progress: ProgressLine, style: ResultStyle) -> EventListener {
         };
         let priority = if to_journal { priority.prefix() } else { "" };
         // A closed pipe is noticed and reported when the summary is printed.
-        let text = Escaped(&without_first_cause(event)).to_string();
+        let text = Escaped(&event.in_single_run().to_string()).to_string();
         let resource = Escaped(&event.resource).to_string();
         let rest = text.strip_prefix(&resource).unwrap_or(&text);
         let line = style.line(colour, &format!("{sign} {resource}"), rest);
         progress.suspend(|| drop(write!(std::io::stdout().lock(), "{priority}{line}")));
     })
-}
-
-/// Describes an event. In a single run, almost every check is the first, so that cause is omitted.
-fn without_first_cause(event: &EventRecord) -> String {
-    let text = event.to_string();
-    match text.rsplit_once(" (first check") {
-        Some((before, ")")) => before.to_owned(),
-        Some((before, after)) if let Some(time) = after.strip_prefix(", took ") => format!("{before} (took {time}"),
-        _ => text,
-    }
 }
 
 /// What `apply` prints at the end.

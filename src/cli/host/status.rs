@@ -16,7 +16,7 @@ use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::json::Verbatim;
 use mgmt_base::plural::{counted, some_of};
 use mgmt_base::verdict::{Consumer, Grade, HealthFacts, ResourceFacts, health_of_agent, health_of_peer, verdict};
-use mgmt_base::wording::{describe_drift, state_label};
+use mgmt_base::wording::{RecordedDrift, state_label};
 use mgmt_engine::reason::Reason;
 use mgmt_engine::report::VertexState;
 use mgmt_fleet::advice::remote_form;
@@ -180,7 +180,7 @@ fn resource_line(resource: &ResourceStatus, style: ResultStyle) -> String {
     if let Some(fault) = &resource.fault {
         text += &format!(": {}", Escaped(fault));
     } else if let Some(drift) = &resource.drift {
-        text += &format!(": {}", Escaped(&describe_drift(drift)));
+        text += &format!(": {}", Escaped(&RecordedDrift::from(drift.as_str()).describe()));
     }
     if let Some(origin) = &resource.origin {
         text += &format!(": recently changed {}", Printable(&origin.to_string()));

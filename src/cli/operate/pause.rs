@@ -9,7 +9,7 @@ use mgmt_base::control::status::PauseStatus;
 use mgmt_base::diagnostic::{Escaped, Printable};
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::plural::{counted, some_of};
-use mgmt_base::wording::describe_drift;
+use mgmt_base::wording::RecordedDrift;
 use mgmt_fleet::caller::operator_name;
 use mgmt_host::system::paths::RealPaths;
 use serde::Serialize;
@@ -194,7 +194,7 @@ fn show_and_confirm(
         print_line("Resuming makes these changes:")?;
     }
     for work in &pending {
-        print_line(format!("{}: {}", work.resource, describe_drift(&work.drift)))?;
+        print_line(format!("{}: {}", work.resource, RecordedDrift::from(work.drift.as_str()).describe()))?;
         work.diff.iter().try_for_each(|diff| print_diff(diff, style))?;
     }
     let names: BTreeSet<_> = pending.iter().map(|work| &work.resource).collect();

@@ -172,7 +172,7 @@ mod tests {
         let events = EventHistory::new();
         for _ in 0..100 {
             let text = "\u{1}".repeat(100 << 10);
-            events.push(EventRecord { drift: Some(text.clone()), text: Some(text), ..event.clone() });
+            events.push(EventRecord { drift: Some(text.as_str().into()), text: Some(text), ..event.clone() });
         }
         let page = events.page(None, usize::MAX);
         assert!(page.more && !page.events.is_empty());

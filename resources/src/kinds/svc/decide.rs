@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::path::PathBuf;
 
+use mgmt_engine::report::drift_phrases::SERVICE_FAILED;
 use mgmt_engine::resource::{self, FixedIn, PackageOverlap, PlannedEffect, RepairTarget};
 use mgmt_host::system::systemd::{ActiveState, LoadState, SystemdUnit};
 
@@ -132,7 +133,7 @@ impl fmt::Display for UnitDrift {
             differences.push(format!("is {state}, wanted masked"));
         }
         if self.start {
-            differences.push(format!("{}, wanted running", if self.failed { "has failed" } else { "is stopped" }));
+            differences.push(if self.failed { SERVICE_FAILED } else { "is stopped, wanted running" }.to_owned());
         }
         if self.stop {
             differences.push("is running, wanted stopped".to_owned());

@@ -14,7 +14,9 @@ use super::login_groups::LoginGroups;
 use super::verification::VerificationRemainder;
 use crate::content_hash::ContentHash;
 use crate::deploy::messages::{ReachResult, VerificationPhase};
-use crate::deploy::records::{HostReport, HostStage, LoginState, OfferReport, Unverified, VerificationNotes};
+use crate::deploy::records::{
+    HostReport, HostStage, LoginState, OfferReport, RollbackReason, Unverified, VerificationNotes,
+};
 use crate::deploy::signed::manifest::{BundleId, DeployManifest, VersionRank, parse_program_version};
 use crate::deploy::signed::text::Signed;
 use crate::deploy::signed::trust::SiteTrust;
@@ -367,10 +369,7 @@ impl HostDeployState {
         if let Some(verification) = self.verification.as_mut().filter(|verification| !verification.is_rolling_back) {
             verification.is_rolling_back = true;
             let seconds = now_ms.saturating_sub(verification.began_ms) / 1000;
-            self.set_stage(
-                HostStage::RollingBack,
-                &if seconds == 0 { format!("immediately: {why}") } else { format!("after {seconds} s: {why}") },
-            );
+            self.set_stage(HostStage::RollingBack, &RollbackReason { seconds, cause: why }.encode());
         }
     }
 

@@ -9,16 +9,15 @@ use std::time::Duration;
 
 use mgmt_base::time::rough_duration;
 use mgmt_base::verdict::{Consumer, Grade, HealthFacts, ResourceFacts, verdict};
+use mgmt_mesh::messages::printable;
 
-use crate::deploy::records::Unverified;
+use crate::deploy::records::{Unverified, VerificationWait};
 
 use ports::PortProbes;
 pub use ports::{RATE_LIMIT_WINDOW, ReachOutcome};
 
 /// The same failure this many times ends the trial.
 const FAILURES_MAX: u32 = 3;
-/// How a host reports the routine wait, which `deploy` shows less prominently. Hosts with 0.2.0 send the same words.
-pub const SOAK_WAIT: &str = "the end of its soak";
 /// The delay before a failed resource or test is tried again.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 /// The delay between two tests that pass.
@@ -219,14 +218,18 @@ impl Verification {
         checks.or(self.ports.loss()).or(silence)
     }
 
-    /// What keeps the version from being good, as a text that follows "waits for".
-    pub fn awaited(&self, health: &ResourceHealth) -> String {
-        match (health.failed.first(), self.problem(), &health.unsettled) {
-            (Some((resource, _)), ..) => format!("a retry: {resource} failed"),
-            (_, Some(problem), _) => format!("a retry: {problem}"),
-            (.., Some(resource)) => format!("its resources: {resource}"),
-            _ => format!("{SOAK_WAIT} of {}", rough_duration(self.soak.as_secs() * 1000)),
-        }
+    /// What the version still needs to pass.
+    pub fn awaited(&self, health: &ResourceHealth) -> VerificationWait {
+        let text = if let Some((resource, _)) = health.failed.first() {
+            format!("a retry: {resource} failed")
+        } else if let Some(problem) = self.problem() {
+            format!("a retry: {problem}")
+        } else if let Some(resource) = &health.unsettled {
+            format!("its resources: {resource}")
+        } else {
+            return VerificationWait::Soak(format!(" of {}", rough_duration(self.soak.as_secs() * 1000)));
+        };
+        VerificationWait::Other(printable(&text))
     }
 
     fn failed_test(&self, now: Duration) -> Option<String> {

@@ -10,7 +10,7 @@ use mgmt_base::control::host_report::{
 use mgmt_base::diff::{DIFF_LINES_MAX, format_diff};
 use mgmt_base::json::keep_within;
 use mgmt_base::verdict::{Consumer, Grade, ResourceFacts};
-use mgmt_base::wording::describe_drift;
+use mgmt_base::wording::RecordedDrift;
 use mgmt_engine::Graph;
 use mgmt_engine::reason::Reason;
 use mgmt_engine::report::{VertexDetails, VertexState};
@@ -196,7 +196,7 @@ impl AgentControlHandler {
             fault: vertex.fault.clone().map(shortened),
             since: self.failing_since(vertex),
             waits_for: vertex.waiting_for.clone().or(predecessors),
-            drift: self.drift_of(vertex).map(|drift| shortened(describe_drift(&drift))),
+            drift: self.drift_of(vertex).map(|drift| shortened(RecordedDrift::from(drift).describe())),
             changed_by: self.rival_of(vertex).map(|origin| origin.to_string()),
             ..ResourceDetails::default()
         }

@@ -355,8 +355,11 @@ impl DeployExecutor {
             let has_stopped = Id::parse(&event.resource).is_some_and(|id| subject_of(&id) == Subject::Unit)
                 && event.cause == Some(EventCause::Local(Cause::Drift))
                 && event.event == EventKind::Changed;
-            if has_stopped && !verification.baseline.ignored.contains(&event.resource) {
-                sample.stopped.push((event.resource, event.drift.unwrap_or_default()));
+            if has_stopped
+                && !verification.baseline.ignored.contains(&event.resource)
+                && let Some(drift) = event.drift
+            {
+                sample.stopped.push((event.resource, drift));
             }
         }
         self.sample_cost = start.elapsed();

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use mgmt_base::wording::RecordedDrift;
 use mgmt_engine::Id;
 use mgmt_engine::report::ReportKind;
 
@@ -37,9 +38,12 @@ impl ProblemNotes {
             }
             ReportKind::Recovered | ReportKind::Deferred { .. } => (note.failing_since, note.drift) = (None, None),
             ReportKind::WouldChange { drift, .. } => {
-                // The status has the reason in a field of its own.
-                let drift = drift.trim_start_matches(mgmt_engine::report::REPORTED_ONLY);
-                (note.failing_since, note.drift) = (None, Some(drift.to_owned()));
+                note.failing_since = None;
+                note.drift = match RecordedDrift::from(drift.as_str()) {
+                    // The status has the reason in a field of its own.
+                    RecordedDrift::ReportedOnly(difference) => Some(difference),
+                    _ => Some(drift.clone()),
+                };
             }
             ReportKind::Failed { .. } | ReportKind::Held { .. } => {
                 note.failing_since.get_or_insert_with(|| time.to_owned());

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use mgmt_base::event_log::{EventRecord, describe_origin};
 use mgmt_base::hex::hex;
 use mgmt_base::time::rfc3339;
-use mgmt_base::wording::{EventCause, EventKind, describe_drift, describe_planned, describe_repair};
+use mgmt_base::wording::{EventCause, EventKind, RecordedDrift};
 use mgmt_engine::Clock;
 use mgmt_host::system::watches::origins::Origin;
 use serde::{Deserialize, Serialize};
@@ -43,7 +43,7 @@ pub struct HistoryEntry {
     pub at: Option<String>,
     /// The difference that was found.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub before: Option<String>,
+    pub before: Option<RecordedDrift>,
     /// The change that was made.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub after: Option<String>,
@@ -117,11 +117,9 @@ impl HistoryEntry {
 
     /// The line that follows `head`, which then becomes this line's.
     pub(super) fn into_line(mut self, head: &mut HistoryHead) -> serde_json::Result<String> {
-        for text in
-            [&mut self.resource, &mut self.before, &mut self.after, &mut self.by, &mut self.text].into_iter().flatten()
-        {
-            text.truncate(text.floor_char_boundary(ENTRY_TEXT_BYTES_MAX));
-        }
+        let limit = |text: &mut String| text.truncate(text.floor_char_boundary(ENTRY_TEXT_BYTES_MAX));
+        [&mut self.resource, &mut self.after, &mut self.by, &mut self.text].into_iter().flatten().for_each(limit);
+        self.before.iter_mut().for_each(|drift| drift.shorten(limit));
         self.paths.iter_mut().for_each(|paths| {
             paths.retain(|path| path.to_str().is_some_and(|text| text.len() <= 2 * ENTRY_TEXT_BYTES_MAX))
         });
@@ -152,17 +150,17 @@ impl fmt::Display for HistoryEntry {
         let origin = describe_origin(&self.event, self.origin.as_deref());
         match (&self.event, &self.before, &self.after, &self.cause) {
             (EventKind::Changed, Some(drift), Some(summary), Some(cause)) => {
-                write!(f, "{}{origin}", describe_repair(drift, summary, cause, None))?;
+                write!(f, "{}{origin}", drift.describe_repair(summary, Some(cause), None))?;
                 let action = if origin.is_empty() { "" } else { "applied " };
                 self.by.iter().try_for_each(|by| write!(f, "; {action}by {by}"))?;
             }
             (EventKind::WouldChange, Some(drift), _, Some(cause)) => {
-                write!(f, "{} ({}){origin}", describe_planned(drift), cause.label())?;
+                write!(f, "{} ({}){origin}", drift.describe_planned(), cause.label())?;
             }
             _ => {
                 f.write_str(self.event.word())?;
                 self.by.iter().try_for_each(|by| write!(f, " by {by}"))?;
-                self.before.iter().try_for_each(|drift| write!(f, ": {}", describe_drift(drift)))?;
+                self.before.iter().try_for_each(|drift| write!(f, ": {}", drift.describe()))?;
                 [&self.after, &self.text].into_iter().flatten().try_for_each(|text| write!(f, ": {text}"))?;
                 self.cause.iter().try_for_each(|cause| write!(f, " ({})", cause.label()))?;
                 f.write_str(&origin)?;

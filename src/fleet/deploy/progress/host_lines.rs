@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use mgmt_agent::deploy::host::verification::SOAK_WAIT;
 use mgmt_agent::deploy::messages::{SiteHost, SiteSnapshot};
-use mgmt_agent::deploy::records::{DeployWave, HostStage, OfferReport, Rollout, RolloutState};
+use mgmt_agent::deploy::records::{
+    DeployWave, HostStage, OfferReport, RollbackReason, Rollout, RolloutState, VerificationWait,
+};
 use mgmt_base::plural::{counted, some_of};
 
 use crate::console::{StatusLine, Tone};
@@ -90,15 +91,6 @@ fn host_line(names: &str, width: usize, (tone, mark, text): HostEvent) -> Status
     StatusLine { prefix: format!("  {names:width$}  "), ..StatusLine::new(tone, mark, text) }
 }
 
-/// Hosts report the time and the cause of a rollback in one string, such as `after 5 s: CAUSE`.
-fn time_and_cause(why: &str) -> (String, &str) {
-    match why.split_once(": ") {
-        Some((time, cause)) if time.starts_with("after ") => (format!(" {time}"), cause),
-        Some(("immediately" | "at once", cause)) => (String::new(), cause),
-        _ => (String::new(), why),
-    }
-}
-
 /// What to print when a host enters a stage.
 fn outcome(
     host: &SiteHost,
@@ -107,7 +99,8 @@ fn outcome(
     rollout: &Rollout,
     (good, hosts): (usize, usize),
 ) -> Vec<HostEvent> {
-    let (time, cause) = time_and_cause(&offer.why);
+    let RollbackReason { seconds, cause } = RollbackReason::decode(&offer.why);
+    let time = if seconds == 0 { String::new() } else { format!(" after {seconds} s") };
     let failed = || (Tone::Failure, "FAILED", format!("  {cause}"));
     let rolled_back = |remarks: &str| {
         let target = runs(host).map_or_else(|| "its local graph".to_owned(), |number| format!("version {number}"));
@@ -138,9 +131,11 @@ fn activity(host: &SiteHost, rollout: &Rollout) -> Option<(HostEvent, Duration)>
         }
         Some(HostStage::RollingBack) => ("rolling back", "", ROUTINE_DELAY),
         _ if let Some(awaited) = offer.and_then(|offer| offer.notes.awaits.as_ref()) => {
-            return Some(match awaited.strip_prefix(SOAK_WAIT) {
-                Some(length) => ((Tone::Active, "verifying", format!(": soak{length}")), ROUTINE_DELAY),
-                None => ((Tone::Active, "waiting", format!(" for {awaited}")), Duration::ZERO),
+            return Some(match awaited {
+                VerificationWait::Soak(length) => {
+                    ((Tone::Active, "verifying", format!(": soak{length}")), ROUTINE_DELAY)
+                }
+                VerificationWait::Other(_) => ((Tone::Active, "waiting", format!(" for {awaited}")), Duration::ZERO),
             });
         }
         Some(HostStage::Applying) => ("applying", "", ROUTINE_DELAY),

@@ -3,6 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use mgmt_base::wording::RecordedDrift;
+
 use crate::content_hash::ContentHash;
 use crate::deploy::host::choice::SiteOffer;
 use crate::deploy::host::login::LoginVerdict;
@@ -86,7 +88,7 @@ pub struct VerificationSample {
     /// `None` while a pause keeps the version from being applied.
     pub health: Option<ResourceHealth>,
     /// The services that have stopped by themselves since the last sample, each with its state.
-    pub stopped: Vec<(String, String)>,
+    pub stopped: Vec<(String, RecordedDrift)>,
     /// What follows from the operator's login, if one is awaited.
     pub login: LoginVerdict,
 }

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use mgmt_mesh::messages::printable;
+use mgmt_base::wording::RecordedDrift;
 
 use crate::deploy::host::login::LoginVerdict;
 use crate::deploy::host::state::{HostDeployState, StateChange, VersionVerification};
 use crate::deploy::host::verification::{Verification, VerificationRemainder, VerificationStep};
-use crate::deploy::records::{HostStage, LoginState, VerificationNotes};
+use crate::deploy::records::{HostStage, LoginState, VerificationNotes, VerificationWait};
 
 use super::actions::{DeployAction, DeployEvent, VerificationSample};
 
@@ -25,14 +25,14 @@ pub(super) struct VerificationWatch {
     /// That of the last sample.
     remainder: VerificationRemainder,
     /// What the trial waits for, and since when.
-    awaited: (String, Duration),
+    awaited: Option<(VerificationWait, Duration)>,
 }
 
 /// Why a service that was repaired again and again fails the verification, and where to find the cause.
-fn describe_unstable(service: &str, drift: &str) -> String {
+fn describe_unstable(service: &str, drift: &RecordedDrift) -> String {
     let unit = service.strip_prefix("svc[").and_then(|rest| rest.strip_suffix(']'));
     let log = unit.map_or("journalctl".to_owned(), |unit| format!("journalctl -u {unit}"));
-    let state = if drift == "has failed, wanted running" { String::new() } else { format!(" ({drift})") };
+    let state = if *drift == RecordedDrift::ServiceFailed { String::new() } else { format!(" ({drift})") };
     format!("kept failing during verification{state}; to see why, run `{log}` on that host")
 }
 
@@ -63,7 +63,7 @@ impl VerificationWatch {
             sampled_at: now,
             has_ended: false,
             remainder: VerificationRemainder::default(),
-            awaited: (String::new(), now),
+            awaited: None,
         }
     }
 
@@ -109,7 +109,7 @@ impl VerificationWatch {
         }
         let mut notes = notes_of(state);
         let Some(health) = sample.health else {
-            self.note_wait("the end of a pause", &mut notes);
+            self.note_wait(VerificationWait::Other("the end of a pause".to_owned()), &mut notes);
             return with_notes(notes, state, vec![DeployAction::Sample(5 * SAMPLE_INTERVAL)]);
         };
         let login = matches!(notes.login, Some(LoginState::Expected | LoginState::Due)).then_some(sample.login);
@@ -143,17 +143,22 @@ impl VerificationWatch {
         let settle =
             (is_applying && self.verification.is_settled()).then_some(DeployAction::Save(StateChange::StartSoak));
         match notes.login {
-            Some(LoginState::Due) => self.note_wait("the SSH login test", &mut notes),
-            _ => self.note_wait(&self.verification.awaited(&health), &mut notes),
+            Some(LoginState::Due) => {
+                self.note_wait(VerificationWait::Other("the SSH login test".to_owned()), &mut notes)
+            }
+            _ => self.note_wait(self.verification.awaited(&health), &mut notes),
         }
         with_notes(notes, state, settle.into_iter().chain([action]).collect())
     }
 
-    fn note_wait(&mut self, awaited: &str, notes: &mut VerificationNotes) {
-        if self.awaited.0 != awaited {
-            self.awaited = (awaited.to_owned(), self.sampled_at);
-        } else if self.sampled_at >= self.awaited.1 + REPORTED_AFTER {
-            notes.awaits = Some(printable(awaited));
+    fn note_wait(&mut self, wait: VerificationWait, notes: &mut VerificationNotes) {
+        match &self.awaited {
+            Some((known, since)) if *known == wait => {
+                if self.sampled_at >= *since + REPORTED_AFTER {
+                    notes.awaits = Some(wait);
+                }
+            }
+            _ => self.awaited = Some((wait, self.sampled_at)),
         }
     }
 }

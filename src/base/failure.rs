@@ -1,6 +1,6 @@
 //! The table of exit codes, and failures that carry one.
 
-use std::fmt::Display;
+use std::fmt::{self, Display};
 use std::io::Write as _;
 
 use mgmt_host::system::files::state::StateError;
@@ -156,13 +156,21 @@ impl From<Exit> for std::process::ExitCode {
     }
 }
 
-/// An error that ends a command.
+/// An error that ends a command. `Display` gives the problem and the hint as one message.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Failure {
-    /// The exit code.
     pub exit: Exit,
-    /// What failed, why, and what to do: a clause that starts in lower case and has no final full stop.
-    pub message: String,
+    /// What failed and why: a clause that starts in lower case and has no final full stop.
+    problem: String,
+    /// What to do about it: sentences that start in upper case. The last one has no full stop.
+    hint: Option<String>,
+}
+
+impl Display for Failure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.problem)?;
+        self.hint.iter().try_for_each(|hint| write!(f, ". {hint}"))
+    }
 }
 
 impl From<StateError> for Failure {
@@ -176,17 +184,30 @@ impl From<StateError> for Failure {
 }
 
 impl Failure {
-    /// The failure for data that a newer version has written.
-    pub fn too_new(what: impl std::fmt::Display) -> Self {
-        Self::new(
-            Exit::Outdated,
-            format!("{what}: written by a newer mgmt. Upgrade mgmt on this host; its data is unchanged"),
-        )
+    pub fn new(exit: Exit, problem: impl Display) -> Self {
+        Self { exit, problem: problem.to_string(), hint: None }
     }
 
-    /// Creates a failure.
-    pub fn new(exit: Exit, message: impl Display) -> Self {
-        Self { exit, message: message.to_string() }
+    /// Adds advice, after any that the failure already has.
+    #[must_use]
+    pub fn with_hint(self, hint: impl Display) -> Self {
+        let hint = match self.hint {
+            Some(earlier) => format!("{earlier}. {hint}"),
+            None => hint.to_string(),
+        };
+        Self { hint: Some(hint), ..self }
+    }
+
+    /// Puts `context` and a colon before the problem.
+    #[must_use]
+    pub fn with_context(self, context: impl Display) -> Self {
+        Self { problem: format!("{context}: {}", self.problem), ..self }
+    }
+
+    /// The failure for data that a newer version wrote.
+    pub fn too_new(what: impl Display) -> Self {
+        Self::new(Exit::Outdated, format!("{what}: written by a newer mgmt"))
+            .with_hint("Upgrade mgmt on this host; its data is unchanged")
     }
 
     /// The failure of an operation on a path: `cannot OPERATION PATH: REASON`.
@@ -203,7 +224,7 @@ impl Failure {
         } else {
             format!("cannot write output: {error}")
         };
-        Self { exit: Exit::Disk, message }
+        Self::new(Exit::Disk, message)
     }
 
     /// Like [`Failure::output`], for commands whose exit code tells a result: a closed pipe does not change that.
@@ -219,11 +240,11 @@ impl Failure {
 
     /// Prints the message on standard error, and returns the exit code.
     pub fn print(&self) -> Exit {
-        if self.message.is_empty() {
+        if self.problem.is_empty() && self.hint.is_none() {
             return Exit::Done;
         }
         let priority = Priority::Error.prefix_on(std::io::stderr());
-        print_message(format_args!("{priority}error: {}\n", self.message));
+        print_message(format_args!("{priority}error: {self}\n"));
         self.exit
     }
 }
@@ -232,4 +253,16 @@ impl Failure {
 /// it, and the exit code still tells the result.
 pub fn print_message(text: impl Display) {
     write!(std::io::stderr(), "{text}").ok();
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn context_precedes_the_problem_and_hints_follow_it() {
+        let failure = Failure::new(Exit::Disk, "the disk is full").with_hint("Free some space");
+        let failure = failure.with_context("cannot save").with_hint("Then try again");
+        assert_eq!(failure.to_string(), "cannot save: the disk is full. Free some space. Then try again");
+    }
 }

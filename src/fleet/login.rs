@@ -188,7 +188,8 @@ impl Login {
             tracing::debug!("a jump host may prompt for several hosts at the same time: {error}");
             None
         });
-        let says = |failure: &Failure, texts: [&str; 2]| texts.iter().any(|words| failure.message.contains(words));
+        // The failure quotes the messages of ssh.
+        let says = |failure: &Failure, texts: [&str; 2]| texts.iter().any(|words| failure.to_string().contains(words));
         let has_question =
             |failure: &Failure| says(failure, ANSWERABLE) || trap.as_ref().is_some_and(QuestionTrap::was_asked);
         let is_final = |result: &Result<_, _>| {
@@ -258,7 +259,7 @@ impl Login {
             let remedy = "Log in as root, or as a user who may run /bin/sh with sudo, and without `requiretty`";
             match self.messages.lock().refusal {
                 Some(_) => failure,
-                None => Failure::new(failure.exit, format!("cannot become root: {}. {remedy}", failure.message)),
+                None => failure.with_context("cannot become root").with_hint(remedy),
             }
         })
     }

@@ -176,7 +176,7 @@ impl Mesh {
         let mut is_logged = false;
         while let Err(failure) = self.use_token(instruction.clone(), JOIN_TIMEOUT).await {
             if !std::mem::replace(&mut is_logged, true) {
-                let line = format!("mesh: ignoring the token and keeping the current membership: {}", failure.message);
+                let line = format!("mesh: ignoring the token and keeping the current membership: {failure}");
                 match is_routine {
                     true => tracing::info!("{line}"),
                     false => tracing::warn!("{line}"),
@@ -256,7 +256,7 @@ impl Mesh {
     /// Returns how the attempt ends if the mesh uses a feature level or data that this program does not support.
     fn unsupported_level_attempt(&self) -> Option<MembershipAttempt> {
         let Some(level) = self.0.store.unsupported_level() else {
-            return Some(MembershipAttempt::Outdated(Failure::too_new(self.0.store.unknown_data()?).message));
+            return Some(MembershipAttempt::Outdated(Failure::too_new(self.0.store.unknown_data()?).to_string()));
         };
         // The next start with this program then stops before it changes anything.
         if let Ok(mesh_dir) = MeshStateDir::open(&self.0.settings.state) {

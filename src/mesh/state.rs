@@ -173,7 +173,7 @@ impl Mesh {
         if was_master(&self.settings().state)
             && let Err(failure) = self.wait_until_member(RESUME_TIMEOUT).await
         {
-            tracing::warn!("mesh: this former master cannot hand over its vote: {}", failure.message);
+            tracing::warn!("mesh: this former master cannot hand over its vote: {failure}");
         }
         match self.node() {
             Some(node) => Box::pin(node.hand_over_vote()).await,

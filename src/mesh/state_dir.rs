@@ -104,7 +104,7 @@ pub fn describe_newer_file(state_dir: &Path) -> io::Result<Option<String>> {
     };
     let json_files = [StateFile::Addresses, StateFile::RemovedPeers, StateFile::BootstrapVote, StateFile::EtcdMesh];
     let newer = find_newer_file(&FsDisk::open(state_dir)?)?.or_else(|| json_files.into_iter().find_map(newer_json));
-    Ok(newer.map(|what| Failure::too_new(format_args!("{}: {what}", state_dir.display())).message))
+    Ok(newer.map(|what| Failure::too_new(format_args!("{}: {what}", state_dir.display())).to_string()))
 }
 
 /// The mesh directory, `PREFIX/HOSTNAME/mesh`.

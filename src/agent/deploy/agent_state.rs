@@ -131,9 +131,9 @@ impl HostDeploys {
         match deploys.resume(settings, host).await {
             // The service stays in its mesh. Its own graph must not take the place of a deployed one.
             Err(failure) if host.is_service && failure.exit != Exit::Outdated => {
-                tracing::error!("{}", failure.message);
+                tracing::error!("{failure}");
                 GraphChoice::unavailable(deploys.directory.path("missing")).apply_to(settings);
-                *deploys.offer.lock() = Some(OfferReport::waiting(0, &failure.message));
+                *deploys.offer.lock() = Some(OfferReport::waiting(0, &failure.to_string()));
                 deploys.applies_versions = false;
             }
             result => result?,
@@ -213,7 +213,7 @@ impl HostDeploys {
     pub(crate) fn save(&self, change: &StateChange) -> Result<(), Failure> {
         match self.update(|state| state.apply(change, unix_ms())) {
             Err(failure) if !change.must_be_saved() => {
-                tracing::error!("deploy: {}", failure.message);
+                tracing::error!("deploy: {failure}");
                 self.state.lock().apply(change, unix_ms());
                 Ok(())
             }
@@ -331,7 +331,7 @@ impl HostDeploys {
         let graph = block_in_place(|| self.directory.install(&self.blobs, bundle));
         let graph = graph
             .map_err(|error| Failure::path(&format!("unpack version {number} in"), &self.directory.path(""), &error));
-        *self.damage.lock() = graph.as_ref().err().map(|failure| failure.message.clone());
+        *self.damage.lock() = graph.as_ref().err().map(|failure| failure.to_string());
         graph.map(GraphChoice::unpacked)
     }
 

@@ -49,8 +49,10 @@ fn read_answer<T: DeserializeOwned>(answer: Result<PeerQueryAnswer, QueryError>)
     match answer {
         Ok(PeerQueryAnswer::Fleet { text }) => {
             let result = serde_json::from_str::<MeshControlReply>(&text).map_err(|_| unsupported())?.into_result();
-            serde_json::from_value(result.map_err(|failure| Failure::new(failure.exit, printable(&failure.message)))?)
-                .map_err(|_| unsupported())
+            serde_json::from_value(
+                result.map_err(|failure| Failure::new(failure.exit, printable(&failure.to_string())))?,
+            )
+            .map_err(|_| unsupported())
         }
         Ok(_) | Err(QueryError::Unsupported) => Err(unsupported()),
         Err(error) => Err(Failure::new(Exit::Unavailable, error)),
@@ -218,8 +220,5 @@ pub async fn distribute_bundle(
             return Ok(());
         }
     }
-    Err(Failure::new(
-        failure.exit,
-        format!("only {complete} of {} masters have the files: {}", masters.len(), failure.message),
-    ))
+    Err(Failure::new(failure.exit, format!("only {complete} of {} masters have the files: {failure}", masters.len())))
 }

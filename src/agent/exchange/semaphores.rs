@@ -189,7 +189,7 @@ impl MeshSemaphoreTask {
 
     fn refusal(&self, node: &Node, error: StoreCallError) -> Fault {
         let caller = RequestCaller { host: node.host.name.as_str(), role: node.role, key: None };
-        Fault::new(format!("{}: {}", self.semaphore_names(), errors::store_failure(error, caller).message))
+        Fault::new(format!("{}: {}", self.semaphore_names(), errors::store_failure(error, caller)))
     }
 
     /// Finds a semaphore that another host holds with a different count.

@@ -132,7 +132,7 @@ mod tests {
             is_source_code: false,
         };
         change(&mut present);
-        admit(&offer, &present).err().map(|failure| failure.message)
+        admit(&offer, &present).err().map(|failure| failure.to_string())
     }
 
     #[test]

@@ -243,7 +243,7 @@ fn refusal(error: StoreCallError, node: &Node, target: &KvTarget) -> Fault {
         KvTarget::MapEntry(_) => None,
     };
     let caller = RequestCaller { host: node.host.name.as_str(), role: node.role, key };
-    Fault::new(errors::store_failure(error, caller).message)
+    Fault::new(errors::store_failure(error, caller).to_string())
 }
 
 impl KvResource {

@@ -179,7 +179,7 @@ impl Gate for CreationProbe {
             if (*evidence != Evidence::CheckOnly || *rule == PruneRule::IfCreated)
                 && let Err(failure) = self.file.change_part(|open| open.note(&[(name.clone(), sighting)]))
             {
-                tracing::warn!("{}", failure.message);
+                tracing::warn!("{failure}");
             }
         }
         GateAnswer::Open

@@ -279,7 +279,7 @@ impl Pruner {
             None if self.host.noop => preview(),
             None => self.record(&view, run, &objects, hash),
         };
-        let problem = result.as_ref().err().map(|failure| format!("nothing is pruned: {}", failure.message));
+        let problem = result.as_ref().err().map(|failure| format!("nothing is pruned: {failure}"));
         // The warning above has the reason if the ledger cannot be read either.
         let mut decision =
             result.or_else(|_| preview()).unwrap_or_else(|_| Decision { graph: run.replaces, ..Decision::default() });
@@ -466,7 +466,7 @@ impl Pruner {
         if !sightings.is_empty()
             && let Err(failure) = self.file.change_part(note_all)
         {
-            running.problem = Some(format!("cannot update the ledger: {}", failure.message));
+            running.problem = Some(format!("cannot update the ledger: {failure}"));
             running.due_ms = running.due_ms.or(Some(self.retry_time()));
             self.creation_probe.observations().sightings.splice(..0, sightings);
         }

@@ -43,7 +43,7 @@ impl HostDeploys {
             bundles.extend(Self::stored_bundles(node));
         }
         if let Err(failure) = with_blobs(&self.blobs, move |blobs| blobs.retain(&bundles)).await {
-            tracing::warn!("deploy: {}", failure.message);
+            tracing::warn!("deploy: {failure}");
         }
     }
 

@@ -143,7 +143,7 @@ impl Agent {
             };
             match answer.expect("a question does not panic") {
                 Ok(is_accepted) => is_confirmed |= is_accepted,
-                Err(failure) => tracing::error!("{}", failure.message),
+                Err(failure) => tracing::error!("{failure}"),
             }
         }
         if is_confirmed {

@@ -80,7 +80,7 @@ impl AgentPauses {
     pub(crate) fn review(&self) {
         let (mut state, now) = (self.state(), BootMoment::now());
         let problem = self.file.load().map(|pauses| self.take_pauses(&mut state, pauses, &now)).err();
-        self.set_problem("pauses", &mut state.file_problem, problem.map(|failure| failure.message));
+        self.set_problem("pauses", &mut state.file_problem, problem.map(|failure| failure.to_string()));
         let waits = state
             .in_force
             .iter()
@@ -202,7 +202,7 @@ impl AgentPauses {
             && !ended.is_empty()
             && let Err(failure) = self.file.change(|_| {})
         {
-            tracing::warn!("{}", failure.message);
+            tracing::warn!("{failure}");
         }
         (state.in_force, state.ending, state.ended) = (pauses, ending, ended);
     }

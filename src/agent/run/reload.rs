@@ -165,7 +165,7 @@ impl Agent {
     /// The log of a service is not at hand, so its status also has the first error. So has that of any agent if
     /// the error is in another file than the summary names.
     pub(super) fn describe(&self, problems: &GraphProblems) -> String {
-        let summary = invalid_graph(problems).message;
+        let summary = invalid_graph(problems).to_string();
         let first = problems.shown().iter().find(|problem| problem.severity == Severity::Error);
         let source = first.and_then(|first| problems.source(first.location?));
         match first.filter(|_| self.host.is_service || source.is_some_and(|source| source.file != problems.file())) {
@@ -235,9 +235,10 @@ impl Agent {
     /// Starts the mesh if it is needed. A failure is also logged, and shown in the status.
     pub(super) fn try_mesh(&mut self, graph_needs_mesh: bool) -> Result<(), Failure> {
         let result = self.start_mesh_if_needed(graph_needs_mesh);
-        let problem = result.as_ref().err().map(|failure| {
-            format!("{}; continuing without a mesh. Fix the cause, then restart the agent", failure.message)
-        });
+        let problem = result
+            .as_ref()
+            .err()
+            .map(|failure| format!("{failure}; continuing without a mesh. Fix the cause, then restart the agent"));
         self.control.set_warning("mesh", problem);
         result
     }

@@ -68,7 +68,7 @@ impl Agent {
         *deploys.damage.lock() = None;
         self.upgrade.switch_version(version.map(|(_, number)| number) != deploys.state().runs.map(|runs| runs.number));
         let installed = version.map(|(bundle, number)| deploys.install(bundle, number)).transpose();
-        let failure = installed.as_ref().err().map(|failure| failure.message.clone());
+        let failure = installed.as_ref().err().map(|failure| failure.to_string());
         let choice = installed.unwrap_or_else(|_| Some(GraphChoice::unavailable(deploys.directory.path("missing"))));
         choice.unwrap_or_else(|| deploys.own_graph.lock().clone()).apply_to(&mut self.settings);
         self.control.options.lock().clone_from(&self.settings.options);

@@ -233,7 +233,7 @@ impl PauseFile {
             {
                 self.write_into_spare(&text).and_then(|()| lock.sync_all()).map_err(|_| {
                     let remedy = "Free some space, or stop all repairs with `systemctl stop mgmt`";
-                    Failure::new(Exit::Disk, format!("{}. {remedy}", failure(error).message))
+                    Failure::new(Exit::Disk, failure(error)).with_hint(remedy)
                 })
             }
             result => Ok(result?),

@@ -51,13 +51,13 @@ pub fn connect_to_agent(args: &HostDirArgs) -> Result<ControlClient, Failure> {
         return Err(Failure::new(Exit::Usage, message));
     }
     agents.pop().map(|(_, client)| client).ok_or_else(|| {
-        let mut failure = no_agent(&host_dir, &connect_error);
+        let failure = no_agent(&host_dir, &connect_error);
         // Without --prefix, the user means the agent of this machine, also that of another user.
         if args.prefix.is_none()
             && failure.exit == Exit::Unavailable
             && let Some(agent) = find_agent_of_other_user()
         {
-            failure.message = format!("no agent is running for this user, but {agent}");
+            return Failure::new(failure.exit, format!("no agent is running for this user, but {agent}"));
         }
         failure
     })
@@ -72,7 +72,7 @@ fn no_agent(host_dir: &HostDir, error: &io::Error) -> Failure {
         io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused => {
             let remedy = "To manage this machine, run `mgmt setup` (or `systemctl start mgmt` if you already have). \
                 To manage other hosts instead, run `mgmt enroll HOSTS`";
-            Failure::new(Exit::Unavailable, format!("no agent is running under {prefix}. {remedy}"))
+            Failure::new(Exit::Unavailable, format!("no agent is running under {prefix}")).with_hint(remedy)
         }
         _ => Failure::new(Exit::Unavailable, format!("cannot connect to the agent under {prefix}: {error}")),
     }

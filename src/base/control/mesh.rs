@@ -118,7 +118,7 @@ pub enum MeshControlReply {
 impl MeshControlReply {
     /// Converts a failure to an answer.
     pub fn failed(failure: Failure) -> Self {
-        Self::Failed { exit: failure.exit as u8, message: failure.message }
+        Self::Failed { exit: failure.exit as u8, message: failure.to_string() }
     }
 
     /// Converts an answer to a result.

@@ -215,7 +215,7 @@ struct OtherAgent {
 /// Finds an agent of this host that applies another graph file, and may undo what this run has changed.
 fn other_agent(args: &HostDirArgs, outcome: &RunOutcome) -> Option<OtherAgent> {
     let status = connect_to_agent(args).and_then(|agent| agent.status::<AgentStatus>(true, true));
-    let status = status.inspect_err(|failure| tracing::debug!("{}", failure.message)).ok()?;
+    let status = status.inspect_err(|failure| tracing::debug!("{failure}")).ok()?;
     let resources: BTreeSet<_> = status.resources.iter().map(|resource| resource.resource.as_str()).collect();
     let ids = outcome.graph.vertices().iter().map(|vertex| vertex.id.to_string());
     let common_resources = ids.filter(|id| resources.contains(id.as_str())).collect();

@@ -143,7 +143,7 @@ mod tests {
     fn the_ending_of_the_output_file_selects_the_format() {
         let format = |output: &str| {
             let args = args::DrawArgs { format: None, ..args(DrawingFormat::Dot, Some(Path::new(output))) };
-            drawing_format(&args).map_err(|failure| failure.message)
+            drawing_format(&args).map_err(|failure| failure.to_string())
         };
         assert_eq!(format("a.SVG"), Ok(DrawingFormat::Svg));
         assert_eq!(format("a.mmd"), Ok(DrawingFormat::Mermaid));

@@ -167,7 +167,7 @@ pub fn load_fleet(args: &FleetArgs) -> Result<Fleet, Failure> {
         }
         Failure::new(
             failure.exit,
-            format!("cannot list the hosts: {}. You can also list them in a file: --mesh fleet.yaml", failure.message),
+            format!("cannot list the hosts: {failure}. You can also list them in a file: --mesh fleet.yaml"),
         )
     })?;
     let mut fleet = Fleet::default();

@@ -49,7 +49,7 @@ impl FleetReview {
         let operators = match self.secrets.is_empty() {
             true => Vec::new(),
             false => read_operators(&site.options.directory)
-                .map_err(|failure| warnings.push(failure.message))
+                .map_err(|failure| warnings.push(failure.to_string()))
                 .ok()
                 .flatten()
                 .unwrap_or_default(),

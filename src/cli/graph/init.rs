@@ -134,7 +134,7 @@ mod tests {
         let (result, output) = init(root.path());
         let failure = result.expect_err("there is a graph");
         assert_eq!(failure.exit, Exit::CannotCreate);
-        assert!(failure.message.contains("not overwritten"), "{failure:?}");
+        assert!(failure.to_string().contains("not overwritten"), "{failure:?}");
         assert_eq!(output, "");
         assert_eq!(fs::read_to_string(root.path().join(USUAL_GRAPH_FILE)).expect("it is there"), "mine");
         let (result, _) = init(&root.path().join(USUAL_GRAPH_FILE));

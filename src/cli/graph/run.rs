@@ -88,7 +88,7 @@ pub fn run(
         mesh_converged: args.mesh.mesh_converged,
         etcd,
         metrics: args.metrics.address().unwrap_or_else(|failure| {
-            tracing::warn!("no metrics: {}", failure.message);
+            tracing::warn!("no metrics: {failure}");
             None
         }),
         timer_divisor,

@@ -164,7 +164,7 @@ pub fn prepare_run(
     } else {
         match LockedHostDir::acquire(&host_dir, subdirectory) {
             Err(failure) if common.allow_tmp_prefix && failure.exit == Exit::CannotCreate => {
-                tracing::warn!("{}; using a temporary directory", failure.message);
+                tracing::warn!("{failure}; using a temporary directory");
                 LockedHostDir::temporary(&mut host_dir)?
             }
             state => state?,
@@ -187,8 +187,7 @@ pub fn load_known_exports(
     // The agent writes the cache shortly after each change. While it follows the store, the cache is up to date.
     let args = args::HostDirArgs { hostname: Some(host_dir.hostname.clone()), prefix: args.prefix.clone() };
     let status = mgmt_base::control::connect_to_agent(&args).and_then(|agent| agent.status::<AgentStatus>(false, true));
-    let live =
-        status.inspect_err(|failure| tracing::debug!("{}", failure.message)).is_ok_and(|status| status.exchange.live);
+    let live = status.inspect_err(|failure| tracing::debug!("{failure}")).is_ok_and(|status| status.exchange.live);
     Ok((cached.known, Some(KnownExportsAge { written_at, live })))
 }
 

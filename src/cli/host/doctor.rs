@@ -83,7 +83,7 @@ pub(in crate::cli) fn diagnose(
 }
 
 fn diagnose_own_host(args: &HostDirArgs, host_dir: &HostDir) -> Result<Vec<ShownFinding>, Failure> {
-    let status = connect_to_agent(args).and_then(ControlClient::local_status).map_err(|failure| failure.message);
+    let status = connect_to_agent(args).and_then(ControlClient::local_status).map_err(|failure| failure.to_string());
     let mut findings =
         Vec::from_iter(doctor::check_own_host(&host_dir.path(), &status).into_iter().map(ShownFinding::from));
     findings.extend(service::check_service(args, status.as_ref().ok()));
@@ -95,7 +95,7 @@ fn diagnose_own_host(args: &HostDirArgs, host_dir: &HostDir) -> Result<Vec<Shown
                 let latencies = runtime()?.block_on(doctor::check_latencies(&members, &status.hostname));
                 findings.extend(latencies.into_iter().chain(doctor::check_members(&members)).map(ShownFinding::from));
             }
-            Err(failure) => findings.push(Finding::bad("hosts", failure.message, "see mgmt status").into()),
+            Err(failure) => findings.push(Finding::bad("hosts", failure.to_string(), "see mgmt status").into()),
         }
     }
     Ok(findings)

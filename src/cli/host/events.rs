@@ -22,9 +22,7 @@ pub fn run(args: &args::EventsArgs) -> Result<Exit, Failure> {
         ControlRequest::Events { last: args.last.unwrap_or(usize::MAX), follow: args.follow, local: args.local };
     let mut out = std::io::stdout().lock();
     let with_hint = |failure: Failure| match failure.exit {
-        Exit::Unavailable => {
-            Failure::new(failure.exit, format!("{}. `mgmt events --since 7d` needs no agent", failure.message))
-        }
+        Exit::Unavailable => failure.with_hint("`mgmt events --since 7d` needs no agent"),
         _ => failure,
     };
     let agent = if args.local { args.agent.reach_named()? } else { args.agent.reach_for(Subject::HostOrMesh)? };

@@ -145,7 +145,7 @@ pub(in crate::cli) fn verify(args: &VerifyArgs) -> Result<Exit, Failure> {
                 head: chain.head.to_string(),
                 missed: chain.missed,
             },
-            Err(failure) => VerifyRecord::Broken { whole: false, why: &failure.message },
+            Err(failure) => VerifyRecord::Broken { whole: false, why: &failure.to_string() },
         };
         args.output.print(&print::versioned(record), &mut stdout())?;
         return result.map(|_| Exit::Done);

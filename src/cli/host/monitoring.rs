@@ -47,7 +47,7 @@ pub(super) fn notes(args: &HostDirArgs, status: &AgentStatus) -> Vec<String> {
     let is_master = status.mesh.as_ref().is_some_and(|mesh| mesh.quorum && mesh.role == Some(MemberRole::Master));
     let hosts = match is_master.then(|| connect_to_agent(args).and_then(ControlClient::mesh_status)) {
         None => Vec::new(),
-        Some(Err(failure)) => vec![format!("cannot query the other hosts: {}", failure.message)],
+        Some(Err(failure)) => vec![format!("cannot query the other hosts: {failure}")],
         Some(Ok(mesh)) => {
             let others = mesh.peers.iter().flatten().filter(|peer| peer.member.host != status.hostname);
             others.filter_map(|peer| Some(format!("{}: {}", peer.member.host, peer.standstill()?))).collect()
@@ -70,7 +70,7 @@ pub(in crate::cli) fn check(reach: &ReachArgs, out: &mut dyn Write) -> ExitCode 
             let rule = format!("USER ALL=(root) NOPASSWD: {} status --check", program.display());
             (
                 HealthGrade::Unknown,
-                format!("{}. To allow the check, add this line to sudoers: {rule}", failure.message),
+                format!("{failure}. To allow the check, add this line to sudoers: {rule}"),
                 String::new(),
             )
         }
@@ -79,7 +79,7 @@ pub(in crate::cli) fn check(reach: &ReachArgs, out: &mut dyn Write) -> ExitCode 
                 each host, or `mgmt status` here for an overview";
             (HealthGrade::Unknown, text.to_owned(), String::new())
         }
-        Err(failure) => (HealthGrade::Unknown, failure.message, String::new()),
+        Err(failure) => (HealthGrade::Unknown, failure.to_string(), String::new()),
         Ok(status) => {
             let right = status.count(VertexState::Clean) + status.count(VertexState::Changed);
             let all = status.graph.vertices;

@@ -154,9 +154,7 @@ impl HostPage {
         for site in sites.into_iter().take(SITES_MAX) {
             match self.newest_deploy(site.id) {
                 Ok((snapshot, version)) => view.add_site(site.name, snapshot, version),
-                Err(failure) => {
-                    view.notices.push(format!("Cannot load the deploy status of {}: {}", site.name, failure.message))
-                }
+                Err(failure) => view.notices.push(format!("Cannot load the deploy status of {}: {failure}", site.name)),
             }
         }
     }
@@ -183,7 +181,7 @@ impl HostPage {
                     "that host, or the agent that this page queries, runs an older mgmt release. Upgrade it, or run \
                      `mgmt status --all` on the host"
                 }
-                _ => &failure.message,
+                _ => &failure.to_string(),
             };
             Failure::new(failure.exit, format!("Cannot load the details of {host}: {reason}"))
         })
@@ -205,7 +203,7 @@ fn obeyed_sites(view: &FleetView, own_site: Option<&String>) -> Vec<ObeyedSite> 
 fn json_answer(result: Result<impl serde::Serialize, Failure>) -> HttpAnswer {
     match result {
         Ok(value) => HttpAnswer::success("application/json", to_json(value).to_string()),
-        Err(failure) => HttpAnswer::plain(StatusCode::SERVICE_UNAVAILABLE, &failure.message),
+        Err(failure) => HttpAnswer::plain(StatusCode::SERVICE_UNAVAILABLE, &failure.to_string()),
     }
 }
 

@@ -40,11 +40,12 @@ pub fn run(args: &args::StatusArgs, style: ResultStyle) -> Result<Exit, Failure>
 /// # Errors
 /// There is no agent, or output cannot be written.
 pub fn recheck(args: &args::RecheckArgs, style: ResultStyle) -> Result<Exit, Failure> {
-    let agent = connect_to_agent(&args.host_dir).map_err(|mut failure| {
+    let agent = connect_to_agent(&args.host_dir).map_err(|failure| {
         if args::ReachArgs::knows_a_fleet() {
-            failure.message += ". For other hosts, use `mgmt on HOSTS -- recheck`";
+            failure.with_hint("For other hosts, use `mgmt on HOSTS -- recheck`")
+        } else {
+            failure
         }
-        failure
     })?;
     tracing::info!("rechecking all resources; Ctrl-C stops waiting, and the agent continues");
     agent.request_host::<()>(HostControlRequest::Recheck)?;

@@ -184,7 +184,7 @@ fn clear_membership_mark(args: &HostDirArgs) {
         None => Ok(()),
     };
     if let Err(failure) = clear() {
-        tracing::warn!("the agent still has a record of its former mesh: {}", failure.message);
+        tracing::warn!("the agent still has a record of its former mesh: {failure}");
     }
 }
 

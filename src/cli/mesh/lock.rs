@@ -190,7 +190,7 @@ fn read_news(streams: Vec<ControlStream>) -> mpsc::UnboundedReceiver<LeaseNews> 
                             .try_for_each(|news| sender.send(news))?;
                     }
                     Ok(None) => break "the agent has stopped".to_owned(),
-                    Err(failure) => break failure.message,
+                    Err(failure) => break failure.to_string(),
                 }
             };
             sender.send(LeaseNews::Lost(format!("the lock may be lost: {why}")))

@@ -60,7 +60,7 @@ pub(in crate::cli) fn run(args: &EditArgs, style: ResultStyle) -> Result<Exit, F
     let (pause, after) = (renew()?, ShownFile::read(&path)?);
     let exit = match result {
         Ok(()) => Exit::Done,
-        Err(failure) => print_line(&failure.message).map(|()| failure.exit)?,
+        Err(failure) => print_line(failure.to_string()).map(|()| failure.exit)?,
     };
     let resume = |pause| -> Result<String, Failure> {
         end_pauses(&host, &[pause])?;
@@ -108,10 +108,7 @@ fn edit_draft(
     let (copied, is_unchanged) =
         (ShownFile::read(&draft)?, |file: &Path, old: &ShownFile| ShownFile::read(file).map(|now| now == *old));
     let keep = |failure: Failure| {
-        Failure::new(
-            failure.exit,
-            format!("{}. Your version is not installed; it is in {}", failure.message, draft.display()),
-        )
+        Failure::new(failure.exit, format!("{failure}. Your version is not installed; it is in {}", draft.display()))
     };
     loop {
         let edited = edit(&draft);
@@ -129,7 +126,7 @@ fn edit_draft(
                 )));
             }
             Err(failure) if io::stdin().is_terminal() => {
-                print_line(&failure.message)?;
+                print_line(failure.to_string())?;
                 confirm("Edit it again?", false).map_err(keep)?;
             }
             Err(failure) => return Err(keep(failure)),
@@ -186,7 +183,7 @@ fn run_editor(path: &Path, interval: Duration, renew: impl Fn() -> Result<(), Fa
                 let why = || format!("the editor failed ({status}); set EDITOR to use another editor");
                 return if status.success() { Ok(()) } else { Err(Failure::new(Exit::Failed, why())) };
             } else if let Err(failure) = renew() {
-                tracing::warn!("cannot renew the pause: {}", failure.message);
+                tracing::warn!("cannot renew the pause: {failure}");
             }
         }
     })

@@ -127,7 +127,7 @@ impl SetupStep {
                 0o644,
                 format!("{UNIT_MARK}{}", UNIT_TEXT.replace("/usr/bin/mgmt", SETUP_PROGRAM)).as_bytes(),
             ),
-            Self::ForgetService => forget_service().map_err(|failure| io::Error::other(failure.message)),
+            Self::ForgetService => forget_service().map_err(|failure| io::Error::other(failure.to_string())),
             Self::Remove(path) => ignore_missing(fs::remove_file(path)),
             Self::Systemctl(arguments) => {
                 match std::process::Command::new("systemctl").args(arguments.split(' ')).status()? {

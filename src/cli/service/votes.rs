@@ -56,7 +56,7 @@ fn hand_over_as(host: &str, agent: &HostDirArgs, args: &SetupArgs) -> Result<(),
         result => result.map_err(|failure| {
             let remedy =
                 "To remove the agent even though the mesh will stop accepting writes, run `systemctl stop mgmt` first";
-            Failure::new(failure.exit, format!("{}. {remedy}", failure.message))
+            failure.with_hint(remedy)
         }),
     }
 }

@@ -94,13 +94,13 @@ impl SiteSecrets {
             fleet.hosts.insert(host, local_facts.clone());
             assumes_single_host = true;
         } else {
-            let other_way = if args.fleet.mesh.is_none() {
-                ". Or query the hosts with --ssh HOSTS, or use --local for this host only"
-            } else {
-                ""
-            };
-            fleet =
-                load_fleet(&args.fleet).map_err(|failure| Failure::new(failure.exit, failure.message + other_way))?;
+            fleet = load_fleet(&args.fleet).map_err(|failure| {
+                if args.fleet.mesh.is_none() {
+                    failure.with_hint("Or query the hosts with --ssh HOSTS, or use --local for this host only")
+                } else {
+                    failure
+                }
+            })?;
         }
         // Most layers choose by name, so any facts show whether a silent host needs a secret.
         fleet.hosts.extend(fleet.silent.keys().map(|host| (host.clone(), local_facts.clone())));

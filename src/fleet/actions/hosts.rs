@@ -104,7 +104,7 @@ impl RemoteHosts {
             let mut answers = BTreeMap::new();
             let setback = match self.ask(&question, Some(hosts.clone()), &mut answers) {
                 Ok(()) => FleetAnswer::Refused(format!("the host no longer matches '{}'", self.selector)),
-                Err(failure) => FleetAnswer::Silent(failure.message),
+                Err(failure) => FleetAnswer::Silent(failure.to_string()),
             };
             all.extend(answers.into_iter().filter(|(host, _)| hosts.remove(host)));
             hosts.retain(|host| !self.setbacks.contains_key(host));

@@ -129,7 +129,7 @@ pub fn init(
     console.note(&format!("On each host that is already in the mesh, run: mgmt obey {site}"));
     let agent = AgentReach::for_new_site(&operator.via, &operator.host_dir, name);
     if let Err(failure) = agent.and_then(|agent| SiteSession::through(agent, Some(name), &operator.identity)) {
-        tracing::info!("the keys will be uploaded by the next command that reaches the mesh ({})", failure.message);
+        tracing::info!("the keys will be uploaded by the next command that reaches the mesh ({failure})");
     }
     Ok(())
 }

@@ -71,10 +71,7 @@ pub fn change(session: &mut SiteSession, args: &Relabelling, console: &dyn Conso
             session.sign_command(selector, OperatorAction::Label { changes: changes.clone(), plan: false })?;
         session.publish(Publication::Labels(command)).map_err(|failure| match changed {
             0 => failure,
-            _ => Failure::new(
-                failure.exit,
-                format!("{}. Labels were changed on only {changed} of {count}", failure.message),
-            ),
+            _ => failure.with_hint(format!("Labels were changed on only {changed} of {count}")),
         })?;
         changed += chunk.len();
     }

@@ -30,8 +30,8 @@ impl AgentLink {
         // The relay has done the same.
         answer.map_err(|failure| match failure.exit {
             _ if self.is_remote() => failure,
-            Exit::Done => Failure::new(Exit::Bug, Escaped(&failure.message)),
-            exit => Failure::new(exit, Escaped(&failure.message)),
+            Exit::Done => Failure::new(Exit::Bug, Escaped(&failure.to_string())),
+            exit => Failure::new(exit, Escaped(&failure.to_string())),
         })
     }
 }

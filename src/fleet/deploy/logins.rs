@@ -63,9 +63,9 @@ impl LoginTests {
         let tests = in_parallel(candidates, |(group, hosts)| {
             let mut pause = Some(RATE_LIMIT_WINDOW);
             let test = hosts.iter().find_map(|host| {
-                let warn = |Failure { message, .. }| {
+                let warn = |failure: Failure| {
                     tracing::warn!(
-                        "SSH login will not be tested on {}, because it already fails before the deploy: {message}",
+                        "SSH login will not be tested on {}, because it already fails before the deploy: {failure}",
                         Escaped(host)
                     );
                 };
@@ -118,10 +118,10 @@ impl LoginTests {
             offer.is_some_and(|offer| offer.stage == HostStage::RolledBack)
         };
         in_parallel(self.0.values().filter(is_back).map(|test| (&test.host, &test.check)), |(host, check)| {
-            if let Err(Failure { message, .. }) = check.run(None, |_| ()) {
+            if let Err(failure) = check.run(None, |_| ()) {
                 let remedy =
                     "Through another host, deploy a version that reverses what the plan listed as `cannot be undone`";
-                tracing::error!("{} rolled back, but you are still locked out: {message}. {remedy}", Escaped(host));
+                tracing::error!("{} rolled back, but you are still locked out: {failure}. {remedy}", Escaped(host));
             }
         });
     }
@@ -161,7 +161,7 @@ impl LoginTests {
             && session.snapshot.rollout.state != RolloutState::Done
             && let Err(failure) = session.decide(DeployDecision::RollBack)
         {
-            tracing::error!("cannot roll back the version: {}", failure.message);
+            tracing::error!("cannot roll back the version: {failure}");
         }
         open
     }

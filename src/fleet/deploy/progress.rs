@@ -192,10 +192,10 @@ pub(super) fn follow_with_logins(
         let (snapshot, rollout) = (&session.snapshot, &session.snapshot.rollout);
         match result {
             Err(failure) if answered_at.elapsed() > SILENCE_MAX => {
-                return Err(Failure::new(failure.exit, format!("{}; {}", failure.message, continues(number, &tests))));
+                return Err(Failure::new(failure.exit, format!("{failure}; {}", continues(number, &tests))));
             }
             // The first one may be from a ^C, which ends ssh too.
-            Err(failure) if failures == 2 => tracing::warn!("{}; trying again", failure.message),
+            Err(failure) if failures == 2 => tracing::warn!("{failure}; trying again"),
             Err(_) => {}
             Ok(()) if rollout.number > number => {
                 return Err(Failure::new(

@@ -79,7 +79,8 @@ pub fn deploy(
     args: &VerificationArgs,
     console: &dyn Console,
 ) -> Result<Exit, Failure> {
-    let folder = SiteFolder::read(source.path, source.root, source.may_be_empty)?;
+    let folder = SiteFolder::read(source.path, source.root, source.may_be_empty)
+        .map_err(|refusal| refusal.into_failure("deploy"))?;
     let settings = read_settings(&folder, source.may_be_empty)?;
     let invalid = |key: &str, why: &str| Failure::new(Exit::Graph, format!("deploy: {key}: {why}"));
     let (usual, millis) =
@@ -474,12 +475,12 @@ fn other_deploy(session: SiteSession, state: &str) -> Failure {
         Err(failure) => {
             return Failure::new(
                 Exit::TryAgain,
-                format!("version {number} {state}, and {}. --instead replaces it", failure.message),
+                format!("version {number} {state}, and {failure}. --instead replaces it"),
             );
         }
     };
-    let changes = changed_files(&session, &manifest)
-        .unwrap_or_else(|failure| format!("files that cannot be listed ({})", failure.message));
+    let changes =
+        changed_files(&session, &manifest).unwrap_or_else(|failure| format!("files that cannot be listed ({failure})"));
     let message = if manifest.message.is_empty() { String::new() } else { format!(" '{}'", manifest.message) };
     let text = format!(
         "version {number}{message} by {author} ({good} of {hosts} hosts) {state}. It changes {changes}. Review \

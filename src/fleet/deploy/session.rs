@@ -79,11 +79,7 @@ impl KnownSite {
         if let Err(failure) = self.save() {
             let loss = "so mgmt cannot detect a master that hides a version or a key list";
             WARNING.call_once(|| {
-                tracing::warn!(
-                    "cannot save the state of site {} on this machine, {loss}: {}",
-                    self.site.name,
-                    failure.message
-                )
+                tracing::warn!("cannot save the state of site {} on this machine, {loss}: {failure}", self.site.name)
             });
         }
     }

@@ -40,9 +40,9 @@ pub(super) fn show(
     let (number, names) = (version.number, some_of(new.iter().map(|candidate| candidate.name())));
     let files = match site.files(&version) {
         Ok(files) => files,
-        Err(Failure { message, .. }) => {
+        Err(failure) => {
             return console
-                .line(&format!("Cannot preview version {number}, which may still be applied on {names}: {message}"));
+                .line(&format!("Cannot preview version {number}, which may still be applied on {names}: {failure}"));
         }
     };
     console.line(&format!("Enrolling also applies version {number} on {names}:"))?;
@@ -63,10 +63,10 @@ pub(super) fn show(
     remarks.push("SSH logins are not tested afterwards. Check the result with `mgmt deploy status`.".to_owned());
     console.plan(&host_rows(&plans, Extent::Usual))?;
     console.lines(remarks)?;
-    patterns::check_site(&known, plans.into_values().map(|plan| plan.patterns)).map_err(|Failure { exit, message }| {
+    patterns::check_site(&known, plans.into_values().map(|plan| plan.patterns)).map_err(|failure| {
         Failure::new(
-            exit,
-            format!("no host was enrolled: fix the errors in version {number} and deploy again first\n{message}"),
+            failure.exit,
+            format!("no host was enrolled: fix the errors in version {number} and deploy again first\n{failure}"),
         )
     })
 }
@@ -116,7 +116,7 @@ fn plan(
             }
             Ok(_) => "the collected resources depend on themselves".to_owned(),
             Err(Failure { exit: Exit::Outdated, .. }) => "the admin runs an older mgmt. See --upgrade".to_owned(),
-            Err(failure) => failure.message,
+            Err(failure) => failure.to_string(),
         };
         plan.warnings.push(format!("this plan omits the resources collected from other hosts: {why}"));
         return Ok(plan);

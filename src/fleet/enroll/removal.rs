@@ -55,9 +55,9 @@ pub(super) fn run(args: &EnrollArgs, console: &dyn Console) -> Result<Exit, Fail
         (known.has_ended, EnrolledMesh::new(&name, known.cluster.clone(), Some(known), &access));
     mesh.use_admins(hosts.iter());
     let members = if has_ended { Ok(MemberList::default()) } else { mesh.members() };
-    let members = members.map_err(|Failure { exit, message }| {
+    let members = members.map_err(|failure| {
         let remedy = "Start the admins with `mgmt enroll`. If they are gone, run `mgmt setup --remove` on each host";
-        unchanged(Failure::new(exit, format!("{message}\n{remedy}")))
+        unchanged(Failure::new(failure.exit, format!("{failure}\n{remedy}")))
     })?;
     let mut removal = Removal { site, mesh, members, hosts: Vec::new(), setbacks, console };
     removal.decide(hosts);
@@ -86,7 +86,7 @@ pub(super) fn run(args: &EnrollArgs, console: &dyn Console) -> Result<Exit, Fail
 }
 
 fn unchanged(failure: Failure) -> Failure {
-    Failure::new(failure.exit, format!("nothing was changed: {}", failure.message))
+    failure.with_context("nothing was changed")
 }
 
 /// As after the end of a mesh.

@@ -182,7 +182,7 @@ impl SiteInMesh {
     /// By host. A restored mesh has them also for hosts that are no members, which an agent of 0.1.0 does not tell.
     pub(super) fn inherited_labels(&self, mesh: &EnrolledMesh) -> BTreeMap<String, HostLabels> {
         let prefix = format!("{}/", site_key(self.0.site(), "h"));
-        let stored = mesh.shared([prefix.clone()].into()).inspect_err(|failure| tracing::debug!("{}", failure.message));
+        let stored = mesh.shared([prefix.clone()].into()).inspect_err(|failure| tracing::debug!("{failure}"));
         let stored = stored.into_iter().flatten().filter_map(|(key, value)| {
             Some((key.strip_prefix(&prefix)?.to_owned(), serde_json::from_slice::<HostReport>(&value.decode()?).ok()?))
         });

@@ -29,7 +29,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 type HostResults = Vec<(String, Result<(), Setback>)>;
 
 pub(super) fn failed(failure: Failure) -> Setback {
-    SetbackKind::Failed.because(failure.message)
+    SetbackKind::Failed.because(failure.to_string())
 }
 
 fn fatal(host: &SurveyedHost, setback: &Setback) -> Failure {
@@ -68,7 +68,7 @@ pub(super) fn reach_or_start(
             ),
             false => format!("Run without --plan to start the agent on {names}"),
         };
-        return Err(Failure::new(failure.exit, format!("nothing was changed: {}\n{remedy}", failure.message)));
+        return Err(Failure::new(failure.exit, format!("nothing was changed: {failure}\n{remedy}")));
     }
     console.confirm(
         &format!("No admin is responding. Start the agent on {names}, in {}?", site.description()),

@@ -32,10 +32,10 @@ impl LoginCheck {
     pub(crate) fn run(&self, pause: Option<Duration>, on_pause: impl FnOnce(&str)) -> Result<Login, Failure> {
         let open = || Login::open(&self.target, &self.password, Sharing::NewConnection);
         let (mut login, greeting) = match (open(), pause) {
-            (Err(Failure { message, .. }), Some(pause)) => {
+            (Err(failure), Some(pause)) => {
                 let (target, seconds) = (self.target.to_string(), pause.as_secs());
-                tracing::warn!("cannot log in to {}: {message}. Trying once more in {seconds} s", Escaped(&target));
-                on_pause(&message);
+                tracing::warn!("cannot log in to {}: {failure}. Trying once more in {seconds} s", Escaped(&target));
+                on_pause(&failure.to_string());
                 std::thread::sleep(pause);
                 open()
             }

@@ -190,7 +190,7 @@ impl RelayedAgent {
             if relay.target != self.routes[0].target
                 && let Err(failure) = KnownMesh::prefer(site, &relay.target)
             {
-                tracing::debug!("{}", failure.message);
+                tracing::debug!("{failure}");
             }
         }
         Ok(relay)
@@ -204,7 +204,7 @@ impl RelayedAgent {
             match Relay::start(route, &self.password).and_then(|mut relay| Ok((relay.has_quorum(cluster)?, relay))) {
                 Ok((true, relay)) => return Ok(relay),
                 Ok((false, relay)) => isolated = isolated.or(Some(relay)),
-                Err(failure) => failures.push(format!("\n  {}", failure.message)),
+                Err(failure) => failures.push(format!("\n  {failure}")),
             }
         }
         let remedy = self
@@ -239,7 +239,7 @@ impl Relay {
         let host = self.target.to_string();
         let (status, _) = self
             .exchange(&to_json(RelayRequest::Identify), true)
-            .map_err(|failure| Failure::new(failure.exit, format!("{}: {}", Escaped(&host), failure.message)))?;
+            .map_err(|failure| Failure::new(failure.exit, format!("{}: {failure}", Escaped(&host))))?;
         let mesh = AgentStatus::deserialize(status).map_err(|_| unknown_form())?.mesh.unwrap_or_default();
         match mesh.node {
             Some(node) if node.cluster == cluster && !node.removed => Ok(mesh.quorum),
@@ -276,7 +276,7 @@ impl Relay {
 }
 
 fn unreachable(target: &SshTarget, failure: &Failure) -> Failure {
-    let message = format!("cannot reach the agent on {}: {}", Escaped(&target.to_string()), failure.message);
+    let message = format!("cannot reach the agent on {}: {failure}", Escaped(&target.to_string()));
     Failure::new(Exit::Unavailable, message)
 }
 
@@ -288,6 +288,6 @@ pub(super) fn unknown_form() -> Failure {
 pub(crate) fn decode_reply(line: &[u8]) -> Result<Value, Failure> {
     let not_ours = |_| Failure::new(Exit::Unavailable, "the response received over SSH is not from mgmt");
     serde_json::from_slice::<MeshControlReply>(line).map_err(not_ours)?.into_result().map_err(|failure| {
-        Failure::new(if failure.exit == Exit::Done { Exit::Bug } else { failure.exit }, Escaped(&failure.message))
+        Failure::new(if failure.exit == Exit::Done { Exit::Bug } else { failure.exit }, Escaped(&failure.to_string()))
     })
 }

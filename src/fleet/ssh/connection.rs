@@ -50,8 +50,8 @@ pub(crate) struct WorkerConnection {
 impl WorkerConnection {
     pub(super) fn open(target: &SshTarget, access: &Access, sharing: Sharing) -> Result<Self, Setback> {
         let (mut login, greeting) = Login::open(target, &access.password, sharing)
-            .map_err(|failure| SetbackKind::NotReached.because(failure.message))?;
-        let refused = |failure: Failure| SetbackKind::Refused.because(failure.message);
+            .map_err(|failure| SetbackKind::NotReached.because(failure.to_string()))?;
+        let refused = |failure: Failure| SetbackKind::Refused.because(failure.to_string());
         let Greeting::Shell { is_root, address } = greeting else {
             return Err(SetbackKind::Refused
                 .because("the SSH key is restricted to `mgmt deploy relay`: use a key with shell access"));
@@ -68,8 +68,9 @@ impl WorkerConnection {
                 );
             }
             Err(failure) => {
-                return Err(SetbackKind::Refused
-                    .because(format!("the mgmt binary does not run on the host: {}", failure.message)));
+                return Err(
+                    SetbackKind::Refused.because(format!("the mgmt binary does not run on the host: {failure}"))
+                );
             }
         }
         Self::start(login, program, address).map_err(|error| SetbackKind::NotReached.because(error))
@@ -89,12 +90,15 @@ impl WorkerConnection {
     /// With [`SetbackKind::NotReached`], the connection is lost, and the request may have been carried out.
     pub(crate) fn ask<T: DeserializeOwned>(&mut self, request: &WorkerRequest) -> Result<T, Setback> {
         let reply = self.exchange(request);
-        let reply = reply.map_err(|error| SetbackKind::NotReached.because(self.login.failure(&error).message))?;
-        let value = reply.into_result().map_err(|Failure { exit, message }| match exit {
-            Exit::Graph => SetbackKind::Invalid.because(message),
-            Exit::TryAgain => SetbackKind::Busy.because(message),
-            Exit::Failed => SetbackKind::Failed.because(message),
-            _ => SetbackKind::Refused.because(message),
+        let reply = reply.map_err(|error| SetbackKind::NotReached.because(self.login.failure(&error).to_string()))?;
+        let value = reply.into_result().map_err(|failure| {
+            let kind = match failure.exit {
+                Exit::Graph => SetbackKind::Invalid,
+                Exit::TryAgain => SetbackKind::Busy,
+                Exit::Failed => SetbackKind::Failed,
+                _ => SetbackKind::Refused,
+            };
+            kind.because(failure.to_string())
         })?;
         serde_json::from_value(value)
             .map_err(|error| SetbackKind::Unknown.because(format!("invalid response from the host: {error}")))

@@ -81,8 +81,10 @@ mod tests {
     fn shown(list: &str) -> String {
         let show =
             |host: &ListedHost| format!("{:?} {} {:?}", host.name.as_deref().unwrap_or("-"), host.target, host.labels);
-        read(list)
-            .map_or_else(|failure| failure.message, |read| read.hosts.iter().map(show).collect::<Vec<_>>().join("; "))
+        read(list).map_or_else(
+            |failure| failure.to_string(),
+            |read| read.hosts.iter().map(show).collect::<Vec<_>>().join("; "),
+        )
     }
 
     #[test]

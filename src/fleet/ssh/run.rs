@@ -79,9 +79,7 @@ impl RunOutcome {
 impl SentSite {
     /// `given` is what the operator has named, and `path` the graph in it.
     pub fn read(given: &Path, path: &Path, root: Option<&Path>) -> Result<Self, Failure> {
-        let folder = SiteFolder::read(given, root, false).map_err(|failure| {
-            Failure::new(failure.exit, failure.message.replacen("cannot deploy", "cannot send", 1))
-        })?;
+        let folder = SiteFolder::read(given, root, false).map_err(|refusal| refusal.into_failure("send"))?;
         if !folder.untracked.is_empty() {
             tracing::warn!("not sent, because git does not track them: {}", Escaped(&some_of(&folder.untracked)));
         }

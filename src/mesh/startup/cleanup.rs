@@ -107,7 +107,7 @@ impl Mesh {
 /// Lets the service found a mesh again, and lets it tell then whether that is a second one.
 fn record_departure(mark: &MembershipMark, node: &Node) {
     if let Err(failure) = mark.clear() {
-        tracing::warn!("mesh: {}. Remove the file, or the agent will wait for its former mesh", failure.message);
+        tracing::warn!("mesh: {failure}. Remove the file, or the agent will wait for its former mesh");
     }
     if node.store.read(|keyspace| keyspace.hosts().any(|(_, peer, _)| peer != node.host.peer))
         && let Err(error) = node.setup.mesh_dir.save(StateFile::LeftMesh, &node.host.cluster.to_string())

@@ -101,9 +101,9 @@ impl MemberStart<'_> {
         match decision {
             StartDecision::NoMesh { why } => Err(MembershipAttempt::Failed(format!("no mesh: {why}"))),
             StartDecision::Refuse(failure) if failure.exit == Exit::Outdated => {
-                Err(MembershipAttempt::Outdated(failure.message))
+                Err(MembershipAttempt::Outdated(failure.to_string()))
             }
-            StartDecision::Refuse(failure) => Err(MembershipAttempt::Failed(failure.message)),
+            StartDecision::Refuse(failure) => Err(MembershipAttempt::Failed(failure.to_string())),
             StartDecision::AwaitJoin { why } => Err(MembershipAttempt::Failed(why)),
             StartDecision::Resume { .. } => self.resume().await,
             StartDecision::CreateMesh | StartDecision::Wait { .. } if self.mesh.settings().isolated => {

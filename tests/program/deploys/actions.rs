@@ -167,7 +167,7 @@ fn accepting_needs_a_signature_and_counts_once_for_the_hold_that_was_shown() {
 
     let action = accept(&fleet);
     let by_socket = call_lb1::<()>(&fleet, &OperatorRequest::Act(action.clone()));
-    assert!(by_socket.unwrap_err().message.contains("requires a signed command"));
+    assert!(by_socket.unwrap_err().to_string().contains("requires a signed command"));
     let unsigned = FleetQuestion::Act { hosts: "*".parse().unwrap(), action: action.clone(), time_ms: 0 };
     assert_answer(&fleet, &unsigned, "requires a signed command");
     assert_answer(&fleet, &signed_by(&fleet, &on_call, action.clone().into()), "with the `deploy` permission");

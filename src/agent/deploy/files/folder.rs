@@ -42,8 +42,22 @@ pub struct SiteFolder {
     pub untracked: Vec<String>,
 }
 
-fn refusal(path: &Path, reason: impl std::fmt::Display) -> Failure {
-    Failure::new(Exit::Graph, format!("cannot deploy {}: {reason}", Printable(&path.to_string_lossy())))
+/// Why a file or directory cannot be a part of a site that is sent to hosts.
+#[derive(Debug)]
+pub struct FolderRefusal {
+    path: PathBuf,
+    reason: String,
+}
+
+impl FolderRefusal {
+    /// The failure of a command. `verb` says what the command does with the site, such as "deploy".
+    pub fn into_failure(self, verb: &str) -> Failure {
+        Failure::new(Exit::Graph, format!("cannot {verb} {}: {}", Printable(&self.path.to_string_lossy()), self.reason))
+    }
+}
+
+fn refusal(path: &Path, reason: impl std::fmt::Display) -> FolderRefusal {
+    FolderRefusal { path: path.to_owned(), reason: reason.to_string() }
 }
 
 impl SiteFolder {
@@ -52,7 +66,7 @@ impl SiteFolder {
     ///
     /// # Errors
     /// It is no site, is too large, or has something that must not be sent.
-    pub fn read(path: &Path, root: Option<&Path>, may_be_empty: bool) -> Result<Self, Failure> {
+    pub fn read(path: &Path, root: Option<&Path>, may_be_empty: bool) -> Result<Self, FolderRefusal> {
         if path.try_exists().is_ok_and(|exists| !exists) {
             return Err(refusal(path, "there is no such file or directory (for past deploys, run `mgmt deploy list`)"));
         }
@@ -136,7 +150,7 @@ struct FolderReader<'p> {
 }
 
 impl FolderReader<'_> {
-    fn add(&mut self, path: &Path, depth: usize) -> Result<(), Failure> {
+    fn add(&mut self, path: &Path, depth: usize) -> Result<(), FolderRefusal> {
         let unreadable = |error| refusal(path, error);
         let name = path
             .strip_prefix(self.top)

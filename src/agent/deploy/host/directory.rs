@@ -229,7 +229,7 @@ impl DeployDirectory {
         };
         let outcome = restore(&self.path(name), &paths, &is_paused).await;
         if let Err(failure) = self.add_to_history(&outcome.restored, verification.manifest.number) {
-            tracing::warn!("deploy: the history lacks the restored paths: {}", failure.message);
+            tracing::warn!("deploy: the history lacks the restored paths: {failure}");
         }
         let mut problems: Vec<_> = outcome.problems.iter().map(ToString::to_string).collect();
         let mut regained = None;

@@ -181,7 +181,7 @@ impl AgentControlHandler {
         match &*request.path {
             "/metrics" => match self.metrics().await {
                 Ok(text) => HttpAnswer::success("text/plain; version=0.0.4; charset=utf-8", text),
-                Err(failure) => HttpAnswer::plain(StatusCode::INTERNAL_SERVER_ERROR, &failure.message),
+                Err(failure) => HttpAnswer::plain(StatusCode::INTERNAL_SERVER_ERROR, &failure.to_string()),
             },
             // The agent's loop has accepted the connection, and this takes the engine's lock.
             "/healthz" => {

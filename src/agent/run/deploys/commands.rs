@@ -97,7 +97,7 @@ impl AgentControlHandler {
             Some(site) => return Err(format!("the host obeys another site, {}", site.name)),
             None => return Err("the host obeys no site: run `mgmt obey SITE` there".to_owned()),
         };
-        deploys.read_offer(node, &site).map_err(|failure| failure.message)?;
+        deploys.read_offer(node, &site).map_err(|failure| failure.to_string())?;
         // The keys may be a moment old.
         let Some(trust) = deploys.state().trust.filter(|trust| trust.list().version >= site.lowest_keys) else {
             return Ok(FleetAnswer::Pending);
@@ -129,7 +129,7 @@ impl AgentControlHandler {
         }
         let key = ContentHash::of(to_json((&action, time_ms)).to_string());
         let control = Arc::clone(self);
-        let work = async move { control.act(&action, carrier, "").await.map_err(|failure| failure.message) };
+        let work = async move { control.act(&action, carrier, "").await.map_err(|failure| failure.to_string()) };
         let answer = self.deploys.queries.answer(key, unix_ms(), from.peer, work).await;
         if answer != Some(FleetAnswer::Pending) {
             self.deploys.queries.forget(key);
@@ -146,28 +146,28 @@ impl AgentControlHandler {
     ) -> Result<Value, String> {
         match &command.action {
             OperatorAction::Plan { files: None, .. } => {
-                self.plan_present(reader).await.map(to_json).map_err(|failure| failure.message)
+                self.plan_present(reader).await.map(to_json).map_err(|failure| failure.to_string())
             }
             OperatorAction::Plan { files: Some(bundle), guards } => {
-                fetch_bundle(node, &self.deploys.blobs, *bundle).await.map_err(|failure| failure.message)?;
+                fetch_bundle(node, &self.deploys.blobs, *bundle).await.map_err(|failure| failure.to_string())?;
                 let plan = self
                     .plan_version(*bundle, command.fingerprints(), *guards, reader)
                     .await
-                    .map_err(|failure| failure.message);
+                    .map_err(|failure| failure.to_string());
                 self.deploys.tidy(node).await;
                 let mut plan = plan?;
                 plan.failing_check = super::executor::repeat_blocking_check(&self.deploys).await;
                 Ok(to_json(plan))
             }
             OperatorAction::Label { changes, plan: true } => {
-                self.plan_labels(changes, reader).await.map(to_json).map_err(|failure| failure.message)
+                self.plan_labels(changes, reader).await.map(to_json).map_err(|failure| failure.to_string())
             }
             other => {
                 let action = other.host_action().ok_or("this signed command is for the leader")?;
                 if action.is_decision() {
                     self.use_up(command)?;
                 }
-                self.act(&action, Carrier::Signed, &by).await.map_err(|failure| failure.message)
+                self.act(&action, Carrier::Signed, &by).await.map_err(|failure| failure.to_string())
             }
         }
     }
@@ -181,6 +181,6 @@ impl AgentControlHandler {
             state.commands.retain(|_, time_ms| still_counts(*time_ms));
             state.commands.insert(command.hash(), command.time_ms);
         });
-        saved.map_err(|failure| failure.message)
+        saved.map_err(|failure| failure.to_string())
     }
 }

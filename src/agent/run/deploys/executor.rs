@@ -87,7 +87,8 @@ pub(super) async fn run_machine(control: Arc<AgentControlHandler>) {
         let actions = machine.handle(event, &state, DeployMoment { elapsed: start.elapsed(), unix_ms: unix_ms() });
         event = DeployEvent::Done;
         for action in actions {
-            event = Box::pin(host.perform(action)).await.unwrap_or_else(|failure| DeployEvent::Failed(failure.message));
+            event =
+                Box::pin(host.perform(action)).await.unwrap_or_else(|failure| DeployEvent::Failed(failure.to_string()));
             if !matches!(event, DeployEvent::Done) {
                 break;
             }
@@ -147,7 +148,7 @@ impl DeployExecutor {
             DeployAction::ArmRescue if let Some(rescue) = &deploys.rescue => rescue.arm().await?,
             DeployAction::DisarmRescue if let Some(rescue) = &deploys.rescue => {
                 // The timer removes itself when it finds no trial.
-                rescue.disarm().await.unwrap_or_else(|failure| tracing::warn!("deploy: {}", failure.message));
+                rescue.disarm().await.unwrap_or_else(|failure| tracing::warn!("deploy: {failure}"));
             }
             DeployAction::DiscardFiles | DeployAction::ArmRescue | DeployAction::DisarmRescue => {}
             DeployAction::LoadNewVersion => return Ok(self.load_for_verification(&verification().manifest).await),
@@ -371,7 +372,7 @@ impl DeployExecutor {
         let deploys = &self.control.deploys;
         deploys.switch(SiteSwitch::CheckProgram).await.map_err(|why| {
             match deploys.rescue.as_ref().map(|rescue| block_in_place(|| rescue.restore_program())) {
-                Some(Err(failure)) => format!("{why}; {}", failure.message),
+                Some(Err(failure)) => format!("{why}; {failure}"),
                 _ => why,
             }
         })

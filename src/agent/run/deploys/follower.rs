@@ -277,12 +277,14 @@ impl SiteFollower {
             if let Some(why) = self.control.standstill() {
                 return Err(why);
             }
-            fetch_bundle(node, &self.control.deploys.blobs, manifest.files).await.map_err(|failure| failure.message)?;
+            fetch_bundle(node, &self.control.deploys.blobs, manifest.files)
+                .await
+                .map_err(|failure| failure.to_string())?;
             let plan = self
                 .control
                 .plan_version(manifest.files, manifest.fingerprints(), false, super::planning::PlanReader::Other)
                 .await
-                .map_err(|failure| failure.message)?;
+                .map_err(|failure| failure.to_string())?;
             plan.obstacle(&manifest.removals).map_or(Ok(plan), Err)
         };
         match Box::pin(plan).await {

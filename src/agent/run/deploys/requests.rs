@@ -241,10 +241,10 @@ async fn ask(
                 bytes += json_size(&answer);
                 answer
             }
-            Some(Err(Failure { exit: Exit::Outdated, message })) => {
-                FleetAnswer::Refused(why_unsupported.map_or(message, str::to_owned))
+            Some(Err(failure)) if failure.exit == Exit::Outdated => {
+                FleetAnswer::Refused(why_unsupported.map_or_else(|| failure.to_string(), str::to_owned))
             }
-            Some(Err(failure)) => FleetAnswer::Silent(failure.message),
+            Some(Err(failure)) => FleetAnswer::Silent(failure.to_string()),
             None => FleetAnswer::Silent("the host is not connected to the mesh".to_owned()),
         };
         (host, answer)

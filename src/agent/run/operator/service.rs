@@ -92,7 +92,7 @@ impl Agent {
         let failure = tokio::task::block_in_place(|| record.save(&self.settings.host_directory)).err();
         let consequence = "repairs continue, but `mgmt plan` may not find the agent's current graph. Fix the \
             cause, then run `systemctl reload mgmt`";
-        self.control.set_warning("record", failure.map(|failure| format!("{}; {consequence}", failure.message)));
+        self.control.set_warning("record", failure.map(|failure| format!("{failure}; {consequence}")));
     }
 
     /// Reads the settings and the program again.

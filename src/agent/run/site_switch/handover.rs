@@ -136,7 +136,7 @@ impl Agent {
         if let Err(failure) = &result {
             before.apply_to(&mut self.settings);
             directory.exchange(copy).map_err(|error| {
-                Failure::path(&format!("restore the previous site ({}) in", failure.message), &directory.path, &error)
+                Failure::path(&format!("restore the previous site ({failure}) in"), &directory.path, &error)
             })?;
         }
         result

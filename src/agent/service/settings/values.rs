@@ -21,7 +21,7 @@ pub(super) fn convert_setting(key: &str, node: YamlNode<'_>, directory: &Path) -
     Ok(match key {
         "graph" | "mesh.token_file" if text()?.is_empty() => return Err(invalid("the path is empty".to_owned())),
         "graph" | "mesh.token_file" => json!(convert::absolute(text()?, node.place(), directory)?),
-        "hostname" => json!(host_name::resolve(Some(text()?), None).map_err(|failure| invalid(failure.message))?),
+        "hostname" => json!(host_name::resolve(Some(text()?), None).map_err(|failure| invalid(failure.to_string()))?),
         "noop"
         | "etcd.single_host"
         | "mesh.new_cluster"
@@ -53,7 +53,7 @@ pub(super) fn convert_setting(key: &str, node: YamlNode<'_>, directory: &Path) -
         "mesh.expect" => {
             json!(u16::try_from(convert::count(node)?).map_err(|_| invalid("the number is too large".to_owned()))?)
         }
-        "mesh.listen" => json!(parse_listen_address(text()?).map_err(|failure| invalid(failure.message))?),
+        "mesh.listen" => json!(parse_listen_address(text()?).map_err(|failure| invalid(failure.to_string()))?),
         "mesh.seeds" => {
             let seeds: Vec<_> =
                 texts()?.iter().flat_map(|text| text.split(',')).map(|seed| seed.trim().to_owned()).collect();

@@ -144,7 +144,7 @@ fn invalid_site() -> Failure {
 }
 
 fn with_old_site(failure: Failure) -> Failure {
-    Failure::new(failure.exit, format!("{}. The agent keeps its current graph", failure.message))
+    failure.with_hint("The agent keeps its current graph")
 }
 
 /// The graph that the arguments name, unless they ask for something that the agent would forget.

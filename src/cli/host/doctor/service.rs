@@ -37,14 +37,14 @@ pub(super) fn check_service(args: &HostDirArgs, status: Option<&AgentStatus>) ->
     ];
     for (check, result) in results {
         findings.extend(
-            result
-                .err()
-                .map(|failure| Finding::warning(check, failure.message, "fix the problem, and run mgmt doctor again")),
+            result.err().map(|failure| {
+                Finding::warning(check, failure.to_string(), "fix the problem, and run mgmt doctor again")
+            }),
         );
     }
     shown.extend(findings.into_iter().map(ShownFinding::from));
     shown.extend(history_finding(args).unwrap_or_else(|failure| {
-        Some(Finding::warning("history", failure.message, "fix the problem, and run mgmt doctor again").into())
+        Some(Finding::warning("history", failure.to_string(), "fix the problem, and run mgmt doctor again").into())
     }));
     shown
 }
@@ -146,7 +146,7 @@ fn history_finding(args: &HostDirArgs) -> Result<Option<ShownFinding>, Failure> 
         },
         Err(failure) => {
             let remedy = "compare the history with the journal; to start a new history, move its directory away";
-            Finding::warning("history", failure.message, remedy).into()
+            Finding::warning("history", failure.to_string(), remedy).into()
         }
     }))
 }

@@ -132,15 +132,13 @@ impl KeyRestore {
         let (mut written, all) = (0, counted(self.restored, "key"));
         for keys in std::mem::take(&mut self.batches) {
             let (count, request) = (keys.len(), MeshControlRequest::PutUnchanged { keys, limit_ms });
-            agent.connect().and_then(|agent| agent.request_mesh::<()>(request)).map_err(
-                |Failure { exit, message }| {
-                    let remedy = match exit {
-                        Exit::Unavailable => "If the agent runs an older mgmt, upgrade it. Then run the command again",
-                        _ => "Run the command again to restore the rest",
-                    };
-                    Failure::new(exit, format!("the restore stopped after {written} of {all}: {message}. {remedy}"))
-                },
-            )?;
+            agent.connect().and_then(|agent| agent.request_mesh::<()>(request)).map_err(|failure| {
+                let remedy = match failure.exit {
+                    Exit::Unavailable => "If the agent runs an older mgmt, upgrade it. Then run the command again",
+                    _ => "Run the command again to restore the rest",
+                };
+                failure.with_context(format!("the restore stopped after {written} of {all}")).with_hint(remedy)
+            })?;
             written += count;
         }
         Ok(())

@@ -29,7 +29,7 @@ pub(super) fn run(args: &keys::KvPipeArgs) -> Result<Exit, Failure> {
     let mut stream = match pass_pipes(&agent) {
         Ok(stream) => stream,
         Err(failure) => {
-            tracing::debug!("copying input and output, because they cannot be passed: {}", failure.message);
+            tracing::debug!("copying input and output, because they cannot be passed: {failure}");
             return copy_through_socket(&agent);
         }
     };

@@ -168,7 +168,7 @@ impl LoginTester {
             match self.send(self.signal.clone()) {
                 Ok(VerificationPhase::Ended(state)) => return LoginOutcome::Ended(state),
                 Ok(now) => phase = now,
-                Err(failure) => tracing::debug!("{}: {}", Escaped(&self.host), failure.message),
+                Err(failure) => tracing::debug!("{}: {failure}", Escaped(&self.host)),
             }
         }
         // Without this signal, the host notices the end of the session.
@@ -185,7 +185,7 @@ impl LoginTester {
         }
         match self.check.run(Some(RATE_LIMIT_WINDOW.min(self.soak / 2)), |_| ()) {
             Ok(_) => LoginOutcome::Ended(Some(LoginState::Works)),
-            Err(failure) => LoginOutcome::Untold(failure.message),
+            Err(failure) => LoginOutcome::Untold(failure.to_string()),
         }
     }
 
@@ -211,11 +211,11 @@ impl LoginTester {
                 let works = LoginSignal::Tried { result: Ok(()), is_final: attempt.phase == VerificationPhase::Soaked };
                 self.signal = if self.has_worked { works } else { LoginSignal::Waits };
                 match self.session.is_none().then(|| self.open_session(login)) {
-                    Some(Err(failure)) => (failure.message, true),
+                    Some(Err(failure)) => (failure.to_string(), true),
                     _ => return false,
                 }
             }
-            Ok(AttemptNews::Ended(Err(failure))) => (failure.message, true),
+            Ok(AttemptNews::Ended(Err(failure))) => (failure.to_string(), true),
             Ok(AttemptNews::Pauses(why)) => (why, false),
             Err(_) if age > LOGIN_TIME_MAX => {
                 (format!("the login timed out after {} s", LOGIN_TIME_MAX.as_secs()), true)

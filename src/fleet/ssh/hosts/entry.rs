@@ -55,7 +55,7 @@ impl ListedHost {
         }
         let name = name.or(Some(host)).filter(|name| name.parse::<IpAddr>().is_err());
         let name =
-            name.map(|name| host_name::resolve(Some(name), None)).transpose().map_err(|failure| failure.message)?;
+            name.map(|name| host_name::resolve(Some(name), None)).transpose().map_err(|failure| failure.to_string())?;
         if name.as_deref().is_some_and(|name| host_name::is_same_host(name, "localhost")) {
             return Err("localhost cannot be used as a host name: write NAME=localhost".to_owned());
         }

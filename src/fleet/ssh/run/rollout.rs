@@ -131,8 +131,7 @@ fn check_login(host: &SurveyedHost, access: &Access) -> Result<(), Setback> {
     let check =
         LoginCheck { target: host.target.clone(), password: access.password.clone(), goal: LoginGoal::RootShell };
     check.run(Some(RATE_LIMIT_WINDOW), |_| ()).map(drop).map_err(|failure| {
-        SetbackKind::Failed
-            .because(format!("the changes were applied, but a new SSH login failed: {}", failure.message))
+        SetbackKind::Failed.because(format!("the changes were applied, but a new SSH login failed: {failure}"))
     })
 }
 

@@ -112,7 +112,8 @@ pub(super) fn run(directory: &Path, commands: &dyn HostCommands) -> Result<Exit,
     let name = directory.file_name().unwrap_or_default().to_string_lossy();
     let lock = HostLock::for_run(name.trim_start_matches("run-"));
     let result = lock.as_ref().map_err(Clone::clone).and_then(|_| apply_site(directory, commands));
-    StateFile::new(directory.join("result"), RUN_FORMAT, ON_DAMAGE).save(&result.map_err(|failure| failure.message))?;
+    StateFile::new(directory.join("result"), RUN_FORMAT, ON_DAMAGE)
+        .save(&result.map_err(|failure| failure.to_string()))?;
     Ok(Exit::Done)
 }
 

@@ -92,7 +92,7 @@ impl StagedSite {
                 plan.summary.patterns = patterns;
                 relative_to(&site, &plan)
             }
-            Err(failure) => Err(Failure::new(failure.exit, relative_to(&site, &failure.message)?)),
+            Err(failure) => Err(Failure::new(failure.exit, relative_to(&site, &failure.to_string())?)),
         }
     }
 

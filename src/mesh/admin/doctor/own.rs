@@ -125,11 +125,7 @@ fn inotify_finding() -> Finding {
 fn agent_findings(status: &Result<AgentStatus, String>) -> Vec<Finding> {
     let status = match status {
         Ok(status) => status,
-        Err(why) => {
-            // The message of a failure may end with its own remedy.
-            let (what, remedy) = why.split_once("; ").unwrap_or((why, "check it with `systemctl status mgmt`"));
-            return vec![Finding::bad("agent", what.to_owned(), remedy.to_owned())];
-        }
+        Err(why) => return vec![Finding::bad("agent", why, "check it with `systemctl status mgmt`")],
     };
     let agent = Finding::good("agent", format!("process {} runs mgmt {}", status.pid, status.version));
     let mesh = status.mesh.as_ref().map_or_else(|| Finding::good("mesh", "this host is not in a mesh"), mesh_finding);

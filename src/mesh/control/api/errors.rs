@@ -106,7 +106,7 @@ mod tests {
         let describe = |error| {
             let failure =
                 store_failure(error, RequestCaller { host: "web1", role: PeerRole::Agent, key: Some("app/x y") });
-            format!("{} {}\n", failure.exit as u8, failure.message)
+            format!("{} {failure}\n", failure.exit as u8)
         };
         expect![[r#"
             77 not allowed: no rule allows this host to write this key, and web1 is an agent; ask an admin to run `mgmt cluster allow web1 'app/x y'`

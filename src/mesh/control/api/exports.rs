@@ -146,9 +146,10 @@ pub(super) async fn remove_with_exports(mesh: &Mesh, node: &Node, name: &str) ->
     let host = cluster::parse_host(name)?;
     let (revision, mut advice) = cluster::remove_member(node, host.clone()).await?;
     // An announcement may end with its lease at any moment, so finding nothing is no failure.
-    let forgotten = forget_if_any(mesh, node, &host).await.map_err(|Failure { exit, message: why, .. }| {
-        let remedy = format!("Run `mgmt exports --forget {host}`");
-        Failure::new(exit, format!("{host} was removed, but its exports were not withdrawn: {why}. {remedy}"))
+    let forgotten = forget_if_any(mesh, node, &host).await.map_err(|failure| {
+        failure
+            .with_context(format!("{host} was removed, but its exports were not withdrawn"))
+            .with_hint(format!("Run `mgmt exports --forget {host}`"))
     })?;
     if let Some(answer) = forgotten.filter(|answer| !answer.here) {
         advice.insert(0, format!("withdrew {} from {host}", counted(answer.forgotten, "export")));

@@ -77,7 +77,7 @@ fn describe(start: StartDecision) -> String {
         StartDecision::Bootstrap(all) => format!("found together: {}, at {}", all.expect, all.seeds[0]),
         StartDecision::Wait { why, .. } => format!("wait: {why}"),
         StartDecision::AwaitJoin { why } => format!("await a join: {why}"),
-        StartDecision::Refuse(failure) => format!("exit {}: {}", failure.exit as u8, failure.message),
+        StartDecision::Refuse(failure) => format!("exit {}: {failure}", failure.exit as u8),
     }
 }
 

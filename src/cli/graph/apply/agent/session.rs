@@ -101,7 +101,7 @@ impl HandoverSession {
         let wait = ResultWait { limit: self.wait.limit.map(|limit| limit.saturating_sub(waited)), ..self.wait.clone() };
         let (stream, reply) =
             request(&self.agent, &HandoverRequest::Follow(wait), RESTART_TIME).map_err(|failure| {
-                let message = format!("the new site is installed, but its result is unknown: {}", failure.message);
+                let message = format!("the new site is installed, but its result is unknown: {failure}");
                 Failure::new(failure.exit, message)
             })?;
         self.stream = stream;

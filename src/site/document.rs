@@ -17,6 +17,7 @@ use std::sync::Arc;
 pub use mgmt_base::diagnostic::SourceLocation;
 pub(crate) use read::read_opened;
 pub use read::{is_graph_file, read};
+pub(crate) use text::parse_with_hint;
 pub use text::{decode, parse, read_text};
 pub(crate) use write::DocumentWriter;
 

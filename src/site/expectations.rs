@@ -57,11 +57,7 @@ impl TestFile {
     /// # Errors
     /// It cannot be read, or has a test that would check nothing.
     pub fn read(path: &Path) -> Result<Self, GraphProblem> {
-        let document =
-            Arc::new(document::parse(&document::read(path)?).map_err(|problem| match &*problem.message {
-                "is empty" => problem.hint("see `mgmt explain tests`".to_owned()),
-                _ => problem,
-            })?);
+        let document = Arc::new(document::parse_with_hint(&document::read(path)?, "see `mgmt explain tests`")?);
         let YamlValue::List(tests) = document.root().value() else {
             return Err(mistake(document.root().place(), "expected a list of tests", "see `mgmt explain tests`"));
         };

@@ -61,6 +61,9 @@ pub struct RemnantRecord {
     pub needs_exact_name: bool,
     #[serde(skip)]
     pub graph: GraphNumber,
+    /// Whether `text` gives a `mgmt prune` command.
+    #[serde(skip)]
+    pub has_command: bool,
 }
 
 impl fmt::Display for RemnantRecord {
@@ -145,22 +148,39 @@ fn risks(remnant: &Remnant) -> Vec<String> {
     [origin.map(str::to_owned), owner, lockout].into_iter().flatten().collect()
 }
 
-/// For a thing that `mgmt prune` never removes.
-fn never_pruned_text(remedy: &Remedy, remnant: &Remnant, advisor: &Advisor<'_>) -> String {
+/// What a report says about a remnant, after its name.
+struct Explanation {
+    text: String,
+    /// Whether `text` gives a `mgmt prune` command.
+    has_command: bool,
+}
+
+impl Explanation {
+    fn plain(text: impl Into<String>) -> Self {
+        Self { text: text.into(), has_command: false }
+    }
+
+    const fn with_command(text: String) -> Self {
+        Self { text, has_command: true }
+    }
+}
+
+/// For an object that `mgmt prune` never removes.
+fn never_pruned_text(remedy: &Remedy, remnant: &Remnant, advisor: &Advisor<'_>) -> Explanation {
     let Entry { object, origin, .. } = &remnant.entry;
     let may_be_pre_existing =
         object.evidence == Evidence::CheckOnly && object.removal.is_some() && *origin != Origin::Created;
     if remnant.entry.is_lost_notification() {
-        format!("{remedy}, then run `mgmt prune --keep {}`", exact_name(remnant))
+        Explanation::with_command(format!("{remedy}, then run `mgmt prune --keep {}`", exact_name(remnant)))
     } else if matches!(&object.evidence, Evidence::User(name) if name == "root") {
-        "revert them manually".to_owned()
+        Explanation::plain("revert them manually")
     } else if object.path().is_some() {
         // The ledger does not know who created such a path.
-        format!("it may be pre-existing or contain data. {}", advisor.keep(remnant))
+        Explanation::with_command(format!("it may be pre-existing or contain data. {}", advisor.keep(remnant)))
     } else if may_be_pre_existing && !object.grants_access {
-        format!("{}. {}", origin_text(object), advisor.keep(remnant))
+        Explanation::with_command(format!("{}. {}", origin_text(object), advisor.keep(remnant)))
     } else {
-        format!("to remove it, {remedy}")
+        Explanation::plain(format!("to remove it, {remedy}"))
     }
 }
 
@@ -168,10 +188,11 @@ fn refused_link(file: &Path) -> Option<Box<UntrustedLink>> {
     resolver::check(file.parent().filter(|directory| !remote_mounts::is_remote(directory))?).err()
 }
 
-fn keep_text(why: &KeepReason, remnant: &Remnant, grants_access: bool, advisor: &Advisor<'_>) -> String {
+fn keep_text(why: &KeepReason, remnant: &Remnant, grants_access: bool, advisor: &Advisor<'_>) -> Explanation {
     let object = &remnant.entry.object;
-    let by_name = |why: &str| format!("{why}. {}", advisor.remove_or_keep(remnant, grants_access));
-    let keep = |why: &str| format!("{why}. {}", advisor.keep(remnant));
+    let by_name =
+        |why: &str| Explanation::with_command(format!("{why}. {}", advisor.remove_or_keep(remnant, grants_access)));
+    let keep = |why: &str| Explanation::with_command(format!("{why}. {}", advisor.keep(remnant)));
     match (why, &object.rule) {
         (KeepReason::Rule, PruneRule::ByName(why)) => by_name(&why.to_string()),
         (KeepReason::Rule, PruneRule::Never(remedy)) => never_pruned_text(remedy, remnant, advisor),
@@ -179,11 +200,11 @@ fn keep_text(why: &KeepReason, remnant: &Remnant, grants_access: bool, advisor: 
             keep("a directory above it has become a symbolic link, so the path may lead to another file")
         }
         (KeepReason::Changed, _) if object.evidence.edited_file().is_some() => {
-            "it was edited or duplicated. Correct the file by hand".to_owned()
+            Explanation::plain("it was edited or duplicated. Correct the file by hand")
         }
-        (KeepReason::Changed, _) if let Evidence::Key { user, .. } = &object.evidence => {
-            format!("~{user}/.ssh/authorized_keys2 also lists the key. Remove it from that file by hand")
-        }
+        (KeepReason::Changed, _) if let Evidence::Key { user, .. } = &object.evidence => Explanation::plain(format!(
+            "~{user}/.ssh/authorized_keys2 also lists the key. Remove it from that file by hand"
+        )),
         (KeepReason::Rule | KeepReason::PreExisting, _) => by_name(origin_text(object)),
         (KeepReason::Changed, _) => by_name("it has changed since mgmt wrote it"),
         (KeepReason::Shipped, _) => by_name(&owner_text(&remnant.owner).unwrap_or_default()),
@@ -196,22 +217,21 @@ fn keep_text(why: &KeepReason, remnant: &Remnant, grants_access: bool, advisor: 
         (KeepReason::Unreadable, _) if let Some(link) = object.file().and_then(refused_link) => {
             keep(&link.description())
         }
-        (KeepReason::Unreadable, _) => "it cannot be read, or is on a remote or unmounted disk".to_owned(),
-        (KeepReason::Needed(user), _) => format!("{user} uses it"),
-        (KeepReason::Linked(link), _) => format!("the link {link} uses it"),
-        (KeepReason::NotEmpty, _) => "it is not empty".to_owned(),
-        (KeepReason::ForeignUnit, _) => {
+        (KeepReason::Unreadable, _) => Explanation::plain("it cannot be read, or is on a remote or unmounted disk"),
+        (KeepReason::Needed(user), _) => Explanation::plain(format!("{user} uses it")),
+        (KeepReason::Linked(link), _) => Explanation::plain(format!("the link {link} uses it")),
+        (KeepReason::NotEmpty, _) => Explanation::plain("it is not empty"),
+        (KeepReason::ForeignUnit, _) => Explanation::plain(
             "its unit file is not being removed. To stop the unit, declare it with `state: stopped` and \
-             `startup: disabled`"
-                .to_owned()
-        }
+             `startup: disabled`",
+        ),
         (KeepReason::Dropped, _)
             if object.evidence == Evidence::Directory && object.path().is_some_and(|it| it.is_symlink()) =>
         {
-            "to get a real directory, remove the link by hand".to_owned()
+            Explanation::plain("to get a real directory, remove the link by hand")
         }
-        (KeepReason::Dropped, _) => "declare the value that you want".to_owned(),
-        (KeepReason::NoRemoval(why), _) => why.clone(),
+        (KeepReason::Dropped, _) => Explanation::plain("declare the value that you want"),
+        (KeepReason::NoRemoval(why), _) => Explanation::plain(why),
     }
 }
 
@@ -229,7 +249,11 @@ fn state_text(why: &KeepReason, entry: &Entry, grants_access: bool, host: &HostS
     }
 }
 
-fn state_and_text(remnant: &Remnant, grants_access: bool, advisor: &Advisor<'_>) -> Option<(RemnantState, String)> {
+fn state_and_text(
+    remnant: &Remnant,
+    grants_access: bool,
+    advisor: &Advisor<'_>,
+) -> Option<(RemnantState, Explanation)> {
     let (Remnant { graph, entry, verdict, .. }, host) = (remnant, advisor.host);
     let stored_reason = entry.departure(*graph).and_then(|it| it.confirmation_reason);
     let time = |due_ms: &u64| time_after(Duration::from_millis(due_ms.saturating_sub(unix_ms())));
@@ -238,35 +262,40 @@ fn state_and_text(remnant: &Remnant, grants_access: bool, advisor: &Advisor<'_>)
         Verdict::Prune => {
             let risks = risks(remnant);
             let risk = if risks.is_empty() { String::new() } else { format!(", but {}", risks.join(", and ")) };
-            (RemnantState::Pruning, format!("is no longer declared{risk}"))
+            (RemnantState::Pruning, Explanation::plain(format!("is no longer declared{risk}")))
         }
-        Verdict::Wait(due_ms) => {
-            (RemnantState::Waiting, format!("will be pruned at {}, unless you declare it again", time(due_ms)))
-        }
-        Verdict::Postponed(Postponement::Changing { due_ms, .. }) => {
-            (RemnantState::Waiting, format!("will be pruned at {} if the site's files stop changing", time(due_ms)))
-        }
+        Verdict::Wait(due_ms) => (
+            RemnantState::Waiting,
+            Explanation::plain(format!("will be pruned at {}, unless you declare it again", time(due_ms))),
+        ),
+        Verdict::Postponed(Postponement::Changing { due_ms, .. }) => (
+            RemnantState::Waiting,
+            Explanation::plain(format!("will be pruned at {} if the site's files stop changing", time(due_ms))),
+        ),
         Verdict::Postponed(Postponement::Invalid) => {
-            (RemnantState::Waiting, "is kept until the site on disk is valid and loaded".to_owned())
+            (RemnantState::Waiting, Explanation::plain("is kept until the site on disk is valid and loaded"))
         }
-        Verdict::NeedsConfirmation(confirmation_reason)
+        Verdict::NeedsConfirmation(reason)
             if let Some(resource) = remnant.covered_by().filter(|_| remnant.risks_lockout()) =>
         {
-            let (resource, risk) = (&resource.0, confirmation_text(*confirmation_reason, remnant));
+            let (resource, risk) = (&resource.0, confirmation_text(*reason, remnant));
             let text =
                 format!("is removed by {resource} without confirmation, although {risk}. To keep it, edit {resource}");
-            (RemnantState::NeedsConfirmation, text)
+            (RemnantState::NeedsConfirmation, Explanation::plain(text))
         }
-        Verdict::NeedsConfirmation(confirmation_reason) => {
+        Verdict::NeedsConfirmation(reason) => {
             // The source of a tree may be a directory that a program keeps changing.
-            let is_usual = *confirmation_reason == ConfirmationReason::NoPruneKey
-                || (*confirmation_reason == ConfirmationReason::NoEdit && entry.object.tree().is_some());
+            let is_usual = *reason == ConfirmationReason::NoPruneKey
+                || (*reason == ConfirmationReason::NoEdit && entry.object.tree().is_some());
             let state = if grants_access { "still grants access" } else { "is kept" };
             let text = format!(
                 "{state} until you confirm its removal with `mgmt prune`, because {}",
-                confirmation_text(*confirmation_reason, remnant)
+                confirmation_text(*reason, remnant)
             );
-            (if is_usual { RemnantState::Prunable } else { RemnantState::NeedsConfirmation }, text)
+            (
+                if is_usual { RemnantState::Prunable } else { RemnantState::NeedsConfirmation },
+                Explanation::with_command(text),
+            )
         }
         Verdict::Keep(_) if let Some((user, group)) = remnant.sudo_group(host) => {
             let text = format!(
@@ -274,15 +303,16 @@ fn state_and_text(remnant: &Remnant, grants_access: bool, advisor: &Advisor<'_>)
                  `usermod -g GROUP {}`",
                 quoted_if_needed(user)
             );
-            (RemnantState::Kept, text)
+            (RemnantState::Kept, Explanation::plain(text))
         }
         Verdict::Keep(why) => {
             let is_needed_login = entry.object.evidence.account().is_some()
                 && matches!(why, KeepReason::Needed(_))
                 && stored_reason.is_none();
             let state = state_text(why, entry, grants_access, host);
-            let text = format!("{state}: {}", keep_text(why, remnant, grants_access, advisor));
-            (if is_needed_login { RemnantState::NeedsConfirmation } else { RemnantState::Kept }, text)
+            let reason = keep_text(why, remnant, grants_access, advisor);
+            let explanation = Explanation { text: format!("{state}: {}", reason.text), ..reason };
+            (if is_needed_login { RemnantState::NeedsConfirmation } else { RemnantState::Kept }, explanation)
         }
     })
 }
@@ -326,7 +356,7 @@ impl RemnantRecord {
             _ => false,
         };
         let grants_access = remains && remnant.grants_access(host);
-        let (standing, rest) = state_and_text(remnant, grants_access, advisor)?;
+        let (standing, explanation) = state_and_text(remnant, grants_access, advisor)?;
         let is_said =
             object.evidence == Evidence::CheckOnly && object.grants_access && !remnant.entry.is_lost_notification();
         let mut title = if is_said { "it".to_owned() } else { title(object, &name, &resource.0) };
@@ -340,7 +370,8 @@ impl RemnantRecord {
             resource: resource.0.to_string(),
             object: name,
             standing,
-            text: format!("{title} {rest}"),
+            text: format!("{title} {}", explanation.text),
+            has_command: explanation.has_command,
             grants_access,
             needs_exact_name: false,
             graph: *graph,
@@ -376,11 +407,14 @@ impl RemnantList {
         self.records.iter().filter(|record| record.standing != RemnantState::Pruning)
     }
 
-    fn lines(&self, are_warnings: bool) -> Vec<String> {
-        let mut chosen = self.left().filter(|it| it.is_warning() == are_warnings);
-        let mut lines: Vec<_> = chosen.by_ref().take(LINES_MAX).map(|record| format!("remnant {record}")).collect();
+    /// The warnings or the notes, up to a limit.
+    fn lines(&self, are_warnings: bool) -> Vec<Explanation> {
+        let mut chosen = self.left().filter(|record| record.is_warning() == are_warnings);
+        let line =
+            |record: &RemnantRecord| Explanation { text: format!("remnant {record}"), has_command: record.has_command };
+        let mut lines: Vec<_> = chosen.by_ref().take(LINES_MAX).map(line).collect();
         if let more @ 1.. = chosen.count() {
-            lines.push(format!("and {}", counted(more as u64, "more remnant")));
+            lines.push(Explanation::plain(format!("and {}", counted(more as u64, "more remnant"))));
         }
         lines
     }
@@ -396,8 +430,19 @@ impl RemnantList {
         self.notes().iter().filter(|it| !known.contains(it)).for_each(|it| tracing::info!("{}", Escaped(it)));
     }
 
+    fn warning_lines(&self) -> impl Iterator<Item = Explanation> {
+        self.problem.iter().map(Explanation::plain).chain(self.lines(true))
+    }
+
     pub fn warnings(&self) -> Vec<String> {
-        self.problem.clone().into_iter().chain(self.lines(true)).collect()
+        self.warning_lines().map(|line| line.text).collect()
+    }
+
+    /// The warnings for `mgmt status`, where each one must lead to a command.
+    pub(crate) fn warnings_with_command(&self) -> Vec<String> {
+        let with_command =
+            |line: Explanation| if line.has_command { line.text } else { line.text + ". See `mgmt prune`" };
+        self.warning_lines().map(with_command).collect()
     }
 
     pub fn notes(&self) -> Vec<String> {
@@ -411,6 +456,6 @@ impl RemnantList {
         };
         let taken = "this run prunes nothing, because the agent's graph has the same `prune:` name";
         let more = self.left().next().map(|_| remedy).into_iter().chain(self.is_name_taken.then_some(taken));
-        self.lines(false).into_iter().chain(more.map(str::to_owned)).collect()
+        self.lines(false).into_iter().map(|line| line.text).chain(more.map(str::to_owned)).collect()
     }
 }

@@ -56,7 +56,7 @@ impl HookCommand {
         if !self.command.first().is_some_and(|program| tools::is_installed(program)) {
             return Err(Fault::new(MISSING_PROGRAM));
         }
-        let mut tool = Tool::new(RUNNING_PROGRAM).arg(RUN_AS_VERB);
+        let mut tool = Tool::new(RUNNING_PROGRAM).labelled("it").arg(RUN_AS_VERB);
         if let Some(name) = &self.user {
             let user = tokio::task::block_in_place(|| host.accounts.user(name))?;
             let groups: Vec<_> = user.groups.iter().map(u32::to_string).collect();
@@ -73,7 +73,7 @@ impl HookCommand {
             tool = tool.env("HOME", &user.home);
         }
         let result = tool.arg("--").args(&self.command).input(format!("{report}\n")).within(HOOK_TIMEOUT).run().await;
-        let status = result.map_err(|fault| Fault::new(fault.to_string().replace(RUNNING_PROGRAM, "it")))?.status;
+        let status = result?.status;
         if status.success() { Ok(()) } else { Err(Fault::new(status.to_string())) }
     }
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use mgmt_agent::deploy::files::bundle::{BundleEntry, BundleList};
+use mgmt_agent::deploy::records::Rollout;
 use mgmt_agent::deploy::records::RolloutState;
 use mgmt_agent::deploy::signed::manifest::{DeployManifest, LimitedCheck};
 use mgmt_agent::deploy::signed::text::Signed;
@@ -51,6 +52,53 @@ fn source(manifest: &DeployManifest) -> String {
     format!("{}{}", manifest.source, if manifest.dirty { " (edited)" } else { "" })
 }
 
+/// How the deploy of a version ended.
+#[derive(Clone, Copy)]
+enum VersionState {
+    Done,
+    /// Its deploy completed, and so did a later one.
+    Previous,
+    Stopped,
+    Replaced,
+    InProgress,
+    Unknown,
+}
+
+impl VersionState {
+    fn of(number: u64, rollout: &Rollout) -> Self {
+        match rollout.state {
+            _ if rollout.done == Some(number) => Self::Done,
+            _ if rollout.number != number => match rollout.earlier.get(&number) {
+                Some(RolloutState::Done) => Self::Previous,
+                Some(RolloutState::Stopped) => Self::Stopped,
+                Some(RolloutState::InProgress | RolloutState::Halted) => Self::Replaced,
+                None => Self::Unknown,
+            },
+            RolloutState::Stopped => Self::Stopped,
+            _ => Self::InProgress,
+        }
+    }
+
+    /// The value in JSON.
+    const fn word(self) -> &'static str {
+        match self {
+            Self::Done => "done",
+            Self::Previous => "was done",
+            Self::Stopped => "stopped",
+            Self::Replaced => "replaced",
+            Self::InProgress => "under way",
+            Self::Unknown => "",
+        }
+    }
+
+    const fn label(self) -> &'static str {
+        match self {
+            Self::Previous => "previous",
+            _ => self.word(),
+        }
+    }
+}
+
 pub(super) fn list(query: &SiteQueryArgs, style: ResultStyle) -> Result<Exit, Failure> {
     let session = SiteSession::open(&query.operator, None)?;
     let (snapshot, out) = (&session.snapshot, &mut std::io::stdout());
@@ -58,22 +106,12 @@ pub(super) fn list(query: &SiteQueryArgs, style: ResultStyle) -> Result<Exit, Fa
         let running = snapshot.hosts.values().filter(|host| host.report.runs_version(manifest));
         running.filter(|host| is_verified(host, manifest.number)).count()
     };
-    let state = |number| match snapshot.rollout.state {
-        _ if snapshot.rollout.done == Some(number) => "done",
-        _ if snapshot.rollout.number != number => match snapshot.rollout.earlier.get(&number) {
-            Some(RolloutState::Done) => "was done",
-            Some(RolloutState::Stopped) => "stopped",
-            Some(RolloutState::InProgress | RolloutState::Halted) => "replaced",
-            None => "",
-        },
-        RolloutState::Stopped => "stopped",
-        _ => "under way",
-    };
+    let state = |number| VersionState::of(number, &snapshot.rollout);
     if query.output.is_data() {
         let versions = snapshot.manifests.iter().map(|manifest| ListedVersion {
             manifest,
             by: session.author(manifest),
-            state: state(manifest.number),
+            state: state(manifest.number).word(),
             hosts: hosts(manifest),
         });
         let record = VersionListRecord { versions: versions.collect() };
@@ -88,7 +126,7 @@ pub(super) fn list(query: &SiteQueryArgs, style: ResultStyle) -> Result<Exit, Fa
             manifest.number.to_string(),
             time,
             by,
-            state(manifest.number).replace("was done", "previous"),
+            state(manifest.number).label().to_owned(),
             hosts(manifest).to_string(),
             source(manifest),
             manifest.message.clone(),

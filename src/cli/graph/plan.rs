@@ -44,7 +44,7 @@ pub fn run(args: &args::PlanArgs, style: ResultStyle) -> Result<Exit, Failure> {
     let result = if args.output.is_data() {
         args.output.write(&plan.to_json(), &mut out)
     } else {
-        print(&mut out, &plan, args, style)
+        print(&mut out, &plan, args, style).and_then(|summary| writeln!(out, "{summary}; nothing was changed"))
     };
     Failure::unless_closed(result.and_then(|()| out.flush()))?;
     let is_pending = |result: &PlannedResult| matches!(result.answer(), PlanAnswer::WouldChange | PlanAnswer::Unknown);
@@ -178,12 +178,13 @@ fn planned_host(
 /// The age of what is known of other hosts' exports, as text and as JSON.
 type ExportsAge = Option<(String, ExportsAgeRecord)>;
 
+/// Prints a plan except for its last line, which it returns without a line break.
 pub(super) fn print(
     out: &mut impl Write,
     plan: &GraphPlan,
     args: &args::PlanArgs,
     style: ResultStyle,
-) -> std::io::Result<()> {
+) -> std::io::Result<String> {
     let GraphPlan { graph, plan, part, remnants, age } = plan;
     if let Some((text, _)) = age {
         write!(out, "{}", style.fold(&format!("({text})")))?;
@@ -199,5 +200,5 @@ pub(super) fn print(
         _ => format!("{count} {}", answer.name()),
     };
     let parts: Vec<_> = plan.counts().into_iter().map(part).collect();
-    writeln!(out, "plan: {}; nothing was changed", parts.join(", "))
+    Ok(format!("plan: {}", parts.join(", ")))
 }

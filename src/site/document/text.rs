@@ -22,6 +22,14 @@ pub fn read_text(path: &std::path::Path) -> Result<String, GraphProblem> {
 /// The first problem that makes the bytes an invalid YAML document or exceeds a limit. Further problems are not
 /// reported, because positions after the first one are unreliable.
 pub fn parse(bytes: &[u8]) -> Result<Document, GraphProblem> {
+    parse_with_hint(bytes, "a graph file needs at least `resources:`")
+}
+
+/// Like [`parse`], with this hint for an empty file.
+///
+/// # Errors
+/// As for [`parse`].
+pub(crate) fn parse_with_hint(bytes: &[u8], hint_if_empty: &str) -> Result<Document, GraphProblem> {
     if bytes.len() > GRAPH_FILE_BYTES_MAX {
         return Err(read::too_large());
     }
@@ -34,9 +42,7 @@ pub fn parse(bytes: &[u8]) -> Result<Document, GraphProblem> {
         builder.handle_event(event, location_of(&span.start))?;
     }
     if builder.tree.entries.is_empty() {
-        return Err(
-            GraphProblem::error(None, "", "is empty").hint("a graph file needs at least `resources:`".to_owned())
-        );
+        return Err(GraphProblem::error(None, "", "is empty").hint(hint_if_empty.to_owned()));
     }
     Ok(builder.tree.into_document(builder.unknown_tags))
 }

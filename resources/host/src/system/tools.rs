@@ -10,7 +10,7 @@ use std::fs::File;
 use std::os::fd::{AsRawFd as _, OwnedFd};
 use std::os::unix::fs::{FileExt as _, PermissionsExt as _};
 use std::os::unix::process::ExitStatusExt as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
@@ -46,6 +46,8 @@ const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
 #[derive(Debug, Clone)]
 pub struct Tool {
     pub(crate) name: Cow<'static, str>,
+    /// What faults call the program, if not by its name.
+    label: Option<&'static str>,
     arguments: Vec<OsString>,
     environment: Vec<(&'static str, OsString)>,
     input: Vec<u8>,
@@ -126,6 +128,7 @@ impl Tool {
     pub fn new(name: impl Into<Cow<'static, str>>) -> Self {
         Self {
             name: name.into(),
+            label: None,
             arguments: Vec::new(),
             environment: Vec::new(),
             input: Vec::new(),
@@ -136,6 +139,16 @@ impl Tool {
             working_directory: None,
             stop: StopSignal::never(),
         }
+    }
+
+    /// Sets what faults call the program, for one whose path would tell the reader nothing.
+    #[must_use]
+    pub fn labelled(self, label: &'static str) -> Self {
+        Self { label: Some(label), ..self }
+    }
+
+    fn label(&self) -> &str {
+        self.label.unwrap_or(&self.name)
     }
 
     /// Starts it through a copy of mgmt with these arguments, which changes to another user first.
@@ -240,7 +253,8 @@ impl Tool {
 
     /// Like [`run`](Self::run), with an error that tells whether the program was started.
     pub async fn attempt(self) -> Result<ToolOutput, RunError> {
-        let (name, bytes_max) = (&self.name, self.output_bytes_max);
+        let name = self.label();
+        let bytes_max = self.output_bytes_max;
         let (child, files) = self.start().await.map_err(RunError::NotStarted)?;
         let output_bytes = self.is_output_whole.then_some(bytes_max);
         let limits = RunLimits { time: self.time_limit, output_bytes, stop: self.time_limit.and(Some(&self.stop)) };
@@ -259,7 +273,7 @@ impl Tool {
     /// Also returns the files that take the output, if no pipes do.
     async fn start(&self) -> Result<(ChildProcess, Vec<File>), Fault> {
         let Some(path) = find_tool(&self.name) else {
-            let message = format!("the program '{}' is not installed (looked in {TOOL_PATH})", self.name);
+            let message = format!("the program '{}' is not installed (looked in {TOOL_PATH})", self.label());
             return Err(Fault::missing(message));
         };
         let mut command = Command::new(&path);
@@ -275,11 +289,11 @@ impl Tool {
             // The child still has the descriptor when it changes its directory, just before `exec`.
             command.current_dir(format!("/proc/self/fd/{}", directory.as_raw_fd()));
         }
-        let cannot_run = |error| Fault::path("run", &path, error);
+        let cannot_run = |error| Fault::path("run", self.label.map_or(&path, Path::new), error);
         let (role, files) = match self.time_limit {
             None => (ProcessRole::Uninterruptible, redirect_to_memory(&mut command).map_err(cannot_run)?),
             Some(_) if self.stop.urgency() < Urgency::Cancel => (ProcessRole::Tool, Vec::new()),
-            Some(_) => return Err(Fault::new(format!("{} cancelled before it started", self.name))),
+            Some(_) => return Err(Fault::new(format!("{} cancelled before it started", self.label()))),
         };
         Ok((ChildProcess::start(&mut command, role).await.map_err(cannot_run)?, files))
     }

@@ -215,8 +215,10 @@ impl FileCheck<'_> {
                 return Err(Fault::path("manage", self.path(), "it is a directory; end path with a slash").into());
             }
             _ => {
-                return self
-                    .replace_wrong_type(&stat, "a file", |remove_first| FileRepair::Write { remove_first, length: 0 });
+                return self.replace_wrong_type(&stat, FileType::RegularFile, |remove_first| FileRepair::Write {
+                    remove_first,
+                    length: 0,
+                });
             }
         }
         let (mut differences, mut length) = (Vec::new(), 0);
@@ -298,7 +300,7 @@ impl FileCheck<'_> {
             return self.check_attributes(stat, Vec::new());
         }
         if file_type(&stat) != FileType::Symlink {
-            return self.replace_wrong_type(&stat, "a symbolic link", |remove_first| FileRepair::Link { remove_first });
+            return self.replace_wrong_type(&stat, FileType::Symlink, |remove_first| FileRepair::Link { remove_first });
         }
         let entry = self.entry_ref()?;
         let text =
@@ -337,7 +339,7 @@ impl FileCheck<'_> {
             Some(stat) if file_type(&stat) == FileType::Directory => self.check_attributes(stat, Vec::new())?,
             Some(stat) if !self.desired.options.replace => return self.check_attributes(stat, Vec::new()),
             Some(stat) => {
-                self.replace_wrong_type(&stat, "a directory", |_| FileRepair::Directory { remove_first: true })?
+                self.replace_wrong_type(&stat, FileType::Directory, |_| FileRepair::Directory { remove_first: true })?
             }
         };
         if is_tree { self.check_members(check, source) } else { Ok(check) }
@@ -449,17 +451,11 @@ impl FileCheck<'_> {
     }
 
     /// The present entry has another type. Links and files replace each other; anything else needs `force`.
-    fn replace_wrong_type(&self, stat: &Stat, wanted: &'static str, repair: fn(bool) -> FileRepair) -> FileCheckResult {
-        let actual = match file_type(stat) {
-            FileType::RegularFile => "a file",
-            FileType::Directory => "a directory",
-            FileType::Symlink => "a symbolic link",
-            FileType::Fifo => "a pipe",
-            FileType::Socket => "a socket",
-            _ => "a device",
-        };
+    fn replace_wrong_type(&self, stat: &Stat, wanted: FileType, repair: fn(bool) -> FileRepair) -> FileCheckResult {
+        let actual = describe_type(file_type(stat));
         let renameable =
-            matches!(file_type(stat), FileType::RegularFile | FileType::Symlink) && wanted != "a directory";
+            matches!(file_type(stat), FileType::RegularFile | FileType::Symlink) && wanted != FileType::Directory;
+        let wanted = describe_type(wanted);
         if !renameable && matches!(self.desired.entry_type, DesiredType::File(DesiredContents::Produced(_))) {
             let why = format!("it is {actual}, but `path` must be a file. Change `path`, or remove the existing entry");
             return Err(Fault::path("manage", self.path(), why).into());
@@ -620,5 +616,16 @@ impl FileCheck<'_> {
             return Err(Fault::path("remove", path, "it is not empty; set recurse and force to remove it").into());
         }
         self.check_no_mounts()
+    }
+}
+
+const fn describe_type(file_type: FileType) -> &'static str {
+    match file_type {
+        FileType::RegularFile => "a file",
+        FileType::Directory => "a directory",
+        FileType::Symlink => "a symbolic link",
+        FileType::Fifo => "a pipe",
+        FileType::Socket => "a socket",
+        _ => "a device",
     }
 }

@@ -93,8 +93,7 @@ impl AgentControlHandler {
                  to clear this warning"
             ));
         }
-        let with_advice = |text: String| if text.contains("`mgmt prune") { text } else { text + ". See `mgmt prune`" };
-        warnings.extend(self.remnants().warnings().into_iter().map(with_advice));
+        warnings.extend(self.remnants().warnings_with_command());
         warnings.extend(self.deploys.leftover_remarks().0);
         warnings
     }

@@ -220,10 +220,10 @@ fn plan_copy(
     let plan = plan::make(&plan_args, pruning, Applier::Agent, inspect)?;
     let plan = plan.ok_or_else(invalid_site)?;
     let mut text = Vec::new();
-    plan::print(&mut text, &plan, &plan_args, style).map_err(|error| Failure::output(&error))?;
+    let summary = plan::print(&mut text, &plan, &plan_args, style).map_err(|error| Failure::output(&error))?;
     let text = String::from_utf8_lossy(&text).replace(&copy, &site);
     Ok(CopyPlan {
-        text: text.strip_suffix("; nothing was changed\n").map_or_else(|| text.clone(), |start| format!("{start}\n")),
+        text: format!("{text}{summary}\n"),
         record: with_replaced_text(plan.to_json(), &copy, &site),
         has_changes: plan.plan.results.iter().any(|result| result.answer() != PlanAnswer::Ok),
         remnants: plan.remnants,

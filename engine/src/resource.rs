@@ -23,7 +23,7 @@ use tokio::sync::watch as latest;
 
 use crate::reason::{Deferral, Reason};
 
-pub use fault::{DIRECTORY_REMEDY, Fault, FaultEffect, Forecast};
+pub use fault::{DIRECTORY_REMEDY, Fault, FaultEffect, Forecast, PathProblem};
 
 /// A boxed future, as the engine stores it.
 pub type BoxedFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;

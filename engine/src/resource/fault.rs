@@ -1,7 +1,10 @@
 //! Why a watch, a check or a repair has failed, and what that means for the next attempt.
 
 use std::fmt::Display;
+use std::io;
 use std::path::Path;
+
+use rustix::io::Errno;
 
 use crate::reason::Reason;
 
@@ -46,8 +49,36 @@ pub enum FaultEffect {
 /// Follows the message of [`Fault::missing_directory`] once it is certain that nothing will bring the directory.
 pub const DIRECTORY_REMEDY: &str = ". To create that directory, declare a file with `state: exists` and a path that ends in \
                                 a slash, or give a file in it `parents: true`";
-/// How the standard library and rustix end the message of an error for a path that does not exist.
-const NOT_FOUND_ENDING: &str = "(os error 2)";
+
+/// Why an operation on a path failed: an error, or a reason in words.
+pub trait PathProblem: Display {
+    /// Whether the system reported that the path does not exist.
+    fn is_not_found(&self) -> bool {
+        false
+    }
+}
+
+impl PathProblem for str {}
+
+impl PathProblem for String {}
+
+impl PathProblem for Errno {
+    fn is_not_found(&self) -> bool {
+        *self == Self::NOENT
+    }
+}
+
+impl PathProblem for io::Error {
+    fn is_not_found(&self) -> bool {
+        self.kind() == io::ErrorKind::NotFound
+    }
+}
+
+impl<P: PathProblem + ?Sized> PathProblem for &P {
+    fn is_not_found(&self) -> bool {
+        P::is_not_found(self)
+    }
+}
 
 impl Fault {
     /// Creates a fault from its message.
@@ -143,9 +174,22 @@ impl Fault {
     }
 
     /// Creates a fault for an operation on a path: `cannot OPERATION PATH: REASON`.
-    pub fn path(operation: &str, path: &Path, error: impl Display) -> Self {
-        let error = error.to_string();
-        let message = format!("cannot {operation} {}: {error}", path.display());
-        Self { missing: error.ends_with(NOT_FOUND_ENDING), ..Self::new(message) }
+    pub fn path(operation: &str, path: &Path, problem: impl PathProblem) -> Self {
+        let message = format!("cannot {operation} {}: {problem}", path.display());
+        Self { missing: problem.is_not_found(), ..Self::new(message) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_type_of_an_error_makes_a_path_missing() {
+        let path = Path::new("/etc/app.conf");
+        assert!(Fault::path("read", path, Errno::NOENT).is_missing());
+        assert!(Fault::path("read", path, io::Error::from(Errno::NOENT)).is_missing());
+        assert!(!Fault::path("read", path, Errno::ACCESS).is_missing());
+        assert!(!Fault::path("read", path, "a program printed (os error 2)").is_missing());
     }
 }

@@ -10,7 +10,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, LazyLock};
 
-use mgmt_engine::resource::Fault;
+use mgmt_engine::resource::{Fault, PathProblem};
 use parking_lot::Mutex;
 use rustix::fs::{FileType, XattrFlags, getxattr, lsetxattr};
 use rustix::io::Errno;
@@ -58,7 +58,7 @@ fn rules(policy: &str) -> io::Result<Arc<FileContexts>> {
     Ok(rules)
 }
 
-fn label_fault(path: &Path, error: impl std::fmt::Display) -> Fault {
+fn label_fault(path: &Path, error: impl PathProblem) -> Fault {
     Fault::path("set the SELinux label of", path, error)
 }
 

@@ -12,6 +12,7 @@ use std::path::Path;
 use rustix::fs::{Access, AtFlags, Dir, FileType, Mode, OFlags, ResolveFlags, accessat, openat2, statat, unlinkat};
 use rustix::io::Errno;
 
+use mgmt_engine::resource::PathProblem;
 use mgmt_engine::resource::{Fault, StopSignal, Urgency};
 use mgmt_host::safety::change::Change;
 
@@ -29,6 +30,12 @@ pub(crate) struct TreeError(pub(crate) Errno);
 impl From<Errno> for TreeError {
     fn from(error: Errno) -> Self {
         Self(error)
+    }
+}
+
+impl PathProblem for TreeError {
+    fn is_not_found(&self) -> bool {
+        self.0.is_not_found()
     }
 }
 

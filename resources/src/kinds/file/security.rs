@@ -187,11 +187,11 @@ impl SecuredEntry<'_> {
     }
 
     fn fault(self, attribute: SecurityAttribute, error: Errno) -> Fault {
-        let reason = match error {
-            Errno::NOTSUP => "its file system does not support that".to_owned(),
-            _ => error.to_string(),
-        };
-        Fault::path(&format!("manage the {attribute} of"), self.path, reason)
+        let operation = format!("manage the {attribute} of");
+        match error {
+            Errno::NOTSUP => Fault::path(&operation, self.path, "its file system does not support that"),
+            _ => Fault::path(&operation, self.path, error),
+        }
     }
 }
 

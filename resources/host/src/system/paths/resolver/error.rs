@@ -4,7 +4,7 @@ use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use mgmt_engine::resource::Fault;
+use mgmt_engine::resource::{Fault, PathProblem};
 use rustix::fs::FileType;
 use rustix::io::Errno;
 
@@ -22,6 +22,12 @@ impl ResolveError {
     /// Whether the path or one of its directories does not exist.
     pub const fn is_missing(&self) -> bool {
         matches!(self, Self::Os(Errno::NOENT | Errno::NOTDIR))
+    }
+}
+
+impl PathProblem for ResolveError {
+    fn is_not_found(&self) -> bool {
+        *self == Self::Os(Errno::NOENT)
     }
 }
 
@@ -65,7 +71,7 @@ impl UntrustedLink {
 
     /// The fault of a resource that has changed nothing, because `path` leads through the link.
     pub fn fault(&self, path: &Path) -> Fault {
-        Fault::path("reach", path, self).untouched()
+        Fault::path("reach", path, self.to_string()).untouched()
     }
 }
 

@@ -1,6 +1,7 @@
-//! Why a resource is not repaired, and what follows from each reason for the schedule.
+//! The reasons why a resource is not repaired now, and how the scheduler treats each one.
 //!
-//! What a reason means for the health of a host is decided outside of the engine.
+//! A gate, a check or a failed repair gives the reason. [`Reason::rule`] then decides the resource's state, and whether
+//! its successors run. What a reason means for the host's health is decided outside the engine.
 
 use std::fmt;
 use std::path::Path;
@@ -10,7 +11,7 @@ use std::time::Duration;
 use crate::redaction::blank_in_message;
 use crate::vertex_state::VertexState;
 
-/// Declares the reasons together with their list and their words, so that none can be left out.
+/// Declares the reasons, their list and their JSON names together, so that none can be left out.
 macro_rules! reasons {
     ($($(#[$doc:meta])* $name:ident = $word:literal,)*) => {
         /// Why a resource is not repaired now.
@@ -22,7 +23,7 @@ macro_rules! reasons {
         impl Reason {
             pub const ALL: &[Self] = &[$(Self::$name,)*];
 
-            /// The word in JSON. Scripts depend on it.
+            /// The reason's name in JSON. Scripts depend on it.
             pub const fn word(self) -> &'static str {
                 match self {
                     $(Self::$name => $word,)*
@@ -33,60 +34,74 @@ macro_rules! reasons {
 }
 
 reasons! {
-    /// Its declaration has a key that must not be ignored.
+    /// The declaration has an unknown key that is not safe to ignore.
     UnknownKey = "unknown-key",
-    /// An upgrade of mgmt has changed what its declaration comes to.
+    /// Only an upgrade of mgmt would cause the change, so it needs confirmation.
     UpgradeHold = "upgrade-hold",
-    /// A value of another host is not there.
+    /// The declaration uses a value that another host has not published yet.
     Value = "value",
-    /// This host cannot open a secret.
+    /// This host cannot decrypt a secret that the declaration uses.
     Secret = "secret",
-    /// A file of this host that the declaration reads is not there.
+    /// The declaration reads a file on this host that does not exist.
     HostFile = "host-file",
+    /// The resource's maintenance window is closed.
     Window = "window",
+    /// The resource runs once per period, and is not due yet.
     Period = "period",
-    /// It writes to a disk that is not mounted.
+    /// The resource writes to a file system that is not mounted.
     Mount = "mount",
+    /// The resource waits for the agent to restart.
     AgentRestart = "agent-restart",
+    /// Another resource on this host holds a semaphore that the resource needs.
     Semaphore = "semaphore",
+    /// The resource waits for a semaphore that the hosts of the mesh share.
     ClusterSemaphore = "cluster-semaphore",
-    /// Its check cannot answer yet.
+    /// The resource's check has no result yet.
     NotReady = "not-ready",
+    /// The kind does not repair the difference, and an operator must.
     ReportedOnlyError = "left-alone-error",
+    /// The kind does not repair the difference, and expects something else to.
     ReportedOnlyWarning = "left-alone-warning",
+    /// The resource or the agent is in dry-run mode.
     Noop = "noop",
-    /// The settings or the pauses cannot be read. To the schedule, that is a pause of everything.
+    /// The agent's settings or pauses cannot be read. The scheduler treats this as a pause of everything.
     Unreadable = "unreadable",
+    /// An operator paused the resource with `mgmt pause`.
     Pause = "pause",
-    /// Packages of the same graph are being installed.
+    /// mgmt is installing packages of the same graph.
     OwnPackages = "own-packages",
+    /// A package tool, such as apt or dnf, is running outside mgmt.
     PackageTool = "package-tool",
-    /// A program of `yield_to` is at work.
+    /// A program listed in `yield_to` is running.
     Program = "program",
+    /// The host is shutting down.
     Shutdown = "shutdown",
-    /// Another program is writing the file that it edits.
+    /// Another program is writing the file that the resource edits.
     OpenWriter = "open-writer",
-    /// It would remove more than the limit allows.
+    /// The repair would remove more than the limit allows, so it needs confirmation.
     Removals = "removals",
+    /// The resource waits until all other resources are idle.
     RunsLast = "runs-last",
-    /// Something keeps changing it back.
+    /// The resource is flapping: something keeps changing it back, so repairs slow down.
     Contested = "contest",
+    /// The resource's watch, check or repair failed.
     Failed = "failed",
-    /// Its repair has failed, and its check cannot see what is left to do.
+    /// The repair failed, and the check cannot detect what is left to do.
     Unfinished = "unfinished",
     /// An account cannot be removed until its processes end. It is disabled meanwhile.
     InUse = "in-use",
 }
 
-/// What the schedule does with a vertex that has a reason.
+/// How the scheduler treats a resource for as long as a reason applies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Rule {
-    /// Its state between checks.
+    /// The resource's state between checks.
     pub state: VertexState,
+    /// Whether the resources that depend on this one run anyway.
     pub successors_run: bool,
-    /// Whether a refresh that it receives meanwhile happens afterwards.
+    /// Whether a notification that arrives meanwhile is kept, so that the refresh runs later.
     pub keeps_refresh: bool,
-    /// Whether the engine converges meanwhile, so that a batch run ends.
+    /// Whether the engine can converge meanwhile, which ends a batch run.
     pub is_idle: bool,
 }
 
@@ -103,7 +118,7 @@ impl Reason {
             Self::UnknownKey | Self::Failed | Self::Unfinished | Self::InUse => {
                 Rule { state: VertexState::Failed, is_idle: true, ..WAITS }
             }
-            // Only a new graph ends these.
+            // Only a new graph can end these waits.
             Self::Value | Self::Secret | Self::HostFile => Rule { is_idle: true, ..WAITS },
             Self::UpgradeHold | Self::Removals => Rule { state: VertexState::Held, ..STEPS_ASIDE },
             Self::Window | Self::Period => Rule { state: VertexState::Clean, ..STEPS_ASIDE },
@@ -125,29 +140,30 @@ impl Reason {
         }
     }
 
-    /// Whether a healthy host has this reason every day. An earlier failure stays in sight behind it.
+    /// Whether this reason occurs daily on a healthy host. A routine reason does not hide an earlier failure.
     pub const fn is_routine(self) -> bool {
         matches!(self, Self::Window | Self::Period | Self::Semaphore | Self::Program | Self::OpenWriter)
     }
 
-    /// Whether the resource's own check or repair has failed, and is retried as usual.
+    /// Whether the resource's own check or repair failed, and the usual retries apply.
     pub const fn is_own_failure(self) -> bool {
         matches!(self, Self::Failed | Self::InUse)
     }
 
-    /// Whether the check has found the resource wrong, and will not repair it.
+    /// Whether the check found a difference that mgmt does not repair.
     pub const fn is_reported_only(self) -> bool {
         matches!(self, Self::ReportedOnlyError | Self::ReportedOnlyWarning)
     }
 }
 
-/// A reason, with the words for this resource.
+/// A reason, with the message for one resource.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Deferral {
     pub reason: Reason,
-    /// A fragment that follows "waits for". For a resource that is held or left alone: what is wrong, and the remedy.
+    /// For a waiting resource: a fragment that follows "waits for". For one that is held or reported only: the problem
+    /// and its remedy.
     pub text: Arc<str>,
-    /// The time until the next check. `None`: a watch or a gate ends the wait.
+    /// The time until the next check. `None` if a watch or a gate ends the wait.
     pub ask_again: Option<Duration>,
     /// The file of [`Reason::HostFile`].
     pub missing_file: Option<Arc<Path>>,
@@ -158,7 +174,7 @@ impl Deferral {
         Self { reason, text: text.into(), ask_again: None, missing_file: None }
     }
 
-    /// Without secrets. See [`Meta::hides_faults`](crate::Meta::hides_faults).
+    /// Removes secrets from the message. See [`Meta::hides_faults`](crate::Meta::hides_faults).
     #[must_use]
     pub fn redacted(self, is_sensitive: bool, hides_faults: bool) -> Self {
         let text = match hides_faults && self.reason.is_reported_only() {

@@ -1,11 +1,21 @@
 //! The interface between the engine and the kinds of resources.
 //!
-//! The engine first calls `watch` to arm the watch, then `check`, which changes nothing, then `apply`, which repairs
-//! what `check` found. It calls `refresh` when a notify edge asks for it.
+//! A kind, such as `file` or `svc`, implements [`Resource`]. The engine keeps each resource in a *vertex* of the graph,
+//! and drives it through this cycle:
 //!
-//! Each future is first polled on a worker thread of the engine, inside the tokio runtime. Work of microseconds (a few
-//! system calls) may block there and finish in that first poll. Longer work must become `Pending`: await a child, a
-//! timer or `spawn_blocking`. It then continues as a tokio task.
+//! 1. `watch` subscribes to changes on the host, so that no change after the first check is missed.
+//! 2. `check` compares the host with the declaration, and changes nothing. It returns "OK" or a [`Drift`].
+//! 3. If there is drift, the engine asks the resource's *gates*: shared safeguards such as pauses, maintenance windows
+//!    and the limit on removals. A gate can postpone the repair, with a [`Reason`].
+//! 4. `apply` repairs that drift. If something changed, the resource's notify edges request a refresh from their
+//!    targets.
+//! 5. `refresh` runs if this resource was notified, for example to reload a service.
+//!
+//! Each event from the watch restarts the cycle at step 2. A plan runs only `check`.
+//!
+//! Each future is first polled on one of the engine's worker threads, inside the tokio runtime. Work that takes
+//! microseconds, such as a few system calls, may block there and finish in that first poll. Longer work must yield, by
+//! awaiting a child process, a timer or `spawn_blocking`. The future then continues as a tokio task.
 
 mod fault;
 
@@ -28,79 +38,98 @@ pub use fault::{DIRECTORY_REMEDY, Fault, FaultEffect, Forecast, PathProblem};
 /// A boxed future, as the engine stores it.
 pub type BoxedFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
-/// One piece of desired state on this host. Derive equality: a resource that equals one of the new graph continues.
+/// One piece of desired state on this host, such as a file or a service.
+///
+/// Derive `PartialEq` from the resource's parameters. When a new graph has an equal resource, the engine keeps the
+/// running one, with its watch and its state.
 pub trait Resource: PartialEq + Debug + Send + Sync + 'static {
-    /// What `check` found wrong; prints as a short fragment: `content differs`, `mode is 0600, wanted 0644`.
+    /// The difference that `check` finds and `apply` repairs. It prints as a short fragment, such as `content differs`
+    /// or `mode is 0600, wanted 0644`.
     type Drift: Drift;
 
-    /// Starts to watch for changes, and returns once the watch is armed: later events are not lost.
+    /// Starts watching the host, and returns once no later change can be missed.
     ///
-    /// Called on a worker thread, before the first check and again after the watch failed. A raised signal only leads
-    /// to a check, and several may be merged into one. Dropping the returned value ends the watch.
+    /// The engine calls this on a worker thread, before the first check and again after the watch fails. Raise `signal`
+    /// whenever the resource may have changed. A signal only causes a check, and several signals may cause a single
+    /// check. Dropping the returned value ends the watch. The default watches nothing.
     ///
     /// # Errors
-    /// If the watch cannot be armed. The engine retries as often as `meta.retry` allows.
+    /// The watch cannot be started. The engine retries as often as `meta.retry` allows.
     fn watch(&self, signal: &Signal) -> Result<ResourceWatch, Fault> {
         let _unused = signal;
         Ok(ResourceWatch::Nothing)
     }
 
-    /// Compares the host with the desired state, and changes nothing. The future may be dropped at any await.
+    /// Compares the host with the desired state.
+    ///
+    /// A check must not change the host, because plans and paused resources run it too. The engine may drop the future
+    /// at any await point.
     fn check(&self, context: &CheckContext) -> impl Future<Output = Result<CheckResult<Self::Drift>, Fault>> + Send;
 
-    /// Repairs the drift that `check` just found. The engine never drops this future, so it must end at a
-    /// safe point when `context.stop` is raised.
+    /// Repairs the drift that `check` just returned.
+    ///
+    /// The engine never drops this future, so that a repair is not cut off halfway. To stop a repair, the engine raises
+    /// `context.stop`, and the future must then end at its next safe point.
     fn apply(&self, drift: Self::Drift, context: &ApplyContext) -> impl Future<Output = Result<Applied, Fault>> + Send;
 
-    /// What the engine and the gates have to know about it. The answer never changes.
+    /// The properties that the engine and the gates need to schedule this resource. They must never change.
     fn traits(&self) -> ResourceTraits {
         ResourceTraits::DEFAULT
     }
 
-    /// Runs its `check` command, if it has one, on a version of its file that was made by hand.
+    /// For `mgmt edit`: runs the resource's `check` parameter, a validation command, on a file that an operator edited.
+    /// Returns `None` if the resource has no such command.
     fn validate_draft(&self, draft: &Path) -> Option<BoxedFuture<Result<(), Fault>>> {
         let _unused = draft;
         None
     }
 
-    /// Does what a notify edge asks for, unless `apply` already did it. The default does nothing.
+    /// Reacts to a notification from a changed predecessor, for example by reloading a service.
+    ///
+    /// The engine skips this call if `apply` returned [`Applied::Changed`] with `refreshed` set, as after starting a
+    /// stopped service. The default does nothing.
     fn refresh(&self, context: &ApplyContext) -> impl Future<Output = Result<Applied, Fault>> + Send {
         let _unused = context;
         async { Ok(Applied::Unchanged) }
     }
 }
 
-/// The properties of one resource. A resource that wraps another one passes them on as a whole.
+/// The scheduling properties of one resource. A resource that wraps another one must pass all of them on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ResourceTraits {
-    /// What a check that no event has asked for would do.
+    /// Whether the check only compares, or stands for a command. This decides whether the check may be repeated without
+    /// an event.
     pub check_effect: CheckEffect,
-    /// Whether the check sees all that the repair does, so that "right" is true also after a failed repair.
+    /// Whether the check covers everything that the repair does. If so, a check that passes after a failed repair
+    /// proves that the resource is OK. If not, the resource stays [unfinished](Reason::Unfinished).
     pub check_is_proof: bool,
-    /// Whether the check runs programs, which may cause events for it.
+    /// Whether the check runs other programs, which may trigger the resource's own watch.
     pub check_starts_processes: bool,
-    /// What [`Resource::refresh`] would do, for a plan, such as `would be sent again`. `None`: it changes nothing.
+    /// How a plan describes [`Resource::refresh`], such as `would be restarted`. `None` if a refresh changes nothing.
     pub planned_refresh: Option<&'static str>,
-    /// Whether a refresh reaches its own notify edges, although it changes nothing.
+    /// Whether the resource forwards a notification along its own notify edges, although its refresh changes nothing.
     pub passes_refresh: bool,
-    /// Whether it gets no refresh from a repair that only restores what was right before, nor from the refreshes that
-    /// such a repair causes.
+    /// Whether the resource ignores notifications that result, directly or not, from correcting drift. For example,
+    /// reverting a manual edit must not cause a reboot.
     pub ignores_restorations: bool,
-    /// Whether only later installations need it, so that its failure holds no reboot back.
+    /// Whether only later package installations need the resource. Its failure then does not postpone a reboot.
     pub only_supplies_packages: bool,
-    /// While it installs a package, other resources wait for what they lack instead of failing.
+    /// Whether the resource installs a package. Meanwhile, resources that lack a file, unit or account wait instead of
+    /// failing, because the package may provide it.
     pub installs_package: bool,
-    /// Whether it changes something that packages ship, such as a unit or a file to edit. Then it does not start during
-    /// an installation, when these are incomplete.
+    /// Whether the resource changes something that packages provide, such as a unit or a configuration file. The
+    /// resource then does not start during an installation, when those are incomplete.
     pub uses_shipped_objects: bool,
-    /// Set if its creation takes an ID from a sequence that it shares with other resources. A drift counts as a creation
-    /// if its overlap is [`PackageOverlap::None`] or [`PackageOverlap::Creates`].
+    /// Set if creating the resource takes an ID from a shared sequence, as users and groups do. A drift counts as a
+    /// creation if its overlap is [`PackageOverlap::None`] or [`PackageOverlap::Creates`].
     pub id_allocation: Option<IdAllocation>,
+    /// The system activity during which the resource's drift is temporary, so that its repair waits.
     pub disturbed_by: Disturbance,
-    /// Whether its repair waits until no other vertex is at work.
+    /// Whether the repair waits until no other resource is being checked or repaired.
     pub runs_last: bool,
-    /// Why it takes the place of a resource that is not built or not run. That reason comes before those of the gates,
-    /// and its check ends no failure of that resource.
+    /// Set on a placeholder for a resource that cannot be built or must not run, for example because a secret is
+    /// missing. This reason takes precedence over those of the gates. The placeholder's check does not clear an earlier
+    /// failure of the real resource.
     pub stands_in_for: Option<Reason>,
 }
 
@@ -120,14 +149,16 @@ impl ResourceTraits {
         runs_last: false,
         stands_in_for: None,
     };
-    /// The defaults, for a check that is proof.
+    /// The defaults, with [`check_is_proof`](Self::check_is_proof) set. Most kinds start from these.
     pub const PROVABLE: Self = Self { check_is_proof: true, ..Self::DEFAULT };
 }
 
-/// How a new thing, such as an account, gets its ID.
+/// How a new user or group gets its numeric ID.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum IdAllocation {
+    /// The graph specifies the ID.
     Declared,
+    /// The system chooses the next free ID.
     NextFree,
 }
 
@@ -137,40 +168,46 @@ impl IdAllocation {
     }
 }
 
-/// The work of the system that makes a resource look wrong for a while.
+/// System activity that can make a resource appear to have drifted. mgmt waits for the activity to end instead of
+/// interfering with it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Disturbance {
-    /// Only the unpacking of its own paths.
+    /// The resource waits only while a package tool is unpacking one of the resource's own paths.
     Nothing,
+    /// The resource waits while any package tool, such as apt or dnf, is running.
     PackageTools,
+    /// The resource waits while the host is shutting down.
     Shutdown,
-    /// Both stop units, and take programs away.
+    /// The resource waits for package tools and for a shutdown, because each can stop units and remove programs.
     Both,
-    /// Both, but only if it was right before.
+    /// Like `Both`, but only if the resource was OK and then drifted. Its first run does not wait.
     BothAfterConvergence,
 }
 
-/// What the check of a resource does.
+/// What a resource's check stands for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CheckEffect {
-    /// It compares the host with the desired state, so it may be repeated at any time.
+    /// The check compares the host with the desired state, so it may be repeated at any time.
     Compares,
-    /// It tests the result of other resources, and no repair follows. It is repeated when one of them has changed.
+    /// The check tests the result of other resources, as a health check does, and no repair follows. It is repeated
+    /// when one of those resources changes.
     Observes,
-    /// It runs a command unless a guard says that there is nothing to do. A plan asks the guard and runs nothing.
+    /// The resource runs a command unless a guard, such as `creates`, finds nothing to do. A plan runs only the guard.
     AsksGuard,
-    /// It always runs a command.
+    /// The resource runs a command whenever it is checked.
     Runs,
 }
 
-/// What a check found wrong. Users read its `Display` form.
+/// A difference between the host and a resource's declaration. Users read its `Display` form.
+///
+/// Plans and gates use these methods to learn what the repair would do. Each method has a default.
 pub trait Drift: Display + Debug + Send + 'static {
-    /// The drift that this one wraps. It gives all answers that this one does not give itself.
+    /// The drift that this one wraps. The other methods delegate to it by default.
     fn inner(&self) -> Option<&dyn Drift> {
         None
     }
 
-    /// What a sensitive resource shows in place of its text. That something is deleted is no secret.
+    /// What a sensitive resource shows instead of the `Display` form. Deletions are still reported.
     fn sensitive_text(&self) -> String {
         match (&self.planned_effects()[..], self.removals().map_or(0, |removals| removals.items.len())) {
             ([(_, PlannedEffect::Absent)], _) => "exists, wanted absent (sensitive)".to_owned(),
@@ -179,68 +216,73 @@ pub trait Drift: Display + Debug + Send + 'static {
         }
     }
 
-    /// Contents before and after, for a diff; `None` if there are none to show.
+    /// The contents before and after the repair, for a diff. `None` if there is nothing to show.
     fn content_change(&self) -> Option<ContentChange> {
         self.inner()?.content_change()
     }
 
-    /// Whether the contents list the SSH keys that may log in. A plan lists those keys even if it hides the contents.
+    /// Whether the contents are a list of authorized SSH keys. A plan lists the keys even if it hides the contents.
     fn lists_ssh_keys(&self) -> bool {
         self.inner().is_some_and(Drift::lists_ssh_keys)
     }
 
-    /// In a plan: why the old version would not be kept. A fixed text, so a sensitive resource shows it too.
+    /// For a plan: why no backup would be kept. The string is fixed, so sensitive resources can show it too.
     fn undo_refusal(&self) -> Option<&'static str> {
         self.inner()?.undo_refusal()
     }
 
-    /// How the repair may get in the way of a package, which decides whether it waits for installations.
+    /// How the repair could conflict with a package installation. This decides whether the repair waits for one.
     fn package_overlap(&self) -> PackageOverlap {
         self.inner().map_or(PackageOverlap::None, Drift::package_overlap)
     }
 
+    /// Whether the repair can lead to a new state, or can only restore an earlier one.
     fn target(&self) -> RepairTarget {
         self.inner().map_or(RepairTarget::Moving, Drift::target)
     }
 
-    /// What the repair would do to paths, so that a plan can judge the resources that come after it.
+    /// What the repair would do to paths, so that a plan can predict the resources that run later. The default,
+    /// "anything", makes those resources `unknown`.
     fn planned_effects(&self) -> Vec<(PathBuf, PlannedEffect)> {
         self.inner().map_or_else(|| vec![(PathBuf::from("/"), PlannedEffect::Anything)], Drift::planned_effects)
     }
 
-    /// The entries that the repair changes; `None`: those that the resource has declared.
+    /// The paths that the repair changes. `None` means the paths that the resource declared.
     fn changed_paths(&self) -> Option<Vec<PathBuf>> {
         self.inner()?.changed_paths()
     }
 
-    /// For a resource with many parts, such as the files of a tree: the parts that differ. Only repeated repairs of the
-    /// same part make it contested.
+    /// For a resource with many parts, such as a directory tree: the parts that differ. The resource becomes contested
+    /// (flapping) only if the same part is repaired repeatedly.
     fn parts(&self) -> DriftParts {
         self.inner().map(Drift::parts).unwrap_or_default()
     }
 
-    /// The file whose other contents the repair has to keep.
+    /// The file that the repair edits in part, keeping the rest of its contents.
     fn edited_file(&self) -> Option<&Path> {
         self.inner()?.edited_file()
     }
 
-    /// Whether the thing does not exist at all. Only a kind whose things nothing but its check can see has to answer.
+    /// Whether the managed object does not exist at all. The ledger uses this to tell objects that mgmt created from
+    /// pre-existing ones. Implement it only if nothing but the kind's check can find the object.
     fn is_of_missing_object(&self) -> bool {
         self.inner().is_some_and(Drift::is_of_missing_object)
     }
 
+    /// What the repair would delete beyond what the graph lists. The limit on removals applies to these.
     fn removals(&self) -> Option<&Removals> {
         self.inner()?.removals()
     }
 
-    /// The first release that repairs this drift, if earlier ones ignored or refused each of its differences. After an
-    /// upgrade from one of those, the repair is held. With any other difference beside them, the answer is `None`.
+    /// The first release that repairs this drift, if earlier releases ignored or refused all of its differences. After
+    /// an upgrade from such a release, the repair is held for confirmation. `None` if the drift also has a difference
+    /// that earlier releases repaired.
     fn fixed_in(&self) -> Option<FixedIn> {
         self.inner()?.fixed_in()
     }
 }
 
-/// A release that fixed how kinds detect drift. The number is the revision of those rules, and is stored on hosts.
+/// A release that changed how kinds detect drift. The number is the revision of those rules, and is stored on hosts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FixedIn {
     V0_2 = 1,
@@ -251,7 +293,7 @@ impl FixedIn {
     pub const LATEST: Self = Self::V0_3;
 }
 
-/// Hashes of the parts that a repair changes, in order. Without any, it changes the resource as a whole.
+/// Sorted hashes of the parts that a repair changes. An empty list stands for the whole resource.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct DriftParts(Box<[u64]>);
 
@@ -266,26 +308,26 @@ impl DriftParts {
     }
 }
 
-/// The files or other things that a repair would remove, although the graph does not name them.
+/// The files or other items that a repair would remove, although the graph does not list them.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Removals {
     pub items: BTreeSet<String>,
-    /// The number of files that it adds. A file with a new name is no loss.
+    /// The number of files that the repair adds. They offset removals, so that a rename does not count as a loss.
     pub added: usize,
-    /// The number of items that could not be brought back.
+    /// The number of items that could not be restored afterwards.
     pub without_backup: usize,
-    /// Why even a few of them need consent.
+    /// Why the removal needs confirmation even below the limit.
     pub confirmation_reason: Option<String>,
-    /// For things other than files: how many the host has.
+    /// For items other than files: how many the host has in total.
     pub among: Option<usize>,
 }
 
-/// What decides the state that a repair leads to.
+/// What determines the state that a repair produces.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RepairTarget {
-    /// The parameters alone. If the resource was right before, the repair only restores that state.
+    /// Only the parameters. If the resource was OK before, the repair restores that same state.
     Fixed,
-    /// Perhaps something else too, such as a source file or a repository.
+    /// Also something that can change independently, such as a source file or a Git repository.
     Moving,
 }
 
@@ -317,19 +359,20 @@ pub enum PlannedEffect {
 #[derive(Debug, Clone, Default)]
 pub struct PlannedEffects {
     ordered: EffectMap,
-    /// Effects of resources without a known order. The path may or may not be changed, so each counts as "anything".
+    /// The effects of resources that may run before or after this one. Each counts as [`PlannedEffect::Anything`].
     unordered: EffectMap,
+    /// The package that may provide what the resource lacks.
     package: Option<Arc<PlannedPackage>>,
 }
 
-/// A package that a plan would install before a resource that lacks something.
+/// A package that a plan would install, and that may provide a file, unit or account that a resource lacks.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PlannedPackage {
-    /// Its resource, such as `pkg[nginx]`.
+    /// The package's resource, such as `pkg[nginx]`.
     pub resource: String,
-    /// Whether edges lead from it to the resource. Otherwise it is only the first of the packages.
+    /// Whether a path of edges leads from the package to the resource. If not, this is just the graph's first package.
     pub is_predecessor: bool,
-    /// Whether a single edge does. Only then is it likely to be the package that provides the missing thing.
+    /// Whether a single edge does. Only then is this package likely to be the provider.
     pub is_direct_predecessor: bool,
 }
 
@@ -359,7 +402,7 @@ impl PlannedEffects {
         Self { unordered: Some(effects), ..self }
     }
 
-    /// Sets the package that may bring what the resource lacks.
+    /// Sets the package that may provide what the resource lacks.
     #[must_use]
     pub fn with_package(self, package: Option<PlannedPackage>) -> Self {
         Self { package: package.map(Arc::new), ..self }
@@ -418,17 +461,17 @@ fn first_effect_below<'m>(effects: &'m EffectMap, path: &Path) -> Option<(&'m Pa
 /// Why the engine checks or repairs a vertex. Printed with every change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Cause {
-    /// The first check after the program started.
+    /// The first check after mgmt started.
     First,
     /// The first check after a new graph added or replaced this vertex.
     Reload,
-    /// Something outside changed it after it had been clean.
+    /// The resource was OK, and then its watch reported a change.
     Drift,
-    /// A predecessor changed, over a notify edge.
+    /// A predecessor changed and notified the resource.
     Refresh,
-    /// A timer that precedes it has ticked.
+    /// A timer that precedes the resource ticked.
     Tick,
-    /// The interval of `meta.poll`, or that of the resource, is over.
+    /// The interval of `meta.poll`, or the resource's own polling interval, elapsed.
     Poll,
 }
 
@@ -448,14 +491,14 @@ impl Display for Cause {
 /// The purpose of a check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Purpose {
-    /// A repair follows if there is a drift.
+    /// A repair follows if the check finds drift.
     Converge,
-    /// Nothing will be repaired. Guards (commands that decide) may run.
+    /// Nothing will be repaired. Guards, such as an `ifcmd`, may run.
     Plan,
     /// Nothing will be repaired and no guard may run. A result that depends on a guard is [`CheckResult::Unknown`].
     PlanWithoutGuards,
-    /// As [`PlanWithoutGuards`](Self::PlanWithoutGuards), for a resource whose predecessors may have work left. None of
-    /// the site's own code may run, not even a script or module that has run before.
+    /// Like [`PlanWithoutGuards`](Self::PlanWithoutGuards), for a resource whose predecessors may not have finished.
+    /// None of the site's own code may run, not even a script or module that ran before.
     PlanAhead,
 }
 
@@ -465,31 +508,32 @@ impl Purpose {
     }
 }
 
-/// Context of a check.
+/// What a check knows about its circumstances.
 #[derive(Debug, Clone)]
 pub struct CheckContext {
-    /// Why it checks. `First` and `Reload` last until the vertex has been clean once.
+    /// Why the check runs. The cause stays `First` or `Reload` until the resource has been OK once.
     pub cause: Cause,
-    /// Whether a refresh is pending, because the source of a notify edge has changed.
+    /// Whether a changed predecessor has notified the resource, and the refresh has not run yet.
     pub refresh_pending: bool,
-    /// Whether a failed repair has left work that the check cannot see. A kind whose repair is safe to repeat then
-    /// reports a drift.
+    /// Whether a failed repair left work that the check cannot detect. If the repair is safe to repeat, the check
+    /// should report drift.
     pub is_unfinished: bool,
-    /// In a plan: whether a restore point would keep what is too large for the undo store.
+    /// In a plan: whether a deploy's restore point would save files that are too large for the undo store.
     pub has_restore_point: bool,
-    /// Whether the last repair of this declaration has failed, also in an earlier graph or run. False in a plan.
+    /// Whether the last repair of this declaration failed, even in an earlier graph or run. False in a plan.
     pub has_failed: bool,
     /// What the check is for.
     pub purpose: Purpose,
     /// In a plan: the effects of earlier resources.
     pub planned_effects: PlannedEffects,
-    /// In a plan: when it began. A plan changes nothing, so its checks may share what was read since then.
+    /// In a plan: when the plan began. A plan changes nothing, so its checks may share anything read since then.
     pub plan_start: Option<tokio::time::Instant>,
-    /// If the watch was armed before: the least time since anything last asked for this check. What was read in that
-    /// time may be used, because the watch reports each later change.
+    /// If the watch was already running: a lower bound on the time since this check was last requested. Data read
+    /// within that time is still valid, because the watch reports every later change.
     pub event_age: Option<Duration>,
-    /// Stays the same while only the watch asks for checks, so that a check may skip what the watch has not reported
-    /// since an earlier one. A poll, a refresh or `recheck` changes it. `None`: nothing may be skipped.
+    /// Stays the same for as long as only the watch requests checks. Within one epoch, a check may skip the parts for
+    /// which the watch reported nothing. A poll, a refresh or `mgmt recheck` starts a new epoch. `None` means that
+    /// nothing may be skipped.
     pub watch_epoch: Option<u64>,
 }
 
@@ -514,23 +558,23 @@ impl CheckContext {
 /// The result of a check.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum CheckResult<D> {
-    /// As wanted.
+    /// The resource is OK.
     Converged,
-    /// Not as wanted.
+    /// The resource needs a repair. The engine passes the drift to [`Resource::apply`].
     Drifted(D),
-    /// Only in a plan: the result cannot be known, for this reason.
+    /// Only in a plan: the result cannot be predicted, for this reason.
     Unknown(String),
-    /// It is not repaired now. A kind answers [`not_ready`](Self::not_ready) or [`reported_only`](Self::reported_only); the
-    /// other reasons come from gates.
+    /// The resource is not repaired now. A kind returns [`not_ready`](Self::not_ready) or
+    /// [`reported_only`](Self::reported_only); all other reasons come from gates.
     Deferred(Deferral),
 }
 
-/// How bad a difference is that a kind will not repair.
+/// The severity of a difference that a kind reports but does not repair.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ReportedOnly {
-    /// Something else is expected to mend it, as a primary does for its replica.
+    /// Something else should correct the difference, as a primary database does for its replica.
     Warning,
-    /// A person has to mend it.
+    /// An operator must correct the difference.
     Error,
 }
 
@@ -544,17 +588,17 @@ impl ReportedOnly {
 }
 
 impl<D> CheckResult<D> {
-    /// The check cannot answer until its watch raises the signal. `what` follows "waits for".
+    /// The check has no result until the watch raises its signal. In messages, `what` follows "waits for".
     pub fn not_ready(what: impl Into<Arc<str>>) -> Self {
         Self::Deferred(Deferral::new(Reason::NotReady, what))
     }
 
-    /// The same, for a wait that no event ends.
+    /// Like [`not_ready`](Self::not_ready), for a wait that no event ends. The engine checks again after `delay`.
     pub fn not_ready_for(delay: Duration, what: impl Into<Arc<str>>) -> Self {
         Self::Deferred(Deferral { ask_again: Some(delay), ..Deferral::new(Reason::NotReady, what) })
     }
 
-    /// It is wrong, and is not repaired. That blocks and notifies no successor.
+    /// The resource differs, but mgmt does not repair it. Its successors still run, and are not notified.
     pub fn reported_only(severity: ReportedOnly, text: impl Into<Arc<str>>) -> Self {
         Self::Deferred(Deferral::new(severity.reason(), text))
     }
@@ -574,17 +618,17 @@ impl<D> CheckResult<D> {
 pub enum Applied {
     /// Nothing had to change after all.
     Unchanged,
-    /// Something changed.
+    /// The host changed. The resource's notify edges fire.
     Changed {
         /// What was done, as a fragment for users, such as `created, 8 bytes`.
         summary: Cow<'static, str>,
-        /// Whether the repair also did what a pending refresh would do. The refresh is then done.
+        /// Whether the repair made a pending refresh unnecessary, as starting a service does.
         refreshed: bool,
     },
-    /// The rest has to wait, for a reason that no check could know.
+    /// The rest of the repair must wait, for a reason that the check could not know.
     Deferred {
         deferral: Deferral,
-        /// The summary of what has changed until then.
+        /// A summary of what has already changed.
         done: Option<String>,
     },
 }
@@ -595,16 +639,16 @@ impl Applied {
         Self::Changed { summary: summary.into(), refreshed: false }
     }
 
-    /// The change `done` was made, and the remaining difference is [left alone](CheckResult::reported_only).
+    /// The change `done` was made, and the remaining difference is [reported only](CheckResult::reported_only).
     pub fn reported_only(severity: ReportedOnly, text: impl Into<Arc<str>>, done: Option<String>) -> Self {
         Self::Deferred { deferral: Deferral::new(severity.reason(), text), done }
     }
 }
 
-/// Context of a repair or a refresh.
+/// What a repair or a refresh knows about its circumstances.
 #[derive(Debug, Clone)]
 pub struct ApplyContext {
-    /// Why the vertex was checked. Only [`Cause::Drift`] means that it was clean before.
+    /// Why the resource was checked. Only [`Cause::Drift`] means that it was OK before.
     pub cause: Cause,
     /// See [`CheckContext::is_unfinished`].
     pub is_unfinished: bool,
@@ -612,9 +656,9 @@ pub struct ApplyContext {
     pub stop: StopSignal,
     /// Fencing token, if the vertex holds cluster semaphores: higher than that of every earlier holder on any host.
     pub fence: Option<u64>,
-    /// With cluster semaphores: when the processes of the action have to be gone, also if this process hangs or dies.
+    /// With cluster semaphores: when the action's child processes must have ended, even if mgmt hangs or dies.
     pub lease: Option<LeaseWatch>,
-    /// When the action fails because of `meta.timeout`.
+    /// When `meta.timeout` expires, and the action fails.
     pub deadline: Option<tokio::time::Instant>,
 }
 
@@ -625,8 +669,8 @@ impl ApplyContext {
     }
 }
 
-/// When the processes under a lock have to end, unless its lease is renewed. In milliseconds of `CLOCK_MONOTONIC`, so
-/// that other processes of this machine can keep them.
+/// When the processes that run under a lock must end, unless the lock's lease is renewed. The values are milliseconds
+/// of `CLOCK_MONOTONIC`, so that another process on this host can enforce them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LeaseDeadlines {
     /// The time for SIGTERM.
@@ -635,7 +679,7 @@ pub struct LeaseDeadlines {
     pub kill_ms: u64,
 }
 
-/// The deadlines of a lease, which each renewal moves.
+/// The deadlines of a lease. Each renewal extends them.
 pub type LeaseWatch = tokio::sync::watch::Receiver<LeaseDeadlines>;
 
 /// How urgently a running action must end. It never decreases.
@@ -643,9 +687,9 @@ pub type LeaseWatch = tokio::sync::watch::Receiver<LeaseDeadlines>;
 pub enum Urgency {
     /// Continue.
     None,
-    /// End soon and in order: children get SIGTERM, and SIGKILL after their grace period.
+    /// Stop gracefully: child processes get SIGTERM, and SIGKILL after their grace period.
     Cancel,
-    /// End now: children get SIGKILL.
+    /// Stop immediately: child processes get SIGKILL.
     Kill,
 }
 
@@ -679,7 +723,7 @@ impl StopSignal {
     }
 }
 
-/// An armed watch. Dropping it ends the watch.
+/// A running watch. Dropping it ends the watch.
 pub enum ResourceWatch {
     /// This resource has nothing to watch.
     Nothing,
@@ -718,11 +762,11 @@ impl Debug for ResourceWatch {
     }
 }
 
-/// Identifies a vertex. Late events of a removed vertex are ignored, although another vertex may have its slot now.
+/// Identifies a vertex. The engine ignores late events of a removed vertex, even if another vertex has reused its slot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct VertexTicket {
     pub(crate) slot: u32,
-    /// Differs for each vertex that has the slot.
+    /// Distinguishes the vertices that have used the slot.
     pub(crate) generation: u32,
 }
 
@@ -730,13 +774,13 @@ pub struct VertexTicket {
 pub trait SignalReceiver: Send + Sync {
     /// The vertices must be checked, because something that they watch may have changed.
     fn raised(&self, tickets: &[VertexTicket]);
-    /// A timer has ticked: its direct successors must be checked.
+    /// A timer ticked, so its direct successors must be checked.
     fn ticked(&self, ticket: VertexTicket);
     /// The vertex must be checked, although nothing suggests a change.
     fn polled(&self, ticket: VertexTicket) {
         self.raised(&[ticket]);
     }
-    /// A gate has opened. Only a vertex that still waits must be checked.
+    /// A gate opened. The vertex must be checked if it is still waiting.
     fn reopened(&self, ticket: VertexTicket) {
         self.raised(&[ticket]);
     }
@@ -745,8 +789,9 @@ pub trait SignalReceiver: Send + Sync {
     fn raised_by_helper(self: Arc<Self>, tickets: &[VertexTicket]) {
         self.raised(tickets);
     }
-    /// For a receiver that only passes events on: the signals that [`Signal::raise_all`] raises in its place. They reach
-    /// the engine together with the others, so that no vertex is checked before its predecessor has got the same event.
+    /// For a receiver that only forwards events: the signals that [`Signal::raise_all`] raises instead. They reach the
+    /// engine in the same batch as the others, so that no vertex is checked before its predecessor has received the
+    /// same event.
     fn relay(&self) -> Option<Vec<Signal>> {
         None
     }
@@ -777,12 +822,12 @@ impl Signal {
         self.receiver.raised(&[self.ticket]);
     }
 
-    /// Asks for a check because an interval is over.
+    /// Requests a check because a polling interval elapsed.
     pub fn poll(&self) {
         self.receiver.polled(self.ticket);
     }
 
-    /// Reports that a gate has opened.
+    /// Reports that a gate opened.
     pub fn reopen(&self) {
         self.receiver.reopened(self.ticket);
     }
@@ -796,7 +841,7 @@ impl Signal {
         self.receiver.ticked(self.ticket);
     }
 
-    /// Raises many signals at once, which takes the engine's lock once instead of once each.
+    /// Raises many signals together, locking the engine only once.
     ///
     /// The engine may use the calling thread for about a millisecond, or for as long as one check or repair blocks. The
     /// thread must hold no lock.
@@ -808,7 +853,7 @@ impl Signal {
                 None => direct.push(signal),
             }
         }
-        // Next to those of the same receiver, so that they share its call.
+        // Relayed signals go next to the direct signals of the same receiver, so that one call delivers both.
         let shares_call =
             |signal: &&Self| relayed.first().is_some_and(|it| Arc::ptr_eq(&it.receiver, &signal.receiver));
         let place = direct.iter().rposition(shares_call).map_or(direct.len(), |last| last + 1);
@@ -829,17 +874,18 @@ impl Debug for Signal {
     }
 }
 
-/// What a repair has to do with the files, units and accounts that packages bring.
+/// How a repair relates to the files, units and accounts that packages provide.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PackageOverlap {
-    /// Nothing: the repair never waits for packages.
+    /// The repair never waits for packages.
     None,
-    /// It creates something of which a package may bring a fuller version. It waits until all packages are settled.
+    /// The repair creates something that a package may provide in a more complete form, such as a system account. The
+    /// repair waits until all of the graph's packages are installed or have failed.
     Creates,
-    /// It changes something that has to exist. It waits for a running installation, unless the resource was right before:
-    /// then the thing is older than the installation.
+    /// The repair changes something that must already exist. The repair waits for a running installation, unless the
+    /// resource was OK before, which proves that the object is older than the installation.
     ChangesRequired,
-    /// It changes or removes something that need not exist, and so may have just appeared. It waits for a running
-    /// installation.
+    /// The repair changes or removes something that need not exist, so a package may have just created it. The repair
+    /// waits for a running installation.
     ChangesOptional,
 }

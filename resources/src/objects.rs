@@ -1,7 +1,11 @@
-//! The things that a resource puts on a host, and how each is removed when it has left the graph.
+//! Managed objects: what a resource puts on a host, and how to remove it once the resource is removed from the graph.
 //!
-//! Plain values without secrets. The ledger stores them, so their JSON is a stored format: a host can be downgraded
-//! only if it gains optional fields, and no variants. Must not know any kind.
+//! One resource can manage several objects. A `user`, for example, manages an account, its group memberships and its
+//! SSH keys. The ledger records each object, so that the agent can later report it as a remnant (an orphaned object),
+//! or prune it, without the graph.
+//!
+//! These types are plain values without secrets, and know no kind. Their JSON is a stored format: to keep downgrades
+//! possible, add only optional fields, and no variants.
 
 mod prune_rule;
 
@@ -25,107 +29,117 @@ pub fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
 
-/// One thing on a host. A resource may have several, and another resource may take one over.
+/// One object on a host, such as a file, a unit or an SSH key. Another resource can take it over by declaring an object
+/// with the same name.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct ManagedObject {
-    /// Tells it from all others: a path, or words such as `the unit app.service`. What follows a NUL is never shown.
+    /// The object's key in the ledger: an absolute path, or words such as `the unit app.service`. Anything after a NUL
+    /// character only makes the name unique, and is never shown.
     pub name: String,
+    /// How to tell whether the object still exists unchanged.
     #[serde(rename = "sign")]
     pub evidence: Evidence,
+    /// When the object may be pruned.
     #[serde(default, skip_serializing_if = "is_default")]
     pub rule: PruneRule,
     #[serde(default, skip_serializing_if = "is_default")]
     pub role: ObjectRole,
-    /// The resource that removes it, and whose check can find it. Paths and accounts need none.
+    /// A resource that removes the object, and whose check can find it. Paths and accounts need none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub removal: Option<SharedDeclaration>,
-    /// The given parameters whose values stay in force when they are dropped.
+    /// The declared parameters that stay in effect if the graph stops declaring them, such as a file's `mode`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub settings: Vec<Cow<'static, str>>,
-    /// Whether it lets somebody in. Accounts and files need not say so, because the host shows that.
+    /// Whether the object lets someone log in. Accounts and files leave this unset, because mgmt examines them on the
+    /// host.
     #[serde(default, skip_serializing_if = "is_default")]
     pub grants_access: bool,
-    /// For a member of a copied tree: the top of the copy.
+    /// For a file of a copied tree: the root of the copy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub copied_into: Option<Box<Path>>,
 }
 
-/// How the host shows that a thing is there, as mgmt has left it.
+/// How to recognize an object on the host, and whether it is still as mgmt left it.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Evidence {
     /// A file with this size and digest.
     Contents(u64, String),
-    /// A file whose contents the graph does not have. The stamp is taken whenever its resource is right.
+    /// A file whose contents are not in the graph. The stamp is updated whenever the file's resource is OK.
     Stamp(Option<FileStamp>),
+    /// A symbolic link with this target.
     Link(PathBuf),
     Directory,
-    /// A file that was created for its parts.
+    /// A file that mgmt created only to hold managed lines or blocks.
     Container,
-    /// Anything at the path.
+    /// Any file, directory or link at the object's path.
     Entry,
-    /// One line of this file, which its removal would take out.
+    /// A line in this file. The object's removal finds the line.
     Line(PathBuf),
-    /// The same for lines between markers.
+    /// A block between markers in this file. The object's removal finds the block.
     Block(PathBuf),
-    /// This line in one of these files.
+    /// This marker line, in any of these files.
     Marker(String, Vec<PathBuf>),
-    /// The same, above a line with this digest and no other but variables.
+    /// A cron job: this marker line, in any of these files, above a line with this digest. Only variable assignments
+    /// may come between the two.
     Job(String, Vec<PathBuf>, String),
-    /// A sensitive line with this digest in this file.
+    /// A sensitive line in this file, identified by its digest.
     HiddenLine(PathBuf, String),
-    /// Anything at the path, which was copied into this directory, and is not tracked further.
+    /// Anything at the object's path. It was copied into this directory, and its contents are not tracked.
     Copy(PathBuf),
-    /// A thing with another name, which has this path.
+    /// An object whose name is not a path, and which exists if this path does.
     Exists(PathBuf),
-    /// A unit that is active or enabled.
+    /// A systemd unit that is active or enabled.
     Unit(String),
+    /// An authorized SSH key.
     Key {
         user: String,
         fingerprint: String,
         comment: String,
     },
+    /// A user's membership in a group.
     Member {
         user: String,
         group: String,
     },
-    /// The account of a person, unless it has expired.
+    /// A person's account that has not expired.
     Login(String),
     User(String),
     Group(String),
     Package(String),
     Mount(PathBuf),
-    /// A file of the kernel that has these words.
+    /// A kernel file, such as one in `/proc/sys`, that contains this value.
     Value(PathBuf, String),
-    /// Only the check of its resource could tell.
+    /// Only the check of the object's resource can find the object.
     #[serde(rename = "unseen")]
     CheckOnly,
 }
 
-/// What a resource says about a thing.
+/// How a resource relates to one of its objects.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum ObjectRole {
+    /// The resource declares the object.
     #[default]
     Wanted,
-    /// It comes along, as a parent directory does. It is not named if it has to stay.
+    /// The object is created as a side effect, as a parent directory is. It is not reported if it cannot be pruned.
     Implied,
-    /// The resource removes it.
+    /// The resource removes the object.
     Unwanted,
 }
 
-/// Enough to build a resource without its graph.
+/// Enough of a declaration to build the resource without its graph.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Declaration {
     pub kind: String,
     pub name: String,
-    /// Those that say which thing is meant, and how it is checked.
+    /// The parameters that identify the object and say how to check it.
     pub params: BTreeMap<String, StoredValue>,
-    /// Those that ask for its end.
+    /// The parameters that request the removal, such as `state: absent`.
     pub ending: BTreeMap<String, String>,
 }
 
-/// Cheap to clone and to hash. Each new graph does both for all collected lines.
+/// A [`Declaration`] that is cheap to clone and to hash. Each new graph does both for all collected lines.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(from = "Declaration")]
 pub struct SharedDeclaration {
@@ -160,6 +174,7 @@ impl Serialize for SharedDeclaration {
     }
 }
 
+/// A parameter's value in the ledger.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(untagged)]
 pub enum StoredValue {
@@ -170,7 +185,7 @@ pub enum StoredValue {
 }
 
 impl Declaration {
-    /// A resource with `state: absent`, and with those of these parameters that are given.
+    /// A resource with `state: absent`. It copies those of `fields` that are set in `params`.
     pub fn absent(kind: &str, name: &str, params: &Params, fields: &[&str]) -> Self {
         let store = |(field, value): (&str, &ParamValue)| {
             let value = match value.clone() {
@@ -204,7 +219,7 @@ impl From<StoredValue> for ParamValue {
     }
 }
 
-/// Equal for lines that differ only in their blanks.
+/// A digest that is equal for lines that differ only in whitespace.
 pub fn line_digest(line: &[u8]) -> String {
     short_digest(line.split(u8::is_ascii_whitespace).filter(|word| !word.is_empty()).collect::<Vec<_>>().join(&b' '))
 }
@@ -214,7 +229,7 @@ impl Evidence {
         Self::Contents(bytes.len() as u64, short_digest(bytes))
     }
 
-    /// The account to which it gives access.
+    /// The account to which the object grants access.
     pub fn account(&self) -> Option<&str> {
         match self {
             Self::Key { user, .. } | Self::Member { user, .. } | Self::Login(user) => Some(user),
@@ -222,18 +237,18 @@ impl Evidence {
         }
     }
 
-    /// The file of which it is a part.
+    /// The file that contains the line or block.
     pub fn edited_file(&self) -> Option<&Path> {
         if let Self::Line(path) | Self::Block(path) = self { Some(path) } else { None }
     }
 }
 
 impl ManagedObject {
-    /// Ends a setting whose value a fresh host has too. Dropping it leaves no difference.
+    /// A suffix for a setting whose value is also the system's default. Dropping such a setting leaves no remnant.
     pub const USUAL: char = '=';
-    /// Starts the name of a sensitive part, which goes on with `KIND[NAME] in FILE`.
+    /// Starts the name of a sensitive part of a file, before `KIND[NAME] in FILE`. The ledger stores these names.
     pub(crate) const HIDDEN_PART: &str = "the sensitive part ";
-    /// The setting of a link. It is in force for as long as the link serves as a directory.
+    /// The setting of a symbolic link. It stays in effect for as long as the link serves as a directory.
     pub const LINK: &str = "symlink";
     /// The setting of an account whose password the graph sets.
     pub const PASSWORD: &str = "password";
@@ -255,12 +270,12 @@ impl ManagedObject {
         }
     }
 
-    /// A path that is pruned if mgmt has made it.
+    /// A path that is pruned if mgmt created it.
     pub fn at(path: &Path, evidence: Evidence) -> Self {
         Self::new(path.to_string_lossy(), evidence, PruneRule::IfCreated)
     }
 
-    /// A thing that is only named.
+    /// An object that is reported, but never pruned.
     pub fn named(name: impl Into<String>, evidence: Evidence, remedy: Remedy) -> Self {
         Self::new(name, evidence, PruneRule::Never(remedy))
     }
@@ -280,7 +295,7 @@ impl ManagedObject {
         if is_unwanted { Self { role: ObjectRole::Unwanted, ..self } } else { self }
     }
 
-    /// Takes each parameter, and whether it is in force.
+    /// Adds settings. Each item is a parameter's name, and whether the resource declares that parameter.
     #[must_use]
     pub fn with_settings(mut self, settings: impl IntoIterator<Item = (impl Into<Cow<'static, str>>, bool)>) -> Self {
         self.settings.reserve_exact(1);
@@ -288,17 +303,18 @@ impl ManagedObject {
         self
     }
 
-    /// That of a part may quote its file, so reports first ask whether the file is private.
+    /// The name to show. The name of a line may quote its file, so reports must first check that the file is not
+    /// private.
     pub fn shown_name(&self) -> &str {
         self.name.split_once('\0').map_or(&self.name, |(shown, _)| shown)
     }
 
-    /// The path that it is.
+    /// The object's path, if the object is a file, a directory or a link.
     pub fn path(&self) -> Option<&Path> {
         self.name.starts_with('/').then(|| Path::new(&self.name))
     }
 
-    /// The path that it is, has, or is a part of.
+    /// The object's path, the path that proves its existence, or the file that contains it.
     pub fn file(&self) -> Option<&Path> {
         if let Evidence::Exists(path) = &self.evidence {
             Some(path)
@@ -307,12 +323,13 @@ impl ManagedObject {
         }
     }
 
-    /// The file of a line, block or setting that mgmt can find in it, whether that is sensitive or not.
+    /// The file that contains the object, if the object is a line, block or setting that mgmt can locate. This includes
+    /// sensitive lines.
     pub fn file_of_part(&self) -> Option<&Path> {
         if let Evidence::HiddenLine(file, _) = &self.evidence { Some(file) } else { self.evidence.edited_file() }
     }
 
-    /// The top of the copied tree of which it is a member.
+    /// The root of the copied tree that contains the object.
     pub fn tree(&self) -> Option<&Path> {
         if let Evidence::Copy(top) = &self.evidence { Some(top) } else { self.copied_into.as_deref() }
     }
@@ -321,12 +338,13 @@ impl ManagedObject {
         self.settings.iter().any(|setting| setting == name)
     }
 
-    /// The file of a sensitive part, of which the ledger has only the name.
+    /// The file of a sensitive part, for which the ledger has only a name.
     pub fn file_of_hidden_part(&self) -> Option<&Path> {
         Some(Path::new(self.name.strip_prefix(Self::HIDDEN_PART)?.rsplit_once("] in ")?.1))
     }
 
-    /// Gives it the name that all spellings of its path share. A part gets its file into the name.
+    /// Resolves symbolic links in the object's name, so that all spellings of a path share one ledger entry. The name
+    /// of a line or block gains its file.
     pub fn resolve(&mut self, real: &mut RealPaths) {
         if let Evidence::Line(path) | Evidence::Block(path) = &mut self.evidence {
             if !real.has_real_parent(path) {
@@ -345,7 +363,8 @@ impl ManagedObject {
     }
 }
 
-/// The things of a resource; `None` if its kind declares none. Always equal, because they repeat the resource.
+/// A resource's objects, or `None` if its kind declares none. All values are equal, because the objects follow from the
+/// resource's parameters, which are compared anyway.
 #[derive(Debug, Clone, Default)]
 pub struct DeclaredObjects(pub Option<Vec<ManagedObject>>);
 
@@ -366,14 +385,14 @@ impl PartialEq for DeclaredObjects {
 
 impl Eq for DeclaredObjects {}
 
-/// What the host shows of a thing.
+/// The state of an object on the host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Presence {
     Gone,
-    /// As its sign says.
+    /// The object matches its [`Evidence`].
     Intact,
-    /// Something else is in its place.
+    /// The object was changed, or something else is in its place.
     Changed,
-    /// It cannot be looked at now.
+    /// The object cannot be examined now.
     Unreadable,
 }

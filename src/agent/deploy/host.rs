@@ -1,4 +1,4 @@
-//! The part of deploys that each host does for itself: what it takes, when it is good, and when it goes back.
+//! Each host's part in a deploy: choosing a version, applying and verifying it, and rolling it back.
 
 pub mod choice;
 pub mod directory;

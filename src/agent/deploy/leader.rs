@@ -1,4 +1,4 @@
-//! The part of deploys that the leader does: it accepts signed texts, and gives hosts their permits.
+//! The leader's part in a deploy: accepting signed versions, and issuing permits to hosts.
 
 pub mod batches;
 pub mod estimate;

@@ -1,13 +1,27 @@
-//! The records of a site in the store, below `d/SITE/`. Only signed texts among them are trusted.
+//! The records through which the leader and the hosts coordinate a deploy.
 //!
-//! | key | written by | holds |
+//! A deploy rolls out one signed *version* of a site, which its *manifest* describes:
+//!
+//! 1. The leader stores the manifest and a new [`Rollout`].
+//! 2. Each host fetches the version's files, plans them, and says so in its [`HostReport`].
+//! 3. The leader issues a [`HostPermit`] to the canary. Once the canary is verified, the leader issues permits to the
+//!    next [waves](DeployWave), a few hosts at a time.
+//! 4. A host with a permit applies the version, and then verifies it: the host must stay healthy for the *soak* time.
+//!    If verification fails, the host rolls itself back. [`HostStage`] lists these stages.
+//! 5. When more hosts have failed than the manifest allows, the leader stops the rollout. Verified hosts keep the new
+//!    version until an operator runs `mgmt deploy back` or deploys another version.
+//!
+//! The records are below `d/SITE/` in the store. Hosts trust only those that an operator signed. Hosts of other
+//! releases read the same JSON, so its names never change.
+//!
+//! | key | written by | value |
 //! | --- | --- | --- |
-//! | `keys/N`, `m/NUMBER` | the leader, for an operator | the signed lists of keys and manifests |
-//! | `turn` | the leader | the state of the newest deploy |
-//! | `step` | the leader | nothing; its version orders the decisions of successive leaders |
-//! | `go/HOST` | the leader | the permit of a host |
-//! | `labels/HOST` | the leader, for an operator | the signed commands that have changed its labels |
-//! | `h/HOST` | the leader, for that host; in older meshes the host | its report |
+//! | `keys/N`, `m/NUMBER` | the leader, for an operator | the signed key lists and manifests |
+//! | `turn` | the leader | the [`Rollout`] of the newest version |
+//! | `step` | the leader | empty; its revision orders the decisions of successive leaders |
+//! | `go/HOST` | the leader | the host's [`HostPermit`] |
+//! | `labels/HOST` | the leader, for an operator | the signed commands that changed the host's labels |
+//! | `h/HOST` | the leader for that host, or in older meshes the host | the host's [`HostReport`] |
 
 mod sentences;
 
@@ -30,22 +44,24 @@ use crate::content_hash::ContentHash;
 
 pub use sentences::{RollbackReason, VerificationWait};
 
-/// The names of untried resources in a report end after this many bytes.
+/// A report lists unverified resources up to this many bytes, and only counts the rest.
 const UNVERIFIED_BYTES_MAX: usize = 1 << 10;
 
-/// The state of a deploy.
+/// The state of a rollout.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum RolloutState {
-    /// Hosts get permits.
+    /// The leader is issuing permits.
     #[serde(rename = "open")]
     InProgress,
-    /// It waits for a host that can take the version.
+    /// No host can start, for example because the canary is offline. The rollout resumes automatically when one can, or
+    /// stops after the manifest's time limit.
     #[serde(rename = "held")]
     Halted,
-    /// No further host takes it, until a person decides.
+    /// Hosts failed, or an operator stopped the rollout. No further host applies the version until an operator runs
+    /// `mgmt deploy continue`.
     Stopped,
-    /// Every host takes it, also those that come later.
+    /// The rollout is complete. Hosts that were offline or join later apply the version without a permit.
     #[default]
     Done,
 }
@@ -57,172 +73,177 @@ impl RolloutState {
     }
 }
 
-/// The part of a deploy that gets permits now.
+/// The hosts that currently get permits. A wave starts when the previous one has finished.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum DeployWave {
-    /// The host that the manifest names.
+    /// The one host that the manifest specifies.
     #[default]
     #[serde(rename = "first")]
     Canary,
-    /// A tenth, with one host of each group.
+    /// A tenth of the hosts, including one of each group. A *group* is a set of hosts whose plans have the same
+    /// changes.
     Tenth,
-    /// All others.
+    /// All remaining hosts.
     Rest,
 }
 
-/// The newest deploy of a site. The default is that of a site without one.
+/// The progress of a site's newest deploy. The default value stands for a site that was never deployed.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rollout {
-    /// The number of its version.
+    /// The version that is being rolled out.
     pub number: u64,
-    /// Its state.
     pub state: RolloutState,
-    /// Its wave.
     pub wave: DeployWave,
-    /// Why it is halted or stopped.
+    /// Why the rollout is halted or stopped.
     pub why: String,
-    /// The newest version that is done.
+    /// The newest version whose rollout completed.
     pub done: Option<u64>,
-    /// How often a person has decided about it.
+    /// The number of operator decisions about this rollout: stop, continue or roll back.
     pub decisions: u32,
-    /// The signed command to go back.
+    /// The signed `mgmt deploy back` command, if there was one. Each host that applied the version then rolls back.
     #[serde(rename = "back")]
     pub abort: Option<SignedText>,
-    /// How the deploys of earlier versions have ended. One that was under way was replaced.
+    /// The last state of each earlier rollout. One that is still in progress or halted here was replaced by a newer
+    /// version.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub earlier: BTreeMap<u64, RolloutState>,
-    /// Empty if an older program has passed the version on, or has led since.
+    /// Empty if an older release of mgmt forwarded the version, or has been the leader since.
     #[serde(default, skip_serializing_if = "LoginTerms::is_empty")]
     pub logins: LoginTerms,
 }
 
-/// What the command of a deploy says about the operator's login. It is not in the manifest, where older hosts would
-/// refuse it. Unsigned, it lets a master do no more than with permits and as a witness.
+/// How `mgmt deploy` tests that the operator can still log in with SSH after the change.
+///
+/// These terms are not in the manifest, because older hosts would reject it. Although they are unsigned, they give a
+/// master no power beyond what it already has by issuing permits and testing ports.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct LoginTerms {
-    /// By group, the host at which the command logs in. The rest of the group waits for it. Further hosts of a
-    /// group have a space and a number after it.
+    /// For each group, the host on which the login is tested. The rest of the group waits for that host. If a group has
+    /// several such hosts, the later keys end with a space and a number.
     pub hosts: BTreeMap<String, String>,
-    /// Whether the version may close the port of SSH.
+    /// Whether the version may close the SSH port.
     pub accepts_lockout: bool,
 }
 
 impl LoginTerms {
-    /// Whether they change nothing.
+    /// Whether these are the default terms, which have no effect.
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
     }
 }
 
-/// How far the test of the operator's login on a host is.
+/// The progress of the SSH login test on one host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum LoginState {
-    /// The trial will not end without it.
+    /// Verification cannot pass until the login is tested.
     Expected,
-    /// The trial waits for nothing else.
+    /// Verification is waiting only for the login test.
     Due,
-    /// A new login has worked after the change.
+    /// A new login succeeded after the change.
     Works,
-    /// It did so only before the change.
+    /// A login succeeded before the change, but failed after it. The host rolls back.
     Lost,
-    /// The command has gone.
+    /// `mgmt deploy` exited before it tested the login.
     #[serde(other)]
     Untested,
 }
 
-/// What a trial waits for, and what it has found besides its verdict. Older hosts say nothing.
+/// What a verification is waiting for, and its findings other than pass or fail. Older hosts send no notes.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct VerificationNotes {
-    /// A text that follows "waits for".
     #[serde(skip_serializing_if = "Option::is_none")]
     pub awaits: Option<VerificationWait>,
-    /// `None` if no command was logged in when the trial began.
+    /// `None` if `mgmt deploy` was not logged in to the host when verification began.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub login: Option<LoginState>,
-    /// The UDP port of the mesh, if new connections reached it only before the change.
+    /// The mesh's UDP port, if it accepted new connections before the change but not after it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub closed_mesh_port: Option<u16>,
-    /// A resource that changes sshd's configuration, and notifies nothing. A login proves nothing about that change.
+    /// A resource that changes sshd's configuration without notifying sshd. A login proves nothing about that change.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unloaded_sshd_config: Option<String>,
 }
 
-/// The permit of a host to take a version.
+/// The leader's permission for one host to apply a version.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HostPermit {
     /// The version.
     pub number: u64,
-    /// The wave that it belongs to.
+    /// The wave in which the permit was issued.
     pub wave: DeployWave,
-    /// The group that the host had reported.
+    /// The group that the host reported with its plan.
     pub group: String,
-    /// False if the deploy continues without this host.
+    /// False once the leader has withdrawn the permit, so that the rollout continues without this host.
     pub is_open: bool,
     /// Whether a host of the group already passed verification, so that the manifest's shorter soak applies.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_later: bool,
 }
 
-/// How far a host is with a version.
+/// A host's progress with one version.
+///
+/// A successful deploy goes `Planned` → `Applying` → `Verifying` → `Verified`. A failure while applying or verifying
+/// leads to `RollingBack` → `RolledBack`. So does `mgmt deploy back`, even on a verified host, until the rollout is
+/// complete.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum HostStage {
-    /// It cannot take it now.
+    /// The host cannot apply the version now, for example because it is paused. A host also reports this stage if it
+    /// applied the version but still lacks a secret or a file.
     #[serde(rename = "waits")]
     Waiting,
-    /// It has the files, and has made its plan.
+    /// The host has fetched the files and planned the version, and is waiting for a permit.
     #[serde(rename = "has")]
     Planned,
-    /// It is being changed.
+    /// The host is applying the version, and saving what it replaces in a restore point.
     #[serde(rename = "takes")]
     Applying,
-    /// It is changed, and must stay well.
+    /// All resources are OK. The host must now stay healthy and reachable for the soak time.
     #[serde(rename = "watched")]
     Verifying,
-    /// It runs the version.
+    /// The version passed verification, and the host keeps it.
     #[serde(rename = "good")]
     Verified,
-    /// It is going back.
+    /// The host is restoring its previous state.
     #[serde(rename = "returns")]
     RollingBack,
-    /// It has gone back, and refuses the version.
+    /// The host runs its previous version again. It does not retry the failed version unless that version's rollout
+    /// completes.
     #[serde(rename = "back")]
     RolledBack,
 }
 
-/// What a host says about one version.
+/// A host's report on one version that the leader offers.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OfferReport {
     /// The version.
     pub number: u64,
-    /// How far the host is.
     pub stage: HostStage,
-    /// The number of its changes.
+    /// The number of changes in the host's plan.
     pub changes: usize,
-    /// Equal for hosts with like changes.
+    /// Equal for hosts whose plans have the same changes.
     pub group: String,
-    /// Why it waits, or has gone back.
+    /// Why the host is waiting, or the [`RollbackReason`].
     pub why: String,
-    /// What the host is good without.
     #[serde(flatten)]
     pub unverified: Unverified,
-    /// About its trial.
     #[serde(flatten)]
     pub notes: VerificationNotes,
 }
 
-/// The resources of a version that run after its trial, when there is no way back. Older hosts name none.
+/// The resources that run only after verification has passed, such as those with a closed maintenance window. Their
+/// failure cannot cause a rollback. Older hosts list none.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Unverified {
-    /// The first ones.
+    /// The first of the resources, up to a size limit.
     #[serde(rename = "untried", skip_serializing_if = "Vec::is_empty")]
     pub names: Vec<String>,
-    /// The number of further ones.
+    /// The number of further resources.
     #[serde(rename = "more_untried", skip_serializing_if = "Option::is_none")]
     pub more: Option<usize>,
 }
@@ -243,7 +264,7 @@ impl<'n> FromIterator<&'n String> for Unverified {
 }
 
 impl OfferReport {
-    /// The report of a host that cannot take a version now.
+    /// The report of a host that cannot apply a version now.
     pub fn waiting(number: u64, why: &str) -> Self {
         Self {
             number,
@@ -257,21 +278,20 @@ impl OfferReport {
     }
 }
 
-/// What a host that obeys a site says about itself.
+/// What a host reports to the leader about a site that it obeys.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HostReport {
-    /// The number of its last good version, and the hash of that manifest.
+    /// The number and manifest hash of the host's last verified version.
     pub runs: Option<(u64, ContentHash)>,
-    /// The newest version that it has dealt with.
+    /// The host's progress with the newest version that it has seen.
     pub offer: Option<OfferReport>,
-    /// The version of the newest list of keys that it knows.
+    /// The version of the newest key list that the host knows.
     pub keys: u32,
-    /// Its labels.
     pub labels: HostLabels,
-    /// Its identity, and those of its labels that a successor of the same name inherits. Older hosts do not say.
+    /// The host's peer ID, and the labels that a replacement host with the same name inherits. Older hosts omit this.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub member: Option<(String, HostLabels)>,
-    /// Its version of mgmt. Hosts before 0.3.0 do not say.
+    /// The host's version of mgmt. Releases before 0.3.0 omit this.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub program: Option<[u64; 3]>,
 }
@@ -282,25 +302,26 @@ impl HostReport {
         self.runs == Some((manifest.number, manifest.hash()))
     }
 
-    /// What the host says about this version.
+    /// The host's report on this version.
     pub fn offer_of(&self, number: u64) -> Option<&OfferReport> {
         self.offer.as_ref().filter(|offer| offer.number == number)
     }
 
-    /// The labels of a successor that has the same name and an empty disk.
+    /// The labels for a replacement host that has the same name and an empty disk.
     pub fn inherited_labels(self) -> HostLabels {
         self.member.map_or(self.labels, |(_, labels)| labels)
     }
 }
 
-/// The records of a member that has reported. Thousands of them are decoded only after the read of the store, which
-/// holds up the log.
+/// The undecoded records of a member that has reported. Reading the store blocks the Raft log, so callers decode
+/// thousands of records only after that read.
 #[derive(Debug)]
 pub struct StoredHost {
-    /// Its name.
     pub name: HostName,
     peer: PeerId,
+    /// `None` if the report cannot be decoded.
     report: ValueBytes,
+    /// The last permit that the host got.
     permit: Option<ValueBytes>,
 }
 
@@ -308,7 +329,7 @@ impl StoredHost {
     /// `None` if it cannot be decoded.
     pub fn report(&self) -> Option<HostReport> {
         let report: HostReport = serde_json::from_slice(&self.report).ok()?;
-        // What a predecessor of the same name has run says nothing about this host.
+        // A replacement host must not inherit the progress of an earlier host with the same name.
         let is_own = report.member.as_ref().is_none_or(|(author, _)| *author == self.peer.to_string());
         Some(if is_own { report } else { HostReport { runs: None, offer: None, program: None, ..report } })
     }
@@ -324,7 +345,7 @@ impl StoredHost {
 pub struct SiteRecords<'k> {
     /// The state of the store.
     pub keyspace: &'k Keyspace,
-    /// The id of the site.
+    /// The site's ID.
     pub site: ContentHash,
 }
 
@@ -339,12 +360,12 @@ pub fn encode_record(record: &impl Serialize) -> Vec<u8> {
     serde_json::to_vec(record).expect("a record has only texts and numbers")
 }
 
-/// The change that writes a record.
+/// The store operation that writes a record.
 pub fn put_record(site: ContentHash, name: &str, record: &impl Serialize) -> TxnOp {
     TxnOp::Put { key: site_key(site, name), value: encode_record(record).into(), lease: None }
 }
 
-/// The ids of all sites.
+/// The IDs of all sites.
 pub fn all_sites(keyspace: &Keyspace) -> BTreeSet<ContentHash> {
     let (mut sites, mut start) = (BTreeSet::new(), Space::Deploys.prefix().to_owned());
     // `0` is the character after `/`.
@@ -375,7 +396,7 @@ impl<'k> SiteRecords<'k> {
         serde_json::from_slice(self.value(name)?).ok()
     }
 
-    /// The values of all records of a kind that have at most this size, by the last part of their keys.
+    /// The values of all records below `kind/` that have at most `bytes_max` bytes, by the last part of their keys.
     fn all(self, kind: &str, bytes_max: usize) -> BTreeMap<String, ValueBytes> {
         let prefix = format!("{}/", site_key(self.site, kind));
         let entries = self.keyspace.prefix(&prefix).filter(|(_, entry)| entry.value.len() <= bytes_max);
@@ -387,17 +408,17 @@ impl<'k> SiteRecords<'k> {
         self.keyspace.get(site_key(self.site, name).as_str()).map_or(Revision(0), |entry| entry.mod_revision)
     }
 
-    /// The revisions of what permits a host to begin: the turn, and its permit.
+    /// The revisions of the two records that allow a host to begin: the rollout and the host's permit.
     pub fn permit_revisions(self, host: &str) -> (u64, u64) {
         (self.revision("turn").0, self.revision(&format!("go/{host}")).0)
     }
 
-    /// The comparison that holds while a record stays as it is.
+    /// A transaction condition that holds for as long as the record is not modified.
     pub fn unchanged(self, name: &str) -> Compare {
         Compare::Key(site_key(self.site, name), Test::Modify(Relation::Equal, self.revision(name)))
     }
 
-    /// The newest deploy.
+    /// The rollout of the newest version.
     pub fn rollout(self) -> Rollout {
         self.get("turn").unwrap_or_default()
     }
@@ -417,14 +438,15 @@ impl<'k> SiteRecords<'k> {
             .collect()
     }
 
-    /// The lists of keys after this version, without a gap.
+    /// The consecutive key lists after this version.
     pub fn key_lists(self, after: u32) -> Vec<Signed<KeyList>> {
         (after + 1..=super::signed::keys::KEY_LISTS_MAX)
             .map_while(|version| self.get(&format!("keys/{version}")))
             .collect()
     }
 
-    /// The members that have reported. After the mesh was restored, it may have reports of hosts that never return.
+    /// The members that have reported. Other reports are ignored, because a restored mesh may have reports from hosts
+    /// that never return.
     pub fn hosts(self) -> Vec<StoredHost> {
         let [mut reports, mut permits] = ["h", "go"].map(|kind| self.all(kind, DEPLOY_RECORD_BYTES_MAX));
         let stored = |(name, peer, _): (&HostName, PeerId, _)| {
@@ -439,7 +461,7 @@ impl<'k> SiteRecords<'k> {
         self.hosts().iter().filter_map(|host| Some((host.name.to_string(), host.report()?))).collect()
     }
 
-    /// The signed commands that have changed the labels of a host since it got some from a token, the oldest first.
+    /// The signed commands that changed a host's labels since it last got labels from a token, oldest first.
     pub fn label_commands(self, host: &str) -> Vec<Signed<OperatorCommand>> {
         let (name, of_token) = (format!("labels/{host}"), format!("{}{host}", Key::HOST_LABELS));
         let written_at = |key: &str| self.keyspace.get(key).map(|entry| entry.mod_revision);
@@ -447,7 +469,7 @@ impl<'k> SiteRecords<'k> {
         self.get(&name).filter(|_| is_newer).unwrap_or_default()
     }
 
-    /// The labels of a host. Those of its token win over its report, unless an operator has changed them.
+    /// A host's labels. Those from its token override those in its report, unless an operator changed them.
     pub fn labels(self, host: &str, report: &HostReport) -> HostLabels {
         let mut given = token_labels(self.keyspace, host);
         for command in self.label_commands(host) {
@@ -459,7 +481,7 @@ impl<'k> SiteRecords<'k> {
     }
 }
 
-/// Follows lists of keys as far as their signatures are right.
+/// Applies key lists in order, up to the first one with an invalid signature.
 pub fn follow_key_lists(
     mut trust: Option<SiteTrust>,
     site: ContentHash,

@@ -1,4 +1,5 @@
-//! The agent's part in deploys: it follows the site that its host obeys, tries versions, and answers operators.
+//! Executes deploys in the agent: follows the site that the host obeys, applies and verifies versions, and answers
+//! operators. The decisions are in [`crate::deploy`].
 
 mod commands;
 mod executor;

@@ -1,14 +1,16 @@
-//! The order in which a host plans, saves, switches and goes back. Pure: events in, actions out.
+//! The state machine that takes one host through a deploy: plan, apply, verify, and keep or roll back. Pure: events in,
+//! actions out.
 //!
-//! The agent and the simulation both run it. They carry out the actions of a list in their order. The first one that
-//! yields an event ends the list, and a list without one yields [`DeployEvent::Done`].
+//! Both the agent and the simulation run it. They execute each list of actions in order. The first action that yields
+//! an event ends the list, and a list without such an action yields [`DeployEvent::Done`].
 //!
-//! The host may crash between any two actions, and the machine then starts again from the saved state alone. So:
+//! The host may crash between any two actions, and the machine then restarts from the saved state alone. Therefore:
 //!
-//! - The restore point and the rescue exist before the trial is saved, and that before the first change.
-//! - The decision to go back is saved before anything is restored. Restoring can be repeated.
-//! - Nothing repairs while files are restored.
-//! - A restore point goes only when the saved state no longer needs it.
+//! - The restore point and the rescue timer exist before the verification is saved, and the verification is saved
+//!   before the first change.
+//! - The decision to roll back is saved before anything is restored. Restoring is safe to repeat.
+//! - No repairs run while files are being restored.
+//! - A restore point is deleted only when the saved state no longer needs it.
 
 mod actions;
 mod watch;
@@ -34,10 +36,10 @@ use watch::VerificationWatch;
 /// work.
 pub const WAIT_DELAY: Duration = Duration::from_secs(3);
 const WAIT_REST_FACTOR: u32 = 50;
-/// A plan that is older than this is made again before the version is taken.
+/// An older plan is recomputed before the version is applied.
 const PLAN_AGE_MAX: Duration = Duration::from_secs(1);
-/// A host without a version tries the one that is done again after this time, which doubles up to the limit. Each
-/// attempt runs commands that going back does not undo.
+/// A host without a version retries a failed, completed version after this delay, which doubles up to the limit. Each
+/// attempt runs commands that a rollback does not undo.
 const RETRY_DELAY: Duration = Duration::from_secs(15);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(3600);
 
@@ -50,7 +52,7 @@ struct PreparedVersion {
     report: OfferReport,
 }
 
-/// The work on one offer.
+/// One pass over the versions that the store offers.
 #[derive(Debug)]
 struct OfferRound {
     offer: SiteOffer,
@@ -64,7 +66,7 @@ struct OfferRound {
     delay: Option<Duration>,
 }
 
-/// A version of a round that an action is about.
+/// The version that the host is currently considering.
 #[derive(Debug)]
 struct Candidate {
     round: OfferRound,
@@ -75,12 +77,13 @@ struct Candidate {
 
 #[derive(Debug, Default)]
 enum Phase {
-    /// The saved state says what comes next.
+    /// The saved state determines the next step.
     #[default]
     Idle,
     Planning(Box<Candidate>),
-    /// From the claim to the first change.
+    /// From claiming the permit to loading the version.
     Starting(Box<Candidate>),
+    /// From loading the version until verification passes or fails.
     Verifying(Box<VerificationWatch>),
 }
 
@@ -90,9 +93,9 @@ pub struct DeployMachine {
     host: String,
     phase: Phase,
     prepared: BTreeMap<ContentHash, PreparedVersion>,
-    /// The last report on a version that the host has not tried.
+    /// The last report on a version that the host has not begun to apply.
     reported: Option<OfferReport>,
-    /// When the host tries the version that is done again.
+    /// When the host retries the completed version.
     retry_at: Option<Duration>,
 }
 

@@ -1,4 +1,4 @@
-//! What a host remembers of deploys, and the steps from one stage to the next. Pure.
+//! The deploy state that a host keeps on disk, and the transitions between its stages. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,184 +21,185 @@ use crate::deploy::signed::manifest::{BundleId, DeployManifest, VersionRank, par
 use crate::deploy::signed::text::Signed;
 use crate::deploy::signed::trust::SiteTrust;
 
-/// Beyond this number of refused versions, all up to the oldest of them are refused.
+/// The host remembers this many rolled-back versions. Beyond that, it refuses every version up to the oldest of them.
 const REFUSED_MAX: usize = 64;
-/// A host can go back from this many versions in a row that are not done.
+/// A host can roll back through this many consecutive versions whose rollouts did not complete.
 const ROLLBACK_TARGETS_MAX: usize = 8;
-/// A version with which the agent has to start more often than this is not good.
+/// Verification fails if the agent starts more often than this during it.
 const VERIFICATION_STARTS_MAX: u32 = 3;
 
-/// How a host was before its first change.
+/// The host's condition before a version's first change. Verification does not blame the version for earlier problems.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VerificationBaseline {
-    /// The resources that were not well, and that the version leaves as they are.
+    /// The resources that were already failing, and that the version does not change.
     pub ignored: BTreeSet<String>,
-    /// Those that had not been tried, and that the version leaves as they are.
+    /// The resources that had not run yet, and that the version does not change.
     #[serde(rename = "untried", default, skip_serializing_if = "BTreeSet::is_empty")]
     pub unverified: BTreeSet<String>,
-    /// Those that lacked a file under a version that is done, and that the version leaves as they are.
+    /// The resources that lacked a host file under a completed version, and that the new version does not change.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub without_file: BTreeSet<String>,
-    /// Whether a secret or file had come late, and the version before had not proven itself with it.
+    /// Whether a secret or a file arrived after the previous version's verification, so that its effects were never
+    /// verified.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_arrival: bool,
-    /// The hosts that answered, with what they reached.
+    /// The witnesses (other hosts that test this host's ports) that answered, with the ports that each one reached.
     pub witnesses: BTreeMap<String, ReachResult>,
-    /// The UDP port of the mesh, if one of them reached it.
+    /// The mesh's UDP port, if a witness reached it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mesh_port: Option<u16>,
-    /// Whether the command of the deploy was logged in.
+    /// Whether `mgmt deploy` was logged in to this host.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_login: bool,
     /// The groups of that login's account.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub login_groups: Option<LoginGroups>,
-    /// Whether its permit said that a host of its group already passed verification.
+    /// Whether the permit said that a host of the same group already passed verification.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_later: bool,
 }
 
 impl VerificationBaseline {
-    /// Whether the trial ignores a resource. A version that brings a missing file answers for its use.
+    /// Whether verification ignores a resource. A resource that lacked a file is ignored only while the file is still
+    /// missing.
     pub fn excuses(&self, resource: &ResourceFacts) -> bool {
         self.ignored.contains(&resource.name)
             || (resource.reason == Some(Reason::HostFile) && self.without_file.contains(&resource.name))
     }
 }
 
-/// A version that has begun to change the host, and is not good yet.
+/// A version that has begun to change the host, and has not passed verification yet.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VersionVerification {
-    /// The version.
     pub manifest: Signed<DeployManifest>,
-    /// When it began, in milliseconds since 1970.
+    /// When the host began to apply the version, in milliseconds since 1970.
     pub began_ms: u64,
-    /// How the host was before.
     pub baseline: VerificationBaseline,
-    /// How often the agent has started since.
+    /// How often the agent has started since then.
     pub starts: u32,
-    /// Whether the host is going back.
+    /// Whether the host has decided to roll back. After a crash, the host then continues the rollback.
     #[serde(rename = "returns")]
     pub is_rolling_back: bool,
 }
 
-/// The version before the one that runs, while the way back is kept.
+/// The versions to which `mgmt deploy back` can return a verified host.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RollbackTargets {
-    /// `None` for the host's own graph.
+    /// The previous version. `None` stands for the host's local graph.
     pub runs: Option<Signed<DeployManifest>>,
-    /// If that one is not done either: the versions before it, the newest last.
+    /// If the previous version's rollout did not complete either: the versions before it, newest last.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub earlier: Vec<Option<Signed<DeployManifest>>>,
 }
 
-/// A step from one stage to the next.
+/// A transition of [`HostDeployState`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum StateChange {
-    /// The agent has started.
+    /// The agent started.
     CountStart,
-    /// The trial of a version begins, of which the host has reported this.
+    /// The host begins to apply a version. The report describes its plan.
     Begin(Box<(Signed<DeployManifest>, OfferReport, VerificationBaseline)>),
-    /// The version changes these resources, so their earlier failures are no excuse.
+    /// The version changes these resources, so verification no longer ignores their earlier failures.
     RemoveFromBaseline(BTreeSet<String>),
-    /// The changes are made, and the soak runs.
+    /// The version is applied, and the soak begins.
     StartSoak,
-    /// The trial has these notes now.
+    /// The verification has new notes.
     Note(VerificationNotes),
-    /// The version on trial is good.
+    /// The version passed verification.
     Pass(VerificationRemainder),
-    /// What the host lacked has come and works. These resources are still untried.
+    /// The missing secrets and files arrived, and their resources are OK. These resources remain unverified.
     InputsArrived(Unverified),
-    /// The host begins to go back, for this reason.
+    /// The host begins to roll back, for this reason.
     RollBack(String),
-    /// The same, because this operator has said so.
+    /// The host begins to roll back, because this operator ran `mgmt deploy back`.
     Abort(String),
-    /// Adds to that reason.
+    /// Adds to the reason for the rollback, for example what could not be restored.
     AppendReason(String),
-    /// The host is back, and refuses the version unless it is done.
+    /// The rollback is finished. The host refuses the version, unless its rollout completes.
     FinishRollback,
-    /// The version that runs is done.
+    /// The running version's rollout completed, so the version can no longer be rolled back.
     DropRollbackTargets,
-    /// The host obeys no site any more.
+    /// The host no longer obeys any site.
     Forget,
 }
 
 impl StateChange {
-    /// Whether the next step needs it on disk. All others are made anyway: a full disk must not keep a host from
-    /// going back.
+    /// Whether the deploy must stop if this change cannot be saved. All other changes take effect anyway, because a
+    /// full disk must not prevent a rollback.
     pub const fn must_be_saved(&self) -> bool {
         matches!(self, Self::Begin(_) | Self::DropRollbackTargets)
     }
 }
 
-/// What a host says about itself besides its memory.
+/// The parts of a host's report that do not come from its saved state.
 #[derive(Debug, Clone, Default)]
 pub struct HostAttributes {
-    /// All its labels.
+    /// All of the host's labels.
     pub labels: HostLabels,
-    /// Those that it was given, and its identity.
+    /// The labels that were assigned to the host, and its identity.
     pub pinned: PinnedLabels,
-    /// A resource of its graph that waits for a secret or a file, or what is not right since that has come.
+    /// A resource that is waiting for a secret or a file, or that has not been OK since one arrived.
     pub lack: Option<String>,
 }
 
-/// The memory of a host. It is on disk before each step that it describes.
+/// A host's deploy state. Each change is saved before the step that it describes, so the host can resume after a crash.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HostDeployState {
-    /// The newest list of keys of the site that it obeys.
+    /// The newest key list of the site that the host obeys.
     pub trust: Option<SiteTrust>,
-    /// Its last good version.
+    /// The last verified version.
     pub runs: Option<Signed<DeployManifest>>,
-    /// The version that it tries.
+    /// The version that is being applied, verified or rolled back.
     #[serde(rename = "trial")]
     pub verification: Option<VersionVerification>,
-    /// Kept until the version that runs is done, so that an operator can take it back.
+    /// Kept until the running version's rollout completes, so that an operator can roll the version back.
     #[serde(rename = "way_back")]
     pub rollback_targets: Option<RollbackTargets>,
-    /// Its report on the last version that it has tried.
+    /// The host's report on the last version that it began to apply.
     #[serde(rename = "tried")]
     pub last_applied: Option<OfferReport>,
-    /// The versions from which it has gone back.
+    /// The versions that the host rolled back.
     refused: BTreeSet<VersionRank>,
     refused_up_to: Option<VersionRank>,
-    /// Those of them that an operator has taken back. The store is not trusted, so no "done" brings them back.
+    /// Those of them that an operator aborted. The store is not trusted, so the host refuses them even if the store
+    /// says that their rollout completed.
     #[serde(rename = "taken_back", default, skip_serializing_if = "BTreeSet::is_empty")]
     aborted: BTreeSet<VersionRank>,
-    /// How often the version that was refused last has failed again.
+    /// How often the last rolled-back version has failed again.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retries: Option<u32>,
-    /// The newest version that is done, as the store last said.
+    /// The newest version whose rollout completed, according to the store.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub done: Option<u64>,
     /// See [`VerificationRemainder::lacking`].
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub lacking: BTreeSet<String>,
-    /// That of the last trial that has passed, if it has left a secret or a file missing.
+    /// The baseline of the last verification that passed, if a secret or a file was still missing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_baseline: Option<VerificationBaseline>,
-    /// The signed commands that have changed something and have not ended, with their times.
+    /// The signed commands that changed something and have not expired, with their times.
     #[serde(rename = "orders")]
     pub commands: BTreeMap<ContentHash, u64>,
 }
 
 impl HostDeployState {
-    /// Whether a version of this site is above all that the host has run, and is not refused.
+    /// Whether a version is newer than all that the host has run of its site, and is not refused.
     pub fn is_new(&self, manifest: &DeployManifest) -> bool {
         let running = self.runs.as_ref().filter(|runs| runs.site == manifest.site).map(|runs| runs.rank());
         Some(manifest.rank()) > running.max(self.refused_up_to) && !self.refused.contains(&manifest.rank())
     }
 
-    /// Whether a version is above all that the host has run, and is refused only because its trial has failed.
+    /// Whether the host refuses a version only because its verification failed.
     pub fn has_failed(&self, manifest: &DeployManifest) -> bool {
         self.refused.contains(&manifest.rank()) && !self.aborted.contains(&manifest.rank())
     }
 
-    /// Whether the host has gone back from the version with this number.
+    /// Whether the host rolled back the version with this number.
     pub fn refuses(&self, number: u64) -> bool {
         self.refused.iter().any(|rank| rank.number == number)
     }
 
-    /// Whether it has a good version of the site that it obeys.
+    /// Whether the host has a verified version of the site that it obeys.
     pub fn has_version(&self) -> bool {
         self.runs.as_ref().zip(self.trust.as_ref()).is_some_and(|(runs, trust)| runs.site == trust.site())
     }
@@ -209,13 +210,13 @@ impl HostDeployState {
         self.done.filter(|done| self.refuses(*done) || (runs < Some(*done) && self.verification.is_none()))
     }
 
-    /// The baseline of a trial that begins with these resources, without its witnesses.
+    /// The baseline for a verification that begins with these resources. The caller adds the witnesses.
     pub fn baseline<'r>(&self, resources: impl Iterator<Item = &'r ResourceFacts> + Clone) -> VerificationBaseline {
         let lacking: BTreeSet<_> = resources.clone().filter(|it| it.has_lack()).map(|it| it.name.clone()).collect();
-        // What runs with a late secret or file has passed no trial, so its failure is no excuse.
+        // A resource that got its secret or file late was never verified, so its failure is not ignored.
         let has_arrival = !self.lacking.is_subset(&lacking);
         let mut baseline = VerificationBaseline { has_arrival, ..VerificationBaseline::default() };
-        // A new version ends the upgrade hold, so it answers for the changes that were held.
+        // A new version ends the upgrade hold, so the held changes count as its own.
         for it in resources.filter(|it| it.reason != Some(Reason::UpgradeHold)) {
             let was_excused = self.last_baseline.as_ref().is_some_and(|last| last.excuses(it));
             let is_unproven = has_arrival || (!lacking.is_empty() && !it.waits_for.is_empty() && !it.is_failing());
@@ -231,12 +232,13 @@ impl HostDeployState {
         baseline
     }
 
-    /// Whether going back may count the commands of the earlier version as done. That must not hide a late failure.
+    /// Whether a rollback may treat the previous version's commands as already run. Doing so must not hide a failure
+    /// caused by a late secret or file.
     pub fn trusts_earlier_commands(&self) -> bool {
         self.verification.as_ref().is_none_or(|verification| !verification.baseline.has_arrival)
     }
 
-    /// The version whose graph is to run: that on trial, or else the last good one.
+    /// The version whose graph should run: the one being verified, or else the last verified one.
     pub fn active(&self) -> Option<&Signed<DeployManifest>> {
         self.verification
             .as_ref()
@@ -245,7 +247,7 @@ impl HostDeployState {
             .or(self.runs.as_ref())
     }
 
-    /// How far the host is with the version that has this number and hash.
+    /// The host's progress with the version that has this number and hash.
     pub fn phase(&self, (number, hash): (u64, ContentHash)) -> VerificationPhase {
         let Some(last_applied) = self.last_applied.as_ref().filter(|last_applied| last_applied.number == number) else {
             return VerificationPhase::Unsettled;
@@ -269,14 +271,13 @@ impl HostDeployState {
             .map(|manifest| manifest.files)
     }
 
-    /// Forgets what belongs to another site than this one. The version that runs stays until the new site has one.
+    /// Forgets the state of any other site. The running version stays until the new site provides one.
     pub fn obey(&mut self, site: ContentHash) {
         if self.trust.as_ref().is_some_and(|trust| trust.site() != site) {
             *self = Self { runs: self.runs.take(), verification: self.verification.take(), ..Self::default() };
         }
     }
 
-    /// Makes a step.
     pub fn apply(&mut self, change: &StateChange, now_ms: u64) {
         match change {
             StateChange::CountStart => {
@@ -347,7 +348,7 @@ impl HostDeployState {
             Some(verification.baseline).filter(|it| !self.lacking.is_empty() || !it.without_file.is_empty());
     }
 
-    /// Begins to go back: from the version on trial, or else from the one that runs, if the way back is kept.
+    /// Begins to roll back the version that is being verified, or else the running version if it has a rollback target.
     fn roll_back(&mut self, why: &str, now_ms: u64) {
         if self.verification.is_none()
             && let Some(RollbackTargets { runs, mut earlier }) = self.rollback_targets.take()
@@ -386,21 +387,21 @@ impl HostDeployState {
             .for_each(|offer| (offer.stage, offer.unverified) = (HostStage::RolledBack, Unverified::default()));
     }
 
-    /// Sets the stage of the version that was tried last.
+    /// Sets the stage of the last applied version.
     fn set_stage(&mut self, stage: HostStage, why: &str) {
         self.last_applied
             .iter_mut()
             .for_each(|offer| (offer.stage, offer.why, offer.notes.awaits) = (stage, printable(why), None));
     }
 
-    /// The report for a site, with what the host says about a version that it has not tried.
+    /// The report for a site. `offer` describes a version that the host has not begun to apply.
     pub fn report(&self, site: ContentHash, offer: Option<OfferReport>, attributes: HostAttributes) -> HostReport {
-        // A forged version with the same number must not hide how the trial of the real one has ended.
+        // A forged version with the same number must not hide the result of the real version.
         let is_tried = |number| self.last_applied.as_ref().is_some_and(|last_applied| last_applied.number == number);
         let offer = offer.filter(|offer| offer.stage != HostStage::Waiting || !is_tried(offer.number));
         let (runs, mut offer) =
             (self.runs.as_ref().filter(|runs| runs.site == site), offer.or_else(|| self.last_applied.clone()));
-        // The host keeps the version, because going back would not bring what it lacks either.
+        // The host keeps the version, because a rollback would not provide the missing input either.
         if let Some(good) = offer.as_mut().filter(|offer| offer.stage == HostStage::Verified)
             && let Some(why) = attributes.lack.filter(|_| !mutant::is(Mutant::GoodWithoutSecret))
         {

@@ -1,4 +1,5 @@
-//! Decides whether a version on trial is good, or the host goes back. Pure: times count from the start of the trial.
+//! Decides whether a version passes verification or is rolled back. Pure: times count from the start of the
+//! verification.
 
 mod ports;
 #[cfg(test)]
@@ -16,7 +17,7 @@ use crate::deploy::records::{Unverified, VerificationWait};
 use ports::PortProbes;
 pub use ports::{RATE_LIMIT_WINDOW, ReachOutcome};
 
-/// The same failure this many times ends the trial.
+/// Verification fails when one resource has failed this many times.
 const FAILURES_MAX: u32 = 3;
 /// The delay before a failed resource or test is tried again.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
@@ -25,25 +26,25 @@ const TEST_INTERVAL: Duration = Duration::from_secs(15);
 const CHECKS_FAIL_MAX: Duration = Duration::from_secs(30);
 const SILENCE_MAX: Duration = Duration::from_secs(60);
 
-/// The resources that count, at one moment.
+/// The health of the resources that verification considers, at one moment.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ResourceHealth {
-    /// Those that have failed, with the reasons; the first causes first.
+    /// The failed resources and their faults, root causes first.
     pub failed: Vec<(String, String)>,
-    /// One that is still at work or waits.
+    /// A resource that is still running or waiting.
     pub unsettled: Option<String>,
-    /// Whether any has changed since the trial began.
+    /// Whether any resource changed since the verification began.
     pub has_changed: bool,
-    /// What stays open if the trial ends now.
+    /// What would remain unverified if the verification ended now.
     pub remainder: VerificationRemainder,
 }
 
-/// The resources that are not right, and yet no reason to go back.
+/// The resources that are not OK, but are no reason to roll back.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct VerificationRemainder {
-    /// The host is good without these.
+    /// The host counts as verified although these resources have not run.
     pub unverified: Unverified,
-    /// It is not good until these have their secrets and files, and all has settled with them.
+    /// The host counts as verified only after these resources have received their secrets and files, and are OK.
     pub lacking: BTreeSet<String>,
 }
 
@@ -74,7 +75,7 @@ impl ResourceHealth {
 pub enum VerificationStep {
     /// Sample the resources again in a moment.
     Wait,
-    /// Have the failed resources tried again.
+    /// Retry the failed resources.
     Retry,
     /// Run the checks.
     RunChecks,
@@ -82,9 +83,9 @@ pub enum VerificationStep {
     CallMembers,
     /// Ask other hosts to connect.
     ProbeReach,
-    /// The version is good.
+    /// The version passed verification.
     Pass,
-    /// The host goes back, for this reason.
+    /// Roll back, for this reason.
     RollBack(String),
 }
 
@@ -109,12 +110,12 @@ impl RepeatedTest {
     }
 }
 
-/// The trial of one version.
+/// The verification of one version on one host.
 #[derive(Debug)]
 pub struct Verification {
     soak: Duration,
     limit: Duration,
-    /// Since when all resources are right, apart from short work.
+    /// Since when all resources have been OK, apart from brief repairs.
     settled_since: Option<Duration>,
     failures: BTreeMap<String, u32>,
     retried_at: Option<Duration>,
@@ -126,7 +127,7 @@ pub struct Verification {
 }
 
 impl Verification {
-    /// A trial during which the agent has started this often.
+    /// `starts` is how often the agent has already started during this verification.
     pub fn new(soak: Duration, limit: Duration, starts: u32, mesh_port: Option<u16>) -> Self {
         let [checks, silence] = Default::default();
         Self {
@@ -143,7 +144,7 @@ impl Verification {
         }
     }
 
-    /// Whether the changes are made, and the host is being watched.
+    /// Whether the version is applied, and the soak is running.
     pub const fn is_settled(&self) -> bool {
         self.settled_since.is_some()
     }
@@ -164,7 +165,7 @@ impl Verification {
         self.silence.record(start, (!has_answer).then(|| "no mesh member is responding".to_owned()));
     }
 
-    /// Records a failure of a resource, or that a service had stopped by itself. The soak begins again.
+    /// Records that a resource failed, or that a service stopped unexpectedly. The soak starts again.
     pub fn record_failure(&mut self, resource: &str, fault: &str) {
         let count = self.failures.entry(resource.to_owned()).or_default();
         (*count, self.settled_since) = (*count + 1, None);
@@ -184,7 +185,7 @@ impl Verification {
         if is_right {
             self.settled_since.get_or_insert(now);
         }
-        // A host that nothing has changed has nothing to prove.
+        // If the version changed nothing, the host skips the soak.
         let soak_end = self.settled_since.map(|since| if health.has_changed { since + self.soak } else { since });
         let has_soaked = soak_end.is_some_and(|end| now >= end);
         let milestone = if has_soaked { soak_end } else { self.settled_since };

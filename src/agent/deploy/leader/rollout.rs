@@ -1,6 +1,6 @@
-//! Decides which hosts may take a version now, and when its deploy has ended. Pure.
+//! Decides which hosts may apply a version now, and when its rollout ends. Pure.
 //!
-//! A host gets one permit at most, and each permit ends in a bounded time. So every deploy ends, whatever hosts report.
+//! A host gets at most one permit, and each permit expires. So every rollout ends, whatever the hosts report.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -11,9 +11,10 @@ use crate::deploy::records::{DeployWave, HostPermit, HostReport, HostStage, Logi
 use crate::deploy::signed::command::DeployDecision;
 use crate::deploy::signed::manifest::DeployManifest;
 
-/// A host that is silent for this long is off, and does not hold up a deploy.
+/// A host that is silent for this long counts as offline, and does not delay a rollout.
 pub const OFF_AFTER: Duration = Duration::from_secs(30);
-/// A host that is silent for this long with a version on trial has failed. A host that is cut off is back by then.
+/// A host that is silent for this long during verification counts as failed. By then, a host that is cut off from the
+/// mesh has rolled back.
 pub const LOST_AFTER: Duration = Duration::from_secs(120);
 /// How long hosts may take to fetch a version and to plan it.
 const REPORT_WAIT: Duration = Duration::from_secs(120);
@@ -38,21 +39,24 @@ pub struct RolloutHost {
 /// A decision of the leader.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RolloutStep {
-    /// The deploy afterwards.
+    /// The rollout after this decision.
     pub rollout: Rollout,
     /// The permits that are new or closed.
     pub permits: BTreeMap<String, HostPermit>,
 }
 
+/// A host's progress, as the leader judges it from the host's report, its permit and its silence.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum HostProgress {
-    /// It is expected to report.
+    /// The host has not reported its plan yet.
     Pending,
+    /// The host has planned the version, and needs a permit.
     Ready,
+    /// The host has a permit, and has not finished verification.
     Active,
     Verified,
     Failed(String),
-    /// It takes the version when that is done.
+    /// The host is offline or waiting. It applies the version after the rollout completes.
     Late(String),
 }
 
@@ -117,7 +121,8 @@ struct RolloutPlanner<'r> {
     step: RolloutStep,
 }
 
-/// Decides the next step of a deploy that is under way. `rollout_age` is how long this leader has known it so.
+/// Decides the next step of a rollout that is in progress or halted. `rollout_age` is how long this leader has seen it
+/// in that state.
 pub fn decide_rollout(
     manifest: &DeployManifest,
     rollout: &Rollout,
@@ -265,7 +270,7 @@ impl<'r> RolloutPlanner<'r> {
         (RolloutState::InProgress, String::new())
     }
 
-    /// A version that no host has proven is not done.
+    /// A rollout completes only if at least one host is verified, or nothing stands in the way.
     fn conclusion(&self) -> (RolloutState, String) {
         let obstacle = self.hosts.iter().find_map(|(_, progress)| match progress {
             HostProgress::Late(why) | HostProgress::Failed(why) => Some(why),
@@ -313,7 +318,8 @@ impl<'r> RolloutPlanner<'r> {
         ready.map(|(host, _)| *host).filter(may_go).collect()
     }
 
-    /// Never more than a quarter of a group at once, nor of all hosts, nor two masters.
+    /// Issues permits for the current wave. At most a quarter of a group, a quarter of all hosts, and one master are
+    /// active at once.
     fn grant_wave(&mut self) {
         let (number, is_tenth) = (self.manifest.number, self.step.rollout.wave == DeployWave::Tenth);
         let (mut sizes, mut active) = (BTreeMap::<_, usize>::new(), BTreeMap::<_, usize>::new());

@@ -1,5 +1,5 @@
-//! Runs the machine of this host's deploys, and carries out its actions on the disk and the engine.
-//! It also judges the health of the graph on trial.
+//! Runs this host's [`DeployMachine`], and executes its actions on the disk and the engine. It also samples the health
+//! of the graph that is being verified.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -53,7 +53,7 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(3);
 const CANCEL_WAIT: Duration = Duration::from_secs(600);
 const OLD_GRAPH_WAIT: Duration = Duration::from_secs(30);
 
-/// The host as the machine acts on it.
+/// Executes the state machine's actions on this host.
 struct DeployExecutor {
     control: Arc<AgentControlHandler>,
     follower: SiteFollower,

@@ -1,4 +1,4 @@
-//! What the machine of a host asks for, and what it learns.
+//! The actions that a host's deploy state machine requests, and the events that it receives.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -18,24 +18,24 @@ use crate::obeyed_site::ObeyedSite;
 /// The time of an event.
 #[derive(Debug, Clone, Copy)]
 pub struct DeployMoment {
-    /// By a clock that cannot be set.
+    /// By a monotonic clock.
     pub elapsed: Duration,
     /// In milliseconds since 1970.
     pub unix_ms: u64,
 }
 
-/// One step for the host. Those that can fail yield [`DeployEvent::Failed`] then.
+/// One step for the host to execute. A step that fails yields [`DeployEvent::Failed`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum DeployAction {
     /// Wait until the offer changes, or for this time. Yields [`DeployEvent::Offer`] or [`DeployEvent::NoSite`].
     AwaitOffer(Option<Duration>),
-    /// Store the report of the host, with this one about a version that it has not tried.
+    /// Publish the host's report, with this entry for a version that the host has not begun to apply.
     Report(Option<OfferReport>),
     /// Show this in the status until the next offer is read.
     Warn(String),
     /// Fetch the files of a version and plan it. Yields [`DeployEvent::Planned`].
     Plan(Box<Signed<DeployManifest>>),
-    /// Run the checks, and tell the leader that the host begins, unless the store no longer has this offer. Yields
+    /// Run the health checks, and tell the leader that the host is starting, unless the offer has changed. Yields
     /// [`DeployEvent::Claimed`], and can fail.
     Claim(Box<(Signed<DeployManifest>, OfferReport, SiteOffer)>),
     /// Change the state, durably. Can fail if [`StateChange::must_be_saved`].
@@ -44,71 +44,71 @@ pub enum DeployAction {
     ShelveRestorePoint(ContentHash),
     /// Remove all restore points. Can fail.
     DiscardRestorePoints,
-    /// Remove the files of the versions that the state does not name.
+    /// Remove the files of versions that the state no longer refers to.
     DiscardFiles,
-    /// Record what repairs replace, after what is recorded already. Can fail.
+    /// Start or resume saving whatever repairs replace. Can fail.
     OpenRestorePoint,
-    /// Record nothing more.
+    /// Stop saving what repairs replace.
     CloseRestorePoint,
-    /// Start the timer that goes back for an agent which does not answer. Can fail.
+    /// Start the rescue timer, which rolls back if the agent stops responding. Can fail.
     ArmRescue,
-    /// Remove that timer.
+    /// Remove the rescue timer.
     DisarmRescue,
-    /// Run the version on trial. Yields [`DeployEvent::Loaded`].
+    /// Run the graph of the version that is being verified. Yields [`DeployEvent::Loaded`].
     LoadNewVersion,
-    /// Wait this long, report, and look at the host. Yields [`DeployEvent::Sampled`].
+    /// Wait this long, publish the report, and sample the host's health. Yields [`DeployEvent::Sampled`].
     Sample(Duration),
-    /// Have the failed resources tried again.
+    /// Retry the failed resources.
     RetryFailed,
-    /// Yields [`DeployEvent::Checked`].
+    /// Run the manifest's health checks. Yields [`DeployEvent::Checked`].
     RunChecks,
-    /// Find out whether a member answers, without a new connection. Yields [`DeployEvent::Called`].
+    /// Test whether any mesh member answers on an existing connection. Yields [`DeployEvent::Called`].
     CallMembers,
-    /// Ask other hosts to connect. Yields [`DeployEvent::Probed`].
+    /// Ask other hosts to connect to this host's ports. Yields [`DeployEvent::Probed`].
     ProbeReach,
-    /// Read the program and the settings again. Yields [`DeployEvent::ProgramChecked`].
+    /// Check whether the version changed mgmt's binary or settings. Yields [`DeployEvent::ProgramChecked`].
     CheckProgram,
-    /// Wait for the end of a pause of everything, stop the graph, and wait until its work has ended.
+    /// Wait until the whole host is no longer paused, stop the graph, and wait for running repairs to end.
     StopRepairs,
-    /// Restore what the version on trial has changed, and remove its restore point. Without one, do nothing.
+    /// Restore what the failed version changed, and remove its restore point. Without a restore point, do nothing.
     Restore,
-    /// Run the last good version, or the host's own graph, without repeating its commands.
+    /// Run the last verified version, or the host's local graph, without repeating its commands.
     LoadPreviousVersion,
-    /// Run the host's own graph.
+    /// Run the host's local graph.
     LoadOwnGraph,
 }
 
-/// The host on trial, at one moment.
+/// The host's condition at one moment of a verification.
 #[derive(Debug, Clone, Default)]
 pub struct VerificationSample {
     /// `None` if the store was not asked.
     pub offer: Option<SiteOffer>,
-    /// Why its graph or its settings are refused.
+    /// Why the agent rejects the graph or its own settings.
     pub refusal: Option<String>,
     /// `None` while a pause keeps the version from being applied.
     pub health: Option<ResourceHealth>,
-    /// The services that have stopped by themselves since the last sample, each with its state.
+    /// The services that stopped unexpectedly since the last sample, each with its drift.
     pub stopped: Vec<(String, RecordedDrift)>,
-    /// What follows from the operator's login, if one is awaited.
+    /// The result of the SSH login test, if one is expected.
     pub login: LoginVerdict,
 }
 
 /// The result of a list of actions.
 #[derive(Debug, Clone)]
 pub enum DeployEvent {
-    /// All of them are carried out.
+    /// All actions succeeded.
     Done,
-    /// One has failed, for this reason.
+    /// An action failed, for this reason.
     Failed(String),
     /// What the store has for the site that the host obeys.
     Offer(Box<(ObeyedSite, SiteOffer)>),
     /// The host obeys no site, and its state is not empty.
     NoSite,
-    /// An operator wants the version that is done to be tried again. It ends the wait for an offer.
+    /// An operator asked to retry the completed version. This ends the wait for an offer.
     Recheck,
-    /// Whether the host could take the version.
+    /// The plan is ready. The report says whether the host can apply the version.
     Planned(OfferReport),
-    /// How the host is before the change; `None` if the offer has changed.
+    /// The host's condition before the change, or `None` if the offer changed.
     Claimed(Option<VerificationBaseline>),
     /// The graph of the version was read.
     Loaded {
@@ -117,14 +117,13 @@ pub enum DeployEvent {
         /// Why it does not run.
         problem: Option<String>,
     },
-    /// How the host is now.
     Sampled(Box<VerificationSample>),
-    /// The first check that fails.
+    /// The result of the health checks, with the first failure.
     Checked(Result<(), String>),
-    /// Whether a member has answered.
+    /// Whether a member answered.
     Called(bool),
-    /// What other hosts have reached, and the port of the mesh if that is closed now.
+    /// Which ports other hosts reached, and the mesh's port if it is now closed.
     Probed(ReachOutcome, Option<u16>),
-    /// Whether the service is about to start again, or why the program or the settings cannot be used.
+    /// Whether the agent is about to restart, or why the new binary or settings cannot be used.
     ProgramChecked(Result<bool, String>),
 }

@@ -1,4 +1,5 @@
-//! The part of the machine from the first change to the verdict. [`Verification`] has the rules.
+//! The part of the state machine from the first change until verification passes or fails. [`Verification`] has the
+//! rules.
 
 use std::time::Duration;
 
@@ -18,13 +19,13 @@ const REPORTED_AFTER: Duration = Duration::from_secs(2);
 #[derive(Debug)]
 pub(super) struct VerificationWatch {
     verification: Verification,
-    /// The time of the trial so far. That of an operator's pause does not count.
+    /// The duration of the verification so far, excluding pauses.
     counted: Duration,
     sampled_at: Duration,
     has_ended: bool,
-    /// That of the last sample.
+    /// The remainder from the last sample.
     remainder: VerificationRemainder,
-    /// What the trial waits for, and since when.
+    /// What the verification is waiting for, and since when.
     awaited: Option<(VerificationWait, Duration)>,
 }
 
@@ -81,7 +82,7 @@ impl VerificationWatch {
                 let notes = VerificationNotes { closed_mesh_port, ..notes_of(state) };
                 return with_notes(notes, state, vec![DeployAction::Sample(Duration::ZERO)]);
             }
-            // With a new program or new settings, the trial continues after the restart.
+            // With a new binary or new settings, verification continues after the restart.
             DeployEvent::ProgramChecked(Ok(true)) => return vec![DeployAction::Sample(10 * SAMPLE_INTERVAL)],
             DeployEvent::ProgramChecked(Ok(false)) => {
                 self.has_ended = true;

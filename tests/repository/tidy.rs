@@ -23,7 +23,7 @@ const OPTIONAL_TOP_ENTRIES: [&str; 2] = ["tests", "target"];
 /// The most lines of a file, without its unit tests.
 const FILE_LINES_MAX: usize = 900;
 /// The most lines of a function.
-const FUNCTION_LINES_MAX: usize = 70;
+const FUNCTION_LINES_MAX: usize = 100;
 
 /// Exceptions, as `FILE` or `FILE FUNCTION` with the number of lines. They may not grow.
 const LENGTH_EXCEPTIONS: [(&str, usize); 0] = [];

@@ -7,21 +7,18 @@
 //! These types are plain values without secrets, and know no kind. Their JSON is a stored format: to keep downgrades
 //! possible, add only optional fields, and no variants.
 
+mod declaration;
 mod prune_rule;
 
 use std::borrow::Cow;
-use std::collections::BTreeMap;
-use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher, Hash, Hasher};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
 use mgmt_host::system::checksum::short_digest;
 use mgmt_host::system::files::FileStamp;
 use mgmt_host::system::paths::RealPaths;
 use serde::{Deserialize, Serialize};
 
-use crate::params::{ParamValue, Params};
-
+pub use declaration::{Declaration, SharedDeclaration, StoredValue};
 pub use prune_rule::{ByNameReason, PruneRule, Remedy};
 
 /// For `skip_serializing_if`.
@@ -128,100 +125,10 @@ pub enum ObjectRole {
     Unwanted,
 }
 
-/// Enough of a declaration to build the resource without its graph.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Declaration {
-    pub kind: String,
-    pub name: String,
-    /// The parameters that identify the object and say how to check it.
-    pub params: BTreeMap<String, StoredValue>,
-    /// The parameters that request the removal, such as `state: absent`.
-    pub ending: BTreeMap<String, String>,
-}
-
-/// A [`Declaration`] that is cheap to clone and to hash. Each new graph does both for all collected lines.
-#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
-#[serde(from = "Declaration")]
-pub struct SharedDeclaration {
-    hash: u64,
-    declaration: Arc<Declaration>,
-}
-
-impl From<Declaration> for SharedDeclaration {
-    fn from(declaration: Declaration) -> Self {
-        let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(&declaration);
-        Self { hash, declaration: Arc::new(declaration) }
-    }
-}
-
-impl std::ops::Deref for SharedDeclaration {
-    type Target = Declaration;
-
-    fn deref(&self) -> &Declaration {
-        &self.declaration
-    }
-}
-
-impl Hash for SharedDeclaration {
-    fn hash<H: Hasher>(&self, state: &mut H) {
-        state.write_u64(self.hash);
-    }
-}
-
-impl Serialize for SharedDeclaration {
-    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        Declaration::serialize(self, serializer)
-    }
-}
-
-/// A parameter's value in the ledger.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[serde(untagged)]
-pub enum StoredValue {
-    Bool(bool),
-    Count(u64),
-    Text(String),
-    Texts(Vec<String>),
-}
-
-impl Declaration {
-    /// A resource with `state: absent`. It copies those of `fields` that are set in `params`.
-    pub fn absent(kind: &str, name: &str, params: &Params, fields: &[&str]) -> Self {
-        let store = |(field, value): (&str, &ParamValue)| {
-            let value = match value.clone() {
-                ParamValue::Bool(flag) => StoredValue::Bool(flag),
-                ParamValue::Count(count) => StoredValue::Count(count),
-                ParamValue::Text(text) => StoredValue::Text(text),
-                ParamValue::Texts(texts) => StoredValue::Texts(texts),
-                ParamValue::Bytes(_) | ParamValue::Seconds(_) | ParamValue::Map(_) => return None,
-            };
-            Some((field.to_owned(), value))
-        };
-        let params = params.iter().filter(|(field, _)| fields.contains(field)).filter_map(store).collect();
-        Self { kind: kind.into(), name: name.into(), params, ending: [("state".into(), "absent".into())].into() }
-    }
-
-    #[must_use]
-    pub fn with_text(mut self, field: &str, text: impl Into<String>) -> Self {
-        self.params.insert(field.to_owned(), StoredValue::Text(text.into()));
-        self
-    }
-}
-
-impl From<StoredValue> for ParamValue {
-    fn from(value: StoredValue) -> Self {
-        match value {
-            StoredValue::Bool(flag) => Self::Bool(flag),
-            StoredValue::Count(count) => Self::Count(count),
-            StoredValue::Text(text) => Self::Text(text),
-            StoredValue::Texts(texts) => Self::Texts(texts),
-        }
-    }
-}
-
 /// A digest that is equal for lines that differ only in whitespace.
 pub fn line_digest(line: &[u8]) -> String {
-    short_digest(line.split(u8::is_ascii_whitespace).filter(|word| !word.is_empty()).collect::<Vec<_>>().join(&b' '))
+    let words: Vec<_> = line.split(u8::is_ascii_whitespace).filter(|word| !word.is_empty()).collect();
+    short_digest(words.join(&b' '))
 }
 
 impl Evidence {
@@ -239,7 +146,10 @@ impl Evidence {
 
     /// The file that contains the line or block.
     pub fn edited_file(&self) -> Option<&Path> {
-        if let Self::Line(path) | Self::Block(path) = self { Some(path) } else { None }
+        match self {
+            Self::Line(path) | Self::Block(path) => Some(path),
+            _ => None,
+        }
     }
 }
 
@@ -298,8 +208,13 @@ impl ManagedObject {
     /// Adds settings. Each item is a parameter's name, and whether the resource declares that parameter.
     #[must_use]
     pub fn with_settings(mut self, settings: impl IntoIterator<Item = (impl Into<Cow<'static, str>>, bool)>) -> Self {
+        // Most objects have one setting, and the first `push` would make room for four.
         self.settings.reserve_exact(1);
-        self.settings.extend(settings.into_iter().filter(|(_, is_set)| *is_set).map(|(it, _)| it.into()));
+        for (name, is_declared) in settings {
+            if is_declared {
+                self.settings.push(name.into());
+            }
+        }
         self
     }
 
@@ -316,22 +231,27 @@ impl ManagedObject {
 
     /// The object's path, the path that proves its existence, or the file that contains it.
     pub fn file(&self) -> Option<&Path> {
-        if let Evidence::Exists(path) = &self.evidence {
-            Some(path)
-        } else {
-            self.evidence.edited_file().or(self.path())
+        match &self.evidence {
+            Evidence::Exists(path) => Some(path),
+            _ => self.evidence.edited_file().or(self.path()),
         }
     }
 
     /// The file that contains the object, if the object is a line, block or setting that mgmt can locate. This includes
     /// sensitive lines.
     pub fn file_of_part(&self) -> Option<&Path> {
-        if let Evidence::HiddenLine(file, _) = &self.evidence { Some(file) } else { self.evidence.edited_file() }
+        match &self.evidence {
+            Evidence::HiddenLine(file, _) => Some(file),
+            _ => self.evidence.edited_file(),
+        }
     }
 
     /// The root of the copied tree that contains the object.
     pub fn tree(&self) -> Option<&Path> {
-        if let Evidence::Copy(top) = &self.evidence { Some(top) } else { self.copied_into.as_deref() }
+        match &self.evidence {
+            Evidence::Copy(top) => Some(top),
+            _ => self.copied_into.as_deref(),
+        }
     }
 
     pub fn has_setting(&self, name: &str) -> bool {
@@ -340,7 +260,9 @@ impl ManagedObject {
 
     /// The file of a sensitive part, for which the ledger has only a name.
     pub fn file_of_hidden_part(&self) -> Option<&Path> {
-        Some(Path::new(self.name.strip_prefix(Self::HIDDEN_PART)?.rsplit_once("] in ")?.1))
+        let resource_and_file = self.name.strip_prefix(Self::HIDDEN_PART)?;
+        let (_, file) = resource_and_file.rsplit_once("] in ")?;
+        Some(Path::new(file))
     }
 
     /// Resolves symbolic links in the object's name, so that all spellings of a path share one ledger entry. The name
@@ -351,12 +273,15 @@ impl ManagedObject {
                 *path = real.of_entry(path);
             }
             self.name = [&self.name, " in ", &path.to_string_lossy()].concat();
-        } else if let Some(path) = self.path().filter(|path| !real.has_real_parent(path)) {
-            self.name = real.of_entry(path).to_string_lossy().into_owned();
-        } else if let (Evidence::CheckOnly, PruneRule::IfCreated, Some(start)) =
-            (&self.evidence, &self.rule, self.name.find(" /"))
+        } else if let Some(path) = self.path()
+            && !real.has_real_parent(path)
         {
-            // The name ends with a key that is a path.
+            self.name = real.of_entry(path).to_string_lossy().into_owned();
+        } else if self.evidence == Evidence::CheckOnly
+            && self.rule == PruneRule::IfCreated
+            && let Some(start) = self.name.find(" /")
+        {
+            // A script kind's object whose key is a path. The key ends the name.
             let (words, path) = self.name.split_at(start + 1);
             self.name = format!("{words}{}", real.of_entry(Path::new(path)).display());
         }

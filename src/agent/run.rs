@@ -161,8 +161,16 @@ pub fn run(mut settings: RunSettings, host: &Arc<HostServices>, program_start: I
     let (mut site, upgrade) = (settings.source.open(), UpgradeHold::open(&settings.host_directory));
     // The service stays even if its graph has errors, so it loads the graph as it does after an edit.
     let graph = (!host.is_service).then(|| {
-        let inputs = (&settings, &upgrade, &exchange_state.status().exports);
-        first_load::load_when_complete(&mut site, inputs, &pruner, host, &runtime)
+        let exports = &exchange_state.status().exports;
+        let first_load = first_load::FirstLoad {
+            settings: &settings,
+            upgrade: &upgrade,
+            exports,
+            pruner: &pruner,
+            host,
+            runtime: &runtime,
+        };
+        first_load.load_when_complete(&mut site)
     });
     let graph = graph.transpose()?;
     let fixed_rules = FixedRuleHold::open(&settings.host_directory);

@@ -1,7 +1,9 @@
 //! Loads the first graph of `mgmt run` or `mgmt apply`, once nobody is writing its files.
 
 use std::sync::Arc;
+use std::time::Duration;
 
+use mgmt_base::diagnostic::GraphProblems;
 use mgmt_base::failure::Failure;
 use mgmt_engine::report::NOTE_TARGET;
 use mgmt_host::HostServices;
@@ -15,38 +17,64 @@ use crate::prune::{Pruner, QUIET_SITE_NOTE};
 use crate::settings::RunSettings;
 use crate::upgrade::UpgradeHold;
 
-/// How often a run reads its graph at the start, if that changes each time.
+/// How often a run reads its graph at startup, if the files keep changing.
 const READS_MAX: usize = 20;
 
-/// # Errors
-/// The graph is invalid, or a writer keeps one of its files open.
-pub(super) fn load_when_complete(
-    site: &mut GraphSite,
-    (settings, upgrade, exports): (&RunSettings, &UpgradeHold, &VersionedExports),
-    pruner: &Pruner,
-    host: &Arc<HostServices>,
-    runtime: &Runtime,
-) -> Result<LoadedGraph, Failure> {
-    let load = |site: &mut GraphSite| load_quietly(site, GraphCause::FileRead, (settings, upgrade), exports, host);
-    let (mut graph, mut has_waited) = (load(site), false);
-    for _ in 1..READS_MAX {
-        if !runtime.block_on(wait_for_writer(site))? {
-            while let Ok(loaded) = &mut graph
-                && let Some(delay) = delay_before(pruner, (site, loaded), settings, &settings.prune, host)
-            {
-                if !std::mem::replace(&mut has_waited, true) {
-                    tracing::info!(target: NOTE_TARGET, "{QUIET_SITE_NOTE}");
+/// What the first load needs besides the site.
+pub(super) struct FirstLoad<'a> {
+    pub(super) settings: &'a RunSettings,
+    pub(super) upgrade: &'a UpgradeHold,
+    pub(super) exports: &'a VersionedExports,
+    pub(super) pruner: &'a Pruner,
+    pub(super) host: &'a Arc<HostServices>,
+    pub(super) runtime: &'a Runtime,
+}
+
+impl FirstLoad<'_> {
+    /// Loads the graph, and loads it again if its files were being written or copied.
+    ///
+    /// # Errors
+    /// The graph is invalid, or a writer keeps one of its files open.
+    pub(super) fn load_when_complete(&self, site: &mut GraphSite) -> Result<LoadedGraph, Failure> {
+        let mut graph = self.load(site);
+        let mut has_waited = false;
+        for _ in 1..READS_MAX {
+            let had_writer = self.runtime.block_on(wait_for_writer(site))?;
+            if !had_writer {
+                // A half-copied site looks like one from which resources were removed, so removals wait.
+                while let Some(delay) = self.delay_before_removals(site, &mut graph) {
+                    if !has_waited {
+                        tracing::info!(target: NOTE_TARGET, "{QUIET_SITE_NOTE}");
+                        has_waited = true;
+                    }
+                    self.runtime.block_on(async { tokio::time::sleep(delay).await });
                 }
-                runtime.block_on(async { tokio::time::sleep(delay).await });
+                let must_reload = has_waited && self.is_outdated(site);
+                if !must_reload {
+                    break;
+                }
             }
-            // The files that `file()` reads may have arrived later too.
-            let inputs = site.host_inputs();
-            if !has_waited || !(site.is_outdated() || inputs.is_some_and(|it| it.are_outdated(&settings.options))) {
-                break;
-            }
+            *site = site.reopen();
+            graph = self.load(site);
         }
-        *site = site.reopen();
-        graph = load(site);
+        with_logged_problems(graph).map_err(|problems| invalid_graph(&problems))
     }
-    with_logged_problems(graph).map_err(|problems| invalid_graph(&problems))
+
+    fn load(&self, site: &mut GraphSite) -> Result<LoadedGraph, GraphProblems> {
+        load_quietly(site, GraphCause::FileRead, self.settings, self.upgrade, self.exports, self.host)
+    }
+
+    fn delay_before_removals(
+        &self,
+        site: &GraphSite,
+        graph: &mut Result<LoadedGraph, GraphProblems>,
+    ) -> Option<Duration> {
+        let loaded = graph.as_mut().ok()?;
+        delay_before(self.pruner, site, loaded, self.settings, &self.settings.prune, self.host)
+    }
+
+    /// Whether the site's files, or the host files that `file()` reads, changed since the graph was loaded.
+    fn is_outdated(&self, site: &GraphSite) -> bool {
+        site.is_outdated() || site.host_inputs().is_some_and(|inputs| inputs.are_outdated(&self.settings.options))
+    }
 }

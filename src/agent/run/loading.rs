@@ -62,7 +62,8 @@ pub(super) fn with_logged_problems(result: Result<LoadedGraph, GraphProblems>) -
 pub(super) fn load_quietly(
     site: &mut GraphSite,
     cause: GraphCause,
-    (settings, upgrade): (&RunSettings, &UpgradeHold),
+    settings: &RunSettings,
+    upgrade: &UpgradeHold,
     exports: &VersionedExports,
     host: &Arc<HostServices>,
 ) -> Result<LoadedGraph, GraphProblems> {
@@ -120,12 +121,15 @@ pub(super) fn load_quietly(
 /// See [`Pruner::delay_before`]. Blocks.
 pub(super) fn delay_before(
     pruner: &Pruner,
-    (site, LoadedGraph { graph, relations, exchange, switch, .. }): (&GraphSite, &mut LoadedGraph),
+    site: &GraphSite,
+    loaded: &mut LoadedGraph,
     settings: &RunSettings,
     given: &PruneOptions,
     host: &Arc<HostServices>,
 ) -> Option<Duration> {
-    let (switch, options) = (Some(switch.as_ref()?), &settings.options);
+    let LoadedGraph { graph, relations, exchange, switch, .. } = loaded;
+    let switch = Some(switch.as_ref()?);
+    let options = &settings.options;
     let input = PruneInput { graph, relations: &mut relations.clone(), exchange, switch, site, options, host };
     pruner.delay_before(input, given)
 }

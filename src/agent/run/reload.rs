@@ -111,7 +111,7 @@ impl Agent {
         self.exchange.updater = None;
         let exports = self.exchange.state.status().exports;
         let mut result = tokio::task::block_in_place(|| {
-            load_quietly(&mut site, GraphCause::FileRead, (&self.settings, &self.upgrade), &exports, &self.host)
+            load_quietly(&mut site, GraphCause::FileRead, &self.settings, &self.upgrade, &exports, &self.host)
         });
         if !self.is_whole(&site) || result.as_mut().is_ok_and(|loaded| self.postpones_edit(&site, loaded)) {
             return false;
@@ -181,13 +181,7 @@ impl Agent {
             return false;
         }
         let result = tokio::task::block_in_place(|| {
-            load_quietly(
-                &mut self.site,
-                GraphCause::InputsChanged,
-                (&self.settings, &self.upgrade),
-                exports,
-                &self.host,
-            )
+            load_quietly(&mut self.site, GraphCause::InputsChanged, &self.settings, &self.upgrade, exports, &self.host)
         });
         let mut is_new = false;
         match result {

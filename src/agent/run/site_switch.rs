@@ -76,8 +76,9 @@ impl Agent {
         let mut site =
             if self.site.is_at(self.settings.source.file()) { self.site.reopen() } else { self.settings.source.open() };
         let exports = self.exchange.state.status().exports;
-        let inputs = (&self.settings, &self.upgrade);
-        let loaded = block_in_place(|| load_quietly(&mut site, GraphCause::FileRead, inputs, &exports, &self.host));
+        let loaded = block_in_place(|| {
+            load_quietly(&mut site, GraphCause::FileRead, &self.settings, &self.upgrade, &exports, &self.host)
+        });
         // After a failure, the only problem is that the placeholder for the graph does not exist.
         let result = match if failure.is_some() { loaded } else { with_logged_problems(loaded) } {
             Ok(mut loaded) => {

@@ -36,7 +36,7 @@ impl Agent {
         let given = self.control.prune_options(PruneOptions { occasion, ..self.settings.prune.clone() });
         let delay = block_in_place(|| {
             self.settle_ledger_before_load();
-            delay_before(&self.control.pruner, (site, loaded), &self.settings, &given, &self.host)
+            delay_before(&self.control.pruner, site, loaded, &self.settings, &given, &self.host)
         });
         // Only this load knows that the labels were confirmed.
         let delay = delay.filter(|_| occasion != Occasion::Labels);

@@ -148,9 +148,16 @@ impl Agent {
         choice.clone().apply_to(&mut self.settings);
         let source = &self.settings.source;
         let mut site = if self.site.is_at(source.file()) { self.site.reopen() } else { source.open() };
-        let (inputs, exports) = ((&self.settings, &self.upgrade), self.exchange.state.status().exports);
-        let loaded = with_logged_problems(load_quietly(&mut site, GraphCause::FileRead, inputs, &exports, &self.host))
-            .map_err(|problems| Failure::new(Exit::Graph, self.describe(&problems)))?;
+        let exports = self.exchange.state.status().exports;
+        let loaded = with_logged_problems(load_quietly(
+            &mut site,
+            GraphCause::FileRead,
+            &self.settings,
+            &self.upgrade,
+            &exports,
+            &self.host,
+        ))
+        .map_err(|problems| Failure::new(Exit::Graph, self.describe(&problems)))?;
         let running = self.settings.service.as_mut().and_then(|start| start.settings.as_mut());
         if let Some(running) = running.filter(|running| !selects(&running.graph, directory, offer)) {
             let setting = directory.setting_for(&offer.graph);

@@ -9,7 +9,7 @@ use mgmt_host::system::paths::normalize_path;
 
 use super::expander::{ErrorHandling, Expander};
 use super::shapes::{AssignedValue, Assignment, split_operation};
-use super::values::ValueTable;
+use super::values::{AssignmentSource, ValueTable};
 use crate::assemble::{convert, top_level};
 use crate::document::{self, Document, YamlNode, YamlValue};
 use crate::jinja::{Datum, Marks, Unavailable};
@@ -41,7 +41,7 @@ impl Expander<'_> {
     pub(super) fn apply_layers(&mut self, table: &mut ValueTable<'_>, document: &Arc<Document>, directory: &Path) {
         for layer in self.maps(document.root().get("layers"), "layers", "{hosts: [web1], values: {port: 8080}}") {
             self.subject = ("layers", None);
-            table.choosing = Some(layer.place());
+            table.selecting_layer = Some(layer.place());
             let written = self.assignments(document, layer.get("values"), "values");
             let result = self.check_layer(layer).and_then(|()| self.layer_applies(table, layer));
             let assignments = match result {
@@ -74,7 +74,7 @@ impl Expander<'_> {
                     continue;
                 }
             };
-            assignments.into_iter().for_each(|assignment| self.assign(table, assignment, true));
+            assignments.into_iter().for_each(|assignment| self.assign(table, assignment, AssignmentSource::Layer));
         }
     }
 
@@ -314,7 +314,7 @@ fn waiting(
     place: SourceLocation,
     reason: &Unavailable,
 ) -> Vec<Assignment> {
-    let open = table.declared.iter().filter(|value| !value.is_collected && value.has_chosen.is_none());
+    let open = table.declared.iter().filter(|value| !value.is_collected && value.selected_layer.is_none());
     let keys = keys.unwrap_or_else(|| open.map(|value| value.name.clone()).collect());
     keys.iter()
         .map(|key| Assignment {

@@ -13,6 +13,7 @@ use super::output::{ItemSection, ModuleCaller, ModuleEdge, ModuleUse};
 use super::rounds::ItemRound;
 use super::shapes::{AssignedValue, Assignment};
 use super::trail::PassKind;
+use super::values::AssignmentSource;
 use crate::assemble::collect::makes_value;
 use crate::assemble::model::PruneSwitch;
 use crate::assemble::resources;
@@ -80,10 +81,10 @@ impl Expander<'_> {
         for assignment in given {
             // A value of `--set` may belong to another file of the directory.
             if !module.prefix.is_empty() || table.declares(assignment.name()) || assignment.name().contains('/') {
-                self.assign(&mut table, assignment, false);
+                self.assign(&mut table, assignment, AssignmentSource::Given);
             }
         }
-        table.choosing = root.get("hosts").inspect(|hosts| self.check_syntax(*hosts)).map(YamlNode::place);
+        table.selecting_layer = root.get("hosts").inspect(|hosts| self.check_syntax(*hosts)).map(YamlNode::place);
         root.get("hosts").into_iter().for_each(|hosts| self.resolve_names_in(&mut table, hosts));
         let file = ItemRound { applies: self.file_applies(root, path, &scope), scope };
         if file.applies {

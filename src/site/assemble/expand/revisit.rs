@@ -89,10 +89,10 @@ impl Expander<'_> {
     /// Works out a value, or takes it from the trail.
     pub(super) fn visit_value(&mut self, table: &mut ValueTable<'_>, number: usize) -> Binding {
         if self.walk.kind == PassKind::Plain {
-            return self.work_out(table, number);
+            return self.compute_value(table, number);
         }
         let (name, scope): (Box<str>, _) = (table.declared[number].name.as_str().into(), Arc::clone(&table.scope));
-        let assignments = self.assignments_fingerprint(&table.declared[number].in_force().0);
+        let assignments = self.assignments_fingerprint(&table.declared[number].effective_assignments().assignments);
         let kept = self.walk.file.values.get(&name).cloned();
         if let Some(kept) = kept.as_ref().filter(|kept| self.walk.kind == PassKind::Mesh && !kept.step.reads_mesh)
             && kept.assignments == assignments
@@ -103,7 +103,7 @@ impl Expander<'_> {
         {
             return kept.binding.clone();
         }
-        let (binding, step, names) = self.step(&scope, |this| this.work_out(table, number));
+        let (binding, step, names) = self.step(&scope, |this| this.compute_value(table, number));
         self.require(kept.as_ref().is_some_and(|kept| kept.step.effects == step.effects));
         if kept.is_none_or(|kept| binding_fingerprint(&kept.binding) != binding_fingerprint(&binding)) {
             self.walk.changed_inputs.push(ReadInput::Name(name.clone()));

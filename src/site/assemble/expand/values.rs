@@ -1,6 +1,7 @@
-//! The values of one graph file: their declarations, what is assigned to them, and their results.
+//! The values (variables) of one graph file: their declarations, their assignments and their results.
 //!
-//! A value is worked out once, when it is first needed. That is after all layers, unless it chooses a layer.
+//! Each value is computed once, when it is first needed. Normally that is after all layers were read. A value that
+//! selects a layer is computed earlier, and later layers must not change it.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -13,30 +14,60 @@ use super::output::ResolvedValue;
 use super::rounds::{NAME_RULE, is_value_name};
 use super::shapes::{self, AssignedValue, Assignment, Operation, ShapeError, WantedType};
 use crate::document::{NESTING_MAX, YamlNode, YamlValue};
-use crate::jinja::{Binding, DataType, Datum, MissingValue, TextPiece, Unavailable, ValueScope};
+use crate::jinja::{Binding, DataType, Datum, Marks, MissingValue, TextPiece, Unavailable, ValueScope};
 
-/// A name of `values` or `collect`.
+/// A value that `values` or `collect` declares.
 pub(super) struct DeclaredValue<'d> {
     pub(super) name: String,
     place: SourceLocation,
     /// The default, or the item of `collect`.
     node: YamlNode<'d>,
     pub(super) is_collected: bool,
+    /// The value's description under `entries`.
     shape: Option<YamlNode<'d>>,
     layers: Vec<Assignment>,
-    /// What `with` or `--set` assigns. It comes after all layers.
+    /// The assignments of `with` and `--set`. They apply after those of all layers.
     given: Vec<Assignment>,
-    /// The layer for which it was worked out.
-    pub(super) has_chosen: Option<SourceLocation>,
+    /// The layer whose condition needed this value, if any.
+    pub(super) selected_layer: Option<SourceLocation>,
 }
 
-impl DeclaredValue<'_> {
-    /// The assignments that count, and whether the default does.
-    pub(super) fn in_force(&self) -> (Vec<Assignment>, bool) {
+/// The assignments that determine a value.
+pub(super) struct EffectiveAssignments {
+    /// In the order in which they apply.
+    pub(super) assignments: Vec<Assignment>,
+    /// Whether they start from the default, because none of them replaces it.
+    uses_default: bool,
+}
+
+/// Where an assignment comes from.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum AssignmentSource {
+    Layer,
+    /// From outside the file: `with` or `--set`. These override all layers.
+    Given,
+}
+
+impl<'d> DeclaredValue<'d> {
+    fn new(name: &str, place: SourceLocation, node: YamlNode<'d>) -> Self {
+        Self {
+            name: name.to_owned(),
+            place,
+            node,
+            is_collected: false,
+            shape: None,
+            layers: Vec::new(),
+            given: Vec::new(),
+            selected_layer: None,
+        }
+    }
+
+    /// The last assignment that replaces the value, and all later ones.
+    pub(super) fn effective_assignments(&self) -> EffectiveAssignments {
         let mut all = [&self.layers[..], &self.given].concat();
         match all.iter().rposition(Assignment::replaces) {
-            Some(start) => (all.split_off(start), false),
-            None => (all, true),
+            Some(start) => EffectiveAssignments { assignments: all.split_off(start), uses_default: false },
+            None => EffectiveAssignments { assignments: all, uses_default: true },
         }
     }
 }
@@ -47,14 +78,18 @@ pub(super) struct ValueTable<'d> {
     file: String,
     pub(super) scope: Arc<ValueScope>,
     pub(super) declared: Vec<DeclaredValue<'d>>,
+    /// Each name's index in `declared`.
     numbers: HashMap<String, usize>,
-    /// The values that are being worked out, outermost first.
+    /// The values that are being computed, outermost first.
     in_progress: Vec<usize>,
-    /// The layer that is being chosen.
-    pub(super) choosing: Option<SourceLocation>,
-    /// What layers assign to modules, as in `app/port`, and what is given from outside the file.
-    for_modules: [Vec<Assignment>; 2],
-    /// Whether a layer or a name has an error. It may have been meant to give a value.
+    /// The layer whose condition is being evaluated.
+    pub(super) selecting_layer: Option<SourceLocation>,
+    /// The layers' assignments to the values of modules, such as `app/port`.
+    module_layers: Vec<Assignment>,
+    /// The same, from outside the file.
+    module_given: Vec<Assignment>,
+    /// Whether a layer or a name has an error. That layer may have been meant to set a value, so missing values are
+    /// then not reported.
     pub(super) has_errors: bool,
 }
 
@@ -65,7 +100,7 @@ impl ValueTable<'_> {
 }
 
 impl Expander<'_> {
-    /// Reads `values` and `entries`. `collected` are the names that `collect` makes, with their items.
+    /// Reads `values` and `entries`. `collected` has the names that `collect` declares, with their items.
     pub(super) fn declare_values<'d>(
         &mut self,
         root: YamlNode<'d>,
@@ -79,35 +114,18 @@ impl Expander<'_> {
             declared: Vec::new(),
             numbers: HashMap::new(),
             in_progress: Vec::new(),
-            choosing: None,
-            for_modules: Default::default(),
+            selecting_layer: None,
+            module_layers: Vec::new(),
+            module_given: Vec::new(),
             has_errors: false,
         };
         self.subject = ("", None);
-        let defaults = self
-            .pairs(root.get("values"), "values")
-            .into_iter()
-            .map(|pair| (pair.key, pair.location, pair.value, false));
-        for (name, place, node, is_collected) in
-            defaults.chain(collected.into_iter().map(|(name, item)| (name, item.place(), item, true)))
-        {
-            if !is_value_name(name) {
-                self.mistake(place, format!("'{}' cannot be the name of a value", Printable(name)), NAME_RULE);
-            } else if table.numbers.contains_key(name) {
-                self.mistake(place, format!("the name '{name}' is declared twice"), "choose another one with `as`");
-            } else {
-                table.numbers.insert(name.to_owned(), table.declared.len());
-                table.declared.push(DeclaredValue {
-                    name: name.to_owned(),
-                    place,
-                    node,
-                    is_collected,
-                    shape: None,
-                    layers: Vec::new(),
-                    given: Vec::new(),
-                    has_chosen: None,
-                });
-            }
+        for pair in self.pairs(root.get("values"), "values") {
+            self.declare(&mut table, DeclaredValue::new(pair.key, pair.location, pair.value));
+        }
+        for (name, item) in collected {
+            let value = DeclaredValue { is_collected: true, ..DeclaredValue::new(name, item.place(), item) };
+            self.declare(&mut table, value);
         }
         for pair in self.pairs(root.get("entries"), "entries") {
             match table.numbers.get(pair.key) {
@@ -118,28 +136,51 @@ impl Expander<'_> {
         table
     }
 
+    fn declare<'d>(&mut self, table: &mut ValueTable<'d>, value: DeclaredValue<'d>) {
+        let name = &value.name;
+        if !is_value_name(name) {
+            self.mistake(value.place, format!("'{}' cannot be the name of a value", Printable(name)), NAME_RULE);
+        } else if table.numbers.contains_key(name) {
+            self.mistake(value.place, format!("the name '{name}' is declared twice"), "choose another one with `as`");
+        } else {
+            table.numbers.insert(name.clone(), table.declared.len());
+            table.declared.push(value);
+        }
+    }
+
     pub(super) fn report_undeclared(&mut self, table: &ValueTable<'_>, name: &str, place: SourceLocation) {
         self.subject = ("", None);
-        let hint = match table.numbers.contains_key(name) {
-            true => "it comes from `collect`, and cannot be set".to_owned(),
-            false if name.contains('.') => {
-                format!("for a value of a module, write {}", Printable(&name.replace('.', "/")))
-            }
-            false if table.declared.is_empty() => "declare it there under `values`".to_owned(),
-            false => suggest_word(name, table.declared.iter().map(|value| value.name.as_str())),
+        let hint = if table.numbers.contains_key(name) {
+            "it comes from `collect`, and cannot be set".to_owned()
+        } else if name.contains('.') {
+            format!("for a value of a module, write {}", Printable(&name.replace('.', "/")))
+        } else if table.declared.is_empty() {
+            "declare it there under `values`".to_owned()
+        } else {
+            suggest_word(name, table.declared.iter().map(|value| value.name.as_str()))
         };
         self.mistake(place, format!("'{}' is not a value of {}", Printable(name), table.file), hint);
     }
 
-    /// Adds an assignment of a layer, or one that is given from outside the file.
-    pub(super) fn assign(&mut self, table: &mut ValueTable<'_>, assignment: Assignment, is_layer: bool) {
-        if assignment.name().contains('/') {
-            return table.for_modules[usize::from(!is_layer)].push(assignment);
-        } else if !table.declares(assignment.name()) {
-            return self.report_undeclared(table, assignment.name(), assignment.place);
+    /// Records an assignment. It is evaluated when its value is first needed.
+    pub(super) fn assign(&mut self, table: &mut ValueTable<'_>, assignment: Assignment, source: AssignmentSource) {
+        let is_for_module = assignment.name().contains('/');
+        if is_for_module {
+            match source {
+                AssignmentSource::Layer => table.module_layers.push(assignment),
+                AssignmentSource::Given => table.module_given.push(assignment),
+            }
+            return;
         }
-        let value = &mut table.declared[table.numbers[assignment.name()]];
-        if let Some(layer) = value.has_chosen.filter(|_| !value.given.iter().any(Assignment::replaces)) {
+        if !table.declares(assignment.name()) {
+            self.report_undeclared(table, assignment.name(), assignment.place);
+            return;
+        }
+        let number = table.numbers[assignment.name()];
+        let value = &mut table.declared[number];
+        // A layer has no effect on a value that `with` or `--set` replaces.
+        let is_overridden = value.given.iter().any(Assignment::replaces);
+        if !is_overridden && let Some(layer) = value.selected_layer {
             let message = format!(
                 "'{}' was used to select the layer at {}, so it cannot change after that layer",
                 value.name,
@@ -148,29 +189,33 @@ impl Expander<'_> {
             self.subject = ("layers", None);
             self.mistake(assignment.place, message, "set it in a layer before that one");
         }
-        if is_layer { value.layers.push(assignment) } else { value.given.push(assignment) }
+        match source {
+            AssignmentSource::Layer => value.layers.push(assignment),
+            AssignmentSource::Given => value.given.push(assignment),
+        }
     }
 
-    /// Works out all values, and records them with the prefix of their module.
+    /// Resolves all values, and records each one with its module's prefix and the places that set it.
     pub(super) fn resolve_all(&mut self, table: &mut ValueTable<'_>, prefix: &str) {
-        table.choosing = None;
+        table.selecting_layer = None;
         for number in 0..table.declared.len() {
             let binding = self.resolve(table, number);
             let value = &table.declared[number];
-            let (assignments, has_default) = value.in_force();
-            let places = has_default
-                .then_some(value.place)
-                .into_iter()
-                .chain(assignments.iter().map(|assignment| assignment.place))
-                .collect();
+            let effective = value.effective_assignments();
+            let mut places = Vec::new();
+            if effective.uses_default {
+                places.push(value.place);
+            }
+            places.extend(effective.assignments.iter().map(|assignment| assignment.place));
             self.pass.result.values.push(ResolvedValue { name: format!("{prefix}{}", value.name), binding, places });
         }
     }
 
-    /// The assignments for modules, with their expressions filled in. Later ones win.
+    /// Takes the assignments for modules, and evaluates them in this file's scope. Later ones override earlier ones.
     pub(super) fn module_assignments(&mut self, table: &mut ValueTable<'_>) -> Vec<Assignment> {
         self.subject = ("layers", None);
-        let mut assignments = std::mem::take(&mut table.for_modules).concat();
+        let mut assignments = std::mem::take(&mut table.module_layers);
+        assignments.append(&mut table.module_given);
         for assignment in &mut assignments {
             if let AssignedValue::Node(document, number) = &assignment.value {
                 let node = document.node(*number);
@@ -181,11 +226,11 @@ impl Expander<'_> {
         assignments
     }
 
-    /// Works out those of these names that are values.
+    /// Resolves those of these names that are values.
     pub(super) fn resolve_names(&mut self, table: &mut ValueTable<'_>, names: &[String]) {
         for name in names {
             if let Some(number) = table.numbers.get(name).copied() {
-                // Its user finds the result in the scope.
+                // The result, or the error, is now in the scope.
                 drop(self.resolve(table, number));
             }
         }
@@ -196,56 +241,70 @@ impl Expander<'_> {
         self.resolve_names(table, &names);
     }
 
+    /// Returns a value's result, computing it on first use.
     fn resolve(&mut self, table: &mut ValueTable<'_>, number: usize) -> Binding {
-        let DeclaredValue { name, place, .. } = &table.declared[number];
-        if let Some(binding) = table.scope.get(name) {
+        if let Some(binding) = table.scope.get(&table.declared[number].name) {
             return binding;
         }
-        let subject = std::mem::replace(&mut self.subject, ("values", None));
-        let binding = if let Some(start) = table.in_progress.iter().position(|other| *other == number) {
-            let cycle: Vec<_> = table.in_progress[start..]
-                .iter()
-                .chain([&number])
-                .map(|other| table.declared[*other].name.as_str())
-                .collect();
-            let hint = "a value cannot use itself; a layer adds to a list or map with NAME+";
-            Err(self.mistake(*place, format!("these values form a cycle: {}", cycle.join(" -> ")), hint))
-        } else if table.in_progress.len() >= NESTING_MAX {
-            Err(self.mistake(
-                *place,
-                format!("more than {NESTING_MAX} values depend on later ones in a row"),
-                "declare each value after those that it uses",
-            ))
-        } else {
+        let outer_subject = std::mem::replace(&mut self.subject, ("values", None));
+        let binding = self.check_dependencies(table, number).and_then(|()| {
             table.in_progress.push(number);
             let binding = self.with_errors(ErrorHandling::InValues, |this| this.visit_value(table, number));
             table.in_progress.pop();
             binding
-        };
-        self.subject = subject;
-        self.pass.needs_dry_run |= matches!(binding, Err(Unavailable::Waiting(_)));
-        table.declared[number].has_chosen = table.choosing;
+        });
+        self.subject = outer_subject;
+        if matches!(binding, Err(Unavailable::Waiting(_))) {
+            self.pass.needs_dry_run = true;
+        }
+        table.declared[number].selected_layer = table.selecting_layer;
         table.scope.bind(&table.declared[number].name, binding.clone());
         binding
     }
 
+    /// Reports a value that depends on itself, or that ends too long a chain of values.
+    fn check_dependencies(&mut self, table: &ValueTable<'_>, number: usize) -> Result<(), Unavailable> {
+        let place = table.declared[number].place;
+        if let Some(start) = table.in_progress.iter().position(|other| *other == number) {
+            let cycle = table.in_progress[start..].iter().chain([&number]);
+            let names: Vec<_> = cycle.map(|other| table.declared[*other].name.as_str()).collect();
+            let message = format!("these values form a cycle: {}", names.join(" -> "));
+            return Err(self.mistake(
+                place,
+                message,
+                "a value cannot use itself; a layer adds to a list or map with NAME+",
+            ));
+        }
+        if table.in_progress.len() >= NESTING_MAX {
+            let message = format!("more than {NESTING_MAX} values depend on later ones in a row");
+            return Err(self.mistake(place, message, "declare each value after those that it uses"));
+        }
+        Ok(())
+    }
+
+    /// Evaluates a node, after resolving the values that it uses.
     fn evaluate_in(&mut self, table: &mut ValueTable<'_>, node: YamlNode<'_>) -> Binding {
         self.resolve_names_in(table, node);
         self.evaluate(node, &table.scope)
     }
 
-    pub(super) fn work_out(&mut self, table: &mut ValueTable<'_>, number: usize) -> Binding {
+    /// Computes a value from its default and its assignments, and checks the result against its `entries`.
+    pub(super) fn compute_value(&mut self, table: &mut ValueTable<'_>, number: usize) -> Binding {
         let DeclaredValue { place, node, is_collected, shape, .. } = table.declared[number];
-        let (name, (assignments, has_default)) =
-            (table.declared[number].name.clone(), table.declared[number].in_force());
-        let shape = shape.map(|shape| self.evaluate_in(table, shape)).transpose()?;
+        let name = table.declared[number].name.clone();
+        let EffectiveAssignments { assignments, uses_default } = table.declared[number].effective_assignments();
+        let shape = match shape {
+            Some(shape) => Some(self.evaluate_in(table, shape)?),
+            None => None,
+        };
         if is_collected {
             self.resolve_names_in(table, node);
             return self.collect_value(node, &name, shape.as_ref(), &table.scope);
         }
-        let mut value = if has_default { self.evaluate_in(table, node)? } else { Datum::new((), place) };
-        let wanted = if has_default { WantedType::of(&value) } else { self.type_of_default(node, &table.scope) };
-        let is_null = !has_default || node.as_text().is_some_and(|text| node.is_null() && !text.is_empty());
+
+        // The default determines the value's type, even if it is replaced.
+        let mut value = if uses_default { self.evaluate_in(table, node)? } else { Datum::new((), place) };
+        let wanted = if uses_default { WantedType::of(&value) } else { self.type_of_default(node, &table.scope) };
         for assignment in assignments {
             let new = match &assignment.value {
                 AssignedValue::Node(document, number) => self.evaluate_in(table, document.node(*number))?,
@@ -261,9 +320,17 @@ impl Expander<'_> {
             };
             value = result.map_err(|errors| self.report_misfits(errors, &new))?;
         }
+
+        if value.is_nothing() {
+            if table.has_errors {
+                return Err(Unavailable::Reported);
+            }
+            // The message differs between an explicit null and a default that was left empty.
+            let has_null_default = node.is_null() && node.as_text().is_some_and(|text| !text.is_empty());
+            let is_null = !uses_default || has_null_default;
+            return Err(Unavailable::NotGiven(MissingValue { name: name.into(), place, is_null }));
+        }
         match shape {
-            _ if value.is_nothing() && table.has_errors => Err(Unavailable::Reported),
-            _ if value.is_nothing() => Err(Unavailable::NotGiven(MissingValue { name: name.into(), place, is_null })),
             Some(shape) => {
                 shapes::fit_entries(&value, &shape, &name).map_err(|errors| self.report_misfits(errors, &value))
             }
@@ -271,31 +338,34 @@ impl Expander<'_> {
         }
     }
 
-    /// The type of a default that is replaced. One that cannot be evaluated yet demands none.
+    /// The type of a default that an assignment replaces. A default that cannot be evaluated yet allows any type.
     fn type_of_default(&mut self, node: YamlNode<'_>, scope: &Arc<ValueScope>) -> WantedType {
         self.check_syntax(node);
         match node.value() {
             YamlValue::List(_) => DataType::List.into(),
             YamlValue::Map(_) => DataType::Map.into(),
-            YamlValue::Scalar(scalar)
+            YamlValue::Scalar(scalar) => {
+                // Only a scalar that is exactly one expression can give another type than a string.
                 if has_expressions(node)
-                    && !matches!(self.expressions.split(scalar.text)[..], [TextPiece::Expression(..)]) =>
-            {
-                DataType::Text.into()
-            }
-            YamlValue::Scalar(_) => {
-                let default = self.with_errors(ErrorHandling::Ignore, |this| this.evaluate(node, scope));
-                default
-                    .ok()
-                    .filter(|datum| !datum.marks.has(crate::jinja::Marks::OUTSIDE))
-                    .map_or(DataType::Nothing.into(), |datum| WantedType::of(&datum))
+                    && !matches!(self.expressions.split(scalar.text)[..], [TextPiece::Expression(..)])
+                {
+                    return DataType::Text.into();
+                }
+                match self.with_errors(ErrorHandling::Ignore, |this| this.evaluate(node, scope)) {
+                    Ok(default) if !default.marks.has(Marks::OUTSIDE) => WantedType::of(&default),
+                    _ => DataType::Nothing.into(),
+                }
             }
         }
     }
 
+    /// Reports each error, and returns the outcome of the last one.
     fn report_misfits(&mut self, errors: Vec<ShapeError>, datum: &Datum) -> Unavailable {
-        errors.into_iter().fold(Unavailable::Reported, |_, ShapeError { place, message, hint }| {
-            self.fail(self.problem(place, message, hint), datum.totals().marks, false)
-        })
+        let mut outcome = Unavailable::Reported;
+        for ShapeError { place, message, hint } in errors {
+            let problem = self.problem(place, message, hint);
+            outcome = self.fail(problem, datum.totals().marks, false);
+        }
+        outcome
     }
 }

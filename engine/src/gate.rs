@@ -126,8 +126,8 @@ impl GatedResource {
     /// Checks the resource if its gates allow that. A drift that may be repaired has passed them too.
     pub async fn check(&self, context: CheckContext, usage: CheckUse, signal: Option<&Signal>) -> AnyResult {
         let context = &context;
-        let stands_in_for = self.resource.traits().stands_in_for;
-        if stands_in_for.is_none() {
+        let placeholder_reason = self.resource.traits().placeholder_reason;
+        if placeholder_reason.is_none() {
             let ask = |gate: &dyn Gate| gate.ask(&self.question(Stage::BeforeCheck, context, signal));
             if let Some(deferral) = self.first_closed(ask).await? {
                 return Ok(CheckResult::Deferred(deferral));
@@ -142,7 +142,7 @@ impl GatedResource {
                 })
                 .await?
             }
-            Err(_) if stands_in_for.is_none() => {
+            Err(_) if placeholder_reason.is_none() => {
                 self.first_closed(|gate| gate.ask(&self.question(Stage::AfterFailedCheck, context, signal))).await?
             }
             _ => None,
@@ -152,7 +152,7 @@ impl GatedResource {
         {
             return Ok(CheckResult::Unknown(format!("{plan_caveat} (drift: {drift})")));
         }
-        match (deferral, stands_in_for) {
+        match (deferral, placeholder_reason) {
             (None, _) => result,
             (Some(deferral), Some(reason)) if deferral.reason.is_routine() => {
                 Ok(CheckResult::Deferred(Deferral::new(reason, format!("a value, and for {deferral}"))))

@@ -55,7 +55,7 @@ impl Vertex {
 
     /// Whether it only holds the place of a resource that cannot run.
     pub fn is_stand_in(&self) -> bool {
-        self.resource.traits().stands_in_for.is_some()
+        self.resource.traits().placeholder_reason.is_some()
     }
 
     /// Whether a refresh reaches its own notify edges, although it changes nothing.

@@ -111,23 +111,23 @@ impl Reason {
     }
 
     pub const fn rule(self) -> Rule {
-        const WAITS: Rule =
+        const BLOCKING: Rule =
             Rule { state: VertexState::Waiting, successors_run: false, keeps_refresh: true, is_idle: false };
-        const STEPS_ASIDE: Rule = Rule { successors_run: true, is_idle: true, ..WAITS };
+        const NON_BLOCKING: Rule = Rule { successors_run: true, is_idle: true, ..BLOCKING };
         match self {
             Self::UnknownKey | Self::Failed | Self::Unfinished | Self::InUse => {
-                Rule { state: VertexState::Failed, is_idle: true, ..WAITS }
+                Rule { state: VertexState::Failed, is_idle: true, ..BLOCKING }
             }
             // Only a new graph can end these waits.
-            Self::Value | Self::Secret | Self::HostFile => Rule { is_idle: true, ..WAITS },
-            Self::UpgradeHold | Self::Removals => Rule { state: VertexState::Held, ..STEPS_ASIDE },
-            Self::Window | Self::Period => Rule { state: VertexState::Clean, ..STEPS_ASIDE },
-            Self::ReportedOnlyError => Rule { state: VertexState::Failed, ..STEPS_ASIDE },
-            Self::ReportedOnlyWarning => Rule { state: VertexState::WouldChange, ..STEPS_ASIDE },
-            Self::Noop => Rule { state: VertexState::WouldChange, keeps_refresh: false, ..STEPS_ASIDE },
-            Self::Unreadable | Self::Pause => Rule { state: VertexState::Paused, ..STEPS_ASIDE },
-            Self::Semaphore | Self::OpenWriter => Rule { state: VertexState::Busy, ..WAITS },
-            Self::Contested => Rule { state: VertexState::Contested, ..WAITS },
+            Self::Value | Self::Secret | Self::HostFile => Rule { is_idle: true, ..BLOCKING },
+            Self::UpgradeHold | Self::Removals => Rule { state: VertexState::Held, ..NON_BLOCKING },
+            Self::Window | Self::Period => Rule { state: VertexState::Clean, ..NON_BLOCKING },
+            Self::ReportedOnlyError => Rule { state: VertexState::Failed, ..NON_BLOCKING },
+            Self::ReportedOnlyWarning => Rule { state: VertexState::WouldChange, ..NON_BLOCKING },
+            Self::Noop => Rule { state: VertexState::WouldChange, keeps_refresh: false, ..NON_BLOCKING },
+            Self::Unreadable | Self::Pause => Rule { state: VertexState::Paused, ..NON_BLOCKING },
+            Self::Semaphore | Self::OpenWriter => Rule { state: VertexState::Busy, ..BLOCKING },
+            Self::Contested => Rule { state: VertexState::Contested, ..BLOCKING },
             Self::Mount
             | Self::AgentRestart
             | Self::ClusterSemaphore
@@ -136,7 +136,7 @@ impl Reason {
             | Self::PackageTool
             | Self::Program
             | Self::Shutdown
-            | Self::RunsLast => WAITS,
+            | Self::RunsLast => BLOCKING,
         }
     }
 

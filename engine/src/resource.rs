@@ -130,7 +130,7 @@ pub struct ResourceTraits {
     /// Set on a placeholder for a resource that cannot be built or must not run, for example because a secret is
     /// missing. This reason takes precedence over those of the gates. The placeholder's check does not clear an earlier
     /// failure of the real resource.
-    pub stands_in_for: Option<Reason>,
+    pub placeholder_reason: Option<Reason>,
 }
 
 impl ResourceTraits {
@@ -145,9 +145,9 @@ impl ResourceTraits {
         installs_package: false,
         uses_shipped_objects: false,
         id_allocation: None,
-        disturbed_by: Disturbance::Nothing,
+        disturbed_by: Disturbance::OwnPathsOnly,
         runs_last: false,
-        stands_in_for: None,
+        placeholder_reason: None,
     };
     /// The defaults, with [`check_is_proof`](Self::check_is_proof) set. Most kinds start from these.
     pub const PROVABLE: Self = Self { check_is_proof: true, ..Self::DEFAULT };
@@ -173,7 +173,7 @@ impl IdAllocation {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Disturbance {
     /// The resource waits only while a package tool is unpacking one of the resource's own paths.
-    Nothing,
+    OwnPathsOnly,
     /// The resource waits while any package tool, such as apt or dnf, is running.
     PackageTools,
     /// The resource waits while the host is shutting down.
@@ -265,8 +265,8 @@ pub trait Drift: Display + Debug + Send + 'static {
 
     /// Whether the managed object does not exist at all. The ledger uses this to tell objects that mgmt created from
     /// pre-existing ones. Implement it only if nothing but the kind's check can find the object.
-    fn is_of_missing_object(&self) -> bool {
-        self.inner().is_some_and(Drift::is_of_missing_object)
+    fn is_object_missing(&self) -> bool {
+        self.inner().is_some_and(Drift::is_object_missing)
     }
 
     /// What the repair would delete beyond what the graph lists. The limit on removals applies to these.
@@ -786,7 +786,7 @@ pub trait SignalReceiver: Send + Sync {
     }
     /// Like [`raised`](Self::raised), but may run some checks and repairs on the calling thread, which saves waking
     /// another one. The caller must hold no lock.
-    fn raised_by_helper(self: Arc<Self>, tickets: &[VertexTicket]) {
+    fn raise_and_run_inline(self: Arc<Self>, tickets: &[VertexTicket]) {
         self.raised(tickets);
     }
     /// For a receiver that only forwards events: the signals that [`Signal::raise_all`] raises instead. They reach the
@@ -862,7 +862,7 @@ impl Signal {
         while let Some(first) = rest.first() {
             let count = rest.iter().take_while(|signal| Arc::ptr_eq(&signal.receiver, &first.receiver)).count();
             let tickets: Vec<VertexTicket> = rest[..count].iter().map(|signal| signal.ticket).collect();
-            Arc::clone(&first.receiver).raised_by_helper(&tickets);
+            Arc::clone(&first.receiver).raise_and_run_inline(&tickets);
             rest = &rest[count..];
         }
     }

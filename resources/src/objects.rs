@@ -155,7 +155,7 @@ impl Evidence {
 
 impl ManagedObject {
     /// A suffix for a setting whose value is also the system's default. Dropping such a setting leaves no remnant.
-    pub const USUAL: char = '=';
+    pub const DEFAULT_VALUE_SUFFIX: char = '=';
     /// Starts the name of a sensitive part of a file, before `KIND[NAME] in FILE`. The ledger stores these names.
     pub(crate) const HIDDEN_PART: &str = "the sensitive part ";
     /// The setting of a symbolic link. It stays in effect for as long as the link serves as a directory.
@@ -186,7 +186,7 @@ impl ManagedObject {
     }
 
     /// An object that is reported, but never pruned.
-    pub fn named(name: impl Into<String>, evidence: Evidence, remedy: Remedy) -> Self {
+    pub fn reported_only(name: impl Into<String>, evidence: Evidence, remedy: Remedy) -> Self {
         Self::new(name, evidence, PruneRule::Never(remedy))
     }
 

@@ -292,7 +292,7 @@ impl SignalReceiver for EngineShared {
 
     /// The thread that read the event also repairs: one event usually means one file. Handing it to a worker would cost
     /// a wake-up, and on a busy machine the wait for a core, which is up to one tick of the kernel's scheduler.
-    fn raised_by_helper(self: Arc<Self>, tickets: &[VertexTicket]) {
+    fn raise_and_run_inline(self: Arc<Self>, tickets: &[VertexTicket]) {
         let start = self.clock.now();
         let mut core = self.lock();
         for ticket in tickets {

@@ -73,7 +73,7 @@ impl Schedule {
             },
             CheckSummary::Converged => {
                 self.record_clean(slot, now);
-                if self.vertices[slot as usize].traits.stands_in_for.is_none() && self.settle_failures(slot) {
+                if self.vertices[slot as usize].traits.placeholder_reason.is_none() && self.settle_failures(slot) {
                     self.notify_successors(slot, now);
                 }
                 self.note_ok(slot);

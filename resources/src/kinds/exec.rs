@@ -261,7 +261,7 @@ impl Resource for Exec {
             false => CheckEffect::Runs,
         };
         let may_lose_path = self.watches_creates && self.creates.is_some();
-        let disturbed_by = if may_lose_path { Disturbance::BothAfterConvergence } else { Disturbance::Nothing };
+        let disturbed_by = if may_lose_path { Disturbance::BothAfterConvergence } else { Disturbance::OwnPathsOnly };
         ResourceTraits {
             check_effect,
             disturbed_by,

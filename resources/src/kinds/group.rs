@@ -388,7 +388,7 @@ fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResourc
         }
     };
     let relations = ResourceRelations {
-        objects: [ManagedObject::named(
+        objects: [ManagedObject::reported_only(
             format!("the group {name}"),
             Evidence::Group(name.clone()),
             Remedy::declare_absent(),

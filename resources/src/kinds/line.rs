@@ -242,7 +242,7 @@ fn build_edit(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltRe
         ManagedPart::Line { line: Some(line), versions: None } if context.sensitive => {
             let digest = line_digest(line.as_bytes());
             let name = format!("an earlier sensitive line in {}\0{digest}", path.display());
-            ManagedObject::named(name, Evidence::HiddenLine(path.clone(), digest), Remedy::EditFile)
+            ManagedObject::reported_only(name, Evidence::HiddenLine(path.clone(), digest), Remedy::EditFile)
         }
         _ => object(&part, &path, &setting, removal),
     };

@@ -469,7 +469,7 @@ impl Pkg {
     fn relations(&self) -> ResourceRelations {
         let name = &self.package.name;
         let step = if TLS_PACKAGES.contains(&name.as_str()) { PackageStep::TlsSupport } else { PackageStep::Packages };
-        let object = ManagedObject::named(
+        let object = ManagedObject::reported_only(
             format!("the package {name}"),
             Evidence::Package(name.clone()),
             Remedy::DeclareWith("state: uninstalled".to_owned()),

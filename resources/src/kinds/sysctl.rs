@@ -327,7 +327,7 @@ fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResourc
     let host = HostRef(Arc::clone(context.host));
     let evidence =
         if context.sensitive { Evidence::CheckOnly } else { Evidence::Value(proc_path.clone(), value.clone()) };
-    let running = ManagedObject::named(
+    let running = ManagedObject::reported_only(
         format!("the running value of {key}"),
         evidence,
         Remedy::Other("reboot, or set another one with `sysctl -w`".to_owned()),

@@ -123,7 +123,7 @@ impl Resource for Removal {
             if self.must_stay() { CheckResult::Converged } else { Arc::clone(&self.inner).check(context).await? };
         let result = match result {
             // A resource that only disables a login would create a missing one.
-            CheckResult::Drifted(repair) if self.object.grants_access && repair.is_of_missing_object() => {
+            CheckResult::Drifted(repair) if self.object.grants_access && repair.is_object_missing() => {
                 CheckResult::Converged
             }
             result => result,

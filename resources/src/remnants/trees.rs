@@ -64,7 +64,7 @@ impl SourceTree {
     pub fn reported_copies(&self, directory: &Path) -> impl Iterator<Item = ManagedObject> {
         let remedy = Remedy::Other("delete it by hand, or give its directory `purge`".to_owned());
         self.members.iter().filter(|(_, is_directory)| !is_directory).map(move |(relative, _)| {
-            ManagedObject::named(
+            ManagedObject::reported_only(
                 directory.join(relative).to_string_lossy(),
                 Evidence::Copy(directory.into()),
                 remedy.clone(),

@@ -246,7 +246,7 @@ impl HostDeploys {
     pub(crate) fn condition(&self) -> Option<HostCondition> {
         let offer = self.offer.lock().clone();
         let state = self.state.lock();
-        let done = state.lacks().filter(|_| self.applies_versions)?;
+        let done = state.missed_version().filter(|_| self.applies_versions)?;
         Some(match state.runs.as_ref().map(|runs| runs.number) {
             Some(runs) if !state.refuses(done) => {
                 let waits = offer.filter(|offer| offer.number >= done && offer.stage == HostStage::Waiting);
@@ -321,7 +321,7 @@ impl HostDeploys {
             applies_versions: self.applies_versions,
             runs: state.runs.as_ref().map(|manifest| manifest.number),
             done: state.done,
-            lacks: state.lacks().filter(|_| self.applies_versions),
+            lacks: state.missed_version().filter(|_| self.applies_versions),
             offer: offer.or(state.last_applied).map(to_json),
             unread_files: unread.iter().flatten().map(|path| path.to_string_lossy().into_owned()).collect(),
         })

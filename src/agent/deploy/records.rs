@@ -180,8 +180,8 @@ pub struct HostPermit {
     /// False once the leader has withdrawn the permit, so that the rollout continues without this host.
     pub is_open: bool,
     /// Whether a host of the group already passed verification, so that the manifest's shorter soak applies.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub is_later: bool,
+    #[serde(rename = "is_later", default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_short_soak: bool,
 }
 
 /// A host's progress with one version.

@@ -104,9 +104,9 @@ impl Watched {
         let origin = match (self.making, &self.object.evidence) {
             (Making::Decided, _) => return None,
             (_, Evidence::CheckOnly) => {
-                Some(if drift.is_of_missing_object() { Origin::Created } else { Origin::PreExisting })
+                Some(if drift.is_object_missing() { Origin::Created } else { Origin::PreExisting })
             }
-            (_, Evidence::Contents(..)) if drift.is_of_missing_object() => None,
+            (_, Evidence::Contents(..)) if drift.is_object_missing() => None,
             _ => match presence_before(&self.object, self.part.as_deref(), host) {
                 Presence::Gone => None,
                 Presence::Intact if self.making == Making::Begun && self.object.evidence != Evidence::Entry => {

@@ -265,10 +265,14 @@ fn dropped_settings(old: &Entry, new: &ManagedObject) -> Vec<String> {
     {
         return Vec::new();
     }
-    let is_given =
-        |name: &String| new.settings.iter().any(|setting| setting.trim_end_matches(ManagedObject::USUAL) == name);
-    let in_force =
-        old.object.settings.iter().filter(|setting| old.has_origin() && !setting.ends_with(ManagedObject::USUAL));
+    let is_given = |name: &String| {
+        new.settings.iter().any(|setting| setting.trim_end_matches(ManagedObject::DEFAULT_VALUE_SUFFIX) == name)
+    };
+    let in_force = old
+        .object
+        .settings
+        .iter()
+        .filter(|setting| old.has_origin() && !setting.ends_with(ManagedObject::DEFAULT_VALUE_SUFFIX));
     let mut dropped: Vec<_> =
         old.dropped.iter().cloned().chain(in_force.map(ToString::to_string)).filter(|name| !is_given(name)).collect();
     dropped.sort();

@@ -268,10 +268,12 @@ pub(super) fn own_objects(vertex: &Vertex, relations: &mut ResourceRelations) ->
 fn default_object(vertex: &Vertex, relations: &ResourceRelations) -> Option<ManagedObject> {
     let name = relations.exclusive_name.as_deref().or(relations.closed_to_exports.as_deref());
     relations.traits.leaves_remnants.then(|| match &relations.owns {
-        Some(path) => {
-            ManagedObject::named(path.to_string_lossy(), Evidence::Entry, Remedy::Other("remove it by hand".to_owned()))
-        }
-        None => ManagedObject::named(
+        Some(path) => ManagedObject::reported_only(
+            path.to_string_lossy(),
+            Evidence::Entry,
+            Remedy::Other("remove it by hand".to_owned()),
+        ),
+        None => ManagedObject::reported_only(
             name.map_or_else(|| vertex.id.to_string(), str::to_owned),
             Evidence::CheckOnly,
             Remedy::RevertManually,

@@ -221,7 +221,7 @@ impl Entry {
             None => removed.shown_name().to_owned(),
         };
         let name = format!("{LOST_NOTIFICATION}{}", receiver.0);
-        let object = ManagedObject::named(name, Evidence::CheckOnly, Remedy::run_unnotified(removed_name));
+        let object = ManagedObject::reported_only(name, Evidence::CheckOnly, Remedy::run_unnotified(removed_name));
         let mut entry = Self { is_new: false, ..Self::new(object, receiver) };
         entry.set_claim(graph, Some(Departure::now()));
         entry

@@ -122,7 +122,7 @@ fn uses_notification(graph: &Graph, vertices: &VertexTable, number: usize) -> bo
     acts || check_matters
         || relations.traits.subject == Subject::Junction
         || vertex.passes_refresh()
-        || traits.stands_in_for.is_some()
+        || traits.placeholder_reason.is_some()
 }
 
 /// Checks that the resources exist that edges of resources for other hosts name.

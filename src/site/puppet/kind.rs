@@ -188,7 +188,7 @@ impl Resource for PuppetResource {
             check_effect: if is_command { CheckEffect::Runs } else { CheckEffect::Compares },
             planned_refresh: Some("would be refreshed"),
             installs_package: self.declaration.data["type"] == "Package",
-            disturbed_by: if is_command { Disturbance::Nothing } else { Disturbance::Both },
+            disturbed_by: if is_command { Disturbance::OwnPathsOnly } else { Disturbance::Both },
             ..ResourceTraits::DEFAULT
         }
     }

@@ -114,8 +114,13 @@ fn no_forgery_succeeds() {
         );
         let mut offer = done_offer(number, text.clone());
         (offer.rollout.state, offer.rollout.abort, offer.newest) = (stage, Some(text.clone()), Some(text.clone()));
-        offer.permit =
-            Some(HostPermit { number, wave: DeployWave::Canary, group: String::new(), is_open: true, is_later: false });
+        offer.permit = Some(HostPermit {
+            number,
+            wave: DeployWave::Canary,
+            group: String::new(),
+            is_open: true,
+            has_short_soak: false,
+        });
         let lists = Vec::from_iter(Signed::<KeyList>::try_from(text.clone()));
         accepts(&offer, &state, &site)
             || offer.aborted_by(&state).is_some()

@@ -140,7 +140,7 @@ fn a_member_with_the_rights_of_a_master_changes_nothing() {
                 wave: DeployWave::Canary,
                 group: String::new(),
                 is_open: true,
-                is_later: false,
+                has_short_soak: false,
             };
             let rollout = Rollout { number: 3, state: RolloutState::Done, done: Some(3), ..Rollout::default() };
             node.client

@@ -477,7 +477,7 @@ fn only_the_canary_of_each_group_soaks_in_full_and_the_estimate_agrees() {
         fleet.roll_out(&version, None);
         assert_eq!(fleet.rollout.state, RolloutState::Done);
         assert!(estimate.elapsed.as_secs().abs_diff(fleet.now) <= 10, "{estimate:?}, but it took {} s", fleet.now);
-        let canaries = fleet.hosts.iter().filter(|host| !host.permit.as_ref().unwrap().0.is_later).count();
+        let canaries = fleet.hosts.iter().filter(|host| !host.permit.as_ref().unwrap().0.has_short_soak).count();
         assert_eq!(canaries, if later_soak_ms.is_some() { groups } else { count });
     }
 }

@@ -236,7 +236,7 @@ impl Chain {
     /// A stand-in stays, because it is what gives the reason.
     pub(super) fn load(&self, mut subject: Vertex, stored: &BTreeSet<Id>) {
         let traits = subject.resource.traits();
-        if traits.stands_in_for.is_none() {
+        if traits.placeholder_reason.is_none() {
             subject.resource = Arc::new(Recorder(self.subject.clone(), traits));
         }
         let mut graph = Graph::new("chain");

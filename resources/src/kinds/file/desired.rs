@@ -541,7 +541,7 @@ fn objects(spec: &FileSpec) -> DeclaredObjects {
     let usual =
         [("mode", spec.mode == Some(usual_mode)), ("owner", is_root(&spec.owner)), ("group", is_root(&spec.group))];
     for setting in object.settings.iter_mut().filter(|it| usual.contains(&(it, true))) {
-        setting.to_mut().push(ManagedObject::USUAL);
+        setting.to_mut().push(ManagedObject::DEFAULT_VALUE_SUFFIX);
     }
     // Another type replaces the entry, except that a link serves as a directory.
     let by_type: &[&str] = match &spec.entry_type {

@@ -314,7 +314,7 @@ impl FileDrift {
 }
 
 impl mgmt_engine::resource::Drift for FileDrift {
-    fn is_of_missing_object(&self) -> bool {
+    fn is_object_missing(&self) -> bool {
         self.differences.contains(&FileDifference::Missing)
     }
 

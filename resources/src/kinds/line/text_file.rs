@@ -134,7 +134,7 @@ pub(crate) fn part_objects(part: ManagedObject, creates_file: bool, context: &Bu
                 format!("{}{}[{}] in {}", ManagedObject::HIDDEN_PART, removal.kind, context.name, file.display());
             ManagedObject {
                 role: part.role,
-                ..ManagedObject::named(name, Evidence::CheckOnly, Remedy::declare_absent())
+                ..ManagedObject::reported_only(name, Evidence::CheckOnly, Remedy::declare_absent())
             }
         }
         _ => part,

@@ -149,7 +149,7 @@ pub(super) fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<B
         _ => (WantedMount::Unmounted, None),
     };
     let edited_file = fstab_entry.as_ref().map(PartlyManagedFile::edited_file);
-    let object = ManagedObject::named(
+    let object = ManagedObject::reported_only(
         format!("the mount point {}", path.display()),
         Evidence::Mount(path.clone()),
         Remedy::declare_absent(),

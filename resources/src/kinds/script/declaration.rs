@@ -201,10 +201,10 @@ fn object(name: String, resource: &ScriptResource, removal: Declaration) -> Mana
         }
         // The declaration only serves to find out whether the thing still exists.
         (None, _, Some(state)) => {
-            ManagedObject::named(name, Evidence::CheckOnly, Remedy::DeclareWith(format!("{state}: absent")))
+            ManagedObject::reported_only(name, Evidence::CheckOnly, Remedy::DeclareWith(format!("{state}: absent")))
                 .removed_by(absent(state))
         }
-        (None, _, None) => ManagedObject::named(name, Evidence::CheckOnly, Remedy::RevertManually),
+        (None, _, None) => ManagedObject::reported_only(name, Evidence::CheckOnly, Remedy::RevertManually),
     };
     let object = ManagedObject { grants_access: access.is_some(), ..object };
     let is_compared =

@@ -104,7 +104,7 @@ impl Drift for ScriptDrift {
         self.differences.removals.as_deref()
     }
 
-    fn is_of_missing_object(&self) -> bool {
+    fn is_object_missing(&self) -> bool {
         self.differences.is_missing
     }
 
@@ -434,7 +434,7 @@ impl Resource for ScriptResource {
     fn traits(&self) -> ResourceTraits {
         let needs = &self.kind.manifest.needs;
         let uses_shipped_objects = !needs.programs.is_empty() || !needs.units.is_empty();
-        let disturbed_by = if uses_shipped_objects { Disturbance::Both } else { Disturbance::Nothing };
+        let disturbed_by = if uses_shipped_objects { Disturbance::Both } else { Disturbance::OwnPathsOnly };
         let planned_refresh = (self.kind.manifest.refresh && !self.wants_absence()).then_some("would be refreshed");
         ResourceTraits {
             planned_refresh,

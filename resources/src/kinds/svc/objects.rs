@@ -14,8 +14,11 @@ use crate::objects::{Declaration, DeclaredObjects, Evidence, ManagedObject, Prun
 pub(super) fn objects(unit: &str, params: &Params, context: &BuildContext<'_>) -> DeclaredObjects {
     let is_wanted = params.is("state", "running") || params.is("startup", "enabled");
     if params.iter().any(|parameter| parameter == ("session", &ParamValue::Bool(true))) {
-        let object =
-            ManagedObject::named(format!("the session's unit {unit}"), Evidence::CheckOnly, Remedy::DeclareStopped);
+        let object = ManagedObject::reported_only(
+            format!("the session's unit {unit}"),
+            Evidence::CheckOnly,
+            Remedy::DeclareStopped,
+        );
         return [object.unwanted_if(!is_wanted)].into();
     }
     let unit = &UnitFiles::of(unit, false).own_name;
@@ -28,7 +31,7 @@ pub(super) fn objects(unit: &str, params: &Params, context: &BuildContext<'_>) -
             .with_settings(["state", "startup"].map(|name| (name, params.has(name))));
     let mask = params.is("startup", "masked").then(|| {
         let link = Evidence::Exists(Path::new(UNIT_DIRECTORY).join(unit));
-        ManagedObject::named(
+        ManagedObject::reported_only(
             format!("the mask of the unit {unit}"),
             link,
             Remedy::Other(format!("run `systemctl unmask {unit}`")),

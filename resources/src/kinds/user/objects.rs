@@ -39,7 +39,7 @@ const EARLIER_EXPIRY: &str = "expiry";
 
 pub(super) fn objects(name: &str, absent: bool, desired: &Desired, host: &HostServices) -> DeclaredObjects {
     let user = || name.to_owned();
-    let account = ManagedObject::named(
+    let account = ManagedObject::reported_only(
         format!("the user {name}"),
         Evidence::User(user()),
         if name == "root" { Remedy::RevertManually } else { Remedy::declare_absent() },

@@ -35,7 +35,7 @@ use watch::VerificationWatch;
 /// The delay before a version that waits is planned again: at least the first, and the second as a multiple of the
 /// work.
 pub const WAIT_DELAY: Duration = Duration::from_secs(3);
-const WAIT_REST_FACTOR: u32 = 50;
+const REPLAN_DELAY_FACTOR: u32 = 50;
 /// An older plan is recomputed before the version is applied.
 const PLAN_AGE_MAX: Duration = Duration::from_secs(1);
 /// A host without a version retries a failed, completed version after this delay, which doubles up to the limit. Each
@@ -127,7 +127,7 @@ impl DeployMachine {
             (Phase::Starting(candidate), DeployEvent::Claimed(Some(baseline))) => {
                 self.begin(candidate, baseline, state)
             }
-            (Phase::Starting(candidate), DeployEvent::Claimed(None)) => self.pass(*candidate, now),
+            (Phase::Starting(candidate), DeployEvent::Claimed(None)) => self.skip_candidate(*candidate, now),
             (Phase::Starting(candidate), DeployEvent::Failed(why)) => {
                 if let Some(prepared) = self.prepared.get_mut(&candidate.manifest.hash()) {
                     prepared.report = OfferReport::waiting(candidate.manifest.number, &why);
@@ -135,7 +135,7 @@ impl DeployMachine {
                 }
                 [DeployAction::CloseRestorePoint, DeployAction::DisarmRescue]
                     .into_iter()
-                    .chain(self.pass(*candidate, now))
+                    .chain(self.skip_candidate(*candidate, now))
                     .collect()
             }
             (Phase::Starting(_), DeployEvent::Loaded { changed, problem }) => {
@@ -199,8 +199,8 @@ impl DeployMachine {
         let failed = offer.failed_version(state, site, now.unix_ms);
         // A host that serves with an older version is not disturbed unasked.
         let backoff = RETRY_DELAY.saturating_mul(2_u32.saturating_pow(state.retries.unwrap_or(0))).min(RETRY_DELAY_MAX);
-        let by_itself = (!state.has_version()).then_some(now.elapsed + backoff);
-        self.retry_at = self.retry_at.or(by_itself).filter(|_| failed.is_some());
+        let automatic_retry = (!state.has_version()).then_some(now.elapsed + backoff);
+        self.retry_at = self.retry_at.or(automatic_retry).filter(|_| failed.is_some());
         let mut delay = self.retry_at.map(|at| at.saturating_sub(now.elapsed));
         versions.extend(delay.take_if(|delay| delay.is_zero()).and(failed));
         // Such an attempt replaces the report on a newer version, for which the leader would then wait.
@@ -226,14 +226,14 @@ impl DeployMachine {
             }
         }
         // The reason why a host did not take a stopped version stays.
-        let stays =
+        let is_still_relevant =
             |report: &OfferReport| report.number == round.offer.rollout.number && report.stage == HostStage::Waiting;
-        self.reported = round.last.or(self.reported.take().filter(stays));
+        self.reported = round.last.or(self.reported.take().filter(is_still_relevant));
         vec![DeployAction::Report(self.reported.clone()), DeployAction::AwaitOffer(round.delay)]
     }
 
     /// How long the host must still wait for a version; `None` without a permit.
-    fn wait_for(&self, candidate: &Candidate, now: DeployMoment) -> Option<Duration> {
+    fn remaining_wait(&self, candidate: &Candidate, now: DeployMoment) -> Option<Duration> {
         let known_since = self.prepared.get(&candidate.manifest.hash()).map_or(now.elapsed, |known| known.known_since);
         let known_for = now.elapsed.saturating_sub(known_since);
         candidate
@@ -242,7 +242,7 @@ impl DeployMachine {
     }
 
     fn consider(&mut self, candidate: Box<Candidate>, now: DeployMoment) -> Vec<DeployAction> {
-        let is_due = self.wait_for(&candidate, now) == Some(Duration::ZERO);
+        let is_due = self.remaining_wait(&candidate, now) == Some(Duration::ZERO);
         let is_current = |known: &PreparedVersion| match known.report.stage {
             HostStage::Waiting => now.elapsed < known.retry_at,
             _ => !is_due || now.elapsed < known.planned_at + PLAN_AGE_MAX,
@@ -257,18 +257,20 @@ impl DeployMachine {
 
     fn planned(&mut self, candidate: Box<Candidate>, report: OfferReport, now: DeployMoment) -> Vec<DeployAction> {
         let (hash, since) = (candidate.manifest.hash(), candidate.since);
-        let rest = (now.elapsed.saturating_sub(since) * WAIT_REST_FACTOR).clamp(WAIT_DELAY, 20 * WAIT_DELAY);
+        let replan_delay = (now.elapsed.saturating_sub(since) * REPLAN_DELAY_FACTOR).clamp(WAIT_DELAY, 20 * WAIT_DELAY);
         let known_since = self.prepared.get(&hash).map_or(since, |known| known.known_since);
-        self.prepared
-            .insert(hash, PreparedVersion { known_since, planned_at: now.elapsed, retry_at: since + rest, report });
+        self.prepared.insert(
+            hash,
+            PreparedVersion { known_since, planned_at: now.elapsed, retry_at: since + replan_delay, report },
+        );
         self.claim(candidate, now)
     }
 
     /// Claims the permit for a version that is planned, if it is due.
     fn claim(&mut self, candidate: Box<Candidate>, now: DeployMoment) -> Vec<DeployAction> {
         let report = &self.prepared[&candidate.manifest.hash()].report;
-        if report.stage != HostStage::Planned || self.wait_for(&candidate, now) != Some(Duration::ZERO) {
-            return self.pass(*candidate, now);
+        if report.stage != HostStage::Planned || self.remaining_wait(&candidate, now) != Some(Duration::ZERO) {
+            return self.skip_candidate(*candidate, now);
         }
         let claim = Box::new((candidate.manifest.clone(), report.clone(), candidate.round.offer.clone()));
         self.phase = Phase::Starting(candidate);
@@ -276,11 +278,11 @@ impl DeployMachine {
     }
 
     /// Continues with the next version of the round.
-    fn pass(&mut self, candidate: Candidate, now: DeployMoment) -> Vec<DeployAction> {
+    fn skip_candidate(&mut self, candidate: Candidate, now: DeployMoment) -> Vec<DeployAction> {
         let prepared = &self.prepared[&candidate.manifest.hash()];
         let delay = match prepared.report.stage {
             HostStage::Waiting => Some(prepared.retry_at.saturating_sub(now.elapsed)),
-            _ => self.wait_for(&candidate, now).map(|wait| if wait.is_zero() { WAIT_DELAY / 3 } else { wait }),
+            _ => self.remaining_wait(&candidate, now).map(|wait| if wait.is_zero() { WAIT_DELAY / 3 } else { wait }),
         };
         let delay = candidate.round.delay.into_iter().chain(delay).min();
         self.continue_round(OfferRound { last: Some(prepared.report.clone()), delay, ..candidate.round }, now)
@@ -294,8 +296,8 @@ impl DeployMachine {
     ) -> Vec<DeployAction> {
         let (manifest, report) = (candidate.manifest.clone(), self.prepared[&candidate.manifest.hash()].report.clone());
         let permit = candidate.round.offer.permit.as_ref();
-        let is_later = permit.is_some_and(|permit| permit.number == manifest.number && permit.is_later);
-        let baseline = VerificationBaseline { is_later, ..baseline };
+        let has_short_soak = permit.is_some_and(|permit| permit.number == manifest.number && permit.has_short_soak);
+        let baseline = VerificationBaseline { has_short_soak, ..baseline };
         self.phase = Phase::Starting(candidate);
         let make_room = match state.runs.as_ref().filter(|_| state.rollback_targets.is_some()) {
             Some(runs) => DeployAction::ShelveRestorePoint(runs.hash()),

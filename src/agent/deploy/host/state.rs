@@ -55,8 +55,8 @@ pub struct VerificationBaseline {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub login_groups: Option<LoginGroups>,
     /// Whether the permit said that a host of the same group already passed verification.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub is_later: bool,
+    #[serde(rename = "is_later", default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_short_soak: bool,
 }
 
 impl VerificationBaseline {
@@ -205,7 +205,7 @@ impl HostDeployState {
     }
 
     /// The completed version, if the host rolled it back, or runs an older one or none and is not verifying one.
-    pub fn lacks(&self) -> Option<u64> {
+    pub fn missed_version(&self) -> Option<u64> {
         let runs = self.runs.as_ref().filter(|_| self.has_version()).map(|runs| runs.number);
         self.done.filter(|done| self.refuses(*done) || (runs < Some(*done) && self.verification.is_none()))
     }
@@ -248,7 +248,7 @@ impl HostDeployState {
     }
 
     /// The host's progress with the version that has this number and hash.
-    pub fn phase(&self, (number, hash): (u64, ContentHash)) -> VerificationPhase {
+    pub fn login_test_phase(&self, (number, hash): (u64, ContentHash)) -> VerificationPhase {
         let Some(last_applied) = self.last_applied.as_ref().filter(|last_applied| last_applied.number == number) else {
             return VerificationPhase::Unsettled;
         };
@@ -263,7 +263,8 @@ impl HostDeployState {
 
     /// The files that must stay on disk.
     pub fn bundles(&self) -> impl Iterator<Item = BundleId> {
-        let earlier = self.rollback_targets.iter().flat_map(|way| way.earlier.iter().chain([&way.runs]).flatten());
+        let earlier =
+            self.rollback_targets.iter().flat_map(|targets| targets.earlier.iter().chain([&targets.runs]).flatten());
         self.runs
             .iter()
             .chain(self.verification.iter().map(|verification| &verification.manifest))
@@ -317,8 +318,8 @@ impl HostDeployState {
             StateChange::Pass(remainder) => self.pass_verification(remainder),
             StateChange::InputsArrived(unverified) => {
                 self.lacking.clear();
-                let good = self.last_applied.iter_mut().filter(|offer| offer.stage == HostStage::Verified);
-                good.for_each(|offer| offer.unverified.clone_from(unverified));
+                let verified = self.last_applied.iter_mut().filter(|offer| offer.stage == HostStage::Verified);
+                verified.for_each(|offer| offer.unverified.clone_from(unverified));
             }
             StateChange::Abort(by) => {
                 self.roll_back(&format!("aborted by {by}"), now_ms);
@@ -337,8 +338,10 @@ impl HostDeployState {
     fn pass_verification(&mut self, remainder: &VerificationRemainder) {
         let Some(verification) = self.verification.take() else { return };
         self.refused.retain(|rank| *rank > verification.manifest.rank());
-        let mut earlier =
-            self.rollback_targets.take().map_or_else(Vec::new, |way| [way.earlier, vec![way.runs]].concat());
+        let mut earlier = self
+            .rollback_targets
+            .take()
+            .map_or_else(Vec::new, |targets| [targets.earlier, vec![targets.runs]].concat());
         earlier.drain(..earlier.len().saturating_sub(ROLLBACK_TARGETS_MAX - 1));
         self.rollback_targets = Some(RollbackTargets { runs: self.runs.replace(verification.manifest), earlier });
         self.set_stage(HostStage::Verified, "");
@@ -402,10 +405,10 @@ impl HostDeployState {
         let (runs, mut offer) =
             (self.runs.as_ref().filter(|runs| runs.site == site), offer.or_else(|| self.last_applied.clone()));
         // The host keeps the version, because a rollback would not provide the missing input either.
-        if let Some(good) = offer.as_mut().filter(|offer| offer.stage == HostStage::Verified)
+        if let Some(verified) = offer.as_mut().filter(|offer| offer.stage == HostStage::Verified)
             && let Some(why) = attributes.lack.filter(|_| !mutant::is(Mutant::GoodWithoutSecret))
         {
-            (good.stage, good.why) = (HostStage::Waiting, printable(&why));
+            (verified.stage, verified.why) = (HostStage::Waiting, printable(&why));
         }
         HostReport {
             runs: runs.map(|runs| (runs.number, runs.hash())),

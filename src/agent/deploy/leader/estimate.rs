@@ -46,7 +46,11 @@ pub fn estimate_rollout(
             delay => now.max(RolloutTime::default().after_soak(delay, manifest)),
         };
         let has_changes = host.report.offer.as_ref().is_some_and(|offer| offer.changes > 0);
-        if has_changes { start.after_soak(manifest.soak_of(&host.name, permit.is_later), manifest) } else { start }
+        if has_changes {
+            start.after_soak(manifest.soak_of(&host.name, permit.has_short_soak), manifest)
+        } else {
+            start
+        }
     };
     let mut rollout =
         Rollout { number: manifest.number, state: RolloutState::InProgress, logins, ..Rollout::default() };

@@ -57,7 +57,7 @@ enum HostProgress {
     Verified,
     Failed(String),
     /// The host is offline or waiting. It applies the version after the rollout completes.
-    Late(String),
+    Skipped(String),
 }
 
 impl RolloutHost {
@@ -78,9 +78,9 @@ impl RolloutHost {
             Some(_) if stage == Some(HostStage::Verified) => return HostProgress::Verified,
             Some((permit, age)) if permit.is_open => Some(*age),
             Some(_) if stage == Some(HostStage::Waiting) => {
-                return HostProgress::Late(format!("{name} is waiting: {why}"));
+                return HostProgress::Skipped(format!("{name} is waiting: {why}"));
             }
-            Some(_) => return HostProgress::Late(format!("{name} was skipped")),
+            Some(_) => return HostProgress::Skipped(format!("{name} was skipped")),
             None => None,
         };
         let is_overdue = age.is_some_and(|age| age > policy.limit() + policy.soak() + LOST_AFTER);
@@ -102,13 +102,13 @@ impl RolloutHost {
                 HostProgress::Failed(format!("{name} did not become healthy within the time limit"))
             }
             (Some(HostStage::Applying | HostStage::Verifying), Some(_)) => HostProgress::Active,
-            (Some(HostStage::Waiting), _) => HostProgress::Late(format!("{name} is waiting: {why}")),
-            _ if self.silent >= OFF_AFTER => HostProgress::Late(format!("{name} is offline")),
-            (_, Some(_)) if is_overdue => HostProgress::Late(format!("{name} has not started")),
+            (Some(HostStage::Waiting), _) => HostProgress::Skipped(format!("{name} is waiting: {why}")),
+            _ if self.silent >= OFF_AFTER => HostProgress::Skipped(format!("{name} is offline")),
+            (_, Some(_)) if is_overdue => HostProgress::Skipped(format!("{name} has not started")),
             (_, Some(_)) => HostProgress::Active,
             (Some(HostStage::Planned), None) => HostProgress::Ready,
             (None, None) if rollout_age < REPORT_WAIT => HostProgress::Pending,
-            (_, None) => HostProgress::Late(format!("{name} has not reported that it is ready")),
+            (_, None) => HostProgress::Skipped(format!("{name} has not reported that it is ready")),
         }
     }
 }
@@ -169,9 +169,10 @@ pub fn apply_decision(
         (DeployDecision::Stop, _) => (RolloutState::Stopped, format!("requested by {by}")),
         (DeployDecision::RollBack, _) => (RolloutState::Stopped, format!("aborted by {by}")),
         (DeployDecision::Continue, _) => {
-            planner.close_permits(|progress| matches!(progress, HostProgress::Failed(_) | HostProgress::Late(_)));
-            let is_unavailable =
-                |(_, progress): &(_, HostProgress)| matches!(progress, HostProgress::Failed(_) | HostProgress::Late(_));
+            planner.close_permits(|progress| matches!(progress, HostProgress::Failed(_) | HostProgress::Skipped(_)));
+            let is_unavailable = |(_, progress): &(_, HostProgress)| {
+                matches!(progress, HostProgress::Failed(_) | HostProgress::Skipped(_))
+            };
             if rollout.wave == DeployWave::Canary && planner.canary().is_none_or(is_unavailable) {
                 planner.step.rollout.wave = DeployWave::Tenth;
             }
@@ -186,8 +187,8 @@ pub fn apply_decision(
 impl<'r> RolloutPlanner<'r> {
     fn new(manifest: &'r DeployManifest, rollout: &Rollout, hosts: &'r [RolloutHost], rollout_age: Duration) -> Self {
         let hosts: Vec<_> = hosts.iter().map(|host| (host, host.progress(manifest, rollout_age))).collect();
-        let good = hosts.iter().filter(|(_, progress)| *progress == HostProgress::Verified);
-        let verified_groups = good.filter_map(|&(host, _)| host.group(manifest.number)).collect();
+        let verified = hosts.iter().filter(|(_, progress)| *progress == HostProgress::Verified);
+        let verified_groups = verified.filter_map(|&(host, _)| host.group(manifest.number)).collect();
         Self {
             manifest,
             hosts,
@@ -233,7 +234,7 @@ impl<'r> RolloutPlanner<'r> {
             }
         }
         // A host that could not begin must not begin later, when its place is given to another one.
-        self.close_permits(|progress| matches!(progress, HostProgress::Late(_)));
+        self.close_permits(|progress| matches!(progress, HostProgress::Skipped(_)));
         if !self.step.permits.is_empty() {
             return (RolloutState::InProgress, String::new());
         }
@@ -241,11 +242,13 @@ impl<'r> RolloutPlanner<'r> {
             match self.canary().cloned() {
                 Some((host, HostProgress::Ready)) => self.grant(host),
                 Some((_, HostProgress::Pending | HostProgress::Active)) => {}
-                Some((host, HostProgress::Late(why))) if host.permit.is_none() => return (RolloutState::Halted, why),
-                Some((host, HostProgress::Late(why))) => {
+                Some((host, HostProgress::Skipped(why))) if host.permit.is_none() => {
+                    return (RolloutState::Halted, why);
+                }
+                Some((host, HostProgress::Skipped(why))) => {
                     let own = host.report.offer_of(self.manifest.number).filter(|offer| !offer.why.is_empty());
-                    let has_taken = host.runs(self.manifest.number);
-                    let state = if has_taken { "applied the version, but is waiting" } else { "did not start" };
+                    let has_applied = host.runs(self.manifest.number);
+                    let state = if has_applied { "applied the version, but is waiting" } else { "did not start" };
                     return (
                         RolloutState::Stopped,
                         own.map_or(why, |offer| format!("{} {state}: {}", host.name, offer.why)),
@@ -273,15 +276,18 @@ impl<'r> RolloutPlanner<'r> {
     /// A rollout completes only if at least one host is verified, or nothing stands in the way.
     fn conclusion(&self) -> (RolloutState, String) {
         let obstacle = self.hosts.iter().find_map(|(_, progress)| match progress {
-            HostProgress::Late(why) | HostProgress::Failed(why) => Some(why),
+            HostProgress::Skipped(why) | HostProgress::Failed(why) => Some(why),
             _ => None,
         });
         match obstacle.filter(|_| self.count(&HostProgress::Verified) == 0) {
             Some(why) => {
-                let may_come = self.hosts.iter().any(|(host, _)| host.permit.is_none());
-                let is_taken = self.hosts.iter().any(|(host, _)| host.runs(self.manifest.number));
-                let what = if is_taken { "is healthy with the version" } else { "can apply the version" };
-                (if may_come { RolloutState::Halted } else { RolloutState::Stopped }, format!("no host {what}: {why}"))
+                let has_host_without_permit = self.hosts.iter().any(|(host, _)| host.permit.is_none());
+                let is_applied = self.hosts.iter().any(|(host, _)| host.runs(self.manifest.number));
+                let what = if is_applied { "is healthy with the version" } else { "can apply the version" };
+                (
+                    if has_host_without_permit { RolloutState::Halted } else { RolloutState::Stopped },
+                    format!("no host {what}: {why}"),
+                )
             }
             None => (RolloutState::Done, String::new()),
         }
@@ -290,8 +296,9 @@ impl<'r> RolloutPlanner<'r> {
     fn grant(&mut self, host: &RolloutHost) {
         let (number, wave) = (self.manifest.number, self.step.rollout.wave);
         let group = host.group(number).unwrap_or_default().to_owned();
-        let is_later = self.manifest.policy.later_soak_ms.is_some() && self.verified_groups.contains(group.as_str());
-        self.step.permits.insert(host.name.clone(), HostPermit { number, wave, group, is_open: true, is_later });
+        let has_short_soak =
+            self.manifest.policy.later_soak_ms.is_some() && self.verified_groups.contains(group.as_str());
+        self.step.permits.insert(host.name.clone(), HostPermit { number, wave, group, is_open: true, has_short_soak });
     }
 
     /// How many hosts of a group may be active. If later hosts get a shorter soak, they wait for the group's canary.

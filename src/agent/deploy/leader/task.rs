@@ -111,7 +111,7 @@ async fn wait_for_news(node: &Node, after: Revision) {
 }
 
 /// When this leader first saw a deploy, and each of its permits.
-struct TurnClock {
+struct RolloutClock {
     /// The number of the version, and of the decisions about it.
     identity: (u64, u32),
     since: Instant,
@@ -120,7 +120,7 @@ struct TurnClock {
 
 /// Runs until it is dropped.
 pub async fn lead_deploys(node: &Node) {
-    let mut clocks: BTreeMap<ContentHash, TurnClock> = BTreeMap::new();
+    let mut clocks: BTreeMap<ContentHash, RolloutClock> = BTreeMap::new();
     loop {
         node.replica.wait_for_group().await;
         let leads = node.replica.leading_term().is_some();
@@ -131,24 +131,24 @@ pub async fn lead_deploys(node: &Node) {
             node.member_health.deploy_reports.drain();
         }
         let (revision, start) = (node.store.revision(), Instant::now());
-        let turns: Vec<_> = node.store.read(|keyspace| {
-            let turns = all_sites(keyspace).into_iter().map(|site| (site, SiteRecords { keyspace, site }.rollout()));
-            turns.filter(|(_, rollout)| rollout.state.is_under_way()).collect()
+        let rollouts: Vec<_> = node.store.read(|keyspace| {
+            let rollouts = all_sites(keyspace).into_iter().map(|site| (site, SiteRecords { keyspace, site }.rollout()));
+            rollouts.filter(|(_, rollout)| rollout.state.is_under_way()).collect()
         });
         clocks.retain(|site, clock| {
             leads
-                && turns
+                && rollouts
                     .iter()
                     .any(|(other, rollout)| other == site && clock.identity == (rollout.number, rollout.decisions))
         });
-        if turns.is_empty() {
+        if rollouts.is_empty() {
             wait_for_news(node, revision).await;
             sleep(STEP_INTERVAL_MIN).await;
             continue;
         }
         let presence = if leads { HostPresence::ask(node).await } else { None };
-        for ((site, rollout), presence) in turns.iter().zip(presence.iter().cycle()) {
-            let new = || TurnClock {
+        for ((site, rollout), presence) in rollouts.iter().zip(presence.iter().cycle()) {
+            let new = || RolloutClock {
                 identity: (rollout.number, rollout.decisions),
                 since: Instant::now(),
                 permits: BTreeMap::new(),
@@ -173,7 +173,7 @@ async fn step(
     node: &Node,
     site: ContentHash,
     presence: &HostPresence,
-    clock: &mut TurnClock,
+    clock: &mut RolloutClock,
 ) -> Result<(), StoreCallError> {
     let (read_at, rollout, manifest, stored) = node.store.read(|keyspace| {
         let records = SiteRecords { keyspace, site };

@@ -174,9 +174,9 @@ impl DeployManifest {
         VersionRank { keys: self.keys, number: self.number }
     }
 
-    /// The soak of a host. `is_later` is from its permit, which is not signed, so it never counts for the first host.
-    pub fn soak_of(&self, host: &str, is_later: bool) -> Duration {
-        let later = self.policy.later_soak_ms.filter(|_| is_later && self.canary.as_deref() != Some(host));
+    /// The soak of a host. `has_short_soak` is from its permit, which is not signed, so it never counts for the first host.
+    pub fn soak_of(&self, host: &str, has_short_soak: bool) -> Duration {
+        let later = self.policy.later_soak_ms.filter(|_| has_short_soak && self.canary.as_deref() != Some(host));
         later.map_or(self.policy.soak(), Duration::from_millis)
     }
 }

@@ -90,7 +90,7 @@ impl AgentControlHandler {
         let site = self.deploys.obedience();
         HostSummary {
             deployed: site.as_ref().and_then(|_| self.deploys.state().runs.map(|manifest| manifest.number)),
-            lacks: self.deploys.condition().and_then(|_| self.deploys.state().lacks()),
+            lacks: self.deploys.condition().and_then(|_| self.deploys.state().missed_version()),
             site: site.map(|site| site.label()),
             labels: self.options().site.facts.labels,
             last_change: self.records.last_change(),

@@ -160,7 +160,7 @@ impl AgentControlHandler {
                     account,
                     state.verification.as_ref().map(|verification| verification.manifest.hash()),
                 );
-                to_json(state.phase(version))
+                to_json(state.login_test_phase(version))
             }
             OperatorRequest::Act(action) => self.act(&action, Carrier::Socket, "").await?,
             OperatorRequest::Details { host } if host == self.hostname => {

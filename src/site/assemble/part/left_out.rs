@@ -17,7 +17,7 @@ impl Resource for LeftOutResource {
     type Drift = Box<dyn PendingRepair>;
 
     fn traits(&self) -> ResourceTraits {
-        ResourceTraits { stands_in_for: Some(Reason::ReportedOnlyWarning), ..ResourceTraits::DEFAULT }
+        ResourceTraits { placeholder_reason: Some(Reason::ReportedOnlyWarning), ..ResourceTraits::DEFAULT }
     }
 
     async fn check(&self, context: &CheckContext) -> Result<CheckResult<Self::Drift>, Fault> {

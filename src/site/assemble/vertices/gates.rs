@@ -82,7 +82,7 @@ fn gates_for(needs: &GateNeeds<'_>, timetable: Option<Arc<dyn Gate>>, host: &Arc
     let GateNeeds { directories, exemption, paths, .. } = needs;
     let disturbed_by = needs.disturbed_by;
     let writes = !directories.is_empty();
-    let is_disturbed = disturbed_by != Disturbance::Nothing;
+    let is_disturbed = disturbed_by != Disturbance::OwnPathsOnly;
     let rights =
         || RightsGate { host: host(), paths: owned(paths), users: needs.users.clone(), groups: needs.groups.clone() };
     let gates = [

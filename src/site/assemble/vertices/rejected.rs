@@ -30,7 +30,7 @@ impl Resource for RejectedResource {
     type Drift = NoDrift;
 
     fn traits(&self) -> ResourceTraits {
-        ResourceTraits { stands_in_for: Some(Reason::UnknownKey), ..ResourceTraits::DEFAULT }
+        ResourceTraits { placeholder_reason: Some(Reason::UnknownKey), ..ResourceTraits::DEFAULT }
     }
 
     async fn check(&self, _: &CheckContext) -> Result<CheckResult<NoDrift>, Fault> {

@@ -25,7 +25,7 @@ impl Resource for WaitingResource {
     type Drift = Box<dyn PendingRepair>;
 
     fn traits(&self) -> ResourceTraits {
-        ResourceTraits { stands_in_for: Some(self.reason.reason), ..ResourceTraits::PROVABLE }
+        ResourceTraits { placeholder_reason: Some(self.reason.reason), ..ResourceTraits::PROVABLE }
     }
 
     fn watch(&self, signal: &Signal) -> Result<ResourceWatch, Fault> {

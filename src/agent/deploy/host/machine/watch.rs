@@ -52,7 +52,7 @@ fn with_notes(notes: VerificationNotes, state: &HostDeployState, actions: Vec<De
 
 impl VerificationWatch {
     pub(super) fn new(verification: &VersionVerification, host: &str, now: Duration) -> Self {
-        let soak = verification.manifest.soak_of(host, verification.baseline.is_later);
+        let soak = verification.manifest.soak_of(host, verification.baseline.has_short_soak);
         Self {
             verification: Verification::new(
                 soak,

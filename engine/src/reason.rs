@@ -118,7 +118,7 @@ impl Reason {
             Self::UnknownKey | Self::Failed | Self::Unfinished | Self::InUse => {
                 Rule { state: VertexState::Failed, is_idle: true, ..BLOCKING }
             }
-            // Only a new graph can end these waits.
+            // When the missing input arrives, the agent builds a new graph, which ends the wait.
             Self::Value | Self::Secret | Self::HostFile => Rule { is_idle: true, ..BLOCKING },
             Self::UpgradeHold | Self::Removals => Rule { state: VertexState::Held, ..NON_BLOCKING },
             Self::Window | Self::Period => Rule { state: VertexState::Clean, ..NON_BLOCKING },
@@ -145,7 +145,7 @@ impl Reason {
         matches!(self, Self::Window | Self::Period | Self::Semaphore | Self::Program | Self::OpenWriter)
     }
 
-    /// Whether the resource's own check or repair failed, and the usual retries apply.
+    /// Whether the resource's own check or repair returned a fault, and the usual retries apply.
     pub const fn is_own_failure(self) -> bool {
         matches!(self, Self::Failed | Self::InUse)
     }

@@ -86,8 +86,9 @@ pub trait Resource: PartialEq + Debug + Send + Sync + 'static {
 
     /// Reacts to a notification from a changed predecessor, for example by reloading a service.
     ///
-    /// The engine skips this call if `apply` returned [`Applied::Changed`] with `refreshed` set, as after starting a
-    /// stopped service. The default does nothing.
+    /// The engine calls this after the check, and after the repair if there was drift. It skips the call if `apply`
+    /// returned [`Applied::Changed`] with `refreshed` set, as after starting a stopped service. Like `apply`, this
+    /// future is never dropped, and must obey `context.stop`. The default does nothing.
     fn refresh(&self, context: &ApplyContext) -> impl Future<Output = Result<Applied, Fault>> + Send {
         let _unused = context;
         async { Ok(Applied::Unchanged) }
@@ -120,8 +121,9 @@ pub struct ResourceTraits {
     /// Whether the resource changes something that packages provide, such as a unit or a configuration file. The
     /// resource then does not start during an installation, when those are incomplete.
     pub uses_shipped_objects: bool,
-    /// Set if creating the resource takes an ID from a shared sequence, as users and groups do. A drift counts as a
-    /// creation if its overlap is [`PackageOverlap::None`] or [`PackageOverlap::Creates`].
+    /// Set if creating the resource takes an ID from a shared sequence, as users and groups do. The engine orders such
+    /// creations, so that they get the same IDs on every host. A drift counts as a creation if its overlap is
+    /// [`PackageOverlap::None`] or [`PackageOverlap::Creates`].
     pub id_allocation: Option<IdAllocation>,
     /// The system activity during which the resource's drift is temporary, so that its repair waits.
     pub disturbed_by: Disturbance,
@@ -184,7 +186,7 @@ pub enum Disturbance {
     BothAfterConvergence,
 }
 
-/// What a resource's check stands for.
+/// What follows from checking a resource. The check itself never changes the host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CheckEffect {
     /// The check compares the host with the desired state, so it may be repeated at any time.
@@ -192,9 +194,9 @@ pub enum CheckEffect {
     /// The check tests the result of other resources, as a health check does, and no repair follows. It is repeated
     /// when one of those resources changes.
     Observes,
-    /// The resource runs a command unless a guard, such as `creates`, finds nothing to do. A plan runs only the guard.
+    /// The check reports drift unless a guard, such as `creates`, finds nothing to do. `apply` then runs a command.
     AsksGuard,
-    /// The resource runs a command whenever it is checked.
+    /// Any check that an event requests reports drift, so that `apply` runs a command.
     Runs,
 }
 
@@ -202,7 +204,7 @@ pub enum CheckEffect {
 ///
 /// Plans and gates use these methods to learn what the repair would do. Each method has a default.
 pub trait Drift: Display + Debug + Send + 'static {
-    /// The drift that this one wraps. The other methods delegate to it by default.
+    /// The drift that this one wraps. By default, all other methods except `sensitive_text` delegate to it.
     fn inner(&self) -> Option<&dyn Drift> {
         None
     }
@@ -565,7 +567,7 @@ pub enum CheckResult<D> {
     /// Only in a plan: the result cannot be predicted, for this reason.
     Unknown(String),
     /// The resource is not repaired now. A kind returns [`not_ready`](Self::not_ready) or
-    /// [`reported_only`](Self::reported_only); all other reasons come from gates.
+    /// [`reported_only`](Self::reported_only); gates and the engine give the other reasons.
     Deferred(Deferral),
 }
 
@@ -648,7 +650,8 @@ impl Applied {
 /// What a repair or a refresh knows about its circumstances.
 #[derive(Debug, Clone)]
 pub struct ApplyContext {
-    /// Why the resource was checked. Only [`Cause::Drift`] means that it was OK before.
+    /// Why the resource was checked. Only [`Cause::Drift`] means that something outside mgmt changed a resource that
+    /// was OK.
     pub cause: Cause,
     /// See [`CheckContext::is_unfinished`].
     pub is_unfinished: bool,
@@ -797,8 +800,8 @@ pub trait SignalReceiver: Send + Sync {
     }
 }
 
-/// Tells the engine to check a vertex. It is cheap to clone and never blocks for long. Several signals may lead to one
-/// check.
+/// Tells the engine to check a vertex. It is cheap to clone, and [`raise`](Self::raise) never blocks for long. Several
+/// signals may lead to one check.
 #[derive(Clone)]
 pub struct Signal {
     receiver: Arc<dyn SignalReceiver>,
@@ -841,7 +844,7 @@ impl Signal {
         self.receiver.ticked(self.ticket);
     }
 
-    /// Raises many signals together, locking the engine only once.
+    /// Raises many signals, with one call for each run of signals that share a receiver.
     ///
     /// The engine may use the calling thread for about a millisecond, or for as long as one check or repair blocks. The
     /// thread must hold no lock.

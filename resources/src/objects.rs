@@ -4,8 +4,8 @@
 //! SSH keys. The ledger records each object, so that the agent can later report it as a remnant (an orphaned object),
 //! or prune it, without the graph.
 //!
-//! These types are plain values without secrets, and know no kind. Their JSON is a stored format: to keep downgrades
-//! possible, add only optional fields, and no variants.
+//! These types are plain values without secrets, and do not depend on the code of any kind. Their JSON is a stored
+//! format: to keep downgrades possible, add only optional fields, and no variants.
 
 mod declaration;
 mod prune_rule;
@@ -154,7 +154,8 @@ impl Evidence {
 }
 
 impl ManagedObject {
-    /// A suffix for a setting whose value is also the system's default. Dropping such a setting leaves no remnant.
+    /// Ends the name of a setting whose declared value is also the system's default. Dropping such a setting leaves no
+    /// remnant.
     pub const DEFAULT_VALUE_SUFFIX: char = '=';
     /// Starts the name of a sensitive part of a file, before `KIND[NAME] in FILE`. The ledger stores these names.
     pub(crate) const HIDDEN_PART: &str = "the sensitive part ";
@@ -229,7 +230,7 @@ impl ManagedObject {
         self.name.starts_with('/').then(|| Path::new(&self.name))
     }
 
-    /// The object's path, the path that proves its existence, or the file that contains it.
+    /// The object's own path, the path of [`Evidence::Exists`], or the file of a line or block that is not sensitive.
     pub fn file(&self) -> Option<&Path> {
         match &self.evidence {
             Evidence::Exists(path) => Some(path),
@@ -237,8 +238,7 @@ impl ManagedObject {
         }
     }
 
-    /// The file that contains the object, if the object is a line, block or setting that mgmt can locate. This includes
-    /// sensitive lines.
+    /// The file that contains the object, if the object is a line, a sensitive line or a block.
     pub fn file_of_part(&self) -> Option<&Path> {
         match &self.evidence {
             Evidence::HiddenLine(file, _) => Some(file),
@@ -265,8 +265,8 @@ impl ManagedObject {
         Some(Path::new(file))
     }
 
-    /// Resolves symbolic links in the object's name, so that all spellings of a path share one ledger entry. The name
-    /// of a line or block gains its file.
+    /// Resolves symbolic links in the object's name, so that all spellings of a path share one ledger entry. Call this
+    /// only once, because it appends the file to the name of a line or block.
     pub fn resolve(&mut self, real: &mut RealPaths) {
         if let Evidence::Line(path) | Evidence::Block(path) = &mut self.evidence {
             if !real.has_real_parent(path) {

@@ -4,21 +4,23 @@
 //!
 //! 1. The leader stores the manifest and a new [`Rollout`].
 //! 2. Each host fetches the version's files, plans them, and says so in its [`HostReport`].
-//! 3. The leader issues a [`HostPermit`] to the canary. Once the canary is verified, the leader issues permits to the
+//! 3. The leader issues a [`HostPermit`] to the canary. When the canary has finished, the leader issues permits to the
 //!    next [waves](DeployWave), a few hosts at a time.
 //! 4. A host with a permit applies the version, and then verifies it: the host must stay healthy for the *soak* time.
 //!    If verification fails, the host rolls itself back. [`HostStage`] lists these stages.
-//! 5. When more hosts have failed than the manifest allows, the leader stops the rollout. Verified hosts keep the new
-//!    version until an operator runs `mgmt deploy back` or deploys another version.
+//! 5. When more hosts have failed than the manifest allows, the leader stops the rollout. By default, one failure is
+//!    enough, so a failed canary stops it. Verified hosts keep the new version until an operator runs `mgmt deploy
+//!    back` or deploys another version.
 //!
-//! The records are below `d/SITE/` in the store. Hosts trust only those that an operator signed. Hosts of other
+//! The records are below `d/SITE/` in the store. A host applies only versions and commands that an operator signed. The
+//! unsigned rollout and permits decide when the host does so, and when it discards its restore points. Hosts of other
 //! releases read the same JSON, so its names never change.
 //!
 //! | key | written by | value |
 //! | --- | --- | --- |
 //! | `keys/N`, `m/NUMBER` | the leader, for an operator | the signed key lists and manifests |
 //! | `turn` | the leader | the [`Rollout`] of the newest version |
-//! | `step` | the leader | empty; its revision orders the decisions of successive leaders |
+//! | `step` | the leader | empty; its revision invalidates a former leader's pending decision |
 //! | `go/HOST` | the leader | the host's [`HostPermit`] |
 //! | `labels/HOST` | the leader, for an operator | the signed commands that changed the host's labels |
 //! | `h/HOST` | the leader for that host, or in older meshes the host | the host's [`HostReport`] |
@@ -54,12 +56,12 @@ pub enum RolloutState {
     /// The leader is issuing permits.
     #[serde(rename = "open")]
     InProgress,
-    /// No host can start, for example because the canary is offline. The rollout resumes automatically when one can, or
-    /// stops after the manifest's time limit.
+    /// No host can start, for example because the canary is offline. The rollout resumes automatically when one can. It
+    /// stops when the manifest's time limit has passed since the rollout began or was continued.
     #[serde(rename = "held")]
     Halted,
-    /// Hosts failed, or an operator stopped the rollout. No further host applies the version until an operator runs
-    /// `mgmt deploy continue`.
+    /// Hosts failed, the canary did not start, a halt timed out, or an operator stopped the rollout. No further host
+    /// applies the version until an operator runs `mgmt deploy continue`, which is refused after `mgmt deploy back`.
     Stopped,
     /// The rollout is complete. Hosts that were offline or join later apply the version without a permit.
     #[default]
@@ -81,8 +83,8 @@ pub enum DeployWave {
     #[default]
     #[serde(rename = "first")]
     Canary,
-    /// A tenth of the hosts, including one of each group. A *group* is a set of hosts whose plans have the same
-    /// changes.
+    /// One host of each group, and then more, up to a tenth of all hosts. A *group* is a set of hosts whose plans have
+    /// the same changes.
     Tenth,
     /// All remaining hosts.
     Rest,
@@ -120,8 +122,8 @@ pub struct Rollout {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct LoginTerms {
-    /// For each group, the host on which the login is tested. The rest of the group waits for that host. If a group has
-    /// several such hosts, the later keys end with a space and a number.
+    /// For each group, the host on which the login is tested. The rest of the group waits for that host. A second host
+    /// of the same group has a key such as `GROUP 2`.
     pub hosts: BTreeMap<String, String>,
     /// Whether the version may close the SSH port.
     pub accepts_lockout: bool,
@@ -319,14 +321,12 @@ impl HostReport {
 pub struct StoredHost {
     pub name: HostName,
     peer: PeerId,
-    /// `None` if the report cannot be decoded.
     report: ValueBytes,
-    /// The last permit that the host got.
     permit: Option<ValueBytes>,
 }
 
 impl StoredHost {
-    /// `None` if it cannot be decoded.
+    /// `None` if the report cannot be decoded.
     pub fn report(&self) -> Option<HostReport> {
         let report: HostReport = serde_json::from_slice(&self.report).ok()?;
         // A replacement host must not inherit the progress of an earlier host with the same name.
@@ -334,7 +334,7 @@ impl StoredHost {
         Some(if is_own { report } else { HostReport { runs: None, offer: None, program: None, ..report } })
     }
 
-    /// Its last permit.
+    /// The last permit that the host got.
     pub fn permit(&self) -> Option<HostPermit> {
         serde_json::from_slice(self.permit.as_ref()?).ok()
     }

@@ -1,16 +1,18 @@
 //! The state machine that takes one host through a deploy: plan, apply, verify, and keep or roll back. Pure: events in,
 //! actions out.
 //!
-//! Both the agent and the simulation run it. They execute each list of actions in order. The first action that yields
-//! an event ends the list, and a list without such an action yields [`DeployEvent::Done`].
+//! `run/deploys/executor.rs` and the simulation both run it. They execute each list of actions in order. The first
+//! action that yields an event ends the list, and a list without such an action yields [`DeployEvent::Done`]. Each
+//! `mutant::is` is a deliberate defect that only the simulation's tests enable.
 //!
 //! The host may crash between any two actions, and the machine then restarts from the saved state alone. Therefore:
 //!
-//! - The restore point and the rescue timer exist before the verification is saved, and the verification is saved
-//!   before the first change.
-//! - The decision to roll back is saved before anything is restored. Restoring is safe to repeat.
+//! - The restore point exists before the verification is saved, and the verification is saved before the first change.
+//!   If the plan has changes, the rescue timer is started first too. It rolls back if the agent stops responding.
+//! - The decision to roll back is saved before anything is restored, unless the disk fails. Restoring is safe to
+//!   repeat.
 //! - No repairs run while files are being restored.
-//! - A restore point is deleted only when the saved state no longer needs it.
+//! - A restore point is deleted only when the saved state no longer needs it, or the host stops obeying the site.
 
 mod actions;
 mod watch;
@@ -32,9 +34,9 @@ use super::state::{HostDeployState, StateChange, VerificationBaseline};
 pub use actions::{DeployAction, DeployEvent, DeployMoment, VerificationSample};
 use watch::VerificationWatch;
 
-/// The delay before a version that waits is planned again: at least the first, and the second as a multiple of the
-/// work.
+/// The shortest delay before a waiting host plans a version again.
 pub const WAIT_DELAY: Duration = Duration::from_secs(3);
+/// The delay is this multiple of the planning time, up to 20 times [`WAIT_DELAY`].
 const REPLAN_DELAY_FACTOR: u32 = 50;
 /// An older plan is recomputed before the version is applied.
 const PLAN_AGE_MAX: Duration = Duration::from_secs(1);
@@ -197,13 +199,13 @@ impl DeployMachine {
         }
         let mut versions = offer.versions(state, site, now.unix_ms);
         let failed = offer.failed_version(state, site, now.unix_ms);
-        // A host that serves with an older version is not disturbed unasked.
+        // Only a host without a verified version retries automatically. Any other host waits for `mgmt recheck`.
         let backoff = RETRY_DELAY.saturating_mul(2_u32.saturating_pow(state.retries.unwrap_or(0))).min(RETRY_DELAY_MAX);
         let automatic_retry = (!state.has_version()).then_some(now.elapsed + backoff);
         self.retry_at = self.retry_at.or(automatic_retry).filter(|_| failed.is_some());
         let mut delay = self.retry_at.map(|at| at.saturating_sub(now.elapsed));
         versions.extend(delay.take_if(|delay| delay.is_zero()).and(failed));
-        // Such an attempt replaces the report on a newer version, for which the leader would then wait.
+        // Retrying version 4 replaces the report that the host rolled back version 5, and the leader still needs one.
         let last = (offer.rollout.state.is_under_way() && state.refuses(offer.rollout.number))
             .then(|| OfferReport::waiting(offer.rollout.number, "the host already rolled back this version"));
         let last = last
@@ -225,7 +227,7 @@ impl DeployMachine {
                 Err(why) => round.last = Some(OfferReport::waiting(number, &format!("refused: {why}"))),
             }
         }
-        // The reason why a host did not take a stopped version stays.
+        // Keep the last `Waiting` report for the newest version, so that its reason stays visible after a stop.
         let is_still_relevant =
             |report: &OfferReport| report.number == round.offer.rollout.number && report.stage == HostStage::Waiting;
         self.reported = round.last.or(self.reported.take().filter(is_still_relevant));

@@ -68,11 +68,12 @@ impl VerificationBaseline {
     }
 }
 
-/// A version that has begun to change the host, and has not passed verification yet.
+/// A version that the host is applying, verifying or rolling back. `mgmt deploy back` creates one for a version that
+/// was already verified.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VersionVerification {
     pub manifest: Signed<DeployManifest>,
-    /// When the host began to apply the version, in milliseconds since 1970.
+    /// When the host began to apply the version, or when a verified version was aborted. In milliseconds since 1970.
     pub began_ms: u64,
     pub baseline: VerificationBaseline,
     /// How often the agent has started since then.
@@ -142,7 +143,8 @@ pub struct HostAttributes {
     pub lack: Option<String>,
 }
 
-/// A host's deploy state. Each change is saved before the step that it describes, so the host can resume after a crash.
+/// A host's deploy state, from which it resumes after a crash. See [`StateChange::must_be_saved`] for what happens if
+/// the disk fails.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HostDeployState {
     /// The newest key list of the site that the host obeys.
@@ -213,14 +215,17 @@ impl HostDeployState {
     /// The baseline for a verification that begins with these resources. The caller adds the witnesses.
     pub fn baseline<'r>(&self, resources: impl Iterator<Item = &'r ResourceFacts> + Clone) -> VerificationBaseline {
         let lacking: BTreeSet<_> = resources.clone().filter(|it| it.has_lack()).map(|it| it.name.clone()).collect();
-        // A resource that got its secret or file late was never verified, so its failure is not ignored.
         let has_arrival = !self.lacking.is_subset(&lacking);
         let mut baseline = VerificationBaseline { has_arrival, ..VerificationBaseline::default() };
         // A new version ends the upgrade hold, so the held changes count as its own.
         for it in resources.filter(|it| it.reason != Some(Reason::UpgradeHold)) {
+            // An existing problem is ignored, unless a secret or file that came late, or is still missing, may be its
+            // cause: the running version was never verified with that input. A problem that the last verification
+            // ignored is older than the input, so it stays ignored.
             let was_excused = self.last_baseline.as_ref().is_some_and(|last| last.excuses(it));
-            let is_unproven = has_arrival || (!lacking.is_empty() && !it.waits_for.is_empty() && !it.is_failing());
-            if it.is_wrong() && !it.has_lack() && (was_excused || !is_unproven) {
+            let may_wait_for_input = !lacking.is_empty() && !it.waits_for.is_empty() && !it.is_failing();
+            let may_depend_on_input = has_arrival || may_wait_for_input;
+            if it.is_wrong() && !it.has_lack() && (was_excused || !may_depend_on_input) {
                 baseline.ignored.insert(it.name.clone());
             } else if !it.is_tried {
                 baseline.unverified.insert(it.name.clone());
@@ -232,8 +237,8 @@ impl HostDeployState {
         baseline
     }
 
-    /// Whether a rollback may treat the previous version's commands as already run. Doing so must not hide a failure
-    /// caused by a late secret or file.
+    /// Whether a rollback may treat the previous version's `exec` resources as already run. Doing so must not hide a
+    /// failure caused by a late secret or file.
     pub fn trusts_earlier_commands(&self) -> bool {
         self.verification.as_ref().is_none_or(|verification| !verification.baseline.has_arrival)
     }
@@ -247,7 +252,8 @@ impl HostDeployState {
             .or(self.runs.as_ref())
     }
 
-    /// The host's progress with the version that has this number and hash.
+    /// The phase of a version's verification, as the SSH login test needs it. A verification that expects no login
+    /// counts as ended.
     pub fn login_test_phase(&self, (number, hash): (u64, ContentHash)) -> VerificationPhase {
         let Some(last_applied) = self.last_applied.as_ref().filter(|last_applied| last_applied.number == number) else {
             return VerificationPhase::Unsettled;
@@ -399,7 +405,7 @@ impl HostDeployState {
 
     /// The report for a site. `offer` describes a version that the host has not begun to apply.
     pub fn report(&self, site: ContentHash, offer: Option<OfferReport>, attributes: HostAttributes) -> HostReport {
-        // A forged version with the same number must not hide the result of the real version.
+        // A refused manifest gives a `Waiting` report. A forged one with the same number must not hide the real result.
         let is_tried = |number| self.last_applied.as_ref().is_some_and(|last_applied| last_applied.number == number);
         let offer = offer.filter(|offer| offer.stage != HostStage::Waiting || !is_tried(offer.number));
         let (runs, mut offer) =

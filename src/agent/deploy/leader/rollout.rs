@@ -11,7 +11,8 @@ use crate::deploy::records::{DeployWave, HostPermit, HostReport, HostStage, Logi
 use crate::deploy::signed::command::DeployDecision;
 use crate::deploy::signed::manifest::DeployManifest;
 
-/// A host that is silent for this long counts as offline, and does not delay a rollout.
+/// A host that is silent for this long before it starts counts as offline. The rollout skips it, unless it is the
+/// canary.
 pub const OFF_AFTER: Duration = Duration::from_secs(30);
 /// A host that is silent for this long during verification counts as failed. By then, a host that is cut off from the
 /// mesh has rolled back.
@@ -56,7 +57,8 @@ enum HostProgress {
     Active,
     Verified,
     Failed(String),
-    /// The host is offline or waiting. It applies the version after the rollout completes.
+    /// The rollout does not wait for this host: it is offline, is waiting, or failed before an operator continued. The
+    /// host tries the version after the rollout completes.
     Skipped(String),
 }
 
@@ -121,8 +123,8 @@ struct RolloutPlanner<'r> {
     step: RolloutStep,
 }
 
-/// Decides the next step of a rollout that is in progress or halted. `rollout_age` is how long this leader has seen it
-/// in that state.
+/// Decides the next step of a rollout that is in progress or halted. `rollout_age` is the time since this leader first
+/// saw the rollout, or an operator's last decision about it.
 pub fn decide_rollout(
     manifest: &DeployManifest,
     rollout: &Rollout,
@@ -226,14 +228,14 @@ impl<'r> RolloutPlanner<'r> {
             let more = (failures.len() > 1).then(|| format!(" ({} hosts failed)", failures.len()));
             return (RolloutState::Stopped, format!("{}{}", failures[0], more.unwrap_or_default()));
         }
-        // No login is tested on the rest of its group, which would keep the version.
+        // Any SSH lockout stops the rollout: the group's other hosts test no login, so they would not roll back.
         for (host, progress) in &self.hosts {
             let login = host.report.offer_of(self.manifest.number).and_then(|offer| offer.notes.login);
             if let (HostProgress::Failed(why), Some(LoginState::Lost)) = (progress, login) {
                 return (RolloutState::Stopped, why.clone());
             }
         }
-        // A host that could not begin must not begin later, when its place is given to another one.
+        // Withdraw the permits of skipped hosts first, so that none starts after another host has taken its place.
         self.close_permits(|progress| matches!(progress, HostProgress::Skipped(_)));
         if !self.step.permits.is_empty() {
             return (RolloutState::InProgress, String::new());
@@ -301,7 +303,8 @@ impl<'r> RolloutPlanner<'r> {
         self.step.permits.insert(host.name.clone(), HostPermit { number, wave, group, is_open: true, has_short_soak });
     }
 
-    /// How many hosts of a group may be active. If later hosts get a shorter soak, they wait for the group's canary.
+    /// How many hosts of a group may be active. If later hosts get a shorter soak, they wait until one host of their
+    /// group is verified.
     fn places_in_group(&self, group: &str, size: usize) -> usize {
         let awaits_canary = self.manifest.policy.later_soak_ms.is_some() && !self.verified_groups.contains(group);
         if awaits_canary { 1 } else { (size / 4).max(1) }
@@ -346,7 +349,8 @@ impl<'r> RolloutPlanner<'r> {
         let at_once = if self.count(&HostProgress::Verified) == 0 { 1 } else { (self.hosts.len() / 4).max(1) };
         let mut room = at_once.saturating_sub(self.count(&HostProgress::Active)).min(PERMITS_MAX);
         let mut ready = self.ready_hosts();
-        // Masters go early in the last wave: they go one at a time, beside the others.
+        // Hosts with changes come first. Masters come last in the tenth, but first in the last wave, because they can
+        // only go one at a time.
         ready.sort_by_key(|host| {
             (
                 host.report.offer_of(number).is_none_or(|offer| offer.changes == 0),

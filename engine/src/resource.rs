@@ -98,8 +98,8 @@ pub trait Resource: PartialEq + Debug + Send + Sync + 'static {
 /// The scheduling properties of one resource. A resource that wraps another one must pass all of them on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ResourceTraits {
-    /// Whether the check only compares, or stands for a command. This decides whether the check may be repeated without
-    /// an event.
+    /// Whether the check compares state, or decides if `apply` runs a command. This determines whether the check may be
+    /// repeated without an event.
     pub check_effect: CheckEffect,
     /// Whether the check covers everything that the repair does. If so, a check that passes after a failed repair
     /// proves that the resource is OK. If not, the resource stays [unfinished](Reason::Unfinished).

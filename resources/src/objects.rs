@@ -288,8 +288,8 @@ impl ManagedObject {
     }
 }
 
-/// A resource's objects, or `None` if its kind declares none. All values are equal, because the objects follow from the
-/// resource's parameters, which are compared anyway.
+/// A resource's objects, or `None` if its kind declares none. `eq` always returns true, because the objects follow from
+/// the resource's parameters, which are compared anyway.
 #[derive(Debug, Clone, Default)]
 pub struct DeclaredObjects(pub Option<Vec<ManagedObject>>);
 

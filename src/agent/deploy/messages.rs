@@ -342,7 +342,7 @@ pub struct HostPlan {
     /// A resource that would wait for a secret which the host cannot open, or for a file that nothing makes.
     #[serde(default)]
     pub lacks_secret: Option<String>,
-    /// What the trial would not try.
+    /// The resources that verification would not cover.
     #[serde(flatten)]
     pub unverified: Unverified,
     /// False for an older host, which names neither untried resources nor missing files.

@@ -40,8 +40,8 @@ pub const WAIT_DELAY: Duration = Duration::from_secs(3);
 const REPLAN_DELAY_FACTOR: u32 = 50;
 /// An older plan is recomputed before the version is applied.
 const PLAN_AGE_MAX: Duration = Duration::from_secs(1);
-/// A host without a version retries a failed, completed version after this delay, which doubles up to the limit. Each
-/// attempt runs commands that a rollback does not undo.
+/// If a version failed on this host although its rollout completed, and the host has no other version, it retries after
+/// this delay. The delay doubles up to the limit, because each attempt runs commands that a rollback does not undo.
 const RETRY_DELAY: Duration = Duration::from_secs(15);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(3600);
 
@@ -85,7 +85,7 @@ enum Phase {
     Planning(Box<Candidate>),
     /// From claiming the permit to loading the version.
     Starting(Box<Candidate>),
-    /// From loading the version until verification passes or fails.
+    /// From loading the version until verification passes or fails: the stages `Applying` and `Verifying`.
     Verifying(Box<VerificationWatch>),
 }
 

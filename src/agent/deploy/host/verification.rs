@@ -174,15 +174,15 @@ impl Verification {
         }
     }
 
-    /// Takes a sample of the resources, and decides.
+    /// Decides the next step from a sample of the resources' health.
     pub fn next(&mut self, health: &ResourceHealth, now: Duration) -> VerificationStep {
         let retries = !health.failed.is_empty() && self.retried_at.is_none_or(|last| now >= last + RETRY_DELAY);
         if retries {
             self.retried_at = Some(now);
             health.failed.iter().for_each(|(resource, fault)| self.record_failure(resource, fault));
         }
-        let is_right = health.failed.is_empty() && health.unsettled.is_none();
-        if is_right {
+        let is_all_ok = health.failed.is_empty() && health.unsettled.is_none();
+        if is_all_ok {
             self.settled_since.get_or_insert(now);
         }
         // If the version changed nothing, the host skips the soak.
@@ -201,7 +201,7 @@ impl Verification {
                     cause.map_or(String::new(), |cause| format!(": {cause}"))
                 ))
             }
-            // The longer wait comes first, so that a slow test cannot keep the other one from running.
+            // If both tests are due, run the one that started less recently, so that neither can starve the other.
             None if self.silence.is_due(milestone, now)
                 && (self.silence.last_start <= self.checks.last_start || !self.checks.is_due(milestone, now)) =>
             {
@@ -209,7 +209,7 @@ impl Verification {
             }
             None if self.checks.is_due(milestone, now) => VerificationStep::RunChecks,
             None if self.ports.is_due(soak_end, now) && self.silence.failing.is_none() => VerificationStep::ProbeReach,
-            None if has_soaked && is_right && has_ports && problem.is_none() => VerificationStep::Pass,
+            None if has_soaked && is_all_ok && has_ports && problem.is_none() => VerificationStep::Pass,
             None => VerificationStep::Wait,
         }
     }

@@ -275,7 +275,7 @@ impl<'r> RolloutPlanner<'r> {
         (RolloutState::InProgress, String::new())
     }
 
-    /// A rollout completes only if at least one host is verified, or nothing stands in the way.
+    /// A rollout completes only if at least one host is verified, or if no host failed or was skipped.
     fn conclusion(&self) -> (RolloutState, String) {
         let obstacle = self.hosts.iter().find_map(|(_, progress)| match progress {
             HostProgress::Skipped(why) | HostProgress::Failed(why) => Some(why),
@@ -306,8 +306,9 @@ impl<'r> RolloutPlanner<'r> {
     /// How many hosts of a group may be active. If later hosts get a shorter soak, they wait until one host of their
     /// group is verified.
     fn places_in_group(&self, group: &str, size: usize) -> usize {
-        let awaits_canary = self.manifest.policy.later_soak_ms.is_some() && !self.verified_groups.contains(group);
-        if awaits_canary { 1 } else { (size / 4).max(1) }
+        let waits_for_first_host =
+            self.manifest.policy.later_soak_ms.is_some() && !self.verified_groups.contains(group);
+        if waits_for_first_host { 1 } else { (size / 4).max(1) }
     }
 
     /// The hosts that are ready, and do not wait for the operator's login on another host of their group.
@@ -329,7 +330,7 @@ impl<'r> RolloutPlanner<'r> {
     }
 
     /// Issues permits for the current wave. At most a quarter of a group, a quarter of all hosts, and one master are
-    /// active at once.
+    /// active at once. Each limit is at least one host, and only one host is active until a host is verified.
     fn grant_wave(&mut self) {
         let (number, is_tenth) = (self.manifest.number, self.step.rollout.wave == DeployWave::Tenth);
         let (mut sizes, mut active) = (BTreeMap::<_, usize>::new(), BTreeMap::<_, usize>::new());

@@ -11,7 +11,7 @@ const SOAK_PREFIX: &str = "the end of its soak";
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "String", into = "String")]
 pub enum VerificationWait {
-    /// The routine wait for the end of the soak. The string has its length, such as ` of 2 min`.
+    /// The routine wait for the end of the soak. The string gives the duration, such as ` of 2 min`.
     Soak(String),
     Other(String),
 }

@@ -27,7 +27,8 @@ pub struct DeployMoment {
 /// One step for the host to execute. A step that fails yields [`DeployEvent::Failed`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum DeployAction {
-    /// Wait until the offer changes, or for this time. Yields [`DeployEvent::Offer`] or [`DeployEvent::NoSite`].
+    /// Wait until the offer changes, or for this time. Yields [`DeployEvent::Offer`], [`DeployEvent::NoSite`] or
+    /// [`DeployEvent::Recheck`].
     AwaitOffer(Option<Duration>),
     /// Publish the host's report, with this entry for a version that the host has not begun to apply.
     Report(Option<OfferReport>),

@@ -71,7 +71,7 @@ pub(crate) const TABLE: [(&str, &[Row]); 9] = [
         "resources/src",
         &[
             (&["params", "traits", "vocabulary"], ImportAbove),
-            (&["things"], ImportAbove),
+            (&["objects"], ImportAbove),
             (&["relations"], ImportAbove),
             (&["kind"], ImportAbove),
             (&["kinds"], ImportAbove),

@@ -69,19 +69,19 @@ fn each_way_to_end_a_trial() {
     let lines: String =
         verdicts.iter().map(|(name, (second, step))| format!("{name}: {second} s {step:?}\n")).collect();
     expect_test::expect![[r#"
-        well: 20 s Good
-        slow: 120 s Good
-        a timer works now and then: 20 s Good
-        fails once: 31 s Good
-        fails: 4 s GoBack("svc[a]: broken")
-        fails now and then: 31 s GoBack("svc[a]: broken")
-        hangs: 300 s GoBack("the host did not become healthy within 300 s: exec[b] is busy")
-        check recovers: 26 s Good
-        check fails late: 50 s GoBack("a check fails")
-        port closed: 53 s GoBack("port 22")
-        port closed briefly: 20 s Good
-        cut off: 60 s GoBack("no member answered for 60 s")
-        cut off briefly: 46 s Good
+        well: 20 s Pass
+        slow: 120 s Pass
+        a timer works now and then: 20 s Pass
+        fails once: 31 s Pass
+        fails: 4 s RollBack("svc[a]: broken")
+        fails now and then: 31 s RollBack("svc[a]: broken")
+        hangs: 300 s RollBack("the host did not become healthy within 300 s: exec[b] is busy")
+        check recovers: 26 s Pass
+        check fails late: 50 s RollBack("a check fails")
+        port closed: 53 s RollBack("port 22")
+        port closed briefly: 20 s Pass
+        cut off: 60 s RollBack("no member answered for 60 s")
+        cut off briefly: 46 s Pass
     "#]]
     .assert_eq(&lines);
 }
